@@ -19,7 +19,7 @@ help: ## Show this list
 verify: ## Check formatting, lints, documentation, scripts and (with cargo-deny) dependencies
 	$(CARGO) fmt --all -- --check
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
-	RUSTDOCFLAGS='-D warnings --cfg tokio_unstable' $(CARGO) doc --workspace --no-deps --locked --quiet
+	RUSTDOCFLAGS='-D warnings --cfg tokio_unstable' $(CARGO) doc --workspace --no-deps --document-private-items --locked --quiet
 	.ci/check-docs
 	.ci/manual
 	.ci/check-dependencies

@@ -1,9 +1,10 @@
 //! `cluster-cli backup`: an online backup of all shards as RDB files.
 //!
-//! Each leader confirms its log offset with a quorum. Then all shards take a snapshot at or after that
-//! offset, on a follower if there is one, so the backup has every write acknowledged before it began.
-//! Shards have no common log position. If the slot ownership recorded in the snapshots does not cover
-//! every slot exactly once, because a migration finished in between, the backup starts over.
+//! Each leader confirms its log offset with a quorum. Then all shards take a snapshot at or after
+//! that offset, on a follower if there is one, so the backup has every write acknowledged before it
+//! began. Shards have no common log position. If the slot ownership recorded in the snapshots does
+//! not cover every slot exactly once, because a migration finished in between, the backup starts
+//! over.
 
 use std::{
     fs::{self, DirBuilder},
@@ -28,7 +29,7 @@ use crate::{
     failure::{CliResult, Failure},
     manifest::{CONFIG_NAME, Manifest, ShardFile, checksum_error, create_private},
     output::{eprint_line, print_line},
-    ownership::{Source, resolve},
+    ownership::{Source, resolve_sources},
     pitr,
     progress::Progress,
     restore_plan::{VerifiedBackup, inspect, slots_from},
@@ -36,7 +37,8 @@ use crate::{
     view::{Member, Role, SLOT_COUNT, Shard, format_slots, to_ranges},
 };
 
-/// A backup starts over until this long after its first failure, and at least [`ATTEMPTS_MIN`] times.
+/// A backup starts over until this long after its first failure, and at least [`ATTEMPTS_MIN`]
+/// times.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const ATTEMPTS_MIN: u32 = 3;
 
@@ -62,12 +64,12 @@ pub async fn run(args: &Backup) -> CliResult {
     };
     let password = args.access.password.as_deref();
     let mut status = diagnostics::collect(&args.node, password).await?;
-    prepare(dir)?;
+    create_empty_dir(dir)?;
     let mut progress = Progress::new(args.output.json);
     let (mut attempts, mut first_failure, mut backoff) = (0, None, crate::retry::backoff());
     let (manifest, config) = loop {
         let mut created = Vec::new();
-        let failure = match attempt(&status, dir, password, &mut created, &mut progress).await {
+        let failure = match try_backup(&status, dir, password, &mut created, &mut progress).await {
             Ok(backup) => break backup,
             Err(failure) => failure,
         };
@@ -107,9 +109,9 @@ pub async fn run(args: &Backup) -> CliResult {
     Ok(())
 }
 
-/// Fetches one snapshot of every shard. Returns the manifest and the contents of [`CONFIG_NAME`], and
-/// appends the names of the files that it creates to `created`.
-async fn attempt(
+/// Fetches one snapshot of every shard. Returns the manifest and the contents of [`CONFIG_NAME`],
+/// and appends the names of the files that it creates to `created`.
+async fn try_backup(
     status: &ClusterStatus,
     dir: &Path,
     password: Option<&str>,
@@ -118,11 +120,10 @@ async fn attempt(
 ) -> CliResult<(Manifest, Vec<u8>)> {
     let shards = &status.view.shards;
     progress.step(format!("taking snapshots of {}", pluralize(shards.len() as u64, "shard")));
-    let outcomes =
-        join_all(shards.iter().map(|shard| take_snapshot(status, shard, password))).await;
+    let results = join_all(shards.iter().map(|shard| take_snapshot(status, shard, password))).await;
     let mut snapshots = Vec::new();
-    for (shard, outcome) in shards.iter().zip(outcomes) {
-        match outcome {
+    for (shard, result) in shards.iter().zip(results) {
+        match result {
             Ok(snapshot) => snapshots.push(snapshot),
             // If it has received slots by now, the coverage check fails.
             Err(_) if shard.slots.is_empty() => {}
@@ -137,14 +138,14 @@ async fn attempt(
         fetch(snapshot, file, &path, &format!("shard {} of {count}", nth + 1), progress).await?;
         histories.push(inspect(dir, &snapshot.file)?.0);
     }
-    let sources = resolve(&histories);
+    let sources = resolve_sources(&histories);
     let owners = |slot: usize| histories.iter().filter(|history| history.serves(slot)).count();
-    let unclear = (0..SLOT_COUNT).filter(|slot| sources[*slot].is_none() || owners(*slot) > 1);
-    let unclear = to_ranges(unclear.map(|slot| slot as u16));
-    if !unclear.is_empty() {
+    let unresolved = (0..SLOT_COUNT).filter(|slot| sources[*slot].is_none() || owners(*slot) > 1);
+    let unresolved = to_ranges(unresolved.map(|slot| slot as u16));
+    if !unresolved.is_empty() {
         return Err(Failure::unfinished(format!(
             "slots {} are not in exactly one snapshot; see `cluster-cli jobs` and `cluster-cli check`",
-            format_slots(&unclear)
+            format_slots(&unresolved)
         )));
     }
     let cluster = snapshots[0].cluster.clone();
@@ -193,10 +194,10 @@ pub const OLD_FORMAT: &str = "this backup was written by an earlier release: it 
     settings, and does not prove that it was taken from the current leaders' logs";
 
 /// The directory must be new or empty: nothing is overwritten.
-fn prepare(dir: &Path) -> CliResult {
-    let failed = |error| write_error(dir, &error);
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
-    if fs::read_dir(dir).map_err(failed)?.next().is_some() {
+fn create_empty_dir(dir: &Path) -> CliResult {
+    let to_failure = |error| write_error(dir, &error);
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(to_failure)?;
+    if fs::read_dir(dir).map_err(to_failure)?.next().is_some() {
         return Err(Failure::refused(format!(
             "{} is not empty; name a new directory for each backup",
             dir.display()
@@ -228,17 +229,18 @@ pub async fn take_snapshot(
     let (offset, config) = offset.zip(config).ok_or_else(|| {
         Failure::refused(format!("{} sent a malformed reply to CLUSTER BACKUPINFO", leader.address))
     })?;
-    let is_reachable = |id: &str| status.node(id).is_some_and(|answer| answer.report.is_ok());
+    let is_reachable =
+        |id: &str| status.node(id).is_some_and(|node_status| node_status.report.is_ok());
     let followers =
         shard.members.iter().filter(|it| it.role == Role::Follower && is_reachable(&it.id));
-    let mut outcome = None;
+    let mut last_failure = None;
     for member in followers.chain([leader]) {
         match take_snapshot_on(&member.endpoint(), shard, offset, password).await {
             Ok(snapshot) => return Ok(RemoteSnapshot { config, ..snapshot }),
-            Err(failure) => outcome = Some(failure),
+            Err(failure) => last_failure = Some(failure),
         }
     }
-    Err(outcome.expect("at least the leader was asked"))
+    Err(last_failure.expect("at least the leader was asked"))
 }
 
 async fn take_snapshot_on(
@@ -250,7 +252,7 @@ async fn take_snapshot_on(
     let mut node = Connection::open(address, password).await?;
     let offset = offset.to_string();
     let reply = node.call_with_timeout(&["CLUSTER", "BACKUP", &offset], SNAPSHOT_TIMEOUT).await?;
-    let read = |reply: &Reply| {
+    let parse = |reply: &Reply| {
         let number = |name| reply.field(name)?.text()?.parse::<u64>().ok();
         let text = |name| reply.field(name)?.text();
         let id: String = text("shard")?;
@@ -267,7 +269,7 @@ async fn take_snapshot_on(
         };
         Some((text("cluster")?, file))
     };
-    let (cluster, file) = read(&reply).ok_or_else(|| {
+    let (cluster, file) = parse(&reply).ok_or_else(|| {
         Failure::refused(format!("{address} sent a malformed reply to CLUSTER BACKUP"))
     })?;
     Ok(RemoteSnapshot { node, cluster, config: ClusterConfig::default(), file })
@@ -281,31 +283,31 @@ async fn fetch(
     label: &str,
     progress: &mut Progress,
 ) -> CliResult {
-    let failed = |error| write_error(path, &error);
-    let (mut digest, mut last) = (CRC64.digest(), Vec::new());
-    let take = |_, chunk: &[u8]| {
-        out.write_all(chunk).map_err(failed)?;
+    let to_failure = |error| write_error(path, &error);
+    let (mut digest, mut tail) = (CRC64.digest(), Vec::new());
+    let on_chunk = |_, chunk: &[u8]| {
+        out.write_all(chunk).map_err(to_failure)?;
         // The last eight bytes are the checksum, and may span two chunks.
-        last.extend_from_slice(chunk);
-        let before = last.len().saturating_sub(8);
-        digest.update(&last[..before]);
-        last.drain(..before);
+        tail.extend_from_slice(chunk);
+        let data_len = tail.len().saturating_sub(8);
+        digest.update(&tail[..data_len]);
+        tail.drain(..data_len);
         Ok(())
     };
-    snapshot.fetch(take, label, progress).await?;
-    out.sync_all().map_err(failed)?;
+    snapshot.fetch(on_chunk, label, progress).await?;
+    out.sync_all().map_err(to_failure)?;
     let checksum = digest.finalize();
-    if last != checksum.to_le_bytes() || snapshot.file.crc64 != format!("{checksum:016x}") {
+    if tail != checksum.to_le_bytes() || snapshot.file.crc64 != format!("{checksum:016x}") {
         return Err(checksum_error(path));
     }
     Ok(())
 }
 
 impl RemoteSnapshot {
-    /// Downloads the snapshot, calling `take` with each chunk and its offset.
+    /// Downloads the snapshot, calling `on_chunk` with each chunk and its offset.
     pub async fn fetch(
         &mut self,
-        mut take: impl FnMut(u64, &[u8]) -> CliResult,
+        mut on_chunk: impl FnMut(u64, &[u8]) -> CliResult,
         label: &str,
         progress: &mut Progress,
     ) -> CliResult {
@@ -320,7 +322,7 @@ impl RemoteSnapshot {
             let chunk = chunk.ok_or_else(|| {
                 Failure::unfinished(format!("{} sent a truncated snapshot", file.node))
             })?;
-            take(position, chunk)?;
+            on_chunk(position, chunk)?;
             position += chunk.len() as u64;
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use quoris_topology::{Address as Place, NodeId};
+use quoris_topology::{Address as TopologyAddress, NodeId};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -24,7 +24,7 @@ const BUS_PORT_OFFSET: u16 = 10_000;
 
 /// How long a node may be unreachable while it restarts as a member, and how often it is tried.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(2);
-const RESTART_POLL: Duration = Duration::from_millis(100);
+const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Repeats `attempt` for a moment while its node is unreachable. An interrupted command may have
 /// just given the node a plan, after which it restarts.
@@ -33,9 +33,9 @@ pub async fn while_restarting<T>(attempt: impl AsyncFn() -> CliResult<T>) -> Cli
     loop {
         match attempt().await {
             Err(failure) if failure.code == Code::Unreachable && Instant::now() < deadline => {}
-            outcome => return outcome,
+            result => return result,
         }
-        sleep(RESTART_POLL).await;
+        sleep(RESTART_POLL_INTERVAL).await;
     }
 }
 
@@ -102,8 +102,9 @@ impl InitialState {
         match self {
             Self::Empty(candidates) => Ok(Some(candidates)),
             Self::Formed(view) | Self::Partial { view, .. } => {
-                let odd = view.shards.iter().find(|shard| shard.members.len() != replicas + 1);
-                odd.map_or(Ok(None), |shard| {
+                let mismatched =
+                    view.shards.iter().find(|shard| shard.members.len() != replicas + 1);
+                mismatched.map_or(Ok(None), |shard| {
                     Err(Failure::refused(format!(
                         "these nodes already form one cluster, with {} in a shard instead of {}",
                         pluralize(shard.members.len() as u64, "node"),
@@ -153,18 +154,18 @@ pub async fn inspect_joining(
 
 /// Inspects all nodes, and waits briefly for those that are restarting.
 pub async fn inspect_all(nodes: &[Endpoint], password: Option<&str>) -> CliResult<Vec<NewNode>> {
-    let mut named = BTreeSet::new();
-    if let Some(node) = nodes.iter().find(|node| !named.insert(*node)) {
+    let mut seen = BTreeSet::new();
+    if let Some(node) = nodes.iter().find(|node| !seen.insert(*node)) {
         return Err(Failure::refused(format!("{node} is named twice; specify each node once")));
     }
     // The cluster ID of a node changes when it joins, so each attempt starts from the address.
-    let ask = |node: &Endpoint| {
+    let inspect_one = |node: &Endpoint| {
         let address = node.address().clone();
         while_restarting(async move || {
             inspect_node(&Endpoint::seed(address.clone()), password).await
         })
     };
-    try_join_all(nodes.iter().map(ask)).await
+    try_join_all(nodes.iter().map(inspect_one)).await
 }
 
 impl NewNode {
@@ -187,7 +188,8 @@ impl NewNode {
         self.join_state.awaits_join()
     }
 
-    /// Whether it can join without destroying data. A claimed node preserves its keys when it joins.
+    /// Whether it can join without destroying data. A claimed node preserves its keys when it
+    /// joins.
     pub fn is_empty(&self) -> bool {
         self.key_count == 0 || self.join_state == JoinState::Claimed
     }
@@ -208,10 +210,10 @@ impl NewNode {
         if self.is_empty() {
             return Ok(());
         }
-        let first =
+        let precondition =
             if self.awaits_join() { " after CONFIG SET cluster-require-join no" } else { "" };
         Err(Failure::refused(format!(
-            "{} holds {}; specify only empty nodes, or empty it with FLUSHALL{first}",
+            "{} holds {}; specify only empty nodes, or empty it with FLUSHALL{precondition}",
             self.address,
             pluralize(self.key_count, "key")
         )))
@@ -297,12 +299,12 @@ pub async fn inspect_node(address: &Endpoint, password: Option<&str>) -> CliResu
 fn announced_address(
     contacted_at: &Address,
     settings: &BTreeMap<String, String>,
-) -> CliResult<Place> {
+) -> CliResult<TopologyAddress> {
     let text = |name: &str| settings.get(name).filter(|value| !value.is_empty()).cloned();
     let port = |name: &str| text(name)?.parse().ok().filter(|port| *port != 0);
-    let found = |by_tls: bool| (by_tls == tls::is_on()).then_some(contacted_at.port);
-    let plain_port = found(false).or_else(|| port("port"));
-    let tls_port = found(true).or_else(|| port("tls-port"));
+    let contacted_port = |is_tls: bool| (is_tls == tls::is_on()).then_some(contacted_at.port);
+    let plain_port = contacted_port(false).or_else(|| port("port"));
+    let tls_port = contacted_port(true).or_else(|| port("tls-port"));
     let main_port = plain_port.unwrap_or(contacted_at.port);
     let bus_port = port("cluster-announce-bus-port")
         .or_else(|| port("cluster-port"))
@@ -313,7 +315,7 @@ fn announced_address(
                  of range; set cluster-port"
             ))
         })?;
-    Ok(Place {
+    Ok(TopologyAddress {
         host: text("cluster-announce-ip").unwrap_or_else(|| contacted_at.host.clone()),
         hostname: text("cluster-announce-hostname"),
         port: port("cluster-announce-port").or(plain_port).unwrap_or(0),
@@ -358,9 +360,9 @@ mod tests {
         view.shards.truncate(1);
         view.shards[0].members.truncate(1);
         view.shards[0].members[0].id = id.to_string();
-        let place =
-            announced_address(&address, &BTreeMap::new()).expect("there is room for a bus port");
-        let (candidate, zone) = (Candidate { id, address: place }, String::new());
+        let announced = announced_address(&address, &BTreeMap::new())
+            .expect("the default bus port is in range");
+        let (candidate, zone) = (Candidate { id, address: announced }, String::new());
         NewNode { address, candidate, zone, key_count: 0, view, join_state: JoinState::Standalone }
     }
 
@@ -394,7 +396,7 @@ mod tests {
 
     #[test]
     fn cluster_with_different_shard_size_is_rejected() {
-        let formed = || classify(&clustered(&[1, 2, 3])).expect("they are one cluster");
+        let formed = || classify(&clustered(&[1, 2, 3])).expect("the nodes form one cluster");
         assert!(matches!(formed().candidates(0), Ok(None)));
         assert!(formed().candidates(2).is_err());
     }
@@ -402,35 +404,36 @@ mod tests {
     #[test]
     fn duplicate_nonempty_and_foreign_nodes_are_rejected() {
         assert!(rejection(&[standalone(1), standalone(1)]).contains("are the same node"));
-        let mut full = standalone(2);
-        full.key_count = 1;
-        assert!(rejection(&[standalone(1), full]).contains("127.0.0.1:7002 holds 1 key;"));
-        let mut part = clustered(&[1, 2, 3]);
-        part.pop();
-        assert!(rejection(&part).contains("already belongs to a cluster of 3 nodes"));
-        let mut half = clustered(&[1, 2]);
-        half[1] = standalone(2);
+        let mut nonempty = standalone(2);
+        nonempty.key_count = 1;
+        assert!(rejection(&[standalone(1), nonempty]).contains("127.0.0.1:7002 holds 1 key;"));
+        let mut subset = clustered(&[1, 2, 3]);
+        subset.pop();
+        assert!(rejection(&subset).contains("already belongs to a cluster of 3 nodes"));
+        let mut partial = clustered(&[1, 2]);
+        partial[1] = standalone(2);
         assert!(
-            matches!(classify(&half), Ok(InitialState::Partial { missing, .. }) if missing.len() == 1)
+            matches!(classify(&partial), Ok(InitialState::Partial { missing, .. }) if missing.len() == 1)
         );
     }
 
     #[test]
     fn announced_address_overrides_contacted_address() {
         let contacted_at = Address::new("10.0.0.1", 7000);
-        let set = |pairs: &[(&str, &str)]| {
-            let own = pairs.iter().map(|(name, value)| ((*name).into(), (*value).into()));
-            announced_address(&contacted_at, &own.collect())
+        let address_with = |pairs: &[(&str, &str)]| {
+            let settings = pairs.iter().map(|(name, value)| ((*name).into(), (*value).into()));
+            announced_address(&contacted_at, &settings.collect())
         };
-        let plain = set(&[("cluster-announce-ip", ""), ("cluster-port", "0")]).expect("it fits");
+        let plain = address_with(&[("cluster-announce-ip", ""), ("cluster-port", "0")])
+            .expect("the settings are valid");
         assert_eq!((plain.host.as_str(), plain.port, plain.bus_port), ("10.0.0.1", 7000, 17000));
-        let announced = set(&[
+        let announced = address_with(&[
             ("cluster-announce-ip", "192.0.2.1"),
             ("cluster-announce-port", "1"),
             ("cluster-announce-bus-port", "2"),
             ("cluster-port", "3"),
         ]);
-        let announced = announced.expect("it fits");
+        let announced = announced.expect("the settings are valid");
         assert_eq!(
             (announced.host.as_str(), announced.port, announced.bus_port),
             ("192.0.2.1", 1, 2)

@@ -78,19 +78,21 @@ fn print_json(status: &ClusterStatus, findings: &[Finding]) {
 
 fn exit_status(findings: &[Finding]) -> CliResult {
     let count = findings.iter().filter(|finding| finding.severity > Severity::Advice).count();
-    let found = pluralize(count as u64, "finding");
+    let finding_count = pluralize(count as u64, "finding");
     match worst_severity(findings) {
-        Some(Severity::Broken) => {
-            Err(Failure::new(Code::Broken, format!("{found}; part of the cluster is unavailable")))
-        }
+        Some(Severity::Broken) => Err(Failure::new(
+            Code::Broken,
+            format!("{finding_count}; part of the cluster is unavailable"),
+        )),
         Some(Severity::Degraded) => {
-            Err(Failure::new(Code::Degraded, format!("{found}; every slot is served")))
+            Err(Failure::new(Code::Degraded, format!("{finding_count}; every slot is served")))
         }
         Some(Severity::Advice) | None => Ok(()),
     }
 }
 
-/// Succeeds if the cluster is healthy. Otherwise fails with the exit code of `check` and all findings.
+/// Succeeds if the cluster is healthy. Otherwise fails with the exit code of `check` and all
+/// findings.
 pub fn require_healthy(status: &ClusterStatus) -> CliResult {
     let findings = diagnose(status);
     let problems = findings.iter().filter(|finding| finding.severity > Severity::Advice);

@@ -49,7 +49,7 @@ impl Client {
 
     /// Collects the status of all nodes, starting from the first known node that responds.
     pub async fn cluster_status(&mut self) -> CliResult<ClusterStatus> {
-        let mut last = None;
+        let mut last_failure = None;
         for index in 0..self.nodes.len() {
             match diagnostics::collect(&self.nodes[index], self.password()).await {
                 Ok(status) => {
@@ -60,10 +60,10 @@ impl Client {
                     self.learn_nodes(&status.view);
                     return Ok(status);
                 }
-                Err(failure) => last = Some(failure),
+                Err(failure) => last_failure = Some(failure),
             }
         }
-        Err(last.expect("at least one node is known"))
+        Err(last_failure.expect("at least one node is known"))
     }
 
     /// Returns the topology as the current node sees it.
@@ -153,7 +153,8 @@ impl Client {
         }
     }
 
-    /// A redirect carries no node ID, so its target is looked up in the view of the node that sent it.
+    /// A redirect carries no node ID, so its target is looked up in the view of the node that sent
+    /// it.
     async fn follow_redirect(&mut self, target: &Address) {
         if let Some(mut connection) = self.connection.take()
             && let Ok(view) = connection.view().await
@@ -168,9 +169,9 @@ impl Client {
 
 /// Parses the target of a redirect such as `MOVED 0 10.0.0.1:7000` or `REDIRECT 10.0.0.1:7000`.
 fn parse_redirect(error: &str) -> Option<Address> {
-    let mut words = error.split_whitespace();
-    matches!(words.next(), Some("MOVED" | "ASK" | "REDIRECT"))
-        .then(|| words.last()?.parse().ok())?
+    let mut tokens = error.split_whitespace();
+    matches!(tokens.next(), Some("MOVED" | "ASK" | "REDIRECT"))
+        .then(|| tokens.last()?.parse().ok())?
 }
 
 #[cfg(test)]
@@ -179,9 +180,9 @@ mod tests {
 
     #[test]
     fn redirect_target_is_parsed() {
-        let there = Some(Address::new("10.0.0.1", 7000));
-        assert_eq!(parse_redirect("MOVED 0 10.0.0.1:7000"), there);
-        assert_eq!(parse_redirect("REDIRECT 10.0.0.1:7000"), there);
+        let expected = Some(Address::new("10.0.0.1", 7000));
+        assert_eq!(parse_redirect("MOVED 0 10.0.0.1:7000"), expected);
+        assert_eq!(parse_redirect("REDIRECT 10.0.0.1:7000"), expected);
         for text in ["", "MOVED", "MOVED 3", "ERR no 10.0.0.1:7000"] {
             assert_eq!(parse_redirect(text), None, "{text}");
         }

@@ -9,8 +9,9 @@
 //! user <name> <rules>
 //! ```
 //!
-//! A restore never locks the operator out, never removes the password of the `default` user, and does
-//! not override a setting that was chosen for the target. Each item that it leaves alone is reported.
+//! A restore never locks the operator out, never removes the password of the `default` user, and
+//! does not override a setting that was chosen for the target. Each item that it leaves alone is
+//! reported.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -53,9 +54,9 @@ impl ClusterConfig {
     pub fn parse(text: &[u8]) -> Option<Self> {
         let mut config = Self::default();
         for line in text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-            let mut words = line.splitn(3, |byte| *byte == b' ');
-            let (kind, name) = (words.next()?, words.next()?.to_vec());
-            let rest = words.next().unwrap_or_default().to_vec();
+            let mut fields = line.splitn(3, |byte| *byte == b' ');
+            let (kind, name) = (fields.next()?, fields.next()?.to_vec());
+            let rest = fields.next().unwrap_or_default().to_vec();
             match kind {
                 b"version" => config.version = str::from_utf8(&name).ok()?.parse().ok()?,
                 b"setting" => {
@@ -73,20 +74,20 @@ impl ClusterConfig {
     /// The inverse of [`ClusterConfig::parse`].
     pub fn encode(&self) -> Vec<u8> {
         let mut text = format!("version {}\n", self.version).into_bytes();
-        let mut line = |kind: &str, name: &[u8], rest: &[u8]| {
+        let mut push_line = |kind: &str, name: &[u8], rest: &[u8]| {
             text.extend([kind.as_bytes(), name, rest].join(&b' '));
             text.push(b'\n');
         };
         for (name, value) in &self.settings {
-            line("setting", name.as_bytes(), value.as_bytes());
+            push_line("setting", name.as_bytes(), value.as_bytes());
         }
-        self.roles.iter().for_each(|(name, rules)| line("role", name, rules));
-        self.users.iter().for_each(|(name, rules)| line("user", name, rules));
+        self.roles.iter().for_each(|(name, rules)| push_line("role", name, rules));
+        self.users.iter().for_each(|(name, rules)| push_line("user", name, rules));
         text
     }
 
-    /// Combines what the leaders of several shards reported: the newest users, and each setting from the
-    /// first shard that has it. A shard that was added later may still have the defaults.
+    /// Combines what the leaders of several shards reported: the newest users, and each setting
+    /// from the first shard that has it. A shard that was added later may still have the defaults.
     pub fn merge(configs: impl IntoIterator<Item = Self>) -> Option<Self> {
         configs.into_iter().reduce(|mut first, mut next| {
             let mut settings = std::mem::take(&mut next.settings);
@@ -107,22 +108,24 @@ impl ClusterConfig {
         let hint = |failure: Failure| {
             Failure::new(failure.code, format!("{failure}; --data-only skips users and settings"))
         };
-        let me = node.call(&["ACL", "WHOAMI"]).await.map_err(hint)?;
+        let current_user = node.call(&["ACL", "WHOAMI"]).await.map_err(hint)?;
         let list = node.call(&["ACL", "LIST"]).await.map_err(hint)?;
         let lines: Vec<&[u8]> = list.items().iter().filter_map(Reply::as_bytes).collect();
         let current = Self::parse(&lines.join(&b'\n')).unwrap_or_default();
-        Ok(self.diff(&current, me.as_bytes().unwrap_or_default()))
+        Ok(self.diff(&current, current_user.as_bytes().unwrap_or_default()))
     }
 
-    fn diff(&self, current: &Self, me: &[u8]) -> AclChanges {
-        let has =
-            |rules: &[u8], rule: &[u8]| rules.split(|byte| *byte == b' ').any(|it| it == rule);
-        let is_open = |rules: &[u8]| has(rules, b"on") && has(rules, b"nopass");
+    fn diff(&self, current: &Self, current_user: &[u8]) -> AclChanges {
+        let has_rule = |rules: &[u8], rule: &[u8]| {
+            rules.split(|byte| *byte == b' ').any(|token| token == rule)
+        };
+        let is_passwordless = |rules: &[u8]| has_rule(rules, b"on") && has_rule(rules, b"nopass");
         let command = |verb: &[u8], name: &[u8], reset: &[u8], rules: &[u8]| {
-            let rules = [reset, rules].into_iter().flat_map(|it| it.split(|byte| *byte == b' '));
+            let rules =
+                [reset, rules].into_iter().flat_map(|token| token.split(|byte| *byte == b' '));
             [b"ACL", verb, name].into_iter().chain(rules).map(<[u8]>::to_vec).collect()
         };
-        let (mut changes, mut own) = (AclChanges::default(), None);
+        let (mut changes, mut own_user_command) = (AclChanges::default(), None);
         for (name, rules) in &self.roles {
             if current.roles.get(name) != Some(rules) {
                 changes.commands.push(command(b"SETROLE", name, RESET_ROLE, rules));
@@ -130,23 +133,26 @@ impl ClusterConfig {
         }
         for (name, rules) in &self.users {
             let old = current.users.get(name);
-            let is_protected = old.is_some_and(|old| !is_open(old));
-            let kept = |why| format!("user {} was not restored: {why}", name.escape_ascii());
+            let is_protected = old.is_some_and(|old| !is_passwordless(old));
+            let skip_note =
+                |reason| format!("user {} was not restored: {reason}", name.escape_ascii());
             if old == Some(rules) {
                 continue;
             }
-            if is_protected && name == me {
-                changes.notes.push(kept("this command is logged in with the target's credentials"));
-            } else if is_protected && name == b"default" && is_open(rules) {
-                changes.notes.push(kept("that would remove its password"));
-            } else if name == me {
-                own = Some(command(b"SETUSER", name, b"reset", rules));
+            if is_protected && name == current_user {
+                changes
+                    .notes
+                    .push(skip_note("this command is logged in with the target's credentials"));
+            } else if is_protected && name == b"default" && is_passwordless(rules) {
+                changes.notes.push(skip_note("that would remove its password"));
+            } else if name == current_user {
+                own_user_command = Some(command(b"SETUSER", name, b"reset", rules));
             } else {
                 changes.commands.push(command(b"SETUSER", name, b"reset", rules));
             }
         }
         // Last, because it can end this tool's access.
-        changes.commands.extend(own);
+        changes.commands.extend(own_user_command);
         changes
     }
 
@@ -190,11 +196,11 @@ impl AclChanges {
     pub async fn apply(self, target: &mut Writer) -> CliResult<usize> {
         self.notes.iter().for_each(eprint_line);
         for command in &self.commands {
-            let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
-            target.deliver(vec![Request::keyless(0, &words)]).await.map_err(|failure| {
+            let args: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
+            target.deliver(vec![Request::keyless(0, &args)]).await.map_err(|failure| {
                 Failure::unfinished(format!(
                     "the keys are restored, but not all users and roles, starting with {}: {failure}",
-                    words[2].escape_ascii()
+                    args[2].escape_ascii()
                 ))
             })?;
         }
@@ -234,7 +240,7 @@ async fn restore_setting(
     }
     if name == "maxmemory"
         && !outdated.is_empty()
-        && value.parse().is_ok_and(|max| exceeds(&status, max))
+        && value.parse().is_ok_and(|max| exceeds_maxmemory(&status, max))
     {
         eprint_line(format_args!("setting {name} {value} was not restored: the data does not fit"));
         return Ok(());
@@ -247,7 +253,7 @@ async fn restore_setting(
 }
 
 /// Whether the data of any node takes more than `maxmemory` bytes.
-fn exceeds(status: &ClusterStatus, maxmemory: u64) -> bool {
+fn exceeds_maxmemory(status: &ClusterStatus, maxmemory: u64) -> bool {
     status.reports().any(|report| {
         let uncounted = info_number(&report.server_info, "mem_not_counted_for_evict").unwrap_or(0);
         report.memory_bytes.saturating_sub(uncounted) > maxmemory
@@ -272,7 +278,7 @@ mod tests {
 
     #[test]
     fn a_restore_neither_locks_the_operator_out_nor_opens_the_target() {
-        for (backup, target, me, expected) in [
+        for (backup, target, current_user, expected) in [
             ("user default on #a\nuser z on", "user default on nopass", "default", "z default"),
             ("user default on #a\nuser z on", "user default on #b", "default", "z"),
             ("user default on nopass", "user default on #b\nuser ops on #c", "ops", ""),
@@ -284,8 +290,8 @@ mod tests {
             ),
             ("user default on nopass", "user default on nopass", "default", ""),
         ] {
-            let changes = config(backup).diff(&config(target), me.as_bytes());
-            let names: Vec<&[u8]> = changes.commands.iter().map(|words| &words[2][..]).collect();
+            let changes = config(backup).diff(&config(target), current_user.as_bytes());
+            let names: Vec<&[u8]> = changes.commands.iter().map(|args| &args[2][..]).collect();
             assert_eq!(names.join(&b' '), expected.as_bytes(), "{backup} onto {target}");
         }
     }

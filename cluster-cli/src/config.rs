@@ -52,8 +52,8 @@ impl Node {
     }
 
     async fn set(&mut self, pairs: &[(&str, &str)]) -> CliResult {
-        let words = pairs.iter().flat_map(|(name, value)| [*name, *value]);
-        let command: Vec<&str> = ["CONFIG", "SET"].into_iter().chain(words).collect();
+        let pair_args = pairs.iter().flat_map(|(name, value)| [*name, *value]);
+        let command: Vec<&str> = ["CONFIG", "SET"].into_iter().chain(pair_args).collect();
         let deadline = Instant::now() + REPLICATION_TIMEOUT;
         loop {
             let reply = self.connection.call_raw(&command).await?;
@@ -69,100 +69,105 @@ impl Node {
 }
 
 /// Connects to all nodes, leaders first. Each entry is a connection or its error.
-async fn open(target: &ClusterTarget) -> CliResult<Vec<CliResult<Node>>> {
+async fn connect_all(target: &ClusterTarget) -> CliResult<Vec<CliResult<Node>>> {
     let password = target.access.password.as_deref();
     let view = fetch_report(&target.node, password).await?.view;
     let mut members: Vec<_> = view.members().collect();
     members.sort_by_key(|member| member.role != Role::Leader);
-    let opened = members.into_iter().map(async |member| {
+    let connections = members.into_iter().map(async |member| {
         Ok(Node {
             address: member.address.clone(),
             is_leader: member.role == Role::Leader,
             connection: Connection::open(&member.endpoint(), password).await?,
         })
     });
-    Ok(join_all(opened).await)
+    Ok(join_all(connections).await)
 }
 
 async fn get(args: &ConfigGet) -> CliResult {
-    let opened = open(&args.target).await?.into_iter();
-    let mut nodes: Vec<Node> =
-        opened.filter_map(|node| node.inspect_err(|failure| eprint_line(failure)).ok()).collect();
+    let connections = connect_all(&args.target).await?.into_iter();
+    let mut nodes: Vec<Node> = connections
+        .filter_map(|node| node.inspect_err(|failure| eprint_line(failure)).ok())
+        .collect();
     let patterns: Vec<&str> = args.names.iter().map(String::as_str).collect();
     let mut found: BTreeMap<String, BTreeMap<String, Vec<Address>>> = BTreeMap::new();
     for node in &mut nodes {
         for (name, value) in node.values(&patterns).await? {
-            let same = found.entry(name).or_default().entry(value).or_default();
-            same.push(node.address.clone());
+            let addresses = found.entry(name).or_default().entry(value).or_default();
+            addresses.push(node.address.clone());
         }
     }
     if found.is_empty() {
-        return Err(unknown(&args.names[0]));
+        return Err(unknown_directive(&args.names[0]));
     }
     if args.target.output.json {
         let values = |(name, values): (String, BTreeMap<String, Vec<Address>>)| {
-            let each = values.into_iter().map(|(value, on)| json!({ "value": value, "nodes": on }));
-            (name, each.collect::<Vec<_>>())
+            let entries =
+                values.into_iter().map(|(value, on)| json!({ "value": value, "nodes": on }));
+            (name, entries.collect::<Vec<_>>())
         };
         print_line(json!(found.into_iter().map(values).collect::<BTreeMap<_, _>>()));
         return Ok(());
     }
-    let all = nodes.len();
+    let node_count = nodes.len();
     let rows = found.into_iter().flat_map(|(name, values)| {
-        values.into_iter().map(move |(value, on)| vec![name.clone(), value, format_nodes(&on, all)])
+        values
+            .into_iter()
+            .map(move |(value, on)| vec![name.clone(), value, format_nodes(&on, node_count)])
     });
     print_text(format_table(&["directive", "value", "nodes"], &rows.collect::<Vec<_>>(), &[]));
     Ok(())
 }
 
-fn format_nodes(nodes: &[Address], all: usize) -> String {
-    if nodes.len() == all {
+fn format_nodes(nodes: &[Address], node_count: usize) -> String {
+    if nodes.len() == node_count {
         return "all".into();
     }
     nodes.iter().map(Address::to_string).collect::<Vec<_>>().join(", ")
 }
 
 async fn set(args: &ConfigSet) -> CliResult {
-    let pairs = pairs(&args.words)?;
+    let pairs = parse_pairs(&args.words)?;
     let is_secret = |name: &str| lookup(name).is_some_and(|directive| directive.sensitive);
     let secrets = pairs.iter().filter(|(name, _)| is_secret(name)).map(|(_, value)| *value);
     mask_arguments(&secrets.collect::<Vec<_>>());
-    let shown = pairs
+    let redacted = pairs
         .iter()
         .map(|&(name, value)| (name, if is_secret(name) { "(redacted)" } else { value }));
-    let shown: Vec<_> = shown.collect();
+    let redacted: Vec<_> = redacted.collect();
     let names: Vec<&str> = pairs.iter().map(|(name, _)| *name).collect();
-    let mut opened = open(&args.target).await?;
+    let mut connections = connect_all(&args.target).await?;
     // The password is replicated through the topology, so a node that is down receives it later.
     let is_replicated =
         !args.rewrite && names.iter().all(|name| name.eq_ignore_ascii_case("requirepass"));
-    if is_replicated && opened.iter().any(Result::is_ok) {
-        opened.retain(|node| node.as_ref().inspect_err(|failure| eprint_line(failure)).is_ok());
+    if is_replicated && connections.iter().any(Result::is_ok) {
+        connections
+            .retain(|node| node.as_ref().inspect_err(|failure| eprint_line(failure)).is_ok());
     }
-    let mut nodes = opened.into_iter().collect::<CliResult<Vec<Node>>>()?;
-    let mut before = Vec::new();
+    let mut nodes = connections.into_iter().collect::<CliResult<Vec<Node>>>()?;
+    let mut old_values = Vec::new();
     for node in &mut nodes {
-        before.push(node.values(&names).await?);
+        old_values.push(node.values(&names).await?);
     }
     let count = pluralize(nodes.len() as u64, "node");
     let settings: Vec<String> =
-        shown.iter().map(|(name, value)| format!("{name} {value}")).collect();
+        redacted.iter().map(|(name, value)| format!("{name} {value}")).collect();
     let settings = settings.join(", ");
-    if args.consent.dry_run {
+    if args.confirmation.dry_run {
         print_line(format_args!("would set {settings} on {count}"));
         return Ok(());
     }
-    confirm(&format!("Set {settings} on {count}?"), args.consent.yes)?;
-    for at in 0..nodes.len() {
-        if let Err(failure) = nodes[at].set(&pairs).await {
-            return Err(roll_back(&mut nodes[..at], &before, failure).await);
+    confirm(&format!("Set {settings} on {count}?"), args.confirmation.yes)?;
+    for index in 0..nodes.len() {
+        if let Err(failure) = nodes[index].set(&pairs).await {
+            return Err(roll_back(&mut nodes[..index], &old_values, failure).await);
         }
     }
     if args.rewrite {
         rewrite(&mut nodes).await?;
     }
     if args.target.output.json {
-        let set: BTreeMap<_, _> = shown.into_iter().collect();
+        let set: BTreeMap<_, _> = redacted.into_iter().collect();
         let nodes: Vec<_> = nodes.iter().map(|node| &node.address).collect();
         print_line(json!({ "set": set, "nodes": nodes, "rewritten": args.rewrite }));
     } else {
@@ -172,36 +177,37 @@ async fn set(args: &ConfigSet) -> CliResult {
 }
 
 /// Splits the arguments into name-value pairs. Rejects unknown and per-node directives.
-fn pairs(words: &[String]) -> CliResult<Vec<(&str, &str)>> {
-    let (pairs, []) = words.as_chunks::<2>() else {
+fn parse_pairs(args: &[String]) -> CliResult<Vec<(&str, &str)>> {
+    let (pairs, []) = args.as_chunks::<2>() else {
         return Err(Failure::refused(
             "each directive needs exactly one value; quote values that contain spaces",
         ));
     };
-    let own = |(name, _): &&(&str, &str)| lookup(name).is_some_and(|known| known.is_node_local);
+    let is_node_local =
+        |(name, _): &&(&str, &str)| lookup(name).is_some_and(|directive| directive.is_node_local);
     let pairs: Vec<_> = pairs.iter().map(|[name, value]| (name.as_str(), value.as_str())).collect();
-    if let Some((name, _)) = pairs.iter().find(own) {
+    if let Some((name, _)) = pairs.iter().find(is_node_local) {
         return Err(Failure::refused(format!(
             "{name} is a per-node directive; change it on each node with CONFIG SET or in its \
              configuration file"
         )));
     }
     match pairs.iter().find(|(name, _)| lookup(name).is_none()) {
-        Some((name, _)) => Err(unknown(name)),
+        Some((name, _)) => Err(unknown_directive(name)),
         None => Ok(pairs),
     }
 }
 
-fn unknown(name: &str) -> Failure {
-    let hint = nearest(name).map(|near| format!(", did you mean '{near}'?"));
+fn unknown_directive(name: &str) -> Failure {
+    let hint = nearest(name).map(|suggestion| format!(", did you mean '{suggestion}'?"));
     Failure::refused(format!("unknown directive '{name}'{}", hint.unwrap_or_default()))
 }
 
 /// Restores the previous values on the nodes already changed, and returns the error to report.
-async fn roll_back(changed: &mut [Node], before: &[Values], cause: Failure) -> Failure {
-    for (node, before) in changed.iter_mut().zip(before) {
+async fn roll_back(changed: &mut [Node], old_values: &[Values], cause: Failure) -> Failure {
+    for (node, old_values) in changed.iter_mut().zip(old_values) {
         let pairs: Vec<_> =
-            before.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+            old_values.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         if let Err(failure) = node.set(&pairs).await {
             return Failure::unfinished(format!(
                 "{cause}; rollback failed, so {} keeps the new values: {failure}",

@@ -3,8 +3,8 @@
 //! It uses RESP2 and never sends `HELLO`, so that a missing password surfaces as a plain `NOAUTH`
 //! error. Error messages include the node's own text.
 //!
-//! A [`Connection`] can only be opened to an [`Endpoint`], and is returned only after the server has
-//! reported the cluster, shard and node ID that the endpoint expects.
+//! A [`Connection`] can only be opened to an [`Endpoint`], and is returned only after the server
+//! has reported the cluster, shard and node ID that the endpoint expects.
 
 use std::{io, time::Duration};
 
@@ -28,7 +28,7 @@ use crate::{
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Error codes after which a retry may succeed.
-const TRANSIENT: [&str; 4] = ["TRYAGAIN", "LOADING", "CLUSTERDOWN", "MASTERDOWN"];
+const TRANSIENT_ERROR_CODES: [&str; 4] = ["TRYAGAIN", "LOADING", "CLUSTERDOWN", "MASTERDOWN"];
 
 /// A safety limit, far above any reply to a single command that `cluster-cli` expects. Pipelines
 /// and replication streams are exempt, because they carry values of any size.
@@ -53,10 +53,10 @@ impl Connection {
         Self::open_as(endpoint, &Credentials::for_cluster(password)).await
     }
 
-    /// Connects, authenticates and verifies the server's identity. A server other than the expected one
-    /// counts as unreachable.
-    pub async fn open_as(endpoint: &Endpoint, login: &Credentials) -> CliResult<Self> {
-        let mut connection = Self::dial(endpoint, login).await?;
+    /// Connects, authenticates and verifies the server's identity. A server other than the expected
+    /// one counts as unreachable.
+    pub async fn open_as(endpoint: &Endpoint, credentials: &Credentials) -> CliResult<Self> {
+        let mut connection = Self::dial(endpoint, credentials).await?;
         let info = parse_info(&connection.call(&["INFO", "cluster"]).await?);
         let node = if info_number(&info, "cluster_enabled") == Some(1) {
             connection.call(&["CLUSTER", "MYID"]).await?.text().unwrap_or_default()
@@ -75,10 +75,10 @@ impl Connection {
     }
 
     /// Connects and authenticates. Private, because the identity is not verified yet.
-    async fn dial(address: &Address, login: &Credentials) -> CliResult<Self> {
+    async fn dial(address: &Address, credentials: &Credentials) -> CliResult<Self> {
         let dial = async {
             let stream = TcpStream::connect((address.host.as_str(), address.port)).await?;
-            tls::secure(stream, &address.host, login.side).await
+            tls::connect(stream, &address.host, credentials.side).await
         };
         let stream = match timeout(DEFAULT_TIMEOUT, dial).await {
             Ok(Ok(stream)) => stream,
@@ -92,12 +92,12 @@ impl Connection {
         let mut connection = Self {
             address: address.clone(),
             identity: Identity::default(),
-            is_tls: tls::is_on_for(login.side),
+            is_tls: tls::is_on_for(credentials.side),
             resp: RespConnection::new(stream, REPLY_BYTES_MAX),
             reply_timeout: DEFAULT_TIMEOUT,
         };
-        if let Some(words) = login.auth_command() {
-            connection.call(&words).await?;
+        if let Some(args) = credentials.auth_command() {
+            connection.call(&args).await?;
         }
         Ok(connection)
     }
@@ -151,9 +151,9 @@ impl Connection {
         reply_timeout: Duration,
     ) -> CliResult<Reply> {
         self.reply_timeout = reply_timeout;
-        let outcome = self.call(command).await;
+        let result = self.call(command).await;
         self.reply_timeout = DEFAULT_TIMEOUT;
-        outcome
+        result
     }
 
     /// Sends `count` encoded commands and returns their replies, including error replies.
@@ -184,7 +184,7 @@ impl Connection {
 
 /// Whether the same command may succeed in a moment.
 pub fn is_transient(error: &str) -> bool {
-    TRANSIENT.iter().any(|code| error.starts_with(code))
+    TRANSIENT_ERROR_CODES.iter().any(|code| error.starts_with(code))
 }
 
 /// Whether the error says that the command or subcommand is unknown.
@@ -252,13 +252,13 @@ mod tests {
     /// Sends `PING` to a fake node that replies with `bytes`.
     async fn ping_with_reply(bytes: &'static [u8]) -> CliResult<Reply> {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let port = listener.local_addr().expect("it is bound").port();
+        let port = listener.local_addr().expect("the listener is bound").port();
         let node = async {
-            let (mut stream, _) = listener.accept().await.expect("the client comes");
+            let (mut stream, _) = listener.accept().await.expect("failed to accept the client");
             let mut request = [0; 14];
-            stream.read_exact(&mut request).await.expect("the client asks");
+            stream.read_exact(&mut request).await.expect("failed to read the request");
             assert_eq!(&request, b"*1\r\n$4\r\nPING\r\n");
-            stream.write_all(bytes).await.expect("the client listens");
+            stream.write_all(bytes).await.expect("failed to write the reply");
         };
         let client = async { Connection::ping(&Address::new("127.0.0.1", port), None).await };
         tokio::join!(node, client).1

@@ -52,19 +52,19 @@ pub async fn run(args: &Create) -> CliResult {
     let mut progress = Progress::new(args.output.json);
     progress.step(format!("checking {}", pluralize(args.nodes.len() as u64, "node")));
     let nodes = hosts::expand(&args.nodes, password).await?;
-    let (found, nodes) = inspect(&nodes, password).await?;
+    let (state, nodes) = inspect(&nodes, password).await?;
     progress.finish();
-    let Some(candidates) = found.candidates(args.replicas)? else {
-        if let InitialState::Partial { member, .. } = &found {
+    let Some(candidates) = state.candidates(args.replicas)? else {
+        if let InitialState::Partial { member, .. } = &state {
             eprint_line(format_args!(
                 "{member} has a plan for a cluster of these nodes, but some of them have not \
                  received it"
             ));
-            if args.consent.dry_run {
+            if args.confirmation.dry_run {
                 return Ok(());
             }
-            confirm("Finish forming it?", args.consent.yes)?;
-            resume(&found, password).await?;
+            confirm("Finish forming it?", args.confirmation.yes)?;
+            resume(&state, password).await?;
             let mut progress = Progress::new(args.output.json);
             let deadline = Instant::now() + args.timeout;
             wait_until_healthy(&nodes, password, deadline, &mut progress).await?;
@@ -72,7 +72,7 @@ pub async fn run(args: &Create) -> CliResult {
             print_result(args, Formed::Now, None);
             return Ok(());
         }
-        if !args.consent.dry_run {
+        if !args.confirmation.dry_run {
             reconnect(&nodes, password).await?;
             let mut progress = Progress::new(args.output.json);
             wait_until_healthy(&nodes, password, Instant::now() + args.timeout, &mut progress)
@@ -83,7 +83,7 @@ pub async fn run(args: &Create) -> CliResult {
         return Ok(());
     };
     let plan = plan::build(candidates, args.replicas)?;
-    if args.consent.dry_run {
+    if args.confirmation.dry_run {
         if args.output.json {
             print_line(plan.without_secret().to_json());
         } else {
@@ -97,7 +97,7 @@ pub async fn run(args: &Create) -> CliResult {
             eprint_line(format_args!("note: {warning}"));
         }
     }
-    confirm("Form this cluster?", args.consent.yes)?;
+    confirm("Form this cluster?", args.confirmation.yes)?;
     let mut progress = Progress::new(args.output.json);
     execute_plan(&plan, &nodes, password, args.timeout, &mut progress).await?;
     progress.finish();
@@ -113,9 +113,9 @@ pub async fn form(
     timeout: Duration,
     progress: &mut Progress,
 ) -> CliResult<Formed> {
-    let (found, nodes) = inspect(nodes, password).await?;
-    let Some(candidates) = found.candidates(replicas)? else {
-        resume(&found, password).await?;
+    let (state, nodes) = inspect(nodes, password).await?;
+    let Some(candidates) = state.candidates(replicas)? else {
+        resume(&state, password).await?;
         reconnect(&nodes, password).await?;
         wait_until_healthy(&nodes, password, Instant::now() + timeout, progress).await?;
         return Ok(Formed::Already);
@@ -126,22 +126,23 @@ pub async fn form(
 }
 
 /// Passes the plan from a node that has it to those that do not.
-async fn resume(found: &InitialState, password: Option<&str>) -> CliResult {
-    let InitialState::Partial { view, member, missing } = found else { return Ok(()) };
+async fn resume(state: &InitialState, password: Option<&str>) -> CliResult {
+    let InitialState::Partial { view, member, missing } = state else { return Ok(()) };
     let mut client = Client::open(member, password).await?;
     for node in missing {
-        let home = view.shard_index_of(&node.id()).expect("the plan has exactly the named nodes");
-        deliver_plan(&mut client, node, JoinTarget::Shard(&view.shards[home].id)).await?;
+        let shard_index =
+            view.shard_index_of(&node.id()).expect("the plan has exactly the named nodes");
+        deliver_plan(&mut client, node, JoinTarget::Shard(&view.shards[shard_index].id)).await?;
     }
     Ok(())
 }
 
-/// Gives the first node the current bus addresses of the others, in case they have all changed since the
-/// cluster was formed. The nodes learn the remaining addresses from each other.
+/// Gives the first node the current bus addresses of the others, in case they have all changed
+/// since the cluster was formed. The nodes learn the remaining addresses from each other.
 async fn reconnect(nodes: &[Endpoint], password: Option<&str>) -> CliResult {
-    let recruits = inspect_all(nodes, password).await?;
+    let new_nodes = inspect_all(nodes, password).await?;
     let mut first = Connection::open(&nodes[0], password).await?;
-    for NewNode { candidate, .. } in &recruits[1..] {
+    for NewNode { candidate, .. } in &new_nodes[1..] {
         let (port, bus_port) = (candidate.address.port, candidate.address.bus_port);
         let (port, bus_port) = (port.to_string(), bus_port.to_string());
         // A failure is reported by the health check that follows.
@@ -176,12 +177,12 @@ async fn execute_plan(
 ) -> CliResult {
     let deadline = Instant::now() + timeout;
     progress.step(format!("sending the plan to {}", pluralize(nodes.len() as u64, "node")));
-    let mut waiting: Vec<&Endpoint> = nodes.iter().collect();
+    let mut pending: Vec<&Endpoint> = nodes.iter().collect();
     let mut backoff = crate::retry::backoff();
     loop {
-        let attempts = waiting.iter().map(|node| send_plan(node, password, plan));
+        let attempts = pending.iter().map(|node| send_plan(node, password, plan));
         let results = join_all(attempts).await;
-        let failed: Vec<(&Endpoint, Failure)> = waiting
+        let failed: Vec<(&Endpoint, Failure)> = pending
             .iter()
             .zip(results)
             .filter_map(|(node, result)| Some((*node, result.err()?)))
@@ -196,7 +197,7 @@ async fn execute_plan(
                 nodes.len()
             )));
         }
-        waiting = failed.iter().map(|(node, _)| *node).collect();
+        pending = failed.iter().map(|(node, _)| *node).collect();
         sleep(backoff.next_delay()).await;
     }
     wait_until_healthy(nodes, password, deadline, progress).await
@@ -206,7 +207,7 @@ async fn execute_plan(
 async fn send_plan(node: &Endpoint, password: Option<&str>, plan: &Plan) -> CliResult {
     let mut connection = Connection::open(node, password).await?;
     let key = fetch_plan_key(&mut connection).await?;
-    let sealed = plan.sealed(&key, random_bytes()?);
+    let sealed = plan.seal_for(&key, random_bytes()?);
     let sealed = sealed
         .ok_or_else(|| Failure::refused(format!("{node} returned an invalid plan key: {key}")))?;
     send_sealed_plan(&mut connection, &sealed).await
@@ -231,13 +232,13 @@ async fn wait_until_healthy(
 ) -> CliResult {
     let mut backoff = crate::retry::backoff();
     loop {
-        let missing = match diagnostics::collect(&nodes[0], password).await {
+        let reason = match diagnostics::collect(&nodes[0], password).await {
             Ok(status) if status.nodes.len() < nodes.len() => {
                 format!("{} of {} nodes have joined", status.nodes.len(), nodes.len())
             }
             Ok(status) => match require_healthy(&status) {
                 Ok(()) => return Ok(()),
-                Err(problems) => problems.to_string(),
+                Err(unhealthy) => unhealthy.to_string(),
             },
             // Nodes restart in place after accepting the plan, and are briefly unreachable.
             Err(failure) if failure.code == Code::Unreachable && Instant::now() < deadline => {
@@ -249,12 +250,12 @@ async fn wait_until_healthy(
         if Instant::now() >= deadline {
             let first = &nodes[0];
             return Err(Failure::unfinished(format!(
-                "the nodes accepted the plan, but the cluster is not healthy: {missing}; see \
+                "the nodes accepted the plan, but the cluster is not healthy: {reason}; see \
                  `cluster-cli doctor {first}`"
             )));
         }
-        let first = missing.split(';').next().unwrap_or_default();
-        progress.step(format!("waiting for the nodes: {first}"));
+        let first_reason = reason.split(';').next().unwrap_or_default();
+        progress.step(format!("waiting for the nodes: {first_reason}"));
         sleep(backoff.next_delay()).await;
     }
 }

@@ -24,17 +24,17 @@ const CONFIRM_DELAY: Duration = Duration::from_millis(300);
 /// Collects the status of the cluster that `seed` belongs to. Fails only if the seed cannot be
 /// queried.
 pub async fn collect(seed: &Endpoint, password: Option<&str>) -> CliResult<ClusterStatus> {
-    let first = fetch_report(seed, password).await?;
+    let seed_report = fetch_report(seed, password).await?;
     let mut reports: BTreeMap<String, Result<NodeReport, String>> = BTreeMap::new();
     let others: Vec<&Member> =
-        first.view.members().filter(|member| member.id != first.id).collect();
-    let requested =
+        seed_report.view.members().filter(|member| member.id != seed_report.id).collect();
+    let requests =
         others.iter().map(async |member| fetch_report(&member.endpoint(), password).await);
-    for (member, outcome) in others.iter().zip(join_all(requested).await) {
-        reports.insert(member.id.clone(), outcome.map_err(|failure| failure.to_string()));
+    for (member, result) in others.iter().zip(join_all(requests).await) {
+        reports.insert(member.id.clone(), result.map_err(|failure| failure.to_string()));
     }
-    let id = first.id.clone();
-    reports.insert(id.clone(), Ok(first));
+    let id = seed_report.id.clone();
+    reports.insert(id.clone(), Ok(seed_report));
     Ok(ClusterStatus::from_reports(&id, reports))
 }
 
@@ -60,12 +60,12 @@ pub async fn fetch_report(address: &Endpoint, password: Option<&str>) -> CliResu
 
 /// Fetches a report over an existing connection to `address`.
 pub async fn query_report(node: &mut Connection, address: &Address) -> CliResult<NodeReport> {
-    let (mut replies, mut requested) = (Vec::new(), Instant::now());
+    let (mut replies, mut requested_at) = (Vec::new(), Instant::now());
     let [info_commands @ .., health] = COMMANDS;
     for command in info_commands {
-        requested = Instant::now();
+        requested_at = Instant::now();
         replies.push(node.call(command).await?);
     }
     replies.push(node.call_raw(health).await?);
-    Ok(NodeReport::parse(&replies, address, tls::is_on(), requested)?)
+    Ok(NodeReport::parse(&replies, address, tls::is_on(), requested_at)?)
 }

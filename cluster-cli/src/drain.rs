@@ -33,7 +33,7 @@ async fn drain(node: &Endpoint, args: &Drain) -> CliResult {
     } else {
         ("DRAIN", format!("Drain {node} until it is undrained or restarted?"))
     };
-    if args.consent.dry_run {
+    if args.confirmation.dry_run {
         if args.output.json {
             print_line(json!({ "node": node, "would_drain": !args.undo }));
         } else {
@@ -41,7 +41,7 @@ async fn drain(node: &Endpoint, args: &Drain) -> CliResult {
         }
         return Ok(());
     }
-    confirm(&question, args.consent.yes)?;
+    confirm(&question, args.confirmation.yes)?;
     let mut connection = Connection::open(node, password).await?;
     connection.call_with_timeout(&["CLUSTER", verb], args.timeout).await?;
     if !args.undo {
@@ -64,14 +64,15 @@ async fn wait_until_follower(node: &Endpoint, args: &Drain) -> CliResult {
     let deadline = Instant::now() + args.timeout;
     let mut progress = Progress::new(args.output.json);
     loop {
-        let now = fetch_report(node, args.access.password.as_deref()).await?;
-        let health = now.health.map_err(|error| {
+        let report = fetch_report(node, args.access.password.as_deref()).await?;
+        let health = report.health.map_err(|error| {
             Failure::unfinished(format!("cannot verify that {node} has stopped leading: {error}"))
         })?;
-        let leads = |group: &GroupHealth| group.leader.as_ref() == Some(&now.id);
+        let is_leader_of = |group: &GroupHealth| group.leader.as_ref() == Some(&report.id);
         let topology = &health.topology;
         let can_transfer_topology = topology.has_quorum && topology.voters.len() > 1;
-        let is_pending = leads(&health.shard) || (leads(topology) && can_transfer_topology);
+        let is_pending =
+            is_leader_of(&health.shard) || (is_leader_of(topology) && can_transfer_topology);
         if !is_pending {
             return Ok(());
         }

@@ -23,11 +23,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub async fn run(args: &Failover) -> CliResult {
     let password = args.access.password.as_deref();
-    let before = fetch_report(&args.node, password).await?;
-    let target = Endpoint::member(args.node.address().clone(), before.identity());
-    let shard = shard_of(&before, &args.node)?;
+    let report = fetch_report(&args.node, password).await?;
+    let target = Endpoint::member(args.node.address().clone(), report.identity());
+    let shard = shard_of(&report, &args.node)?;
     let old_leader = shard.leader().map(|leader| leader.address.clone());
-    if shard.leader().is_some_and(|leader| leader.id == before.id) {
+    if shard.leader().is_some_and(|leader| leader.id == report.id) {
         return Err(Failure::refused(format!(
             "{} is already the leader of its shard; specify one of its followers",
             args.node
@@ -35,7 +35,7 @@ pub async fn run(args: &Failover) -> CliResult {
     }
     let slots = format_slots(&shard.slots);
     let from = old_leader.as_ref().map_or("(no leader)".into(), Address::to_string);
-    if args.consent.dry_run {
+    if args.confirmation.dry_run {
         if args.output.json {
             print_line(
                 json!({ "would_lead": args.node, "leader": old_leader, "slots": shard.slots }),
@@ -50,7 +50,7 @@ pub async fn run(args: &Failover) -> CliResult {
     }
     confirm(
         &format!("Transfer leadership of slots {slots} from {from} to {}?", args.node),
-        args.consent.yes,
+        args.confirmation.yes,
     )?;
     let mut progress = Progress::new(args.output.json);
     progress.step(format!("transferring leadership of slots {slots} to {}", args.node));
@@ -69,8 +69,8 @@ pub async fn run(args: &Failover) -> CliResult {
 async fn wait_until_leader(target: &Endpoint, args: &Failover) -> CliResult {
     let deadline = Instant::now() + args.timeout;
     loop {
-        let now = fetch_report(target, args.access.password.as_deref()).await?;
-        if now.health.is_ok_and(|health| health.shard.probe.is_some()) {
+        let report = fetch_report(target, args.access.password.as_deref()).await?;
+        if report.health.is_ok_and(|health| health.shard.probe.is_some()) {
             return Ok(());
         }
         if Instant::now() >= deadline {
@@ -86,7 +86,7 @@ async fn wait_until_leader(target: &Endpoint, args: &Failover) -> CliResult {
 }
 
 fn shard_of<'a>(report: &'a NodeReport, node: &Address) -> CliResult<&'a Shard> {
-    let holds_it = |shard: &&Shard| shard.members.iter().any(|member| member.id == report.id);
-    let found = report.view.shards.iter().find(holds_it);
+    let contains_node = |shard: &&Shard| shard.members.iter().any(|member| member.id == report.id);
+    let found = report.view.shards.iter().find(contains_node);
     found.ok_or_else(|| Failure::refused(format!("{node} is not a member of any shard yet")))
 }

@@ -24,17 +24,17 @@ pub async fn expand(named: &[Endpoint], password: Option<&str>) -> CliResult<Vec
 }
 
 fn merge_siblings(named: &[Address], siblings: Vec<Vec<Address>>) -> Vec<Address> {
-    let mut all = Vec::new();
+    let mut merged = Vec::new();
     for (node, siblings) in named.iter().zip(siblings) {
         let unnamed: Vec<_> = siblings
             .into_iter()
-            .filter(|other| !named.contains(other) && !all.contains(other))
+            .filter(|other| !named.contains(other) && !merged.contains(other))
             .collect();
         // Keep duplicates, so that validation reports them.
-        all.push(node.clone());
-        all.extend(unnamed);
+        merged.push(node.clone());
+        merged.extend(unnamed);
     }
-    all
+    merged
 }
 
 /// Returns the addresses of the other nodes in this node's process.
@@ -42,48 +42,53 @@ async fn query_siblings(node: &Endpoint, password: Option<&str>) -> CliResult<Ve
     let mut connection = Connection::open(node, password).await?;
     let info = parse_info(&connection.call(&["INFO", "server"]).await?);
     let number = |text: &str| text.parse::<u16>().ok();
-    let own = info.get("tcp_port").and_then(|port| number(port));
+    let own_port = info.get("tcp_port").and_then(|port| number(port));
     let ports = info.get("quoris_host_ports").and_then(|ports| ports.split_once('-'));
     let range = ports.and_then(|(first, last)| Some((number(first)?, number(last)?)));
-    Ok(range.zip(own).map_or_else(Vec::new, |(range, own)| sibling_addresses(node, own, range)))
+    Ok(range
+        .zip(own_port)
+        .map_or_else(Vec::new, |(range, own_port)| sibling_addresses(node, own_port, range)))
 }
 
 /// Maps the other ports of a range to addresses, given the address of the node that listens on
-/// `own`.
-fn sibling_addresses(node: &Address, own: u16, (first, last): (u16, u16)) -> Vec<Address> {
-    let others = (first..=last).filter(|port| *port != own);
-    let shift = i32::from(node.port) - i32::from(own);
-    let reached = others.filter_map(|port| u16::try_from(i32::from(port) + shift).ok());
-    reached.map(|port| Address::new(&node.host, port)).collect()
+/// `own_port`.
+fn sibling_addresses(node: &Address, own_port: u16, (first, last): (u16, u16)) -> Vec<Address> {
+    let others = (first..=last).filter(|port| *port != own_port);
+    let port_offset = i32::from(node.port) - i32::from(own_port);
+    let mapped_ports = others.filter_map(|port| u16::try_from(i32::from(port) + port_offset).ok());
+    mapped_ports.map(|port| Address::new(&node.host, port)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn at(ports: &[u16]) -> Vec<Address> {
+    fn addresses(ports: &[u16]) -> Vec<Address> {
         ports.iter().map(|port| Address::new("10.0.0.1", *port)).collect()
     }
 
     #[test]
     fn siblings_use_same_port_offset() {
-        let node = &at(&[7001])[0];
-        assert_eq!(sibling_addresses(node, 7001, (7000, 7002)), at(&[7000, 7002]));
+        let node = &addresses(&[7001])[0];
+        assert_eq!(sibling_addresses(node, 7001, (7000, 7002)), addresses(&[7000, 7002]));
         assert_eq!(
             sibling_addresses(node, 6380, (6379, 6381)),
-            at(&[7000, 7002]),
+            addresses(&[7000, 7002]),
             "published ports"
         );
-        assert!(sibling_addresses(&at(&[65535])[0], 6379, (6379, 6380)).is_empty());
+        assert!(sibling_addresses(&addresses(&[65535])[0], 6379, (6379, 6380)).is_empty());
     }
 
     #[test]
     fn named_nodes_are_not_added_twice() {
-        let lined_up = |named: &[u16], others: &[&[u16]]| {
-            merge_siblings(&at(named), others.iter().map(|others| at(others)).collect())
+        let merge = |named: &[u16], others: &[&[u16]]| {
+            merge_siblings(
+                &addresses(named),
+                others.iter().map(|others| addresses(others)).collect(),
+            )
         };
-        assert_eq!(lined_up(&[1, 11], &[&[2, 3], &[12, 13]]), at(&[1, 2, 3, 11, 12, 13]));
-        assert_eq!(lined_up(&[1, 2], &[&[2, 3], &[1, 3]]), at(&[1, 3, 2]));
-        assert_eq!(lined_up(&[1, 1], &[&[], &[]]), at(&[1, 1]));
+        assert_eq!(merge(&[1, 11], &[&[2, 3], &[12, 13]]), addresses(&[1, 2, 3, 11, 12, 13]));
+        assert_eq!(merge(&[1, 2], &[&[2, 3], &[1, 3]]), addresses(&[1, 3, 2]));
+        assert_eq!(merge(&[1, 1], &[&[], &[]]), addresses(&[1, 1]));
     }
 }

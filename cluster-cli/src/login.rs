@@ -28,12 +28,12 @@ impl Credentials {
     pub fn for_cluster(password: Option<&str>) -> Credentials {
         Credentials {
             side: Side::Cluster,
-            ..Credentials::new(USER.get().map(String::as_str), password)
+            ..Credentials::for_external(USER.get().map(String::as_str), password)
         }
     }
 
     /// Returns credentials for an external Redis or Valkey server.
-    pub fn new(user: Option<&str>, password: Option<&str>) -> Credentials {
+    pub fn for_external(user: Option<&str>, password: Option<&str>) -> Credentials {
         Credentials {
             side: Side::Old,
             user: user.map(str::to_owned),
@@ -47,11 +47,14 @@ impl Credentials {
 
     /// Returns the `AUTH` command to send after connecting, if one is needed.
     pub fn auth_command(&self) -> Option<Vec<&str>> {
-        command(self.user.as_deref(), self.password.as_deref())
+        build_auth_command(self.user.as_deref(), self.password.as_deref())
     }
 }
 
-fn command<'a>(user: Option<&'a str>, password: Option<&'a str>) -> Option<Vec<&'a str>> {
+fn build_auth_command<'a>(
+    user: Option<&'a str>,
+    password: Option<&'a str>,
+) -> Option<Vec<&'a str>> {
     match (user, password) {
         // A `nopass` user accepts any password.
         (Some(user), password) => Some(vec!["AUTH", user, password.unwrap_or_default()]),
@@ -62,13 +65,13 @@ fn command<'a>(user: Option<&'a str>, password: Option<&'a str>) -> Option<Vec<&
 
 #[cfg(test)]
 mod tests {
-    use super::command;
+    use super::build_auth_command;
 
     #[test]
     fn auth_includes_user_only_if_given() {
-        assert_eq!(command(None, None), None);
-        assert_eq!(command(None, Some("pw")), Some(vec!["AUTH", "pw"]));
-        assert_eq!(command(Some("al"), Some("pw")), Some(vec!["AUTH", "al", "pw"]));
-        assert_eq!(command(Some("al"), None), Some(vec!["AUTH", "al", ""]));
+        assert_eq!(build_auth_command(None, None), None);
+        assert_eq!(build_auth_command(None, Some("pw")), Some(vec!["AUTH", "pw"]));
+        assert_eq!(build_auth_command(Some("al"), Some("pw")), Some(vec!["AUTH", "al", "pw"]));
+        assert_eq!(build_auth_command(Some("al"), None), Some(vec!["AUTH", "al", ""]));
     }
 }

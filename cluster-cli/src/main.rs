@@ -74,8 +74,8 @@ fn main() -> ExitCode {
         .enable_all()
         .build()
         .expect("failed to create the Tokio runtime");
-    let outcome = tls::init(&cli.tls).and_then(|()| runtime.block_on(run(&cli.command)));
-    match outcome {
+    let result = tls::init(&cli.tls).and_then(|()| runtime.block_on(run(&cli.command)));
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             eprint_line(format_args!("cluster-cli: {failure}"));

@@ -16,13 +16,13 @@ use crate::{
     view::SLOT_COUNT,
 };
 
-pub const NAME: &str = "manifest.json";
+pub const MANIFEST_NAME: &str = "manifest.json";
 
 /// The file with users, roles and settings.
 pub const CONFIG_NAME: &str = "config.txt";
 
 /// Format 1 has no users or settings, and its slots are those of the topology before the snapshots.
-pub const FORMAT: u32 = 2;
+pub const FORMAT_VERSION: u32 = 2;
 
 const CHECKSUM_BYTES: u64 = 8;
 const CHUNK_BYTES: usize = 1 << 20;
@@ -67,22 +67,22 @@ pub struct ShardFile {
 impl Manifest {
     /// Creates a manifest. `config` is the content of [`CONFIG_NAME`].
     pub fn new(cluster: String, shards: Vec<ShardFile>, config: &[u8]) -> Self {
-        Self { format: FORMAT, cluster, shards, config_crc64: Some(crc64_hex(config)) }
+        Self { format: FORMAT_VERSION, cluster, shards, config_crc64: Some(crc64_hex(config)) }
     }
 
     /// Reads the manifest of a directory.
     pub fn read(dir: &Path) -> CliResult<Self> {
-        let path = dir.join(NAME);
+        let path = dir.join(MANIFEST_NAME);
         let bytes = fs::read(&path).map_err(|error| {
             let path = path.display();
             Failure::refused(format!("{path}: {error}; only a complete backup has this file"))
         })?;
-        let invalid = |problem: String| {
-            Failure::refused(format!("{}: invalid backup manifest: {problem}", path.display()))
+        let invalid = |reason: String| {
+            Failure::refused(format!("{}: invalid backup manifest: {reason}", path.display()))
         };
         let manifest: Self =
             serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
-        if !(1..=FORMAT).contains(&manifest.format) {
+        if !(1..=FORMAT_VERSION).contains(&manifest.format) {
             return Err(invalid(format!("unsupported format {}", manifest.format)));
         }
         if let Some(shard) = manifest.shards.iter().find(|shard| shard.file.contains('/')) {
@@ -104,7 +104,7 @@ impl Manifest {
         let mut file = create_private(&temporary)?;
         file.write_all(&serde_json::to_vec_pretty(self)?)?;
         file.sync_all()?;
-        fs::rename(&temporary, dir.join(NAME))?;
+        fs::rename(&temporary, dir.join(MANIFEST_NAME))?;
         File::open(dir)?.sync_all()
     }
 }
@@ -121,25 +121,25 @@ pub fn crc64_hex(bytes: &[u8]) -> String {
 
 /// Verifies an RDB file's trailing checksum and returns the file's length and checksum. A zero
 /// checksum, which Redis writes with `rdbchecksum no`, is accepted.
-pub fn verify(path: &Path) -> CliResult<(u64, u64)> {
-    let unreadable = |error| Failure::refused(format!("{}: {error}", path.display()));
-    let mut file = File::open(path).map_err(unreadable)?;
-    let len = file.metadata().map_err(unreadable)?.len();
-    let mut left = len.checked_sub(CHECKSUM_BYTES).ok_or_else(|| checksum_error(path))?;
+pub fn verify_checksum(path: &Path) -> CliResult<(u64, u64)> {
+    let read_error = |error| Failure::refused(format!("{}: {error}", path.display()));
+    let mut file = File::open(path).map_err(read_error)?;
+    let len = file.metadata().map_err(read_error)?.len();
+    let mut remaining = len.checked_sub(CHECKSUM_BYTES).ok_or_else(|| checksum_error(path))?;
     let (mut digest, mut chunk) = (CRC64.digest(), vec![0; CHUNK_BYTES]);
-    while left > 0 {
-        let next = left.min(CHUNK_BYTES as u64) as usize;
-        file.read_exact(&mut chunk[..next]).map_err(unreadable)?;
-        digest.update(&chunk[..next]);
-        left -= next as u64;
+    while remaining > 0 {
+        let chunk_len = remaining.min(CHUNK_BYTES as u64) as usize;
+        file.read_exact(&mut chunk[..chunk_len]).map_err(read_error)?;
+        digest.update(&chunk[..chunk_len]);
+        remaining -= chunk_len as u64;
     }
-    let mut found = [0; CHECKSUM_BYTES as usize];
-    file.read_exact(&mut found).map_err(unreadable)?;
-    let found = u64::from_le_bytes(found);
-    if found != 0 && found != digest.finalize() {
+    let mut stored = [0; CHECKSUM_BYTES as usize];
+    file.read_exact(&mut stored).map_err(read_error)?;
+    let stored = u64::from_le_bytes(stored);
+    if stored != 0 && stored != digest.finalize() {
         return Err(checksum_error(path));
     }
-    Ok((len, found))
+    Ok((len, stored))
 }
 
 /// Returns the error for a checksum mismatch.
@@ -161,8 +161,8 @@ mod tests {
         let mut bytes = b"REDIS0010\xff".to_vec();
         bytes.extend_from_slice(&CRC64.checksum(&bytes).to_le_bytes());
         let verified = |bytes: &[u8]| {
-            fs::write(&path, bytes).expect("it can be written");
-            verify(&path).ok()
+            fs::write(&path, bytes).expect("failed to write the file");
+            verify_checksum(&path).ok()
         };
         assert_eq!(verified(&bytes).map(|(len, _)| len), Some(18));
         assert_eq!(verified(&bytes[..17]), None);
@@ -177,10 +177,13 @@ mod tests {
     fn unsupported_manifest_format_is_rejected() {
         let dir = tempfile::tempdir().expect("a directory");
         assert!(Manifest::read(dir.path()).is_err());
-        Manifest::new("c".into(), vec![], b"").write(dir.path()).expect("it can be written");
-        assert_eq!(Manifest::read(dir.path()).expect("it was written").cluster, "c");
-        let other = r#"{ "format": 3, "cluster": "c", "shards": [] }"#;
-        fs::write(dir.path().join(NAME), other).expect("it can be written");
+        Manifest::new("c".into(), vec![], b"")
+            .write(dir.path())
+            .expect("failed to write the manifest");
+        assert_eq!(Manifest::read(dir.path()).expect("failed to read the manifest").cluster, "c");
+        let unsupported = r#"{ "format": 3, "cluster": "c", "shards": [] }"#;
+        fs::write(dir.path().join(MANIFEST_NAME), unsupported)
+            .expect("failed to write the manifest");
         assert!(Manifest::read(dir.path()).is_err());
     }
 }

@@ -27,7 +27,8 @@ impl ResolveName for View {
             if is_letter {
                 name.starts_with(shard_letter(*index))
             } else {
-                is_id(name, &shard.id) || shard.members.iter().any(|member| is_member(name, member))
+                matches_id(name, &shard.id)
+                    || shard.members.iter().any(|member| matches_member(name, member))
             }
         };
         let mut found = self.shards.iter().enumerate().filter(is_named);
@@ -42,7 +43,7 @@ impl ResolveName for View {
     }
 
     fn resolve_member(&self, name: &str) -> CliResult<&Member> {
-        let mut found = self.members().filter(|member| is_member(name, member));
+        let mut found = self.members().filter(|member| matches_member(name, member));
         match (found.next(), found.next()) {
             (Some(member), None) => Ok(member),
             (None, _) => Err(Failure::refused(format!(
@@ -53,17 +54,17 @@ impl ResolveName for View {
     }
 }
 
-fn is_member(name: &str, member: &Member) -> bool {
-    is_node(name, &member.address, &member.id)
+fn matches_member(name: &str, member: &Member) -> bool {
+    matches_node(name, &member.address, &member.id)
 }
 
 /// Whether `name` is the address of a node or a prefix of its ID.
-pub fn is_node(name: &str, address: &Address, id: &str) -> bool {
-    address.to_string() == name || is_id(name, id)
+pub fn matches_node(name: &str, address: &Address, id: &str) -> bool {
+    address.to_string() == name || matches_id(name, id)
 }
 
 /// Whether `name` is a long enough prefix of `id`.
-pub fn is_id(name: &str, id: &str) -> bool {
+pub fn matches_id(name: &str, id: &str) -> bool {
     name.len() >= ID_DIGITS_MIN && id.starts_with(name)
 }
 
@@ -89,6 +90,9 @@ mod tests {
     fn ambiguous_id_prefix_is_rejected() {
         let view = healthy_view();
         assert!(view.resolve_member("00000").is_err());
-        assert_eq!(view.resolve_member("127.0.0.1:7001").expect("it is there").address.port, 7001);
+        assert_eq!(
+            view.resolve_member("127.0.0.1:7001").expect("the node is a member").address.port,
+            7001
+        );
     }
 }

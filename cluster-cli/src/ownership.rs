@@ -5,8 +5,8 @@
 //!
 //! - A shard that *serves* a slot is its only owner at that position. If the shard is known to be
 //!   complete up to the target time, its state of the slot is current.
-//! - During a handover no shard serves the slot. The state that the source *sealed* is current if the
-//!   target of the same attempt is complete and has not served the slot yet.
+//! - During a handover no shard serves the slot. The state that the source *sealed* is current if
+//!   the target of the same attempt is complete and has not served the slot yet.
 //!
 //! Any other slot is uncovered. A slot that has never moved has no migration state in any log; it
 //! belongs to the shard that the topology named before the snapshots were taken.
@@ -48,7 +48,8 @@ pub struct SlotHistory {
     pub is_complete: bool,
 }
 
-/// Where a slot is restored from: a position in the list of histories, and a log index of that shard.
+/// Where a slot is restored from: a position in the list of histories, and a log index of that
+/// shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Source {
     /// The position of the history.
@@ -72,16 +73,16 @@ impl SlotHistory {
     /// `<state> <job> <attempt> <slot ranges>`. Returns `None` if the text is malformed.
     pub fn update(&mut self, index: u64, time_ms: u64, states: &str) -> Option<()> {
         for line in states.lines() {
-            let mut words = line.split(' ');
-            let name = words.next()?;
-            let attempt: Attempt = format!("{} {}", words.next()?, words.next()?).into();
+            let mut fields = line.split(' ');
+            let name = fields.next()?;
+            let attempt: Attempt = format!("{} {}", fields.next()?, fields.next()?).into();
             match name {
                 "served" => _ = self.served.insert(attempt.clone()),
                 "staged" => _ = self.staged.insert(attempt.clone()),
                 "sealed" | "dropped" => {}
                 _ => return None,
             }
-            for range in words {
+            for range in fields {
                 let (first, last) = parse_range(range)?;
                 for slot in self.slots.get_mut(usize::from(first)..=usize::from(last))? {
                     *slot = match (name, &*slot) {
@@ -104,7 +105,7 @@ impl SlotHistory {
     }
 
     /// Records that the shard becomes the target of `attempt` after the target time.
-    pub fn stages_later(&mut self, attempt: &str) {
+    pub fn record_later_staging(&mut self, attempt: &str) {
         self.staged.insert(attempt.into());
         self.attempts.insert(attempt.into());
     }
@@ -126,20 +127,28 @@ impl SlotHistory {
 }
 
 /// The provably current source of each slot, or `None` if the slot is uncovered.
-pub fn resolve(histories: &[SlotHistory]) -> Vec<Option<Source>> {
+pub fn resolve_sources(histories: &[SlotHistory]) -> Vec<Option<Source>> {
     (0..SLOT_COUNT)
-        .map(|slot| serving(histories, slot, true).or_else(|| in_handover(histories, slot)))
+        .map(|slot| {
+            serving_source(histories, slot, true).or_else(|| handover_source(histories, slot))
+        })
         .collect()
 }
 
 /// The most recent copy of an uncovered slot, if there is any.
-pub fn best_effort(histories: &[SlotHistory], slot: usize) -> Option<Source> {
-    let frozen = || (0..histories.len()).find_map(|shard| sealed(histories, shard, slot));
-    serving(histories, slot, false).or_else(|| frozen().map(|(_, source)| source))
+pub fn best_effort_source(histories: &[SlotHistory], slot: usize) -> Option<Source> {
+    let find_sealed =
+        || (0..histories.len()).find_map(|shard| sealed_source(histories, shard, slot));
+    serving_source(histories, slot, false).or_else(|| find_sealed().map(|(_, source)| source))
 }
 
-/// Two shards can qualify if their clocks differ. The later owner has all writes of the earlier one.
-fn serving(histories: &[SlotHistory], slot: usize, must_be_complete: bool) -> Option<Source> {
+/// Two shards can qualify if their clocks differ. The later owner has all writes of the earlier
+/// one.
+fn serving_source(
+    histories: &[SlotHistory],
+    slot: usize,
+    must_be_complete: bool,
+) -> Option<Source> {
     let owners = histories.iter().enumerate().filter_map(|(shard, history)| {
         let SlotState::Served(since_ms) = history.slots[slot] else { return None };
         let source = Source { shard, index: history.index };
@@ -148,7 +157,11 @@ fn serving(histories: &[SlotHistory], slot: usize, must_be_complete: bool) -> Op
     owners.max().map(|(_, source)| source)
 }
 
-fn sealed(histories: &[SlotHistory], shard: usize, slot: usize) -> Option<(&Attempt, Source)> {
+fn sealed_source(
+    histories: &[SlotHistory],
+    shard: usize,
+    slot: usize,
+) -> Option<(&Attempt, Source)> {
     match &histories[shard].slots[slot] {
         SlotState::Sealed(attempt) => {
             Some((attempt, Source { shard, index: histories[shard].index }))
@@ -160,9 +173,9 @@ fn sealed(histories: &[SlotHistory], shard: usize, slot: usize) -> Option<(&Atte
     }
 }
 
-fn in_handover(histories: &[SlotHistory], slot: usize) -> Option<Source> {
+fn handover_source(histories: &[SlotHistory], slot: usize) -> Option<Source> {
     histories.iter().enumerate().find_map(|(shard, history)| {
-        let (attempt, source) = sealed(histories, shard, slot)?;
+        let (attempt, source) = sealed_source(histories, shard, slot)?;
         // An incomplete source may have cancelled the attempt and accepted more writes.
         let is_frozen = history.is_complete || !history.holds(slot);
         let is_waiting = |target: &SlotHistory| {
@@ -213,8 +226,8 @@ mod tests {
         ];
         for (source, target, expected) in table {
             let histories = [history(true, source.0, source.1), history(false, target.0, target.1)];
-            let found = resolve(&histories)[5].map(|source| (source.shard, source.index));
-            assert_eq!(found, *expected, "{source:?} {target:?}");
+            let actual = resolve_sources(&histories)[5].map(|source| (source.shard, source.index));
+            assert_eq!(actual, *expected, "{source:?} {target:?}");
         }
     }
 
@@ -222,8 +235,8 @@ mod tests {
     fn a_target_that_stages_after_the_target_time_proves_the_handover() {
         let mut histories =
             [history(true, &["sealed", "dropped"], true), history(false, &[], true)];
-        assert_eq!(resolve(&histories)[5], None);
-        histories[1].stages_later("job 1");
-        assert_eq!(resolve(&histories)[5], Some(Source { shard: 0, index: 1 }));
+        assert_eq!(resolve_sources(&histories)[5], None);
+        histories[1].record_later_staging("job 1");
+        assert_eq!(resolve_sources(&histories)[5], Some(Source { shard: 0, index: 1 }));
     }
 }

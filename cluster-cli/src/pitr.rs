@@ -1,8 +1,9 @@
 //! Point-in-time recovery: replays the archived log onto a backup, up to `--until`.
 //!
-//! Only the engine can apply log entries, so `quoris-node --replay` does that for one shard at a time.
-//! Its reports are combined by [`ownership`](crate::ownership). A shard counts as complete if the replay
-//! reached an entry stamped after the target time, or the index of a watermark that is not older.
+//! Only the engine can apply log entries, so `quoris-node --replay` does that for one shard at a
+//! time. Its reports are combined by [`ownership`](crate::ownership). A shard counts as complete if
+//! the replay reached an entry stamped after the target time, or the index of a watermark that is
+//! not older.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +26,7 @@ use crate::{
     args::PointInTime,
     cluster_config::ClusterConfig,
     failure::{CliResult, Failure},
-    ownership::{SlotHistory, Source, resolve},
+    ownership::{SlotHistory, Source, resolve_sources},
     program::node_binary,
     progress::Progress,
     restore_plan::{Part, Plan, VerifiedBackup, fill_uncovered, slots_from},
@@ -34,7 +35,8 @@ use crate::{
 
 /// A leader that has written no watermark for this long is taken to be stopped.
 const WATERMARK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for running nodes to archive their last entries. `archive-timeout` defaults to 60 s.
+/// How long to wait for running nodes to archive their last entries. `archive-timeout` defaults to
+/// 60 s.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The tolerated difference between the local clock and those of the nodes.
@@ -42,12 +44,13 @@ const CLOCK_SKEW_MAX_MS: u64 = 60_000;
 
 /// The output of `quoris-node --replay`, where the fields are documented.
 #[derive(Debug, Deserialize)]
-struct Replayed {
+struct ReplayReport {
     file: PathBuf,
     index: u64,
     time_ms: u64,
     next_ms: Option<u64>,
-    problem: Option<String>,
+    #[serde(rename = "problem")]
+    error: Option<String>,
     transitions: Vec<Transition>,
     staged_later: Vec<String>,
     config: Option<Vec<u8>>,
@@ -64,13 +67,13 @@ struct Shard {
     id: String,
     archive: Archive,
     /// The position in the manifest; `None` for a shard that was added after the backup.
-    in_backup: Option<usize>,
+    manifest_position: Option<usize>,
     /// Whether the manifest or a watermark shows that it belongs to the cluster of the backup.
     is_member: bool,
     /// The lowest index that a watermark has shown to cover the target time.
     needed_index: Option<u64>,
     /// `None` until it is replayed, and again when its archive has grown.
-    replayed: Option<Replayed>,
+    replayed: Option<ReplayReport>,
 }
 
 /// One point-in-time recovery.
@@ -112,8 +115,9 @@ impl Recovery<'_> {
     async fn plan(self, progress: &mut Progress) -> CliResult<Plan> {
         let manifest = &self.backup.manifest;
         let in_backup = manifest.shards.iter().enumerate();
-        let mut shards: Vec<Shard> =
-            in_backup.map(|(position, file)| self.shard(&file.shard, Some(position))).collect();
+        let mut shards: Vec<Shard> = in_backup
+            .map(|(position, file)| self.open_shard(&file.shard, Some(position)))
+            .collect();
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         let (mut sources, histories) = loop {
             for shard in shards.iter_mut().filter(|shard| shard.replayed.is_none()) {
@@ -121,7 +125,7 @@ impl Recovery<'_> {
                 shard.replayed = Some(self.replay(shard, None).await?);
             }
             let histories = self.histories(&mut shards)?;
-            let sources = resolve(&histories);
+            let sources = resolve_sources(&histories);
             if sources.iter().all(Option::is_some) {
                 break (sources, histories);
             }
@@ -132,8 +136,8 @@ impl Recovery<'_> {
             }
         };
         let uncovered = fill_uncovered(&mut sources, &histories);
-        let missing =
-            (!uncovered.is_empty()).then(|| self.explain(&uncovered, &shards, &histories));
+        let missing = (!uncovered.is_empty())
+            .then(|| self.explain_uncovered(&uncovered, &shards, &histories));
         let (mut parts, mut configs) = (Vec::new(), Vec::new());
         for source in sources.iter().flatten().copied().collect::<BTreeSet<Source>>() {
             let shard = &shards[source.shard];
@@ -146,37 +150,37 @@ impl Recovery<'_> {
             let preamble = SnapshotFile::open(&RealDisk, &path).and_then(|file| file.preamble());
             let preamble = preamble.map_err(|error| Failure::refused(error.to_string()))?;
             parts.push(Part { path, slots: slots_from(&sources, source), preamble });
-            let logged = replayed.config.as_deref().and_then(ClusterConfig::parse);
-            configs.extend(logged.or_else(|| self.backup.config.clone()));
+            let logged_config = replayed.config.as_deref().and_then(ClusterConfig::parse);
+            configs.extend(logged_config.or_else(|| self.backup.config.clone()));
         }
         let config = ClusterConfig::merge(configs);
         Ok(Plan { parts, config, missing, scratch: Some(self.scratch) })
     }
 
-    fn shard(&self, id: &str, in_backup: Option<usize>) -> Shard {
+    fn open_shard(&self, id: &str, manifest_position: Option<usize>) -> Shard {
         let archive = Archive::new(Arc::new(RealDisk), self.archive, id);
-        let is_member = in_backup.is_some();
+        let is_member = manifest_position.is_some();
         Shard {
             id: id.to_owned(),
             archive,
-            in_backup,
+            manifest_position,
             is_member,
             needed_index: None,
             replayed: None,
         }
     }
 
-    /// Adds the other shards of the archive that can own slots at the target time. Returns whether there
-    /// were any.
+    /// Adds the other shards of the archive that can own slots at the target time. Returns whether
+    /// there were any.
     fn add_new_shards(&self, shards: &mut Vec<Shard>) -> CliResult<bool> {
         let manifest = &self.backup.manifest;
         let entries = fs::read_dir(self.archive)
             .map_err(|error| Failure::refused(format!("{}: {error}", self.archive.display())))?;
         let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
         let is_id = |name: &String| name.len() == 40 && name.bytes().all(|b| b.is_ascii_hexdigit());
-        let known = shards.len();
+        let known_count = shards.len();
         for id in names.filter(is_id).collect::<BTreeSet<_>>() {
-            let shard = self.shard(&id, None);
+            let shard = self.open_shard(&id, None);
             let files = shard.archive.watermarks();
             let is_foreign = files.iter().any(|file| file.cluster != manifest.cluster);
             let was_removed = shard.newest_watermark_ms().is_some_and(|time_ms| {
@@ -188,32 +192,37 @@ impl Recovery<'_> {
                 shards.push(Shard { is_member: !files.is_empty(), ..shard });
             }
         }
-        Ok(shards.len() > known)
+        Ok(shards.len() > known_count)
     }
 
-    /// One history for each shard. That of a shard which may belong to another cluster is left empty.
+    /// One history for each shard. That of a shard which may belong to another cluster is left
+    /// empty.
     fn histories(&self, shards: &mut [Shard]) -> CliResult<Vec<SlotHistory>> {
         let mut histories = Vec::new();
         for shard in &mut *shards {
             shard.read_watermarks(self.until_ms);
             let replayed = shard.replayed();
-            let base = shard.in_backup.map(|position| self.backup.histories[position].clone());
+            let base =
+                shard.manifest_position.map(|position| self.backup.histories[position].clone());
             let mut history = base.unwrap_or_else(|| SlotHistory::new(&[], 0));
             for Transition { index, time_ms, slot_states } in &replayed.transitions {
-                history.update(*index, *time_ms, slot_states).ok_or_else(|| self.incompatible())?;
+                history
+                    .update(*index, *time_ms, slot_states)
+                    .ok_or_else(|| self.incompatible_error())?;
             }
-            replayed.staged_later.iter().for_each(|attempt| history.stages_later(attempt));
+            replayed.staged_later.iter().for_each(|attempt| history.record_later_staging(attempt));
             history.index = replayed.index;
             history.is_complete = shard.needed_index.is_some_and(|needed| needed <= replayed.index)
                 || replayed.next_ms.is_some_and(|next_ms| !is_in_future(next_ms));
             histories.push(history);
         }
         // Archives of earlier releases have no watermarks that name the cluster.
-        while let Some(linked) = (0..shards.len()).find(|&one| {
+        while let Some(linked) = (0..shards.len()).find(|&candidate| {
             let is_linked = |other: usize| {
-                shards[other].is_member && histories[one].shares_migration_with(&histories[other])
+                shards[other].is_member
+                    && histories[candidate].shares_migration_with(&histories[other])
             };
-            !shards[one].is_member && (0..shards.len()).any(is_linked)
+            !shards[candidate].is_member && (0..shards.len()).any(is_linked)
         }) {
             shards[linked].is_member = true;
         }
@@ -224,8 +233,8 @@ impl Recovery<'_> {
         Ok(histories)
     }
 
-    /// Waits until running nodes have archived the target time. Returns whether any shard has become
-    /// worth replaying again.
+    /// Waits until running nodes have archived the target time. Returns whether any shard has
+    /// become worth replaying again.
     async fn wait_for_archive(
         &self,
         shards: &mut [Shard],
@@ -238,7 +247,7 @@ impl Recovery<'_> {
             let newest_ms = shard.newest_watermark_ms();
             let is_recent = |time_ms: u64| time_ms.abs_diff(local_time_ms()) < CLOCK_SKEW_MAX_MS;
             if !histories[position].is_complete
-                && shard.replayed().problem.is_none()
+                && shard.replayed().error.is_none()
                 && newest_ms.is_some_and(is_recent)
                 && !is_in_future(self.until_ms)
             {
@@ -258,8 +267,8 @@ impl Recovery<'_> {
                     (shard.replayed, has_grown) = (None, true);
                     return false;
                 }
-                let now_ms = shard.newest_watermark_ms();
-                if std::mem::replace(newest_ms, now_ms) != now_ms {
+                let latest_ms = shard.newest_watermark_ms();
+                if std::mem::replace(newest_ms, latest_ms) != latest_ms {
                     *changed_at = Instant::now();
                 }
                 changed_at.elapsed() < WATERMARK_TIMEOUT
@@ -269,7 +278,7 @@ impl Recovery<'_> {
     }
 
     /// Names the uncovered slots, and the problem of each shard that is known to have had some.
-    fn explain(
+    fn explain_uncovered(
         &self,
         uncovered: &[SlotRange],
         shards: &[Shard],
@@ -279,9 +288,15 @@ impl Recovery<'_> {
         let mut reasons = Vec::new();
         for (shard, history) in shards.iter().zip(histories) {
             let replayed = shard.replayed();
-            let is_new_and_broken = shard.in_backup.is_none() && replayed.problem.is_some();
-            if !history.is_complete && (is_new_and_broken || slots().any(|it| history.holds(it))) {
-                reasons.push(format!("{}: {}", shard.archive.dir().display(), shard.problem()));
+            let is_new_and_broken = shard.manifest_position.is_none() && replayed.error.is_some();
+            if !history.is_complete
+                && (is_new_and_broken || slots().any(|slot| history.holds(slot)))
+            {
+                reasons.push(format!(
+                    "{}: {}",
+                    shard.archive.dir().display(),
+                    shard.incomplete_reason()
+                ));
             }
         }
         if reasons.is_empty() {
@@ -307,14 +322,14 @@ impl Recovery<'_> {
         Ok(replayed.file)
     }
 
-    async fn replay(&self, shard: &Shard, last_index: Option<u64>) -> CliResult<Replayed> {
-        let file = &self.backup.manifest.shards[shard.in_backup.unwrap_or(0)].file;
+    async fn replay(&self, shard: &Shard, last_index: Option<u64>) -> CliResult<ReplayReport> {
+        let file = &self.backup.manifest.shards[shard.manifest_position.unwrap_or(0)].file;
         let run = Command::new(&self.program)
             .arg("--replay")
             .args([&self.backup.dir.join(file), self.archive])
             .arg(self.until_ms.to_string())
             .arg(self.scratch.path().join(&shard.id))
-            .args(shard.in_backup.is_none().then(|| format!("shard={}", shard.id)))
+            .args(shard.manifest_position.is_none().then(|| format!("shard={}", shard.id)))
             .args(last_index.map(|index| format!("index={index}")))
             .stdin(Stdio::null())
             .kill_on_drop(true)
@@ -332,10 +347,10 @@ impl Recovery<'_> {
                 },
             ));
         }
-        serde_json::from_slice(&output.stdout).map_err(|_| self.incompatible())
+        serde_json::from_slice(&output.stdout).map_err(|_| self.incompatible_error())
     }
 
-    fn incompatible(&self) -> Failure {
+    fn incompatible_error(&self) -> Failure {
         let program = self.program.display();
         Failure::refused(format!("{program} is not of the same release as cluster-cli"))
     }
@@ -346,7 +361,7 @@ fn is_in_future(time_ms: u64) -> bool {
 }
 
 impl Shard {
-    fn replayed(&self) -> &Replayed {
+    fn replayed(&self) -> &ReplayReport {
         self.replayed.as_ref().expect("shards are replayed before they are evaluated")
     }
 
@@ -364,9 +379,9 @@ impl Shard {
     }
 
     /// Why the shard is not complete.
-    fn problem(&self) -> String {
-        let Replayed { index, time_ms, next_ms, problem, .. } = self.replayed();
-        if let Some(error) = problem {
+    fn incomplete_reason(&self) -> String {
+        let ReplayReport { index, time_ms, next_ms, error, .. } = self.replayed();
+        if let Some(error) = error {
             return error.clone();
         }
         if let Some(next_ms) = next_ms {

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use quoris_topology::{
-    Address as Place, ClusterId, NodeId, Plan, PlanError, PlanOptions, PlanWarning, Secret, ShardId,
+    Address as TopologyAddress, ClusterId, NodeId, Plan, PlanError, PlanOptions, PlanWarning,
+    Secret, ShardId,
 };
 use rand::{TryRngCore, rngs::OsRng};
 
@@ -20,7 +21,7 @@ use crate::{
 pub struct Candidate {
     pub id: NodeId,
     /// The address at which clients and peers reach the node.
-    pub address: Place,
+    pub address: TopologyAddress,
 }
 
 /// Divides the nodes into shards of one leader and `replicas` followers.
@@ -40,7 +41,7 @@ pub fn build(candidates: &[Candidate], replicas: usize) -> CliResult<Plan> {
         cluster_id: ClusterId::new(random_bytes()?),
         secret: Some(Secret::from_random(random_bytes()?)),
         replicas_per_shard: replicas,
-        shard_id: &mut || shard_ids.next().expect("there are at most as many shards as nodes"),
+        new_shard_id: &mut || shard_ids.next().expect("there are at most as many shards as nodes"),
     };
     Plan::new(nodes.collect(), options).map_err(|error| Failure::refused(error_with_hint(&error)))
 }
@@ -72,7 +73,7 @@ pub fn describe(plan: &Plan) -> String {
 
 /// Returns the plan's warnings, deduplicated.
 pub fn warnings(plan: &Plan) -> BTreeSet<String> {
-    let warnings = plan.validate().expect("the planner checked it");
+    let warnings = plan.validate().expect("the planner validated the plan");
     let text = |warning: PlanWarning| match warning {
         PlanWarning::HostHoldsMajority { host, .. } => {
             format!(
@@ -110,7 +111,7 @@ mod tests {
     fn candidates(count: u8) -> Vec<Candidate> {
         let candidate = |number: u8| Candidate {
             id: NodeId::new([number; 20]),
-            address: Place {
+            address: TopologyAddress {
                 host: "127.0.0.1".into(),
                 hostname: None,
                 port: 7000 + u16::from(number),
@@ -132,11 +133,12 @@ mod tests {
 
     #[test]
     fn no_two_plans_share_a_secret_or_an_id() {
-        let [one, other] = [(); 2].map(|()| build(&candidates(3), 2).expect("three nodes suffice"));
-        assert_ne!(one.cluster_id, other.cluster_id);
-        assert_ne!(one.secret, other.secret);
-        assert_ne!(one.shards[0].id, other.shards[0].id);
-        assert_eq!(one.secret.expect("it has one").0.len(), 64);
+        let [first, second] =
+            [(); 2].map(|()| build(&candidates(3), 2).expect("three nodes suffice"));
+        assert_ne!(first.cluster_id, second.cluster_id);
+        assert_ne!(first.secret, second.secret);
+        assert_ne!(first.shards[0].id, second.shards[0].id);
+        assert_eq!(first.secret.expect("the plan has a secret").0.len(), 64);
     }
 
     #[test]

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use crate::failure::{CliResult, Failure};
 
-/// Returns `named` or, by default, the `quoris-node` next to this executable.
-pub fn node_binary(named: Option<&Path>) -> CliResult<PathBuf> {
-    let program = match named {
+/// Returns `explicit` or, by default, the `quoris-node` next to this executable.
+pub fn node_binary(explicit: Option<&Path>) -> CliResult<PathBuf> {
+    let program = match explicit {
         Some(program) => program.to_owned(),
         None => std::env::current_exe().unwrap_or_default().with_file_name("quoris-node"),
     };

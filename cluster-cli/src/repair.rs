@@ -33,48 +33,50 @@ use crate::{
 pub async fn run(args: &Repair) -> CliResult {
     let password = args.access.password.as_deref();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let data = open(&disk, &args.dir)?;
+    let data_dir = open_data_dir(&disk, &args.dir)?;
     if args.accept_loss {
-        return accept_loss(&*disk, &data, args);
+        return accept_loss(&*disk, &data_dir, args);
     }
     let status = diagnostics::collect(&args.node, password).await?;
-    let is_mine = |shard: &&Shard| shard.members.iter().any(|it| it.id == data.node_id());
-    let shard = status.view.shards.iter().find(is_mine).ok_or_else(|| {
-        let (id, dir) = (data.node_id(), args.dir.display());
+    let contains_node =
+        |shard: &&Shard| shard.members.iter().any(|member| member.id == data_dir.node_id());
+    let shard = status.view.shards.iter().find(contains_node).ok_or_else(|| {
+        let (id, dir) = (data_dir.node_id(), args.dir.display());
         Failure::refused(format!("{dir}: node {id} is not a member of this cluster"))
     })?;
     confirm_leader(shard, password).await?;
     let mut progress = Progress::new(args.output.json);
     progress.step("taking a snapshot");
     let mut snapshot = take_snapshot(&status, shard, password).await?;
-    let failed = |error: &dyn std::fmt::Display| Failure::unfinished(error.to_string());
-    let snapshots = Snapshots::open(Arc::clone(&disk), &data.snapshots(), &snapshot.file.shard);
-    let snapshots = snapshots.map_err(|error| failed(&error))?;
+    let to_failure = |error: &dyn std::fmt::Display| Failure::unfinished(error.to_string());
+    let snapshots = Snapshots::open(Arc::clone(&disk), &data_dir.snapshots(), &snapshot.file.shard);
+    let snapshots = snapshots.map_err(|error| to_failure(&error))?;
     let checksum = u64::from_str_radix(&snapshot.file.crc64, 16).unwrap_or_default();
-    let mut copy = snapshots.receive(checksum).map_err(|error| failed(&error))?;
-    let write = |at, chunk: &[u8]| copy.write(at, chunk).map_err(|error| failed(&error));
+    let mut download = snapshots.receive(checksum).map_err(|error| to_failure(&error))?;
+    let write =
+        |offset, chunk: &[u8]| download.write(offset, chunk).map_err(|error| to_failure(&error));
     snapshot.fetch(write, "downloading the snapshot", &mut progress).await?;
-    let file = copy.finish(checksum).map_err(|error| failed(&error))?;
-    while let Some(newest) = snapshots.latest().map_err(|error| failed(&error))?
+    let file = download.finish(checksum).map_err(|error| to_failure(&error))?;
+    while let Some(newest) = snapshots.latest().map_err(|error| to_failure(&error))?
         && newest.meta().term < file.meta().term
     {
-        snapshots.quarantine(&newest).map_err(|error| failed(&error))?;
+        snapshots.quarantine(&newest).map_err(|error| to_failure(&error))?;
     }
     progress.step("reading the log");
-    let aside = move_bad_log_aside(&disk, &data.aof(), file.meta())?;
+    let old_log = move_bad_log_aside(&disk, &data_dir.aof(), file.meta())?;
     progress.finish();
     let (path, from) = (file.path().display(), &snapshot.file.node);
     if args.output.json {
         print_line(
-            json!({ "snapshot": file.path(), "from": from, "index": snapshot.file.index, "log_aside": aside }),
+            json!({ "snapshot": file.path(), "from": from, "index": snapshot.file.index, "log_aside": old_log }),
         );
         return Ok(());
     }
     print_line(format_args!("{path}: {} from {from}", format_bytes(file.file_bytes())));
-    if let Some(aside) = aside {
-        let aside = aside.display();
+    if let Some(old_log) = old_log {
+        let old_log = old_log.display();
         print_line(format_args!(
-            "{aside}: the old log, which was damaged or had diverged from the shard's; writes that \
+            "{old_log}: the old log, which was damaged or had diverged from the shard's; writes that \
              the shard has lost can be listed with `cluster-cli log print`"
         ));
     }
@@ -83,8 +85,8 @@ pub async fn run(args: &Repair) -> CliResult {
 }
 
 /// Marks both groups so that the next start skips recovery.
-fn accept_loss(disk: &dyn Disk, data: &DataDir, args: &Repair) -> CliResult {
-    for path in data.watermarks() {
+fn accept_loss(disk: &dyn Disk, data_dir: &DataDir, args: &Repair) -> CliResult {
+    for path in data_dir.watermarks() {
         let marked = GroupWatermark::open(disk, &path).and_then(|watermark| {
             watermark.update(|marks| marks.accepts_loss = true);
             watermark.sync(|_| Ok(()))
@@ -103,7 +105,7 @@ fn accept_loss(disk: &dyn Disk, data: &DataDir, args: &Repair) -> CliResult {
 
 /// Opens and locks the data directory, which guarantees that the node is not running and cannot
 /// start.
-fn open(disk: &Arc<dyn Disk>, dir: &Path) -> CliResult<DataDir> {
+fn open_data_dir(disk: &Arc<dyn Disk>, dir: &Path) -> CliResult<DataDir> {
     if !dir.join("node.id").is_file() {
         let dir = dir.display();
         return Err(Failure::refused(format!("{dir}: not the data directory of a node")));
@@ -129,14 +131,18 @@ fn move_bad_log_aside(
 ) -> CliResult<Option<PathBuf>> {
     let SnapshotMeta { index, term, .. } = *snapshot;
     match Log::open(Arc::clone(disk), aof, LogOptions::default()) {
-        Ok(log) if log.last().is_none_or(|(end, of_term)| end < index || of_term >= term) => {
+        Ok(log)
+            if log
+                .last()
+                .is_none_or(|(last_index, last_term)| last_index < index || last_term >= term) =>
+        {
             Ok(None)
         }
         Ok(_) | Err(LogError::Corrupt { .. } | LogError::Segment { .. }) => {
-            let aside = aof.with_extension(format!("damaged-{index}"));
-            let renamed = fs::rename(aof, &aside);
+            let old_log = aof.with_extension(format!("damaged-{index}"));
+            let renamed = fs::rename(aof, &old_log);
             renamed.map_err(|error| Failure::unfinished(format!("{}: {error}", aof.display())))?;
-            Ok(Some(aside))
+            Ok(Some(old_log))
         }
         Err(error) => Err(Failure::unfinished(error.to_string())),
     }

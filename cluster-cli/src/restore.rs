@@ -105,12 +105,12 @@ async fn plan(args: &Restore, progress: &mut Progress) -> CliResult<Plan> {
         progress.step(format!("verifying {}", args.from.display()));
         return Plan::from_file(&args.from);
     }
-    let mut now = 0;
+    let mut time_ms = 0;
     if args.point.until.is_some() {
         let password = args.access.password.as_deref();
-        now = now_ms(&mut Connection::open(&args.node, password).await?).await?;
+        time_ms = now_ms(&mut Connection::open(&args.node, password).await?).await?;
     }
-    pitr::plan(&VerifiedBackup::open(&args.from, progress)?, &args.point, now, progress).await
+    pitr::plan(&VerifiedBackup::open(&args.from, progress)?, &args.point, time_ms, progress).await
 }
 
 /// Refuses a target with too few databases.
@@ -169,8 +169,8 @@ async fn load_parts(
     for part in parts {
         let name = part.path.display().to_string();
         let len = part.path.metadata().map_or(0, |metadata| metadata.len());
-        let functions = newest.is_some_and(|newest| std::ptr::eq(newest, part));
-        let filter = Filter::new(selection, &part.slots, functions, &origins);
+        let loads_functions = newest.is_some_and(|newest| std::ptr::eq(newest, part));
+        let filter = Filter::new(selection, &part.slots, loads_functions, &origins);
         let mut attempts = 0;
         keys += loop {
             attempts += 1;
@@ -194,10 +194,10 @@ type Origins = RefCell<BTreeMap<DbKey, DbKey>>;
 
 /// The part of a file that is restored.
 struct Filter<'a> {
-    wanted: &'a Selection,
+    selection: &'a Selection,
     /// Indexed by slot.
     slots: Vec<bool>,
-    functions: bool,
+    loads_functions: bool,
     origins: &'a Origins,
 }
 
@@ -205,19 +205,19 @@ impl<'a> Filter<'a> {
     fn new(
         selection: &'a Selection,
         ranges: &[SlotRange],
-        functions: bool,
+        loads_functions: bool,
         origins: &'a Origins,
     ) -> Self {
         let mut slots = vec![false; SLOT_COUNT];
         for (first, last) in ranges {
             slots[usize::from(*first)..=usize::from(*last)].fill(true);
         }
-        Filter { wanted: selection, slots, functions, origins }
+        Filter { selection, slots, loads_functions, origins }
     }
 
     /// Fails if another source key has already been restored under the name `target`.
     fn check_collision(&self, source: (u16, &[u8]), target: &DbKey) -> CliResult {
-        if self.wanted.is_identity() || self.wanted.origins(target.0, &target.1).len() < 2 {
+        if self.selection.is_identity() || self.selection.origins(target.0, &target.1).len() < 2 {
             return Ok(());
         }
         let source = (source.0, source.1.to_vec());
@@ -234,7 +234,7 @@ impl<'a> Filter<'a> {
     }
 
     fn target(&self, db: u16, key: &[u8]) -> Option<(u16, Vec<u8>)> {
-        self.wanted.target(db, key).filter(|_| self.slots[Slot::of_key(key).index()])
+        self.selection.target(db, key).filter(|_| self.slots[Slot::of_key(key).index()])
     }
 }
 
@@ -251,8 +251,8 @@ pub fn check_target(status: &ClusterStatus, may_replace: bool, yes: bool) -> Cli
     if let Some(finding) = quoris_diagnostics::findings::shard_time_ahead(status) {
         return Err(Failure::refused(format!("{}. {}", finding.text, finding.explanation)));
     }
-    let most = status.reports().map(|report| report.key_count).max().unwrap_or(0);
-    if most == 0 {
+    let key_count_max = status.reports().map(|report| report.key_count).max().unwrap_or(0);
+    if key_count_max == 0 {
         return Ok(());
     }
     if !may_replace {
@@ -286,76 +286,76 @@ async fn load_filtered(
     target: &mut Writer,
     progress: &mut Progress,
 ) -> CliResult<u64> {
-    let unreadable = |error| Failure::unfinished(format!("{}: {error}", path.display()));
-    let mut file = File::open(path).map_err(unreadable)?;
-    let (mut read, mut keys, mut db, mut ended) = (0, 0, 0, false);
+    let read_error = |error| Failure::unfinished(format!("{}: {error}", path.display()));
+    let mut file = File::open(path).map_err(read_error)?;
+    let (mut bytes_read, mut keys, mut db, mut at_eof) = (0, 0, 0, false);
     let mut chunk = vec![0; CHUNK_BYTES];
-    let (mut pending, mut protections, started_at) = (Vec::new(), Vec::new(), Instant::now());
-    while !ended {
-        let got = file.read(&mut chunk).map_err(unreadable)?;
-        ended = got == 0;
+    let (mut pending, mut bless_requests, started_at) = (Vec::new(), Vec::new(), Instant::now());
+    while !at_eof {
+        let chunk_len = file.read(&mut chunk).map_err(read_error)?;
+        at_eof = chunk_len == 0;
         let mut request = Vec::new();
-        let words = [&b"CLUSTER"[..], b"UNPACK", &chunk[..got]];
-        encode_command(&mut request, words.into_iter());
+        let args = [&b"CLUSTER"[..], b"UNPACK", &chunk[..chunk_len]];
+        encode_command(&mut request, args.into_iter());
         // Unpack the next chunk while the previous commands are delivered.
         let (reply, delivered) =
             tokio::join!(unpacker.pipeline(&request, 1, BATCH_TIMEOUT), target.deliver(pending));
         delivered?;
-        target.deliver(std::mem::take(&mut protections)).await?;
+        target.deliver(std::mem::take(&mut bless_requests)).await?;
         let reply = reply?.pop().expect("one request was sent");
         if let Some(text) = reply.as_error() {
             return Err(Failure::refused(format!("{name}: {text}")));
         }
-        pending = build_requests(&reply, &mut db, filter, &mut protections, target).await?;
+        pending = build_requests(&reply, &mut db, filter, &mut bless_requests, target).await?;
         keys += pending.len() as u64;
-        read += got as u64;
-        let rate = format_bytes((read as f64 / started_at.elapsed().as_secs_f64()) as u64);
+        bytes_read += chunk_len as u64;
+        let rate = format_bytes((bytes_read as f64 / started_at.elapsed().as_secs_f64()) as u64);
         let text = format!(
             "{name}: {}, {} of {}, {rate}/s",
             pluralize(keys, "key"),
-            format_bytes(read),
+            format_bytes(bytes_read),
             format_bytes(len)
         );
-        progress.set_fraction(read as f64 / len as f64, text);
+        progress.set_fraction(bytes_read as f64 / len as f64, text);
     }
     target.deliver(pending).await?;
-    target.deliver(protections).await?;
+    target.deliver(bless_requests).await?;
     Ok(keys)
 }
 
 /// Loads function libraries directly, because any leader accepts them for all shards, and returns
-/// the requests that create keys. `protections` receives the `BLESS` requests, which must be sent
-/// after those.
+/// the requests that create keys. `bless_requests` receives the `BLESS` requests, which must be
+/// sent after those.
 async fn build_requests(
     unpacked: &Reply,
     db: &mut u16,
     filter: &Filter<'_>,
-    protections: &mut Vec<Request>,
+    bless_requests: &mut Vec<Request>,
     target: &mut Writer,
 ) -> CliResult<Vec<Request>> {
     let mut requests = Vec::new();
     for request in unpacked.items() {
-        let words: Vec<&[u8]> = request.items().iter().filter_map(Reply::as_bytes).collect();
-        match words[..] {
+        let args: Vec<&[u8]> = request.items().iter().filter_map(Reply::as_bytes).collect();
+        match args[..] {
             [b"SELECT", number] => {
-                let number = std::str::from_utf8(number).ok().and_then(|it| it.parse().ok());
+                let number = std::str::from_utf8(number).ok().and_then(|text| text.parse().ok());
                 *db = number.unwrap_or(0);
             }
             [b"RESTORE", key, ..] => {
                 let Some(renamed) = filter.target(*db, key) else { continue };
                 filter.check_collision((*db, key), &renamed)?;
                 let (db, key) = renamed;
-                let words = [&words[..1], &[&key], &words[2..]].concat();
-                requests.push(Request::for_key(&key, db, &words));
+                let args = [&args[..1], &[&key], &args[2..]].concat();
+                requests.push(Request::for_key(&key, db, &args));
             }
             [b"BLESS", verb, key, flag] => {
                 let key = filter.target(*db, key).filter(|_| target.is_quoris());
                 let Some((db, key)) = key else { continue };
                 let request = Request::for_key(&key, db, &[b"BLESS", verb, &key, flag]);
-                protections.push(request.unless_expired());
+                bless_requests.push(request.tolerate_missing_key());
             }
-            [b"FUNCTION", ..] if !filter.functions => {}
-            _ => drop(target.deliver(vec![Request::keyless(0, &words)]).await?),
+            [b"FUNCTION", ..] if !filter.loads_functions => {}
+            _ => drop(target.deliver(vec![Request::keyless(0, &args)]).await?),
         }
     }
     Ok(requests)

@@ -13,8 +13,8 @@ use tempfile::TempDir;
 use crate::{
     cluster_config::ClusterConfig,
     failure::{CliResult, Failure},
-    manifest::{CONFIG_NAME, Manifest, ShardFile, checksum_error, crc64_hex, verify},
-    ownership::{SlotHistory, Source, best_effort, resolve},
+    manifest::{CONFIG_NAME, Manifest, ShardFile, checksum_error, crc64_hex, verify_checksum},
+    ownership::{SlotHistory, Source, best_effort_source, resolve_sources},
     progress::Progress,
     view::{SLOT_COUNT, SlotRange, format_slots, to_ranges},
 };
@@ -46,7 +46,7 @@ pub struct Plan {
 impl Plan {
     /// The plan for a single RDB file of any server.
     pub fn from_file(path: &Path) -> CliResult<Plan> {
-        verify(path)?;
+        verify_checksum(path)?;
         let snapshot = SnapshotFile::open(&RealDisk, path);
         let preamble = snapshot.and_then(|file| file.preamble()).unwrap_or_default();
         let slots = vec![(0, SLOT_COUNT as u16 - 1)];
@@ -78,7 +78,7 @@ impl VerifiedBackup {
         for shard in &manifest.shards {
             let path = dir.join(&shard.file);
             progress.step(format!("verifying {}", path.display()));
-            let (len, crc64) = verify(&path)?;
+            let (len, crc64) = verify_checksum(&path)?;
             if len != shard.bytes || format!("{crc64:016x}") != shard.crc64 || crc64 == 0 {
                 return Err(checksum_error(&path));
             }
@@ -99,7 +99,7 @@ impl VerifiedBackup {
 
     /// The plan that restores the backup as it is.
     pub fn plan(&self) -> Plan {
-        let mut sources = resolve(&self.histories);
+        let mut sources = resolve_sources(&self.histories);
         let uncovered = fill_uncovered(&mut sources, &self.histories);
         let part = |(position, shard): (usize, &ShardFile)| Part {
             path: self.dir.join(&shard.file),
@@ -131,11 +131,12 @@ pub fn inspect(dir: &Path, shard: &ShardFile) -> CliResult<(SlotHistory, Preambl
     Ok((history, preamble))
 }
 
-/// Returns the slots without a source, and gives them the best copy there is, for `--allow-partial`.
+/// Returns the slots without a source, and gives them the best copy there is, for
+/// `--allow-partial`.
 pub fn fill_uncovered(sources: &mut [Option<Source>], histories: &[SlotHistory]) -> Vec<SlotRange> {
     let uncovered: Vec<usize> = (0..SLOT_COUNT).filter(|slot| sources[*slot].is_none()).collect();
     for slot in &uncovered {
-        sources[*slot] = best_effort(histories, *slot);
+        sources[*slot] = best_effort_source(histories, *slot);
     }
     to_ranges(uncovered.into_iter().map(|slot| slot as u16))
 }

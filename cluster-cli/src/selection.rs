@@ -12,10 +12,10 @@ pub type DbKey = (u16, Vec<u8>);
 pub struct Selection {
     /// Include only keys that match this glob-style pattern, as in KEYS (repeatable)
     #[arg(long = "match", value_name = "PATTERN")]
-    wanted: Vec<String>,
+    included: Vec<String>,
     /// Skip keys that match this glob-style pattern (repeatable)
     #[arg(long = "exclude", value_name = "PATTERN")]
-    unwanted: Vec<String>,
+    excluded: Vec<String>,
     /// Replace the key prefix OLD with NEW (repeatable; the first match applies)
     #[arg(long = "rename", value_name = "OLD=NEW", value_parser = parse_mapping)]
     renamed: Vec<(String, String)>,
@@ -39,7 +39,7 @@ fn parse_db_mapping(text: &str) -> Result<(u16, u16), String> {
 impl Selection {
     /// Whether some keys may be left out.
     pub fn is_partial(&self) -> bool {
-        !self.wanted.is_empty() || !self.unwanted.is_empty()
+        !self.included.is_empty() || !self.excluded.is_empty()
     }
 
     /// Whether every key is copied, under its own name.
@@ -49,10 +49,11 @@ impl Selection {
 
     /// Maps a source key to its database and name in the target, or `None` if it is filtered out.
     pub fn target(&self, db: u16, key: &[u8]) -> Option<DbKey> {
-        let fits = |patterns: &[String]| {
+        let matches_any = |patterns: &[String]| {
             patterns.iter().any(|pattern| matches(pattern.as_bytes(), key, Case::Sensitive))
         };
-        if fits(&self.unwanted) || !(self.wanted.is_empty() || fits(&self.wanted)) {
+        if matches_any(&self.excluded) || !(self.included.is_empty() || matches_any(&self.included))
+        {
             return None;
         }
         let renamed = self.renamed.iter().find_map(|(old, new)| {
@@ -73,8 +74,8 @@ impl Selection {
         });
         let names: Vec<Vec<u8>> = renamed.chain([key.to_vec()]).collect();
         let all = databases.iter().flat_map(|db| names.iter().map(|name| (*db, name.clone())));
-        let here = (db, key.to_vec());
-        all.filter(|(db, name)| self.target(*db, name).as_ref() == Some(&here)).collect()
+        let target_key = (db, key.to_vec());
+        all.filter(|(db, name)| self.target(*db, name).as_ref() == Some(&target_key)).collect()
     }
 
     /// Maps a source database to its target database.
@@ -90,17 +91,17 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         selection: Selection,
     }
 
-    fn parse(words: &[&str]) -> Result<Selection, clap::Error> {
-        let line = Line::try_parse_from([&["copy"], words].concat());
+    fn parse(args: &[&str]) -> Result<Selection, clap::Error> {
+        let line = TestCli::try_parse_from([&["copy"], args].concat());
         line.map(|line| line.selection)
     }
 
-    fn named(db: u16, key: &str) -> DbKey {
+    fn db_key(db: u16, key: &str) -> DbKey {
         (db, key.into())
     }
 
@@ -108,35 +109,38 @@ mod tests {
     fn default_selection_is_identity() {
         let all = parse(&[]).unwrap();
         assert!(!all.is_partial());
-        assert_eq!(all.target(3, b"a"), Some(named(3, "a")));
-        assert_eq!(all.origins(3, b"a"), [named(3, "a")]);
+        assert_eq!(all.target(3, b"a"), Some(db_key(3, "a")));
+        assert_eq!(all.origins(3, b"a"), [db_key(3, "a")]);
     }
 
     #[test]
     fn patterns_filter_and_prefixes_rename() {
-        let words = ["--match", "user:*", "--match", "cart:*", "--exclude", "*:tmp"];
+        let args = ["--match", "user:*", "--match", "cart:*", "--exclude", "*:tmp"];
         let renaming = ["--rename", "user:=shop:user:", "--database", "1=0"];
-        let some = parse(&[&words[..], &renaming].concat()).unwrap();
-        assert!(some.is_partial());
+        let selection = parse(&[&args[..], &renaming].concat()).unwrap();
+        assert!(selection.is_partial());
         for (db, key, expected) in [
-            (0, "user:1", Some(named(0, "shop:user:1"))),
-            (1, "cart:1", Some(named(0, "cart:1"))),
-            (2, "cart:1", Some(named(2, "cart:1"))),
+            (0, "user:1", Some(db_key(0, "shop:user:1"))),
+            (1, "cart:1", Some(db_key(0, "cart:1"))),
+            (2, "cart:1", Some(db_key(2, "cart:1"))),
             (0, "cart:tmp", None),
             (0, "other", None),
         ] {
-            assert_eq!(some.target(db, key.as_bytes()), expected, "{key}");
+            assert_eq!(selection.target(db, key.as_bytes()), expected, "{key}");
         }
-        assert_eq!(some.origins(0, b"shop:user:1"), [named(1, "user:1"), named(0, "user:1")]);
-        assert_eq!(some.origins(0, b"user:1"), [], "it would have been renamed");
-        assert_eq!(some.origins(1, b"cart:1"), [], "nothing comes into that database");
-        assert_eq!(some.origins(0, b"unrelated"), []);
+        assert_eq!(
+            selection.origins(0, b"shop:user:1"),
+            [db_key(1, "user:1"), db_key(0, "user:1")]
+        );
+        assert_eq!(selection.origins(0, b"user:1"), [], "the key would have been renamed");
+        assert_eq!(selection.origins(1, b"cart:1"), [], "no database is mapped to database 1");
+        assert_eq!(selection.origins(0, b"unrelated"), []);
     }
 
     #[test]
     fn malformed_mapping_is_rejected() {
-        for words in [["--rename", "user:"], ["--database", "1"], ["--database", "1=x"]] {
-            assert!(parse(&words).is_err(), "{words:?}");
+        for args in [["--rename", "user:"], ["--database", "1"], ["--database", "1=x"]] {
+            assert!(parse(&args).is_err(), "{args:?}");
         }
     }
 }

@@ -76,20 +76,20 @@ pub fn summary_line(status: &ClusterStatus, findings: &[Finding]) -> String {
 fn shard_rows(index: usize, shard: &Shard, status: &ClusterStatus) -> Vec<Vec<String>> {
     let mut members: Vec<_> = shard.members.iter().collect();
     members.sort_by_key(|member| member.role);
-    let row = |(place_in_shard, answer): (usize, &MemberStatus)| {
-        let is_first = place_in_shard == 0;
+    let row = |(position, node): (usize, &MemberStatus)| {
+        let is_first = position == 0;
         let name = if is_first { shard_letter(index).to_string() } else { String::new() };
         let slots = if is_first { slots_of(shard) } else { String::new() };
-        let member = &answer.member;
+        let member = &node.member;
         let role = match member.role {
             Role::Leader => "leader",
             Role::Follower => "follower",
         };
         let lag = status.lag(member).map_or_else(String::new, format_count);
         let mut row = vec![name, slots, member.address.to_string(), role.into()];
-        row.extend(match &answer.report {
+        row.extend(match &node.report {
             Ok(report) => [
-                health_label(answer, status).into(),
+                health_label(node, status).into(),
                 lag,
                 format_count(report.key_count),
                 format_bytes(report.memory_bytes),
@@ -120,7 +120,7 @@ mod tests {
         let mut view = healthy_view();
         view.shards[1].members[2].id = "silent".into();
         let mut status = status_from_view(view);
-        let slow = status.nodes[1].report.as_mut().expect("it answered");
+        let slow = status.nodes[1].report.as_mut().expect("the node responded");
         slow.view.shards[0].members[1].offset = 7;
         let expected = "\
 degraded: 2 shards, 6 nodes, 3,000 keys, epoch 3

@@ -45,8 +45,8 @@ static SETTINGS: OnceLock<TlsSettings> = OnceLock::new();
 
 struct TlsSettings {
     connector: TlsConnector,
-    name: Option<ServerName<'static>>,
-    only: Option<Side>,
+    server_name: Option<ServerName<'static>>,
+    only_side: Option<Side>,
 }
 
 /// Applies the command-line options. Must be called once, before the first connection.
@@ -64,9 +64,10 @@ pub fn init(args: &TlsOptions) -> CliResult {
     let config = config.dangerous().with_custom_certificate_verifier(verifier);
     let config = match (&args.cert, &args.key) {
         (Some(cert), Some(key)) => {
-            let secret = PrivateKeyDer::from_pem_slice(&read(key)?);
-            let secret = secret.map_err(|_| file_error(key, "no PEM private key found"))?;
-            let config = config.with_client_auth_cert(certificates(cert)?, secret);
+            let private_key = PrivateKeyDer::from_pem_slice(&read(key)?);
+            let private_key =
+                private_key.map_err(|_| file_error(key, "no PEM private key found"))?;
+            let config = config.with_client_auth_cert(read_certificates(cert)?, private_key);
             config.map_err(|error| file_error(key, &error.to_string()))?
         }
         _ => config.with_no_client_auth(),
@@ -77,8 +78,8 @@ pub fn init(args: &TlsOptions) -> CliResult {
     });
     let settings = TlsSettings {
         connector: TlsConnector::from(Arc::new(config)),
-        name: name.transpose()?,
-        only: args.only,
+        server_name: name.transpose()?,
+        only_side: args.only,
     };
     assert!(SETTINGS.set(settings).is_ok(), "TLS is initialized once");
     Ok(())
@@ -91,15 +92,16 @@ pub fn is_on() -> bool {
 
 /// Whether connections to the given side use TLS.
 pub fn is_on_for(side: Side) -> bool {
-    SETTINGS.get().is_some_and(|settings| settings.only.is_none_or(|only| only == side))
+    SETTINGS.get().is_some_and(|settings| settings.only_side.is_none_or(|only| only == side))
 }
 
 /// Performs the TLS handshake with `host`, or returns the plain stream if TLS is off for `side`.
-pub async fn secure(stream: TcpStream, host: &str, side: Side) -> io::Result<Box<dyn Stream>> {
+pub async fn connect(stream: TcpStream, host: &str, side: Side) -> io::Result<Box<dyn Stream>> {
     let Some(settings) = SETTINGS.get().filter(|_| is_on_for(side)) else {
         return Ok(Box::new(stream));
     };
-    let name = settings.name.clone().map_or_else(|| ServerName::try_from(host.to_owned()), Ok);
+    let name =
+        settings.server_name.clone().map_or_else(|| ServerName::try_from(host.to_owned()), Ok);
     let name = name.map_err(io::Error::other)?;
     Ok(Box::new(settings.connector.connect(name, stream).await?))
 }
@@ -108,7 +110,7 @@ pub async fn secure(stream: TcpStream, host: &str, side: Side) -> io::Result<Box
 #[derive(Debug)]
 struct CertVerifier {
     /// `None` with `--insecure`.
-    trusted: Option<Arc<WebPkiServerVerifier>>,
+    inner: Option<Arc<WebPkiServerVerifier>>,
     /// Whether the certificate must match the server name.
     checks_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
@@ -119,7 +121,7 @@ fn build_verifier(args: &TlsOptions, provider: &Arc<CryptoProvider>) -> CliResul
     let checks_name = args.sni.is_some() || args.cacert.is_none() && args.cacertdir.is_none();
     let algorithms = provider.signature_verification_algorithms;
     if args.insecure {
-        return Ok(CertVerifier { trusted: None, checks_name, algorithms });
+        return Ok(CertVerifier { inner: None, checks_name, algorithms });
     }
     let mut files: Vec<PathBuf> = args.cacert.iter().cloned().collect();
     if let Some(dir) = &args.cacertdir {
@@ -132,25 +134,25 @@ fn build_verifier(args: &TlsOptions, provider: &Arc<CryptoProvider>) -> CliResul
     }
     let mut roots = RootCertStore::empty();
     for file in &files {
-        roots.add_parsable_certificates(certificates(file)?);
+        roots.add_parsable_certificates(read_certificates(file)?);
     }
-    let trusted =
+    let inner =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
-    let trusted = trusted.map_err(|error| file_error(&files[0], &error.to_string()))?;
-    Ok(CertVerifier { trusted: Some(trusted), checks_name, algorithms })
+    let inner = inner.map_err(|error| file_error(&files[0], &error.to_string()))?;
+    Ok(CertVerifier { inner: Some(inner), checks_name, algorithms })
 }
 
 impl ServerCertVerifier for CertVerifier {
     fn verify_server_cert(
         &self,
-        node: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(trusted) = &self.trusted else { return Ok(ServerCertVerified::assertion()) };
-        match trusted.verify_server_cert(node, intermediates, name, ocsp, now) {
+        let Some(inner) = &self.inner else { return Ok(ServerCertVerified::assertion()) };
+        match inner.verify_server_cert(end_entity, intermediates, name, ocsp, now) {
             // Nodes are usually addressed by IP. The name is checked last, so the chain is valid
             // here.
             Err(Error::InvalidCertificate(
@@ -163,19 +165,19 @@ impl ServerCertVerifier for CertVerifier {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        node: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, node, signature, &self.algorithms)
+        verify_tls12_signature(message, end_entity, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        node: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, node, signature, &self.algorithms)
+        verify_tls13_signature(message, end_entity, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -183,13 +185,13 @@ impl ServerCertVerifier for CertVerifier {
     }
 }
 
-fn certificates(path: &Path) -> CliResult<Vec<CertificateDer<'static>>> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
-    let found = found.map_err(|error| file_error(path, &error.to_string()))?;
-    if found.is_empty() {
+fn read_certificates(path: &Path) -> CliResult<Vec<CertificateDer<'static>>> {
+    let certs: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
+    let certs = certs.map_err(|error| file_error(path, &error.to_string()))?;
+    if certs.is_empty() {
         return Err(file_error(path, "no PEM certificate found"));
     }
-    Ok(found)
+    Ok(certs)
 }
 
 fn read(path: &Path) -> CliResult<Vec<u8>> {

@@ -2,9 +2,10 @@
 //!
 //! Requests that fail because of a leader change are resent, so they must be idempotent.
 //!
-//! A `RESTORE` with a large payload would exceed `proto-max-bulk-len` or `client-query-buffer-limit`. For
-//! a Quoris target, its payload is uploaded in chunks to a temporary hash in the same slot, and
-//! `RESTORE-CHUNKS` then replaces the key and deletes the hash atomically.
+//! A `RESTORE` with a large payload would exceed `proto-max-bulk-len` or
+//! `client-query-buffer-limit`. For a Quoris target, its payload is uploaded in chunks to a
+//! temporary hash in the same slot, and `RESTORE-CHUNKS` then replaces the key and deletes the hash
+//! atomically.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +35,7 @@ pub const BATCH_TIMEOUT: Duration = Duration::from_mins(2);
 const LEADERLESS_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Errors after which another try may succeed, by their prefixes.
-const TRANSIENT: [&str; 12] = [
+const TRANSIENT_ERROR_PREFIXES: [&str; 12] = [
     "MOVED",
     "ASK",
     "TRYAGAIN",
@@ -44,13 +45,14 @@ const TRANSIENT: [&str; 12] = [
     "READONLY",
     "BUSY ",
     "ERR outcome unknown",
-    // Until a new leader has heard which release the other nodes run.
+    // Until a new leader has learned which release the other nodes run.
     "ERR This form of the command is available once",
     "ERR it is not known whether",
     "ERR the outcome of the change of functions is unknown",
 ];
 
-/// Larger payloads are sent in chunks of this size. The request limits of a node are at least 1 MiB.
+/// Larger payloads are sent in chunks of this size. The request limits of a node are at least 1
+/// MiB.
 const CHUNK_BYTES: usize = 512 << 10;
 /// Requests are pipelined until they have this many bytes.
 const BATCH_BYTES: usize = 4 << 20;
@@ -68,7 +70,7 @@ pub struct Request {
     /// The arguments of a `RESTORE` with a large payload; `bytes` is empty then.
     large_restore: Vec<Vec<u8>>,
     /// An error that is returned as the reply instead of failing the delivery.
-    tolerated: Option<&'static str>,
+    tolerated_error: Option<&'static str>,
 }
 
 impl Request {
@@ -77,8 +79,8 @@ impl Request {
         let slot = Slot::of_key(key).number();
         match args {
             [b"RESTORE", _, _, payload, ..] if payload.len() > CHUNK_BYTES => {
-                let large_restore = args.iter().map(|word| word.to_vec()).collect();
-                Request { db, slot, bytes: Vec::new(), large_restore, tolerated: None }
+                let large_restore = args.iter().map(|arg| arg.to_vec()).collect();
+                Request { db, slot, bytes: Vec::new(), large_restore, tolerated_error: None }
             }
             _ => Request { slot, ..Request::keyless(db, args) },
         }
@@ -86,9 +88,9 @@ impl Request {
 
     /// Creates a request without a key, which any leader accepts.
     pub fn keyless(db: u16, args: &[&[u8]]) -> Request {
-        let mut bytes = Vec::with_capacity(args.iter().map(|word| word.len() + 16).sum());
+        let mut bytes = Vec::with_capacity(args.iter().map(|arg| arg.len() + 16).sum());
         encode_command(&mut bytes, args.iter().copied());
-        Request { db, slot: 0, bytes, large_restore: Vec::new(), tolerated: None }
+        Request { db, slot: 0, bytes, large_restore: Vec::new(), tolerated_error: None }
     }
 
     /// The command, its first argument and its database, for an error message.
@@ -96,28 +98,28 @@ impl Request {
         let request = Reply::parse(&self.bytes).ok().flatten().map(|(request, _)| request);
         let args = request.as_ref().and_then(Reply::as_slice).unwrap_or_default();
         let args = args.iter().take(2).filter_map(Reply::as_bytes);
-        let args: Vec<String> = args.map(|word| word.escape_ascii().to_string()).collect();
+        let args: Vec<String> = args.map(|arg| arg.escape_ascii().to_string()).collect();
         format!("{:.200} (database {})", args.join(" "), self.db)
     }
 
     /// Tolerates `ERR no such key`, for a key that may have expired.
-    pub fn unless_expired(self) -> Request {
-        Request { tolerated: Some("ERR no such key"), ..self }
+    pub fn tolerate_missing_key(self) -> Request {
+        Request { tolerated_error: Some("ERR no such key"), ..self }
     }
 }
 
 /// A pipelining, retrying writer to a cluster.
 pub struct Writer {
     seed: Endpoint,
-    login: Credentials,
+    credentials: Credentials,
     view: View,
-    links: BTreeMap<Endpoint, Link>,
+    links: BTreeMap<Endpoint, LeaderConnection>,
     /// Rotates the node that is asked first, so that one with a stale view cannot stall the writer.
     lookups: usize,
 }
 
 /// A connection to a leader, and the database that it has selected.
-struct Link {
+struct LeaderConnection {
     node: Connection,
     db: u16,
     /// The databases that the server is known to have.
@@ -129,36 +131,36 @@ type Indexed<T> = (usize, T);
 
 impl Writer {
     /// Creates a writer for the cluster of `seed`, with `view` as the initial topology.
-    pub fn new(seed: &Endpoint, login: Credentials, view: View) -> Writer {
-        Writer { seed: seed.clone(), login, view, links: BTreeMap::new(), lookups: 0 }
+    pub fn new(seed: &Endpoint, credentials: Credentials, view: View) -> Writer {
+        Writer { seed: seed.clone(), credentials, view, links: BTreeMap::new(), lookups: 0 }
     }
 
     /// Opens a separate connection to any reachable node.
     pub async fn connect(&self) -> CliResult<Connection> {
-        let mut outcome = self.connect_to(&self.seed).await;
+        let mut result = self.connect_to(&self.seed).await;
         for member in self.view.members() {
-            if outcome.is_err() {
-                outcome = self.connect_to(&member.endpoint()).await;
+            if result.is_err() {
+                result = self.connect_to(&member.endpoint()).await;
             }
         }
-        outcome
+        result
     }
 
     /// Opens a separate connection to one node.
     pub async fn connect_to(&self, node: &Endpoint) -> CliResult<Connection> {
-        Connection::open_as(node, &self.login).await
+        Connection::open_as(node, &self.credentials).await
     }
 
     /// Whether the target is a Quoris cluster, and not Redis or Valkey.
     pub fn is_quoris(&self) -> bool {
-        matches!(self.login.side, Side::Cluster)
+        matches!(self.credentials.side, Side::Cluster)
     }
 
     /// Collects the status of the target, which must be a Quoris cluster, through any reachable
     /// node.
     pub async fn cluster_status(&mut self) -> CliResult<ClusterStatus> {
         self.refresh_view().await;
-        diagnostics::collect(&self.connect().await?.endpoint(), self.login.password()).await
+        diagnostics::collect(&self.connect().await?.endpoint(), self.credentials.password()).await
     }
 
     /// Sends the requests to their leaders, retrying transient errors, and returns the replies in
@@ -206,7 +208,7 @@ impl Writer {
                     self.deliver_batch(batch).await?;
                 }
                 let args = [&[b"RESTORE-CHUNKS", key, ttl, &chunks_key], options].concat();
-                let last = Request { tolerated: Some(MISSING_CHUNKS), ..request(&args) };
+                let last = Request { tolerated_error: Some(MISSING_CHUNKS), ..request(&args) };
                 let reply = self.deliver_batch(vec![last]).await?.remove(0);
                 if reply.as_error().is_none() {
                     return Ok(reply);
@@ -233,19 +235,20 @@ impl Writer {
             for (index, request) in requests {
                 by_leader.entry(self.leader_of(request.slot)).or_default().push((index, request));
             }
-            let sent = by_leader.into_iter().map(|(address, batch)| {
+            let sends = by_leader.into_iter().map(|(address, batch)| {
                 let link = self.links.remove(&address);
-                send(address, link, batch, &self.login)
+                send(address, link, batch, &self.credentials)
             });
-            let (mut left, mut reason) = (Vec::new(), None);
-            for sent in join_all(sent).await {
-                let SendResult { address, link, done, to_retry: undone, problem } = sent?;
+            let (mut remaining, mut reason) = (Vec::new(), None);
+            for send_result in join_all(sends).await {
+                let SendResult { address, link, done, to_retry: unsent, error: send_error } =
+                    send_result?;
                 self.links.extend(link.map(|link| (address, link)));
                 done.into_iter().for_each(|(index, reply)| replies[index] = reply);
-                left.extend(undone);
-                reason = problem.or(reason);
+                remaining.extend(unsent);
+                reason = send_error.or(reason);
             }
-            requests = left;
+            requests = remaining;
             if let Some(reason) = reason {
                 if first_failure.get_or_insert_with(Instant::now).elapsed() >= LEADERLESS_TIMEOUT {
                     return Err(Failure::unfinished(format!("{reason}; run it again")));
@@ -267,16 +270,16 @@ impl Writer {
 
     /// Refreshes the topology from the first node that knows a leader for every shard with slots.
     async fn refresh_view(&mut self) {
-        let mut known: Vec<Endpoint> = self.view.members().map(Member::endpoint).collect();
-        known.push(self.seed.clone());
-        self.lookups = (self.lookups + 1) % known.len();
-        known.rotate_left(self.lookups);
-        for address in known {
-            let node = Connection::open_as(&address, &self.login).await;
+        let mut endpoints: Vec<Endpoint> = self.view.members().map(Member::endpoint).collect();
+        endpoints.push(self.seed.clone());
+        self.lookups = (self.lookups + 1) % endpoints.len();
+        endpoints.rotate_left(self.lookups);
+        for address in endpoints {
+            let node = Connection::open_as(&address, &self.credentials).await;
             let Ok(mut node) = node else { continue };
             let Ok(view) = node.view().await else { continue };
-            let led = |shard: &Shard| shard.slots.is_empty() || shard.leader().is_some();
-            if view.shards.iter().all(led) {
+            let has_leader = |shard: &Shard| shard.slots.is_empty() || shard.leader().is_some();
+            if view.shards.iter().all(has_leader) {
                 self.view = view;
                 return;
             }
@@ -294,37 +297,43 @@ fn chunks_key(key: &[u8]) -> Vec<u8> {
 }
 
 fn is_transient(error: &str) -> bool {
-    TRANSIENT.iter().any(|prefix| error.starts_with(prefix))
+    TRANSIENT_ERROR_PREFIXES.iter().any(|prefix| error.starts_with(prefix))
 }
 
 /// The result of sending one leader's part of a batch.
 struct SendResult {
     address: Endpoint,
-    link: Option<Link>,
+    link: Option<LeaderConnection>,
     done: Vec<Indexed<Reply>>,
     to_retry: Vec<Indexed<Request>>,
-    problem: Option<String>,
+    error: Option<String>,
 }
 
 async fn send(
     address: Endpoint,
-    link: Option<Link>,
+    link: Option<LeaderConnection>,
     batch: Vec<Indexed<Request>>,
-    login: &Credentials,
+    credentials: &Credentials,
 ) -> CliResult<SendResult> {
     let link = if let Some(link) = link {
         Ok(link)
     } else {
-        let node = Connection::open_as(&address, login).await;
-        node.map(|node| Link { node, db: 0, databases: BTreeSet::from([0]) })
+        let node = Connection::open_as(&address, credentials).await;
+        node.map(|node| LeaderConnection { node, db: 0, databases: BTreeSet::from([0]) })
     };
-    let retry_all = |address, undone, problem: Failure| {
-        let problem = Some(problem.to_string());
-        Ok(SendResult { address, link: None, done: Vec::new(), to_retry: undone, problem })
+    let retry_all = |address, unsent, failure: Failure| {
+        let last_error = Some(failure.to_string());
+        Ok(SendResult {
+            address,
+            link: None,
+            done: Vec::new(),
+            to_retry: unsent,
+            error: last_error,
+        })
     };
     let mut link = match link {
         Ok(link) => link,
-        Err(problem) => return retry_all(address, batch, problem),
+        Err(failure) => return retry_all(address, batch, failure),
     };
     // A pipelined `SELECT` that fails would send the requests after it to the wrong database.
     for (_, request) in &batch {
@@ -333,15 +342,15 @@ async fn send(
         }
         let error = match link.node.call_raw(&["SELECT", &request.db.to_string()]).await {
             Ok(reply) => reply.as_error().map(str::to_owned),
-            Err(problem) => return retry_all(address, batch, problem),
+            Err(failure) => return retry_all(address, batch, failure),
         };
         if let Some(text) = error {
             let db = request.db;
-            let problem = Failure::unfinished(format!("{address} refused database {db}: {text}"));
+            let failure = Failure::unfinished(format!("{address} refused database {db}: {text}"));
             return if is_transient(&text) {
-                retry_all(address, batch, problem)
+                retry_all(address, batch, failure)
             } else {
-                Err(problem)
+                Err(failure)
             };
         }
         link.databases.insert(request.db);
@@ -362,32 +371,35 @@ async fn send(
     }
     let replies = match link.node.pipeline(&bytes, is_select.len(), BATCH_TIMEOUT).await {
         Ok(replies) => replies,
-        Err(problem) => return retry_all(address, batch, problem),
+        Err(failure) => return retry_all(address, batch, failure),
     };
-    let mut sent = SendResult {
+    let mut send_result = SendResult {
         address,
         link: Some(link),
         done: Vec::new(),
         to_retry: Vec::new(),
-        problem: None,
+        error: None,
     };
     let mut batch = batch.into_iter();
     for (reply, is_select) in replies.into_iter().zip(is_select) {
         let text = reply.as_error();
         let request = if is_select { None } else { batch.next() };
-        let tolerated = request.as_ref().and_then(|(_, request)| request.tolerated);
+        let tolerated = request.as_ref().and_then(|(_, request)| request.tolerated_error);
         let text = text.filter(|text| Some(*text) != tolerated);
         if let Some(text) = text.filter(|text| is_select || !is_transient(text)) {
-            let what = request.map_or_else(|| "SELECT".to_owned(), |(_, it)| it.describe());
-            return Err(Failure::unfinished(format!("{} refused {what}: {text}", sent.address)));
+            let command = request.map_or_else(|| "SELECT".to_owned(), |(_, it)| it.describe());
+            return Err(Failure::unfinished(format!(
+                "{} refused {command}: {text}",
+                send_result.address
+            )));
         }
         let Some((index, request)) = request else { continue };
         if let Some(text) = text {
-            sent.problem = Some(format!("{}: {text}", sent.address));
-            sent.to_retry.push((index, request));
+            send_result.error = Some(format!("{}: {text}", send_result.address));
+            send_result.to_retry.push((index, request));
         } else {
-            sent.done.push((index, reply));
+            send_result.done.push((index, reply));
         }
     }
-    Ok(sent)
+    Ok(send_result)
 }

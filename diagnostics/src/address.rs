@@ -24,16 +24,16 @@ impl FromStr for Address {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wanted = "expected HOST:PORT, for example 127.0.0.1:7000 or [::1]:7000";
-        let (host, port) = text.rsplit_once(':').ok_or(wanted)?;
-        let port = port.parse().ok().filter(|port| *port != 0).ok_or(wanted)?;
+        let usage = "expected HOST:PORT, for example 127.0.0.1:7000 or [::1]:7000";
+        let (host, port) = text.rsplit_once(':').ok_or(usage)?;
+        let port = port.parse().ok().filter(|port| *port != 0).ok_or(usage)?;
         let bracketed = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']'));
         if bracketed.is_none() && host.contains(':') {
-            return Err(wanted.into());
+            return Err(usage.into());
         }
         let host = bracketed.unwrap_or(host);
         if host.is_empty() || host.contains(char::is_whitespace) {
-            return Err(wanted.into());
+            return Err(usage.into());
         }
         Ok(Self::new(host, port))
     }

@@ -1,8 +1,9 @@
 //! Node identity, and addresses that carry the identity expected behind them.
 //!
-//! An address does not identify a node: after a crash or a rescheduled pod, another node, possibly of
-//! another cluster with the same password, can answer there. Clients therefore connect to an
-//! [`Endpoint`], never to a bare [`Address`], and call [`Endpoint::verify`] before the first command.
+//! An address does not identify a node: after a crash or a rescheduled pod, another node, possibly
+//! of another cluster with the same password, can answer there. Clients therefore connect to an
+//! [`Endpoint`], never to a bare [`Address`], and call [`Endpoint::verify`] before the first
+//! command.
 
 use std::{
     cmp::Ordering,
@@ -18,8 +19,8 @@ use crate::{address::Address, naming::short_id, status::Fields};
 
 /// The IDs that a server reports for itself, 40 hex digits each.
 ///
-/// Redis and Valkey have no cluster or shard ID, and a server with cluster mode disabled reports no node
-/// ID. Those fields are empty.
+/// Redis and Valkey have no cluster or shard ID, and a server with cluster mode disabled reports no
+/// node ID. Those fields are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     /// `quoris_cluster_id` of `INFO cluster`.
@@ -69,8 +70,8 @@ impl fmt::Display for WrongNode {
 impl std::error::Error for WrongNode {}
 
 impl Endpoint {
-    /// An address chosen by the user. The first connection decides which cluster is meant; later ones may
-    /// reach any node of that cluster, as they do through a load balancer.
+    /// An address chosen by the user. The first connection decides which cluster is meant; later
+    /// ones may reach any node of that cluster, as they do through a load balancer.
     ///
     /// Never use this for an address that a node reported: see [`crate::view::Member::endpoint`].
     pub fn seed(address: Address) -> Self {
@@ -104,31 +105,31 @@ impl Endpoint {
     ///
     /// # Errors
     /// Names the first of cluster, node and shard ID that differs.
-    pub fn verify(&self, found: &Identity) -> Result<(), WrongNode> {
-        let compare = |what: &str, expected: &str, found: &str| {
-            if expected == found {
+    pub fn verify(&self, actual: &Identity) -> Result<(), WrongNode> {
+        let compare = |kind: &str, expected: &str, actual: &str| {
+            if expected == actual {
                 return Ok(());
             }
-            let [expected, found] =
-                [expected, found].map(|id| if id.is_empty() { "none" } else { short_id(id) });
+            let [expected, actual] =
+                [expected, actual].map(|id| if id.is_empty() { "none" } else { short_id(id) });
             Err(WrongNode(format!(
-                "the server at {} has {what} ID {found}, expected {expected}",
+                "the server at {} has {kind} ID {actual}, expected {expected}",
                 self.address
             )))
         };
         match &self.expected {
             Expected::Cluster(first) => {
-                compare("cluster", first.get_or_init(|| found.cluster.clone()), &found.cluster)
+                compare("cluster", first.get_or_init(|| actual.cluster.clone()), &actual.cluster)
             }
-            Expected::Node(node) => compare("node", node, &found.node),
+            Expected::Node(node) => compare("node", node, &actual.node),
             Expected::Member(expected) => {
-                compare("cluster", &expected.cluster, &found.cluster)?;
-                compare("node", &expected.node, &found.node)?;
+                compare("cluster", &expected.cluster, &actual.cluster)?;
+                compare("node", &expected.node, &actual.node)?;
                 // Valkey lists shard IDs in `CLUSTER SHARDS`, but not in `INFO`.
                 if expected.cluster.is_empty() {
                     return Ok(());
                 }
-                compare("shard", &expected.shard, &found.shard)
+                compare("shard", &expected.shard, &actual.shard)
             }
         }
     }
@@ -195,13 +196,13 @@ mod tests {
     fn a_member_must_match_in_all_three_ids() {
         let member = Endpoint::member(Address::new("h", 1), identity("c", "s", "n"));
         assert_eq!(member.verify(&identity("c", "s", "n")), Ok(()));
-        for (found, message) in [
+        for (actual, message) in [
             (identity("x", "s", "n"), "cluster ID x, expected c"),
             (identity("c", "x", "n"), "shard ID x, expected s"),
             (identity("c", "s", "x"), "node ID x, expected n"),
             (Identity::default(), "cluster ID none, expected c"),
         ] {
-            let error = member.verify(&found).expect_err(message);
+            let error = member.verify(&actual).expect_err(message);
             assert_eq!(error.to_string(), format!("the server at h:1 has {message}"));
         }
     }

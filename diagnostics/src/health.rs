@@ -1,11 +1,12 @@
 //! Cluster health, evaluated from the nodes' live Raft state.
 //!
-//! A cluster is healthy if a write would commit now on every shard and in the topology group, and every
-//! replica is receiving the log. The evidence is a no-op entry that each leader commits when it is asked
-//! for `CLUSTER HEALTH`. A leader of an old term or without a quorum cannot produce it, and neither can
-//! the leader recorded in the topology, which is only a routing hint.
+//! A cluster is healthy if a write would commit now on every shard and in the topology group, and
+//! every replica is receiving the log. The evidence is a no-op entry that each leader commits when
+//! it is asked for `CLUSTER HEALTH`. A leader of an old term or without a quorum cannot produce it,
+//! and neither can the leader recorded in the topology, which is only a routing hint.
 //!
-//! [`Group`] evaluates one Raft group for a whole cluster. [`readiness`] evaluates one node for `/readyz`.
+//! [`Group`] evaluates one Raft group for a whole cluster. [`readiness`] evaluates one node for
+//! `/readyz`.
 
 pub use quoris_topology::health::{GroupHealth, NodeHealth, UnreachablePeer};
 
@@ -49,8 +50,8 @@ impl<'a> Group<'a> {
 
     /// The ID of the leader in the highest term that has one. It may lack a quorum.
     pub fn leader(&self) -> Option<&'a str> {
-        let led = self.reports.iter().filter(|(_, state)| state.leader.is_some());
-        led.max_by_key(|(_, state)| state.term)?.1.leader.as_deref()
+        let with_leader = self.reports.iter().filter(|(_, state)| state.leader.is_some());
+        with_leader.max_by_key(|(_, state)| state.term)?.1.leader.as_deref()
     }
 
     /// Whether the member has received the entry that was just committed.
@@ -68,9 +69,9 @@ impl<'a> Group<'a> {
     }
 }
 
-/// The reason a node cannot work as a replica, whatever the state of its peers. Completes a sentence
-/// that starts with the node's name.
-pub fn local_problem(health: &NodeHealth) -> Option<String> {
+/// The reason a node cannot work as a replica, whatever the state of its peers. Completes a
+/// sentence that starts with the node's name.
+pub fn local_fault(health: &NodeHealth) -> Option<String> {
     if let Some(fault) = health.shard.fault.as_ref().or(health.topology.fault.as_ref()) {
         return Some(format!("cannot write its log: {fault}"));
     }
@@ -93,8 +94,8 @@ pub struct Exclusions {
 /// # Errors
 /// The first unmet condition, as in [`local_problem`].
 pub fn readiness(id: &str, health: &NodeHealth, exclude: Exclusions) -> Result<(), String> {
-    if let Some(problem) = local_problem(health) {
-        return Err(problem);
+    if let Some(fault) = local_fault(health) {
+        return Err(fault);
     }
     if let Some(reason) = health.rejects_writes.as_ref().filter(|_| !exclude.writes) {
         return Err(reason.clone());

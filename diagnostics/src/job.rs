@@ -54,14 +54,14 @@ pub enum JobState {
 }
 
 impl JobState {
-    fn parse(word: String) -> Self {
-        match word.as_str() {
+    fn parse(name: String) -> Self {
+        match name.as_str() {
             "streaming" => Self::Streaming,
             "sealed" => Self::Sealed,
             "paused" => Self::Paused,
             "moved" => Self::Moved,
             "cancelled" => Self::Cancelled,
-            _ => Self::Other(word),
+            _ => Self::Other(name),
         }
     }
 
@@ -73,7 +73,7 @@ impl JobState {
             Self::Paused => "paused",
             Self::Moved => "moved",
             Self::Cancelled => "cancelled",
-            Self::Other(word) => word,
+            Self::Other(name) => name,
         }
     }
 }
@@ -101,9 +101,9 @@ impl Job {
 
     /// Estimates the remaining time at the current transfer rate.
     pub fn seconds_left(&self) -> Option<u64> {
-        let missing = self.keys_total.saturating_sub(self.keys_sent) as f64;
-        let size = self.bytes_sent as f64 / self.keys_sent as f64;
-        let seconds = missing * size / self.bytes_per_second as f64;
+        let keys_left = self.keys_total.saturating_sub(self.keys_sent) as f64;
+        let bytes_per_key = self.bytes_sent as f64 / self.keys_sent as f64;
+        let seconds = keys_left * bytes_per_key / self.bytes_per_second as f64;
         (!self.has_ended() && seconds.is_finite()).then_some(seconds.ceil() as u64)
     }
 
@@ -197,10 +197,10 @@ mod tests {
             (bulk("moons"), Reply::Integer(2)),
         ];
         let flat = |fields: &[(Reply, Reply)]| {
-            let words = fields.iter().flat_map(|(name, value)| [name.clone(), value.clone()]);
-            Reply::Array(vec![Reply::Array(words.collect())])
+            let items = fields.iter().flat_map(|(name, value)| [name.clone(), value.clone()]);
+            Reply::Array(vec![Reply::Array(items.collect())])
         };
-        let jobs = parse_jobs(&flat(&fields)).expect("it is well formed");
+        let jobs = parse_jobs(&flat(&fields)).expect("the reply is well formed");
         assert_eq!(jobs[0].slots, [(0, 100), (200, 200)]);
         assert_eq!((jobs[0].keys_total, &jobs[0].state), (7, &JobState::Sealed));
         fields[1].1 = bulk("200-100");

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::{
     findings::{Severity, diagnose, worst_severity},
-    health::{Group, local_problem},
+    health::{Group, local_fault},
     job::Job,
     status::{ClusterStatus, MemberStatus, info_number},
     view::{Role, Shard},
@@ -22,7 +22,7 @@ pub fn health_label(node_status: &MemberStatus, status: &ClusterStatus) -> &'sta
     let shard = &status.view.shards[status.view.shard_index_of(id).expect("a member has a shard")];
     let topology = Group::topology(status);
     let misses_topology = topology.committer().is_some() && !topology.replicates_to(id);
-    let is = |field: &str| {
+    let has_flag = |field: &str| {
         node_status
             .report
             .as_ref()
@@ -30,12 +30,12 @@ pub fn health_label(node_status: &MemberStatus, status: &ClusterStatus) -> &'sta
     };
     match () {
         () if node_status.report.is_err() => "no answer",
-        () if is("loading") => "loading",
+        () if has_flag("loading") => "loading",
         () if status.health(id).is_none() => "unknown",
-        () if status.health(id).and_then(local_problem).is_some() => "unavailable",
+        () if status.health(id).and_then(local_fault).is_some() => "unavailable",
         () if Group::shard(status, shard).committer().is_none() => "no quorum",
         () if !status.is_replicating(id) || misses_topology => "not in sync",
-        () if is("quoris_draining") => "drained",
+        () if has_flag("quoris_draining") => "drained",
         () => "ok",
     }
 }

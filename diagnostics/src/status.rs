@@ -97,11 +97,11 @@ impl NodeReport {
         info_number(&self.cluster_info, "cluster_current_epoch").unwrap_or(0)
     }
 
-    /// Estimates the node's wall clock at `moment`, in Unix microseconds.
-    pub fn time_at(&self, moment: Instant) -> Option<i64> {
+    /// Estimates the node's wall clock at `instant`, in Unix microseconds.
+    pub fn time_at(&self, instant: Instant) -> Option<i64> {
         let reported: u64 = info_number(&self.server_info, "server_time_usec")?;
-        let since = self.requested_at.duration_since(moment).as_micros() as i64;
-        Some(reported as i64 - since + moment.duration_since(self.requested_at).as_micros() as i64)
+        let since = self.requested_at.duration_since(instant).as_micros() as i64;
+        Some(reported as i64 - since + instant.duration_since(self.requested_at).as_micros() as i64)
     }
 }
 
@@ -132,7 +132,7 @@ impl ClusterStatus {
         first: &str,
         mut reports: BTreeMap<String, Result<NodeReport, String>>,
     ) -> Self {
-        let responses = || reports.values().filter_map(|outcome| outcome.as_ref().ok());
+        let responses = || reports.values().filter_map(|result| result.as_ref().ok());
         let first =
             responses().find(|report| report.id == first).expect("the first node has a report");
         let newest = responses()
@@ -146,7 +146,7 @@ impl ClusterStatus {
                 member: member.clone(),
                 report: reports.remove(&member.id).unwrap_or_else(not_queried).and_then(|report| {
                     let verified = member.endpoint().verify(&report.identity());
-                    verified.map(|()| report).map_err(|wrong| wrong.to_string())
+                    verified.map(|()| report).map_err(|mismatch| mismatch.to_string())
                 }),
             })
             .collect();
@@ -164,12 +164,12 @@ impl ClusterStatus {
             }
             let leader = group.leader().map(str::to_owned);
             for member in &mut self.view.shards[index].members {
-                let leads = leader.as_ref() == Some(&member.id);
-                member.role = if leads { Role::Leader } else { Role::Follower };
+                let is_leader = leader.as_ref() == Some(&member.id);
+                member.role = if is_leader { Role::Leader } else { Role::Follower };
             }
         }
-        for (answer, member) in self.nodes.iter_mut().zip(self.view.members()) {
-            answer.member.role = member.role;
+        for (node_status, member) in self.nodes.iter_mut().zip(self.view.members()) {
+            node_status.member.role = member.role;
         }
     }
 
@@ -185,12 +185,12 @@ impl ClusterStatus {
     }
 
     pub fn node(&self, id: &str) -> Option<&MemberStatus> {
-        self.nodes.iter().find(|answer| answer.member.id == id)
+        self.nodes.iter().find(|node_status| node_status.member.id == id)
     }
 
     /// Iterates over the reports of the nodes that responded.
     pub fn reports(&self) -> impl Iterator<Item = &NodeReport> {
-        self.nodes.iter().filter_map(|answer| answer.report.as_ref().ok())
+        self.nodes.iter().filter_map(|node_status| node_status.report.as_ref().ok())
     }
 
     /// Returns a member's report, if it responded.
@@ -214,12 +214,12 @@ impl ClusterStatus {
         Some(applied(report)?.saturating_sub(applied(self.report(&follower.id)?)?))
     }
 
-    /// The address to name in recommended commands: that of the topology leader, which needs no other
-    /// node to forward a change, or else of any node that answered.
+    /// The address to name in recommended commands: that of the topology leader, which needs no
+    /// other node to forward a change, or else of any node that answered.
     pub fn contact_address(&self) -> String {
         let leader = Group::topology(self).committer().map(|(leader, _)| leader);
-        let answered = self.nodes.iter().find(|answer| answer.report.is_ok());
-        let node = leader.or(answered.map(|answer| &answer.member));
+        let reachable = self.nodes.iter().find(|node_status| node_status.report.is_ok());
+        let node = leader.or(reachable.map(|node_status| &node_status.member));
         node.map_or_else(String::new, |node| node.address.to_string())
     }
 
@@ -238,9 +238,9 @@ fn offset_of(leader: &Fields, follower: &Address) -> Option<u64> {
             let mut fields = line.split(',').filter_map(|field| field.split_once('='));
             fields.find(|(field, _)| *field == name).map(|(_, value)| value)
         };
-        let is_it =
+        let is_match =
             field("ip")? == follower.host && field("port")?.parse().ok() == Some(follower.port);
-        is_it.then(|| field("offset")?.parse().ok())?
+        is_match.then(|| field("offset")?.parse().ok())?
     })
 }
 
@@ -302,17 +302,19 @@ pub mod fixture {
         View { shards: vec![shard((0, 8191), 7000), shard((8192, 16383), 7003)] }
     }
 
-    /// Returns the report of `me` for a group whose leader, if any, replicates to all running
+    /// Returns the report of `reporter` for a group whose leader, if any, replicates to all running
     /// members.
-    fn group(me: &Member, voters: &Shard, members: &[&Member]) -> GroupHealth {
-        let ids = |members: &[&Member]| members.iter().map(|it| it.id.clone()).collect::<Vec<_>>();
+    fn group(reporter: &Member, voters: &Shard, members: &[&Member]) -> GroupHealth {
+        let ids = |members: &[&Member]| {
+            members.iter().map(|member| member.id.clone()).collect::<Vec<_>>()
+        };
         let running = |members| -> Vec<String> {
             ids(members).into_iter().filter(|id| !id.starts_with("silent")).collect()
         };
         let leader = voters.leader().map(|leader| leader.id.clone());
         let voters: Vec<&Member> = voters.members.iter().collect();
         let has_quorum = running(&voters).len() * 2 > voters.len();
-        let commits = has_quorum && leader.as_ref() == Some(&me.id);
+        let commits = has_quorum && leader.as_ref() == Some(&reporter.id);
         let probe = commits.then(|| running(members));
         GroupHealth {
             term: 1,
@@ -325,11 +327,12 @@ pub mod fixture {
     }
 
     /// The members of the first shard are also the voters of the topology group.
-    fn health(me: &Member, view: &View) -> NodeHealth {
-        let home = &view.shards[view.shard_index_of(&me.id).expect("it is a member")];
+    fn health(reporter: &Member, view: &View) -> NodeHealth {
+        let own_shard =
+            &view.shards[view.shard_index_of(&reporter.id).expect("the node is a member")];
         NodeHealth {
-            shard: group(me, home, &home.members.iter().collect::<Vec<_>>()),
-            topology: group(me, &view.shards[0], &view.members().collect::<Vec<_>>()),
+            shard: group(reporter, own_shard, &own_shard.members.iter().collect::<Vec<_>>()),
+            topology: group(reporter, &view.shards[0], &view.members().collect::<Vec<_>>()),
             ..NodeHealth::default()
         }
     }
@@ -347,7 +350,7 @@ pub mod fixture {
             health: Ok(health(member, &view)),
             requested_at: Instant::now(),
         };
-        let answer = |member: &Member| MemberStatus {
+        let node_status = |member: &Member| MemberStatus {
             member: member.clone(),
             report: if member.id.starts_with("silent") {
                 Err("no answer".into())
@@ -355,7 +358,7 @@ pub mod fixture {
                 Ok(report(member))
             },
         };
-        let nodes = view.members().map(answer).collect();
+        let nodes = view.members().map(node_status).collect();
         ClusterStatus { view, nodes }
     }
 }

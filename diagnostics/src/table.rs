@@ -41,9 +41,9 @@ pub fn wrap_text(text: &str, width: usize, indent: &str) -> String {
 }
 
 /// Formats a count with its noun: `1 key`, `2 keys`.
-pub fn pluralize(count: u64, thing: &str) -> String {
+pub fn pluralize(count: u64, noun: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
-    format!("{} {thing}{plural}", format_count(count))
+    format!("{} {noun}{plural}", format_count(count))
 }
 
 /// Formats `1234567` as `1,234,567`.

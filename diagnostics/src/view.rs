@@ -141,13 +141,13 @@ impl View {
         let leaderless = other.shards.iter().filter(|shard| shard.leader().is_none());
         let leaderless: Vec<&str> = leaderless.map(|shard| shard.id.as_str()).collect();
         let comparable = |view: &Self| -> BTreeMap<String, (Role, Vec<SlotRange>)> {
-            let index = |shard: &Shard, member: &Member| {
+            let entry = |shard: &Shard, member: &Member| {
                 let role =
                     if leaderless.contains(&&*shard.id) { Role::Follower } else { member.role };
                 (member.id.clone(), (role, shard.slots.clone()))
             };
             let shards = view.shards.iter();
-            shards.flat_map(|shard| shard.members.iter().map(|m| index(shard, m))).collect()
+            shards.flat_map(|shard| shard.members.iter().map(|m| entry(shard, m))).collect()
         };
         comparable(self) == comparable(other)
     }
@@ -215,16 +215,16 @@ fn parse_member(
     source: &Address,
     tls: bool,
 ) -> Option<Member> {
-    let named = |field: &str| {
+    let text_field = |field: &str| {
         let text = node.field(field)?.text()?;
         (!text.is_empty() && text != "?").then_some(text)
     };
-    let host = named("endpoint").or_else(|| named("ip")).unwrap_or(source.host.clone());
+    let host = text_field("endpoint").or_else(|| text_field("ip")).unwrap_or(source.host.clone());
     let ports = if tls { ["tls-port", "port"] } else { ["port", "tls-port"] };
     let port = ports.into_iter().find_map(|name| node.field(name))?.text()?.parse().ok()?;
     // After a failover, Redis lists the failed master as a master until it returns.
     let is_replaced =
-        cluster.is_empty() && named("health").is_some_and(|it| it.starts_with("fail"));
+        cluster.is_empty() && text_field("health").is_some_and(|health| health.starts_with("fail"));
     let role = match node.field("role")?.text()?.as_str() {
         "master" if !is_replaced => Role::Leader,
         _ => Role::Follower,
@@ -235,7 +235,7 @@ fn parse_member(
         cluster: cluster.to_owned(),
         shard: shard.to_owned(),
         address: Address::new(host, port),
-        zone: named("availability-zone").unwrap_or_default(),
+        zone: text_field("availability-zone").unwrap_or_default(),
         role,
         offset: offset.unwrap_or(0),
     })
@@ -274,7 +274,7 @@ mod tests {
                 ("role", "replica"),
             ]),
         ];
-        let view = read(vec![shard(&[0, 16383], nodes)]).expect("it is well formed");
+        let view = read(vec![shard(&[0, 16383], nodes)]).expect("the reply is well formed");
         let addresses: Vec<_> = view.members().map(|member| member.address.to_string()).collect();
         assert_eq!(addresses, ["10.0.0.3:3", "asked:2"]);
         assert_eq!(view.shards[0].leader().map(|leader| leader.id.as_str()), Some("b"));
@@ -288,7 +288,7 @@ mod tests {
             shard(&[100, 200], vec![]),
             shard(&[7, 7, 0, 5], vec![]),
         ]);
-        let view = view.expect("it is well formed");
+        let view = view.expect("the reply is well formed");
         let slots: Vec<_> = view.shards.iter().map(|shard| format_slots(&shard.slots)).collect();
         assert_eq!(slots, ["none", "100-200", "0-5, 7"]);
         assert_eq!(format_slots(&view.uncovered()), "6, 8-99, 201-16383");

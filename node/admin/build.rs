@@ -20,24 +20,28 @@ const PLACEHOLDER_PAGE: &str = "<!doctype html><html lang=en><meta charset=utf-8
     <a href=/metrics>Metrics</a> and <a href=/readyz>health</a> are still available.";
 
 fn main() {
-    let built = Path::new(&env::var("CARGO_MANIFEST_DIR").expect("cargo sets it"))
-        .join("../../dashboard/dist");
-    println!("cargo::rerun-if-changed={}", built.display());
-    let entries = fs::read_dir(&built).into_iter().flatten().flatten().map(|entry| entry.path());
+    let dist_dir =
+        Path::new(&env::var("CARGO_MANIFEST_DIR").expect("Cargo sets CARGO_MANIFEST_DIR"))
+            .join("../../dashboard/dist");
+    println!("cargo::rerun-if-changed={}", dist_dir.display());
+    let entries = fs::read_dir(&dist_dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut files: Vec<(PathBuf, &str)> = entries
         .filter_map(|path| {
             let extension = path.extension()?.to_str()?;
-            let (_, kind) = CONTENT_TYPES.iter().find(|(known, _)| *known == extension)?;
-            Some((path, *kind))
+            let (_, content_type) = CONTENT_TYPES.iter().find(|(known, _)| *known == extension)?;
+            Some((path, *content_type))
         })
         .collect();
     files.sort();
     let mut source = String::from("const FILES: &[File] = &[\n");
-    for (path, kind) in &files {
+    for (path, content_type) in &files {
         let name = path.file_name().expect("a file has a name").to_string_lossy();
         let path = path.to_str().expect("the source path is valid UTF-8");
-        let _ =
-            writeln!(source, "    ({:?}, {kind:?}, include_bytes!({path:?})),", format!("/{name}"));
+        let _ = writeln!(
+            source,
+            "    ({:?}, {content_type:?}, include_bytes!({path:?})),",
+            format!("/{name}")
+        );
     }
     if files.is_empty() {
         let _ = writeln!(
@@ -47,6 +51,6 @@ fn main() {
         );
     }
     source.push_str("];\n");
-    let out = PathBuf::from(env::var("OUT_DIR").expect("cargo sets it"));
+    let out = PathBuf::from(env::var("OUT_DIR").expect("Cargo sets OUT_DIR"));
     fs::write(out.join("files.rs"), source).expect("OUT_DIR is writable");
 }

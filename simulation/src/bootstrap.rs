@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Bootstraps a cluster from the nodes at `hosts` and waits until each reports `cluster_state:ok`.
-pub async fn create_cluster(hosts: &[String], replicas_per_shard: usize, mut random: Random) {
+pub async fn create_cluster(hosts: &[String], replicas_per_shard: usize, mut rng: Random) {
     let mut nodes = Vec::new();
     for host in hosts {
         let id = query_text(host, &["CLUSTER", "MYID"]).await;
@@ -24,18 +24,18 @@ pub async fn create_cluster(hosts: &[String], replicas_per_shard: usize, mut ran
         let address = Address { host: ip, port: PORT, bus_port: BUS_PORT, ..Address::default() };
         nodes.push((id, address));
     }
-    let name = |random: &mut Random| {
+    let random_id = |rng: &mut Random| {
         let mut id = [0; 20];
         id.chunks_mut(4).for_each(|part| {
-            part.copy_from_slice(&(random.next_u64() as u32).to_le_bytes());
+            part.copy_from_slice(&(rng.next_u64() as u32).to_le_bytes());
         });
         id
     };
     let options = PlanOptions {
-        cluster_id: ClusterId::new(name(&mut random)),
+        cluster_id: ClusterId::new(random_id(&mut rng)),
         secret: Some(Secret("5eed".repeat(8))),
         replicas_per_shard,
-        shard_id: &mut || ShardId::new(name(&mut random)),
+        new_shard_id: &mut || ShardId::new(random_id(&mut rng)),
     };
     let plan = Plan::new(nodes, options).expect("the nodes of a run make whole shards");
     let plan = plan.to_json();

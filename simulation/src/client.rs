@@ -44,8 +44,8 @@ pub struct Client {
 impl Client {
     /// Creates a client that first contacts node `first`, modulo the number of nodes.
     pub fn new(nodes: SeedNodes, first: usize, retries_safely: bool) -> Self {
-        let all = nodes.all();
-        let at = all[first % all.len()].clone();
+        let addresses = nodes.all();
+        let at = addresses[first % addresses.len()].clone();
         Client { nodes, address: at, connection: None, retries_safely }
     }
 
@@ -90,7 +90,7 @@ impl Client {
             return Outcome::Refused;
         }
         match self.attempt(&transaction(commands), REQUEST_TIMEOUT).await {
-            Attempt::Done(replies) => Outcome::last_of(replies),
+            Attempt::Done(replies) => Outcome::from_last_reply(replies),
             Attempt::Unknown => Outcome::Unknown,
             refused => {
                 self.prepare_retry(refused).await;
@@ -102,7 +102,7 @@ impl Client {
     async fn send_with_retries(&mut self, requests: &[Vec<&str>], time_limit: Duration) -> Outcome {
         for _ in 0..ATTEMPTS_MAX {
             match self.attempt(requests, time_limit).await {
-                Attempt::Done(replies) => return Outcome::last_of(replies),
+                Attempt::Done(replies) => return Outcome::from_last_reply(replies),
                 Attempt::Unknown if self.retries_safely => return Outcome::Unknown,
                 failed => self.prepare_retry(failed).await,
             }
@@ -136,8 +136,8 @@ impl Client {
         Attempt::Unknown
     }
 
-    async fn prepare_retry(&mut self, from: Attempt) {
-        if let Attempt::Redirected(address) = from {
+    async fn prepare_retry(&mut self, failed_attempt: Attempt) {
+        if let Attempt::Redirected(address) = failed_attempt {
             return self.switch_node(address);
         }
         self.switch_node(self.next_node());
@@ -151,13 +151,13 @@ impl Client {
 
     fn next_node(&self) -> String {
         let nodes = self.nodes.all();
-        let here = nodes.iter().position(|node| *node == self.address).unwrap_or(0);
-        nodes[(here + 1) % nodes.len()].clone()
+        let current = nodes.iter().position(|node| *node == self.address).unwrap_or(0);
+        nodes[(current + 1) % nodes.len()].clone()
     }
 }
 
 impl Outcome {
-    fn last_of(mut replies: Vec<Reply>) -> Outcome {
+    fn from_last_reply(mut replies: Vec<Reply>) -> Outcome {
         Outcome::Reply(replies.pop().expect("every request has a reply"))
     }
 }
@@ -183,15 +183,15 @@ fn transaction<'a>(commands: &[&[&'a str]]) -> Vec<Vec<&'a str>> {
 /// Returns whether the workload handles this error itself: an existing consumer group or an unknown
 /// script.
 fn is_expected_error(error: &str) -> bool {
-    ["BUSYGROUP", "NOSCRIPT"].iter().any(|word| error.starts_with(word))
+    ["BUSYGROUP", "NOSCRIPT"].iter().any(|code| error.starts_with(code))
 }
 
 /// Determines from an error reply whether the request may have been executed.
 fn classify_error(text: &str) -> Attempt {
-    let mut args = text.split(' ');
-    match args.next() {
+    let mut tokens = text.split(' ');
+    match tokens.next() {
         Some("MOVED") => {
-            args.nth(1).map_or(Attempt::Rejected, |to| Attempt::Redirected(to.to_owned()))
+            tokens.nth(1).map_or(Attempt::Rejected, |to| Attempt::Redirected(to.to_owned()))
         }
         // A follower replies READONLY to a write that has no key to redirect by.
         Some(
@@ -217,9 +217,9 @@ async fn exchange(
     connection: &mut Connection<TcpStream>,
     requests: &[Vec<&str>],
 ) -> io::Result<Vec<Reply>> {
-    let mut sent = Vec::new();
+    let mut encoded = Vec::new();
     for args in requests {
-        encode_command(&mut sent, args.iter().map(|word| word.as_bytes()));
+        encode_command(&mut encoded, args.iter().map(|arg| arg.as_bytes()));
     }
-    connection.pipeline(&sent, requests.len()).await
+    connection.pipeline(&encoded, requests.len()).await
 }

@@ -21,16 +21,15 @@ pub struct Corruption {
 impl Corruption {
     /// Flips a random bit in a closed file. Returns `None` if the chosen directory has no such
     /// file.
-    pub fn inject(disk: &MemoryDisk, random: &mut Random) -> Option<Corruption> {
-        let (dir, unfinished) = *random.choose(&DIRECTORIES);
+    pub fn inject(disk: &MemoryDisk, rng: &mut Random) -> Option<Corruption> {
+        let (dir, open_files) = *rng.choose(&DIRECTORIES);
         let mut files = disk.list(Path::new(dir)).ok()?;
-        files.truncate(files.len().saturating_sub(unfinished));
-        let path =
-            Path::new(dir).join(files.get(random.below(files.len().max(1) as u64) as usize)?);
+        files.truncate(files.len().saturating_sub(open_files));
+        let path = Path::new(dir).join(files.get(rng.below(files.len().max(1) as u64) as usize)?);
         let len = disk.open(&path, OpenMode::Read).ok()?.len().ok()?;
-        let mask = 1 << random.below(8);
-        let damage = Corruption { path, offset: random.below(len.max(1)), mask };
-        damage.flip(disk).then_some(damage)
+        let mask = 1 << rng.below(8);
+        let corruption = Corruption { path, offset: rng.below(len.max(1)), mask };
+        corruption.flip(disk).then_some(corruption)
     }
 
     /// Restores the original byte. Returns false if the file no longer exists.

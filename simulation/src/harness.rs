@@ -116,15 +116,15 @@ impl Operator {
         args: &[&str],
         address_for: impl Fn(usize) -> String,
     ) -> Option<Reply> {
-        let mut last = String::new();
+        let mut last_error = String::new();
         for attempt in 0..ATTEMPTS_MAX {
             match query(&address_for(attempt), args, REQUEST_TIMEOUT).await {
-                Ok(Reply::Error(problem)) => {
+                Ok(Reply::Error(error_text)) => {
                     // An ERR reply is permanent, unless it reports an unknown outcome, which must
                     // be retried until it is settled.
-                    let is_final =
-                        problem.starts_with("ERR") && !problem.ends_with("may still be applied");
-                    last = problem;
+                    let is_final = error_text.starts_with("ERR")
+                        && !error_text.ends_with("may still be applied");
+                    last_error = error_text;
                     if is_final {
                         break;
                     }
@@ -133,17 +133,17 @@ impl Operator {
                     self.log(args, "done");
                     return Some(reply);
                 }
-                Err(error) => last = error.to_string(),
+                Err(error) => last_error = error.to_string(),
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        self.log(args, &last);
+        self.log(args, &last_error);
         None
     }
 
     fn log(&self, args: &[&str], outcome: &str) {
         let now = turmoil::sim_elapsed().unwrap_or_default();
-        let shown: String = args.join(" ").chars().take(120).collect();
-        self.trace.line(now, &format!("{shown}: {outcome}"));
+        let command: String = args.join(" ").chars().take(120).collect();
+        self.trace.line(now, &format!("{command}: {outcome}"));
     }
 }

@@ -54,26 +54,26 @@ pub struct Machine {
     /// The value of the `appendfsync` directive.
     pub appendfsync: &'static str,
     /// The running node's gateway, for inspection.
-    pub running: RefCell<Weak<Gateway>>,
+    pub gateway: RefCell<Weak<Gateway>>,
     /// Whether the node's process is running.
     pub is_up: Cell<bool>,
     /// Why the node exited on its own; taken by the harness.
     pub exit_reason: RefCell<Option<String>>,
     /// Triggers a snapshot on the running node.
-    pub snapshot: Rc<Notify>,
+    pub snapshot_trigger: Rc<Notify>,
 }
 
 impl Machine {
     /// Returns the node's gateway if it is running.
-    pub fn node(&self) -> Option<Rc<Gateway>> {
-        self.running.borrow().upgrade().filter(|_| self.is_up.get())
+    pub fn running_gateway(&self) -> Option<Rc<Gateway>> {
+        self.gateway.borrow().upgrade().filter(|_| self.is_up.get())
     }
 
     /// Runs the node from power-on until it exits or the machine crashes. An exit that no injected
     /// disk fault explains fails the simulation.
-    pub async fn run(self: Rc<Self>, random: Random) -> turmoil::Result {
+    pub async fn run(self: Rc<Self>, rng: Random) -> turmoil::Result {
         let faults = self.disk.fault_count();
-        let reason = match self.run_node(random).await {
+        let reason = match self.run_node(rng).await {
             Ok(Exit::Shutdown) => return Ok(()),
             Ok(exit) => exit.as_str().to_owned(),
             Err(error) => error.to_string(),
@@ -91,15 +91,15 @@ impl Machine {
         Ok(())
     }
 
-    async fn run_node(&self, random: Random) -> Result<Exit, Box<dyn Error>> {
-        let env = self.open_env(random)?;
+    async fn run_node(&self, rng: Random) -> Result<Exit, Box<dyn Error>> {
+        let env = self.open_env(rng)?;
         loop {
             let node = Node::start(config(&self.ip, self.appendfsync, self.timeout_ms.get()), &env)
                 .await?;
             self.has_lost_files.set(false);
-            *self.running.borrow_mut() = Rc::downgrade(node.gateway());
+            *self.gateway.borrow_mut() = Rc::downgrade(node.gateway());
             let running = Rc::downgrade(node.gateway());
-            let snapshots = spawn_local(take_snapshots(running, Rc::clone(&self.snapshot)));
+            let snapshots = spawn_local(take_snapshots(running, Rc::clone(&self.snapshot_trigger)));
             let exit = node.run().await;
             snapshots.abort();
             if exit != Exit::Restart {
@@ -108,11 +108,11 @@ impl Machine {
         }
     }
 
-    fn open_env(&self, mut random: Random) -> Result<Env<SimulatedTcp>, Box<dyn Error>> {
+    fn open_env(&self, mut rng: Random) -> Result<Env<SimulatedTcp>, Box<dyn Error>> {
         let disk = self.disk.mount();
         let dir = PathBuf::from("/data");
-        let syncers = syncers(&self.sync_ms, random.next_u64());
-        let entropy = SeededEntropy(RefCell::new(random));
+        let syncers = syncers(&self.sync_ms, rng.next_u64());
+        let entropy = SeededEntropy(RefCell::new(rng));
         let data = DataDir::open(&disk, &dir, entropy.next_id())?;
         let meta = open_meta(&disk, &data, Compaction::Inline)?;
         Ok(Env {
@@ -130,9 +130,9 @@ impl Machine {
     }
 }
 
-async fn take_snapshots(node: Weak<Gateway>, wanted: Rc<Notify>) {
+async fn take_snapshots(node: Weak<Gateway>, trigger: Rc<Notify>) {
     loop {
-        wanted.notified().await;
+        trigger.notified().await;
         let Some(node) = node.upgrade() else { return };
         let group = node.shard.try_group().map(|group| group.clone());
         // A node that is starting or stopping has no Raft group.
@@ -150,18 +150,18 @@ fn syncers(sync_ms: &Arc<AtomicU64>, seed: u64) -> SyncerFactory {
         if durability != Durability::Always {
             return Ok(Syncer::skip());
         }
-        let (jobs, mut waiting) = mpsc::unbounded_channel();
-        let mut random = Random::new(seed.fetch_add(1, Ordering::Relaxed));
+        let (jobs, mut receiver) = mpsc::unbounded_channel();
+        let mut rng = Random::new(seed.fetch_add(1, Ordering::Relaxed));
         let sync_ms = Arc::clone(&sync_ms);
         spawn_local(async move {
-            while let Some(job) = waiting.recv().await {
+            while let Some(job) = receiver.recv().await {
                 let mut batch = vec![job];
-                let time = match sync_ms.load(Ordering::Relaxed) {
-                    0 => random.below(SYNC_LATENCY_MAX_MS + 1),
+                let latency_ms = match sync_ms.load(Ordering::Relaxed) {
+                    0 => rng.below(SYNC_LATENCY_MAX_MS + 1),
                     slow => slow,
                 };
-                sleep(Duration::from_millis(time)).await;
-                while let Ok(job) = waiting.try_recv() {
+                sleep(Duration::from_millis(latency_ms)).await;
+                while let Ok(job) = receiver.try_recv() {
                     batch.push(job);
                 }
                 PendingSync::run(batch);
@@ -216,26 +216,28 @@ pub struct SimulatedClock {
     /// The drift of the boot clock in parts per thousand; negative if it runs slow.
     drift: Cell<i32>,
     /// Simulated time and boot time when the drift last changed.
-    since: Cell<(Duration, Duration)>,
+    drift_changed_at: Cell<(Duration, Duration)>,
 }
 
 impl SimulatedClock {
     /// Changes the rate of the boot clock at simulated time `now`, without a step.
     pub fn set_drift(&self, now: Duration, thousandths: i32) {
-        self.since.set((now, self.boot_time_at(now)));
+        self.drift_changed_at.set((now, self.boot_time_at(now)));
         self.drift.set(thousandths);
     }
 
     fn boot_time_at(&self, now: Duration) -> Duration {
-        let (at, boot_time) = self.since.get();
-        boot_time + now.saturating_sub(at) * 1000_u32.saturating_add_signed(self.drift.get()) / 1000
+        let (changed_at, boot_time) = self.drift_changed_at.get();
+        boot_time
+            + now.saturating_sub(changed_at) * 1000_u32.saturating_add_signed(self.drift.get())
+                / 1000
     }
 }
 
 impl Clock for SimulatedClock {
     fn unix_ms(&self) -> u64 {
-        let passed = turmoil::sim_elapsed().unwrap_or_default().as_millis() as u64;
-        (START_TIME_MS + passed).saturating_add_signed(self.ahead_ms.get())
+        let elapsed_ms = turmoil::sim_elapsed().unwrap_or_default().as_millis() as u64;
+        (START_TIME_MS + elapsed_ms).saturating_add_signed(self.ahead_ms.get())
     }
 
     fn boot_time(&self) -> Duration {

@@ -92,9 +92,10 @@ fn run_in_parallel(options: &Options) -> Option<u64> {
         }
         drop(sender);
         for (seed, (passed, output)) in results {
-            let (events, summary) = output.split_once(SUMMARY).unwrap_or((&output, "0"));
+            let (events, summary) = output.split_once(SUMMARY_PREFIX).unwrap_or((&output, "0"));
             print!("{events}");
-            operations += summary.split(' ').next().and_then(|it| it.parse().ok()).unwrap_or(0);
+            operations +=
+                summary.split(' ').next().and_then(|count| count.parse().ok()).unwrap_or(0);
             if !passed {
                 failed.push(seed);
                 if options.failures == Some(failed.len()) {
@@ -108,7 +109,7 @@ fn run_in_parallel(options: &Options) -> Option<u64> {
 }
 
 /// The prefix of the summary line that a child process prints.
-const SUMMARY: &str = "1 seeds, ";
+const SUMMARY_PREFIX: &str = "1 seeds, ";
 
 fn summarize(seeds: u64, operations: usize, failed: usize) {
     println!("{seeds} seeds, {operations} operations, {failed} failed");

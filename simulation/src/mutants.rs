@@ -82,8 +82,8 @@ const MUTANTS: &[Mutant] = &[
         description: "the leader still counts a removed voter toward the quorum",
         profile: "members",
         file: "node/consensus/src/group/membership.rs",
-        original: "let Some(step) = next_step(&self.membership_view(since), desired)",
-        replacement: "let view = self.membership_view(since);
+        original: "let Some(step) = next_step(&self.membership_view(leader_since), desired)",
+        replacement: "let view = self.membership_view(leader_since);
         let mut desired = desired.clone();
         desired.voters.extend(&view.voters);
         let Some(step) = next_step(&view, &desired)",
@@ -100,9 +100,9 @@ const MUTANTS: &[Mutant] = &[
         description: "a vote is not persisted",
         profile: "outages",
         file: "node/consensus/src/log/vote.rs",
-        original: "self.lease.vote_saved(vote);",
-        replacement: "self.lease.vote_saved(vote);
-        if self.lease.led_term() != Some(u64::MAX) {
+        original: "self.lease.on_save_vote(vote);",
+        replacement: "self.lease.on_save_vote(vote);
+        if self.lease.leader_term() != Some(u64::MAX) {
             return Ok(());
         }",
     },
@@ -193,12 +193,12 @@ fn root() -> PathBuf {
 /// rewritten, which keeps builds incremental.
 fn sync_source_copy() -> AnyResult<PathBuf> {
     let (root, copy) = (root(), root().join("target/mutants"));
-    let listing = ["ls-files", "--cached", "--others", "--exclude-standard"];
-    let listed = Command::new("git").args(listing).current_dir(&root).output()?;
-    for file in String::from_utf8(listed.stdout)?.lines() {
+    let git_args = ["ls-files", "--cached", "--others", "--exclude-standard"];
+    let listing_output = Command::new("git").args(git_args).current_dir(&root).output()?;
+    for file in String::from_utf8(listing_output.stdout)?.lines() {
         let (from, to) = (root.join(file), copy.join(file));
         let Ok(bytes) = fs::read(from) else { continue };
-        if fs::read(&to).is_ok_and(|known| known == bytes) {
+        if fs::read(&to).is_ok_and(|existing| existing == bytes) {
             continue;
         }
         fs::create_dir_all(to.parent().expect("a file is in a directory"))?;
@@ -249,7 +249,8 @@ fn run(copy: &Path, mutant: &Mutant) -> AnyResult<Option<String>> {
 #[test]
 fn every_mutant_matches_its_source_once() {
     for mutant in MUTANTS {
-        let code = fs::read_to_string(root().join(mutant.file)).expect("the file is there");
+        let code =
+            fs::read_to_string(root().join(mutant.file)).expect("failed to read the mutated file");
         assert_eq!(code.matches(mutant.original).count(), 1, "{}", mutant.description);
     }
 }

@@ -28,7 +28,7 @@ pub const BUS_PORT: u16 = 17000;
 pub struct Nodes {
     machines: Vec<Rc<Machine>>,
     seeds: SeedNodes,
-    random: Random,
+    rng: Random,
 }
 
 /// The `host:port` addresses that clients may connect to, maintained by operators. Clones share one
@@ -43,7 +43,7 @@ impl SeedNodes {
     }
 
     pub fn contains(&self, address: &str) -> bool {
-        self.0.borrow().iter().any(|known| known == address)
+        self.0.borrow().iter().any(|seed| seed == address)
     }
 
     pub fn add(&self, address: String) {
@@ -53,7 +53,7 @@ impl SeedNodes {
     }
 
     pub fn remove(&self, address: &str) {
-        self.0.borrow_mut().retain(|known| known != address);
+        self.0.borrow_mut().retain(|seed| seed != address);
     }
 }
 
@@ -61,7 +61,7 @@ impl Nodes {
     /// Adds machines with empty disks to the simulation and starts their nodes. All but the spares
     /// become seed nodes.
     pub fn start(sim: &mut Sim<'static>, spec: ClusterSpec, seed: u64) -> Nodes {
-        let mut random = Random::new(seed);
+        let mut rng = Random::new(seed);
         let (mut machines, seeds) = (Vec::new(), SeedNodes::default());
         for number in 0..spec.nodes() {
             let name = format!("node{number}");
@@ -79,7 +79,7 @@ impl Nodes {
                 timeout_ms: Cell::new(spec.timeout_ms),
                 ..Machine::default()
             });
-            let (entropy, boots) = (random.next_u64(), Cell::new(0));
+            let (entropy, boots) = (rng.next_u64(), Cell::new(0));
             let host = Rc::clone(&machine);
             sim.host(machine.name.clone(), move || {
                 boots.set(boots.get() + 1);
@@ -87,7 +87,7 @@ impl Nodes {
             });
             machines.push(machine);
         }
-        Nodes { machines, seeds, random }
+        Nodes { machines, seeds, rng }
     }
 
     /// Returns the turmoil host names.
@@ -103,8 +103,8 @@ impl Nodes {
         self.seeds.clone()
     }
 
-    pub fn disk(&self, at: usize) -> &MemoryDisk {
-        &self.machines[at].disk
+    pub fn disk(&self, node_index: usize) -> &MemoryDisk {
+        &self.machines[node_index].disk
     }
 
     /// Makes every `fsync` a no-op. Used only to test the checkers.
@@ -113,45 +113,45 @@ impl Nodes {
     }
 
     /// Sets the offset of a machine's wall clock.
-    pub fn set_clock(&self, at: usize, ahead_ms: i64) {
-        self.machines[at].clock.ahead_ms.set(ahead_ms);
+    pub fn set_clock(&self, node_index: usize, ahead_ms: i64) {
+        self.machines[node_index].clock.ahead_ms.set(ahead_ms);
     }
 
     /// Sets the drift of a machine's boot clock, in parts per thousand, from simulated time `now`
     /// on.
-    pub fn set_drift(&self, at: usize, now: Duration, thousandths: i32) {
-        self.machines[at].clock.set_drift(now, thousandths);
+    pub fn set_drift(&self, node_index: usize, now: Duration, thousandths: i32) {
+        self.machines[node_index].clock.set_drift(now, thousandths);
     }
 
     /// Restarts a node with a new `cluster-node-timeout`. A stopped node stays stopped.
-    pub fn set_timeout(&mut self, sim: &mut Sim<'static>, at: usize, timeout_ms: u64) {
-        self.machines[at].timeout_ms.set(timeout_ms);
-        if self.machines[at].is_up.get() {
-            self.kill(sim, at);
-            self.restart(sim, at);
+    pub fn set_timeout(&mut self, sim: &mut Sim<'static>, node_index: usize, timeout_ms: u64) {
+        self.machines[node_index].timeout_ms.set(timeout_ms);
+        if self.machines[node_index].is_up.get() {
+            self.kill(sim, node_index);
+            self.restart(sim, node_index);
         }
     }
 
     /// Sets the fsync latency of a machine's log; `None` restores a healthy disk.
-    pub fn set_sync_time(&self, at: usize, time: Option<Duration>) {
+    pub fn set_sync_time(&self, node_index: usize, time: Option<Duration>) {
         let ms = time.map_or(0, |time| time.as_millis() as u64);
-        self.machines[at].sync_ms.store(ms, Ordering::Relaxed);
+        self.machines[node_index].sync_ms.store(ms, Ordering::Relaxed);
     }
 
     /// Flips a bit in a closed file after undoing any earlier corruption. Returns a description for
     /// the trace.
-    pub fn corrupt(&self, at: usize, random: &mut Random) -> Option<String> {
-        let machine = &self.machines[at];
-        self.undo_corruption(at);
-        let corruption = Corruption::inject(&machine.disk, random)?;
+    pub fn corrupt(&self, node_index: usize, rng: &mut Random) -> Option<String> {
+        let machine = &self.machines[node_index];
+        self.undo_corruption(node_index);
+        let corruption = Corruption::inject(&machine.disk, rng)?;
         let description = format!("{corruption:?}");
         *machine.corruption.borrow_mut() = Some(corruption);
         Some(description)
     }
 
     /// Undoes the injected corruption if the file still exists.
-    pub fn undo_corruption(&self, at: usize) {
-        let machine = &self.machines[at];
+    pub fn undo_corruption(&self, node_index: usize) {
+        let machine = &self.machines[node_index];
         if let Some(corruption) = machine.corruption.take() {
             corruption.undo(&machine.disk);
         }
@@ -159,12 +159,12 @@ impl Nodes {
 
     /// Arranges for the data directory to be wiped, as an operator would do, if the node refuses to
     /// start.
-    pub fn wipe_if_refused(&self, at: usize) {
-        self.machines[at].has_lost_files.set(true);
+    pub fn wipe_if_refused(&self, node_index: usize) {
+        self.machines[node_index].has_lost_files.set(true);
     }
 
     /// Whether every machine runs a member that votes in both of its groups.
-    pub fn all_vote(&self) -> bool {
+    pub fn all_are_voters(&self) -> bool {
         let votes = |node: &Gateway| {
             node.shard.try_group().is_some_and(|group| group.is_voter())
                 && node.cluster().topology_group().is_some_and(|group| group.is_voter())
@@ -174,16 +174,18 @@ impl Nodes {
 
     /// Returns the running nodes with their indexes.
     pub fn running(&self) -> impl Iterator<Item = (usize, Rc<Gateway>)> + '_ {
-        let running = |(at, machine): (usize, &Rc<Machine>)| Some((at, machine.node()?));
+        let running = |(node_index, machine): (usize, &Rc<Machine>)| {
+            Some((node_index, machine.running_gateway()?))
+        };
         self.machines.iter().enumerate().filter_map(running)
     }
 
     /// Returns the Raft status of each running node, for diagnosing a failed run.
     pub fn describe(&self) -> Vec<String> {
-        let describe_node = |(at, node): (usize, Rc<Gateway>)| {
+        let describe_node = |(node_index, node): (usize, Rc<Gateway>)| {
             let shard = node.shard.try_group().map(|group| group.status());
             let topology = node.cluster().topology_group().map(|group| group.status());
-            format!("{}: {shard:?}, topology {topology:?}", self.machines[at].name)
+            format!("{}: {shard:?}, topology {topology:?}", self.machines[node_index].name)
         };
         self.running().map(describe_node).collect()
     }
@@ -198,25 +200,31 @@ impl Nodes {
 
     /// Returns the topology with the highest epoch among the running members.
     pub fn topology(&self) -> Option<Rc<Topology>> {
-        let known = self.members().map(|(_, node)| node.cluster().topology());
-        known.filter(|known| known.cluster_id().is_some()).max_by_key(|known| known.epoch())
+        let topology = self.members().map(|(_, node)| node.cluster().topology());
+        topology
+            .filter(|topology| topology.cluster_id().is_some())
+            .max_by_key(|topology| topology.epoch())
     }
 
     /// Returns the ID of a node if it is a running member.
-    pub fn member_id(&self, at: usize) -> Option<String> {
-        let (_, node) = self.members().find(|(member, _)| *member == at)?;
+    pub fn member_id(&self, node_index: usize) -> Option<String> {
+        let (_, node) = self.members().find(|(member, _)| *member == node_index)?;
         Some(node.cluster().formation().me().to_string())
     }
 
     /// Returns the running nodes that belong to no cluster.
     pub fn spares(&self) -> Vec<usize> {
-        let alone = self.running().filter(|(_, node)| node.cluster().formation().is_standalone());
-        alone.map(|(at, _)| at).collect()
+        let standalone =
+            self.running().filter(|(_, node)| node.cluster().formation().is_standalone());
+        standalone.map(|(node_index, _)| node_index).collect()
     }
 
     /// Returns the nodes that currently consider themselves shard leaders.
     pub fn leaders(&self) -> Vec<usize> {
-        self.members().filter(|(_, node)| node.shard.is_leader()).map(|(at, _)| at).collect()
+        self.members()
+            .filter(|(_, node)| node.shard.is_leader())
+            .map(|(node_index, _)| node_index)
+            .collect()
     }
 
     /// Returns the applied index and state digest of every member, or `None` until all members are
@@ -237,10 +245,10 @@ impl Nodes {
                 return None;
             }
         }
-        let replica = |(at, node): &(usize, Rc<Gateway>)| {
+        let replica = |(node_index, node): &(usize, Rc<Gateway>)| {
             let shard = node.cluster().formation().shard().id;
             Replica {
-                node: self.machines[*at].name.clone(),
+                node: self.machines[*node_index].name.clone(),
                 shard: shard.to_string(),
                 index: indexes[&shard],
                 digest: node.shard.engine.borrow().digest(),
@@ -281,17 +289,17 @@ impl Nodes {
     }
 
     /// Simulates a power loss: stops the node and discards unsynced data.
-    pub fn crash(&mut self, sim: &mut Sim<'static>, at: usize) {
-        let machine = &self.machines[at];
+    pub fn crash(&mut self, sim: &mut Sim<'static>, node_index: usize) {
+        let machine = &self.machines[node_index];
         if machine.is_up.replace(false) {
             sim.crash(machine.name.as_str());
         }
-        machine.disk.crash(self.random.next_u64());
+        machine.disk.crash(self.rng.next_u64());
     }
 
     /// Kills the node's process. Unsynced data survives in the page cache.
-    pub fn kill(&mut self, sim: &mut Sim<'static>, at: usize) {
-        let machine = &self.machines[at];
+    pub fn kill(&mut self, sim: &mut Sim<'static>, node_index: usize) {
+        let machine = &self.machines[node_index];
         if machine.is_up.replace(false) {
             sim.crash(machine.name.as_str());
             machine.disk.unmount();
@@ -300,11 +308,12 @@ impl Nodes {
 
     /// Restarts a node with the latest engine version. Returns false if it already has that
     /// version.
-    pub fn upgrade(&mut self, sim: &mut Sim<'static>, at: usize) -> bool {
-        let is_old = self.machines[at].engine_version.replace(ENGINE_VERSION) != ENGINE_VERSION;
-        if is_old && self.machines[at].is_up.get() {
-            self.kill(sim, at);
-            self.restart(sim, at);
+    pub fn upgrade(&mut self, sim: &mut Sim<'static>, node_index: usize) -> bool {
+        let is_old =
+            self.machines[node_index].engine_version.replace(ENGINE_VERSION) != ENGINE_VERSION;
+        if is_old && self.machines[node_index].is_up.get() {
+            self.kill(sim, node_index);
+            self.restart(sim, node_index);
         }
         is_old
     }
@@ -312,27 +321,27 @@ impl Nodes {
     /// Marks nodes that exited on their own as down, and returns a trace line for each.
     pub fn reap_exited(&mut self, sim: &mut Sim<'static>) -> Vec<String> {
         let mut exited = Vec::new();
-        for at in 0..self.machines.len() {
-            if let Some(reason) = self.machines[at].exit_reason.take() {
-                self.kill(sim, at);
-                exited.push(format!("{} exited: {reason}", self.machines[at].name));
+        for node_index in 0..self.machines.len() {
+            if let Some(reason) = self.machines[node_index].exit_reason.take() {
+                self.kill(sim, node_index);
+                exited.push(format!("{} exited: {reason}", self.machines[node_index].name));
             }
         }
         exited
     }
 
     /// Triggers a snapshot. A run is too short to reach the automatic threshold.
-    pub fn snapshot(&self, at: usize) {
-        self.machines[at].snapshot.notify_one();
+    pub fn snapshot(&self, node_index: usize) {
+        self.machines[node_index].snapshot_trigger.notify_one();
     }
 
     /// Starts every node that is down.
     pub fn restart_all(&mut self, sim: &mut Sim<'static>) {
-        (0..self.machines.len()).for_each(|at| self.restart(sim, at));
+        (0..self.machines.len()).for_each(|node_index| self.restart(sim, node_index));
     }
 
-    fn restart(&self, sim: &mut Sim<'static>, at: usize) {
-        let machine = &self.machines[at];
+    fn restart(&self, sim: &mut Sim<'static>, node_index: usize) {
+        let machine = &self.machines[node_index];
         if !machine.is_up.replace(true) {
             sim.bounce(machine.name.as_str());
         }

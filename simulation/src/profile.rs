@@ -88,8 +88,8 @@ impl FaultProfile {
     ];
 
     /// Picks a profile at random, by weight.
-    pub(crate) fn pick_random(random: &mut Random) -> FaultProfile {
-        pick_weighted(random, &FaultProfile::ALL)
+    pub(crate) fn pick_random(rng: &mut Random) -> FaultProfile {
+        pick_weighted(rng, &FaultProfile::ALL)
     }
 
     /// Returns the cluster that this profile needs.
@@ -192,13 +192,13 @@ impl FaultProfile {
     }
 
     /// Generates a random lasting fault.
-    pub(crate) fn random_fault(self, random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-        pick_weighted(random, self.faults())(random, spec)
+    pub(crate) fn random_fault(self, rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+        pick_weighted(rng, self.faults())(rng, spec)
     }
 
     /// Generates a random instantaneous event.
-    pub(crate) fn random_event(self, random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-        pick_weighted(random, self.events())(random, spec)
+    pub(crate) fn random_event(self, rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+        pick_weighted(rng, self.events())(rng, spec)
     }
 
     /// Returns whether the invariants of `workload` are expected to hold under this profile.
@@ -208,12 +208,12 @@ impl FaultProfile {
     }
 }
 
-fn pick_weighted<T: Copy>(random: &mut Random, from: &[(u64, T)]) -> T {
-    let mut point = random.below(from.iter().map(|(weight, _)| weight).sum());
-    let chosen = from.iter().find(|(weight, _)| {
-        let is_here = point < *weight;
+fn pick_weighted<T: Copy>(rng: &mut Random, choices: &[(u64, T)]) -> T {
+    let mut point = rng.below(choices.iter().map(|(weight, _)| weight).sum());
+    let chosen = choices.iter().find(|(weight, _)| {
+        let is_chosen = point < *weight;
         point = point.wrapping_sub(*weight);
-        is_here
+        is_chosen
     });
     chosen.expect("the point is below the sum of the weights").1
 }

@@ -74,32 +74,33 @@ impl Scenario {
     /// Runs the scenario to completion.
     pub fn run(self) -> Report {
         panics::start_recording();
-        let mut random = Random::new(self.seed);
-        let mut sim = builder(random.next_u64()).build();
-        let drawn = FaultProfile::pick_random(&mut random.fork(4));
-        let profile = self.profile.unwrap_or(drawn);
-        let mut shape = profile.cluster_spec();
-        shape.shards = self.shards.unwrap_or(shape.shards);
-        let nodes = Nodes::start(&mut sim, shape, random.next_u64());
-        let schedule = faults::schedule(&mut random.fork(1), (profile, shape), FAULTS);
-        let mut drawn =
-            Workload::pick_random(&mut random.fork(3), WORKLOADS, |it| profile.supports(it));
-        drawn.extend((profile == FaultProfile::Clocks).then_some(Workload::Expiry));
-        let workloads = self.workload.map_or(drawn, |only| vec![only]);
+        let mut rng = Random::new(self.seed);
+        let mut sim = builder(rng.next_u64()).build();
+        let random_profile = FaultProfile::pick_random(&mut rng.fork(4));
+        let profile = self.profile.unwrap_or(random_profile);
+        let mut spec = profile.cluster_spec();
+        spec.shards = self.shards.unwrap_or(spec.shards);
+        let nodes = Nodes::start(&mut sim, spec, rng.next_u64());
+        let schedule = faults::schedule(&mut rng.fork(1), (profile, spec), FAULTS);
+        let mut random_workloads = Workload::pick_random(&mut rng.fork(3), WORKLOADS, |workload| {
+            profile.supports(workload)
+        });
+        random_workloads.extend((profile == FaultProfile::Clocks).then_some(Workload::Expiry));
+        let workloads = self.workload.map_or(random_workloads, |only| vec![only]);
         let run = Run {
             harness: Harness::new(sim, nodes),
             history: History::default(),
             stop: Rc::default(),
             bootstrapped: Rc::default(),
-            running: Rc::default(),
+            running_clients: Rc::default(),
             owners: None,
             fsync_works: self.fsync_works,
             auto_restart: false,
             clients_retry_safely: self.clients_retry_safely,
             workloads,
-            random,
+            rng,
         };
-        run.harness.log(&format!("seed {}: profile {profile:?}, {shape:?}", self.seed));
+        run.harness.log(&format!("seed {}: profile {profile:?}, {spec:?}", self.seed));
         run.execute(schedule)
     }
 }
@@ -123,7 +124,7 @@ struct Run {
     history: History,
     bootstrapped: Rc<Cell<bool>>,
     stop: Rc<Cell<bool>>,
-    running: Rc<Cell<u32>>,
+    running_clients: Rc<Cell<u32>>,
     /// Slot ownership according to the shard logs; `None` before bootstrap.
     owners: Option<SlotOwnership>,
     fsync_works: bool,
@@ -131,7 +132,7 @@ struct Run {
     auto_restart: bool,
     clients_retry_safely: bool,
     workloads: Vec<Workload>,
-    random: Random,
+    rng: Random,
 }
 
 impl Run {
@@ -166,9 +167,9 @@ impl Run {
         }
         self.recover()?;
         self.stop.set(true);
-        self.step_until("the clients have stopped", |run| run.running.get() == 0)?;
+        self.step_until("the clients have stopped", |run| run.running_clients.get() == 0)?;
         self.start_final_reads();
-        self.step_until("the final reads have completed", |run| run.running.get() == 0)?;
+        self.step_until("the final reads have completed", |run| run.running_clients.get() == 0)?;
         self.compare_replicas()
     }
 
@@ -190,11 +191,12 @@ impl Run {
     }
 
     fn start_bootstrap(&mut self) {
-        let (nodes, formed) = (self.harness.nodes.seeds().all(), Rc::clone(&self.bootstrapped));
-        let random = self.random.fork(2);
+        let (nodes, bootstrapped) =
+            (self.harness.nodes.seeds().all(), Rc::clone(&self.bootstrapped));
+        let rng = self.rng.fork(2);
         self.harness.sim.client("operator", async move {
-            bootstrap::create_cluster(&nodes, 2, random).await;
-            formed.set(true);
+            bootstrap::create_cluster(&nodes, 2, rng).await;
+            bootstrapped.set(true);
             // turmoil ends the simulation when its last client finishes.
             std::future::pending::<()>().await;
             Ok(())
@@ -213,10 +215,10 @@ impl Run {
     }
 
     fn start_final_reads(&mut self) {
-        for at in 0..self.workloads.len() {
-            let reader = self.workloads.len() * CLIENTS + at;
-            let (workload, context) = (self.workloads[at], self.context(reader));
-            self.harness.sim.client(format!("reader{at}"), async move {
+        for index in 0..self.workloads.len() {
+            let reader = self.workloads.len() * CLIENTS + index;
+            let (workload, context) = (self.workloads[index], self.context(reader));
+            self.harness.sim.client(format!("reader{index}"), async move {
                 workload.finish(context).await;
                 Ok(())
             });
@@ -224,8 +226,8 @@ impl Run {
     }
 
     fn compare_replicas(&mut self) -> Result<(), String> {
-        let what = "the nodes of each shard have applied the same index";
-        self.step_until(what, |run| run.harness.nodes.replicas().is_some())?;
+        let condition = "the nodes of each shard have applied the same index";
+        self.step_until(condition, |run| run.harness.nodes.replicas().is_some())?;
         let replicas = self.harness.nodes.replicas().unwrap_or_default();
         for replica in &replicas {
             self.harness.log(&format!("{replica:?}"));
@@ -238,14 +240,14 @@ impl Run {
     }
 
     fn context(&mut self, client: usize) -> Context {
-        self.running.set(self.running.get() + 1);
+        self.running_clients.set(self.running_clients.get() + 1);
         Context {
             client: client as u32,
             nodes: self.harness.nodes.seeds(),
             history: self.history.clone(),
-            random: self.random.fork(100 + client as u64),
+            rng: self.rng.fork(100 + client as u64),
             stop: Rc::clone(&self.stop),
-            running: Rc::clone(&self.running),
+            running: Rc::clone(&self.running_clients),
             clients_retry_safely: self.clients_retry_safely,
         }
     }
@@ -255,16 +257,16 @@ impl Run {
         self.step_until("the delay has elapsed", |run| run.harness.sim.elapsed() >= until)
     }
 
-    fn step_until(&mut self, what: &str, done: impl Fn(&Run) -> bool) -> Result<(), String> {
+    fn step_until(&mut self, condition: &str, done: impl Fn(&Run) -> bool) -> Result<(), String> {
         while !done(self) {
             if self.harness.sim.elapsed() >= TIME_LIMIT {
-                return Err(format!("timed out waiting until {what}"));
+                return Err(format!("timed out waiting until {condition}"));
             }
             // Catch client panics, so that the run still produces a report and a trace.
             let step = catch_unwind(AssertUnwindSafe(|| self.harness.sim.step()));
             let stepped = step.unwrap_or(Ok(false)).map_err(|error| error.to_string());
-            if let Some(problem) = panics::take().or(stepped.err()) {
-                return Err(format!("while waiting until {what}: {problem}"));
+            if let Some(failure) = panics::take().or(stepped.err()) {
+                return Err(format!("while waiting until {condition}: {failure}"));
             }
             self.after_step()?;
         }

@@ -13,9 +13,9 @@ pub struct Trace(Rc<RefCell<String>>);
 
 impl Trace {
     /// Adds a line, stamped with simulated time.
-    pub fn line(&self, at: Duration, what: &str) {
+    pub fn line(&self, elapsed: Duration, message: &str) {
         let mut text = self.0.borrow_mut();
-        writeln!(text, "{:>9.3}s {what}", at.as_secs_f64())
+        writeln!(text, "{:>9.3}s {message}", elapsed.as_secs_f64())
             .expect("writing to a String cannot fail");
     }
 

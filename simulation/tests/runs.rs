@@ -17,10 +17,10 @@ fn simulate(arguments: &[&str]) -> Output {
 #[test]
 fn same_seed_gives_same_trace_across_processes() {
     let arguments = ["--seeds", "1", "--from", "4711", "--trace"];
-    let (one, other) = (simulate(&arguments), simulate(&arguments));
-    assert!(one.status.success(), "{}", String::from_utf8_lossy(&one.stdout));
-    assert!(one.stdout.len() > 10_000, "the trace is too short");
-    assert!(one.stdout == other.stdout, "two processes made different runs of one seed");
+    let (first, second) = (simulate(&arguments), simulate(&arguments));
+    assert!(first.status.success(), "{}", String::from_utf8_lossy(&first.stdout));
+    assert!(first.stdout.len() > 10_000, "the trace is too short");
+    assert!(first.stdout == second.stdout, "two processes made different runs of one seed");
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn detects_unsafe_client_retries() {
         let unsafe_retries =
             |seed| Scenario { workload: only, clients_retry_safely: false, ..Scenario::new(seed) };
         let detected = (1..=10).any(|seed| unsafe_retries(seed).run().violation.is_some());
-        assert!(detected, "{workload:?}: no seed showed that something was done twice");
+        assert!(detected, "{workload:?}: no seed detected a duplicate");
     }
 }
 

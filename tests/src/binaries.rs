@@ -24,8 +24,8 @@ pub fn cli() -> PathBuf {
 fn directory() -> &'static Path {
     static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
     DIRECTORY.get_or_init(|| {
-        if let Ok(given) = std::env::var("QUORIS_BIN_DIR") {
-            return root().join(given);
+        if let Ok(dir) = std::env::var("QUORIS_BIN_DIR") {
+            return root().join(dir);
         }
         let status = Command::new(env!("CARGO"))
             .current_dir(root())
@@ -40,7 +40,7 @@ fn directory() -> &'static Path {
             ])
             .arg("--bins")
             .status()
-            .expect("cargo runs these tests, so it can be run");
+            .expect("failed to run cargo");
         assert!(status.success(), "failed to build the binaries under test");
         let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
         root().join(target).join("debug")

@@ -55,7 +55,7 @@ impl Authority {
 
 fn params_for(name: &str) -> CertificateParams {
     let hosts = ["localhost".to_owned(), "127.0.0.1".to_owned()];
-    let mut params = CertificateParams::new(hosts).expect("they are names");
+    let mut params = CertificateParams::new(hosts).expect("the host names are valid");
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     params

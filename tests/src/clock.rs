@@ -33,8 +33,8 @@ impl FakeClock {
         self.0.write_all_at(&offset_ms.to_ne_bytes(), 0).expect("the file is writable");
     }
 
-    /// Makes the machine appear to have been suspended for `total_ms` since it booted: the boot clock
-    /// counts that time and the monotonic clock does not.
+    /// Makes the machine appear to have been suspended for `total_ms` since it booted: the boot
+    /// clock counts that time and the monotonic clock does not.
     pub fn set_suspended(&self, total_ms: i64) {
         self.0.write_all_at(&total_ms.to_ne_bytes(), 8).expect("the file is writable");
     }

@@ -61,7 +61,7 @@ impl Cluster {
         let (port, bus_port) = (node.address().port(), node.bus_port());
         let invite = format!("CLUSTER INVITE {id} {host} {port} {bus_port} {placement}");
         let inviter = self.nodes.iter().find(|node| node.pid().is_some());
-        let inviter = inviter.expect("one of them runs").address();
+        let inviter = inviter.expect("a node is running").address();
         let invitation = query(inviter, invite.trim_end()).expect("a reply");
         assert_eq!(invitation.as_error(), None);
         let mut conn = RespConnection::connect(node.address()).expect("connect");
@@ -75,14 +75,14 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns the error reply or I/O error if the node was not removed.
-    pub fn forget(&mut self, at: usize) -> Result<Node, String> {
-        let id = std::fs::read_to_string(self.nodes[at].data().join("node.id"));
+    pub fn forget(&mut self, index: usize) -> Result<Node, String> {
+        let id = std::fs::read_to_string(self.nodes[index].data_dir().join("node.id"));
         let id = id.expect("every node has an identity");
-        let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != at);
+        let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != index);
         let other = others.map(|(_, node)| node).find(|node| node.pid().is_some());
-        let other = other.expect("another one runs").address();
+        let other = other.expect("another node is running").address();
         match query(other, &format!("CLUSTER FORGET {}", id.trim())) {
-            Ok(reply) if text(&reply) == "OK" => Ok(self.nodes.remove(at)),
+            Ok(reply) if text(&reply) == "OK" => Ok(self.nodes.remove(index)),
             Ok(reply) => Err(text(&reply)),
             Err(error) => Err(error.to_string()),
         }
@@ -111,25 +111,28 @@ impl Cluster {
     /// Returns whether every running node reports the actual leaders and exactly the running nodes,
     /// with none loading.
     fn views_agree(&self) -> bool {
-        let mut leaders: Vec<_> = self.leaders().iter().map(|at| self.port(*at)).collect();
+        let mut leaders: Vec<_> = self.leaders().iter().map(|index| self.port(*index)).collect();
         let mut running: Vec<_> = (0..self.nodes.len())
-            .filter(|at| self.nodes[*at].pid().is_some())
-            .map(|at| self.port(at))
+            .filter(|index| self.nodes[*index].pid().is_some())
+            .map(|index| self.port(index))
             .collect();
         leaders.sort_unstable();
         running.sort_unstable();
         self.nodes.iter().filter(|node| node.pid().is_some()).all(|node| {
             let slot_ranges = ranges(node.address());
-            let mut first: Vec<_> = slot_ranges.iter().map(|(_, ports)| ports[0]).collect();
-            let mut all: Vec<_> = slot_ranges.into_iter().flat_map(|(_, ports)| ports).collect();
+            let mut leader_ports: Vec<_> = slot_ranges.iter().map(|(_, ports)| ports[0]).collect();
+            let mut member_ports: Vec<_> =
+                slot_ranges.into_iter().flat_map(|(_, ports)| ports).collect();
             // A shard may have several ranges.
-            for ports in [&mut first, &mut all] {
+            for ports in [&mut leader_ports, &mut member_ports] {
                 ports.sort_unstable();
                 ports.dedup();
             }
             let shards = query(node.address(), "CLUSTER SHARDS").map(|reply| format!("{reply:?}"));
             let loading = format!("{:?}", Reply::Bulk(b"loading".to_vec()));
-            first == leaders && all == running && shards.is_ok_and(|it| !it.contains(&loading))
+            leader_ports == leaders
+                && member_ports == running
+                && shards.is_ok_and(|it| !it.contains(&loading))
         })
     }
 
@@ -139,18 +142,18 @@ impl Cluster {
 
     /// Returns the indexes of the current shard leaders.
     pub fn leaders(&self) -> Vec<usize> {
-        let leads = |node: &Node| {
+        let is_leader = |node: &Node| {
             let role = query(node.address(), "ROLE").ok();
             matches!(role, Some(Reply::Array(parts)) if text(&parts[0]) == "master")
         };
-        (0..self.nodes.len()).filter(|at| leads(&self.nodes[*at])).collect()
+        (0..self.nodes.len()).filter(|index| is_leader(&self.nodes[*index])).collect()
     }
 
     /// Waits until a node serves `key` and returns its index.
     pub fn leader_of(&self, key: &str) -> usize {
         wait::until("the key's shard has a leader", || {
-            (0..self.nodes.len()).find(|at| {
-                let reply = query(self.nodes[*at].address(), &format!("GET {key}"));
+            (0..self.nodes.len()).find(|index| {
+                let reply = query(self.nodes[*index].address(), &format!("GET {key}"));
                 matches!(reply, Ok(Reply::Null | Reply::Bulk(_)))
             })
         })
@@ -158,15 +161,15 @@ impl Cluster {
     /// Returns the members of the shard of `key` according to its leader, leader first.
     pub fn members_of(&self, key: &str) -> Vec<usize> {
         let leader = self.nodes[self.leader_of(key)].address();
-        let slot = query(leader, &format!("CLUSTER KEYSLOT {key}")).expect("a leader answers");
+        let slot = query(leader, &format!("CLUSTER KEYSLOT {key}")).expect("the leader replies");
         let slot = slot.as_integer().expect("a slot is a number");
         let owner = ranges(leader).into_iter().find(|(range, _)| range.contains(&slot));
         let (_, ports) = owner.expect("every slot has an owner");
-        let at = |port: i64| {
-            let has_it = |at: &usize| self.port(*at) == port;
-            (0..self.nodes.len()).find(has_it).expect("the port of one of the nodes")
+        let index_of = |port: i64| {
+            let has_port = |index: &usize| self.port(*index) == port;
+            (0..self.nodes.len()).find(has_port).expect("the port of one of the nodes")
         };
-        ports.into_iter().map(at).collect()
+        ports.into_iter().map(index_of).collect()
     }
 
     /// The followers of the shard of `key`.
@@ -180,10 +183,11 @@ impl Cluster {
 /// list if the node is unreachable.
 fn ranges(node: SocketAddr) -> Vec<(RangeInclusive<i64>, Vec<i64>)> {
     let number = |reply: &Reply| reply.as_integer().expect("slots and ports are numbers");
-    let port = |member: &Reply| number(&member.as_slice().expect("it has address and port")[1]);
+    let port =
+        |member: &Reply| number(&member.as_slice().expect("a member has an address and a port")[1]);
     let Ok(reply) = query(node, "CLUSTER SLOTS") else { return Vec::new() };
     let entries = reply.as_slice().unwrap_or_default().iter().filter_map(Reply::as_slice);
     entries
-        .map(|it| (number(&it[0])..=number(&it[1]), it[2..].iter().map(port).collect()))
+        .map(|entry| (number(&entry[0])..=number(&entry[1]), entry[2..].iter().map(port).collect()))
         .collect()
 }

@@ -36,7 +36,7 @@ impl Collector {
         let endpoint = format!("{scheme}://{}", listener.local_addr().expect("a bound socket"));
         let tls = identity.map(tls_config);
         let received = Arc::<Mutex<Vec<_>>>::default();
-        let keep = Arc::clone(&received);
+        let requests = Arc::clone(&received);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let request = match tls.clone().map(ServerConnection::new) {
@@ -44,7 +44,7 @@ impl Collector {
                     None => handle_request(stream),
                 };
                 // A node may abort its request when it stops or rejects the certificate.
-                keep.lock().expect("lock not poisoned").extend(request);
+                requests.lock().expect("lock not poisoned").extend(request);
             }
         });
         Collector { endpoint, received }
@@ -108,9 +108,9 @@ fn tls_config(identity: &Identity) -> Arc<ServerConfig> {
 /// Reads one request and replies with 200.
 fn handle_request(stream: impl Read + Write) -> io::Result<Request> {
     let mut reader = BufReader::new(stream);
-    let (mut head, mut len) = (String::new(), 0);
-    while reader.read_line(&mut head)? > 2 {
-        let line = head.lines().next_back().unwrap_or_default().to_ascii_lowercase();
+    let (mut headers, mut len) = (String::new(), 0);
+    while reader.read_line(&mut headers)? > 2 {
+        let line = headers.lines().next_back().unwrap_or_default().to_ascii_lowercase();
         if let Some(value) = line.strip_prefix("content-length:") {
             len = value.trim().parse().map_err(io::Error::other)?;
         }
@@ -119,5 +119,5 @@ fn handle_request(stream: impl Read + Write) -> io::Result<Request> {
     reader.read_exact(&mut body)?;
     reader.get_mut().write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")?;
     reader.get_mut().flush()?;
-    Ok(Request { head, body })
+    Ok(Request { head: headers, body })
 }

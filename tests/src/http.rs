@@ -5,37 +5,37 @@ use std::net::TcpStream;
 
 use serde_json::Value;
 
-/// Sends a request and returns the raw response. `line` is the method and path, and `head` holds
+/// Sends a request and returns the raw response. `line` is the method and path, and `headers` holds
 /// extra CRLF-terminated headers.
 ///
 /// # Panics
 /// Panics on I/O errors.
-pub fn request(port: u16, line: &str, head: &str, body: &str) -> String {
+pub fn request(port: u16, line: &str, headers: &str, body: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("connect");
     let len = body.len();
-    let host = if head.contains("Host:") { "" } else { "Host: 127.0.0.1\r\n" };
+    let host = if headers.contains("Host:") { "" } else { "Host: 127.0.0.1\r\n" };
     let request = format!(
-        "{line} HTTP/1.1\r\n{host}Connection: close\r\nContent-Length: {len}\r\n{head}\r\n{body}"
+        "{line} HTTP/1.1\r\n{host}Connection: close\r\nContent-Length: {len}\r\n{headers}\r\n{body}"
     );
     stream.write_all(request.as_bytes()).expect("send");
-    let mut reply = String::new();
-    stream.read_to_string(&mut reply).expect("it answers in text");
-    reply
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("the response is valid UTF-8");
+    response
 }
 
 /// Sends a GET request and returns the raw response.
-pub fn get(port: u16, path: &str, head: &str) -> String {
-    request(port, &format!("GET {path}"), head, "")
+pub fn get(port: u16, path: &str, headers: &str) -> String {
+    request(port, &format!("GET {path}"), headers, "")
 }
 
 /// Posts JSON to `/api/<path>`, as the dashboard does. Returns the status code and the body.
 ///
 /// # Panics
 /// Panics if the response is not JSON.
-pub fn post_api(port: u16, path: &str, head: &str, body: &Value) -> (u16, Value) {
-    let head = format!("Content-Type: application/json\r\n{head}");
-    let reply = request(port, &format!("POST /api/{path}"), &head, &body.to_string());
-    let status = reply[9..12].parse().expect("a status is a number");
-    let (_, body) = reply.split_once("\r\n\r\n").expect("a head ends");
-    (status, serde_json::from_str(body).expect("it answers in JSON"))
+pub fn post_api(port: u16, path: &str, headers: &str, body: &Value) -> (u16, Value) {
+    let headers = format!("Content-Type: application/json\r\n{headers}");
+    let response = request(port, &format!("POST /api/{path}"), &headers, &body.to_string());
+    let status = response[9..12].parse().expect("a status is a number");
+    let (_, body) = response.split_once("\r\n\r\n").expect("the response has a header terminator");
+    (status, serde_json::from_str(body).expect("the response body is JSON"))
 }

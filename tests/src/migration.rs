@@ -17,13 +17,13 @@ fn id_of(node: SocketAddr) -> String {
 pub fn jobs(node: SocketAddr) -> Vec<Vec<(String, String)>> {
     let Ok(reply) = query(node, "CLUSTER MIGRATION STATUS ALL") else { return Vec::new() };
     let fields = |job: &Reply| {
-        let words = job.as_slice().unwrap_or_default();
-        words.chunks(2).map(|pair| (text(&pair[0]), show(&pair[1]))).collect()
+        let items = job.as_slice().unwrap_or_default();
+        items.chunks(2).map(|pair| (text(&pair[0]), format_value(&pair[1]))).collect()
     };
     reply.as_slice().unwrap_or_default().iter().map(fields).collect()
 }
 
-fn show(reply: &Reply) -> String {
+fn format_value(reply: &Reply) -> String {
     reply.as_integer().map_or_else(|| text(reply), |number| number.to_string())
 }
 

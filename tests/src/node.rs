@@ -44,7 +44,7 @@ impl Node {
     /// Allocates ports and an empty directory without starting the node.
     pub fn prepare(launcher: &[&str], arguments: &[&str]) -> Node {
         let data = TempDir::new().expect("a temp directory");
-        std::fs::create_dir(data.path().join("data")).expect("its own directory");
+        std::fs::create_dir(data.path().join("data")).expect("failed to create the data directory");
         Node {
             dir: data,
             ip: Ipv4Addr::LOCALHOST,
@@ -61,8 +61,8 @@ impl Node {
     /// at `ports`, bound to `127.0.0.<host>`.
     pub fn prepare_host(host: u8, ports: [u16; 2], nodes: u16, arguments: &[&str]) -> Node {
         let (ip, count) = (Ipv4Addr::new(127, 0, 0, host), nodes.to_string());
-        let own = ["--bind", &ip.to_string(), "--nodes", &count];
-        let mut node = Node::prepare(&[], &[&own[..], arguments].concat());
+        let host_args = ["--bind", &ip.to_string(), "--nodes", &count];
+        let mut node = Node::prepare(&[], &[&host_args[..], arguments].concat());
         (node.ip, [node.port, node.bus_port]) = (ip, ports);
         node
     }
@@ -77,7 +77,7 @@ impl Node {
         self.dir.path()
     }
 
-    pub fn data(&self) -> PathBuf {
+    pub fn data_dir(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
@@ -130,7 +130,7 @@ impl Node {
         if self.is_bound {
             command.args(["--bind", &self.ip.to_string()]);
         }
-        command.arg("--dir").arg(self.data()).args(&self.arguments);
+        command.arg("--dir").arg(self.data_dir()).args(&self.arguments);
         command
     }
 
@@ -138,15 +138,15 @@ impl Node {
     pub fn restart(&mut self) {
         assert!(self.process.is_none(), "the node is already running");
         let log = File::options().create(true).append(true).open(self.dir.path().join("log"));
-        let log = log.expect("its own directory takes a file");
+        let log = log.expect("failed to open the log file");
         let mut command = self.command();
-        command.stdout(log.try_clone().expect("a file can be shared")).stderr(log);
-        self.process = Some(command.spawn().expect("the node was built"));
+        command.stdout(log.try_clone().expect("failed to clone the log file handle")).stderr(log);
+        self.process = Some(command.spawn().expect("failed to start quoris-node"));
         let address = self.address();
         wait::until("the node answers", || {
-            let result =
+            let exit_status =
                 self.process.as_mut().and_then(|process| process.try_wait().ok().flatten());
-            assert!(result.is_none(), "the node exited: {}", self.log());
+            assert!(exit_status.is_none(), "the node exited: {}", self.log());
             let reply = query(address, "PING").ok()?;
             (text(&reply) == "PONG" || text(&reply).starts_with("NOAUTH ")).then_some(())
         });

@@ -40,7 +40,7 @@ impl Redis {
     }
 
     fn start_fetched(name: &str, arguments: &[&str]) -> Option<Redis> {
-        let program = fetched(name);
+        let program = fetched_program(name);
         if program.is_none() {
             eprintln!(
                 "{name} of {ORACLES_DIR} is not installed: nothing was compared (run make tools)"
@@ -51,7 +51,7 @@ impl Redis {
 
     /// The newest redis-server, if `make tools` could fetch it.
     pub fn newest_program() -> Option<PathBuf> {
-        fetched("redis-server")
+        fetched_program("redis-server")
     }
 
     fn start_program(program: &Path, arguments: &[&str]) -> Redis {
@@ -76,7 +76,7 @@ impl Redis {
     }
 }
 
-fn fetched(name: &str) -> Option<PathBuf> {
+fn fetched_program(name: &str) -> Option<PathBuf> {
     let program = Path::new(env!("CARGO_MANIFEST_DIR")).join(ORACLES_DIR).join(name);
     program.exists().then_some(program)
 }
@@ -121,10 +121,10 @@ impl RedisCluster {
     pub fn tag_of(&self, master: usize) -> String {
         let server = self.masters[master].address();
         let tags = (0..).map(|number| format!("{{{number}}}"));
-        let is_there = |tag: &String| {
+        let is_served = |tag: &String| {
             let reply = query(server, &format!("EXISTS {tag}")).expect("a reply");
             reply.as_error().is_none()
         };
-        tags.into_iter().find(is_there).expect("it has slots")
+        tags.into_iter().find(is_served).expect("the master owns a slot")
     }
 }

@@ -110,9 +110,11 @@ impl RandomWrites {
     pub fn send(&mut self, conn: &mut RespConnection, count: usize) -> std::io::Result<()> {
         let mut requests = Vec::new();
         for _ in 0..count {
-            let form = TEMPLATES[self.below(TEMPLATES.len())];
-            let digit = |it| if it == '#' { char::from(b'0' + self.below(10) as u8) } else { it };
-            let request: String = form.chars().map(digit).collect();
+            let template = TEMPLATES[self.below(TEMPLATES.len())];
+            let digit = |character| {
+                if character == '#' { char::from(b'0' + self.below(10) as u8) } else { character }
+            };
+            let request: String = template.chars().map(digit).collect();
             encode_command(
                 &mut requests,
                 request.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter(),
@@ -127,7 +129,7 @@ impl RandomWrites {
 pub fn dump_keyspace(server: SocketAddr) -> BTreeMap<(&'static str, String), String> {
     let mut conn = RespConnection::connect(server).expect("connect");
     let mut call = |args: &[&str]| conn.call(args).expect("a reply");
-    let mut found = BTreeMap::new();
+    let mut keyspace = BTreeMap::new();
     for db in ["0", "3"] {
         call(&["SELECT", db]);
         let keys = call(&["KEYS", "*"]);
@@ -143,10 +145,10 @@ pub fn dump_keyspace(server: SocketAddr) -> BTreeMap<(&'static str, String), Str
                 _ => continue,
             };
             let expiry = call(&["PEXPIRETIME", &key]);
-            found.insert((db, key), format!("{value:?} {expiry:?}"));
+            keyspace.insert((db, key), format!("{value:?} {expiry:?}"));
         }
     }
-    found
+    keyspace
 }
 
 /// Parses scores as numbers, because Redis 7.0 formats them with more digits.

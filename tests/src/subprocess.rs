@@ -43,8 +43,8 @@ pub fn cli(arguments: &[&str]) -> ProcessOutput {
 pub fn run_command(mut command: Command, input: &str) -> ProcessOutput {
     let program = format!("{command:?}");
     let (stdin, stdout, stderr) = (file_with(input), file_with(""), file_with(""));
-    let share = |file: &File| file.try_clone().expect("a file can be shared");
-    command.stdin(stdin).stdout(share(&stdout)).stderr(share(&stderr));
+    let clone_handle = |file: &File| file.try_clone().expect("failed to clone the file handle");
+    command.stdin(stdin).stdout(clone_handle(&stdout)).stderr(clone_handle(&stderr));
     let started = command.spawn();
     let process = started.unwrap_or_else(|error| panic!("{program}: {error}: run make tools"));
     let mut process = KillOnDrop(process);
@@ -73,15 +73,15 @@ impl Drop for KillOnDrop {
 }
 
 fn file_with(text: &str) -> File {
-    let mut file = tempfile::tempfile().expect("a temporary file can be made");
-    file.write_all(text.as_bytes()).expect("it takes a text");
-    file.rewind().expect("it is a file");
+    let mut file = tempfile::tempfile().expect("failed to create a temporary file");
+    file.write_all(text.as_bytes()).expect("failed to write the temporary file");
+    file.rewind().expect("failed to rewind the file");
     file
 }
 
 fn read_all(mut file: File) -> String {
     let mut bytes = Vec::new();
-    file.rewind().expect("it is a file");
+    file.rewind().expect("failed to rewind the file");
     file.read_to_end(&mut bytes).expect("read file");
     String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -13,7 +13,8 @@ use serde_json::Value;
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// The crates that must be deterministic.
-const PURE: [&str; 4] = ["quoris-types", "quoris-resp", "quoris-engine", "quoris-topology"];
+const DETERMINISTIC_CRATES: [&str; 4] =
+    ["quoris-types", "quoris-resp", "quoris-engine", "quoris-topology"];
 
 /// Dependencies that provide clocks, files, sockets, threads or randomness.
 const IMPURE_DEPENDENCIES: [&str; 16] = [
@@ -48,7 +49,7 @@ fn cargo(arguments: &[&str]) -> String {
         .current_dir(root())
         .args(arguments)
         .output()
-        .expect("cargo runs these tests, so it can be run");
+        .expect("failed to run cargo");
     assert!(output.status.success(), "cargo: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("cargo writes UTF-8")
 }
@@ -61,13 +62,13 @@ fn packages() -> Vec<Value> {
 
 /// Returns the dependencies among the workspace crates, excluding dev-dependencies.
 fn graph_of_manifests() -> Graph {
-    let name = |value: &Value| value["name"].as_str().expect("it has a name").to_owned();
-    let ours = |package: &Value| {
+    let name = |value: &Value| value["name"].as_str().expect("the name is a string").to_owned();
+    let workspace_dependencies = |package: &Value| {
         let dependencies = package["dependencies"].as_array().expect("a list").iter();
         let shipped = dependencies.filter(|dependency| dependency["kind"] != "dev");
         shipped.map(name).filter(|name| name.starts_with("quoris-")).collect()
     };
-    packages().iter().map(|package| (name(package), ours(package))).collect()
+    packages().iter().map(|package| (name(package), workspace_dependencies(package))).collect()
 }
 
 /// The list under "Crate graph": `- a → b, c`, names in backquotes.
@@ -86,16 +87,16 @@ fn documented_graph() -> Graph {
 
 #[test]
 fn crate_graph_matches_architecture_doc() {
-    let (actual, written) = (graph_of_manifests(), documented_graph());
+    let (actual, documented) = (graph_of_manifests(), documented_graph());
     let line = |graph: &Graph, name: &str| {
         let names = graph.get(name)?.iter().map(|to| format!("`{to}`")).collect::<Vec<_>>();
         let arrow = if names.is_empty() { "" } else { " → " };
         Some(format!("- `{name}`{arrow}{}", names.join(", ")))
     };
-    for name in actual.keys().chain(written.keys()) {
+    for name in actual.keys().chain(documented.keys()) {
         assert_eq!(
             line(&actual, name),
-            line(&written, name),
+            line(&documented, name),
             "left is what Cargo.toml says of {name}, right is ARCHITECTURE.md"
         );
     }
@@ -103,7 +104,7 @@ fn crate_graph_matches_architecture_doc() {
 
 #[test]
 fn deterministic_crates_have_no_impure_dependencies() {
-    for package in PURE {
+    for package in DETERMINISTIC_CRATES {
         let tree = cargo(&["tree", "-p", package, "-e", "normal", "--prefix", "none", "--locked"]);
         for line in tree.lines() {
             let name = line.split(' ').next().unwrap_or_default();
@@ -115,8 +116,8 @@ fn deterministic_crates_have_no_impure_dependencies() {
 #[test]
 fn deterministic_crates_are_no_std() {
     for package in packages() {
-        let name = package["name"].as_str().expect("it has a name");
-        if PURE.contains(&name) {
+        let name = package["name"].as_str().expect("the name is a string");
+        if DETERMINISTIC_CRATES.contains(&name) {
             let manifest = Path::new(package["manifest_path"].as_str().expect("a path"));
             let library = read(&manifest.with_file_name("src").join("lib.rs"));
             let is_no_std = library
@@ -139,8 +140,8 @@ fn release_builds_keep_debug_events() {
 #[test]
 fn every_source_file_has_module_docs() {
     let mut sources = Vec::new();
-    for folder in ["proto", "node", "cluster-cli", "simulation", "tests"] {
-        collect_sources(&root().join(folder), &mut sources);
+    for dir in ["proto", "node", "cluster-cli", "simulation", "tests"] {
+        collect_sources(&root().join(dir), &mut sources);
     }
     assert!(sources.len() > 10, "only {} sources were found", sources.len());
     let undocumented: Vec<_> =
@@ -148,9 +149,8 @@ fn every_source_file_has_module_docs() {
     assert!(undocumented.is_empty(), "these files do not open with `//!`: {undocumented:#?}");
 }
 
-fn collect_sources(folder: &Path, sources: &mut Vec<PathBuf>) {
-    let entries =
-        fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+fn collect_sources(dir: &Path, sources: &mut Vec<PathBuf>) {
+    let entries = fs::read_dir(dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
     for entry in entries {
         let path = entry.expect("the folder can be listed").path();
         let name = path.file_name().expect("a listed entry has a name");

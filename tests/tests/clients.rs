@@ -59,9 +59,9 @@ fn kill_a_leader(cluster: &mut Cluster) -> usize {
     leader
 }
 
-fn assert_survives_failover(make: impl FnOnce(&Node) -> Command) {
+fn assert_survives_failover(build_command: impl FnOnce(&Node) -> Command) {
     CLUSTER.with_cluster(|cluster| {
-        let program = Program::start(make(&cluster.nodes[0]));
+        let program = Program::start(build_command(&cluster.nodes[0]));
         assert_eq!(program.read_line(), "ready");
         kill_a_leader(cluster);
         finish(program);
@@ -83,18 +83,18 @@ fn node_redis_survives_failover() {
     CLUSTER.with_cluster(|cluster| {
         let program = Program::start(javascript("node_redis.js", &cluster.nodes[0]));
         assert_eq!(program.read_line(), "ready");
-        let dead = kill_a_leader(cluster);
+        let killed = kill_a_leader(cluster);
         // node-redis refreshes its slot map only after a redirect, so the killed node must come
         // back.
-        cluster.nodes[dead].restart();
+        cluster.nodes[killed].restart();
         finish(program);
     });
 }
 
 /// Runs a fan-out program to completion, without failures.
-fn run_fan_out(make: impl FnOnce(&Node) -> Command) {
+fn run_fan_out(build_command: impl FnOnce(&Node) -> Command) {
     CLUSTER.with_cluster(|cluster| {
-        let program = Program::start(make(&cluster.nodes[0]));
+        let program = Program::start(build_command(&cluster.nodes[0]));
         assert_eq!(program.read_line(), "2 rounds");
         program.assert_success();
     });
@@ -134,9 +134,10 @@ fn php_and_ruby_clients_work_with_cluster() {
     for (language, probe, program) in
         [("php", ["--ri", "redis"], "tour.php"), ("ruby", ["-rredis", "-e1"], "tour.rb")]
     {
-        if !Command::new(language).args(probe).output().is_ok_and(|it| it.status.success()) {
+        if !Command::new(language).args(probe).output().is_ok_and(|output| output.status.success())
+        {
             assert!(std::env::var_os("CI").is_none(), "{language}-redis is not installed");
-            eprintln!("{language}-redis is not installed: it was not tried");
+            eprintln!("{language}-redis is not installed: skipped");
             continue;
         }
         let mut command = Command::new(language);
@@ -166,8 +167,8 @@ fn redis_cli_follows_redirections() {
         };
         let output = session(cluster, 0, |key| format!("SET cli:{key} {key}\n"));
         assert_eq!(output.lines().filter(|line| *line == "OK").count(), 200, "{output}");
-        let dead = kill_a_leader(cluster);
-        let output = session(cluster, (dead + 1) % 9, |key| format!("GET cli:{key}\n"));
+        let killed = kill_a_leader(cluster);
+        let output = session(cluster, (killed + 1) % 9, |key| format!("GET cli:{key}\n"));
         let values: Vec<&str> = output.lines().filter(|line| !line.starts_with("->")).collect();
         let expected: Vec<String> = keys.map(|key| key.to_string()).collect();
         assert_eq!(values, expected, "{output}");
@@ -188,8 +189,8 @@ fn redis_cli_cluster_check_passes() {
 #[test]
 fn redis_benchmark_finds_all_leaders() {
     CLUSTER.with_cluster(|cluster| {
-        let dead = kill_a_leader(cluster);
-        let port = cluster.nodes[(dead + 1) % 9].address().port().to_string();
+        let killed = kill_a_leader(cluster);
+        let port = cluster.nodes[(killed + 1) % 9].address().port().to_string();
         let arguments = ["--cluster", "-p", &port, "-t", "set,get", "-P", "16", "-q"];
         let result = run("redis-benchmark", &[&arguments, &["-n", "20000"][..]].concat(), "");
         assert!(!result.stderr.contains("rror"), "{result:#?}");

@@ -64,10 +64,17 @@ fn succeeds(file: &str) {
 
 #[test]
 fn every_example_is_run_and_listed() {
-    let readme = std::fs::read_to_string(root().join("examples/README.md")).expect("it exists");
-    let entries = std::fs::read_dir(root().join("examples")).expect("it exists");
+    let readme = std::fs::read_to_string(root().join("examples/README.md"))
+        .expect("failed to read the README");
+    let entries = std::fs::read_dir(root().join("examples")).expect("failed to list the examples");
     let found: BTreeSet<String> = entries
-        .map(|entry| entry.expect("it can be listed").file_name().to_string_lossy().into_owned())
+        .map(|entry| {
+            entry
+                .expect("failed to read a directory entry")
+                .file_name()
+                .to_string_lossy()
+                .into_owned()
+        })
         .filter(|name| has_extension(name, &["py", "mjs"]) && !name.starts_with("connect."))
         .collect();
     let run: BTreeSet<String> = FILES.iter().map(ToString::to_string).collect();
@@ -79,5 +86,5 @@ fn every_example_is_run_and_listed() {
 
 fn has_extension(name: &str, extensions: &[&str]) -> bool {
     let extension = Path::new(name).extension();
-    extensions.iter().any(|wanted| extension.is_some_and(|it| it == *wanted))
+    extensions.iter().any(|expected| extension.is_some_and(|actual| actual == *expected))
 }

@@ -20,10 +20,10 @@ use quoris_tests::migration::{start_migration, wait_until_moved};
 use quoris_tests::program::{Program, javascript, python};
 use quoris_tests::shared::SharedCluster;
 
-/// Returns `FAILOVER_ROUNDS`, or `usual` if it is not set.
-fn rounds(usual: usize) -> usize {
-    let wanted = std::env::var("FAILOVER_ROUNDS").ok();
-    wanted.map_or(usual, |rounds| rounds.parse().expect("FAILOVER_ROUNDS is a number"))
+/// Returns `FAILOVER_ROUNDS`, or `default` if it is not set.
+fn rounds(default: usize) -> usize {
+    let configured = std::env::var("FAILOVER_ROUNDS").ok();
+    configured.map_or(default, |rounds| rounds.parse().expect("FAILOVER_ROUNDS is a number"))
 }
 
 /// The long node timeout avoids spurious elections on a machine that runs nine debug builds.
@@ -41,7 +41,7 @@ enum Slots {
 /// Runs a program that uses the slot of `key` through `rounds` failovers, and returns its final
 /// line.
 fn run_with_failovers(key: &str, mut command: Command, rounds: usize, mode: Slots) -> String {
-    let mut verdict = String::new();
+    let mut summary = String::new();
     CLUSTER.with_cluster(|cluster| {
         let started = Instant::now();
         let address = cluster.nodes[0].address();
@@ -55,8 +55,8 @@ fn run_with_failovers(key: &str, mut command: Command, rounds: usize, mode: Slot
             assert_eq!(program.read_line(), "busy");
             let leader = cluster.leader_of(key);
             if mode == Slots::Move {
-                let successor = cluster.leaders().into_iter().find(|other| *other != leader);
-                start_migration(cluster, &slots, successor.expect("there are several shards"));
+                let target = cluster.leaders().into_iter().find(|other| *other != leader);
+                start_migration(cluster, &slots, target.expect("there are several shards"));
             }
             cluster.nodes[leader].kill();
             cluster.wait_until_healthy();
@@ -67,64 +67,64 @@ fn run_with_failovers(key: &str, mut command: Command, rounds: usize, mode: Slot
             }
         }
         program.write_line("enough");
-        verdict = program.read_line();
+        summary = program.read_line();
         program.assert_success();
-        println!("{rounds} leaders killed in {:.0?}: {verdict}", started.elapsed());
+        println!("{rounds} leaders killed in {:.0?}: {summary}", started.elapsed());
     });
-    verdict
+    summary
 }
 
 #[test]
 fn bullmq_completes_every_job_once() {
     let (program, rounds) = (javascript("tests/clients/failover_bullmq.js"), rounds(5));
-    let verdict = run_with_failovers("nothing:in:{failover:bullmq}", program, rounds, Slots::Move);
+    let summary = run_with_failovers("nothing:in:{failover:bullmq}", program, rounds, Slots::Move);
     let jobs = 200 * rounds;
-    assert!(verdict.starts_with(&format!("{jobs} jobs completed, each once")), "{verdict}");
+    assert!(summary.starts_with(&format!("{jobs} jobs completed, each once")), "{summary}");
 }
 
 #[test]
 fn visibility_timeout_queue_loses_no_message() {
     let program = javascript("tests/clients/failover_queue.js");
-    let verdict =
+    let summary =
         run_with_failovers("nothing:in:{failover:queue}", program, rounds(2), Slots::Move);
-    assert!(verdict.ends_with("never while hidden"), "{verdict}");
+    assert!(summary.ends_with("never while hidden"), "{summary}");
 }
 
 #[test]
 fn redlock_is_mutually_exclusive() {
     let program = javascript("tests/clients/failover_redlock.js");
-    let verdict =
+    let summary =
         run_with_failovers("nothing:in:{failover:redlock}", program, rounds(2), Slots::Move);
-    assert!(verdict.ends_with("never two at once"), "{verdict}");
+    assert!(summary.ends_with("never two at once"), "{summary}");
 }
 
 #[test]
 fn script_released_lock_is_mutually_exclusive() {
     let program = javascript("tests/clients/failover_lock.js");
-    let verdict = run_with_failovers("nothing:in:{failover:lock}", program, rounds(2), Slots::Move);
-    assert!(verdict.ends_with("never two at once"), "{verdict}");
+    let summary = run_with_failovers("nothing:in:{failover:lock}", program, rounds(2), Slots::Move);
+    assert!(summary.ends_with("never two at once"), "{summary}");
 }
 
 #[test]
 fn sliding_window_limit_is_never_exceeded() {
     let program = javascript("tests/clients/failover_limiter.js");
-    let verdict =
+    let summary =
         run_with_failovers("nothing:in:{failover:limiter}", program, rounds(2), Slots::Move);
-    assert!(verdict.ends_with("no window overrun"), "{verdict}");
+    assert!(summary.ends_with("no window overrun"), "{summary}");
 }
 
 #[test]
 fn chat_messages_arrive_in_order() {
     // The slot stays, because the program picks its nodes by whether they will be killed.
     let program = javascript("tests/clients/failover_chat.js");
-    let verdict = run_with_failovers("nothing:in:{failover:chat}", program, rounds(2), Slots::Stay);
-    assert!(verdict.contains("all heard and in order"), "{verdict}");
+    let summary = run_with_failovers("nothing:in:{failover:chat}", program, rounds(2), Slots::Stay);
+    assert!(summary.contains("all heard and in order"), "{summary}");
 }
 
 #[test]
 fn consumer_groups_lose_nothing() {
     let program = python("tests/clients/failover_groups.py");
-    let verdict =
+    let summary =
         run_with_failovers("nothing:in:{failover:groups}", program, rounds(2), Slots::Move);
-    assert!(verdict.contains("none lost"), "{verdict}");
+    assert!(summary.contains("none lost"), "{summary}");
 }

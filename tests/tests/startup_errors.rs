@@ -28,8 +28,8 @@ fn path_text(path: &Path) -> &str {
 
 /// Returns the node's only log segment.
 fn segment(node: &Node) -> PathBuf {
-    let mut names = fs::read_dir(node.data().join("aof")).expect("it has a log");
-    let segment = names.next().expect("it has a segment").expect("read file").path();
+    let mut names = fs::read_dir(node.data_dir().join("aof")).expect("the log directory exists");
+    let segment = names.next().expect("the log has a segment").expect("read file").path();
     assert!(names.next().is_none(), "one segment is enough for a few keys");
     segment
 }
@@ -51,11 +51,12 @@ fn corrupt_log_record_prevents_start() {
     let node = node_with_keys();
     let segment = segment(&node);
     let mut bytes = fs::read(&segment).expect("read file");
-    let damaged = bytes.windows(5).position(|it| it == b"key:3").expect("the key is in the log");
-    bytes[damaged] ^= 1;
+    let offset =
+        bytes.windows(5).position(|window| window == b"key:3").expect("the key is in the log");
+    bytes[offset] ^= 1;
     fs::write(&segment, &bytes).expect("write file");
     assert_start_fails(&node, &[path_text(&segment), "damaged", "restore", "rebuilt by its peers"]);
-    assert_eq!(fs::read(&segment).expect("read file"), bytes, "it is left as it was");
+    assert_eq!(fs::read(&segment).expect("read file"), bytes, "the file must be unchanged");
 }
 
 #[test]
@@ -63,7 +64,8 @@ fn torn_log_tail_is_truncated() {
     let mut node = node_with_keys();
     let segment = segment(&node);
     let bytes = fs::read(&segment).expect("read file");
-    let last = bytes.windows(5).rposition(|it| it == b"key:9").expect("the key is in the log");
+    let last =
+        bytes.windows(5).rposition(|window| window == b"key:9").expect("the key is in the log");
     fs::write(&segment, &bytes[..last + 3]).expect("write file");
     node.restart();
     let get = |key: &str| text(&query(node.address(), &format!("GET {key}")).expect("a reply"));
@@ -74,8 +76,8 @@ fn torn_log_tail_is_truncated() {
 #[test]
 fn obsolete_metadata_prevents_start() {
     let node = node_with_keys();
-    let meta = node.data().join("meta");
-    fs::remove_file(meta.join("meta.log")).expect("it has metadata");
+    let meta = node.data_dir().join("meta");
+    fs::remove_file(meta.join("meta.log")).expect("the metadata file exists");
     let garbage = vec![0x55; 100_000];
     fs::write(meta.join("db"), &garbage).expect("write file");
     assert_start_fails(&node, &[path_text(&meta.join("db")), "no longer supported"]);
@@ -85,8 +87,8 @@ fn obsolete_metadata_prevents_start() {
 #[test]
 fn missing_metadata_prevents_start() {
     let node = node_with_keys();
-    let path = node.data().join("meta/meta.log");
-    fs::remove_file(&path).expect("it has metadata");
+    let path = node.data_dir().join("meta/meta.log");
+    fs::remove_file(&path).expect("the metadata file exists");
     assert_start_fails(&node, &[path_text(&path), "missing", "restore", "rebuilt by its peers"]);
     assert!(!path.exists(), "a node must not forget its votes");
 }
@@ -107,14 +109,14 @@ fn corrupt_event_log_does_not_prevent_start() {
         node.restart();
     }
     events(&node);
-    node.terminate().expect("it can be asked to stop");
-    let database = node.data().join("journal/1/db");
-    let file = fs::File::options().write(true).open(&database).expect("it has a journal");
-    file.set_len(300).expect("it can be cut");
+    node.terminate().expect("send SIGTERM");
+    let database = node.data_dir().join("journal/1/db");
+    let file = fs::File::options().write(true).open(&database).expect("the event log exists");
+    file.set_len(300).expect("truncate file");
     node.restart();
     assert_eq!(text(&query(node.address(), "SET key value").expect("a reply")), "OK");
     wait::until("a new event log exists", || {
-        node.data().join("journal/2/db").exists().then_some(())
+        node.data_dir().join("journal/2/db").exists().then_some(())
     });
     assert!(events(&node) >= 1);
     assert!(node.log().contains("set aside"), "{}", node.log());
@@ -123,7 +125,7 @@ fn corrupt_event_log_does_not_prevent_start() {
 #[test]
 fn invalid_node_id_is_rejected() {
     let node = Node::prepare(&[], &[]);
-    let path = node.data().join("node.id");
+    let path = node.data_dir().join("node.id");
     fs::write(&path, "somebody else's file\n").expect("write file");
     assert_start_fails(&node, &[path_text(&path), "40 hexadecimal digits", "empty directory"]);
 }
@@ -131,35 +133,35 @@ fn invalid_node_id_is_rejected() {
 #[test]
 fn data_without_node_id_is_rejected() {
     let node = node_with_keys();
-    fs::remove_file(node.data().join("node.id")).expect("it has one");
+    fs::remove_file(node.data_dir().join("node.id")).expect("node.id exists");
     assert_start_fails(&node, &["node.id", "restore", "empty directory"]);
 }
 
 #[test]
 fn data_directory_that_is_a_file_is_reported() {
     let node = Node::prepare(&[], &[]);
-    fs::remove_dir(node.data()).expect("it is empty");
-    fs::write(node.data(), "").expect("write file");
-    assert_start_fails(&node, &[path_text(&node.data())]);
+    fs::remove_dir(node.data_dir()).expect("the directory is empty");
+    fs::write(node.data_dir(), "").expect("write file");
+    assert_start_fails(&node, &[path_text(&node.data_dir())]);
 }
 
 /// Occupies `address`. Retries, because a child that another test has just forked may hold the
 /// port-probing socket until it execs.
 fn occupy(address: SocketAddr) -> TcpListener {
-    wait::until("the port can be taken", || TcpListener::bind(address).ok())
+    wait::until("the port can be bound", || TcpListener::bind(address).ok())
 }
 
 #[test]
 fn port_in_use_is_reported() {
     let node = Node::prepare(&[], &[]);
-    let _taken = occupy(node.address());
+    let _listener = occupy(node.address());
     assert_start_fails(&node, &[&format!("port {}", node.address().port()), "--port"]);
 }
 
 #[test]
 fn bus_port_in_use_is_reported() {
     let node = Node::prepare(&[], &[]);
-    let _taken = occupy(([0, 0, 0, 0], node.bus_port()).into());
+    let _listener = occupy(([0, 0, 0, 0], node.bus_port()).into());
     assert_start_fails(&node, &[&node.bus_port().to_string(), "cluster-port"]);
 }
 
@@ -186,7 +188,7 @@ fn invalid_value_is_reported_with_line_number() {
 #[test]
 fn data_directory_is_locked() {
     let running = Node::start(&[]);
-    let directory = running.data();
+    let directory = running.data_dir();
     // The last `--dir` takes precedence.
     let second = Node::prepare(&[], &["--dir", path_text(&directory)]);
     assert_start_fails(&second, &[path_text(&directory), "running node"]);
@@ -203,7 +205,7 @@ fn full_disk_stops_acknowledging_writes() {
         return;
     }
     let mut node = Node::prepare(&[], &[]);
-    let data = node.data();
+    let data = node.data_dir();
     node.set_launcher(&["unshare", "-m", "sh", "-c", SMALL_DISK, path_text(&data)]);
     node.restart();
     let value = "v".repeat(1 << 20);
@@ -232,11 +234,11 @@ fn invalid_rdb_file_is_left_untouched() {
     ];
     for (bytes, mentions) in table {
         let mut node = Node::prepare(&[], &[]);
-        let path = node.data().join("dump.rdb");
+        let path = node.data_dir().join("dump.rdb");
         fs::write(&path, bytes).expect("write file");
         assert_start_fails(&node, &[mentions, &[path_text(&path), "move it away"]].concat());
         assert_eq!(fs::read(&path).expect("read file"), bytes);
-        fs::remove_file(&path).expect("it can be removed");
+        fs::remove_file(&path).expect("remove file");
         node.restart();
     }
 }
@@ -247,7 +249,7 @@ type RedisAofFiles<'a> = [Option<&'a [u8]>; 3];
 #[test]
 fn corrupt_redis_aof_is_left_untouched() {
     let set: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n";
-    let cut: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\nb";
+    let truncated: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\nb";
     let manifest: &[u8] = b"file 1 seq 1 type i\nfile 2 seq 2 type i\n";
     let table: [(RedisAofFiles<'_>, &[&str]); 6] = [
         ([None, Some(set), Some(set)], &["appendonlydir: ", "appendonly.aof.manifest: "]),
@@ -255,7 +257,7 @@ fn corrupt_redis_aof_is_left_untouched() {
         ([Some(b"?\n"), Some(set), Some(set)], &["aof.manifest: ", "invalid manifest line: ?"]),
         ([Some(manifest), Some(set), None], &["appendonlydir/2: ", "No such file"]),
         (
-            [Some(manifest), Some(cut), Some(set)],
+            [Some(manifest), Some(truncated), Some(set)],
             &["appendonlydir/1: ", "byte 0: the file ends in"],
         ),
         (
@@ -265,14 +267,14 @@ fn corrupt_redis_aof_is_left_untouched() {
     ];
     for (contents, mentions) in table {
         let node = Node::prepare(&[], &[]);
-        let dir = node.data().join("appendonlydir");
+        let dir = node.data_dir().join("appendonlydir");
         fs::create_dir(&dir).expect("create directory");
         let files = ["appendonly.aof.manifest", "1", "2"].map(|name| dir.join(name));
         for (path, bytes) in files.iter().zip(contents) {
             bytes.iter().for_each(|bytes| fs::write(path, bytes).expect("write file"));
         }
         assert_start_fails(&node, mentions);
-        let left = files.each_ref().map(|path| fs::read(path).ok());
-        assert_eq!(left.each_ref().map(Option::as_deref), contents);
+        let remaining = files.each_ref().map(|path| fs::read(path).ok());
+        assert_eq!(remaining.each_ref().map(Option::as_deref), contents);
     }
 }

@@ -59,16 +59,16 @@ struct TlsNode {
     port: u16,
     log: PathBuf,
     process: Child,
-    _home: Node,
+    _node: Node,
 }
 
 impl TlsNode {
     fn start(certificates: &Certificates) -> TlsNode {
-        let mut home = Node::prepare(&[], &[]);
+        let mut node = Node::prepare(&[], &[]);
         let port = free_port();
         let [certificate, key, ca] =
             ["node.crt", "node.key", "ca.crt"].map(|name| certificates.path(name));
-        home.set_arguments(
+        node.set_arguments(
             &[
                 ["--port", "0"],
                 ["--tls-port", &port.to_string()],
@@ -79,11 +79,14 @@ impl TlsNode {
             ]
             .concat(),
         );
-        let log = home.dir().join("log");
+        let log = node.dir().join("log");
         let file = File::create(&log).expect("create file");
-        let process =
-            home.command().stdout(file.try_clone().expect("it can be shared")).stderr(file).spawn();
-        TlsNode { port, log, process: process.expect("the node was built"), _home: home }
+        let process = node
+            .command()
+            .stdout(file.try_clone().expect("clone file handle"))
+            .stderr(file)
+            .spawn();
+        TlsNode { port, log, process: process.expect("the node was built"), _node: node }
     }
 }
 
@@ -166,17 +169,18 @@ fn clients_follow_redirects_over_tls() {
     cluster.run_client(javascript("tests/clients/tls_node_redis.js"));
     redis_rs(&cluster);
 
-    let old = Redis::start(&[]);
-    let (from, to) = (&cluster.addresses()[0], old.address().to_string());
+    let redis = Redis::start(&[]);
+    let (from, to) = (&cluster.addresses()[0], redis.address().to_string());
     let files = &options[1..7];
     cli(&[&["export", from, &to, "--once", "--tls-only", "cluster"], files].concat()).success();
-    assert_eq!(text(&query(old.address(), "GET rs:7").expect("a reply")), "7");
+    assert_eq!(text(&query(redis.address(), "GET rs:7").expect("a reply")), "7");
 }
 
 fn redis_rs(cluster: &TlsCluster) {
-    let read = |name| fs::read(cluster.certificates.path(name)).expect("it was written");
-    let own = ClientTlsConfig { client_cert: read("client.crt"), client_key: read("client.key") };
-    let trusted = TlsCertificates { client_tls: Some(own), root_cert: Some(read("ca.crt")) };
+    let read = |name| fs::read(cluster.certificates.path(name)).expect("read file");
+    let identity =
+        ClientTlsConfig { client_cert: read("client.crt"), client_key: read("client.key") };
+    let trusted = TlsCertificates { client_tls: Some(identity), root_cert: Some(read("ca.crt")) };
     let seed = format!("rediss://127.0.0.1:{}", cluster.nodes[0].port);
     let client = ClusterClient::builder([seed]).certs(trusted).build().expect("a valid address");
     let mut connection = client.get_connection().expect("TLS connect");

@@ -25,7 +25,7 @@ pub struct ChangeOptions {
     #[arg(short, long, value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
     #[command(flatten)]
-    pub consent: ConfirmOptions,
+    pub confirmation: ConfirmOptions,
     /// Return as soon as the operation has started; follow migrations with `jobs watch`
     #[arg(long)]
     pub detach: bool,
@@ -48,7 +48,7 @@ pub struct AddNode {
     #[arg(long, value_name = "SECONDS", default_value = "3600", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
-    pub pace: ChangeOptions,
+    pub options: ChangeOptions,
 }
 
 /// `remove-node`.
@@ -61,7 +61,7 @@ pub struct RemoveNode {
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
-    pub pace: ChangeOptions,
+    pub options: ChangeOptions,
 }
 
 /// `replace-node`.
@@ -77,7 +77,7 @@ pub struct ReplaceNode {
     #[arg(long, value_name = "SECONDS", default_value = "3600", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
-    pub pace: ChangeOptions,
+    pub options: ChangeOptions,
 }
 
 /// `add-shard`.
@@ -93,7 +93,7 @@ pub struct AddShard {
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
-    pub pace: ChangeOptions,
+    pub options: ChangeOptions,
 }
 
 /// `remove-shard`.
@@ -105,7 +105,7 @@ pub struct RemoveShard {
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
-    pub pace: ChangeOptions,
+    pub options: ChangeOptions,
 }
 
 /// `reshard`.
@@ -124,7 +124,7 @@ pub struct Reshard {
     #[arg(long, value_name = "SLOTS")]
     pub slots: Option<SlotList>,
     #[command(flatten)]
-    pub pace: ChangeOptions,
+    pub options: ChangeOptions,
 }
 
 /// `rebalance`.
@@ -143,7 +143,7 @@ pub struct Rebalance {
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub during: Duration,
     #[command(flatten)]
-    pub pace: ChangeOptions,
+    pub options: ChangeOptions,
 }
 
 /// The metric that `rebalance` evens out.
@@ -252,7 +252,7 @@ pub struct Drain {
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
-    pub consent: ConfirmOptions,
+    pub confirmation: ConfirmOptions,
     #[command(flatten)]
     pub access: AuthOptions,
     #[command(flatten)]
@@ -288,7 +288,7 @@ pub struct ConfigSet {
     #[arg(long)]
     pub rewrite: bool,
     #[command(flatten)]
-    pub consent: ConfirmOptions,
+    pub confirmation: ConfirmOptions,
     #[command(flatten)]
     pub target: ClusterTarget,
 }
@@ -322,11 +322,11 @@ impl FromStr for Weight {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let read = |(shard, weight): (&str, &str)| {
+        let parse = |(shard, weight): (&str, &str)| {
             let weight = weight.parse().ok().filter(|weight: &f64| (0.0..1e6).contains(weight))?;
             Some(Self { shard: shard.into(), weight })
         };
-        text.rsplit_once('=').and_then(read).ok_or_else(|| {
+        text.rsplit_once('=').and_then(parse).ok_or_else(|| {
             "expected SHARD=WEIGHT with a non-negative weight, for example 127.0.0.1:7000=2".into()
         })
     }

@@ -21,8 +21,8 @@ pub struct SourceServer {
 
 impl SourceServer {
     /// Returns the credentials for the source server.
-    pub fn login(&self) -> Credentials {
-        Credentials::new(self.source_user.as_deref(), self.source_password.as_deref())
+    pub fn credentials(&self) -> Credentials {
+        Credentials::for_external(self.source_user.as_deref(), self.source_password.as_deref())
     }
 }
 
@@ -42,7 +42,7 @@ pub struct Import {
     #[arg(long)]
     pub replace: bool,
     #[command(flatten)]
-    pub consent: ConfirmOptions,
+    pub confirmation: ConfirmOptions,
     #[command(flatten)]
     pub selection: Selection,
     #[command(flatten)]
@@ -67,7 +67,7 @@ pub struct Export {
     #[arg(long)]
     pub replace: bool,
     #[command(flatten)]
-    pub consent: ConfirmOptions,
+    pub confirmation: ConfirmOptions,
     /// ACL user on the target server, instead of the default user
     #[arg(long, env = "QUORIS_TARGET_USER", value_name = "NAME")]
     pub target_user: Option<String>,

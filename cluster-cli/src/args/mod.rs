@@ -254,7 +254,7 @@ pub struct Create {
     #[arg(long, value_name = "N", default_value_t = 2)]
     pub replicas: usize,
     #[command(flatten)]
-    pub consent: ConfirmOptions,
+    pub confirmation: ConfirmOptions,
     /// How long to wait for the cluster to form
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     pub timeout: Duration,
@@ -271,7 +271,7 @@ pub struct Failover {
     #[arg(value_name = "HOST:PORT")]
     pub node: Endpoint,
     #[command(flatten)]
-    pub consent: ConfirmOptions,
+    pub confirmation: ConfirmOptions,
     /// How long to wait for the leadership transfer
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub timeout: Duration,

@@ -1,4 +1,5 @@
-//! Password options. Each password can be given directly or in a file, by flag or by environment variable.
+//! Password options. Each password can be given directly or in a file, by flag or by environment
+//! variable.
 
 use std::fmt;
 use std::path::Path;
@@ -43,8 +44,8 @@ const OPTIONS: [Options; 3] = [
     },
 ];
 
-/// The password for [`CLUSTER`], [`SOURCE`] or [`TARGET`]. A flag overrides the environment; between two
-/// flags or two variables, the file wins.
+/// The password for [`CLUSTER`], [`SOURCE`] or [`TARGET`]. A flag overrides the environment;
+/// between two flags or two variables, the file wins.
 #[derive(Clone, Default)]
 pub struct Password<const SERVER: usize>(Option<String>);
 

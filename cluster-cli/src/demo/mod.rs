@@ -53,13 +53,13 @@ pub async fn run(args: &Demo) -> CliResult {
             &name,
         )?);
     }
-    let outcome = tokio::select! {
-        outcome = serve(&mut processes, args, &addresses) => outcome,
+    let result = tokio::select! {
+        result = serve(&mut processes, args, &addresses) => result,
         () = stop.wait() => Ok(()),
     };
     eprint_line(format_args!("stopping {} nodes", addresses.len()));
-    join_all(processes.iter_mut().map(|process| process.stop(data_root.grace()))).await;
-    outcome
+    join_all(processes.iter_mut().map(|process| process.stop(data_root.shutdown_grace()))).await;
+    result
 }
 
 async fn serve(processes: &mut [Process], args: &Demo, addresses: &[Address]) -> CliResult {
@@ -76,14 +76,15 @@ async fn serve(processes: &mut [Process], args: &Demo, addresses: &[Address]) ->
     let formed = form(&nodes, replicas, None, FORM_TIMEOUT, &mut progress).await?;
     progress.finish();
     print_instructions(args, addresses, formed);
-    let mut watched: FuturesUnordered<_> = processes.iter_mut().map(Process::keep_alive).collect();
-    while watched.next().await.is_some() {}
+    let mut supervisors: FuturesUnordered<_> =
+        processes.iter_mut().map(Process::keep_alive).collect();
+    while supervisors.next().await.is_some() {}
     Err(Failure::unfinished("all nodes have exited; see the logs listed above"))
 }
 
 fn print_instructions(args: &Demo, addresses: &[Address], formed: Formed) {
     let first = &addresses[0];
-    let again = if formed == Formed::Already { " (existing cluster)" } else { "" };
+    let existing_note = if formed == Formed::Already { " (existing cluster)" } else { "" };
     let last = &addresses[addresses.len() - 1];
     let hosts = if args.hosts {
         format!(" of hosts {} to {}", first.host, last.host)
@@ -91,7 +92,7 @@ fn print_instructions(args: &Demo, addresses: &[Address], formed: Formed) {
         String::new()
     };
     print_line(format_args!(
-        "{} shards of {} nodes are running on ports {}-{}{hosts}{again}",
+        "{} shards of {} nodes are running on ports {}-{}{hosts}{existing_note}",
         args.shards, args.nodes_per_shard, first.port, last.port
     ));
     let dashboard = Address::new(&first.host, admin_port(first, args));
@@ -116,24 +117,24 @@ enum DataRoot {
 
 impl DataRoot {
     fn open(dir: Option<&Path>) -> CliResult<Self> {
-        let refused = |what: String, error: std::io::Error| {
+        let refused = |target: String, error: std::io::Error| {
             Failure::refused(format!(
-                "cannot create {what}: {error}; choose another directory with --dir"
+                "cannot create {target}: {error}; choose another directory with --dir"
             ))
         };
         let Some(dir) = dir else {
-            let made = tempfile::Builder::new().prefix("quoris-demo-").tempdir();
-            return made
+            let created = tempfile::Builder::new().prefix("quoris-demo-").tempdir();
+            return created
                 .map(Self::Temporary)
                 .map_err(|error| refused("a temporary directory".into(), error));
         };
-        let made = fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
-        made.map(Self::Persistent).map_err(|error| refused(dir.display().to_string(), error))
+        let created = fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
+        created.map(Self::Persistent).map_err(|error| refused(dir.display().to_string(), error))
     }
 
     /// How long a node may take to shut down. With persistent data it may wait for a leadership
     /// transfer; with temporary data there is nothing to protect.
-    fn grace(&self) -> Duration {
+    fn shutdown_grace(&self) -> Duration {
         match self {
             Self::Persistent(_) => Duration::from_secs(15),
             Self::Temporary(_) => Duration::from_secs(1),

@@ -34,25 +34,25 @@ pub struct Process {
     admin_port: u16,
     dir: PathBuf,
     child: Option<Child>,
-    started: Instant,
+    started_at: Instant,
 }
 
 impl Process {
-    /// Creates the data directory `home/name` without starting the process. Its log is
-    /// `home/name.log`.
+    /// Creates the data directory `parent_dir/name` without starting the process. Its log is
+    /// `parent_dir/name.log`.
     pub fn new(
         program: &Path,
         addresses: &[Address],
         admin_port: u16,
-        home: &Path,
+        parent_dir: &Path,
         name: &str,
     ) -> CliResult<Self> {
-        let dir = home.join(name);
+        let dir = parent_dir.join(name);
         fs::create_dir_all(&dir).map_err(|error| {
             Failure::refused(format!("cannot create {}: {error}", dir.display()))
         })?;
         let (program, addresses) = (program.to_owned(), addresses.to_vec());
-        Ok(Self { program, addresses, admin_port, dir, child: None, started: Instant::now() })
+        Ok(Self { program, addresses, admin_port, dir, child: None, started_at: Instant::now() })
     }
 
     /// Returns the first node's address, which identifies the process in messages.
@@ -89,7 +89,7 @@ impl Process {
             Failure::refused(format!("cannot run {}: {error}", self.program.display()))
         })?;
         self.child = Some(child);
-        self.started = Instant::now();
+        self.started_at = Instant::now();
         Ok(())
     }
 
@@ -132,20 +132,21 @@ impl Process {
     /// immediately.
     pub async fn keep_alive(&mut self) {
         while let Some(child) = &mut self.child {
-            let ended = child.wait().await;
-            let how = ended.map_or_else(|error| error.to_string(), |status| status.to_string());
+            let result = child.wait().await;
+            let exit_status =
+                result.map_or_else(|error| error.to_string(), |status| status.to_string());
             self.child = None;
-            if self.started.elapsed() < MIN_UPTIME {
+            if self.started_at.elapsed() < MIN_UPTIME {
                 let reason = self.last_log_line();
                 eprint_line(format_args!(
-                    "{} exited immediately ({how}): {reason}; not restarting it",
+                    "{} exited immediately ({exit_status}): {reason}; not restarting it",
                     self.address()
                 ));
                 return;
             }
             let seconds = RESTART_DELAY.as_secs();
             eprint_line(format_args!(
-                "{} exited ({how}); restarting it in {seconds} s",
+                "{} exited ({exit_status}); restarting it in {seconds} s",
                 self.address()
             ));
             sleep(RESTART_DELAY).await;

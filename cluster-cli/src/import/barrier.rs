@@ -26,18 +26,21 @@ impl Copier<'_> {
     ///
     /// 1. Each slot has exactly one master, by the masters' own claims, and none is migrating.
     /// 2. The follower of each master reaches the end of its stream.
-    /// 3. Everything that the followers have noted is copied, and the functions are compared.
-    /// 4. Ownership is still the same, no follower has lost its place, and the target has lost nothing.
+    /// 3. Every change that the followers have recorded is copied, and the functions are compared.
+    /// 4. Ownership is still the same, no follower has lost its stream position, and the target has
+    ///    lost nothing.
     pub(super) async fn catch_up(&mut self, timeout: Duration) -> CliResult<Attempt> {
         let deadline = Instant::now() + timeout;
-        if let Err(obstacle) = self.check_settled().await? {
-            return Ok(Err(obstacle));
+        if let Err(reason) = self.check_settled().await? {
+            return Ok(Err(reason));
         }
         let ownership = self.source.layout.ownership();
-        let sources: Vec<_> = self.readers.values().map(|it| Rc::clone(&it.source)).collect();
+        let sources: Vec<_> =
+            self.readers.values().map(|reader| Rc::clone(&reader.source)).collect();
         for source in sources {
-            if let Err(obstacle) = retryable(reach_end(&source, deadline).await)?.flatten() {
-                return Ok(Err(obstacle));
+            if let Err(reason) = retryable(wait_for_stream_end(&source, deadline).await)?.flatten()
+            {
+                return Ok(Err(reason));
             }
         }
         {
@@ -47,7 +50,7 @@ impl Copier<'_> {
         }
         let mut backoff = crate::retry::backoff_from(RETRY_INTERVAL);
         loop {
-            let has_worked = self.step(true).await?;
+            let made_progress = self.step(true).await?;
             if let Some(error) = &self.last_error {
                 return Ok(Err(error.clone()));
             }
@@ -56,14 +59,14 @@ impl Copier<'_> {
             }
             if Instant::now() >= deadline {
                 // The count tells a busy source from a stalled copy.
-                let copied = pluralize(self.changes, "change");
+                let copied = pluralize(self.copied_changes, "change");
                 return Ok(Err(format!("the copy has not caught up after {copied}")));
             }
-            if has_worked {
+            if made_progress {
                 backoff.reset();
             } else {
-                if let Err(obstacle) = self.check_settled().await? {
-                    return Ok(Err(obstacle));
+                if let Err(reason) = self.check_settled().await? {
+                    return Ok(Err(reason));
                 }
                 sleep(backoff.next_delay()).await;
             }
@@ -72,8 +75,8 @@ impl Copier<'_> {
             let name = name.escape_ascii();
             return Ok(Err(format!("the masters have different code for the library {name}")));
         }
-        if let Err(obstacle) = self.check_settled().await? {
-            return Ok(Err(obstacle));
+        if let Err(reason) = self.check_settled().await? {
+            return Ok(Err(reason));
         }
         let is_intact = self.is_full_copy_done() && self.inbox.changes.borrow().unswept.is_empty();
         if !is_intact || self.source.layout.ownership() != ownership {
@@ -85,26 +88,33 @@ impl Copier<'_> {
     /// Refreshes both topologies and checks that slot ownership is unambiguous.
     async fn check_settled(&mut self) -> CliResult<Attempt> {
         self.source.refresh_all().await?;
-        self.adopt_layouts().await?;
+        self.apply_layout_changes().await?;
         let target = &self.target.layout;
-        // A migration in the target only matters while keys that are gone are searched there.
+        // A migration in the target only matters while it is being swept for deleted keys.
         let needs_target = !target.is_served() || !self.inbox.changes.borrow().unswept.is_empty();
-        let error = self.source.layout.problem().or(target.problem().filter(|_| needs_target));
+        let error = self
+            .source
+            .layout
+            .unsettled_reason()
+            .or(target.unsettled_reason().filter(|_| needs_target));
         Ok(error.map_or(Ok(()), |error| Err(error.to_owned())))
     }
 }
 
-/// Waits until the follower of a source has noted every write that was acknowledged before this call.
-async fn reach_end(source: &Source, deadline: Instant) -> CliResult<Attempt> {
+/// Waits until the follower of a source has recorded every write that was acknowledged before this
+/// call.
+async fn wait_for_stream_end(source: &Source, deadline: Instant) -> CliResult<Attempt> {
     let mut server = source.connect().await?;
     // A deposed Quoris leader cannot answer a read, so the offset that follows is current.
-    call(&mut server, &["EXISTS", &key_of(source)]).await?;
+    call(&mut server, &["EXISTS", &key_owned_by(source)]).await?;
     let info = fetch_info(&mut server).await?;
-    let (stream, end) = info.stream();
-    let began = source.position.borrow().clone();
+    let (stream_id, end_offset) = info.replication_stream();
+    let start_position = source.position.borrow().clone();
     loop {
-        let has_reached = match (&*source.position.borrow(), &began) {
-            (Position::Stream { id, offset }, _) => id.starts_with(stream) && *offset >= end,
+        let has_reached = match (&*source.position.borrow(), &start_position) {
+            (Position::Stream { id, offset }, _) => {
+                id.starts_with(stream_id) && *offset >= end_offset
+            }
             // The next round may have begun before this call.
             (Position::Tracking { rounds }, Position::Tracking { rounds: first }) => {
                 *rounds >= first + 2
@@ -115,8 +125,9 @@ async fn reach_end(source: &Source, deadline: Instant) -> CliResult<Attempt> {
             return Ok(Ok(()));
         }
         // A stream with another ID needs a full sync first.
-        let is_other = matches!(&began, Position::Stream { id, .. } if !id.starts_with(stream));
-        if is_other || began == Position::None || Instant::now() >= deadline {
+        let is_other_stream =
+            matches!(&start_position, Position::Stream { id, .. } if !id.starts_with(stream_id));
+        if is_other_stream || start_position == Position::None || Instant::now() >= deadline {
             return Ok(Err(format!("the latest writes of {} have not arrived", source.endpoint())));
         }
         sleep(POLL_INTERVAL).await;
@@ -124,7 +135,7 @@ async fn reach_end(source: &Source, deadline: Instant) -> CliResult<Attempt> {
 }
 
 /// A key in one of the source's slots.
-fn key_of(source: &Source) -> String {
+fn key_owned_by(source: &Source) -> String {
     let slots = source.slots.borrow();
     let mut keys = (0..1_000_000).map(|number| number.to_string());
     keys.find(|key| slots.contains(&Slot::of_key(key.as_bytes()).number())).unwrap_or_default()

@@ -58,7 +58,7 @@ impl Changes {
     }
 
     /// One of the keys that are to be copied.
-    pub fn any(&self) -> Option<&DbKey> {
+    pub fn peek(&self) -> Option<&DbKey> {
         self.round.last().or(self.keys.first())
     }
 
@@ -68,33 +68,34 @@ impl Changes {
     }
 
     /// Takes up to `count` keys from the current round. Keys that changed during a round wait for
-    /// the next one. `is_last` ignores the cooldowns of large values.
-    pub fn take(&mut self, count: usize, is_last: bool) -> Vec<DbKey> {
+    /// the next one. `is_final` ignores the cooldowns of large values.
+    pub fn take(&mut self, count: usize, is_final: bool) -> Vec<DbKey> {
         if self.round.is_empty() {
             self.round = std::mem::take(&mut self.keys).into_iter().rev().collect();
         }
-        let (now, mut taken) = (Instant::now(), Vec::new());
-        while taken.len() < count {
+        let (now, mut batch) = (Instant::now(), Vec::new());
+        while batch.len() < count {
             let Some(db_key) = self.round.pop() else { break };
-            if !is_last && self.cooldowns.get(&db_key).is_some_and(|until| *until > now) {
+            if !is_final && self.cooldowns.get(&db_key).is_some_and(|until| *until > now) {
                 self.keys.insert(db_key);
                 continue;
             }
             self.cooldowns.remove(&db_key);
-            taken.push(db_key);
+            batch.push(db_key);
         }
-        taken
+        batch
     }
 
     /// Starts the cooldown of a key that was just copied, if its value is large.
-    pub fn copied(&mut self, db_key: &DbKey, bytes: usize) {
+    pub fn start_cooldown(&mut self, db_key: &DbKey, bytes: usize) {
         if bytes >= LARGE_VALUE_BYTES {
             let cooldown = Duration::from_millis((bytes / BYTES_PER_MS) as u64);
             self.cooldowns.insert(db_key.clone(), Instant::now() + cooldown);
         }
     }
 
-    /// Notes what a propagated command may have changed on a server that owns `slots`. `db` is the
+    /// Records what a propagated command may have changed on a server that owns `slots`. `db` is
+    /// the
     /// database selected in its stream. Returns false if the table does not say which keys that is.
     pub fn record_write(
         &mut self,
@@ -104,21 +105,23 @@ impl Changes {
         table: &CommandTable,
     ) -> bool {
         let Some(name) = args.first().map(|name| name.to_ascii_lowercase()) else { return true };
-        let number = |at: usize| std::str::from_utf8(args.get(at)?).ok()?.parse::<u16>().ok();
+        let number = |index: usize| std::str::from_utf8(args.get(index)?).ok()?.parse::<u16>().ok();
         let is_subcommand =
-            |name: &[u8]| args.get(1).is_some_and(|it| it.eq_ignore_ascii_case(name));
+            |name: &[u8]| args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(name));
         match &name[..] {
             b"select" => *db = number(1).unwrap_or(0),
             b"flushall" | b"flushdb" => self.unswept.extend(slots),
             b"cluster" if is_subcommand(b"flushslot") => self.unswept.extend(number(2)),
             // TRIMSLOTS RANGES count first last [first last ...]
             b"trimslots" => {
-                let ranges =
-                    (3..args.len()).step_by(2).filter_map(|at| number(at).zip(number(at + 1)));
+                let ranges = (3..args.len())
+                    .step_by(2)
+                    .filter_map(|index| number(index).zip(number(index + 1)));
                 let trimmed = ranges.flat_map(|(first, last)| first..=last);
                 self.unswept.extend(trimmed.filter(|slot| usize::from(*slot) < SLOT_COUNT));
             }
-            // Redis before 7.0 can propagate a script itself, which may write keys that it does not name.
+            // Redis before 7.0 can propagate a script itself, which may write keys that it does not
+            // name.
             b"swapdb" | b"eval" | b"evalsha" => self.invalidate(slots),
             b"function" => self.has_new_functions = true,
             b"cluster" if is_subcommand(b"syncslots") => {}
@@ -130,8 +133,8 @@ impl Changes {
                 let other_db = match &name[..] {
                     b"move" => number(2),
                     b"copy" => (3..args.len())
-                        .rfind(|at| args[*at].eq_ignore_ascii_case(b"db"))
-                        .and_then(|at| number(at + 1)),
+                        .rfind(|index| args[*index].eq_ignore_ascii_case(b"db"))
+                        .and_then(|index| number(index + 1)),
                     _ => None,
                 };
                 if let Some((other_db, key)) = other_db.zip(keys.last()) {
@@ -159,14 +162,14 @@ struct KeyPositions {
 
 impl CommandTable {
     /// Reads the reply to `COMMAND`.
-    pub fn read(reply: &Reply) -> CommandTable {
+    pub fn parse(reply: &Reply) -> CommandTable {
         let mut table = CommandTable::default();
         reply.items().iter().for_each(|command| table.add(command));
         table
     }
 
     fn add(&mut self, command: &Reply) {
-        let [name, _, flags, first, last, step, cooldown @ ..] = command.items() else { return };
+        let [name, _, flags, first, last, step, rest @ ..] = command.items() else { return };
         let number = |reply: &Reply| reply.as_integer().unwrap_or(0);
         let is_movable = flags.items().iter().any(|flag| flag.as_str() == Some("movablekeys"));
         let spec = KeyPositions {
@@ -178,20 +181,21 @@ impl CommandTable {
         let name = name.as_bytes().unwrap_or_default().to_ascii_lowercase();
         self.0.insert(name, spec);
         // Since Redis 7.0, subcommands have their own entries, such as `xgroup|create`.
-        let subcommands = cooldown.get(3).map(ReplyExt::items).unwrap_or_default();
+        let subcommands = rest.get(3).map(ReplyExt::items).unwrap_or_default();
         subcommands.iter().for_each(|command| self.add(command));
     }
 
     /// Returns the keys of a command, or `None` if that needs `COMMAND GETKEYS`.
     fn keys<'a>(&self, name: &[u8], args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
-        let full = args.get(1).map(|sub| [name, b"|", &sub.to_ascii_lowercase()].concat());
-        let spec = full.and_then(|full| self.0.get(&full)).or_else(|| self.0.get(name))?;
+        let full_name = args.get(1).map(|sub| [name, b"|", &sub.to_ascii_lowercase()].concat());
+        let spec =
+            full_name.and_then(|full_name| self.0.get(&full_name)).or_else(|| self.0.get(name))?;
         if spec.is_movable || spec.first <= 0 || spec.step <= 0 {
             return None;
         }
         let last = if spec.last < 0 { args.len() as i64 + spec.last } else { spec.last };
         let positions = (spec.first..=last).step_by(spec.step as usize);
-        Some(positions.filter_map(|at| args.get(at as usize).copied()).collect())
+        Some(positions.filter_map(|index| args.get(index as usize).copied()).collect())
     }
 }
 
@@ -209,7 +213,7 @@ mod tests {
     }
 
     fn table() -> CommandTable {
-        CommandTable::read(&Reply::Array(vec![
+        CommandTable::parse(&Reply::Array(vec![
             command("set", &["write"], [1, 1, 1], vec![]),
             command("mset", &["write"], [1, -1, 2], vec![]),
             command("move", &["write"], [1, 1, 1], vec![]),
@@ -246,9 +250,9 @@ mod tests {
             assert_eq!(changes.take(10, false), expected, "{write}");
         }
         let mut changes = Changes::default();
-        for asked in ["SORT a STORE b", "NEWCOMMAND a"] {
-            let args: Vec<_> = asked.split(' ').map(str::as_bytes).collect();
-            assert!(!changes.record_write(&args, &mut 0, &Slots::new(), &table()), "{asked}");
+        for request in ["SORT a STORE b", "NEWCOMMAND a"] {
+            let args: Vec<_> = request.split(' ').map(str::as_bytes).collect();
+            assert!(!changes.record_write(&args, &mut 0, &Slots::new(), &table()), "{request}");
         }
     }
 
@@ -275,7 +279,7 @@ mod tests {
         let mut changes = Changes::default();
         [b"a", b"b", b"c"].iter().for_each(|key| changes.mark_dirty(0, *key));
         let names =
-            |taken: Vec<DbKey>| -> Vec<u8> { taken.iter().map(|(_, key)| key[0]).collect() };
+            |batch: Vec<DbKey>| -> Vec<u8> { batch.iter().map(|(_, key)| key[0]).collect() };
         assert_eq!(names(changes.take(1, false)), b"a");
         changes.mark_dirty(0, b"a");
         assert_eq!(
@@ -284,7 +288,7 @@ mod tests {
             "a key that changes again waits for the next round"
         );
         assert_eq!(names(changes.take(9, false)), b"a");
-        changes.copied(&(0, b"a".to_vec()), 100 << 20);
+        changes.start_cooldown(&(0, b"a".to_vec()), 100 << 20);
         changes.mark_dirty(0, b"a");
         assert_eq!((names(changes.take(9, false)), changes.len()), (vec![], 1));
         assert_eq!(names(changes.take(9, true)), b"a");

@@ -17,7 +17,7 @@ const ELEMENTS_MAX: i64 = 10_000;
 
 /// For each type: its name, its length command, its read command, and whether element order is
 /// significant.
-const READS: [(&str, &str, &[&str], bool); 6] = [
+const READ_COMMANDS: [(&str, &str, &[&str], bool); 6] = [
     ("string", "STRLEN", &["GET"], true),
     ("list", "LLEN", &["LRANGE", "0", "-1"], true),
     ("hash", "HLEN", &["HGETALL"], false),
@@ -39,7 +39,7 @@ pub async fn sample(
     selection: &Selection,
     cluster: &mut Writer,
 ) -> CliResult<CompareResult> {
-    let mut all_compared = CompareResult::default();
+    let mut total = CompareResult::default();
     for (db, _) in fetch_info(server).await?.databases() {
         server.call(&["SELECT", &db.to_string()]).await?;
         let keys = pipeline(server, &vec![vec![&b"RANDOMKEY"[..]]; SAMPLE_SIZE]).await?;
@@ -47,11 +47,11 @@ pub async fn sample(
         keys.sort_unstable();
         keys.dedup();
         keys.retain(|key| selection.target(db, key).is_some());
-        let compared = compare(server, (db, &keys), selection, cluster).await?;
-        all_compared.equal += compared.equal;
-        all_compared.differing.extend(compared.differing);
+        let result = compare(server, (db, &keys), selection, cluster).await?;
+        total.equal += result.equal;
+        total.differing.extend(result.differing);
     }
-    Ok(all_compared)
+    Ok(total)
 }
 
 /// Compares keys of database `db`, which must be selected on `server`.
@@ -63,51 +63,52 @@ pub async fn compare(
 ) -> CliResult<CompareResult> {
     let types: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![&b"TYPE"[..], *key]).collect();
     let types = pipeline(server, &types).await?;
-    let known = keys.iter().zip(&types).filter_map(|(key, kind)| {
+    let typed_keys = keys.iter().zip(&types).filter_map(|(key, kind)| {
         let kind = kind.as_str()?;
-        Some((*key, READS.iter().find(|(name, ..)| *name == kind)?))
+        Some((*key, READ_COMMANDS.iter().find(|(name, ..)| *name == kind)?))
     });
-    let known: Vec<_> = known.collect();
+    let typed_keys: Vec<_> = typed_keys.collect();
     let lengths: Vec<Vec<&[u8]>> =
-        known.iter().map(|(key, (_, length, ..))| vec![length.as_bytes(), *key]).collect();
+        typed_keys.iter().map(|(key, (_, length, ..))| vec![length.as_bytes(), *key]).collect();
     let lengths = pipeline(server, &lengths).await?;
-    let reads = known.iter().zip(&lengths).map(|((key, (name, length, read, _)), found)| {
-        let is_long = *name != "string" && found.as_integer() > Some(ELEMENTS_MAX);
-        let mut words = vec![if is_long { length.as_bytes() } else { read[0].as_bytes() }, *key];
-        if !is_long {
-            words.extend(read[1..].iter().map(|word| word.as_bytes()));
-        }
-        words
-    });
+    let reads =
+        typed_keys.iter().zip(&lengths).map(|((key, (name, length, read, _)), length_reply)| {
+            let is_long = *name != "string" && length_reply.as_integer() > Some(ELEMENTS_MAX);
+            let mut args = vec![if is_long { length.as_bytes() } else { read[0].as_bytes() }, *key];
+            if !is_long {
+                args.extend(read[1..].iter().map(|arg| arg.as_bytes()));
+            }
+            args
+        });
     let reads: Vec<Vec<&[u8]>> = reads.collect();
     let source_values = pipeline(server, &reads).await?;
-    let requests = reads.iter().filter_map(|words| {
-        let (db, key) = selection.target(db, words[1])?;
-        let words = [&words[..1], &[&key], &words[2..]].concat();
-        Some(Request::for_key(&key, db, &words))
+    let requests = reads.iter().filter_map(|args| {
+        let (db, key) = selection.target(db, args[1])?;
+        let args = [&args[..1], &[&key], &args[2..]].concat();
+        Some(Request::for_key(&key, db, &args))
     });
     let target_values = cluster.deliver(requests.collect()).await?;
-    let mut compared = CompareResult::default();
+    let mut result = CompareResult::default();
     for (((key, (name, .., is_ordered)), source_values), target_values) in
-        known.iter().zip(source_values).zip(target_values)
+        typed_keys.iter().zip(source_values).zip(target_values)
     {
         let normalized = |value: &Reply| normalize(value, *is_ordered, *name == "zset");
         // A key that expires during the comparison disappears on one side first.
-        let is_gone =
+        let is_missing =
             |value: &Reply| value.is_null() || value.as_slice().is_some_and(<[_]>::is_empty);
-        if is_gone(&source_values) || normalized(&source_values) == normalized(&target_values) {
-            compared.equal += 1;
-        } else if !is_gone(&target_values) || !has_expired(server, key).await? {
-            compared.differing.push((db, key.to_vec()));
+        if is_missing(&source_values) || normalized(&source_values) == normalized(&target_values) {
+            result.equal += 1;
+        } else if !is_missing(&target_values) || !has_expired(server, key).await? {
+            result.differing.push((db, key.to_vec()));
         }
     }
-    Ok(compared)
+    Ok(result)
 }
 
 /// Whether a key is gone or expires within a second. A server with paused writes defers expiration.
 async fn has_expired(server: &mut Connection, key: &[u8]) -> CliResult<bool> {
-    let left = pipeline(server, &[vec![&b"PTTL"[..], key]]).await?;
-    Ok(left[0].as_integer().is_some_and(|left| left != -1 && left < 1000))
+    let ttl_ms = pipeline(server, &[vec![&b"PTTL"[..], key]]).await?;
+    Ok(ttl_ms[0].as_integer().is_some_and(|ttl_ms| ttl_ms != -1 && ttl_ms < 1000))
 }
 
 /// Normalizes a value, so that insignificant ordering and the formatting of scores do not count as
@@ -127,7 +128,7 @@ fn normalize(value: &Reply, is_ordered: bool, has_scores: bool) -> Vec<String> {
 
 async fn pipeline(server: &mut Connection, requests: &[Vec<&[u8]>]) -> CliResult<Vec<Reply>> {
     let mut bytes = Vec::new();
-    requests.iter().for_each(|words| encode_command(&mut bytes, words.iter().copied()));
+    requests.iter().for_each(|args| encode_command(&mut bytes, args.iter().copied()));
     server.pipeline(&bytes, requests.len(), COMMAND_TIMEOUT).await
 }
 
@@ -135,21 +136,21 @@ async fn pipeline(server: &mut Connection, requests: &[Vec<&[u8]>]) -> CliResult
 mod tests {
     use super::*;
 
-    fn items(words: &[&str]) -> Reply {
-        Reply::Array(words.iter().map(|word| Reply::Bulk((*word).into())).collect())
+    fn items(args: &[&str]) -> Reply {
+        Reply::Array(args.iter().map(|arg| Reply::Bulk((*arg).into())).collect())
     }
 
     #[test]
     fn normalize_ignores_score_format_and_set_order() {
-        let [old, new] = [["a", "0.10000000000000001"], ["a", "0.1"]].map(|words| items(&words));
+        let [old, new] = [["a", "0.10000000000000001"], ["a", "0.1"]].map(|args| items(&args));
         assert_eq!(normalize(&old, true, true), normalize(&new, true, true));
         assert_ne!(
             normalize(&old, true, false),
             normalize(&new, true, false),
             "these values are not scores"
         );
-        let [one, other] = [["a", "b"], ["b", "a"]].map(|words| items(&words));
-        assert_eq!(normalize(&one, false, false), normalize(&other, false, false));
-        assert_ne!(normalize(&one, true, false), normalize(&other, true, false));
+        let [first, second] = [["a", "b"], ["b", "a"]].map(|args| items(&args));
+        assert_eq!(normalize(&first, false, false), normalize(&second, false, false));
+        assert_ne!(normalize(&first, true, false), normalize(&second, true, false));
     }
 }

@@ -8,9 +8,9 @@ use tokio::time::sleep;
 
 use super::{
     compare::{compare, sample},
+    fetch_view,
     layout::LayoutWatcher,
     source::COMMAND_TIMEOUT,
-    view_of,
 };
 use crate::{
     args::Compare,
@@ -31,31 +31,33 @@ const RECHECK_DELAY: Duration = Duration::from_millis(300);
 const LISTED_KEYS_MAX: usize = 20;
 
 pub async fn run(args: &Compare) -> CliResult {
-    let source = LayoutWatcher::open_served(&args.source.address, &args.source.login()).await?;
-    let own = Credentials::for_cluster(args.access.password.as_deref());
-    let mut cluster = Writer::new(&args.node, own.clone(), view_of(&args.node, &own).await?);
+    let source =
+        LayoutWatcher::open_served(&args.source.address, &args.source.credentials()).await?;
+    let credentials = Credentials::for_cluster(args.access.password.as_deref());
+    let mut cluster =
+        Writer::new(&args.node, credentials.clone(), fetch_view(&args.node, &credentials).await?);
     let mut progress = Progress::new(args.output.json);
     let (mut equal, mut differing) = (0, Vec::new());
     for master in source.layout.masters() {
-        let server = Connection::open_as(&master.endpoint, &source.login).await?;
+        let server = Connection::open_as(&master.endpoint, &source.credentials).await?;
         let mut server = server.with_timeout(COMMAND_TIMEOUT);
         for _ in 0..args.rounds {
-            let mut found = sample(&mut server, &args.selection, &mut cluster).await?;
-            equal += found.equal;
+            let mut result = sample(&mut server, &args.selection, &mut cluster).await?;
+            equal += result.equal;
             for _ in 0..RECHECKS {
-                if found.differing.is_empty() {
+                if result.differing.is_empty() {
                     break;
                 }
                 sleep(RECHECK_DELAY).await;
-                for (db, key) in std::mem::take(&mut found.differing) {
+                for (db, key) in std::mem::take(&mut result.differing) {
                     server.call(&["SELECT", &db.to_string()]).await?;
                     let keys = (db, &[key.as_slice()][..]);
-                    let again = compare(&mut server, keys, &args.selection, &mut cluster).await?;
-                    equal += again.equal;
-                    found.differing.extend(again.differing);
+                    let recheck = compare(&mut server, keys, &args.selection, &mut cluster).await?;
+                    equal += recheck.equal;
+                    result.differing.extend(recheck.differing);
                 }
             }
-            differing.extend(found.differing);
+            differing.extend(result.differing);
             progress
                 .step(format!("{} reads compared", format_count(equal + differing.len() as u64)));
         }
@@ -72,13 +74,13 @@ pub async fn run(args: &Compare) -> CliResult {
 }
 
 fn print_result(equal: u64, differing: &[DbKey], is_json: bool) {
-    let named = differing.iter().map(|(db, key)| (*db, key.escape_ascii().to_string()));
+    let escaped = differing.iter().map(|(db, key)| (*db, key.escape_ascii().to_string()));
     if is_json {
-        let named = named.map(|(db, key)| json!({ "database": db, "key": key }));
-        return print_line(json!({ "equal": equal, "differing": named.collect::<Vec<_>>() }));
+        let escaped = escaped.map(|(db, key)| json!({ "database": db, "key": key }));
+        return print_line(json!({ "equal": equal, "differing": escaped.collect::<Vec<_>>() }));
     }
     print_line(format_args!("{} matched on both sides", pluralize(equal, "read")));
-    for (db, key) in named.take(LISTED_KEYS_MAX) {
+    for (db, key) in escaped.take(LISTED_KEYS_MAX) {
         print_line(format_args!("differs: {key} (database {db})"));
     }
 }

@@ -42,12 +42,12 @@ const RELAX_INTERVAL: Duration = Duration::from_secs(5);
 /// A cutover is attempted only when the replication lag is at most this large.
 const LAG_BYTES_MAX: u64 = 1 << 20;
 /// How long the loop sleeps when it has nothing to do.
-const IDLE: Duration = Duration::from_millis(100);
+const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// How often both topologies are polled, and a failed attempt to finish is repeated.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long slots may be without a reachable master.
 const OUTAGE_TIMEOUT: Duration = Duration::from_mins(1);
-/// How long any other obstacle may prevent finishing.
+/// How long any other condition may prevent finishing.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time for one attempt to catch up while clients keep writing.
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -68,24 +68,24 @@ pub enum StopCondition {
 pub struct Control {
     /// Ctrl-C was pressed.
     pub is_interrupted: Cell<bool>,
-    /// The copier must not be cancelled: it has paused or closed the source.
+    /// The copier must not be cancelled: it has paused the source or made it reject writes.
     pub is_cutting_over: Cell<bool>,
 }
 
-/// An obstacle that has not changed since some time.
+/// A blocking condition, and since when it has been reported unchanged.
 #[derive(Default)]
-struct Stall(Option<(String, Instant)>);
+struct StallDetector(Option<(String, Instant)>);
 
-impl Stall {
-    /// Fails once the same obstacle has been reported for `limit`.
-    fn check(&mut self, obstacle: Option<&str>, limit: Duration) -> CliResult {
-        match (obstacle, &self.0) {
-            (Some(now), Some((before, since))) if now == before => {
+impl StallDetector {
+    /// Fails once the same reason has been reported for `limit`.
+    fn check(&mut self, reason: Option<&str>, limit: Duration) -> CliResult {
+        match (reason, &self.0) {
+            (Some(current), Some((previous, since))) if current == previous => {
                 if since.elapsed() >= limit {
-                    return Err(Failure::unfinished(now));
+                    return Err(Failure::unfinished(current));
                 }
             }
-            _ => self.0 = obstacle.map(|text| (text.to_owned(), Instant::now())),
+            _ => self.0 = reason.map(|text| (text.to_owned(), Instant::now())),
         }
         Ok(())
     }
@@ -99,14 +99,15 @@ pub struct Copier<'a> {
     pub(super) selection: &'a Selection,
     pub(super) progress: Progress,
     pub(super) inbox: Rc<Inbox>,
-    /// By [history](Server::history).
+    /// By [history ID](Server::history_id).
     pub(super) readers: BTreeMap<Rc<str>, Reader>,
     /// For each slot, the last history that was its only owner.
     pub(super) owners: Vec<Option<Rc<str>>>,
     /// The newest `DUMP` format that all masters of the target accept.
     pub(super) dump_version: u16,
     pub(super) has_warned_of_producers: bool,
-    /// Streams of sources that are followed by tracking, which reports no changes of consumer groups.
+    /// Streams of sources that are followed by tracking, which reports no changes of consumer
+    /// groups.
     pub(super) streams: BTreeSet<DbKey>,
     /// The source's names of the keys that were written. `None` if the target has no other keys.
     written: Option<BTreeSet<DbKey>>,
@@ -117,15 +118,16 @@ pub struct Copier<'a> {
     evictions: BTreeMap<String, u64>,
     /// The last error of a load, a scan or of copying the functions, until a retry succeeds.
     pub(super) last_error: Option<String>,
-    outage: Stall,
+    outage: StallDetector,
     /// Keys copied from files and by scans.
-    pub keys: u64,
+    pub copied_keys: u64,
     /// Keys copied because they have changed.
-    pub changes: u64,
+    pub copied_changes: u64,
 }
 
 impl<'a> Copier<'a> {
-    /// Starts to follow the source. `is_mirror`: the target is empty, so every key in it will be a copy.
+    /// Starts to follow the source. `is_mirror`: the target is empty, so every key in it will be a
+    /// copy.
     pub async fn new(
         (source, target): (LayoutWatcher, LayoutWatcher),
         writer: Writer,
@@ -133,7 +135,9 @@ impl<'a> Copier<'a> {
         is_mirror: bool,
         progress: Progress,
     ) -> CliResult<Copier<'a>> {
-        let evicted = |it: &Server| (it.info.text("run_id").into(), it.info.number("evicted_keys"));
+        let evicted = |server: &Server| {
+            (server.info.text("run_id").into(), server.info.number("evicted_keys"))
+        };
         let mut copier = Copier {
             functions: Functions::new(&target).await?,
             evictions: target.layout.servers.iter().map(evicted).collect(),
@@ -151,57 +155,65 @@ impl<'a> Copier<'a> {
             written: (!is_mirror).then(BTreeSet::new),
             target_histories: BTreeSet::new(),
             last_error: None,
-            outage: Stall::default(),
-            keys: 0,
-            changes: 0,
+            outage: StallDetector::default(),
+            copied_keys: 0,
+            copied_changes: 0,
         };
         copier.follow_owners(true);
         copier.check_target()?;
         Ok(copier)
     }
 
-    /// Copies until `end`. Returns `Ok` only after [`Copier::catch_up`] has succeeded.
+    /// Copies until `stop_at`. Returns `Ok` only after [`Copier::catch_up`] has succeeded.
     pub async fn run(
         &mut self,
-        end: StopCondition,
+        stop_at: StopCondition,
         control: &Control,
     ) -> CliResult<Option<CutoverResult>> {
-        let (mut polled, mut attempted) = (Instant::now(), None::<Instant>);
-        let (mut loaded, mut stall) = (Instant::now(), Stall::default());
+        let (mut polled_at, mut attempted_at) = (Instant::now(), None::<Instant>);
+        let (mut full_copy_at, mut stall) = (Instant::now(), StallDetector::default());
         let mut ownership = BTreeMap::new();
         loop {
-            if polled.elapsed() >= POLL_INTERVAL {
+            if polled_at.elapsed() >= POLL_INTERVAL {
                 self.source.poll().await?;
-                self.adopt_layouts().await?;
-                polled = Instant::now();
+                self.apply_layout_changes().await?;
+                polled_at = Instant::now();
             }
-            let has_worked = self.step(false).await?;
-            let has_all = self.is_full_copy_done();
-            self.show_progress(has_all);
-            if !has_all {
-                loaded = Instant::now();
+            let made_progress = self.step(false).await?;
+            let has_full_copy = self.is_full_copy_done();
+            self.show_progress(has_full_copy);
+            if !has_full_copy {
+                full_copy_at = Instant::now();
             }
             if control.is_interrupted.get() {
-                let caught_up = match end {
-                    StopCondition::Interrupt if has_all => self.catch_up(CATCH_UP_TIMEOUT).await?,
+                let caught_up = match stop_at {
+                    StopCondition::Interrupt if has_full_copy => {
+                        self.catch_up(CATCH_UP_TIMEOUT).await?
+                    }
                     _ => Err("interrupted".to_owned()),
                 };
                 return caught_up.map(|()| None).map_err(Failure::unfinished);
             }
-            let doublings = (loaded.elapsed().as_millis() / RELAX_INTERVAL.as_millis()).min(16);
-            let is_due = has_all && attempted.is_none_or(|at| at.elapsed() >= POLL_INTERVAL);
+            let doublings =
+                (full_copy_at.elapsed().as_millis() / RELAX_INTERVAL.as_millis()).min(16);
+            let is_due =
+                has_full_copy && attempted_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL);
             // An attempt that is bound to fail would pause clients for nothing.
-            let obstacle =
-                self.source.layout.problem().filter(|_| has_all).or(self.last_error.as_deref());
+            let reason = self
+                .source
+                .layout
+                .unsettled_reason()
+                .filter(|_| has_full_copy)
+                .or(self.last_error.as_deref());
             let is_served = self.source.layout.is_served() && self.target.layout.is_served();
-            let attempt = match end {
+            let attempt = match stop_at {
                 _ if !is_served => None,
                 StopCondition::Interrupt => self.last_error.clone().map(Err),
-                _ if obstacle.is_some() => obstacle.map(|text| Err(text.to_owned())),
+                _ if reason.is_some() => reason.map(|text| Err(text.to_owned())),
                 StopCondition::CaughtUp
                     if is_due && self.backlog() <= BACKLOG_KEYS_MAX << doublings =>
                 {
-                    attempted = Some(Instant::now());
+                    attempted_at = Some(Instant::now());
                     Some(self.catch_up(CATCH_UP_TIMEOUT).await?.map(|()| None))
                 }
                 StopCondition::Cutover
@@ -212,26 +224,26 @@ impl<'a> Copier<'a> {
                     control.is_cutting_over.set(true);
                     let cutover = self.cut_over().await;
                     control.is_cutting_over.set(false);
-                    attempted = Some(Instant::now());
+                    attempted_at = Some(Instant::now());
                     Some(cutover?.map(Some))
                 }
                 _ => None,
             };
             match attempt {
                 Some(Ok(cutover)) => return Ok(cutover),
-                Some(Err(obstacle)) => {
+                Some(Err(reason)) => {
                     // Resharding that makes progress is not a stall.
-                    let now = self.source.layout.ownership();
-                    if replace(&mut ownership, now) != ownership {
-                        stall = Stall::default();
+                    let current_ownership = self.source.layout.ownership();
+                    if replace(&mut ownership, current_ownership) != ownership {
+                        stall = StallDetector::default();
                     }
-                    stall.check(Some(&obstacle), STALL_TIMEOUT)?;
+                    stall.check(Some(&reason), STALL_TIMEOUT)?;
                 }
-                None if end == StopCondition::Interrupt => stall = Stall::default(),
+                None if stop_at == StopCondition::Interrupt => stall = StallDetector::default(),
                 None => {}
             }
-            if !has_worked {
-                let _ = timeout(IDLE, self.inbox.wakeup.notified()).await;
+            if !made_progress {
+                let _ = timeout(IDLE_INTERVAL, self.inbox.wakeup.notified()).await;
             }
         }
     }
@@ -242,7 +254,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Describes the data known to be missing at the target, for an error message.
-    pub fn missing(&self) -> String {
+    pub fn describe_missing(&self) -> String {
         let changes = self.inbox.changes.borrow();
         let mut slots: Slots = changes.unscanned.union(&changes.unswept).copied().collect();
         for Reader { source, .. } in self.readers.values() {
@@ -254,7 +266,7 @@ impl<'a> Copier<'a> {
         if !slots.is_empty() {
             parts.push(format!("keys of slots {}", format_slots(&to_ranges(slots))));
         }
-        if let Some((db, key)) = changes.any() {
+        if let Some((db, key)) = changes.peek() {
             let count = pluralize(changes.len() as u64, "changed key");
             parts.push(format!("{count}, such as {} (database {db})", key.escape_ascii()));
         }
@@ -270,14 +282,18 @@ impl<'a> Copier<'a> {
     }
 
     fn is_loading(&self) -> bool {
-        self.readers.values().any(|it| !matches!(*it.source.snapshot.borrow(), Snapshot::Unused))
+        self.readers
+            .values()
+            .any(|reader| !matches!(*reader.source.snapshot.borrow(), Snapshot::Unused))
     }
 
     /// The most bytes by which a follower was behind its master at the last poll.
     fn lag(&self) -> u64 {
         let lags = self.source.layout.masters().filter_map(|master| {
-            match &*self.readers.get(&*master.history())?.source.position.borrow() {
-                Position::Stream { offset, .. } => master.info.stream().1.checked_sub(*offset),
+            match &*self.readers.get(&*master.history_id())?.source.position.borrow() {
+                Position::Stream { offset, .. } => {
+                    master.info.replication_stream().1.checked_sub(*offset)
+                }
                 _ => None,
             }
         });
@@ -285,19 +301,22 @@ impl<'a> Copier<'a> {
     }
 
     /// Acts on the source's layout, which the caller has refreshed, and polls the target.
-    pub(super) async fn adopt_layouts(&mut self) -> CliResult {
+    pub(super) async fn apply_layout_changes(&mut self) -> CliResult {
         self.follow_owners(false);
         self.target.poll().await?;
         self.check_target()?;
         let mut layouts = [&self.source.layout, &self.target.layout].into_iter();
-        let unserved = layouts.find(|layout| !layout.is_served()).and_then(|it| it.problem());
+        let unserved =
+            layouts.find(|layout| !layout.is_served()).and_then(|it| it.unsettled_reason());
         self.outage.check(unserved, OUTAGE_TIMEOUT)
     }
 
-    /// Follows the masters that own slots now, and invalidates the slots that have changed their owner.
+    /// Follows the masters that own slots now, and invalidates the slots that have changed their
+    /// owner.
     fn follow_owners(&mut self, is_first: bool) {
         let layout = &self.source.layout;
-        let histories: Vec<Rc<str>> = layout.servers.iter().map(|it| it.history().into()).collect();
+        let histories: Vec<Rc<str>> =
+            layout.servers.iter().map(|it| it.history_id().into()).collect();
         let mut moved = Slots::new();
         for (slot, (owner, claimant)) in (0..).zip(self.owners.iter_mut().zip(&layout.owners)) {
             let Some(index) = *claimant else { continue };
@@ -311,12 +330,12 @@ impl<'a> Copier<'a> {
                 old.source.slots.borrow_mut().remove(&slot);
             }
             let reader = self.readers.entry(Rc::clone(history)).or_insert_with(|| {
-                // A later file could overwrite newer values. Loading one does not record its keys, and
-                // Quoris writes it in the format of Redis 7.0, which cannot hold everything.
+                // A later file could overwrite newer values. Loading one does not record its keys,
+                // and Quoris writes it in the format of Redis 7.0, which cannot hold everything.
                 let loads_file = is_first && self.written.is_none() && !server.info.is_quoris();
-                let snapshot = if loads_file { Snapshot::Wanted } else { Snapshot::Unused };
-                let (endpoint, login) = (server.endpoint.clone(), &self.source.login);
-                Reader::new(Source::new(endpoint, login, snapshot, &self.inbox))
+                let snapshot = if loads_file { Snapshot::Pending } else { Snapshot::Unused };
+                let (endpoint, credentials) = (server.endpoint.clone(), &self.source.credentials);
+                Reader::new(Source::new(endpoint, credentials, snapshot, &self.inbox))
             });
             reader.source.slots.borrow_mut().insert(slot);
             moved.insert(slot);
@@ -331,8 +350,8 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Reacts to the two ways in which a target loses acknowledged writes: eviction, and the failover or
-    /// restart of a Redis.
+    /// Reacts to the two ways in which a target loses acknowledged writes: eviction, and the
+    /// failover or restart of a Redis.
     fn check_target(&mut self) -> CliResult {
         let layout = &self.target.layout;
         for master in layout.masters() {
@@ -346,7 +365,7 @@ impl<'a> Copier<'a> {
             }
         }
         if layout.is_served() {
-            let histories: BTreeSet<String> = layout.masters().map(Server::history).collect();
+            let histories: BTreeSet<String> = layout.masters().map(Server::history_id).collect();
             let is_quoris = layout.masters().all(|master| master.info.is_quoris());
             if !is_quoris && !self.target_histories.is_subset(&histories) {
                 self.readers.values().for_each(|reader| reader.source.invalidate());
@@ -358,23 +377,25 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    fn show_progress(&mut self, has_all: bool) {
-        if !has_all {
+    fn show_progress(&mut self, has_full_copy: bool) {
+        if !has_full_copy {
             let received = self.readers.values().map(|reader| reader.source.received.get()).sum();
             if self.progress.is_live() && received > 0 {
                 self.progress.step(format!("receiving the RDB file: {}", format_bytes(received)));
             }
         } else if self.progress.is_live() {
-            let (copied, left) = (format_count(self.changes), format_count(self.backlog() as u64));
-            self.progress.step(format!("replicating: {copied} changes copied, {left} pending"));
+            let (copied, pending) =
+                (format_count(self.copied_changes), format_count(self.backlog() as u64));
+            self.progress.step(format!("replicating: {copied} changes copied, {pending} pending"));
         } else {
             self.progress.step("replicating");
         }
     }
 
-    /// Does some of the pending work, and returns whether there was any that could be done. `is_last`:
+    /// Does some of the pending work, and returns whether there was any that could be done.
+    /// `is_final`:
     /// large values that have just been copied do not wait.
-    pub(super) async fn step(&mut self, is_last: bool) -> CliResult<bool> {
+    pub(super) async fn step(&mut self, is_final: bool) -> CliResult<bool> {
         if let Some(failure) = self.inbox.failure.take() {
             return Err(failure);
         }
@@ -386,9 +407,9 @@ impl<'a> Copier<'a> {
         }
         let resynced = self.resync().await;
         self.last_error = retryable(resynced)?.err();
-        let keys = self.inbox.changes.borrow_mut().take(BATCH_KEYS, is_last);
+        let keys = self.inbox.changes.borrow_mut().take(BATCH_KEYS, is_final);
         let copied = self.copy(keys).await?;
-        self.changes += copied as u64;
+        self.copied_changes += copied as u64;
         Ok(copied > 0)
     }
 
@@ -400,13 +421,14 @@ impl<'a> Copier<'a> {
             };
             let name = source.endpoint().to_string();
             let Some(master) = self.target.layout.masters().next() else { return Ok(false) };
-            let unpacker = Connection::open_as(&master.endpoint, &self.target.login).await?;
+            let unpacker = Connection::open_as(&master.endpoint, &self.target.credentials).await?;
             let (writer, progress) = (&mut self.writer, &mut self.progress);
             let file = (&**path, len, name.as_str());
-            // An aborted migration can leave outdated keys on a master that does not own their slot.
+            // An aborted migration can leave outdated keys on a master that does not own their
+            // slot.
             let slots = to_ranges(source.slots.borrow().iter().copied());
-            let wanted = (self.selection, &slots[..]);
-            self.keys += restore::load(file, unpacker, wanted, writer, progress).await?;
+            let filter = (self.selection, &slots[..]);
+            self.copied_keys += restore::load(file, unpacker, filter, writer, progress).await?;
             source.snapshot.replace(Snapshot::Unused);
             return Ok(true);
         }
@@ -419,7 +441,8 @@ impl<'a> Copier<'a> {
             return Ok(());
         }
         let inbox = Rc::clone(&self.inbox);
-        let sources: Vec<_> = self.readers.values().map(|it| Rc::clone(&it.source)).collect();
+        let sources: Vec<_> =
+            self.readers.values().map(|reader| Rc::clone(&reader.source)).collect();
         if sources.iter().any(|source| !source.is_followed()) {
             return Ok(());
         }
@@ -450,20 +473,20 @@ impl<'a> Copier<'a> {
 
     /// Copies all keys that a source has in some slots.
     async fn scan(&mut self, source: &Source, slots: &Slots) -> CliResult {
-        let mut scan = Scan::begin(source.connect().await?).await?;
+        let mut scan = Scan::new(source.connect().await?).await?;
         let (name, mut seen) = (source.endpoint(), 0);
         while let Some(mut keys) = scan.next().await? {
             seen += keys.len() as u64;
             keys.retain(|(_, key)| slots.contains(&Slot::of_key(key).number()));
-            self.keys += self.copy(keys).await? as u64;
+            self.copied_keys += self.copy(keys).await? as u64;
             let tenths = (seen * 10).checked_div(scan.total).unwrap_or(10).min(10);
             self.progress.step(format!("{name}: {} % of the keys", tenths * 10));
         }
         Ok(())
     }
 
-    /// Finds copies at the target whose originals, in some slots of the source, are gone. Returns false if
-    /// the target has resharded meanwhile, so that a key may have been missed.
+    /// Finds copies at the target whose originals, in some slots of the source, are gone. Returns
+    /// false if the target has resharded meanwhile, so that a key may have been missed.
     async fn sweep(&mut self, slots: &Slots) -> CliResult<bool> {
         let is_affected = |(_, key): &DbKey| slots.contains(&Slot::of_key(key).number());
         if slots.is_empty() {
@@ -479,8 +502,8 @@ impl<'a> Copier<'a> {
         let before = self.target.layout.ownership();
         let masters: Vec<_> = self.target.layout.masters().map(|it| it.endpoint.clone()).collect();
         for master in masters {
-            let server = Connection::open_as(&master, &self.target.login).await?;
-            let mut scan = Scan::begin(server.with_timeout(COMMAND_TIMEOUT)).await?;
+            let server = Connection::open_as(&master, &self.target.credentials).await?;
+            let mut scan = Scan::new(server.with_timeout(COMMAND_TIMEOUT)).await?;
             while let Some(keys) = scan.next().await? {
                 let origins = keys.iter().flat_map(|(db, key)| self.selection.origins(*db, key));
                 self.mark_missing(&origins.filter(is_affected).collect::<Vec<_>>()).await?;
@@ -491,20 +514,20 @@ impl<'a> Copier<'a> {
     }
 
     /// Records that the value of a source's key is being copied.
-    pub(super) fn record(&mut self, key: &DbKey, bytes: usize, is_stream: bool) {
-        self.inbox.changes.borrow_mut().copied(key, bytes);
+    pub(super) fn record_copied(&mut self, key: &DbKey, bytes: usize, is_stream: bool) {
+        self.inbox.changes.borrow_mut().start_cooldown(key, bytes);
         if let Some(written) = &mut self.written {
             written.insert(key.clone());
         }
         let is_tracked =
-            |it: &Reader| matches!(*it.source.position.borrow(), Position::Tracking { .. });
+            |reader: &Reader| matches!(*reader.source.position.borrow(), Position::Tracking { .. });
         if is_stream && self.readers.values().any(is_tracked) {
             self.streams.insert(key.clone());
         }
     }
 
     /// Records that a source's key is gone.
-    pub(super) fn forget(&mut self, key: &DbKey) {
+    pub(super) fn record_deleted(&mut self, key: &DbKey) {
         self.streams.remove(key);
         if let Some(written) = &mut self.written {
             written.remove(key);
@@ -523,7 +546,7 @@ struct Scan {
 }
 
 impl Scan {
-    async fn begin(mut server: Connection) -> CliResult<Scan> {
+    async fn new(mut server: Connection) -> CliResult<Scan> {
         let info = fetch_info(&mut server).await?;
         // A server that is loading reports fewer databases than it has.
         if info.number("loading") != 0 {

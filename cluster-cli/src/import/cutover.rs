@@ -17,7 +17,8 @@ use crate::{
 const WRITE_PAUSE: Duration = Duration::from_secs(30);
 /// The cutover is abandoned after this long, well before the pause ends.
 const CUT_OVER_TIMEOUT: Duration = Duration::from_secs(20);
-/// Makes a server refuse every write: no server has that many replicas. A lag of 0 would disable the check.
+/// Makes a server refuse every write: no server has that many replicas. A lag of 0 would disable
+/// the check.
 const REJECT_WRITES_CONFIG: [(&str, &str); 2] =
     [("min-replicas-max-lag", "10"), ("min-replicas-to-write", "2147483647")];
 
@@ -70,7 +71,9 @@ impl SourceNode {
     async fn reject_writes(&mut self) -> bool {
         for (name, value) in REJECT_WRITES_CONFIG {
             let old = self.server.call(&["CONFIG", "GET", name]).await;
-            let Some(old) = old.ok().and_then(|it| it.field(name)?.text()) else { return false };
+            let Some(old) = old.ok().and_then(|reply| reply.field(name)?.text()) else {
+                return false;
+            };
             self.changed.push((name, old));
             if self.server.call(&["CONFIG", "SET", name, value]).await.is_err() {
                 return false;
@@ -94,7 +97,8 @@ impl Copier<'_> {
         let mut nodes = Vec::new();
         let result = retryable(self.try_cut_over(&mut nodes).await).map(Result::flatten);
         let has_cut_over = matches!(result, Ok(Ok(_)));
-        // A source that could not be closed stays paused, which gives the operator time to stop it.
+        // A source that cannot be made to reject writes stays paused, which gives the operator time
+        // to stop it.
         let stays_paused = matches!(result, Ok(Ok(CutoverResult { rejects_writes: false, .. })));
         for node in &mut nodes {
             if !has_cut_over {
@@ -112,11 +116,13 @@ impl Copier<'_> {
         &mut self,
         nodes: &mut Vec<SourceNode>,
     ) -> CliResult<Attempt<CutoverResult>> {
-        // Masters without slots and replicas are closed too, because they can become owners later.
+        // Masters without slots and replicas must reject writes too, because they can become owners
+        // later.
         self.source.refresh_all().await?;
         let is_master = |server: &Server| server.info.text("role") != "slave";
         for server in &self.source.layout.servers {
-            let connection = Connection::open_as(&server.endpoint, &self.source.login).await?;
+            let connection =
+                Connection::open_as(&server.endpoint, &self.source.credentials).await?;
             let connection = connection.with_timeout(source::COMMAND_TIMEOUT);
             nodes.push(SourceNode {
                 server: connection,
@@ -124,20 +130,20 @@ impl Copier<'_> {
                 changed: Vec::new(),
             });
         }
-        let (began, pause) = (Instant::now(), WRITE_PAUSE.as_millis().to_string());
+        let (started_at, pause) = (Instant::now(), WRITE_PAUSE.as_millis().to_string());
         for node in nodes.iter_mut().filter(|node| node.is_master) {
             node.server.call(&["CLIENT", "PAUSE", &pause, "WRITE"]).await?;
         }
-        let time_left = || CUT_OVER_TIMEOUT.saturating_sub(began.elapsed());
-        if let Err(obstacle) = self.catch_up(time_left()).await? {
+        let time_left = || CUT_OVER_TIMEOUT.saturating_sub(started_at.elapsed());
+        if let Err(reason) = self.catch_up(time_left()).await? {
             return if time_left().is_zero() {
-                Err(too_slow(&obstacle))
+                Err(too_slow_error(&reason))
             } else {
-                Ok(Err(obstacle))
+                Ok(Err(reason))
             };
         }
-        if let Some(obstacle) = self.compare_counts() {
-            return Ok(Err(obstacle));
+        if let Some(reason) = self.compare_counts() {
+            return Ok(Err(reason));
         }
         let compared = self.compare_samples().await?;
         // Quoris accepts the directives and ignores them.
@@ -147,17 +153,17 @@ impl Copier<'_> {
             rejects_writes &= node.reject_writes().await;
         }
         // The pause may have ended early, or a slot may have moved to a master that was not paused.
-        if let Err(obstacle) = self.catch_up(time_left()).await? {
-            return Ok(Err(obstacle));
+        if let Err(reason) = self.catch_up(time_left()).await? {
+            return Ok(Err(reason));
         }
         for master in self.source.layout.servers.iter().filter(|server| is_master(server)) {
             if !nodes.iter().any(|it| it.is_master && it.server.endpoint() == master.endpoint) {
                 return Ok(Err(format!("{} became a master during the cutover", master.endpoint)));
             }
         }
-        let paused = began.elapsed();
+        let paused = started_at.elapsed();
         if !rejects_writes && paused >= WRITE_PAUSE {
-            return Err(too_slow("the write pause has expired"));
+            return Err(too_slow_error("the write pause has expired"));
         }
         Ok(Ok(CutoverResult { compared, paused, rejects_writes }))
     }
@@ -166,12 +172,12 @@ impl Copier<'_> {
     fn compare_counts(&self) -> Option<String> {
         let (source, target) = (&self.source.layout, &self.target.layout);
         // Quoris does not count the hashes whose fields expire.
-        if !self.selection.is_identity() || source.masters().any(|it| it.info.is_quoris()) {
+        if !self.selection.is_identity() || source.masters().any(|master| master.info.is_quoris()) {
             return None;
         }
-        let expected: u64 = source.masters().map(|it| it.info.persistent_keys()).sum();
-        let found: u64 = target.masters().map(|it| it.info.key_count()).sum();
-        if found >= expected {
+        let expected: u64 = source.masters().map(|master| master.info.persistent_keys()).sum();
+        let actual: u64 = target.masters().map(|master| master.info.key_count()).sum();
+        if actual >= expected {
             return None;
         }
         self.readers.values().for_each(|reader| reader.source.invalidate());
@@ -184,22 +190,22 @@ impl Copier<'_> {
         let mut compared = 0;
         for reader in self.readers.values() {
             let mut server = reader.source.connect().await?;
-            let found = compare::sample(&mut server, self.selection, &mut self.writer).await?;
-            if let Some((db, key)) = found.differing.first() {
+            let result = compare::sample(&mut server, self.selection, &mut self.writer).await?;
+            if let Some((db, key)) = result.differing.first() {
                 return Err(Failure::unfinished(format!(
                     "the cluster has a different value for {} (database {db}); clients stay \
                      on the source",
                     key.escape_ascii()
                 )));
             }
-            compared += found.equal;
+            compared += result.equal;
         }
         Ok(compared)
     }
 }
 
-fn too_slow(obstacle: &str) -> Failure {
+fn too_slow_error(reason: &str) -> Failure {
     Failure::unfinished(format!(
-        "{obstacle}; clients stay on the source. Retry when the write load is lower"
+        "{reason}; clients stay on the source. Retry when the write load is lower"
     ))
 }

@@ -37,7 +37,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_mins(1);
 /// The length of the EOF marker that ends a diskless RDB transfer.
 const EOF_MARK_BYTES: usize = 40;
 
-/// Follows a source until that fails for good, and then reports the failure to the copier.
+/// Follows a source until that fails permanently, and then reports the failure to the copier.
 pub async fn follow(source: Rc<Source>) {
     let (mut last_activity, mut uses_tracking, mut db) = (Instant::now(), false, 0);
     let mut backoff = crate::retry::backoff();
@@ -65,42 +65,44 @@ pub async fn follow(source: Rc<Source>) {
 /// stream.
 async fn replicate(source: &Source, db: &mut u16) -> CliResult<Infallible> {
     let mut control = source.connect().await?;
-    let table = CommandTable::read(&call(&mut control, &["COMMAND"]).await?);
+    let table = CommandTable::parse(&call(&mut control, &["COMMAND"]).await?);
     let mut server = source.connect().await?;
     call(&mut server, &["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
-    // Valkey sends hash fields with a TTL only to replicas of release 9 or later. Redis returns an error.
+    // Valkey sends hash fields with a TTL only to replicas of release 9 or later. Redis returns an
+    // error.
     server.call_raw(&["REPLCONF", "version", "9.0.0"]).await?;
     let mut connection = PushConnection::new(source, server, control);
-    let known = match source.position.borrow().clone() {
+    let resume_from = match source.position.borrow().clone() {
         Position::Stream { id, offset } => Some((id, offset)),
         _ => None,
     };
-    let next = known.as_ref().map(|(id, offset)| (id.as_str(), (offset + 1).to_string()));
+    let next = resume_from.as_ref().map(|(id, offset)| (id.as_str(), (offset + 1).to_string()));
     let (id, next) = next.unwrap_or(("?", "-1".into()));
     connection.send(&["PSYNC", id, &next]).await?;
-    let answer = connection.read_line().await?;
-    let words: Vec<&str> = answer.split(' ').collect();
-    let (id, begin) = match (&words[..], known.as_ref()) {
+    let reply = connection.read_line().await?;
+    let args: Vec<&str> = reply.split(' ').collect();
+    let (id, start_offset) = match (&args[..], resume_from.as_ref()) {
         (["+FULLRESYNC", id, offset, ..], _) => {
-            let offset =
-                offset.parse().map_err(|_| connection.broken("invalid offset in FULLRESYNC"))?;
+            let offset = offset
+                .parse()
+                .map_err(|_| connection.stream_error("invalid offset in FULLRESYNC"))?;
             connection.receive_snapshot().await?;
             *db = 0;
             (*id, offset)
         }
         (["+CONTINUE", id, ..], Some((_, offset))) => (*id, *offset),
         (["+CONTINUE"], Some((id, offset))) => (id.as_str(), *offset),
-        _ => return Err(connection.rejection(answer.trim_start_matches('-'))),
+        _ => return Err(connection.rejection_error(reply.trim_start_matches('-'))),
     };
-    let (mut offset, mut last_ack) = (begin, None::<Instant>);
+    let (mut offset, mut last_ack) = (start_offset, None::<Instant>);
     loop {
-        let noted = record_writes(&mut connection, (&mut offset, db), &table).await;
+        let wants_ack = record_writes(&mut connection, (&mut offset, db), &table).await;
         source.position.replace(Position::Stream { id: id.to_owned(), offset });
         source.inbox.wakeup.notify_one();
         // The master starts streaming after the first ACK that follows the RDB file, and may miss
         // an early one.
-        let period = if offset == begin { FAST_POLL_INTERVAL } else { ACK_INTERVAL };
-        if noted? || last_ack.is_none_or(|last_ack| last_ack.elapsed() >= period) {
+        let period = if offset == start_offset { FAST_POLL_INTERVAL } else { ACK_INTERVAL };
+        if wants_ack? || last_ack.is_none_or(|last_ack| last_ack.elapsed() >= period) {
             connection.send(&["REPLCONF", "ACK", &offset.to_string()]).await?;
             last_ack = Some(Instant::now());
         }
@@ -108,7 +110,8 @@ async fn replicate(source: &Source, db: &mut u16) -> CliResult<Infallible> {
     }
 }
 
-/// Notes the writes that have arrived, and advances `offset` past them. Returns whether the server has
+/// Records the writes that have arrived, and advances `offset` past them. Returns whether the
+/// server has
 /// asked for an acknowledgement.
 async fn record_writes(
     connection: &mut PushConnection<'_>,
@@ -118,11 +121,11 @@ async fn record_writes(
     let (source, mut wants_ack) = (connection.source, false);
     let changes = &source.inbox.changes;
     while let Some((write, length)) = connection.next_message()? {
-        let words: Vec<&[u8]> = write.items().iter().filter_map(Reply::as_bytes).collect();
-        if words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"replconf")) {
+        let args: Vec<&[u8]> = write.items().iter().filter_map(Reply::as_bytes).collect();
+        if args.first().is_some_and(|name| name.eq_ignore_ascii_case(b"replconf")) {
             wants_ack = true;
-        } else if !changes.borrow_mut().record_write(&words, db, &source.slots.borrow(), table) {
-            let keys = get_keys(&mut connection.control, &words).await?;
+        } else if !changes.borrow_mut().record_write(&args, db, &source.slots.borrow(), table) {
+            let keys = get_keys(&mut connection.control, &args).await?;
             keys.iter().for_each(|key| changes.borrow_mut().mark_dirty(*db, key));
         }
         *offset += length as u64;
@@ -130,11 +133,12 @@ async fn record_writes(
     Ok(wants_ack)
 }
 
-/// A write without keys, such as that of a module, has effects that copying values cannot reproduce.
+/// A write without keys, such as that of a module, has effects that copying values cannot
+/// reproduce.
 async fn get_keys(control: &mut Connection, write: &[&[u8]]) -> CliResult<Vec<Vec<u8>>> {
     let mut request = Vec::new();
-    let words: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"].iter().chain(write).copied().collect();
-    encode_command(&mut request, words.into_iter());
+    let args: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"].iter().chain(write).copied().collect();
+    encode_command(&mut request, args.into_iter());
     let reply = control.pipeline(&request, 1, COMMAND_TIMEOUT).await?.remove(0);
     if reply.items().is_empty() {
         let error = reply.as_error().unwrap_or("it has no keys");
@@ -152,27 +156,28 @@ async fn get_keys(control: &mut Connection, write: &[&[u8]]) -> CliResult<Vec<Ve
 
 /// Follows the source through client-side caching until the connection fails.
 ///
-/// An invalidation does not name its database, and `SWAPDB` causes none. Each round therefore checks for
-/// new databases and for calls of `SWAPDB`, and then waits for the reply to a `PING`.
+/// An invalidation does not name its database, and `SWAPDB` causes none. Each round therefore
+/// checks for new databases and for calls of `SWAPDB`, and then waits for the reply to a `PING`.
 async fn track(source: &Source) -> CliResult<Infallible> {
     let control = source.connect().await?;
     let mut server = source.connect().await?;
     call(&mut server, &["HELLO", "3"]).await?;
     let mut connection = PushConnection::new(source, server, control);
     connection.send(&["CLIENT", "TRACKING", "ON", "BCAST"]).await?;
-    let answer = connection.read_line().await?;
-    if answer != "+OK" {
-        return Err(connection.rejection(answer.trim_start_matches('-')));
+    let reply = connection.read_line().await?;
+    if reply != "+OK" {
+        return Err(connection.rejection_error(reply.trim_start_matches('-')));
     }
-    let (mut databases, mut swaps) = (BTreeSet::new(), None);
+    let (mut databases, mut last_swapdb_stats) = (BTreeSet::new(), None);
     loop {
-        let known = databases.len();
+        let known_count = databases.len();
         databases.extend(
             fetch_info(&mut connection.control).await?.databases().into_iter().map(|(db, _)| db),
         );
-        let calls = parse_info(&call(&mut connection.control, &["INFO", "commandstats"]).await?);
-        let calls = calls.get("cmdstat_swapdb").cloned();
-        if swaps.replace(calls.clone()) != Some(calls) || databases.len() > known {
+        let stats = parse_info(&call(&mut connection.control, &["INFO", "commandstats"]).await?);
+        let stats = stats.get("cmdstat_swapdb").cloned();
+        if last_swapdb_stats.replace(stats.clone()) != Some(stats) || databases.len() > known_count
+        {
             source.invalidate();
         }
         connection.send(&["PING"]).await?;
@@ -191,7 +196,7 @@ async fn track(source: &Source) -> CliResult<Infallible> {
                         _ => {}
                     }
                 }
-                Some((Reply::Error(text), _)) => return Err(connection.rejection(&text)),
+                Some((Reply::Error(text), _)) => return Err(connection.rejection_error(&text)),
                 Some(_) => break,
             }
         }
@@ -226,33 +231,34 @@ impl PushConnection<'_> {
         }
     }
 
-    fn broken(&self, reason: impl Display) -> Failure {
+    fn stream_error(&self, reason: impl Display) -> Failure {
         Failure::unreachable(format!("lost the stream from {}: {reason}", self.endpoint))
     }
 
-    fn rejection(&self, error: &str) -> Failure {
+    fn rejection_error(&self, error: &str) -> Failure {
         let text = format!("cannot replicate from {}: {error}", self.endpoint);
         let is_retryable =
             is_transient(error) || is_redirect(error) || error.starts_with("NOMASTERLINK");
         if is_retryable { Failure::unreachable(text) } else { Failure::refused(text) }
     }
 
-    async fn send(&mut self, words: &[&str]) -> CliResult {
-        let result = self.resp.send(words).await;
-        result.map_err(|error| self.broken(error))
+    async fn send(&mut self, args: &[&str]) -> CliResult {
+        let result = self.resp.send(args).await;
+        result.map_err(|error| self.stream_error(error))
     }
 
-    /// Reads more data, waiting at most `time`. Fails if the stream is closed, idle for too long or
+    /// Reads more data, waiting at most `max_wait`. Fails if the stream is closed, idle for too
+    /// long or
     /// from a former leader.
-    async fn read_within(&mut self, time: Duration) -> CliResult {
+    async fn read_within(&mut self, max_wait: Duration) -> CliResult {
         if self.endpoint != self.source.endpoint() {
-            return Err(self.broken("its shard has a new leader"));
+            return Err(self.stream_error("its shard has a new leader"));
         }
-        match timeout(time, self.resp.fill()).await {
+        match timeout(max_wait, self.resp.fill()).await {
             Ok(Ok(())) => self.last_activity = Instant::now(),
-            Ok(Err(error)) => return Err(self.broken(format!("{error}; see its log"))),
+            Ok(Err(error)) => return Err(self.stream_error(format!("{error}; see its log"))),
             Err(_) if self.last_activity.elapsed() >= IDLE_TIMEOUT => {
-                return Err(self.broken("read timed out"));
+                return Err(self.stream_error("read timed out"));
             }
             Err(_) => {}
         }
@@ -263,7 +269,7 @@ impl PushConnection<'_> {
     fn next_message(&mut self) -> CliResult<Option<(Reply, usize)>> {
         match self.resp.buffer().next_reply() {
             Ok(message) => Ok(message.map(|(reply, bytes)| (reply, bytes.len()))),
-            Err(error) => Err(self.broken(error)),
+            Err(error) => Err(self.stream_error(error)),
         }
     }
 
@@ -277,11 +283,11 @@ impl PushConnection<'_> {
         }
     }
 
-    /// Receives the RDB file of a full sync. Unless the copier wants it, it is discarded and the source's
-    /// slots are invalidated.
+    /// Receives the RDB file of a full sync. Unless the copier wants it, it is discarded and the
+    /// source's slots are invalidated.
     async fn receive_snapshot(&mut self) -> CliResult {
         let source = self.source;
-        if !matches!(*source.snapshot.borrow(), Snapshot::Wanted) {
+        if !matches!(*source.snapshot.borrow(), Snapshot::Pending) {
             self.receive_file(&mut std::io::sink()).await?;
             source.invalidate();
             return Ok(());
@@ -289,7 +295,7 @@ impl PushConnection<'_> {
         let mut file = NamedTempFile::new().map_err(temp_file_error)?;
         self.receive_file(&mut file).await?;
         // The copier may have turned to scanning meanwhile, but has not read a value yet.
-        if matches!(*source.snapshot.borrow(), Snapshot::Wanted) {
+        if matches!(*source.snapshot.borrow(), Snapshot::Pending) {
             let path = Rc::new(file.into_temp_path());
             source.snapshot.replace(Snapshot::Ready(path, source.received.get()));
             source.inbox.changes.borrow_mut().has_new_functions = true;
@@ -300,26 +306,27 @@ impl PushConnection<'_> {
     async fn receive_file(&mut self, file: &mut impl Write) -> CliResult {
         let source = self.source;
         let header = self.read_line().await?;
-        let what = header.strip_prefix('$').ok_or_else(|| self.broken(format!("\"{header}\"")))?;
-        let mark = what.strip_prefix("EOF:").map(str::as_bytes);
+        let size_spec =
+            header.strip_prefix('$').ok_or_else(|| self.stream_error(format!("\"{header}\"")))?;
+        let mark = size_spec.strip_prefix("EOF:").map(str::as_bytes);
         if mark.is_some_and(|mark| mark.len() != EOF_MARK_BYTES) {
-            return Err(self.broken("the EOF marker of the RDB file has the wrong length"));
+            return Err(self.stream_error("the EOF marker of the RDB file has the wrong length"));
         }
-        let mut left = match mark {
+        let mut remaining = match mark {
             Some(_) => usize::MAX,
-            None => what.parse().map_err(|_| self.broken("invalid RDB file length"))?,
+            None => size_spec.parse().map_err(|_| self.stream_error("invalid RDB file length"))?,
         };
         source.received.set(0);
         loop {
             let buffer = self.resp.buffer();
             // Hold back bytes that may be part of the EOF marker.
             let reserved = if mark.is_some() { EOF_MARK_BYTES } else { 0 };
-            let ready = buffer.unread().len().saturating_sub(reserved).min(left);
+            let ready = buffer.unread().len().saturating_sub(reserved).min(remaining);
             file.write_all(buffer.take(ready)).map_err(temp_file_error)?;
-            left -= ready;
+            remaining -= ready;
             source.received.set(source.received.get() + ready as u64);
             source.inbox.wakeup.notify_one();
-            if mark.map_or(left == 0, |mark| buffer.unread() == mark) {
+            if mark.map_or(remaining == 0, |mark| buffer.unread() == mark) {
                 break;
             }
             self.read_within(ACK_INTERVAL).await?;

@@ -1,5 +1,5 @@
-//! Function libraries. They are compared and copied as a whole, because every master of a Redis Cluster
-//! has its own and propagates the same change again.
+//! Function libraries. They are compared and copied as a whole, because every master of a Redis
+//! Cluster has its own and propagates the same change again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,26 +26,29 @@ pub struct Functions {
 impl Functions {
     /// Call this before anything is copied.
     pub async fn new(target: &LayoutWatcher) -> CliResult<Functions> {
-        Ok(Functions { foreign: union(target).await?.0.into_keys().collect(), conflict: None })
+        Ok(Functions {
+            foreign: collect_libraries(target).await?.0.into_keys().collect(),
+            conflict: None,
+        })
     }
 
     /// Loads and deletes libraries on every master of the target.
     pub async fn copy(&mut self, source: &LayoutWatcher, target: &LayoutWatcher) -> CliResult {
-        let wanted;
-        (wanted, self.conflict) = union(source).await?;
-        self.foreign.retain(|name| !wanted.contains_key(name));
+        let expected;
+        (expected, self.conflict) = collect_libraries(source).await?;
+        self.foreign.retain(|name| !expected.contains_key(name));
         for master in target.layout.masters() {
-            let mut server = Connection::open_as(&master.endpoint, &target.login).await?;
-            let found = list(&mut server).await?;
+            let mut server = Connection::open_as(&master.endpoint, &target.credentials).await?;
+            let actual = list(&mut server).await?;
             // Outdated libraries go first: a function may have moved from one to another.
-            for (name, code) in &found {
-                if !self.foreign.contains(name) && wanted.get(name) != Some(code) {
-                    function(&mut server, &[b"DELETE", name]).await?;
+            for (name, code) in &actual {
+                if !self.foreign.contains(name) && expected.get(name) != Some(code) {
+                    call_function(&mut server, &[b"DELETE", name]).await?;
                 }
             }
-            for (name, code) in &wanted {
-                if found.get(name) != Some(code) {
-                    function(&mut server, &[b"LOAD", b"REPLACE", code]).await?;
+            for (name, code) in &expected {
+                if actual.get(name) != Some(code) {
+                    call_function(&mut server, &[b"LOAD", b"REPLACE", code]).await?;
                 }
             }
         }
@@ -54,21 +57,21 @@ impl Functions {
 }
 
 /// The libraries of all masters, and the name of one on whose code they disagree.
-async fn union(side: &LayoutWatcher) -> CliResult<(Libraries, Option<Vec<u8>>)> {
-    let (mut all, mut conflict) = (Libraries::new(), None);
+async fn collect_libraries(side: &LayoutWatcher) -> CliResult<(Libraries, Option<Vec<u8>>)> {
+    let (mut libraries, mut conflict) = (Libraries::new(), None);
     for master in side.layout.masters() {
-        let mut server = Connection::open_as(&master.endpoint, &side.login).await?;
+        let mut server = Connection::open_as(&master.endpoint, &side.credentials).await?;
         for (name, code) in list(&mut server).await? {
-            if *all.entry(name.clone()).or_insert_with(|| code.clone()) != code {
+            if *libraries.entry(name.clone()).or_insert_with(|| code.clone()) != code {
                 conflict = Some(name);
             }
         }
     }
-    Ok((all, conflict))
+    Ok((libraries, conflict))
 }
 
 async fn list(server: &mut Connection) -> CliResult<Libraries> {
-    let reply = function(server, &[b"LIST", b"WITHCODE"]).await?;
+    let reply = call_function(server, &[b"LIST", b"WITHCODE"]).await?;
     let libraries = reply.items().iter().filter_map(|library| {
         let field = |name| Some(library.field(name)?.as_bytes()?.to_vec());
         field("library_name").zip(field("library_code"))
@@ -76,7 +79,7 @@ async fn list(server: &mut Connection) -> CliResult<Libraries> {
     Ok(libraries.collect())
 }
 
-async fn function(server: &mut Connection, arguments: &[&[u8]]) -> CliResult<Reply> {
+async fn call_function(server: &mut Connection, arguments: &[&[u8]]) -> CliResult<Reply> {
     let mut request = Vec::new();
     encode_command(&mut request, [&[&b"FUNCTION"[..]], arguments].concat().into_iter());
     let reply = server.pipeline(&request, 1, COMMAND_TIMEOUT).await?.remove(0);

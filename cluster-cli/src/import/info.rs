@@ -49,7 +49,7 @@ impl ServerInfo {
     }
 
     /// The replication stream: a prefix of the ID that `PSYNC` returns, and the offset of its end.
-    pub fn stream(&self) -> (&str, u64) {
+    pub fn replication_stream(&self) -> (&str, u64) {
         // On a Quoris node, Redis's fields describe the Raft log.
         if self.is_quoris() {
             return (self.text("quoris_stream_id"), self.number("quoris_stream_offset"));
@@ -80,15 +80,17 @@ impl ServerInfo {
     fn per_database(&self, counter: &str) -> impl Iterator<Item = (u16, u64)> {
         self.0.iter().filter_map(move |(name, value)| {
             let db = name.strip_prefix("db")?.parse().ok()?;
-            let count = value.split(',').find_map(|it| it.strip_prefix(counter)?.strip_prefix('='));
+            let count =
+                value.split(',').find_map(|part| part.strip_prefix(counter)?.strip_prefix('='));
             Some((db, count?.parse().ok()?))
         })
     }
 
-    /// The newest version of a `DUMP` payload that the server accepts. Valkey reports Redis 7.2, which is
-    /// the last format that it shares with Redis.
+    /// The newest version of a `DUMP` payload that the server accepts. Valkey reports Redis 7.2,
+    /// which is the last format that it shares with Redis.
     pub fn dump_version(&self) -> u16 {
-        let mut parts = self.text("redis_version").split('.').map(|it| it.parse().unwrap_or(0_u32));
+        let mut parts =
+            self.text("redis_version").split('.').map(|part| part.parse().unwrap_or(0_u32));
         match (parts.next().unwrap_or(0), parts.next().unwrap_or(0)) {
             _ if self.is_quoris() => u16::MAX,
             release if release < (7, 2) => 10,

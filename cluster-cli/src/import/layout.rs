@@ -1,7 +1,7 @@
 //! Which server owns which slot, on either side of a copy.
 //!
-//! One node's view of its cluster can be stale, so ownership is taken from what each master claims for
-//! itself. A server without cluster mode owns all slots.
+//! One node's view of its cluster can be stale, so ownership is taken from what each master claims
+//! for itself. A server without cluster mode owns all slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,22 +36,22 @@ pub struct Server {
     /// The slots that it claims. Empty unless it is a master.
     pub slots: Vec<SlotRange>,
     /// Slots that it is migrating or importing key by key.
-    open: Slots,
+    migrating: Slots,
     /// The nodes that it knows and does not consider failed, by node ID.
     peers: BTreeMap<String, Endpoint>,
     /// The slots that have an owner in its view.
     assigned: Vec<SlotRange>,
-    node: String,
+    node_id: String,
 }
 
 impl Server {
     /// Identifies a history of acknowledged writes. That of a Quoris shard survives failovers and
     /// restarts. Redis can lose writes in both.
-    pub fn history(&self) -> String {
+    pub fn history_id(&self) -> String {
         if self.info.is_quoris() {
             return self.info.text("quoris_shard_id").to_owned();
         }
-        format!("{}/{}", self.node, self.info.text("run_id"))
+        format!("{}/{}", self.node_id, self.info.text("run_id"))
     }
 }
 
@@ -88,15 +88,16 @@ impl Layout {
         contested.iter().for_each(|slot| owners[usize::from(*slot)] = None);
         let unserved = assigned.iter().copied().filter(|slot| owners[usize::from(*slot)].is_none());
         let unserved = to_ranges(unserved);
-        let open: Slots = servers.iter().flat_map(|server| &server.open).copied().collect();
+        let migrating: Slots =
+            servers.iter().flat_map(|server| &server.migrating).copied().collect();
         let unsettled = if !unserved.is_empty() {
             let cause = errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
             let slots = format_slots(&unserved);
             Some(Unsettled::Unserved(format!(
                 "slots {slots} have no single reachable master{cause}"
             )))
-        } else if !open.is_empty() {
-            let slots = format_slots(&to_ranges(open));
+        } else if !migrating.is_empty() {
+            let slots = format_slots(&to_ranges(migrating));
             Some(Unsettled::Migrating(format!("the migration of slots {slots} is not finished")))
         } else {
             None
@@ -109,13 +110,13 @@ impl Layout {
         self.servers.iter().filter(|server| !server.slots.is_empty())
     }
 
-    /// The slots of each [history](Server::history).
+    /// The slots of each [history ID](Server::history_id).
     pub fn ownership(&self) -> BTreeMap<String, Vec<SlotRange>> {
-        self.masters().map(|server| (server.history(), server.slots.clone())).collect()
+        self.masters().map(|server| (server.history_id(), server.slots.clone())).collect()
     }
 
     /// Why ownership cannot be relied on, for an error message.
-    pub fn problem(&self) -> Option<&str> {
+    pub fn unsettled_reason(&self) -> Option<&str> {
         let (Unsettled::Unserved(text) | Unsettled::Migrating(text)) = self.unsettled.as_ref()?;
         Some(text)
     }
@@ -130,20 +131,20 @@ impl Layout {
 #[derive(Debug)]
 pub struct LayoutWatcher {
     /// The credentials for this side.
-    pub login: Credentials,
+    pub credentials: Credentials,
     /// The most recent result.
     pub layout: Layout,
     /// The nodes to ask, by node ID.
     known: BTreeMap<String, Endpoint>,
-    links: BTreeMap<String, Connection>,
+    connections: BTreeMap<String, Connection>,
     /// Every slot that has ever had an owner.
     assigned: Slots,
 }
 
 impl LayoutWatcher {
     /// Finds the server at `seed`, or all nodes of its cluster.
-    pub async fn open(seed: &Endpoint, login: &Credentials) -> CliResult<LayoutWatcher> {
-        let (server, _) = query_server(seed.clone(), None, login).await?;
+    pub async fn open(seed: &Endpoint, credentials: &Credentials) -> CliResult<LayoutWatcher> {
+        let (server, _) = query_server(seed.clone(), None, credentials).await?;
         server.info.check_master(seed)?;
         if server.info.number("loading") != 0 {
             return Err(Failure::refused(format!(
@@ -154,19 +155,22 @@ impl LayoutWatcher {
             return Err(Failure::refused(format!("no slot is assigned in the cluster of {seed}")));
         }
         let mut watcher = LayoutWatcher {
-            login: login.clone(),
+            credentials: credentials.clone(),
             layout: Layout::default(),
             assigned: slots_in(&server.assigned).collect(),
             known: server.peers,
-            links: BTreeMap::new(),
+            connections: BTreeMap::new(),
         };
         watcher.refresh_all().await?;
         Ok(watcher)
     }
 
     /// Like [`Self::open`], but fails unless every assigned slot has a reachable master.
-    pub async fn open_served(seed: &Endpoint, login: &Credentials) -> CliResult<LayoutWatcher> {
-        let watcher = LayoutWatcher::open(seed, login).await?;
+    pub async fn open_served(
+        seed: &Endpoint,
+        credentials: &Credentials,
+    ) -> CliResult<LayoutWatcher> {
+        let watcher = LayoutWatcher::open(seed, credentials).await?;
         match &watcher.layout.unsettled {
             Some(Unsettled::Unserved(text)) => Err(Failure::unreachable(text)),
             _ => Ok(watcher),
@@ -176,7 +180,10 @@ impl LayoutWatcher {
     /// Asks the known masters, and all other nodes only if something has changed.
     pub async fn poll(&mut self) -> CliResult {
         if self.layout.unsettled.is_none() {
-            let masters = self.layout.masters().map(|it| (it.node.clone(), it.endpoint.clone()));
+            let masters = self
+                .layout
+                .masters()
+                .map(|master| (master.node_id.clone(), master.endpoint.clone()));
             let (servers, errors) = self.query_each(masters.collect()).await?;
             let layout = Layout::new(servers, &self.assigned, &errors);
             if layout.unsettled.is_none() && layout.ownership() == self.layout.ownership() {
@@ -192,22 +199,26 @@ impl LayoutWatcher {
         let (mut servers, mut errors) = (Vec::<Server>::new(), Vec::new());
         let (mut queried, mut next) = (BTreeSet::new(), self.known.clone());
         while !next.is_empty() {
-            queried.extend(next.iter().map(|(node, it)| (node.clone(), it.address().clone())));
-            let (answered, failed) = self.query_each(next).await?;
-            servers.extend(answered);
+            queried.extend(
+                next.iter().map(|(node, endpoint)| (node.clone(), endpoint.address().clone())),
+            );
+            let (responding, failed) = self.query_each(next).await?;
+            servers.extend(responding);
             errors.extend(failed);
             let peers = servers.iter().flat_map(|server| server.peers.clone());
             next = peers
-                .filter(|(node, it)| !queried.contains(&(node.clone(), it.address().clone())))
-                .filter(|(node, _)| servers.iter().all(|server| server.node != *node))
+                .filter(|(node, endpoint)| {
+                    !queried.contains(&(node.clone(), endpoint.address().clone()))
+                })
+                .filter(|(node, _)| servers.iter().all(|server| server.node_id != *node))
                 .collect();
         }
         // A node that no owner of slots lists has left the cluster.
         let owners = servers.iter().filter(|server| !server.slots.is_empty());
         let members: BTreeMap<_, _> = owners.flat_map(|server| server.peers.clone()).collect();
         if !members.is_empty() {
-            servers.retain(|server| members.contains_key(&server.node));
-            self.links.retain(|node, _| members.contains_key(node));
+            servers.retain(|server| members.contains_key(&server.node_id));
+            self.connections.retain(|node, _| members.contains_key(node));
             self.known = members;
         }
         self.assigned.extend(servers.iter().flat_map(|server| slots_in(&server.assigned)));
@@ -221,15 +232,15 @@ impl LayoutWatcher {
         nodes: BTreeMap<String, Endpoint>,
     ) -> CliResult<(Vec<Server>, Vec<String>)> {
         let queries = nodes.into_iter().map(|(node, endpoint)| {
-            let link = self.links.remove(&node);
-            query_server(endpoint, link, &self.login)
+            let connection = self.connections.remove(&node);
+            query_server(endpoint, connection, &self.credentials)
         });
         let (mut servers, mut errors) = (Vec::new(), Vec::new());
-        for answer in join_all(queries.collect::<Vec<_>>()).await {
-            match answer {
-                Ok((server, link)) => {
+        for result in join_all(queries.collect::<Vec<_>>()).await {
+            match result {
+                Ok((server, connection)) => {
                     server.info.check_master(&server.endpoint)?;
-                    self.links.insert(server.node.clone(), link);
+                    self.connections.insert(server.node_id.clone(), connection);
                     servers.push(server);
                 }
                 Err(failure) => errors.push(failure.to_string()),
@@ -241,51 +252,51 @@ impl LayoutWatcher {
 
 async fn query_server(
     endpoint: Endpoint,
-    link: Option<Connection>,
-    login: &Credentials,
+    connection: Option<Connection>,
+    credentials: &Credentials,
 ) -> CliResult<(Server, Connection)> {
-    let mut link = match link {
-        Some(link) => link,
-        None => Connection::open_as(&endpoint, login).await?,
+    let mut connection = match connection {
+        Some(connection) => connection,
+        None => Connection::open_as(&endpoint, credentials).await?,
     };
-    let (info, identity) = (fetch_info(&mut link).await?, link.identity().clone());
+    let (info, identity) = (fetch_info(&mut connection).await?, connection.identity().clone());
     // A node that is removed from its cluster forms a new one and keeps its connections.
     if info.text("quoris_cluster_id") != identity.cluster {
         return Err(Failure::unreachable(format!("{endpoint} has left the cluster")));
     }
     let mut server = Server {
-        endpoint: link.endpoint(),
+        endpoint: connection.endpoint(),
         info,
         slots: Vec::new(),
-        open: Slots::new(),
+        migrating: Slots::new(),
         peers: BTreeMap::new(),
         assigned: Vec::new(),
-        node: identity.node,
+        node_id: identity.node,
     };
     if !server.info.is_cluster() {
         (server.slots, server.assigned) = (vec![ALL_SLOTS], vec![ALL_SLOTS]);
-        server.peers.insert(String::new(), link.endpoint());
+        server.peers.insert(String::new(), connection.endpoint());
     } else if server.info.is_quoris() {
-        for shard in link.view().await?.shards {
-            if shard.members.iter().any(|member| member.id == server.node) {
+        for shard in connection.view().await?.shards {
+            if shard.members.iter().any(|member| member.id == server.node_id) {
                 server.slots.clone_from(&shard.slots);
             }
             server.peers.extend(shard.members.iter().map(|it| (it.id.clone(), it.endpoint())));
             server.assigned.extend(shard.slots);
         }
     } else {
-        let nodes = link.call(&["CLUSTER", "NODES"]).await?.text().unwrap_or_default();
-        let slots = link.call(&["CLUSTER", "SLOTS"]).await?;
+        let nodes = connection.call(&["CLUSTER", "NODES"]).await?.text().unwrap_or_default();
+        let slots = connection.call(&["CLUSTER", "SLOTS"]).await?;
         parse_cluster_nodes(&mut server, &nodes, &slots);
     }
     if server.info.text("role") == "slave" {
         server.slots.clear();
     }
-    Ok((server, link))
+    Ok((server, connection))
 }
 
-/// Reads the reply to `CLUSTER NODES` of Redis or Valkey. `slots`, the reply to `CLUSTER SLOTS`, has the
-/// addresses that clients are meant to use, but only for the shards that own slots.
+/// Reads the reply to `CLUSTER NODES` of Redis or Valkey. `slots`, the reply to `CLUSTER SLOTS`,
+/// has the addresses that clients are meant to use, but only for the shards that own slots.
 fn parse_cluster_nodes(server: &mut Server, nodes: &str, slots: &Reply) {
     let members = slots.items().iter().flat_map(|range| range.items().iter().skip(2));
     let preferred: BTreeMap<String, (String, String)> = members
@@ -295,22 +306,23 @@ fn parse_cluster_nodes(server: &mut Server, nodes: &str, slots: &Reply) {
         })
         .collect();
     for line in nodes.lines() {
-        let words: Vec<&str> = line.split(' ').collect();
-        let [node, address, flags, _, _, _, _, _, slots @ ..] = &words[..] else { continue };
-        let has = |flag| flags.split(',').any(|it| it == flag);
-        let ranges: Vec<SlotRange> = slots.iter().filter_map(|word| parse_range(word)).collect();
+        let fields: Vec<&str> = line.split(' ').collect();
+        let [node, address, flags, _, _, _, _, _, slots @ ..] = &fields[..] else { continue };
+        let has_flag = |flag| flags.split(',').any(|name| name == flag);
+        let ranges: Vec<SlotRange> = slots.iter().filter_map(|field| parse_range(field)).collect();
         server.assigned.extend(&ranges);
-        if has("myself") {
+        if has_flag("myself") {
             server.slots = ranges;
             // [slot->-node] or [slot-<-node]
-            let open = slots.iter().filter_map(|word| word.strip_prefix('[')?.split('-').next());
-            server.open = open.filter_map(|slot| slot.parse().ok()).collect();
+            let migrating =
+                slots.iter().filter_map(|field| field.strip_prefix('[')?.split('-').next());
+            server.migrating = migrating.filter_map(|slot| slot.parse().ok()).collect();
         }
         let listed = address.split('@').next().and_then(|address| address.rsplit_once(':'));
         let address = preferred.get(*node).map(|(host, port)| (&host[..], &port[..])).or(listed);
         if let Some((host, port)) = address
             && let Ok(port) = port.parse()
-            && !["fail", "noaddr", "handshake"].into_iter().any(has)
+            && !["fail", "noaddr", "handshake"].into_iter().any(has_flag)
         {
             // A node that does not know its address is on the host that answered.
             let host = if matches!(host, "" | "?") { &server.endpoint.host } else { host };

@@ -15,9 +15,10 @@
 //!
 //! Topology changes follow from three rules:
 //!
-//! * A value is read only from the followed owner of its slot ([`values`]), so its next change is noted.
-//! * Whatever changes keys without naming them invalidates slots, which are then scanned on both sides: a
-//!   new owner ([`layout`]), a full sync, `FLUSHALL`, `SWAPDB`, a trimmed slot.
+//! * A value is read only from the followed owner of its slot ([`values`]), so its next change is
+//!   recorded.
+//! * An operation that changes keys without naming them invalidates slots, which are then scanned
+//!   on both sides: a new owner ([`layout`]), a full sync, `FLUSHALL`, `SWAPDB`, a trimmed slot.
 //! * The command succeeds only through [`barrier`].
 
 mod barrier;
@@ -64,34 +65,35 @@ use crate::{
 
 /// Runs `import`.
 pub async fn import(args: &Import) -> CliResult {
-    let source = LayoutWatcher::open_served(&args.source.address, &args.source.login()).await?;
+    let source =
+        LayoutWatcher::open_served(&args.source.address, &args.source.credentials()).await?;
     let password = args.access.password.as_deref();
     let status = diagnostics::collect(&args.node, password).await?;
-    if args.consent.dry_run {
-        describe(&source, &args.selection, &args.node);
+    if args.confirmation.dry_run {
+        print_dry_run(&source, &args.selection, &args.node);
         return Ok(());
     }
-    restore::check_target(&status, args.replace, args.consent.yes)?;
+    restore::check_target(&status, args.replace, args.confirmation.yes)?;
     let target = LayoutWatcher::open(&args.node, &Credentials::for_cluster(password)).await?;
     let writer = Writer::new(&args.node, Credentials::for_cluster(password), status.view);
-    let end = if args.cut_over { StopCondition::Cutover } else { StopCondition::Interrupt };
+    let stop_at = if args.cut_over { StopCondition::Cutover } else { StopCondition::Interrupt };
     let sides = (source, target);
-    copy(sides, writer, &args.selection, (end, !args.replace), args.output.json).await
+    copy(sides, writer, &args.selection, (stop_at, !args.replace), args.output.json).await
 }
 
 /// Runs `export`.
 pub async fn export(args: &Export) -> CliResult {
-    let target_login =
-        Credentials::new(args.target_user.as_deref(), args.target_password.as_deref());
-    let cluster_login = Credentials::for_cluster(args.access.password.as_deref());
-    let source = LayoutWatcher::open_served(&args.node, &cluster_login).await?;
-    let view = view_of(&args.target, &target_login).await?;
-    if args.consent.dry_run {
-        describe(&source, &args.selection, &args.target);
+    let target_credentials =
+        Credentials::for_external(args.target_user.as_deref(), args.target_password.as_deref());
+    let cluster_credentials = Credentials::for_cluster(args.access.password.as_deref());
+    let source = LayoutWatcher::open_served(&args.node, &cluster_credentials).await?;
+    let view = fetch_view(&args.target, &target_credentials).await?;
+    if args.confirmation.dry_run {
+        print_dry_run(&source, &args.selection, &args.target);
         return Ok(());
     }
-    let target = LayoutWatcher::open_served(&args.target, &target_login).await?;
-    let writer = Writer::new(&args.target, target_login, view);
+    let target = LayoutWatcher::open_served(&args.target, &target_credentials).await?;
+    let writer = Writer::new(&args.target, target_credentials, view);
     let keys: u64 = target.layout.masters().map(|master| master.info.key_count()).sum();
     if keys > 0 && !args.replace {
         return Err(Failure::refused(format!(
@@ -102,16 +104,16 @@ pub async fn export(args: &Export) -> CliResult {
         )));
     }
     if keys > 0 {
-        confirm("Overwrite existing keys with the same names?", args.consent.yes)?;
+        confirm("Overwrite existing keys with the same names?", args.confirmation.yes)?;
     }
-    let end = if args.once { StopCondition::CaughtUp } else { StopCondition::Interrupt };
+    let stop_at = if args.once { StopCondition::CaughtUp } else { StopCondition::Interrupt };
     let sides = (source, target);
-    copy(sides, writer, &args.selection, (end, !args.replace), args.output.json).await
+    copy(sides, writer, &args.selection, (stop_at, !args.replace), args.output.json).await
 }
 
 /// Returns the target's slot ownership. A server without cluster mode owns all slots.
-async fn view_of(address: &Endpoint, login: &Credentials) -> CliResult<View> {
-    let mut server = Connection::open_as(address, login).await?;
+async fn fetch_view(address: &Endpoint, credentials: &Credentials) -> CliResult<View> {
+    let mut server = Connection::open_as(address, credentials).await?;
     let info = fetch_info(&mut server).await?;
     if info.number("cluster_enabled") != 0 {
         return server.view().await;
@@ -132,12 +134,12 @@ async fn view_of(address: &Endpoint, login: &Credentials) -> CliResult<View> {
     Ok(View { shards: vec![shard] })
 }
 
-/// Copies until `end`. Fails unless the target is then complete and current.
+/// Copies until `stop_at`. Fails unless the target is then complete and current.
 async fn copy(
     sides: (LayoutWatcher, LayoutWatcher),
     writer: Writer,
     selection: &Selection,
-    (end, is_mirror): (StopCondition, bool),
+    (stop_at, is_mirror): (StopCondition, bool),
     is_json: bool,
 ) -> CliResult {
     let name = sides.0.layout.masters().next().map(|master| master.endpoint.address().clone());
@@ -145,15 +147,17 @@ async fn copy(
         let mut copier =
             Copier::new(sides, writer, selection, is_mirror, Progress::new(is_json)).await?;
         let control = Control::default();
-        let outcome = tokio::select! {
-            outcome = copier.run(end, &control) => outcome,
-            () = interrupt(end, &control) => Err(Failure::unfinished("interrupted")),
+        let result = tokio::select! {
+            result = copier.run(stop_at, &control) => result,
+            () = wait_for_interrupt(stop_at, &control) => Err(Failure::unfinished("interrupted")),
         };
-        match outcome {
-            Ok(cutover) => Ok((copier.keys, copier.changes, cutover)),
+        match result {
+            Ok(cutover) => Ok((copier.copied_keys, copier.copied_changes, cutover)),
             Err(failure) => {
-                let text =
-                    format!("{failure}; the copy is incomplete and may lack {}", copier.missing());
+                let text = format!(
+                    "{failure}; the copy is incomplete and may lack {}",
+                    copier.describe_missing()
+                );
                 Err(Failure::new(failure.code, text))
             }
         }
@@ -182,12 +186,12 @@ async fn copy(
     Ok(())
 }
 
-/// Waits for Ctrl-C, and returns when the copier is to be cancelled. A copier that follows first gets
-/// time to catch up, unless Ctrl-C is pressed again.
-async fn interrupt(end: StopCondition, control: &Control) {
+/// Waits for Ctrl-C, and returns when the copier is to be cancelled. A copier that follows first
+/// gets time to catch up, unless Ctrl-C is pressed again.
+async fn wait_for_interrupt(stop_at: StopCondition, control: &Control) {
     let _ = ctrl_c().await;
     control.is_interrupted.set(true);
-    if end == StopCondition::Interrupt {
+    if stop_at == StopCondition::Interrupt {
         tokio::select! {
             _ = ctrl_c() => {}
             () = sleep(2 * CATCH_UP_TIMEOUT) => {}
@@ -199,7 +203,7 @@ async fn interrupt(end: StopCondition, control: &Control) {
 }
 
 /// Prints what would be copied, for `--dry-run`.
-fn describe(source: &LayoutWatcher, selection: &Selection, target: &Address) {
+fn print_dry_run(source: &LayoutWatcher, selection: &Selection, target: &Address) {
     for master in source.layout.masters() {
         print_line(format_args!(
             "{}: {}, {}{}, {} of memory, to {target}",

@@ -35,7 +35,7 @@ pub struct Inbox {
 #[derive(Debug)]
 pub enum Snapshot {
     /// It has not arrived yet.
-    Wanted,
+    Pending,
     /// The file and its length in bytes.
     Ready(Rc<TempPath>, u64),
     /// It was loaded, or is not used. A full sync is followed by a scan.
@@ -51,12 +51,12 @@ pub enum Position {
     Stream {
         /// The replication ID.
         id: String,
-        /// Every write up to this offset has been noted.
+        /// Every write up to this offset has been recorded.
         offset: u64,
     },
     /// Through client-side caching.
     Tracking {
-        /// Completed round trips. Each proves that all earlier invalidations have been noted.
+        /// Completed round trips. Each proves that all earlier invalidations have been recorded.
         rounds: u64,
     },
 }
@@ -76,14 +76,14 @@ pub struct Source {
     pub position: RefCell<Position>,
     /// Shared by all sources.
     pub inbox: Rc<Inbox>,
-    login: Credentials,
+    credentials: Credentials,
 }
 
 impl Source {
     /// A source that is not followed yet and has no slots.
     pub fn new(
         endpoint: Endpoint,
-        login: &Credentials,
+        credentials: &Credentials,
         snapshot: Snapshot,
         inbox: &Rc<Inbox>,
     ) -> Source {
@@ -94,7 +94,7 @@ impl Source {
             received: Cell::default(),
             position: RefCell::new(Position::None),
             inbox: Rc::clone(inbox),
-            login: login.clone(),
+            credentials: credentials.clone(),
         }
     }
 
@@ -104,10 +104,12 @@ impl Source {
 
     /// Opens a connection to it.
     pub async fn connect(&self) -> CliResult<Connection> {
-        Ok(Connection::open_as(&self.endpoint(), &self.login).await?.with_timeout(COMMAND_TIMEOUT))
+        Ok(Connection::open_as(&self.endpoint(), &self.credentials)
+            .await?
+            .with_timeout(COMMAND_TIMEOUT))
     }
 
-    /// Whether a change to a value that is read now will be noted.
+    /// Whether a change to a value that is read now will be detected.
     pub fn is_followed(&self) -> bool {
         *self.position.borrow() != Position::None
     }

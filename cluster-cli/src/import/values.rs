@@ -28,8 +28,8 @@ pub fn is_redirect(error: &str) -> bool {
 }
 
 /// Turns an error that a retry may overcome into `Ok(Err(reason))`. Any other ends the copy.
-pub fn retryable<T>(outcome: CliResult<T>) -> CliResult<Result<T, String>> {
-    match outcome {
+pub fn retryable<T>(result: CliResult<T>) -> CliResult<Result<T, String>> {
+    match result {
         Ok(value) => Ok(Ok(value)),
         Err(failure) if failure.code == Code::Unreachable => Ok(Err(failure.to_string())),
         Err(failure) => Err(Failure::unfinished(failure.to_string())),
@@ -51,7 +51,7 @@ pub struct Reader {
     pub source: Rc<Source>,
     follower: JoinHandle<()>,
     /// With its selected database.
-    link: Option<(Connection, u16)>,
+    connection: Option<(Connection, u16)>,
     /// The server has `PEXPIRETIME` (Redis 7.0), so expiration times are copied exactly.
     has_pexpiretime: bool,
 }
@@ -83,7 +83,7 @@ impl Reader {
     pub fn new(source: Source) -> Reader {
         let source = Rc::new(source);
         let follower = tokio::task::spawn_local(super::follow::follow(Rc::clone(&source)));
-        Reader { source, follower, link: None, has_pexpiretime: true }
+        Reader { source, follower, connection: None, has_pexpiretime: true }
     }
 
     /// Runs each of `commands` on each key. Returns `None` if the server has no such database.
@@ -94,8 +94,8 @@ impl Reader {
         commands: &[&str],
     ) -> CliResult<Option<Vec<Reply>>> {
         // After an error the connection is dropped, because replies may be outstanding.
-        let (mut server, selected) = match self.link.take() {
-            Some(link) if link.0.endpoint() == self.source.endpoint() => link,
+        let (mut server, selected) = match self.connection.take() {
+            Some(connection) if connection.0.endpoint() == self.source.endpoint() => connection,
             _ => (self.source.connect().await?, 0),
         };
         if selected != db {
@@ -104,9 +104,9 @@ impl Reader {
                 .call_raw(&select)
                 .await?
                 .as_error()
-                .is_some_and(|it| it.starts_with("ERR") && db > 0)
+                .is_some_and(|error| error.starts_with("ERR") && db > 0)
             {
-                self.link = Some((server, selected));
+                self.connection = Some((server, selected));
                 return Ok(None);
             }
             call(&mut server, &select).await?;
@@ -119,7 +119,7 @@ impl Reader {
         }
         let replies =
             server.pipeline(&request, keys.len() * commands.len(), writer::BATCH_TIMEOUT).await?;
-        self.link = Some((server, db));
+        self.connection = Some((server, db));
         Ok(Some(replies))
     }
 
@@ -149,7 +149,7 @@ impl Reader {
                         "{source} refused to read {key}: {error}"
                     )));
                 }
-                // If the key was created between the two commands, it is noted again.
+                // If the key was created between the two commands, it is marked dirty again.
                 (None, Some(-2)) => Value::Missing,
                 (None, ttl) => match dump {
                     Reply::Bulk(payload) => {
@@ -181,66 +181,70 @@ fn check_collision<'k>(
 }
 
 impl Copier<'_> {
-    /// Reads each key from the followed owner of its slot. Redirects are not followed, because a change
-    /// on a server that is not followed would go unnoticed.
+    /// Reads each key from the followed owner of its slot. Redirects are not followed, because a
+    /// change on a server that is not followed would go unnoticed.
     async fn read<'k>(
         &mut self,
         keys: impl Iterator<Item = &'k DbKey>,
         only_exists: bool,
     ) -> CliResult<BTreeMap<&'k DbKey, Value>> {
         let mut groups: BTreeMap<_, Vec<&DbKey>> = BTreeMap::new();
-        for named in keys {
-            let owner = self.owners[Slot::of_key(&named.1).index()].clone();
-            groups.entry((owner, named.0)).or_default().push(named);
+        for db_key in keys {
+            let owner = self.owners[Slot::of_key(&db_key.1).index()].clone();
+            groups.entry((owner, db_key.0)).or_default().push(db_key);
         }
         let mut values = BTreeMap::new();
-        for ((owner, db), named) in groups {
+        for ((owner, db), group) in groups {
             let Some(reader) = owner.and_then(|owner| self.readers.get_mut(&*owner)) else {
                 // No master has ever claimed the slot, which leaves no key to copy.
-                values.extend(named.into_iter().map(|named| (named, Value::Missing)));
+                values.extend(group.into_iter().map(|db_key| (db_key, Value::Missing)));
                 continue;
             };
             if reader.source.is_followed() {
-                let keys: Vec<&[u8]> = named.iter().map(|(_, key)| &key[..]).collect();
-                let read = retryable(reader.read(db, &keys, only_exists).await)?;
-                values.extend(named.into_iter().zip(read.unwrap_or_default()));
+                let keys: Vec<&[u8]> = group.iter().map(|(_, key)| &key[..]).collect();
+                let result = retryable(reader.read(db, &keys, only_exists).await)?;
+                values.extend(group.into_iter().zip(result.unwrap_or_default()));
             }
         }
         Ok(values)
     }
 
-    /// Notes those of the source's keys that may not exist any more.
+    /// Marks as dirty those of the source's keys that may not exist any more.
     pub(super) async fn mark_missing(&mut self, keys: &[DbKey]) -> CliResult {
         let values = self.read(keys.iter(), true).await?;
-        let missing = keys.iter().filter(|it| !matches!(values.get(it), Some(Value::Present(_))));
+        let missing =
+            keys.iter().filter(|db_key| !matches!(values.get(db_key), Some(Value::Present(_))));
         let mut changes = self.inbox.changes.borrow_mut();
         missing.for_each(|(db, key)| changes.mark_dirty(*db, key));
         Ok(())
     }
 
-    /// Copies the current values of the selected keys, and returns their number. Keys that cannot be read
-    /// now are noted again.
+    /// Copies the current values of the selected keys, and returns their number. Keys that cannot
+    /// be read now are marked dirty again.
     pub(super) async fn copy(&mut self, keys: Vec<DbKey>) -> CliResult<usize> {
-        // `--rename` and `--database` can map several keys to one, which is deleted only if all are gone.
-        let mut units: BTreeMap<DbKey, Vec<DbKey>> = BTreeMap::new();
-        for named in keys {
-            let Some(target) = self.selection.target(named.0, &named.1) else { continue };
+        // `--rename` and `--database` can map several keys to one, which is deleted only if all are
+        // gone.
+        let mut origins_by_target: BTreeMap<DbKey, Vec<DbKey>> = BTreeMap::new();
+        for db_key in keys {
+            let Some(target) = self.selection.target(db_key.0, &db_key.1) else { continue };
             let mut origins = self.selection.origins(target.0, &target.1);
-            origins.retain(|origin| *origin != named);
-            origins.insert(0, named);
-            units.insert(target, origins);
+            origins.retain(|origin| *origin != db_key);
+            origins.insert(0, db_key);
+            origins_by_target.insert(target, origins);
         }
-        let mut values = self.read(units.values().flatten(), false).await?;
+        let mut values = self.read(origins_by_target.values().flatten(), false).await?;
         let (mut requests, mut follow_ups) = (Vec::new(), Vec::new());
-        for (target @ (db, key), origins) in &units {
-            let mut found =
+        for (target @ (db, key), origins) in &origins_by_target {
+            let mut source_values =
                 origins.iter().map(|it| (it, values.remove(it).unwrap_or(Value::Unknown)));
-            match found.find(|(_, value)| !matches!(value, Value::Missing)) {
+            match source_values.find(|(_, value)| !matches!(value, Value::Missing)) {
                 Some((origin, Value::Present(mut dump))) => {
-                    check_collision((origin, &dump), found)?;
-                    let is_stream =
-                        dump.payload.first().is_some_and(|it| STREAM_TYPES.contains(it));
-                    self.record(origin, dump.payload.len(), is_stream);
+                    check_collision((origin, &dump), source_values)?;
+                    let is_stream = dump
+                        .payload
+                        .first()
+                        .is_some_and(|rdb_type| STREAM_TYPES.contains(rdb_type));
+                    self.record_copied(origin, dump.payload.len(), is_stream);
                     if payload_version(&dump.payload) > self.dump_version {
                         let downgraded = self.downgrade(origin, target, &mut dump.payload).await;
                         let Ok(field_ttls) = retryable(downgraded)? else {
@@ -249,11 +253,11 @@ impl Copier<'_> {
                         };
                         follow_ups.extend(field_ttls);
                     }
-                    requests.push(restore(target, &dump));
+                    requests.push(restore_request(target, &dump));
                 }
                 Some(((db, key), _)) => self.inbox.changes.borrow_mut().mark_dirty(*db, key),
                 None => {
-                    origins.iter().for_each(|origin| self.forget(origin));
+                    origins.iter().for_each(|origin| self.record_deleted(origin));
                     requests.push(Request::for_key(key, *db, &[b"DEL", key]));
                 }
             }
@@ -279,14 +283,14 @@ impl Copier<'_> {
         let reader = owner
             .and_then(|owner| self.readers.get_mut(owner))
             .expect("the key was just read from this owner");
-        let (mut server, selected) = match reader.link.take() {
-            Some(link) => link,
+        let (mut server, selected) = match reader.connection.take() {
+            Some(connection) => connection,
             None => (reader.source.connect().await?, 0),
         };
         let mut request = Vec::new();
         encode_command(&mut request, [&b"CLUSTER"[..], b"DOWNGRADE", payload].into_iter());
         let reply = server.pipeline(&request, 1, COMMAND_TIMEOUT).await?.remove(0);
-        reader.link = Some((server, selected));
+        reader.connection = Some((server, selected));
         let name = origin.1.escape_ascii();
         let [Reply::Bulk(converted), Reply::Integer(had_producers), field_ttls] = reply.items()
         else {
@@ -312,7 +316,7 @@ impl Copier<'_> {
     }
 }
 
-fn restore((db, key): &DbKey, dump: &Dump) -> Request {
+fn restore_request((db, key): &DbKey, dump: &Dump) -> Request {
     let ttl = dump.ttl.to_string();
     let args = [&b"RESTORE"[..], key, ttl.as_bytes(), &dump.payload, b"REPLACE", b"ABSTTL"];
     Request::for_key(key, *db, &args[..args.len() - usize::from(!dump.is_absolute)])

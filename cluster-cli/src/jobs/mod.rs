@@ -21,23 +21,25 @@ use crate::{
 
 pub async fn run(args: &Jobs) -> CliResult {
     match &args.command {
-        None => print(&args.target).await,
-        Some(JobsCommand::List(target)) => print(target).await,
+        None => print_jobs(&args.target).await,
+        Some(JobsCommand::List(target)) => print_jobs(target).await,
         Some(JobsCommand::Watch(watch_args)) => {
             let (mut client, jobs) = open(&watch_args.target).await?;
             let ids = match &watch_args.ids[..] {
-                [] => active(&jobs),
-                ids => find(&jobs, ids)?,
+                [] => active_ids(&jobs),
+                ids => resolve_ids(&jobs, ids)?,
             };
-            let ended = watch(&mut client, &ids, watch_args.target.output.json).await?;
+            let finished = watch(&mut client, &ids, watch_args.target.output.json).await?;
             if !watch_args.target.output.json {
                 print_line("all migrations have finished");
             }
-            require_success(&ended)
+            require_success(&finished)
         }
-        Some(JobsCommand::Pause(selection)) => change(selection, "PAUSE", "paused").await,
-        Some(JobsCommand::Resume(selection)) => change(selection, "RESUME", "resumed").await,
-        Some(JobsCommand::Cancel(selection)) => change(selection, "CANCEL", "cancelled").await,
+        Some(JobsCommand::Pause(selection)) => control_jobs(selection, "PAUSE", "paused").await,
+        Some(JobsCommand::Resume(selection)) => control_jobs(selection, "RESUME", "resumed").await,
+        Some(JobsCommand::Cancel(selection)) => {
+            control_jobs(selection, "CANCEL", "cancelled").await
+        }
     }
 }
 
@@ -47,40 +49,40 @@ async fn open(target: &ClusterTarget) -> CliResult<(Client, Vec<Job>)> {
     Ok((client, jobs))
 }
 
-async fn print(target: &ClusterTarget) -> CliResult {
+async fn print_jobs(target: &ClusterTarget) -> CliResult {
     let (mut client, jobs) = open(target).await?;
     if target.output.json {
         print_line(json!({ "jobs": jobs }));
     } else if jobs.is_empty() {
         print_line("no active or recent slot migrations");
     } else {
-        print_text(table(&jobs, &client.view().await?));
+        print_text(format_jobs(&jobs, &client.view().await?));
     }
     Ok(())
 }
 
-async fn change(selection: &JobSelection, verb: &str, done: &str) -> CliResult {
+async fn control_jobs(selection: &JobSelection, verb: &str, past_tense: &str) -> CliResult {
     let (mut client, jobs) = open(&selection.target).await?;
-    let ids = if selection.all { active(&jobs) } else { find(&jobs, &selection.ids)? };
+    let ids = if selection.all { active_ids(&jobs) } else { resolve_ids(&jobs, &selection.ids)? };
     for id in &ids {
         client.call(&["CLUSTER", "MIGRATION", verb, "ID", id]).await?;
     }
     if selection.target.output.json {
-        print_line(json!({ done: ids }));
+        print_line(json!({ past_tense: ids }));
     } else if ids.is_empty() {
         print_line("no active slot migrations");
     } else {
-        ids.iter().for_each(|id| print_line(format_args!("{done} {id}")));
+        ids.iter().for_each(|id| print_line(format_args!("{past_tense} {id}")));
     }
     Ok(())
 }
 
-fn active(jobs: &[Job]) -> Vec<String> {
+fn active_ids(jobs: &[Job]) -> Vec<String> {
     jobs.iter().filter(|job| !job.has_ended()).map(|job| job.id.clone()).collect()
 }
 
 /// Resolves ID prefixes to job IDs. Each prefix must match exactly one job.
-fn find(jobs: &[Job], names: &[String]) -> CliResult<Vec<String>> {
+fn resolve_ids(jobs: &[Job], names: &[String]) -> CliResult<Vec<String>> {
     let find = |name: &String| {
         let mut found = jobs.iter().filter(|job| job.id.starts_with(name.as_str()));
         match (found.next(), found.next()) {
@@ -94,7 +96,7 @@ fn find(jobs: &[Job], names: &[String]) -> CliResult<Vec<String>> {
     names.iter().map(find).collect()
 }
 
-fn table(jobs: &[Job], view: &View) -> String {
+fn format_jobs(jobs: &[Job], view: &View) -> String {
     let name = |id: &str| {
         let index = view.shards.iter().position(|shard| shard.id == id);
         index.map_or_else(|| short_id(id).to_owned(), |index| shard_letter(index).to_string())
@@ -142,13 +144,16 @@ JOB       STATE      SHARDS    SLOTS       KEYS      SENT
 01234567  streaming  A > B       100  500/1,000  50.0 MiB  10.0 MiB/s, 5 s left
 ab        cancelled  gone > B    100  500/1,000  50.0 MiB  the target lost its majority
 ";
-        assert_eq!(table(&jobs, &view), expected);
+        assert_eq!(format_jobs(&jobs, &view), expected);
     }
 
     #[test]
     fn job_is_found_by_id_prefix() {
         let jobs = [job::fixture::job("aab", "", ""), job::fixture::job("abb", "", "")];
-        assert_eq!(find(&jobs, &["aa".into()]).expect("there is one"), ["aab"]);
-        assert!(find(&jobs, &["a".into()]).is_err() && find(&jobs, &["c".into()]).is_err());
+        assert_eq!(resolve_ids(&jobs, &["aa".into()]).expect("exactly one job matches"), ["aab"]);
+        assert!(
+            resolve_ids(&jobs, &["a".into()]).is_err()
+                && resolve_ids(&jobs, &["c".into()]).is_err()
+        );
     }
 }

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// per poll.
 pub async fn watch(client: &mut Client, ids: &[String], as_json: bool) -> CliResult<Vec<Job>> {
     let mut progress = Progress::new(as_json);
-    let watched = async {
+    let polling = async {
         loop {
             let jobs = list(client).await?;
             let jobs: Vec<Job> = jobs.into_iter().filter(|job| ids.contains(&job.id)).collect();
@@ -36,15 +36,15 @@ pub async fn watch(client: &mut Client, ids: &[String], as_json: bool) -> CliRes
             sleep(POLL_INTERVAL).await;
         }
     };
-    let outcome = tokio::select! {
-        outcome = watched => outcome,
+    let result = tokio::select! {
+        result = polling => result,
         _ = ctrl_c() => Err(Failure::unfinished(
             "the migration continues in the background; follow it with `cluster-cli jobs \
              watch`",
         )),
     };
     progress.finish();
-    outcome
+    result
 }
 
 /// Fails if any of the finished jobs was cancelled.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
 
-use super::merge::{Event, Merge};
+use super::merge::{Event, EventMerger};
 use crate::{
     args::Events,
     connection::{Connection, ReplyExt},
@@ -26,20 +26,20 @@ pub async fn run(args: &Events) -> CliResult {
         Some(since) => Some(since.unix_ms(now_ms(&mut seed).await?)),
         None => None,
     };
-    let mut nodes = Nodes { password, since_ms, all: BTreeMap::new() };
+    let mut nodes = Nodes { password, since_ms, by_endpoint: BTreeMap::new() };
     nodes.add_members(&mut seed).await?;
-    let mut merge = Merge::default();
-    let mut events = merge.take(nodes.fetch_events().await);
+    let mut merge = EventMerger::default();
+    let mut events = merge.merge(nodes.fetch_events().await);
     if since_ms.is_none() {
-        let surplus = events.len().saturating_sub(DEFAULT_COUNT);
-        events.drain(..surplus);
+        let excess = events.len().saturating_sub(DEFAULT_COUNT);
+        events.drain(..excess);
     }
     loop {
         for event in &events {
             let written = if args.json {
                 try_print_line(event.to_json())
             } else {
-                try_print_line(event.line())
+                try_print_line(event.to_line())
             };
             if written.is_err() {
                 return Ok(());
@@ -50,14 +50,14 @@ pub async fn run(args: &Events) -> CliResult {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         nodes.refresh_members().await;
-        events = merge.take(nodes.fetch_events().await);
+        events = merge.merge(nodes.fetch_events().await);
     }
 }
 
 /// Returns a node's clock in Unix milliseconds. The local clock may differ from the cluster's.
 pub async fn now_ms(node: &mut Connection) -> CliResult<u64> {
     let time = node.call(&["TIME"]).await?;
-    let part = |at: usize| time.items().get(at)?.text()?.parse::<u64>().ok();
+    let part = |index: usize| time.items().get(index)?.text()?.parse::<u64>().ok();
     let ms = part(0).zip(part(1)).map(|(seconds, micros)| seconds * 1000 + micros / 1000);
     ms.ok_or_else(|| Failure::refused("the node sent a malformed reply to TIME"))
 }
@@ -66,14 +66,14 @@ pub async fn now_ms(node: &mut Connection) -> CliResult<u64> {
 struct Nodes<'a> {
     password: Option<&'a str>,
     since_ms: Option<u64>,
-    all: BTreeMap<Endpoint, Node>,
+    by_endpoint: BTreeMap<Endpoint, Node>,
 }
 
 #[derive(Default)]
 struct Node {
     connection: Option<Connection>,
     /// The ID of the last event received.
-    last: Option<(u64, u64)>,
+    last_event_id: Option<(u64, u64)>,
     /// The last request failed, and that has been reported.
     is_unreachable: bool,
 }
@@ -83,28 +83,28 @@ impl Nodes<'_> {
     async fn add_members(&mut self, node: &mut Connection) -> CliResult {
         for member in node.view().await?.members() {
             // Replaces the key as well: the address may belong to a new member.
-            let known = self.all.remove(&member.endpoint()).unwrap_or_default();
-            self.all.insert(member.endpoint(), known);
+            let known = self.by_endpoint.remove(&member.endpoint()).unwrap_or_default();
+            self.by_endpoint.insert(member.endpoint(), known);
         }
         Ok(())
     }
 
     /// Adds the nodes that have joined since the last poll.
     async fn refresh_members(&mut self) {
-        let known = self.all.iter_mut().find(|(_, node)| node.connection.is_some());
+        let known = self.by_endpoint.iter_mut().find(|(_, node)| node.connection.is_some());
         let known =
             known.and_then(|(address, node)| Some((address.clone(), node.connection.take()?)));
         if let Some((address, mut connection)) = known
             && self.add_members(&mut connection).await.is_ok()
         {
-            self.all.entry(address).or_default().connection = Some(connection);
+            self.by_endpoint.entry(address).or_default().connection = Some(connection);
         }
     }
 
     /// Fetches new events from all nodes. An unreachable node is reported once, on standard error.
     async fn fetch_events(&mut self) -> Vec<Event> {
         let (password, since_ms) = (self.password, self.since_ms);
-        let requests = self.all.iter_mut().map(async |(address, node)| {
+        let requests = self.by_endpoint.iter_mut().map(async |(address, node)| {
             let result = node.fetch_events(address, password, since_ms).await;
             if let Err(failure) = &result
                 && !node.is_unreachable
@@ -131,7 +131,7 @@ impl Node {
             Some(connection) => connection,
             None => Connection::open(address, password).await?,
         };
-        let since = self.last.map(|(ms, _)| ms).or(since_ms).map(|ms| ms.to_string());
+        let since = self.last_event_id.map(|(ms, _)| ms).or(since_ms).map(|ms| ms.to_string());
         let command = ["CLUSTER", "EVENTS", "SINCE", since.as_deref().unwrap_or_default()];
         let command = if since.is_some() { &command[..] } else { &command[..2] };
         let reply = connection.call(command).await?;
@@ -143,8 +143,8 @@ impl Node {
              release",
             )
         })?;
-        events.retain(|event| Some(event.id) > self.last);
-        self.last = events.iter().map(|event| event.id).max().max(self.last);
+        events.retain(|event| Some(event.id) > self.last_event_id);
+        self.last_event_id = events.iter().map(|event| event.id).max().max(self.last_event_id);
         Ok(events)
     }
 }

@@ -46,7 +46,7 @@ impl Event {
 
     /// Formats the event as text. Control characters are replaced, because clients can inject them
     /// through directive values.
-    pub fn line(&self) -> String {
+    pub fn to_line(&self) -> String {
         let text = self.text.replace(char::is_control, " ");
         format!("{}  {}  {text}", time::format(self.at_ms), self.node)
     }
@@ -72,15 +72,15 @@ impl Event {
 
 /// Drops events that another node has already reported.
 #[derive(Debug, Default)]
-pub struct Merge {
+pub struct EventMerger {
     seen: VecDeque<(u64, Value)>,
 }
 
-impl Merge {
+impl EventMerger {
     /// Sorts events by time and returns those that are not duplicates.
-    pub fn take(&mut self, mut events: Vec<Event>) -> Vec<Event> {
-        events.sort_by(|one, other| {
-            (one.at_ms, &one.node, one.id).cmp(&(other.at_ms, &other.node, other.id))
+    pub fn merge(&mut self, mut events: Vec<Event>) -> Vec<Event> {
+        events.sort_by(|left, right| {
+            (left.at_ms, &left.node, left.id).cmp(&(right.at_ms, &right.node, right.id))
         });
         events.retain(|event| self.is_first_report(event));
         events
@@ -111,7 +111,7 @@ mod tests {
             node: Address::new("127.0.0.1", port),
             text: json.into(),
             is_shared,
-            details: serde_json::from_str(json).expect("it is JSON"),
+            details: serde_json::from_str(json).expect("the details are valid JSON"),
         }
     }
 
@@ -124,25 +124,25 @@ mod tests {
         let (lost, found) = (r#"{"event":"lost","node":"x"}"#, |ms: u64| {
             format!(r#"{{"event":"found","silent_ms":{ms}}}"#)
         });
-        let mut merge = Merge::default();
-        let fresh = merge.take(vec![
+        let mut merge = EventMerger::default();
+        let unique = merge.merge(vec![
             event(2, 1300, lost, true),
             event(1, 1000, lost, true),
             event(1, 5000, &found(4000), true),
             event(3, 5100, &found(4100), true),
             event(3, 20_000, lost, true),
         ]);
-        assert_eq!(times(&fresh), [1000, 5000, 20_000]);
+        assert_eq!(times(&unique), [1000, 5000, 20_000]);
         // One node reports the event late.
-        assert_eq!(times(&merge.take(vec![event(2, 20_500, lost, true)])), [0; 0]);
+        assert_eq!(times(&merge.merge(vec![event(2, 20_500, lost, true)])), [0; 0]);
     }
 
     #[test]
     fn per_node_event_is_reported_for_each_node() {
         let started = r#"{"event":"started"}"#;
         let events = vec![event(2, 1000, started, false), event(1, 1000, started, false)];
-        let fresh = Merge::default().take(events);
-        assert_eq!(fresh.iter().map(|event| event.node.port).collect::<Vec<_>>(), [1, 2]);
+        let unique = EventMerger::default().merge(events);
+        assert_eq!(unique.iter().map(|event| event.node.port).collect::<Vec<_>>(), [1, 2]);
     }
 
     #[test]
@@ -160,9 +160,9 @@ mod tests {
             bulk("json"),
             bulk("{}"),
         ]);
-        let event = Event::parse(&reply, &Address::new("h", 1)).expect("it is well formed");
+        let event = Event::parse(&reply, &Address::new("h", 1)).expect("the event is well formed");
         assert_eq!(event.id, (5000, 1));
-        assert_eq!(event.line(), "1970-01-01T00:00:05.000Z  h:1  a [2Jb ");
+        assert_eq!(event.to_line(), "1970-01-01T00:00:05.000Z  h:1  a [2Jb ");
         assert_eq!(Event::parse(&Reply::Array(vec![]), &Address::new("h", 1)), None);
     }
 }

@@ -28,14 +28,14 @@ const ARG_BYTES_MAX: usize = 200;
 
 /// Prints the existing entries.
 pub fn print(args: &Segments) -> CliResult {
-    read(&mut open(&args.dir)?, |item| show(&item, args))
+    read(&mut open(&args.dir)?, |item| print_item(&item, args))
 }
 
 /// Prints the existing entries and then new ones, until Ctrl-C.
 pub async fn follow(args: &Segments) -> CliResult {
     let mut tail = open(&args.dir)?;
     loop {
-        read(&mut tail, |item| show(&item, args))?;
+        read(&mut tail, |item| print_item(&item, args))?;
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -78,7 +78,7 @@ fn read(tail: &mut LogTail, visit: impl FnMut(LogItem)) -> CliResult {
     tail.read(visit).map_err(|error| Failure::refused(error.to_string()))
 }
 
-fn show(item: &LogItem, args: &Segments) {
+fn print_item(item: &LogItem, args: &Segments) {
     let index = match item {
         LogItem::Record(record) => record.index,
         LogItem::Truncated { from } => *from,
@@ -89,11 +89,11 @@ fn show(item: &LogItem, args: &Segments) {
     if args.json {
         print_line(to_json(item));
     } else {
-        lines(item).iter().for_each(print_line);
+        format_lines(item).iter().for_each(print_line);
     }
 }
 
-fn lines(item: &LogItem) -> Vec<String> {
+fn format_lines(item: &LogItem) -> Vec<String> {
     let record = match item {
         LogItem::Record(record) => record,
         LogItem::Truncated { from } => {
@@ -103,14 +103,14 @@ fn lines(item: &LogItem) -> Vec<String> {
         }
     };
     let Record { index, term, stamp, .. } = record;
-    let start = format!("{index}  term {term}  ");
+    let prefix = format!("{index}  term {term}  ");
     match record.kind {
-        RecordKind::Blank => vec![start + "no-op (new leader or health probe)"],
-        RecordKind::Membership => vec![start + "membership change"],
+        RecordKind::Blank => vec![prefix + "no-op (new leader or health probe)"],
+        RecordKind::Membership => vec![prefix + "membership change"],
         RecordKind::Batch => {
-            let start = start + &time::format(stamp.now_ms) + "  ";
-            let commands = commands(&record.payload);
-            commands.iter().map(|args| start.clone() + &format_command(args)).collect()
+            let prefix = prefix + &time::format(stamp.now_ms) + "  ";
+            let commands = parse_commands(&record.payload);
+            commands.iter().map(|args| prefix.clone() + &format_command(args)).collect()
         }
     }
 }
@@ -126,17 +126,17 @@ fn to_json(item: &LogItem) -> Value {
         RecordKind::Membership => json!({ "index": index, "term": term, "kind": "membership" }),
         RecordKind::Batch => {
             let text = |arg: &Vec<u8>| String::from_utf8_lossy(arg).into_owned();
-            let commands = commands(&record.payload);
+            let commands = parse_commands(&record.payload);
             let commands: Vec<Vec<String>> =
                 commands.iter().map(|args| args.iter().map(text).collect()).collect();
-            let at = time::format(stamp.now_ms);
-            json!({ "index": index, "term": term, "kind": "batch", "time": at, "commands": commands })
+            let time_text = time::format(stamp.now_ms);
+            json!({ "index": index, "term": term, "kind": "batch", "time": time_text, "commands": commands })
         }
     }
 }
 
 /// Splits a payload into commands. Requests are RESP arrays, so the reply parser can read them.
-fn commands(mut payload: &[u8]) -> Vec<Vec<Vec<u8>>> {
+fn parse_commands(mut payload: &[u8]) -> Vec<Vec<Vec<u8>>> {
     let mut commands = Vec::new();
     while let Ok(Some((request, len))) = Reply::parse(payload) {
         let args = request.items().iter().filter_map(Reply::as_bytes);
@@ -149,15 +149,15 @@ fn commands(mut payload: &[u8]) -> Vec<Vec<Vec<u8>>> {
 /// Formats a command as it would be typed, truncating long arguments.
 fn format_command(args: &[Vec<u8>]) -> String {
     let arg = |arg: &Vec<u8>| {
-        let shown = &arg[..arg.len().min(ARG_BYTES_MAX)];
+        let prefix = &arg[..arg.len().min(ARG_BYTES_MAX)];
         let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
-        let text = if !shown.is_empty() && shown.iter().all(is_plain) {
-            String::from_utf8_lossy(shown).into_owned()
+        let text = if !prefix.is_empty() && prefix.iter().all(is_plain) {
+            String::from_utf8_lossy(prefix).into_owned()
         } else {
-            format!("\"{}\"", shown.escape_ascii())
+            format!("\"{}\"", prefix.escape_ascii())
         };
-        let more = arg.len() - shown.len();
-        if more > 0 { format!("{text}… ({more} more bytes)") } else { text }
+        let omitted = arg.len() - prefix.len();
+        if omitted > 0 { format!("{text}… ({omitted} more bytes)") } else { text }
     };
     args.iter().map(arg).collect::<Vec<_>>().join(" ")
 }
@@ -179,8 +179,8 @@ mod tests {
             stamp: Stamp { now_ms: 1500, seed: 0, engine_version: 1 },
             payload: payload.to_vec().into(),
         };
-        let start = "7  term 2  1970-01-01T00:00:01.500Z  ";
-        let expected = [format!("{start}DEL a"), format!(r#"{start}SET "a b" "\x00\'""#)];
-        assert_eq!(lines(&LogItem::Record(record)), expected);
+        let prefix = "7  term 2  1970-01-01T00:00:01.500Z  ";
+        let expected = [format!("{prefix}DEL a"), format!(r#"{prefix}SET "a b" "\x00\'""#)];
+        assert_eq!(format_lines(&LogItem::Record(record)), expected);
     }
 }

@@ -30,7 +30,7 @@ impl FromStr for TimeSpec {
     /// Accepts `90s`, `15m`, `2h`, `7d`, or a timestamp as printed, whose time of day may be
     /// shortened or omitted.
     fn from_str(text: &str) -> Result<Self, String> {
-        let parsed = ago(text).map(Self::Ago).or_else(|| parse(text).map(Self::At));
+        let parsed = parse_duration_ms(text).map(Self::Ago).or_else(|| parse(text).map(Self::At));
         parsed.ok_or_else(|| {
             "expected a duration such as 90s, 15m, 2h or 7d, or a valid UTC time such as \
          2026-01-31T12:30"
@@ -39,8 +39,8 @@ impl FromStr for TimeSpec {
     }
 }
 
-fn ago(text: &str) -> Option<u64> {
-    let (at, unit) = text.char_indices().next_back()?;
+fn parse_duration_ms(text: &str) -> Option<u64> {
+    let (unit_index, unit) = text.char_indices().next_back()?;
     let ms = match unit {
         's' => 1000,
         'm' => 60 * 1000,
@@ -48,7 +48,7 @@ fn ago(text: &str) -> Option<u64> {
         'd' => DAY_MS,
         _ => return None,
     };
-    text[..at].parse::<u64>().ok()?.checked_mul(ms)
+    text[..unit_index].parse::<u64>().ok()?.checked_mul(ms)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use crate::{
     connection::ReplyExt,
     endpoint::Endpoint,
     failure::CliResult,
-    naming::{is_id, is_node},
+    naming::{matches_id, matches_node},
     view::{Member, View},
 };
 
@@ -47,7 +47,7 @@ pub struct Departure {
 }
 
 impl Departure {
-    fn read(reply: &Reply) -> Option<Self> {
+    fn parse(reply: &Reply) -> Option<Self> {
         let text = |name: &str| reply.field(name)?.text();
         let host =
             text("endpoint").filter(|host| !host.is_empty() && host != "?").or(text("ip"))?;
@@ -71,13 +71,13 @@ impl Departures {
         Ok(client
             .call_if_known(&COMMAND)
             .await?
-            .map(|reply| Self::read(&reply))
+            .map(|reply| Self::parse(&reply))
             .unwrap_or_default())
     }
 
     /// Parses a reply to [`COMMAND`].
-    pub fn read(reply: &Reply) -> Self {
-        Self(reply.items().iter().filter_map(Departure::read).collect())
+    pub fn parse(reply: &Reply) -> Self {
+        Self(reply.items().iter().filter_map(Departure::parse).collect())
     }
 
     /// The entry for the node with this ID.
@@ -92,12 +92,13 @@ impl Departures {
 
     /// The node that was removed last under this address or ID.
     pub fn removed_node<'a>(&'a self, name: &str, view: &'a View) -> Option<&'a Departure> {
-        self.removed(view).find(|it| is_node(name, &it.node.address, &it.node.id))
+        self.removed(view)
+            .find(|departure| matches_node(name, &departure.node.address, &departure.node.id))
     }
 
     /// The ID of the shard that is named by its ID or by a node that has been removed from it.
     pub fn shard_named<'a>(&'a self, name: &str, view: &'a View) -> Option<&'a str> {
-        let by_id = || self.removed(view).find(|it| is_id(name, &it.node.shard));
+        let by_id = || self.removed(view).find(|it| matches_id(name, &it.node.shard));
         self.removed_node(name, view).or_else(by_id).map(|departure| departure.node.shard.as_str())
     }
 }

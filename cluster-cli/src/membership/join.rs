@@ -58,15 +58,15 @@ pub async fn deliver_plan(
     node: &NewNode,
     target: JoinTarget<'_>,
 ) -> CliResult {
-    let (id, place) = (node.id(), &node.candidate.address);
-    let (port, bus_port) = (place.port.to_string(), place.bus_port.to_string());
-    let mut command = vec!["CLUSTER", "INVITE", &id, &place.host, &port, &bus_port];
+    let (id, address) = (node.id(), &node.candidate.address);
+    let (port, bus_port) = (address.port.to_string(), address.bus_port.to_string());
+    let mut command = vec!["CLUSTER", "INVITE", &id, &address.host, &port, &bus_port];
     match target {
         JoinTarget::Shard(shard) => command.extend(["SHARD", shard]),
         JoinTarget::NewShard => command.push("NEWSHARD"),
     }
-    let tls_port = place.tls_port.to_string();
-    if place.tls_port != 0 {
+    let tls_port = address.tls_port.to_string();
+    if address.tls_port != 0 {
         command.extend(["TLSPORT", &tls_port]);
     }
     if !node.zone.is_empty() {
@@ -110,16 +110,20 @@ pub async fn wait_until_joined(
     let deadline = Instant::now() + timeout;
     let ids: Vec<String> = nodes.iter().map(NewNode::id).collect();
     loop {
-        let missing = match client.cluster_status().await {
+        let reason = match client.cluster_status().await {
             Ok(status) => {
-                let waiting =
+                let pending =
                     nodes.iter().zip(&ids).filter(|(_, id)| !is_fully_joined(&status, id));
-                let Some((node, id)) = waiting.clone().next() else { return Ok(status.view) };
-                let (has, total) = key_progress(&status, id);
-                let done =
-                    (nodes.len() - waiting.count()) as f64 + has as f64 / total.max(1) as f64;
-                let text =
-                    format!("{}: {}/{} keys", node.address, format_count(has), format_count(total));
+                let Some((node, id)) = pending.clone().next() else { return Ok(status.view) };
+                let (synced_keys, total) = key_progress(&status, id);
+                let done = (nodes.len() - pending.count()) as f64
+                    + synced_keys as f64 / total.max(1) as f64;
+                let text = format!(
+                    "{}: {}/{} keys",
+                    node.address,
+                    format_count(synced_keys),
+                    format_count(total)
+                );
                 progress.set_fraction((done / nodes.len() as f64).min(0.99), &text);
                 text
             }
@@ -127,7 +131,7 @@ pub async fn wait_until_joined(
         };
         if Instant::now() >= deadline {
             return Err(Failure::unfinished(format!(
-                "not all nodes caught up in time ({missing}); they continue in the \
+                "not all nodes caught up in time ({reason}); they continue in the \
                  background, see `cluster-cli status`"
             )));
         }
@@ -140,8 +144,8 @@ pub async fn wait_until_joined(
 fn is_fully_joined(status: &ClusterStatus, id: &str) -> bool {
     let is_voter = || {
         let report = status.report(id)?;
-        let [expected, own] = [&status.view, &report.view]
-            .map(|view| view.shard_index_of(id).map(|place| &view.shards[place].id));
+        let [expected, actual] = [&status.view, &report.view]
+            .map(|view| view.shard_index_of(id).map(|index| &view.shards[index].id));
         let votes =
             matches!(report.server_info.get("quoris_role")?.as_str(), "follower" | "leader");
         // A current topology implies that the node has the cluster's users.
@@ -149,7 +153,7 @@ fn is_fully_joined(status: &ClusterStatus, id: &str) -> bool {
         Some(
             votes
                 && has_topology
-                && expected? == own?
+                && expected? == actual?
                 && info_number(&report.server_info, "loading") != Some(1),
         )
     };
@@ -160,7 +164,7 @@ fn is_fully_joined(status: &ClusterStatus, id: &str) -> bool {
 fn key_progress(status: &ClusterStatus, id: &str) -> (u64, u64) {
     let count = |id: &str| status.report(id).map_or(0, |report| report.key_count);
     let leader =
-        status.view.shard_index_of(id).and_then(|place| status.view.shards[place].leader());
+        status.view.shard_index_of(id).and_then(|index| status.view.shards[index].leader());
     let total = leader.map_or(0, |leader| count(&leader.id));
     (count(id).min(total), total)
 }
@@ -174,19 +178,19 @@ mod tests {
     fn node_has_joined_once_it_votes() {
         let mut status = status_from_view(healthy_view());
         let id = status.view.shards[0].members[2].id.clone();
-        let mut says = |name: &str, value: &str| {
-            let new_node = status.nodes[2].report.as_mut().expect("it answered");
+        let mut joined_with_info = |name: &str, value: &str| {
+            let new_node = status.nodes[2].report.as_mut().expect("the node responded");
             new_node.server_info.insert(name.into(), value.into());
             is_fully_joined(&status, &id)
         };
-        assert!(!says("quoris_role", "learner"));
-        assert!(says("quoris_role", "follower"));
-        assert!(!says("loading", "1"));
-        assert!(says("loading", "0"));
+        assert!(!joined_with_info("quoris_role", "learner"));
+        assert!(joined_with_info("quoris_role", "follower"));
+        assert!(!joined_with_info("loading", "1"));
+        assert!(joined_with_info("loading", "0"));
         assert!(!is_fully_joined(&status, "unknown"));
         assert_eq!(key_progress(&status, &id), (1500, 1500));
-        let new_node = status.nodes[2].report.as_mut().expect("it answered");
+        let new_node = status.nodes[2].report.as_mut().expect("the node responded");
         new_node.view.shards[0].id = "its own".into();
-        assert!(!is_fully_joined(&status, &id), "it has not accepted its invitation yet");
+        assert!(!is_fully_joined(&status, &id), "the node has not accepted its invitation yet");
     }
 }

@@ -92,24 +92,25 @@ async fn is_fully_removed(client: &mut Client, node: &DepartingNode) -> CliResul
     }
     // A shard without slots has nothing to lose; then only the topology group matters.
     let shard = view.shards.iter().find(|shard| shard.id == node.shard && !shard.slots.is_empty());
-    let witnesses: Vec<_> = match shard {
+    let peers: Vec<_> = match shard {
         Some(shard) => shard.leader().into_iter().collect(),
         None => view.members().filter(|member| member.shard != node.shard).collect(),
     };
-    let mut outcome = Ok(false);
-    for witness in witnesses {
-        outcome = async {
-            let mut witness = Connection::open(&witness.endpoint(), client.password()).await?;
-            let departures = Departures::read(&witness.call(&departures::COMMAND).await?);
-            let is_removed = witness.view().await?.shard_index_of(&node.id).is_none();
-            Ok(is_removed && departures.get(&node.id).is_some_and(|it| !it.is_raft_member))
+    let mut result = Ok(false);
+    for peer in peers {
+        result = async {
+            let mut peer = Connection::open(&peer.endpoint(), client.password()).await?;
+            let departures = Departures::parse(&peer.call(&departures::COMMAND).await?);
+            let is_removed = peer.view().await?.shard_index_of(&node.id).is_none();
+            Ok(is_removed
+                && departures.get(&node.id).is_some_and(|departure| !departure.is_raft_member))
         }
         .await;
-        if matches!(outcome, Ok(true)) {
+        if matches!(result, Ok(true)) {
             break;
         }
     }
-    outcome
+    result
 }
 
 async fn is_released(client: &Client, node: &DepartingNode) -> CliResult<bool> {

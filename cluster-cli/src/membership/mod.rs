@@ -1,8 +1,8 @@
 //! Online membership changes: `add-node`, `remove-node`, `replace-node`, `add-shard` and
 //! `remove-shard`.
 //!
-//! Each command validates all of its arguments before it changes anything, and derives its steps from
-//! the current state of the cluster, so that it can be interrupted at any point and rerun.
+//! Each command validates all of its arguments before it changes anything, and derives its steps
+//! from the current state of the cluster, so that it can be interrupted at any point and rerun.
 
 mod departures;
 pub mod join;
@@ -34,7 +34,7 @@ use crate::{
     diagnostics::parse_info,
     endpoint::Endpoint,
     failure::{CliResult, Failure},
-    naming::{ResolveName, is_node, shard_letter},
+    naming::{ResolveName, matches_node, shard_letter},
     output::{eprint_line, print_line},
     progress::Progress,
     table::pluralize,
@@ -43,26 +43,26 @@ use crate::{
 
 /// Runs `add-node`.
 pub async fn add_node(args: &AddNode) -> CliResult {
-    let options = &args.pace;
-    let mut client = open(options).await?;
+    let options = &args.options;
+    let mut client = connect(options).await?;
     let view = client.view().await?;
     let nodes = inspect_joining(&args.nodes, client.password(), &view).await?;
     // A node that an earlier, interrupted run has invited keeps its shard.
-    let home = |node: &NewNode| view.shard_index_of(&node.id());
+    let current_shard = |node: &NewNode| view.shard_index_of(&node.id());
     let placements = if let Some(shard) = &args.shard {
         let index = view.resolve_shard(shard)?;
-        nodes.iter().try_for_each(|node| require_free_for(node, index, &view))?;
+        nodes.iter().try_for_each(|node| require_not_in_other_shard(node, index, &view))?;
         vec![index; nodes.len()]
     } else {
         let chosen = nodes.iter().zip(choose_shards(&nodes, &view));
-        chosen.map(|(node, seat)| home(node).unwrap_or(seat)).collect()
+        chosen.map(|(node, placement)| current_shard(node).unwrap_or(placement)).collect()
     };
     let mut plan = Plan::default();
     for (node, position) in nodes.iter().zip(&placements) {
         plan.step(format!("{} joins shard {}", node.address, shard_letter(*position)));
     }
-    let joining = nodes.iter().zip(&placements).filter(|(node, _)| home(node).is_none());
-    let sizes = sizes_after(&view, &joining.map(|(_, seat)| *seat).collect::<Vec<_>>());
+    let joining = nodes.iter().zip(&placements).filter(|(node, _)| current_shard(node).is_none());
+    let sizes = sizes_after(&view, &joining.map(|(_, placement)| *placement).collect::<Vec<_>>());
     if let Some((position, size)) = sizes.iter().find(|(_, size)| *size > SHARD_MEMBERS_MAX) {
         return Err(Failure::refused(format!(
             "shard {} would have {size} nodes; at most {SHARD_MEMBERS_MAX} are possible",
@@ -77,18 +77,18 @@ pub async fn add_node(args: &AddNode) -> CliResult {
         invite(&mut client, node, JoinTarget::Shard(&view.shards[*position].id)).await?;
     }
     wait_unless_detached(&mut client, &nodes, args.timeout, options).await?;
-    let (count, how) = (
+    let (count, verb) = (
         pluralize(nodes.len() as u64, "node"),
         if options.detach { "are joining" } else { "joined" },
     );
-    print_done(options, &format!("{count} {how}"));
+    print_done(options, &format!("{count} {verb}"));
     Ok(())
 }
 
 /// Runs `remove-node`.
 pub async fn remove_node(args: &RemoveNode) -> CliResult {
-    let options = &args.pace;
-    let mut client = open(options).await?;
+    let options = &args.options;
+    let mut client = connect(options).await?;
     let view = client.view().await?;
     let departures = Departures::fetch(&mut client).await?;
     let mut nodes: Vec<DepartingNode> = Vec::new();
@@ -101,22 +101,26 @@ pub async fn remove_node(args: &RemoveNode) -> CliResult {
     let mut plan = Plan::default();
     let mut leaving: BTreeMap<usize, usize> = BTreeMap::new();
     for node in &nodes {
-        if let Some(home) = view.shard_index_of(&node.id) {
-            *leaving.entry(home).or_default() += 1;
-            plan.step(format!("{} leaves shard {} permanently", node.address, shard_letter(home)));
+        if let Some(shard_index) = view.shard_index_of(&node.id) {
+            *leaving.entry(shard_index).or_default() += 1;
+            plan.step(format!(
+                "{} leaves shard {} permanently",
+                node.address,
+                shard_letter(shard_index)
+            ));
         } else {
             plan.step(format!("{} has already been removed", node.address));
         }
     }
-    for (home, count) in leaving {
-        let shard = &view.shards[home];
+    for (shard_index, count) in leaving {
+        let shard = &view.shards[shard_index];
         if count == shard.members.len() && !shard.slots.is_empty() {
             return Err(Failure::refused(format!(
                 "shard {} owns slots and would have no node left; use `cluster-cli remove-shard`",
-                shard_letter(home)
+                shard_letter(shard_index)
             )));
         }
-        plan.note_even_sizes(&[(home, shard.members.len() - count)]);
+        plan.note_even_sizes(&[(shard_index, shard.members.len() - count)]);
     }
     if !plan.confirm(options)? {
         return Ok(());
@@ -134,7 +138,7 @@ pub async fn remove_node(args: &RemoveNode) -> CliResult {
 
 /// The member with this address or ID, or else the node that was last removed under that name.
 fn resolve_departing(name: &str, view: &View, departures: &Departures) -> CliResult<DepartingNode> {
-    let is_member = view.members().any(|member| is_node(name, &member.address, &member.id));
+    let is_member = view.members().any(|member| matches_node(name, &member.address, &member.id));
     match departures.removed_node(name, view) {
         Some(departure) if !is_member => Ok(departure.node.clone()),
         _ => view.resolve_member(name).map(DepartingNode::from_member),
@@ -142,12 +146,12 @@ fn resolve_departing(name: &str, view: &View, departures: &Departures) -> CliRes
 }
 
 /// Rejects a node that is already a member of a shard other than the one at `position`.
-fn require_free_for(node: &NewNode, position: usize, view: &View) -> CliResult {
+fn require_not_in_other_shard(node: &NewNode, position: usize, view: &View) -> CliResult {
     match view.shard_index_of(&node.id()) {
-        Some(home) if home != position => Err(Failure::refused(format!(
+        Some(shard_index) if shard_index != position => Err(Failure::refused(format!(
             "{} is a member of shard {} and cannot join shard {}; specify an empty node",
             node.address,
-            shard_letter(home),
+            shard_letter(shard_index),
             shard_letter(position)
         ))),
         _ => Ok(()),
@@ -155,7 +159,7 @@ fn require_free_for(node: &NewNode, position: usize, view: &View) -> CliResult {
 }
 
 /// Connects through `--node`, even if an earlier run of the command has removed that node.
-async fn open(options: &ChangeOptions) -> CliResult<Client> {
+async fn connect(options: &ChangeOptions) -> CliResult<Client> {
     let password = options.access.password.as_deref();
     let mut seed = while_restarting(async || {
         Connection::open(&Endpoint::seed(options.node.address().clone()), password).await
@@ -170,10 +174,10 @@ async fn open(options: &ChangeOptions) -> CliResult<Client> {
     }
     let failure = match Client::open(&options.node, password).await {
         Err(failure) if failure.is_from_removed_node() => failure,
-        outcome => return outcome,
+        result => return result,
     };
-    let listed = seed.call(&["CLUSTER", "NODES"]).await?.text().unwrap_or_default();
-    for peer in listed.lines().filter_map(listed_node) {
+    let cluster_nodes = seed.call(&["CLUSTER", "NODES"]).await?.text().unwrap_or_default();
+    for peer in cluster_nodes.lines().filter_map(parse_node_line) {
         if let Ok(client) = Client::open(&peer, password).await {
             return Ok(client);
         }
@@ -182,7 +186,7 @@ async fn open(options: &ChangeOptions) -> CliResult<Client> {
 }
 
 /// The node in a line of `CLUSTER NODES`: `<id> <ip>:<port>@<bus port> ...`.
-fn listed_node(line: &str) -> Option<Endpoint> {
+fn parse_node_line(line: &str) -> Option<Endpoint> {
     let (id, rest) = line.split_once(' ')?;
     let (host, port) = rest.split_once('@')?.0.rsplit_once(':')?;
     Some(Endpoint::joining(Address::new(host, port.parse().ok()?), id.to_owned()))
@@ -191,25 +195,29 @@ fn listed_node(line: &str) -> Option<Endpoint> {
 /// Chooses a shard for each node: the smallest first, spreading hosts and zones. Nodes that joined
 /// in an earlier run do not count as members, so that a rerun makes the same choice.
 fn choose_shards(nodes: &[NewNode], view: &View) -> Vec<usize> {
-    let site = |member: &Member| FailureDomain {
+    let domain_of_member = |member: &Member| FailureDomain {
         host: member.address.host.clone(),
         zone: member.zone.clone(),
     };
-    let is_old = |member: &&Member| nodes.iter().all(|node| node.id() != member.id);
-    let sites = view.shards.iter().map(|shard| shard.members.iter().filter(is_old).map(site));
-    let shards: Vec<Vec<FailureDomain>> = sites.map(Iterator::collect).collect();
-    place_nodes(&nodes.iter().map(site_of).collect::<Vec<_>>(), &shards)
+    let is_existing = |member: &&Member| nodes.iter().all(|node| node.id() != member.id);
+    let domains = view
+        .shards
+        .iter()
+        .map(|shard| shard.members.iter().filter(is_existing).map(domain_of_member));
+    let shards: Vec<Vec<FailureDomain>> = domains.map(Iterator::collect).collect();
+    place_nodes(&nodes.iter().map(failure_domain).collect::<Vec<_>>(), &shards)
 }
 
-fn site_of(node: &NewNode) -> FailureDomain {
+fn failure_domain(node: &NewNode) -> FailureDomain {
     FailureDomain { host: node.candidate.address.host.clone(), zone: node.zone.clone() }
 }
 
 /// Returns the index and resulting size of each shard that gains nodes.
 fn sizes_after(view: &View, placements: &[usize]) -> Vec<(usize, usize)> {
-    let joining = |position: usize| placements.iter().filter(|seat| **seat == position).count();
-    let places = (0..view.shards.len()).filter(|position| joining(*position) > 0);
-    places
+    let joining =
+        |position: usize| placements.iter().filter(|placement| **placement == position).count();
+    let growing = (0..view.shards.len()).filter(|position| joining(*position) > 0);
+    growing
         .map(|position| (position, view.shards[position].members.len() + joining(position)))
         .collect()
 }
@@ -225,9 +233,9 @@ async fn wait_unless_detached(
         return Ok(());
     }
     let mut progress = Progress::new(options.output.json);
-    let outcome = wait_until_joined(client, nodes, timeout, &mut progress).await;
+    let result = wait_until_joined(client, nodes, timeout, &mut progress).await;
     progress.finish();
-    outcome.map(drop)
+    result.map(drop)
 }
 
 fn print_done(options: &ChangeOptions, text: &str) {
@@ -253,9 +261,10 @@ impl Plan {
     /// Adds a note for each shard that ends up with an even number of nodes.
     fn note_even_sizes(&mut self, sizes: &[(usize, usize)]) {
         for (position, size) in sizes.iter().filter(|(_, size)| size.is_multiple_of(2)) {
-            let (letter, survives) = (shard_letter(*position), size.saturating_sub(1) / 2);
+            let (letter, tolerated_failures) =
+                (shard_letter(*position), size.saturating_sub(1) / 2);
             self.notes.push(format!(
-                "shard {letter} then has {size} nodes and survives the loss of {survives}, no \
+                "shard {letter} then has {size} nodes and survives the loss of {tolerated_failures}, no \
                  more than with one node fewer"
             ));
         }
@@ -263,19 +272,19 @@ impl Plan {
 
     /// Shows the plan and asks for confirmation. Returns `false` for `--dry-run`.
     fn confirm(&self, options: &ChangeOptions) -> CliResult<bool> {
-        if options.consent.dry_run && options.output.json {
+        if options.confirmation.dry_run && options.output.json {
             print_line(json!({ "steps": self.steps, "notes": self.notes }));
             return Ok(false);
         }
         let notes = self.notes.iter().map(|note| format!("note: {note}"));
         let lines: Vec<String> = self.steps.iter().cloned().chain(notes).collect();
-        if options.consent.dry_run {
+        if options.confirmation.dry_run {
             lines.iter().for_each(print_line);
             return Ok(false);
         }
         if !options.output.json {
             lines.iter().for_each(eprint_line);
         }
-        confirm("Proceed?", options.consent.yes).map(|()| true)
+        confirm("Proceed?", options.confirmation.yes).map(|()| true)
     }
 }

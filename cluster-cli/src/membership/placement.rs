@@ -10,20 +10,20 @@ pub struct FailureDomain {
 }
 
 /// The penalty for placing two nodes in one shard. Sharing a host is worse than sharing a zone.
-fn pair_penalty(one: &FailureDomain, other: &FailureDomain) -> usize {
-    if one.host == other.host {
+fn pair_penalty(first: &FailureDomain, second: &FailureDomain) -> usize {
+    if first.host == second.host {
         100
     } else {
-        usize::from(one.zone == other.zone && !one.zone.is_empty())
+        usize::from(first.zone == second.zone && !first.zone.is_empty())
     }
 }
 
 /// Sums the penalty over all pairs of a shard's nodes.
-pub fn colocation_penalty<'a>(sites: impl IntoIterator<Item = &'a FailureDomain>) -> usize {
-    let sites: Vec<&FailureDomain> = sites.into_iter().collect();
-    let pairs =
-        (0..sites.len()).flat_map(|index| sites[..index].iter().map(move |other| (index, other)));
-    pairs.map(|(index, other)| pair_penalty(sites[index], other)).sum()
+pub fn colocation_penalty<'a>(domains: impl IntoIterator<Item = &'a FailureDomain>) -> usize {
+    let domains: Vec<&FailureDomain> = domains.into_iter().collect();
+    let pairs = (0..domains.len())
+        .flat_map(|index| domains[..index].iter().map(move |second| (index, second)));
+    pairs.map(|(index, second)| pair_penalty(domains[index], second)).sum()
 }
 
 /// Returns the index of the shard that each new node joins.
@@ -43,21 +43,21 @@ pub fn place_nodes(new_nodes: &[FailureDomain], shards: &[Vec<FailureDomain>]) -
         let shard = |index: usize| {
             let joining =
                 placements.iter().zip(new_nodes).filter(move |(placement, _)| **placement == index);
-            colocation_penalty(shards[index].iter().chain(joining.map(|(_, site)| site)))
+            colocation_penalty(shards[index].iter().chain(joining.map(|(_, domain)| domain)))
         };
         (0..shards.len()).map(shard).sum()
     };
     let mut penalty = total(&placements);
     loop {
         let before = penalty;
-        for one in 0..placements.len() {
-            for other in 0..one {
-                placements.swap(one, other);
+        for first in 0..placements.len() {
+            for second in 0..first {
+                placements.swap(first, second);
                 let swapped = total(&placements);
                 if swapped < penalty {
                     penalty = swapped;
                 } else {
-                    placements.swap(one, other);
+                    placements.swap(first, second);
                 }
             }
         }
@@ -71,38 +71,44 @@ pub fn place_nodes(new_nodes: &[FailureDomain], shards: &[Vec<FailureDomain>]) -
 mod tests {
     use super::*;
 
-    fn site(text: &str) -> FailureDomain {
+    fn domain(text: &str) -> FailureDomain {
         let (host, zone) = text.split_once('/').unwrap_or((text, ""));
         FailureDomain { host: host.into(), zone: zone.into() }
     }
 
-    fn sites(text: &str) -> Vec<FailureDomain> {
-        text.split_whitespace().map(site).collect()
+    fn domains(text: &str) -> Vec<FailureDomain> {
+        text.split_whitespace().map(domain).collect()
     }
 
     #[test]
     fn smallest_shards_are_filled_first() {
-        assert_eq!(place_nodes(&sites("d e"), &[sites("a b c"), sites("a"), sites("b c")]), [1, 1]);
-        assert_eq!(place_nodes(&sites("d e f"), &[sites("a"), sites("b"), sites("c")]), [0, 1, 2]);
+        assert_eq!(
+            place_nodes(&domains("d e"), &[domains("a b c"), domains("a"), domains("b c")]),
+            [1, 1]
+        );
+        assert_eq!(
+            place_nodes(&domains("d e f"), &[domains("a"), domains("b"), domains("c")]),
+            [0, 1, 2]
+        );
     }
 
     #[test]
     fn nodes_of_a_shard_are_on_different_hosts_and_in_different_zones() {
-        assert_eq!(place_nodes(&sites("a b"), &[sites("a"), sites("b")]), [1, 0]);
+        assert_eq!(place_nodes(&domains("a b"), &[domains("a"), domains("b")]), [1, 0]);
         assert_eq!(
-            place_nodes(&sites("c/east d/west"), &[sites("a/east"), sites("b/west")]),
+            place_nodes(&domains("c/east d/west"), &[domains("a/east"), domains("b/west")]),
             [1, 0]
         );
         // A host in common is worse than a zone in common.
         assert_eq!(
-            place_nodes(&sites("a/east d/east"), &[sites("a/west"), sites("b/east")]),
+            place_nodes(&domains("a/east d/east"), &[domains("a/west"), domains("b/east")]),
             [1, 0]
         );
     }
 
     #[test]
     fn nodes_are_placed_even_on_a_shared_host() {
-        assert_eq!(place_nodes(&sites("a a"), &[sites("a")]), [0, 0]);
-        assert_eq!(place_nodes(&[], &[sites("a")]), [0; 0]);
+        assert_eq!(place_nodes(&domains("a a"), &[domains("a")]), [0, 0]);
+        assert_eq!(place_nodes(&[], &[domains("a")]), [0; 0]);
     }
 }

@@ -6,43 +6,43 @@
 use quoris_topology::SHARD_MEMBERS_MAX;
 
 use super::{
-    DepartingNode, Departures, JoinTarget, Plan, forget, invite, open, print_done,
-    require_free_for, resolve_departing, wait_unless_detached,
+    DepartingNode, Departures, JoinTarget, Plan, connect, forget, invite, print_done,
+    require_not_in_other_shard, resolve_departing, wait_unless_detached,
 };
 use crate::{
     args::ReplaceNode,
     candidate::{NewNode, inspect_joining},
     client::Client,
     failure::{CliResult, Failure},
-    naming::{is_node, shard_letter},
+    naming::{matches_node, shard_letter},
     view::View,
 };
 
 /// NEW joins before OLD is removed, so that the shard never shrinks. Only in a shard of the maximum
 /// size is OLD removed first.
 pub async fn replace_node(args: &ReplaceNode) -> CliResult {
-    let (options, timeout) = (&args.pace, args.timeout);
-    let mut client = open(options).await?;
+    let (options, timeout) = (&args.options, args.timeout);
+    let mut client = connect(options).await?;
     let view = client.view().await?;
     let departures = Departures::fetch(&mut client).await?;
     let nodes = inspect_joining(std::slice::from_ref(&args.new), client.password(), &view).await?;
     let new = &nodes[0];
-    let (old, home) = validate(&args.old, new, &view, &departures)?;
-    let shard = &view.shards[home];
+    let (old, shard_index) = validate(&args.old, new, &view, &departures)?;
+    let shard = &view.shards[shard_index];
     let is_old_member = view.shard_index_of(&old.id).is_some();
     let is_new_member = view.shard_index_of(&new.id()).is_some();
     if !is_new_member {
-        require_quorum(&mut client, home, &view).await?;
+        require_quorum(&mut client, shard_index, &view).await?;
     }
     let is_full = shard.members.len() >= SHARD_MEMBERS_MAX && !is_new_member;
     if is_full && !is_old_member {
         return Err(Failure::refused(format!(
             "shard {} already has the maximum number of nodes",
-            shard_letter(home)
+            shard_letter(shard_index)
         )));
     }
     let mut plan = Plan::default();
-    plan.step(format!("{} joins shard {} and catches up", args.new, shard_letter(home)));
+    plan.step(format!("{} joins shard {} and catches up", args.new, shard_letter(shard_index)));
     plan.step(format!("{} leaves it permanently", old.address));
     if is_full {
         plan.notes.push(format!(
@@ -63,9 +63,9 @@ pub async fn replace_node(args: &ReplaceNode) -> CliResult {
     // If NEW has the address of OLD, then OLD is gone and has no vote to keep in the meantime.
     let keeps_old = is_old_member && !is_full && old.address != new.address;
     if keeps_old && options.detach {
-        let rest =
+        let hint =
             "once it has caught up, run the command again without --detach to remove the old node";
-        print_done(options, &format!("{} is joining; {rest}", args.new));
+        print_done(options, &format!("{} is joining; {hint}", args.new));
         return Ok(());
     }
     if keeps_old {
@@ -73,8 +73,8 @@ pub async fn replace_node(args: &ReplaceNode) -> CliResult {
     }
     forget(&mut client, leaving, timeout, options).await?;
     wait_unless_detached(&mut client, &nodes, timeout, options).await?;
-    let how = if options.detach { "is replacing" } else { "has replaced" };
-    print_done(options, &format!("{} {how} {}", args.new, old.address));
+    let verb = if options.detach { "is replacing" } else { "has replaced" };
+    print_done(options, &format!("{} {verb} {}", args.new, old.address));
     Ok(())
 }
 
@@ -87,26 +87,27 @@ fn validate(
 ) -> CliResult<(DepartingNode, usize)> {
     let new_id = new.id();
     let resumed = departures.0.iter().rev().find(|departure| {
-        departure.successor == new_id && is_node(name, &departure.node.address, &departure.node.id)
+        departure.successor == new_id
+            && matches_node(name, &departure.node.address, &departure.node.id)
     });
     let old = match resumed {
         Some(departure) => departure.node.clone(),
         None => resolve_departing(name, view, departures)?,
     };
-    let home =
+    let shard_index =
         view.shards.iter().position(|shard| shard.id == old.shard).ok_or_else(|| {
             Failure::refused(format!("{name} and its shard have left the cluster"))
         })?;
-    require_free_for(new, home, view)?;
+    require_not_in_other_shard(new, shard_index, view)?;
     if resumed.is_some() {
-        return Ok((old, home));
+        return Ok((old, shard_index));
     }
     if view.shard_index_of(&new_id).is_some() {
         return Err(Failure::refused(format!(
             "{} is already a member of shard {}; specify an empty node, or use `cluster-cli \
              remove-node`",
             new.address,
-            shard_letter(home)
+            shard_letter(shard_index)
         )));
     }
     let successor = departures.get(&old.id).map(|departure| departure.successor.as_str());
@@ -117,19 +118,19 @@ fn validate(
             "{name} has already left the cluster; use `cluster-cli add-node`"
         )));
     }
-    Ok((old, home))
+    Ok((old, shard_index))
 }
 
 /// Refuses a shard that cannot admit a node, because most of its members are down.
-async fn require_quorum(client: &mut Client, home: usize, view: &View) -> CliResult {
+async fn require_quorum(client: &mut Client, shard_index: usize, view: &View) -> CliResult {
     let status = client.cluster_status().await?;
-    let members = &view.shards[home].members;
+    let members = &view.shards[shard_index].members;
     let reports: Vec<_> = members.iter().filter_map(|member| status.report(&member.id)).collect();
     // Members that have been down for long no longer vote, so the rest may still have a quorum.
     let has_leader = reports.len() > 1
-        && reports
-            .iter()
-            .any(|it| it.server_info.get("quoris_role").is_some_and(|role| role == "leader"));
+        && reports.iter().any(|report| {
+            report.server_info.get("quoris_role").is_some_and(|role| role == "leader")
+        });
     if reports.len() * 2 > members.len() || has_leader {
         return Ok(());
     }
@@ -138,6 +139,6 @@ async fn require_quorum(client: &mut Client, home: usize, view: &View) -> CliRes
          node; see `cluster-cli doctor`",
         reports.len(),
         members.len(),
-        shard_letter(home)
+        shard_letter(shard_index)
     )))
 }

@@ -1,8 +1,9 @@
 //! `cluster-cli add-shard` and `remove-shard`, including the slot migrations that they need.
 
 use super::{
-    DepartingNode, Departures, JoinTarget, Plan, colocation_penalty, forget, invite, open,
-    print_done, require_free_for, site_of, wait_unless_detached, wait_until_joined,
+    DepartingNode, Departures, JoinTarget, Plan, colocation_penalty, connect, failure_domain,
+    forget, invite, print_done, require_not_in_other_shard, wait_unless_detached,
+    wait_until_joined,
 };
 use crate::{
     args::{AddShard, ChangeOptions, RemoveShard},
@@ -29,9 +30,9 @@ const TOLERANCE: f64 = 0.0;
 
 /// Runs `add-shard`.
 pub async fn add_shard(args: &AddShard) -> CliResult {
-    let options = &args.pace;
+    let options = &args.options;
     let PlanningState { mut client, view, owners } =
-        PlanningState::fetch(open(options).await?).await?;
+        PlanningState::fetch(connect(options).await?).await?;
     if !matches!(args.nodes.len(), 1 | 3 | 5) {
         return Err(Failure::refused("a shard must have 1, 3 or 5 nodes"));
     }
@@ -39,7 +40,7 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
     // If an interrupted run has already added some of the nodes, continue with their shard.
     let existing = nodes.iter().find_map(|node| view.shard_index_of(&node.id()));
     if let Some(index) = existing {
-        nodes.iter().try_for_each(|node| require_free_for(node, index, &view))?;
+        nodes.iter().try_for_each(|node| require_not_in_other_shard(node, index, &view))?;
         let is_named = |member: &&Member| nodes.iter().any(|node| node.id() == member.id);
         if let Some(other) = view.shards[index].members.iter().find(|member| !is_named(member)) {
             return Err(Failure::refused(format!(
@@ -49,48 +50,48 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
             )));
         }
     }
-    let mut after = view.clone();
+    let mut planned_view = view.clone();
     if existing.is_none() {
-        after.shards.push(planned(&nodes));
+        planned_view.shards.push(planned_shard(&nodes));
     }
     let index = existing.unwrap_or(view.shards.len());
-    let weights = vec![1.0; after.shards.len()];
+    let weights = vec![1.0; planned_view.shards.len()];
     let moves =
         if args.empty { vec![] } else { rebalance(&owners, &weights, &Costs::Even, TOLERANCE) };
     let mut plan = Plan::default();
     let addresses: Vec<String> = args.nodes.iter().map(ToString::to_string).collect();
     plan.step(format!("{} form shard {}", addresses.join(", "), shard_letter(index)));
     if !moves.is_empty() {
-        plan.step(describe(&after, &moves));
+        plan.step(describe(&planned_view, &moves));
     }
-    if colocation_penalty(&nodes.iter().map(site_of).collect::<Vec<_>>()) > 0 {
+    if colocation_penalty(&nodes.iter().map(failure_domain).collect::<Vec<_>>()) > 0 {
         plan.notes.push("some of these nodes share a host or zone, and would fail together".into());
     }
     if !plan.confirm(options)? {
         return Ok(());
     }
     let (first, others) = nodes.split_first().expect("clap requires at least one node");
-    let home =
+    let target =
         existing.map_or(JoinTarget::NewShard, |index| JoinTarget::Shard(&view.shards[index].id));
-    invite(&mut client, first, home).await?;
+    invite(&mut client, first, target).await?;
     // The others can only join a shard that has a leader.
     let mut progress = Progress::new(options.output.json);
     let first = std::slice::from_ref(first);
-    let now = wait_until_joined(&mut client, first, args.timeout, &mut progress).await?;
+    let joined_view = wait_until_joined(&mut client, first, args.timeout, &mut progress).await?;
     progress.finish();
-    let index = now.shard_index_of(&first[0].id()).expect("the node has joined");
+    let index = joined_view.shard_index_of(&first[0].id()).expect("the node has joined");
     for node in others {
-        invite(&mut client, node, JoinTarget::Shard(&now.shards[index].id)).await?;
+        invite(&mut client, node, JoinTarget::Shard(&joined_view.shards[index].id)).await?;
     }
     wait_unless_detached(&mut client, &nodes, args.timeout, options).await?;
     print_done(options, &format!("shard {} is formed", shard_letter(index)));
     if args.empty {
         return Ok(());
     }
-    let even = |view: &View, owners: &Owners| {
+    let plan_even = |view: &View, owners: &Owners| {
         rebalance(owners, &vec![1.0; view.shards.len()], &Costs::Even, TOLERANCE)
     };
-    move_slots(client, &now.shards[index].id, even, options).await.map(drop)
+    move_slots(client, &joined_view.shards[index].id, plan_even, options).await.map(drop)
 }
 
 /// Waits for the migrations to and from `shard` that an earlier run has started, and then makes the
@@ -101,43 +102,44 @@ async fn move_slots(
     plan: impl Fn(&View, &Owners) -> Vec<Move>,
     options: &ChangeOptions,
 ) -> CliResult<Client> {
-    let running = async |client: &mut Client| {
+    let running_job_ids = async |client: &mut Client| {
         let jobs = list(client).await?.into_iter();
-        let own = jobs.filter(|job| !job.has_ended() && (job.source == shard || job.dest == shard));
-        CliResult::Ok(own.map(|job| job.id).collect::<Vec<_>>())
+        let related =
+            jobs.filter(|job| !job.has_ended() && (job.source == shard || job.dest == shard));
+        CliResult::Ok(related.map(|job| job.id).collect::<Vec<_>>())
     };
     loop {
-        let earlier = running(&mut client).await?;
+        let earlier = running_job_ids(&mut client).await?;
         if !earlier.is_empty() && !options.detach {
             require_success(&watch(&mut client, &earlier, options.output.json).await?)?;
         }
         let cluster = PlanningState::fetch(client).await?;
         client = cluster.client;
         let moves = plan(&cluster.view, &cluster.owners);
-        let outcome = if moves.is_empty() {
+        let result = if moves.is_empty() {
             Ok(())
         } else {
             migrate(&mut client, &cluster.view, &moves, options).await
         };
         // The last request of an interrupted run can take effect after this run has listed the
         // jobs.
-        let may_be_overtaken =
-            outcome.as_ref().map_or_else(|it| it.code == Code::Refused, |()| true);
-        if options.detach || !may_be_overtaken || running(&mut client).await?.is_empty() {
-            return outcome.map(|()| client);
+        let may_have_raced =
+            result.as_ref().map_or_else(|failure| failure.code == Code::Refused, |()| true);
+        if options.detach || !may_have_raced || running_job_ids(&mut client).await?.is_empty() {
+            return result.map(|()| client);
         }
     }
 }
 
 /// Builds the view of the new shard, for planning.
-fn planned(nodes: &[NewNode]) -> Shard {
-    let member = |(nth, node): (usize, &NewNode)| Member {
+fn planned_shard(nodes: &[NewNode]) -> Shard {
+    let member = |(position, node): (usize, &NewNode)| Member {
         id: node.id(),
         cluster: String::new(),
         shard: String::new(),
         address: node.address.clone(),
         zone: node.zone.clone(),
-        role: if nth == 0 { Role::Leader } else { Role::Follower },
+        role: if position == 0 { Role::Leader } else { Role::Follower },
         offset: 0,
     };
     let members = nodes.iter().enumerate().map(member).collect();
@@ -146,9 +148,9 @@ fn planned(nodes: &[NewNode]) -> Shard {
 
 /// Runs `remove-shard`.
 pub async fn remove_shard(args: &RemoveShard) -> CliResult {
-    let options = &args.pace;
+    let options = &args.options;
     let PlanningState { mut client, view, owners } =
-        PlanningState::fetch(open(options).await?).await?;
+        PlanningState::fetch(connect(options).await?).await?;
     let departures = Departures::fetch(&mut client).await?;
     let id = shard_to_remove(&args.shard, &view, &departures)?;
     let mut plan = Plan::default();
@@ -196,10 +198,10 @@ pub async fn remove_shard(args: &RemoveShard) -> CliResult {
 /// The ID of the shard that `name` stands for, which an earlier run may have removed in part or
 /// entirely.
 fn shard_to_remove(name: &str, view: &View, departures: &Departures) -> CliResult<String> {
-    let found = view.resolve_shard(name).map(|place| view.shards[place].id.clone());
+    let found = view.resolve_shard(name).map(|position| view.shards[position].id.clone());
     let just_removed = departures.removed(view).next().filter(|last| {
-        let is_gone = view.shards.iter().all(|shard| shard.id != last.node.shard);
-        is_gone && name == shard_letter(last.shard_position).to_string()
+        let is_removed = view.shards.iter().all(|shard| shard.id != last.node.shard);
+        is_removed && name == shard_letter(last.shard_position).to_string()
     });
     match (found, just_removed) {
         (Ok(id), None) => Ok(id),
@@ -218,12 +220,14 @@ fn shard_to_remove(name: &str, view: &View, departures: &Departures) -> CliResul
 /// Plans the migration of all slots of a shard to the others, in proportion to their current slot
 /// counts, which preserves any imbalance that the operator chose.
 fn plan_drain(id: &str, view: &View, owners: &Owners) -> Vec<Move> {
-    let held = |place: usize| owners.iter().filter(|owner| **owner == Some(place)).count();
+    let slot_count =
+        |position: usize| owners.iter().filter(|owner| **owner == Some(position)).count();
     let index = view.shards.iter().position(|shard| shard.id == id);
-    if index.is_none_or(|index| held(index) == 0) {
+    if index.is_none_or(|index| slot_count(index) == 0) {
         return Vec::new();
     }
-    let weight = |place| if Some(place) == index { 0.0 } else { held(place).max(1) as f64 };
+    let weight =
+        |position| if Some(position) == index { 0.0 } else { slot_count(position).max(1) as f64 };
     let weights: Vec<f64> = (0..view.shards.len()).map(weight).collect();
     rebalance(owners, &weights, &Costs::Even, TOLERANCE)
 }

@@ -42,7 +42,8 @@ const STEP_TIMEOUT: Duration = Duration::from_mins(1);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_hours(1);
 /// How long `--once` retries a failing step.
 const RETRY_TIMEOUT: Duration = Duration::from_mins(2);
-/// How long `--once` waits for a cluster that needs no step to become healthy, as after an election.
+/// How long `--once` waits for a cluster that needs no step to become healthy, as after an
+/// election.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the command.
@@ -58,7 +59,7 @@ pub async fn run(args: &Operate) -> CliResult {
     let mut stop = ShutdownSignals::listen()?;
     let controller = Controller { args, shard_size, resets_removed: true };
     tokio::select! {
-        outcome = controller.run() => outcome,
+        result = controller.run() => result,
         () = stop.wait() => Ok(()),
     }
 }
@@ -72,7 +73,7 @@ struct Controller<'a> {
 }
 
 /// Why a round took no step.
-enum Idle {
+enum IdleReason {
     /// The cluster is healthy, and has no member that it should not have.
     Done(String),
     /// The members are the intended ones, but the cluster is not healthy.
@@ -93,8 +94,8 @@ impl Controller<'_> {
                     last_message.clear();
                     continue;
                 }
-                Ok(Some(Idle::Done(text) | Idle::Blocked(text))) => text,
-                Ok(Some(Idle::Unhealthy(failure))) | Err(failure) => failure.to_string(),
+                Ok(Some(IdleReason::Done(text) | IdleReason::Blocked(text))) => text,
+                Ok(Some(IdleReason::Unhealthy(failure))) | Err(failure) => failure.to_string(),
             };
             if text != last_message {
                 eprint_line(&text);
@@ -108,23 +109,23 @@ impl Controller<'_> {
         let mut deadline = Instant::now() + RETRY_TIMEOUT;
         let mut backoff = crate::retry::backoff();
         let mut reported = String::new();
-        let mut settled = Instant::now() + SETTLE_TIMEOUT;
+        let mut settle_deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
             match self.reconcile().await {
                 Ok(None) => {
-                    (deadline, settled) =
+                    (deadline, settle_deadline) =
                         (Instant::now() + RETRY_TIMEOUT, Instant::now() + STEP_TIMEOUT);
                 }
-                Ok(Some(Idle::Done(text))) => {
+                Ok(Some(IdleReason::Done(text))) => {
                     eprint_line(text);
                     return Ok(());
                 }
-                Ok(Some(Idle::Blocked(text))) => return Err(Failure::unfinished(text)),
-                Ok(Some(Idle::Unhealthy(failure))) if Instant::now() >= settled => {
+                Ok(Some(IdleReason::Blocked(text))) => return Err(Failure::unfinished(text)),
+                Ok(Some(IdleReason::Unhealthy(failure))) if Instant::now() >= settle_deadline => {
                     return Err(failure);
                 }
                 Err(failure) if Instant::now() >= deadline => return Err(failure),
-                Ok(Some(Idle::Unhealthy(failure))) | Err(failure) => {
+                Ok(Some(IdleReason::Unhealthy(failure))) | Err(failure) => {
                     let text = format!("retrying: {failure}");
                     if text != reported {
                         eprint_line(&text);
@@ -137,13 +138,13 @@ impl Controller<'_> {
     }
 
     /// Runs one round. Returns `None` if it took a step, and otherwise the reason for being idle.
-    async fn reconcile(&mut self) -> CliResult<Option<Idle>> {
+    async fn reconcile(&mut self) -> CliResult<Option<IdleReason>> {
         // Nodes come and go at these addresses, so an identity holds for one step only.
         let nodes: Vec<Endpoint> = self.args.nodes.iter().cloned().map(Endpoint::seed).collect();
         let password = self.args.access.password.as_deref();
         let (observed, view) = observe(&nodes, password).await?;
         if let Some(conflict) = cluster_conflict(&observed, &nodes) {
-            return Ok(Some(Idle::Blocked(conflict)));
+            return Ok(Some(IdleReason::Blocked(conflict)));
         }
         let contact = contact_node(&observed, &nodes);
         let waiting =
@@ -160,15 +161,15 @@ impl Controller<'_> {
         let has_only_intended_members =
             view.is_some_and(|view| view.members().all(|member| is_desired(member, &observed)));
         let idle = match waiting {
-            Some(reason) if !has_only_intended_members => Idle::Blocked(reason),
+            Some(reason) if !has_only_intended_members => IdleReason::Blocked(reason),
             waiting => match require_healthy(&diagnostics::collect(contact, password).await?) {
-                Ok(()) => {
-                    Idle::Done(waiting.unwrap_or("the cluster is in the desired state".into()))
-                }
-                Err(problems) => {
+                Ok(()) => IdleReason::Done(
+                    waiting.unwrap_or("the cluster is in the desired state".into()),
+                ),
+                Err(unhealthy) => {
                     let waiting = waiting.map_or_else(String::new, |reason| format!("; {reason}"));
-                    let text = format!("the cluster is not healthy: {problems}{waiting}");
-                    Idle::Unhealthy(Failure::new(problems.code, text))
+                    let text = format!("the cluster is not healthy: {unhealthy}{waiting}");
+                    IdleReason::Unhealthy(Failure::new(unhealthy.code, text))
                 }
             },
         };
@@ -179,7 +180,7 @@ impl Controller<'_> {
 /// Names two nodes that belong to different clusters. Any step could then change the wrong cluster.
 fn cluster_conflict(observed: &[ObservedNode], nodes: &[Endpoint]) -> Option<String> {
     let members =
-        nodes.iter().zip(observed).filter(|(_, it)| matches!(it.state, NodeState::Member(_)));
+        nodes.iter().zip(observed).filter(|(_, entry)| matches!(entry.state, NodeState::Member(_)));
     let mut members = members.map(|(node, _)| node);
     let first = members.next()?;
     let other = members.find(|node| node.seed_cluster() != first.seed_cluster())?;
@@ -220,7 +221,7 @@ async fn observe(
 
 async fn observe_node(node: &Endpoint, password: Option<&str>) -> CliResult<NodeState> {
     let failure = match candidate::inspect_node(node, password).await {
-        Ok(found) => return Ok(classify(&found)),
+        Ok(new_node) => return Ok(classify(&new_node)),
         Err(failure) => failure,
     };
     if was_removed(node, password).await {
@@ -232,11 +233,11 @@ async fn observe_node(node: &Endpoint, password: Option<&str>) -> CliResult<Node
     }
 }
 
-fn classify(found: &NewNode) -> NodeState {
-    let id = found.candidate.id.to_string();
-    if found.has_joined() {
+fn classify(new_node: &NewNode) -> NodeState {
+    let id = new_node.candidate.id.to_string();
+    if new_node.has_joined() {
         NodeState::Member(id)
-    } else if found.is_empty() {
+    } else if new_node.is_empty() {
         NodeState::Empty(id)
     } else {
         NodeState::Standalone
@@ -245,8 +246,8 @@ fn classify(found: &NewNode) -> NodeState {
 
 async fn was_removed(node: &Endpoint, password: Option<&str>) -> bool {
     let Ok(mut connection) = Connection::open(node, password).await else { return false };
-    let last_message = connection.call(&["CLUSTER", "SHARDS"]).await;
-    last_message.is_err_and(|failure| failure.is_from_removed_node())
+    let reply = connection.call(&["CLUSTER", "SHARDS"]).await;
+    reply.is_err_and(|failure| failure.is_from_removed_node())
 }
 
 /// Resets a removed node and waits until it is back as an empty node.
@@ -270,17 +271,22 @@ async fn reset_node(node: &Endpoint, password: Option<&str>) -> CliResult {
 }
 
 /// Executes a step by running the corresponding subcommand.
-async fn execute(step: Step, node: &Endpoint, inspected: &[Endpoint], args: &Operate) -> CliResult {
+async fn execute(
+    step: Step,
+    contact: &Endpoint,
+    inspected: &[Endpoint],
+    args: &Operate,
+) -> CliResult {
     let endpoint = |address: &Address| {
         let found = inspected.iter().find(|node| node.address() == address);
         found.expect("a step names only inspected nodes").clone()
     };
     let endpoints = |addresses: &[Address]| addresses.iter().map(endpoint).collect::<Vec<_>>();
     let access = || AuthOptions { password: args.access.password.clone() };
-    let consent = || ConfirmOptions { yes: true, dry_run: false };
+    let confirmation = || ConfirmOptions { yes: true, dry_run: false };
     let options = || ChangeOptions {
-        node: node.clone(),
-        consent: consent(),
+        node: contact.clone(),
+        confirmation: confirmation(),
         detach: false,
         access: access(),
         output: Output { json: false },
@@ -310,7 +316,7 @@ async fn execute(step: Step, node: &Endpoint, inspected: &[Endpoint], args: &Ope
                 old,
                 new,
                 timeout: catch_up_timeout,
-                pace: options(),
+                options: options(),
             })
             .await
         }
@@ -320,25 +326,26 @@ async fn execute(step: Step, node: &Endpoint, inspected: &[Endpoint], args: &Ope
                 nodes,
                 shard: None,
                 timeout: catch_up_timeout,
-                pace: options,
+                options,
             })
             .await
         }
         Step::AddShard(nodes) => {
             let (nodes, options) = (endpoints(&nodes), options());
-            membership::add_shard(&AddShard { nodes, empty: false, timeout, pace: options }).await
+            membership::add_shard(&AddShard { nodes, empty: false, timeout, options }).await
         }
         Step::RemoveShard(shard) => {
-            membership::remove_shard(&RemoveShard { shard, timeout, pace: options() }).await
+            membership::remove_shard(&RemoveShard { shard, timeout, options: options() }).await
         }
         Step::Remove(node) => {
             let options = options();
-            membership::remove_node(&RemoveNode { nodes: vec![node], timeout, pace: options }).await
+            membership::remove_node(&RemoveNode { nodes: vec![node], timeout, options }).await
         }
         Step::Rebalance => {
             let (by, weights, threshold) = (BalanceMetric::Slots, Vec::new(), 0.0);
             let during = Duration::ZERO;
-            reshard::rebalance(&Rebalance { by, weights, threshold, during, pace: options() }).await
+            reshard::rebalance(&Rebalance { by, weights, threshold, during, options: options() })
+                .await
         }
         Step::Wait(_) | Step::Done => Ok(()),
     }

@@ -127,16 +127,19 @@ pub fn next_step(
 /// Whether a replacement was interrupted: another member of the shard has this one's address and
 /// answers there, and this one is nowhere else.
 fn is_replaced(member: &Member, nodes: &[ObservedNode], view: &View) -> bool {
-    let answers_at = |member: &Member| {
+    let responding_address = |member: &Member| {
         let node = nodes.iter().find(|node| node.state == NodeState::Member(member.id.clone()));
         node.map(|node| node.address.clone())
     };
     let is_successor = |other: &Member| {
-        other.address == member.address && answers_at(other).as_ref() == Some(&member.address)
+        other.address == member.address
+            && responding_address(other).as_ref() == Some(&member.address)
     };
-    let mut peers =
-        view.shard_index_of(&member.id).into_iter().flat_map(|home| &view.shards[home].members);
-    answers_at(member).is_none() && peers.any(is_successor)
+    let mut peers = view
+        .shard_index_of(&member.id)
+        .into_iter()
+        .flat_map(|shard_index| &view.shards[shard_index].members);
+    responding_address(member).is_none() && peers.any(is_successor)
 }
 
 /// Whether a member is in the desired list, matched by address or by ID.
@@ -154,12 +157,12 @@ fn scale_in(
     shard_size: usize,
     desired_shards: usize,
 ) -> Option<Step> {
-    let bare = view.shards.iter().find(|shard| shard.slots.is_empty());
-    if let Some(shard) = bare.filter(|_| view.shards.len() > desired_shards) {
+    let slotless = view.shards.iter().find(|shard| shard.slots.is_empty());
+    if let Some(shard) = slotless.filter(|_| view.shards.len() > desired_shards) {
         // Its slots have already been migrated.
         return Some(Step::RemoveShard(shard.id.clone()));
     }
-    let extra =
+    let undesired_count =
         |shard: &Shard| shard.members.iter().filter(|member| !is_desired(member, nodes)).count();
     let undesired = view.members().find(|member| !is_desired(member, nodes))?;
     // An unreachable address could be this very member, recorded under another address.
@@ -171,14 +174,14 @@ fn scale_in(
         return Some(Step::Wait(format!("{reason}; it may be {}", undesired.address)));
     }
     if view.shards.len() > desired_shards {
-        let shard = view.shards.iter().max_by_key(|shard| extra(shard))?;
+        let shard = view.shards.iter().max_by_key(|shard| undesired_count(shard))?;
         return Some(Step::RemoveShard(shard.id.clone()));
     }
     if let Some(node) = empty.first() {
         return Some(Step::Replace(undesired.id.clone(), node.address.clone()));
     }
-    let home = &view.shards[view.shard_index_of(&undesired.id)?];
-    if home.members.len() > shard_size {
+    let own_shard = &view.shards[view.shard_index_of(&undesired.id)?];
+    if own_shard.members.len() > shard_size {
         return Some(Step::Remove(undesired.id.clone()));
     }
     Some(Step::Wait(format!("no empty node is available to replace {}", undesired.address)))
@@ -222,7 +225,9 @@ mod tests {
             let address = Address::new("127.0.0.1", port);
             let member = view.members().find(|member| member.address == address);
             let state = match letter {
-                'm' => NodeState::Member(member.expect("the view has it").id.clone()),
+                'm' => NodeState::Member(
+                    member.expect("the view has a member at this port").id.clone(),
+                ),
                 'e' => NodeState::Empty(format!("new {port}")),
                 's' => NodeState::Unreachable(format!("{port} is silent")),
                 'r' => NodeState::Removed,
@@ -233,52 +238,53 @@ mod tests {
         (7000..).zip(states.chars()).map(node).collect()
     }
 
-    fn at(ports: &[u16]) -> Vec<Address> {
+    fn addresses_for(ports: &[u16]) -> Vec<Address> {
         ports.iter().map(|port| Address::new("127.0.0.1", *port)).collect()
     }
 
     /// Returns the next step for a cluster of two shards of three nodes.
-    fn next(states: &str) -> Step {
+    fn step_for(states: &str) -> Step {
         let view = healthy_view();
         next_step(&observed_nodes(&view, states), Some(&view), 3, true)
     }
 
     #[test]
     fn cluster_is_formed_once_all_nodes_are_up() {
-        let first = |states| next_step(&observed_nodes(&healthy_view(), states), None, 3, true);
-        assert_eq!(first("eeeeee"), Step::Form(at(&[7000, 7001, 7002])));
+        let first_step =
+            |states| next_step(&observed_nodes(&healthy_view(), states), None, 3, true);
+        assert_eq!(first_step("eeeeee"), Step::Form(addresses_for(&[7000, 7001, 7002])));
         assert_eq!(
             next_step(&observed_nodes(&healthy_view(), "ee"), None, 1, true),
-            Step::Form(at(&[7000, 7001]))
+            Step::Form(addresses_for(&[7000, 7001]))
         );
         assert_eq!(next_step(&observed_nodes(&healthy_view(), "x"), None, 1, true), Step::Done);
-        assert!(matches!(first("ees"), Step::Wait(_)));
-        assert!(matches!(first("eex"), Step::Wait(_)));
+        assert!(matches!(first_step("ees"), Step::Wait(_)));
+        assert!(matches!(first_step("eex"), Step::Wait(_)));
     }
 
     #[test]
     fn desired_state_needs_no_step() {
-        assert_eq!(next("mmmmmm"), Step::Done);
-        assert!(matches!(next("mmmmms"), Step::Wait(_)), "it may come back");
+        assert_eq!(step_for("mmmmmm"), Step::Done);
+        assert!(matches!(step_for("mmmmms"), Step::Wait(_)), "an unreachable node may come back");
     }
 
     #[test]
     fn member_that_lost_its_data_is_replaced_in_place() {
-        let last = healthy_view().members().last().expect("there are six").clone();
-        assert_eq!(next("mmmmme"), Step::Replace(last.id, last.address));
+        let last = healthy_view().members().last().expect("the view has six members").clone();
+        assert_eq!(step_for("mmmmme"), Step::Replace(last.id, last.address));
     }
 
     #[test]
     fn three_new_nodes_form_a_shard() {
-        assert_eq!(next("mmmmmmeee"), Step::AddShard(at(&[7006, 7007, 7008])));
-        assert_eq!(next("mmmmmmees"), Step::Wait("7008 is silent".into()));
-        assert_eq!(next("mmmmmmeer"), Step::Reset(at(&[7008])[0].clone()));
+        assert_eq!(step_for("mmmmmmeee"), Step::AddShard(addresses_for(&[7006, 7007, 7008])));
+        assert_eq!(step_for("mmmmmmees"), Step::Wait("7008 is silent".into()));
+        assert_eq!(step_for("mmmmmmeer"), Step::Reset(addresses_for(&[7008])[0].clone()));
     }
 
     #[test]
     fn shorter_node_list_removes_a_shard() {
         let mut view = healthy_view();
-        assert_eq!(next("mmm"), Step::RemoveShard(view.shards[1].id.clone()));
+        assert_eq!(step_for("mmm"), Step::RemoveShard(view.shards[1].id.clone()));
         view.shards[0].slots.clear();
         let step = next_step(&observed_nodes(&view, "mmm"), Some(&view), 3, true);
         assert_eq!(step, Step::RemoveShard(view.shards[0].id.clone()), "its slots have moved");
@@ -293,18 +299,21 @@ mod tests {
         (nodes[1].address.port, nodes[2].address.port) = (8001, 8002);
         let leaving = view.shards[0].members[1].id.clone();
         let step = next_step(&nodes, Some(&view), 3, true);
-        assert_eq!(step, Step::Replace(leaving, at(&[8001])[0].clone()));
+        assert_eq!(step, Step::Replace(leaving, addresses_for(&[8001])[0].clone()));
         nodes[2].state = NodeState::Unreachable("8002 is silent".into());
         let step = next_step(&nodes, Some(&view), 3, true);
-        assert!(matches!(step, Step::Wait(_)), "{step:?}: it may be a member by another name");
+        assert!(
+            matches!(step, Step::Wait(_)),
+            "{step:?}: the unreachable address may belong to a member"
+        );
     }
 
     #[test]
     fn interrupted_operations_are_resumed() {
         let mut view = healthy_view();
-        let gone = view.shards[1].members.pop().expect("it had three").address;
+        let removed = view.shards[1].members.pop().expect("the shard has three members").address;
         let step = next_step(&observed_nodes(&healthy_view(), "mmmmme"), Some(&view), 3, true);
-        assert_eq!(step, Step::Join(vec![gone]));
+        assert_eq!(step, Step::Join(vec![removed]));
         let mut view = healthy_view();
         view.shards[1].slots.clear();
         assert_eq!(

@@ -22,12 +22,12 @@ impl Costs {
     /// Uses measured costs plus a small base cost, because an empty slot can receive keys at any
     /// time.
     pub fn measured(mut costs: Vec<u64>) -> Self {
-        let idle = costs.iter().sum::<u64>() / (8 * costs.len() as u64) + 1;
-        costs.iter_mut().for_each(|cost| *cost += idle);
+        let base_cost = costs.iter().sum::<u64>() / (8 * costs.len() as u64) + 1;
+        costs.iter_mut().for_each(|cost| *cost += base_cost);
         Self::Measured(costs)
     }
 
-    fn of(&self, slot: u16) -> i64 {
+    fn cost(&self, slot: u16) -> i64 {
         match self {
             Self::Even => 1,
             Self::Measured(costs) => costs[usize::from(slot)] as i64,
@@ -72,7 +72,7 @@ pub fn rebalance(owners: &Owners, weights: &[f64], costs: &Costs, tolerance: f64
 
 /// Plans moving `count` slots to shard `to`, taken from the shards `from` in proportion to their
 /// slot counts.
-pub fn take(
+pub fn take_from(
     owners: &Owners,
     shard_count: usize,
     from: &[usize],
@@ -80,8 +80,8 @@ pub fn take(
     count: u16,
 ) -> Vec<Move> {
     let loads = loads(owners, shard_count, &Costs::Even);
-    let held = |index| if from.contains(&index) { loads[index] as f64 } else { 0.0 };
-    let weights: Vec<f64> = (0..shard_count).map(held).collect();
+    let weight_of = |index| if from.contains(&index) { loads[index] as f64 } else { 0.0 };
+    let weights: Vec<f64> = (0..shard_count).map(weight_of).collect();
     let mut excess = apportion(count.into(), &weights, &loads);
     excess[to] = -i64::from(count);
     Planner {
@@ -101,7 +101,7 @@ pub fn assign(owners: &Owners, slots: &[SlotRange], to: usize) -> Vec<Move> {
         let range = &mut after[usize::from(*first)..=usize::from(*last)];
         range.iter_mut().flatten().for_each(|owner| *owner = to);
     }
-    differences(owners, &after)
+    moves_between(owners, &after)
 }
 
 /// Sums the slot costs of each shard.
@@ -109,7 +109,7 @@ fn loads(owners: &Owners, shard_count: usize, costs: &Costs) -> Vec<i64> {
     let mut loads = vec![0; shard_count];
     for (slot, owner) in owners.iter().enumerate() {
         if let Some(owner) = owner {
-            loads[*owner] += costs.of(slot as u16);
+            loads[*owner] += costs.cost(slot as u16);
         }
     }
     loads
@@ -122,9 +122,9 @@ fn apportion(total: i64, weights: &[f64], loads: &[i64]) -> Vec<i64> {
     let exact: Vec<f64> = weights.iter().map(|weight| total as f64 * weight / sum).collect();
     let mut shares: Vec<i64> = exact.iter().map(|share| share.floor() as i64).collect();
     let mut order: Vec<usize> = (0..weights.len()).filter(|index| weights[*index] > 0.0).collect();
-    order.sort_by(|one, other| {
+    order.sort_by(|left, right| {
         let remainder = |index: usize| exact[index].fract();
-        remainder(*other).total_cmp(&remainder(*one)).then(loads[*other].cmp(&loads[*one]))
+        remainder(*right).total_cmp(&remainder(*left)).then(loads[*right].cmp(&loads[*left]))
     });
     let left_over = total - shares.iter().sum::<i64>();
     for index in order.iter().cycle().take(left_over.max(0) as usize) {
@@ -149,7 +149,7 @@ impl Planner<'_> {
         let before = self.owners.clone();
         for from in 0..self.excess.len() {
             for slot in self.candidate_slots(from) {
-                let (cost, is_leaving) = (self.costs.of(slot), self.is_leaving[from]);
+                let (cost, is_leaving) = (self.costs.cost(slot), self.is_leaving[from]);
                 if !is_leaving && self.excess[from] <= self.spare[from] {
                     break;
                 }
@@ -163,7 +163,7 @@ impl Planner<'_> {
                 }
             }
         }
-        differences(&before, &self.owners)
+        moves_between(&before, &self.owners)
     }
 
     /// Returns a shard's slots in the order in which they should be migrated.
@@ -183,14 +183,14 @@ impl Planner<'_> {
             }
         };
         let mut slots: Vec<u16> = runs.into_iter().flat_map(in_order).collect();
-        slots.sort_by_key(|slot| Reverse(self.costs.of(*slot)));
+        slots.sort_by_key(|slot| Reverse(self.costs.cost(*slot)));
         slots
     }
 
     /// Picks the target for a slot: the owner of an adjacent slot if it has room, or else the shard
     /// with the largest deficit.
-    fn target_for(&self, slot: u16, must_go: bool) -> Option<usize> {
-        let cost = self.costs.of(slot);
+    fn target_for(&self, slot: u16, is_forced: bool) -> Option<usize> {
+        let cost = self.costs.cost(slot);
         let has_room = |index: &usize| {
             !self.is_leaving[*index] && self.excess[*index] + cost <= self.spare[*index]
         };
@@ -199,13 +199,13 @@ impl Planner<'_> {
         if let Some(neighbor) = neighbors.into_iter().find(has_room) {
             return Some(neighbor);
         }
-        let staying = (0..self.excess.len()).filter(|index| !self.is_leaving[*index]);
-        let neediest = staying.min_by_key(|index| self.excess[*index]);
-        neediest.filter(|index| must_go || has_room(index))
+        let remaining = (0..self.excess.len()).filter(|index| !self.is_leaving[*index]);
+        let least_loaded = remaining.min_by_key(|index| self.excess[*index]);
+        least_loaded.filter(|index| is_forced || has_room(index))
     }
 }
 
-fn differences(before: &Owners, after: &Owners) -> Vec<Move> {
+fn moves_between(before: &Owners, after: &Owners) -> Vec<Move> {
     let mut by_pair: BTreeMap<(usize, usize), Vec<u16>> = BTreeMap::new();
     for (slot, owners) in before.iter().zip(after).enumerate() {
         if let (Some(from), Some(to)) = owners

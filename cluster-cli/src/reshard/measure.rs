@@ -15,23 +15,23 @@ use crate::{
     view::{SLOT_COUNT, Shard, View},
 };
 
-const ALL_SLOTS: [&str; 5] = ["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383"];
+const SLOT_STATS_COMMAND: [&str; 5] = ["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383"];
 
 /// Fetches the per-slot costs for a metric. Load is the CPU time spent within `during`.
 pub async fn costs(
     view: &View,
     password: Option<&str>,
-    measure: BalanceMetric,
+    metric: BalanceMetric,
     during: Duration,
 ) -> CliResult<Costs> {
-    let field = match measure {
+    let field = match metric {
         BalanceMetric::Slots => return Ok(Costs::Even),
         BalanceMetric::Keys => "key-count",
         BalanceMetric::Bytes => "memory-bytes",
         BalanceMetric::Load => "cpu-usec",
     };
     let before = slot_stats(view, password, field).await?;
-    if measure != BalanceMetric::Load {
+    if metric != BalanceMetric::Load {
         return Ok(Costs::measured(before));
     }
     sleep(during).await;
@@ -49,15 +49,15 @@ async fn slot_stats(view: &View, password: Option<&str>, field: &str) -> CliResu
             .ok_or_else(|| Failure::refused("a shard has no leader; see `cluster-cli doctor`"))?;
         Ok((shard, query_leader(&leader.endpoint(), password, shard, field).await?))
     });
-    let mut numbers = vec![0; SLOT_COUNT];
+    let mut values = vec![0; SLOT_COUNT];
     for (shard, stats) in try_join_all(queries).await? {
         for (slot, number) in stats {
             if shard.slots.iter().any(|(first, last)| (*first..=*last).contains(&slot)) {
-                numbers[usize::from(slot)] = number;
+                values[usize::from(slot)] = number;
             }
         }
     }
-    Ok(numbers)
+    Ok(values)
 }
 
 async fn query_leader(
@@ -67,12 +67,12 @@ async fn query_leader(
     field: &str,
 ) -> CliResult<Vec<(u16, u64)>> {
     let mut node = Connection::open(leader, password).await?;
-    let reply = node.call_raw(&ALL_SLOTS).await?;
+    let reply = node.call_raw(&SLOT_STATS_COMMAND).await?;
     match &reply {
         Reply::Error(text) if is_unknown_command(text) && field == "key-count" => {
             count_keys(&mut node, shard).await
         }
-        Reply::Error(text) => Err(reply_error(leader, &ALL_SLOTS, text)),
+        Reply::Error(text) => Err(reply_error(leader, &SLOT_STATS_COMMAND, text)),
         _ => parse_slot_stats(&reply, field).ok_or_else(|| {
             Failure::refused(format!(
                 "{leader} does not report {field} per slot; set cluster-slot-stats-enabled \
@@ -85,8 +85,8 @@ async fn query_leader(
 /// Extracts one field from a reply of the form `[[slot, {name: number, …}], …]`.
 pub fn parse_slot_stats(reply: &Reply, field: &str) -> Option<Vec<(u16, u64)>> {
     let slot = |entry: &Reply| {
-        let [slot, numbers] = entry.items() else { return None };
-        Some((slot.text()?.parse().ok()?, numbers.field(field)?.text()?.parse().ok()?))
+        let [slot, values] = entry.items() else { return None };
+        Some((slot.text()?.parse().ok()?, values.field(field)?.text()?.parse().ok()?))
     };
     reply.items().iter().map(slot).collect()
 }
@@ -97,8 +97,8 @@ async fn count_keys(node: &mut Connection, shard: &Shard) -> CliResult<Vec<(u16,
     let mut requests = Vec::new();
     for slot in &slots {
         let slot = slot.to_string();
-        let words = ["CLUSTER", "COUNTKEYSINSLOT", &slot];
-        encode_command(&mut requests, words.iter().map(|word| word.as_bytes()));
+        let args = ["CLUSTER", "COUNTKEYSINSLOT", &slot];
+        encode_command(&mut requests, args.iter().map(|arg| arg.as_bytes()));
     }
     let replies = node.pipeline(&requests, slots.len(), DEFAULT_TIMEOUT).await?;
     let count = |reply: &Reply| reply.as_integer().unwrap_or(0) as u64;
@@ -111,11 +111,10 @@ mod tests {
 
     #[test]
     fn statistics_are_read_by_name() {
-        let word = |text: &str| Reply::Bulk(text.into());
-        let numbers =
-            vec![word("key-count"), Reply::Integer(3), word("cpu-usec"), Reply::Integer(9)];
-        let reply =
-            Reply::Array(vec![Reply::Array(vec![Reply::Integer(5), Reply::Array(numbers)])]);
+        let bulk = |text: &str| Reply::Bulk(text.into());
+        let values =
+            vec![bulk("key-count"), Reply::Integer(3), bulk("cpu-usec"), Reply::Integer(9)];
+        let reply = Reply::Array(vec![Reply::Array(vec![Reply::Integer(5), Reply::Array(values)])]);
         assert_eq!(parse_slot_stats(&reply, "cpu-usec"), Some(vec![(5, 9)]));
         assert_eq!(parse_slot_stats(&reply, "memory-bytes"), None);
     }

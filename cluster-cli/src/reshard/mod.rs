@@ -18,28 +18,28 @@ use crate::{
 
 /// Runs `reshard`.
 pub async fn reshard(args: &Reshard) -> CliResult {
-    let PlanningState { mut client, view, owners } = PlanningState::open(&args.pace).await?;
+    let PlanningState { mut client, view, owners } = PlanningState::open(&args.options).await?;
     let to = view.resolve_shard(&args.to)?;
     let moves = if let Some(slots) = &args.slots {
         balance::assign(&owners, &slots.0, to)
     } else {
         let count = args.count.expect("clap requires --count or --slots");
         let from = source_shards(&view, &args.from, to)?;
-        let held = owners.iter().flatten().filter(|owner| from.contains(owner)).count();
-        if usize::from(count) > held {
+        let available = owners.iter().flatten().filter(|owner| from.contains(owner)).count();
+        if usize::from(count) > available {
             return Err(Failure::refused(format!(
-                "cannot migrate {count} slots: the source shards own only {held}"
+                "cannot migrate {count} slots: the source shards own only {available}"
             )));
         }
-        balance::take(&owners, view.shards.len(), &from, to, count)
+        balance::take_from(&owners, view.shards.len(), &from, to, count)
     };
     let nothing_to_do = "the target already owns these slots, or they are migrating to it";
-    execute_or_report(&mut client, &view, &moves, &args.pace, nothing_to_do).await
+    execute_or_report(&mut client, &view, &moves, &args.options, nothing_to_do).await
 }
 
 /// Runs `rebalance`.
 pub async fn rebalance(args: &Rebalance) -> CliResult {
-    let PlanningState { mut client, view, owners } = PlanningState::open(&args.pace).await?;
+    let PlanningState { mut client, view, owners } = PlanningState::open(&args.options).await?;
     let mut weights = vec![1.0; view.shards.len()];
     for weight in &args.weights {
         weights[view.resolve_shard(&weight.shard)?] = weight.weight;
@@ -49,13 +49,13 @@ pub async fn rebalance(args: &Rebalance) -> CliResult {
     }
     let costs = measure::costs(&view, client.password(), args.by, args.during).await?;
     let moves = balance::rebalance(&owners, &weights, &costs, args.threshold / 100.0);
-    let even = match args.by {
+    let balanced_message = match args.by {
         BalanceMetric::Slots => {
             "every shard has its share of the slots, including migrations in progress"
         }
         _ => "no slot migration would improve the balance",
     };
-    execute_or_report(&mut client, &view, &moves, &args.pace, even).await
+    execute_or_report(&mut client, &view, &moves, &args.options, balanced_message).await
 }
 
 async fn execute_or_report(
@@ -116,11 +116,11 @@ fn source_shards(view: &View, names: &[String], to: usize) -> CliResult<Vec<usiz
     if names.is_empty() {
         return Ok((0..view.shards.len()).filter(|index| *index != to).collect());
     }
-    let places: Vec<usize> =
+    let indexes: Vec<usize> =
         names.iter().map(|name| view.resolve_shard(name)).collect::<CliResult<_>>()?;
-    if places.contains(&to) {
+    if indexes.contains(&to) {
         let letter = shard_letter(to);
         return Err(Failure::refused(format!("shard {letter} cannot be both source and target")));
     }
-    Ok(places)
+    Ok(indexes)
 }

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// More ranges than this are counted, not listed.
-const RANGES_SHOWN: usize = 3;
+const RANGES_LISTED_MAX: usize = 3;
 
 /// Shows the plan, asks for confirmation and migrates the slots.
 pub async fn confirm_and_migrate(
@@ -30,7 +30,7 @@ pub async fn confirm_and_migrate(
     moves: &[Move],
     options: &ChangeOptions,
 ) -> CliResult {
-    if options.consent.dry_run {
+    if options.confirmation.dry_run {
         if options.output.json {
             print_line(plan_json(view, moves));
         } else {
@@ -43,7 +43,7 @@ pub async fn confirm_and_migrate(
     }
     confirm(
         "Migrate these slots? They remain available during the migration.",
-        options.consent.yes,
+        options.confirmation.yes,
     )?;
     migrate(client, view, moves, options).await
 }
@@ -69,7 +69,7 @@ pub async fn migrate(
     require_success(&watch(client, &ids, as_json).await?)?;
     verify(&client.view().await?, view, moves)?;
     if !as_json {
-        print_line(format_args!("migrated {}", pluralize(total(moves) as u64, "slot")));
+        print_line(format_args!("migrated {}", pluralize(total_slots(moves) as u64, "slot")));
     }
     Ok(())
 }
@@ -79,20 +79,21 @@ pub async fn migrate(
 async fn start(client: &mut Client, view: &View, moves: &[Move]) -> CliResult<Vec<String>> {
     let earlier: BTreeSet<String> = list(client).await?.into_iter().map(|job| job.id).collect();
     let mut command: Vec<String> = vec!["CLUSTER".into(), "MIGRATESLOTS".into()];
-    for one in moves {
+    for migration in moves {
         command.push("SLOTSRANGE".into());
         command.extend(
-            one.slots.iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]),
+            migration.slots.iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]),
         );
-        command.extend(["NODE".into(), member_of(&view.shards[one.to])?.id.clone()]);
+        command.extend(["NODE".into(), member_of(&view.shards[migration.to])?.id.clone()]);
     }
-    let words: Vec<&str> = command.iter().map(String::as_str).collect();
-    let reply = client.call(&words).await;
+    let args: Vec<&str> = command.iter().map(String::as_str).collect();
+    let reply = client.call(&args).await;
     let jobs = list(client).await?;
     let started: Vec<String> = jobs
         .iter()
         .filter(|job| {
-            !earlier.contains(&job.id) && moves.iter().any(|one| job_matches(job, one, view))
+            !earlier.contains(&job.id)
+                && moves.iter().any(|migration| job_matches(job, migration, view))
         })
         .map(|job| job.id.clone())
         .collect();
@@ -106,10 +107,10 @@ async fn start(client: &mut Client, view: &View, moves: &[Move]) -> CliResult<Ve
     ))
 }
 
-fn job_matches(job: &Job, one: &Move, view: &View) -> bool {
-    job.slots == one.slots
-        && job.dest == view.shards[one.to].id
-        && (job.source.is_empty() || job.source == view.shards[one.from].id)
+fn job_matches(job: &Job, migration: &Move, view: &View) -> bool {
+    job.slots == migration.slots
+        && job.dest == view.shards[migration.to].id
+        && (job.source.is_empty() || job.source == view.shards[migration.from].id)
         && job.state != JobState::Cancelled
 }
 
@@ -121,15 +122,15 @@ fn member_of(shard: &Shard) -> CliResult<&Member> {
 
 /// Checks the final slot ownership, because jobs can drop out of the history and other migrations
 /// can interfere.
-fn verify(now: &View, before: &View, moves: &[Move]) -> CliResult {
-    let owners = now.owners();
-    for one in moves {
-        let target = &before.shards[one.to].id;
-        let is_there = |slot: u16| {
-            owners[usize::from(slot)].is_some_and(|index| now.shards[index].id == *target)
+fn verify(after: &View, before: &View, moves: &[Move]) -> CliResult {
+    let owners = after.owners();
+    for migration in moves {
+        let target = &before.shards[migration.to].id;
+        let is_migrated = |slot: u16| {
+            owners[usize::from(slot)].is_some_and(|index| after.shards[index].id == *target)
         };
-        let mut slots = one.slots.iter().flat_map(|(first, last)| *first..=*last);
-        if let Some(slot) = slots.find(|slot| !is_there(*slot)) {
+        let mut slots = migration.slots.iter().flat_map(|(first, last)| *first..=*last);
+        if let Some(slot) = slots.find(|slot| !is_migrated(*slot)) {
             return Err(Failure::unfinished(format!(
                 "slot {slot} is not owned by its target shard; see `cluster-cli status`, and \
                  run the command again"
@@ -139,8 +140,8 @@ fn verify(now: &View, before: &View, moves: &[Move]) -> CliResult {
     Ok(())
 }
 
-fn total(moves: &[Move]) -> usize {
-    moves.iter().map(|one| slot_count(&one.slots)).sum()
+fn total_slots(moves: &[Move]) -> usize {
+    moves.iter().map(|migration| slot_count(&migration.slots)).sum()
 }
 
 /// Formats the plan as a table.
@@ -151,25 +152,30 @@ pub fn describe(view: &View, moves: &[Move]) -> String {
         let address = member.map_or_else(String::new, |member| member.address.to_string());
         format!("{} {address}", shard_letter(index))
     };
-    let row = |one: &Move| {
-        let more = one.slots.len().saturating_sub(RANGES_SHOWN);
-        let mut ranges = format_slots(&one.slots[..one.slots.len() - more]);
-        if more > 0 {
-            ranges.extend([" and ", &more.to_string(), " more ranges"]);
+    let row = |migration: &Move| {
+        let omitted = migration.slots.len().saturating_sub(RANGES_LISTED_MAX);
+        let mut ranges = format_slots(&migration.slots[..migration.slots.len() - omitted]);
+        if omitted > 0 {
+            ranges.extend([" and ", &omitted.to_string(), " more ranges"]);
         }
-        vec![name(one.from), name(one.to), format_count(slot_count(&one.slots) as u64), ranges]
+        vec![
+            name(migration.from),
+            name(migration.to),
+            format_count(slot_count(&migration.slots) as u64),
+            ranges,
+        ]
     };
     let rows: Vec<Vec<String>> = moves.iter().map(row).collect();
     let table = format_table(&["FROM SHARD", "TO SHARD", "SLOTS", "RANGES"], &rows, &[2]);
-    format!("{table}{} in total", pluralize(total(moves) as u64, "slot"))
+    format!("{table}{} in total", pluralize(total_slots(moves) as u64, "slot"))
 }
 
 pub fn plan_json(view: &View, moves: &[Move]) -> Value {
-    let one = |one: &Move| {
-        let (from, to) = (&view.shards[one.from].id, &view.shards[one.to].id);
-        json!({ "from": from, "to": to, "slots": one.slots, "slot_count": slot_count(&one.slots) })
+    let migration = |migration: &Move| {
+        let (from, to) = (&view.shards[migration.from].id, &view.shards[migration.to].id);
+        json!({ "from": from, "to": to, "slots": migration.slots, "slot_count": slot_count(&migration.slots) })
     };
-    let moves: Vec<Value> = moves.iter().map(one).collect();
+    let moves: Vec<Value> = moves.iter().map(migration).collect();
     json!({ "moves": moves })
 }
 
@@ -193,10 +199,10 @@ A 127.0.0.1:7000  B 127.0.0.1:7003     15  0-9, 11, 13 and 2 more ranges
 
     #[test]
     fn verify_detects_slots_that_did_not_move() {
-        let (before, mut now) = (healthy_view(), healthy_view());
-        assert!(verify(&now, &before, &sample_moves()).is_err());
-        now.shards[1].slots.push((0, 18));
-        now.shards[0].slots = vec![(19, 8191)];
-        assert!(verify(&now, &before, &sample_moves()).is_ok());
+        let (before, mut after) = (healthy_view(), healthy_view());
+        assert!(verify(&after, &before, &sample_moves()).is_err());
+        after.shards[1].slots.push((0, 18));
+        after.shards[0].slots = vec![(19, 8191)];
+        assert!(verify(&after, &before, &sample_moves()).is_ok());
     }
 }

@@ -61,15 +61,15 @@ pub async fn scan_loop(
             let [next, keys] = reply.items() else { return Ok(()) };
             scan.measure(&mut node, keys.items()).await?;
             cursor = next.text().unwrap_or_default();
-            let is_over = cursor == "0";
+            let is_done = cursor == "0";
             seen += keys.items().len();
             scan.fraction =
-                if is_over { 1.0 } else { (seen as f64 / total.max(1) as f64).min(0.99) };
+                if is_done { 1.0 } else { (seen as f64 / total.max(1) as f64).min(0.99) };
             // Keep showing the last complete scan until the next one finishes.
-            if (is_first || is_over) && out.send((shard.clone(), scan.clone())).await.is_err() {
+            if (is_first || is_done) && out.send((shard.clone(), scan.clone())).await.is_err() {
                 return Ok(());
             }
-            if is_over {
+            if is_done {
                 break;
             }
             sleep(STEP_DELAY).await;
@@ -82,14 +82,14 @@ pub async fn scan_loop(
 impl BigKeyScan {
     async fn measure(&mut self, node: &mut Connection, keys: &[Reply]) -> CliResult {
         let keys: Vec<&[u8]> = keys.iter().filter_map(Reply::as_bytes).collect();
-        let ask = async |node: &mut Connection, command: &[&[u8]], keys: &[&[u8]]| {
+        let query_each = async |node: &mut Connection, command: &[&[u8]], keys: &[&[u8]]| {
             let mut requests = Vec::new();
             for key in keys {
                 encode_command(&mut requests, [command, &[*key]].concat().into_iter());
             }
             node.pipeline(&requests, keys.len(), DEFAULT_TIMEOUT).await
         };
-        let sizes = ask(node, &[b"MEMORY", b"USAGE"], &keys).await?;
+        let sizes = query_each(node, &[b"MEMORY", b"USAGE"], &keys).await?;
         let smallest = if self.biggest.len() < BIG_KEYS_MAX {
             0
         } else {
@@ -101,7 +101,7 @@ impl BigKeyScan {
         big.sort_by_key(|(bytes, _)| Reverse(*bytes));
         big.truncate(BIG_KEYS_MAX);
         let names: Vec<&[u8]> = big.iter().map(|(_, key)| *key).collect();
-        let kinds = ask(node, &[b"TYPE"], &names).await?;
+        let kinds = query_each(node, &[b"TYPE"], &names).await?;
         self.biggest.extend(big.iter().zip(kinds).map(|((bytes, key), kind)| BigKey {
             bytes: *bytes,
             kind: kind.text().unwrap_or_default(),

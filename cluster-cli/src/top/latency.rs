@@ -21,7 +21,7 @@ pub struct Distribution(BTreeMap<u64, u64>);
 
 impl Histogram {
     /// Parses the reply to `LATENCY HISTOGRAM`, skipping [`OWN_COMMANDS`].
-    pub fn read(reply: &Reply) -> Self {
+    pub fn parse(reply: &Reply) -> Self {
         let command = |pair: &[Reply]| {
             let name = pair[0].text()?;
             let counts = pair[1].field("histogram_usec")?.items().chunks_exact(2);
@@ -71,11 +71,11 @@ impl Distribution {
     /// Returns the latency at `quantile` (0 to 1) in microseconds, rounded up to a bucket limit.
     pub fn percentile(&self, quantile: f64) -> Option<u64> {
         let total: u64 = self.0.values().sum();
-        let wanted = (total as f64 * quantile).ceil().max(1.0) as u64;
+        let rank = (total as f64 * quantile).ceil().max(1.0) as u64;
         let mut count = 0;
         let reached = |(_, added): &(&u64, &u64)| {
             count += **added;
-            count >= wanted
+            count >= rank
         };
         self.0.iter().find(reached).map(|(limit, _)| *limit)
     }
@@ -111,18 +111,18 @@ mod tests {
 
     #[test]
     fn own_commands_are_excluded() {
-        let word = |text: &str| Reply::Bulk(text.into());
+        let bulk = |text: &str| Reply::Bulk(text.into());
         let numbers =
             |numbers: &[i64]| Reply::Array(numbers.iter().copied().map(Reply::Integer).collect());
         let command = || {
             Reply::Array(vec![
-                word("calls"),
+                bulk("calls"),
                 Reply::Integer(3),
-                word("histogram_usec"),
+                bulk("histogram_usec"),
                 numbers(&[8, 1, 16, 3]),
             ])
         };
-        let reply = Reply::Array(vec![word("get"), command(), word("cluster|shards"), command()]);
-        assert_eq!(Histogram::read(&reply), histogram("get", &[(8, 1), (16, 3)]));
+        let reply = Reply::Array(vec![bulk("get"), command(), bulk("cluster|shards"), command()]);
+        assert_eq!(Histogram::parse(&reply), histogram("get", &[(8, 1), (16, 3)]));
     }
 }

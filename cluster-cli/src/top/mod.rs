@@ -28,7 +28,7 @@ use self::{
     big_keys::{ScanUpdate, scan_loop},
     model::Model,
     sampler::{SampleResult, sample_loop},
-    screen::{Screen, text},
+    screen::{Screen, render_text},
 };
 use crate::{
     address::Address,
@@ -43,10 +43,10 @@ use crate::{
 };
 
 /// The channel capacity for undelivered samples. Senders wait when it is full.
-const BACKLOG: usize = 64;
+const CHANNEL_CAPACITY: usize = 64;
 
 /// The default terminal size, used when there is no terminal.
-const SIZE: (u16, u16) = (80, 24);
+const DEFAULT_SIZE: (u16, u16) = (80, 24);
 
 /// Runs the command.
 pub async fn run(args: &Top) -> CliResult {
@@ -58,9 +58,9 @@ pub async fn run(args: &Top) -> CliResult {
     }
     let mut terminal = ratatui::try_init()
         .map_err(|error| Failure::refused(format!("cannot initialize the terminal: {error}")))?;
-    let outcome = monitor.live(&mut terminal).await;
+    let result = monitor.run_interactive(&mut terminal).await;
     ratatui::restore();
-    outcome
+    result
 }
 
 /// Builds the screen from the model. Returns `None` while no node responds.
@@ -83,7 +83,7 @@ fn build_screen(model: &Model) -> Option<Screen> {
 
 /// The sampling and scanning tasks, and the model that they feed.
 struct Monitor {
-    every: std::time::Duration,
+    interval: std::time::Duration,
     password: Option<String>,
     model: Model,
     tasks: JoinSet<()>,
@@ -96,14 +96,14 @@ struct Monitor {
 impl Monitor {
     fn new(args: &Top, seed: Identity) -> Self {
         let mut monitor = Self {
-            every: args.every,
+            interval: args.every,
             password: args.access.password.as_deref().map(str::to_owned),
             model: Model::default(),
             tasks: JoinSet::new(),
             samplers: BTreeMap::new(),
             scanners: BTreeMap::new(),
-            samples: channel(BACKLOG),
-            scans: channel(BACKLOG),
+            samples: channel(CHANNEL_CAPACITY),
+            scans: channel(CHANNEL_CAPACITY),
         };
         monitor.start_sampler(&args.node, seed);
         monitor
@@ -115,7 +115,7 @@ impl Monitor {
             return;
         }
         let node = Endpoint::member(address.clone(), identity.clone());
-        let task = sample_loop(node, self.password.clone(), self.every, self.samples.0.clone());
+        let task = sample_loop(node, self.password.clone(), self.interval, self.samples.0.clone());
         let task = self.tasks.spawn(task);
         if let Some((_, earlier)) = self.samplers.insert(address.clone(), (identity, task)) {
             earlier.abort();
@@ -133,12 +133,12 @@ impl Monitor {
             .members()
             .for_each(|member| self.start_sampler(&member.address, member.identity()));
         self.samplers.retain(|node, (_, task)| {
-            let stays = members.contains(node);
-            if !stays {
+            let is_member = members.contains(node);
+            if !is_member {
                 task.abort();
                 self.model.forget(node);
             }
-            stays
+            is_member
         });
         for shard in &status.view.shards {
             let is_scanning = self.scanners.get(&shard.id).is_some_and(|task| !task.is_finished());
@@ -161,12 +161,12 @@ impl Monitor {
 
     /// Waits for two samples from each node and prints one snapshot.
     async fn print_once(&mut self, args: &Top) -> CliResult {
-        let deadline = Instant::now() + self.every * 10;
-        let mut periods = 0;
-        while periods < 2 || !self.model.is_settled() {
+        let deadline = Instant::now() + self.interval * 10;
+        let mut seed_samples = 0;
+        while seed_samples < 2 || !self.model.is_settled() {
             tokio::select! {
                 Some(sample) = self.samples.1.recv() => {
-                    periods += usize::from(sample.0 == *args.node);
+                    seed_samples += usize::from(sample.0 == *args.node);
                     self.on_sample(sample);
                 }
                 Some(scan) = self.scans.1.recv() => self.model.record_scan(scan),
@@ -186,20 +186,20 @@ impl Monitor {
                 "keys_looked_at_percent": screen.scanned_percent,
             }));
         } else {
-            let height = SIZE.1.max(16 + screen.rows.len() as u16);
-            print_text(text(&screen, SIZE.0, height));
+            let height = DEFAULT_SIZE.1.max(16 + screen.rows.len() as u16);
+            print_text(render_text(&screen, DEFAULT_SIZE.0, height));
         }
         Ok(())
     }
 
-    async fn live(&mut self, terminal: &mut ratatui::DefaultTerminal) -> CliResult {
-        let broken =
+    async fn run_interactive(&mut self, terminal: &mut ratatui::DefaultTerminal) -> CliResult {
+        let io_error =
             |error: std::io::Error| Failure::refused(format!("terminal I/O failed: {error}"));
         let mut events = EventStream::new();
-        let mut periods = interval(self.every);
+        let mut ticker = interval(self.interval);
         let mut screen = Screen { summary: "connecting to the nodes".into(), ..Screen::default() };
         loop {
-            terminal.draw(|frame| frame.render_widget(&screen, frame.area())).map_err(broken)?;
+            terminal.draw(|frame| frame.render_widget(&screen, frame.area())).map_err(io_error)?;
             tokio::select! {
                 event = events.next() => match event {
                     Some(Ok(Event::Key(key))) if key.kind == KeyEventKind::Press => {
@@ -208,16 +208,16 @@ impl Monitor {
                         }
                     }
                     Some(Ok(_)) => {}
-                    Some(Err(error)) => return Err(broken(error)),
+                    Some(Err(error)) => return Err(io_error(error)),
                     None => return Ok(()),
                 },
                 Some(sample) = self.samples.1.recv() => self.on_sample(sample),
                 Some(scan) = self.scans.1.recv() => self.model.record_scan(scan),
-                _ = periods.tick() => {
+                _ = ticker.tick() => {
                     self.model.advance();
-                    if !screen.is_paused && let Some(now) = build_screen(&self.model) {
-                        let (order, scrolled) = (screen.order, screen.scrolled);
-                        screen = Screen { order, scrolled, ..now };
+                    if !screen.is_paused && let Some(latest) = build_screen(&self.model) {
+                        let (order, scroll_offset) = (screen.order, screen.scroll_offset);
+                        screen = Screen { order, scroll_offset, ..latest };
                     }
                 }
             }
@@ -232,8 +232,8 @@ fn handle_key(screen: &mut Screen, key: KeyEvent) -> bool {
         KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return false,
         KeyCode::Char('p' | ' ') => screen.is_paused = !screen.is_paused,
         KeyCode::Char('s') => screen.order = screen.order.next(),
-        KeyCode::Down => screen.scrolled = (screen.scrolled + 1).min(screen.rows.len()),
-        KeyCode::Up => screen.scrolled = screen.scrolled.saturating_sub(1),
+        KeyCode::Down => screen.scroll_offset = (screen.scroll_offset + 1).min(screen.rows.len()),
+        KeyCode::Up => screen.scroll_offset = screen.scroll_offset.saturating_sub(1),
         _ => {}
     }
     true
@@ -241,6 +241,6 @@ fn handle_key(screen: &mut Screen, key: KeyEvent) -> bool {
 
 /// Picks the node to scan: a reachable follower if there is one, to spare the leader.
 fn scan_target(shard: &Shard, status: &ClusterStatus) -> Option<Endpoint> {
-    let answering = shard.members.iter().filter(|member| status.report(&member.id).is_some());
-    answering.max_by_key(|member| member.role == Role::Follower).map(Member::endpoint)
+    let reachable = shard.members.iter().filter(|member| status.report(&member.id).is_some());
+    reachable.max_by_key(|member| member.role == Role::Follower).map(Member::endpoint)
 }

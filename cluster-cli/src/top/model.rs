@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The number of points kept for the throughput sparkline.
-const HISTORY: usize = 200;
+const HISTORY_LEN: usize = 200;
 
 /// One node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -83,14 +83,14 @@ pub struct Model {
 
 #[derive(Debug)]
 struct Node {
-    before: Option<Sample>,
-    now: Result<Sample, String>,
+    previous: Option<Sample>,
+    current: Result<Sample, String>,
 }
 
 impl Model {
     pub fn record_sample(&mut self, (address, sample): SampleResult) {
-        let last = self.nodes.remove(&address).and_then(|node| node.now.ok());
-        self.nodes.insert(address, Node { before: last, now: sample });
+        let last = self.nodes.remove(&address).and_then(|node| node.current.ok());
+        self.nodes.insert(address, Node { previous: last, current: sample });
     }
 
     /// Drops the samples of a node that is no longer a member.
@@ -106,26 +106,26 @@ impl Model {
     /// Ends an interval and appends its throughput to the history.
     pub fn advance(&mut self) {
         self.history.push_back(self.totals().operations);
-        let surplus = self.history.len().saturating_sub(HISTORY);
-        self.history.drain(..surplus);
+        let excess = self.history.len().saturating_sub(HISTORY_LEN);
+        self.history.drain(..excess);
     }
 
     /// Whether every node has two samples or is unreachable.
     pub fn is_settled(&self) -> bool {
-        self.nodes.values().all(|node| node.now.is_err() || node.before.is_some())
+        self.nodes.values().all(|node| node.current.is_err() || node.previous.is_some())
     }
 
     /// Builds the cluster status from the latest samples. Returns `None` while no node responds.
     pub fn cluster_status(&self) -> Option<ClusterStatus> {
-        let latest = |node: &Node| node.now.as_ref().ok().map(|sample| sample.report.clone());
+        let latest = |node: &Node| node.current.as_ref().ok().map(|sample| sample.report.clone());
         let first = self.nodes.values().find_map(latest)?;
-        let outcome = |member: &Member| {
+        let member_report = |member: &Member| {
             let node = self.nodes.get(&member.address)?;
-            let report = node.now.as_ref().map(|sample| sample.report.clone());
+            let report = node.current.as_ref().map(|sample| sample.report.clone());
             Some((member.id.clone(), report.map_err(Clone::clone)))
         };
         let mut reports: BTreeMap<String, Result<NodeReport, String>> =
-            first.view.members().filter_map(outcome).collect();
+            first.view.members().filter_map(member_report).collect();
         let id = first.id.clone();
         reports.insert(id.clone(), Ok(first));
         Some(ClusterStatus::from_reports(&id, reports))
@@ -151,16 +151,17 @@ impl Model {
             ..Row::default()
         };
         let Some(node) = self.nodes.get(&member.address) else { return row };
-        let Ok(now) = &node.now else { return row };
+        let Ok(current) = &node.current else { return row };
         row.answers = true;
-        row.memory_bytes = now.report.memory_bytes;
-        row.clients = info_number(&now.report.server_info, "connected_clients").unwrap_or(0);
-        let Some(before) = &node.before else { return row };
-        let distribution = now.latency.since(&before.latency);
-        row.operations = rate(before, now, "total_commands_processed") as u64;
+        row.memory_bytes = current.report.memory_bytes;
+        row.clients = info_number(&current.report.server_info, "connected_clients").unwrap_or(0);
+        let Some(previous) = &node.previous else { return row };
+        let distribution = current.latency.since(&previous.latency);
+        row.operations = rate(previous, current, "total_commands_processed") as u64;
         row.p50_us = distribution.percentile(0.5);
         row.p99_us = distribution.percentile(0.99);
-        let cpu = rate(before, now, "used_cpu_user") + rate(before, now, "used_cpu_sys");
+        let cpu =
+            rate(previous, current, "used_cpu_user") + rate(previous, current, "used_cpu_sys");
         row.cpu_percent = (cpu * 100.0).round() as u64;
         row
     }
@@ -170,14 +171,14 @@ impl Model {
         let mut totals = Totals::default();
         let mut distribution = Distribution::default();
         for node in self.nodes.values() {
-            let Ok(now) = &node.now else { continue };
+            let Ok(current) = &node.current else { continue };
             totals.clients +=
-                info_number(&now.report.server_info, "connected_clients").unwrap_or(0);
-            let Some(before) = &node.before else { continue };
-            totals.operations += rate(before, now, "total_commands_processed") as u64;
-            totals.bytes_in += rate(before, now, "total_net_input_bytes") as u64;
-            totals.bytes_out += rate(before, now, "total_net_output_bytes") as u64;
-            distribution.add(&now.latency.since(&before.latency));
+                info_number(&current.report.server_info, "connected_clients").unwrap_or(0);
+            let Some(previous) = &node.previous else { continue };
+            totals.operations += rate(previous, current, "total_commands_processed") as u64;
+            totals.bytes_in += rate(previous, current, "total_net_input_bytes") as u64;
+            totals.bytes_out += rate(previous, current, "total_net_output_bytes") as u64;
+            distribution.add(&current.latency.since(&previous.latency));
         }
         totals.p50_us = distribution.percentile(0.5);
         totals.p99_us = distribution.percentile(0.99);
@@ -188,14 +189,17 @@ impl Model {
     pub fn hot_slots(&self, status: &ClusterStatus) -> Option<Vec<HotSlot>> {
         let owners = status.view.owners();
         let mut hot = Vec::new();
-        let mut are_counted = false;
+        let mut has_slot_stats = false;
         for node in self.nodes.values() {
-            let (Some(before), Ok(now)) = (&node.before, &node.now) else { continue };
-            let (Some(earlier), Some(slots)) = (&before.slots, &now.slots) else { continue };
-            are_counted = true;
+            let (Some(previous), Ok(current)) = (&node.previous, &node.current) else { continue };
+            let (Some(earlier), Some(slots)) = (&previous.slots, &current.slots) else { continue };
+            has_slot_stats = true;
             let earlier: BTreeMap<u16, u64> = earlier.iter().copied().collect();
-            let seconds =
-                now.report.requested_at.duration_since(before.report.requested_at).as_secs_f64();
+            let seconds = current
+                .report
+                .requested_at
+                .duration_since(previous.report.requested_at)
+                .as_secs_f64();
             for (slot, spent) in slots {
                 let spent = spent.saturating_sub(earlier.get(slot).copied().unwrap_or(*spent));
                 let owner = owners.get(usize::from(*slot)).copied().flatten();
@@ -205,8 +209,8 @@ impl Model {
                 }
             }
         }
-        hot.sort_by(|one, other| other.cpu_percent.total_cmp(&one.cpu_percent));
-        are_counted.then_some(hot)
+        hot.sort_by(|left, right| right.cpu_percent.total_cmp(&left.cpu_percent));
+        has_slot_stats.then_some(hot)
     }
 
     /// Returns the biggest keys found, and the percentage of keys scanned so far.
@@ -222,11 +226,12 @@ impl Model {
 }
 
 /// Returns the per-second increase of an `INFO` counter.
-fn rate(before: &Sample, now: &Sample, field: &str) -> f64 {
+fn rate(previous: &Sample, current: &Sample, field: &str) -> f64 {
     let read =
         |sample: &Sample| info_number::<f64>(&sample.report.server_info, field).unwrap_or(0.0);
-    let seconds = now.report.requested_at.duration_since(before.report.requested_at).as_secs_f64();
-    if seconds == 0.0 { 0.0 } else { ((read(now) - read(before)) / seconds).max(0.0) }
+    let seconds =
+        current.report.requested_at.duration_since(previous.report.requested_at).as_secs_f64();
+    if seconds == 0.0 { 0.0 } else { ((read(current) - read(previous)) / seconds).max(0.0) }
 }
 
 #[cfg(test)]
@@ -239,12 +244,12 @@ pub mod fixture {
     use crate::diagnostics::fixture::{healthy_view, status_from_view};
 
     /// Returns six nodes after two samples. The last node failed before the second one.
-    pub fn busy() -> Model {
+    pub fn busy_model() -> Model {
         let mut model = Model::default();
         let start = tokio::time::Instant::now();
         for second in [0_u64, 1] {
-            for (index, answer) in status_from_view(healthy_view()).nodes.into_iter().enumerate() {
-                let mut report = answer.report.expect("all answer");
+            for (index, node) in status_from_view(healthy_view()).nodes.into_iter().enumerate() {
+                let mut report = node.report.expect("every node responded");
                 report.requested_at = start + Duration::from_secs(second);
                 let count = |rate: u64| (second * rate * (10 - index as u64)).to_string();
                 for (name, rate) in [
@@ -261,9 +266,9 @@ pub mod fixture {
                 let slots = Some(vec![(index as u16 * 3000, second * 20_000)]);
                 let sample =
                     Sample { report, latency: super::super::latency::Histogram::default(), slots };
-                let is_lost = index == 5 && second == 1;
-                let latest = if is_lost { Err("no answer".into()) } else { Ok(sample) };
-                model.record_sample((answer.member.address, latest));
+                let has_failed = index == 5 && second == 1;
+                let latest = if has_failed { Err("no answer".into()) } else { Ok(sample) };
+                model.record_sample((node.member.address, latest));
             }
             model.advance();
         }
@@ -275,12 +280,12 @@ pub mod fixture {
 
 #[cfg(test)]
 mod tests {
-    use super::{fixture::busy, *};
+    use super::{fixture::busy_model, *};
 
     #[test]
     fn rates_are_differences() {
-        let model = busy();
-        let status = model.cluster_status().expect("five nodes answer");
+        let model = busy_model();
+        let status = model.cluster_status().expect("five nodes responded");
         let rows = model.rows(&status);
         assert_eq!((rows[0].operations, rows[0].cpu_percent), (100_000, 40));
         assert_eq!((rows[5].answers, rows[5].shard), (false, 'B'));
@@ -292,9 +297,9 @@ mod tests {
 
     #[test]
     fn slots_and_keys_are_ranked() {
-        let model = busy();
-        let status = model.cluster_status().expect("five nodes answer");
-        let hot = model.hot_slots(&status).expect("they are counted");
+        let model = busy_model();
+        let status = model.cluster_status().expect("five nodes responded");
+        let hot = model.hot_slots(&status).expect("slot statistics are enabled");
         assert_eq!(hot[0], HotSlot { slot: 0, shard: 'A', cpu_percent: 2.0 });
         assert_eq!((hot.len(), hot[4].shard), (5, 'B'));
         let (keys, scanned_percent) = model.big_keys(&status);

@@ -20,7 +20,8 @@ use crate::{
 };
 
 /// Fetches the candidates for hot slots: those with the most CPU time since the node started.
-const HOTTEST: [&str; 7] = ["CLUSTER", "SLOT-STATS", "ORDERBY", "CPU-USEC", "LIMIT", "100", "DESC"];
+const HOT_SLOTS_COMMAND: [&str; 7] =
+    ["CLUSTER", "SLOT-STATS", "ORDERBY", "CPU-USEC", "LIMIT", "100", "DESC"];
 
 /// One node's statistics at one point in time.
 #[derive(Clone, Debug)]
@@ -39,14 +40,14 @@ pub type SampleResult = (Address, Result<Sample, String>);
 pub async fn sample_loop(
     address: Endpoint,
     password: Option<String>,
-    every: Duration,
+    period: Duration,
     out: Sender<SampleResult>,
 ) {
-    let mut periods = interval(every);
-    periods.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticker = interval(period);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut connection = None;
     loop {
-        periods.tick().await;
+        ticker.tick().await;
         let sample = take_sample(&mut connection, &address, password.as_deref()).await;
         let sample = sample.map_err(|failure| {
             connection = None;
@@ -68,8 +69,8 @@ async fn take_sample(
         None => connection.insert(Connection::open(address, password).await?),
     };
     let report = query_report(node, address).await?;
-    let latency = Histogram::read(&node.call_raw(&["LATENCY", "HISTOGRAM"]).await?);
-    let slots = match node.call_raw(&HOTTEST).await? {
+    let latency = Histogram::parse(&node.call_raw(&["LATENCY", "HISTOGRAM"]).await?);
+    let slots = match node.call_raw(&HOT_SLOTS_COMMAND).await? {
         Reply::Error(_) => None,
         reply => measure::parse_slot_stats(&reply, "cpu-usec"),
     };

@@ -82,7 +82,7 @@ pub struct Screen {
     pub scanned_percent: u64,
     pub order: SortOrder,
     /// The number of node rows scrolled out of view.
-    pub scrolled: usize,
+    pub scroll_offset: usize,
     /// Updates are suspended.
     pub is_paused: bool,
 }
@@ -91,12 +91,12 @@ const HEADING: Style = Style::new().add_modifier(Modifier::REVERSED);
 
 impl Widget for &Screen {
     fn render(self, area: Rect, buffer: &mut Buffer) {
-        let details = if area.height >= 24 { (area.height / 3).max(8) } else { 6 };
+        let details_height = if area.height >= 24 { (area.height / 3).max(8) } else { 6 };
         let areas: [Rect; 5] = Layout::vertical([
             Constraint::Length(1),
             Constraint::Length(2),
             Constraint::Min(3),
-            Constraint::Length(details),
+            Constraint::Length(details_height),
             Constraint::Length(1),
         ])
         .areas(area);
@@ -112,13 +112,13 @@ impl Widget for &Screen {
         .areas(areas[3]);
         self.draw_hot_slots(left, buffer);
         self.draw_big_keys(right, buffer);
-        self.draw_keys(areas[4], buffer);
+        self.draw_key_bindings(areas[4], buffer);
     }
 }
 
 impl Screen {
     fn draw_totals(&self, area: Rect, buffer: &mut Buffer) {
-        let [text, curve] =
+        let [text, sparkline_area] =
             Layout::horizontal([Constraint::Length(52), Constraint::Min(10)]).areas(area);
         let totals = &self.totals;
         let lines = [
@@ -138,9 +138,12 @@ impl Screen {
         for (line, row) in lines.into_iter().zip(text.rows()) {
             Line::from(line).render(row, buffer);
         }
-        let first = self.history.len().saturating_sub(usize::from(curve.width));
-        let curve_style = Style::new().fg(Color::Cyan);
-        Sparkline::default().data(&self.history[first..]).style(curve_style).render(curve, buffer);
+        let first = self.history.len().saturating_sub(usize::from(sparkline_area.width));
+        let sparkline_style = Style::new().fg(Color::Cyan);
+        Sparkline::default()
+            .data(&self.history[first..])
+            .style(sparkline_style)
+            .render(sparkline_area, buffer);
     }
 
     fn draw_nodes(&self, area: Rect, buffer: &mut Buffer) {
@@ -162,8 +165,8 @@ impl Screen {
         ];
         let mut rows = self.rows.clone();
         self.order.sort(&mut rows);
-        let room = usize::from(area.height).saturating_sub(1);
-        let first = self.scrolled.min(rows.len().saturating_sub(room));
+        let visible_rows = usize::from(area.height).saturating_sub(1);
+        let first = self.scroll_offset.min(rows.len().saturating_sub(visible_rows));
         let rows = rows[first..].iter().map(draw_node);
         Table::new(rows, widths).header(TableRow::new(cells).style(HEADING)).render(area, buffer);
     }
@@ -195,7 +198,7 @@ impl Screen {
         draw_lines(lines, area, buffer);
     }
 
-    fn draw_keys(&self, area: Rect, buffer: &mut Buffer) {
+    fn draw_key_bindings(&self, area: Rect, buffer: &mut Buffer) {
         let pause = if self.is_paused { "resume (paused)" } else { "pause" };
         let sort = format!("sort ({})", self.order.name());
         let keys = [("q", "quit"), ("p", pause), ("s", &sort), ("up/down", "scroll")];
@@ -216,8 +219,8 @@ fn draw_node(row: &Row) -> TableRow<'static> {
     let right = |text: String| Cell::from(Line::from(text).right_aligned());
     let name = [Cell::from(row.node.clone()), Cell::from(row.shard.to_string())];
     if !row.answers {
-        let silent = [Cell::from("no answer")];
-        return TableRow::new(name.into_iter().chain(silent)).style(Style::new().red().bold());
+        let status = [Cell::from("no answer")];
+        return TableRow::new(name.into_iter().chain(status)).style(Style::new().red().bold());
     }
     let (role, style) = match row.role {
         Some(Role::Leader) => ("leader", Style::new().bold()),
@@ -251,7 +254,7 @@ fn milliseconds(microseconds: Option<u64>) -> String {
 }
 
 /// Renders the screen as plain text.
-pub fn text(screen: &Screen, width: u16, height: u16) -> String {
+pub fn render_text(screen: &Screen, width: u16, height: u16) -> String {
     let area = Rect::new(0, 0, width, height);
     let mut buffer = Buffer::empty(area);
     screen.render(area, &mut buffer);
@@ -263,15 +266,15 @@ pub fn text(screen: &Screen, width: u16, height: u16) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::model::fixture::busy, *};
+    use super::{super::model::fixture::busy_model, *};
 
     fn screen() -> Screen {
-        super::super::build_screen(&busy()).expect("some nodes answer")
+        super::super::build_screen(&busy_model()).expect("some nodes responded")
     }
 
     #[test]
     fn default_terminal_shows_all_sections() {
-        let text = text(&screen(), 80, 24);
+        let text = render_text(&screen(), 80, 24);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 24);
         assert!(lines[0].starts_with("degraded: 2 shards, 6 nodes, 3,000 keys"), "{text}");
@@ -289,7 +292,7 @@ mod tests {
     #[test]
     fn any_terminal_size_renders() {
         for (width, height) in [(1, 1), (20, 5), (80, 10), (200, 60)] {
-            assert_eq!(text(&screen(), width, height).lines().count(), usize::from(height));
+            assert_eq!(render_text(&screen(), width, height).lines().count(), usize::from(height));
         }
     }
 
@@ -298,9 +301,9 @@ mod tests {
         let mut screen = screen();
         screen.order = SortOrder::Operations;
         screen.rows.reverse();
-        assert!(text(&screen, 80, 24).contains("\n127.0.0.1:7000"));
-        screen.scrolled = 99;
-        let scrolled = text(&screen, 80, 14);
+        assert!(render_text(&screen, 80, 24).contains("\n127.0.0.1:7000"));
+        screen.scroll_offset = 99;
+        let scrolled = render_text(&screen, 80, 14);
         assert!(
             scrolled.contains("127.0.0.1:7005") && !scrolled.contains("127.0.0.1:7000"),
             "{scrolled}"

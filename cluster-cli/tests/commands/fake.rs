@@ -36,7 +36,7 @@ struct State {
     behaviors: BTreeMap<NodeId, PlanBehavior>,
     ports: BTreeMap<NodeId, u16>,
     /// The newest first.
-    moves: Vec<FakeJob>,
+    jobs: Vec<FakeJob>,
     drained: Option<NodeId>,
     killed: Vec<NodeId>,
 }
@@ -55,12 +55,12 @@ impl FakeNodes {
         let (mut tasks, mut ports) = (Vec::new(), Vec::new());
         for (index, behavior) in behaviors.iter().enumerate() {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-            let port = listener.local_addr().expect("it is bound").port();
+            let port = listener.local_addr().expect("the listener is bound").port();
             let id = NodeId::new([index as u8 + 1; 20]);
-            let mut known = state.lock().expect("no test panics while it holds the state");
-            known.behaviors.insert(id, *behavior);
-            known.ports.insert(id, port);
-            drop(known);
+            let mut shared = state.lock().expect("the state lock is not poisoned");
+            shared.behaviors.insert(id, *behavior);
+            shared.ports.insert(id, port);
+            drop(shared);
             tasks.push(tokio::spawn(serve(listener, id, state.clone())));
             ports.push(port);
         }
@@ -73,11 +73,11 @@ impl FakeNodes {
 
     /// Runs `create --yes` with all nodes.
     pub async fn create(&self, options: &[&str]) -> Output {
-        self.create_of(self.ports.len(), options).await
+        self.create_with_first(self.ports.len(), options).await
     }
 
     /// Runs `create --yes` with the first `count` nodes.
-    pub async fn create_of(&self, count: usize, options: &[&str]) -> Output {
+    pub async fn create_with_first(&self, count: usize, options: &[&str]) -> Output {
         let addresses: Vec<String> = (0..count).map(|index| self.address(index)).collect();
         let nodes = addresses.iter().map(String::as_str);
         let command: Vec<&str> = ["create", "--yes"].into_iter().chain(nodes).collect();
@@ -86,16 +86,16 @@ impl FakeNodes {
 
     /// How many nodes were given a plan.
     pub fn formed_count(&self) -> usize {
-        self.state.lock().expect("no test panics while it holds the state").plans.len()
+        self.state.lock().expect("the state lock is not poisoned").plans.len()
     }
 
     /// Stops answering on one node; connections to it are refused from now on.
     pub async fn kill(&mut self, index: usize) {
         let id = NodeId::new([index as u8 + 1; 20]);
-        self.state.lock().expect("no test panics while it holds the state").killed.push(id);
+        self.state.lock().expect("the state lock is not poisoned").killed.push(id);
         self.tasks[index].abort();
-        let ended = (&mut self.tasks[index]).await;
-        assert!(ended.is_err_and(|error| error.is_cancelled()), "the node served until now");
+        let result = (&mut self.tasks[index]).await;
+        assert!(result.is_err_and(|error| error.is_cancelled()), "the node served until now");
     }
 }
 
@@ -108,7 +108,7 @@ pub async fn cluster_cli(arguments: &[&str]) -> Output {
         .stdin(Stdio::null())
         .output()
         .await
-        .expect("cargo built the tool")
+        .expect("failed to run cluster-cli")
 }
 
 /// Returns standard output followed by standard error.
@@ -129,8 +129,7 @@ async fn handle_connection(stream: TcpStream, id: NodeId, state: Arc<Mutex<State
     let mut stream = BufReader::new(stream);
     while let Some(command) = read_command(&mut stream).await {
         let args: Vec<&str> = command.iter().map(String::as_str).collect();
-        let reply =
-            state.lock().expect("no test panics while it holds the state").answer(id, &args);
+        let reply = state.lock().expect("the state lock is not poisoned").handle_command(id, &args);
         let Some(reply) = reply else { return };
         if stream.get_mut().write_all(reply.as_bytes()).await.is_err() {
             return;
@@ -141,10 +140,10 @@ async fn handle_connection(stream: TcpStream, id: NodeId, state: Arc<Mutex<State
 async fn read_command(stream: &mut BufReader<TcpStream>) -> Option<Vec<String>> {
     let mut command = Vec::new();
     for _ in 0..read_number(stream, '*').await? {
-        let mut word = vec![0; read_number(stream, '$').await? + 2];
-        stream.read_exact(&mut word).await.ok()?;
-        word.truncate(word.len() - 2);
-        command.push(String::from_utf8(word).expect("the tool writes text"));
+        let mut arg = vec![0; read_number(stream, '$').await? + 2];
+        stream.read_exact(&mut arg).await.ok()?;
+        arg.truncate(arg.len() - 2);
+        command.push(String::from_utf8(arg).expect("the argument is valid UTF-8"));
     }
     Some(command)
 }
@@ -157,7 +156,7 @@ async fn read_number(stream: &mut BufReader<TcpStream>, kind: char) -> Option<us
 
 impl State {
     /// Returns the reply to one command, or `None` to close the connection.
-    fn answer(&mut self, id: NodeId, command: &[&str]) -> Option<String> {
+    fn handle_command(&mut self, id: NodeId, command: &[&str]) -> Option<String> {
         Some(match command {
             ["PING"] => "+PONG\r\n".into(),
             ["CLUSTER", "MYID"] => bulk(&id.to_string()),
@@ -170,25 +169,25 @@ impl State {
                 event(2000 + u64::from(id.as_bytes()[0]), true, "node-lost", 9)
             ),
             ["CLUSTER", "FAILOVER"] => {
-                let shard = self.plans[&id].node(id).expect("it is in its plan").shard;
+                let shard = self.plans[&id].node(id).expect("the node is in its own plan").shard;
                 self.leaders.insert(shard.to_string(), id);
                 "+OK\r\n".into()
             }
-            ["CLUSTER", "PLANKEY"] => bulk(&plan_key(id).public()),
+            ["CLUSTER", "PLANKEY"] => bulk(&plan_key(id).public_key()),
             ["CLUSTER", "FORM", sealed] => return self.form(id, sealed),
             ["CLUSTER", "MIGRATESLOTS", args @ ..] => self.migrate(id, args),
-            ["CLUSTER", "MIGRATION", "STATUS", "ALL"] => self.moves(),
+            ["CLUSTER", "MIGRATION", "STATUS", "ALL"] => self.advance_jobs(),
             ["CLUSTER", "MIGRATION", verb, "ID", name] => {
-                let found = self.moves.iter_mut().find(|one| one.id == *name);
+                let found = self.jobs.iter_mut().find(|job| job.id == *name);
                 found.expect("cluster-cli names only existing jobs").apply(verb);
                 "+OK\r\n".into()
             }
-            ["CLUSTER", "INVITE", node, _, port, bus_port, home @ ..] => {
-                self.invite(id, node, port, bus_port, home)
+            ["CLUSTER", "INVITE", node, _, port, bus_port, target @ ..] => {
+                self.invite(id, node, port, bus_port, target)
             }
             ["CLUSTER", "FORGET", node] => {
                 let node: NodeId = node.parse().expect("an id");
-                self.change(|plan| {
+                self.update_plans(|plan| {
                     plan.nodes.retain(|other| other.id != node);
                     plan.shards.iter_mut().for_each(|shard| shard.members.retain(|it| *it != node));
                     plan.shards.retain(|shard| !shard.members.is_empty());
@@ -197,10 +196,13 @@ impl State {
             }
             ["CLUSTER", "DRAIN"] => {
                 let plan = &self.plans[&id];
-                let home = plan.shards.iter().find(|shard| shard.members.contains(&id));
-                let home = home.expect("it is in its plan");
-                let successor = home.members.iter().find(|member| **member != id);
-                self.leaders.insert(home.id.to_string(), *successor.expect("there is another"));
+                let own_shard = plan.shards.iter().find(|shard| shard.members.contains(&id));
+                let own_shard = own_shard.expect("the node is in its own plan");
+                let successor = own_shard.members.iter().find(|member| **member != id);
+                self.leaders.insert(
+                    own_shard.id.to_string(),
+                    *successor.expect("the shard has another member"),
+                );
                 self.drained = Some(id);
                 "+OK\r\n".into()
             }
@@ -217,28 +219,32 @@ impl State {
         })
     }
 
-    /// Every leader with a quorum replicates to all running members. The last running node that is not
-    /// drained leads the topology group.
+    /// Every leader with a quorum replicates to all running members. The last running node that is
+    /// not drained leads the topology group.
     fn health(&self, id: NodeId) -> String {
         let group = |leader: NodeId, members: &[NodeId]| {
-            let running: Vec<_> = members.iter().filter(|it| !self.killed.contains(it)).collect();
+            let running: Vec<_> =
+                members.iter().filter(|member| !self.killed.contains(member)).collect();
             let commits = leader == id && running.len() * 2 > members.len();
             json!({ "leader": leader, "voters": members, "probe": commits.then_some(running) })
         };
         let Some(plan) = self.plans.get(&id) else {
             return json!({ "shard": group(id, &[id]), "topology": group(id, &[id]) }).to_string();
         };
-        let home = plan.shards.iter().find(|shard| shard.members.contains(&id));
-        let shard = home.map(|home| group(self.leaders[&home.id.to_string()], &home.members));
+        let own_shard = plan.shards.iter().find(|shard| shard.members.contains(&id));
+        let shard = own_shard
+            .map(|own_shard| group(self.leaders[&own_shard.id.to_string()], &own_shard.members));
         let all: Vec<NodeId> = plan.nodes.iter().map(|node| node.id).collect();
-        let eligible = |it: &&NodeId| !self.killed.contains(it) && self.drained != Some(**it);
+        let eligible =
+            |member: &&NodeId| !self.killed.contains(member) && self.drained != Some(**member);
         let topology = group(*all.iter().rfind(eligible).expect("a node is running"), &all);
         json!({ "shard": shard.unwrap_or(json!({})), "topology": topology }).to_string()
     }
 
     fn form(&mut self, id: NodeId, sealed: &str) -> Option<String> {
         assert!(!sealed.contains("secret"), "the plan must not be sent in plaintext");
-        let plan = plan_key(id).read(sealed.as_bytes()).expect("the tool sends a valid plan");
+        let plan =
+            plan_key(id).decode_plan(sealed.as_bytes()).expect("the tool sends a valid plan");
         assert!(plan.secret.is_some(), "a cluster made by the tool has a secret");
         let behavior = self.behaviors[&id];
         if behavior == PlanBehavior::Reject {
@@ -248,33 +254,33 @@ impl State {
             self.leaders.entry(shard.id.to_string()).or_insert(shard.members[0]);
         }
         if let Some(earlier) = self.plans.insert(id, plan.clone()) {
-            assert_eq!(earlier.cluster_id, plan.cluster_id, "one node, one cluster");
+            assert_eq!(earlier.cluster_id, plan.cluster_id, "a node must not join two clusters");
         }
         self.behaviors.insert(id, PlanBehavior::Accept);
         (behavior == PlanBehavior::Accept).then(|| "+OK\r\n".into())
     }
 
     /// Applies a change to every node's plan.
-    fn change(&mut self, change: impl Fn(&mut Plan)) {
+    fn update_plans(&mut self, change: impl Fn(&mut Plan)) {
         self.plans.values_mut().for_each(change);
     }
 
     fn migrate(&mut self, id: NodeId, args: &[&str]) -> String {
-        let begun = FakeJob::read(args, &self.plans[&id], self.moves.len());
-        self.moves.splice(..0, begun);
+        let started = FakeJob::parse(args, &self.plans[&id], self.jobs.len());
+        self.jobs.splice(..0, started);
         "+OK\r\n".into()
     }
 
     /// Advances every job by one step and returns the status reply.
-    fn moves(&mut self) -> String {
-        for index in 0..self.moves.len() {
-            if self.moves[index].advance() {
-                let one = self.moves[index].clone();
-                self.change(|plan| transfer_slots(plan, &one));
+    fn advance_jobs(&mut self) -> String {
+        for index in 0..self.jobs.len() {
+            if self.jobs[index].advance() {
+                let job = self.jobs[index].clone();
+                self.update_plans(|plan| transfer_slots(plan, &job));
             }
         }
-        let moves: String = self.moves.iter().map(|one| map(&one.fields())).collect();
-        format!("*{}\r\n{moves}", self.moves.len())
+        let moves: String = self.jobs.iter().map(|job| map(&job.fields())).collect();
+        format!("*{}\r\n{moves}", self.jobs.len())
     }
 
     fn invite(
@@ -283,21 +289,21 @@ impl State {
         node: &str,
         port: &str,
         bus_port: &str,
-        home: &[&str],
+        target: &[&str],
     ) -> String {
-        let (shard, key) = match home {
+        let (shard, key) = match target {
             ["SHARD", shard, "KEY", key] => ((*shard).to_owned(), key),
             ["NEWSHARD", "KEY", key] => ("ee".repeat(20), key),
-            _ => panic!("unexpected arguments {home:?}"),
+            _ => panic!("unexpected arguments {target:?}"),
         };
         let number = |text: &str| text.parse::<u16>().expect("a port");
         let invitee = json!({
             "id": node, "host": "127.0.0.1", "port": number(port), "bus_port": number(bus_port),
             "shard": shard,
         });
-        self.change(|plan| {
+        self.update_plans(|plan| {
             let invitee: quoris_topology::Node =
-                serde_json::from_value(invitee.clone()).expect("it is a node");
+                serde_json::from_value(invitee.clone()).expect("the node JSON is valid");
             if plan.node(invitee.id).is_some() {
                 return;
             }
@@ -305,12 +311,12 @@ impl State {
                 Some(shard) => shard.members.push(invitee.id),
                 None => plan.shards.push(
                     serde_json::from_value(json!({ "id": shard, "slots": [], "members": [node] }))
-                        .expect("it is a shard"),
+                        .expect("the shard JSON is valid"),
                 ),
             }
             plan.nodes.push(invitee);
         });
-        bulk(&self.plans[&id].sealed(key, [7; 32]).expect("the tool passes the key on"))
+        bulk(&self.plans[&id].seal_for(key, [7; 32]).expect("the plan key is valid"))
     }
 
     fn shards(&self, id: NodeId) -> String {
@@ -355,8 +361,8 @@ fn map(fields: &[(&str, String)]) -> String {
 fn shard(id: &str, slots: &[SlotRange], members: &[(NodeId, u16, bool)]) -> String {
     let bounds = slots.iter().flat_map(|range| [range.start().number(), range.end().number()]);
     let bounds = bounds.map(|bound| format!(":{bound}\r\n")).collect::<Vec<_>>().concat();
-    let node = |(id, port, leads): &(NodeId, u16, bool)| {
-        let role = if *leads { "master" } else { "replica" };
+    let node = |(id, port, is_leader): &(NodeId, u16, bool)| {
+        let role = if *is_leader { "master" } else { "replica" };
         let fields = [("id", id.to_string()), ("ip", "127.0.0.1".into()), ("role", role.into())];
         let fields: String = fields.iter().map(|(name, value)| bulk(name) + &bulk(value)).collect();
         format!("*8\r\n{fields}{}:{port}\r\n", bulk("port"))

@@ -18,15 +18,15 @@ const KEYS: u64 = 100;
 impl FakeJob {
     /// Parses `SLOTSRANGE first last … NODE id …` into one job per target, with IDs starting at
     /// `number`.
-    pub fn read(words: &[&str], plan: &Plan, number: usize) -> Vec<Self> {
+    pub fn parse(args: &[&str], plan: &Plan, number: usize) -> Vec<Self> {
         let mut jobs = Vec::new();
-        for block in words.split(|word| *word == "SLOTSRANGE").skip(1) {
+        for block in args.split(|arg| *arg == "SLOTSRANGE").skip(1) {
             let [bounds @ .., "NODE", node] = block else {
-                panic!("unexpected arguments {words:?}")
+                panic!("unexpected arguments {args:?}")
             };
             let node = plan.node(node.parse().expect("an id")).expect("a node of the cluster");
-            let slot = |word: &str| word.parse::<u16>().expect("a slot");
-            let (bounds, []) = bounds.as_chunks::<2>() else { panic!("half a range in {words:?}") };
+            let slot = |arg: &str| arg.parse::<u16>().expect("a slot");
+            let (bounds, []) = bounds.as_chunks::<2>() else { panic!("half a range in {args:?}") };
             let slots: Vec<SlotRange> = bounds
                 .iter()
                 .map(|[first, last]| SlotRange::new(slot(first), slot(last)).expect("a range"))
@@ -90,12 +90,12 @@ impl FakeJob {
 /// Transfers the job's slots to its target in the plan.
 pub fn transfer_slots(plan: &mut Plan, job: &FakeJob) {
     for shard in &mut plan.shards {
-        let moves = |slot: Slot| job.slots.iter().any(|range| range.contains(slot));
+        let is_migrated = |slot: Slot| job.slots.iter().any(|range| range.contains(slot));
         let mut slots: Vec<u16> = shard
             .slots
             .iter()
             .flat_map(|range| range.slots())
-            .filter(|slot| !moves(*slot))
+            .filter(|slot| !is_migrated(*slot))
             .map(Slot::number)
             .collect();
         if shard.id == job.to {
@@ -103,7 +103,9 @@ pub fn transfer_slots(plan: &mut Plan, job: &FakeJob) {
             slots.sort_unstable();
         }
         let runs = slots.chunk_by(|one, next| one + 1 == *next);
-        let range = |run: &[u16]| SlotRange::new(run[0], run[run.len() - 1]).expect("they ascend");
+        let range = |run: &[u16]| {
+            SlotRange::new(run[0], run[run.len() - 1]).expect("the slots are ascending")
+        };
         shard.slots = runs.map(range).collect();
     }
 }

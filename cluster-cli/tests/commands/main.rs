@@ -61,9 +61,9 @@ async fn node_that_rejects_plan_is_reported() {
         printed.contains(&nodes.address(1)) && printed.contains("I would rather not"),
         "{printed}"
     );
-    let again = nodes.create(&[]).await;
-    assert_eq!(again.status.code(), Some(4), "{}", text(&again));
-    assert!(text(&again).contains("but some of them have not received it"), "{}", text(&again));
+    let rerun = nodes.create(&[]).await;
+    assert_eq!(rerun.status.code(), Some(4), "{}", text(&rerun));
+    assert!(text(&rerun).contains("but some of them have not received it"), "{}", text(&rerun));
 }
 
 #[tokio::test]
@@ -71,9 +71,9 @@ async fn create_needs_confirmation_and_dry_run_changes_nothing() {
     let nodes = FakeNodes::start(&[PlanBehavior::Accept; 3]).await;
     let addresses = [nodes.address(0), nodes.address(1), nodes.address(2)];
     let [a, b, c] = addresses.each_ref().map(String::as_str);
-    let unasked = cluster_cli(&["create", a, b, c]).await;
-    assert_eq!(unasked.status.code(), Some(4), "{}", text(&unasked));
-    assert!(text(&unasked).contains("add --yes"), "{}", text(&unasked));
+    let unconfirmed = cluster_cli(&["create", a, b, c]).await;
+    assert_eq!(unconfirmed.status.code(), Some(4), "{}", text(&unconfirmed));
+    assert!(text(&unconfirmed).contains("add --yes"), "{}", text(&unconfirmed));
     let dry = cluster_cli(&["create", a, b, c, "--dry-run", "--json"]).await;
     assert_eq!(dry.status.code(), Some(0), "{}", text(&dry));
     assert!(json(&dry)["secret"].is_null(), "the secret must not be printed: {}", text(&dry));
@@ -93,19 +93,19 @@ async fn check_distinguishes_degraded_from_broken() {
     nodes.kill(1).await;
     let broken = check(&nodes.address(0)).await;
     assert_eq!(broken.status.code(), Some(1), "{}", text(&broken));
-    let gone = check(&nodes.address(1)).await;
-    assert_eq!(gone.status.code(), Some(3), "{}", text(&gone));
+    let unreachable = check(&nodes.address(1)).await;
+    assert_eq!(unreachable.status.code(), Some(3), "{}", text(&unreachable));
 }
 
 #[tokio::test]
 async fn failover_promotes_follower_and_rejects_leader() {
     let nodes = FakeNodes::start(&[PlanBehavior::Accept; 3]).await;
     nodes.create(&[]).await;
-    let moved = cluster_cli(&["failover", "--yes", "--json", &nodes.address(1)]).await;
-    assert_eq!(moved.status.code(), Some(0), "{}", text(&moved));
-    assert_eq!(json(&moved)["was"], nodes.address(0));
-    let again = cluster_cli(&["failover", "--yes", &nodes.address(1)]).await;
-    assert_eq!(again.status.code(), Some(4), "{}", text(&again));
+    let failover = cluster_cli(&["failover", "--yes", "--json", &nodes.address(1)]).await;
+    assert_eq!(failover.status.code(), Some(0), "{}", text(&failover));
+    assert_eq!(json(&failover)["was"], nodes.address(0));
+    let rerun = cluster_cli(&["failover", "--yes", &nodes.address(1)]).await;
+    assert_eq!(rerun.status.code(), Some(4), "{}", text(&rerun));
 }
 
 #[tokio::test]
@@ -138,7 +138,7 @@ async fn closed_stdout_is_not_an_error() {
     let script = "\"$0\" completions bash | head -n 1; exit \"${PIPESTATUS[0]}\"";
     let tool = env!("CARGO_BIN_EXE_cluster-cli");
     let mut command = tokio::process::Command::new("bash");
-    let output = command.args(["-c", script, tool]).output().await.expect("there is bash");
+    let output = command.args(["-c", script, tool]).output().await.expect("failed to run bash");
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_eq!(text(&output).lines().count(), 1, "{}", text(&output));
 }

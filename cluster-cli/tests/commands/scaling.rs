@@ -26,7 +26,7 @@ fn slot_counts(shards: &[Value]) -> Vec<u64> {
 /// Starts a cluster of two single-node shards, plus `others` standalone nodes.
 async fn two_shards_and(others: usize) -> FakeNodes {
     let nodes = FakeNodes::start(&vec![PlanBehavior::Accept; 2 + others]).await;
-    let output = nodes.create_of(2, &["--replicas", "0"]).await;
+    let output = nodes.create_with_first(2, &["--replicas", "0"]).await;
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     nodes
 }
@@ -59,8 +59,8 @@ async fn dry_run_prints_plan_without_migrating() {
     let plan: Value = serde_json::from_str(&output).expect("JSON");
     assert_eq!(plan["moves"][0]["slot_count"], 4096);
     assert_eq!(slot_counts(&shards(&nodes).await), [8192, 8192]);
-    let unasked = ["rebalance", "--weight", "A=3", "--node", &nodes.address(0)];
-    let output = cluster_cli(&unasked).await;
+    let unconfirmed = ["rebalance", "--weight", "A=3", "--node", &nodes.address(0)];
+    let output = cluster_cli(&unconfirmed).await;
     assert_eq!(output.status.code(), Some(4), "{}", text(&output));
 }
 
@@ -154,7 +154,7 @@ async fn top_once_prints_a_snapshot() {
 #[tokio::test]
 async fn man_writes_a_page_per_command() {
     let dir = tempfile::tempdir().expect("a directory");
-    let path = dir.path().to_str().expect("its name is text");
+    let path = dir.path().to_str().expect("the path is valid UTF-8");
     let output = cluster_cli(&["man", path]).await;
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     let page = std::fs::read_to_string(dir.path().join("cluster-cli-rebalance.1")).expect("a page");

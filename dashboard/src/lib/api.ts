@@ -112,7 +112,7 @@ export const directives = () => post<Directives>('directives')
 
 /** Runs commands on the nodes with the given IDs. `['*']` selects all nodes, `[]` the node that served this page. */
 export const run = (commands: string[][], nodes: string[] = [], timeoutMs?: number) =>
-  post<NodeResult[]>('run', { commands, nodes, patience_ms: timeoutMs })
+  post<NodeResult[]>('run', { commands, nodes, timeout_ms: timeoutMs })
 
 /** Runs one command on one node and returns its reply. Throws `ApiError` on an error reply or if the node is unreachable. */
 export async function runOne(command: string[], node?: string, timeoutMs?: number): Promise<Reply> {

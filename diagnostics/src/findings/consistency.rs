@@ -12,8 +12,8 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
 }
 
 fn check_topology(status: &ClusterStatus) -> Vec<Finding> {
-    let disagreeing = status.nodes.iter().filter(|answer| {
-        answer.report.as_ref().is_ok_and(|report| !report.view.agrees_with(&status.view))
+    let disagreeing = status.nodes.iter().filter(|node_status| {
+        node_status.report.as_ref().is_ok_and(|report| !report.view.agrees_with(&status.view))
     });
     let finding = |address| {
         Finding::degraded(
@@ -23,20 +23,22 @@ fn check_topology(status: &ClusterStatus) -> Vec<Finding> {
              nodes.",
         )
     };
-    disagreeing.map(|answer| finding(&answer.member.address)).collect()
+    disagreeing.map(|node_status| finding(&node_status.member.address)).collect()
 }
 
 /// Reports the divergences that the replicas have found by comparing their digests.
 fn check_divergence(status: &ClusterStatus) -> Vec<Finding> {
-    let named = |field: &str| -> BTreeSet<&str> {
+    let ids_in = |field: &str| -> BTreeSet<&str> {
         let lists = status.reports().filter_map(|report| report.cluster_info.get(field));
         lists.flat_map(|list| list.split(',')).filter(|id| !id.is_empty()).collect()
     };
     let address = |id: &str| {
-        status.node(id).map_or_else(|| id.to_owned(), |answer| answer.member.address.to_string())
+        status
+            .node(id)
+            .map_or_else(|| id.to_owned(), |node_status| node_status.member.address.to_string())
     };
-    let diverged = named("cluster_nodes_wrong");
-    let differs = |id: &&str| {
+    let diverged = ids_in("cluster_nodes_wrong");
+    let diverged_finding = |id: &&str| {
         Finding::degraded(
             format!("{} has diverged from the other replicas of its shard", address(id)),
             "The node has stopped serving and is rebuilding from the other replicas; the data \
@@ -44,9 +46,9 @@ fn check_divergence(status: &ClusterStatus) -> Vec<Finding> {
              memory.",
         )
     };
-    let mut findings: Vec<_> = diverged.iter().map(differs).collect();
+    let mut findings: Vec<_> = diverged.iter().map(diverged_finding).collect();
     let undecided: Vec<_> =
-        named("cluster_nodes_at_odds").difference(&diverged).map(|id| address(id)).collect();
+        ids_in("cluster_nodes_at_odds").difference(&diverged).map(|id| address(id)).collect();
     if !undecided.is_empty() {
         findings.push(Finding::degraded(
             format!("replicas {} have diverged", undecided.join(" and ")),
@@ -67,32 +69,32 @@ mod tests {
         let mut status = status_from_view(healthy_view());
         let ids: Vec<String> =
             status.view.members().take(2).map(|member| member.id.clone()).collect();
-        for answer in &mut status.nodes[..3] {
-            let info = &mut answer.report.as_mut().expect("it answered").cluster_info;
+        for node_status in &mut status.nodes[..3] {
+            let info = &mut node_status.report.as_mut().expect("the node responded").cluster_info;
             info.insert("cluster_nodes_wrong".into(), ids[1].clone());
             info.insert("cluster_nodes_at_odds".into(), String::new());
         }
-        let found = texts(&check(&status));
-        let one = "degraded: 127.0.0.1:7001 has diverged from the other replicas of its shard";
-        assert_eq!(found, [one]);
-        for answer in &mut status.nodes[..3] {
-            let info = &mut answer.report.as_mut().expect("it answered").cluster_info;
+        let actual = texts(&check(&status));
+        let expected = "degraded: 127.0.0.1:7001 has diverged from the other replicas of its shard";
+        assert_eq!(actual, [expected]);
+        for node_status in &mut status.nodes[..3] {
+            let info = &mut node_status.report.as_mut().expect("the node responded").cluster_info;
             info.insert("cluster_nodes_wrong".into(), String::new());
             info.insert("cluster_nodes_at_odds".into(), ids.join(","));
         }
-        let found = texts(&check(&status));
-        assert_eq!(found, ["degraded: replicas 127.0.0.1:7000 and 127.0.0.1:7001 have diverged"]);
+        let actual = texts(&check(&status));
+        assert_eq!(actual, ["degraded: replicas 127.0.0.1:7000 and 127.0.0.1:7001 have diverged"]);
     }
 
     #[test]
     fn node_with_different_topology_is_reported() {
         let mut status = status_from_view(healthy_view());
-        let stale = status.nodes[4].report.as_mut().expect("it answered");
+        let stale = status.nodes[4].report.as_mut().expect("the node responded");
         stale.view.shards[0].members.swap(0, 1);
         assert_eq!(check(&status), [], "member order is irrelevant");
-        let stale = status.nodes[4].report.as_mut().expect("it answered");
+        let stale = status.nodes[4].report.as_mut().expect("the node responded");
         stale.view.shards[0].slots = vec![(0, 8190)];
-        let found = texts(&check(&status));
-        assert!(found[0].starts_with("degraded: 127.0.0.1:7004 disagrees with"), "{found:?}");
+        let actual = texts(&check(&status));
+        assert!(actual[0].starts_with("degraded: 127.0.0.1:7004 disagrees with"), "{actual:?}");
     }
 }

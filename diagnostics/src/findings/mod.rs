@@ -94,8 +94,8 @@ pub fn diagnose(status: &ClusterStatus) -> Vec<Finding> {
     findings
 }
 
-/// Whether every Raft group can commit. Otherwise commands that move nodes or slots would fail, and must
-/// not be recommended.
+/// Whether every Raft group can commit. Otherwise commands that move nodes or slots would fail, and
+/// must not be recommended.
 pub fn accepts_changes(status: &ClusterStatus) -> bool {
     let shards = status.view.shards.iter().map(|shard| Group::shard(status, shard));
     shards.chain([Group::topology(status)]).all(|group| group.committer().is_some())

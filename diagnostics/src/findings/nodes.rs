@@ -20,15 +20,15 @@ const CLOCK_DEGRADED_US: i64 = 60_000_000;
 const LAG_ENTRIES_MAX: u64 = 10_000;
 
 /// The fraction of `maxmemory`, or else of system memory, above which a node is reported.
-const MEMORY_FULL: f64 = 0.9;
+const MEMORY_FULL_RATIO: f64 = 0.9;
 
-const DISK_FULL: f64 = 0.9;
+const DISK_FULL_RATIO: f64 = 0.9;
 
 /// Checks every node that responded.
 pub fn check(status: &ClusterStatus) -> Vec<Finding> {
-    let answered = status.view.members().filter_map(|it| Some((it, status.report(&it.id)?)));
+    let reports = status.view.members().filter_map(|it| Some((it, status.report(&it.id)?)));
     let mut findings = Vec::new();
-    for (member, report) in answered {
+    for (member, report) in reports {
         findings.extend(check_last_snapshot(member, report));
         findings.extend(check_memory(member, report));
         findings.extend(check_lag(member, status));
@@ -43,8 +43,9 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
 
 fn check_last_snapshot(member: &Member, report: &NodeReport) -> Option<Finding> {
     let address = &member.address;
-    let has_value =
-        |field: &str, word: &str| report.server_info.get(field).is_some_and(|it| it == word);
+    let has_value = |field: &str, expected: &str| {
+        report.server_info.get(field).is_some_and(|value| value == expected)
+    };
     if has_value("rdb_last_bgsave_status", "err") {
         return Some(Finding::degraded(
             format!("{address} could not write its last snapshot"),
@@ -67,7 +68,7 @@ fn check_disk_space(status: &ClusterStatus) -> Vec<Finding> {
         disk.0 = free.min(disk.0);
         disk.1.push(member);
     }
-    let is_full = |total: u64, free: u64| free as f64 <= total as f64 * (1.0 - DISK_FULL);
+    let is_full = |total: u64, free: u64| free as f64 <= total as f64 * (1.0 - DISK_FULL_RATIO);
     let full = disks.into_iter().filter(|((_, total), (free, _))| is_full(*total, *free));
     full.map(|((host, total), (free, members))| {
         let owner = match members[..] {
@@ -91,7 +92,7 @@ fn check_memory(member: &Member, report: &NodeReport) -> Option<Finding> {
     let limit = info_number(&report.server_info, "maxmemory").filter(|limit: &u64| *limit > 0);
     let system: Option<u64> = info_number(&report.server_info, "total_system_memory");
     let limit = limit.or(system).filter(|limit| *limit > 0)?;
-    let is_full = report.memory_bytes as f64 > limit as f64 * MEMORY_FULL;
+    let is_full = report.memory_bytes as f64 > limit as f64 * MEMORY_FULL_RATIO;
     is_full.then(|| {
         Finding::advice(
             format!(
@@ -126,18 +127,19 @@ fn check_drain(member: &Member, report: &NodeReport) -> Option<Finding> {
     })
 }
 
-fn clock_severity(off_us: i64) -> Severity {
-    if off_us.abs() > CLOCK_DEGRADED_US { Severity::Degraded } else { Severity::Advice }
+fn clock_severity(offset_us: i64) -> Severity {
+    if offset_us.abs() > CLOCK_DEGRADED_US { Severity::Degraded } else { Severity::Advice }
 }
 
 /// Returns a finding for a shard whose time is so far ahead that it would expire keys on arrival.
 pub fn shard_time_ahead(status: &ClusterStatus) -> Option<Finding> {
     let check = |member: &Member| check_shard_time(member, status.report(&member.id)?);
-    status.view.members().filter_map(check).find(|found| found.severity == Severity::Degraded)
+    status.view.members().filter_map(check).find(|finding| finding.severity == Severity::Degraded)
 }
 
 fn check_shard_time(member: &Member, report: &NodeReport) -> Option<Finding> {
-    // Only a leader reports skew. On a follower, a slow clock would look like shard time being ahead.
+    // Only a leader reports skew. On a follower, a slow clock would look like shard time being
+    // ahead.
     info_number::<i64>(&report.server_info, "quoris_clock_skew_ms")?;
     let ahead_us =
         info_number::<i64>(&report.server_info, "quoris_time_ahead_ms")?.saturating_mul(1000);
@@ -155,30 +157,30 @@ fn check_shard_time(member: &Member, report: &NodeReport) -> Option<Finding> {
 }
 
 fn check_clocks(status: &ClusterStatus) -> Vec<Finding> {
-    let Some(moment) = status.reports().map(|report| report.requested_at).min() else {
+    let Some(instant) = status.reports().map(|report| report.requested_at).min() else {
         return Vec::new();
     };
     let mut times: Vec<i64> =
-        status.reports().filter_map(|report| report.time_at(moment)).collect();
+        status.reports().filter_map(|report| report.time_at(instant)).collect();
     times.sort_unstable();
     let Some(median) = times.get(times.len() / 2) else { return Vec::new() };
-    let judge = |member: &Member| {
-        let off = status.report(&member.id)?.time_at(moment)? - median;
-        (off.abs() > CLOCK_SKEW_MAX_US).then(|| {
-            let direction = if off > 0 { "ahead of" } else { "behind" };
+    let check_member = |member: &Member| {
+        let offset_us = status.report(&member.id)?.time_at(instant)? - median;
+        (offset_us.abs() > CLOCK_SKEW_MAX_US).then(|| {
+            let direction = if offset_us > 0 { "ahead of" } else { "behind" };
             Finding::new(
-                clock_severity(off),
+                clock_severity(offset_us),
                 format!(
                     "the clock of {} is {:.1} s {direction} the other nodes",
                     member.address,
-                    off.abs() as f64 / 1e6
+                    offset_us.abs() as f64 / 1e6
                 ),
                 "Keys expire by the shard leader's clock, so a skewed clock makes them expire \
                  early or late. Synchronize the machine with NTP.",
             )
         })
     };
-    status.view.members().filter_map(judge).collect()
+    status.view.members().filter_map(check_member).collect()
 }
 
 fn check_releases(status: &ClusterStatus) -> Option<Finding> {
@@ -204,9 +206,9 @@ mod tests {
     use super::{super::texts, *};
     use crate::status::fixture::{healthy_view, status_from_view};
 
-    fn with(fields: &[(&str, &str)]) -> Vec<String> {
+    fn findings_with_info(fields: &[(&str, &str)]) -> Vec<String> {
         let mut status = status_from_view(healthy_view());
-        let report = status.nodes[1].report.as_mut().expect("it answered");
+        let report = status.nodes[1].report.as_mut().expect("the node responded");
         report
             .server_info
             .extend(fields.iter().map(|(name, value)| ((*name).into(), (*value).into())));
@@ -234,16 +236,16 @@ mod tests {
             ),
         ];
         for (fields, expected) in cases {
-            assert_eq!(with(fields), [expected]);
+            assert_eq!(findings_with_info(fields), [expected]);
         }
-        assert!(with(&[("maxmemory", "0")]).is_empty());
+        assert!(findings_with_info(&[("maxmemory", "0")]).is_empty());
     }
 
     #[test]
     fn shared_disk_is_reported_once() {
         let mut status = status_from_view(healthy_view());
-        for (index, answer) in status.nodes.iter_mut().enumerate().take(4) {
-            let report = answer.report.as_mut().expect("it answered");
+        for (index, node_status) in status.nodes.iter_mut().enumerate().take(4) {
+            let report = node_status.report.as_mut().expect("the node responded");
             report.server_info.insert("quoris_disk_total_bytes".into(), "1024".into());
             report.server_info.insert("quoris_disk_free_bytes".into(), (100 - index).to_string());
         }
@@ -254,30 +256,30 @@ mod tests {
     #[test]
     fn clock_skew_is_measured_against_median() {
         let mut status = status_from_view(healthy_view());
-        let moment = status.nodes[0].report.as_ref().expect("it answered").requested_at;
-        for (index, answer) in status.nodes.iter_mut().enumerate() {
-            let report = answer.report.as_mut().expect("it answered");
+        let instant = status.nodes[0].report.as_ref().expect("the node responded").requested_at;
+        for (index, node_status) in status.nodes.iter_mut().enumerate() {
+            let report = node_status.report.as_mut().expect("the node responded");
             // Querying the nodes at different times must not count as skew.
-            report.requested_at = moment + Duration::from_secs(index as u64);
-            let off = if index == 4 { -2_500_000 } else { 0 };
-            let time = 1_000_000_000 + 1_000_000 * index as i64 + off;
+            report.requested_at = instant + Duration::from_secs(index as u64);
+            let offset_us = if index == 4 { -2_500_000 } else { 0 };
+            let time = 1_000_000_000 + 1_000_000 * index as i64 + offset_us;
             report.server_info.insert("server_time_usec".into(), time.to_string());
         }
-        let found = texts(&check(&status));
-        assert_eq!(found, ["advice: the clock of 127.0.0.1:7004 is 2.5 s behind the other nodes"]);
+        let actual = texts(&check(&status));
+        assert_eq!(actual, ["advice: the clock of 127.0.0.1:7004 is 2.5 s behind the other nodes"]);
     }
 
     #[test]
     fn replication_lag_and_mixed_releases_are_reported() {
         let mut status = status_from_view(healthy_view());
-        let leader = status.nodes[0].report.as_mut().expect("it answered");
+        let leader = status.nodes[0].report.as_mut().expect("the node responded");
         leader.server_info.insert("master_repl_offset".into(), "20000".into());
         let follower = "ip=127.0.0.1,port=7002,state=online,offset=5000,lag=9";
         leader.server_info.insert("slave1".into(), follower.into());
         leader.version = "0.0.9".into();
-        let found = texts(&check(&status));
+        let actual = texts(&check(&status));
         assert_eq!(
-            found,
+            actual,
             [
                 "advice: 127.0.0.1:7002 is 15,000 entries behind its leader",
                 "advice: the nodes run different releases: 0.0.9 on 1 node, 0.1.0 on 5 nodes",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Finding;
 use crate::{
-    health::{Group, local_problem},
+    health::{Group, local_fault},
     naming::shard_letter,
     status::ClusterStatus,
     view::{Member, Shard},
@@ -51,7 +51,7 @@ fn check_shard(
     let group = Group::shard(status, shard);
     let mut findings = Vec::new();
     if let Some((leader, state)) = group.committer() {
-        let health = status.health(&leader.id).expect("it has reported the commit");
+        let health = status.health(&leader.id).expect("the leader has reported the commit");
         if let Some(reason) = health.unavailable.as_ref().or(health.rejects_writes.as_ref()) {
             findings.push(Finding::broken(
                 format!("{name} accepts no writes: its leader {} {reason}", leader.address),
@@ -165,9 +165,9 @@ fn check_member(
             ));
         }
     };
-    if let Some(problem) = local_problem(health) {
+    if let Some(reason) = local_fault(health) {
         return Some(Finding::degraded(
-            format!("{name} {problem}"),
+            format!("{name} {reason}"),
             "It cannot take over from its leader meanwhile. If this persists, see the node's log.",
         ));
     }
@@ -187,7 +187,8 @@ fn check_member(
     ))
 }
 
-/// Bus connections that fail between running nodes. A node that is down is reported only once, as such.
+/// Bus connections that fail between running nodes. A node that is down is reported only once, as
+/// such.
 fn check_bus(status: &ClusterStatus) -> Vec<Finding> {
     let mut sources_by_target: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for member in status.view.members() {
@@ -213,13 +214,13 @@ fn check_bus(status: &ClusterStatus) -> Vec<Finding> {
 /// Formats the client addresses of some nodes as an abbreviated list.
 fn addresses(status: &ClusterStatus, ids: &[&str]) -> String {
     let address = |id: &&str| match status.node(id) {
-        Some(answer) => answer.member.address.to_string(),
+        Some(node_status) => node_status.member.address.to_string(),
         None => format!("the removed node {id}"),
     };
     let listed = ids.iter().take(LISTED_MAX).map(address).collect::<Vec<_>>().join(", ");
     match ids.len().saturating_sub(LISTED_MAX) {
         0 => listed,
-        more => format!("{listed} and {more} more"),
+        omitted => format!("{listed} and {omitted} more"),
     }
 }
 
@@ -233,12 +234,12 @@ mod tests {
     };
 
     fn health(status: &mut ClusterStatus, node: usize) -> &mut NodeHealth {
-        let report = status.nodes[node].report.as_mut().expect("it answered");
-        report.health.as_mut().expect("it reported its state")
+        let report = status.nodes[node].report.as_mut().expect("the node responded");
+        report.health.as_mut().expect("the node reported its Raft state")
     }
 
     /// The findings after a change to the state of one node. Node 0 leads shard A and the topology.
-    fn after(node: usize, change: impl FnOnce(&mut NodeHealth)) -> Vec<String> {
+    fn findings_after(node: usize, change: impl FnOnce(&mut NodeHealth)) -> Vec<String> {
         let mut status = status_from_view(healthy_view());
         change(health(&mut status, node));
         texts(&check(&status))
@@ -262,7 +263,8 @@ mod tests {
         view.shards[1].members[2].id = "silent 5".into();
         let findings = super::super::diagnose(&status_from_view(view));
         let lost = "has lost its quorum: 1 of 3 voters are reachable";
-        let expected = ["shard A", "the topology group"].map(|it| format!("broken: {it} {lost}"));
+        let expected =
+            ["shard A", "the topology group"].map(|group| format!("broken: {group} {lost}"));
         assert_eq!(texts(&findings)[..2], expected);
         assert!(findings[1].explanation.contains("127.0.0.1:7001, 127.0.0.1:7002."));
         assert!(findings.iter().all(|finding| finding.command.is_none()), "{findings:?}");
@@ -270,17 +272,20 @@ mod tests {
 
     #[test]
     fn a_leader_must_prove_that_it_commits() {
-        let found = after(3, |it| it.shard.probe = None);
-        assert_eq!(found, ["broken: the leader of shard B, 127.0.0.1:7003, cannot commit"]);
-        let found = after(3, |it| it.rejects_writes = Some("is full".into()));
-        assert_eq!(found, ["broken: shard B accepts no writes: its leader 127.0.0.1:7003 is full"]);
+        let actual = findings_after(3, |health| health.shard.probe = None);
+        assert_eq!(actual, ["broken: the leader of shard B, 127.0.0.1:7003, cannot commit"]);
+        let actual = findings_after(3, |health| health.rejects_writes = Some("is full".into()));
+        assert_eq!(
+            actual,
+            ["broken: shard B accepts no writes: its leader 127.0.0.1:7003 is full"]
+        );
         let mut view = healthy_view();
         view.shards[1].members[0].role = Role::Follower;
         assert_eq!(texts(&check(&status_from_view(view))), ["broken: shard B has no leader"]);
         let mut view = healthy_view();
         view.shards[1].members[0].id = "silent".into();
-        let found = texts(&check(&status_from_view(view)));
-        assert_eq!(found[0], "broken: the leader of shard B, 127.0.0.1:7003, is unreachable");
+        let actual = texts(&check(&status_from_view(view)));
+        assert_eq!(actual[0], "broken: the leader of shard B, 127.0.0.1:7003, is unreachable");
     }
 
     #[test]
@@ -291,9 +296,9 @@ mod tests {
         let successor = &mut health(&mut status, 4).shard;
         (successor.term, successor.leader) = (9, Some(ids[4].clone()));
         successor.probe = Some(ids[4..].to_vec());
-        let reports = status.nodes.into_iter().map(|it| (it.member.id, it.report)).collect();
+        let reports = status.nodes.into_iter().map(|node| (node.member.id, node.report)).collect();
         let status = ClusterStatus::from_reports(&ids[3], reports);
-        assert_eq!(status.view.shards[1].leader().map(|it| &it.id), Some(&ids[4]));
+        assert_eq!(status.view.shards[1].leader().map(|leader| &leader.id), Some(&ids[4]));
         let expected =
             "degraded: 127.0.0.1:7003 of shard B is not replicating the log of its shard";
         assert_eq!(texts(&check(&status)), [expected]);
@@ -301,22 +306,24 @@ mod tests {
 
     #[test]
     fn every_replica_must_receive_both_logs_and_be_able_to_serve() {
-        let found = after(0, |it| drop(it.topology.probe.as_mut().and_then(Vec::pop)));
+        let actual =
+            findings_after(0, |health| drop(health.topology.probe.as_mut().and_then(Vec::pop)));
         let node = "degraded: 127.0.0.1:7005 of shard B";
-        assert_eq!(found, [format!("{node} is not replicating the log of the topology group")]);
-        let found = after(5, |it| it.unavailable = Some("is loading its data".into()));
-        assert_eq!(found, [format!("{node} is loading its data")]);
-        let found = after(5, |it| it.topology.fault = Some("disk full".into()));
-        assert_eq!(found, [format!("{node} cannot write its log: disk full")]);
-        assert_eq!(after(3, |it| it.shard.is_reconfiguring = true).len(), 1);
+        assert_eq!(actual, [format!("{node} is not replicating the log of the topology group")]);
+        let actual =
+            findings_after(5, |health| health.unavailable = Some("is loading its data".into()));
+        assert_eq!(actual, [format!("{node} is loading its data")]);
+        let actual = findings_after(5, |health| health.topology.fault = Some("disk full".into()));
+        assert_eq!(actual, [format!("{node} cannot write its log: disk full")]);
+        assert_eq!(findings_after(3, |health| health.shard.is_reconfiguring = true).len(), 1);
     }
 
     #[test]
     fn one_way_partition_is_reported() {
         let peer = UnreachablePeer { id: format!("{:040}", 7000), bus: "h:17000".into() };
-        let found = after(4, |it| it.unreachable.push(peer));
+        let actual = findings_after(4, |health| health.unreachable.push(peer));
         assert_eq!(
-            found,
+            actual,
             ["degraded: the cluster bus at h:17000 is unreachable from 127.0.0.1:7004"]
         );
     }

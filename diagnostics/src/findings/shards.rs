@@ -41,17 +41,18 @@ fn check_size(index: usize, shard: &Shard, status: &ClusterStatus) -> Option<Fin
 fn check_placement(index: usize, shard: &Shard, status: &ClusterStatus) -> Option<Finding> {
     let host = |member: &Member| Some(member.address.host.clone());
     let zone = |member: &Member| (!member.zone.is_empty()).then(|| member.zone.clone());
-    let crowded = |kind: &str, of: &dyn Fn(&Member) -> Option<String>| {
-        let everywhere = count(status.view.members().filter_map(of));
-        let here = count(shard.members.iter().filter_map(of));
+    let find_concentration = |kind: &str, domain_of: &dyn Fn(&Member) -> Option<String>| {
+        let cluster_counts = count(status.view.members().filter_map(domain_of));
+        let shard_counts = count(shard.members.iter().filter_map(domain_of));
         let size = shard.members.len();
-        let (name, nodes) = here.into_iter().max_by_key(|(_, nodes)| *nodes)?;
-        let is_crowded = everywhere.len() > 1 && nodes > 1 && (size - nodes) * 2 <= size;
-        is_crowded.then(|| format!("{nodes} of its {size} nodes in {kind} {name}"))
+        let (name, nodes) = shard_counts.into_iter().max_by_key(|(_, nodes)| *nodes)?;
+        let is_concentrated = cluster_counts.len() > 1 && nodes > 1 && (size - nodes) * 2 <= size;
+        is_concentrated.then(|| format!("{nodes} of its {size} nodes in {kind} {name}"))
     };
-    let crowd = crowded("host", &host).or_else(|| crowded("zone", &zone))?;
+    let concentration =
+        find_concentration("host", &host).or_else(|| find_concentration("zone", &zone))?;
     let finding = Finding::advice(
-        format!("shard {} has {crowd}", shard_letter(index)),
+        format!("shard {} has {concentration}", shard_letter(index)),
         "The shard loses its quorum if that host or zone fails. Replace one of these nodes \
          with an empty node elsewhere.",
     );
@@ -70,14 +71,14 @@ fn check_leader_balance(status: &ClusterStatus) -> Option<Finding> {
         *leaders.entry(host(leader)).or_default() += 1;
     }
     // Look for an in-sync follower on a host with at least two leaders fewer.
-    let steps = status.view.shards.iter().filter_map(|shard| {
+    let transfers = status.view.shards.iter().filter_map(|shard| {
         let busy = shard.leader()?;
         let followers = shard.members.iter().filter(|it| status.is_replicating(&it.id));
         let idle = followers.min_by_key(|member| leaders[&host(member)])?;
         let difference = leaders[&host(busy)] - leaders[&host(idle)];
         (difference >= 2).then_some((difference, busy, idle))
     });
-    let (_, busy, idle) = steps.max_by_key(|(difference, ..)| *difference)?;
+    let (_, busy, idle) = transfers.max_by_key(|(difference, ..)| *difference)?;
     let finding = Finding::advice(
         format!(
             "leaders are unbalanced: host {} leads {}, host {} leads {}",
@@ -122,8 +123,8 @@ mod tests {
 
     #[test]
     fn host_holding_a_quorum_is_reported() {
-        let found = texts(&check(&on_hosts(["a", "b", "c", "b", "b", "c"])));
-        assert_eq!(found, ["advice: shard B has 2 of its 3 nodes in host b"]);
+        let actual = texts(&check(&on_hosts(["a", "b", "c", "b", "b", "c"])));
+        assert_eq!(actual, ["advice: shard B has 2 of its 3 nodes in host b"]);
     }
 
     #[test]

@@ -88,7 +88,7 @@ pub(crate) struct RunRequest {
     commands: Vec<Command>,
     /// Timeout per node, in milliseconds.
     #[serde(default)]
-    patience_ms: Option<u64>,
+    timeout_ms: Option<u64>,
 }
 
 /// One node's replies, or the reason why it gave none.
@@ -133,24 +133,25 @@ impl Api {
         let user = user.filter(|user| !user.is_empty());
         let credentials =
             password.map(|password| (user.unwrap_or_else(|| "default".to_owned()), password));
-        if let Err(refusal) = self.check_host(host, user_name(&credentials)).await {
-            return refusal;
+        if let Err(response) = self.check_host(host, user_name(&credentials)).await {
+            return response;
         }
         let whoami = vec![vec!["ACL".to_owned(), "WHOAMI".to_owned()]];
-        let me = match self.run_locally(&credentials, peer, &whoami, DEFAULT_TIMEOUT_MS).await {
-            Ok(replies) => replies[0].as_str().unwrap_or_default().to_owned(),
-            Err(answer) => return answer,
-        };
+        let current_user =
+            match self.run_locally(&credentials, peer, &whoami, DEFAULT_TIMEOUT_MS).await {
+                Ok(replies) => replies[0].as_str().unwrap_or_default().to_owned(),
+                Err(answer) => return answer,
+            };
         let id = hex::encode((self.token_source)());
         let mut sessions = self.sessions();
         sessions.retain(|_, session| session.last_used.elapsed() < SESSION_IDLE_TIMEOUT);
         if sessions.len() >= SESSIONS_MAX {
-            let idlest = sessions.iter().min_by_key(|(_, session)| session.last_used);
-            let idlest = idlest.map(|(id, _)| id.clone());
-            idlest.and_then(|id| sessions.remove(&id));
+            let lru_session = sessions.iter().min_by_key(|(_, session)| session.last_used);
+            let lru_session = lru_session.map(|(id, _)| id.clone());
+            lru_session.and_then(|id| sessions.remove(&id));
         }
         sessions.insert(id.clone(), Session { credentials, last_used: Instant::now() });
-        json_response(&BTreeMap::from([("session", id), ("user", me)]))
+        json_response(&BTreeMap::from([("session", id), ("user", current_user)]))
     }
 
     pub(crate) fn logout(&self, session: &str) -> ApiResponse {
@@ -198,13 +199,13 @@ impl Api {
         peer: SocketAddr,
     ) -> ApiResponse {
         let Some(credentials) = self.session_credentials(session) else { return session_expired() };
-        let Ok(RunRequest { nodes, commands, patience_ms }) = serde_json::from_slice(body) else {
+        let Ok(RunRequest { nodes, commands, timeout_ms }) = serde_json::from_slice(body) else {
             return malformed_request();
         };
         if commands.is_empty() || commands.iter().any(Vec::is_empty) {
             return malformed_request();
         }
-        let time_limit = patience_ms.unwrap_or(DEFAULT_TIMEOUT_MS).min(TIMEOUT_MS_MAX);
+        let time_limit = timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS).min(TIMEOUT_MS_MAX);
         if nodes.is_empty() {
             return match self.run_locally(&credentials, peer, &commands, time_limit).await {
                 Ok(replies) => {
@@ -215,7 +216,7 @@ impl Api {
                     self.sessions().remove(session);
                     session_expired()
                 }
-                Err(answer) => answer,
+                Err(response) => response,
             };
         }
         let mut members = self.registry.members().await;
@@ -235,11 +236,11 @@ impl Api {
         timeout_ms: u64,
     ) -> Vec<NodeReplies> {
         let commands = Arc::new(commands);
-        let mut asked = JoinSet::new();
+        let mut tasks = JoinSet::new();
         for member in members {
             let (api, credentials) = (Arc::clone(self), credentials.clone());
             let commands = Arc::clone(&commands);
-            asked.spawn(async move {
+            tasks.spawn(async move {
                 let result =
                     api.run_on_member(&member, &credentials, peer, &commands, timeout_ms).await;
                 let (replies, error) = match result {
@@ -249,7 +250,7 @@ impl Api {
                 NodeReplies { id: member.id, error, replies }
             });
         }
-        asked.join_all().await
+        tasks.join_all().await
     }
 
     /// Returns the cluster status in the format of `cluster-cli status --json`, plus the `INFO`
@@ -261,47 +262,47 @@ impl Api {
     ) -> ApiResponse {
         let Some(credentials) = self.session_credentials(session) else { return session_expired() };
         let members = self.registry.members().await;
-        let to_args = |command: &[&str]| command.iter().map(|word| (*word).to_owned()).collect();
+        let to_args = |command: &[&str]| command.iter().map(|arg| (*arg).to_owned()).collect();
         let mut commands: Vec<Command> = COMMANDS.iter().map(|command| to_args(command)).collect();
         commands.push(to_args(&STATUS_COMMAND));
-        let asked = Instant::now();
+        let started_at = Instant::now();
         let results = self
             .run_on_members(members.clone(), &credentials, peer, commands, STATUS_TIMEOUT_MS)
             .await;
         let local_ids = self.registry.running_ids();
         let is_auth_error =
             |text: &str| text.starts_with("WRONGPASS") || text.starts_with("NOAUTH");
-        let is_logged_out = |it: &NodeReplies| {
-            local_ids.contains(&it.id) && it.error.as_deref().is_some_and(is_auth_error)
+        let is_logged_out = |node: &NodeReplies| {
+            local_ids.contains(&node.id) && node.error.as_deref().is_some_and(is_auth_error)
         };
         if results.iter().any(is_logged_out) {
             self.sessions().remove(session);
             return session_expired();
         }
         let (mut reports, mut jobs) = (BTreeMap::new(), Vec::new());
-        for mut it in results {
-            let migrations = it.replies.pop().and_then(|reply| job::parse_jobs(&reply).ok());
+        for mut node in results {
+            let migrations = node.replies.pop().and_then(|reply| job::parse_jobs(&reply).ok());
             jobs = migrations.filter(|migrations| migrations.len() > jobs.len()).unwrap_or(jobs);
-            let member = members.iter().find(|member| member.id == it.id);
-            let report = match it.error {
+            let member = members.iter().find(|member| member.id == node.id);
+            let report = match node.error {
                 Some(error) => Err(error),
-                None => parse_report(&it.replies, member, asked),
+                None => parse_report(&node.replies, member, started_at),
             };
-            reports.insert(it.id, report);
+            reports.insert(node.id, report);
         }
-        let first = local_ids.iter().chain(reports.keys()).find(|id| {
+        let source_id = local_ids.iter().chain(reports.keys()).find(|id| {
             reports.get(*id).is_some_and(|report: &Result<NodeReport, String>| report.is_ok())
         });
-        let Some(first) = first.cloned() else {
+        let Some(local_id) = source_id.cloned() else {
             let error = reports.into_values().find_map(Result::err);
             let text = error.unwrap_or_else(|| "No node is running in this process.".to_owned());
             return error_response(StatusCode::SERVICE_UNAVAILABLE, &text);
         };
-        let survey = ClusterStatus::from_reports(&first, reports);
-        let mut document = status_json(&survey, &jobs);
-        let info = survey.reports().map(|report| (&report.id, &report.server_info));
+        let status = ClusterStatus::from_reports(&local_id, reports);
+        let mut document = status_json(&status, &jobs);
+        let info = status.reports().map(|report| (&report.id, &report.server_info));
         document["info"] = info.map(|(id, info)| (id.clone(), json!(info))).collect();
-        document["here"] = json!(first);
+        document["here"] = json!(local_id);
         json_response(&document)
     }
 
@@ -374,14 +375,16 @@ impl Api {
         if self.session_credentials(session).is_none() {
             return session_expired();
         }
-        let of_group = |group: &quoris_config::table::Group| {
+        let describe_group = |group: &quoris_config::table::Group| {
             let directives = group.directives.iter();
-            let results = directives
-                .map(|it| (it.name, reference::cells(it), it.is_node_local))
+            let rows = directives
+                .map(|directive| {
+                    (directive.name, reference::cells(directive), directive.is_node_local)
+                })
                 .collect::<Vec<_>>();
-            (group.title, results)
+            (group.title, rows)
         };
-        json_response(&GROUPS.iter().map(of_group).collect::<Vec<_>>())
+        json_response(&GROUPS.iter().map(describe_group).collect::<Vec<_>>())
     }
 }
 
@@ -389,12 +392,12 @@ impl Api {
 fn parse_report(
     replies: &[Reply],
     member: Option<&Member>,
-    asked: Instant,
+    started_at: Instant,
 ) -> Result<NodeReport, String> {
     let address = member.and_then(|member| member.address.as_deref()?.parse().ok());
     let address = address.unwrap_or_else(|| Address::new("127.0.0.1", 0));
-    let report = NodeReport::parse(replies, &address, false, asked);
-    report.map_err(|unreadable| unreadable.to_string())
+    let report = NodeReport::parse(replies, &address, false, started_at);
+    report.map_err(|error| error.to_string())
 }
 
 fn user_name(credentials: &Credentials) -> &str {

@@ -13,6 +13,6 @@ pub(crate) const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self';
 /// Returns the content type and content of the file at `path`.
 pub(crate) fn find(path: &str) -> Option<(&'static str, &'static [u8])> {
     let path = if path == "/" { "/index.html" } else { path };
-    let (_, kind, content) = FILES.iter().find(|(name, ..)| *name == path)?;
-    Some((kind, content))
+    let (_, content_type, content) = FILES.iter().find(|(name, ..)| *name == path)?;
+    Some((content_type, content))
 }

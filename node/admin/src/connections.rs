@@ -1,8 +1,8 @@
 //! Connection limits of the admin port.
 //!
-//! The listener always accepts, so probes are answered during a flood: when it is full, it closes an
-//! unauthenticated connection instead (see [`EvictionQueue`]). A connection with a valid dashboard
-//! session is exempt from eviction and counts against a separate limit.
+//! The listener always accepts, so probes are answered during a flood: when it is full, it closes
+//! an unauthenticated connection instead (see [`EvictionQueue`]). A connection with a valid
+//! dashboard session is exempt from eviction and counts against a separate limit.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -19,7 +19,7 @@ pub(crate) struct Connections {
 
 /// A registered connection. Dropping it frees its slot.
 pub(crate) struct Connection {
-    all: Arc<Connections>,
+    connections: Arc<Connections>,
     id: u64,
     evicted: Arc<Notify>,
     permit: OnceLock<OwnedSemaphorePermit>,
@@ -45,7 +45,7 @@ impl Connections {
         {
             victim.notify_one();
         }
-        Connection { all: Arc::clone(self), id, evicted, permit: OnceLock::new() }
+        Connection { connections: Arc::clone(self), id, evicted, permit: OnceLock::new() }
     }
 
     fn queue(&self) -> MutexGuard<'_, EvictionQueue<Arc<Notify>>> {
@@ -59,16 +59,16 @@ impl Connection {
         self.evicted.notified().await;
     }
 
-    /// Waits for a place among the authenticated connections.
+    /// Moves the connection to the authenticated set, waiting for a free slot.
     pub(crate) async fn promote(&self) {
-        let permit = Arc::clone(&self.all.authenticated).acquire_owned().await;
+        let permit = Arc::clone(&self.connections.authenticated).acquire_owned().await;
         let _ = self.permit.set(permit.expect("the semaphore is never closed"));
-        self.all.queue().remove(self.id);
+        self.connections.queue().remove(self.id);
     }
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.all.queue().remove(self.id);
+        self.connections.queue().remove(self.id);
     }
 }

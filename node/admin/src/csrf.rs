@@ -24,8 +24,11 @@ fn header_str(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
 
 /// Whether the request could have been sent by a page on another site.
 pub(crate) fn may_be_cross_site(headers: &HeaderMap) -> bool {
-    let is_json = header_str(headers, CONTENT_TYPE).is_some_and(|kind| {
-        kind.split(';').next().is_some_and(|it| it.trim() == "application/json")
+    let is_json = header_str(headers, CONTENT_TYPE).is_some_and(|content_type| {
+        content_type
+            .split(';')
+            .next()
+            .is_some_and(|media_type| media_type.trim() == "application/json")
     });
     let site = header_str(headers, "sec-fetch-site").unwrap_or("same-origin");
     !is_json || site != "same-origin" || is_cross_origin(headers)
@@ -40,8 +43,8 @@ pub(crate) fn is_cross_origin(headers: &HeaderMap) -> bool {
     })
 }
 
-/// The DNS name in the `Host` header, without the port. `None` for an IP address and for `localhost`,
-/// which no web site can rebind; empty if the header is missing.
+/// The DNS name in the `Host` header, without the port. `None` for an IP address and for
+/// `localhost`, which no web site can rebind; empty if the header is missing.
 pub(crate) fn dns_name(headers: &HeaderMap) -> Option<&str> {
     let host = header_str(headers, HOST).unwrap_or_default();
     let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
@@ -70,7 +73,7 @@ mod tests {
     #[test]
     fn detects_cross_site_requests() {
         let (json, host) = (("content-type", "application/json"), ("host", "10.0.0.1:9121"));
-        let ours = [
+        let same_origin = [
             headers(&[json, host]),
             headers(&[json, host, ("origin", "http://10.0.0.1:9121")]),
             headers(&[
@@ -81,8 +84,8 @@ mod tests {
             ]),
             headers(&[("content-type", "application/json; charset=utf-8"), host]),
         ];
-        assert!(ours.iter().all(|headers| !may_be_cross_site(headers)));
-        let foreign = [
+        assert!(same_origin.iter().all(|headers| !may_be_cross_site(headers)));
+        let cross_site = [
             headers(&[host]),
             headers(&[("content-type", "text/plain"), host]),
             headers(&[json, host, ("origin", "http://evil.example")]),
@@ -91,7 +94,7 @@ mod tests {
             headers(&[json, host, ("sec-fetch-site", "same-site")]),
             headers(&[json, host, ("sec-fetch-site", "cross-site")]),
         ];
-        assert!(foreign.iter().all(may_be_cross_site));
+        assert!(cross_site.iter().all(may_be_cross_site));
     }
 
     #[test]

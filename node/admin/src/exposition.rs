@@ -37,8 +37,8 @@ pub(crate) fn render(nodes: impl IntoIterator<Item = (u16, Vec<Sample>)>) -> Str
     }
     let (mut registry, mut text) = (Registry::default(), String::new());
     registry.register_collector(Box::new(exposition));
-    let written = prometheus_client::encoding::text::encode(&mut text, &registry);
-    written.expect("writing to a String cannot fail");
+    let result = prometheus_client::encoding::text::encode(&mut text, &registry);
+    result.expect("writing to a String cannot fail");
     text
 }
 
@@ -57,14 +57,18 @@ impl Collector for Exposition {
             };
             let mut family = encoder.encode_descriptor(metric.name, metric.help, None, kind)?;
             for (labels, value) in series {
-                sample(metric.kind, value, family.encode_family(labels)?)?;
+                encode_sample(metric.kind, value, family.encode_family(labels)?)?;
             }
         }
         Ok(())
     }
 }
 
-fn sample(kind: Kind, value: &Value, mut encoder: MetricEncoder<'_>) -> Result<(), fmt::Error> {
+fn encode_sample(
+    kind: Kind,
+    value: &Value,
+    mut encoder: MetricEncoder<'_>,
+) -> Result<(), fmt::Error> {
     match value {
         Value::Number(number) if kind == Kind::Counter => {
             ConstCounter::new(*number).encode(encoder)

@@ -34,7 +34,7 @@ impl Serialize for Json<'_> {
                 serializer.serialize_str(&escape_invalid_utf8(bytes))
             }
             Reply::Null => serializer.serialize_none(),
-            Reply::Boolean(truth) => serializer.serialize_bool(*truth),
+            Reply::Boolean(value) => serializer.serialize_bool(*value),
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
                 serializer.collect_seq(items.iter().map(Json))
             }

@@ -22,8 +22,8 @@ const FALLBACK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Buffer size of an in-memory client connection, per direction.
 const STREAM_BYTES: usize = 64 << 10;
 
-/// Capacity of a node's queue. Far above the number of admin connections, so that a flood of requests
-/// does not fill the queue of a healthy node and fail its readiness probe.
+/// Capacity of a node's queue. Far above the number of admin connections, so that a flood of
+/// requests does not fill the queue of a healthy node and fail its readiness probe.
 const QUERIES_MAX: usize = 4096;
 
 /// A request to a node thread.
@@ -31,19 +31,19 @@ enum NodeQuery {
     Metrics {
         /// `None` for requests from the process itself, which need no authorization.
         requester: Option<Requester>,
-        answer: oneshot::Sender<Result<Vec<Sample>, Denied>>,
+        response_tx: oneshot::Sender<Result<Vec<Sample>, Denied>>,
     },
     AcceptsHost {
         host: String,
         user: String,
-        answer: oneshot::Sender<bool>,
+        response_tx: oneshot::Sender<bool>,
     },
     Readiness {
         exclude: Exclusions,
-        answer: oneshot::Sender<Result<(), String>>,
+        response_tx: oneshot::Sender<Result<(), String>>,
     },
     Members {
-        answer: oneshot::Sender<Vec<Member>>,
+        response_tx: oneshot::Sender<Vec<Member>>,
     },
     /// Serve `stream` as a client connection from `peer`.
     Client {
@@ -138,8 +138,8 @@ impl NodeRegistry {
     pub(crate) async fn members(&self) -> Vec<Member> {
         let nodes: Vec<_> = self.nodes().values().flatten().cloned().collect();
         for node in nodes {
-            let (answer, response_rx) = oneshot::channel();
-            if node.queries.try_send(NodeQuery::Members { answer }).is_ok()
+            let (response_tx, response_rx) = oneshot::channel();
+            if node.queries.try_send(NodeQuery::Members { response_tx }).is_ok()
                 && let Ok(Ok(members)) = timeout(FALLBACK_TIMEOUT, response_rx).await
             {
                 return members;
@@ -152,8 +152,8 @@ impl NodeRegistry {
     /// respond.
     pub(crate) async fn accepts_host(&self, host: &str, user: &str) -> Option<bool> {
         let node = self.nodes().values().flatten().next().cloned()?;
-        let (answer, response_rx) = oneshot::channel();
-        let query = NodeQuery::AcceptsHost { host: host.into(), user: user.into(), answer };
+        let (response_tx, response_rx) = oneshot::channel();
+        let query = NodeQuery::AcceptsHost { host: host.into(), user: user.into(), response_tx };
         node.queries.try_send(query).ok()?;
         timeout(QUERY_TIMEOUT, response_rx).await.ok()?.ok()
     }
@@ -162,8 +162,8 @@ impl NodeRegistry {
     /// `None` if the node is not running or its queue is full.
     pub(crate) fn connect(&self, id: &str, peer: SocketAddr) -> Option<DuplexStream> {
         let node = self.nodes().values().flatten().find(|node| node.id == id).cloned()?;
-        let (ours, stream) = duplex(STREAM_BYTES);
-        node.queries.try_send(NodeQuery::Client { stream, peer }).ok().map(|()| ours)
+        let (client_end, stream) = duplex(STREAM_BYTES);
+        node.queries.try_send(NodeQuery::Client { stream, peer }).ok().map(|()| client_end)
     }
 
     /// Returns the metrics of every node, or an error for each node that denies the requester
@@ -172,7 +172,11 @@ impl NodeRegistry {
         &self,
         requester: Option<&Requester>,
     ) -> Vec<(u16, NodeStatus<Result<Vec<Sample>, Denied>>)> {
-        self.query_all(|answer| NodeQuery::Metrics { requester: requester.cloned(), answer }).await
+        self.query_all(|response_tx| NodeQuery::Metrics {
+            requester: requester.cloned(),
+            response_tx,
+        })
+        .await
     }
 
     /// Returns the [`readiness`] of every node.
@@ -180,7 +184,7 @@ impl NodeRegistry {
         &self,
         exclude: Exclusions,
     ) -> Vec<(u16, NodeStatus<Result<(), String>>)> {
-        self.query_all(|answer| NodeQuery::Readiness { exclude, answer }).await
+        self.query_all(|response_tx| NodeQuery::Readiness { exclude, response_tx }).await
     }
 
     async fn query_all<T>(
@@ -190,8 +194,8 @@ impl NodeRegistry {
         let nodes: Vec<_> = self.nodes().iter().map(|(port, node)| (*port, node.clone())).collect();
         // Send all queries before awaiting the first response.
         let sent = nodes.into_iter().map(|(port, node)| {
-            let (answer, response_rx) = oneshot::channel();
-            let is_sent = node.map(|node| node.queries.try_send(query(answer)).is_ok());
+            let (response_tx, response_rx) = oneshot::channel();
+            let is_sent = node.map(|node| node.queries.try_send(query(response_tx)).is_ok());
             (port, is_sent, response_rx)
         });
         let sent: Vec<_> = sent.collect();
@@ -201,7 +205,7 @@ impl NodeRegistry {
                 None => NodeStatus::NotRunning,
                 Some(false) => NodeStatus::Unresponsive,
                 Some(true) => match timeout(QUERY_TIMEOUT, response_rx).await {
-                    Ok(Ok(answer)) => NodeStatus::Responded(answer),
+                    Ok(Ok(response)) => NodeStatus::Responded(response),
                     Ok(Err(_)) => NodeStatus::NotRunning,
                     Err(_) => NodeStatus::Unresponsive,
                 },
@@ -218,21 +222,21 @@ impl Registration {
         while let Some(query) = self.queries.recv().await {
             // The requester may have timed out, so send errors are ignored.
             match query {
-                NodeQuery::Metrics { requester: by, answer } => {
+                NodeQuery::Metrics { requester: by, response_tx: answer } => {
                     if !answer.is_closed() {
                         let authorized =
                             by.map_or(Ok(()), |requester| requester.authorize(&gateway));
                         let _ = answer.send(authorized.map(|()| gateway.metrics()));
                     }
                 }
-                NodeQuery::AcceptsHost { host, user, answer } => {
+                NodeQuery::AcceptsHost { host, user, response_tx: answer } => {
                     let _ = answer.send(gateway.accepts_host(&host, &user));
                 }
-                NodeQuery::Readiness { exclude, answer } => {
+                NodeQuery::Readiness { exclude, response_tx: answer } => {
                     let id = &gateway.identity.node;
                     let _ = answer.send(readiness(id, &gateway.health(), exclude));
                 }
-                NodeQuery::Members { answer } => {
+                NodeQuery::Members { response_tx: answer } => {
                     let _ = answer.send(gateway.members());
                 }
                 NodeQuery::Client { stream, peer } => gateway.admit(stream, peer),

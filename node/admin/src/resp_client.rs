@@ -87,7 +87,7 @@ async fn exchange(
         }
         let found =
             Identity::new(&parse_info(&ids[0]), ids[1].as_str().unwrap_or_default().to_owned());
-        expected.verify(&found).map_err(|wrong| ClientError::Rejected(wrong.to_string()))?;
+        expected.verify(&found).map_err(|mismatch| ClientError::Rejected(mismatch.to_string()))?;
     }
     let mut requests = Vec::new();
     for command in commands {

@@ -40,7 +40,7 @@ const LOGIN_BYTES_MAX: usize = 32 << 10;
 /// Delay after a failed `accept`, for example when file descriptors are exhausted.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-const PLAIN: &str = "text/plain; charset=utf-8";
+const TEXT_PLAIN: &str = "text/plain; charset=utf-8";
 
 type HttpResponse = Response<Full<Bytes>>;
 
@@ -122,13 +122,13 @@ async fn serve_connection(
     let service = service_fn(async |request| {
         Ok::<_, Infallible>(route_request(request, peer, connection, state).await)
     });
-    let served = http1::Builder::new()
+    let serving = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(HEADER_BYTES_MAX)
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
-    if let Err(error) = served.await {
+    if let Err(error) = serving.await {
         tracing::debug!(%peer, %error, "admin connection failed");
     }
 }
@@ -145,20 +145,20 @@ async fn route_request(
             let (status, json) = handle_api_request(request, peer, connection, &state.api).await;
             reply(status, "application/json", json)
         }
-        _ if !is_get => reply(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "method not allowed\n"),
+        _ if !is_get => reply(StatusCode::METHOD_NOT_ALLOWED, TEXT_PLAIN, "method not allowed\n"),
         _ if csrf::is_cross_origin(request.headers()) => {
-            reply(StatusCode::FORBIDDEN, PLAIN, "cross-origin requests are not allowed\n")
+            reply(StatusCode::FORBIDDEN, TEXT_PLAIN, "cross-origin requests are not allowed\n")
         }
         "/metrics" => {
-            let credentials = credentials(&request);
+            let credentials = basic_auth_credentials(&request);
             let host = csrf::dns_name(request.headers()).map(str::to_owned);
             metrics(&state.registry, &Requester { peer: peer.ip(), host, credentials }).await
         }
-        "/healthz" => reply(StatusCode::OK, PLAIN, "ok\n"),
+        "/healthz" => reply(StatusCode::OK, TEXT_PLAIN, "ok\n"),
         "/readyz" => readiness(&state.registry, request.uri().query()).await,
         path => match assets::find(path) {
-            Some((kind, content)) => reply(StatusCode::OK, kind, content),
-            None => reply(StatusCode::NOT_FOUND, PLAIN, "not found\n"),
+            Some((content_type, content)) => reply(StatusCode::OK, content_type, content),
+            None => reply(StatusCode::NOT_FOUND, TEXT_PLAIN, "not found\n"),
         },
     }
 }
@@ -179,8 +179,8 @@ async fn handle_api_request(
     let (host, user) = (csrf::dns_name(&head.headers), api.user_of(session));
     let mut body_bytes_max = LOGIN_BYTES_MAX;
     if let Some(user) = user {
-        if let Err(refusal) = api.check_host(host, &user).await {
-            return refusal;
+        if let Err(response) = api.check_host(host, &user).await {
+            return response;
         }
         connection.promote().await;
         body_bytes_max = BODY_BYTES_MAX;
@@ -210,7 +210,11 @@ async fn metrics(registry: &NodeRegistry, requester: &Requester) -> HttpResponse
             NodeStatus::Responded(Ok(samples)) => nodes.push((port, samples)),
             NodeStatus::Responded(Err(Denied::Credentials)) => return unauthorized(),
             NodeStatus::Responded(Err(Denied::Host)) => {
-                return reply(StatusCode::FORBIDDEN, PLAIN, format!("{}\n", csrf::HOST_DENIED));
+                return reply(
+                    StatusCode::FORBIDDEN,
+                    TEXT_PLAIN,
+                    format!("{}\n", csrf::HOST_DENIED),
+                );
             }
             // Omit the node. The missing `redis_up` sample triggers an alert.
             NodeStatus::NotRunning | NodeStatus::Unresponsive => {}
@@ -221,14 +225,14 @@ async fn metrics(registry: &NodeRegistry, requester: &Requester) -> HttpResponse
 
 fn unauthorized() -> HttpResponse {
     let text = "authentication required: use the credentials of a user who may run INFO\n";
-    let mut reply = reply(StatusCode::UNAUTHORIZED, PLAIN, text);
+    let mut reply = reply(StatusCode::UNAUTHORIZED, TEXT_PLAIN, text);
     let scheme = "Basic realm=\"quoris\"".parse().expect("valid header value");
     reply.headers_mut().insert(WWW_AUTHENTICATE, scheme);
     reply
 }
 
 async fn readiness(registry: &NodeRegistry, query: Option<&str>) -> HttpResponse {
-    let has = |parameter| query.unwrap_or_default().split('&').any(|it| it == parameter);
+    let has = |parameter| query.unwrap_or_default().split('&').any(|param| param == parameter);
     let exclude = Exclusions { topology: has("exclude=topology"), writes: has("exclude=writes") };
     let (mut text, mut status) = (String::new(), StatusCode::OK);
     for (port, node_status) in registry.readiness(exclude).await {
@@ -242,7 +246,7 @@ async fn readiness(registry: &NodeRegistry, query: Option<&str>) -> HttpResponse
         }
         let _ = writeln!(text, "{port}: {}", error.as_deref().unwrap_or("ready"));
     }
-    reply(status, PLAIN, text)
+    reply(status, TEXT_PLAIN, text)
 }
 
 fn reply(status: StatusCode, content_type: &'static str, text: impl Into<Bytes>) -> HttpResponse {
@@ -257,7 +261,7 @@ fn reply(status: StatusCode, content_type: &'static str, text: impl Into<Bytes>)
 }
 
 /// Parses the user name and password of HTTP basic authentication.
-fn credentials(request: &Request<Incoming>) -> Option<(String, String)> {
+fn basic_auth_credentials(request: &Request<Incoming>) -> Option<(String, String)> {
     let value = request.headers().get(AUTHORIZATION)?.to_str().ok()?;
     let (scheme, encoded) = value.split_once(' ')?;
     let decoded = BASE64_STANDARD.decode(encoded.trim()).ok()?;

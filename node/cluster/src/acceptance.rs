@@ -17,9 +17,9 @@ pub enum PlanState {
 
 /// The error returned when a plan could not be stored.
 #[derive(Debug, thiserror::Error)]
-#[error("failed to store the plan: {problem}")]
+#[error("failed to store the plan: {cause}")]
 pub struct AcceptPlanError {
-    problem: FormationError,
+    cause: FormationError,
     /// The plan may or may not be on disk. The node must stop, because the next start might wipe
     /// any write that it accepts from now on.
     pub is_in_doubt: bool,
@@ -41,7 +41,7 @@ impl Cluster {
         if !has_secret {
             return Err("the plan needs a secret of visible ASCII characters".to_owned());
         }
-        if plan.guest.as_ref().is_some_and(|guest| guest.node != me) {
+        if plan.invitee.as_ref().is_some_and(|invitee| invitee.node != me) {
             return Err(format!("the invitation is not for this node ({me})"));
         }
         if self.is_removed() {
@@ -53,7 +53,7 @@ impl Cluster {
         // A joining node receives the cluster's users. A new cluster would start without any, and
         // unprotected.
         let is_new = self.formation.is_standalone() && self.accepted_plan.borrow().is_none();
-        if is_new && plan.guest.is_none() && self.topology().user_version() > 0 {
+        if is_new && plan.invitee.is_none() && self.topology().user_version() > 0 {
             return Err(
                 "users or passwords have been changed on this node and would be lost in the new \
              cluster; add them to its configuration file and restart it with an empty data \
@@ -70,7 +70,7 @@ impl Cluster {
             None => self.formation.plan(),
         };
         // Two invitations to the same cluster differ if the topology changed in between.
-        let are_invitations = current.guest.is_some() && plan.guest.is_some();
+        let are_invitations = current.invitee.is_some() && plan.invitee.is_some();
         if current == plan || are_invitations && current.cluster_id == plan.cluster_id {
             return Ok(PlanState::AlreadyAccepted);
         }
@@ -88,13 +88,13 @@ impl Cluster {
     pub fn accept_plan(&self, plan: Plan) -> Result<(), AcceptPlanError> {
         let (disk, dir) = (&*self.disk, &*self.dir);
         if let Err(error) = formation::accept(disk, dir, &plan) {
-            let withdrawn = formation::withdraw(disk, dir);
-            if let Err(rollback_error) = &withdrawn {
+            let rollback = formation::delete_record(disk, dir);
+            if let Err(rollback_error) = &rollback {
                 tracing::error!(%error, %rollback_error, "failed to store the plan and to roll it back");
             }
-            return Err(AcceptPlanError { problem: error, is_in_doubt: withdrawn.is_err() });
+            return Err(AcceptPlanError { cause: error, is_in_doubt: rollback.is_err() });
         }
-        let action = if plan.guest.is_some() { "join" } else { "form" };
+        let action = if plan.invitee.is_some() { "join" } else { "form" };
         tracing::info!(cluster = %plan.cluster_id, action = action, "accepted a cluster plan");
         let (nodes, shards) = (plan.nodes.len(), plan.shards.len());
         self.event_log.record(Event::ClusterFormed { nodes, shards });

@@ -1,9 +1,9 @@
 //! The address book of the bus.
 //!
 //! A node's *preferred* address is the one it last announced in a ping, or else the one in the
-//! topology. The announcement comes first because nodes must reach each other before they can commit
-//! a new address. When the preferred address does not work, [`super::discovery`] tests the other
-//! *candidates* and sets a *fallback*. Traffic is never sent to an untested candidate.
+//! topology. The announcement comes first because nodes must reach each other before they can
+//! commit a new address. When the preferred address does not work, [`super::discovery`] tests the
+//! other *candidates* and sets a *fallback*. Traffic is never sent to an untested candidate.
 //!
 //! Removed nodes keep their entries, because a Raft group may need their votes to drop them.
 
@@ -46,37 +46,37 @@ impl Entry {
 }
 
 impl Addresses {
-    fn book(&self) -> MutexGuard<'_, BTreeMap<RaftId, Entry>> {
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<RaftId, Entry>> {
         self.0.lock().expect("the mutex is not poisoned")
     }
 
     /// Takes the addresses from `topology`, and drops nodes that were never part of it.
     pub fn record(&self, topology: &Topology) {
-        let mut book = self.book();
-        let mut old = std::mem::take(&mut *book);
+        let mut entries = self.entries();
+        let mut previous = std::mem::take(&mut *entries);
         for node in topology.nodes() {
             let raft_id = node.id.raft_id();
-            let mut entry = old.remove(&raft_id).unwrap_or_default();
+            let mut entry = previous.remove(&raft_id).unwrap_or_default();
             let recorded = bus_address(&node.address());
             if entry.recorded != recorded {
                 (entry.recorded, entry.announced) = (recorded, None);
             }
-            book.insert(raft_id, entry);
+            entries.insert(raft_id, entry);
         }
-        book.extend(old.into_iter().filter(|(node, _)| topology.was_removed(*node)));
+        entries.extend(previous.into_iter().filter(|(node, _)| topology.was_removed(*node)));
     }
 
     /// Stores the address that `node` announces.
     pub(super) fn set_announced(&self, node: RaftId, address: &Address) {
-        self.book().entry(node).or_default().announced = bus_address(address);
+        self.entries().entry(node).or_default().announced = bus_address(address);
     }
 
     /// Stores other hosts at which `node` may listen on `port`. Returns whether they have changed.
     pub(super) fn set_observed(&self, node: RaftId, hosts: &[IpAddr], port: u16) -> bool {
         let observed: Vec<_> =
             hosts.iter().map(|host| host_port(&host.to_string(), port)).collect();
-        let mut book = self.book();
-        let entry = book.entry(node).or_default();
+        let mut entries = self.entries();
+        let entry = entries.entry(node).or_default();
         let has_changed = entry.observed != observed;
         entry.observed = observed;
         has_changed
@@ -84,8 +84,8 @@ impl Addresses {
 
     /// Stores an address at which another node reaches `node`. Returns whether it is new.
     pub(super) fn add_relayed(&self, node: RaftId, address: String) -> bool {
-        let mut book = self.book();
-        let Some(entry) = book.get_mut(&node) else { return false };
+        let mut entries = self.entries();
+        let Some(entry) = entries.get_mut(&node) else { return false };
         let is_new = !entry.relayed.contains(&address);
         if is_new {
             entry.relayed.push_front(address);
@@ -95,27 +95,27 @@ impl Addresses {
     }
 
     pub(super) fn set_reachable(&self, node: RaftId, is_reachable: bool) {
-        self.book().entry(node).or_default().is_reachable = Some(is_reachable);
+        self.entries().entry(node).or_default().is_reachable = Some(is_reachable);
     }
 
     /// Whether `node` answered the latest ping. `None` before the first.
     pub(super) fn is_reachable(&self, node: RaftId) -> Option<bool> {
-        self.book().get(&node)?.is_reachable
+        self.entries().get(&node)?.is_reachable
     }
 
     pub(super) fn preferred(&self, node: RaftId) -> Option<String> {
-        self.book().get(&node)?.preferred().cloned()
+        self.entries().get(&node)?.preferred().cloned()
     }
 
-    /// The addresses worth testing: all alternatives if the current address has failed, and otherwise
-    /// the preferred address if a fallback is in use.
+    /// The addresses worth testing: all alternatives if the current address has failed, and
+    /// otherwise the preferred address if a fallback is in use.
     pub(super) fn candidates(&self, node: RaftId) -> Vec<String> {
-        let book = self.book();
-        let Some(entry) = book.get(&node) else { return Vec::new() };
-        let others = entry.recorded.iter().chain(&entry.observed).chain(&entry.relayed);
-        let others = others.filter(|_| entry.is_reachable == Some(false));
+        let entries = self.entries();
+        let Some(entry) = entries.get(&node) else { return Vec::new() };
+        let alternatives = entry.recorded.iter().chain(&entry.observed).chain(&entry.relayed);
+        let alternatives = alternatives.filter(|_| entry.is_reachable == Some(false));
         let mut candidates = Vec::new();
-        for address in entry.preferred().into_iter().chain(others) {
+        for address in entry.preferred().into_iter().chain(alternatives) {
             if Some(address) != entry.current() && !candidates.contains(address) {
                 candidates.push(address.clone());
             }
@@ -125,14 +125,15 @@ impl Addresses {
 
     /// Sends the traffic for `node` to `address`, at which it has just answered.
     pub(super) fn switch_to(&self, node: RaftId, address: String) {
-        if let Some(entry) = self.book().get_mut(&node) {
+        if let Some(entry) = self.entries().get_mut(&node) {
             entry.fallback = Some(address).filter(|address| Some(address) != entry.preferred());
         }
     }
 
-    /// Drops a fallback that has become the preferred address, so that it cannot mask the next move.
+    /// Drops a fallback that has become the preferred address, so that it cannot mask the next
+    /// move.
     pub(super) fn drop_redundant_fallback(&self, node: RaftId) {
-        if let Some(entry) = self.book().get_mut(&node)
+        if let Some(entry) = self.entries().get_mut(&node)
             && entry.fallback.as_ref() == entry.preferred()
         {
             entry.fallback = None;
@@ -142,7 +143,7 @@ impl Addresses {
 
 impl AddressBook for Addresses {
     fn bus_address(&self, node: RaftId) -> Option<String> {
-        self.book().get(&node)?.current().cloned()
+        self.entries().get(&node)?.current().cloned()
     }
 }
 
@@ -164,47 +165,47 @@ mod tests {
     use crate::fixture;
 
     fn three_nodes() -> (Addresses, Topology, RaftId) {
-        let (book, topology) = (Addresses::default(), Topology::from_plan(&fixture::plan(3)));
-        book.record(&topology);
-        (book, topology, fixture::node(2).raft_id())
+        let (addresses, topology) = (Addresses::default(), Topology::from_plan(&fixture::plan(3)));
+        addresses.record(&topology);
+        (addresses, topology, fixture::node(2).raft_id())
     }
 
     #[test]
     fn an_announcement_holds_until_the_topology_has_a_newer_address() {
-        let (book, mut topology, id) = three_nodes();
-        assert_eq!(book.bus_address(id).as_deref(), Some("127.0.0.1:17002"));
+        let (addresses, mut topology, id) = three_nodes();
+        assert_eq!(addresses.bus_address(id).as_deref(), Some("127.0.0.1:17002"));
         let mut address = Address { bus_port: 18000, ..fixture::address(2) };
-        book.set_announced(id, &address);
-        book.record(&topology);
-        assert_eq!(book.bus_address(id).as_deref(), Some("127.0.0.1:18000"));
+        addresses.set_announced(id, &address);
+        addresses.record(&topology);
+        assert_eq!(addresses.bus_address(id).as_deref(), Some("127.0.0.1:18000"));
 
         address.host = "::1".into();
         topology.apply(Change::SetAddress { node: fixture::node(2), address });
-        book.record(&topology);
-        assert_eq!(book.bus_address(id).as_deref(), Some("[::1]:18000"));
+        addresses.record(&topology);
+        assert_eq!(addresses.bus_address(id).as_deref(), Some("[::1]:18000"));
     }
 
     #[test]
     fn a_failed_ping_does_not_change_the_address_even_of_a_removed_node() {
-        let (book, mut topology, id) = three_nodes();
-        book.set_observed(id, &["10.0.0.7".parse().unwrap()], 17002);
-        book.set_reachable(id, false);
+        let (addresses, mut topology, id) = three_nodes();
+        addresses.set_observed(id, &["10.0.0.7".parse().unwrap()], 17002);
+        addresses.set_reachable(id, false);
         topology.apply(Change::RemoveNode { node: fixture::node(2) });
-        book.record(&topology);
-        assert_eq!(book.bus_address(id).as_deref(), Some("127.0.0.1:17002"));
-        assert_eq!(book.candidates(id), ["10.0.0.7:17002"]);
+        addresses.record(&topology);
+        assert_eq!(addresses.bus_address(id).as_deref(), Some("127.0.0.1:17002"));
+        assert_eq!(addresses.candidates(id), ["10.0.0.7:17002"]);
     }
 
     #[test]
     fn the_preferred_address_is_retested_while_a_fallback_is_in_use() {
-        let (book, _, id) = three_nodes();
-        book.add_relayed(id, "10.0.0.7:17002".into());
-        book.set_reachable(id, true);
-        assert!(book.candidates(id).is_empty());
-        book.switch_to(id, "10.0.0.7:17002".into());
-        assert_eq!(book.bus_address(id).as_deref(), Some("10.0.0.7:17002"));
-        assert_eq!(book.candidates(id), ["127.0.0.1:17002"]);
-        book.switch_to(id, "127.0.0.1:17002".into());
-        assert!(book.candidates(id).is_empty());
+        let (addresses, _, id) = three_nodes();
+        addresses.add_relayed(id, "10.0.0.7:17002".into());
+        addresses.set_reachable(id, true);
+        assert!(addresses.candidates(id).is_empty());
+        addresses.switch_to(id, "10.0.0.7:17002".into());
+        assert_eq!(addresses.bus_address(id).as_deref(), Some("10.0.0.7:17002"));
+        assert_eq!(addresses.candidates(id), ["127.0.0.1:17002"]);
+        addresses.switch_to(id, "127.0.0.1:17002".into());
+        assert!(addresses.candidates(id).is_empty());
     }
 }

@@ -43,8 +43,8 @@ impl Admin for ClusterAdmin {
         self.0.on_announcement(&announcement);
     }
 
-    fn ping(&self, from: RaftId, at: IpAddr, news: Bytes) -> Bytes {
-        self.0.on_ping(from, at, &news)
+    fn ping(&self, from: RaftId, source: IpAddr, payload: Bytes) -> Bytes {
+        self.0.on_ping(from, source, &payload)
     }
 
     fn on_foreign_ping(&self, cluster_id: &str) {

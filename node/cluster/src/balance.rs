@@ -36,9 +36,9 @@ pub(super) async fn balance_leaders(cluster: Rc<Cluster>, group: GroupHandle) {
     let mut last = (cluster.balance_inputs(), Instant::now());
     loop {
         sleep(CHECK_INTERVAL).await;
-        let now = cluster.balance_inputs();
-        if now != last.0 {
-            last = (now, Instant::now());
+        let inputs = cluster.balance_inputs();
+        if inputs != last.0 {
+            last = (inputs, Instant::now());
         }
         let options = cluster.options();
         let is_stable =

@@ -9,8 +9,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub struct BusListeners {
-    close: watch::Sender<bool>,
-    endpoints: JoinSet<()>,
+    shutdown: watch::Sender<bool>,
+    servers: JoinSet<()>,
 }
 
 impl BusListeners {
@@ -46,15 +46,15 @@ impl BusListeners {
                 }
             });
         }
-        Ok(Self { close, endpoints })
+        Ok(Self { shutdown: close, servers: endpoints })
     }
 
     /// Stops listening and waits up to `limit` for in-flight requests.
-    pub async fn close(mut self, limit: Duration) {
-        self.close.send_replace(true);
-        let ended = async { while self.endpoints.join_next().await.is_some() {} };
-        if tokio::time::timeout(limit, ended).await.is_err() {
-            self.endpoints.shutdown().await;
+    pub async fn close(mut self, grace_period: Duration) {
+        self.shutdown.send_replace(true);
+        let drained = async { while self.servers.join_next().await.is_some() {} };
+        if tokio::time::timeout(grace_period, drained).await.is_err() {
+            self.servers.shutdown().await;
         }
     }
 }

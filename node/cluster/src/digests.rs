@@ -55,8 +55,8 @@ impl DigestReports {
         learners: &BTreeSet<RaftId>,
     ) -> DigestComparison {
         let is_member = |id: &RaftId| voters.contains(id) || learners.contains(id);
-        let last = self.0.values().map(|report| report.index).max();
-        let Some(index) = self.0.get(&me).map(|report| report.index).or(last) else {
+        let highest_index = self.0.values().map(|report| report.index).max();
+        let Some(index) = self.0.get(&me).map(|report| report.index).or(highest_index) else {
             return DigestComparison::default();
         };
         let mut by_digest: BTreeMap<&str, Vec<RaftId>> = BTreeMap::new();
@@ -65,8 +65,8 @@ impl DigestReports {
                 by_digest.entry(&report.digest).or_default().push(*id);
             }
         }
-        let is_majority = |of: &&Vec<RaftId>| {
-            of.iter().filter(|id| voters.contains(id)).count() * 2 > voters.len()
+        let is_majority = |replicas: &&Vec<RaftId>| {
+            replicas.iter().filter(|id| voters.contains(id)).count() * 2 > voters.len()
         };
         let matching = by_digest.values().find(is_majority).cloned().unwrap_or_default();
         let others = by_digest.values().flatten().filter(|id| !matching.contains(id)).copied();
@@ -106,26 +106,31 @@ impl Cluster {
     }
 
     /// Writes a divergence to the event log.
-    pub fn record_divergence(&self, found: &DigestComparison) {
+    pub fn record_divergence(&self, comparison: &DigestComparison) {
         let topology = self.topology();
-        let parties = |nodes: &[RaftId]| {
-            nodes.iter().filter_map(|id| topology.node_by_raft_id(*id)).map(EventNode::of).collect()
+        let event_nodes = |nodes: &[RaftId]| {
+            nodes
+                .iter()
+                .filter_map(|id| topology.node_by_raft_id(*id))
+                .map(EventNode::from_node)
+                .collect()
         };
-        let (diverged, undecided) = (parties(&found.diverged), parties(&found.undecided));
-        self.event_log.record(Event::ReplicasDiffer {
-            index: found.index,
-            wrong: diverged,
-            at_odds: undecided,
+        let (diverged, undecided) =
+            (event_nodes(&comparison.diverged), event_nodes(&comparison.undecided));
+        self.event_log.record(Event::ReplicaDivergence {
+            index: comparison.index,
+            diverged,
+            undecided,
         });
     }
 
     /// Formats Raft IDs as comma-separated node IDs.
     pub fn format_node_ids(&self, nodes: &[RaftId]) -> String {
-        let name = |id: &RaftId| match self.node_id(*id) {
+        let format_id = |id: &RaftId| match self.node_id(*id) {
             Some(node) => node.to_string(),
             None => format!("{id:016x}"),
         };
-        nodes.iter().map(name).collect::<Vec<_>>().join(",")
+        nodes.iter().map(format_id).collect::<Vec<_>>().join(",")
     }
 }
 
@@ -134,11 +139,12 @@ mod tests {
     use super::*;
 
     fn compare(me: RaftId, voters: RaftId, reports: &[(RaftId, u64, &str)]) -> DigestComparison {
-        let mut all = DigestReports::default();
+        let mut digests = DigestReports::default();
         for (from, index, digest) in reports {
-            all.update(*from, Some(DigestReport { index: *index, digest: (*digest).to_owned() }));
+            digests
+                .update(*from, Some(DigestReport { index: *index, digest: (*digest).to_owned() }));
         }
-        all.compare(me, &(1..=voters).collect(), &BTreeSet::from([9]))
+        digests.compare(me, &(1..=voters).collect(), &BTreeSet::from([9]))
     }
 
     /// Case name, number of voters, reports and expected result.
@@ -146,7 +152,7 @@ mod tests {
 
     #[test]
     fn digest_of_voter_quorum_wins() {
-        let found = |index, matching: &[RaftId], diverged: &[RaftId], undecided: &[RaftId]| {
+        let comparison = |index, matching: &[RaftId], diverged: &[RaftId], undecided: &[RaftId]| {
             DigestComparison {
                 index,
                 matching: matching.to_vec(),
@@ -155,41 +161,46 @@ mod tests {
             }
         };
         let table: [Row; 10] = [
-            ("nothing is known", 3, &[], found(0, &[], &[], &[])),
-            ("one has reported", 3, &[(2, 7, "a")], found(7, &[], &[], &[])),
+            ("nothing is known", 3, &[], comparison(0, &[], &[], &[])),
+            ("one has reported", 3, &[(2, 7, "a")], comparison(7, &[], &[], &[])),
             (
                 "all are equal",
                 3,
                 &[(1, 7, "a"), (2, 7, "a"), (3, 7, "a")],
-                found(7, &[1, 2, 3], &[], &[]),
+                comparison(7, &[1, 2, 3], &[], &[]),
             ),
-            ("two are enough", 3, &[(2, 7, "a"), (3, 7, "a")], found(7, &[2, 3], &[], &[])),
+            ("two are enough", 3, &[(2, 7, "a"), (3, 7, "a")], comparison(7, &[2, 3], &[], &[])),
             (
                 "this one is wrong",
                 3,
                 &[(1, 7, "b"), (2, 7, "a"), (3, 7, "a")],
-                found(7, &[2, 3], &[1], &[]),
+                comparison(7, &[2, 3], &[1], &[]),
             ),
-            ("not yet decided", 3, &[(1, 7, "b"), (2, 7, "a")], found(7, &[], &[], &[2, 1])),
-            ("two cannot decide", 2, &[(1, 7, "a"), (2, 7, "b")], found(7, &[], &[], &[1, 2])),
-            ("another entry", 3, &[(1, 7, "a"), (2, 8, "b"), (3, 8, "b")], found(7, &[], &[], &[])),
+            ("not yet decided", 3, &[(1, 7, "b"), (2, 7, "a")], comparison(7, &[], &[], &[2, 1])),
+            ("two cannot decide", 2, &[(1, 7, "a"), (2, 7, "b")], comparison(7, &[], &[], &[1, 2])),
+            (
+                "another entry",
+                3,
+                &[(1, 7, "a"), (2, 8, "b"), (3, 8, "b")],
+                comparison(7, &[], &[], &[]),
+            ),
             (
                 "a learner does not count towards the quorum",
                 3,
                 &[(1, 7, "a"), (2, 7, "b"), (9, 7, "a")],
-                found(7, &[], &[], &[1, 9, 2]),
+                comparison(7, &[], &[], &[1, 9, 2]),
             ),
             (
                 "non-members are ignored",
                 3,
                 &[(1, 7, "a"), (5, 7, "b"), (6, 7, "b")],
-                found(7, &[], &[], &[]),
+                comparison(7, &[], &[], &[]),
             ),
         ];
         for (case, voters, reports, expected) in table {
             assert_eq!(compare(1, voters, reports), expected, "{case}");
         }
-        let wrong_learner = compare(1, 2, &[(1, 7, "a"), (2, 7, "a"), (9, 7, "b")]);
-        assert_eq!(wrong_learner.diverged, [9]);
+        let diverged_learner = compare(1, 2, &[(1, 7, "a"), (2, 7, "a"), (9, 7, "b")]);
+        assert_eq!(diverged_learner.diverged, [9]);
     }
 }

@@ -1,13 +1,13 @@
 //! Finding peers that do not answer at their preferred address.
 //!
 //! Pings carry a [`Discovery`], from which each node collects candidate addresses for its peers:
-//! their bind addresses, the source addresses of their pings, and the addresses at which third nodes
-//! reach them. The last lets two nodes that moved at the same time find each other without a
+//! their bind addresses, the source addresses of their pings, and the addresses at which third
+//! nodes reach them. The last lets two nodes that moved at the same time find each other without a
 //! topology change. Candidates are tested over separate connections, and one is used only after the
 //! right node has answered there.
 //!
-//! Discovery only affects the local [address book](super::addresses). The address in the topology is
-//! maintained by the node itself ([`super::own_address`]).
+//! Discovery only affects the local [address book](super::addresses). The address in the topology
+//! is maintained by the node itself ([`super::own_address`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -50,8 +50,8 @@ pub(super) struct Search {
 }
 
 impl Cluster {
-    /// Members of this node's Raft groups that are not in its copy of the topology. A group may still
-    /// need their votes.
+    /// Members of this node's Raft groups that are not in its copy of the topology. A group may
+    /// still need their votes.
     pub(super) fn unlisted_members(&self) -> BTreeSet<RaftId> {
         let mut members = BTreeSet::new();
         for group in self.shard_group().into_iter().chain(self.topology_group()) {
@@ -68,8 +68,8 @@ impl Cluster {
 
     /// The peers that did not answer their latest ping.
     pub(super) fn unreachable_peers(&self) -> Vec<RaftId> {
-        let others = self.peer_ids();
-        let peers = others.iter().map(NodeId::raft_id).chain(self.unlisted_members());
+        let peer_ids = self.peer_ids();
+        let peers = peer_ids.iter().map(NodeId::raft_id).chain(self.unlisted_members());
         peers.filter(|node| self.addresses.is_reachable(*node) == Some(false)).collect()
     }
 
@@ -151,20 +151,20 @@ impl Cluster {
         }
     }
 
-    /// Tests whether an unreachable peer listens at the bus address `address`, and uses the address for it
-    /// if so. Returns whether any peer is now reached there. This restores contact when all nodes have
-    /// changed their addresses at once.
+    /// Tests whether an unreachable peer listens at the bus address `address`, and uses the address
+    /// for it if so. Returns whether any peer is now reached there. This restores contact when all
+    /// nodes have changed their addresses at once.
     pub async fn reconnect_at(&self, address: SocketAddr) -> bool {
-        let (address, limit) = (address.to_string(), self.timing().handshake_timeout());
+        let (address, time_limit) = (address.to_string(), self.timing().handshake_timeout());
         let peers = self.peer_ids().iter().map(NodeId::raft_id).collect::<Vec<_>>();
-        let (reachable, missing): (Vec<_>, Vec<_>) =
+        let (reachable, unreachable): (Vec<_>, Vec<_>) =
             peers.into_iter().partition(|node| self.addresses.is_reachable(*node) == Some(true));
         if reachable.iter().any(|node| self.addresses.bus_address(*node).as_ref() == Some(&address))
         {
             return true;
         }
-        for node in missing {
-            if let Ok(address) = self.test_address(node, address.clone(), limit).await {
+        for node in unreachable {
+            if let Ok(address) = self.test_address(node, address.clone(), time_limit).await {
                 self.addresses.switch_to(node, address);
                 self.peers().retry_now(node);
                 return true;
@@ -227,12 +227,14 @@ impl Cluster {
         &self,
         node: RaftId,
         address: String,
-        limit: Duration,
+        time_limit: Duration,
     ) -> Result<String, String> {
-        let peers = self.peers().at(address.clone());
-        let (cluster_id, news) = (self.cluster_id(), self.encode_ping(None, Discovery::default()));
+        let peers = self.peers().at_address(address.clone());
+        let (cluster_id, payload) =
+            (self.cluster_id(), self.encode_ping(None, Discovery::default()));
         let reply =
-            timeout(limit, peers.exchange_status(self.raft_id(), node, &cluster_id, news)).await;
+            timeout(time_limit, peers.exchange_status(self.raft_id(), node, &cluster_id, payload))
+                .await;
         if matches!(reply, Ok(Ok(_))) { Ok(address) } else { Err(address) }
     }
 }

@@ -37,8 +37,8 @@ impl Cluster {
     }
 
     /// Sets or clears the drain flag, and notifies all peers if it changed.
-    pub fn set_drained(self: &Rc<Self>, is_on: bool) {
-        if self.drained.local.send_replace(is_on) == is_on {
+    pub fn set_drained(self: &Rc<Self>, is_drained: bool) {
+        if self.drained.local.send_replace(is_drained) == is_drained {
             return;
         }
         for node in self.peer_ids() {
@@ -47,20 +47,20 @@ impl Cluster {
     }
 
     /// Records the drain flag from a peer's ping.
-    pub(super) fn set_peer_drained(&self, node: NodeId, is_on: bool) {
-        let mut others = self.drained.peers.borrow_mut();
-        if is_on {
-            others.insert(node);
+    pub(super) fn set_peer_drained(&self, node: NodeId, is_drained: bool) {
+        let mut drained_peers = self.drained.peers.borrow_mut();
+        if is_drained {
+            drained_peers.insert(node);
         } else {
-            others.remove(&node);
+            drained_peers.remove(&node);
         }
     }
 
     /// Whether a peer is eligible for a leadership transfer, that is, has not reported being
     /// drained.
     pub fn may_lead(&self, node: RaftId) -> bool {
-        let others = self.drained.peers.borrow();
-        !others.iter().any(|drained| drained.raft_id() == node)
+        let drained_peers = self.drained.peers.borrow();
+        !drained_peers.iter().any(|drained| drained.raft_id() == node)
     }
 
     /// Transfers leadership of both groups, where this node holds it. A drained peer is chosen only
@@ -70,11 +70,11 @@ impl Cluster {
             if !group.is_leader() || !group.has_other_voters() {
                 continue;
             }
-            let mut handed_over = group.transfer_to_best_voter(|node| self.may_lead(node)).await;
-            if handed_over.is_err() && group.is_leader() {
-                handed_over = group.transfer_to_best_voter(|_| true).await;
+            let mut result = group.transfer_to_best_voter(|node| self.may_lead(node)).await;
+            if result.is_err() && group.is_leader() {
+                result = group.transfer_to_best_voter(|_| true).await;
             }
-            if let Err(error) = handed_over {
+            if let Err(error) = result {
                 tracing::warn!(group = %group.group(), %error, "failed to transfer leadership");
             }
         }
@@ -85,15 +85,16 @@ impl Cluster {
 pub(super) async fn enforce_drain(cluster: Rc<Cluster>, group: GroupHandle) {
     let mut drain_flag = cluster.drained.local.subscribe();
     let (mut leader_seen_at, mut is_abstaining) = (Instant::now(), false);
-    let leaderless_max = cluster.timing().leaderless_timeout();
-    let mut has_reported = false;
+    let leaderless_timeout = cluster.timing().leaderless_timeout();
+    let mut has_logged = false;
     loop {
         let is_drained = *drain_flag.borrow_and_update();
-        // `group.leader()` is no evidence: a follower remembers a dead leader until an election.
-        let evidence =
+        // `group.leader()` does not prove contact: a follower remembers a dead leader until an
+        // election.
+        let leader_contact =
             if group.is_leader() { Some(Instant::now()) } else { group.last_leader_contact() };
-        leader_seen_at = evidence.map_or(leader_seen_at, |at| at.max(leader_seen_at));
-        let should_abstain = is_drained && leader_seen_at.elapsed() < leaderless_max;
+        leader_seen_at = leader_contact.map_or(leader_seen_at, |at| at.max(leader_seen_at));
+        let should_abstain = is_drained && leader_seen_at.elapsed() < leaderless_timeout;
         if should_abstain != is_abstaining && !cluster.is_removed() {
             group.set_campaign_disabled(should_abstain);
             is_abstaining = should_abstain;
@@ -107,11 +108,11 @@ pub(super) async fn enforce_drain(cluster: Rc<Cluster>, group: GroupHandle) {
         if group.is_leader()
             && group.has_other_voters()
             && let Err(error) = group.transfer_to_best_voter(|node| cluster.may_lead(node)).await
-            && !std::mem::replace(&mut has_reported, true)
+            && !std::mem::replace(&mut has_logged, true)
         {
             tracing::info!(group = %group.group(), %error, "drained node could not transfer leadership");
         }
-        has_reported &= group.is_leader();
+        has_logged &= group.is_leader();
         sleep(CHECK_INTERVAL).await;
     }
 }

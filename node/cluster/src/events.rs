@@ -28,11 +28,11 @@ pub(super) type FailedPeers = BTreeMap<NodeId, FailedPeer>;
 
 /// Records a group's losses and recoveries for as long as the node runs.
 pub(super) async fn record_integrity_events(cluster: Rc<Cluster>, group: GroupHandle) {
-    let (mut events, mut noted) = (group.integrity_events(), 0);
+    let (mut events, mut recorded_count) = (group.integrity_events(), 0);
     loop {
-        let new = events.borrow_and_update()[noted..].to_vec();
-        noted += new.len();
-        for event in new {
+        let new_events = events.borrow_and_update()[recorded_count..].to_vec();
+        recorded_count += new_events.len();
+        for event in new_events {
             let group = group.group().to_string();
             cluster.event_log.record(match event {
                 IntegrityEvent::StateLost { reason } => Event::StateLost { group, reason },
@@ -58,7 +58,7 @@ impl Cluster {
     pub(super) fn record_election(&self, group: &GroupHandle, term: u64) {
         let me = self.formation.me();
         let address = self.address();
-        let heard = group.last_leader_contact();
+        let last_contact = group.last_leader_contact();
         self.event_log.record(Event::LeaderElected {
             node: EventNode {
                 id: me.to_string(),
@@ -66,7 +66,7 @@ impl Cluster {
             },
             shard: self.formation.shard().id,
             term,
-            leaderless_ms: heard.map(|at| (Instant::now() - at).as_millis() as u64),
+            leaderless_ms: last_contact.map(|at| (Instant::now() - at).as_millis() as u64),
         });
     }
 
@@ -74,54 +74,55 @@ impl Cluster {
     pub(super) fn record_liveness_changes(&self) {
         let topology = self.topology();
         let now_ms = self.clock.unix_ms();
-        let mut missing = self.failed_peers.borrow_mut();
-        missing.retain(|node, _| topology.node(*node).is_some());
+        let mut failed_peers = self.failed_peers.borrow_mut();
+        failed_peers.retain(|node, _| topology.node(*node).is_some());
         for node in topology.nodes().filter(|node| node.id != self.formation.me()) {
             let health = self.health_of(node.id);
             if health.liveness == Liveness::Failed {
-                let silent = missing
+                let failure = failed_peers
                     .entry(node.id)
                     .or_insert(FailedPeer { rounds: 0, last_seen_ms: health.pong_received_ms });
-                silent.rounds += 1;
-                if silent.rounds == FAILED_ROUNDS_MIN {
-                    self.event_log.record(Event::NodeLost { node: EventNode::of(node) });
+                failure.rounds += 1;
+                if failure.rounds == FAILED_ROUNDS_MIN {
+                    self.event_log.record(Event::NodeLost { node: EventNode::from_node(node) });
                 }
             } else if health.liveness == Liveness::Alive
-                && let Some(silent) = missing.remove(&node.id)
-                && silent.rounds >= FAILED_ROUNDS_MIN
+                && let Some(failure) = failed_peers.remove(&node.id)
+                && failure.rounds >= FAILED_ROUNDS_MIN
             {
                 // The downtime is unknown if the peer has not responded since this node started.
                 let silent_ms =
-                    (silent.last_seen_ms > 0).then(|| now_ms.saturating_sub(silent.last_seen_ms));
-                self.event_log.record(Event::NodeFound { node: EventNode::of(node), silent_ms });
+                    (failure.last_seen_ms > 0).then(|| now_ms.saturating_sub(failure.last_seen_ms));
+                self.event_log
+                    .record(Event::NodeFound { node: EventNode::from_node(node), silent_ms });
             }
         }
     }
 
-    pub(super) fn record_topology_changes(&self, before: &Topology, now: &Topology) {
+    pub(super) fn record_topology_changes(&self, before: &Topology, after: &Topology) {
         if self.event_log.is_enabled() {
-            diff_topology(before, now).into_iter().for_each(|event| self.event_log.record(event));
+            diff_topology(before, after).into_iter().for_each(|event| self.event_log.record(event));
         }
     }
 }
 
-fn diff_topology(before: &Topology, now: &Topology) -> Vec<Event> {
+fn diff_topology(before: &Topology, after: &Topology) -> Vec<Event> {
     let mut events = Vec::new();
-    for node in now.nodes() {
-        let party = EventNode::of(node);
-        match before.node(node.id).map(EventNode::of) {
-            None => events.push(Event::NodeJoined { node: party, shard: node.shard }),
-            Some(old) if old != party => {
-                events.push(Event::NodeMoved { node: party, from: old.address });
+    for node in after.nodes() {
+        let event_node = EventNode::from_node(node);
+        match before.node(node.id).map(EventNode::from_node) {
+            None => events.push(Event::NodeJoined { node: event_node, shard: node.shard }),
+            Some(old) if old != event_node => {
+                events.push(Event::NodeMoved { node: event_node, from: old.address });
             }
             Some(_) => {}
         }
     }
-    let left = before.nodes().filter(|node| now.node(node.id).is_none());
-    events.extend(left.map(|node| Event::NodeLeft { node: EventNode::of(node) }));
-    let moved = moved_slots(before, now).into_iter();
+    let removed = before.nodes().filter(|node| after.node(node.id).is_none());
+    events.extend(removed.map(|node| Event::NodeLeft { node: EventNode::from_node(node) }));
+    let moved = moved_slots(before, after).into_iter();
     events.extend(moved.map(|(to, slots)| Event::SlotsMoved { slots: format_ranges(&slots), to }));
-    events.extend(now.migrations().iter().filter_map(|job| migration_event(before, job)));
+    events.extend(after.migrations().iter().filter_map(|job| migration_event(before, job)));
     events
 }
 
@@ -130,22 +131,22 @@ fn migration_event(before: &Topology, job: &Migration) -> Option<Event> {
     let slots = || job.slots.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
     let &Migration { id, from, to, attempt, .. } = job;
     let Some(before) = before.migration(id) else {
-        return Some(Event::MigrationBegun { job: id, slots: slots(), from, to });
+        return Some(Event::MigrationStarted { job: id, slots: slots(), from, to });
     };
     if job.phase == Phase::Cancelled && before.phase != job.phase {
         return Some(Event::MigrationCancelled { job: id, slots: slots() });
     }
-    let is_repeated = before.attempt > 0 && attempt > before.attempt;
-    is_repeated.then(|| Event::MigrationRepeated { job: id, attempt, reason: job.reason.clone() })
+    let is_retry = before.attempt > 0 && attempt > before.attempt;
+    is_retry.then(|| Event::MigrationRepeated { job: id, attempt, reason: job.reason.clone() })
 }
 
 /// Groups the slots whose owner has changed by their new owner, in ascending order.
-fn moved_slots(before: &Topology, now: &Topology) -> BTreeMap<Option<ShardId>, Vec<u16>> {
+fn moved_slots(before: &Topology, after: &Topology) -> BTreeMap<Option<ShardId>, Vec<u16>> {
     let mut moved = BTreeMap::<_, Vec<u16>>::new();
     for slot in Slot::all() {
         let owner = |topology: &Topology| topology.shard_of(slot).map(|shard| shard.id);
-        if owner(before) != owner(now) {
-            moved.entry(owner(now)).or_default().push(slot.number());
+        if owner(before) != owner(after) {
+            moved.entry(owner(after)).or_default().push(slot.number());
         }
     }
     moved
@@ -153,10 +154,10 @@ fn moved_slots(before: &Topology, now: &Topology) -> BTreeMap<Option<ShardId>, V
 
 /// Formats sorted slots as ranges, such as `0-99 200`.
 fn format_ranges(slots: &[u16]) -> String {
-    let runs = slots.chunk_by(|one, next| one + 1 == *next);
-    let texts = runs.map(|run| match run {
+    let ranges = slots.chunk_by(|slot, next| slot + 1 == *next);
+    let texts = ranges.map(|range| match range {
         [first, .., last] => format!("{first}-{last}"),
-        _ => run[0].to_string(),
+        _ => range[0].to_string(),
     });
     texts.collect::<Vec<_>>().join(" ")
 }
@@ -179,24 +180,24 @@ mod tests {
         let before = Topology::from_plan(&fixture::plan(3));
         let node = fixture::node(2);
         let shard = before.node(node).unwrap().shard;
-        let moved = quoris_topology::Address { port: 1234, ..fixture::address(2) };
+        let new_address = quoris_topology::Address { port: 1234, ..fixture::address(2) };
         let range = |start, end| SlotRange::new(start, end).unwrap();
         let table = [
             (Change::SetLeader { shard, node, term: quoris_topology::Term(7) }, vec![]),
-            (Change::SetAddress { node, address: moved }, vec!["changed its address to"]),
+            (Change::SetAddress { node, address: new_address }, vec!["changed its address to"]),
             (
                 Change::ReleaseSlots { shard, slots: vec![range(3, 4), range(9, 9)] },
                 vec!["slots 3-4 9 have no owner now"],
             ),
         ];
         for (change, expected) in table {
-            let mut now = before.clone();
-            let outcome = now.apply(change);
+            let mut after = before.clone();
+            let outcome = after.apply(change);
             assert!(
                 matches!(outcome, quoris_topology::ChangeOutcome::Applied { .. }),
                 "{outcome:?}"
             );
-            let events = diff_topology(&before, &now);
+            let events = diff_topology(&before, &after);
             assert_eq!(events.len(), expected.len(), "{events:?}");
             for (event, part) in events.iter().zip(expected) {
                 assert!(event.to_string().contains(part), "{event}");

@@ -20,7 +20,7 @@ pub fn plan(nodes: u8) -> Plan {
         cluster_id: ClusterId::new([nodes; 20]),
         secret: Some(Secret("0123456789abcdef".into())),
         replicas_per_shard: 2,
-        shard_id: &mut || {
+        new_shard_id: &mut || {
             shard += 1;
             ShardId::new([shard; 20])
         },

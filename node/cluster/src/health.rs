@@ -29,8 +29,8 @@ struct Peer {
     last_ping_failed: bool,
     offset: u64,
     /// Since when the inbound and outbound links have been up, in Unix milliseconds.
-    from_since_ms: Option<u64>,
-    to_since_ms: Option<u64>,
+    inbound_since_ms: Option<u64>,
+    outbound_since_ms: Option<u64>,
     quorum_loss: QuorumLoss,
 }
 
@@ -42,6 +42,7 @@ pub struct FailureDetector {
     pongs: [u64; 2],
 }
 
+/// Indexes into the `pings` and `pongs` counters.
 const SENT: usize = 0;
 const RECEIVED: usize = 1;
 
@@ -63,7 +64,7 @@ impl FailureDetector {
         let peer = self.peer(node, now);
         peer.mark_seen(offset, now);
         peer.ping_sent_ms = 0;
-        peer.to_since_ms.get_or_insert(now.unix_ms);
+        peer.outbound_since_ms.get_or_insert(now.unix_ms);
         self.pongs[RECEIVED] += 1;
     }
 
@@ -71,14 +72,14 @@ impl FailureDetector {
         let peer = self.peer(node, now);
         peer.last_ping_failed = true;
         peer.ping_sent_ms = 0;
-        (peer.from_since_ms, peer.to_since_ms) = (None, None);
+        (peer.inbound_since_ms, peer.outbound_since_ms) = (None, None);
     }
 
     /// Records an incoming ping, which proves liveness just like a pong.
     pub fn on_ping_received(&mut self, node: NodeId, offset: u64, now: Timestamp) {
         let peer = self.peer(node, now);
         peer.mark_seen(offset, now);
-        peer.from_since_ms.get_or_insert(now.unix_ms);
+        peer.inbound_since_ms.get_or_insert(now.unix_ms);
         self.pings[RECEIVED] += 1;
         self.pongs[SENT] += 1;
     }
@@ -96,7 +97,7 @@ impl FailureDetector {
         };
         PeerHealth {
             liveness,
-            is_connected: peer.to_since_ms.is_some() || peer.from_since_ms.is_some(),
+            is_connected: peer.outbound_since_ms.is_some() || peer.inbound_since_ms.is_some(),
             ping_sent_ms: peer.ping_sent_ms,
             pong_received_ms: peer.pong_received_ms,
             offset: peer.offset,
@@ -105,7 +106,7 @@ impl FailureDetector {
 
     /// Whether the node answered the last ping that this node sent to it.
     pub fn is_reachable(&self, node: NodeId) -> bool {
-        self.by_id.get(&node).is_some_and(|peer| peer.to_since_ms.is_some())
+        self.by_id.get(&node).is_some_and(|peer| peer.outbound_since_ms.is_some())
     }
 
     /// Records in which groups the node reports that it leads without a quorum.
@@ -130,15 +131,16 @@ impl FailureDetector {
 
     /// Returns the time since an unresponsive node was last seen, or zero for a responsive one.
     pub fn unresponsive_for(&self, node: NodeId, now: Instant) -> Duration {
-        let silent = self.by_id.get(&node).filter(|peer| peer.last_ping_failed);
-        silent.map_or(Duration::ZERO, |peer| now.saturating_duration_since(peer.seen_at))
+        let unresponsive = self.by_id.get(&node).filter(|peer| peer.last_ping_failed);
+        unresponsive.map_or(Duration::ZERO, |peer| now.saturating_duration_since(peer.seen_at))
     }
 
     /// Returns the links that carry pings, for `CLUSTER LINKS`.
     pub fn links(&self) -> Vec<Link> {
         let links = self.by_id.iter().flat_map(|(node, peer)| {
-            let ways = [(Direction::To, peer.to_since_ms), (Direction::From, peer.from_since_ms)];
-            ways.into_iter().filter_map(|(direction, since)| {
+            let directions =
+                [(Direction::To, peer.outbound_since_ms), (Direction::From, peer.inbound_since_ms)];
+            directions.into_iter().filter_map(|(direction, since)| {
                 let (send_buffer_allocated, send_buffer_used) = (0, 0);
                 let created_ms = since?;
                 let node = *node;
@@ -166,8 +168,8 @@ impl FailureDetector {
             ping_sent_ms: 0,
             last_ping_failed: false,
             offset: 0,
-            from_since_ms: None,
-            to_since_ms: None,
+            inbound_since_ms: None,
+            outbound_since_ms: None,
             quorum_loss: QuorumLoss::default(),
         })
     }
@@ -191,55 +193,63 @@ mod tests {
 
     fn clock() -> impl Fn(u64) -> Timestamp {
         let start = Instant::now();
-        move |s| Timestamp { at: start + Duration::from_secs(s), unix_ms: 1_000_000 + s * 1000 }
+        move |seconds| Timestamp {
+            at: start + Duration::from_secs(seconds),
+            unix_ms: 1_000_000 + seconds * 1000,
+        }
     }
 
     #[test]
     fn peer_is_suspected_immediately_and_failed_after_timeout() {
         let at = clock();
         let node = fixture::node(2);
-        let mut peers = FailureDetector::default();
-        let liveness = |peers: &FailureDetector, s| peers.health(node, at(s).at, TIMEOUT).liveness;
-        assert_eq!(liveness(&peers, 0), Liveness::Alive, "an unknown peer counts as alive");
-        assert!(peers.begin_ping(node, at(0)));
-        assert!(!peers.begin_ping(node, at(1)), "one at a time");
-        peers.on_pong(node, 7, at(1));
-        assert_eq!(peers.health(node, at(1).at, TIMEOUT).pong_received_ms, 1_001_000);
-        assert!(peers.begin_ping(node, at(2)));
-        assert_eq!(peers.health(node, at(2).at, TIMEOUT).ping_sent_ms, 1_002_000);
-        peers.on_ping_failed(node, at(3));
-        assert_eq!(peers.unresponsive_for(node, at(15).at), Duration::from_secs(14));
-        assert_eq!(liveness(&peers, 15), Liveness::Suspected);
-        assert_eq!(liveness(&peers, 16), Liveness::Failed);
-        assert!(!peers.health(node, at(16).at, TIMEOUT).is_connected);
-        peers.on_ping_received(node, 9, at(17));
-        let health = peers.health(node, at(17).at, TIMEOUT);
+        let mut detector = FailureDetector::default();
+        let liveness = |detector: &FailureDetector, seconds| {
+            detector.health(node, at(seconds).at, TIMEOUT).liveness
+        };
+        assert_eq!(liveness(&detector, 0), Liveness::Alive, "an unknown peer counts as alive");
+        assert!(detector.begin_ping(node, at(0)));
+        assert!(!detector.begin_ping(node, at(1)), "only one ping may be outstanding");
+        detector.on_pong(node, 7, at(1));
+        assert_eq!(detector.health(node, at(1).at, TIMEOUT).pong_received_ms, 1_001_000);
+        assert!(detector.begin_ping(node, at(2)));
+        assert_eq!(detector.health(node, at(2).at, TIMEOUT).ping_sent_ms, 1_002_000);
+        detector.on_ping_failed(node, at(3));
+        assert_eq!(detector.unresponsive_for(node, at(15).at), Duration::from_secs(14));
+        assert_eq!(liveness(&detector, 15), Liveness::Suspected);
+        assert_eq!(liveness(&detector, 16), Liveness::Failed);
+        assert!(!detector.health(node, at(16).at, TIMEOUT).is_connected);
+        detector.on_ping_received(node, 9, at(17));
+        let health = detector.health(node, at(17).at, TIMEOUT);
         assert_eq!((health.liveness, health.offset), (Liveness::Alive, 9));
         assert!(health.is_connected);
-        assert_eq!(peers.unresponsive_for(node, at(30).at), Duration::ZERO);
+        assert_eq!(detector.unresponsive_for(node, at(30).at), Duration::ZERO);
     }
 
     #[test]
     fn messages_and_links_are_counted_both_ways() {
         let at = clock();
-        let [one, other] = [fixture::node(1), fixture::node(2)];
-        let mut peers = FailureDetector::default();
-        peers.begin_ping(one, at(0));
-        peers.on_pong(one, 1, at(0));
-        peers.on_ping_received(one, 1, at(1));
-        peers.on_ping_received(other, 1, at(1));
-        let [ping, answer] = peers.message_counts();
-        assert_eq!((ping.sent, ping.received), (1, 2));
-        assert_eq!((answer.sent, answer.received), (2, 1));
-        let links: Vec<_> =
-            peers.links().iter().map(|link| (link.direction, link.node, link.created_ms)).collect();
+        let [first, second] = [fixture::node(1), fixture::node(2)];
+        let mut detector = FailureDetector::default();
+        detector.begin_ping(first, at(0));
+        detector.on_pong(first, 1, at(0));
+        detector.on_ping_received(first, 1, at(1));
+        detector.on_ping_received(second, 1, at(1));
+        let [requests, replies] = detector.message_counts();
+        assert_eq!((requests.sent, requests.received), (1, 2));
+        assert_eq!((replies.sent, replies.received), (2, 1));
+        let links: Vec<_> = detector
+            .links()
+            .iter()
+            .map(|link| (link.direction, link.node, link.created_ms))
+            .collect();
         let expected = [
-            (Direction::To, one, 1_000_000),
-            (Direction::From, one, 1_001_000),
-            (Direction::From, other, 1_001_000),
+            (Direction::To, first, 1_000_000),
+            (Direction::From, first, 1_001_000),
+            (Direction::From, second, 1_001_000),
         ];
         assert_eq!(links, expected);
-        peers.retain(|node| node == other);
-        assert_eq!(peers.links().len(), 1);
+        detector.retain(|node| node == second);
+        assert_eq!(detector.links().len(), 1);
     }
 }

@@ -6,7 +6,7 @@ use quoris_storage::{Meta, MetaError};
 
 use super::Formation;
 
-const HASH_SEED: &[u8] = b"node/hash-seed";
+const HASH_SEED_KEY: &[u8] = b"node/hash-seed";
 
 /// The IDs of a node, its cluster and its shard, as 40 hex digits each.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,14 +60,14 @@ pub fn raft_id(node: &str) -> RaftId {
 }
 
 fn load_or_create_seed(meta: &dyn Meta, entropy: &dyn Entropy) -> Result<[u8; 16], MetaError> {
-    let known = meta.get(HASH_SEED)?.and_then(|bytes| bytes.try_into().ok());
-    if let Some(seed) = known {
+    let stored = meta.get(HASH_SEED_KEY)?.and_then(|bytes| bytes.try_into().ok());
+    if let Some(seed) = stored {
         return Ok(seed);
     }
     let mut seed = [0; 16];
     for half in seed.chunks_mut(8) {
         half.copy_from_slice(&entropy.next_u64().to_le_bytes());
     }
-    meta.put_durable(HASH_SEED, &seed)?;
+    meta.put_durable(HASH_SEED_KEY, &seed)?;
     Ok(seed)
 }

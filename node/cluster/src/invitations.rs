@@ -42,8 +42,8 @@ pub enum ForgetError {
 }
 
 impl Cluster {
-    /// Adds a node to the topology and returns its invitation. `local` is a host of this node, used
-    /// if it does not know its own address yet. `hash_seed` is the cluster's seed.
+    /// Adds a node to the topology and returns its invitation. `local_host` is a host of this node,
+    /// used if it does not know its own address yet. `hash_seed` is the cluster's seed.
     ///
     /// # Errors
     /// Returns the reason why the node cannot join, as the text of an error reply.
@@ -51,7 +51,7 @@ impl Cluster {
         &self,
         (node, address): (NodeId, Address),
         choice: ShardChoice,
-        local: String,
+        local_host: String,
         hash_seed: [u8; 16],
     ) -> Result<Plan, String> {
         if self.awaits_join() {
@@ -62,10 +62,10 @@ impl Cluster {
         if let Some(plan) = self.bootstrap_plan_for(node) {
             return Ok(plan);
         }
-        self.ensure_host_recorded(local).await?;
+        self.ensure_host_recorded(local_host).await?;
         let topology = self.topology();
         let change = match topology.node(node) {
-            Some(known) => change_for_known_node(known, address, choice)?,
+            Some(existing) => change_for_known_node(existing, address, choice)?,
             None => change_for_new_node(&topology, (node, address), choice)?,
         };
         self.commit_change(&change).await?;
@@ -84,7 +84,7 @@ impl Cluster {
     /// needs no quorum, which a cluster whose creation was interrupted may not have.
     fn bootstrap_plan_for(&self, node: NodeId) -> Option<Plan> {
         let plan = self.formation.plan();
-        let is_planned = plan.guest.is_none() && plan.node(node).is_some();
+        let is_planned = plan.invitee.is_none() && plan.node(node).is_some();
         let is_missing = node != self.formation.me() && !self.has_seen_peer(node);
         (is_planned && is_missing && self.topology().node(node).is_some()).then(|| plan.clone())
     }
@@ -103,32 +103,32 @@ impl Cluster {
     /// See [`ForgetError`].
     pub async fn forget(self: &Rc<Self>, node: NodeId) -> Result<(), ForgetError> {
         let topology = self.topology();
-        let Some(known) = topology.node(node) else {
-            let is_gone = topology.was_removed(node.raft_id());
-            return if is_gone { Ok(()) } else { Err(ForgetError::Unknown(node.to_string())) };
+        let Some(existing) = topology.node(node) else {
+            let was_removed = topology.was_removed(node.raft_id());
+            return if was_removed { Ok(()) } else { Err(ForgetError::Unknown(node.to_string())) };
         };
-        let own_shard = topology.shard(known.shard).expect("a node has a shard");
-        if !topology.slots_of(own_shard.id).is_empty() {
+        let shard = topology.shard(existing.shard).expect("a node has a shard");
+        if !topology.slots_of(shard.id).is_empty() {
             // Ping again, because a member may have failed since the last round.
             let me = self.formation.me();
-            let others = own_shard.members.iter().filter(|member| **member != me);
+            let others = shard.members.iter().filter(|member| **member != me);
             join_all(others.map(|member| ping(Rc::clone(self), *member))).await;
-            self.check_quorum_without(own_shard, node).map_err(ForgetError::Rejected)?;
+            self.check_quorum_without(shard, node).map_err(ForgetError::Rejected)?;
         }
         self.commit_change(&Change::RemoveNode { node }).await.map_err(ForgetError::Rejected)?;
-        let seen = self.wait_for_topology(|topology| topology.node(node).is_none()).await;
-        seen.map_err(ForgetError::Rejected)
+        let applied = self.wait_for_topology(|topology| topology.node(node).is_none()).await;
+        applied.map_err(ForgetError::Rejected)
     }
 
-    /// Records `local` as this node's host if it has none. A standalone node may not know its
+    /// Records `local_host` as this node's host if it has none. A standalone node may not know its
     /// address, but joining nodes need it.
-    async fn ensure_host_recorded(&self, local: String) -> Result<(), String> {
+    async fn ensure_host_recorded(&self, local_host: String) -> Result<(), String> {
         let me = self.formation.me();
         let mut address = self.address();
         if !address.host.is_empty() {
             return Ok(());
         }
-        address.host = local;
+        address.host = local_host;
         self.commit_change(&Change::SetAddress { node: me, address }).await?;
         self.wait_for_topology(|topology| {
             topology.node(me).is_some_and(|node| !node.host.is_empty())
@@ -140,8 +140,8 @@ impl Cluster {
     fn check_quorum_without(&self, shard: &Shard, node: NodeId) -> Result<(), String> {
         let is_reachable = |member: &NodeId| {
             let health = self.health_of(*member);
-            let was_heard = *member == self.formation.me() || health.pong_received_ms > 0;
-            was_heard && health.liveness == Liveness::Alive
+            let was_seen = *member == self.formation.me() || health.pong_received_ms > 0;
+            was_seen && health.liveness == Liveness::Alive
         };
         let voters = self.voters_of(shard);
         let alive = voters.iter().filter(|member| is_reachable(member)).count();
@@ -168,8 +168,8 @@ impl Cluster {
     /// Returns a shard's voters according to the local Raft group or the shard's leader. Falls back
     /// to all members.
     fn voters_of(&self, shard: &Shard) -> Vec<NodeId> {
-        let own = self.shard_group().filter(|_| shard.id == self.formation.shard().id);
-        let voters = match own {
+        let local_group = self.shard_group().filter(|_| shard.id == self.formation.shard().id);
+        let voters = match local_group {
             Some(group) => Some(group.watch().borrow().voters.clone()),
             None => self.shard_voters.borrow().get(&shard.id).cloned(),
         };
@@ -182,7 +182,7 @@ impl Cluster {
 
     /// Commits an idempotent change, retrying until the quorum timeout.
     async fn commit_change(&self, change: &Change) -> Result<(), String> {
-        let agreed = async {
+        let commit = async {
             let mut backoff = self.retry_backoff();
             loop {
                 match self.propose(change).await {
@@ -195,7 +195,7 @@ impl Cluster {
                 sleep(backoff.next_delay()).await;
             }
         };
-        timeout(self.timing().quorum_timeout(), agreed)
+        timeout(self.timing().quorum_timeout(), commit)
             .await
             .unwrap_or_else(|_| Err(TOPOLOGY_UNAVAILABLE.to_owned()))
     }
@@ -203,11 +203,11 @@ impl Cluster {
     /// Waits until the local topology satisfies `condition`, up to the quorum timeout.
     async fn wait_for_topology(&self, condition: impl Fn(&Topology) -> bool) -> Result<(), String> {
         let mut changes = self.changes();
-        let seen = async {
+        let applied = async {
             // The sender lives as long as this node.
             while !condition(&self.topology()) && changes.changed().await.is_ok() {}
         };
-        timeout(self.timing().quorum_timeout(), seen)
+        timeout(self.timing().quorum_timeout(), applied)
             .await
             .map_err(|_| TOPOLOGY_UNAVAILABLE.to_owned())
     }
@@ -231,14 +231,14 @@ fn change_for_new_node(
 
 /// Returns the change for a node that was invited before. Its address may have changed since.
 fn change_for_known_node(
-    known: &Node,
+    existing: &Node,
     address: Address,
     choice: ShardChoice,
 ) -> Result<Change, String> {
     match choice {
-        ShardChoice::Shard(shard) if shard != known.shard => {
-            Err(format!("node {} is already in shard {}", known.id, known.shard))
+        ShardChoice::Shard(shard) if shard != existing.shard => {
+            Err(format!("node {} is already in shard {}", existing.id, existing.shard))
         }
-        _ => Ok(Change::SetAddress { node: known.id, address }),
+        _ => Ok(Change::SetAddress { node: existing.id, address }),
     }
 }

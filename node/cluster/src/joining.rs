@@ -80,13 +80,14 @@ impl Cluster {
     }
 
     /// Records that `cluster` expects a member at this node's address. Has no effect on a node that
-    /// has joined a cluster or has `cluster-enabled no`. The caller must have authenticated the sender.
+    /// has joined a cluster or has `cluster-enabled no`. The caller must have authenticated the
+    /// sender.
     ///
     /// # Errors
     /// If the claim cannot be stored. The node stops serving nevertheless.
     pub fn claim(&self, cluster: ClusterId) -> Result<(), MetaError> {
-        let is_free = matches!(self.join_state(), JoinState::Standalone | JoinState::Waiting);
-        if !is_free || !self.options().is_enabled || self.accepted_plan.borrow().is_some() {
+        let is_unclaimed = matches!(self.join_state(), JoinState::Standalone | JoinState::Waiting);
+        if !is_unclaimed || !self.options().is_enabled || self.accepted_plan.borrow().is_some() {
             return Ok(());
         }
         tracing::error!(
@@ -106,8 +107,8 @@ impl Cluster {
         self.set_claim(None)
     }
 
-    /// The members that do not answer pings and that this node is responsible for claiming: those of
-    /// its own shard, and all others if it is a leader.
+    /// The members that do not answer pings and that this node is responsible for claiming: those
+    /// of its own shard, and all others if it is a leader.
     pub fn unresponsive_members(&self) -> Vec<Node> {
         if self.is_removed() {
             return Vec::new();
@@ -115,8 +116,8 @@ impl Cluster {
         let (topology, health) = (self.topology(), self.health.borrow());
         let is_leader = self.shard_group().is_some_and(|group| group.is_leader());
         let shard = self.formation.shard().id;
-        let watched = topology.nodes().filter(|node| is_leader || node.shard == shard);
-        watched.filter(|node| health.is_unresponsive(node.id)).cloned().collect()
+        let monitored = topology.nodes().filter(|node| is_leader || node.shard == shard);
+        monitored.filter(|node| health.is_unresponsive(node.id)).cloned().collect()
     }
 
     /// Whether `node` has answered on the bus since this node started.

@@ -18,15 +18,15 @@ use super::{Cluster, RoutingChange};
 /// Background task that tracks the local shard's leader and announces this node's elections.
 pub(super) async fn watch_shard_leader(cluster: Rc<Cluster>, group: GroupHandle) {
     let mut raft_states = group.watch();
-    let mut announced = None;
+    let mut announced_term = None;
     loop {
         let raft_state = raft_states.borrow_and_update().clone();
         cluster.on_raft_state(&raft_state);
-        if raft_state.is_ready && announced != Some(raft_state.term) {
-            announced = Some(raft_state.term);
+        if raft_state.is_ready && announced_term != Some(raft_state.term) {
+            announced_term = Some(raft_state.term);
             cluster.record_election(&group, raft_state.term);
-            let announcing = Rc::clone(&cluster).announce(group.clone(), raft_state.term);
-            cluster.tasks.spawn(announcing);
+            let task = Rc::clone(&cluster).announce(group.clone(), raft_state.term);
+            cluster.tasks.spawn(task);
         }
         if raft_states.changed().await.is_err() {
             return;
@@ -66,19 +66,19 @@ impl Cluster {
             let cluster = Rc::clone(&self);
             self.tasks.spawn(async move {
                 let cluster_id = cluster.cluster_id();
-                let sent = cluster.peers().announce(node.raft_id(), &cluster_id, announcement);
+                let request = cluster.peers().announce(node.raft_id(), &cluster_id, announcement);
                 // A node that misses the announcement learns the leader from the next ping.
-                if let Ok(Err(error)) = timeout(cluster.timing().rpc_timeout(), sent).await {
+                if let Ok(Err(error)) = timeout(cluster.timing().rpc_timeout(), request).await {
                     tracing::debug!(%node, %error, "failed to announce leadership");
                 }
             });
         }
         let change = Change::SetLeader { shard, node: me, term: Term(term) };
-        let is_wanted = || group.is_leader() && group.term() == term;
+        let should_retry = || group.is_leader() && group.term() == term;
         // The topology rejects the change until the cluster is formed.
         let mut changes = self.changes();
         while !self.is_formed() && changes.changed().await.is_ok() {}
-        self.propose_with_retry(&change, is_wanted).await;
+        self.propose_with_retry(&change, should_retry).await;
     }
 
     /// Announces the shard's new leader to all live peers. Called before shutdown, so that peers do
@@ -92,14 +92,14 @@ impl Cluster {
             Announcement { shard: group.group().clone(), leader, term: raft_state.term };
         let (peers, cluster_id) = (self.peers(), self.cluster_id());
         let is_reachable = |node: &NodeId| self.health_of(*node).liveness != Liveness::Failed;
-        let sent = self.peer_ids().into_iter().filter(is_reachable).map(|node| {
+        let requests = self.peer_ids().into_iter().filter(is_reachable).map(|node| {
             let announcement = announcement.clone();
             timeout(
                 self.timing().shutdown_timeout(),
                 peers.announce(node.raft_id(), &cluster_id, announcement),
             )
         });
-        join_all(sent).await;
+        join_all(requests).await;
     }
 
     /// Handles a leader announcement. Unknown nodes are ignored; the topology will supply the

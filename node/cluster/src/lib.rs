@@ -259,14 +259,14 @@ impl Cluster {
             self.on_routing_change.set(Box::new(on_routing_change)).is_ok(),
             "a cluster is started once"
         );
-        let weak = Rc::downgrade(self);
+        let weak_self = Rc::downgrade(self);
         let machine = TopologyMachine::new(self.pending_proposals.clone(), move |topology| {
-            if let Some(cluster) = weak.upgrade() {
+            if let Some(cluster) = weak_self.upgrade() {
                 cluster.on_topology_applied(topology);
             }
         });
         let machine = Rc::new(RefCell::new(machine));
-        let outcomes = self.pending_proposals.outcomes();
+        let outcomes = self.pending_proposals.outcome_callback();
         let options = self.group_options(timing);
         let topology = GroupHandle::start(options, machine, outcomes, env).await?;
         *self.groups.borrow_mut() = Some(Groups { shard: shard.clone(), topology });
@@ -332,8 +332,8 @@ impl Cluster {
 
     /// Replaces the cluster configuration after `CONFIG SET`.
     pub fn configure(&self, options: ClusterOptions) {
-        let tracked = self.own_address.borrow_mut().track_changes(&*self.meta, &options.address);
-        if let Err(error) = tracked {
+        let result = self.own_address.borrow_mut().track_changes(&*self.meta, &options.address);
+        if let Err(error) = result {
             tracing::warn!(%error, "failed to store the node's address");
         }
         *self.options.borrow_mut() = Rc::new(options);
@@ -378,7 +378,7 @@ impl Cluster {
 
     /// Sets the encryption mode of the cluster bus.
     pub fn set_bus_encryption(&self, encryption: consensus::Encryption) {
-        self.peers.tls().set(encryption);
+        self.peers.tls().set_encryption(encryption);
     }
 
     /// The node's timeouts.
@@ -446,10 +446,12 @@ impl Cluster {
     /// for every joining node. Adopting those old states would readmit deleted users and lose the
     /// current addresses of the peers that are needed for a quorum.
     fn is_stale_topology(&self, applied: &Topology) -> bool {
-        let age = |it: &Topology| (it.epoch(), it.user_version(), it.function_version());
-        let knows_me =
+        let version = |topology: &Topology| {
+            (topology.epoch(), topology.user_version(), topology.function_version())
+        };
+        let has_local_node =
             applied.node(self.formation.me()).is_some() || applied.was_removed(self.raft_id());
-        !knows_me || age(applied) < age(&self.topology())
+        !has_local_node || version(applied) < version(&self.topology())
     }
 
     /// Adopts a topology that the topology group has applied.
@@ -467,11 +469,11 @@ impl Cluster {
         if let Err(error) = formation::store_topology(&*self.meta, topology) {
             tracing::warn!(%error, "failed to store the topology for the next start");
         }
-        let before = self.topology.replace(Rc::new(topology.clone()));
+        let previous = self.topology.replace(Rc::new(topology.clone()));
         self.refresh_join_state();
         // Do not log changes made while this node was down; the other nodes have logged them.
         if was_formed {
-            self.record_topology_changes(&before, topology);
+            self.record_topology_changes(&previous, topology);
         }
         self.update_coverage();
         if topology.was_removed(self.raft_id()) {

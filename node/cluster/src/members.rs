@@ -47,8 +47,8 @@ pub(super) async fn reconcile_topology_members(cluster: Rc<Cluster>) {
     reconcile(&cluster, &group, |cluster| {
         let topology = cluster.topology();
         let voters: BTreeSet<_> = topology.voters().iter().map(NodeId::raft_id).collect();
-        let all = topology.nodes().map(|node| node.id.raft_id());
-        let learners = all.filter(|node| !voters.contains(node)).collect();
+        let all_nodes = topology.nodes().map(|node| node.id.raft_id());
+        let learners = all_nodes.filter(|node| !voters.contains(node)).collect();
         cluster.is_formed().then(|| DesiredMembership {
             voters,
             learners,
@@ -64,33 +64,36 @@ async fn reconcile(
     desired: impl Fn(&Cluster) -> Option<DesiredMembership>,
 ) {
     let mut raft_state = group.watch();
-    let mut topology = cluster.changes();
+    let mut topology_changes = cluster.changes();
     let started_at = Instant::now();
     let mut leadership = (0, started_at);
     loop {
-        topology.borrow_and_update();
-        let now = raft_state.borrow_and_update().clone();
-        if now.is_ready && leadership.0 != now.term {
-            leadership = (now.term, Instant::now());
+        topology_changes.borrow_and_update();
+        let state = raft_state.borrow_and_update().clone();
+        if state.is_ready && leadership.0 != state.term {
+            leadership = (state.term, Instant::now());
         }
         let desired = if cluster.is_removed() {
-            let silence =
-                group.last_leader_contact().map_or(started_at.elapsed(), |heard| heard.elapsed());
+            let since_contact = group
+                .last_leader_contact()
+                .map_or(started_at.elapsed(), |contact_at| contact_at.elapsed());
             // A removed node may be the only one with the complete log. It then leads until another
             // member has caught up.
             group.set_campaign_disabled(
-                now.is_ready || silence < cluster.timing().leaderless_timeout(),
+                state.is_ready || since_contact < cluster.timing().leaderless_timeout(),
             );
             // Nodes that were removed earlier are not valid successors either.
             let me = cluster.formation().me().raft_id();
             let topology = cluster.topology();
-            Some(DesiredMembership::without(&now, |node| node == me || topology.was_removed(node)))
+            Some(DesiredMembership::without(&state, |node| {
+                node == me || topology.was_removed(node)
+            }))
         } else {
             desired(cluster).filter(|_| cluster.has_topology_contact())
         };
-        let desired = desired.filter(|_| now.is_ready);
+        let desired = desired.filter(|_| state.is_ready);
         let mut made_progress = false;
-        if let Some(desired) = desired.filter(|desired| !desired.is_met(&now)) {
+        if let Some(desired) = desired.filter(|desired| !desired.is_met(&state)) {
             match group.reconcile_membership(&desired, leadership.1).await {
                 Ok(Some(step)) => {
                     tracing::info!(group = %group.group(), %step, "changed group membership");
@@ -107,8 +110,8 @@ async fn reconcile(
         }
         tokio::select! {
             changed = raft_state.changed() => if changed.is_err() { return },
-            changed = topology.changed() => if changed.is_err() { return },
-            () = sleep(RECONCILE_INTERVAL), if now.is_ready || cluster.is_removed() => {}
+            changed = topology_changes.changed() => if changed.is_err() { return },
+            () = sleep(RECONCILE_INTERVAL), if state.is_ready || cluster.is_removed() => {}
         }
     }
 }
@@ -118,25 +121,25 @@ async fn reconcile(
 pub(super) async fn maintain_topology(cluster: Rc<Cluster>) {
     let Some(group) = cluster.topology_group() else { return };
     let mut raft_state = group.watch();
-    let mut topology = cluster.changes();
+    let mut topology_changes = cluster.changes();
     let mut backoff = cluster.background_backoff();
     loop {
-        topology.borrow_and_update();
+        topology_changes.borrow_and_update();
         let is_ready = raft_state.borrow_and_update().is_ready;
-        let mut pause = VOTER_REVIEW_INTERVAL;
+        let mut delay = VOTER_REVIEW_INTERVAL;
         if is_ready
             && let Some(change) = cluster.next_maintenance_change()
             && let Err(error) = cluster.propose(&change).await
         {
             tracing::debug!(%error, "failed to update the topology");
-            pause = backoff.next_delay();
+            delay = backoff.next_delay();
         } else {
             backoff.reset();
         }
         tokio::select! {
             changed = raft_state.changed() => if changed.is_err() { return },
-            changed = topology.changed() => if changed.is_err() { return },
-            () = sleep(pause), if is_ready => {}
+            changed = topology_changes.changed() => if changed.is_err() { return },
+            () = sleep(delay), if is_ready => {}
         }
     }
 }
@@ -177,7 +180,8 @@ impl Cluster {
     /// the local topology is nearly current.
     fn has_topology_contact(&self) -> bool {
         let Some(group) = self.topology_group() else { return false };
-        let is_recent = |heard: Instant| heard.elapsed() < self.timing().leader_contact_timeout();
+        let is_recent =
+            |contact_at: Instant| contact_at.elapsed() < self.timing().leader_contact_timeout();
         group.is_leader() || group.last_leader_contact().is_some_and(is_recent)
     }
 }

@@ -25,7 +25,7 @@ pub struct MigrationProgress {
     /// Bytes sent in the last second.
     pub bytes_per_second: u64,
     /// The error that is blocking the job; empty if there is none.
-    pub problem: String,
+    pub last_error: String,
 }
 
 impl Cluster {
@@ -63,12 +63,12 @@ impl Cluster {
 
     /// Proposes, until it is recorded, that one side of a job has cleaned up.
     pub async fn settle_migration(&self, id: JobId, side: Side) {
-        let is_open = |job: &Migration| match side {
+        let is_unsettled = |job: &Migration| match side {
             Side::Source => !job.source_settled,
             Side::Target => !job.target_settled,
         };
-        let is_wanted = || self.topology().migration(id).is_some_and(is_open);
-        self.propose_with_retry(&Change::SettleMigration { id, side }, is_wanted).await;
+        let should_retry = || self.topology().migration(id).is_some_and(is_unsettled);
+        self.propose_with_retry(&Change::SettleMigration { id, side }, should_retry).await;
     }
 
     /// Returns a job's last known progress.
@@ -86,16 +86,17 @@ impl Cluster {
         if !self.is_leader() {
             return Vec::new();
         }
-        let (topology, home) = (self.topology(), self.formation().shard().id);
-        let own = topology.migrations().iter().filter(|job| job.from == home);
-        own.filter_map(|job| Some((job.id, self.progress_of(job.id)?))).collect()
+        let (topology, own_shard) = (self.topology(), self.formation().shard().id);
+        let own_jobs = topology.migrations().iter().filter(|job| job.from == own_shard);
+        own_jobs.filter_map(|job| Some((job.id, self.progress_of(job.id)?))).collect()
     }
 
     /// Merges the progress from a peer's ping and drops unknown jobs.
     pub(super) fn merge_progress(&self, reported: Vec<(JobId, MigrationProgress)>) {
         let topology = self.topology();
-        let mut known = self.progress.borrow_mut();
-        known.retain(|job, _| topology.migration(*job).is_some());
-        known.extend(reported.into_iter().filter(|(job, _)| topology.migration(*job).is_some()));
+        let mut progress_by_job = self.progress.borrow_mut();
+        progress_by_job.retain(|job, _| topology.migration(*job).is_some());
+        progress_by_job
+            .extend(reported.into_iter().filter(|(job, _)| topology.migration(*job).is_some()));
     }
 }

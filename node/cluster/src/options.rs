@@ -16,7 +16,7 @@ pub struct ClusterOptions {
     pub requires_join: bool,
     pub address: LocalAddress,
     /// `cluster-preferred-endpoint-type`.
-    pub preferred: EndpointType,
+    pub preferred_endpoint: EndpointType,
     /// `cluster-require-full-coverage`.
     pub require_full_coverage: bool,
     /// `cluster-balance-leaders`.
@@ -67,20 +67,20 @@ impl LocalAddress {
 
     /// The parts that differ from `baseline`.
     pub(super) fn changes_since(&self, baseline: &Address) -> BTreeSet<AddressPart> {
-        let now = self.to_address();
+        let current = self.to_address();
         let parts = [
-            (AddressPart::Host, now.host != baseline.host),
-            (AddressPart::Port, now.port != baseline.port),
-            (AddressPart::BusPort, now.bus_port != baseline.bus_port),
-            (AddressPart::TlsPort, now.tls_port != baseline.tls_port),
+            (AddressPart::Host, current.host != baseline.host),
+            (AddressPart::Port, current.port != baseline.port),
+            (AddressPart::BusPort, current.bus_port != baseline.bus_port),
+            (AddressPart::TlsPort, current.tls_port != baseline.tls_port),
         ];
         parts.into_iter().filter_map(|(part, has_changed)| has_changed.then_some(part)).collect()
     }
 
-    /// The address that the topology should have. `recorded` is what it has now, and `changed` are the
-    /// parts whose configuration has changed since then (`None` if that is unknown). All other parts
-    /// keep their recorded values, which may be translated.
-    pub(super) fn resolved(
+    /// The address that the topology should have. `recorded` is what it has now, and `changed` are
+    /// the parts whose configuration has changed since then (`None` if that is unknown). All other
+    /// parts keep their recorded values, which may be translated.
+    pub(super) fn resolve(
         &self,
         changed: Option<&BTreeSet<AddressPart>>,
         recorded: Option<&Address>,
@@ -127,12 +127,12 @@ mod tests {
             ("announced host", local("10.0.0.1", 7000), Some(&last), ("10.0.0.1", 30000)),
             ("first time", local("", 7000), None, ("192.0.2.1", 7000)),
         ];
-        for (name, now, last, (host, port)) in table {
-            let changed = last.map(|last| now.changes_since(last));
-            let resolved = now.resolved(changed.as_ref(), Some(&recorded));
+        for (name, current, last, (host, port)) in table {
+            let changed = last.map(|last| current.changes_since(last));
+            let resolved = current.resolve(changed.as_ref(), Some(&recorded));
             assert_eq!((resolved.host.as_str(), resolved.port), (host, port), "{name}");
             assert_eq!(resolved.bus_port, port + 10_000, "{name}");
         }
-        assert_eq!(local("", 7000).resolved(None, None).host, "");
+        assert_eq!(local("", 7000).resolve(None, None).host, "");
     }
 }

@@ -39,9 +39,10 @@ impl OwnAddress {
         let baseline = formation::last_local_address(meta)?;
         let changed = meta.get(CHANGED_KEY)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let changed = changed.unwrap_or_default();
-        let mut own = Self { baseline, changed, discovered: None, dialed_elsewhere_since: None };
-        own.track_changes(meta, local)?;
-        Ok(own)
+        let mut own_address =
+            Self { baseline, changed, discovered: None, dialed_elsewhere_since: None };
+        own_address.track_changes(meta, local)?;
+        Ok(own_address)
     }
 
     /// Must be called before a new configuration takes effect.
@@ -51,9 +52,9 @@ impl OwnAddress {
         local: &LocalAddress,
     ) -> Result<(), MetaError> {
         let Some(baseline) = &self.baseline else { return Ok(()) };
-        let count = self.changed.len();
+        let previous_count = self.changed.len();
         self.changed.extend(local.changes_since(baseline));
-        if self.changed.len() == count {
+        if self.changed.len() == previous_count {
             return Ok(());
         }
         meta.put_durable(CHANGED_KEY, &serde_json::to_vec(&self.changed).expect("a list of names"))
@@ -85,8 +86,8 @@ pub(super) async fn sync_recorded_address(cluster: Rc<Cluster>) {
         let is_current = || cluster.address() == address;
         let is_recorded = || cluster.recorded_address().as_ref() == Some(&address);
         if cluster.is_formed() && cluster.recorded_address().is_some() {
-            // After a change, a matching local copy proves nothing: the log may hold a proposal from
-            // before the restart that has not been applied here yet.
+            // After a change, a matching local copy proves nothing: the log may hold a proposal
+            // from before the restart that has not been applied here yet.
             let must_propose = !cluster.own_address.borrow().changed.is_empty()
                 && proposed.as_ref() != Some(&address);
             if must_propose || !is_recorded() {
@@ -101,8 +102,8 @@ pub(super) async fn sync_recorded_address(cluster: Rc<Cluster>) {
             }
             if is_current() && is_recorded() {
                 let local = cluster.options().address.to_address();
-                let stored = cluster.own_address.borrow_mut().set_baseline(&*cluster.meta, local);
-                if let Err(error) = stored {
+                let result = cluster.own_address.borrow_mut().set_baseline(&*cluster.meta, local);
+                if let Err(error) = result {
                     tracing::warn!(%error, "failed to store the node's address");
                 }
             }
@@ -116,11 +117,11 @@ pub(super) async fn sync_recorded_address(cluster: Rc<Cluster>) {
 impl Cluster {
     /// The address that this node announces.
     pub(super) fn address(&self) -> Address {
-        let (own, options) = (self.own_address.borrow(), self.options());
+        let (own_address, options) = (self.own_address.borrow(), self.options());
         let recorded = self.recorded_address();
-        let changed = own.baseline.is_some().then_some(&own.changed);
-        let mut address = options.address.resolved(changed, recorded.as_ref());
-        if let Some(host) = own.discovered.filter(|_| options.address.host.is_none()) {
+        let changed = own_address.baseline.is_some().then_some(&own_address.changed);
+        let mut address = options.address.resolve(changed, recorded.as_ref());
+        if let Some(host) = own_address.discovered.filter(|_| options.address.host.is_none()) {
             address.host = host.to_string();
         }
         address
@@ -134,9 +135,9 @@ impl Cluster {
     pub(super) fn on_dialed(&self, dialed: Option<IpAddr>) {
         let local = &self.options().address;
         let announced = self.address().host.parse::<IpAddr>().ok().filter(|_| local.host.is_none());
-        let mut own = self.own_address.borrow_mut();
+        let mut own_address = self.own_address.borrow_mut();
         let Some((dialed, announced)) = dialed.zip(announced).filter(|(a, b)| a != b) else {
-            own.dialed_elsewhere_since = None;
+            own_address.dialed_elsewhere_since = None;
             return;
         };
         // A peer on the same machine may use loopback, which would be useless to the others.
@@ -144,10 +145,10 @@ impl Cluster {
         if dialed.is_loopback() && !is_local_only {
             return;
         }
-        let since = *own.dialed_elsewhere_since.get_or_insert_with(Instant::now);
+        let since = *own_address.dialed_elsewhere_since.get_or_insert_with(Instant::now);
         if since.elapsed() >= self.timing().ping_interval() * 2 {
             tracing::info!(old = %announced, new = %dialed, "peers reach this node at a new address");
-            (own.discovered, own.dialed_elsewhere_since) = (Some(dialed), None);
+            (own_address.discovered, own_address.dialed_elsewhere_since) = (Some(dialed), None);
             self.changes.send_replace(());
         }
     }
@@ -164,15 +165,15 @@ mod tests {
     #[test]
     fn a_change_is_remembered_after_a_restart_with_the_former_configuration() {
         let meta = DiskMeta::open(MemoryDisk::new().mount(), Path::new("meta")).unwrap();
-        let at = |port| LocalAddress { port, bus_port: 17000, ..LocalAddress::default() };
-        formation::store_local_address(&meta, &at(7000).to_address()).unwrap();
-        OwnAddress::load(&meta, &at(7001)).unwrap();
+        let local_at = |port| LocalAddress { port, bus_port: 17000, ..LocalAddress::default() };
+        formation::store_local_address(&meta, &local_at(7000).to_address()).unwrap();
+        OwnAddress::load(&meta, &local_at(7001)).unwrap();
 
-        let mut own = OwnAddress::load(&meta, &at(7000)).unwrap();
-        let recorded = at(7001).to_address();
-        assert_eq!(at(7000).resolved(Some(&own.changed), Some(&recorded)).port, 7000);
+        let mut own_address = OwnAddress::load(&meta, &local_at(7000)).unwrap();
+        let recorded = local_at(7001).to_address();
+        assert_eq!(local_at(7000).resolve(Some(&own_address.changed), Some(&recorded)).port, 7000);
 
-        own.set_baseline(&meta, at(7000).to_address()).unwrap();
-        assert!(OwnAddress::load(&meta, &at(7000)).unwrap().changed.is_empty());
+        own_address.set_baseline(&meta, local_at(7000).to_address()).unwrap();
+        assert!(OwnAddress::load(&meta, &local_at(7000)).unwrap().changed.is_empty());
     }
 }

@@ -32,7 +32,7 @@ struct PingPayload {
     /// The sender's replication offset; 0 if it has no data.
     applied: u64,
     /// The sender's term, if it is its shard's leader.
-    leads: Option<Term>,
+    leader_term: Option<Term>,
     /// The shard's voters, if the sender is its leader.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     voters: BTreeSet<RaftId>,
@@ -117,10 +117,10 @@ impl Cluster {
     }
 
     /// Handles an incoming ping and returns the encoded reply.
-    pub(super) fn on_ping(&self, from: RaftId, at: IpAddr, payload: &[u8]) -> Bytes {
+    pub(super) fn on_ping(&self, from: RaftId, source: IpAddr, payload: &[u8]) -> Bytes {
         let payload: Option<PingPayload> = serde_json::from_slice(payload).ok();
         let discovery = payload.as_ref().map_or_else(Discovery::default, |payload| {
-            self.on_ping_addresses(from, at, &payload.address, &payload.discovery)
+            self.on_ping_addresses(from, source, &payload.address, &payload.discovery)
         });
         let shard = payload.as_ref().and_then(|payload| payload.shard);
         if let Some(node) = self.node_id(from) {
@@ -143,9 +143,10 @@ impl Cluster {
         discovery: Discovery,
     ) -> Bytes {
         let shard = self.shard_group();
-        let led = shard.filter(GroupHandle::is_leader);
-        let leads = led.as_ref().map(|group| Term(group.term()));
-        let voters = led.map(|group| group.watch().borrow().voters.clone()).unwrap_or_default();
+        let led_group = shard.filter(GroupHandle::is_leader);
+        let leader_term = led_group.as_ref().map(|group| Term(group.term()));
+        let voters =
+            led_group.map(|group| group.watch().borrow().voters.clone()).unwrap_or_default();
         let (address, applied, verified) =
             (self.address(), self.advertised_offset(), self.own_digest());
         let engine_version = self.versions.newest();
@@ -156,7 +157,7 @@ impl Cluster {
             discovery,
             shard: Some(self.formation.shard().id),
             applied,
-            leads,
+            leader_term,
             voters,
             engine_version,
             shard_versions: self.shard_versions(),
@@ -180,7 +181,7 @@ impl Cluster {
             discovery: _,
             shard: _,
             applied,
-            leads,
+            leader_term,
             voters,
             engine_version,
             shard_versions,
@@ -201,7 +202,7 @@ impl Cluster {
         }
         self.learn_version(node, engine_version);
         let shard = self.topology().node(node).map(|node| node.shard);
-        if let (Some(shard), Some(term)) = (shard, leads) {
+        if let (Some(shard), Some(term)) = (shard, leader_term) {
             self.record_leader_hint(shard, node, term);
             self.shard_voters.borrow_mut().insert(shard, voters);
         }

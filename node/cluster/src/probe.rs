@@ -16,8 +16,8 @@ use super::{Cluster, pings};
 /// Below the three seconds that `cluster-cli` and the dashboard wait for a reply.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The groups that a node leads without a quorum. Pings carry this, because such a leader keeps sending
-/// heartbeats and the members that receive them cannot tell.
+/// The groups that a node leads without a quorum. Pings carry this, because such a leader keeps
+/// sending heartbeats and the members that receive them cannot tell.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuorumLoss {
     shard: bool,
@@ -25,22 +25,27 @@ pub struct QuorumLoss {
 }
 
 impl Cluster {
-    /// The state of both groups, without sending anything: no probe results and no unreachable peers.
+    /// The state of both groups, without sending anything: no probe results and no unreachable
+    /// peers.
     pub fn raft_health(&self) -> NodeHealth {
         let topology = self.topology();
         let shard = topology.shard(self.formation.shard().id);
         let shard_voters = shard.iter().flat_map(|shard| &shard.members).map(NodeId::raft_id);
         let topology_voters = topology.voters().iter().map(NodeId::raft_id);
         NodeHealth {
-            shard: self.group_health(self.shard_group(), &shard_voters.collect(), |it| it.shard),
-            topology: self
-                .group_health(self.topology_group(), &topology_voters.collect(), |it| it.topology),
+            shard: self
+                .group_health(self.shard_group(), &shard_voters.collect(), |loss| loss.shard),
+            topology: self.group_health(
+                self.topology_group(),
+                &topology_voters.collect(),
+                |loss| loss.topology,
+            ),
             ..NodeHealth::default()
         }
     }
 
-    /// Like [`Cluster::raft_health`], but commits a no-op entry in each group that this node leads, and
-    /// tests bus connections. Takes at most two seconds.
+    /// Like [`Cluster::raft_health`], but commits a no-op entry in each group that this node leads,
+    /// and tests bus connections. Takes at most two seconds.
     pub async fn probe_health(self: &Rc<Self>) -> NodeHealth {
         let probe = async |group: Option<GroupHandle>| {
             let members = group?.probe(PROBE_TIMEOUT).await?;
@@ -57,25 +62,25 @@ impl Cluster {
     }
 
     pub(super) fn quorum_loss(&self) -> QuorumLoss {
-        let has_lost = |group: GroupHandle| group.is_leader() && !group.has_quorum();
+        let has_lost_quorum = |group: GroupHandle| group.is_leader() && !group.has_quorum();
         QuorumLoss {
-            shard: self.shard_group().is_some_and(has_lost),
-            topology: self.topology_group().is_some_and(has_lost),
+            shard: self.shard_group().is_some_and(has_lost_quorum),
+            topology: self.topology_group().is_some_and(has_lost_quorum),
         }
     }
 
     fn group_health(
         &self,
         group: Option<GroupHandle>,
-        wanted_voters: &BTreeSet<RaftId>,
-        of_group: fn(&QuorumLoss) -> bool,
+        desired_voters: &BTreeSet<RaftId>,
+        select_group: fn(&QuorumLoss) -> bool,
     ) -> GroupHealth {
         let Some(group) = group else { return GroupHealth::default() };
         let raft_state = group.watch().borrow().clone();
         let leader = group.live_leader();
         let has_quorum = match leader.and_then(|leader| self.node_id(leader)) {
             _ if group.is_leader() => group.has_quorum(),
-            Some(leader) => !self.health.borrow().quorum_loss(leader).is_some_and(of_group),
+            Some(leader) => !self.health.borrow().quorum_loss(leader).is_some_and(select_group),
             None => false,
         };
         GroupHealth {
@@ -83,16 +88,16 @@ impl Cluster {
             leader: leader.map(|leader| self.member_name(leader)),
             has_quorum,
             voters: raft_state.voters.iter().map(|voter| self.member_name(*voter)).collect(),
-            is_reconfiguring: raft_state.is_joint || raft_state.voters != *wanted_voters,
+            is_reconfiguring: raft_state.is_joint || raft_state.voters != *desired_voters,
             lag_entries: group.lag_entries(),
             fault: raft_state.fault,
             probe: None,
         }
     }
 
-    /// Pings the peers that this node needs for an election or a topology change, and those whose last
-    /// ping failed. For the others the periodic pings are recent enough, and a large cluster is spared a
-    /// quadratic number of messages.
+    /// Pings the peers that this node needs for an election or a topology change, and those whose
+    /// last ping failed. For the others the periodic pings are recent enough, and a large cluster
+    /// is spared a quadratic number of messages.
     async fn probe_peers(self: &Rc<Self>) -> Vec<UnreachablePeer> {
         let topology = self.topology();
         let is_reachable = |node: NodeId| self.health.borrow().is_reachable(node);
@@ -103,13 +108,13 @@ impl Cluster {
                 || Some(node.id.raft_id()) == topology_leader
                 || !is_reachable(node.id)
         });
-        let answers = to_ping.map(async |node| {
+        let requests = to_ping.map(async |node| {
             // A peer that is known to be down must not delay every probe.
-            let limit = if is_reachable(node.id) { PROBE_TIMEOUT } else { PROBE_TIMEOUT / 4 };
-            let pinged = timeout(limit, pings::ping(Rc::clone(self), node.id)).await;
-            pinged.is_err().then_some(node.id)
+            let time_limit = if is_reachable(node.id) { PROBE_TIMEOUT } else { PROBE_TIMEOUT / 4 };
+            let result = timeout(time_limit, pings::ping(Rc::clone(self), node.id)).await;
+            result.is_err().then_some(node.id)
         });
-        let timed_out: Vec<NodeId> = join_all(answers).await.into_iter().flatten().collect();
+        let timed_out: Vec<NodeId> = join_all(requests).await.into_iter().flatten().collect();
         let unreachable =
             others().filter(|node| timed_out.contains(&node.id) || !is_reachable(node.id));
         let peer = |node: &Node| UnreachablePeer {

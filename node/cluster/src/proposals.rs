@@ -51,13 +51,13 @@ impl Cluster {
         let Some(leader) = group.and_then(|group| group.leader()) else {
             return Err(ProposeError::NotAppended { leader: None });
         };
-        let limit = self.timing().quorum_timeout();
-        let answer = if leader == self.raft_id() {
-            timeout(limit, self.propose_local(payload)).await
+        let time_limit = self.timing().quorum_timeout();
+        let result = if leader == self.raft_id() {
+            timeout(time_limit, self.propose_local(payload)).await
         } else {
-            timeout(limit, self.forward(leader, payload)).await
+            timeout(time_limit, self.forward(leader, payload)).await
         };
-        answer.unwrap_or(Err(ProposeError::Unknown)).map(drop)
+        result.unwrap_or(Err(ProposeError::Unknown)).map(drop)
     }
 
     async fn forward(&self, leader: RaftId, payload: Bytes) -> Result<Bytes, ProposeError> {
@@ -65,11 +65,15 @@ impl Cluster {
         self.peers().propose(leader, &self.cluster_id(), &group, payload).await
     }
 
-    /// Retries a proposal until it is applied or rejected, or `is_wanted` returns false. The change
-    /// must be idempotent.
-    pub(super) async fn propose_with_retry(&self, change: &Change, is_wanted: impl Fn() -> bool) {
+    /// Retries a proposal until it is applied or rejected, or `should_retry` returns false. The
+    /// change must be idempotent.
+    pub(super) async fn propose_with_retry(
+        &self,
+        change: &Change,
+        should_retry: impl Fn() -> bool,
+    ) {
         let mut backoff = self.background_backoff();
-        while is_wanted() {
+        while should_retry() {
             match self.propose(change).await {
                 Ok(()) => return,
                 Err(ProposeError::Refused(reason)) => {

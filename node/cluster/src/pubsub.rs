@@ -13,9 +13,9 @@ impl Cluster {
     /// Maps each peer to whether it is in this node's shard.
     pub fn pubsub_peers(&self) -> BTreeMap<RaftId, bool> {
         let (topology, me) = (self.topology(), self.formation.me());
-        let home = topology.node(me).map(|node| node.shard);
+        let own_shard = topology.node(me).map(|node| node.shard);
         let others = topology.nodes().filter(|node| node.id != me);
-        others.map(|node| (node.id.raft_id(), Some(node.shard) == home)).collect()
+        others.map(|node| (node.id.raft_id(), Some(node.shard) == own_shard)).collect()
     }
 
     /// Opens a pub/sub stream to a peer, and returns the stream of that peer's subscriptions.

@@ -19,11 +19,11 @@ pub(super) struct RedisReplicaState {
 impl Cluster {
     /// Records whether this node has Redis replicas. Pings all peers immediately when it gains its
     /// first one.
-    pub fn set_has_redis_replicas(self: &Rc<Self>, is_on: bool) {
-        if is_on {
+    pub fn set_has_redis_replicas(self: &Rc<Self>, has_replicas: bool) {
+        if has_replicas {
             self.record_redis_replicas();
         }
-        if self.redis_replicas.has_local.replace(is_on) != is_on && is_on {
+        if self.redis_replicas.has_local.replace(has_replicas) != has_replicas && has_replicas {
             for node in self.peer_ids() {
                 self.tasks.spawn(pings::ping(Rc::clone(self), node));
             }

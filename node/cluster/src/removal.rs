@@ -53,16 +53,16 @@ impl Cluster {
     /// confirm that, because other nodes do not know the shard's configuration.
     pub fn can_reset(&self) -> bool {
         let notices = self.removal.notices.borrow();
-        let is_peer = |node: &NodeId| {
+        let is_shard_peer = |node: &NodeId| {
             self.shard_group().is_some_and(|group| group.has_member(node.raft_id()))
         };
         let is_disbanded = notices.values().any(|notice| notice.is_disbanded);
         let is_counted = notices
             .iter()
-            .any(|(node, notice)| notice.is_counted && !(is_disbanded && is_peer(node)));
+            .any(|(node, notice)| notice.is_counted && !(is_disbanded && is_shard_peer(node)));
         let has_peers = self.shard_group().is_some_and(|group| group.has_other_voters());
-        let is_sure = is_disbanded || !has_peers || notices.keys().any(is_peer);
-        self.is_removed() && !notices.is_empty() && !is_counted && is_sure
+        let is_confirmed = is_disbanded || !has_peers || notices.keys().any(is_shard_peer);
+        self.is_removed() && !notices.is_empty() && !is_counted && is_confirmed
     }
 
     /// Marks the node to be wiped and given a new ID at its next start.
@@ -71,7 +71,7 @@ impl Cluster {
     /// Returns an error if the formation file cannot be written. The reset may or may not happen
     /// then.
     pub fn schedule_reset(&self) -> Result<(), FormationError> {
-        formation::leave(&*self.disk, &self.dir, self.formation.plan())
+        formation::schedule_reset(&*self.disk, &self.dir, self.formation.plan())
     }
 
     /// Builds the notice for a removed node that has sent a ping.
@@ -98,8 +98,8 @@ impl Cluster {
     }
 
     /// Discards a peer's notice, for example because it stopped responding.
-    pub(super) fn forget_notice(&self, of: NodeId) {
-        self.removal.notices.borrow_mut().remove(&of);
+    pub(super) fn forget_notice(&self, peer: NodeId) {
+        self.removal.notices.borrow_mut().remove(&peer);
     }
 
     pub(super) fn on_removed(&self) {
@@ -112,7 +112,8 @@ impl Cluster {
             tracing::error!(%error, "failed to store the node's removal");
         }
         self.stop_campaigning();
-        // Wakes the membership tasks, which let this node campaign again if its groups have no leader.
+        // Wakes the membership tasks, which let this node campaign again if its groups have no
+        // leader.
         self.changes.send_replace(());
         self.notify_routing_change(RoutingChange::Topology);
     }

@@ -38,26 +38,29 @@ impl Cluster {
     /// Whether this node's shard owns the slot.
     pub fn owns(&self, slot: Slot) -> bool {
         let topology = self.topology.borrow();
-        let home = topology.node(self.formation.me()).map(|node| node.shard);
+        let own_shard = topology.node(self.formation.me()).map(|node| node.shard);
         let owner = topology.shard_of(slot).map(|shard| shard.id);
-        owner.is_some() && owner == home && !self.is_down.get() && self.membership_error().is_none()
+        owner.is_some()
+            && owner == own_shard
+            && !self.is_down.get()
+            && self.membership_error().is_none()
     }
 
     /// Routes a command for `slot`. `is_leader` is true if this node leads its own shard.
     /// `readonly` is true if the connection is in `READONLY` mode and the command is read-only.
     /// `tls` selects the port in redirects.
     pub fn route(&self, slot: Slot, is_leader: bool, readonly: bool, tls: bool) -> Route {
-        if let Some(refusal) = self.membership_error() {
-            return Route::Down(refusal.to_owned());
+        if let Some(error) = self.membership_error() {
+            return Route::Down(error.to_owned());
         }
         let topology = self.topology.borrow();
         let hints = self.hints.borrow();
         let me = self.formation.me();
-        let routing = Routing::new(&topology, &hints, me, self.options().preferred, tls);
+        let routing = Routing::new(&topology, &hints, me, self.options().preferred_endpoint, tls);
         match routing.down_if(self.is_down.get()).route(slot, is_leader, readonly) {
             quoris_topology::Route::Local => Route::Local,
-            quoris_topology::Route::Moved(to) => {
-                Route::Moved { host: to.host.to_owned(), port: to.port }
+            quoris_topology::Route::Moved(redirect) => {
+                Route::Moved { host: redirect.host.to_owned(), port: redirect.port }
             }
             quoris_topology::Route::LeaderUnknown(_) => Route::LeaderUnknown,
             quoris_topology::Route::Down(down) => Route::Down(down.to_string()),
@@ -72,6 +75,6 @@ impl Cluster {
         if node.id == self.formation.me() {
             return None;
         }
-        Some((node.endpoint(self.options().preferred).to_owned(), node.client_port(tls)))
+        Some((node.endpoint(self.options().preferred_endpoint).to_owned(), node.client_port(tls)))
     }
 }

@@ -48,7 +48,7 @@ impl PendingProposals {
     }
 
     /// Returns the callback for proposals that were not appended or whose outcome is unknown.
-    pub fn outcomes(&self) -> OutcomeCallback {
+    pub fn outcome_callback(&self) -> OutcomeCallback {
         let pending = self.clone();
         Arc::new(move |tag, outcome| pending.complete(tag, Err(outcome)))
     }
@@ -65,8 +65,8 @@ pub struct TopologyMachine {
 }
 
 impl TopologyMachine {
-    /// Creates an empty state machine. `changed` is called with the topology after it changes, and
-    /// must not call back into the group.
+    /// Creates an empty state machine. `on_change` is called with the topology after it changes,
+    /// and must not call back into the group.
     pub fn new(pending: PendingProposals, changed: impl Fn(&Topology) + 'static) -> Self {
         Self {
             topology: Topology::unformed(),
@@ -152,7 +152,7 @@ mod tests {
         machine.apply(Committed { position, stamp, tag, payload: &payload });
     }
 
-    fn watched() -> (TopologyMachine, PendingProposals, Rc<RefCell<Vec<Epoch>>>) {
+    fn observed_machine() -> (TopologyMachine, PendingProposals, Rc<RefCell<Vec<Epoch>>>) {
         let pending = PendingProposals::default();
         let seen = Rc::new(RefCell::new(Vec::new()));
         let epochs = Rc::clone(&seen);
@@ -164,38 +164,38 @@ mod tests {
 
     #[test]
     fn proposer_receives_only_its_own_result() {
-        let (mut machine, pending, _) = watched();
+        let (mut machine, pending, _) = observed_machine();
         let (tag, mut result) = pending.register();
-        let (other, mut unheard) = pending.register();
+        let (other_tag, mut other_result) = pending.register();
         apply_entry(&mut machine, 1, None, &Change::form(&fixture::plan(3)));
         assert!(result.try_recv().is_err(), "the entry was proposed by another node");
         apply_entry(&mut machine, 2, Some(tag), &Change::form(&fixture::plan(6)));
         assert_eq!(result.try_recv(), Ok(Ok(ChangeOutcome::Rejected(ChangeError::AlreadyFormed))));
-        pending.outcomes()(other, quoris_consensus::Outcome::Unknown);
-        assert_eq!(unheard.try_recv(), Ok(Err(quoris_consensus::Outcome::Unknown)));
+        pending.outcome_callback()(other_tag, quoris_consensus::Outcome::Unknown);
+        assert_eq!(other_result.try_recv(), Ok(Err(quoris_consensus::Outcome::Unknown)));
     }
 
     #[test]
     fn callback_runs_once_per_batch_and_after_restore() {
-        let (mut machine, _, seen) = watched();
+        let (mut machine, _, seen) = observed_machine();
         let plan = fixture::plan(3);
         apply_entry(&mut machine, 1, None, &Change::form(&plan));
-        let [node, shard] = [fixture::node(1), fixture::node(2)].map(|id| {
+        let [first_leader, second_leader] = [fixture::node(1), fixture::node(2)].map(|id| {
             let term = quoris_topology::Term(1);
             Change::SetLeader { shard: plan.shards[0].id, node: id, term }
         });
-        apply_entry(&mut machine, 2, None, &node);
+        apply_entry(&mut machine, 2, None, &first_leader);
         machine.apply_done();
         assert_eq!(*seen.borrow(), [Epoch(2)]);
         // A second leader in one term is refused, so nothing has changed.
-        apply_entry(&mut machine, 3, None, &shard);
+        apply_entry(&mut machine, 3, None, &second_leader);
         machine.apply_done();
         assert_eq!(seen.borrow().len(), 1);
 
-        let mut image = BufferLoader::default();
-        assert_eq!(machine.begin_snapshot(&mut image.0), SnapshotProgress::Complete);
-        let (mut restored, _, seen) = watched();
-        restored.restore(machine.applied(), Box::new(image)).unwrap();
+        let mut snapshot = BufferLoader::default();
+        assert_eq!(machine.begin_snapshot(&mut snapshot.0), SnapshotProgress::Complete);
+        let (mut restored, _, seen) = observed_machine();
+        restored.restore(machine.applied(), Box::new(snapshot)).unwrap();
         assert_eq!(restored.applied(), machine.applied());
         assert_eq!(restored.topology, machine.topology);
         assert_eq!(*seen.borrow(), [Epoch(2)]);

@@ -136,19 +136,19 @@ impl Cluster {
         }
     }
 
-    /// Calls `show` with the topology as presented to TLS or plaintext clients.
-    pub fn with_view<R>(&self, tls: bool, show: impl FnOnce(&View<'_>) -> R) -> R {
+    /// Calls `render` with the topology as presented to TLS or plaintext clients.
+    pub fn with_view<R>(&self, tls: bool, render: impl FnOnce(&View<'_>) -> R) -> R {
         let topology = &if self.awaits_join() {
             self.topology_without_slots().into()
         } else {
             self.topology()
         };
         let hints: &LeaderHints = &self.hints.borrow();
-        show(&View {
+        render(&View {
             topology,
             hints,
             myself: self.formation.me(),
-            preferred: self.options().preferred,
+            preferred: self.options().preferred_endpoint,
             tls,
             health: &|node| self.health_of(node),
         })
@@ -156,6 +156,6 @@ impl Cluster {
 }
 
 fn replicated_offset(status: Option<&GroupStatus>, node: NodeId) -> Option<u64> {
-    let held = status?.replicated.get(&node.raft_id())?;
-    Some(held.map_or(0, |position| position.index + 1))
+    let matched = status?.replicated.get(&node.raft_id())?;
+    Some(matched.map_or(0, |position| position.index + 1))
 }

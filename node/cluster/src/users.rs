@@ -15,14 +15,15 @@ impl Cluster {
     pub async fn wait_for_user_version(self: &Rc<Self>, version: u64, deadline: Instant) {
         let mut backoff = self.retry_backoff();
         loop {
-            let missing = self.peers_below_user_version(version);
-            if missing.is_empty() || Instant::now() >= deadline {
+            let lagging = self.peers_below_user_version(version);
+            if lagging.is_empty() || Instant::now() >= deadline {
                 return;
             }
             let now = self.now();
-            let is_free = |node: &NodeId| self.health.borrow_mut().begin_ping(*node, now);
-            let asked = missing.into_iter().filter(is_free).map(|node| ping(Rc::clone(self), node));
-            join_all(asked).await;
+            let try_begin_ping = |node: &NodeId| self.health.borrow_mut().begin_ping(*node, now);
+            let requests =
+                lagging.into_iter().filter(try_begin_ping).map(|node| ping(Rc::clone(self), node));
+            join_all(requests).await;
             if !self.peers_below_user_version(version).is_empty() {
                 sleep(backoff.next_delay()).await;
             }
@@ -31,14 +32,14 @@ impl Cluster {
 
     /// Returns the live peers that have not reported this ACL version yet.
     fn peers_below_user_version(&self, version: u64) -> Vec<NodeId> {
-        let (heard, health) = (self.peer_user_versions.borrow(), self.health.borrow());
+        let (versions, health) = (self.peer_user_versions.borrow(), self.health.borrow());
         let (now, timeout) = (Instant::now(), self.timing().failure_timeout());
-        let mut others = self.peer_ids();
-        others.retain(|node| {
+        let mut peers = self.peer_ids();
+        peers.retain(|node| {
             health.health(*node, now, timeout).liveness == Liveness::Alive
-                && heard.get(node).is_none_or(|heard| *heard < version)
+                && versions.get(node).is_none_or(|reported| *reported < version)
         });
-        others
+        peers
     }
 
     /// Records the ACL version from a peer's ping.

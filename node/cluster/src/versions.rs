@@ -46,8 +46,11 @@ impl Versions {
 
     /// Not synced: a lost update is repaired by the next ping.
     fn store(&self, meta: &dyn Meta) -> Result<(), MetaError> {
-        let heard: Vec<_> = self.by_peer.borrow().clone().into_iter().collect();
-        meta.put(PEER_VERSIONS_KEY, &serde_json::to_vec(&heard).expect("pairs serialize as JSON"))
+        let peer_versions: Vec<_> = self.by_peer.borrow().clone().into_iter().collect();
+        meta.put(
+            PEER_VERSIONS_KEY,
+            &serde_json::to_vec(&peer_versions).expect("pairs serialize as JSON"),
+        )
     }
 
     pub(super) fn newest(&self) -> u32 {
@@ -61,11 +64,12 @@ impl Versions {
 
     /// Recomputes the minimum version over the members of this node's shard.
     pub(super) fn negotiate(&self, me: NodeId, topology: &Topology) {
-        let heard = self.by_peer.borrow();
+        let peer_versions = self.by_peer.borrow();
         let shard = topology.node(me).map(|node| node.shard);
         let members = topology.nodes().filter(|node| Some(node.shard) == shard && node.id != me);
-        let known = members.map(|node| heard.get(&node.id).copied().unwrap_or(UNREPORTED));
-        self.negotiated.set(known.min().unwrap_or(self.newest).min(self.newest));
+        let member_versions =
+            members.map(|node| peer_versions.get(&node.id).copied().unwrap_or(UNREPORTED));
+        self.negotiated.set(member_versions.min().unwrap_or(self.newest).min(self.newest));
     }
 }
 
@@ -85,8 +89,12 @@ impl Cluster {
     pub(super) fn shard_versions(&self) -> Vec<(NodeId, u32)> {
         let (topology, shard) = (self.topology(), self.formation.shard().id);
         let is_member = |id: NodeId| topology.node(id).is_some_and(|node| node.shard == shard);
-        let heard = self.versions.by_peer.borrow();
-        heard.iter().map(|(id, version)| (*id, *version)).filter(|(id, _)| is_member(*id)).collect()
+        let peer_versions = self.versions.by_peer.borrow();
+        peer_versions
+            .iter()
+            .map(|(id, version)| (*id, *version))
+            .filter(|(id, _)| is_member(*id))
+            .collect()
     }
 
     /// Adopts relayed versions, but only for members whose version is still unknown.
@@ -120,16 +128,16 @@ mod tests {
     fn shard_uses_lowest_member_version() {
         let topology = Topology::from_plan(&fixture::plan(3));
         let (versions, me) = (Versions::new(NEWEST), fixture::node(1));
-        let agreed = || {
+        let negotiate = || {
             versions.negotiate(me, &topology);
             versions.negotiated.get()
         };
-        assert_eq!(agreed(), UNREPORTED);
+        assert_eq!(negotiate(), UNREPORTED);
         for node in [2, 3] {
             assert!(versions.set_peer(fixture::node(node), NEWEST + 1));
         }
-        assert_eq!(agreed(), NEWEST, "capped at this node's own version");
+        assert_eq!(negotiate(), NEWEST, "capped at this node's own version");
         assert!(versions.set_peer(fixture::node(3), NEWEST - 1));
-        assert_eq!(agreed(), NEWEST - 1);
+        assert_eq!(negotiate(), NEWEST - 1);
     }
 }

@@ -38,11 +38,10 @@ impl BufferLimits {
         self.0[class as usize]
     }
 
-    /// Returns a copy updated from `words`, which holds groups of
-    /// `<class> <hard> <soft> <seconds>`.
-    pub(super) fn updated(&self, words: &[&str]) -> Result<BufferLimits, String> {
+    /// Returns a copy updated from `args`, which holds groups of `<class> <hard> <soft> <seconds>`.
+    pub(super) fn updated(&self, args: &[&str]) -> Result<BufferLimits, String> {
         let mut limits = *self;
-        let (groups, []) = words.as_chunks::<4>() else {
+        let (groups, []) = args.as_chunks::<4>() else {
             return Err("Wrong number of arguments in buffer limit configuration.".into());
         };
         for [class, hard, soft, seconds] in groups {

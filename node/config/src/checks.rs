@@ -20,8 +20,8 @@ pub(super) fn hostname(text: &str) -> Result<(), String> {
 
 /// Validates `cluster-zone`. The value appears in replies delimited by spaces and commas.
 pub(super) fn zone(text: &str) -> Result<(), String> {
-    let fits = |byte: u8| byte.is_ascii_graphic() && byte != b',' && byte != b'@';
-    if text.len() <= 64 && text.bytes().all(fits) {
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && byte != b',' && byte != b'@';
+    if text.len() <= 64 && text.bytes().all(is_allowed) {
         Ok(())
     } else {
         Err("argument must be at most 64 printable ASCII characters, without spaces, ',' or '@'"
@@ -31,9 +31,9 @@ pub(super) fn zone(text: &str) -> Result<(), String> {
 
 /// Validates `tls-protocols`: a space-separated list of TLS versions.
 pub(super) fn tls_protocols(text: &str) -> Result<(), String> {
-    let mut words = text.split_ascii_whitespace();
-    match words.find(|word| !["tlsv1.2", "tlsv1.3"].contains(&&*word.to_ascii_lowercase())) {
-        Some(word) => Err(format!("unsupported protocol {word:?}: use TLSv1.2, TLSv1.3 or both")),
+    let mut protocols = text.split_ascii_whitespace();
+    match protocols.find(|arg| !["tlsv1.2", "tlsv1.3"].contains(&&*arg.to_ascii_lowercase())) {
+        Some(arg) => Err(format!("unsupported protocol {arg:?}: use TLSv1.2, TLSv1.3 or both")),
         None => Ok(()),
     }
 }
@@ -66,13 +66,13 @@ pub(super) fn address(text: &str) -> Result<(), String> {
 pub(super) fn otlp_endpoint(text: &str) -> Result<(), String> {
     let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
     let host = rest.map(|rest| rest.split('/').next().unwrap_or_default());
-    let is_given = host.is_some_and(|host| {
+    let is_valid_host = host.is_some_and(|host| {
         let port = host.rsplit_once(':').map(|(_, port)| port).filter(|port| !port.ends_with(']'));
         !host.is_empty()
             && !host.contains('@')
             && port.is_none_or(|port| port.parse::<u16>().is_ok())
     });
-    if text.is_empty() || is_given && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+    if text.is_empty() || is_valid_host && text.bytes().all(|byte| byte.is_ascii_graphic()) {
         Ok(())
     } else {
         Err("argument must be a URL like http://localhost:4318 or https://example.com/otlp".into())
@@ -95,16 +95,16 @@ pub(super) fn file_name(text: &str) -> Result<(), String> {
 
 /// Validates `bind`. A `-` prefix marks an address as optional, and `*` matches all addresses of a
 /// family.
-pub(super) fn bind(words: &[&str]) -> Result<Vec<String>, String> {
-    if words.len() > BIND_ADDRESSES_MAX {
+pub(super) fn bind(args: &[&str]) -> Result<Vec<String>, String> {
+    if args.len() > BIND_ADDRESSES_MAX {
         return Err("Too many bind addresses specified.".into());
     }
-    Ok(owned(words))
+    Ok(to_strings(args))
 }
 
 /// Validates `save`: pairs of `<seconds> <changes>`.
-pub(super) fn save(words: &[&str]) -> Result<Vec<String>, String> {
-    let numbers: Option<Vec<i64>> = words.iter().map(|word| word.parse().ok()).collect();
+pub(super) fn save(args: &[&str]) -> Result<Vec<String>, String> {
+    let numbers: Option<Vec<i64>> = args.iter().map(|arg| arg.parse().ok()).collect();
     match numbers {
         Some(numbers)
             if numbers.len().is_multiple_of(2)
@@ -117,25 +117,25 @@ pub(super) fn save(words: &[&str]) -> Result<Vec<String>, String> {
 }
 
 /// Validates `oom-score-adj-values`: three integers from -2000 to 2000.
-pub(super) fn oom_scores(words: &[&str]) -> Result<Vec<String>, String> {
-    if words.len() != 3 {
+pub(super) fn oom_scores(args: &[&str]) -> Result<Vec<String>, String> {
+    if args.len() != 3 {
         return Err("wrong number of arguments".into());
     }
-    let valid = |word: &&str| word.parse().is_ok_and(|score| (-2000..=2000).contains(&score));
-    if words.iter().all(valid) {
-        Ok(owned(words))
+    let valid = |arg: &&str| arg.parse().is_ok_and(|score| (-2000..=2000).contains(&score));
+    if args.iter().all(valid) {
+        Ok(to_strings(args))
     } else {
         Err("Invalid oom-score-adj-values, elements must be between -2000 and 2000.".into())
     }
 }
 
 /// Validates `latency-tracking-info-percentiles`: numbers from 0 to 100.
-pub(super) fn percentiles(words: &[&str]) -> Result<Vec<String>, String> {
-    words.iter().map(|word| percentile(word)).collect()
+pub(super) fn percentiles(args: &[&str]) -> Result<Vec<String>, String> {
+    args.iter().map(|arg| percentile(arg)).collect()
 }
 
-fn percentile(word: &str) -> Result<String, String> {
-    match parse_double(word.as_bytes()) {
+fn percentile(arg: &str) -> Result<String, String> {
+    match parse_double(arg.as_bytes()) {
         None => Err("Invalid latency-tracking-info-percentiles parameters".into()),
         Some(number) if (0.0..=100.0).contains(&number) => {
             // Redis keeps six decimals.
@@ -149,18 +149,18 @@ fn percentile(word: &str) -> Result<String, String> {
 }
 
 /// Validates `replicaof`: either `<host> <port>`, or `no one`, which is stored as an empty list.
-pub(super) fn replica_of(words: &[&str]) -> Result<Vec<String>, String> {
-    match words {
+pub(super) fn replica_of(args: &[&str]) -> Result<Vec<String>, String> {
+    match args {
         [] => Ok(Vec::new()),
         [no, one] if no.eq_ignore_ascii_case("no") && one.eq_ignore_ascii_case("one") => {
             Ok(Vec::new())
         }
-        [_, port] if port.parse::<u16>().is_ok() => Ok(owned(words)),
+        [_, port] if port.parse::<u16>().is_ok() => Ok(to_strings(args)),
         [_, _] => Err("Invalid master port".into()),
         _ => Err("wrong number of arguments".into()),
     }
 }
 
-fn owned(words: &[&str]) -> Vec<String> {
-    words.iter().map(|word| (*word).into()).collect()
+fn to_strings(args: &[&str]) -> Vec<String> {
+    args.iter().map(|arg| (*arg).into()).collect()
 }

@@ -37,10 +37,10 @@ pub enum Kind {
     MemoryOrPercent { default: i64 },
     /// An octal number, such as a file mode.
     Octal { max: i64, default: i64 },
-    /// One of the keywords in `of`, stored as its index.
-    Choice { of: &'static [&'static str], default: &'static str },
-    /// One or more of the keywords in `of`.
-    Choices { of: &'static [&'static str], default: &'static str },
+    /// One of `keywords`, stored as its index.
+    Choice { keywords: &'static [&'static str], default: &'static str },
+    /// One or more of `keywords`.
+    Choices { keywords: &'static [&'static str], default: &'static str },
     /// A string.
     Text {
         default: &'static str,
@@ -140,17 +140,17 @@ impl Directive {
         self
     }
 
-    pub(super) const fn checked(mut self, check: fn(&str) -> Result<(), String>) -> Directive {
+    pub(super) const fn validated_by(mut self, check: fn(&str) -> Result<(), String>) -> Directive {
         if let Kind::Text { default, .. } = self.kind {
             self.kind = Kind::Text { default, check };
         }
         self
     }
 
-    /// Whether backups include the directive: it can be set at run time and is not tied to the hosts,
-    /// network or credentials of one deployment.
+    /// Whether backups include the directive: it can be set at run time and is not tied to the
+    /// hosts, network or credentials of one deployment.
     pub fn is_backed_up(&self) -> bool {
-        const DEPLOYMENT: [&str; 5] = [
+        const DEPLOYMENT_PREFIXES: [&str; 5] = [
             "tls-",
             "cluster-announce-",
             "cluster-node-timeout",
@@ -162,7 +162,7 @@ impl Directive {
             && !self.sensitive
             && !self.is_node_local
             && !matches!(self.kind, Kind::Text { .. } | Kind::Words { .. })
-            && !DEPLOYMENT.iter().any(|prefix| self.name.starts_with(prefix))
+            && !DEPLOYMENT_PREFIXES.iter().any(|prefix| self.name.starts_with(prefix))
     }
 
     /// Returns whether `name` matches the directive's name or alias, ignoring case.
@@ -200,11 +200,11 @@ pub(super) const fn memory(
 
 pub(super) const fn choice(
     name: &'static str,
-    of: &'static [&'static str],
+    keywords: &'static [&'static str],
     default: &'static str,
     summary: &'static str,
 ) -> Directive {
-    Directive::new(name, Kind::Choice { of, default }, summary)
+    Directive::new(name, Kind::Choice { keywords, default }, summary)
 }
 
 pub(super) const fn text(

@@ -9,7 +9,7 @@ use super::choices::{
     AppendFsync, BusEncryption, EndpointType, LogFormat, LogLevel, MaxMemoryPolicy, Permission,
     TlsClientAuth,
 };
-use super::secrets::FROM_FILE;
+use super::secrets::FILE_DIRECTIVES;
 use super::table::index_of;
 use super::{BufferLimits, Config, KeyspaceEvents, Value};
 
@@ -224,7 +224,7 @@ impl Config {
 
     /// The file that the secret directive at `index` is read from, if any.
     pub(super) fn secret_file(&self, index: usize) -> Option<&Path> {
-        let (_, file) = FROM_FILE.into_iter().find(|(secret, _)| *secret == index)?;
+        let (_, file) = FILE_DIRECTIVES.into_iter().find(|(secret, _)| *secret == index)?;
         path(text(&self.values[file]))
     }
 

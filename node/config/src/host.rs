@@ -40,11 +40,11 @@ impl Config {
         let count = self.nodes();
         if count > 1 {
             self.check_ports(count).map_err(|error| {
-                let place = self.file.clone().map_or(Origin::Flags, |file| Origin::File(file, 0));
-                ConfigError { origin: place, message: format!("nodes: {error}") }
+                let origin = self.file.clone().map_or(Origin::Flags, |file| Origin::File(file, 0));
+                ConfigError { origin, message: format!("nodes: {error}") }
             })?;
         }
-        let others = (1..count).map(|place| self.node_config(place));
+        let others = (1..count).map(|node_index| self.node_config(node_index));
         let others: Vec<_> = others.collect();
         Ok(std::iter::once(self).chain(others).collect())
     }
@@ -59,16 +59,16 @@ impl Config {
         if self.main_port() == 0 {
             return Err("running several nodes requires a non-zero port".into());
         }
-        let given = SEQUENTIAL_PORTS.map(|index| number(&self.values[index]) as u16);
-        let mut given = given.into_iter().chain([self.bus_port()]);
-        if let Some(first) = given.find(|first| first.checked_add(count - 1).is_none()) {
+        let first_ports = SEQUENTIAL_PORTS.map(|index| number(&self.values[index]) as u16);
+        let mut first_ports = first_ports.into_iter().chain([self.bus_port()]);
+        if let Some(first) = first_ports.find(|first| first.checked_add(count - 1).is_none()) {
             return Err(format!("{count} consecutive ports starting at {first} exceed 65535"));
         }
         let ranges = [("port", self.port()), ("tls-port", self.tls_port())];
         let ranges = ranges.into_iter().chain([("cluster-port", self.bus_port())]);
         let ranges: Vec<_> = ranges.filter(|(_, first)| *first != 0).collect();
-        for (at, (name, first)) in ranges.iter().enumerate() {
-            let mut others = ranges[..at].iter();
+        for (position, (name, first)) in ranges.iter().enumerate() {
+            let mut others = ranges[..position].iter();
             if let Some((other, _)) = others.find(|(_, other)| other.abs_diff(*first) < count) {
                 return Err(format!(
                     "the ranges of {count} ports starting at {other} and {name} overlap"
@@ -89,16 +89,18 @@ impl Config {
         }
         let dir: PathBuf = self.dir().join(format!("node-{}", node_index + 1));
         config.set_directory(&dir);
-        let differs = SEQUENTIAL_PORTS.into_iter().chain([DIR]);
-        config.file_values = differs.map(|index| (index, self.values[index].clone())).collect();
+        let per_node_indexes = SEQUENTIAL_PORTS.into_iter().chain([DIR]);
+        config.file_values =
+            per_node_indexes.map(|index| (index, self.values[index].clone())).collect();
         config
     }
 
     /// Returns the value that `CONFIG REWRITE` writes to the shared file, without per-node
     /// adjustments.
     pub(super) fn value_in_file(&self, index: usize) -> &Value {
-        let other = self.file_values.iter().find(|(differing, _)| *differing == index);
-        other.map_or(&self.values[index], |(_, value)| value)
+        let file_value =
+            self.file_values.iter().find(|(directive_index, _)| *directive_index == index);
+        file_value.map_or(&self.values[index], |(_, value)| value)
     }
 
     /// Returns whether the directive is a client port in a multi-node process, where one node

@@ -127,9 +127,9 @@ impl Config {
     /// # Panics
     /// Panics if the directive does not exist or the value is invalid for it.
     pub fn apply_replicated(&mut self, name: &str, value: &str) -> bool {
-        let index = table::find(name).expect("a replicated setting is a directive");
+        let index = table::find(name).expect("a replicated setting must be a known directive");
         let value = DIRECTIVES[index].parse(&[value], &self.values[index]);
-        let value = value.expect("a replicated setting was checked when it was set");
+        let value = value.expect("a replicated setting was validated when it was set");
         let has_changed = self.values[index] != value;
         self.values[index] = value;
         has_changed

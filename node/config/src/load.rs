@@ -49,9 +49,9 @@ impl Config {
         }
         loader.seen_in_source.fill(false);
         for flag in flags {
-            let words: Vec<&str> = flag.args.iter().map(String::as_str).collect();
-            if !loader.config.add_line(&flag.name, &words, &flag.origin)? {
-                loader.set_directive(&flag.name, &words, &flag.origin)?;
+            let args: Vec<&str> = flag.args.iter().map(String::as_str).collect();
+            if !loader.config.add_line(&flag.name, &args, &flag.origin)? {
+                loader.set_directive(&flag.name, &args, &flag.origin)?;
             }
         }
         loader.finish()
@@ -136,40 +136,36 @@ impl Loader {
     }
 
     fn read_file(&mut self, path: &Path, depth: usize) -> Result<(), ConfigError> {
-        let at = |line| Origin::File(path.to_path_buf(), line);
+        let origin_at = |line| Origin::File(path.to_path_buf(), line);
         if depth > INCLUDE_DEPTH_MAX {
-            return fail(at(0), "includes are nested too deeply");
+            return fail(origin_at(0), "includes are nested too deeply");
         }
-        let text = fs::read_to_string(path)
-            .or_else(|error| fail(at(0), format!("cannot read the configuration: {error}")))?;
+        let text = fs::read_to_string(path).or_else(|error| {
+            fail(origin_at(0), format!("cannot read the configuration: {error}"))
+        })?;
         for (index, line) in text.lines().enumerate() {
             let line = line.trim_matches([' ', '\t', '\r', '\n']);
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
-            let origin = at(index + 1);
-            let Some(words) = split_args(line) else {
+            let origin = origin_at(index + 1);
+            let Some(args) = split_args(line) else {
                 return fail(origin, "unbalanced quotes");
             };
-            let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            let Some((name, words)) = words.split_first() else { continue };
+            let args: Vec<&str> = args.iter().map(String::as_str).collect();
+            let Some((name, args)) = args.split_first() else { continue };
             if name.eq_ignore_ascii_case("include") {
-                self.include(words, &origin, depth)?;
-            } else if !self.config.add_line(name, words, &origin)? {
-                let index = self.set_directive(name, words, &origin)?;
+                self.include(args, &origin, depth)?;
+            } else if !self.config.add_line(name, args, &origin)? {
+                let index = self.set_directive(name, args, &origin)?;
                 self.config.included[index] = depth > 0;
             }
         }
         Ok(())
     }
 
-    fn include(
-        &mut self,
-        words: &[&str],
-        origin: &Origin,
-        depth: usize,
-    ) -> Result<(), ConfigError> {
-        let [pattern] = words else {
+    fn include(&mut self, args: &[&str], origin: &Origin, depth: usize) -> Result<(), ConfigError> {
+        let [pattern] = args else {
             return fail(origin.clone(), "include: wrong number of arguments");
         };
         if !pattern.contains(['*', '?', '[']) {
@@ -185,7 +181,7 @@ impl Loader {
     fn set_directive(
         &mut self,
         name: &str,
-        words: &[&str],
+        args: &[&str],
         origin: &Origin,
     ) -> Result<usize, ConfigError> {
         let Some(index) = table::find(name) else {
@@ -194,17 +190,17 @@ impl Loader {
         let directive = &DIRECTIVES[index];
         let current = &self.config.values[index];
         let accumulates = matches!(directive.kind, Kind::Words { accumulates: true, .. });
-        let value = match (current, accumulates && self.seen_in_source[index] && words != [""]) {
-            (Value::Words(earlier), true) => {
-                let words: Vec<&str> =
-                    earlier.iter().map(String::as_str).chain(words.iter().copied()).collect();
-                directive.parse(&words, current)
+        let value = match (current, accumulates && self.seen_in_source[index] && args != [""]) {
+            (Value::Words(existing), true) => {
+                let args: Vec<&str> =
+                    existing.iter().map(String::as_str).chain(args.iter().copied()).collect();
+                directive.parse(&args, current)
             }
-            _ => directive.parse(words, current),
+            _ => directive.parse(args, current),
         };
         let value = value.or_else(|error| {
-            let comment = words.iter().skip(1).any(|word| word.starts_with('#'));
-            let hint = if comment { "; comments must be on their own line" } else { "" };
+            let has_comment = args.iter().skip(1).any(|arg| arg.starts_with('#'));
+            let hint = if has_comment { "; comments must be on their own line" } else { "" };
             fail(origin.clone(), format!("{}: {error}{hint}", directive.name))
         })?;
         self.config.values[index] = value;
@@ -216,7 +212,7 @@ impl Loader {
 
     /// Sets each secret directive whose `-file` directive is given.
     fn read_secret_files(&mut self) -> Result<(), ConfigError> {
-        for (secret, file) in secrets::FROM_FILE {
+        for (secret, file) in secrets::FILE_DIRECTIVES {
             let (Some(origin), Some(path)) = (&self.origins[file], self.config.secret_file(secret))
             else {
                 continue;

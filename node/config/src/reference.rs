@@ -82,9 +82,9 @@ pub fn sample() -> String {
     text
 }
 
-fn write_comment(text: &mut String, words: &str) {
+fn write_comment(text: &mut String, comment: &str) {
     let mut width = 0;
-    for word in words.replace('`', "").split_whitespace() {
+    for word in comment.replace('`', "").split_whitespace() {
         let len = word.chars().count() + 1;
         if width == 0 || width + len > SAMPLE_WIDTH {
             text.push_str(if width == 0 { "#" } else { "\n#" });
@@ -151,7 +151,7 @@ fn value_syntax(kind: &Kind) -> String {
         Kind::Memory { min, .. } => format!("bytes, {} or more", print_memory(min)),
         Kind::MemoryOrPercent { .. } => "bytes or percent".into(),
         Kind::Octal { .. } => "octal number".into(),
-        Kind::Choice { of, .. } | Kind::Choices { of, .. } => of.join("|"),
+        Kind::Choice { keywords: of, .. } | Kind::Choices { keywords: of, .. } => of.join("|"),
         Kind::Text { .. } => "string".into(),
         Kind::Words { .. } => "list".into(),
         Kind::BufferLimits => "class hard soft seconds".into(),
@@ -161,8 +161,8 @@ fn value_syntax(kind: &Kind) -> String {
 
 fn range(min: i64, max: i64) -> String {
     // The limits of the integer types mean that the range is unbounded.
-    let open = max == i64::MAX || max == i64::from(i32::MAX) || max == i64::from(u32::MAX);
-    match (open, min) {
+    let is_unbounded = max == i64::MAX || max == i64::from(i32::MAX) || max == i64::from(u32::MAX);
+    match (is_unbounded, min) {
         (true, ..=-2_147_483_648) => "integer".into(),
         (true, min) => format!("{min} or more"),
         (false, min) => format!("{min} to {max}"),
@@ -178,8 +178,8 @@ fn default(directive: &Directive) -> String {
     if printed.is_empty() { "empty".into() } else { format!("`{printed}`") }
 }
 
-fn mutability_label(when: Mutability) -> &'static str {
-    match when {
+fn mutability_label(mutability: Mutability) -> &'static str {
+    match mutability {
         Mutability::Runtime => "running",
         Mutability::Immutable => "starting",
         Mutability::Protected => "running, if `enable-protected-configs` allows it",
@@ -189,9 +189,9 @@ fn mutability_label(when: Mutability) -> &'static str {
 fn summary(directive: &Directive) -> String {
     match directive.effect {
         Effect::Applies => directive.summary.into(),
-        Effect::Ignored(why) => format!("{} Ignored: {why}.", directive.summary),
-        Effect::Rejected(why) => {
-            format!("{} Non-default values are rejected: {why}.", directive.summary)
+        Effect::Ignored(reason) => format!("{} Ignored: {reason}.", directive.summary),
+        Effect::Rejected(reason) => {
+            format!("{} Non-default values are rejected: {reason}.", directive.summary)
         }
     }
 }
@@ -202,33 +202,33 @@ mod tests {
 
     /// Compares a generated file with the checked-in copy. To update the copy, run
     /// `UPDATE_GOLDENFILES=1 cargo test -p quoris-config reference`.
-    fn check(name: &str, generated: &str) {
+    fn check_golden_file(name: &str, generated: &str) {
         let path = format!("{}/../../{name}", env!("CARGO_MANIFEST_DIR"));
         if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
-            std::fs::write(&path, generated).expect("the file can be written");
+            std::fs::write(&path, generated).expect("failed to write the golden file");
         }
-        let checked_in = std::fs::read_to_string(&path).expect("the file exists");
+        let checked_in = std::fs::read_to_string(&path).expect("failed to read the golden file");
         assert!(checked_in == generated, "{name} is out of date: set UPDATE_GOLDENFILES=1");
     }
 
     #[test]
-    fn the_page_is_up_to_date() {
-        check("docs/reference/configuration.md", &super::markdown());
+    fn reference_page_is_up_to_date() {
+        check_golden_file("docs/reference/configuration.md", &super::markdown());
     }
 
     #[test]
     fn sample_file_is_up_to_date_and_lists_defaults() {
         let sample = super::sample();
-        check("deploy/quoris.conf", &sample);
+        check_golden_file("deploy/quoris.conf", &sample);
         let settings = sample.lines().filter_map(|line| line.strip_prefix('#'));
         let settings: Vec<_> =
             settings.filter(|line| !line.is_empty() && !line.starts_with([' ', '#'])).collect();
-        let file = tempfile::NamedTempFile::new().expect("a temporary file can be made");
+        let file = tempfile::NamedTempFile::new().expect("failed to create a temporary file");
         std::fs::write(&file, settings.join("\n")).expect("the file is writable");
         let config = Config::load(Some(file.path()), &[]).expect("defaults are valid");
-        let plain = Config::from_flags(&[]).expect("an empty flag list is valid");
+        let defaults = Config::from_flags(&[]).expect("an empty flag list is valid");
         for name in settings.iter().filter_map(|line| line.split(' ').next()) {
-            assert_eq!(config.print(name), plain.print(name), "{name}");
+            assert_eq!(config.print(name), defaults.print(name), "{name}");
         }
     }
 }

@@ -31,28 +31,28 @@ impl Config {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             other => other?,
         };
-        replace_file(path, self.node_index, self.rewritten(&old).as_bytes())?;
+        replace_file(path, self.node_index, self.rewrite_contents(&old).as_bytes())?;
         Ok(())
     }
 
     /// Returns the new file contents, given the current contents `old`.
-    fn rewritten(&self, old: &str) -> String {
-        let mut lines: Vec<Line> = old.lines().map(Line::read).collect();
+    fn rewrite_contents(&self, old: &str) -> String {
+        let mut lines: Vec<Line> = old.lines().map(Line::parse).collect();
         let mut appended = Vec::new();
         for (index, directive) in DIRECTIVES.iter().enumerate() {
             if self.secret_file(index).is_some() {
                 // The secret stays in its own file.
                 continue;
             }
-            let mut wanted = self.directive_lines(index).into_iter();
+            let mut new_lines = self.directive_lines(index).into_iter();
             let is_mentioned = lines.iter().any(|line| line.directive == Some(index));
             for line in lines.iter_mut().filter(|line| line.directive == Some(index)) {
                 // Surplus lines become blank.
-                line.text = wanted.next().unwrap_or_default();
+                line.text = new_lines.next().unwrap_or_default();
             }
             let differs = *self.value_in_file(index) != directive.default_value();
             if differs || is_mentioned || self.included[index] {
-                appended.extend(wanted);
+                appended.extend(new_lines);
             }
         }
         let mut users = self.user_lines();
@@ -60,9 +60,9 @@ impl Config {
             line.text = users.next().unwrap_or_default();
         }
         appended.extend(users);
-        let signed = lines.iter().any(|line| line.text == SIGNATURE);
+        let has_signature = lines.iter().any(|line| line.text == SIGNATURE);
         let mut texts: Vec<String> = lines.into_iter().map(|line| line.text).collect();
-        if !appended.is_empty() && !signed {
+        if !appended.is_empty() && !has_signature {
             texts.push(SIGNATURE.into());
         }
         texts.extend(appended);
@@ -78,10 +78,10 @@ impl Config {
             (_, Value::Limits(limits)) => limits
                 .lines()
                 .filter(|(_, is_default)| !is_default || self.included[index])
-                .map(|(words, _)| format!("{name} {words}"))
+                .map(|(args, _)| format!("{name} {args}"))
                 .collect(),
-            (Kind::Words { accumulates: true, .. }, Value::Words(words)) if !words.is_empty() => {
-                words.chunks(2).map(|pair| format!("{name} {}", pair.join(" "))).collect()
+            (Kind::Words { accumulates: true, .. }, Value::Words(args)) if !args.is_empty() => {
+                args.chunks(2).map(|pair| format!("{name} {}", pair.join(" "))).collect()
             }
             (_, value) => vec![format!("{name} {}", format_for_file(directive, value))],
         }
@@ -96,7 +96,7 @@ pub(super) fn format_for_file(directive: &Directive, value: &Value) -> String {
         }
         (_, Value::Text(text)) => quoted(text),
         (Kind::KeyspaceEvents, _) => quoted(&directive.print(value)),
-        (_, Value::Words(words)) if words.is_empty() => quoted(""),
+        (_, Value::Words(args)) if args.is_empty() => quoted(""),
         _ => directive.print(value),
     }
 }
@@ -130,13 +130,13 @@ struct Line {
 }
 
 impl Line {
-    fn read(text: &str) -> Line {
+    fn parse(text: &str) -> Line {
         let text = text.trim_matches([' ', '\t', '\r', '\n']);
         let keep = |text: String| Line { text, directive: None, is_user: false };
         if text.is_empty() || text.starts_with('#') {
             return keep(text.into());
         }
-        let name = load::split_args(text).and_then(|words| words.into_iter().next());
+        let name = load::split_args(text).and_then(|args| args.into_iter().next());
         match name.as_deref().map(|name| (name, table::find(name))) {
             Some((_, Some(index))) => Line { directive: Some(index), ..keep(text.into()) },
             Some((name, None)) if users::PrincipalKind::from_keyword(name.as_bytes()).is_some() => {
@@ -158,8 +158,8 @@ pub(super) fn replace_file(path: &Path, node_index: u16, content: &[u8]) -> io::
     // Resolve symlinks so that the target is replaced, not the link.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
     let temporary = temporary_name(&path, node_index);
-    let written = write_new(&temporary, content).and_then(|()| fs::rename(&temporary, &path));
-    if let Err(error) = written {
+    let result = write_new(&temporary, content).and_then(|()| fs::rename(&temporary, &path));
+    if let Err(error) = result {
         // Cleanup is best effort. The original file is intact.
         let _ = fs::remove_file(&temporary);
         return Err(error);

@@ -11,7 +11,7 @@ use super::table::{self, index_of};
 const PASSWORD_BYTES_MAX: usize = 16 << 10;
 
 /// Indexes of each secret directive and of the directive that names a file to read it from.
-pub(super) const FROM_FILE: [(usize, usize); 3] = [
+pub(super) const FILE_DIRECTIVES: [(usize, usize); 3] = [
     (index_of("requirepass"), index_of("requirepass-file")),
     (index_of("masterauth"), index_of("masterauth-file")),
     (index_of("otlp-headers"), index_of("otlp-headers-file")),
@@ -38,7 +38,8 @@ pub fn read_password(path: &Path) -> io::Result<String> {
     Err(io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// The secrets on a node's command line: values of sensitive directives, and password rules of users.
+/// The secrets on a node's command line: values of sensitive directives, and password rules of
+/// users.
 pub fn in_flags(arguments: &[String]) -> Vec<&str> {
     let (mut secrets, mut flag) = (Vec::new(), "");
     let mut is_secret_next = false;
@@ -58,8 +59,8 @@ pub fn in_flags(arguments: &[String]) -> Vec<&str> {
 /// Overwrites `secrets` in this process's command line, which `ps` shows to every user.
 ///
 /// A secret is masked where it is a whole argument or the end of an option (`--name=secret`,
-/// `-asecret`). This is best effort: the secret is visible until the call, and stays visible without
-/// a writable `/proc/self/mem`. Afterwards [`std::env::args`] returns the masked arguments.
+/// `-asecret`). This is best effort: the secret is visible until the call, and stays visible
+/// without a writable `/proc/self/mem`. Afterwards [`std::env::args`] returns the masked arguments.
 pub fn mask_arguments(secrets: &[&str]) {
     if !secrets.is_empty() {
         let _ = overwrite_arguments(secrets);
@@ -81,7 +82,8 @@ fn overwrite_arguments(secrets: &[&str]) -> Option<()> {
             }
         }
     }
-    // Fields 48 and 49 of proc_pid_stat(5) delimit the arguments. Field 2, the name, may contain spaces.
+    // Fields 48 and 49 of proc_pid_stat(5) delimit the arguments. Field 2, the name, may contain
+    // spaces.
     let line = fs::read_to_string("/proc/self/stat").ok()?;
     let mut fields = line.rsplit_once(')')?.1.split_ascii_whitespace().skip(45);
     let (start, end): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);

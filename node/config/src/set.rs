@@ -20,7 +20,7 @@ pub struct Change {
 pub struct ChangedDirective {
     pub directive: &'static Directive,
     index: usize,
-    before: Value,
+    previous: Value,
 }
 
 impl Change {
@@ -70,7 +70,7 @@ impl Config {
     /// Restores the previous values after a change could not be applied.
     pub fn undo(&mut self, change: Change) {
         for changed in change.changed {
-            self.values[changed.index] = changed.before;
+            self.values[changed.index] = changed.previous;
         }
     }
 
@@ -114,16 +114,16 @@ impl Config {
         if self.values[index] == value {
             return;
         }
-        if let Effect::Ignored(why) = directive.effect {
-            change.notices.push(format!("{} has no effect: {why}", directive.name));
+        if let Effect::Ignored(reason) = directive.effect {
+            change.notices.push(format!("{} has no effect: {reason}", directive.name));
         }
         let before = std::mem::replace(&mut self.values[index], value);
-        change.changed.push(ChangedDirective { directive, index, before });
+        change.changed.push(ChangedDirective { directive, index, previous: before });
     }
 }
 
 /// Returns the table's spelling of the name or alias that the client used.
 fn canonical_name(index: usize, name: &[u8]) -> String {
-    let known = |kept: &&str| kept.as_bytes().eq_ignore_ascii_case(name);
-    DIRECTIVES[index].names().find(known).unwrap_or(DIRECTIVES[index].name).into()
+    let is_match = |candidate: &&str| candidate.as_bytes().eq_ignore_ascii_case(name);
+    DIRECTIVES[index].names().find(is_match).unwrap_or(DIRECTIVES[index].name).into()
 }

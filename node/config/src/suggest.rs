@@ -21,7 +21,7 @@ mod tests {
 
     #[test]
     fn suggests_similar_names() {
-        for (typed, expected) in [
+        for (input, expected) in [
             ("maxmemry", Some("maxmemory")),
             ("max-memory", Some("maxmemory")),
             ("MAXCLIENT", Some("maxclients")),
@@ -32,7 +32,7 @@ mod tests {
             ("nonsense", None),
             ("x", None),
         ] {
-            assert_eq!(nearest(typed), expected, "{typed}");
+            assert_eq!(nearest(input), expected, "{input}");
         }
     }
 }

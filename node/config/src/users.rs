@@ -21,11 +21,11 @@ pub enum PrincipalKind {
 
 impl PrincipalKind {
     /// Parses the first argument of a line, ignoring case.
-    pub fn from_keyword(word: &[u8]) -> Option<PrincipalKind> {
-        let is_named = |principal_kind: &PrincipalKind| {
-            word.eq_ignore_ascii_case(principal_kind.keyword().as_bytes())
+    pub fn from_keyword(arg: &[u8]) -> Option<PrincipalKind> {
+        let has_keyword = |principal_kind: &PrincipalKind| {
+            arg.eq_ignore_ascii_case(principal_kind.keyword().as_bytes())
         };
-        [PrincipalKind::User, PrincipalKind::Role].into_iter().find(is_named)
+        [PrincipalKind::User, PrincipalKind::Role].into_iter().find(has_keyword)
     }
 
     /// Returns the keyword that starts a line of this kind.
@@ -76,12 +76,12 @@ impl Config {
     pub(super) fn add_line(
         &mut self,
         kind: &str,
-        words: &[&str],
-        place: &Origin,
+        args: &[&str],
+        origin: &Origin,
     ) -> Result<bool, ConfigError> {
-        let renames = kind.eq_ignore_ascii_case(RENAME_COMMAND);
-        match (PrincipalKind::from_keyword(kind.as_bytes()), words) {
-            (None, _) if !renames => return Ok(false),
+        let is_rename = kind.eq_ignore_ascii_case(RENAME_COMMAND);
+        match (PrincipalKind::from_keyword(kind.as_bytes()), args) {
+            (None, _) if !is_rename => return Ok(false),
             (None, [old, new]) => self.renamed_commands.push([*old, *new].map(str::to_owned)),
             (Some(principal_kind), [name, rules @ ..]) => {
                 if self
@@ -92,12 +92,12 @@ impl Config {
                     let error = format!(
                         "Duplicate {kind} found. A {kind} can only be defined once in config files"
                     );
-                    return fail(place.clone(), format!("{kind} {name}: {error}"));
+                    return fail(origin.clone(), format!("{kind} {name}: {error}"));
                 }
                 let rules = rules.iter().map(|rule| (*rule).to_owned()).collect();
                 self.users.push(ConfiguredUser { principal_kind, name: (*name).to_owned(), rules });
             }
-            _ => return fail(place.clone(), format!("{kind}: wrong number of arguments")),
+            _ => return fail(origin.clone(), format!("{kind}: wrong number of arguments")),
         }
         Ok(true)
     }
@@ -105,12 +105,12 @@ impl Config {
     /// Formats the users and roles as configuration file lines.
     pub(super) fn user_lines(&self) -> impl Iterator<Item = String> {
         self.users.iter().map(|user| {
-            let words = std::iter::once(&user.name).chain(&user.rules);
-            let words = words.map(|word| {
-                let is_plain = !word.is_empty() && !word.contains(['"', '\'', '\\', ' ']);
-                if is_plain { word.clone() } else { quoted(word) }
+            let args = std::iter::once(&user.name).chain(&user.rules);
+            let args = args.map(|arg| {
+                let is_plain = !arg.is_empty() && !arg.contains(['"', '\'', '\\', ' ']);
+                if is_plain { arg.clone() } else { quoted(arg) }
             });
-            format!("{} {}", user.principal_kind.keyword(), words.collect::<Vec<_>>().join(" "))
+            format!("{} {}", user.principal_kind.keyword(), args.collect::<Vec<_>>().join(" "))
         })
     }
 }

@@ -28,11 +28,13 @@ impl Directive {
             | Kind::Memory { default, .. }
             | Kind::MemoryOrPercent { default }
             | Kind::Octal { default, .. } => Value::Number(default),
-            Kind::Choice { of, default } => Value::Number(index_in(of, default)),
+            Kind::Choice { keywords: of, default } => {
+                Value::Number(default_keyword_index(of, default))
+            }
             Kind::Choices { default, .. } => Value::Words(vec![default.into()]),
             Kind::Text { default, .. } => Value::Text(default.into()),
             Kind::Words { default, .. } => {
-                Value::Words(default.iter().map(|word| (*word).into()).collect())
+                Value::Words(default.iter().map(|arg| (*arg).into()).collect())
             }
             Kind::BufferLimits => Value::Limits(BufferLimits::default()),
             Kind::KeyspaceEvents => Value::Number(0),
@@ -45,19 +47,19 @@ impl Directive {
     /// # Errors
     /// Returns the error message for an invalid value, or for a non-default value of a rejected
     /// directive.
-    pub fn parse(&self, words: &[&str], current: &Value) -> Result<Value, String> {
+    pub fn parse(&self, args: &[&str], current: &Value) -> Result<Value, String> {
         let value = if self.kind.is_multi_arg() {
-            let mut words: Vec<&str> = words.iter().flat_map(|word| word.split(' ')).collect();
-            if words == [""] {
-                words.clear();
+            let mut args: Vec<&str> = args.iter().flat_map(|arg| arg.split(' ')).collect();
+            if args == [""] {
+                args.clear();
             }
-            parse_many(&self.kind, &words, current)?
+            parse_many(&self.kind, &args, current)?
         } else {
-            let [word] = words else { return Err("wrong number of arguments".into()) };
-            parse_one(&self.kind, word)?
+            let [arg] = args else { return Err("wrong number of arguments".into()) };
+            parse_one(&self.kind, arg)?
         };
         match self.effect {
-            Effect::Rejected(why) if value != self.default_value() => Err(why.into()),
+            Effect::Rejected(reason) if value != self.default_value() => Err(reason.into()),
             _ => Ok(value),
         }
     }
@@ -66,7 +68,7 @@ impl Directive {
     pub fn print(&self, value: &Value) -> String {
         match (&self.kind, value) {
             (_, Value::Bool(flag)) => if *flag { "yes" } else { "no" }.into(),
-            (Kind::Choice { of, .. }, Value::Number(index)) => of[*index as usize].into(),
+            (Kind::Choice { keywords: of, .. }, Value::Number(index)) => of[*index as usize].into(),
             (Kind::Octal { .. }, Value::Number(number)) => format!("{number:o}"),
             (Kind::MemoryOrPercent { .. }, Value::Number(number @ ..=-1)) => {
                 format!("{}%", -number)
@@ -76,76 +78,76 @@ impl Directive {
             }
             (_, Value::Number(number)) => number.to_string(),
             (_, Value::Text(text)) => text.clone(),
-            (_, Value::Words(words)) => words.join(" "),
+            (_, Value::Words(args)) => args.join(" "),
             (_, Value::Limits(limits)) => limits.to_string(),
         }
     }
 }
 
-fn parse_one(kind: &Kind, word: &str) -> Result<Value, String> {
+fn parse_one(kind: &Kind, arg: &str) -> Result<Value, String> {
     match *kind {
-        Kind::Bool { .. } => parse_bool(word).map(Value::Bool),
+        Kind::Bool { .. } => parse_bool(arg).map(Value::Bool),
         Kind::Integer { min, max, .. } => {
-            in_range(parse_integer(word)?, min, max).map(Value::Number)
+            in_range(parse_integer(arg)?, min, max).map(Value::Number)
         }
         Kind::Clamped { min, max, .. } => {
-            let number = in_range(parse_integer(word)?, 0, i64::from(i32::MAX))?;
+            let number = in_range(parse_integer(arg)?, 0, i64::from(i32::MAX))?;
             Ok(Value::Number(number.clamp(min, max)))
         }
         Kind::Memory { min, max, .. } => {
-            let bytes = parse_memory(word).ok_or("argument must be a memory value")?;
+            let bytes = parse_memory(arg).ok_or("argument must be a memory value")?;
             in_range(bytes, min, max).map(Value::Number)
         }
-        Kind::MemoryOrPercent { .. } => parse_memory_or_percent(word).map(Value::Number),
-        Kind::Octal { max, .. } => parse_octal(word, max).map(Value::Number),
-        Kind::Choice { of, .. } => Ok(Value::Number(choose(of, word)?)),
+        Kind::MemoryOrPercent { .. } => parse_memory_or_percent(arg).map(Value::Number),
+        Kind::Octal { max, .. } => parse_octal(arg, max).map(Value::Number),
+        Kind::Choice { keywords: of, .. } => Ok(Value::Number(parse_keyword(of, arg)?)),
         Kind::Text { check, .. } => {
-            check(word)?;
-            Ok(Value::Text(word.into()))
+            check(arg)?;
+            Ok(Value::Text(arg.into()))
         }
-        Kind::KeyspaceEvents => Ok(Value::Number(word.parse::<KeyspaceEvents>()?.bits())),
+        Kind::KeyspaceEvents => Ok(Value::Number(arg.parse::<KeyspaceEvents>()?.bits())),
         Kind::Choices { .. } | Kind::Words { .. } | Kind::BufferLimits => {
             unreachable!("multi-argument kinds are handled by parse_many")
         }
     }
 }
 
-fn parse_many(kind: &Kind, words: &[&str], current: &Value) -> Result<Value, String> {
+fn parse_many(kind: &Kind, args: &[&str], current: &Value) -> Result<Value, String> {
     match *kind {
-        Kind::Choices { of, .. } => {
-            if words.is_empty() {
-                choose(of, "")?;
+        Kind::Choices { keywords: of, .. } => {
+            if args.is_empty() {
+                parse_keyword(of, "")?;
             }
-            let chosen: Result<Vec<i64>, String> =
-                words.iter().map(|word| choose(of, word)).collect();
-            let mut chosen = chosen?;
-            chosen.sort_unstable();
-            chosen.dedup();
-            Ok(Value::Words(chosen.iter().map(|&index| of[index as usize].into()).collect()))
+            let indexes: Result<Vec<i64>, String> =
+                args.iter().map(|arg| parse_keyword(of, arg)).collect();
+            let mut indexes = indexes?;
+            indexes.sort_unstable();
+            indexes.dedup();
+            Ok(Value::Words(indexes.iter().map(|&index| of[index as usize].into()).collect()))
         }
-        Kind::Words { check, .. } => check(words).map(Value::Words),
+        Kind::Words { check, .. } => check(args).map(Value::Words),
         Kind::BufferLimits => {
             let Value::Limits(limits) = current else {
                 unreachable!("the current value matches the directive's kind")
             };
-            limits.updated(words).map(Value::Limits)
+            limits.updated(args).map(Value::Limits)
         }
         _ => unreachable!("single-argument kinds are handled by parse_one"),
     }
 }
 
-fn parse_bool(word: &str) -> Result<bool, String> {
-    if word.eq_ignore_ascii_case("yes") {
+fn parse_bool(arg: &str) -> Result<bool, String> {
+    if arg.eq_ignore_ascii_case("yes") {
         Ok(true)
-    } else if word.eq_ignore_ascii_case("no") {
+    } else if arg.eq_ignore_ascii_case("no") {
         Ok(false)
     } else {
         Err("argument must be 'yes' or 'no'".into())
     }
 }
 
-fn parse_integer(word: &str) -> Result<i64, String> {
-    parse_i64(word.as_bytes()).ok_or_else(|| "argument couldn't be parsed into an integer".into())
+fn parse_integer(arg: &str) -> Result<i64, String> {
+    parse_i64(arg.as_bytes()).ok_or_else(|| "argument couldn't be parsed into an integer".into())
 }
 
 fn in_range(number: i64, min: i64, max: i64) -> Result<i64, String> {
@@ -157,9 +159,9 @@ fn in_range(number: i64, min: i64, max: i64) -> Result<i64, String> {
 }
 
 /// Parses a size with an optional unit. Returns `None` if it is malformed or overflows an `i64`.
-pub(super) fn parse_memory(word: &str) -> Option<i64> {
-    let digits = word.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = word.split_at(digits);
+pub(super) fn parse_memory(arg: &str) -> Option<i64> {
+    let digits = arg.bytes().take_while(u8::is_ascii_digit).count();
+    let (number, unit) = arg.split_at(digits);
     let factor = match unit.to_ascii_lowercase().as_str() {
         "" | "b" => 1,
         "k" => 1000,
@@ -182,19 +184,19 @@ pub(super) fn print_memory(bytes: i64) -> String {
     }
 }
 
-fn parse_memory_or_percent(word: &str) -> Result<i64, String> {
-    if let Some(bytes) = parse_memory(word) {
+fn parse_memory_or_percent(arg: &str) -> Result<i64, String> {
+    if let Some(bytes) = parse_memory(arg) {
         return Ok(bytes);
     }
-    match word.strip_suffix('%').and_then(|percent| parse_i64(percent.as_bytes())) {
+    match arg.strip_suffix('%').and_then(|percent| parse_i64(percent.as_bytes())) {
         Some(percent @ 0..=100) => Ok(-percent),
         Some(101..) => Err("percentage argument must be less or equal to 100".into()),
         _ => Err("argument must be a memory or percent value".into()),
     }
 }
 
-fn parse_octal(word: &str, max: i64) -> Result<i64, String> {
-    let number = i64::from_str_radix(word, 8)
+fn parse_octal(arg: &str, max: i64) -> Result<i64, String> {
+    let number = i64::from_str_radix(arg, 8)
         .map_err(|_| "argument couldn't be parsed as an octal number")?;
     if (0..=max).contains(&number) {
         Ok(number)
@@ -203,13 +205,13 @@ fn parse_octal(word: &str, max: i64) -> Result<i64, String> {
     }
 }
 
-fn choose(of: &[&str], word: &str) -> Result<i64, String> {
-    match of.iter().position(|known| known.eq_ignore_ascii_case(word)) {
+fn parse_keyword(keywords: &[&str], arg: &str) -> Result<i64, String> {
+    match keywords.iter().position(|known| known.eq_ignore_ascii_case(arg)) {
         Some(index) => Ok(index as i64),
-        None => Err(format!("argument(s) must be one of the following: {}", of.join(", "))),
+        None => Err(format!("argument(s) must be one of the following: {}", keywords.join(", "))),
     }
 }
 
-fn index_in(of: &[&str], word: &str) -> i64 {
-    choose(of, word).expect("a default is one of the choices")
+fn default_keyword_index(keywords: &[&str], arg: &str) -> i64 {
+    parse_keyword(keywords, arg).expect("a default must be one of the keywords")
 }

@@ -26,7 +26,7 @@ use crate::types::{Raft, RaftId};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Upper bound of the backoff after a failure.
-const RETRY_MAX: Duration = Duration::from_mins(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_mins(1);
 
 /// A member that has purged the next entries to archive waits this multiple of its usual delay for
 /// another member to archive them, before it leaves a gap.
@@ -71,15 +71,19 @@ impl ArchiveHandle {
         ArchiveHandle { progress, flush_index, wakeup, archive }
     }
 
-    /// Archives the entries up to `index` now. Returns when they are archived or an attempt has failed.
+    /// Archives the entries up to `index` now. Returns when they are archived or an attempt has
+    /// failed.
     pub(crate) async fn flush(&self, index: Option<u64>) {
         let failures = self.status().failures;
-        self.flush_index.send_modify(|wanted| *wanted = index.max(*wanted));
+        self.flush_index.send_modify(|requested| *requested = index.max(*requested));
         if self.status().last < index {
             self.wakeup.notify_one();
         }
         // `self` keeps the sender alive.
-        let _ = self.watch().wait_for(|now| now.last >= index || now.failures > failures).await;
+        let _ = self
+            .watch()
+            .wait_for(|status| status.last >= index || status.failures > failures)
+            .await;
     }
 
     pub(crate) async fn write_watermarks(
@@ -102,18 +106,18 @@ impl ArchiveHandle {
     }
 
     fn advance_to(&self, last: Option<u64>) {
-        self.progress.send_if_modified(|now| {
-            let advanced = now.last < last;
-            now.last = now.last.max(last);
+        self.progress.send_if_modified(|status| {
+            let advanced = status.last < last;
+            status.last = status.last.max(last);
             advanced
         });
     }
 
     fn record_attempt(&self, is_failing: bool) {
-        self.progress.send_if_modified(|now| {
-            now.failures += u64::from(is_failing);
-            let changed = is_failing || now.is_failing;
-            now.is_failing = is_failing;
+        self.progress.send_if_modified(|status| {
+            status.failures += u64::from(is_failing);
+            let changed = is_failing || status.is_failing;
+            status.is_failing = is_failing;
             changed
         });
     }
@@ -138,29 +142,29 @@ impl Archiver {
     /// Runs until the group stops.
     pub(crate) async fn run(self, seed: u64) {
         let (mut pending_since, mut backoff) =
-            (None, Backoff::new(POLL_INTERVAL * 2, RETRY_MAX, seed));
+            (None, Backoff::new(POLL_INTERVAL * 2, RETRY_DELAY_MAX, seed));
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
             let outcome = self.archive_due_entries(&mut pending_since).await;
             self.handle.record_attempt(outcome.is_err());
-            let pause = match outcome {
+            let delay = match outcome {
                 Ok(()) => {
                     backoff.reset();
                     POLL_INTERVAL
                 }
                 Err(error) => {
-                    let pause = backoff.next_delay();
-                    tracing::warn!(%error, retry_in = ?pause, "failed to archive the log");
-                    pause
+                    let delay = backoff.next_delay();
+                    tracing::warn!(%error, retry_in = ?delay, "failed to archive the log");
+                    delay
                 }
             };
-            let _ = timeout(pause, self.handle.wakeup.notified()).await;
+            let _ = timeout(delay, self.handle.wakeup.notified()).await;
         }
     }
 
     async fn archive_due_entries(&self, pending_since: &mut PendingSince) -> io::Result<()> {
         let (applied, rank) = self.applied_and_rank();
-        let known = self.handle.status().last;
-        if applied <= known {
+        let last_known = self.handle.status().last;
+        if applied <= last_known {
             *pending_since = None;
             return Ok(());
         }
@@ -168,14 +172,16 @@ impl Archiver {
         let delay = self.options.max_delay * (1 + rank);
         let flush_index = *self.handle.flush_index.borrow();
         let is_due = |last| {
-            let enough = self.segment_bytes * u64::from(1 + rank);
-            last < flush_index || since.elapsed() >= delay || self.store.bytes_after(last) >= enough
+            let bytes_threshold = self.segment_bytes * u64::from(1 + rank);
+            last < flush_index
+                || since.elapsed() >= delay
+                || self.store.bytes_after(last) >= bytes_threshold
         };
-        if known.is_some() && !is_due(known) {
+        if last_known.is_some() && !is_due(last_known) {
             return Ok(());
         }
         let mut last = self.read_last_archived().await?;
-        if last > known && last >= flush_index {
+        if last > last_known && last >= flush_index {
             // Another member has archived in the meantime.
             *pending_since = None;
             return Ok(());
@@ -198,15 +204,15 @@ impl Archiver {
             let (archive, log_dir, node) =
                 (self.handle.archive.clone(), self.log_dir.clone(), format!("{:016x}", self.me));
             let (first, end) = (range.first, range.last);
-            let added = self.offload.run(move || archive.add(&log_dir, &range, &node)).await?;
-            match added {
+            let result = self.offload.run(move || archive.add(&log_dir, &range, &node)).await?;
+            match result {
                 // The log was purged while it was being read.
                 Err(LogError::OutOfOrder { .. } | LogError::Segment { .. })
                     if self.store.purged() >= Some(first) =>
                 {
                     break;
                 }
-                added => added?,
+                result => result?,
             }
             last = Some(end);
             self.handle.advance_to(last);

@@ -17,17 +17,17 @@ pub(crate) struct LogCacheRetention(Arc<Inner>);
 #[derive(Debug, Default)]
 struct Inner {
     /// The applied index plus one.
-    next: AtomicU64,
+    next_index: AtomicU64,
     has_followers: AtomicBool,
 }
 
 impl LogCacheRetention {
     pub(crate) fn set_applied(&self, index: u64) {
-        self.0.next.store(index + 1, Relaxed);
+        self.0.next_index.store(index + 1, Relaxed);
     }
 
     pub(crate) fn has_applied(&self, index: u64) -> bool {
-        self.0.next.load(Relaxed) > index
+        self.0.next_index.load(Relaxed) > index
     }
 
     pub(crate) fn set_membership(&self, membership: &Membership) {
@@ -40,6 +40,6 @@ impl LogCacheRetention {
         if self.0.has_followers.load(Relaxed) {
             return None;
         }
-        self.0.next.load(Relaxed).checked_sub(1)
+        self.0.next_index.load(Relaxed).checked_sub(1)
     }
 }

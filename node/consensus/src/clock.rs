@@ -59,12 +59,12 @@ pub(crate) struct Sample {
 }
 
 impl Sample {
-    /// By how much the follower's clock is certainly ahead of `own_ms` at `now`; negative if behind.
-    /// A slow reply widens the uncertainty instead of looking like skew.
+    /// By how much the follower's clock is certainly ahead of `own_ms` at `now`; negative if
+    /// behind. A slow reply widens the uncertainty instead of looking like skew.
     fn offset_ms(self, own_ms: u64, now: Duration) -> i64 {
-        let since = |at: Duration| now.saturating_sub(at).as_millis() as u64;
-        let earliest = self.unix_ms.saturating_add(since(self.received_at));
-        let latest = self.unix_ms.saturating_add(since(self.sent_at));
+        let ms_since = |at: Duration| now.saturating_sub(at).as_millis() as u64;
+        let earliest = self.unix_ms.saturating_add(ms_since(self.received_at));
+        let latest = self.unix_ms.saturating_add(ms_since(self.sent_at));
         own_ms.max(earliest).min(latest).wrapping_sub(own_ms).cast_signed()
     }
 }
@@ -99,14 +99,14 @@ impl FollowerClocks {
     }
 
     fn samples(&self) -> MutexGuard<'_, BTreeMap<RaftId, Sample>> {
-        self.0.lock().expect("no panic while held")
+        self.0.lock().expect("the mutex is not poisoned")
     }
 }
 
 /// The voters' wall clocks relative to the leader's. The default is that of a sole voter.
 ///
-/// The *quorum clock* is the latest time that a majority of the voters has reached. A minority of wrong
-/// clocks cannot move it into the future.
+/// The *quorum clock* is the latest time that a majority of the voters has reached. A minority of
+/// wrong clocks cannot move it into the future.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClockSkew {
     quorum_offset_ms: i64,
@@ -172,8 +172,8 @@ mod tests {
         for (errors_ms, correction_ms, outliers) in table {
             let skew = skew(errors_ms).expect("a quorum has answered");
             assert_eq!(skew.correction_ms(), correction_ms, "{errors_ms:?}");
-            let found: Vec<_> = (1..=5).filter(|voter| skew.is_outlier(*voter)).collect();
-            assert_eq!(found, outliers, "{errors_ms:?}");
+            let actual: Vec<_> = (1..=5).filter(|voter| skew.is_outlier(*voter)).collect();
+            assert_eq!(actual, outliers, "{errors_ms:?}");
         }
         assert_eq!(skew(&[Some(0), None, None]), None);
     }

@@ -100,11 +100,11 @@ pub(crate) fn stored_membership_from_bytes(bytes: &[u8]) -> Result<StoredMembers
 }
 
 pub(crate) fn stored_membership_from_wire(
-    at: Option<wire::LogId>,
+    log_id: Option<wire::LogId>,
     membership: Option<wire::Membership>,
 ) -> Result<StoredMembership, Malformed> {
     let membership = membership_from_wire(&membership.ok_or(Malformed::Missing("membership"))?)?;
-    Ok(StoredMembership::new(at.map(log_id_from_wire), membership))
+    Ok(StoredMembership::new(log_id.map(log_id_from_wire), membership))
 }
 
 pub(crate) fn entry_to_wire(entry: Entry) -> wire::Entry {
@@ -145,13 +145,13 @@ pub(crate) fn entry_from_wire(entry: wire::Entry) -> Result<Entry, Malformed> {
 }
 
 pub(crate) fn entry_to_record(entry: Entry) -> Record {
-    let nothing = Stamp { now_ms: 0, seed: 0, engine_version: 0 };
+    let empty_stamp = Stamp { now_ms: 0, seed: 0, engine_version: 0 };
     let (kind, stamp, payload) = match entry.payload {
-        EntryPayload::Blank => (RecordKind::Blank, nothing, Bytes::new()),
+        EntryPayload::Blank => (RecordKind::Blank, empty_stamp, Bytes::new()),
         EntryPayload::Normal(batch) => (RecordKind::Batch, batch.stamp, batch.payload),
         EntryPayload::Membership(membership) => {
             let bytes = membership_to_wire(&membership).encode_to_vec();
-            (RecordKind::Membership, nothing, bytes.into())
+            (RecordKind::Membership, empty_stamp, bytes.into())
         }
     };
     Record { index: entry.log_id.index, term: entry.log_id.leader_id.term, kind, stamp, payload }
@@ -193,8 +193,8 @@ mod tests {
     fn entries_round_trip_through_wire_and_record() {
         for entry in entries() {
             let bytes = entry_to_wire(entry.clone()).encode_to_vec();
-            let back = entry_from_wire(wire::Entry::decode(&bytes[..]).unwrap()).unwrap();
-            assert_eq!(back, entry);
+            let decoded = entry_from_wire(wire::Entry::decode(&bytes[..]).unwrap()).unwrap();
+            assert_eq!(decoded, entry);
             assert_eq!(entry_from_record(entry_to_record(entry.clone())).unwrap(), entry);
         }
     }

@@ -43,11 +43,11 @@ pub struct GroupEnv {
 /// # Errors
 /// If the operating system cannot start a thread.
 pub fn sync_on_threads(durability: Durability) -> io::Result<Syncer> {
-    const NAME: &str = "quoris-log";
+    const THREAD_NAME: &str = "quoris-log";
     match durability {
-        Durability::Always => Syncer::thread(NAME),
-        Durability::EverySec => Syncer::every_second(NAME),
-        Durability::No => Syncer::background(NAME),
+        Durability::Always => Syncer::thread(THREAD_NAME),
+        Durability::EverySec => Syncer::every_second(THREAD_NAME),
+        Durability::No => Syncer::background(THREAD_NAME),
     }
 }
 
@@ -85,8 +85,8 @@ impl Offload {
             Self::Inline => Ok(work()),
             Self::Threads => {
                 // Keep the node's span, so that log messages identify the node.
-                let node = tracing::Span::current();
-                Ok(tokio::task::spawn_blocking(move || node.in_scope(work)).await?)
+                let span = tracing::Span::current();
+                Ok(tokio::task::spawn_blocking(move || span.in_scope(work)).await?)
             }
         }
     }

@@ -16,16 +16,16 @@ use crate::lease::Lease;
 #[derive(Clone, Debug)]
 pub(crate) struct GroupFault {
     lease: Lease,
-    first: Arc<watch::Sender<Option<String>>>,
+    first_error: Arc<watch::Sender<Option<String>>>,
 }
 
 impl GroupFault {
     pub(crate) fn new(lease: Lease) -> Self {
-        Self { lease, first: Arc::new(watch::channel(None).0) }
+        Self { lease, first_error: Arc::new(watch::channel(None).0) }
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<Option<String>> {
-        self.first.subscribe()
+        self.first_error.subscribe()
     }
 
     /// Poisons the lease, records the error if it is the first, and returns it as the I/O error
@@ -37,7 +37,7 @@ impl GroupFault {
     ) -> io::Error {
         self.lease.poison();
         let message = format!("{operation}: {error}");
-        self.first.send_if_modified(|first| {
+        self.first_error.send_if_modified(|first| {
             let is_first = first.is_none();
             if is_first {
                 tracing::error!(error = %message, "fatal error; this node stops acknowledging entries");

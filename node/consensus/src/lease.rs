@@ -4,22 +4,22 @@
 //! A follower that acknowledges an append promises not to help elect another leader for some time,
 //! and states that time in its reply. The leader counts each promise from the moment it *sent* the
 //! request, less a margin for clock drift ([`Timing::lease_for`]). The lease lasts as long as the
-//! promises of a quorum do, so it never depends on the nodes having equal timeouts. A follower keeps
-//! its promise across a restart: see [`crate::election_gate`].
+//! promises of a quorum do, so it never depends on the nodes having equal timeouts. A follower
+//! keeps its promise across a restart: see [`crate::election_gate`].
 //!
 //! The leader measures the lease with [`Clock::boot_time`](crate::Clock::boot_time), which includes
 //! time spent suspended. Followers use the monotonic clock, which can only lengthen a promise.
 //!
 //! Three events end a lease early, each *before* another node can act on it:
 //!
-//! - The leader votes for another node. The vote passes [`Lease::vote_saved`] before it is sent.
+//! - The leader votes for another node. The vote passes [`Lease::on_save_vote`] before it is sent.
 //! - A leadership transfer releases the followers from their promises. It passes [`Lease::revoke`]
-//!   before the first follower is notified. openraft never resumes a term after a failed transfer, so
-//!   there is no lease for the rest of the term.
+//!   before the first follower is notified. openraft never resumes a term after a failed transfer,
+//!   so there is no lease for the rest of the term.
 //! - The leader's storage fails ([`Lease::poison`]).
 //!
-//! openraft's own lease is never sufficient for a read: it assumes equal timeouts, has no margin and
-//! ignores suspended time.
+//! openraft's own lease is never sufficient for a read: it assumes equal timeouts, has no margin
+//! and ignores suspended time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -42,8 +42,9 @@ const NONE: u64 = 0;
 const FOREVER: u64 = u64::MAX;
 
 /// How long a computed deadline is cached. It must be well below the shortest election timeout: the
-/// voters that a membership change adds promise at least that long when they acknowledge the change,
-/// so a deadline computed for the previous voters is gone before the new ones can hold an election.
+/// voters that a membership change adds promise at least that long when they acknowledge the
+/// change, so a deadline computed for the previous voters is gone before the new ones can hold an
+/// election.
 const CACHE_LIFETIME: Duration = Duration::from_millis(10);
 
 /// Shared by everything in a group that can extend or end a lease.
@@ -58,12 +59,12 @@ struct Inner {
     deadline: AtomicU64,
     /// When `deadline` must be recomputed, in nanoseconds since `base`.
     cached_until: AtomicU64,
-    led_term: AtomicU64,
+    leader_term: AtomicU64,
     revoked_term: AtomicU64,
     poisoned: AtomicBool,
     /// The followers' promises in the term that this node leads.
     promises: Mutex<BTreeMap<RaftId, Promise>>,
-    /// Signalled when a follower states a different timeout than before.
+    /// Signaled when a follower reports a different timeout than before.
     timeout_changed: Notify,
 }
 
@@ -75,7 +76,7 @@ struct Promise {
     timeout: Duration,
 }
 
-/// A follower's acknowledgement of an append.
+/// A follower's acknowledgment of an append.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Grant {
     pub(crate) follower: RaftId,
@@ -83,7 +84,7 @@ pub(crate) struct Grant {
     pub(crate) term: u64,
     /// The leader's boot time before it sent the request.
     pub(crate) sent_at: Duration,
-    /// For how long the follower refuses to vote; zero if it did not say.
+    /// How long the follower refuses to vote; zero if it did not report that.
     pub(crate) timeout: Duration,
 }
 
@@ -94,7 +95,7 @@ impl Lease {
             base: Instant::now(),
             deadline: AtomicU64::new(NONE),
             cached_until: AtomicU64::new(NONE),
-            led_term: AtomicU64::new(NONE),
+            leader_term: AtomicU64::new(NONE),
             revoked_term: AtomicU64::new(NONE),
             poisoned: AtomicBool::new(false),
             promises: Mutex::default(),
@@ -107,7 +108,7 @@ impl Lease {
     pub(crate) fn is_valid(&self, raft: &Raft, clock: &NodeClock, now: Instant) -> bool {
         let now = nanos(now.saturating_duration_since(self.0.base));
         let is_cached = now < self.0.cached_until.load(Ordering::Relaxed);
-        if is_cached && self.holds(|| clock.boot_time()) {
+        if is_cached && self.is_unexpired(|| clock.boot_time()) {
             return true;
         }
         let metrics = raft.metrics();
@@ -117,11 +118,11 @@ impl Lease {
         }
         self.renew(metrics.membership_config.membership().get_joint_config());
         self.0.cached_until.store(now + nanos(CACHE_LIFETIME), Ordering::Relaxed);
-        self.holds(|| clock.boot_time())
+        self.is_unexpired(|| clock.boot_time())
     }
 
     #[inline]
-    fn holds(&self, boot_time: impl FnOnce() -> Duration) -> bool {
+    fn is_unexpired(&self, boot_time: impl FnOnce() -> Duration) -> bool {
         let deadline = self.0.deadline.load(Ordering::Relaxed);
         deadline == FOREVER || nanos(boot_time()) < deadline
     }
@@ -129,7 +130,7 @@ impl Lease {
     /// Whether this node leads and has applied an entry of its own term. Until then its state may
     /// lack writes that the previous leader acknowledged.
     pub(crate) fn is_ready(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
-        let Some(term) = self.led_term() else { return false };
+        let Some(term) = self.leader_term() else { return false };
         metrics.running_state.is_ok()
             && metrics.vote == Vote::new_committed(term, self.0.me)
             && metrics.last_applied.is_some_and(|applied| applied.leader_id.term == term)
@@ -139,25 +140,25 @@ impl Lease {
     /// majority.
     fn renew(&self, voter_sets: &[BTreeSet<RaftId>]) {
         let promises = self.promises();
-        let majority_until = |voters: &BTreeSet<RaftId>| {
+        let quorum_deadline = |voters: &BTreeSet<RaftId>| {
             let until = |voter: &RaftId| match promises.get(voter) {
                 _ if *voter == self.0.me => FOREVER,
                 promise => promise.map_or(NONE, |promise| promise.until),
             };
             let mut deadlines: Vec<u64> = voters.iter().map(until).collect();
-            deadlines.sort_unstable_by(|one, other| other.cmp(one));
+            deadlines.sort_unstable_by(|a, b| b.cmp(a));
             deadlines.get(voters.len() / 2).copied().unwrap_or(NONE)
         };
         // Once a removed leader's last follower is the sole voter, it elects itself without delay.
         let is_voter = voter_sets.iter().all(|voters| voters.contains(&self.0.me));
-        let deadline = voter_sets.iter().map(majority_until).min();
-        let deadline = deadline.filter(|_| is_voter && self.is_possible());
+        let deadline = voter_sets.iter().map(quorum_deadline).min();
+        let deadline = deadline.filter(|_| is_voter && self.is_allowed());
         self.0.deadline.store(deadline.unwrap_or(NONE), Ordering::Relaxed);
     }
 
     /// Records a follower's promise, unless it belongs to an earlier term.
-    pub(crate) fn granted(&self, grant: Grant, timing: &Timing) {
-        if self.led_term() != Some(grant.term) {
+    pub(crate) fn record_grant(&self, grant: Grant, timing: &Timing) {
+        if self.leader_term() != Some(grant.term) {
             return;
         }
         let mut promises = self.promises();
@@ -181,23 +182,23 @@ impl Lease {
     }
 
     /// The term in which this node leads, if it does.
-    pub(crate) fn led_term(&self) -> Option<u64> {
-        self.0.led_term.load(Ordering::Relaxed).checked_sub(1)
+    pub(crate) fn leader_term(&self) -> Option<u64> {
+        self.0.leader_term.load(Ordering::Relaxed).checked_sub(1)
     }
 
     /// Whether this node leads and has not revoked its lease in this term.
-    fn is_possible(&self) -> bool {
-        let led = self.0.led_term.load(Ordering::Relaxed);
-        led != NONE && led != self.0.revoked_term.load(Ordering::Relaxed)
+    fn is_allowed(&self) -> bool {
+        let term_plus_one = self.0.leader_term.load(Ordering::Relaxed);
+        term_plus_one != NONE && term_plus_one != self.0.revoked_term.load(Ordering::Relaxed)
     }
 
-    /// A vote is about to be written, and sent only after that.
-    pub(crate) fn vote_saved(&self, vote: &Vote) {
-        let leads = vote.committed
+    /// Must be called before a vote is written, and therefore before it is sent.
+    pub(crate) fn on_save_vote(&self, vote: &Vote) {
+        let is_leader = vote.committed
             && vote.leader_id.voted_for == self.0.me
             && !self.0.poisoned.load(Ordering::Relaxed);
-        let led = if leads { vote.leader_id.term + 1 } else { NONE };
-        if self.0.led_term.swap(led, Ordering::Relaxed) != led {
+        let term_plus_one = if is_leader { vote.leader_id.term + 1 } else { NONE };
+        if self.0.leader_term.swap(term_plus_one, Ordering::Relaxed) != term_plus_one {
             self.0.deadline.store(NONE, Ordering::Relaxed);
             self.promises().clear();
         }
@@ -205,19 +206,19 @@ impl Lease {
 
     /// Gives up the lease for the rest of the term.
     pub(crate) fn revoke(&self) {
-        self.0.revoked_term.store(self.0.led_term.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.0.revoked_term.store(self.0.leader_term.load(Ordering::Relaxed), Ordering::Relaxed);
         self.0.deadline.store(NONE, Ordering::Relaxed);
     }
 
-    /// Gives up leading for good.
+    /// Ends the lease permanently, after a storage failure.
     pub(crate) fn poison(&self) {
         self.0.poisoned.store(true, Ordering::Relaxed);
-        self.0.led_term.store(NONE, Ordering::Relaxed);
+        self.0.leader_term.store(NONE, Ordering::Relaxed);
         self.0.deadline.store(NONE, Ordering::Relaxed);
     }
 
     fn promises(&self) -> MutexGuard<'_, BTreeMap<RaftId, Promise>> {
-        self.0.promises.lock().expect("no panic while held")
+        self.0.promises.lock().expect("the mutex is not poisoned")
     }
 }
 
@@ -233,14 +234,17 @@ mod tests {
 
     fn leader() -> Lease {
         let lease = Lease::new(1);
-        lease.vote_saved(&Vote::new_committed(TERM, 1));
+        lease.on_save_vote(&Vote::new_committed(TERM, 1));
         lease
     }
 
     /// Records a promise for a request sent at time zero by a leader whose own timeout is 4 s.
     fn grant(lease: &Lease, term: u64, follower: RaftId, timeout_ms: u64) {
         let (sent_at, timeout) = (Duration::ZERO, Duration::from_millis(timeout_ms));
-        lease.granted(Grant { follower, term, sent_at, timeout }, &Timing::default().scaled(10.0));
+        lease.record_grant(
+            Grant { follower, term, sent_at, timeout },
+            &Timing::default().scaled(10.0),
+        );
     }
 
     fn deadline_ms(lease: &Lease, voter_sets: &[&[RaftId]]) -> u64 {
@@ -277,10 +281,10 @@ mod tests {
         let lease = leader();
         grant(&lease, TERM, 2, 100);
         deadline_ms(&lease, &[&[1, 2]]);
-        assert!(lease.holds(|| Duration::from_millis(89)));
-        assert!(!lease.holds(|| Duration::from_millis(90)));
+        assert!(lease.is_unexpired(|| Duration::from_millis(89)));
+        assert!(!lease.is_unexpired(|| Duration::from_millis(90)));
         deadline_ms(&lease, &[&[1]]);
-        assert!(lease.holds(|| unreachable!("a sole voter does not read the clock")));
+        assert!(lease.is_unexpired(|| unreachable!("a sole voter does not read the clock")));
     }
 
     #[test]
@@ -289,9 +293,9 @@ mod tests {
             let lease = leader();
             grant(&lease, TERM, 2, 100);
             deadline_ms(&lease, &[&[1, 2]]);
-            lease.vote_saved(&vote);
-            assert!(!lease.holds(|| Duration::ZERO), "{vote}");
-            lease.vote_saved(&Vote::new_committed(7, 1));
+            lease.on_save_vote(&vote);
+            assert!(!lease.is_unexpired(|| Duration::ZERO), "{vote}");
+            lease.on_save_vote(&Vote::new_committed(7, 1));
             grant(&lease, TERM, 2, 100);
             assert_eq!(deadline_ms(&lease, &[&[1, 2]]), 0, "a late reply from an earlier term");
         }
@@ -303,7 +307,7 @@ mod tests {
         lease.revoke();
         grant(&lease, TERM, 2, 100);
         assert_eq!(deadline_ms(&lease, &[&[1, 2]]), 0);
-        lease.vote_saved(&Vote::new_committed(7, 1));
+        lease.on_save_vote(&Vote::new_committed(7, 1));
         grant(&lease, 7, 2, 100);
         assert_eq!(deadline_ms(&lease, &[&[1, 2]]), 90);
     }
@@ -312,7 +316,7 @@ mod tests {
     fn a_node_that_cannot_write_never_leads_again() {
         let lease = leader();
         lease.poison();
-        lease.vote_saved(&Vote::new_committed(6, 1));
+        lease.on_save_vote(&Vote::new_committed(6, 1));
         assert_eq!(deadline_ms(&lease, &[&[1]]), 0);
     }
 }

@@ -14,11 +14,11 @@ use tokio::sync::{mpsc, watch};
 
 use crate::types::{Membership, RaftId};
 
-/// The log grows by so many times the size of the last snapshot before the next.
+/// A snapshot is due once the log has grown by this multiple of the last snapshot's size.
 const SNAPSHOT_RATIO: u64 = 2;
 
 /// Number of checkpoints (possible purge positions) per `snapshot_after` bytes.
-const CHECKPOINTS: u64 = 64;
+const CHECKPOINTS_PER_SNAPSHOT: u64 = 64;
 
 /// Approximate size of an entry without its payload.
 const ENTRY_OVERHEAD_BYTES: u64 = 48;
@@ -38,15 +38,15 @@ pub(crate) enum CompactionTask {
 pub(crate) struct LogSizeTracker {
     me: RaftId,
     /// Bytes applied since the start.
-    applied: u64,
-    /// Value of `applied` when the last snapshot was requested.
-    counted_from: u64,
+    applied_bytes: u64,
+    /// Value of `applied_bytes` when the last snapshot was requested.
+    bytes_at_last_snapshot: u64,
     limits: watch::Receiver<CompactionLimits>,
     /// Size of the newest snapshot in bytes.
     snapshot_bytes: u64,
     /// Bytes by which the first snapshot is taken early. Zero afterwards.
     stagger_bytes: u64,
-    /// Log indexes, each with the value of `applied` after that entry.
+    /// Log indexes, each with the value of `applied_bytes` after that entry.
     checkpoints: VecDeque<(u64, u64)>,
     tasks: mpsc::Sender<CompactionTask>,
 }
@@ -70,8 +70,8 @@ impl LogSizeTracker {
         let checkpoints = VecDeque::new();
         Self {
             me,
-            applied: 0,
-            counted_from: 0,
+            applied_bytes: 0,
+            bytes_at_last_snapshot: 0,
             limits: sizes,
             snapshot_bytes: 0,
             stagger_bytes: 0,
@@ -86,15 +86,15 @@ impl LogSizeTracker {
 
     /// Counts an applied entry.
     pub(crate) fn add(&mut self, index: u64, payload_bytes: usize) {
-        self.applied += ENTRY_OVERHEAD_BYTES + payload_bytes as u64;
-        let spacing = self.limits.borrow().snapshot_after / CHECKPOINTS;
-        if self.checkpoints.back().is_none_or(|(_, at)| self.applied - at >= spacing) {
-            self.checkpoints.push_back((index, self.applied));
+        self.applied_bytes += ENTRY_OVERHEAD_BYTES + payload_bytes as u64;
+        let spacing = self.limits.borrow().snapshot_after / CHECKPOINTS_PER_SNAPSHOT;
+        if self.checkpoints.back().is_none_or(|(_, bytes)| self.applied_bytes - bytes >= spacing) {
+            self.checkpoints.push_back((index, self.applied_bytes));
         }
-        if self.applied - self.counted_from
+        if self.applied_bytes - self.bytes_at_last_snapshot
             >= self.snapshot_threshold().saturating_sub(self.stagger_bytes)
         {
-            self.counted_from = self.applied;
+            self.bytes_at_last_snapshot = self.applied_bytes;
             self.stagger_bytes = 0;
             // The channel is full only if the compactor has yet to act on earlier requests.
             let _ = self.tasks.try_send(CompactionTask::Snapshot);
@@ -104,10 +104,11 @@ impl LogSizeTracker {
     /// Sets the offset of the first snapshot from this node's rank among the voters.
     pub(crate) fn stagger(&mut self, membership: &Membership) {
         if self.snapshot_bytes == 0 {
-            let (before, all) = membership
-                .voter_ids()
-                .fold((0, 0), |(before, all), id| (before + u64::from(id < self.me), all + 1));
-            self.stagger_bytes = self.snapshot_threshold() / all.max(1) * before;
+            let (rank, voter_count) =
+                membership.voter_ids().fold((0, 0), |(rank, voter_count), id| {
+                    (rank + u64::from(id < self.me), voter_count + 1)
+                });
+            self.stagger_bytes = self.snapshot_threshold() / voter_count.max(1) * rank;
         }
     }
 
@@ -117,11 +118,18 @@ impl LogSizeTracker {
         self.snapshot_bytes = snapshot_bytes;
         let mut upto = Some(index);
         if self.limits.borrow().retained > 0 {
-            let surplus =
-                self.applied.saturating_sub(self.limits.borrow().retained.max(snapshot_bytes));
-            let is_surplus = |(at, applied): &(u64, u64)| *at <= index && *applied <= surplus;
-            let passed = self.checkpoints.partition_point(is_surplus);
-            upto = self.checkpoints.drain(..passed).next_back().map(|(at, _)| at);
+            let purgeable_bytes = self
+                .applied_bytes
+                .saturating_sub(self.limits.borrow().retained.max(snapshot_bytes));
+            let is_purgeable = |(entry_index, applied): &(u64, u64)| {
+                *entry_index <= index && *applied <= purgeable_bytes
+            };
+            let purgeable_count = self.checkpoints.partition_point(is_purgeable);
+            upto = self
+                .checkpoints
+                .drain(..purgeable_count)
+                .next_back()
+                .map(|(entry_index, _)| entry_index);
         }
         if let Some(upto) = upto {
             // The channel has capacity for all tasks that can be pending.
@@ -132,7 +140,7 @@ impl LogSizeTracker {
     /// Restarts the count after the state was restored from a snapshot.
     pub(crate) fn on_snapshot_restored(&mut self, snapshot_bytes: u64) {
         self.snapshot_bytes = snapshot_bytes;
-        self.counted_from = self.applied;
+        self.bytes_at_last_snapshot = self.applied_bytes;
         self.checkpoints.clear();
     }
 }
@@ -143,47 +151,47 @@ mod tests {
 
     use super::*;
 
-    fn sizes(mebibytes: u64) -> CompactionLimits {
+    fn limits_mib(mebibytes: u64) -> CompactionLimits {
         CompactionLimits { snapshot_after: mebibytes << 20, retained: mebibytes << 20 }
     }
 
-    fn next(due: &mut mpsc::Receiver<CompactionTask>) -> Option<CompactionTask> {
-        due.try_recv().ok()
+    fn next_task(tasks: &mut mpsc::Receiver<CompactionTask>) -> Option<CompactionTask> {
+        tasks.try_recv().ok()
     }
 
     #[test]
     fn large_snapshot_raises_threshold_and_retention() {
-        let (sender, mut due) = mpsc::channel(4);
-        let mut tracker = LogSizeTracker::new(1, watch::channel(sizes(10)).1, sender);
-        let entry = (1 << 20) - ENTRY_OVERHEAD_BYTES as usize;
-        (1..10).for_each(|index| tracker.add(index, entry));
-        assert_eq!(next(&mut due), None);
-        tracker.add(10, entry);
-        assert_eq!(next(&mut due), Some(CompactionTask::Snapshot));
+        let (sender, mut tasks) = mpsc::channel(4);
+        let mut tracker = LogSizeTracker::new(1, watch::channel(limits_mib(10)).1, sender);
+        let payload_bytes = (1 << 20) - ENTRY_OVERHEAD_BYTES as usize;
+        (1..10).for_each(|index| tracker.add(index, payload_bytes));
+        assert_eq!(next_task(&mut tasks), None);
+        tracker.add(10, payload_bytes);
+        assert_eq!(next_task(&mut tasks), Some(CompactionTask::Snapshot));
         tracker.on_snapshot_saved(10, 20 << 20);
-        assert_eq!(next(&mut due), None, "the whole log is retained");
-        (11..50).for_each(|index| tracker.add(index, entry));
-        assert_eq!(next(&mut due), None);
-        tracker.add(50, entry);
-        assert_eq!(next(&mut due), Some(CompactionTask::Snapshot));
+        assert_eq!(next_task(&mut tasks), None, "the whole log is retained");
+        (11..50).for_each(|index| tracker.add(index, payload_bytes));
+        assert_eq!(next_task(&mut tasks), None);
+        tracker.add(50, payload_bytes);
+        assert_eq!(next_task(&mut tasks), Some(CompactionTask::Snapshot));
         tracker.on_snapshot_saved(50, 20 << 20);
-        assert_eq!(next(&mut due), Some(CompactionTask::Purge { upto: 30, snapshot: 50 }));
+        assert_eq!(next_task(&mut tasks), Some(CompactionTask::Purge { upto: 30, snapshot: 50 }));
     }
 
     #[test]
     fn replicas_stagger_snapshots() {
         let voters = BTreeSet::from([3, 5, 9]);
         let membership = Membership::new_with_defaults(vec![voters], []);
-        let first = [9, 5, 3].map(|me| {
-            let (sender, mut due) = mpsc::channel(4);
-            let mut tracker = LogSizeTracker::new(me, watch::channel(sizes(9)).1, sender);
+        let first_snapshot_index = [9, 5, 3].map(|me| {
+            let (sender, mut tasks) = mpsc::channel(4);
+            let mut tracker = LogSizeTracker::new(me, watch::channel(limits_mib(9)).1, sender);
             tracker.stagger(&membership);
-            let entry = (1 << 20) - ENTRY_OVERHEAD_BYTES as usize;
+            let payload_bytes = (1 << 20) - ENTRY_OVERHEAD_BYTES as usize;
             (1..100).find(|index| {
-                tracker.add(*index, entry);
-                next(&mut due).is_some()
+                tracker.add(*index, payload_bytes);
+                next_task(&mut tasks).is_some()
             })
         });
-        assert_eq!(first, [Some(3), Some(6), Some(9)]);
+        assert_eq!(first_snapshot_index, [Some(3), Some(6), Some(9)]);
     }
 }

@@ -125,24 +125,29 @@ impl MachineAdapter {
             (self.state.snapshots.clone(), self.state.machine.borrow().load_progress());
         loop {
             let newest = snapshots.newest()?;
-            let at = newest.as_ref().and_then(|(meta, _)| meta.last_log_id).map(|last| last.index);
-            if at < purged {
-                return Err(RestoreError::Gap(describe_missing_snapshot(&snapshots, at, purged)?));
+            let snapshot_index =
+                newest.as_ref().and_then(|(meta, _)| meta.last_log_id).map(|last| last.index);
+            if snapshot_index < purged {
+                return Err(RestoreError::Gap(describe_missing_snapshot(
+                    &snapshots,
+                    snapshot_index,
+                    purged,
+                )?));
             }
             let Some((meta, data)) = newest else {
                 load_progress.reset(log_bytes(None));
                 return Ok(());
             };
-            load_progress.reset(data.len() + log_bytes(at));
+            load_progress.reset(data.len() + log_bytes(snapshot_index));
             let Err(corruption) = self.load_snapshot(&meta, &data, load_progress.clone()).await?
             else {
                 return Ok(());
             };
-            let before = snapshots.previous_index(&data)?;
-            if before < purged {
+            let previous_index = snapshots.previous_index(&data)?;
+            if previous_index < purged {
                 return Err(RestoreError::Gap(format!(
                     "{corruption:#}, and {}",
-                    describe_gap(before, purged)
+                    describe_gap(previous_index, purged)
                 )));
             }
             tracing::error!(error = %format_args!("{corruption:#}"), "the newest snapshot is damaged and set aside");
@@ -159,16 +164,16 @@ impl MachineAdapter {
         data: &SnapshotData,
         load_progress: LoadProgress,
     ) -> io::Result<anyhow::Result<()>> {
-        let (load, snapshots) =
+        let (loader, snapshots) =
             (self.state.machine.borrow().loader(), self.state.snapshots.clone());
-        let loaded = match snapshots.read(data, load, load_progress).await? {
-            Ok(loaded) => loaded,
+        let decoded = match snapshots.read(data, loader, load_progress).await? {
+            Ok(decoded) => decoded,
             Err(corruption) => return Ok(Err(corruption)),
         };
         poll_fn(|cx| self.state.machine.borrow_mut().poll_ready(cx)).await;
         let state = &**self.state;
         let position = meta.last_log_id.map(Into::into);
-        if let Err(corruption) = state.machine.borrow_mut().restore(position, loaded) {
+        if let Err(corruption) = state.machine.borrow_mut().restore(position, decoded) {
             return Ok(Err(corruption));
         }
         state.log_size.borrow_mut().on_snapshot_restored(data.len());
@@ -222,7 +227,7 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut slice_ends = Instant::now() + APPLY_TIME_SLICE;
+        let mut slice_deadline = Instant::now() + APPLY_TIME_SLICE;
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             poll_fn(|cx| self.state.machine.borrow_mut().poll_ready(cx)).await;
@@ -234,10 +239,10 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
             if let Some(responder) = responder {
                 responder.send(());
             }
-            if Instant::now() >= slice_ends {
+            if Instant::now() >= slice_deadline {
                 self.state.machine.borrow_mut().apply_done();
                 tokio::task::yield_now().await;
-                slice_ends = Instant::now() + APPLY_TIME_SLICE;
+                slice_deadline = Instant::now() + APPLY_TIME_SLICE;
             }
         }
         self.state.machine.borrow_mut().apply_done();
@@ -253,13 +258,13 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
         meta: &SnapshotMeta,
         data: SnapshotData,
     ) -> io::Result<()> {
-        let kept = self.state.snapshots.persist(meta, &data);
-        kept.map_err(|error| self.fault.raise("write the snapshot", error))?;
-        let taken = self
+        let persisted = self.state.snapshots.persist(meta, &data);
+        persisted.map_err(|error| self.fault.raise("write the snapshot", error))?;
+        let result = self
             .load_snapshot(meta, &data, LoadProgress::default())
             .await
-            .and_then(|taken| taken.map_err(|corruption| invalid_data(&corruption)));
-        taken.map_err(|error| self.fault.raise("restore the snapshot", error))
+            .and_then(|result| result.map_err(|corruption| invalid_data(&corruption)));
+        result.map_err(|error| self.fault.raise("restore the snapshot", error))
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
@@ -271,23 +276,23 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
 /// Describes the gap between the snapshots and the log, naming a quarantined file if there is one.
 fn describe_missing_snapshot(
     snapshots: &SnapshotStore,
-    at: Option<u64>,
+    snapshot_index: Option<u64>,
     purged: Option<u64>,
 ) -> io::Result<String> {
-    let reach = describe_gap(at, purged);
+    let gap = describe_gap(snapshot_index, purged);
     Ok(match snapshots.quarantined()?.first() {
-        Some(path) => format!("{}: a damaged snapshot, and {reach}", path.display()),
-        None => format!("a snapshot is missing: {reach}"),
+        Some(path) => format!("{}: a damaged snapshot, and {gap}", path.display()),
+        None => format!("a snapshot is missing: {gap}"),
     })
 }
 
-fn describe_gap(at: Option<u64>, purged: Option<u64>) -> String {
-    let begins = purged.map_or(0, |purged| purged + 1);
-    match at {
-        Some(at) => format!(
-            "the log, which begins at entry {begins}, does not reach back to the snapshot before it, at entry {at}"
+fn describe_gap(snapshot_index: Option<u64>, purged: Option<u64>) -> String {
+    let first_index = purged.map_or(0, |purged| purged + 1);
+    match snapshot_index {
+        Some(snapshot_index) => format!(
+            "the log, which begins at entry {first_index}, does not reach back to the snapshot before it, at entry {snapshot_index}"
         ),
-        None => format!("the log begins at entry {begins}, and there is no other snapshot"),
+        None => format!("the log begins at entry {first_index}, and there is no other snapshot"),
     }
 }
 
@@ -317,8 +322,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             let state = SendWrapper::new(self.state.upgrade().ok_or_else(stopped)?);
             let tracker = state.snapshot_tracker.clone();
             tracker.on_started();
-            let outcome = SendWrapper::new(write(&state)).await;
-            let pause = state.snapshot_backoff.borrow_mut().next_delay();
+            let outcome = SendWrapper::new(write_snapshot(&state)).await;
+            let delay = state.snapshot_backoff.borrow_mut().next_delay();
             if !matches!(outcome, Err(SnapshotBuildError::Failed(_))) {
                 state.snapshot_backoff.borrow_mut().reset();
             }
@@ -330,9 +335,9 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
                 }
                 Err(SnapshotBuildError::Replaced) => tracker.on_abandoned(),
                 Err(SnapshotBuildError::Failed(error)) => {
-                    tracing::warn!(%error, retry_in = ?pause, "failed to write a snapshot");
+                    tracing::warn!(%error, retry_in = ?delay, "failed to write a snapshot");
                     tracker.on_failed();
-                    let _ = tokio::time::timeout(pause, tracker.retry_requested()).await;
+                    let _ = tokio::time::timeout(delay, tracker.retry_requested()).await;
                 }
             }
         }
@@ -343,7 +348,7 @@ fn stopped() -> io::Error {
     io::Error::other("the group has stopped")
 }
 
-async fn write(state: &State) -> Result<Snapshot, SnapshotBuildError> {
+async fn write_snapshot(state: &State) -> Result<Snapshot, SnapshotBuildError> {
     if state.applied.get().is_none() {
         // The snapshot of an empty log is not stored.
         let meta = SnapshotMeta::default();

@@ -41,18 +41,18 @@ pub(crate) struct CommittedTags(Arc<Mutex<VecDeque<(u64, u64)>>>);
 
 impl CommittedTags {
     fn push(&self, index: u64, tag: u64) {
-        self.0.lock().expect("no panic while held").push_back((index, tag));
+        self.0.lock().expect("the mutex is not poisoned").push_back((index, tag));
     }
 
     /// Removes and returns the tag of the entry at `index`. Must be called in log order.
     pub(crate) fn take(&self, index: u64) -> Option<u64> {
-        let mut queue = self.0.lock().expect("no panic while held");
-        while let Some(&(at, tag)) = queue.front() {
-            if at > index {
+        let mut queue = self.0.lock().expect("the mutex is not poisoned");
+        while let Some(&(entry_index, tag)) = queue.front() {
+            if entry_index > index {
                 return None;
             }
             queue.pop_front();
-            if at == index {
+            if entry_index == index {
                 return Some(tag);
             }
         }
@@ -72,7 +72,7 @@ struct PendingProposal {
     tag: u64,
     me: RaftId,
     tags: CommittedTags,
-    sink: OutcomeCallback,
+    on_outcome: OutcomeCallback,
 }
 
 impl std::fmt::Debug for PendingProposal {
@@ -82,8 +82,13 @@ impl std::fmt::Debug for PendingProposal {
 }
 
 impl<T> ProposalResponder<T> {
-    pub(crate) fn new(tag: u64, me: RaftId, tags: CommittedTags, sink: OutcomeCallback) -> Self {
-        let pending = PendingProposal { tag, me, tags, sink };
+    pub(crate) fn new(
+        tag: u64,
+        me: RaftId,
+        tags: CommittedTags,
+        on_outcome: OutcomeCallback,
+    ) -> Self {
+        let pending = PendingProposal { tag, me, tags, on_outcome };
         Self { pending: Some(pending), result: std::marker::PhantomData }
     }
 }
@@ -103,9 +108,9 @@ impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalResponder<T
             Some(Ok(_)) => {}
             Some(Err(ClientWriteError::ForwardToLeader(forward))) => {
                 let leader = forward.leader_id.filter(|leader| *leader != pending.me);
-                (pending.sink)(pending.tag, Outcome::NotAppended { leader });
+                (pending.on_outcome)(pending.tag, Outcome::NotAppended { leader });
             }
-            _ => (pending.sink)(pending.tag, Outcome::Unknown),
+            _ => (pending.on_outcome)(pending.tag, Outcome::Unknown),
         }
     }
 }
@@ -113,7 +118,7 @@ impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalResponder<T
 impl<T> Drop for ProposalResponder<T> {
     fn drop(&mut self) {
         if let Some(pending) = self.pending.take() {
-            (pending.sink)(pending.tag, Outcome::Unknown);
+            (pending.on_outcome)(pending.tag, Outcome::Unknown);
         }
     }
 }
@@ -126,14 +131,14 @@ mod tests {
 
     type Result = ClientWriteResult<TypeConfig>;
 
-    fn outcome_of(end: impl FnOnce(ProposalResponder<Result>)) -> Vec<(u64, Outcome)> {
-        let seen = Arc::new(Mutex::new(Vec::new()));
-        let sink: OutcomeCallback = {
-            let seen = Arc::clone(&seen);
-            Arc::new(move |tag, outcome| seen.lock().unwrap().push((tag, outcome)))
+    fn outcome_of(finish: impl FnOnce(ProposalResponder<Result>)) -> Vec<(u64, Outcome)> {
+        let outcomes = Arc::new(Mutex::new(Vec::new()));
+        let on_outcome: OutcomeCallback = {
+            let outcomes = Arc::clone(&outcomes);
+            Arc::new(move |tag, outcome| outcomes.lock().unwrap().push((tag, outcome)))
         };
-        end(ProposalResponder::new(9, 1, CommittedTags::default(), sink));
-        Arc::try_unwrap(seen).ok().unwrap().into_inner().unwrap()
+        finish(ProposalResponder::new(9, 1, CommittedTags::default(), on_outcome));
+        Arc::try_unwrap(outcomes).ok().unwrap().into_inner().unwrap()
     }
 
     fn forward(leader_id: Option<RaftId>, reason: ForwardReason) -> ForwardToLeader<TypeConfig> {
@@ -142,16 +147,18 @@ mod tests {
 
     #[test]
     fn rejection_before_append_is_not_appended() {
-        let refused = [
+        let rejections = [
             (forward(Some(2), ForwardReason::NotLeader), Some(2)),
             (forward(None, ForwardReason::LeaseExpired), None),
             (forward(Some(3), ForwardReason::LeadershipTransfer), Some(3)),
             // A node never redirects to itself.
             (forward(Some(1), ForwardReason::NotLeader), None),
         ];
-        for (error, leader) in refused {
-            let seen = outcome_of(|t| t.on_complete(Err(ClientWriteError::ForwardToLeader(error))));
-            assert_eq!(seen, [(9, Outcome::NotAppended { leader })]);
+        for (error, leader) in rejections {
+            let outcomes = outcome_of(|responder| {
+                responder.on_complete(Err(ClientWriteError::ForwardToLeader(error)))
+            });
+            assert_eq!(outcomes, [(9, Outcome::NotAppended { leader })]);
         }
     }
 
@@ -159,8 +166,8 @@ mod tests {
     fn discarded_entry_and_dropped_responder_are_unknown() {
         let discarded =
             ClientWriteError::LogEntryDiscarded(forward(Some(2), ForwardReason::NotLeader));
-        let seen = outcome_of(|t| t.on_complete(Err(discarded)));
-        assert_eq!(seen, [(9, Outcome::Unknown)]);
+        let outcomes = outcome_of(|responder| responder.on_complete(Err(discarded)));
+        assert_eq!(outcomes, [(9, Outcome::Unknown)]);
         assert_eq!(outcome_of(drop), [(9, Outcome::Unknown)]);
     }
 

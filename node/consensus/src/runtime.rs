@@ -159,11 +159,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn very_short_sleep_only_yields() {
-        let before = tokio::time::Instant::now();
+        let started_at = tokio::time::Instant::now();
         YieldingRuntime::sleep(Duration::from_micros(1)).await;
-        assert_eq!(before.elapsed(), Duration::ZERO);
+        assert_eq!(started_at.elapsed(), Duration::ZERO);
         YieldingRuntime::sleep(Duration::from_millis(2)).await;
-        assert!(before.elapsed() >= Duration::from_millis(2));
+        assert!(started_at.elapsed() >= Duration::from_millis(2));
     }
 
     #[test]
@@ -173,11 +173,11 @@ mod tests {
 
     #[test]
     fn same_seed_yields_same_sequence() {
-        let draw = |seed| {
+        let seeds_from = |seed| {
             let scope = RngScope::new(seed);
             [scope.next_seed(), scope.next_seed(), scope.next_seed()]
         };
-        assert_eq!(draw(7), draw(7));
-        assert_ne!(draw(7), draw(8));
+        assert_eq!(seeds_from(7), seeds_from(7));
+        assert_ne!(seeds_from(7), seeds_from(8));
     }
 }

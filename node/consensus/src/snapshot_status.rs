@@ -9,7 +9,7 @@ use tokio::time::Instant;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotStatus {
     /// Start time of the snapshot in progress, if any.
-    pub since: Option<Instant>,
+    pub started_at: Option<Instant>,
     /// Bytes of that snapshot passed to the writer so far.
     pub bytes: u64,
     /// Number of failed attempts since startup.
@@ -31,8 +31,9 @@ impl SnapshotTracker {
     }
 
     pub(crate) fn on_started(&self) {
-        let since = Some(Instant::now());
-        self.status.send_modify(|status| *status = SnapshotStatus { since, bytes: 0, ..*status });
+        let started_at = Some(Instant::now());
+        self.status
+            .send_modify(|status| *status = SnapshotStatus { started_at, bytes: 0, ..*status });
     }
 
     pub(crate) fn on_written(&self, bytes: usize) {
@@ -41,19 +42,19 @@ impl SnapshotTracker {
 
     pub(crate) fn on_completed(&self) {
         self.status.send_modify(|status| {
-            *status = SnapshotStatus { since: None, is_failing: false, ..*status };
+            *status = SnapshotStatus { started_at: None, is_failing: false, ..*status };
         });
     }
 
     /// Ends an attempt whose state was replaced. It counts as neither a success nor a failure.
     pub(crate) fn on_abandoned(&self) {
-        self.status.send_modify(|status| status.since = None);
+        self.status.send_modify(|status| status.started_at = None);
     }
 
     pub(crate) fn on_failed(&self) {
         self.status.send_modify(|status| {
             let failures = status.failures + 1;
-            *status = SnapshotStatus { since: None, is_failing: true, failures, ..*status };
+            *status = SnapshotStatus { started_at: None, is_failing: true, failures, ..*status };
         });
     }
 

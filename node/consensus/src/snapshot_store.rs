@@ -23,7 +23,7 @@ use crate::types::{GroupId, LogId, SnapshotMeta};
 
 /// The previous snapshot is kept as a fallback, in case the newest is corrupt and the log still
 /// reaches back far enough.
-const FILES_KEPT: usize = 2;
+const RETAINED_FILES: usize = 2;
 
 /// Size of one read when a snapshot is sent.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -65,13 +65,13 @@ impl SnapshotData {
         match self {
             Self::Bytes(bytes) => Ok(loader.feed(bytes)),
             Self::File(file) => {
-                let take = |bytes: &[u8]| {
+                let feed = |bytes: &[u8]| {
                     if !progress.advance(bytes.len()) {
                         return Err("loading was canceled".to_owned());
                     }
                     loader.feed(bytes).map_err(|error| format!("{error:#}"))
                 };
-                match file.read_state(take) {
+                match file.read_state(feed) {
                     Ok(()) => Ok(Ok(())),
                     Err(corruption @ SnapshotError::Corrupt { .. }) => Ok(Err(corruption.into())),
                     Err(error) => Err(error.into()),
@@ -167,17 +167,17 @@ impl SnapshotStore {
             term: last.leader_id.term,
             membership: codec::stored_membership_to_bytes(&meta.last_membership).into(),
         };
-        let writer = CheckedWriter { file: snapshots.begin(&meta)?, verifier };
+        let writer = VerifyingWriter { file: snapshots.begin(&meta)?, verifier };
         if *offload == Offload::Inline {
             let (writer, snapshots) = (Box::new(writer), snapshots.clone());
             return Ok(SnapshotSink::Inline { writer, snapshots });
         }
         let (chunks, queue) = mpsc::channel(QUEUED_CHUNKS_MAX);
         let (offload, snapshots) = (*offload, snapshots.clone());
-        let written = tokio::spawn(async move {
+        let writer_task = tokio::spawn(async move {
             offload.run(move || write_all(writer, &snapshots, queue)).await?
         });
-        Ok(SnapshotSink::Thread { chunks, written })
+        Ok(SnapshotSink::Thread { chunks, writer_task })
     }
 
     /// Durably adds a written or received snapshot to the store.
@@ -196,10 +196,10 @@ impl SnapshotStore {
         match self {
             Self::Files { snapshots, .. } => {
                 let Some(file) = snapshots.latest()? else { return Ok(None) };
-                let found = file.meta();
+                let file_meta = file.meta();
                 let meta = SnapshotMeta {
-                    last_log_id: Some(LogId::new_term_index(found.term, found.index)),
-                    last_membership: codec::stored_membership_from_bytes(&found.membership)?,
+                    last_log_id: Some(LogId::new_term_index(file_meta.term, file_meta.index)),
+                    last_membership: codec::stored_membership_from_bytes(&file_meta.membership)?,
                 };
                 Ok(Some((meta, SnapshotData::File(file))))
             }
@@ -249,8 +249,8 @@ impl SnapshotStore {
     ) -> io::Result<anyhow::Result<Box<dyn SnapshotLoader>>> {
         let snapshot = snapshot.clone();
         let read = move || {
-            let read = snapshot.read_into(&mut *loader, &progress)?;
-            Ok(read.map(|()| loader))
+            let result = snapshot.read_into(&mut *loader, &progress)?;
+            Ok(result.map(|()| loader))
         };
         self.offload().run(read).await?
     }
@@ -259,8 +259,14 @@ impl SnapshotStore {
 /// Destination of a snapshot that is being written.
 pub(crate) enum SnapshotSink {
     Bytes(Vec<u8>),
-    Inline { writer: Box<CheckedWriter>, snapshots: Snapshots },
-    Thread { chunks: mpsc::Sender<WriterMessage>, written: JoinHandle<io::Result<SnapshotFile>> },
+    Inline {
+        writer: Box<VerifyingWriter>,
+        snapshots: Snapshots,
+    },
+    Thread {
+        chunks: mpsc::Sender<WriterMessage>,
+        writer_task: JoinHandle<io::Result<SnapshotFile>>,
+    },
 }
 
 pub(crate) enum WriterMessage {
@@ -281,11 +287,11 @@ impl SnapshotSink {
                 writer.write(chunk, is_inside_record)?;
                 chunk.clear();
             }
-            Self::Thread { chunks: pieces, written } => {
+            Self::Thread { chunks, writer_task } => {
                 let chunk = WriterMessage::Bytes { bytes: std::mem::take(chunk), is_inside_record };
-                if pieces.send(chunk).await.is_err() {
+                if chunks.send(chunk).await.is_err() {
                     // The thread ends early only on an error.
-                    return Err(written.await?.err().unwrap_or_else(stopped));
+                    return Err(writer_task.await?.err().unwrap_or_else(stopped));
                 }
             }
         }
@@ -299,10 +305,10 @@ impl SnapshotSink {
             Self::Inline { writer, snapshots } => {
                 Ok(SnapshotData::File(finish(*writer, &snapshots)?))
             }
-            Self::Thread { chunks: pieces, written } => {
+            Self::Thread { chunks, writer_task } => {
                 // If the thread has failed, its result carries the error.
-                let _ = pieces.send(WriterMessage::End).await;
-                Ok(SnapshotData::File(written.await??))
+                let _ = chunks.send(WriterMessage::End).await;
+                Ok(SnapshotData::File(writer_task.await??))
             }
         }
     }
@@ -314,7 +320,7 @@ fn stopped() -> io::Error {
 
 /// Writes chunks until `End`. Abandons the file if the channel closes first.
 fn write_all(
-    mut writer: CheckedWriter,
+    mut writer: VerifyingWriter,
     snapshots: &Snapshots,
     mut queue: mpsc::Receiver<WriterMessage>,
 ) -> io::Result<SnapshotFile> {
@@ -338,31 +344,31 @@ fn write_all(
 }
 
 /// A snapshot file that is being written, and its verification.
-pub(crate) struct CheckedWriter {
+pub(crate) struct VerifyingWriter {
     file: SnapshotWriter,
     verifier: Option<Box<dyn SnapshotVerifier>>,
 }
 
-impl CheckedWriter {
+impl VerifyingWriter {
     fn write(&mut self, chunk: &[u8], is_inside_record: bool) -> io::Result<()> {
         if let Some(verifier) = &mut self.verifier {
-            verifier.feed(chunk, is_inside_record).map_err(|error| unloadable(&error))?;
+            verifier.feed(chunk, is_inside_record).map_err(|error| verification_error(&error))?;
         }
         Ok(self.file.write(chunk)?)
     }
 }
 
-fn unloadable(error: &anyhow::Error) -> io::Error {
+fn verification_error(error: &anyhow::Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot would not load: {error:#}"))
 }
 
-fn finish(writer: CheckedWriter, snapshots: &Snapshots) -> io::Result<SnapshotFile> {
+fn finish(writer: VerifyingWriter, snapshots: &Snapshots) -> io::Result<SnapshotFile> {
     if let Some(Err(error)) = writer.verifier.map(SnapshotVerifier::finish) {
         writer.file.abandon()?;
-        return Err(unloadable(&error));
+        return Err(verification_error(&error));
     }
     let file = writer.file.finish()?;
-    snapshots.prune(FILES_KEPT)?;
+    snapshots.prune(RETAINED_FILES)?;
     Ok(file)
 }
 

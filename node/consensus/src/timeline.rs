@@ -38,7 +38,7 @@ struct Inner {
 #[derive(Clone, Copy, Debug)]
 struct StageEvent {
     stage: Stage,
-    last: u64,
+    last_index: u64,
     at: Instant,
 }
 
@@ -48,19 +48,22 @@ impl EntryTimeline {
         self.0.is_enabled.store(true, Ordering::Relaxed);
     }
 
-    /// Returns when the entry at `index`, which was proposed at `since`, reached each stage.
-    pub fn stages_of(&self, index: u64, since: Instant) -> BTreeMap<Stage, Instant> {
+    /// Returns when the entry at `index`, which was proposed at `proposed_at`, reached each stage.
+    pub fn stages_of(&self, index: u64, proposed_at: Instant) -> BTreeMap<Stage, Instant> {
         let events = self.0.events.lock().unwrap_or_else(PoisonError::into_inner);
-        let recent = events.iter().rev().take_while(|event| event.at >= since);
+        let recent = events.iter().rev().take_while(|event| event.at >= proposed_at);
         // The oldest event that covers the entry is collected last and overwrites the others.
-        recent.filter(|event| event.last >= index).map(|event| (event.stage, event.at)).collect()
+        recent
+            .filter(|event| event.last_index >= index)
+            .map(|event| (event.stage, event.at))
+            .collect()
     }
 
-    /// Records that all entries up to `last` have reached `stage`.
+    /// Records that all entries up to `last_index` have reached `stage`.
     #[inline]
-    pub(crate) fn record(&self, stage: Stage, last: u64) {
+    pub(crate) fn record(&self, stage: Stage, last_index: u64) {
         if self.0.is_enabled.load(Ordering::Relaxed) {
-            self.push(StageEvent { stage, last, at: Instant::now() });
+            self.push(StageEvent { stage, last_index, at: Instant::now() });
         }
     }
 
@@ -92,8 +95,8 @@ mod tests {
             (Stage::Replicated(3), 6, 14),
             (Stage::Durable, 6, 15),
         ];
-        for (stage, last, millis) in events {
-            timeline.push(StageEvent { stage, last, at: at(millis) });
+        for (stage, last_index, millis) in events {
+            timeline.push(StageEvent { stage, last_index, at: at(millis) });
         }
         let expected =
             [(Stage::Written, at(10)), (Stage::Durable, at(12)), (Stage::Replicated(3), at(14))];

@@ -1,8 +1,8 @@
 //! Every timeout and retry policy of the cluster, derived from `cluster-node-timeout`.
 //!
-//! Raft's timers are fixed fractions of the node timeout. The other timeouts grow with it but have a
-//! lower bound, because a short node timeout does not make handshakes or disks faster. Retry delays
-//! have an upper bound, so that a long node timeout does not slow down recovery.
+//! Raft's timers are fixed fractions of the node timeout. The other timeouts grow with it but have
+//! a lower bound, because a short node timeout does not make handshakes or disks faster. Retry
+//! delays have an upper bound, so that a long node timeout does not slow down recovery.
 
 use std::time::Duration;
 
@@ -49,9 +49,10 @@ impl Timing {
         }
     }
 
-    /// How long a leader relies on a follower's promise not to vote for `granted`. The margin allows
-    /// the leader's clock to run up to 10 % slower than the follower's. The leader's own timeout is
-    /// an upper bound, so that an isolated leader stops serving reads when its operator expects it to.
+    /// How long a leader relies on a follower's promise not to vote for `granted`. The margin
+    /// allows the leader's clock to run up to 10 % slower than the follower's. The leader's own
+    /// timeout is an upper bound, so that an isolated leader stops serving reads when its operator
+    /// expects it to.
     pub fn lease_for(&self, granted: Duration) -> Duration {
         granted.min(self.election_max) * 9 / 10
     }
@@ -78,15 +79,15 @@ impl Timing {
         self.at_least(500, 1).min(self.handshake_timeout())
     }
 
-    /// Limit for a new bus connection to authenticate, enforced at both ends. It is generous because
-    /// abandoning a handshake on an overloaded host only adds load, and capped because it is also
-    /// how long an unauthenticated client can hold a connection.
+    /// Limit for a new bus connection to authenticate, enforced at both ends. It is generous
+    /// because abandoning a handshake on an overloaded host only adds load, and capped because it
+    /// is also how long an unauthenticated client can hold a connection.
     pub fn handshake_timeout(&self) -> Duration {
         self.at_least(5000, 1).min(Duration::from_secs(10))
     }
 
     /// How long an outgoing handshake counts against the concurrency limit.
-    pub(crate) fn handshake_slot(&self) -> Duration {
+    pub(crate) fn handshake_slot_timeout(&self) -> Duration {
         self.election_min
     }
 
@@ -96,8 +97,8 @@ impl Timing {
         Keepalive { interval: self.ping_interval() * 3 / 2, timeout: self.at_least(1500, 1) }
     }
 
-    /// For all other connections. Their number is quadratic in the cluster size, so probes are rare,
-    /// and a reply may be queued behind a large entry.
+    /// For all other connections. Their number is quadratic in the cluster size, so probes are
+    /// rare, and a reply may be queued behind a large entry.
     pub(crate) fn keepalive(&self) -> Keepalive {
         Keepalive { interval: self.ping_interval() * 3, timeout: self.at_least(3000, 1) }
     }

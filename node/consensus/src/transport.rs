@@ -35,14 +35,16 @@ const BACKLOG: i32 = 1024;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tcp;
 
-/// See [`Tcp::reserve_descriptors_from`]. Global because the descriptor table belongs to the process.
+/// See [`Tcp::reserve_descriptors_from`]. Global because the descriptor table belongs to the
+/// process.
 static FIRST_RESERVED: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 impl Tcp {
     /// Reserves the descriptor numbers from `first` up to the process's limit for files.
     ///
-    /// The kernel always assigns the lowest free number, so a connection gets a reserved one only when
-    /// all others are in use. Such a connection is closed at once, whatever its kind or direction.
+    /// The kernel always assigns the lowest free number, so a connection gets a reserved one only
+    /// when all others are in use. Such a connection is closed at once, whatever its kind or
+    /// direction.
     pub fn reserve_descriptors_from(first: usize) {
         FIRST_RESERVED.store(first, Ordering::Relaxed);
     }
@@ -106,11 +108,13 @@ mod tests {
 
     #[tokio::test]
     async fn ipv4_and_ipv6_can_bind_the_same_port() {
-        let four = Tcp.bind((Ipv4Addr::UNSPECIFIED, 0).into()).await.expect("a free port");
-        let port = four.local_addr().expect("it is bound").port();
+        let ipv4_listener = Tcp.bind((Ipv4Addr::UNSPECIFIED, 0).into()).await.expect("a free port");
+        let port = ipv4_listener.local_addr().expect("the listener is bound").port();
         // IPv6 may be unavailable on this machine, but the port must not be in use.
         match Tcp.bind((Ipv6Addr::UNSPECIFIED, port).into()).await {
-            Ok(six) => assert_eq!(six.local_addr().expect("it is bound").port(), port),
+            Ok(ipv6_listener) => {
+                assert_eq!(ipv6_listener.local_addr().expect("the listener is bound").port(), port)
+            }
             Err(error) => assert_ne!(error.kind(), io::ErrorKind::AddrInUse),
         }
     }

@@ -49,7 +49,7 @@ impl<T> Shared<T> {
     }
 
     /// Modifies the value, and wakes the receivers if `change` returns true.
-    fn change(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
+    fn modify(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
         let mut value = self.value.write().unwrap_or_else(PoisonError::into_inner);
         let modified = change(&mut value);
         if modified {
@@ -75,11 +75,11 @@ impl<T> Shared<T> {
         self.endpoints().spare = woken;
     }
 
-    fn receiver(self: &Arc<Self>, seen: u64) -> Receiver<T> {
+    fn receiver(self: &Arc<Self>, seen_version: u64) -> Receiver<T> {
         let mut endpoints = self.endpoints();
         endpoints.receivers += 1;
         endpoints.last_id += 1;
-        Receiver { shared: Arc::clone(self), id: endpoints.last_id, seen }
+        Receiver { shared: Arc::clone(self), id: endpoints.last_id, seen_version }
     }
 }
 
@@ -108,12 +108,12 @@ pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
     id: u64,
     /// Version of the last value seen.
-    seen: u64,
+    seen_version: u64,
 }
 
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Self {
-        self.shared.receiver(self.seen)
+        self.shared.receiver(self.seen_version)
     }
 }
 
@@ -130,8 +130,8 @@ impl<T> Receiver<T> {
         let mut endpoints = self.shared.endpoints();
         // A sender increments the version before it checks for waiters, so no wakeup is lost.
         let version = self.shared.version();
-        if self.seen != version {
-            self.seen = version;
+        if self.seen_version != version {
+            self.seen_version = version;
             return Poll::Ready(Ok(()));
         }
         if endpoints.senders == 0 {
@@ -165,7 +165,7 @@ impl<T: OptionalSend + OptionalSync> watch::WatchSender<Watch, T> for Sender<T> 
         if self.0.endpoints().receivers == 0 {
             return Err(watch::SendError(value));
         }
-        self.0.change(|current| {
+        self.0.modify(|current| {
             *current = value;
             true
         });
@@ -176,7 +176,7 @@ impl<T: OptionalSend + OptionalSync> watch::WatchSender<Watch, T> for Sender<T> 
     where
         F: FnOnce(&mut T) -> bool,
     {
-        self.0.change(modify)
+        self.0.modify(modify)
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
@@ -199,7 +199,7 @@ impl<T: OptionalSend + OptionalSync> watch::WatchReceiver<Watch, T> for Receiver
 
     fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
         let value = self.shared.value();
-        self.seen = self.shared.version.load(Ordering::Acquire);
+        self.seen_version = self.shared.version.load(Ordering::Acquire);
         value
     }
 }

@@ -26,7 +26,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::election_gate::ElectionGate;
-use crate::network::peers::{Lane, Peers};
+use crate::network::peers::{Peers, TrafficClass};
 use crate::timing::Timing;
 use crate::types::{GroupId, Raft, RaftId};
 
@@ -39,7 +39,8 @@ const CAMPAIGN_STALL_THRESHOLD: Duration = Duration::from_millis(100);
 /// How long campaigning stays suspended after a stall.
 const CAMPAIGN_PAUSE: Duration = Duration::from_millis(150);
 
-/// Unanswered heartbeats per follower. More would only add to the backlog of an overloaded follower.
+/// Unanswered heartbeats per follower. More would only add to the backlog of an overloaded
+/// follower.
 const IN_FLIGHT_MAX: usize = 8;
 
 /// Sends heartbeats on behalf of a stalled node thread. Cheap to clone.
@@ -59,7 +60,7 @@ struct Shared {
     stall_max_ms: AtomicU64,
     is_stopped: AtomicBool,
     groups: Mutex<BTreeMap<GroupId, WatchedGroup>>,
-    start: Mutex<Option<ThreadArgs>>,
+    thread_args: Mutex<Option<ThreadArgs>>,
 }
 
 struct WatchedGroup {
@@ -80,14 +81,14 @@ impl StallWatchdog {
     pub fn new(peers: &Peers, timing: Timing, stall_max: Duration) -> Self {
         // Followers may have shorter timeouts than this node.
         let interval = timing.heartbeat.min(Timing::default().heartbeat);
-        let start = ThreadArgs { peers: peers.clone(), interval };
+        let args = ThreadArgs { peers: peers.clone(), interval };
         Self(Arc::new(Shared {
             base: Instant::now(),
             last_tick: AtomicU64::new(0),
             stall_max_ms: AtomicU64::new(stall_max.as_millis() as u64),
             is_stopped: AtomicBool::new(false),
             groups: Mutex::default(),
-            start: Mutex::new(Some(start)),
+            thread_args: Mutex::new(Some(args)),
         }))
     }
 
@@ -98,20 +99,23 @@ impl StallWatchdog {
     /// Starts the watchdog thread unless it is running. Must be called on the node thread. The
     /// watchdog stops when the calling runtime is dropped.
     pub(crate) fn ensure_started(&self) {
-        let Some(start) = self.0.start.lock().expect("no panic while held").take() else { return };
-        if let Err(error) = self.start(&start) {
+        let Some(args) = self.0.thread_args.lock().expect("the mutex is not poisoned").take()
+        else {
+            return;
+        };
+        if let Err(error) = self.start(&args) {
             tracing::error!(%error, "failed to start the heartbeat watchdog thread");
         }
     }
 
     #[expect(clippy::disallowed_methods, reason = "the watchdog must run outside the node thread")]
-    fn start(&self, start: &ThreadArgs) -> io::Result<()> {
+    fn start(&self, args: &ThreadArgs) -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let peers = start.peers.with_new_connections();
-        let watch = watch(Arc::clone(&self.0), peers, start.interval);
+        let peers = args.peers.with_new_connections();
+        let task = watchdog_loop(Arc::clone(&self.0), peers, args.interval);
         std::thread::Builder::new()
             .name("quoris-pulse".to_owned())
-            .spawn(move || runtime.block_on(watch))?;
+            .spawn(move || runtime.block_on(task))?;
         tokio::spawn(tick_loop(StopGuard(Arc::clone(&self.0))));
         Ok(())
     }
@@ -136,7 +140,7 @@ impl StallWatchdog {
 
 impl Shared {
     fn groups(&self) -> MutexGuard<'_, BTreeMap<GroupId, WatchedGroup>> {
-        self.groups.lock().expect("no panic while held")
+        self.groups.lock().expect("the mutex is not poisoned")
     }
 
     fn tick(&self) {
@@ -149,10 +153,10 @@ impl Shared {
         self.base.elapsed().saturating_sub(tick)
     }
 
-    fn allow_campaigns(&self, may: bool) {
+    fn set_campaigns_allowed(&self, allowed: bool) {
         for watched in self.groups().values() {
-            let may = may && watched.election_gate.may_campaign();
-            watched.raft.runtime_config().elect(may);
+            let allowed = allowed && watched.election_gate.may_campaign();
+            watched.raft.runtime_config().elect(allowed);
         }
     }
 }
@@ -167,49 +171,49 @@ impl Drop for StopGuard {
 }
 
 /// Runs on the node thread.
-async fn tick_loop(node: StopGuard) {
+async fn tick_loop(guard: StopGuard) {
     let mut paused_until = None;
     loop {
-        let before = Instant::now();
-        node.0.tick();
+        let tick_started_at = Instant::now();
+        guard.0.tick();
         tokio::time::sleep(TICK_INTERVAL).await;
         let now = Instant::now();
-        if now - before > CAMPAIGN_STALL_THRESHOLD {
-            node.0.allow_campaigns(false);
+        if now - tick_started_at > CAMPAIGN_STALL_THRESHOLD {
+            guard.0.set_campaigns_allowed(false);
             paused_until = Some(now + CAMPAIGN_PAUSE);
         } else if paused_until.is_some_and(|until| now >= until) {
-            node.0.allow_campaigns(true);
+            guard.0.set_campaigns_allowed(true);
             paused_until = None;
         }
     }
 }
 
 /// Runs on the watchdog thread.
-async fn watch(node: Arc<Shared>, peers: Peers, interval: Duration) {
+async fn watchdog_loop(shared: Arc<Shared>, peers: Peers, interval: Duration) {
     let mut last_sent = Instant::now();
     let mut in_flight = BTreeMap::<RaftId, Arc<Semaphore>>::new();
-    while !node.is_stopped.load(Ordering::Relaxed) {
+    while !shared.is_stopped.load(Ordering::Relaxed) {
         tokio::time::sleep(TICK_INTERVAL).await;
-        let stall = node.since_last_tick();
-        let stall_max = Duration::from_millis(node.stall_max_ms.load(Ordering::Relaxed));
+        let stall = shared.since_last_tick();
+        let stall_max = Duration::from_millis(shared.stall_max_ms.load(Ordering::Relaxed));
         if stall < STALL_THRESHOLD || stall > stall_max || last_sent.elapsed() < interval {
             continue;
         }
         last_sent = Instant::now();
         let heartbeats: Vec<_> =
-            node.groups().values().flat_map(|watched| watched.heartbeats.clone()).collect();
+            shared.groups().values().flat_map(|watched| watched.heartbeats.clone()).collect();
         for heartbeat in heartbeats {
-            let slots = in_flight.entry(heartbeat.route.to);
-            let slots = slots.or_insert_with(|| Arc::new(Semaphore::new(IN_FLIGHT_MAX)));
-            if let Ok(slot) = Arc::clone(slots).try_acquire_owned() {
-                tokio::spawn(send(peers.clone(), heartbeat, slot));
+            let permits = in_flight.entry(heartbeat.route.to);
+            let permits = permits.or_insert_with(|| Arc::new(Semaphore::new(IN_FLIGHT_MAX)));
+            if let Ok(permit) = Arc::clone(permits).try_acquire_owned() {
+                tokio::spawn(send_heartbeat(peers.clone(), heartbeat, permit));
             }
         }
     }
 }
 
-async fn send(peers: Peers, heartbeat: Heartbeat, _slot: OwnedSemaphorePermit) {
-    let Ok(mut client) = peers.raft(heartbeat.route.to, Lane::Control) else { return };
+async fn send_heartbeat(peers: Peers, heartbeat: Heartbeat, _permit: OwnedSemaphorePermit) {
+    let Ok(mut client) = peers.raft(heartbeat.route.to, TrafficClass::Control) else { return };
     let request = wire::AppendRequest {
         route: Some(heartbeat.route),
         vote: Some(heartbeat.vote),

@@ -33,7 +33,7 @@ fn batches(archive: &Archive) -> Vec<Bytes> {
     }
     let (mut batches, mut next) = (Vec::new(), 0);
     let mut tail = LogTail::new(Arc::new(RealDisk), archive.dir());
-    let read = tail.read(|item| {
+    let result = tail.read(|item| {
         let LogItem::Record(record) = item else { panic!("{item:?}") };
         assert_eq!(record.index, next);
         next += 1;
@@ -41,19 +41,19 @@ fn batches(archive: &Archive) -> Vec<Bytes> {
             batches.push(record.payload);
         }
     });
-    read.unwrap();
+    result.unwrap();
     batches
 }
 
-async fn until(what: &str, mut is_true: impl FnMut() -> bool) {
+async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let poll = async {
-        while !is_true() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::time::timeout(TIMEOUT, poll)
         .await
-        .unwrap_or_else(|_| panic!("timed out waiting until {what}"));
+        .unwrap_or_else(|_| panic!("timed out waiting until {description}"));
 }
 
 #[test]
@@ -67,15 +67,15 @@ fn every_entry_is_archived_once_across_leader_changes() {
         for _ in 0..3 {
             cluster.write_many("entry ", 100).await;
             count += 100;
-            until("everything is archived", || batches(&archive).len() == count).await;
+            wait_until("everything is archived", || batches(&archive).len() == count).await;
             let leader = cluster.leader().await.id;
             cluster.kill(leader).await;
             cluster.write_many("without one ", 50).await;
             count += 50;
             cluster.restart(leader).await;
         }
-        until("everything is archived", || batches(&archive).len() == count).await;
-        assert_eq!(batches(&archive), cluster.agrees_on(count).await);
+        wait_until("everything is archived", || batches(&archive).len() == count).await;
+        assert_eq!(batches(&archive), cluster.wait_for_agreement(count).await);
     });
 }
 
@@ -87,26 +87,26 @@ fn purge_waits_for_the_archive_up_to_the_backlog_limit() {
         let cluster = Cluster::start(1, setup(&dir, limit)).await;
         let node = &cluster.nodes[&1];
         let purged = || node.group.status().purged.map_or(0, |purged| purged.index);
-        let save = async || {
+        let take_snapshot = async || {
             let applied = node.group.status().applied;
             node.group.trigger_snapshot().await.unwrap();
-            until("there is a snapshot", || node.group.status().snapshot >= applied).await;
+            wait_until("there is a snapshot", || node.group.status().snapshot >= applied).await;
             applied.unwrap().index
         };
         // The archive is missing.
-        until("archiving fails", || node.group.archive_status().unwrap().is_failing).await;
+        wait_until("archiving fails", || node.group.archive_status().unwrap().is_failing).await;
         cluster.write_many("entry ", 100).await;
-        let first = save().await;
+        let first = take_snapshot().await;
         cluster.write_many("more ", 10).await;
-        assert_eq!((save().await > first, purged()), (true, 0));
+        assert_eq!((take_snapshot().await > first, purged()), (true, 0));
         fs::create_dir(dir.path().join("archive")).unwrap();
-        until("the log is purged", || purged() >= first).await;
+        wait_until("the log is purged", || purged() >= first).await;
         assert_eq!(batches(&archive(&dir)).len(), 110);
         assert!(!node.group.archive_status().unwrap().is_failing);
 
         fs::rename(dir.path().join("archive"), dir.path().join("gone")).unwrap();
         cluster.write(vec![b'v'; limit as usize + 70_000]).await;
-        let last = save().await;
-        until("the log is purged without the archive", || purged() >= last).await;
+        let last = take_snapshot().await;
+        wait_until("the log is purged without the archive", || purged() >= last).await;
     });
 }

@@ -25,13 +25,13 @@ fn a_killed_leader_is_replaced_and_catches_up_when_it_returns() {
     run(async {
         let mut cluster = Cluster::start(3, Setup::default()).await;
         cluster.write_many("a", 50).await;
-        let old = cluster.leader().await.id;
-        cluster.kill(old).await;
+        let old_leader = cluster.leader().await.id;
+        cluster.kill(old_leader).await;
         cluster.write_many("b", 50).await;
-        assert_ne!(cluster.leader().await.id, old);
-        cluster.restart(old).await;
+        assert_ne!(cluster.leader().await.id, old_leader);
+        cluster.restart(old_leader).await;
         cluster.write_many("c", 50).await;
-        let entries = cluster.agrees_on(150).await;
+        let entries = cluster.wait_for_agreement(150).await;
         assert_eq!(entries[50], "b0");
     });
 }
@@ -49,7 +49,7 @@ fn acknowledged_entries_survive_power_failure_of_all_nodes() {
                 cluster.restart(id).await;
             }
             cluster.write("last").await;
-            let entries = cluster.agrees_on(31).await;
+            let entries = cluster.wait_for_agreement(31).await;
             assert_eq!((&entries[0][..], &entries[30][..]), (&b"a0"[..], &b"last"[..]));
         });
     }
@@ -64,7 +64,7 @@ fn batches_in_flight_are_applied_in_order_and_answered_under_their_tags() {
         let positions = futures::future::join_all(proposals).await;
         let positions: Vec<_> = positions.into_iter().map(Result::unwrap).collect();
         assert!(positions.is_sorted());
-        let entries = cluster.agrees_on(200).await;
+        let entries = cluster.wait_for_agreement(200).await;
         assert_eq!(entries[199], "batch 199");
     });
 }
@@ -79,7 +79,7 @@ fn sole_voter_leads_immediately_and_after_restart() {
         cluster.restart(1).await;
         cluster.write("b").await;
         assert!(cluster.nodes[&1].group.can_read(Instant::now()));
-        cluster.agrees_on(11).await;
+        cluster.wait_for_agreement(11).await;
     });
 }
 
@@ -92,15 +92,18 @@ fn only_a_shard_with_followers_keeps_its_log_in_memory() {
         for _ in 0..30 {
             cluster.write(large.clone()).await;
         }
-        let held = cluster.nodes[&1].group.log_memory_bytes();
-        assert!(held <= 1 << 20, "{held} bytes cached without followers");
+        let cached_bytes = cluster.nodes[&1].group.log_memory_bytes();
+        assert!(cached_bytes <= 1 << 20, "{cached_bytes} bytes cached without followers");
 
         let cluster = Cluster::start(3, setup).await;
         for _ in 0..30 {
             cluster.write(large.clone()).await;
         }
-        let held = cluster.leader().await.group.log_memory_bytes();
-        assert!((2 << 20..=4 << 20).contains(&held), "{held} bytes for two followers");
+        let cached_bytes = cluster.leader().await.group.log_memory_bytes();
+        assert!(
+            (2 << 20..=4 << 20).contains(&cached_bytes),
+            "{cached_bytes} bytes for two followers"
+        );
     });
 }
 
@@ -112,12 +115,19 @@ fn the_log_is_compacted_by_bytes_and_a_far_behind_follower_gets_the_snapshot() {
             let mut cluster = Cluster::start(3, setup).await;
             cluster.write("first").await;
             let follower = 1 + cluster.leader().await.id % 3;
-            cluster.nodes[&follower].applied(1).await;
+            cluster.nodes[&follower].wait_for_applied(1).await;
             cluster.kill(follower).await;
             let large = "x".repeat(3000);
             let mut count = 1;
             // The leader cannot purge until it has noticed that the follower is down.
-            while cluster.leader().await.group.status().purged.is_none_or(|at| at.index < 9) {
+            while cluster
+                .leader()
+                .await
+                .group
+                .status()
+                .purged
+                .is_none_or(|position| position.index < 9)
+            {
                 cluster.write(large.clone()).await;
                 count += 1;
             }
@@ -125,7 +135,7 @@ fn the_log_is_compacted_by_bytes_and_a_far_behind_follower_gets_the_snapshot() {
             cluster.restart(follower).await;
             cluster.write("last").await;
             count += 1;
-            let entries = cluster.agrees_on(count).await;
+            let entries = cluster.wait_for_agreement(count).await;
             assert_eq!(entries.first(), Some(&Bytes::from("first")));
             assert_eq!(entries.last(), Some(&Bytes::from("last")));
             assert!(cluster.nodes[&follower].machine.borrow().restored > 0);
@@ -134,7 +144,7 @@ fn the_log_is_compacted_by_bytes_and_a_far_behind_follower_gets_the_snapshot() {
             cluster.kill(follower).await;
             cluster.restart(follower).await;
             cluster.write("after").await;
-            cluster.agrees_on(count + 1).await;
+            cluster.wait_for_agreement(count + 1).await;
         });
     }
 }
@@ -152,12 +162,12 @@ fn group_replicates_on_real_disks_with_threads() {
                 }
                 cluster.write_many("b", 10).await;
             }
-            let old = cluster.leader().await.id;
-            cluster.kill(old).await;
+            let old_leader = cluster.leader().await.id;
+            cluster.kill(old_leader).await;
             cluster.write_many("c", 10).await;
-            cluster.restart(old).await;
+            cluster.restart(old_leader).await;
             cluster.write("d").await;
-            let entries = cluster.agrees_on(91).await;
+            let entries = cluster.wait_for_agreement(91).await;
             assert_eq!((&entries[0][..], &entries[90][..]), (&b"a0"[..], &b"d"[..]));
         });
     }
@@ -167,8 +177,8 @@ fn group_replicates_on_real_disks_with_threads() {
 fn unauthenticated_peer_is_rejected() {
     run(async {
         let cluster = Cluster::start(3, Setup::default()).await;
-        let wrong = [Secret::new("wrong-horse"), None];
-        for secret in wrong {
+        let wrong_secrets = [Secret::new("wrong-horse"), None];
+        for secret in wrong_secrets {
             let outsider = NodeConfig::new(9, &cluster.book, &Setup { secret, ..Setup::default() });
             let env = outsider.env();
             for node in 1..=3 {
@@ -181,8 +191,8 @@ fn unauthenticated_peer_is_rejected() {
         let mut candidate = RaftClient::new(endpoint.connect().await.unwrap());
         let error = candidate.vote(VoteRequest::default()).await.unwrap_err();
         assert_eq!(error.code(), Code::Unauthenticated);
-        let other = cluster.nodes[&1].peers.ping(1, 2, "another cluster").await.unwrap_err();
-        assert!(other.to_string().contains("another cluster"), "{other}");
+        let mismatch = cluster.nodes[&1].peers.ping(1, 2, "another cluster").await.unwrap_err();
+        assert!(mismatch.to_string().contains("another cluster"), "{mismatch}");
         cluster.nodes[&1].peers.ping(1, 2, CLUSTER).await.unwrap();
     });
 }
@@ -191,13 +201,13 @@ fn unauthenticated_peer_is_rejected() {
 fn a_node_without_a_secret_has_no_peers() {
     run(async {
         let book = TestAddressBook::default();
-        let alone =
+        let standalone =
             NodeConfig::new(1, &book, &Setup { secret: None, ..Setup::default() }).start().await;
-        alone.group.initialize(BTreeSet::from([1])).await.unwrap();
-        alone.wait_for_state("leads", |state| state.is_ready).await;
+        standalone.group.initialize(BTreeSet::from([1])).await.unwrap();
+        standalone.wait_for_state("leads", |state| state.is_ready).await;
         for secret in [None, Secret::new("anything")] {
-            let other = NodeConfig::new(2, &book, &Setup { secret, ..Setup::default() }).env();
-            let error = other.peers.ping(2, 1, CLUSTER).await.unwrap_err();
+            let outsider = NodeConfig::new(2, &book, &Setup { secret, ..Setup::default() }).env();
+            let error = outsider.peers.ping(2, 1, CLUSTER).await.unwrap_err();
             assert!(error.to_string().contains("Unauthenticated"), "{error}");
         }
     });
@@ -210,13 +220,13 @@ fn node_with_new_address_is_reconnected() {
         cluster.write("before").await;
         let follower = 1 + cluster.leader().await.id % 3;
         cluster.kill(follower).await;
-        let old = cluster.book.0.lock().unwrap()[&follower];
+        let old_address = cluster.book.0.lock().unwrap()[&follower];
         // Another process takes the old address and never responds.
-        let _squatter = tokio::net::TcpListener::bind(old).await.unwrap();
+        let _other_listener = tokio::net::TcpListener::bind(old_address).await.unwrap();
         cluster.restart(follower).await;
-        assert_ne!(cluster.book.0.lock().unwrap()[&follower], old);
+        assert_ne!(cluster.book.0.lock().unwrap()[&follower], old_address);
         cluster.write("after").await;
-        cluster.agrees_on(2).await;
+        cluster.wait_for_agreement(2).await;
     });
 }
 
@@ -226,29 +236,31 @@ fn members_can_be_added_and_removed() {
         let mut cluster = Cluster::start(1, Setup::default()).await;
         cluster.write_many("a", 10).await;
         for id in [2, 3] {
-            let home = NodeConfig::new(id, &cluster.book, &Setup::default());
-            cluster.configs.insert(id, home);
+            let config = NodeConfig::new(id, &cluster.book, &Setup::default());
+            cluster.configs.insert(id, config);
             cluster.restart(id).await;
             cluster.nodes[&1].group.add_learner(id).await.unwrap();
         }
-        let learner =
-            cluster.nodes[&2].wait_for_state("follows node 1", |s| s.leader == Some(1)).await;
+        let learner = cluster.nodes[&2]
+            .wait_for_state("follows node 1", |state| state.leader == Some(1))
+            .await;
         assert_eq!(learner.role, Role::Learner);
         let three = BTreeSet::from([1, 2, 3]);
         cluster.nodes[&1].group.change_voters(three.clone(), true).await.unwrap();
         cluster.write("three").await;
-        cluster.nodes[&3].wait_for_state("votes", |s| s.voters == three).await;
+        cluster.nodes[&3].wait_for_state("votes", |state| state.voters == three).await;
 
         // The leader is removed, and another node is elected.
         let two = BTreeSet::from([2, 3]);
         cluster.nodes[&1].group.change_voters(two.clone(), false).await.unwrap();
-        let successor = cluster.nodes[&2]
-            .wait_for_state("sees a new leader", |s| s.leader.is_some_and(|leader| leader != 1));
+        let successor = cluster.nodes[&2].wait_for_state("sees a new leader", |state| {
+            state.leader.is_some_and(|leader| leader != 1)
+        });
         assert_eq!(successor.await.voters, two);
         assert!(!cluster.nodes[&1].group.can_read(Instant::now()));
         cluster.kill(1).await;
         cluster.write("two").await;
-        cluster.agrees_on(12).await;
+        cluster.wait_for_agreement(12).await;
     });
 }
 
@@ -257,17 +269,17 @@ fn leadership_transfer_loses_no_write() {
     run(async {
         let cluster = Cluster::start(3, Setup::default()).await;
         cluster.write("before").await;
-        let old = cluster.leader().await;
-        let successor = 1 + old.id % 3;
-        let refused = old.group.transfer_leader(old.id).await;
-        assert!(matches!(refused, Err(GroupError::Refused(_))), "{refused:?}");
-        old.group.transfer_leader(successor).await.unwrap();
-        assert!(!old.group.can_read(Instant::now()));
-        assert_eq!(old.group.leader(), Some(successor));
-        let refused = old.group.transfer_leader(successor).await;
-        assert!(matches!(refused, Err(GroupError::NotLeader(_))), "{refused:?}");
+        let old_leader = cluster.leader().await;
+        let successor = 1 + old_leader.id % 3;
+        let result = old_leader.group.transfer_leader(old_leader.id).await;
+        assert!(matches!(result, Err(GroupError::Refused(_))), "{result:?}");
+        old_leader.group.transfer_leader(successor).await.unwrap();
+        assert!(!old_leader.group.can_read(Instant::now()));
+        assert_eq!(old_leader.group.leader(), Some(successor));
+        let result = old_leader.group.transfer_leader(successor).await;
+        assert!(matches!(result, Err(GroupError::NotLeader(_))), "{result:?}");
         cluster.write("after").await;
-        cluster.agrees_on(2).await;
+        cluster.wait_for_agreement(2).await;
     });
 }
 
@@ -277,21 +289,21 @@ fn leader_with_failed_disk_stops_and_is_replaced() {
         run(async move {
             let cluster = Cluster::start(3, Setup::default()).await;
             cluster.write("before").await;
-            let old = cluster.leader().await;
-            assert!(old.group.can_read(Instant::now()));
-            let home = &cluster.configs[&old.id];
+            let old_leader = cluster.leader().await;
+            assert!(old_leader.group.can_read(Instant::now()));
+            let config = &cluster.configs[&old_leader.id];
             match fault {
-                Fault::Io => home.disk.fail_syncs(fault, u32::MAX),
-                Fault::NoSpace => home.disk.fail_writes(fault, u32::MAX),
+                Fault::Io => config.disk.fail_syncs(fault, u32::MAX),
+                Fault::NoSpace => config.disk.fail_writes(fault, u32::MAX),
             }
-            let outcome = old.propose("lost or not").await;
-            assert!(!old.group.can_read(Instant::now()));
+            let outcome = old_leader.propose("lost or not").await;
+            assert!(!old_leader.group.can_read(Instant::now()));
             assert_eq!(outcome, Err(Outcome::Unknown));
-            let state = old.wait_for_state("has failed", |s| s.fault.is_some()).await;
+            let state = old_leader.wait_for_state("has failed", |s| s.fault.is_some()).await;
             assert_eq!(state.role, Role::Stopped);
-            assert!(!old.group.is_leader());
+            assert!(!old_leader.group.is_leader());
 
-            let id = old.id;
+            let id = old_leader.id;
             let next = 1 + id % 3;
             let successor = cluster.nodes[&next].wait_for_state("sees a new leader", |s| {
                 s.leader.is_some_and(|leader| leader != id)
@@ -313,7 +325,7 @@ fn durability_can_be_changed_while_writing() {
             }
             cluster.write_many("x", 5).await;
         }
-        cluster.agrees_on(15).await;
+        cluster.wait_for_agreement(15).await;
     });
 }
 
@@ -331,7 +343,7 @@ fn stopped_group_is_unregistered_and_can_restart() {
         cluster.kill(follower).await;
         cluster.restart(follower).await;
         cluster.write("y").await;
-        cluster.agrees_on(1).await;
+        cluster.wait_for_agreement(1).await;
     });
 }
 
@@ -346,8 +358,8 @@ fn peers_forward_proposals_and_announce_leaders() {
         let shard = GroupId("shard".to_owned());
         let unknown = peers.propose(2, CLUSTER, &shard, Bytes::from("plan")).await;
         assert_eq!(unknown, Err(ProposeError::Unknown));
-        let refused = peers.propose(2, "another", &shard, Bytes::from("plan")).await;
-        assert_eq!(refused, Err(ProposeError::NotAppended { leader: None }));
+        let result = peers.propose(2, "another", &shard, Bytes::from("plan")).await;
+        assert_eq!(result, Err(ProposeError::NotAppended { leader: None }));
         let hint = Announcement { shard, leader: 1, term: 7 };
         peers.announce(3, CLUSTER, hint.clone()).await.unwrap();
         assert_eq!(*cluster.nodes[&3].announced.borrow(), [hint]);

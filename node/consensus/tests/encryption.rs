@@ -16,7 +16,7 @@ use quoris_consensus::{Encryption, Secret, Tcp, Transport};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 
-const SENTENCE: &str = "this payload must not be readable on the wire";
+const PAYLOAD: &str = "this payload must not be readable on the wire";
 
 /// A TCP transport that records all bytes sent.
 #[derive(Clone, Default)]
@@ -84,8 +84,9 @@ async fn tap(cluster: &mut Cluster, id: u64) -> Tapped {
     cluster.kill(id).await;
     let listener = tapped.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     cluster.book.0.lock().unwrap().insert(id, listener.0.local_addr().unwrap());
-    let node =
-        cluster.configs[&id].start_over(&tapped, listener, RecordingMachine::default()).await;
+    let node = cluster.configs[&id]
+        .start_with_transport(&tapped, listener, RecordingMachine::default())
+        .await;
     cluster.nodes.insert(id, node);
     tapped
 }
@@ -99,9 +100,9 @@ fn entries_are_readable_on_the_wire_only_without_tls() {
             for id in 1..=3 {
                 taps.push(tap(&mut cluster, id).await);
             }
-            cluster.write(SENTENCE).await;
-            cluster.agrees_on(1).await;
-            let was_readable = taps.iter().any(|tap| tap.contains(SENTENCE));
+            cluster.write(PAYLOAD).await;
+            cluster.wait_for_agreement(1).await;
+            let was_readable = taps.iter().any(|tap| tap.contains(PAYLOAD));
             assert_eq!(was_readable, encryption == Encryption::Off, "{encryption:?}");
         });
     }
@@ -115,10 +116,10 @@ fn encryption_mode_can_be_changed_node_by_node() {
         let mut count = 0;
         for encryption in steps {
             for node in cluster.nodes.values() {
-                node.peers.tls().set(encryption);
+                node.peers.tls().set_encryption(encryption);
                 cluster.write(format!("{encryption:?} on {}", node.id)).await;
                 count += 1;
-                cluster.agrees_on(count).await;
+                cluster.wait_for_agreement(count).await;
             }
         }
     });
@@ -138,10 +139,10 @@ fn peer_without_the_secret_fails_the_handshake() {
         for bytes in [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &[0x16; 100]] {
             let mut outsider = TcpStream::connect(address).await.unwrap();
             outsider.write_all(bytes).await.unwrap();
-            let mut answer = Vec::new();
+            let mut reply = Vec::new();
             // The connection may be reset during the read.
-            let _ = outsider.read_to_end(&mut answer).await;
-            assert!(answer.len() < 20, "an alert at most: {answer:?}");
+            let _ = outsider.read_to_end(&mut reply).await;
+            assert!(reply.len() < 20, "an alert at most: {reply:?}");
         }
         cluster.nodes[&1].peers.ping(1, 2, CLUSTER).await.unwrap();
         cluster.write("they go on").await;

@@ -25,11 +25,11 @@ impl Transport for MemoryNetwork {
     type Listener = UnboundedReceiver<DuplexStream>;
 
     async fn connect(&self, address: &str) -> io::Result<DuplexStream> {
-        let address: SocketAddr = address.parse().expect("nodes have addresses");
-        let (ours, theirs) = tokio::io::duplex(1 << 20);
+        let address: SocketAddr = address.parse().expect("the address is an IP address and a port");
+        let (client, server) = tokio::io::duplex(1 << 20);
         let listener = self.0.lock().unwrap().get(&address).cloned();
-        let is_taken = listener.is_some_and(|listener| listener.send(theirs).is_ok());
-        is_taken.then_some(ours).ok_or(io::ErrorKind::ConnectionRefused.into())
+        let is_accepted = listener.is_some_and(|listener| listener.send(server).is_ok());
+        is_accepted.then_some(client).ok_or(io::ErrorKind::ConnectionRefused.into())
     }
 
     async fn bind(&self, address: SocketAddr) -> io::Result<Self::Listener> {
@@ -74,8 +74,11 @@ impl Cluster {
 
     async fn start_node(&mut self, id: RaftId) {
         let listener = self.network.bind(self.address(id)).await.unwrap();
-        let start =
-            self.configs[&id].start_over(&self.network, listener, RecordingMachine::default());
+        let start = self.configs[&id].start_with_transport(
+            &self.network,
+            listener,
+            RecordingMachine::default(),
+        );
         let node = start.await;
         self.nodes.insert(id, node);
     }
@@ -91,19 +94,19 @@ impl Cluster {
     }
 
     /// Kills the leader of an idle group and returns the time until another is ready. With
-    /// `is_open`, an unresponsive listener takes over its port immediately.
-    async fn outage(&mut self, is_open: bool) -> Duration {
+    /// `keep_port_open`, an unresponsive listener takes over its port immediately.
+    async fn measure_failover(&mut self, keep_port_open: bool) -> Duration {
         let leader = self.leader().await;
         tokio::time::sleep(Duration::from_secs(2)).await;
         assert_eq!(self.leader().await, leader, "no election happens while the leader is alive");
         let node = self.nodes.remove(&leader).unwrap();
-        let begun = Instant::now();
+        let started_at = Instant::now();
         node.kill(&self.configs[&leader]).await;
-        let squatter = self.network.bind(self.address(leader)).await.unwrap();
-        let squatter = is_open.then_some(squatter);
+        let listener_on_port = self.network.bind(self.address(leader)).await.unwrap();
+        let listener_on_port = keep_port_open.then_some(listener_on_port);
         self.leader().await;
-        let outage = begun.elapsed();
-        drop(squatter);
+        let outage = started_at.elapsed();
+        drop(listener_on_port);
         self.start_node(leader).await;
         outage
     }
@@ -119,10 +122,10 @@ fn closed_port_shortens_failover_to_the_lease() {
         // The lease began with the last heartbeat.
         let lease = election_max.saturating_sub(heartbeat * 2);
         for _ in 0..3 {
-            let outage = cluster.outage(false).await;
+            let outage = cluster.measure_failover(false).await;
             assert!(outage >= lease, "a leader was elected before the lease expired: {outage:?}");
             assert!(outage < election_max + heartbeat, "{outage:?}");
-            let outage = cluster.outage(true).await;
+            let outage = cluster.measure_failover(true).await;
             assert!(
                 outage >= lease + election_min,
                 "an open port must not shorten the election timeout: {outage:?}"

@@ -17,29 +17,32 @@ fn transfer_waits_for_in_flight_writes() {
     run(async {
         let cluster = Cluster::start(3, Setup::default()).await;
         cluster.write("before").await;
-        let old = cluster.leader().await;
-        let target = 1 + old.id % 3;
+        let old_leader = cluster.leader().await;
+        let target = 1 + old_leader.id % 3;
         let is_idle = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&is_idle);
-        old.group.set_idle_check(move || flag.load(Ordering::Relaxed));
+        old_leader.group.set_idle_check(move || flag.load(Ordering::Relaxed));
 
-        let mut transfer = Box::pin(old.group.transfer_leader(target));
-        while !old.group.is_transferring_leadership() {
+        let mut transfer = Box::pin(old_leader.group.transfer_leader(target));
+        while !old_leader.group.is_transferring_leadership() {
             assert!(futures::poll!(&mut transfer).is_pending());
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        let second = old.group.transfer_leader(target).await;
-        assert!(matches!(second, Err(GroupError::Refused(_))), "one at a time: {second:?}");
-        let refused = transfer.await;
-        assert!(matches!(refused, Err(GroupError::Refused(_))), "{refused:?}");
-        assert!(!old.group.is_transferring_leadership());
-        old.propose("it still leads").await.unwrap();
+        let second = old_leader.group.transfer_leader(target).await;
+        assert!(
+            matches!(second, Err(GroupError::Refused(_))),
+            "only one transfer may run: {second:?}"
+        );
+        let result = transfer.await;
+        assert!(matches!(result, Err(GroupError::Refused(_))), "{result:?}");
+        assert!(!old_leader.group.is_transferring_leadership());
+        old_leader.propose("it still leads").await.unwrap();
 
         is_idle.store(true, Ordering::Relaxed);
-        old.group.transfer_leader(target).await.unwrap();
-        assert_eq!(old.group.leader(), Some(target));
+        old_leader.group.transfer_leader(target).await.unwrap();
+        assert_eq!(old_leader.group.leader(), Some(target));
         cluster.write("after").await;
-        cluster.agrees_on(3).await;
+        cluster.wait_for_agreement(3).await;
     });
 }
 
@@ -76,7 +79,7 @@ fn writes_held_during_transfers_never_fail() {
             is_done.store(true, Ordering::Relaxed);
         };
         let (written, ()) = tokio::join!(write, transfers);
-        cluster.agrees_on(written).await;
+        cluster.wait_for_agreement(written).await;
     });
 }
 
@@ -85,16 +88,16 @@ fn transfer_chooses_a_reachable_voter() {
     run(async {
         let mut cluster = Cluster::start(3, Setup::default()).await;
         cluster.write("before").await;
-        let old = cluster.leader().await.id;
-        let (dead, alive) = (1 + old % 3, 1 + (old + 1) % 3);
+        let old_leader = cluster.leader().await.id;
+        let (dead, alive) = (1 + old_leader % 3, 1 + (old_leader + 1) % 3);
         cluster.kill(dead).await;
-        let group = cluster.nodes[&old].group.clone();
+        let group = cluster.nodes[&old_leader].group.clone();
         let no_candidate = group.transfer_to_best_voter(|_| false).await;
         assert!(matches!(no_candidate, Err(GroupError::Refused(_))), "{no_candidate:?}");
         group.transfer_to_best_voter(|_| true).await.unwrap();
         assert_eq!(group.leader(), Some(alive));
-        let refused = cluster.nodes[&alive].group.transfer_leader(dead).await;
-        assert!(matches!(refused, Err(GroupError::Refused(_))), "{refused:?}");
+        let result = cluster.nodes[&alive].group.transfer_leader(dead).await;
+        assert!(matches!(result, Err(GroupError::Refused(_))), "{result:?}");
         cluster.write("after").await;
     });
 }

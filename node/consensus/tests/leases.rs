@@ -66,25 +66,25 @@ impl Candidate {
 }
 
 /// Timeouts long enough that a test finishes before an election starts.
-fn slow() -> Setup {
+fn slow_setup() -> Setup {
     Setup { timing: Timing::default().scaled(5.0), ..Setup::default() }
 }
 
 #[test]
 fn restarted_node_does_not_vote_while_its_lease_may_be_valid() {
     run(async {
-        let mut cluster = Cluster::start(3, slow()).await;
+        let mut cluster = Cluster::start(3, slow_setup()).await;
         cluster.write("x").await;
         let leader = cluster.leader().await.id;
         let follower = 1 + leader % 3;
-        cluster.nodes[&follower].applied(1).await;
+        cluster.nodes[&follower].wait_for_applied(1).await;
         let status = cluster.nodes[&follower].group.status();
         let term = status.raft_state.term;
         // With all nodes down, no leader renews the promise.
         for id in 1..=3 {
             cluster.kill(id).await;
         }
-        let started = Instant::now();
+        let started_at = Instant::now();
         cluster.restart(follower).await;
         let mut candidate = Candidate::connect(&cluster.book, follower).await;
         let error = candidate.vote(term + 10, &status, false).await.unwrap_err();
@@ -99,7 +99,7 @@ fn restarted_node_does_not_vote_while_its_lease_may_be_valid() {
                 Err(error) => assert_eq!(error.code(), Code::Unavailable),
             }
         };
-        assert!(started.elapsed() >= slow().timing.election_max);
+        assert!(started_at.elapsed() >= slow_setup().timing.election_max);
         assert!(reply.granted, "the node votes once the quarantine has ended");
     });
 }
@@ -107,10 +107,10 @@ fn restarted_node_does_not_vote_while_its_lease_may_be_valid() {
 #[test]
 fn restarted_node_votes_in_a_leadership_transfer() {
     run(async {
-        let mut cluster = Cluster::start(3, slow()).await;
+        let mut cluster = Cluster::start(3, slow_setup()).await;
         cluster.write("x").await;
         let follower = 1 + cluster.leader().await.id % 3;
-        cluster.nodes[&follower].applied(1).await;
+        cluster.nodes[&follower].wait_for_applied(1).await;
         let status = cluster.nodes[&follower].group.status();
         for id in 1..=3 {
             cluster.kill(id).await;
@@ -129,7 +129,7 @@ fn follower_rejects_votes_while_the_leader_is_alive() {
         cluster.write("x").await;
         let leader = cluster.leader().await;
         let follower = &cluster.nodes[&(1 + leader.id % 3)];
-        follower.applied(1).await;
+        follower.wait_for_applied(1).await;
         let status = follower.group.status();
         let term = status.raft_state.term;
         let mut candidate = Candidate::connect(&cluster.book, follower.id).await;
@@ -144,18 +144,18 @@ fn follower_rejects_votes_while_the_leader_is_alive() {
 #[test]
 fn transfer_revokes_the_lease_before_notifying_followers() {
     run(async {
-        let cluster = Cluster::start(3, slow()).await;
+        let cluster = Cluster::start(3, slow_setup()).await;
         cluster.write("x").await;
-        let old = cluster.leader().await;
+        let old_leader = cluster.leader().await;
         let now = Instant::now();
-        assert!(old.group.can_read(now));
-        let target = 1 + old.id % 3;
-        let term = old.group.term();
-        let mut transfer = Box::pin(old.group.transfer_leader(target));
+        assert!(old_leader.group.can_read(now));
+        let target = 1 + old_leader.id % 3;
+        let term = old_leader.group.term();
+        let mut transfer = Box::pin(old_leader.group.transfer_leader(target));
         loop {
             // No other task runs during this poll, so no follower can have been notified yet.
             assert!(futures::poll!(&mut transfer).is_pending());
-            if !old.group.can_read(now) {
+            if !old_leader.group.can_read(now) {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -165,14 +165,17 @@ fn transfer_revokes_the_lease_before_notifying_followers() {
                 "the target was notified too early"
             );
         }
-        assert!(!old.group.can_read(now), "the lease is also invalid for earlier requests");
+        assert!(!old_leader.group.can_read(now), "the lease is also invalid for earlier requests");
         transfer.await.unwrap();
-        assert!(!old.group.can_read(now));
+        assert!(!old_leader.group.can_read(now));
         let target = &cluster.nodes[&target];
         target.wait_for_state("is ready", |state| state.is_ready).await;
         target.group.renew_lease().await.unwrap();
         assert!(target.group.can_read(Instant::now()));
-        assert_eq!(old.group.renew_lease().await, Err(NotLeader { leader: Some(target.id) }));
+        assert_eq!(
+            old_leader.group.renew_lease().await,
+            Err(NotLeader { leader: Some(target.id) })
+        );
     });
 }
 
@@ -180,38 +183,38 @@ fn transfer_revokes_the_lease_before_notifying_followers() {
 fn new_leader_serves_no_reads_before_applying_its_own_entry() {
     run(async {
         let book = TestAddressBook::default();
-        let home = NodeConfig::new(1, &book, &Setup::default());
+        let config = NodeConfig::new(1, &book, &Setup::default());
         let handle: Rc<RefCell<Option<GroupHandle>>> = Rc::default();
-        let seen: Rc<RefCell<Vec<(u64, bool, bool)>>> = Rc::default();
-        let ledger = {
-            let (handle, seen) = (Rc::clone(&handle), Rc::clone(&seen));
+        let observations: Rc<RefCell<Vec<(u64, bool, bool)>>> = Rc::default();
+        let machine = {
+            let (handle, observations) = (Rc::clone(&handle), Rc::clone(&observations));
             let on_skip = move |position: quoris_consensus::LogPosition| {
                 let handle = handle.borrow();
                 let group = handle.as_ref().unwrap();
                 let can_read = group.can_read(Instant::now());
-                seen.borrow_mut().push((position.term, group.is_leader(), can_read));
+                observations.borrow_mut().push((position.term, group.is_leader(), can_read));
             };
-            let mut ledger = RecordingMachine::default();
-            ledger.on_skip = Some(Box::new(on_skip));
-            ledger
+            let mut machine = RecordingMachine::default();
+            machine.on_skip = Some(Box::new(on_skip));
+            machine
         };
-        let node = home.start_with(ledger).await;
+        let node = config.start_with(machine).await;
         *handle.borrow_mut() = Some(node.group.clone());
         node.group.initialize(BTreeSet::from([1])).await.unwrap();
         let ready = node.wait_for_state("is ready", |state| state.is_ready).await;
         assert!(node.group.can_read(Instant::now()));
-        assert!(!seen.borrow().is_empty());
-        for (term, leads, can_read) in seen.borrow().iter() {
-            assert!(*leads && !*can_read, "while applying the no-op of term {term}");
+        assert!(!observations.borrow().is_empty());
+        for (term, is_leader, can_read) in observations.borrow().iter() {
+            assert!(*is_leader && !*can_read, "while applying the no-op of term {term}");
         }
-        assert_eq!(seen.borrow().last().unwrap().0, ready.term);
+        assert_eq!(observations.borrow().last().unwrap().0, ready.term);
     });
 }
 
 #[test]
 fn a_leader_that_votes_for_another_has_no_lease() {
     run(async {
-        let cluster = Cluster::start(3, slow()).await;
+        let cluster = Cluster::start(3, slow_setup()).await;
         cluster.write("x").await;
         let leader = cluster.leader().await;
         let now = Instant::now();
@@ -264,20 +267,20 @@ fn large_proposal_without_quorum_does_not_block_later_ones() {
         let node = &cluster.nodes[&leader];
         let large = node.propose(vec![b'x'; 1 << 20]);
         let (large, small) = tokio::join!(large, node.propose("behind it"));
-        let refused = Err(Outcome::NotAppended { leader: None });
-        assert_eq!((large, small), (refused, refused));
+        let expected = Err(Outcome::NotAppended { leader: None });
+        assert_eq!((large, small), (expected, expected));
     });
 }
 
 #[test]
 fn write_waits_for_briefly_unreachable_followers() {
     run(async {
-        let mut cluster = Cluster::start(3, slow()).await;
+        let mut cluster = Cluster::start(3, slow_setup()).await;
         cluster.write("x").await;
         let leader = cluster.leader().await.id;
         let term = cluster.nodes[&leader].group.term();
-        let others: Vec<_> = (1..=3).filter(|id| *id != leader).collect();
-        for id in &others {
+        let followers: Vec<_> = (1..=3).filter(|id| *id != leader).collect();
+        for id in &followers {
             cluster.kill(*id).await;
         }
         while cluster.nodes[&leader].group.renew_lease().await.is_ok() {}
@@ -285,11 +288,11 @@ fn write_waits_for_briefly_unreachable_followers() {
         let mut write = Box::pin(cluster.nodes[&leader].propose("y"));
         assert!(futures::poll!(&mut write).is_pending());
         drop(write);
-        for id in &others {
+        for id in &followers {
             cluster.restart(*id).await;
         }
         for id in 1..=3 {
-            cluster.nodes[&id].applied(2).await;
+            cluster.nodes[&id].wait_for_applied(2).await;
         }
         assert_eq!(group.term(), term, "the leader is still the same");
     });

@@ -11,25 +11,25 @@ use tokio::time::Instant;
 
 /// Reconciles the membership on the current leader, with writes between the steps, until the group
 /// has these voters.
-async fn settle(cluster: &Cluster, voters: &[RaftId], written: &mut usize) {
-    let wanted = DesiredMembership {
+async fn converge_to(cluster: &Cluster, voters: &[RaftId], written: &mut usize) {
+    let desired = DesiredMembership {
         voters: voters.iter().copied().collect(),
         ..DesiredMembership::default()
     };
-    let settled = async {
+    let converged = async {
         loop {
             let leader = cluster.leader().await;
-            if wanted.is_met(&leader.group.watch().borrow()) {
+            if desired.is_met(&leader.group.watch().borrow()) {
                 return;
             }
             // The leader may have changed or a change may be in progress. The loop retries.
-            let _ = leader.group.reconcile_membership(&wanted, Instant::now()).await;
+            let _ = leader.group.reconcile_membership(&desired, Instant::now()).await;
             cluster.write(format!("{written}")).await;
             *written += 1;
         }
     };
-    let settled = tokio::time::timeout(TIMEOUT, settled).await;
-    settled.unwrap_or_else(|_| panic!("the group did not converge to {voters:?}"));
+    let converged = tokio::time::timeout(TIMEOUT, converged).await;
+    converged.unwrap_or_else(|_| panic!("the group did not converge to {voters:?}"));
 }
 
 #[test]
@@ -39,32 +39,32 @@ fn a_group_grows_loses_replaces_and_shrinks_while_it_writes() {
         let mut cluster = Cluster::start(1, setup.clone()).await;
         let mut written = 0;
         for id in 2..=6 {
-            let home = NodeConfig::new(id, &cluster.book, &setup);
-            cluster.configs.insert(id, home);
+            let config = NodeConfig::new(id, &cluster.book, &setup);
+            cluster.configs.insert(id, config);
         }
         for id in 2..=3 {
             cluster.restart(id).await;
         }
-        settle(&cluster, &[1, 2, 3], &mut written).await;
+        converge_to(&cluster, &[1, 2, 3], &mut written).await;
         let dead = cluster.leader().await.id;
         cluster.kill(dead).await;
         cluster.restart(4).await;
         let alive: Vec<RaftId> = (1..=4).filter(|id| *id != dead).collect();
-        settle(&cluster, &alive, &mut written).await;
+        converge_to(&cluster, &alive, &mut written).await;
         for id in 5..=6 {
             cluster.restart(id).await;
         }
         let five: Vec<RaftId> = (1..=6).filter(|id| *id != dead).collect();
-        settle(&cluster, &five, &mut written).await;
+        converge_to(&cluster, &five, &mut written).await;
         // The current leader is removed too.
         let leader = cluster.leader().await.id;
         let last = five.iter().copied().find(|id| *id != leader).unwrap();
-        settle(&cluster, &[last], &mut written).await;
+        converge_to(&cluster, &[last], &mut written).await;
         for id in five.into_iter().filter(|id| *id != last) {
             cluster.kill(id).await;
         }
         cluster.write("last").await;
-        let entries = cluster.agrees_on(written + 1).await;
+        let entries = cluster.wait_for_agreement(written + 1).await;
         let expected = (0..written).map(|number| number.to_string());
         assert!(entries.iter().zip(expected).all(|(entry, number)| *entry == number));
     });

@@ -12,64 +12,64 @@ use std::time::Duration;
 
 use common::{NodeConfig, Setup, TestAddressBook, run, until};
 use quoris_consensus::{LogPosition, Outcome, RaftId, RaftState};
-use tokio::sync::{mpsc as orders, oneshot, watch};
+use tokio::sync::{mpsc as async_mpsc, oneshot, watch};
 
 /// Longer than three elections.
-const STALL: Duration = Duration::from_millis(1500);
+const STALL_DURATION: Duration = Duration::from_millis(1500);
 
 enum Command {
     Initialize(BTreeSet<RaftId>),
-    /// Blocks the node thread for [`STALL`].
+    /// Blocks the node thread for [`STALL_DURATION`].
     Stall(oneshot::Sender<()>),
     Write(oneshot::Sender<Result<LogPosition, Outcome>>),
 }
 
 /// A node on a thread of its own.
-struct Remote {
+struct NodeThread {
     id: RaftId,
     state: watch::Receiver<RaftState>,
-    orders: orders::UnboundedSender<Command>,
+    commands: async_mpsc::UnboundedSender<Command>,
     thread: JoinHandle<()>,
 }
 
-impl Remote {
-    fn start(home: NodeConfig) -> Self {
-        let (orders, received) = orders::unbounded_channel();
-        let (started, start) = mpsc::channel();
-        let id = home.id;
-        let thread = std::thread::spawn(move || run(serve(home, started, received)));
-        Self { id, state: start.recv().unwrap(), orders, thread }
+impl NodeThread {
+    fn start(config: NodeConfig) -> Self {
+        let (commands, command_queue) = async_mpsc::unbounded_channel();
+        let (state_sender, state_receiver) = mpsc::channel();
+        let id = config.id;
+        let thread = std::thread::spawn(move || run(serve(config, state_sender, command_queue)));
+        Self { id, state: state_receiver.recv().unwrap(), commands, thread }
     }
 
-    fn order(&self, order: Command) {
-        assert!(self.orders.send(order).is_ok(), "the node runs");
+    fn send(&self, command: Command) {
+        assert!(self.commands.send(command).is_ok(), "the node thread is running");
     }
 
     async fn stall(&self) {
-        let (done, is_done) = oneshot::channel();
-        self.order(Command::Stall(done));
-        is_done.await.unwrap();
+        let (done, finished) = oneshot::channel();
+        self.send(Command::Stall(done));
+        finished.await.unwrap();
     }
 
     async fn write(&self) -> Result<LogPosition, Outcome> {
         let (reply, outcome) = oneshot::channel();
-        self.order(Command::Write(reply));
+        self.send(Command::Write(reply));
         outcome.await.unwrap()
     }
 }
 
 async fn serve(
-    home: NodeConfig,
-    started: mpsc::Sender<watch::Receiver<RaftState>>,
-    mut orders: orders::UnboundedReceiver<Command>,
+    config: NodeConfig,
+    state_sender: mpsc::Sender<watch::Receiver<RaftState>>,
+    mut commands: async_mpsc::UnboundedReceiver<Command>,
 ) {
-    let node = home.start().await;
-    started.send(node.group.watch()).unwrap();
-    while let Some(order) = orders.recv().await {
-        match order {
+    let node = config.start().await;
+    state_sender.send(node.group.watch()).unwrap();
+    while let Some(command) = commands.recv().await {
+        match command {
             Command::Initialize(voters) => node.group.initialize(voters).await.unwrap(),
             Command::Stall(done) => {
-                std::thread::sleep(STALL);
+                std::thread::sleep(STALL_DURATION);
                 done.send(()).unwrap();
             }
             Command::Write(reply) => reply.send(node.propose("x").await).unwrap(),
@@ -78,28 +78,28 @@ async fn serve(
     node.group.shutdown().await;
 }
 
-async fn start_three_nodes() -> Vec<Remote> {
+async fn start_three_nodes() -> Vec<NodeThread> {
     let (book, setup) = (TestAddressBook::default(), Setup { watchdog: true, ..Setup::default() });
     let nodes: Vec<_> =
-        (1..=3).map(|id| Remote::start(NodeConfig::new(id, &book, &setup))).collect();
-    nodes[0].order(Command::Initialize(BTreeSet::from([1, 2, 3])));
+        (1..=3).map(|id| NodeThread::start(NodeConfig::new(id, &book, &setup))).collect();
+    nodes[0].send(Command::Initialize(BTreeSet::from([1, 2, 3])));
     for node in &nodes {
         let mut state = node.state.clone();
-        until(&mut state, "there is a leader", |s| s.leader.is_some()).await;
+        until(&mut state, "there is a leader", |raft_state| raft_state.leader.is_some()).await;
     }
     let mut state = leader(&nodes).state.clone();
-    until(&mut state, "it can serve", |s| s.is_ready).await;
+    until(&mut state, "the leader is ready", |raft_state| raft_state.is_ready).await;
     nodes
 }
 
-fn leader(nodes: &[Remote]) -> &Remote {
-    let leader = nodes[0].state.borrow().leader.expect("there is one");
+fn leader(nodes: &[NodeThread]) -> &NodeThread {
+    let leader = nodes[0].state.borrow().leader.expect("a leader is known");
     nodes.iter().find(|node| node.id == leader).unwrap()
 }
 
-fn stop(nodes: Vec<Remote>) {
-    for Remote { orders, thread, .. } in nodes {
-        drop(orders);
+fn stop(nodes: Vec<NodeThread>) {
+    for NodeThread { commands, thread, .. } in nodes {
+        drop(commands);
         thread.join().unwrap();
     }
 }
@@ -129,7 +129,7 @@ fn stall_of_all_nodes_causes_no_election() {
         let nodes = start_three_nodes().await;
         let leader = leader(&nodes);
         let term = leader.state.borrow().term;
-        futures::future::join_all(nodes.iter().map(Remote::stall)).await;
+        futures::future::join_all(nodes.iter().map(NodeThread::stall)).await;
         while let Err(outcome) = leader.write().await {
             assert_eq!(outcome, Outcome::NotAppended { leader: None });
         }

@@ -42,7 +42,7 @@ pub struct Command {
 impl Command {
     /// Returns whether the command is replicated through the log.
     #[inline]
-    pub const fn writes(&self) -> bool {
+    pub const fn is_write(&self) -> bool {
         matches!(self.run, Run::Write(_))
     }
 
@@ -59,18 +59,18 @@ impl Command {
                 continue;
             }
             let access = self.effective_access(spec.access, args);
-            if let (BeginSearch::Index(at), FindKeys::Range { last: 0, .. }) =
+            if let (BeginSearch::Index(index), FindKeys::Range { last: 0, .. }) =
                 (spec.begin, spec.find)
             {
-                if at < args.len() && predicate(at, access) {
-                    return Some(at);
+                if index < args.len() && predicate(index, access) {
+                    return Some(index);
                 }
                 continue;
             }
-            let mut words = Vec::new();
+            let mut key_indexes = Vec::new();
             // Malformed arguments are left for the handler to reject with its own error.
-            let _ = spec.find_in(args.len(), |word| args.get(word), &mut words);
-            let found = words.into_iter().find(|at| predicate(*at, access));
+            let _ = spec.find_in(args.len(), |position| args.get(position), &mut key_indexes);
+            let found = key_indexes.into_iter().find(|index| predicate(*index, access));
             if found.is_some() {
                 return found;
             }
@@ -81,20 +81,20 @@ impl Command {
     /// Narrows the `declared` access to a key, which covers every form of the command, to the
     /// access that these arguments need. For example, `SET` without `GET` does not read the key.
     pub fn effective_access(&self, declared: KeyAccess, args: &Args<'_>) -> KeyAccess {
-        let has = |word: &[u8]| args.from(2).any(|option| option.eq_ignore_ascii_case(word));
+        let has_option = |name: &[u8]| args.from(2).any(|option| option.eq_ignore_ascii_case(name));
         match self.spec.name {
             "set" if !args.from(3).any(|option| option.eq_ignore_ascii_case(b"get")) => {
                 KeyAccess::OVERWRITE
             }
-            "bitfield" if !has(b"set") && !has(b"incrby") => KeyAccess::READ,
-            _ => declared.or_default(self.writes()),
+            "bitfield" if !has_option(b"set") && !has_option(b"incrby") => KeyAccess::READ,
+            _ => declared.or_default(self.is_write()),
         }
     }
 
     /// Returns the ACL categories implied by the group and flags, plus those declared explicitly.
     pub const fn categories(&self) -> Categories {
         let flags = self.spec.flags;
-        let mut all = match self.run {
+        let mut categories = match self.run {
             // A container's group category applies to its subcommands only.
             Run::Container(_) => self.spec.categories,
             // SORT belongs to the type categories and WAIT to @connection, not to @keyspace.
@@ -105,25 +105,25 @@ impl Command {
             }
             _ => self.spec.group.category().or(self.spec.categories),
         };
-        all = match self.run {
+        categories = match self.run {
             // A script may read or write, so EVAL is in neither category.
-            _ if matches!(self.spec.group, Group::Scripting) => all,
+            _ if matches!(self.spec.group, Group::Scripting) => categories,
             // These access no data.
-            _ if matches!(self.spec.name.as_bytes(), b"help" | b"pfselftest") => all,
-            Run::Write(_) => all.or(Categories::WRITE),
-            Run::Read(_) => all.or(Categories::READ),
-            _ => all,
+            _ if matches!(self.spec.name.as_bytes(), b"help" | b"pfselftest") => categories,
+            Run::Write(_) => categories.or(Categories::WRITE),
+            Run::Read(_) => categories.or(Categories::READ),
+            _ => categories,
         };
         if flags.has(Flags::ADMIN) {
-            all = all.or(Categories::ADMIN).or(Categories::DANGEROUS);
+            categories = categories.or(Categories::ADMIN).or(Categories::DANGEROUS);
         }
         if flags.has(Flags::PUBSUB) {
-            all = all.or(Categories::PUBSUB);
+            categories = categories.or(Categories::PUBSUB);
         }
         if flags.has(Flags::BLOCKING) {
-            all = all.or(Categories::BLOCKING);
+            categories = categories.or(Categories::BLOCKING);
         }
-        all.or(if flags.has(Flags::FAST) { Categories::FAST } else { Categories::SLOW })
+        categories.or(if flags.has(Flags::FAST) { Categories::FAST } else { Categories::SLOW })
     }
 }
 
@@ -165,7 +165,7 @@ impl<'a> Args<'a> {
 
     /// Returns the precomputed slot and hash if `bytes` is the very slice they were computed for.
     pub(crate) fn prepared_for(&self, bytes: &[u8]) -> Option<PreparedKey> {
-        self.prepared.filter(|ready| core::ptr::eq(self.get(ready.arg_index as usize), bytes))
+        self.prepared.filter(|prepared| core::ptr::eq(self.get(prepared.arg_index as usize), bytes))
     }
 
     /// Returns the number of arguments, including the command name.
@@ -190,7 +190,7 @@ impl<'a> Args<'a> {
     pub(crate) fn encoded(&self) -> Option<&'a [u8]> {
         let (first, last) = (self.spans.first()?, self.spans.last()?);
         let head = self.bytes.strip_prefix(b"*").filter(|_| first.start > 0)?;
-        let is_whole = match self.spans.len() {
+        let count_matches = match self.spans.len() {
             count @ 0..10 => head.starts_with(&[b'0' + count as u8, b'\r']),
             count => {
                 let mut text = itoa::Buffer::new();
@@ -199,7 +199,7 @@ impl<'a> Args<'a> {
             }
         };
         let end = (last.start + last.len) as usize;
-        let request = self.bytes.get(..end + 2).filter(|_| is_whole)?;
+        let request = self.bytes.get(..end + 2).filter(|_| count_matches)?;
         request.ends_with(b"\r\n").then_some(request)
     }
 
@@ -299,11 +299,11 @@ impl CommandTable {
             }
             return Ok((id, command));
         };
-        let Some(word) = args.try_get(1) else {
+        let Some(subcommand_name) = args.try_get(1) else {
             return Err(CommandError::arity(command.spec.name));
         };
-        let Some(found) = find_subcommand(subcommands, word) else {
-            return Err(CommandError::unknown_subcommand(command.spec.name, word));
+        let Some(found) = find_subcommand(subcommands, subcommand_name) else {
+            return Err(CommandError::unknown_subcommand(command.spec.name, subcommand_name));
         };
         if !found.spec.accepts(args.len()) {
             let name = format!("{}|{}", command.spec.name, found.spec.name);
@@ -312,14 +312,16 @@ impl CommandTable {
         Ok((id, found))
     }
 
-    /// Returns whether the key specifications of a request cover argument `word`. ACL and slot
+    /// Returns whether the key specifications of a request cover argument `arg_index`. ACL and slot
     /// checks see only those arguments, so a handler must not access any other as a key. Internal
     /// commands are exempt.
-    pub(crate) fn declares_key(&self, args: &Args<'_>, word: usize) -> bool {
+    pub(crate) fn declares_key(&self, args: &Args<'_>, arg_index: usize) -> bool {
         let Ok((_, command)) = self.check(args) else { return false };
         let specs = command.spec.key_specs.iter().flatten();
-        let mut located = specs.filter_map(|spec| spec.locate(args.len(), |at| args.get(at)).ok());
-        command.spec.flags.has(Flags::INTERNAL) || located.any(|words| words.contains(word))
+        let mut located =
+            specs.filter_map(|spec| spec.locate(args.len(), |index| args.get(index)).ok());
+        command.spec.flags.has(Flags::INTERNAL)
+            || located.any(|key_range| key_range.contains(arg_index))
     }
 
     pub fn get(&self, id: CommandId) -> &'static Command {
@@ -341,18 +343,18 @@ impl CommandTable {
 
 /// Builds `ERR unknown command …`, quoting the first arguments as Redis does.
 fn unknown_command(args: &Args<'_>) -> CommandError {
-    let mut words = String::new();
-    for word in args.from(1) {
-        if words.len() >= 128 {
+    let mut quoted_args = String::new();
+    for arg in args.from(1) {
+        if quoted_args.len() >= 128 {
             break;
         }
-        let room = 128 - words.len();
-        let word = String::from_utf8_lossy(&word[..word.len().min(room)]);
-        let _ = write!(words, "'{word}' ");
+        let remaining = 128 - quoted_args.len();
+        let arg = String::from_utf8_lossy(&arg[..arg.len().min(remaining)]);
+        let _ = write!(quoted_args, "'{arg}' ");
     }
     let name = String::from_utf8_lossy(&args[0][..args[0].len().min(128)]);
-    let quoted = if words.is_empty() { "" } else { ", with args beginning with: " };
-    CommandError::text(format!("ERR unknown command '{name}'{quoted}{words}"))
+    let separator = if quoted_args.is_empty() { "" } else { ", with args beginning with: " };
+    CommandError::text(format!("ERR unknown command '{name}'{separator}{quoted_args}"))
 }
 
 /// Packs the first 16 bytes of a name, in lowercase, into an integer.

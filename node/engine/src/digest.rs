@@ -46,8 +46,8 @@ impl Engine {
             state.extend_from_slice(source);
         }
         state.extend_from_slice(self.keyspace.slots().to_text().as_bytes());
-        if let Some(feed) = &self.replication_stream {
-            state.extend_from_slice(feed.to_text().as_bytes());
+        if let Some(stream) = &self.replication_stream {
+            state.extend_from_slice(stream.to_text().as_bytes());
         }
         for (name, value) in self.settings.fields() {
             state.extend_from_slice(name.as_bytes());
@@ -96,32 +96,32 @@ pub(crate) struct DigestAccumulator {
     /// Hashes the current record.
     hasher: SipHasher13,
     /// Offset of the first byte in the buffer that has not been hashed.
-    from: usize,
+    hashed_len: usize,
 }
 
 impl DigestAccumulator {
     pub(crate) fn new(state: Vec<u8>) -> Self {
-        DigestAccumulator { state, sum: 0, hasher: SipHasher13::new(), from: 0 }
+        DigestAccumulator { state, sum: 0, hasher: SipHasher13::new(), hashed_len: 0 }
     }
 
     /// Starts a record at the current end of `buffer`.
     pub(crate) fn begin_record(&mut self, db: u16, buffer: &[u8]) {
         self.hasher = SipHasher13::new();
         self.hasher.write(&db.to_le_bytes());
-        self.from = buffer.len();
+        self.hashed_len = buffer.len();
     }
 
     /// Finishes the record at the current end of `buffer`.
     pub(crate) fn end_record(&mut self, buffer: &[u8]) {
-        self.hasher.write(&buffer[self.from..]);
-        self.from = buffer.len();
+        self.hasher.write(&buffer[self.hashed_len..]);
+        self.hashed_len = buffer.len();
         self.sum = self.sum.wrapping_add(self.hasher.finish128().as_u128());
     }
 
     /// Hashes the pending bytes. Must be called before `buffer` is cleared.
     pub(crate) fn flush(&mut self, buffer: &[u8]) {
-        self.hasher.write(&buffer[self.from..]);
-        self.from = 0;
+        self.hasher.write(&buffer[self.hashed_len..]);
+        self.hashed_len = 0;
     }
 
     /// Returns the digest of the whole state. Valid once every record has been written.

@@ -104,10 +104,10 @@ impl Engine {
 
     /// Takes over the Lua runtime, hooks and command catalog from the engine that this one
     /// replaces.
-    pub fn inherit_script_host(&mut self, from: &mut Engine) {
-        self.scripting.hooks = from.scripting.hooks.take();
-        self.scripting.set_catalog(from.scripting.catalog());
-        if let Some(host) = from.scripting.take_host() {
+    pub fn inherit_script_host(&mut self, previous: &mut Engine) {
+        self.scripting.hooks = previous.scripting.hooks.take();
+        self.scripting.set_catalog(previous.scripting.catalog());
+        if let Some(host) = previous.scripting.uninstall_host() {
             self.set_script_host(host);
         }
     }
@@ -128,8 +128,12 @@ impl Engine {
 
     /// Runs one step of active defragmentation, which reallocates entries without changing the
     /// state. Returns the number of entries moved, or `None` when the pass is complete.
-    pub fn defragment(&mut self, place: &mut DefragCursor, work: &mut WorkBudget) -> Option<usize> {
-        self.keyspace.defragment(place, work)
+    pub fn defragment(
+        &mut self,
+        cursor: &mut DefragCursor,
+        work: &mut WorkBudget,
+    ) -> Option<usize> {
+        self.keyspace.defragment(cursor, work)
     }
 
     /// Returns the keyspace hit and miss counters since the engine was created.
@@ -148,27 +152,28 @@ impl Engine {
 
     /// Executes a read-only command and writes its reply.
     ///
-    /// Times in `at` that are earlier than the last applied stamp are raised to it.
+    /// Times in `params` that are earlier than the last applied stamp are raised to it.
     ///
     /// # Errors
     /// Returns the command's error for statistics. It has also been written to `reply`.
     pub fn read(
         &self,
-        at: ReadParams,
+        params: ReadParams,
         command: &'static Command,
         args: Args<'_>,
         reply: &mut Writer<'_>,
     ) -> Result {
         let mark = reply.mark();
         // The database may have been selected before `databases` was lowered.
-        if at.db >= self.keyspace.database_count() {
+        if params.db >= self.keyspace.database_count() {
             return finish_reply(Err(DB_OUT_OF_RANGE), mark, reply);
         }
         if let Err(rejection) = self.keyspace.slots().check(command, &args) {
             return finish_reply(Err(rejection), mark, reply);
         }
         if args.len() > REPEATED_ARGS_MIN
-            && let Err(rejection) = check_repeated_sources(&self.keyspace, at.db, command, &args)
+            && let Err(rejection) =
+                check_repeated_sources(&self.keyspace, params.db, command, &args)
         {
             return finish_reply(Err(rejection), mark, reply);
         }
@@ -177,20 +182,20 @@ impl Engine {
             settings: &self.settings,
             scripting: &self.scripting,
             table: &self.table,
-            db: at.db,
-            now_ms: at.now_ms.max(self.last_stamp.now_ms),
-            expiry_ms: at.expiry_ms.max(self.last_stamp.now_ms),
+            db: params.db,
+            now_ms: params.now_ms.max(self.last_stamp.now_ms),
+            expiry_ms: params.expiry_ms.max(self.last_stamp.now_ms),
             version: VERSION,
-            rng: RefCell::new(Rng::new(at.seed)),
+            rng: RefCell::new(Rng::new(params.seed)),
             lookups: &self.lookups,
-            touches: at.touches,
+            touches: params.touches,
             in_script: false,
         };
         let Run::Read(handler) = command.run else {
             unreachable!("only read commands are routed here");
         };
-        let outcome = handler(&cx, args, reply);
-        finish_reply(if reply.is_truncated() { Err(REPLY_TOO_LARGE) } else { outcome }, mark, reply)
+        let result = handler(&cx, args, reply);
+        finish_reply(if reply.is_truncated() { Err(REPLY_TOO_LARGE) } else { result }, mark, reply)
     }
 
     /// Drops the scripts that are cached on this node only. Called when the node becomes leader,
@@ -241,11 +246,11 @@ impl Engine {
     }
 
     /// Starts applying a log entry. Its commands run in call order.
-    pub fn begin(&mut self, stamp: Stamp, interests: Interests) -> EntryApplier<'_> {
+    pub fn begin_entry(&mut self, stamp: Stamp, interests: Interests) -> EntryApplier<'_> {
         self.scripting.callers.clear();
         self.last_stamp = Stamp { now_ms: stamp.now_ms.max(self.last_stamp.now_ms), ..stamp };
-        if let Some(feed) = &mut self.replication_stream {
-            feed.enter(self.term, stamp.seed);
+        if let Some(stream) = &mut self.replication_stream {
+            stream.enter_term(self.term, stamp.seed);
         }
         let effects = Effects {
             replication: ReplicationBuffer::for_stream(
@@ -320,8 +325,8 @@ pub enum KeyState {
 pub struct ReadParams {
     /// The selected database.
     pub db: u16,
-    /// The reader's clock, in milliseconds since the Unix epoch. Determines remaining and idle times,
-    /// but not which keys are visible.
+    /// The reader's clock, in milliseconds since the Unix epoch. Determines remaining and idle
+    /// times, but not which keys are visible.
     pub now_ms: u64,
     /// Keys, fields and members that expire at or before this time are hidden. Zero selects the
     /// last applied stamp, the only time at which an expiry can no longer be undone.
@@ -340,7 +345,7 @@ pub struct SuspendedEntry {
     interests: Interests,
 }
 
-/// Executes the commands of one log entry. Created by [`Engine::begin`].
+/// Executes the commands of one log entry. Created by [`Engine::begin_entry`].
 pub struct EntryApplier<'e> {
     engine: &'e mut Engine,
     /// See [`WriteCx::now_ms`].
@@ -363,13 +368,13 @@ impl EntryApplier<'_> {
         reply: &mut Writer<'_>,
     ) -> Result {
         self.engine.keyspace.ensure_database(db);
-        let is_served = self.engine.keyspace.slots().check(command, &args);
+        let slot_check = self.engine.keyspace.slots().check(command, &args);
         let mut cx = self.cx(db);
         let mark = reply.mark();
         cx.effects.would_block = false;
         cx.effects.needs_node_state = false;
         cx.effects.script_reads.clear();
-        finish_reply(is_served.and_then(|()| cx.run(command, args, reply)), mark, reply)
+        finish_reply(slot_check.and_then(|()| cx.run(command, args, reply)), mark, reply)
     }
 
     #[inline]
@@ -450,12 +455,12 @@ impl EntryApplier<'_> {
     /// Returns the command's error, which has also been written to `reply`.
     pub fn read(
         &self,
-        at: ReadParams,
+        params: ReadParams,
         command: &'static Command,
         args: Args<'_>,
         reply: &mut Writer<'_>,
     ) -> Result {
-        self.engine.read(at, command, args, reply)
+        self.engine.read(params, command, args, reply)
     }
 
     /// Releases the engine temporarily. Nothing may be applied before [`Engine::resume`].
@@ -467,8 +472,8 @@ impl EntryApplier<'_> {
     pub fn finish(mut self) -> Effects {
         self.engine.charged_bytes += self.effects.charged;
         self.effects.garbage = self.engine.keyspace.take_garbage();
-        let head = (self.engine.term, self.engine.last_stamp.seed);
-        self.effects.replication.advance(&mut self.engine.replication_stream, head);
+        let position = (self.engine.term, self.engine.last_stamp.seed);
+        self.effects.replication.advance(&mut self.engine.replication_stream, position);
         if let Some(now_ms) = self.effects.time_reset_ms {
             self.engine.last_stamp.now_ms = now_ms;
         }
@@ -488,10 +493,10 @@ impl Engine {
 }
 
 /// If the handler failed, replaces its partial reply with the error.
-fn finish_reply(outcome: Result, mark: usize, reply: &mut Writer<'_>) -> Result {
-    if let Err(error) = &outcome {
+fn finish_reply(result: Result, mark: usize, reply: &mut Writer<'_>) -> Result {
+    if let Err(error) = &result {
         reply.rewind(mark);
         reply.error(CommandError::as_str(error));
     }
-    outcome
+    result
 }

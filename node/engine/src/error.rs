@@ -31,18 +31,18 @@ impl CommandError {
     }
 
     /// `ERR unknown subcommand …`; `container` is the lower-case name of the command.
-    pub fn unknown_subcommand(container: &str, word: &[u8]) -> Self {
-        let word = quoted(word);
+    pub fn unknown_subcommand(container: &str, arg: &[u8]) -> Self {
+        let arg = truncate_arg(arg);
         let container = container.to_ascii_uppercase();
-        Self::text(format!("ERR unknown subcommand '{word}'. Try {container} HELP."))
+        Self::text(format!("ERR unknown subcommand '{arg}'. Try {container} HELP."))
     }
 
     /// The error for arguments that match no subcommand's syntax; `container` is the upper-case
     /// name of the command.
-    pub fn bad_subcommand(container: &str, word: &[u8]) -> Self {
-        let word = quoted(word);
+    pub fn bad_subcommand(container: &str, arg: &[u8]) -> Self {
+        let arg = truncate_arg(arg);
         Self::text(format!(
-            "ERR unknown subcommand or wrong number of arguments for '{word}'. Try {container} HELP."
+            "ERR unknown subcommand or wrong number of arguments for '{arg}'. Try {container} HELP."
         ))
     }
 
@@ -63,9 +63,9 @@ impl CommandError {
 }
 
 /// Truncates an argument for an error message as Redis does: at 128 bytes or the first NUL.
-fn quoted(word: &[u8]) -> Cow<'_, str> {
-    let end = word.iter().take(128).position(|byte| *byte == 0);
-    String::from_utf8_lossy(&word[..end.unwrap_or(word.len().min(128))])
+fn truncate_arg(arg: &[u8]) -> Cow<'_, str> {
+    let end = arg.iter().take(128).position(|byte| *byte == 0);
+    String::from_utf8_lossy(&arg[..end.unwrap_or(arg.len().min(128))])
 }
 
 impl fmt::Display for CommandError {

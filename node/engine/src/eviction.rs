@@ -52,22 +52,23 @@ impl EvictionPolicy {
         now_ms: u64,
         rng: &mut Rng,
     ) -> impl Iterator<Item = (u16, &'a Entry)> {
-        let wanted = (sample.len() / self.samples_per_victim.max(1)).max(1);
-        let needs_rerank = self.is_access_based() && self.shortlist(sample, wanted, now_ms, rng);
+        let victim_count = (sample.len() / self.samples_per_victim.max(1)).max(1);
+        let needs_rerank =
+            self.is_access_based() && self.shortlist(sample, victim_count, now_ms, rng);
         sample.iter().for_each(|(_, entry)| entry.prefetch());
         if self.volatile_only {
             sample.retain(|(_, entry)| entry.expire_at_ms().is_some());
         }
         sample.sort_by_cached_key(|(_, entry)| Reverse(self.score(entry, now_ms, rng)));
         let count = sample.len();
-        for (position, (_, entry)) in sample.iter().enumerate().skip(wanted) {
+        for (position, (_, entry)) in sample.iter().enumerate().skip(victim_count) {
             match self.order {
                 EvictionOrder::Lfu => rank_by_frequency(entry, now_ms),
                 _ if needs_rerank => entry.set_rank(EvictionRank::of_position(position, count)),
                 _ => {}
             }
         }
-        sample.drain(..).take(wanted)
+        sample.drain(..).take(victim_count)
     }
 
     fn is_access_based(self) -> bool {
@@ -79,27 +80,27 @@ impl EvictionPolicy {
     fn shortlist(
         self,
         sample: &mut Vec<(u16, &Entry)>,
-        wanted: usize,
+        victim_count: usize,
         now_ms: u64,
         rng: &mut Rng,
     ) -> bool {
         if self.order == EvictionOrder::Lfu {
             // Refresh one random rank. Otherwise a key that was hot long ago would never decay.
             rank_by_frequency(sample[rng.below(sample.len())].1, now_ms);
-            let is_last = |(_, entry): &(u16, &Entry)| entry.rank() == EvictionRank::LAST;
-            if sample.iter().filter(|one| is_last(one)).count() < wanted {
+            let has_last_rank = |(_, entry): &(u16, &Entry)| entry.rank() == EvictionRank::LAST;
+            if sample.iter().filter(|candidate| has_last_rank(candidate)).count() < victim_count {
                 return true;
             }
-            sample.retain(is_last);
+            sample.retain(has_last_rank);
         } else {
-            retain_candidates(sample, wanted);
-            if sample.len() > wanted * RERANK_THRESHOLD {
+            retain_candidates(sample, victim_count);
+            if sample.len() > victim_count * RERANK_THRESHOLD {
                 return true;
             }
         }
         let first = rng.below(sample.len());
         sample.rotate_left(first);
-        sample.truncate(wanted * CANDIDATES_PER_VICTIM);
+        sample.truncate(victim_count * CANDIDATES_PER_VICTIM);
         false
     }
 
@@ -175,7 +176,7 @@ impl Engine {
     }
 
     fn evictable_count(&self, policy: EvictionPolicy) -> usize {
-        self.databases().map(|(_, database)| eligible(database, policy)).sum()
+        self.databases().map(|(_, database)| count_evictable(database, policy)).sum()
     }
 
     fn databases(&self) -> impl Iterator<Item = (u16, &Database)> {
@@ -190,27 +191,27 @@ impl Engine {
         work: &mut WorkBudget,
         sample: &mut Vec<(u16, &'a Entry)>,
     ) {
-        let all = self.evictable_count(policy);
-        if all == 0 {
+        let total = self.evictable_count(policy);
+        if total == 0 {
             return;
         }
-        let mut nth = rng.below(all);
+        let mut nth = rng.below(total);
         let chosen = self.databases().find(|(_, database)| {
-            let len = eligible(database, policy);
+            let len = count_evictable(database, policy);
             let is_within = nth < len;
             nth = nth.saturating_sub(len);
             is_within
         });
         if let Some((db, database)) = chosen {
-            let below = &mut |end| rng.below(end);
-            let each = &mut |entry| sample.push((db, entry));
-            work.charge(database.sample(SAMPLE_SIZE, policy.volatile_only, below, each));
+            let random_below = &mut |end| rng.below(end);
+            let collect = &mut |entry| sample.push((db, entry));
+            work.charge(database.sample(SAMPLE_SIZE, policy.volatile_only, random_below, collect));
         }
     }
 }
 
 /// Estimates the number of evictable keys in a database.
-fn eligible(database: &Database, policy: EvictionPolicy) -> usize {
+fn count_evictable(database: &Database, policy: EvictionPolicy) -> usize {
     if policy.volatile_only {
         database.expiring_len()
     } else {
@@ -230,21 +231,21 @@ mod tests {
     const NOW_MS: u64 = 5_000_000;
 
     /// Creates keys whose access times are one second apart. Every tenth key has a TTL.
-    fn engine(keys: usize) -> Engine {
+    fn engine_with_keys(keys: usize) -> Engine {
         let mut engine = Engine::new(Settings::default(), Seeds { hash: [3; 16] });
         engine.last_stamp = Stamp { now_ms: NOW_MS, ..Stamp::default() };
         for n in 0..keys {
             let name = format!("key:{n}");
             let key = engine.keyspace.key(name.as_bytes());
-            let at = n.is_multiple_of(10).then_some(NOW_MS + 1000 + n as u64);
-            let entry = Entry::new(key.bytes, Content::String(StringRef::Integer(1)), at);
+            let expire_at_ms = n.is_multiple_of(10).then_some(NOW_MS + 1000 + n as u64);
+            let entry = Entry::new(key.bytes, Content::String(StringRef::Integer(1)), expire_at_ms);
             entry.set_access(n as u32);
             engine.keyspace.insert(0, &key, entry);
         }
         engine
     }
 
-    fn numbers(engine: &Engine, order: EvictionOrder, only_expiring: bool) -> Vec<usize> {
+    fn victim_numbers(engine: &Engine, order: EvictionOrder, only_expiring: bool) -> Vec<usize> {
         let policy = EvictionPolicy { order, volatile_only: only_expiring, samples_per_victim: 15 };
         let (mut rng, mut work) = (Rng::new(1), WorkBudget::with_limit(20_000));
         let victims = engine.find_victims(policy, 4000, NOW_MS, &mut rng, &mut work);
@@ -255,11 +256,11 @@ mod tests {
 
     #[test]
     fn lru_evicts_least_recently_used_keys() {
-        let engine = engine(4000);
-        let victims = numbers(&engine, EvictionOrder::Lru, false);
+        let engine = engine_with_keys(4000);
+        let victims = victim_numbers(&engine, EvictionOrder::Lru, false);
         let mean = victims.iter().sum::<usize>() / victims.len();
         assert!(mean < 600, "the mean of {} victims is {mean}", victims.len());
-        let random = numbers(&engine, EvictionOrder::Random, false);
+        let random = victim_numbers(&engine, EvictionOrder::Random, false);
         let mean = random.iter().sum::<usize>() / random.len();
         assert!((1000..3000).contains(&mean), "{mean}");
     }
@@ -267,19 +268,21 @@ mod tests {
     #[test]
     fn hot_keys_survive_lru_and_lfu() {
         for order in [EvictionOrder::Lru, EvictionOrder::Lfu] {
-            let (mut engine, mut rng) = (engine(4000), Rng::new(3));
+            let (mut engine, mut rng) = (engine_with_keys(4000), Rng::new(3));
             let policy = EvictionPolicy { order, volatile_only: false, samples_per_victim: 10 };
             let clock =
                 |now_ms| AccessClock { now_ms, track_frequency: order == EvictionOrder::Lfu };
             for entry in engine.keyspace.database(0).entries() {
-                entry.set_access(clock(NOW_MS).fresh());
+                entry.set_access(clock(NOW_MS).initial());
             }
             for now_ms in (1..60).map(|second| NOW_MS + second * 1000) {
                 for n in 0..400 {
                     let name = format!("key:{n}");
                     let key = engine.keyspace.key(name.as_bytes());
                     let entry = engine.keyspace.database(0).get(&key);
-                    entry.unwrap_or_else(|| panic!("{name} is gone")).mark_used(clock(now_ms));
+                    entry
+                        .unwrap_or_else(|| panic!("hot key {name} was evicted"))
+                        .mark_used(clock(now_ms));
                 }
                 let mut work = WorkBudget::with_limit(20_000);
                 let victims = engine.find_victims(policy, 1000, now_ms, &mut rng, &mut work);
@@ -294,9 +297,9 @@ mod tests {
 
     #[test]
     fn volatile_policies_evict_only_keys_with_ttl() {
-        let engine = engine(4000);
+        let engine = engine_with_keys(4000);
         for order in [EvictionOrder::Ttl, EvictionOrder::Lru] {
-            let victims = numbers(&engine, order, true);
+            let victims = victim_numbers(&engine, order, true);
             assert!(victims.iter().all(|n| n.is_multiple_of(10)), "{victims:?}");
             let mean = victims.iter().sum::<usize>() / victims.len();
             assert!(mean < 1000, "{order:?}: {mean}");
@@ -305,14 +308,14 @@ mod tests {
 
     #[test]
     fn blessed_keys_are_not_evicted() {
-        let mut engine = engine(4000);
+        let mut engine = engine_with_keys(4000);
         for n in (0..4000).filter(|n| n % 5 != 0) {
             let name = format!("key:{n}");
             let key = engine.keyspace.key(name.as_bytes());
             assert!(engine.keyspace.database_mut(0).bless(&key, true));
         }
         for order in [EvictionOrder::Lru, EvictionOrder::Lfu, EvictionOrder::Random] {
-            let victims = numbers(&engine, order, false);
+            let victims = victim_numbers(&engine, order, false);
             assert!(victims.iter().all(|n| n.is_multiple_of(5)), "{order:?}: {victims:?}");
         }
         for n in (0..4000).step_by(5) {
@@ -339,7 +342,7 @@ mod tests {
             volatile_only: true,
             samples_per_victim: 5,
         };
-        let mut engine = engine(1);
+        let mut engine = engine_with_keys(1);
         let find = |engine: &Engine| {
             engine.find_victims(
                 policy,

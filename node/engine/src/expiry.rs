@@ -10,7 +10,7 @@ use crate::work::WorkBudget;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExpiryCursor {
     db: u16,
-    within: ExpiryScanCursor,
+    db_cursor: ExpiryScanCursor,
 }
 
 /// Result of one [`Engine::find_expired`] step.
@@ -19,7 +19,7 @@ pub struct Expired {
     /// Database number and name of each expired key, and of each hash with expired fields.
     pub keys: Vec<(u16, Vec<u8>)>,
     /// The scan is complete. The next step starts a new one.
-    pub is_last: bool,
+    pub is_complete: bool,
     /// A hash has more expired fields than one step may remove, so another scan is needed.
     pub has_more_fields: bool,
 }
@@ -59,7 +59,7 @@ impl Engine {
         work: &mut WorkBudget,
     ) -> Expired {
         let mut expired = Expired::default();
-        let mut search = ExpiryScan {
+        let mut scan = ExpiryScan {
             now_ms,
             remaining: limit,
             work,
@@ -68,16 +68,16 @@ impl Engine {
         };
         while cursor.db < self.keyspace.database_count() {
             let database = self.keyspace.database_mut(cursor.db);
-            let is_end = database.scan_expired(&mut cursor.within, &mut search);
-            expired.keys.extend(search.found.drain(..).map(|key| (cursor.db, key)));
-            expired.has_more_fields = search.has_more_fields;
-            if !is_end {
+            let is_complete = database.scan_expired(&mut cursor.db_cursor, &mut scan);
+            expired.keys.extend(scan.found.drain(..).map(|key| (cursor.db, key)));
+            expired.has_more_fields = scan.has_more_fields;
+            if !is_complete {
                 return expired;
             }
             cursor.db += 1;
         }
         *cursor = ExpiryCursor::default();
-        expired.is_last = true;
+        expired.is_complete = true;
         expired
     }
 }

@@ -1,7 +1,7 @@
 //! Bounds on commands whose cost is not proportional to the size of their request.
 //!
-//! `SETBIT k 4294967295 1` allocates 512 MiB, and `COPY` as much as its source holds. Such a command
-//! declares a [`Growth`] and is checked twice:
+//! `SETBIT k 4294967295 1` allocates 512 MiB, and `COPY` as much as its source holds. Such a
+//! command declares a [`Growth`] and is checked twice:
 //!
 //! 1. Before proposing it, the leader compares an [`Estimate`] with the memory that it has left.
 //! 2. When the entry is applied, the handler charges the allocation to the entry's budget before it
@@ -10,8 +10,8 @@
 //!
 //! Every replica reaches the same decision in step 2. The budget is in the entry (`quoris.budget`),
 //! and charges are computed from lengths, never from capacities or the allocator. The budget is an
-//! upper bound on the shard's running total of charges, so that entries in flight share it. An entry
-//! without a budget is neither limited nor charged.
+//! upper bound on the shard's running total of charges, so that entries in flight share it. An
+//! entry without a budget is neither limited nor charged.
 
 use alloc::collections::BTreeSet;
 
@@ -35,7 +35,8 @@ pub(crate) const PENDING_BYTES: usize = 96;
 /// drain streams.
 pub(crate) const BUDGET_MIN: u64 = 256 << 10;
 
-/// The most elements that one command may visit because its arguments repeat: a few seconds of work.
+/// The most elements that one command may visit because its arguments repeat: a few seconds of
+/// work.
 pub(crate) const REPEATED_WORK_MAX: usize = 1 << 25;
 /// Requests with at most this many arguments are not checked for repeated sources.
 pub(crate) const REPEATED_ARGS_MIN: usize = 16;
@@ -46,11 +47,11 @@ pub enum Growth {
     /// Proportional to the size of the request. The command needs no budget.
     Proportional,
     /// Extends the string at argument 1 to the length returned; `None` if the request is invalid.
-    Extends(fn(&Settings, &Args<'_>) -> Option<usize>),
+    ExtendsString(fn(&Settings, &Args<'_>) -> Option<usize>),
     /// Stores a value as large as its largest source.
-    Copies,
+    CopiesSource,
     /// Stores or returns a selection from its sources.
-    Selects,
+    SubsetOfSources,
     /// Known only when the command runs.
     Unknown,
 }
@@ -72,33 +73,36 @@ impl Engine {
 
     /// Estimates what a write would allocate beyond the size of its request.
     pub fn estimate(&self, db: u16, command: &Command, args: &Args<'_>) -> Estimate {
-        let entry = |word| find(&self.keyspace, db, args.get(word));
+        let entry = |index| find_entry(&self.keyspace, db, args.get(index));
         let exact = |bytes: usize| Estimate { min: bytes as u64, max: bytes as u64 };
         match command.spec.growth {
             Growth::Proportional | Growth::Unknown => Estimate::default(),
-            Growth::Extends(end) => {
+            Growth::ExtendsString(end_offset) => {
                 let len = match entry(1).map(Entry::value) {
                     None => 0,
                     Some(ValueRef::String(string)) => string.len(),
                     Some(_) => return Estimate::default(),
                 };
-                exact(end(&self.settings, args).map_or(0, |end| end.saturating_sub(len)))
+                exact(end_offset(&self.settings, args).map_or(0, |end| end.saturating_sub(len)))
             }
-            Growth::Copies => {
-                let sizes = sources(command, args).filter_map(entry).map(|it| match it.value() {
-                    ValueRef::String(string) => string.len(),
-                    _ if command.spec.group == Group::Bitmap => 0,
-                    _ => crate::inspect::memory_bytes(it),
-                });
+            Growth::CopiesSource => {
+                let sizes =
+                    source_key_indexes(command, args).filter_map(entry).map(|source| match source
+                        .value()
+                    {
+                        ValueRef::String(string) => string.len(),
+                        _ if command.spec.group == Group::Bitmap => 0,
+                        _ => crate::inspect::memory_bytes(source),
+                    });
                 exact(sizes.max().unwrap_or(0))
             }
-            Growth::Selects => {
+            Growth::SubsetOfSources => {
                 // The estimate only paces writes, so it must stay cheaper than the command.
-                let sampled = sources(command, args).take(64).filter_map(entry);
-                let sizes = sampled.map(|it| match it.value() {
+                let sampled = source_key_indexes(command, args).take(64).filter_map(entry);
+                let sizes = sampled.map(|source| match source.value() {
                     // Measuring a sorted set visits its whole tree.
                     ValueRef::SortedSet(set) if set.len() > 4096 => set.len() * 128,
-                    _ => crate::inspect::memory_bytes(it),
+                    _ => crate::inspect::memory_bytes(source),
                 });
                 Estimate { min: 0, max: sizes.sum::<usize>() as u64 }
             }
@@ -106,19 +110,19 @@ impl Engine {
     }
 }
 
-fn find<'k>(keyspace: &'k Keyspace, db: u16, name: &[u8]) -> Option<&'k Entry> {
+fn find_entry<'k>(keyspace: &'k Keyspace, db: u16, name: &[u8]) -> Option<&'k Entry> {
     (db < keyspace.database_count()).then(|| keyspace.database(db).get(&keyspace.key(name)))?
 }
 
 /// Returns the argument indexes of the keys that a command only reads.
-fn sources(command: &Command, args: &Args<'_>) -> impl Iterator<Item = usize> {
+fn source_key_indexes(command: &Command, args: &Args<'_>) -> impl Iterator<Item = usize> {
     let specs = command.spec.key_specs.iter().flatten();
-    let read = specs.filter(|spec| spec.access.or_default(command.writes()) == KeyAccess::READ);
-    read.filter_map(|spec| spec.locate(args.len(), |word| args.get(word)).ok()).flatten()
+    let read = specs.filter(|spec| spec.access.or_default(command.is_write()) == KeyAccess::READ);
+    read.filter_map(|spec| spec.locate(args.len(), |index| args.get(index)).ok()).flatten()
 }
 
 /// The cost of visiting a whole value, in the units of [`crate::WorkBudget`].
-fn work(entry: &Entry) -> usize {
+fn visit_cost(entry: &Entry) -> usize {
     match entry.value() {
         ValueRef::String(string) => string.len().div_ceil(64),
         ValueRef::List(list) => list.len(),
@@ -145,22 +149,24 @@ pub(crate) fn check_repeated_sources(
         return Ok(());
     }
     let mut seen = BTreeSet::new();
-    let repeated =
-        sources(command, args).map(|word| args.get(word)).filter(|name| !seen.insert(*name));
-    let total: usize = repeated.filter_map(|name| find(keyspace, db, name)).map(work).sum();
+    let repeated = source_key_indexes(command, args)
+        .map(|index| args.get(index))
+        .filter(|name| !seen.insert(*name));
+    let total: usize =
+        repeated.filter_map(|name| find_entry(keyspace, db, name)).map(visit_cost).sum();
     if total > REPEATED_WORK_MAX { Err(OUT_OF_RANGE) } else { Ok(()) }
 }
 
 /// Sums the size of a result while it is built, so that building stops at a limit.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Meter {
+pub(crate) struct SizeMeter {
     bytes: usize,
     limit: usize,
 }
 
-impl Meter {
+impl SizeMeter {
     pub(crate) fn new(limit: usize) -> Self {
-        Meter { bytes: 0, limit }
+        SizeMeter { bytes: 0, limit }
     }
 
     /// Counts bytes; false once the limit is exceeded.
@@ -182,7 +188,9 @@ impl Meter {
 impl WriteCx<'_> {
     /// Bytes left in the entry's budget; `usize::MAX` if it has none.
     pub(crate) fn budget(&self) -> usize {
-        self.effects.budget.map_or(usize::MAX, |left| usize::try_from(left).unwrap_or(usize::MAX))
+        self.effects
+            .budget
+            .map_or(usize::MAX, |remaining| usize::try_from(remaining).unwrap_or(usize::MAX))
     }
 
     /// Charges bytes that the command is about to store.
@@ -190,16 +198,16 @@ impl WriteCx<'_> {
     /// # Errors
     /// `-OOM` if they exceed the budget; nothing is charged then.
     pub(crate) fn charge(&mut self, bytes: usize) -> Result {
-        if let Some(left) = &mut self.effects.budget {
-            *left = left.checked_sub(bytes as u64).ok_or(OUT_OF_MEMORY)?;
+        if let Some(remaining) = &mut self.effects.budget {
+            *remaining = remaining.checked_sub(bytes as u64).ok_or(OUT_OF_MEMORY)?;
             self.effects.charged += bytes as u64;
         }
         Ok(())
     }
 
     /// Charges for `count` new objects of `bytes` each, such as consumers, that a command without
-    /// `DENYOOM` keeps. They may not use the minimum budget, or repeated requests would grow a full shard
-    /// without bound.
+    /// `DENYOOM` keeps. They may not use the minimum budget, or repeated requests would grow a full
+    /// shard without bound.
     ///
     /// # Errors
     /// `-OOM` if they do not fit; nothing is charged then.
@@ -215,7 +223,7 @@ impl WriteCx<'_> {
     /// # Errors
     /// `-OOM` if the sum of `sizes` exceeds the budget.
     pub(crate) fn check_transient(&self, mut sizes: impl Iterator<Item = usize>) -> Result {
-        let mut meter = Meter::new(self.budget());
+        let mut meter = SizeMeter::new(self.budget());
         let fits = self.effects.budget.is_none() || sizes.all(|bytes| meter.add(bytes));
         if fits { Ok(()) } else { Err(OUT_OF_MEMORY) }
     }
@@ -230,7 +238,7 @@ pub(crate) fn text_len(element: Element<'_>) -> usize {
 pub(crate) fn logical_bytes(value: ValueRef<'_>) -> usize {
     match value {
         ValueRef::String(string) => string.len(),
-        ValueRef::List(list) => list.iter().map(|it| text_len(it) + LIST_OVERHEAD).sum(),
+        ValueRef::List(list) => list.iter().map(|element| text_len(element) + LIST_OVERHEAD).sum(),
         ValueRef::Set(set) => set.iter().map(|it| text_len(it) + SET_OVERHEAD).sum(),
         ValueRef::Hash(hash) => {
             let fields = hash.at(0).iter();
@@ -249,7 +257,8 @@ fn stream_bytes(stream: &Stream) -> usize {
     let mut bytes: usize = stream.nodes().map(|(_, node)| node.listpack_bytes() as usize).sum();
     for (name, group) in stream.groups() {
         bytes += name.len() + (1 + group.pending().len()) * PENDING_BYTES;
-        bytes += group.consumers().map(|it| it.name().len() + PENDING_BYTES).sum::<usize>();
+        bytes +=
+            group.consumers().map(|consumer| consumer.name().len() + PENDING_BYTES).sum::<usize>();
     }
     for (name, entries) in
         stream.producers().into_iter().flat_map(crate::types::stream::Producers::iter)

@@ -29,7 +29,7 @@ impl Engine {
     pub fn inspect(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyInfo> {
         let now_ms = now_ms.max(self.last_stamp.now_ms);
         let entry = self.keyspace.database(db).get(&self.keyspace.key(key))?;
-        if entry.expire_at_ms().is_some_and(|at| at <= now_ms) {
+        if entry.expire_at_ms().is_some_and(|expire_at_ms| expire_at_ms <= now_ms) {
             return None;
         }
         let mut bytes = Vec::new();
@@ -54,7 +54,7 @@ impl Engine {
 
 /// Returns the memory used by an entry, including all elements of its value.
 pub fn memory_bytes(entry: &Entry) -> usize {
-    let inside = match entry.value() {
+    let value_bytes = match entry.value() {
         ValueRef::String(_) => 0,
         ValueRef::List(list) => list.memory_bytes(),
         ValueRef::Set(set) => set.memory_bytes(),
@@ -62,5 +62,5 @@ pub fn memory_bytes(entry: &Entry) -> usize {
         ValueRef::Hash(hash) => hash.memory_bytes(),
         ValueRef::Stream(stream) => stream.memory_bytes(),
     };
-    entry.allocated() + inside
+    entry.allocated_bytes() + value_bytes
 }

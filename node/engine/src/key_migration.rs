@@ -45,6 +45,6 @@ impl Engine {
             return None;
         }
         let entry = self.keyspace.database(db).get(&self.keyspace.key(key))?;
-        entry.expire_at_ms().is_none_or(|at| at > now_ms).then_some(entry)
+        entry.expire_at_ms().is_none_or(|expire_at_ms| expire_at_ms > now_ms).then_some(entry)
     }
 }

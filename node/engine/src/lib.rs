@@ -1,7 +1,8 @@
 //! The deterministic state machine of a shard: the keyspace, the data types and the commands.
 //!
 //! Each entry of a shard's Raft log holds a [`Stamp`] (time, random seed and engine version) and a
-//! batch of commands. [`Engine::begin`] starts applying an entry, [`EntryApplier::run`] executes
+//! batch of commands. [`Engine::begin_entry`] starts applying an entry, [`EntryApplier::run`]
+//! executes
 //! its commands one by one and writes their replies, and [`EntryApplier::finish`] returns the
 //! [`Effects`] that the caller must carry out (wake blocked clients, publish messages, send
 //! keyspace notifications). The engine performs no I/O itself. [`Engine::read`] executes read-only
@@ -37,7 +38,7 @@
 //! use quoris_engine::{Engine, Interests, Seeds, Settings, Stamp};
 //!
 //! let mut engine = Engine::new(Settings::default(), Seeds { hash: [0; 16] });
-//! let mut entry = engine.begin(Stamp::default(), Interests::default());
+//! let mut entry = engine.begin_entry(Stamp::default(), Interests::default());
 //! entry.run_payload(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n").unwrap();
 //! entry.finish();
 //! assert_eq!(engine.holds_string(0, b"k", b"v"), Ok(true));

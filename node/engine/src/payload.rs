@@ -39,20 +39,25 @@ impl EntryApplier<'_> {
     /// Panics if the payload is not a sequence of complete RESP commands.
     pub fn run_payload(&mut self, payload: &[u8]) -> Result<usize, UnknownCommand> {
         let mut reader = PayloadReader::new(payload);
-        let (mut dropped, mut failed) = (Vec::new(), 0);
-        let (mut is_replay, mut is_open) = (false, false);
+        let (mut discarded_reply, mut failed) = (Vec::new(), 0);
+        let (mut is_replay, mut in_transaction) = (false, false);
         while reader.read_group(self.engine())? {
             reader.prefetch(self.engine());
-            for queued in &reader.group {
-                dropped.clear();
-                let mut reply = Writer::new(&mut dropped, Protocol::Resp2);
+            for parsed_command in &reader.group {
+                discarded_reply.clear();
+                let mut reply = Writer::new(&mut discarded_reply, Protocol::Resp2);
                 // A command that fails here failed on the leader in the same way.
-                let result = self.run(queued.db, queued.command, reader.args(queued), &mut reply);
+                let result = self.run(
+                    parsed_command.db,
+                    parsed_command.command,
+                    reader.args(parsed_command),
+                    &mut reply,
+                );
                 if let Err(error) = result {
                     failed += 1;
                     if is_replay {
-                        self.fail_replay(describe(&reader.args(queued), &error));
-                        if is_open {
+                        self.fail_replay(describe_failure(&reader.args(parsed_command), &error));
+                        if in_transaction {
                             self.end_atomic();
                         }
                         return Ok(failed);
@@ -61,11 +66,11 @@ impl EntryApplier<'_> {
             }
             match reader.marker {
                 Some(Marker::Multi) => {
-                    is_open = true;
+                    in_transaction = true;
                     self.begin_atomic();
                 }
                 Some(Marker::Exec) => {
-                    is_open = false;
+                    in_transaction = false;
                     self.end_atomic();
                 }
                 Some(Marker::Replay) => {
@@ -81,9 +86,9 @@ impl EntryApplier<'_> {
 
 /// Describes a failed command by its first two arguments, normally its name and key.
 #[cold]
-fn describe(args: &Args<'_>, error: &CommandError) -> String {
-    let word = |at| String::from_utf8_lossy(args.try_get(at).unwrap_or_default());
-    alloc::format!("{:.64} {:.64} failed: {}", word(0), word(1), error.as_str())
+fn describe_failure(args: &Args<'_>, error: &CommandError) -> String {
+    let arg = |index| String::from_utf8_lossy(args.try_get(index).unwrap_or_default());
+    alloc::format!("{:.64} {:.64} failed: {}", arg(0), arg(1), error.as_str())
 }
 
 /// A log entry contains a command that this release does not implement.
@@ -94,7 +99,7 @@ pub struct UnknownCommand(pub String);
 struct PayloadReader<'p> {
     payload: &'p [u8],
     /// Offset of the next command.
-    at: usize,
+    offset: usize,
     /// The selected database.
     db: u16,
     /// Argument spans of the commands in `group`.
@@ -122,55 +127,64 @@ struct ParsedCommand {
 
 impl<'p> PayloadReader<'p> {
     fn new(payload: &'p [u8]) -> Self {
-        PayloadReader { payload, at: 0, db: 0, spans: Vec::new(), group: Vec::new(), marker: None }
+        PayloadReader {
+            payload,
+            offset: 0,
+            db: 0,
+            spans: Vec::new(),
+            group: Vec::new(),
+            marker: None,
+        }
     }
 
-    fn args(&self, queued: &ParsedCommand) -> Args<'_> {
-        let spans = &self.spans[queued.spans.clone()];
-        Args::new(&self.payload[queued.start..], spans).with_prepared_key(queued.prepared)
+    fn args(&self, parsed_command: &ParsedCommand) -> Args<'_> {
+        let spans = &self.spans[parsed_command.spans.clone()];
+        Args::new(&self.payload[parsed_command.start..], spans)
+            .with_prepared_key(parsed_command.prepared)
     }
 
     /// Parses the next group of commands. Returns false at the end of the payload.
     fn read_group(&mut self, engine: &Engine) -> Result<bool, UnknownCommand> {
         let mut parser = RequestParser::default();
         let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
-        let (mut spans, mut words) = (Vec::new(), Vec::new());
+        let (mut spans, mut unquoted) = (Vec::new(), Vec::new());
         self.spans.clear();
         self.group.clear();
         self.marker = None;
-        while self.at < self.payload.len()
+        while self.offset < self.payload.len()
             && self.group.len() < PREFETCH_BATCH
             && self.marker.is_none()
         {
-            let start = self.at;
+            let start = self.offset;
             let rest = &self.payload[start..];
-            let parsed = parser.next(rest, &limits, &mut spans, &mut words);
+            let parsed = parser.next(rest, &limits, &mut spans, &mut unquoted);
             let Ok(Parsed::Command { consumed }) = parsed else {
                 panic!("a log entry must contain complete commands, got {parsed:?}");
             };
-            self.at += consumed;
+            self.offset += consumed;
             let args = Args::new(rest, &spans);
             if args[0].eq_ignore_ascii_case(b"select") {
                 let number = quoris_resp::parse_i64(&args[1])
                     .expect("the leader encodes SELECT with an integer");
                 self.db = number as u16;
             } else if let Some(marker) = parse_marker(&args[0]) {
-                let matters =
+                let is_needed =
                     engine.replication_stream().is_some() || matches!(marker, Marker::Replay);
-                self.marker = matters.then_some(marker);
+                self.marker = is_needed.then_some(marker);
             } else {
                 let command = engine.resolve(&args).ok_or_else(|| {
                     UnknownCommand(String::from_utf8_lossy(&args[0]).into_owned())
                 })?;
-                let key = first_key(&command.spec).and_then(|at| Some((at, args.try_get(at)?)));
-                let first = self.spans.len();
+                let key =
+                    first_key_index(&command.spec).and_then(|at| Some((at, args.try_get(at)?)));
+                let first_span = self.spans.len();
                 self.spans.extend_from_slice(&spans);
                 self.group.push(ParsedCommand {
                     command,
                     db: self.db,
                     start,
-                    spans: first..self.spans.len(),
-                    prepared: key.map(|(word, key)| engine.prepare(word, key)),
+                    spans: first_span..self.spans.len(),
+                    prepared: key.map(|(index, key)| engine.prepare(index, key)),
                 });
             }
         }
@@ -182,18 +196,21 @@ impl<'p> PayloadReader<'p> {
             return;
         }
         let mut upcoming = [None; PREFETCH_BATCH];
-        for (queued, upcoming) in self.group.iter().zip(&mut upcoming) {
-            *upcoming =
-                PrefetchTarget::new(queued.db, queued.command.spec.group, &self.args(queued));
+        for (parsed_command, upcoming) in self.group.iter().zip(&mut upcoming) {
+            *upcoming = PrefetchTarget::new(
+                parsed_command.db,
+                parsed_command.command.spec.group,
+                &self.args(parsed_command),
+            );
         }
         engine.prefetch(&upcoming);
     }
 }
 
 /// Returns the argument index of a command's first key, if it is at a fixed position.
-fn first_key(spec: &Spec) -> Option<usize> {
+fn first_key_index(spec: &Spec) -> Option<usize> {
     match spec.key_specs.first()?.as_ref()?.begin {
-        BeginSearch::Index(at) => Some(at),
+        BeginSearch::Index(index) => Some(index),
         _ => None,
     }
 }

@@ -4,7 +4,6 @@
 //! expensive as about a hundred instructions:
 //!
 //! ```text
-//! ```text
 //! slot table → bucket → entry → collection → its table → index segment → bucket → record
 //! ```
 //!
@@ -76,18 +75,18 @@ fn prefetch_members(found: &[Option<(&Entry, &[u8])>]) {
         ValueRef::Hash(hash) => hash.prefetch(),
         _ => {}
     });
-    let mut searches: [Option<LookupPrefetch<'_>>; PREFETCH_BATCH] =
+    let mut lookups: [Option<LookupPrefetch<'_>>; PREFETCH_BATCH] =
         [const { None }; PREFETCH_BATCH];
-    for ((entry, member), search) in found().zip(&mut searches) {
-        *search = match entry.value() {
-            ValueRef::Set(set) => set.begin_search(member),
-            ValueRef::Hash(hash) => hash.begin_search(member),
+    for ((entry, member), lookup) in found().zip(&mut lookups) {
+        *lookup = match entry.value() {
+            ValueRef::Set(set) => set.begin_lookup(member),
+            ValueRef::Hash(hash) => hash.begin_lookup(member),
             _ => None,
         };
     }
-    searches.iter_mut().flatten().for_each(LookupPrefetch::probe_index);
-    searches.iter().flatten().for_each(LookupPrefetch::prefetch_chunk);
-    searches.iter().flatten().for_each(LookupPrefetch::prefetch_record);
+    lookups.iter_mut().flatten().for_each(LookupPrefetch::probe_index);
+    lookups.iter().flatten().for_each(LookupPrefetch::prefetch_chunk);
+    lookups.iter().flatten().for_each(LookupPrefetch::prefetch_record);
 }
 
 #[cfg(test)]
@@ -99,12 +98,12 @@ mod tests {
     use crate::{Interests, Rng, Seeds, Settings, Stamp};
 
     /// Returns a random command on one of eight keys, which may hold a different type.
-    fn command(rng: &mut Rng) -> Vec<u8> {
+    fn random_command(rng: &mut Rng) -> Vec<u8> {
         let key = format!("key:{}", rng.below(8));
         let member = format!("member:{}", rng.below(9000));
         let number = format!("{}", rng.below(3000));
         let long = [b'x'; 300];
-        let words: &[&[u8]] = match rng.below(2000) {
+        let args: &[&[u8]] = match rng.below(2000) {
             0..3 => &[b"DEL", key.as_bytes()],
             3 => &[b"SET", key.as_bytes(), b"string"],
             4 => &[b"SELECT", b"1"],
@@ -118,36 +117,36 @@ mod tests {
             _ => &[b"HSET", key.as_bytes(), member.as_bytes(), b"value"],
         };
         let mut encoded = Vec::new();
-        quoris_resp::encode_command(&mut encoded, words.iter().copied());
+        quoris_resp::encode_command(&mut encoded, args.iter().copied());
         encoded
     }
 
     #[test]
     fn prefetching_does_not_change_results() {
         let engine = || Engine::new(Settings::default(), Seeds { hash: [9; 16] });
-        let (mut one_by_one, mut together) = (engine(), engine());
+        let (mut unbatched, mut batched) = (engine(), engine());
         let apply = |engine: &mut Engine, payload: &[u8]| {
-            let mut applying = engine.begin(Stamp::default(), Interests::default());
-            applying.run_payload(payload).unwrap();
-            applying.finish();
+            let mut applier = engine.begin_entry(Stamp::default(), Interests::default());
+            applier.run_payload(payload).unwrap();
+            applier.finish();
         };
         let mut rng = Rng::new(3);
         for _ in 0..1000 {
             // A payload begins in database 0.
             let (mut all, mut select) = (Vec::new(), Vec::new());
             for _ in 0..40 {
-                let command = command(&mut rng);
+                let command = random_command(&mut rng);
                 all.extend_from_slice(&command);
                 if command[8..].starts_with(b"SELECT") {
                     select = command;
                 } else {
-                    apply(&mut one_by_one, &[select.as_slice(), &command].concat());
+                    apply(&mut unbatched, &[select.as_slice(), &command].concat());
                 }
             }
-            apply(&mut together, &all);
+            apply(&mut batched, &all);
         }
-        let keys = one_by_one.keyspace().database(0).len();
+        let keys = unbatched.keyspace().database(0).len();
         assert!(keys > 4, "only {keys} keys remain");
-        assert_eq!(one_by_one.digest(), together.digest());
+        assert_eq!(unbatched.digest(), batched.digest());
     }
 }

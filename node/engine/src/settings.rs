@@ -41,14 +41,14 @@ pub struct Settings {
     /// `databases`: how many numbered databases clients may select.
     pub databases: u16,
     /// Whether the cluster has several shards, which restricts a script to the slot of its keys.
-    pub several_shards: bool,
+    pub multi_shard: bool,
     /// `script-steps-max`: step limit of a script that may write.
     pub script_steps_max: u64,
     /// The leader has reached `maxmemory`, so scripts may not run commands that allocate.
     pub out_of_memory: bool,
     /// `DEBUG SET-DISABLE-DENY-SCRIPTS`: scripts may call commands that are normally denied to
     /// them.
-    pub scripts_call_all: bool,
+    pub allow_denied_script_commands: bool,
     /// A full sync from an upstream master has begun and not finished, so the data is incomplete.
     pub sync_incomplete: bool,
 }
@@ -70,10 +70,10 @@ impl Default for Settings {
             string_bytes_max: 512 * 1024 * 1024,
             track_frequency: false,
             databases: 16,
-            several_shards: false,
+            multi_shard: false,
             script_steps_max: 500_000_000,
             out_of_memory: false,
-            scripts_call_all: false,
+            allow_denied_script_commands: false,
             sync_incomplete: false,
         }
     }
@@ -97,10 +97,10 @@ impl Settings {
             ("string-bytes-max", self.string_bytes_max),
             ("track-frequency", self.track_frequency.into()),
             ("databases", self.databases.into()),
-            ("several-shards", self.several_shards.into()),
+            ("several-shards", self.multi_shard.into()),
             ("script-steps-max", self.script_steps_max),
             ("out-of-memory", self.out_of_memory.into()),
-            ("scripts-call-all", self.scripts_call_all.into()),
+            ("scripts-call-all", self.allow_denied_script_commands.into()),
             (Settings::SYNC_INCOMPLETE, self.sync_incomplete.into()),
         ]
     }
@@ -108,25 +108,25 @@ impl Settings {
     /// Sets one of [`Settings::fields`]. Returns `None` if the value is out of range. Unknown
     /// names, written by a newer version, are ignored.
     pub(crate) fn set_field(&mut self, name: &str, value: u64) -> Option<()> {
-        let small = u32::try_from(value).ok();
+        let value_u32 = u32::try_from(value).ok();
         match name {
-            "hash-compact-entries" => self.hash_compact_entries = small?,
-            "hash-compact-value" => self.hash_compact_value = small?,
-            "set-intset-entries" => self.set_intset_entries = small?,
-            "set-compact-entries" => self.set_compact_entries = small?,
-            "set-compact-value" => self.set_compact_value = small?,
-            "sorted-set-compact-entries" => self.sorted_set_compact_entries = small?,
-            "sorted-set-compact-value" => self.sorted_set_compact_value = small?,
-            "list-node-size" => self.list_node_size = small? as i32,
+            "hash-compact-entries" => self.hash_compact_entries = value_u32?,
+            "hash-compact-value" => self.hash_compact_value = value_u32?,
+            "set-intset-entries" => self.set_intset_entries = value_u32?,
+            "set-compact-entries" => self.set_compact_entries = value_u32?,
+            "set-compact-value" => self.set_compact_value = value_u32?,
+            "sorted-set-compact-entries" => self.sorted_set_compact_entries = value_u32?,
+            "sorted-set-compact-value" => self.sorted_set_compact_value = value_u32?,
+            "list-node-size" => self.list_node_size = value_u32? as i32,
             "stream-node-bytes" => self.stream_node_bytes = value,
             "stream-node-entries" => self.stream_node_entries = value,
             "hyperloglog-sparse-bytes-max" => self.hyperloglog_sparse_bytes_max = value,
             "string-bytes-max" => self.string_bytes_max = value,
             "track-frequency" => self.track_frequency = value > 0,
-            "several-shards" => self.several_shards = value > 0,
+            "several-shards" => self.multi_shard = value > 0,
             "script-steps-max" => self.script_steps_max = value,
             "out-of-memory" => self.out_of_memory = value > 0,
-            "scripts-call-all" => self.scripts_call_all = value > 0,
+            "scripts-call-all" => self.allow_denied_script_commands = value > 0,
             Settings::SYNC_INCOMPLETE => self.sync_incomplete = value > 0,
             "databases" => self.databases = u16::try_from(value).ok().filter(|&n| n > 0)?,
             _ => {}
@@ -153,14 +153,14 @@ impl Settings {
         "zset-max-listpack-value",
     ];
 
-    /// Internal setting (`yes` or `no`) through which the leader sets `several_shards`.
-    pub const SEVERAL_SHARDS: &'static str = "several-shards";
+    /// Internal setting (`yes` or `no`) through which the leader sets `multi_shard`.
+    pub const MULTI_SHARD: &'static str = "several-shards";
 
     /// Internal setting (`yes` or `no`) through which the leader sets `out_of_memory`.
     pub const OUT_OF_MEMORY: &'static str = "out-of-memory";
 
-    /// Internal setting (`yes` or `no`) through which `DEBUG` sets `scripts_call_all`.
-    pub const SCRIPTS_CALL_ALL: &'static str = "scripts-call-all";
+    /// Internal setting (`yes` or `no`) through which `DEBUG` sets `allow_denied_script_commands`.
+    pub const ALLOW_DENIED_SCRIPT_COMMANDS: &'static str = "scripts-call-all";
 
     /// The name of [`Settings::sync_incomplete`] (`yes`, `no`).
     pub const SYNC_INCOMPLETE: &'static str = "sync-incomplete";
@@ -194,16 +194,16 @@ impl Settings {
                 self.out_of_memory = value == "yes";
                 return true;
             }
-            Settings::SCRIPTS_CALL_ALL => {
-                self.scripts_call_all = value == "yes";
+            Settings::ALLOW_DENIED_SCRIPT_COMMANDS => {
+                self.allow_denied_script_commands = value == "yes";
                 return true;
             }
             Settings::SYNC_INCOMPLETE => {
                 self.sync_incomplete = value == "yes";
                 return true;
             }
-            Settings::SEVERAL_SHARDS => {
-                self.several_shards = value == "yes";
+            Settings::MULTI_SHARD => {
+                self.multi_shard = value == "yes";
                 return true;
             }
             "maxmemory-policy" => {
@@ -267,9 +267,9 @@ mod tests {
             let mut settings = Settings::default();
             assert!(settings.set(name, value), "{name}");
             assert_ne!(settings, Settings::default(), "{name}");
-            let read = settings.get(name);
-            assert_eq!(read.is_none(), name == "maxmemory-policy", "{name}");
-            assert!(read.is_none_or(|read| read == value), "{name}");
+            let actual = settings.get(name);
+            assert_eq!(actual.is_none(), name == "maxmemory-policy", "{name}");
+            assert!(actual.is_none_or(|actual| actual == value), "{name}");
         }
     }
 

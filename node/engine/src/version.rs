@@ -45,14 +45,15 @@ pub const fn is_obsolete(version: u32) -> bool {
     1 < version && version < BASELINE
 }
 
-/// The stream for Redis replicas has `SELECT` inside `MULTI`, and plain pops for `LMPOP` and `ZMPOP`.
-/// The stream's offset is replicated state, so its bytes must not change for older entries.
+/// The stream for Redis replicas has `SELECT` inside `MULTI`, and plain pops for `LMPOP` and
+/// `ZMPOP`. The stream's offset is replicated state, so its bytes must not change for older
+/// entries.
 pub const PLAIN_REPLICATION_COMMANDS: u32 = 7;
 /// Entries can replay the writes of a Redis master or AOF: see [`crate::REPLAY`].
 pub const REDIS_REPLAY: u32 = 7;
 
-/// Entries can carry an allocation budget, work on repeated sources is bounded, and `RESTORE` accepts
-/// every stream that commands can produce.
+/// Entries can carry an allocation budget, work on repeated sources is bounded, and `RESTORE`
+/// accepts every stream that commands can produce.
 pub const RESOURCE_LIMITS: u32 = 7;
 
 /// An operator can set the shard's time back.

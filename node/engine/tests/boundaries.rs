@@ -1,5 +1,6 @@
-//! Properties of all commands under boundary arguments: none panics, none accesses a key that it does
-//! not declare (a debug assertion), memory stays within the limits, and every state can be loaded.
+//! Properties of all commands under boundary arguments: none panics, none accesses a key that it
+//! does not declare (a debug assertion), memory stays within the limits, and every state can be
+//! loaded.
 //!
 //! `SEEDS` and `FROM` select the seeds.
 
@@ -18,32 +19,32 @@ use support::reply::Reply;
 use support::session::Session;
 
 /// An allocator that tracks each thread's peak allocation.
-struct Counting;
+struct CountingAllocator;
 
 thread_local! {
-    static LIVE: Cell<isize> = const { Cell::new(0) };
-    static PEAK: Cell<isize> = const { Cell::new(0) };
+    static LIVE_BYTES: Cell<isize> = const { Cell::new(0) };
+    static PEAK_BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
 #[expect(unsafe_code, reason = "allocations can only be counted inside an allocator")]
 // SAFETY: every call is passed on to the system allocator unchanged.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        LIVE.set(LIVE.get() + layout.size() as isize);
-        PEAK.set(PEAK.get().max(LIVE.get()));
+        LIVE_BYTES.set(LIVE_BYTES.get() + layout.size() as isize);
+        PEAK_BYTES.set(PEAK_BYTES.get().max(LIVE_BYTES.get()));
         // SAFETY: the caller's guarantees are the system allocator's requirements.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        LIVE.set(LIVE.get() - layout.size() as isize);
+        LIVE_BYTES.set(LIVE_BYTES.get() - layout.size() as isize);
         // SAFETY: as in `alloc`.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const KEYS: [&str; 7] = ["a", "b", "c", "{t}d", "{t}e", "f", "g"];
 const INTEGERS: &str = "0 1 -1 63 64 255 4096 65535 86400 2147483647 2147483648 -2147483648 \
@@ -56,10 +57,13 @@ const IDS: &str = "0-0 0-1 1-0 2-0 2-5 3-0 4-0 5-0 1-18446744073709551615 922337
     18446744073709551615-* > 0";
 const TEXTS: &str =
     "i64 u63 i1 u8 #4294967295 [a (z - + m1 STORE STOREDIST STREAMS streams GET KEYS";
-const LIMIT: usize = 1 << 20;
+/// The allocation budget of one request, in bytes.
+const LIMIT_BYTES: usize = 1 << 20;
 
 fn seeds(default: u64) -> std::ops::Range<u64> {
-    let number = |name, or| std::env::var(name).map_or(or, |text| text.parse().expect("a number"));
+    let number = |name, fallback| {
+        std::env::var(name).map_or(fallback, |text| text.parse().expect("a number"))
+    };
     let from = number("FROM", 0);
     from..from + number("SEEDS", default)
 }
@@ -78,15 +82,15 @@ impl Drop for History {
 }
 
 impl History {
-    fn run(&mut self, session: &mut Session, words: &[String]) -> Reply {
-        self.1.push(format!("{:.300}", words.join(" ")));
-        session.call(&words.iter().map(String::as_bytes).collect::<Vec<_>>())
+    fn run(&mut self, session: &mut Session, args: &[String]) -> Reply {
+        self.1.push(format!("{:.300}", args.join(" ")));
+        session.call(&args.iter().map(String::as_bytes).collect::<Vec<_>>())
     }
 }
 
 fn pick(list: &str, rng: &mut Rng) -> String {
-    let words: Vec<&str> = list.split_whitespace().collect();
-    words[rng.below(words.len())].to_owned()
+    let values: Vec<&str> = list.split_whitespace().collect();
+    values[rng.below(values.len())].to_owned()
 }
 
 fn run_line(session: &mut Session, line: &str) -> Reply {
@@ -94,7 +98,7 @@ fn run_line(session: &mut Session, line: &str) -> Reply {
 }
 
 /// Commands that give the keys values of the type that a group works on.
-fn seed_values(group: Group, value: &str) -> Vec<String> {
+fn setup_commands(group: Group, value: &str) -> Vec<String> {
     let lines: &[&str] = match group {
         Group::Stream => &[
             "XADD k 1-0 x v",
@@ -114,12 +118,12 @@ fn seed_values(group: Group, value: &str) -> Vec<String> {
     };
     let expand = |key: &'static str| {
         lines.iter().map(move |line| {
-            let words = line.split(' ').map(|word| match word {
+            let args = line.split(' ').map(|arg| match arg {
                 "k" => key,
                 "v" => value,
                 other => other,
             });
-            words.collect::<Vec<_>>().join(" ")
+            args.collect::<Vec<_>>().join(" ")
         })
     };
     KEYS[..3].iter().copied().flat_map(expand).collect()
@@ -127,23 +131,25 @@ fn seed_values(group: Group, value: &str) -> Vec<String> {
 
 /// A request for a command of `group`, or sometimes of another, with boundary values.
 fn boundary_request(engine: &Engine, group: Group, rng: &mut Rng) -> Vec<String> {
-    let mut all = commands(engine);
+    let mut candidates = commands(engine);
     let any_group = rng.below(8) == 0;
-    all.retain(|(_, it)| {
+    candidates.retain(|(_, it)| {
         !it.spec.flags.has(Flags::INTERNAL)
             && it.spec.name != "pfselftest"
             && (any_group || it.spec.group == group)
     });
-    let (container, command) = all[rng.below(all.len())];
-    let mut words = request(command, container, rng);
-    for word in &mut words[1 + usize::from(container.is_some())..] {
-        if KEYS.contains(&word.as_str()) && word != "g" {
-            KEYS[rng.below(3)].clone_into(word);
+    let (container, command) = candidates[rng.below(candidates.len())];
+    let mut args = request(command, container, rng);
+    for arg in &mut args[1 + usize::from(container.is_some())..] {
+        if KEYS.contains(&arg.as_str()) && arg != "g" {
+            KEYS[rng.below(3)].clone_into(arg);
         } else if rng.below(40) == 0 {
-            *word = pick(TEXTS, rng);
-        } else if rng.below(2) == 0 && !word.starts_with(char::is_uppercase) && word != "g" {
-            *word = match word.parse::<i64>() {
-                _ if group == Group::Stream && word.get(1..).is_some_and(|it| it.contains('-')) => {
+            *arg = pick(TEXTS, rng);
+        } else if rng.below(2) == 0 && !arg.starts_with(char::is_uppercase) && arg != "g" {
+            *arg = match arg.parse::<i64>() {
+                _ if group == Group::Stream
+                    && arg.get(1..).is_some_and(|rest| rest.contains('-')) =>
+                {
                     pick(IDS, rng)
                 }
                 Ok(1..=3) if rng.below(4) > 0 => continue,
@@ -155,11 +161,11 @@ fn boundary_request(engine: &Engine, group: Group, rng: &mut Rng) -> Vec<String>
         }
     }
     // Options may be given twice.
-    if rng.below(10) == 0 && words.len() > 3 {
+    if rng.below(10) == 0 && args.len() > 3 {
         let tail = request(command, container, rng);
-        words.extend_from_slice(&tail[tail.len().saturating_sub(2)..]);
+        args.extend_from_slice(&tail[tail.len().saturating_sub(2)..]);
     }
-    words
+    args
 }
 
 const GROUPS: [Group; 12] = [
@@ -195,17 +201,19 @@ fn assert_round_trips(session: &mut Session) {
     while {
         chunk.clear();
         let has_more = session.engine.write_snapshot(&mut chunk);
-        checker.push(&chunk, session.engine.is_inside_record()).expect("the check passes");
+        checker
+            .push(&chunk, session.engine.is_inside_record())
+            .expect("the snapshot passes the checker");
         has_more
     } {}
-    checker.finish().expect("the check passes");
+    checker.finish().expect("the snapshot passes the checker");
     session.restart();
 
     assert_dumps_restore(session, &mut Session::new(1));
 
     let mut target = Session::new(1);
     let (job, mut source) = ("07".repeat(20), Session::new(1));
-    source.engine = Engine::restore(&session.engine.snapshot()).expect("it loaded before");
+    source.engine = Engine::restore(&session.engine.snapshot()).expect("the snapshot is valid");
     run_line(&mut target, &format!("quoris.slots stage {job} 1 {slots}"));
     source.engine.begin_export([7; 20], slots.clone());
     while {
@@ -239,11 +247,13 @@ fn every_reachable_state_can_be_saved_and_loaded() {
         for step in 0..600 {
             if step % 40 == 0 {
                 run_line(&mut session, "DEL a b c");
-                seed_values(group, "7").iter().for_each(|line| drop(run_line(&mut session, line)));
+                setup_commands(group, "7")
+                    .iter()
+                    .for_each(|line| drop(run_line(&mut session, line)));
             }
             session.now_ms += rng.below(20) as u64;
-            let words = boundary_request(&session.engine, group, &mut rng);
-            let failed = matches!(history.run(&mut session, &words), Reply::Error(_));
+            let args = boundary_request(&session.engine, group, &mut rng);
+            let failed = matches!(history.run(&mut session, &args), Reply::Error(_));
             if step % 200 == 199 {
                 assert_round_trips(&mut session);
             } else if !failed && !matches!(group, Group::String | Group::Bitmap) {
@@ -271,8 +281,10 @@ fn streams_with_deleted_entries_out_of_order_can_be_loaded_and_used() {
         ] {
             let mut session = Session::new(1);
             run_line(&mut session, &format!("quoris.setting stream-node-max-entries {entries}"));
-            for line in
-                seed_values(Group::Stream, "7").iter().map(String::as_str).chain(lines.split(','))
+            for line in setup_commands(Group::Stream, "7")
+                .iter()
+                .map(String::as_str)
+                .chain(lines.split(','))
             {
                 assert!(!matches!(run_line(&mut session, line), Reply::Error(_)), "{line}");
             }
@@ -291,25 +303,25 @@ fn streams_with_deleted_entries_out_of_order_can_be_loaded_and_used() {
 #[test]
 fn checker_rejects_corrupt_records_and_skips_oversized_ones() {
     // A set with a repeated member.
-    let bad = b"\x02\x01k\x02\x01a\x01a";
-    assert!(Checker::new(100).push(bad, false).is_err());
-    assert!(Checker::new(100).push(&bad[..6], false).is_err(), "a record that never ends");
+    let corrupt = b"\x02\x01k\x02\x01a\x01a";
+    assert!(Checker::new(100).push(corrupt, false).is_err());
+    assert!(Checker::new(100).push(&corrupt[..6], false).is_err(), "a record that never ends");
     for (buffer_bytes, passes) in [(100, false), (7, true)] {
         let mut checker = Checker::new(buffer_bytes);
-        checker.push(&bad[..6], true).expect("it is incomplete");
-        assert_eq!(checker.push(&bad[6..], false).is_ok(), passes);
-        assert!(checker.push(bad, false).is_err(), "the next record is checked");
+        checker.push(&corrupt[..6], true).expect("a partial record is accepted");
+        assert_eq!(checker.push(&corrupt[6..], false).is_ok(), passes);
+        assert!(checker.push(corrupt, false).is_err(), "the next record is checked");
     }
 }
 
-/// Runs a request under [`LIMIT`] and checks what it allocates.
-fn run_limited(session: &mut Session, history: &mut History, words: &[String]) -> Reply {
-    session.limit = Some(LIMIT);
-    let before = LIVE.get();
-    PEAK.set(before);
-    let reply = history.run(session, words);
-    let peak = (PEAK.get() - before) as usize;
-    assert!(peak < 8 * LIMIT, "{peak} bytes were allocated");
+/// Runs a request under [`LIMIT_BYTES`] and checks what it allocates.
+fn run_limited(session: &mut Session, history: &mut History, args: &[String]) -> Reply {
+    session.limit = Some(LIMIT_BYTES);
+    let before = LIVE_BYTES.get();
+    PEAK_BYTES.set(before);
+    let reply = history.run(session, args);
+    let peak = (PEAK_BYTES.get() - before) as usize;
+    assert!(peak < 8 * LIMIT_BYTES, "{peak} bytes were allocated");
     reply
 }
 
@@ -323,23 +335,22 @@ fn no_command_allocates_much_more_than_its_limit() {
             if step % 20 == 0 {
                 session.limit = None;
                 run_line(&mut session, "DEL a b c");
-                seed_values(group, &value)
+                setup_commands(group, &value)
                     .iter()
                     .for_each(|line| drop(run_line(&mut session, line)));
             }
-            let mut words = boundary_request(&session.engine, group, &mut rng);
-            if words.len() > 2 && rng.below(2) == 0 {
+            let mut args = boundary_request(&session.engine, group, &mut rng);
+            if args.len() > 2 && rng.below(2) == 0 {
                 // Repeats the last one or two arguments, and adjusts a count that may precede them.
-                let tail = words[words.len() - 1 - rng.below(2)..].to_vec();
-                if let Some(count) =
-                    words.iter_mut().find(|word| matches!(&***word, "1" | "2" | "3"))
+                let tail = args[args.len() - 1 - rng.below(2)..].to_vec();
+                if let Some(count) = args.iter_mut().find(|arg| matches!(&***arg, "1" | "2" | "3"))
                     && rng.below(2) == 0
                 {
                     *count = (count.parse::<usize>().expect("a digit") + 300).to_string();
                 }
-                words.extend(tail.iter().cycle().take(300 * tail.len()).cloned());
+                args.extend(tail.iter().cycle().take(300 * tail.len()).cloned());
             }
-            run_limited(&mut session, &mut history, &words);
+            run_limited(&mut session, &mut history, &args);
         }
     }
 }
@@ -386,16 +397,16 @@ fn amplifying_writes_fail_without_a_change_when_the_budget_is_exhausted() {
         "XCLAIM stream g c 0 1-0 1-0 1-0",
         "XREADGROUP GROUP g c STREAMS stream stream stream 0 0 0",
     ] {
-        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        assert_eq!(run_limited(&mut session, &mut history, &words), oom, "{line}");
+        let args: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        assert_eq!(run_limited(&mut session, &mut history, &args), oom, "{line}");
     }
     // An LZF string: one literal followed by many maximum-length back references.
-    let packed = [&b"\x00x"[..], &b"\xe0\xff\x00".repeat(100_000)].concat();
+    let compressed = [&b"\x00x"[..], &b"\xe0\xff\x00".repeat(100_000)].concat();
     let lengths =
-        [packed.len() as u32, 26_400_001].map(|len| [&[0x80][..], &len.to_be_bytes()].concat());
-    let payload = with_footer([&b"\x00\xc3"[..], &lengths.concat(), &packed].concat(), 10);
+        [compressed.len() as u32, 26_400_001].map(|len| [&[0x80][..], &len.to_be_bytes()].concat());
+    let payload = with_footer([&b"\x00\xc3"[..], &lengths.concat(), &compressed].concat(), 10);
     assert_eq!(session.call(&[b"RESTORE", b"d", b"0", &payload]), oom);
-    let payload = with_footer([&b"\xf5\xc3"[..], &lengths.concat(), &packed].concat(), 10);
+    let payload = with_footer([&b"\xf5\xc3"[..], &lengths.concat(), &compressed].concat(), 10);
     let reply = session.call(&[b"FUNCTION", b"RESTORE", &payload]).render();
     assert!(reply.contains("at most 16 MiB"), "{reply}");
     assert_eq!(session.engine.content_digest(), digest);

@@ -77,12 +77,12 @@ fn run_line(session: &mut Session, line: &str) -> Reply {
     let line = line
         .replace("<300>", &(0..300).map(|n| format!("e{n} ")).collect::<String>())
         .replace("<300n>", &(0..300).map(|n| format!("{n} e{n} ")).collect::<String>());
-    let words: Vec<&[u8]> = line.split_whitespace().map(str::as_bytes).collect();
-    session.call(&words)
+    let args: Vec<&[u8]> = line.split_whitespace().map(str::as_bytes).collect();
+    session.call(&args)
 }
 
 /// Returns the `DUMP` payload without its version and checksum, or `None` if a command is unknown.
-fn dumped(commands: &[&str]) -> Option<Vec<u8>> {
+fn dump_payload(commands: &[&str]) -> Option<Vec<u8>> {
     let mut session = Session::new(1);
     for command in commands {
         if let Reply::Error(text) = run_line(&mut session, command) {
@@ -113,21 +113,21 @@ fn corrupt(value: &[u8], rng: &mut Rng) -> Vec<u8> {
         if bytes.is_empty() {
             return bytes;
         }
-        let at = rng.below(bytes.len());
+        let offset = rng.below(bytes.len());
         match rng.below(6) {
-            0 => bytes[at] ^= 1 << rng.below(8),
-            1 => bytes[at] = rng.next_u64() as u8,
-            2 => bytes.truncate(at),
-            3 => drop(bytes.remove(at)),
+            0 => bytes[offset] ^= 1 << rng.below(8),
+            1 => bytes[offset] = rng.next_u64() as u8,
+            2 => bytes.truncate(offset),
+            3 => drop(bytes.remove(offset)),
             4 => {
-                let end = (at + 1 + rng.below(8)).min(bytes.len());
-                let part = bytes[at..end].to_vec();
-                bytes.splice(at..at, part);
+                let end = (offset + 1 + rng.below(8)).min(bytes.len());
+                let part = bytes[offset..end].to_vec();
+                bytes.splice(offset..offset, part);
             }
             _ => {
                 let length = LENGTHS[rng.below(LENGTHS.len())];
-                let end = (at + length.len()).min(bytes.len());
-                bytes.splice(at..end, length.iter().copied());
+                let end = (offset + length.len()).min(bytes.len());
+                bytes.splice(offset..end, length.iter().copied());
             }
         }
     }
@@ -135,7 +135,7 @@ fn corrupt(value: &[u8], rng: &mut Rng) -> Vec<u8> {
 }
 
 /// Restores a payload, checks the allocation bound, and returns whether it was accepted.
-fn load(value: Vec<u8>, session: &mut Session) -> bool {
+fn try_restore(value: Vec<u8>, session: &mut Session) -> bool {
     let payload = with_footer(value, 11);
     LARGEST.set(0);
     let reply = session.call(&[b"RESTORE", b"k", b"0", &payload, b"REPLACE"]);
@@ -163,21 +163,21 @@ fn exercise(session: &mut Session) {
     for line in ["XADD k * a b", "XDEL k 1-1", "COPY k copy REPLACE"] {
         run_line(session, line);
     }
-    let Reply::Bulk(again) = run_line(session, "DUMP k") else { return };
-    let reply = session.call(&[b"RESTORE", b"k", b"0", &again, b"REPLACE"]);
-    assert_eq!(reply, Reply::Simple("OK".into()), "our own dump: {}", quote(&again));
+    let Reply::Bulk(redumped) = run_line(session, "DUMP k") else { return };
+    let reply = session.call(&[b"RESTORE", b"k", b"0", &redumped, b"REPLACE"]);
+    assert_eq!(reply, Reply::Simple("OK".into()), "failed to restore a dump: {}", quote(&redumped));
 }
 
 #[test]
 fn corrupted_payloads_are_rejected_or_usable() {
     for (commands, read) in VALUES {
-        let Some(value) = dumped(commands) else { continue };
+        let Some(value) = dump_payload(commands) else { continue };
         let mut session = Session::new(1);
-        assert!(load(value.clone(), &mut session), "an undamaged payload: {commands:?}");
+        assert!(try_restore(value.clone(), &mut session), "an undamaged payload: {commands:?}");
         run_line(&mut session, read);
         let (mut rng, mut accepted) = (Rng::new(value.len() as u64), 0);
         for _ in 0..ATTEMPTS {
-            if load(corrupt(&value, &mut rng), &mut session) {
+            if try_restore(corrupt(&value, &mut rng), &mut session) {
                 accepted += 1;
                 exercise(&mut session);
             }
@@ -190,12 +190,12 @@ fn corrupted_payloads_are_rejected_or_usable() {
 fn random_bytes_are_rejected_or_usable() {
     let mut session = Session::new(1);
     let mut rng = Rng::new(1);
-    for kind in 0..=30_u8 {
+    for rdb_type in 0..=30_u8 {
         for _ in 0..ATTEMPTS {
             let len = rng.below(60);
             let random = (0..len).map(|_| rng.next_u64() as u8 >> rng.below(8));
-            let value: Vec<u8> = std::iter::once(kind).chain(random).collect();
-            if load(value, &mut session) {
+            let value: Vec<u8> = std::iter::once(rdb_type).chain(random).collect();
+            if try_restore(value, &mut session) {
                 exercise(&mut session);
             }
         }
@@ -205,10 +205,10 @@ fn random_bytes_are_rejected_or_usable() {
 #[test]
 fn truncated_payloads_are_rejected() {
     for (commands, _) in VALUES {
-        let Some(value) = dumped(commands) else { continue };
+        let Some(value) = dump_payload(commands) else { continue };
         let mut session = Session::new(1);
         for len in 0..value.len() {
-            assert!(!load(value[..len].to_vec(), &mut session), "{commands:?} cut at {len}");
+            assert!(!try_restore(value[..len].to_vec(), &mut session), "{commands:?} cut at {len}");
         }
     }
 }

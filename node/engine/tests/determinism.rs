@@ -53,7 +53,7 @@ fn reads_do_not_modify_state_even_for_expired_keys() {
 
 #[test]
 fn random_choices_are_a_function_of_the_seed() {
-    let popped = |seed: u64| {
+    let pop_with_seed = |seed: u64| {
         let mut session = Session::new(1);
         for member in 0..50 {
             run_line(&mut session, &format!("SADD s m{member}"));
@@ -61,9 +61,13 @@ fn random_choices_are_a_function_of_the_seed() {
         session.seed = seed;
         (run_line(&mut session, "SPOP s 3"), run_line(&mut session, "SPOP s"))
     };
-    assert_eq!(popped(5), popped(5));
-    let different: BTreeSet<_> = (0..20).map(popped).collect();
-    assert!(different.len() > 15, "only {} distinct results for 20 seeds", different.len());
+    assert_eq!(pop_with_seed(5), pop_with_seed(5));
+    let distinct_results: BTreeSet<_> = (0..20).map(pop_with_seed).collect();
+    assert!(
+        distinct_results.len() > 15,
+        "only {} distinct results for 20 seeds",
+        distinct_results.len()
+    );
 }
 
 #[test]
@@ -93,7 +97,7 @@ fn scan_returns_stable_keys_while_tables_resize() {
         run_line(&mut session, &format!("SET {{t}}stays:{n} 1"));
         run_line(&mut session, &format!("SET stays:{n} 1"));
     }
-    let (mut found, mut cursor, mut round) = (BTreeSet::new(), b"0".to_vec(), 0);
+    let (mut seen_keys, mut cursor, mut round) = (BTreeSet::new(), b"0".to_vec(), 0);
     loop {
         let Reply::Array(parts) = session.call(&[b"SCAN", &cursor, b"COUNT", b"50"]) else {
             panic!("SCAN returns an array");
@@ -101,7 +105,7 @@ fn scan_returns_stable_keys_while_tables_resize() {
         let [Reply::Bulk(next), Reply::Array(keys)] = &parts[..] else { panic!("cursor and keys") };
         for key in keys {
             let Reply::Bulk(key) = key else { panic!("keys are bulk strings") };
-            found.insert(String::from_utf8(key.clone()).expect("a readable key"));
+            seen_keys.insert(String::from_utf8(key.clone()).expect("a readable key"));
         }
         cursor.clone_from(next);
         if cursor == b"0" {
@@ -118,8 +122,8 @@ fn scan_returns_stable_keys_while_tables_resize() {
             run_line(&mut session, &format!("{command} {key}{value}"));
         }
     }
-    found.retain(|key| key.contains("stays:"));
-    assert_eq!(found.len(), 4000, "every key that existed throughout the scan");
+    seen_keys.retain(|key| key.contains("stays:"));
+    assert_eq!(seen_keys.len(), 4000, "every key that existed throughout the scan");
 }
 
 #[test]
@@ -128,17 +132,17 @@ fn clusterscan_pages_through_slot_then_advances() {
     for n in 0..500 {
         run_line(&mut session, &format!("SET {{06S}}{n} 1"));
     }
-    let (mut found, mut cursor, mut steps) = (BTreeSet::new(), b"0-{06S}-0".to_vec(), 0);
+    let (mut seen_keys, mut cursor, mut steps) = (BTreeSet::new(), b"0-{06S}-0".to_vec(), 0);
     while !cursor.starts_with(b"0-") || steps == 0 {
         let Reply::Array(parts) = session.call(&[b"CLUSTERSCAN", &cursor, b"COUNT", b"20"]) else {
             panic!("CLUSTERSCAN returns an array");
         };
         let [Reply::Bulk(next), Reply::Array(keys)] = &parts[..] else { panic!("cursor and keys") };
-        found.extend(keys.iter().map(|key| format!("{key:?}")));
+        seen_keys.extend(keys.iter().map(|key| format!("{key:?}")));
         cursor.clone_from(next);
         steps += 1;
     }
-    assert_eq!((found.len(), steps), (500, 25));
+    assert_eq!((seen_keys.len(), steps), (500, 25));
     assert_eq!(Slot::of_key(&cursor).number(), 1);
 }
 
@@ -172,8 +176,8 @@ fn state_is_independent_of_requested_effects() {
         }
         session.engine.digest()
     };
-    let all = Interests { touched: true, notifications: true, ..Interests::default() };
-    assert_eq!(run(all), run(Interests::default()));
+    let all_interests = Interests { touched: true, notifications: true, ..Interests::default() };
+    assert_eq!(run(all_interests), run(Interests::default()));
 }
 
 #[test]
@@ -185,7 +189,7 @@ fn digest_distinguishes_order_expiry_database_and_encoding() {
         });
         session.engine.digest()
     };
-    let all = [
+    let digests = [
         digest(&["RPUSH l 1 2"]),
         digest(&["RPUSH l 2 1"]),
         digest(&["SADD l 1 2"]),
@@ -203,26 +207,26 @@ fn digest_distinguishes_order_expiry_database_and_encoding() {
         digest(&["XADD l 1 1 2", "XGROUP CREATE l g 0", "XGROUP CREATECONSUMER l g c"]),
         digest(&[]),
     ];
-    assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), all.len());
+    assert_eq!(digests.iter().collect::<BTreeSet<_>>().len(), digests.len());
 }
 
 /// `databases` is a replicated setting. A write proposed before it was lowered must apply
 /// identically on a replica whose snapshot never had that database.
 #[test]
 fn write_to_removed_database_is_deterministic() {
-    let mut straight = Session::new(1);
-    assert_eq!(run_line(&mut straight, "SET a 1"), "OK");
-    assert_eq!(run_line(&mut straight, "quoris.setting databases 4"), "OK");
+    let mut baseline = Session::new(1);
+    assert_eq!(run_line(&mut baseline, "SET a 1"), "OK");
+    assert_eq!(run_line(&mut baseline, "quoris.setting databases 4"), "OK");
     let mut restored = Session::new(1);
-    restored.engine = Engine::restore(&straight.engine.snapshot()).expect("a valid snapshot");
-    for session in [&mut straight, &mut restored] {
+    restored.engine = Engine::restore(&baseline.engine.snapshot()).expect("a valid snapshot");
+    for session in [&mut baseline, &mut restored] {
         session.db = 9;
         assert_eq!(run_line(session, "SET b 2"), "OK");
         let rejection = run_line(session, "quoris.setting databases 3");
         assert!(rejection.contains("contains keys"), "{rejection}");
         assert_eq!(session.engine.settings().databases, 4);
     }
-    assert_eq!(straight.engine.digest(), restored.engine.digest());
+    assert_eq!(baseline.engine.digest(), restored.engine.digest());
     // A read in a database that no longer exists returns an error.
     restored.engine =
         Engine::restore(&Session::new(1).engine.snapshot()).expect("a valid snapshot");

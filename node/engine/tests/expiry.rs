@@ -8,7 +8,7 @@ use quoris_engine::{Expired, ExpiryCursor, WorkBudget};
 use support::session::Session;
 
 /// Runs one search step, limited to seven keys.
-fn step(session: &mut Session, now_ms: u64, cursor: &mut ExpiryCursor) -> Expired {
+fn find_expired_step(session: &mut Session, now_ms: u64, cursor: &mut ExpiryCursor) -> Expired {
     session.engine.find_expired(now_ms, 7, cursor, &mut WorkBudget::with_limit(usize::MAX))
 }
 
@@ -28,10 +28,10 @@ fn finds_exactly_the_expired_keys_in_all_databases() {
     let now_ms = session.now_ms + 50;
     let (mut found, mut cursor) = (BTreeSet::new(), ExpiryCursor::default());
     for _ in 0..1000 {
-        let sample = step(&mut session, now_ms, &mut cursor).keys;
-        assert!(sample.len() <= 7);
+        let expired = find_expired_step(&mut session, now_ms, &mut cursor).keys;
+        assert!(expired.len() <= 7);
         // Delete the sampled keys as the leader would, so that the next step finds others.
-        for (db, key) in sample {
+        for (db, key) in expired {
             session.db = db;
             session.now_ms = now_ms;
             session.call(&[b"quoris.expire", &key]);
@@ -39,8 +39,8 @@ fn finds_exactly_the_expired_keys_in_all_databases() {
         }
     }
     assert_eq!(found, expected);
-    let last = step(&mut session, now_ms, &mut ExpiryCursor::default());
-    assert!(last.keys.is_empty() && last.is_last);
+    let last = find_expired_step(&mut session, now_ms, &mut ExpiryCursor::default());
+    assert!(last.keys.is_empty() && last.is_complete);
     assert_eq!(session.engine.keyspace().database(0).expiring_len(), 50);
 }
 
@@ -68,14 +68,14 @@ fn finds_hashes_with_expired_fields_until_purged() {
     let mut has_more_fields = false;
     loop {
         let now_ms = session.now_ms;
-        let sample = step(&mut session, now_ms, &mut cursor);
-        has_more_fields |= sample.has_more_fields;
-        for (db, key) in sample.keys {
+        let expired = find_expired_step(&mut session, now_ms, &mut cursor);
+        has_more_fields |= expired.has_more_fields;
+        for (db, key) in expired.keys {
             session.db = db;
             session.call(&[b"quoris.expire", &key]);
             found.insert((db, String::from_utf8(key).expect("a readable key")));
         }
-        if sample.is_last && !std::mem::take(&mut has_more_fields) {
+        if expired.is_complete && !std::mem::take(&mut has_more_fields) {
             break;
         }
     }
@@ -99,15 +99,15 @@ fn search_handles_swapdb_and_flushdb() {
     session.line("SET other v PX 10", false);
     session.now_ms += 100;
     let now_ms = session.now_ms;
-    let all = |session: &mut Session| {
+    let count_expired = |session: &mut Session| {
         let (mut cursor, mut work) = (ExpiryCursor::default(), WorkBudget::with_limit(usize::MAX));
         let found = session.engine.find_expired(now_ms, usize::MAX, &mut cursor, &mut work);
-        assert!(found.is_last);
+        assert!(found.is_complete);
         let in_db = |db| found.keys.iter().filter(|key| key.0 == db).count();
         (in_db(0), in_db(3), found.keys.len())
     };
-    assert_eq!(all(&mut session), (1, 2000, 2001));
+    assert_eq!(count_expired(&mut session), (1, 2000, 2001));
     session.db = 3;
     session.line("FLUSHDB", false);
-    assert_eq!(all(&mut session), (1, 0, 1));
+    assert_eq!(count_expired(&mut session), (1, 0, 1));
 }

@@ -6,31 +6,31 @@ mod support;
 use support::session::Session;
 
 /// An element count above the lazy-free threshold.
-const MANY: usize = 40_000;
+const LARGE_COUNT: usize = 40_000;
 
 fn run(session: &mut Session, line: &str) {
-    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    session.call(&words);
+    let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+    session.call(&args);
 }
 
 /// Creates a collection of `count` 40-byte elements.
 fn fill(session: &mut Session, command: &str, key: &str, count: usize) {
-    let texts: Vec<String> = (0..count).map(|n| format!("element:{n:032}")).collect();
-    for part in texts.chunks(1000) {
-        let mut words = vec![command.as_bytes(), key.as_bytes()];
-        for text in part {
+    let elements: Vec<String> = (0..count).map(|n| format!("element:{n:032}")).collect();
+    for batch in elements.chunks(1000) {
+        let mut args = vec![command.as_bytes(), key.as_bytes()];
+        for element in batch {
             match command {
-                "ZADD" => words.extend([&b"1"[..], text.as_bytes()]),
-                "HSET" => words.extend([text.as_bytes(), &b"value"[..]]),
-                _ => words.push(text.as_bytes()),
+                "ZADD" => args.extend([&b"1"[..], element.as_bytes()]),
+                "HSET" => args.extend([element.as_bytes(), &b"value"[..]]),
+                _ => args.push(element.as_bytes()),
             }
         }
         if command == "XADD" {
-            for text in part {
-                session.call(&[b"XADD", key.as_bytes(), b"*", b"field", text.as_bytes()]);
+            for element in batch {
+                session.call(&[b"XADD", key.as_bytes(), b"*", b"field", element.as_bytes()]);
             }
         } else {
-            session.call(&words);
+            session.call(&args);
         }
     }
 }
@@ -43,7 +43,7 @@ fn deleting_large_value_of_any_type_frees_lazily() {
         let mut session = Session::new(1);
         // Lists and streams pack many elements per allocation, so they need more to reach the
         // threshold.
-        let count = if matches!(command, "RPUSH" | "XADD") { 4 * MANY } else { MANY };
+        let count = if matches!(command, "RPUSH" | "XADD") { 4 * LARGE_COUNT } else { LARGE_COUNT };
         fill(&mut session, command, "big", count);
         assert_eq!(session.garbage, 0, "{command} removes nothing");
         run(&mut session, "DEL big");
@@ -56,7 +56,7 @@ fn deleting_large_value_of_any_type_frees_lazily() {
 
 #[test]
 fn overwritten_or_expired_large_value_is_freed_lazily() {
-    for last in [
+    for removal in [
         "UNLINK big",
         "SET big v",
         "RENAME other big",
@@ -70,12 +70,12 @@ fn overwritten_or_expired_large_value_is_freed_lazily() {
     ] {
         let mut session = Session::new(1);
         run(&mut session, "SADD other member");
-        fill(&mut session, "SADD", "big", MANY);
-        fill(&mut session, "SADD", "gone", MANY);
+        fill(&mut session, "SADD", "big", LARGE_COUNT);
+        fill(&mut session, "SADD", "gone", LARGE_COUNT);
         run(&mut session, "PEXPIRE gone 10");
         session.now_ms += 20;
-        run(&mut session, last);
-        assert_eq!(session.garbage, 1, "{last}");
+        run(&mut session, removal);
+        assert_eq!(session.garbage, 1, "{removal}");
     }
 }
 
@@ -106,7 +106,7 @@ fn few_long_elements_count_as_large() {
 
 #[test]
 fn trimmed_elements_are_freed_lazily() {
-    for (command, last, removed) in [
+    for (command, removal, length_query) in [
         ("RPUSH", "LTRIM big 0 9", "LLEN big"),
         ("RPUSH", "LTRIM big -10 -1", "LLEN big"),
         ("RPUSH", "LPOP big 159990", "LLEN big"),
@@ -120,18 +120,23 @@ fn trimmed_elements_are_freed_lazily() {
         ("XADD", "XTRIM big MINID 1700000000000-159990", "XLEN big"),
     ] {
         let mut session = Session::new(1);
-        fill(&mut session, command, "big", if command == "ZADD" { MANY } else { 4 * MANY });
-        run(&mut session, last);
-        assert_eq!(session.garbage, 1, "{last}");
-        assert_eq!(session.line(removed, false), "(integer) 10\n", "{last}");
-        run(&mut session, last);
-        assert_eq!(session.garbage, 0, "{last} finds little to remove");
+        fill(
+            &mut session,
+            command,
+            "big",
+            if command == "ZADD" { LARGE_COUNT } else { 4 * LARGE_COUNT },
+        );
+        run(&mut session, removal);
+        assert_eq!(session.garbage, 1, "{removal}");
+        assert_eq!(session.line(length_query, false), "(integer) 10\n", "{removal}");
+        run(&mut session, removal);
+        assert_eq!(session.garbage, 0, "{removal} finds little to remove");
     }
 }
 
 #[test]
 fn emptied_collection_is_freed_lazily() {
-    for (command, last) in [
+    for (command, removal) in [
         ("RPUSH", "LTRIM big 1 0"),
         ("RPUSH", "LPOP big 160000"),
         ("ZADD", "ZREMRANGEBYSCORE big 1 1"),
@@ -139,21 +144,26 @@ fn emptied_collection_is_freed_lazily() {
         ("ZADD", "ZPOPMIN big 40000"),
     ] {
         let mut session = Session::new(1);
-        fill(&mut session, command, "big", if command == "ZADD" { MANY } else { 4 * MANY });
-        run(&mut session, last);
-        assert_eq!(session.garbage, 1, "{last}");
-        assert_eq!(session.line("EXISTS big", false), "(integer) 0\n", "{last}");
+        fill(
+            &mut session,
+            command,
+            "big",
+            if command == "ZADD" { LARGE_COUNT } else { 4 * LARGE_COUNT },
+        );
+        run(&mut session, removal);
+        assert_eq!(session.garbage, 1, "{removal}");
+        assert_eq!(session.line("EXISTS big", false), "(integer) 0\n", "{removal}");
     }
 }
 
 #[test]
 fn lrem_frees_whole_chunks_lazily() {
     let mut session = Session::new(1);
-    let text = [b'x'; 40];
-    let mut words = vec![&b"RPUSH"[..], b"big", b"other"];
-    words.resize(4 * MANY, &text);
-    session.call(&words);
-    session.call(&[b"LREM", b"big", b"0", &text]);
+    let element = [b'x'; 40];
+    let mut args = vec![&b"RPUSH"[..], b"big", b"other"];
+    args.resize(4 * LARGE_COUNT, &element);
+    session.call(&args);
+    session.call(&[b"LREM", b"big", b"0", &element]);
     assert_eq!(session.garbage, 1);
     assert_eq!(session.line("LRANGE big 0 -1", false), "1) \"other\"\n");
 }
@@ -161,15 +171,15 @@ fn lrem_frees_whole_chunks_lazily() {
 #[test]
 fn pending_entries_are_freed_lazily() {
     let mut session = Session::new(1);
-    fill(&mut session, "XADD", "stream", MANY);
+    fill(&mut session, "XADD", "stream", LARGE_COUNT);
     run(&mut session, "XGROUP CREATE stream group 0");
-    for (consumer, last) in
+    for (consumer, removal) in
         [("one", "XGROUP DELCONSUMER stream group one"), ("other", "XGROUP DESTROY stream group")]
     {
         run(&mut session, &format!("XREADGROUP GROUP group {consumer} STREAMS stream >"));
         assert_eq!(session.garbage, 0, "reading removes nothing");
-        run(&mut session, last);
-        assert_eq!(session.garbage, 1, "{last}");
+        run(&mut session, removal);
+        assert_eq!(session.garbage, 1, "{removal}");
         run(&mut session, "XGROUP SETID stream group 0");
     }
 }
@@ -177,10 +187,10 @@ fn pending_entries_are_freed_lazily() {
 #[test]
 fn popped_long_element_is_freed_lazily() {
     let long = vec![b'x'; 40 << 20];
-    for last in ["LPOP list", "RPOPLPUSH list other", "LTRIM list 1 0", "LREM list 0 missing"] {
+    for removal in ["LPOP list", "RPOPLPUSH list other", "LTRIM list 1 0", "LREM list 0 missing"] {
         let mut session = Session::new(1);
         session.call(&[b"RPUSH", b"list", &long]);
-        run(&mut session, last);
-        assert_eq!(session.garbage, usize::from(!last.starts_with("LREM")), "{last}");
+        run(&mut session, removal);
+        assert_eq!(session.garbage, usize::from(!removal.starts_with("LREM")), "{removal}");
     }
 }

@@ -5,17 +5,17 @@ mod support;
 use support::session::Session;
 
 fn grow(session: &mut Session, command: &str, key: &str, numbers: std::ops::Range<usize>) {
-    let texts: Vec<String> = numbers.map(|n| format!("{:x}", n * 7919)).collect();
-    for part in texts.chunks(500) {
-        let mut words = vec![command.as_bytes(), key.as_bytes()];
-        for text in part {
+    let elements: Vec<String> = numbers.map(|n| format!("{:x}", n * 7919)).collect();
+    for batch in elements.chunks(500) {
+        let mut args = vec![command.as_bytes(), key.as_bytes()];
+        for element in batch {
             match command {
-                "ZADD" => words.extend([&b"1"[..], text.as_bytes()]),
-                "HSET" => words.extend([text.as_bytes(), text.as_bytes()]),
-                _ => words.push(text.as_bytes()),
+                "ZADD" => args.extend([&b"1"[..], element.as_bytes()]),
+                "HSET" => args.extend([element.as_bytes(), element.as_bytes()]),
+                _ => args.push(element.as_bytes()),
             }
         }
-        session.call(&words);
+        session.call(&args);
     }
 }
 
@@ -50,10 +50,10 @@ fn growth_history_is_not_observable() {
                 grow(session, command, key, from..to);
             }
             for n in (from..to).step_by(5) {
-                let text = format!("{:x}", n * 7919);
-                session.line(&format!("HDEL hash {text}"), false);
-                session.line(&format!("SREM set {text}"), false);
-                session.line(&format!("ZREM zset {text}"), false);
+                let element = format!("{:x}", n * 7919);
+                session.line(&format!("HDEL hash {element}"), false);
+                session.line(&format!("SREM set {element}"), false);
+                session.line(&format!("ZREM zset {element}"), false);
             }
         }
         restored.restart();

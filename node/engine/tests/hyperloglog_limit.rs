@@ -24,10 +24,10 @@ fn becomes_dense_above_limit_with_same_count() {
             session.call(&[b"PFADD", b"key", &element]);
         }
     }
-    let ask = |session: &mut Session, words: &[&[u8]]| session.call(words);
+    let call = |session: &mut Session, args: &[&[u8]]| session.call(args);
     let encoding: &[&[u8]] = &[b"PFDEBUG", b"ENCODING", b"key"];
-    assert_eq!(ask(&mut small, encoding), Reply::Simple("dense".into()));
-    assert_eq!(ask(&mut large, encoding), Reply::Simple("sparse".into()));
+    assert_eq!(call(&mut small, encoding), Reply::Simple("dense".into()));
+    assert_eq!(call(&mut large, encoding), Reply::Simple("sparse".into()));
     let count: &[&[u8]] = &[b"PFCOUNT", b"key"];
-    assert_eq!(ask(&mut small, count), ask(&mut large, count));
+    assert_eq!(call(&mut small, count), call(&mut large, count));
 }

@@ -9,8 +9,8 @@ fn delete_migrated(session: &mut Session, key: &str, digest: u128) -> String {
 }
 
 fn digest(session: &Session, key: &str) -> u128 {
-    let departing = session.engine.dump_for_migrate(session.db, key.as_bytes(), session.now_ms);
-    departing.expect("the key exists").digest
+    let dump = session.engine.dump_for_migrate(session.db, key.as_bytes(), session.now_ms);
+    dump.expect("the key exists").digest
 }
 
 #[test]
@@ -20,12 +20,12 @@ fn migrated_key_is_deleted_only_if_unchanged() {
         session.line("DEL key", false);
         session.line("RPUSH key a b c", false);
         session.line("RPUSH other a b d", false);
-        let before = digest(&session, "key");
+        let old_digest = digest(&session, "key");
         session.line(change, false);
-        assert_eq!(delete_migrated(&mut session, "key", before), "(integer) 0\n", "{change}");
+        assert_eq!(delete_migrated(&mut session, "key", old_digest), "(integer) 0\n", "{change}");
         assert_eq!(session.line("EXISTS key", false), "(integer) 1\n", "{change}");
-        let now = digest(&session, "key");
-        assert_eq!(delete_migrated(&mut session, "key", now), "(integer) 1\n", "{change}");
+        let new_digest = digest(&session, "key");
+        assert_eq!(delete_migrated(&mut session, "key", new_digest), "(integer) 1\n", "{change}");
         assert_eq!(session.line("EXISTS key", false), "(integer) 0\n", "{change}");
     }
     assert_eq!(delete_migrated(&mut session, "key", 0), "(integer) 0\n");
@@ -38,9 +38,9 @@ fn key_digest_survives_snapshot_restore() {
         session.line(line, false);
     }
     for key in ["hash", "set", "zset"] {
-        let before = digest(&session, key);
+        let old_digest = digest(&session, key);
         session.restart();
-        assert_eq!(delete_migrated(&mut session, key, before), "(integer) 1\n", "{key}");
+        assert_eq!(delete_migrated(&mut session, key, old_digest), "(integer) 1\n", "{key}");
     }
 }
 

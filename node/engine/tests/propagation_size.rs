@@ -12,7 +12,7 @@ const ELEMENTS: usize = 600;
 /// Number of requests per command.
 const REQUESTS: usize = 12;
 /// Bytes that any command may propagate, in addition to a multiple of its request and reply size.
-const BYTES: usize = 4096;
+const OVERHEAD_BYTES: usize = 4096;
 
 /// Commands that are exempt because they write whole keys or remove entries one by one.
 const EXEMPT: [&str; 22] = [
@@ -41,8 +41,8 @@ const EXEMPT: [&str; 22] = [
 ];
 
 fn run(session: &mut Session, line: &str) -> usize {
-    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    let reply = session.call(&words).render();
+    let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+    let reply = session.call(&args).render();
     assert!(!reply.starts_with("(error)"), "{line}: {reply}");
     std::mem::take(&mut session.propagated).len()
 }
@@ -86,12 +86,12 @@ fn propagation_is_proportional_to_the_change() {
             continue;
         }
         for _ in 0..REQUESTS {
-            let words = request(command, container, &mut rng);
-            let bytes: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+            let args = request(command, container, &mut rng);
+            let bytes: Vec<&[u8]> = args.iter().map(String::as_bytes).collect();
             let reply = session.call(&bytes).render();
             let propagated = std::mem::take(&mut session.propagated);
-            let allowed = BYTES + 4 * (words.concat().len() + reply.len());
-            assert!(propagated.len() <= allowed, "{words:?} propagates {} bytes", propagated.len());
+            let allowed = OVERHEAD_BYTES + 4 * (args.concat().len() + reply.len());
+            assert!(propagated.len() <= allowed, "{args:?} propagates {} bytes", propagated.len());
             if !propagated.is_empty() {
                 session.engine = Engine::restore(&snapshot).expect("a valid snapshot");
             }

@@ -68,23 +68,22 @@ fn repeated_arguments_are_limited() {
     session.call(&[b"SET", b"key", &long]);
     session.call(&[b"HSET", b"hash", b"field", &long]);
     session.call(&[b"XADD", b"stream", b"1-1", b"field", &long]);
-    let repeat =
-        |head: &[&'static [u8]], word: &'static [u8], times: usize| -> Vec<&'static [u8]> {
-            head.iter().copied().chain(std::iter::repeat_n(word, times)).collect()
-        };
-    let read = |times: usize| -> Vec<&'static [u8]> {
-        let mut words = repeat(&[b"XREAD", b"STREAMS"], b"stream", times);
-        words.extend(std::iter::repeat_n(&b"0"[..], times));
-        words
+    let repeat = |head: &[&'static [u8]], arg: &'static [u8], times: usize| -> Vec<&'static [u8]> {
+        head.iter().copied().chain(std::iter::repeat_n(arg, times)).collect()
+    };
+    let xread = |times: usize| -> Vec<&'static [u8]> {
+        let mut args = repeat(&[b"XREAD", b"STREAMS"], b"stream", times);
+        args.extend(std::iter::repeat_n(&b"0"[..], times));
+        args
     };
     let rejected = Reply::Error("ERR value is out of range".into());
     for request in
-        [repeat(&[b"MGET"], b"key", 10), repeat(&[b"HMGET", b"hash"], b"field", 10), read(10)]
+        [repeat(&[b"MGET"], b"key", 10), repeat(&[b"HMGET", b"hash"], b"field", 10), xread(10)]
     {
         assert_eq!(session.call(&request), rejected, "{request:?}");
     }
     for request in
-        [repeat(&[b"MGET"], b"key", 9), repeat(&[b"HMGET", b"hash"], b"field", 9), read(5)]
+        [repeat(&[b"MGET"], b"key", 9), repeat(&[b"HMGET", b"hash"], b"field", 9), xread(5)]
     {
         assert!(matches!(session.call(&request), Reply::Array(_)), "{request:?}");
     }
@@ -93,7 +92,7 @@ fn repeated_arguments_are_limited() {
     for name in &names {
         session.call(&[b"SET", name.as_bytes(), &long]);
     }
-    let all: Vec<&[u8]> =
+    let mget: Vec<&[u8]> =
         [&b"MGET"[..]].into_iter().chain(names.iter().map(String::as_bytes)).collect();
-    assert!(matches!(session.call(&all), Reply::Array(values) if values.len() == 50));
+    assert!(matches!(session.call(&mget), Reply::Array(values) if values.len() == 50));
 }

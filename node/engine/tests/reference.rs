@@ -44,7 +44,7 @@ const GROUPS: [(Group, &str); 13] = [
 /// To update the page, run `UPDATE_GOLDENFILES=1 cargo test -p quoris-engine --test reference`.
 #[test]
 fn reference_page_is_up_to_date() {
-    let all = page::named(FAMILIES.iter().copied().flatten());
+    let all = page::named_commands(FAMILIES.iter().copied().flatten());
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/commands.md");
     page::check(path, &page::markdown(INTRODUCTION, &GROUPS, &all));
 }

@@ -5,7 +5,7 @@ use quoris_engine::{Args, Engine, Interests, Run, Seeds, Settings, Stamp};
 use quoris_resp::{Protocol, Writer, encode_command, split_words};
 use quoris_script::LuaHost;
 
-const LIMITED: &str =
+const LIMITED_USER: &str =
     r#"quoris.user al "~a* %R~r* &news -@all +get +set +publish" "~b -@all +incr""#;
 
 fn engine() -> Engine {
@@ -16,31 +16,31 @@ fn engine() -> Engine {
 
 /// Applies the lines as one entry on a leader and on a follower, compares their digests, and
 /// returns the last reply.
-fn reply(lines: &[&str]) -> String {
+fn apply_entry(lines: &[&str]) -> String {
     let (mut leader, mut follower) = (engine(), engine());
     let (mut payload, mut output) = (Vec::new(), Vec::new());
-    let mut applier = leader.begin(Stamp::default(), Interests::default());
+    let mut applier = leader.begin_entry(Stamp::default(), Interests::default());
     for line in lines {
-        let (mut spans, mut words) = (Vec::new(), Vec::new());
-        split_words(line.as_bytes(), &mut spans, &mut words).expect("balanced quotes");
-        encode_command(&mut payload, spans.iter().map(|span| span.of(&words)));
-        let args = Args::new(&words, &spans);
+        let (mut spans, mut bytes) = (Vec::new(), Vec::new());
+        split_words(line.as_bytes(), &mut spans, &mut bytes).expect("balanced quotes");
+        encode_command(&mut payload, spans.iter().map(|span| span.of(&bytes)));
+        let args = Args::new(&bytes, &spans);
         let command = applier.engine().resolve(&args).expect("a command of the engine");
         assert!(matches!(command.run, Run::Write(_)), "{line}");
         output.clear();
         let _ = applier.run(0, command, args, &mut Writer::new(&mut output, Protocol::Resp2));
     }
     applier.finish();
-    let mut applier = follower.begin(Stamp::default(), Interests::default());
+    let mut applier = follower.begin_entry(Stamp::default(), Interests::default());
     applier.run_payload(&payload).expect("known commands");
     applier.finish();
     assert_eq!(leader.digest(), follower.digest(), "{lines:?}");
-    String::from_utf8(output).expect("text")
+    String::from_utf8(output).expect("the reply is UTF-8")
 }
 
 #[test]
 fn script_is_limited_to_caller_permissions() {
-    let denied = |what: &str| format!("-ERR ACL failure in script: {what}");
+    let denied = |reason: &str| format!("-ERR ACL failure in script: {reason}");
     for (script, expected) in [
         ("return redis.call('set', 'a', 1)", "+OK\r\n".to_owned()),
         ("return redis.call('incr', 'b')", ":1\r\n".to_owned()),
@@ -55,14 +55,17 @@ fn script_is_limited_to_caller_permissions() {
         ("return redis.acl_check_cmd('incr', 'a')", "$-1\r\n".to_owned()),
     ] {
         let eval = format!("EVAL \"{script}\" 0");
-        assert_eq!(reply(&[LIMITED, &eval]), expected, "{script}");
+        assert_eq!(apply_entry(&[LIMITED_USER, &eval]), expected, "{script}");
     }
 }
 
 #[test]
 fn permissions_end_at_next_user_command() {
     let del = "EVAL \"return redis.pcall('del', 'a')\" 0";
-    assert_eq!(reply(&[LIMITED, "quoris.user", del]), ":0\r\n");
-    assert_eq!(reply(&[del]), ":0\r\n");
-    assert!(reply(&[LIMITED, "quoris.user", LIMITED, del]).starts_with("-ERR ACL failure"));
+    assert_eq!(apply_entry(&[LIMITED_USER, "quoris.user", del]), ":0\r\n");
+    assert_eq!(apply_entry(&[del]), ":0\r\n");
+    assert!(
+        apply_entry(&[LIMITED_USER, "quoris.user", LIMITED_USER, del])
+            .starts_with("-ERR ACL failure")
+    );
 }

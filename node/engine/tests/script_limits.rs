@@ -7,16 +7,17 @@ use quoris_script::LuaHost;
 use support::session::Session;
 
 /// A small step budget, so that the tests exhaust it quickly.
-const STEPS: u32 = 1_000_000;
+const STEP_BUDGET: u32 = 1_000_000;
 
-const ENDED: &str = "(error) ERR The script ran for more than 1000000 instructions and was ended";
-const MEMORY: &str = "(error) ERR The script needs more memory than a script may have";
+const BUDGET_ERROR: &str =
+    "(error) ERR The script ran for more than 1000000 instructions and was ended";
+const MEMORY_ERROR: &str = "(error) ERR The script needs more memory than a script may have";
 
-/// Returns a session with a small script budget in which `others` have already run.
-fn session(hash_seed: u8, others: &[&str]) -> Session {
+/// Returns a session with a small script budget in which `earlier_scripts` have already run.
+fn session(hash_seed: u8, earlier_scripts: &[&str]) -> Session {
     let mut session = Session::new(hash_seed);
-    session.engine.set_script_host(Box::new(LuaHost::new().with_budget(STEPS)));
-    others.iter().for_each(|script| drop(run(&mut session, script)));
+    session.engine.set_script_host(Box::new(LuaHost::new().with_budget(STEP_BUDGET)));
+    earlier_scripts.iter().for_each(|script| drop(run(&mut session, script)));
     session
 }
 
@@ -36,13 +37,17 @@ fn check(scripts: &[(&str, &str)]) {
         let script = format!("redis.call('INCR', 'n') {script}");
         let replies: Vec<String> =
             replicas.iter_mut().map(|replica| run(replica, &script)).collect();
-        let shown = &replies[0][..replies[0].len().min(200)];
-        assert!(replies[0].starts_with(prefix), "{script}: {shown}");
+        let excerpt = &replies[0][..replies[0].len().min(200)];
+        assert!(replies[0].starts_with(prefix), "{script}: {excerpt}");
         assert_eq!(replies[0], replies[1], "{script}");
     }
     for replica in &mut replicas {
         let count = replica.call(&[b"GET", b"n"]).render();
-        assert_eq!(count.trim_end(), format!("\"{}\"", scripts.len()), "each has written once");
+        assert_eq!(
+            count.trim_end(),
+            format!("\"{}\"", scripts.len()),
+            "every script incremented the counter once"
+        );
         assert_eq!(run(replica, "return 'unharmed'").trim_end(), "\"unharmed\"");
     }
 }
@@ -50,12 +55,12 @@ fn check(scripts: &[(&str, &str)]) {
 #[test]
 fn backtracking_patterns_exhaust_the_budget() {
     check(&[
-        ("return string.find(('a'):rep(5000), '.-.-.-.-.-b')", ENDED),
-        ("return string.match(('a'):rep(5000), ('a*'):rep(20) .. 'b')", ENDED),
-        ("return string.gsub(('a'):rep(5000), '(.-)(.-)(.-)b', '%1')", ENDED),
-        ("return string.gsub(('a'):rep(5000), '.-.-.-b', function() end)", ENDED),
-        ("for w in string.gmatch(('('):rep(20000), '%b()') do end", ENDED),
-        ("return pcall(string.find, ('a'):rep(5000), '.-.-.-.-.-b')", ENDED),
+        ("return string.find(('a'):rep(5000), '.-.-.-.-.-b')", BUDGET_ERROR),
+        ("return string.match(('a'):rep(5000), ('a*'):rep(20) .. 'b')", BUDGET_ERROR),
+        ("return string.gsub(('a'):rep(5000), '(.-)(.-)(.-)b', '%1')", BUDGET_ERROR),
+        ("return string.gsub(('a'):rep(5000), '.-.-.-b', function() end)", BUDGET_ERROR),
+        ("for w in string.gmatch(('('):rep(20000), '%b()') do end", BUDGET_ERROR),
+        ("return pcall(string.find, ('a'):rep(5000), '.-.-.-.-.-b')", BUDGET_ERROR),
         (
             "return string.find(('a'):rep(1000), ('a?'):rep(1000))",
             "(error) ERR user_script:1: pattern too complex",
@@ -65,8 +70,8 @@ fn backtracking_patterns_exhaust_the_budget() {
 
 #[test]
 fn expensive_builtins_are_metered() {
-    let filled = "local t = {} for i = 1, 10000 do t[i] = i end ";
-    let long = "local s = ('x'):rep(1000000) ";
+    let table_setup = "local t = {} for i = 1, 10000 do t[i] = i end ";
+    let string_setup = "local s = ('x'):rep(1000000) ";
     let scripts = [
         "while true do table.concat(t) end",
         "while true do table.insert(t, 1, 1) table.remove(t, 1) end",
@@ -84,8 +89,9 @@ fn expensive_builtins_are_metered() {
         "while true do redis.call('ECHO', s) end",
         "return table.insert({}, -1e15, 1)",
     ];
-    let scripts: Vec<String> = scripts.iter().map(|s| format!("{filled}{long}{s}")).collect();
-    let scripts: Vec<(&str, &str)> = scripts.iter().map(|s| (s.as_str(), ENDED)).collect();
+    let scripts: Vec<String> =
+        scripts.iter().map(|s| format!("{table_setup}{string_setup}{s}")).collect();
+    let scripts: Vec<(&str, &str)> = scripts.iter().map(|s| (s.as_str(), BUDGET_ERROR)).collect();
     check(&scripts);
 }
 
@@ -109,10 +115,13 @@ fn nested_tables_are_bounded_when_serialized() {
             "return cmsgpack.unpack(('\\145'):rep(100000))",
             "(error) ERR user_script:1: Bad data format in input.",
         ),
-        ("local t = {1} for i = 1, 60 do t = {t, t} end return #cjson.encode(t)", ENDED),
-        ("local t = {1} for i = 1, 15 do t = {t, t, t, t, t} end return #cmsgpack.pack(t)", ENDED),
-        ("local t = {1} for i = 1, 60 do t = {t, t} end return t", ENDED),
-        ("local t = {('x'):rep(1000000)} for i = 1, 60 do t = {t, t} end return t", MEMORY),
+        ("local t = {1} for i = 1, 60 do t = {t, t} end return #cjson.encode(t)", BUDGET_ERROR),
+        (
+            "local t = {1} for i = 1, 15 do t = {t, t, t, t, t} end return #cmsgpack.pack(t)",
+            BUDGET_ERROR,
+        ),
+        ("local t = {1} for i = 1, 60 do t = {t, t} end return t", BUDGET_ERROR),
+        ("local t = {('x'):rep(1000000)} for i = 1, 60 do t = {t, t} end return t", MEMORY_ERROR),
         ("local t = {} for i = 1, 129 do t = {t} end return t", "(error) ERR reached lua stack"),
     ]);
 }
@@ -133,8 +142,8 @@ fn call_depth_is_bounded() {
         ),
         ("local function f(s) return s:gsub('.', f) end return f('a')", "(error) ERR C stack"),
         ("return loadstring(('('):rep(1000)) == nil", "(integer) 1"),
-        ("while true do pcall(error, 'again') end", ENDED),
-        ("while true do coroutine.wrap(function() coroutine.yield() end)() end", ENDED),
+        ("while true do pcall(error, 'again') end", BUDGET_ERROR),
+        ("while true do coroutine.wrap(function() coroutine.yield() end)() end", BUDGET_ERROR),
         ("return coroutine.yield(1)", "(error) ERR attempt to yield across"),
         ("return string.dump(tostring)", "(error) ERR user_script:1: attempt to call field 'dump'"),
         ("return loadstring('\\27Lua') == nil", "(integer) 1"),
@@ -144,8 +153,11 @@ fn call_depth_is_bounded() {
 #[test]
 fn memory_is_bounded() {
     check(&[
-        ("local s = 'x' while true do s = s .. s end", MEMORY),
-        ("local s = ('x'):rep(60000000) return redis.call('SET', 'a', s, s, s, s, s)", MEMORY),
+        ("local s = 'x' while true do s = s .. s end", MEMORY_ERROR),
+        (
+            "local s = ('x'):rep(60000000) return redis.call('SET', 'a', s, s, s, s, s)",
+            MEMORY_ERROR,
+        ),
         ("return string.rep('ab', 2 ^ 40)", "(error) ERR user_script:1: not enough memory"),
     ]);
 }

@@ -74,10 +74,10 @@ struct Script {
 }
 
 impl Script {
-    fn new(way: RunMode) -> Self {
-        let hash_seed = if way == RunMode::OtherSeed { 99 } else { 7 };
+    fn new(mode: RunMode) -> Self {
+        let hash_seed = if mode == RunMode::OtherSeed { 99 } else { 7 };
         let session = Session::new(hash_seed);
-        Script { mode: way, session, outcomes: Vec::new(), expected: Vec::new() }
+        Script { mode, session, outcomes: Vec::new(), expected: Vec::new() }
     }
 }
 
@@ -91,8 +91,12 @@ impl Runner for Script {
         }
         let mut output = self.session.line(&command.name, context.tags.contains("sorted"));
         let digest = self.session.engine.digest();
-        if let Some((reply, same)) = self.expected.get(self.outcomes.len()) {
-            assert_eq!(*same, digest, "the state after {} {:?}", command.name, self.mode);
+        if let Some((reply, expected_digest)) = self.expected.get(self.outcomes.len()) {
+            assert_eq!(
+                *expected_digest, digest,
+                "the state after {} {:?}",
+                command.name, self.mode
+            );
             if self.mode.may_differ(&context.tags) {
                 output.clone_from(reply);
             }
@@ -106,30 +110,31 @@ impl Runner for Script {
 fn scripts() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let filter = std::env::var("SCRIPT").unwrap_or_default();
-    let mut found = Vec::new();
+    let mut paths = Vec::new();
     for family in std::fs::read_dir(root).expect("tests/scripts exists") {
         let family = family.expect("a readable folder").path();
         let files = std::fs::read_dir(family).expect("tests/scripts holds folders only");
-        found.extend(files.map(|file| file.expect("a readable file").path()));
+        paths.extend(files.map(|file| file.expect("a readable file").path()));
     }
-    found.retain(|path| path.to_string_lossy().contains(&filter));
-    found.sort();
-    assert!(!found.is_empty(), "no script matches {filter:?}");
-    found
+    paths.retain(|path| path.to_string_lossy().contains(&filter));
+    paths.sort();
+    assert!(!paths.is_empty(), "no script matches {filter:?}");
+    paths
 }
 
 /// Runs one script in all modes and panics on any difference.
 fn check(path: &Path) {
     let input = std::fs::read_to_string(path).expect("a readable script");
-    let mut straight = Script::new(RunMode::Plain);
-    goldenscript::run(&mut straight, path).expect("a script that can be read");
+    let mut baseline = Script::new(RunMode::Plain);
+    goldenscript::run(&mut baseline, path).expect("a script that can be read");
 
-    for way in [RunMode::Snapshots, RunMode::OtherSeed] {
-        let mut again = Script::new(way);
-        again.expected.clone_from(&straight.outcomes);
-        let found = goldenscript::generate(&mut again, &input).expect("it ran before");
+    for mode in [RunMode::Snapshots, RunMode::OtherSeed] {
+        let mut rerun = Script::new(mode);
+        rerun.expected.clone_from(&baseline.outcomes);
+        let actual =
+            goldenscript::generate(&mut rerun, &input).expect("the script ran in plain mode");
         let expected = std::fs::read_to_string(path).expect("a readable script");
-        assert_eq!(expected, found, "{} {way:?}", path.display());
+        assert_eq!(expected, actual, "{} {mode:?}", path.display());
     }
 }
 
@@ -175,13 +180,13 @@ mod oracle {
                 _ if command.name == "@resp2" => "HELLO 2".into(),
                 _ => command.name.clone(),
             };
-            let hidden = line.starts_with('@') || command.name.starts_with('@');
+            let is_directive = line.starts_with('@') || command.name.starts_with('@');
             if line.starts_with('@') {
                 return Ok(String::new());
             }
             let reply = self.line(&line);
             let reply = if context.tags.contains("sorted") { reply.sorted() } else { reply };
-            Ok(if hidden { String::new() } else { reply.render() })
+            Ok(if is_directive { String::new() } else { reply.render() })
         }
     }
 
@@ -204,20 +209,24 @@ mod oracle {
         let mut differing = 0;
         for path in scripts() {
             let input = std::fs::read_to_string(&path).expect("a readable script");
-            if ["@now", "@effects", "@ours"].iter().any(|mark| input.contains(mark)) {
+            if ["@now", "@effects", "@ours"].iter().any(|directive| input.contains(directive)) {
                 continue;
             }
             let stream = TcpStream::connect(&address).expect("the oracle listens");
             let mut oracle = Oracle(BlockingConnection::new(stream, NO_LIMIT));
             oracle.line("FLUSHALL");
-            let theirs = goldenscript::generate(&mut Unseeded(oracle), &input).expect("it runs");
-            let mut ours = Unseeded(super::Script::new(super::RunMode::Plain));
-            let ours = goldenscript::generate(&mut ours, &input).expect("it runs");
-            if ours != theirs {
+            let expected = goldenscript::generate(&mut Unseeded(oracle), &input)
+                .expect("failed to run the script");
+            let mut actual = Unseeded(super::Script::new(super::RunMode::Plain));
+            let actual =
+                goldenscript::generate(&mut actual, &input).expect("failed to run the script");
+            if actual != expected {
                 differing += 1;
                 eprintln!("=== {}", path.display());
-                for (our, their) in ours.lines().zip(theirs.lines()).filter(|(a, b)| a != b) {
-                    eprintln!("  ours   {our}\n  theirs {their}");
+                for (actual_line, expected_line) in
+                    actual.lines().zip(expected.lines()).filter(|(a, b)| a != b)
+                {
+                    eprintln!("  ours   {actual_line}\n  theirs {expected_line}");
                 }
             }
         }

@@ -14,9 +14,9 @@ const JOB: [u8; 20] = [7; 20];
 /// The keys that random requests use.
 const KEYS: [&str; 7] = ["a", "b", "c", "{t}d", "{t}e", "f", "g"];
 
-fn run(session: &mut Session, words: &[String]) -> Reply {
-    let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-    session.call(&words)
+fn run(session: &mut Session, args: &[String]) -> Reply {
+    let args: Vec<&[u8]> = args.iter().map(String::as_bytes).collect();
+    session.call(&args)
 }
 
 fn run_line(session: &mut Session, line: &str) -> String {
@@ -24,7 +24,7 @@ fn run_line(session: &mut Session, line: &str) -> String {
 }
 
 /// Applies a slot state change and returns the reply.
-fn change(session: &mut Session, change: &str, attempt: u64, slots: &SlotSet) -> String {
+fn change_slots(session: &mut Session, change: &str, attempt: u64, slots: &SlotSet) -> String {
     let job = "07".repeat(20);
     run_line(session, &format!("quoris.slots {change} {job} {attempt} {slots}"))
 }
@@ -42,45 +42,46 @@ fn slots_of<'k>(keys: impl IntoIterator<Item = &'k str>) -> SlotSet {
     keys.into_iter().map(|key| Slot::of_key(key.as_bytes())).collect()
 }
 
-/// Runs `start` with the arguments `each(n)` for every `n` below `count`, in batches of 1000.
-fn many(
+/// Runs `prefix` with the arguments `make_args(n)` for every `n` below `count`, in batches of 1000.
+fn run_batched(
     run: &mut impl FnMut(&[String]),
     count: usize,
-    start: &str,
-    each: impl Fn(usize) -> String,
+    prefix: &str,
+    make_args: impl Fn(usize) -> String,
 ) {
     for from in (0..count).step_by(1000) {
-        let numbers = (from..count.min(from + 1000)).map(&each).collect::<Vec<_>>().join(" ");
-        let words = format!("{start} {numbers}");
-        run(&words.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        let batch_args =
+            (from..count.min(from + 1000)).map(&make_args).collect::<Vec<_>>().join(" ");
+        let args = format!("{prefix} {batch_args}");
+        run(&args.split(' ').map(str::to_owned).collect::<Vec<_>>());
     }
 }
 
 /// Creates values large enough to be exported in several chunks, at the keys that random requests
 /// use.
 fn fill(run: &mut impl FnMut(&[String]), count: usize) {
-    let mut say = |line: &str| run(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
-    say(&format!("SETRANGE {{t}}e {} end", 300 * count));
+    let mut run_text = |line: &str| run(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
+    run_text(&format!("SETRANGE {{t}}e {} end", 300 * count));
     for n in 0..count {
-        say(&format!("XADD f {}-1 field-{n} {}", n + 1, "x".repeat(40)));
+        run_text(&format!("XADD f {}-1 field-{n} {}", n + 1, "x".repeat(40)));
     }
     for group in ["g", "h"] {
-        say(&format!("XGROUP CREATE f {group} 0"));
-        say(&format!("XREADGROUP GROUP {group} alice COUNT {} STREAMS f >", count / 2));
-        say(&format!("XREADGROUP GROUP {group} bob COUNT {} STREAMS f >", count / 4));
+        run_text(&format!("XGROUP CREATE f {group} 0"));
+        run_text(&format!("XREADGROUP GROUP {group} alice COUNT {} STREAMS f >", count / 2));
+        run_text(&format!("XREADGROUP GROUP {group} bob COUNT {} STREAMS f >", count / 4));
     }
-    say("XDEL f 7-1");
-    many(run, count, "RPUSH a", |n| format!("element-{n}-{}", "y".repeat(n % 99)));
-    many(run, count, "SADD b", |n| format!("member-{n}"));
-    many(run, count, "ZADD c", |n| format!("{} member-{n}", n % 90));
-    many(run, count, "HSET {t}d", |n| format!("field-{n} value-{n}"));
-    many(run, count, "SADD g", |n| format!("{n}"));
-    many(run, count, "HSET {crowd}timed", |n| format!("field-{n} value-{n}"));
-    many(run, count, "SADD {crowd}timed-set", |n| format!("member-{n}"));
-    let mut say = |line: &str| run(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
-    say("HEXPIRE {crowd}timed 5000 FIELDS 3 field-9 field-700 field-1200");
-    say("SEXPIRE {crowd}timed-set 5000 MEMBERS 2 member-900 member-1300");
-    say("PEXPIRE {crowd}timed 90000");
+    run_text("XDEL f 7-1");
+    run_batched(run, count, "RPUSH a", |n| format!("element-{n}-{}", "y".repeat(n % 99)));
+    run_batched(run, count, "SADD b", |n| format!("member-{n}"));
+    run_batched(run, count, "ZADD c", |n| format!("{} member-{n}", n % 90));
+    run_batched(run, count, "HSET {t}d", |n| format!("field-{n} value-{n}"));
+    run_batched(run, count, "SADD g", |n| format!("{n}"));
+    run_batched(run, count, "HSET {crowd}timed", |n| format!("field-{n} value-{n}"));
+    run_batched(run, count, "SADD {crowd}timed-set", |n| format!("member-{n}"));
+    let mut run_text = |line: &str| run(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
+    run_text("HEXPIRE {crowd}timed 5000 FIELDS 3 field-9 field-700 field-1200");
+    run_text("SEXPIRE {crowd}timed-set 5000 MEMBERS 2 member-900 member-1300");
+    run_text("PEXPIRE {crowd}timed 90000");
 }
 
 /// A migration between two engines, plus a reference engine that never migrates.
@@ -93,47 +94,47 @@ struct Migration {
     slots: SlotSet,
     attempt: u64,
     is_sealed: bool,
-    random: Rng,
+    rng: Rng,
 }
 
 impl Migration {
     fn new(seed: u64) -> Migration {
-        let mut random = Rng::new(seed);
-        let mut slots = slots_of(KEYS.into_iter().filter(|_| random.below(2) == 0));
+        let mut rng = Rng::new(seed);
+        let mut slots = slots_of(KEYS.into_iter().filter(|_| rng.below(2) == 0));
         slots.insert(Slot::of_key(b"{crowd}"));
         let [source, target, follower, whole] = [3, 3, 3, 3].map(Session::new);
         let (attempt, is_sealed) = (0, false);
-        Migration { source, target, follower, reference: whole, slots, attempt, is_sealed, random }
+        Migration { source, target, follower, reference: whole, slots, attempt, is_sealed, rng }
     }
 
     /// Runs a request on the source and, unless it is rejected there, on the reference engine.
-    fn run(&mut self, words: &[String]) {
+    fn run(&mut self, args: &[String]) {
         self.reference.seed = self.source.seed;
         self.reference.now_ms = self.source.now_ms;
-        if !is_rejected(&run(&mut self.source, words)) {
-            run(&mut self.reference, words);
+        if !is_rejected(&run(&mut self.source, args)) {
+            run(&mut self.reference, args);
         }
     }
 
-    fn run_any(&mut self) {
-        self.source.now_ms += self.random.below(30) as u64;
-        let db = self.random.below(40);
+    fn run_random_command(&mut self) {
+        self.source.now_ms += self.rng.below(30) as u64;
+        let db = self.rng.below(40);
         if db < 3 {
             (self.source.db, self.reference.db) = (db as u16, db as u16);
         }
         let all = commands(&self.source.engine);
-        let (container, command) = all[self.random.below(all.len())];
+        let (container, command) = all[self.rng.below(all.len())];
         // Skip internal commands, which only a leader proposes.
         if command.spec.name.starts_with("quoris.") {
             return;
         }
-        let words = request(command, container, &mut self.random);
-        self.run(&words);
-        match self.random.below(60) {
+        let args = request(command, container, &mut self.rng);
+        self.run(&args);
+        match self.rng.below(60) {
             0 => self.run(&["FLUSHDB".into()]),
             1 => self.run(&["FLUSHALL".into()]),
             2..20 => {
-                let key = format!("{{crowd}}{}", self.random.below(2000));
+                let key = format!("{{crowd}}{}", self.rng.below(2000));
                 self.run(&["APPEND".into(), key, "x".into()]);
             }
             _ => {}
@@ -141,23 +142,23 @@ impl Migration {
     }
 
     /// Applies a slot state change on the target and its follower.
-    fn change_target(&mut self, what: &str) {
+    fn change_target(&mut self, transition: &str) {
         for session in [&mut self.target, &mut self.follower] {
-            assert_eq!(change(session, what, self.attempt, &self.slots), "OK");
+            assert_eq!(change_slots(session, transition, self.attempt, &self.slots), "OK");
         }
     }
 
-    fn begin(&mut self) {
+    fn begin_attempt(&mut self) {
         self.attempt += 1;
         self.change_target("stage");
         self.source.engine.begin_export(JOB, self.slots.clone());
     }
 
     /// Exports and imports one chunk. Returns `true` if no keys remain.
-    fn send(&mut self) -> bool {
-        let (mut chunk, mut work) =
-            (Vec::new(), WorkBudget::with_limit(1 + self.random.below(300)));
-        let exported = self.source.engine.export(JOB, &mut chunk, &mut work).expect("begun");
+    fn send_chunk(&mut self) -> bool {
+        let (mut chunk, mut work) = (Vec::new(), WorkBudget::with_limit(1 + self.rng.below(300)));
+        let exported =
+            self.source.engine.export(JOB, &mut chunk, &mut work).expect("the export has started");
         if !chunk.is_empty() {
             for session in [&mut self.target, &mut self.follower] {
                 let reply = import(session, self.attempt, &chunk);
@@ -173,36 +174,36 @@ impl Migration {
     }
 
     fn seal(&mut self) {
-        assert_eq!(change(&mut self.source, "seal", self.attempt, &self.slots), "OK");
+        assert_eq!(change_slots(&mut self.source, "seal", self.attempt, &self.slots), "OK");
         self.is_sealed = true;
     }
 
     /// Aborts the current attempt at whatever stage it is in and starts a new one.
     fn interrupt(&mut self) {
         if self.is_sealed {
-            assert_eq!(change(&mut self.source, "serve", self.attempt, &self.slots), "OK");
+            assert_eq!(change_slots(&mut self.source, "serve", self.attempt, &self.slots), "OK");
             self.is_sealed = false;
         }
         self.change_target("drop");
-        self.begin();
+        self.begin_attempt();
     }
 
     fn finish(&mut self) {
-        while !self.send() {}
+        while !self.send_chunk() {}
         self.change_target("serve");
-        assert_eq!(change(&mut self.source, "drop", self.attempt, &self.slots), "OK");
+        assert_eq!(change_slots(&mut self.source, "drop", self.attempt, &self.slots), "OK");
         self.source.engine.end_export(JOB);
     }
 
-    fn compare(&mut self) {
+    fn assert_matches_reference(&mut self) {
         for slot in Slot::all() {
-            let (here, there) = if self.slots.contains(slot) {
+            let (owner, non_owner) = if self.slots.contains(slot) {
                 (&self.target, &self.source)
             } else {
                 (&self.source, &self.target)
             };
-            assert_eq!(here.engine.slot_digest(slot), self.reference.engine.slot_digest(slot));
-            assert_eq!(there.engine.slot_digest(slot), 0, "{slot:?} has exactly one owner");
+            assert_eq!(owner.engine.slot_digest(slot), self.reference.engine.slot_digest(slot));
+            assert_eq!(non_owner.engine.slot_digest(slot), 0, "{slot:?} has exactly one owner");
         }
         restart(&mut self.follower);
         assert_eq!(self.follower.engine.digest(), self.target.engine.digest());
@@ -233,57 +234,57 @@ proptest! {
 
     #[test]
     fn source_and_target_together_match_unmigrated_engine(seed: u64) {
-        let mut world = Migration::new(seed);
-        if world.random.below(2) == 0 {
-            fill(&mut |words| world.run(words), 1500);
+        let mut migration = Migration::new(seed);
+        if migration.rng.below(2) == 0 {
+            fill(&mut |args| migration.run(args), 1500);
         }
-        let crowd = (0..2000).flat_map(|n| [format!("{{crowd}}{n}"), n.to_string()]);
-        world.run(&std::iter::once("MSET".to_owned()).chain(crowd).collect::<Vec<_>>());
-        (0..100).for_each(|_| world.run_any());
-        world.begin();
-        let steps = 20 + world.random.below(300);
-        let seal_at = world.random.below(steps);
+        let small_keys = (0..2000).flat_map(|n| [format!("{{crowd}}{n}"), n.to_string()]);
+        migration.run(&std::iter::once("MSET".to_owned()).chain(small_keys).collect::<Vec<_>>());
+        (0..100).for_each(|_| migration.run_random_command());
+        migration.begin_attempt();
+        let steps = 20 + migration.rng.below(300);
+        let seal_at = migration.rng.below(steps);
         // A snapshot of either side may be under way.
-        let mut saving: Option<(u128, Vec<u8>)> = None;
+        let mut snapshot: Option<(u128, Vec<u8>)> = None;
         for step in 0..steps {
-            match world.random.below(200) {
-                0 => world.interrupt(),
+            match migration.rng.below(200) {
+                0 => migration.interrupt(),
                 1 => {
-                    restart(&mut world.source);
-                    saving = None;
-                    world.interrupt();
+                    restart(&mut migration.source);
+                    snapshot = None;
+                    migration.interrupt();
                 }
-                2 | 3 => restart(&mut world.target),
-                4..30 if saving.is_none() => {
-                    saving = Some((world.source.engine.digest(), Vec::new()));
-                    world.source.engine.begin_snapshot(false);
+                2 | 3 => restart(&mut migration.target),
+                4..30 if snapshot.is_none() => {
+                    snapshot = Some((migration.source.engine.digest(), Vec::new()));
+                    migration.source.engine.begin_snapshot(false);
                 }
                 30..130 => {
-                    world.send();
+                    migration.send_chunk();
                 }
-                _ => world.run_any(),
+                _ => migration.run_random_command(),
             }
             if step == seal_at {
-                world.seal();
+                migration.seal();
             }
-            if let Some((digest, body)) = &mut saving
-                && !world.source.engine.write_snapshot(body)
+            if let Some((digest, body)) = &mut snapshot
+                && !migration.source.engine.write_snapshot(body)
             {
                 prop_assert_eq!(restore(body).digest(), *digest);
-                saving = None;
+                snapshot = None;
             }
         }
-        if !world.is_sealed {
-            world.seal();
+        if !migration.is_sealed {
+            migration.seal();
         }
-        world.finish();
-        if let Some((digest, mut body)) = saving {
-            while world.source.engine.write_snapshot(&mut body) {
-                world.source.engine.purge(&mut WorkBudget::with_limit(100));
+        migration.finish();
+        if let Some((digest, mut body)) = snapshot {
+            while migration.source.engine.write_snapshot(&mut body) {
+                migration.source.engine.purge(&mut WorkBudget::with_limit(100));
             }
             prop_assert_eq!(restore(&body).digest(), digest);
         }
-        world.compare();
+        migration.assert_matches_reference();
     }
 }
 
@@ -291,22 +292,26 @@ proptest! {
 fn large_values_migrate_in_bounded_steps() {
     const COUNT: usize = 20_000;
     const STEP: usize = 500;
-    let mut world = Migration::new(1);
-    fill(&mut |words| drop(run(&mut world.source, words)), COUNT);
+    let mut migration = Migration::new(1);
+    fill(&mut |args| drop(run(&mut migration.source, args)), COUNT);
     let slots = slots_of(KEYS.into_iter().chain(["{crowd}"]));
-    for session in [&mut world.target, &mut world.follower] {
-        assert_eq!(change(session, "stage", 1, &slots), "OK");
+    for session in [&mut migration.target, &mut migration.follower] {
+        assert_eq!(change_slots(session, "stage", 1, &slots), "OK");
     }
-    world.source.engine.begin_export(JOB, slots.clone());
+    migration.source.engine.begin_export(JOB, slots.clone());
     let (mut steps, mut max_work) = (0, 0);
     loop {
         let (mut chunk, mut work) = (Vec::new(), WorkBudget::with_limit(STEP));
-        let exported = world.source.engine.export(JOB, &mut chunk, &mut work).expect("begun");
-        assert!(matches!(import(&mut world.target, 1, &chunk), Reply::Integer(_)));
+        let exported = migration
+            .source
+            .engine
+            .export(JOB, &mut chunk, &mut work)
+            .expect("the export has started");
+        assert!(matches!(import(&mut migration.target, 1, &chunk), Reply::Integer(_)));
         (steps, max_work) = (steps + 1, max_work.max(work.used()));
         // A snapshot may contain a partially imported value.
         if steps % 50 == 0 {
-            world.target.restart();
+            migration.target.restart();
         }
         if exported.keys_left == 0 {
             break;
@@ -315,7 +320,7 @@ fn large_values_migrate_in_bounded_steps() {
     assert!(steps > 200, "{steps} steps");
     assert!(max_work < STEP + 2600, "a step of {max_work}: more than one part over the limit");
     for slot in slots.iter() {
-        let digests = [&world.source, &world.target].map(|it| it.engine.slot_digest(slot));
+        let digests = [&migration.source, &migration.target].map(|it| it.engine.slot_digest(slot));
         assert_eq!(digests[0], digests[1]);
     }
 }
@@ -323,17 +328,19 @@ fn large_values_migrate_in_bounded_steps() {
 #[test]
 fn frequently_modified_large_value_waits_for_seal() {
     let (mut source, slots) = (Session::new(1), slots_of(["a", "b"]));
-    many(&mut |words| drop(run(&mut source, words)), 20_000, "SADD a", |n| format!("member-{n}"));
+    run_batched(&mut |args| drop(run(&mut source, args)), 20_000, "SADD a", |n| {
+        format!("member-{n}")
+    });
     run_line(&mut source, "SET b 1");
     source.engine.begin_export(JOB, slots.clone());
     let mut target = Session::new(1);
-    assert_eq!(change(&mut target, "stage", 1, &slots), "OK");
+    assert_eq!(change_slots(&mut target, "stage", 1, &slots), "OK");
     let mut send = |source: &mut Session| {
         let mut chunk = Vec::new();
         let exported = source
             .engine
             .export(JOB, &mut chunk, &mut WorkBudget::with_limit(1000))
-            .expect("begun");
+            .expect("the export has started");
         if !chunk.is_empty() {
             assert!(matches!(import(&mut target, 1, &chunk), Reply::Integer(1..)));
         }
@@ -351,7 +358,7 @@ fn frequently_modified_large_value_waits_for_seal() {
         }
     }
     assert!(waits > 150, "the value is not resent repeatedly: {waits}");
-    assert_eq!(change(&mut source, "seal", 1, &slots), "OK");
+    assert_eq!(change_slots(&mut source, "seal", 1, &slots), "OK");
     while send(&mut source).0.keys_left > 0 {}
     let slot = Slot::of_key(b"a");
     assert_eq!(source.engine.slot_digest(slot), target.engine.slot_digest(slot));
@@ -364,7 +371,7 @@ fn sealed_and_dropped_slots_reject_all_access() {
         run_line(&mut session, line);
     }
     let slots = slots_of(["a"]);
-    assert_eq!(change(&mut session, "seal", 1, &slots), "OK");
+    assert_eq!(change_slots(&mut session, "seal", 1, &slots), "OK");
     let rejection = "(error) TRYAGAIN The slot is moving to another shard";
     for line in [
         "GET a",
@@ -392,7 +399,7 @@ fn sealed_and_dropped_slots_reject_all_access() {
         assert_eq!(run_line(&mut session, line), reply, "{line}");
     }
     session.restart();
-    assert_eq!(change(&mut session, "drop", 1, &slots), "OK");
+    assert_eq!(change_slots(&mut session, "drop", 1, &slots), "OK");
     assert_eq!(run_line(&mut session, "GET a"), rejection);
     assert_eq!(run_line(&mut session, "KEYS *"), "1) \"b\"");
     assert_eq!(run_line(&mut session, "FLUSHALL"), "OK");
@@ -409,11 +416,13 @@ fn staged_keys_are_invisible() {
     for line in ["SET b 2", "SET c 3 PX 10"] {
         run_line(&mut target, line);
     }
-    assert_eq!(change(&mut target, "stage", 1, &slots), "OK");
+    assert_eq!(change_slots(&mut target, "stage", 1, &slots), "OK");
     source.engine.begin_export(JOB, slots.clone());
     let mut chunk = Vec::new();
-    let exported =
-        source.engine.export(JOB, &mut chunk, &mut WorkBudget::with_limit(1000)).expect("begun");
+    let exported = source
+        .engine
+        .export(JOB, &mut chunk, &mut WorkBudget::with_limit(1000))
+        .expect("the export has started");
     assert_eq!((exported.keys_sent, exported.keys_left, exported.is_first_pass_done), (3, 0, true));
     assert_eq!(
         import(&mut target, 1, &chunk),
@@ -444,7 +453,7 @@ fn staged_keys_are_invisible() {
     assert_eq!(run_line(&mut target, "FLUSHALL"), "OK");
     assert_eq!(run_line(&mut target, "DBSIZE"), "(integer) 0");
     assert_eq!(target.engine.keyspace().database(0).slot_len(Slot::of_key(b"a")), 0);
-    assert_eq!(change(&mut target, "serve", 1, &slots), "OK");
+    assert_eq!(change_slots(&mut target, "serve", 1, &slots), "OK");
     assert_eq!(run_line(&mut target, "DBSIZE"), "(integer) 3");
     assert_eq!(run_line(&mut target, "GET {a}s"), "\"1\"");
     assert_eq!(run_line(&mut target, "GET a"), "(nil)", "the key has expired");
@@ -456,14 +465,14 @@ fn unpacked_snapshot_omits_staged_keys() {
     run_line(&mut source, "SET a 1");
     run_line(&mut target, "SET b 2");
     let slots = slots_of(["a"]);
-    assert_eq!(change(&mut target, "stage", 1, &slots), "OK");
+    assert_eq!(change_slots(&mut target, "stage", 1, &slots), "OK");
     source.engine.begin_export(JOB, slots);
     let mut chunk = Vec::new();
     source.engine.export(JOB, &mut chunk, &mut WorkBudget::with_limit(1000));
     import(&mut target, 1, &chunk);
-    let (mut unpacker, mut requests) = (RdbToCommands::default(), Vec::new());
-    unpacker.push(&target.engine.snapshot(), &mut requests).expect("a file");
-    unpacker.finish(&mut requests).expect("all of it");
+    let (mut converter, mut requests) = (RdbToCommands::default(), Vec::new());
+    converter.push(&target.engine.snapshot(), &mut requests).expect("a valid snapshot");
+    converter.finish(&mut requests).expect("a complete snapshot");
     let requests = String::from_utf8_lossy(&requests);
     assert!(requests.contains("\r\nb\r\n") && !requests.contains("\r\na\r\n"), "{requests}");
 }
@@ -476,18 +485,18 @@ fn dropped_slots_are_purged_in_bounded_steps() {
         run_line(&mut session, &format!("SET {n} value"));
     }
     let all: SlotSet = Slot::all().collect();
-    assert_eq!(change(&mut session, "seal", 1, &all), "OK");
-    assert_eq!(change(&mut session, "drop", 1, &all), "OK");
-    let (mut steps, mut longest) = (0, 0);
+    assert_eq!(change_slots(&mut session, "seal", 1, &all), "OK");
+    assert_eq!(change_slots(&mut session, "drop", 1, &all), "OK");
+    let (mut steps, mut max_work) = (0, 0);
     loop {
         let mut work = WorkBudget::with_limit(100);
-        let is_over = session.engine.purge(&mut work);
-        (steps, longest) = (steps + 1, longest.max(work.used()));
-        if is_over {
+        let is_done = session.engine.purge(&mut work);
+        (steps, max_work) = (steps + 1, max_work.max(work.used()));
+        if is_done {
             break;
         }
     }
-    assert!(steps > 50 && longest < 200, "{steps} steps, the longest of {longest}");
+    assert!(steps > 50 && max_work < 200, "{steps} steps, the longest of {max_work}");
     let database = session.engine.keyspace().database(0);
     assert_eq!((database.len(), database.expiring_len(), database.entry_bytes()), (0, 0, 0));
 }
@@ -506,15 +515,18 @@ fn corrupt_chunks_are_rejected() {
         import(&mut target, 1, &chunk),
         Reply::Error("ERR no slot is staged for this attempt".into())
     );
-    assert_eq!(change(&mut target, "stage", 1, &slots), "OK");
-    let mut random = Rng::new(5);
-    for at in 0..chunk.len() {
-        let cut = import(&mut target, 1, &chunk[..at]);
-        assert!(matches!(cut, Reply::Error(_) | Reply::Integer(_)), "{at} bytes: {cut:?}");
+    assert_eq!(change_slots(&mut target, "stage", 1, &slots), "OK");
+    let mut rng = Rng::new(5);
+    for offset in 0..chunk.len() {
+        let truncated_reply = import(&mut target, 1, &chunk[..offset]);
+        assert!(
+            matches!(truncated_reply, Reply::Error(_) | Reply::Integer(_)),
+            "{offset} bytes: {truncated_reply:?}"
+        );
         for _ in 0..20 {
-            let mut damaged = chunk.clone();
-            damaged[at] = random.below(256) as u8;
-            import(&mut target, 1, &damaged);
+            let mut corrupt = chunk.clone();
+            corrupt[offset] = rng.below(256) as u8;
+            import(&mut target, 1, &corrupt);
         }
     }
     assert!(matches!(import(&mut target, 1, &chunk), Reply::Integer(5..)));

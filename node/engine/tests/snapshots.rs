@@ -11,17 +11,17 @@ use support::session::Session;
 /// The keys that random requests use.
 const KEYS: [&str; 7] = ["a", "b", "c", "{t}d", "{t}e", "f", "g"];
 
-fn run(session: &mut Session, words: &[String]) {
-    let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-    session.call(&words);
+fn run(session: &mut Session, args: &[String]) {
+    let args: Vec<&[u8]> = args.iter().map(String::as_bytes).collect();
+    session.call(&args);
 }
 
-/// Runs `start` with the arguments `each(n)` for 8000 values of `n`, in batches of 1000.
-fn many(session: &mut Session, start: &[&str], each: impl Fn(usize) -> Vec<String>) {
+/// Runs `prefix` with the arguments `make_args(n)` for 8000 values of `n`, in batches of 1000.
+fn run_batched(session: &mut Session, prefix: &[&str], make_args: impl Fn(usize) -> Vec<String>) {
     for from in (0..8000).step_by(1000) {
-        let mut words: Vec<String> = start.iter().map(|word| (*word).to_owned()).collect();
-        words.extend((from..from + 1000).flat_map(&each));
-        run(session, &words);
+        let mut args: Vec<String> = prefix.iter().map(|arg| (*arg).to_owned()).collect();
+        args.extend((from..from + 1000).flat_map(&make_args));
+        run(session, &args);
     }
 }
 
@@ -29,10 +29,14 @@ fn many(session: &mut Session, start: &[&str], each: impl Fn(usize) -> Vec<Strin
 /// chunks at the keys that random requests use.
 fn populated_session() -> Session {
     let mut session = Session::new(3);
-    many(&mut session, &["RPUSH", "a"], |n| vec![format!("element-{n}")]);
-    many(&mut session, &["SADD", "b"], |n| vec![format!("member-{n}")]);
-    many(&mut session, &["ZADD", "c"], |n| vec![(n % 90).to_string(), format!("member-{n}")]);
-    many(&mut session, &["HSET", "{t}d"], |n| vec![format!("field-{n}"), format!("value-{n}")]);
+    run_batched(&mut session, &["RPUSH", "a"], |n| vec![format!("element-{n}")]);
+    run_batched(&mut session, &["SADD", "b"], |n| vec![format!("member-{n}")]);
+    run_batched(&mut session, &["ZADD", "c"], |n| {
+        vec![(n % 90).to_string(), format!("member-{n}")]
+    });
+    run_batched(&mut session, &["HSET", "{t}d"], |n| {
+        vec![format!("field-{n}"), format!("value-{n}")]
+    });
     run(&mut session, &["SETRANGE".into(), "{t}e".into(), "900000".into(), "end".into()]);
     for n in 0..9000 {
         let pair = [format!("field-{n}"), "x".repeat(40)];
@@ -41,8 +45,8 @@ fn populated_session() -> Session {
             &["XADD".into(), "f".into(), "*".into(), pair[0].clone(), pair[1].clone()],
         );
     }
-    many(&mut session, &["MSET"], |n| vec![format!("{{crowd}}{n}"), n.to_string()]);
-    many(&mut session, &["MSET"], |n| vec![format!("key:{n}"), n.to_string()]);
+    run_batched(&mut session, &["MSET"], |n| vec![format!("{{crowd}}{n}"), n.to_string()]);
+    run_batched(&mut session, &["MSET"], |n| vec![format!("key:{n}"), n.to_string()]);
     session
 }
 
@@ -62,23 +66,23 @@ fn finish_digest(engine: &mut Engine) -> u128 {
     std::iter::repeat_with(|| engine.continue_digest(&mut buffer))
         .flatten()
         .next()
-        .expect("endless")
+        .expect("the digest finishes")
 }
 
 /// Applies a few random commands.
-fn mutate_randomly(session: &mut Session, random: &mut Rng) {
-    for _ in 0..random.below(4) {
-        session.now_ms += random.below(50) as u64;
+fn mutate_randomly(session: &mut Session, rng: &mut Rng) {
+    for _ in 0..rng.below(4) {
+        session.now_ms += rng.below(50) as u64;
         let all = commands(&session.engine);
-        let (container, command) = all[random.below(all.len())];
-        let words = request(command, container, random);
+        let (container, command) = all[rng.below(all.len())];
+        let args = request(command, container, rng);
         // Skip most `FLUSHALL` commands, which would leave nothing to test.
-        if !words[0].eq_ignore_ascii_case("flushall") || random.below(20) == 0 {
-            run(session, &words);
+        if !args[0].eq_ignore_ascii_case("flushall") || rng.below(20) == 0 {
+            run(session, &args);
         }
     }
-    let key = KEYS[random.below(KEYS.len())].to_owned();
-    match random.below(30) {
+    let key = KEYS[rng.below(KEYS.len())].to_owned();
+    match rng.below(30) {
         0 => run(session, &["DEL".into(), key]),
         1 => run(session, &["SWAPDB".into(), "0".into(), "1".into()]),
         2 => run(session, &["SET".into(), key, "new".into()]),
@@ -88,7 +92,7 @@ fn mutate_randomly(session: &mut Session, random: &mut Rng) {
         6 => run(session, &["HDEL".into(), "{t}d".into(), "field-7".into()]),
         7 => run(session, &["FLUSHDB".into()]),
         _ => {
-            let key = format!("{{crowd}}{}", random.below(9000));
+            let key = format!("{{crowd}}{}", rng.below(9000));
             run(session, &["INCR".into(), key]);
         }
     }
@@ -103,26 +107,26 @@ proptest! {
 
     #[test]
     fn snapshot_ignores_concurrent_writes(seed: u64) {
-        let (mut session, mut random) = (populated_session(), Rng::new(seed));
+        let (mut session, mut rng) = (populated_session(), Rng::new(seed));
         for round in 0..3 {
-            let (before, mut body) = (session.engine.digest(), Vec::new());
+            let (expected_digest, mut body) = (session.engine.digest(), Vec::new());
             session.engine.begin_snapshot(false);
             let mut steps = 0;
             while session.engine.write_snapshot(&mut body) {
                 steps += 1;
-                mutate_randomly(&mut session, &mut random);
+                mutate_randomly(&mut session, &mut rng);
             }
             prop_assert!(round > 0 || steps > 50, "{} steps are too few for a meaningful test", steps);
             let restored = restore(&body).expect("a snapshot");
-            prop_assert_eq!(restored.digest(), before);
+            prop_assert_eq!(restored.digest(), expected_digest);
         }
     }
 
     #[test]
     fn incremental_digest_ignores_concurrent_writes(seed: u64) {
-        let (mut session, mut random) = (populated_session(), Rng::new(seed));
+        let (mut session, mut rng) = (populated_session(), Rng::new(seed));
         for round in 0..2 {
-            let (before, mut buffer) = (session.engine.digest(), Vec::new());
+            let (expected_digest, mut buffer) = (session.engine.digest(), Vec::new());
             session.engine.begin_digest();
             let mut steps = 1;
             let digest = loop {
@@ -131,10 +135,10 @@ proptest! {
                     break digest;
                 }
                 steps += 1;
-                mutate_randomly(&mut session, &mut random);
+                mutate_randomly(&mut session, &mut rng);
             };
             prop_assert!(round > 0 || steps > 50, "{} steps are too few for a meaningful test", steps);
-            prop_assert_eq!(digest, before);
+            prop_assert_eq!(digest, expected_digest);
             prop_assert!(!session.engine.is_digesting());
         }
     }
@@ -143,46 +147,50 @@ proptest! {
 #[test]
 fn digests_and_snapshots_can_alternate() {
     let mut session = populated_session();
-    let before = session.engine.digest();
+    let expected_digest = session.engine.digest();
     for _ in 0..2 {
         session.engine.begin_digest();
-        assert_eq!(finish_digest(&mut session.engine), before);
+        assert_eq!(finish_digest(&mut session.engine), expected_digest);
         let snapshot = session.engine.snapshot();
         let mut restored = Engine::restore(&snapshot).expect("a snapshot");
         restored.begin_digest();
-        assert_eq!(finish_digest(&mut restored), before, "another layout, the same digest");
+        assert_eq!(
+            finish_digest(&mut restored),
+            expected_digest,
+            "another layout, the same digest"
+        );
     }
 }
 
 #[test]
 fn snapshot_steps_are_bounded() {
     let mut session = populated_session();
-    many(&mut session, &["MSET"], |n| vec![format!("gone:{n}"), "x".repeat(500)]);
+    run_batched(&mut session, &["MSET"], |n| vec![format!("gone:{n}"), "x".repeat(500)]);
     session.engine.begin_snapshot(false);
     // Simulate a slow disk: many keys are deleted before the first snapshot step.
-    many(&mut session, &["DEL"], |n| vec![format!("gone:{n}")]);
+    run_batched(&mut session, &["DEL"], |n| vec![format!("gone:{n}")]);
     assert!((4_000_000..6_000_000).contains(&session.engine.pre_image_bytes()));
-    let (mut longest, mut has_more) = (0, true);
+    let (mut max_step_bytes, mut has_more) = (0, true);
     while has_more {
         let mut step = Vec::new();
         has_more = session.engine.write_snapshot(&mut step);
-        longest = longest.max(step.len());
+        max_step_bytes = max_step_bytes.max(step.len());
     }
-    assert!(longest < 400_000, "{longest} bytes at once");
+    assert!(max_step_bytes < 400_000, "{max_step_bytes} bytes in one step");
 }
 
 #[test]
 fn corrupt_or_truncated_snapshot_is_rejected() {
     let mut session = Session::new(3);
-    many(&mut session, &["SADD", "b"], |n| vec![format!("member-{n}")]);
-    let whole = session.engine.snapshot();
-    for at in (0..whole.len()).step_by(997) {
-        let mut damaged = whole.clone();
-        damaged[at] ^= 4;
-        assert!(Engine::restore(&damaged).is_err(), "byte {at}");
-        assert!(Engine::restore(&whole[..at]).is_err(), "{at} bytes");
+    run_batched(&mut session, &["SADD", "b"], |n| vec![format!("member-{n}")]);
+    let snapshot = session.engine.snapshot();
+    for offset in (0..snapshot.len()).step_by(997) {
+        let mut corrupt = snapshot.clone();
+        corrupt[offset] ^= 4;
+        assert!(Engine::restore(&corrupt).is_err(), "byte {offset}");
+        assert!(Engine::restore(&snapshot[..offset]).is_err(), "{offset} bytes");
     }
-    assert!(Engine::restore(&whole).is_ok());
+    assert!(Engine::restore(&snapshot).is_ok());
 }
 
 #[test]
@@ -190,25 +198,25 @@ fn unpacked_requests_reproduce_snapshot() {
     let mut session = populated_session();
     run(&mut session, &["SELECT".into(), "3".into()]);
     run(&mut session, &["SET".into(), "a".into(), "1".into(), "EX".into(), "9".into()]);
-    let (mut unpacker, mut requests, mut count) = (RdbToCommands::default(), Vec::new(), 0);
-    let whole = session.engine.snapshot();
-    for chunk in whole.chunks(1013) {
-        count += unpacker.push(chunk, &mut requests).expect("a file");
+    let (mut converter, mut requests, mut count) = (RdbToCommands::default(), Vec::new(), 0);
+    let snapshot = session.engine.snapshot();
+    for chunk in snapshot.chunks(1013) {
+        count += converter.push(chunk, &mut requests).expect("a valid snapshot");
     }
-    count += unpacker.finish(&mut requests).expect("all of it");
-    assert_eq!(unpacker.position(), whole.len() as u64, "including the checksum");
+    count += converter.finish(&mut requests).expect("a complete snapshot");
+    assert_eq!(converter.position(), snapshot.len() as u64, "including the checksum");
     assert!(count > 16_000, "{count} requests");
     let mut copy = Session::new(3);
-    let mut applying = copy.engine.begin(session.engine.last_stamp(), Interests::default());
+    let mut applying = copy.engine.begin_entry(session.engine.last_stamp(), Interests::default());
     applying.run_payload(&requests).expect("known commands");
     applying.finish();
     for slot in Slot::all() {
         let digests = (copy.engine.slot_digest(slot), session.engine.slot_digest(slot));
         assert_eq!(digests.0, digests.1, "{slot:?}");
     }
-    let mut cut = RdbToCommands::default();
-    cut.push(&whole[..whole.len() / 2], &mut requests).expect("its beginning");
-    assert_eq!(cut.finish(&mut requests), Err(RdbError::Truncated));
+    let mut truncated = RdbToCommands::default();
+    truncated.push(&snapshot[..snapshot.len() / 2], &mut requests).expect("a valid prefix");
+    assert_eq!(truncated.finish(&mut requests), Err(RdbError::Truncated));
 }
 
 #[test]
@@ -217,7 +225,7 @@ fn full_snapshot_cancels_incremental_snapshot() {
     let digest = session.engine.digest();
     session.engine.begin_snapshot(false);
     session.engine.write_snapshot(&mut Vec::new());
-    let whole = session.engine.snapshot();
+    let snapshot = session.engine.snapshot();
     assert!(!session.engine.is_writing_snapshot());
-    assert_eq!(Engine::restore(&whole).expect("a snapshot").digest(), digest);
+    assert_eq!(Engine::restore(&snapshot).expect("a snapshot").digest(), digest);
 }

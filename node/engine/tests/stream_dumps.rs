@@ -18,8 +18,8 @@ const CONSUMERS: [&str; 2] = ["alice", "bobby"];
 struct Oracle(BlockingConnection<TcpStream>);
 
 impl Oracle {
-    fn call(&mut self, words: &[&[u8]]) -> Reply {
-        self.0.send(words).expect("the oracle listens");
+    fn call(&mut self, args: &[&[u8]]) -> Reply {
+        self.0.send(args).expect("the oracle listens");
         Reply::decode(self.0.receive_raw().expect("the oracle answers")).0
     }
 
@@ -28,13 +28,13 @@ impl Oracle {
     }
 }
 
-fn ours(session: &mut Session, line: &str) -> Reply {
+fn run_line(session: &mut Session, line: &str) -> Reply {
     session.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
 }
 
 /// Generates commands that build a stream with gaps, differently shaped nodes, groups, consumers
 /// and pending entries.
-fn history(rng: &mut Rng) -> Vec<String> {
+fn random_stream_commands(rng: &mut Rng) -> Vec<String> {
     let mut lines = vec!["XGROUP CREATE s g 0 MKSTREAM".to_string()];
     let mut ms = 0;
     for _ in 0..5 + rng.below(400) {
@@ -61,29 +61,29 @@ const QUERIES: [&str; 4] =
 
 fn compare(session: &mut Session, oracle: &mut Oracle, seed: u64) {
     for query in QUERIES {
-        let (mut our, mut their) = (ours(session, query), oracle.line(query));
-        if let (Reply::Array(our), Reply::Array(their)) = (&mut our, &mut their) {
+        let (mut actual, mut expected) = (run_line(session, query), oracle.line(query));
+        if let (Reply::Array(actual), Reply::Array(expected)) = (&mut actual, &mut expected) {
             // The radix tree node count is specific to Redis's implementation.
-            let name = |reply: &Reply| *reply == Reply::Bulk(b"radix-tree-nodes".to_vec());
-            if let Some(at) = our.iter().position(name) {
-                our.remove(at + 1);
-                their.remove(at + 1);
+            let is_node_count = |reply: &Reply| *reply == Reply::Bulk(b"radix-tree-nodes".to_vec());
+            if let Some(index) = actual.iter().position(is_node_count) {
+                actual.remove(index + 1);
+                expected.remove(index + 1);
             }
         }
-        assert_eq!(our, their, "seed {seed}: {query}");
+        assert_eq!(actual, expected, "seed {seed}: {query}");
     }
 }
 
 /// Converts a Quoris payload to the Redis 7.0 format.
-fn for_7_0(payload: &[u8]) -> Vec<u8> {
+fn to_redis_7_0_format(payload: &[u8]) -> Vec<u8> {
     let mut bytes = payload[..payload.len() - 10].to_vec();
     assert_eq!(bytes[0], 21, "the RDB stream type of Redis 7.2");
     bytes[0] = 19;
     for consumer in CONSUMERS {
         let name = [&[consumer.len() as u8], consumer.as_bytes()].concat();
-        if let Some(at) = bytes.windows(name.len()).position(|window| window == name) {
-            let active = at + name.len() + 8;
-            bytes.drain(active..active + 8);
+        if let Some(index) = bytes.windows(name.len()).position(|window| window == name) {
+            let active_time_offset = index + name.len() + 8;
+            bytes.drain(active_time_offset..active_time_offset + 8);
         }
     }
     bytes.extend_from_slice(&10_u16.to_le_bytes());
@@ -108,22 +108,22 @@ fn streams_round_trip_through_redis() {
         let mut rng = Rng::new(seed);
         let mut session = Session::new(1);
         oracle.line("FLUSHALL");
-        for line in history(&mut rng) {
-            let (our, their) = (ours(&mut session, &line), oracle.line(&line));
-            assert_eq!(our, their, "seed {seed}: {line}");
+        for line in random_stream_commands(&mut rng) {
+            let (actual, expected) = (run_line(&mut session, &line), oracle.line(&line));
+            assert_eq!(actual, expected, "seed {seed}: {line}");
         }
         compare(&mut session, &mut oracle, seed);
         let payload = bulk(oracle.line("DUMP s"));
         session.call(&[b"RESTORE", b"s", b"0", &payload, b"REPLACE"]);
         compare(&mut session, &mut oracle, seed);
-        let payload = for_7_0(&bulk(ours(&mut session, "DUMP s")));
+        let payload = to_redis_7_0_format(&bulk(run_line(&mut session, "DUMP s")));
         let reply = oracle.call(&[b"RESTORE", b"s", b"0", &payload, b"REPLACE"]);
         assert_eq!(reply, Reply::Simple("OK".into()), "seed {seed}");
         compare(&mut session, &mut oracle, seed);
         // Node boundaries are preserved, so approximate trimming still agrees.
         for max_len in [180, 90, 20, 0] {
             let line = format!("XTRIM s MAXLEN ~ {max_len}");
-            assert_eq!(ours(&mut session, &line), oracle.line(&line), "seed {seed}: {line}");
+            assert_eq!(run_line(&mut session, &line), oracle.line(&line), "seed {seed}: {line}");
         }
         compare(&mut session, &mut oracle, seed);
     }

@@ -24,8 +24,8 @@ pub trait Entropy {
     /// Returns 20 random bytes for an id.
     fn next_id(&self) -> [u8; 20] {
         let mut id = [0; 20];
-        for part in id.chunks_mut(8) {
-            part.copy_from_slice(&self.next_u64().to_le_bytes()[..part.len()]);
+        for chunk in id.chunks_mut(8) {
+            chunk.copy_from_slice(&self.next_u64().to_le_bytes()[..chunk.len()]);
         }
         id
     }
@@ -33,8 +33,8 @@ pub trait Entropy {
     /// Returns 32 random bytes for a key.
     fn next_key(&self) -> [u8; 32] {
         let mut key = [0; 32];
-        for part in key.chunks_mut(8) {
-            part.copy_from_slice(&self.next_u64().to_le_bytes());
+        for chunk in key.chunks_mut(8) {
+            chunk.copy_from_slice(&self.next_u64().to_le_bytes());
         }
         key
     }
@@ -97,9 +97,9 @@ impl Stop {
     /// Requests that the node stop. Only the first request takes effect.
     pub fn request(&self, exit: Exit) {
         self.0.send_if_modified(|current| {
-            let first = current.is_none();
+            let is_first = current.is_none();
             current.get_or_insert(exit);
-            first
+            is_first
         });
     }
 

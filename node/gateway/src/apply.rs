@@ -27,42 +27,42 @@ use crate::transactions::run_node;
 pub(crate) fn run(gateway: &Rc<Gateway>, stamp: Stamp, batch: &Batch) -> (Effects, Writers) {
     let now = Instant::now();
     let (now_ms, timer) = (gateway.shard.ms_at(now), CommandTimer::new(gateway, now));
-    let mut runner = BatchRunner { gateway, batch, now_ms, timer, exec: None, internal: 0 };
+    let mut runner = BatchRunner { gateway, batch, now_ms, timer, exec: None, internal_cursor: 0 };
     let mut engine = gateway.shard.engine.borrow_mut();
-    let mut applying = engine.begin(stamp, gateway.shard.interests.get());
-    let (mut first, mut writers) = (0, Writers::new());
+    let mut applier = engine.begin_entry(stamp, gateway.shard.interests.get());
+    let (mut start, mut writers) = (0, Writers::new());
     for range in &batch.client_ranges {
         let mut output = gateway.take_output(&range.session);
         let end = range.end as usize;
-        for at in first..end {
-            if at.is_multiple_of(PREFETCH_BATCH) {
-                let items = &batch.items[at..batch.items.len().min(at + PREFETCH_BATCH)];
-                prefetch(gateway, applying.engine(), batch, items);
+        for index in start..end {
+            if index.is_multiple_of(PREFETCH_BATCH) {
+                let items = &batch.items[index..batch.items.len().min(index + PREFETCH_BATCH)];
+                prefetch(gateway, applier.engine(), batch, items);
             }
-            let (item, reply_start) = (&batch.items[at], output.len());
-            runner.run_internal(&mut applying, at);
+            let (item, reply_start) = (&batch.items[index], output.len());
+            runner.run_internal(&mut applier, index);
             if gateway.tracking.is_on() {
-                gateway.tracking.begin_item(applying.effect_count());
+                gateway.tracking.begin_item(applier.effect_count());
             }
             if matches!(item.kind, ItemKind::Exec(_)) {
-                applying.begin_atomic();
+                applier.begin_atomic();
             }
             let detached = match runner.detached_kind(item) {
-                None => runner.run(&mut applying, item, &range.session, &mut output),
+                None => runner.run(&mut applier, item, &range.session, &mut output),
                 detached => detached,
             };
             if let Some(detached) = detached {
                 // Release the engine, because the command may borrow it.
-                let suspended = applying.suspend();
+                let suspended = applier.suspend();
                 drop(engine);
                 runner.run_detached(detached, item, &range.session, &mut output);
                 engine = gateway.shard.engine.borrow_mut();
-                applying = engine.resume(suspended);
+                applier = engine.resume(suspended);
             }
             let was_exec = runner.exec.is_some() || matches!(item.kind, ItemKind::Exec(_));
             runner.finish_reply(item, &range.session, &mut output, reply_start);
             if was_exec && runner.exec.is_none() {
-                applying.end_atomic();
+                applier.end_atomic();
             }
             if output.len() > OUTPUT_PAUSE_BYTES {
                 gateway.check_output(&range.session, &mut output);
@@ -72,18 +72,18 @@ pub(crate) fn run(gateway: &Rc<Gateway>, stamp: Stamp, batch: &Batch) -> (Effect
             gateway.shard.note_allocation(output.len());
         }
         gateway.restore_output(&range.session, output);
-        first = end;
+        start = end;
         if gateway.tracking.is_on() {
-            writers.push((applying.effect_count(), range.session.id));
+            writers.push((applier.effect_count(), range.session.id));
         }
     }
     runner.timer.flush();
-    if let Some(received) = batch.received {
+    if let Some(received) = batch.received_at {
         let latency = runner.timer.last_read().saturating_duration_since(received);
         gateway.stats.record_commit(batch.items.len() as u64, latency);
     }
     gateway.tracking.end_items();
-    (applying.finish(), writers)
+    (applier.finish(), writers)
 }
 
 /// Prefetches the memory that up to sixteen items will access.
@@ -108,7 +108,7 @@ struct BatchRunner<'a> {
     /// The transaction in progress, if any.
     exec: Option<ExecProgress<'a>>,
     /// How many of the batch's internal commands have run.
-    internal: usize,
+    internal_cursor: usize,
 }
 
 /// An item that runs while the entry is suspended and the engine is not borrowed.
@@ -123,7 +123,7 @@ enum Detached {
 /// Progress of a running transaction.
 struct ExecProgress<'a> {
     /// The `EXEC` item.
-    head: &'a Item,
+    exec_item: &'a Item,
     /// Offset of the `EXEC` reply in the output buffer.
     reply_start: usize,
     /// Number of queued commands that have not run yet.
@@ -133,24 +133,27 @@ struct ExecProgress<'a> {
 impl<'a> BatchRunner<'a> {
     /// Runs the internal commands that precede an item, as the other replicas do from the payload.
     #[inline]
-    fn run_internal(&mut self, applying: &mut EntryApplier<'_>, at: usize) {
-        while let Some((_, caller)) =
-            self.batch.internal.get(self.internal).filter(|(before, _)| *before as usize == at)
+    fn run_internal(&mut self, applier: &mut EntryApplier<'_>, index: usize) {
+        while let Some((_, caller)) = self
+            .batch
+            .internal
+            .get(self.internal_cursor)
+            .filter(|(before, _)| *before as usize == index)
         {
             let (command, args) =
                 (self.gateway.registry.entry(caller.number).command, self.batch.args(caller));
             let mut discarded = Vec::new();
             let mut reply = Writer::new(&mut discarded, Protocol::Resp2);
             // Internal commands cannot fail, and a failure would be the same on every replica.
-            let _ = applying.run(0, command, args, &mut reply);
-            self.internal += 1;
+            let _ = applier.run(0, command, args, &mut reply);
+            self.internal_cursor += 1;
         }
     }
 
     /// Returns how to run `item` if it is known in advance to need the entry suspended.
     #[inline]
     fn detached_kind(&self, item: &Item) -> Option<Detached> {
-        let is_script = || self.gateway.registry.entry(item.number).as_read.is_some();
+        let is_script = || self.gateway.registry.entry(item.number).read_variant.is_some();
         match item.kind {
             ItemKind::Node => Some(Detached::Node),
             ItemKind::Read if is_script() => Some(Detached::Script(ReadOnlyReason::Declared)),
@@ -163,7 +166,7 @@ impl<'a> BatchRunner<'a> {
     #[inline]
     fn run(
         &mut self,
-        applying: &mut EntryApplier<'_>,
+        applier: &mut EntryApplier<'_>,
         item: &Item,
         session: &Rc<Session>,
         output: &mut Vec<u8>,
@@ -180,14 +183,14 @@ impl<'a> BatchRunner<'a> {
         let result = match item.kind {
             ItemKind::Write | ItemKind::BlockedWrite => {
                 self.timer.before(entry);
-                if entry.as_read.is_some() {
+                if entry.read_variant.is_some() {
                     self.gateway.monitor_script(session, entry, args, item.db);
                     self.gateway.enter_script(session);
                 }
-                let result = applying.run(item.db, entry.command, args, &mut reply);
-                if entry.as_read.is_some() {
+                let result = applier.run(item.db, entry.command, args, &mut reply);
+                if entry.read_variant.is_some() {
                     reply_info = Some(self.gateway.exit_script());
-                    if applying.needs_node_state() {
+                    if applier.needs_node_state() {
                         output.truncate(reply_start);
                         return Some(Detached::Script(ReadOnlyReason::NeedsNodeState));
                     }
@@ -199,7 +202,7 @@ impl<'a> BatchRunner<'a> {
             ItemKind::Read | ItemKind::BlockedRead => {
                 self.timer.before(entry);
                 let mut reply = reply.with_limit(self.gateway.shard.output_bytes_max());
-                applying.read(self.read_at(item, session), entry.command, args, &mut reply)
+                applier.read(self.read_params(item, session), entry.command, args, &mut reply)
             }
             ItemKind::ReadyReply => {
                 reply.raw(&args[0]);
@@ -213,18 +216,23 @@ impl<'a> BatchRunner<'a> {
         };
         let time =
             if is_retry { Some(self.timer.after_retry(entry)) } else { self.timer.after(entry) };
-        let ran = ExecutedCommand { session, entry, args, db: item.db, time };
+        let executed = ExecutedCommand { session, entry, args, db: item.db, time };
         if entry.has(Flags::BLOCKING) && self.exec.is_none() {
             let found = match item.kind {
                 ItemKind::Read | ItemKind::BlockedRead => {
                     result.is_ok() && !is_null_reply(&output[reply_start..])
                 }
-                _ => !applying.would_block(),
+                _ => !applier.would_block(),
             };
             let stays_blocked = if is_retry {
-                self.after_retry(session, &ran, found)
+                self.after_retry(session, &executed, found)
             } else {
-                self.after_first_attempt(applying.engine(), session, &ran, (found, result.is_err()))
+                self.after_first_attempt(
+                    applier.engine(),
+                    session,
+                    &executed,
+                    (found, result.is_err()),
+                )
             };
             if stays_blocked {
                 output.truncate(reply_start);
@@ -238,25 +246,30 @@ impl<'a> BatchRunner<'a> {
             self.gateway.count_error(&error);
         }
         if session.tracks_reads.get() && item.kind == ItemKind::Write {
-            self.gateway.track_script_reads(session, applying.script_reads());
+            self.gateway.track_script_reads(session, applier.script_reads());
         }
         if !is_retry {
-            self.gateway.after_command(&ran);
+            self.gateway.after_command(&executed);
         }
         None
     }
 
     /// Returns the context of a read. Reads inside a transaction use the entry's timestamp.
-    fn read_at(&self, item: &Item, session: &Session) -> ReadParams {
+    fn read_params(&self, item: &Item, session: &Session) -> ReadParams {
         let entry = self.gateway.registry.entry(item.number);
         let now_ms = if self.exec.is_some() { 0 } else { self.now_ms };
-        self.gateway.read_at(session, entry, item.db, now_ms)
+        self.gateway.read_params(session, entry, item.db, now_ms)
     }
 
     /// Handles the result of a retry for a blocked client. Returns `true` if it stays blocked.
-    fn after_retry(&self, session: &Rc<Session>, ran: &ExecutedCommand<'_>, found: bool) -> bool {
+    fn after_retry(
+        &self,
+        session: &Rc<Session>,
+        executed: &ExecutedCommand<'_>,
+        found: bool,
+    ) -> bool {
         if found {
-            self.gateway.after_blocked_command(ran);
+            self.gateway.after_blocked_command(executed);
             self.gateway.resume_blocked_client(session);
         } else {
             self.gateway.on_attempt_failed(session);
@@ -270,16 +283,16 @@ impl<'a> BatchRunner<'a> {
         &self,
         engine: &Engine,
         session: &Rc<Session>,
-        ran: &ExecutedCommand<'_>,
+        executed: &ExecutedCommand<'_>,
         (found, failed): (bool, bool),
     ) -> bool {
-        let (entry, args, db) = (ran.entry, ran.args, ran.db);
+        let (entry, args, db) = (executed.entry, executed.args, executed.db);
         let wants_to_block = !found && !failed && may_block(entry, &args);
         let blocks = wants_to_block && session.close_state() == CloseState::Open;
         let early_end = self.gateway.finish_first_attempt(session);
         if blocks {
             // The slow log check happens when the client is served.
-            self.gateway.after_command(&ExecutedCommand { time: None, ..*ran });
+            self.gateway.after_command(&ExecutedCommand { time: None, ..*executed });
             let now = (engine, Instant::now(), self.gateway.expiry_ms(self.now_ms));
             self.gateway.block_client(session, Waiter::new(entry, &args, db, now), early_end);
         }
@@ -306,10 +319,10 @@ impl<'a> BatchRunner<'a> {
                     self.timer.before(entry);
                     self.gateway.monitor_script(session, entry, args, item.db);
                 }
-                let command = entry.as_read.expect("the command is a script");
-                let (at, as_read) =
-                    (self.read_at(item, session), ReadOnlyVariant { command, reason });
-                self.gateway.read_script(session, (entry, as_read), at, args, output);
+                let command = entry.read_variant.expect("the command is a script");
+                let (params, variant) =
+                    (self.read_params(item, session), ReadOnlyVariant { command, reason });
+                self.gateway.read_script(session, (entry, variant), params, args, output);
             }
         }
         let time = self.timer.after(entry);
@@ -327,10 +340,10 @@ impl<'a> BatchRunner<'a> {
         reply_start: usize,
     ) {
         let (entry, args) = (self.gateway.registry.entry(item.number), self.batch.args(item));
-        let ran = ExecutedCommand { session, entry, args, db: item.db, time: None };
-        self.gateway.record_reply_size(output.len() - reply_start, &ran);
-        if let ItemKind::Exec(left) = item.kind {
-            self.exec = Some(ExecProgress { head: item, reply_start, remaining: left });
+        let executed = ExecutedCommand { session, entry, args, db: item.db, time: None };
+        self.gateway.record_reply_size(output.len() - reply_start, &executed);
+        if let ItemKind::Exec(count) = item.kind {
+            self.exec = Some(ExecProgress { exec_item: item, reply_start, remaining: count });
             session.in_exec.set(true);
         } else if let Some(exec) = &mut self.exec {
             exec.remaining -= 1;
@@ -339,8 +352,8 @@ impl<'a> BatchRunner<'a> {
         }
         if let Some(exec) = self.exec.take_if(|exec| exec.remaining == 0) {
             session.leave_exec();
-            let entry = self.gateway.registry.entry(exec.head.number);
-            self.gateway.monitor_exec(session, entry, self.batch.args(exec.head));
+            let entry = self.gateway.registry.entry(exec.exec_item.number);
+            self.gateway.monitor_exec(session, entry, self.batch.args(exec.exec_item));
             apply_reply_mode(session, output, exec.reply_start);
         }
     }

@@ -3,9 +3,10 @@
 //! With `archive-dir`, the leader of a shard
 //!
 //! - writes [watermarks](Watermark), which prove that the archive of an idle shard is complete;
-//! - logs the users and settings whenever they change, because they are not part of the shard's state;
-//! - flushes the archive after a topology change, because a shard that has given its slots away may be
-//!   shut down for good long before `archive-timeout`.
+//! - logs the users and settings whenever they change, because they are not part of the shard's
+//!   state;
+//! - flushes the archive after a topology change, because a shard that has given its slots away may
+//!   be shut down for good long before `archive-timeout`.
 
 use std::fmt::Write as _;
 use std::rc::Rc;
@@ -35,9 +36,9 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
 }
 
 async fn write_watermarks(gateway: &Gateway) {
-    let (mut marks, mut is_failing) = (Vec::new(), false);
+    let (mut watermarks, mut is_failing) = (Vec::new(), false);
     loop {
-        let outcome = gateway.advance_watermark(&mut marks).await;
+        let outcome = gateway.advance_watermark(&mut watermarks).await;
         if let Err(error) = &outcome
             && !is_failing
         {
@@ -70,8 +71,11 @@ async fn flush(gateway: &Gateway) {
     let (mut changes, mut epoch) = (cluster.changes(), cluster.topology().epoch());
     while changes.changed().await.is_ok() {
         let previous = std::mem::replace(&mut epoch, cluster.topology().epoch());
-        let end = Instant::now() + FLUSH_PERIOD;
-        while previous != epoch && group.is_leader() && gateway.is_in_use() && Instant::now() < end
+        let deadline = Instant::now() + FLUSH_PERIOD;
+        while previous != epoch
+            && group.is_leader()
+            && gateway.is_in_use()
+            && Instant::now() < deadline
         {
             let _ = timeout(STEP_TIMEOUT, group.flush_archive()).await;
             sleep(POLL_INTERVAL).await;
@@ -90,15 +94,15 @@ impl Gateway {
         }
     }
 
-    /// False for a new, empty node. It is probably about to join a cluster under another shard ID, and
-    /// should not leave a directory in the archive.
+    /// False for a new, empty node. It is probably about to join a cluster under another shard ID,
+    /// and should not leave a directory in the archive.
     fn is_in_use(&self) -> bool {
-        let archived = self.shard.group().archive_status().and_then(|archiving| archiving.last);
+        let archived = self.shard.group().archive_status().and_then(|status| status.last);
         !self.cluster().is_single_node() || archived.is_some() || self.shard.key_count() > 0
     }
 
-    /// The last applied index, which includes every write acknowledged before the call. `None` unless
-    /// a quorum confirms that this node is the leader.
+    /// The last applied index, which includes every write acknowledged before the call. `None`
+    /// unless a quorum confirms that this node is the leader.
     pub(crate) async fn read_index(&self) -> Option<u64> {
         let group = self.shard.group();
         if !group.is_leader() {
@@ -108,19 +112,21 @@ impl Gateway {
         group.status().applied.map(|applied| applied.index)
     }
 
-    /// Adds a watermark for the current time to `marks` and writes them, if this node is the leader.
-    async fn advance_watermark(&self, marks: &mut Vec<Watermark>) -> std::io::Result<()> {
+    /// Adds a watermark for the current time to `marks` and writes them, if this node is the
+    /// leader.
+    async fn advance_watermark(&self, watermarks: &mut Vec<Watermark>) -> std::io::Result<()> {
         let (group, time_ms) = (self.shard.group(), self.shard.now_ms());
         if !self.is_in_use() {
             return Ok(());
         }
         let Some(index) = self.read_index().await else { return Ok(()) };
         // The new watermark is useless until its index is archived, so keep the newest usable one.
-        let archived = group.archive_status().and_then(|archiving| archiving.last);
-        let usable = marks.iter().rfind(|mark| mark.index < index && Some(mark.index) <= archived);
-        *marks = usable.copied().into_iter().chain([Watermark { index, time_ms }]).collect();
+        let archived = group.archive_status().and_then(|status| status.last);
+        let usable =
+            watermarks.iter().rfind(|mark| mark.index < index && Some(mark.index) <= archived);
+        *watermarks = usable.copied().into_iter().chain([Watermark { index, time_ms }]).collect();
         let cluster = self.identity.cluster.clone();
-        group.write_watermarks(Watermarks { cluster, marks: marks.clone() }).await
+        group.write_watermarks(Watermarks { cluster, marks: watermarks.clone() }).await
     }
 
     /// The users and settings that belong into a backup, as lines:
@@ -132,8 +138,8 @@ impl Gateway {
     /// user <name> <rules>
     /// ```
     pub(crate) fn cluster_config(&self) -> Vec<u8> {
-        let head = format!("version {}\n{}", self.users.version(), self.changed_settings());
-        let mut text = head.into_bytes();
+        let header = format!("version {}\n{}", self.users.version(), self.changed_settings());
+        let mut text = header.into_bytes();
         for line in self.users.acl_table().lines(RuleFormat::Exact) {
             text.extend_from_slice(&line);
             text.push(b'\n');

@@ -18,19 +18,19 @@ pub(crate) fn fail_batch(gateway: &Gateway, tag: u64, failure: &Failure) {
         gateway.pending.borrow_mut().resolve_in_doubt(tag);
         return gateway.parked.resume_in_flight();
     };
-    let mut first = 0;
+    let mut start = 0;
     for range in &batch.client_ranges {
         let session = &*range.session;
         let (tls, leader) = (session.is_encrypted.get(), failure.leader());
         let leader = leader.and_then(|leader| gateway.routes().client_address(leader, tls));
         let mut output = gateway.take_output(session);
-        let mut items = &batch.items[first..range.end as usize];
+        let mut items = &batch.items[start..range.end as usize];
         while let [item, rest @ ..] = items {
-            let inside = match item.kind {
+            let queued = match item.kind {
                 ItemKind::Exec(count) => &rest[..count as usize],
                 _ => &[],
             };
-            items = &rest[inside.len()..];
+            items = &rest[queued.len()..];
             if matches!(item.kind, ItemKind::BlockedWrite | ItemKind::BlockedRead) {
                 match failure {
                     Failure::Unknown if item.kind == ItemKind::BlockedWrite => {
@@ -52,16 +52,17 @@ pub(crate) fn fail_batch(gateway: &Gateway, tag: u64, failure: &Failure) {
                 continue;
             }
             // A transaction is redirected by the slot of its first key.
-            let keyed = inside.iter().find(|item| key_of(gateway, item).is_some()).unwrap_or(item);
+            let keyed_item =
+                queued.iter().find(|item| first_key_index(gateway, item).is_some()).unwrap_or(item);
             let error = {
-                let (args, key) = (batch.args(keyed), key_of(gateway, keyed));
+                let (args, key) = (batch.args(keyed_item), first_key_index(gateway, keyed_item));
                 failure.reply(item.kind, &args, key, leader.as_ref())
             };
             reject(gateway, session, &mut output, item, &error);
         }
         gateway.restore_output(session, output);
         resume_after_batch(gateway, range);
-        first = range.end as usize;
+        start = range.end as usize;
     }
     gateway.pending.borrow_mut().reuse(batch);
     gateway.parked.resume_in_flight();
@@ -69,7 +70,7 @@ pub(crate) fn fail_batch(gateway: &Gateway, tag: u64, failure: &Failure) {
     gateway.flusher.wake();
 }
 
-fn key_of(gateway: &Gateway, item: &Item) -> Option<usize> {
+fn first_key_index(gateway: &Gateway, item: &Item) -> Option<usize> {
     gateway.registry.entry(item.number).keys.first()
 }
 

@@ -1,11 +1,11 @@
 //! Detects standalone nodes at the addresses of unresponsive members and stops them from serving.
 //!
 //! A member that lost its data directory has lost the cluster secret too, unless that comes from
-//! `cluster-secret-file`, so it cannot authenticate its former peers on the bus. They connect to its
-//! client port instead and send `CLUSTER CLAIM`. See [`quoris_cluster::JoinState`].
+//! `cluster-secret-file`, so it cannot authenticate its former peers on the bus. They connect to
+//! its client port instead and send `CLUSTER CLAIM`. See [`quoris_cluster::JoinState`].
 //!
-//! Any program may be listening at that address, so the password is never sent. If the server requires
-//! one, the claim carries a hash that proves knowledge of it.
+//! Any program may be listening at that address, so the password is never sent. If the server
+//! requires one, the claim carries a hash that proves knowledge of it.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -37,8 +37,8 @@ impl Gateway {
             .map_or(Ok(()), |text| Err(CommandError::fixed(text)))
     }
 
-    /// Whether a request is `CLUSTER CLAIM` with a proof of the default user's password, and that user
-    /// may run it. Such a request needs no authentication.
+    /// Whether a request is `CLUSTER CLAIM` with a proof of the default user's password, and that
+    /// user may run it. Such a request needs no authentication.
     #[cold]
     pub(crate) fn is_proven_claim(&self, entry: &CommandEntry, args: &Args<'_>) -> bool {
         if args.len() < 4 || entry.full_name() != "cluster|claim" {
@@ -93,8 +93,8 @@ async fn probe(gateway: &Gateway, member: &Node) -> Result {
 
 /// The proofs to send to the address of `member`, one for each password of the default user.
 ///
-/// A proof allows offline password guessing, so none is sent where clients use TLS or where the claim
-/// can be authenticated on the bus.
+/// A proof allows offline password guessing, so none is sent where clients use TLS or where the
+/// claim can be authenticated on the bus.
 fn proofs_for(gateway: &Gateway, member: &Node) -> Vec<String> {
     let has_secret_file = gateway.config.borrow().cluster_secret_file().is_some();
     if member.tls_port != 0 || has_secret_file {

@@ -15,7 +15,7 @@ use crate::gateway::Gateway;
 use crate::session::{CloseState, Session};
 
 /// Lower bound for `maxmemory-clients`; a smaller limit would evict every client.
-const LIMIT_MIN: u64 = 128 << 10;
+const CLIENT_MEMORY_LIMIT_MIN: u64 = 128 << 10;
 
 /// The limit on all clients together, in bytes, while the process has no headroom.
 const EXHAUSTED_LIMIT: usize = 16 << 20;
@@ -41,7 +41,8 @@ impl Gateway {
     /// `maxmemory-clients` and the memory of the process.
     pub(crate) fn evict_clients(&self) {
         let is_exhausted = self.sessions.bytes() > EXHAUSTED_LIMIT && self.shard.headroom() == 0;
-        let limits = self.client_limit().into_iter().chain(is_exhausted.then_some(EXHAUSTED_LIMIT));
+        let limits =
+            self.client_memory_limit().into_iter().chain(is_exhausted.then_some(EXHAUSTED_LIMIT));
         let Some(limit) = limits.min() else { return };
         if self.sessions.bytes() <= limit || !self.sessions.can_shrink() {
             return;
@@ -78,11 +79,12 @@ impl Gateway {
         if client.close_state() != CloseState::Now {
             enforce_output_limit(self, client, bytes);
         }
-        let is_over = || {
+        let exceeds_limit = || {
             bytes > self.shard.output_bytes_max()
-                || !client.no_evict.get() && self.client_limit().is_some_and(|limit| bytes > limit)
+                || !client.no_evict.get()
+                    && self.client_memory_limit().is_some_and(|limit| bytes > limit)
         };
-        if client.close_state() != CloseState::Now && is_over() {
+        if client.close_state() != CloseState::Now && exceeds_limit() {
             self.evict_client(client, bytes);
         }
         if client.close_state() == CloseState::Now {
@@ -119,7 +121,7 @@ impl Gateway {
         self.config.borrow().client_query_buffer_limit().min(self.shard.request_bytes_max())
     }
 
-    fn client_limit(&self) -> Option<usize> {
+    fn client_memory_limit(&self) -> Option<usize> {
         let config = self.config.borrow();
         let limit = match config.maxmemory_clients() {
             0 => return None,
@@ -129,6 +131,6 @@ impl Gateway {
             }
             _ => return None,
         };
-        Some(limit.max(LIMIT_MIN) as usize)
+        Some(limit.max(CLIENT_MEMORY_LIMIT_MIN) as usize)
     }
 }

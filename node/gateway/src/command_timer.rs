@@ -16,16 +16,16 @@ pub(crate) struct CommandTimer<'a> {
     stats: &'a Stats,
     since: Instant,
     /// Time even cheap commands individually.
-    times_each: bool,
-    numbers: [u16; GROUP_SIZE],
+    time_individually: bool,
+    command_numbers: [u16; GROUP_SIZE],
     len: usize,
 }
 
 impl<'a> CommandTimer<'a> {
     /// Starts timing at `since`.
     pub(crate) fn new(gateway: &'a Gateway, since: Instant) -> Self {
-        let (stats, each) = (&gateway.stats, gateway.instruments.times_each());
-        CommandTimer { stats, since, times_each: each, numbers: [0; GROUP_SIZE], len: 0 }
+        let (stats, time_individually) = (&gateway.stats, gateway.instruments.times_individually());
+        CommandTimer { stats, since, time_individually, command_numbers: [0; GROUP_SIZE], len: 0 }
     }
 
     /// Call before a command runs.
@@ -39,9 +39,9 @@ impl<'a> CommandTimer<'a> {
     /// Call after a command has run. Returns its duration if it was timed individually.
     #[inline]
     pub(crate) fn after(&mut self, entry: &CommandEntry) -> Option<Duration> {
-        self.numbers[self.len] = entry.number;
+        self.command_numbers[self.len] = entry.number;
         self.len += 1;
-        if self.len == GROUP_SIZE || self.times_each || !entry.is_cheap {
+        if self.len == GROUP_SIZE || self.time_individually || !entry.is_cheap {
             return self.flush();
         }
         None
@@ -72,13 +72,13 @@ impl<'a> CommandTimer<'a> {
             return None;
         }
         let now = Instant::now();
-        let each = now.saturating_duration_since(self.since) / self.len as u32;
-        for run in self.numbers[..self.len].chunk_by(|one, next| one == next) {
-            self.stats.record_calls(run[0], run.len() as u64, each * run.len() as u32);
+        let mean = now.saturating_duration_since(self.since) / self.len as u32;
+        for run in self.command_numbers[..self.len].chunk_by(|previous, next| previous == next) {
+            self.stats.record_calls(run[0], run.len() as u64, mean * run.len() as u32);
         }
-        let is_one = self.len == 1;
+        let is_single = self.len == 1;
         self.since = now;
         self.len = 0;
-        is_one.then_some(each)
+        is_single.then_some(mean)
     }
 }

@@ -26,22 +26,22 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
         }
         let now = Instant::now();
         gateway.sample(now);
-        let newest = gateway.shard.group().status().snapshot;
-        let changes = gateway.shard.counts.changes.get();
+        let latest_snapshot = gateway.shard.group().status().snapshot;
+        let changes = gateway.shard.stats.changes.get();
         if gateway.shard.saves.detect_automatic_snapshot(
-            newest,
+            latest_snapshot,
             gateway.shard.unix_ms(now),
             changes,
-        ) && let Some(position) = newest
+        ) && let Some(position) = latest_snapshot
         {
-            let event = Event::SnapshotTaken { index: position.index, took_ms: None };
+            let event = Event::SnapshotTaken { index: position.index, duration_ms: None };
             gateway.event_log.record(event);
         }
         if now - last_second >= Duration::from_secs(1) {
             last_second = now;
             // Update the peak memory usage. Querying the allocator and kernel is too slow to do
             // more often.
-            gateway.instruments.memory_now(gateway.shard.unix_ms(now));
+            gateway.instruments.measure_memory(gateway.shard.unix_ms(now));
             close_idle(&gateway);
             gateway.replication_cron();
             gateway.tls.reload_if_changed(&gateway.config.borrow());
@@ -67,8 +67,9 @@ fn close_idle(gateway: &Gateway) {
 /// Reacts to leadership changes, and stops the node if its Raft group fails.
 pub(crate) async fn watch_group(gateway: Rc<Gateway>) {
     let mut raft_state = gateway.shard.group().watch();
-    let leading = || gateway.shard.group().is_leader().then(|| gateway.shard.group().term());
-    let mut leader_term = leading();
+    let current_leader_term =
+        || gateway.shard.group().is_leader().then(|| gateway.shard.group().term());
+    let mut leader_term = current_leader_term();
     gateway.is_leader_confirmed.set(raft_state.borrow().is_ready);
     while raft_state.changed().await.is_ok() {
         let fault = raft_state.borrow_and_update().fault.clone();
@@ -78,7 +79,7 @@ pub(crate) async fn watch_group(gateway: Rc<Gateway>) {
             gateway.stop(Exit::Failed);
             return;
         }
-        let term = leading();
+        let term = current_leader_term();
         if leader_term != term {
             gateway.scripts.abort_for_leadership_change();
         }
@@ -100,17 +101,17 @@ pub(crate) async fn watch_group(gateway: Rc<Gateway>) {
 async fn redirect_blocked_to_new_leader(gateway: Rc<Gateway>) {
     let group = gateway.shard.group();
     let mut raft_state = group.watch();
-    let end = Instant::now() + gateway.cluster().timing().leaderless_timeout();
+    let deadline = Instant::now() + gateway.cluster().timing().leaderless_timeout();
     while gateway.blocked_clients.need_leader() {
         if group.is_leader() {
             // Leader again: retry for any keys that were written in the meantime.
             gateway.signal_all_keys_ready();
             return gateway.serve_ready_keys();
         }
-        if Instant::now() >= end {
+        if Instant::now() >= deadline {
             return gateway.unblock_clients(|_, waiter| {
-                let end = || UnblockReason::ErrorAndClose(node_error::UNBLOCKED_BY_ROLE_CHANGE);
-                (!waiter.is_readonly).then(end)
+                let reason = || UnblockReason::ErrorAndClose(node_error::UNBLOCKED_BY_ROLE_CHANGE);
+                (!waiter.is_readonly).then(reason)
             });
         }
         gateway.redirect_waiters();

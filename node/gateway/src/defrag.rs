@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use crate::gateway::Gateway;
 
-const STEP: BackgroundTask = BackgroundTask::new("active-defrag-cycle", 8000);
+const DEFRAG_TASK: BackgroundTask = BackgroundTask::new("active-defrag-cycle", 8000);
 /// Interval between fragmentation checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay between steps, during which clients are served.
@@ -25,46 +25,51 @@ const STEP_DELAY: Duration = Duration::from_millis(1);
 pub(crate) struct Defrag {
     pub(crate) is_running: Cell<bool>,
     /// Number of keys reallocated.
-    pub(crate) moved: Cell<u64>,
+    pub(crate) keys_moved: Cell<u64>,
 }
 
 /// Runs a pass over all keys whenever fragmentation exceeds the thresholds, until dropped.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
     // Fragmentation that the last pass could not remove does not trigger another pass.
-    let mut stuck_bytes = 0;
+    let mut residual_bytes = 0;
     loop {
         sleep(CHECK_INTERVAL).await;
         if !gateway.config.borrow().activedefrag() {
             continue;
         }
-        let (unused, tolerated) = unused_and_tolerated(&gateway);
-        stuck_bytes = unused.min(stuck_bytes);
-        if unused - stuck_bytes > tolerated && run_pass(&gateway).await {
-            stuck_bytes = unused_and_tolerated(&gateway).0;
+        let (unused, threshold) = fragmentation_and_threshold(&gateway);
+        residual_bytes = unused.min(residual_bytes);
+        if unused - residual_bytes > threshold && run_pass(&gateway).await {
+            residual_bytes = fragmentation_and_threshold(&gateway).0;
             tracing::info!(
                 unused_bytes_before = unused,
-                unused_bytes_after = stuck_bytes,
+                unused_bytes_after = residual_bytes,
                 "active defragmentation finished"
             );
         }
     }
 }
 
-fn unused_and_tolerated(gateway: &Gateway) -> (u64, u64) {
+/// Returns the fragmented bytes and the amount above which a pass starts.
+fn fragmentation_and_threshold(gateway: &Gateway) -> (u64, u64) {
     let (memory, config) = (gateway.instruments.process().memory(), gateway.config.borrow());
-    let share = memory.allocated / 100 * config.active_defrag_threshold_lower();
-    (memory.active.saturating_sub(memory.allocated), share.max(config.active_defrag_ignore_bytes()))
+    let relative_threshold = memory.allocated / 100 * config.active_defrag_threshold_lower();
+    (
+        memory.active.saturating_sub(memory.allocated),
+        relative_threshold.max(config.active_defrag_ignore_bytes()),
+    )
 }
 
 /// Runs one pass. Returns `false` if `activedefrag` was disabled before it finished.
 async fn run_pass(gateway: &Gateway) -> bool {
-    let (_running, mut place) = (PassGuard::begin(gateway), DefragCursor::default());
+    let (_guard, mut cursor) = (PassGuard::new(gateway), DefragCursor::default());
     while gateway.config.borrow().activedefrag() {
         // A script that has yielded still borrows the engine, so its keys must not move.
         if let Ok(mut engine) = gateway.shard.engine.try_borrow_mut() {
-            let moved = gateway.shard.step(&STEP, |work| engine.defragment(&mut place, work));
+            let moved =
+                gateway.shard.step(&DEFRAG_TASK, |budget| engine.defragment(&mut cursor, budget));
             let Some(moved) = moved else { return true };
-            gateway.defrag.moved.update(|before| before + moved as u64);
+            gateway.defrag.keys_moved.update(|before| before + moved as u64);
         }
         sleep(STEP_DELAY).await;
     }
@@ -76,10 +81,10 @@ async fn run_pass(gateway: &Gateway) -> bool {
 struct PassGuard<'a>(&'a Gateway);
 
 impl<'a> PassGuard<'a> {
-    fn begin(gateway: &'a Gateway) -> Self {
-        let running = PassGuard(gateway);
-        running.set_active(true);
-        running
+    fn new(gateway: &'a Gateway) -> Self {
+        let guard = PassGuard(gateway);
+        guard.set_active(true);
+        guard
     }
 
     fn set_active(&self, is_on: bool) {

@@ -97,21 +97,21 @@ pub(crate) fn run(gateway: Rc<Gateway>) -> impl Future<Output = ()> {
 /// Decides whether to propose the open batch now.
 fn batch_decision(gateway: &Gateway) -> Decision {
     let (mut open_batch, pending) = (gateway.open_batch.borrow_mut(), gateway.pending.borrow());
-    let (joined, bytes) = (open_batch.client_ranges.len(), open_batch.payload_bytes());
-    if joined > 0 {
-        open_batch.received.get_or_insert_with(Instant::now);
+    let (clients, bytes) = (open_batch.client_ranges.len(), open_batch.payload_bytes());
+    if clients > 0 {
+        open_batch.received_at.get_or_insert_with(Instant::now);
     }
-    let syncs = gateway.syncs_every_batch();
-    if syncs && pending.len() > 0 && bytes < LARGE_BATCH_BYTES {
+    let fsync_always = gateway.syncs_every_batch();
+    if fsync_always && pending.len() > 0 && bytes < LARGE_BATCH_BYTES {
         return Decision::Defer;
     }
     // Without followers or fsync, a batch is so cheap that delaying it gains nothing.
-    if joined == 0 || !(syncs || gateway.shard.has_followers()) {
+    if clients == 0 || !(fsync_always || gateway.shard.has_followers()) {
         return Decision::Propose;
     }
     let sessions = || pending.batches().map(|batch| batch.client_ranges.len()).sum();
     let in_flight = (pending.len() > 0).then(sessions);
-    gateway.flusher.group_commit.decide(&BatchLoad { joined, bytes, in_flight }, Instant::now)
+    gateway.flusher.group_commit.decide(&BatchLoad { clients, bytes, in_flight }, Instant::now)
 }
 
 /// Proposes the open batch unless it is empty.
@@ -129,10 +129,10 @@ pub(crate) fn propose_batch_at(gateway: &Gateway, now_ms: u64) {
     gateway.flusher.group_commit.on_proposed(open_batch.client_ranges.len());
     gateway.shard.evict_for_batch(open_batch.payload_bytes(), open_batch.items.len());
     let payload = open_batch.close();
-    open_batch.received.get_or_insert_with(Instant::now);
-    open_batch.times = gateway.instruments.traces.proposed();
-    let fresh = pending.fresh();
-    let tag = pending.push(std::mem::replace(&mut *open_batch, fresh));
+    open_batch.received_at.get_or_insert_with(Instant::now);
+    open_batch.times = gateway.instruments.traces.on_batch_proposed();
+    let empty_batch = pending.empty_batch();
+    let tag = pending.push(std::mem::replace(&mut *open_batch, empty_batch));
     drop((open_batch, pending));
     gateway.shard.propose_at(tag, payload, now_ms);
 }

@@ -41,7 +41,7 @@ impl Frontend for Gateway {
     }
 
     fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.scripts.poll_free(cx)
+        self.scripts.poll_idle(cx)
     }
 
     /// A yielded script must see a stable state, and an upstream master controls its replica's
@@ -50,10 +50,12 @@ impl Frontend for Gateway {
         !self.scripts.is_running() && self.current_pause() == Pause::Off && !self.upstream.is_on()
     }
 
-    fn apply(self: Rc<Self>, tag: u64, stamp: Stamp, position: LogPosition) -> bool {
+    /// Runs the entry if it is a pending batch of this node, and replies to its clients. Returns
+    /// `false` if no batch with `tag` is pending.
+    fn apply_client_batch(self: Rc<Self>, tag: u64, stamp: Stamp, position: LogPosition) -> bool {
         let gateway = &self;
-        let ours = gateway.pending.borrow_mut().take(tag);
-        let Some(batch) = ours else {
+        let own_batch = gateway.pending.borrow_mut().take(tag);
+        let Some(batch) = own_batch else {
             gateway.pending.borrow_mut().resolve_in_doubt(tag);
             return false;
         };
@@ -66,20 +68,21 @@ impl Frontend for Gateway {
             range.session.last_write.set(Some(position.index));
             resume_after_batch(gateway, range);
         }
-        let joined = gateway.open_batch.borrow().client_ranges.len();
-        gateway.flusher.group_commit.on_applied(batch.client_ranges.len(), joined);
+        let open_clients = gateway.open_batch.borrow().client_ranges.len();
+        gateway.flusher.group_commit.on_applied(batch.client_ranges.len(), open_clients);
         gateway.pending.borrow_mut().reuse(batch);
         gateway.parked.resume_in_flight();
         gateway.flusher.wake();
         true
     }
 
-    fn applied(&self, effects: Effects, tag: Option<u64>, stamp: Stamp) {
+    /// Handles the effects of an entry that the shard has applied itself.
+    fn on_entry_applied(&self, effects: Effects, tag: Option<u64>, stamp: Stamp) {
         handle_effects(self, effects, (tag, stamp), &Writers::new());
         self.parked.resume_in_flight();
     }
 
-    fn state_replaced(&self) {
+    fn on_state_replaced(&self) {
         self.restart_replicas();
         self.mark_all_watchers();
         self.invalidate_all();
@@ -114,7 +117,7 @@ impl Frontend for Gateway {
     }
 
     fn on_slots_migrated(&self, slots: &SlotSet) {
-        self.watched_slots_left(slots);
+        self.mark_watchers_of_slots(slots);
         if self.tracking.is_on() {
             self.invalidate_all();
         }
@@ -145,7 +148,7 @@ pub(crate) fn reads_touch_keys(config: &Config) -> bool {
 fn memory_limit(config: &Config) -> Option<MemoryLimit> {
     use EvictionOrder::{Lfu, Lru, Random, Ttl};
     let bytes = config.maxmemory();
-    let (order, only_expiring) = match config.maxmemory_policy() {
+    let (order, volatile_only) = match config.maxmemory_policy() {
         _ if bytes == 0 => return None,
         MaxMemoryPolicy::NoEviction => return Some(MemoryLimit { bytes, policy: None }),
         MaxMemoryPolicy::AllKeysLru | MaxMemoryPolicy::AllKeysLrm => (Lru, false),
@@ -158,9 +161,8 @@ fn memory_limit(config: &Config) -> Option<MemoryLimit> {
     };
     // Redis keeps a pool of the best earlier candidates. Sampling more keys compensates for having
     // none.
-    let drawn_for_each = 2 * config.maxmemory_samples();
-    let policy =
-        EvictionPolicy { order, volatile_only: only_expiring, samples_per_victim: drawn_for_each };
+    let samples_per_victim = 2 * config.maxmemory_samples();
+    let policy = EvictionPolicy { order, volatile_only, samples_per_victim };
     Some(MemoryLimit { bytes, policy: Some(policy) })
 }
 
@@ -168,12 +170,12 @@ fn memory_limit(config: &Config) -> Option<MemoryLimit> {
 /// the replies to its earlier commands.
 pub(crate) fn resume_after_batch(gateway: &Gateway, range: &ClientRange) {
     let session = &range.session;
-    let is_parked = match session.park_reason() {
+    let should_flush = match session.park_reason() {
         ParkReason::Batch => session.close_state() != CloseState::Now,
         ParkReason::Blocked => session.output_bytes() > 0,
         _ => false,
     };
-    if !is_parked {
+    if !should_flush {
         return;
     }
     if session.park_reason() == ParkReason::Batch {
@@ -197,12 +199,12 @@ fn handle_effects(
     for effect in effects.list {
         match effect {
             Effect::Touched { db, key } => {
-                gateway.watched_key_touched(db, &key);
+                gateway.mark_watchers_of_key(db, &key);
                 gateway.signal_key_ready(db, key);
             }
             Effect::Ready { db, key } => gateway.signal_key_ready(db, key),
             Effect::Flushed { db } => {
-                gateway.watched_databases_flushed(db);
+                gateway.mark_watchers_of_db(db);
                 gateway.signal_all_keys_ready();
             }
             Effect::Notify { class, event, db, key } => gateway.notify(class, event, db, &key),

@@ -9,7 +9,7 @@ use quoris_resp::{Writer, encode_command};
 use quoris_shard::functions;
 use tokio::time::{Instant, sleep};
 
-use crate::batch::spans_of;
+use crate::batch::parse_spans;
 use crate::gateway::Gateway;
 use crate::registry::{CommandEntry, Handler, NodeCx, Outcome};
 
@@ -18,26 +18,26 @@ const SCRIPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Returns the node handler that replaces an engine command that changes functions when there are
 /// several shards.
 pub(crate) fn handler(container: Option<&str>, name: &str) -> Option<Handler> {
-    let changes = matches!(name, "delete" | "flush" | "load" | "restore");
-    (container == Some("function") && changes).then_some(change as Handler)
+    let is_mutation = matches!(name, "delete" | "flush" | "load" | "restore");
+    (container == Some("function") && is_mutation).then_some(change_functions as Handler)
 }
 
 impl Gateway {
     /// Whether this command must go through the topology group instead of only this shard's log.
     pub(crate) fn is_cluster_wide(&self, entry: &CommandEntry) -> bool {
         entry.handler.is_some()
-            && entry.command.writes()
+            && entry.command.is_write()
             && (!self.is_single_shard.get()
                 || self.shard.cluster().topology().function_version() > 0)
     }
 }
 
-fn change(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+fn change_functions(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let mut request = Vec::new();
     encode_command(&mut request, args.from(0));
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
-        let spans = spans_of(&request);
+        let spans = parse_spans(&request);
         let args = Args::new(&request, &spans);
         let wait_until_idle = async |deadline| wait_for_script_end(&gateway, deadline).await;
         let plan = functions::change_functions(&gateway.shard, &args, wait_until_idle).await?;

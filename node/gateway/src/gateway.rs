@@ -40,7 +40,7 @@ use crate::upstream::Upstream;
 use crate::users::{AclConfigError, Users};
 
 /// Size of the read buffer that all connections share.
-pub(crate) const READ_BYTES: usize = 64 * 1024;
+pub(crate) const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// Larger buffers are freed instead of pooled.
 const POOLED_BUFFER_BYTES_MAX: usize = 64 * 1024;
 const POOLED_BUFFERS_MAX: usize = 256;
@@ -80,10 +80,12 @@ pub struct Gateway {
     pub(crate) defrag: Defrag,
     pub(crate) scripts: Scripts,
     pub(crate) flusher: Flusher,
+    /// Opens outbound client connections, for example for `MIGRATE`.
     pub(crate) dial: Dial,
     pub(crate) listeners: Listeners,
     pub(crate) tls: Tls,
     pub(crate) unauthenticated: Unauthenticated,
+    /// Scratch space for the commands that are parsed together.
     pub(crate) chunk: RefCell<Chunk>,
     pub(crate) read_buffer: RefCell<Box<[u8]>>,
     pub(crate) limits: Cell<Limits>,
@@ -102,7 +104,7 @@ pub struct Gateway {
     /// This node is the leader and a quorum has acknowledged its term.
     pub(crate) is_leader_confirmed: Cell<bool>,
     routes: RefCell<Rc<dyn Routes>>,
-    buffers: RefCell<Vec<Vec<u8>>>,
+    buffer_pool: RefCell<Vec<Vec<u8>>>,
     stop: Stop,
 }
 
@@ -145,7 +147,7 @@ impl Gateway {
         registry.renamed =
             Renamed::new(config.renamed_commands(), registry.table()).map_err(AclConfigError)?;
         let scripts = Scripts::new(Rc::downgrade(&shard));
-        scripts.attach(&mut shard.engine.borrow_mut(), registry.catalogue());
+        scripts.attach(&mut shard.engine.borrow_mut(), registry.catalog());
         let users = Users::new(&config, &registry)?;
         let routes: Rc<dyn Routes> = shard.cluster().clone();
         let limits = Limits { bulk_bytes_max: config.proto_max_bulk_len(), ..Limits::default() };
@@ -190,11 +192,11 @@ impl Gateway {
             tls,
             unauthenticated: Unauthenticated::default(),
             chunk: RefCell::default(),
-            read_buffer: RefCell::new(vec![0; READ_BYTES].into_boxed_slice()),
+            read_buffer: RefCell::new(vec![0; READ_BUFFER_BYTES].into_boxed_slice()),
             limits: Cell::new(limits),
             open_batch: RefCell::default(),
             pending: RefCell::default(),
-            buffers: RefCell::default(),
+            buffer_pool: RefCell::default(),
         });
         let frontend = Rc::downgrade(&gateway);
         gateway.shard.set_frontend(frontend);
@@ -205,7 +207,7 @@ impl Gateway {
 
     /// Returns the context for a client's read, with a fresh random seed.
     #[inline]
-    pub(crate) fn read_at(
+    pub(crate) fn read_params(
         &self,
         session: &Session,
         entry: &CommandEntry,
@@ -257,7 +259,7 @@ impl Gateway {
         *self.assigned_slots.borrow_mut() = routes.owned_slots();
         self.is_single_shard.set(routes.is_single_shard());
         *self.routes.borrow_mut() = routes;
-        self.pubsub.drop_moved(self);
+        self.pubsub.unsubscribe_migrated(self);
         self.refresh_owned_slots();
         self.sync_users();
     }
@@ -285,11 +287,11 @@ impl Gateway {
         kind: Kind,
         channel: &[u8],
         payload: &[u8],
-        own: Option<Publisher<'_>>,
+        publisher: Option<Publisher<'_>>,
     ) -> usize {
         self.relay.publish(kind, channel, payload);
         self.propagate_message(kind, channel, payload);
-        self.pubsub.deliver(self, kind, (channel, payload), own)
+        self.pubsub.deliver(self, kind, (channel, payload), publisher)
     }
 
     /// Stops the node.
@@ -305,7 +307,7 @@ impl Gateway {
     /// Takes an empty buffer from the pool, or returns a new one.
     #[inline]
     pub(crate) fn take_buffer(&self) -> Vec<u8> {
-        self.buffers.borrow_mut().pop().unwrap_or_default()
+        self.buffer_pool.borrow_mut().pop().unwrap_or_default()
     }
 
     /// Returns a buffer to the pool, unless it is too large or the pool is full.
@@ -314,7 +316,7 @@ impl Gateway {
         if buffer.capacity() == 0 || buffer.capacity() > POOLED_BUFFER_BYTES_MAX {
             return;
         }
-        let mut buffers = self.buffers.borrow_mut();
+        let mut buffers = self.buffer_pool.borrow_mut();
         if buffers.len() < POOLED_BUFFERS_MAX {
             buffer.clear();
             buffers.push(buffer);

@@ -52,7 +52,7 @@ pub(crate) enum Decision {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchLoad {
     /// Number of sessions in the open batch.
-    pub(crate) joined: usize,
+    pub(crate) clients: usize,
     /// Payload size of the open batch.
     pub(crate) bytes: usize,
     /// Number of sessions in batches in flight; `None` if no batch is in flight.
@@ -62,11 +62,11 @@ pub(crate) struct BatchLoad {
 #[derive(Default)]
 pub(crate) struct GroupCommit {
     /// Number of sessions that the open batch is expected to reach.
-    expected: Cell<usize>,
+    expected_clients: Cell<usize>,
     /// Number of sessions that had joined at the previous poll.
-    seen: Cell<usize>,
+    clients_at_last_poll: Cell<usize>,
     /// When lingering started, and when the latest session joined.
-    since: Cell<Option<(Instant, Instant)>>,
+    linger_times: Cell<Option<(Instant, Instant)>>,
     polls: Cell<u32>,
     /// Number of upcoming batches that skip lingering.
     backoff_batches: Cell<u32>,
@@ -75,57 +75,58 @@ pub(crate) struct GroupCommit {
 }
 
 impl GroupCommit {
-    /// Records that a batch was applied, so its `sessions` may write again. `joined` sessions are
-    /// already in the open batch.
-    pub(crate) fn on_applied(&self, sessions: usize, joined: usize) {
-        self.expected.set(self.expected.get().max(joined) + sessions);
+    /// Records that a batch was applied, so its `sessions` may write again. `open_clients` sessions
+    /// are already in the open batch.
+    pub(crate) fn on_applied(&self, sessions: usize, open_clients: usize) {
+        self.expected_clients.set(self.expected_clients.get().max(open_clients) + sessions);
     }
 
-    /// Records that the open batch was proposed with `joined` sessions.
-    pub(crate) fn on_proposed(&self, joined: usize) {
-        let missing = self.expected.take().saturating_sub(joined);
+    /// Records that the open batch was proposed with `clients` sessions.
+    pub(crate) fn on_proposed(&self, clients: usize) {
+        let missing = self.expected_clients.take().saturating_sub(clients);
         let backoff = self.backoff_batches.get();
         if backoff > 0 {
             self.backoff_batches.set(backoff - 1);
-        } else if self.since.get().is_some() {
+        } else if self.linger_times.get().is_some() {
             // A few clients may have left, but if most did not return, the load is not a closed
             // loop.
-            let next = if missing > joined { self.next_backoff_batches.get().max(1) } else { 0 };
+            let next = if missing > clients { self.next_backoff_batches.get().max(1) } else { 0 };
             self.backoff_batches.set(next);
             self.next_backoff_batches.set((next * 2).min(BACKOFF_BATCHES_MAX));
         }
-        self.since.set(None);
-        self.seen.set(0);
+        self.linger_times.set(None);
+        self.clients_at_last_poll.set(0);
         self.polls.set(0);
     }
 
     /// Decides whether to propose the open batch now.
     pub(crate) fn decide(&self, load: &BatchLoad, now: impl Fn() -> Instant) -> Decision {
-        let BatchLoad { joined, bytes, in_flight: under_way } = *load;
+        let BatchLoad { clients: joined, bytes, in_flight: in_flight_clients } = *load;
         if joined == 0 || bytes >= BATCH_BYTES_TARGET || self.backoff_batches.get() > 0 {
             return Decision::Propose;
         }
-        if let Some(in_flight) = under_way {
+        if let Some(in_flight) = in_flight_clients {
             return if joined + in_flight < LINGER_CLIENTS_MIN {
                 Decision::Propose
             } else {
                 Decision::Defer
             };
         }
-        let expected = self.expected.get();
+        let expected = self.expected_clients.get();
         if expected < LINGER_CLIENTS_MIN || joined >= expected {
             return Decision::Propose;
         }
         let now = now();
-        let (began, mut last) = self.since.get().unwrap_or((now, now));
-        if joined != self.seen.replace(joined) {
-            last = now;
+        let (started_at, mut last_join_at) = self.linger_times.get().unwrap_or((now, now));
+        if joined != self.clients_at_last_poll.replace(joined) {
+            last_join_at = now;
             self.polls.set(0);
         }
-        self.since.set(Some((began, last)));
+        self.linger_times.set(Some((started_at, last_join_at)));
         self.polls.set(self.polls.get() + 1);
-        let is_over = now - last > LINGER_IDLE_TIMEOUT || now - began > LINGER_TOTAL_TIMEOUT;
-        if is_over || self.polls.get() > POLLS_MAX { Decision::Propose } else { Decision::Linger }
+        let timed_out =
+            now - last_join_at > LINGER_IDLE_TIMEOUT || now - started_at > LINGER_TOTAL_TIMEOUT;
+        if timed_out || self.polls.get() > POLLS_MAX { Decision::Propose } else { Decision::Linger }
     }
 }
 
@@ -148,23 +149,23 @@ mod tests {
             self.now.set(self.now.get() + duration);
         }
 
-        fn decide_idle(&self, joined: usize) -> Decision {
-            let load = BatchLoad { joined, bytes: joined, in_flight: None };
+        fn decide_idle(&self, clients: usize) -> Decision {
+            let load = BatchLoad { clients, bytes: clients, in_flight: None };
             self.group_commit.decide(&load, || self.now.get())
         }
 
-        fn decide_in_flight(&self, joined: usize, in_flight: usize) -> Decision {
-            let load = BatchLoad { joined, bytes: joined, in_flight: Some(in_flight) };
+        fn decide_in_flight(&self, clients: usize, in_flight: usize) -> Decision {
+            let load = BatchLoad { clients, bytes: clients, in_flight: Some(in_flight) };
             self.group_commit.decide(&load, || self.now.get())
         }
 
-        /// Replies to `sessions` clients, of which `back` return before lingering times out.
-        fn round(&self, sessions: usize, back: usize) {
+        /// Replies to `sessions` clients, of which `returning` return before lingering times out.
+        fn round(&self, sessions: usize, returning: usize) {
             self.group_commit.on_applied(sessions, 0);
-            self.decide_idle(back);
+            self.decide_idle(returning);
             self.advance(LINGER_IDLE_TIMEOUT * 2);
-            assert_eq!(self.decide_idle(back), Decision::Propose);
-            self.group_commit.on_proposed(back);
+            assert_eq!(self.decide_idle(returning), Decision::Propose);
+            self.group_commit.on_proposed(returning);
         }
     }
 
@@ -174,9 +175,9 @@ mod tests {
         assert_eq!(fixture.decide_in_flight(25, 25), Decision::Defer);
         fixture.group_commit.on_applied(25, 25);
         assert_eq!(fixture.decide_idle(25), Decision::Linger);
-        for joined in 26..50 {
+        for clients in 26..50 {
             fixture.advance(LINGER_IDLE_TIMEOUT / 10);
-            assert_eq!(fixture.decide_idle(joined), Decision::Linger);
+            assert_eq!(fixture.decide_idle(clients), Decision::Linger);
         }
         assert_eq!(fixture.decide_idle(50), Decision::Propose);
     }
@@ -205,9 +206,9 @@ mod tests {
     fn lingering_ends_after_total_timeout() {
         let fixture = Fixture::new();
         fixture.group_commit.on_applied(500, 0);
-        let polls = (1..100).take_while(|joined| {
+        let polls = (1..100).take_while(|clients| {
             fixture.advance(LINGER_IDLE_TIMEOUT / 2);
-            fixture.decide_idle(*joined) == Decision::Linger
+            fixture.decide_idle(*clients) == Decision::Linger
         });
         assert_eq!(polls.count(), 9);
     }
@@ -242,7 +243,7 @@ mod tests {
     #[test]
     fn large_batch_is_proposed_immediately() {
         let fixture = Fixture::new();
-        let load = BatchLoad { joined: 20, bytes: BATCH_BYTES_TARGET, in_flight: Some(20) };
+        let load = BatchLoad { clients: 20, bytes: BATCH_BYTES_TARGET, in_flight: Some(20) };
         let decision = fixture.group_commit.decide(&load, || fixture.now.get());
         assert_eq!(decision, Decision::Propose);
     }

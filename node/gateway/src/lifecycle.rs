@@ -14,7 +14,7 @@ use crate::batch::Failure;
 use crate::connection::{Listener, close_listeners_on_drop, enforce_authentication_timeout};
 use crate::gateway::Gateway;
 use crate::parking::Pause;
-use crate::pubsub::{self, NodeMessages};
+use crate::pubsub::{self, InboundStreams};
 use crate::{
     batch_failure, blocking, claims, cron, defrag, flush, proposal_timeout, samples, upstream,
 };
@@ -30,7 +30,7 @@ const QUIET_PERIOD: Duration = Duration::from_millis(25);
 const REDIRECT_GRACE_PERIOD: Duration = Duration::from_millis(250);
 
 /// A client that was active within this many milliseconds is expected to send more requests.
-const RECENT_MS: u64 = 1000;
+const ACTIVE_CLIENT_WINDOW_MS: u64 = 1000;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -57,7 +57,7 @@ impl Gateway {
         let gateway = SendWrapper::new(Rc::downgrade(self));
         let is_idle = move || gateway.upgrade().is_none_or(|gateway| gateway.is_idle());
         self.shard.group().set_idle_check(is_idle);
-        self.trace_if_wanted();
+        self.init_tracing();
     }
 
     /// Starts accepting connections on `listeners`.
@@ -69,21 +69,22 @@ impl Gateway {
     /// clients get time to be redirected to it and to refresh their slot maps from this node.
     /// Otherwise new commands are paused.
     pub async fn drain(self: &Rc<Self>) {
-        let begun = Instant::now();
-        let (begun_ms, end) = (self.shard.unix_ms(begun), begun + DRAIN_TIMEOUT);
+        let started_at = Instant::now();
+        let (started_ms, deadline) = (self.shard.unix_ms(started_at), started_at + DRAIN_TIMEOUT);
         let grace =
-            if self.expects_requests(begun_ms) { REDIRECT_GRACE_PERIOD } else { Duration::ZERO };
+            if self.expects_requests(started_ms) { REDIRECT_GRACE_PERIOD } else { Duration::ZERO };
         if self.successor().is_none() {
-            self.pause(Pause::All(end));
+            self.pause(Pause::All(deadline));
         }
-        let mut last = (self.stats.receives.get(), Instant::now());
+        let mut last_activity = (self.stats.receives.get(), Instant::now());
         loop {
             let (receives, now) = (self.stats.receives.get(), Instant::now());
-            if receives != last.0 || !self.is_drained() {
-                last = (receives, now);
+            if receives != last_activity.0 || !self.is_drained() {
+                last_activity = (receives, now);
             }
-            let is_quiet = now - last.1 >= QUIET_PERIOD && !self.expects_requests(begun_ms);
-            if now >= end || is_quiet && now >= begun + grace {
+            let is_quiet =
+                now - last_activity.1 >= QUIET_PERIOD && !self.expects_requests(started_ms);
+            if now >= deadline || is_quiet && now >= started_at + grace {
                 return;
             }
             sleep(POLL_INTERVAL).await;
@@ -96,14 +97,14 @@ impl Gateway {
         leader.filter(|leader| *leader != self.cluster().raft_id())
     }
 
-    /// Whether a recently active client has sent nothing since `begun_ms`, and so has not been
+    /// Whether a recently active client has sent nothing since `started_ms`, and so has not been
     /// redirected to the new leader yet.
-    fn expects_requests(&self, begun_ms: u64) -> bool {
+    fn expects_requests(&self, started_ms: u64) -> bool {
         if self.successor().is_none() {
             return false;
         }
-        let recent_ms = self.shard.unix_ms(Instant::now()).saturating_sub(RECENT_MS);
-        let is_expected = |active_ms: u64| (recent_ms..begun_ms).contains(&active_ms);
+        let recent_ms = self.shard.unix_ms(Instant::now()).saturating_sub(ACTIVE_CLIENT_WINDOW_MS);
+        let is_expected = |active_ms: u64| (recent_ms..started_ms).contains(&active_ms);
         self.sessions.list().iter().any(|session| is_expected(session.active_ms.get()))
     }
 
@@ -112,16 +113,16 @@ impl Gateway {
     /// panicked never removes its session.
     pub async fn close(&self) {
         self.listeners.close().await;
-        let end = Instant::now() + DRAIN_TIMEOUT;
-        while !self.sessions.is_empty() && Instant::now() < end {
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        while !self.sessions.is_empty() && Instant::now() < deadline {
             self.sessions.list().iter().for_each(|session| session.kill());
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns the handler for pub/sub messages from other nodes.
-    pub fn messages(self: &Rc<Self>) -> Rc<dyn PubSubHandler> {
-        Rc::new(NodeMessages::new(self))
+    pub fn pubsub_handler(self: &Rc<Self>) -> Rc<dyn PubSubHandler> {
+        Rc::new(InboundStreams::new(self))
     }
 
     /// Returns a callback that retries parked requests when the topology or a shard's leader

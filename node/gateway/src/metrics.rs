@@ -71,8 +71,8 @@ impl Gateway {
     }
 
     fn may_run_info(&self, user: &User) -> bool {
-        let words = [Span { start: 0, len: INFO.len() as u32 }];
-        let request = Args::new(INFO, &words);
+        let spans = [Span { start: 0, len: INFO.len() as u32 }];
+        let request = Args::new(INFO, &spans);
         let entry = self.registry.find(&request).expect("INFO is registered");
         user.permissions.check((entry.number, entry.command), &request).is_ok()
     }
@@ -120,9 +120,9 @@ impl Gateway {
         }
     }
 
-    /// Nodes that were added to a process by raising `nodes` can only form their shard once the other
-    /// processes have been restarted too, and a rolling update waits for readiness. So among nodes
-    /// that wait to join, only the first of a process counts.
+    /// Nodes that were added to a process by raising `nodes` can only form their shard once the
+    /// other processes have been restarted too, and a rolling update waits for readiness. So among
+    /// nodes that wait to join, only the first of a process counts.
     fn blocks_readiness_until_joined(&self) -> bool {
         let config = self.config.borrow();
         let is_first = config.host_ports().is_none_or(|ports| *ports.start() == config.main_port());

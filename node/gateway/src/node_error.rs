@@ -48,11 +48,11 @@ errors! {
     /// A command that needs the data while the node is still loading it.
     LOADING = "LOADING Redis is loading the dataset in memory";
     /// `SAVE` and `BGSAVE` while a snapshot is taken.
-    SAVING = "ERR Background save already in progress";
+    SAVE_IN_PROGRESS = "ERR Background save already in progress";
     /// `BGREWRITEAOF` twice.
-    REWRITING = "ERR Background append only file rewriting already in progress";
+    REWRITE_IN_PROGRESS = "ERR Background append only file rewriting already in progress";
     /// `BGSAVE` during `BGREWRITEAOF`.
-    REWRITING_NOW = "ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to schedule a BGSAVE whenever possible.";
+    SAVE_DURING_REWRITE = "ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to schedule a BGSAVE whenever possible.";
     /// `SAVE` when the snapshot cannot be written.
     SAVE_FAILED = "ERR failed to write the snapshot, see the server log";
     /// `MODULE LOAD` and related subcommands, which are always disabled.

@@ -54,14 +54,14 @@ const fn directive_class(class: EventClass) -> KeyspaceEvents {
 impl Gateway {
     /// Applies `notify-keyspace-events`.
     pub(crate) fn configure_notifications(&self) {
-        let wanted = self.config.borrow().notify_keyspace_events();
-        if wanted.contains_any(KeyspaceEvents::UNPUBLISHED)
-            && self.notifications.configured.get() != wanted
+        let requested = self.config.borrow().notify_keyspace_events();
+        if requested.contains_any(KeyspaceEvents::UNPUBLISHED)
+            && self.notifications.configured.get() != requested
         {
             tracing::warn!("notify-keyspace-events: o, c, S, T, I and V publish no events");
         }
-        self.notifications.configured.set(wanted);
-        let events = if wanted.is_enabled() { wanted } else { KeyspaceEvents::default() };
+        self.notifications.configured.set(requested);
+        let events = if requested.is_enabled() { requested } else { KeyspaceEvents::default() };
         self.notifications.events.set(events);
         let interests = self.shard.interests.get();
         self.shard.interests.set(Interests { notifications: events.is_enabled(), ..interests });
@@ -83,11 +83,11 @@ impl Gateway {
             (KeyspaceEvents::KEYSPACE, "keyspace", key, event),
             (KeyspaceEvents::KEYEVENT, "keyevent", event, key),
         ];
-        for (form, name, about, payload) in forms {
+        for (form, name, suffix, payload) in forms {
             if events.contains_any(form) {
                 channel.clear();
                 write!(channel, "__{name}@{db}__:").expect("writing to a Vec cannot fail");
-                channel.extend_from_slice(about);
+                channel.extend_from_slice(suffix);
                 self.pubsub.deliver(self, Kind::Channel, (channel, payload), None);
             }
         }
@@ -95,21 +95,23 @@ impl Gateway {
 
     /// Publishes `keymiss` for each missing key that a read command accessed.
     #[cold]
-    pub(crate) fn notify_misses(&self, ran: &ExecutedCommand<'_>) {
-        let name = ran.entry.container.unwrap_or(ran.entry.command.spec.name);
-        if !matches!(ran.entry.command.run, Run::Read(_)) || NO_KEYMISS_COMMANDS.contains(&name) {
+    pub(crate) fn notify_misses(&self, executed: &ExecutedCommand<'_>) {
+        let name = executed.entry.container.unwrap_or(executed.entry.command.spec.name);
+        if !matches!(executed.entry.command.run, Run::Read(_))
+            || NO_KEYMISS_COMMANDS.contains(&name)
+        {
             return;
         }
         // The engine is borrowed while an entry is applied, so the keys cannot be checked.
         let Ok(engine) = self.shard.engine.try_borrow() else { return };
         let now_ms = self.expiry_ms(self.shard.now_ms()).max(engine.last_stamp().now_ms);
         let keyspace = engine.keyspace();
-        ran.entry.each_key(&ran.args, |word| {
-            let key = ran.args.get(word);
-            let found = keyspace.database(ran.db).get(&keyspace.key(key));
-            let is_live = |at: u64| at > now_ms;
+        executed.entry.any_key(&executed.args, |index| {
+            let key = executed.args.get(index);
+            let found = keyspace.database(executed.db).get(&keyspace.key(key));
+            let is_live = |expire_at_ms: u64| expire_at_ms > now_ms;
             if !found.is_some_and(|entry| entry.expire_at_ms().is_none_or(is_live)) {
-                self.publish_key_event(KeyspaceEvents::KEY_MISS, "keymiss", ran.db, key);
+                self.publish_key_event(KeyspaceEvents::KEY_MISS, "keymiss", executed.db, key);
             }
             false
         });

@@ -75,9 +75,9 @@ impl Drop for WritePauseGuard<'_> {
     }
 }
 
-fn unpark_all(sessions: Vec<Rc<Session>>, from: ParkReason) {
+fn unpark_all(sessions: Vec<Rc<Session>>, reason: ParkReason) {
     for session in sessions {
-        if session.park_reason() == from {
+        if session.park_reason() == reason {
             session.unpark();
         }
     }
@@ -124,12 +124,16 @@ impl Gateway {
             Pause::Writes(until) | Pause::All(until) => Some(until),
         };
         let current = self.current_pause();
-        let Some(end) = until(current).max(until(pause)) else { return };
-        let all = matches!(current, Pause::All(_)) || matches!(pause, Pause::All(_));
-        self.parked.pause.set(if all { Pause::All(end) } else { Pause::Writes(end) });
+        let Some(deadline) = until(current).max(until(pause)) else { return };
+        let pauses_all = matches!(current, Pause::All(_)) || matches!(pause, Pause::All(_));
+        self.parked.pause.set(if pauses_all {
+            Pause::All(deadline)
+        } else {
+            Pause::Writes(deadline)
+        });
         let gateway = Rc::downgrade(self);
         tokio::task::spawn_local(async move {
-            tokio::time::sleep_until(end).await;
+            tokio::time::sleep_until(deadline).await;
             if let Some(gateway) = gateway.upgrade()
                 && gateway.current_pause() == Pause::Off
             {
@@ -153,7 +157,9 @@ impl Gateway {
     /// Returns the pause in effect, or `Off` if it has expired.
     pub fn current_pause(&self) -> Pause {
         match self.parked.pause.get() {
-            Pause::Writes(end) | Pause::All(end) if Instant::now() >= end => Pause::Off,
+            Pause::Writes(deadline) | Pause::All(deadline) if Instant::now() >= deadline => {
+                Pause::Off
+            }
             pause => pause,
         }
     }
@@ -210,8 +216,8 @@ async fn commit_time(gateway: Rc<Gateway>) {
             gateway.parked.is_committing_time.set(false);
             return;
         }
-        let limit = gateway.cluster().timing().leaderless_timeout();
-        let is_committed = timeout(limit, gateway.shard.commit_time()).await == Ok(true);
+        let commit_timeout = gateway.cluster().timing().leaderless_timeout();
+        let is_committed = timeout(commit_timeout, gateway.shard.commit_time()).await == Ok(true);
         for session in waiting.iter().filter(|session| session.park_reason() == ParkReason::Expiry)
         {
             if is_committed {

@@ -110,10 +110,10 @@ pub trait Process {
     /// Blocks the node thread, for `DEBUG SLEEP`.
     fn sleep(&self, _time: Duration) {}
 
-    /// Returns how many of the `wanted` clients the file descriptor limit allows, after raising it
-    /// if necessary.
-    fn reserve_clients(&self, wanted: usize) -> usize {
-        wanted
+    /// Returns how many of the `requested` clients the file descriptor limit allows, after raising
+    /// it if necessary.
+    fn reserve_clients(&self, requested: usize) -> usize {
+        requested
     }
 
     /// How many unauthenticated connections a node may hold beyond `maxclients`.

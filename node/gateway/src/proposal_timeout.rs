@@ -20,22 +20,26 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Checks for timed-out proposals until dropped.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
-    // `proposed` holds the newest tag at each of the recent checks, oldest first.
-    let limit = gateway.cluster().timing().leaderless_timeout();
-    let mut proposed =
-        VecDeque::from(vec![0; (limit.as_millis() / CHECK_INTERVAL.as_millis()) as usize]);
+    // `recent_tags` holds the newest tag at each of the recent checks, oldest first.
+    let proposal_timeout = gateway.cluster().timing().leaderless_timeout();
+    let mut recent_tags = VecDeque::from(vec![
+        0;
+        (proposal_timeout.as_millis() / CHECK_INTERVAL.as_millis())
+            as usize
+    ]);
     loop {
         sleep(CHECK_INTERVAL).await;
-        proposed.push_back(gateway.pending.borrow().newest());
-        let newest = proposed.pop_front().expect("an element was just pushed");
+        recent_tags.push_back(gateway.pending.borrow().newest_tag());
+        let cutoff_tag = recent_tags.pop_front().expect("an element was just pushed");
         if gateway.scripts.is_running() {
             // The proposals are waiting for the script, not for a quorum.
             continue;
         }
-        if gateway.pending.borrow().up_to(newest).is_empty() || has_quorum(&gateway).await {
+        if gateway.pending.borrow().tags_up_to(cutoff_tag).is_empty() || has_quorum(&gateway).await
+        {
             continue;
         }
-        let tags = gateway.pending.borrow().up_to(newest);
+        let tags = gateway.pending.borrow().tags_up_to(cutoff_tag);
         if !tags.is_empty() {
             tracing::warn!(entries = tags.len(), "no quorum; outcome of pending writes is unknown");
         }

@@ -14,14 +14,14 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
         return;
     }
     measure_baseline_memory(&gateway).await;
-    let mut times = interval(PERIOD);
-    times.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    times.tick().await;
-    let mut before = Counts::of(&gateway);
+    let mut ticker = interval(PERIOD);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticker.tick().await;
+    let mut before = Counters::collect(&gateway);
     loop {
-        times.tick().await;
-        let now = Counts::of(&gateway);
-        gateway.event_log.record_sample(take(&gateway, &before, &now));
+        ticker.tick().await;
+        let now = Counters::collect(&gateway);
+        gateway.event_log.record_sample(build_sample(&gateway, &before, &now));
         before = now;
     }
 }
@@ -30,17 +30,17 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
 /// memory is not data. Skipped if the key count changed in the meantime.
 async fn measure_baseline_memory(gateway: &Gateway) {
     let key_count = gateway.shard.key_count();
-    let nothing = Query { kind: QueryKind::Events, since_ms: 0, count: 0 };
-    if gateway.event_log.read(nothing).await.is_ok() && gateway.shard.key_count() == key_count {
+    let empty_query = Query { kind: QueryKind::Events, since_ms: 0, count: 0 };
+    if gateway.event_log.read(empty_query).await.is_ok() && gateway.shard.key_count() == key_count {
         gateway
             .instruments
-            .memory_start
-            .set(gateway.instruments.memory_now(gateway.clock.unix_ms()).allocated);
+            .memory_baseline
+            .set(gateway.instruments.measure_memory(gateway.clock.unix_ms()).allocated);
     }
 }
 
 /// Counters that only increase, except on `CONFIG RESETSTAT`.
-struct Counts {
+struct Counters {
     commands: u64,
     bytes_in: u64,
     bytes_out: u64,
@@ -50,14 +50,16 @@ struct Counts {
     commit_latency: Histogram,
 }
 
-impl Counts {
-    fn of(gateway: &Gateway) -> Self {
+impl Counters {
+    fn collect(gateway: &Gateway) -> Self {
         let stats = &gateway.stats;
         let engine = gateway.shard.engine.borrow();
         let lookups = engine.lookups();
         let mut latency = Histogram::default();
-        stats.each_command(|_, command| command.latency.iter().for_each(|it| latency.add(it)));
-        Counts {
+        stats.for_each_command(|_, command| {
+            command.latency.iter().for_each(|histogram| latency.add(histogram))
+        });
+        Counters {
             commands: stats.commands_processed.get(),
             bytes_in: stats.bytes_in.get(),
             bytes_out: stats.bytes_out.get(),
@@ -69,9 +71,9 @@ impl Counts {
     }
 }
 
-fn take(gateway: &Gateway, before: &Counts, now: &Counts) -> Sample {
-    // Commands that waited for a commit are in both histograms. Which execution times are theirs is not
-    // known; dropping the shortest never understates a percentile.
+fn build_sample(gateway: &Gateway, before: &Counters, now: &Counters) -> Sample {
+    // Commands that waited for a commit are in both histograms. Which execution times are theirs is
+    // not known; dropping the shortest never understates a percentile.
     let committed = now.commit_latency.since(&before.commit_latency);
     let latency = now.latency.since(&before.latency).replace_shortest(&committed);
     let rate = |before: u64, now: u64| now.saturating_sub(before) / PERIOD.as_secs();
@@ -79,10 +81,10 @@ fn take(gateway: &Gateway, before: &Counts, now: &Counts) -> Sample {
         commands_per_second: rate(before.commands, now.commands),
         bytes_in_per_second: rate(before.bytes_in, now.bytes_in),
         bytes_out_per_second: rate(before.bytes_out, now.bytes_out),
-        memory_bytes: gateway.instruments.memory_now(gateway.clock.unix_ms()).allocated,
+        memory_bytes: gateway.instruments.measure_memory(gateway.clock.unix_ms()).allocated,
         keys: gateway.shard.key_count() as u64,
         clients: gateway.sessions.len() as u64,
-        lag_entries: lag(gateway),
+        lag_entries: replication_lag(gateway),
         hits_per_second: rate(before.hits, now.hits),
         misses_per_second: rate(before.misses, now.misses),
         latency_p50_ns: latency.percentile(0.5),
@@ -91,14 +93,18 @@ fn take(gateway: &Gateway, before: &Counts, now: &Counts) -> Sample {
     }
 }
 
-fn lag(gateway: &Gateway) -> u64 {
+fn replication_lag(gateway: &Gateway) -> u64 {
     let status = gateway.shard.group().status();
-    let end = |index: Option<u64>| index.map_or(0, |index| index + 1);
-    let slowest = status.replicated.values().map(|at| end(at.map(|at| at.index))).min();
+    let next_index = |index: Option<u64>| index.map_or(0, |index| index + 1);
+    let slowest = status
+        .replicated
+        .values()
+        .map(|position| next_index(position.map(|position| position.index)))
+        .min();
     if let Some(slowest) = slowest {
-        return end(status.last_index).saturating_sub(slowest);
+        return next_index(status.last_index).saturating_sub(slowest);
     }
-    let [committed, applied] =
-        [status.committed, status.applied].map(|at| end(at.map(|at| at.index)));
+    let [committed, applied] = [status.committed, status.applied]
+        .map(|position| next_index(position.map(|position| position.index)));
     committed.saturating_sub(applied)
 }

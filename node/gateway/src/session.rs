@@ -16,13 +16,13 @@ use tokio::time::Instant;
 
 use crate::blocking::BlockState;
 use crate::commands::cluster::BackupTransfer;
-use crate::connection::{Socket, Ticket};
+use crate::connection::{Socket, UnauthenticatedGuard};
 use crate::observe::traces::Parent;
 use crate::psync::ReplicaLink;
 use crate::pubsub::Subscriptions;
 use crate::tracking::ClientTracking;
 use crate::transactions::{Transaction, WatchState};
-use crate::users::{DEFAULT, User};
+use crate::users::{DEFAULT_USER, User};
 
 /// Sent bytes may stay at the front of the output buffer up to this size before it is compacted.
 const SENT_PREFIX_BYTES_MAX: usize = 64 * 1024;
@@ -116,12 +116,12 @@ pub struct Session {
     /// `CLIENT SETINFO LIB-VER`.
     pub library_version: RefCell<Vec<u8>>,
     /// `CLIENT SETINFO TRACEPARENT`.
-    pub(crate) parent: Cell<Option<Parent>>,
+    pub(crate) trace_parent: Cell<Option<Parent>>,
     pub authenticated: Cell<bool>,
     /// Authenticated as a user without restrictions, so ACL checks are skipped.
     pub(crate) acl_unrestricted: Cell<bool>,
     /// Present until the client authenticates for the first time.
-    pub(crate) ticket: RefCell<Option<Ticket>>,
+    pub(crate) auth_guard: RefCell<Option<UnauthenticatedGuard>>,
     /// Its user was deleted. The connection closes after the current command's reply.
     pub(crate) user_deleted: Cell<bool>,
     /// `None` until the connection has been set up.
@@ -220,10 +220,10 @@ impl Session {
             name: RefCell::default(),
             library_name: RefCell::default(),
             library_version: RefCell::default(),
-            parent: Cell::new(None),
+            trace_parent: Cell::new(None),
             authenticated: Cell::new(false),
             acl_unrestricted: Cell::new(false),
-            ticket: RefCell::default(),
+            auth_guard: RefCell::default(),
             user_deleted: Cell::new(false),
             user: RefCell::default(),
             readonly: Cell::new(false),
@@ -371,9 +371,9 @@ impl Session {
     #[inline]
     pub(crate) fn put_output(&self, bytes: Vec<u8>) {
         let output = &mut self.output.borrow_mut().bytes;
-        let meanwhile = std::mem::replace(output, bytes);
-        if !meanwhile.is_empty() {
-            output.extend_from_slice(&meanwhile);
+        let appended = std::mem::replace(output, bytes);
+        if !appended.is_empty() {
+            output.extend_from_slice(&appended);
         }
     }
 
@@ -464,8 +464,8 @@ impl Session {
     /// Resets per-transaction state after the last command of `EXEC`.
     pub(crate) fn leave_exec(&self) {
         self.in_exec.set(false);
-        if let Some(track) = &mut *self.tracking.borrow_mut() {
-            track.has_caching_override = false;
+        if let Some(tracking) = &mut *self.tracking.borrow_mut() {
+            tracking.has_caching_override = false;
         }
     }
 
@@ -473,11 +473,11 @@ impl Session {
     /// otherwise.
     pub(crate) fn append_raw(&self, bytes: &[u8]) -> bool {
         let output = &mut self.output.borrow_mut().bytes;
-        let has_vector = output.capacity() > 0;
-        if has_vector {
+        let has_buffer = output.capacity() > 0;
+        if has_buffer {
             output.extend_from_slice(bytes);
         }
-        has_vector
+        has_buffer
     }
 
     /// Sets the client's user. The client is authenticated if `is_authenticated` is set or the user
@@ -487,7 +487,7 @@ impl Session {
         self.acl_unrestricted.set(self.authenticated.get() && user.is_unlimited());
         *self.user.borrow_mut() = Some(user);
         if self.authenticated.get() {
-            self.ticket.take();
+            self.auth_guard.take();
         }
     }
 
@@ -496,7 +496,7 @@ impl Session {
     }
 
     pub(crate) fn user_name(&self) -> Vec<u8> {
-        self.user.borrow().as_ref().map_or_else(|| DEFAULT.to_vec(), |user| user.name.clone())
+        self.user.borrow().as_ref().map_or_else(|| DEFAULT_USER.to_vec(), |user| user.name.clone())
     }
 
     /// Resets the connection settings for `RESET`. The caller resets the user.

@@ -9,7 +9,7 @@ use crate::session::Session;
 /// All clients of a node, ordered by ID.
 #[derive(Default)]
 pub struct Sessions {
-    all: RefCell<BTreeMap<u64, Rc<Session>>>,
+    by_id: RefCell<BTreeMap<u64, Rc<Session>>>,
     next_id: Cell<u64>,
     bytes: Cell<usize>,
     /// Memory used by `CLIENT NO-EVICT` clients.
@@ -24,11 +24,11 @@ impl Sessions {
     }
 
     pub(crate) fn insert(&self, session: &Rc<Session>) {
-        self.all.borrow_mut().insert(session.id, Rc::clone(session));
+        self.by_id.borrow_mut().insert(session.id, Rc::clone(session));
     }
 
     pub(crate) fn remove(&self, id: u64) {
-        if let Some(session) = self.all.borrow_mut().remove(&id) {
+        if let Some(session) = self.by_id.borrow_mut().remove(&id) {
             self.set_memory_usage(&session, 0);
         }
     }
@@ -36,9 +36,10 @@ impl Sessions {
     /// Records that `session` now uses `bytes` of memory.
     pub(crate) fn set_memory_usage(&self, session: &Session, bytes: usize) {
         self.bytes.set(self.bytes.get() - session.memory_bytes.replace(bytes) + bytes);
-        let kept = if session.no_evict.get() { bytes } else { 0 };
-        self.no_evict_bytes
-            .set(self.no_evict_bytes.get() - session.no_evict_bytes.replace(kept) + kept);
+        let exempt_bytes = if session.no_evict.get() { bytes } else { 0 };
+        self.no_evict_bytes.set(
+            self.no_evict_bytes.get() - session.no_evict_bytes.replace(exempt_bytes) + exempt_bytes,
+        );
     }
 
     /// Returns the total memory usage of all clients.
@@ -52,7 +53,7 @@ impl Sessions {
     }
 
     pub fn len(&self) -> usize {
-        self.all.borrow().len()
+        self.by_id.borrow().len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -60,11 +61,11 @@ impl Sessions {
     }
 
     pub fn get(&self, id: u64) -> Option<Rc<Session>> {
-        self.all.borrow().get(&id).cloned()
+        self.by_id.borrow().get(&id).cloned()
     }
 
     /// Returns a snapshot of all sessions.
     pub fn list(&self) -> Vec<Rc<Session>> {
-        self.all.borrow().values().cloned().collect()
+        self.by_id.borrow().values().cloned().collect()
     }
 }

@@ -10,7 +10,7 @@ use quoris_topology::EndpointType;
 use crate::connection::Ports;
 
 /// `appendfsync`.
-pub fn durability_of(config: &Config) -> Durability {
+pub fn durability(config: &Config) -> Durability {
     match config.appendfsync() {
         AppendFsync::Always => Durability::Always,
         AppendFsync::EverySecond => Durability::EverySec,
@@ -19,12 +19,12 @@ pub fn durability_of(config: &Config) -> Durability {
 }
 
 /// `cluster-node-timeout`. The election timeout is between half of it and all of it.
-pub fn timing_of(config: &Config) -> Timing {
+pub fn raft_timing(config: &Config) -> Timing {
     Timing::for_timeout(config.cluster_node_timeout())
 }
 
 /// `snapshot-log-bytes` and `repl-backlog-size`.
-pub fn log_sizes_of(config: &Config) -> CompactionLimits {
+pub fn compaction_limits(config: &Config) -> CompactionLimits {
     CompactionLimits {
         snapshot_after: config.snapshot_log_bytes(),
         retained: config.repl_backlog_size(),
@@ -32,7 +32,7 @@ pub fn log_sizes_of(config: &Config) -> CompactionLimits {
 }
 
 /// `archive-dir` and the related directives.
-pub fn archive_of(config: &Config) -> Option<ArchiveOptions> {
+pub fn archive_options(config: &Config) -> Option<ArchiveOptions> {
     Some(ArchiveOptions {
         dir: config.archive_dir()?.to_owned(),
         max_delay: config.archive_timeout(),
@@ -41,7 +41,7 @@ pub fn archive_of(config: &Config) -> Option<ArchiveOptions> {
 }
 
 /// Returns the cluster options for a node whose client listeners are bound to `ports`.
-pub fn cluster_options_of(config: &Config, ports: Ports) -> ClusterOptions {
+pub fn cluster_options(config: &Config, ports: Ports) -> ClusterOptions {
     let owned = |text: Option<&str>| text.map(str::to_owned);
     // Port 0 stands for the port that the operating system assigned, if any.
     let or_actual = |configured: u16| if config.port() == 0 { ports.plain } else { configured };
@@ -55,9 +55,9 @@ pub fn cluster_options_of(config: &Config, ports: Ports) -> ClusterOptions {
             port: or_actual(config.announced_port()),
             bus_port: announced_bus_port(config, ports),
             tls_port: config.announced_tls_port(),
-            bind: addresses_of(config).unwrap_or_default().iter().map(|(ip, _)| *ip).collect(),
+            bind: bind_addresses(config).unwrap_or_default().iter().map(|(ip, _)| *ip).collect(),
         },
-        preferred: match config.cluster_preferred_endpoint_type() {
+        preferred_endpoint: match config.cluster_preferred_endpoint_type() {
             config::EndpointType::Ip => EndpointType::Ip,
             config::EndpointType::Hostname => EndpointType::Hostname,
             config::EndpointType::Unknown => EndpointType::UnknownEndpoint,
@@ -70,7 +70,7 @@ pub fn cluster_options_of(config: &Config, ports: Ports) -> ClusterOptions {
 /// Returns the cluster bus port: `cluster-port`, or the client port plus 10000. If that overflows,
 /// 10000 is subtracted instead, since a standalone node needs some bus port but not a particular
 /// one.
-pub fn bus_port_of(config: &Config, ports: Ports) -> u16 {
+pub fn cluster_bus_port(config: &Config, ports: Ports) -> u16 {
     const OFFSET: u16 = 10_000;
     let (configured, port) = (config.bus_port(), ports.main());
     let is_default = configured == config.main_port().wrapping_add(OFFSET);
@@ -83,13 +83,13 @@ pub fn bus_port_of(config: &Config, ports: Ports) -> u16 {
 
 fn announced_bus_port(config: &Config, ports: Ports) -> u16 {
     match config.announced_bus_port() {
-        configured if configured == config.bus_port() => bus_port_of(config, ports),
+        configured if configured == config.bus_port() => cluster_bus_port(config, ports),
         configured => configured,
     }
 }
 
 /// `tls-cluster`. `encrypts` is the setting that the cluster was created with.
-pub fn encryption_of(config: &Config, encrypts: bool) -> Encryption {
+pub fn bus_encryption(config: &Config, encrypts: bool) -> Encryption {
     match config.tls_cluster() {
         BusEncryption::Inherited if encrypts => Encryption::On,
         BusEncryption::Inherited | BusEncryption::Off => Encryption::Off,
@@ -102,20 +102,20 @@ pub fn encryption_of(config: &Config, encrypts: bool) -> Encryption {
 ///
 /// # Errors
 /// Returns the first argument that is not a valid address.
-pub fn addresses_of(config: &Config) -> Result<Vec<(IpAddr, bool)>, String> {
-    config.bind().iter().map(|word| address_of(word)).collect()
+pub fn bind_addresses(config: &Config) -> Result<Vec<(IpAddr, bool)>, String> {
+    config.bind().iter().map(|arg| parse_bind_address(arg)).collect()
 }
 
-fn address_of(word: &str) -> Result<(IpAddr, bool), String> {
-    let (name, is_optional) = match word.strip_prefix('-') {
+fn parse_bind_address(arg: &str) -> Result<(IpAddr, bool), String> {
+    let (name, is_optional) = match arg.strip_prefix('-') {
         Some(name) => (name, true),
-        None => (word, false),
+        None => (arg, false),
     };
     let address = match name {
         "*" => IpAddr::from(Ipv4Addr::UNSPECIFIED),
         "::*" => IpAddr::from(Ipv6Addr::UNSPECIFIED),
         "localhost" => IpAddr::from(Ipv4Addr::LOCALHOST),
-        _ => name.parse().map_err(|_| word.to_owned())?,
+        _ => name.parse().map_err(|_| arg.to_owned())?,
     };
     Ok((address, is_optional))
 }
@@ -135,9 +135,9 @@ mod tests {
             ("-::*", Some(("::", true))),
             ("example", None),
         ];
-        for (word, expected) in table {
+        for (arg, expected) in table {
             let expected = expected.map(|(text, is_optional)| (text.parse().unwrap(), is_optional));
-            assert_eq!(address_of(word).ok(), expected, "{word}");
+            assert_eq!(parse_bind_address(arg).ok(), expected, "{arg}");
         }
     }
 
@@ -154,13 +154,13 @@ mod tests {
     fn shard_setting_is_found_by_its_alias() {
         let config = Config::from_flags(&["--hash-max-ziplist-entries", "5", "--maxclients", "77"]);
         let config = config.expect("valid flags");
-        let given = |name: &&str| config.explicit_value(name).is_some();
-        let given: Vec<_> = Settings::NAMES.into_iter().filter(given).collect();
-        assert_eq!(given, ["hash-max-listpack-entries"]);
+        let is_explicit = |name: &&str| config.explicit_value(name).is_some();
+        let explicit: Vec<_> = Settings::NAMES.into_iter().filter(is_explicit).collect();
+        assert_eq!(explicit, ["hash-max-listpack-entries"]);
     }
 
     #[test]
     fn default_node_timeout_gives_default_timing() {
-        assert_eq!(timing_of(&Config::default()), Timing::default());
+        assert_eq!(raft_timing(&Config::default()), Timing::default());
     }
 }

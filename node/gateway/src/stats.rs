@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Number of power-of-two ranges in a latency histogram. It covers 2^40 ns, about 18 minutes.
 const OCTAVES: usize = 40;
 /// Buckets per power of two, which makes each at most 12.5 % wide.
-const STEPS: usize = 8;
+const SUB_BUCKETS: usize = 8;
 
 /// A log-linear histogram of durations in nanoseconds.
 #[derive(Clone, Debug)]
@@ -21,7 +21,7 @@ pub struct Histogram {
 
 impl Default for Histogram {
     fn default() -> Self {
-        Histogram { counts: vec![0; OCTAVES * STEPS].into_boxed_slice() }
+        Histogram { counts: vec![0; OCTAVES * SUB_BUCKETS].into_boxed_slice() }
     }
 }
 
@@ -34,7 +34,10 @@ impl Histogram {
 
     /// Adds the samples of `other`.
     pub fn add(&mut self, other: &Histogram) {
-        self.counts.iter_mut().zip(&other.counts).for_each(|(count, more)| *count += more);
+        self.counts
+            .iter_mut()
+            .zip(&other.counts)
+            .for_each(|(count, other_count)| *count += other_count);
     }
 
     /// Returns the samples recorded since the earlier copy `before`.
@@ -47,11 +50,11 @@ impl Histogram {
     /// Removes as many of the shortest samples as `longer` contains, then adds those of `longer`.
     #[must_use]
     pub fn replace_shortest(mut self, longer: &Histogram) -> Histogram {
-        let mut left: u64 = longer.counts.iter().sum();
+        let mut remaining: u64 = longer.counts.iter().sum();
         for count in &mut self.counts {
-            let removed = left.min(*count);
+            let removed = remaining.min(*count);
             *count -= removed;
-            left -= removed;
+            remaining -= removed;
         }
         self.add(longer);
         self
@@ -61,10 +64,10 @@ impl Histogram {
     pub fn percentile(&self, fraction: f64) -> u64 {
         let total: u64 = self.counts.iter().sum();
         let rank = (total as f64 * fraction).ceil().max(1.0) as u64;
-        let mut seen = 0;
+        let mut cumulative = 0;
         for (index, count) in self.counts.iter().enumerate() {
-            seen += count;
-            if seen >= rank {
+            cumulative += count;
+            if cumulative >= rank {
                 return upper_bound(index);
             }
         }
@@ -73,11 +76,11 @@ impl Histogram {
 
     /// Returns the upper bound in nanoseconds and the cumulative count of each non-empty bucket.
     pub fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
-        let mut seen = 0;
+        let mut cumulative = 0;
         self.counts.iter().enumerate().filter(|(_, count)| **count > 0).map(
             move |(index, count)| {
-                seen += count;
-                (upper_bound(index), seen)
+                cumulative += count;
+                (upper_bound(index), cumulative)
             },
         )
     }
@@ -85,18 +88,18 @@ impl Histogram {
 
 #[inline]
 fn bucket(nanos: u64) -> usize {
-    let nanos = nanos.max(STEPS as u64);
+    let nanos = nanos.max(SUB_BUCKETS as u64);
     let octave = 63 - nanos.leading_zeros() as usize;
-    let step = (nanos >> (octave - 3)) as usize & (STEPS - 1);
-    (octave * STEPS + step).min(OCTAVES * STEPS - 1)
+    let sub_bucket = (nanos >> (octave - 3)) as usize & (SUB_BUCKETS - 1);
+    (octave * SUB_BUCKETS + sub_bucket).min(OCTAVES * SUB_BUCKETS - 1)
 }
 
 fn upper_bound(index: usize) -> u64 {
-    let (octave, step) = (index / STEPS, index % STEPS);
+    let (octave, sub_bucket) = (index / SUB_BUCKETS, index % SUB_BUCKETS);
     if octave < 3 {
-        return STEPS as u64;
+        return SUB_BUCKETS as u64;
     }
-    ((STEPS + step + 1) as u64) << (octave - 3)
+    ((SUB_BUCKETS + sub_bucket + 1) as u64) << (octave - 3)
 }
 
 /// Statistics of one command or subcommand.
@@ -119,8 +122,8 @@ pub struct CommandStats {
 pub struct Stats {
     /// Indexed by the command's registry index.
     commands: RefCell<Vec<CommandStats>>,
-    /// For commands that went through the log: the time from their arrival until they had run, including
-    /// the wait for the commit. Measured once per batch.
+    /// For commands that went through the log: the time from their arrival until they had run,
+    /// including the wait for the commit. Measured once per batch.
     pub(crate) commit_latency: RefCell<Histogram>,
     /// Errors by code.
     errors: RefCell<BTreeMap<String, u64>>,
@@ -208,7 +211,7 @@ impl Stats {
     }
 
     /// Visits the statistics of every command that has any.
-    pub fn each_command(&self, mut visit: impl FnMut(u16, &CommandStats)) {
+    pub fn for_each_command(&self, mut visit: impl FnMut(u16, &CommandStats)) {
         for (number, stats) in self.commands.borrow().iter().enumerate() {
             if stats.calls + stats.rejected + stats.failed > 0 {
                 visit(number as u16, stats);
@@ -227,7 +230,7 @@ impl Stats {
     }
 
     /// Visits the number of errors of each code, in the order of the codes.
-    pub fn each_error(&self, mut visit: impl FnMut(&str, u64)) {
+    pub fn for_each_error(&self, mut visit: impl FnMut(&str, u64)) {
         self.errors.borrow().iter().for_each(|(code, count)| visit(code, *count));
     }
 

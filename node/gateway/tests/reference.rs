@@ -33,8 +33,8 @@ const GROUPS: [(Group, &str); 6] = [
     (Group::Transactions, "Transactions"),
 ];
 
-fn commands() -> Vec<page::Named> {
-    page::named(FAMILIES.iter().copied().flatten().map(|node| &node.command))
+fn commands() -> Vec<page::NamedCommand> {
+    page::named_commands(FAMILIES.iter().copied().flatten().map(|node| &node.command))
 }
 
 /// `UPDATE_GOLDENFILES=1 cargo test -p quoris-gateway --test reference` brings the page up to date.
@@ -56,7 +56,7 @@ fn every_command_belongs_to_a_section() {
 fn unsupported_commands_are_documented_as_rejected() {
     let all = commands();
     for name in ["failover", "module load", "cluster replicate", "cluster setslot"] {
-        let named = all.iter().find(|one| one.name == name).expect("a command");
-        assert!(named.command.spec.differs.contains("rejected"), "{name} lacks the note");
+        let named = all.iter().find(|command| command.name == name).expect("a command");
+        assert!(named.command.spec.redis_difference.contains("rejected"), "{name} lacks the note");
     }
 }

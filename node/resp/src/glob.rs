@@ -18,32 +18,32 @@ pub enum Case {
 /// Returns whether all of `text` matches `pattern`.
 pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     let mut rest = pattern;
-    let mut at = 0;
+    let mut index = 0;
     // Backtracking state: the pattern after the last star, and where in the text to retry.
     let mut retry: Option<(&[u8], usize)> = None;
     loop {
         if let [b'*', tail @ ..] = rest {
-            retry = Some((tail, at));
+            retry = Some((tail, index));
             rest = tail;
             if rest.is_empty() {
                 return true;
             }
             continue;
         }
-        let fits = match text.get(at) {
+        let next_pattern = match text.get(index) {
             Some(&byte) => match_item(rest, byte, case),
             None if rest.is_empty() => return true,
             // The text is exhausted, and any retry would have even less of it.
             None => return false,
         };
-        if let Some(tail) = fits {
+        if let Some(tail) = next_pattern {
             rest = tail;
-            at += 1;
+            index += 1;
         } else {
             let Some((tail, from)) = retry else { return false };
             retry = Some((tail, from + 1));
             rest = tail;
-            at = from + 1;
+            index = from + 1;
         }
     }
 }
@@ -51,13 +51,15 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
 /// Matches `byte` against the first item of the pattern, which is not a star. Returns the rest of
 /// the pattern on success.
 fn match_item(pattern: &[u8], byte: u8, case: Case) -> Option<&[u8]> {
-    let (fits, tail) = match pattern {
+    let (is_match, tail) = match pattern {
         [] => return None,
         [b'?', tail @ ..] => (true, tail),
         [b'[', class @ ..] => in_class(class, byte, case),
-        [b'\\', literal, tail @ ..] | [literal, tail @ ..] => (same(*literal, byte, case), tail),
+        [b'\\', literal, tail @ ..] | [literal, tail @ ..] => {
+            (bytes_equal(*literal, byte, case), tail)
+        }
     };
-    fits.then_some(tail)
+    is_match.then_some(tail)
 }
 
 /// Returns whether `byte` is in the class at the start of `class` (after the opening bracket), and
@@ -72,7 +74,7 @@ fn in_class(class: &[u8], byte: u8, case: Case) -> (bool, &[u8]) {
         match rest {
             [] => return (found != negated, rest),
             [b'\\', literal, tail @ ..] => {
-                found |= same(*literal, byte, Case::Sensitive);
+                found |= bytes_equal(*literal, byte, Case::Sensitive);
                 rest = tail;
             }
             [b']', tail @ ..] => return (found != negated, tail),
@@ -82,15 +84,15 @@ fn in_class(class: &[u8], byte: u8, case: Case) -> (bool, &[u8]) {
                 rest = tail;
             }
             [literal, tail @ ..] => {
-                found |= same(*literal, byte, case);
+                found |= bytes_equal(*literal, byte, case);
                 rest = tail;
             }
         }
     }
 }
 
-fn same(one: u8, other: u8, case: Case) -> bool {
-    fold(one, case) == fold(other, case)
+fn bytes_equal(left: u8, right: u8, case: Case) -> bool {
+    fold(left, case) == fold(right, case)
 }
 
 fn fold(byte: u8, case: Case) -> u8 {
@@ -101,7 +103,7 @@ fn fold(byte: u8, case: Case) -> u8 {
 mod tests {
     use super::*;
 
-    fn fits(pattern: &str, text: &str) -> bool {
+    fn is_match(pattern: &str, text: &str) -> bool {
         matches(pattern.as_bytes(), text.as_bytes(), Case::Sensitive)
     }
 
@@ -141,14 +143,14 @@ mod tests {
             ("a*c?", "abcd", true),
             ("*?", "", false),
         ] {
-            assert_eq!(fits(pattern, text), expected, "{pattern:?} against {text:?}");
+            assert_eq!(is_match(pattern, text), expected, "{pattern:?} against {text:?}");
         }
     }
 
     #[test]
     fn case_can_be_ignored() {
         for (pattern, text) in [("MAX*", "maxmemory"), ("[A-C]x", "bX"), ("h[E]llo", "hello")] {
-            assert!(!fits(pattern, text), "{pattern}");
+            assert!(!is_match(pattern, text), "{pattern}");
             assert!(matches(pattern.as_bytes(), text.as_bytes(), Case::Insensitive), "{pattern}");
         }
     }
@@ -156,6 +158,6 @@ mod tests {
     #[test]
     fn many_stars_do_not_backtrack_exponentially() {
         let pattern = "a*".repeat(200) + "b";
-        assert!(!fits(&pattern, &"a".repeat(20_000)));
+        assert!(!is_match(&pattern, &"a".repeat(20_000)));
     }
 }

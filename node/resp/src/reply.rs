@@ -16,7 +16,8 @@ use core::fmt;
 
 use crate::number::{parse_double, parse_i64};
 
-/// How deep aggregates may be nested. Redis's own client library stops at 9; scripts can return more.
+/// How deep aggregates may be nested. Redis's own client library stops at 9; scripts can return
+/// more.
 pub const DEPTH_MAX: usize = 64;
 /// The longest line that is not a bulk: a status, an error, a big number.
 const LINE_BYTES_MAX: usize = 64 * 1024;
@@ -142,7 +143,7 @@ pub struct ReplyScanner {
     /// How far the reply was scanned, in bytes.
     position: usize,
     /// For each open aggregate, the number of elements still expected.
-    missing: Vec<u64>,
+    remaining: Vec<u64>,
 }
 
 impl ReplyScanner {
@@ -159,20 +160,20 @@ impl ReplyScanner {
             self.position += length;
             let children = frame.children();
             if children > 0 {
-                if self.missing.len() == DEPTH_MAX {
+                if self.remaining.len() == DEPTH_MAX {
                     return Err(ReplyError::TooDeep);
                 }
-                self.missing.push(children);
+                self.remaining.push(children);
                 continue;
             }
-            while let Some(missing) = self.missing.last_mut() {
-                *missing -= 1;
-                if *missing > 0 {
+            while let Some(remaining) = self.remaining.last_mut() {
+                *remaining -= 1;
+                if *remaining > 0 {
                     break;
                 }
-                self.missing.pop();
+                self.remaining.pop();
             }
-            if self.missing.is_empty() {
+            if self.remaining.is_empty() {
                 let length = self.position;
                 *self = ReplyScanner::default();
                 return Ok(Some(length));
@@ -208,13 +209,13 @@ impl<'a> Frame<'a> {
             Some(b'\n') => {}
             Some(_) => return Err(malformed(kind)),
         }
-        let (line, after) = (&rest[..end], end + 3);
+        let (line, header_end) = (&rest[..end], end + 3);
         let frame = match kind {
             b'$' | b'!' | b'=' => {
                 let Some(length) = count(kind, line)? else {
-                    return Ok(Some((Frame::Null, after)));
+                    return Ok(Some((Frame::Null, header_end)));
                 };
-                let body = &buffer[after..];
+                let body = &buffer[header_end..];
                 let length = usize::try_from(length).map_err(|_| malformed(kind))?;
                 if body.len() < length.saturating_add(2) {
                     return Ok(None);
@@ -222,7 +223,7 @@ impl<'a> Frame<'a> {
                 if &body[length..length + 2] != b"\r\n" {
                     return Err(malformed(kind));
                 }
-                return Ok(Some((Frame::Bulk(kind, &body[..length]), after + length + 2)));
+                return Ok(Some((Frame::Bulk(kind, &body[..length]), header_end + length + 2)));
             }
             b'*' | b'%' | b'~' | b'>' | b'|' => match count(kind, line)? {
                 Some(count) => Frame::Aggregate(kind, count),
@@ -231,7 +232,7 @@ impl<'a> Frame<'a> {
             b'_' => Frame::Null,
             _ => Frame::Line(kind, line),
         };
-        Ok(Some((frame, after)))
+        Ok(Some((frame, header_end)))
     }
 
     /// How many replies belong to this one.

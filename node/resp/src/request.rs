@@ -126,12 +126,13 @@ pub enum Parsed {
         /// Length of the request in bytes.
         consumed: usize,
     },
-    /// An inline request: unquoting changed the bytes, so its spans lie in the `words` vector.
+    /// An inline request: unquoting changed the bytes, so its spans lie in the `inline_args`
+    /// vector.
     Inline {
         /// Length of the request in bytes.
         consumed: usize,
     },
-    /// An empty request (`*0`, a blank line): nothing to run and nothing to answer.
+    /// An empty request (`*0`, a blank line), which gets no reply.
     Empty {
         /// Length of the request in bytes.
         consumed: usize,
@@ -144,7 +145,7 @@ pub enum Parsed {
 #[derive(Debug, Default)]
 pub struct RequestParser {
     /// Arguments still expected in the current request; `None` between requests.
-    missing: Option<u32>,
+    remaining_args: Option<u32>,
     /// Parse position relative to the start of the current request.
     position: usize,
 }
@@ -152,14 +153,14 @@ pub struct RequestParser {
 impl RequestParser {
     /// True while a request has begun and not ended.
     pub fn is_inside_request(&self) -> bool {
-        self.missing.is_some()
+        self.remaining_args.is_some()
     }
 
     /// Looks for one request at the start of `buffer`.
     ///
     /// `spans` receives the arguments. After `Incomplete`, the caller must leave `spans` unchanged
-    /// and pass the same bytes again, followed by more. `words` receives the unquoted bytes of an
-    /// inline request.
+    /// and pass the same bytes again, followed by more. `inline_args` receives the unquoted bytes
+    /// of an inline request.
     ///
     /// # Errors
     /// [`ProtocolError`], after which the connection has to be closed.
@@ -168,23 +169,23 @@ impl RequestParser {
         buffer: &[u8],
         limits: &Limits,
         spans: &mut Vec<Span>,
-        words: &mut Vec<u8>,
+        inline_args: &mut Vec<u8>,
     ) -> Result<Parsed, ProtocolError> {
-        if self.missing.is_none() {
+        if self.remaining_args.is_none() {
             match buffer.first() {
                 None => return Ok(Parsed::Incomplete),
                 Some(b'*') => {}
-                Some(_) => return inline(buffer, limits, spans, words),
+                Some(_) => return inline(buffer, limits, spans, inline_args),
             }
-            let Some((count, after)) = count_line(buffer, limits)? else {
+            let Some((count, line_end)) = count_line(buffer, limits)? else {
                 return Ok(Parsed::Incomplete);
             };
             spans.clear();
             if count == 0 {
-                return Ok(Parsed::Empty { consumed: after });
+                return Ok(Parsed::Empty { consumed: line_end });
             }
-            self.missing = Some(count);
-            self.position = after;
+            self.remaining_args = Some(count);
+            self.position = line_end;
         }
         self.arguments(buffer, limits, spans)
     }
@@ -195,20 +196,20 @@ impl RequestParser {
         limits: &Limits,
         spans: &mut Vec<Span>,
     ) -> Result<Parsed, ProtocolError> {
-        let mut missing = self.missing.expect("only called inside a request");
-        while missing > 0 {
+        let mut remaining = self.remaining_args.expect("only called inside a request");
+        while remaining > 0 {
             let Some((length, start)) = length_line(buffer, self.position, limits)? else {
-                self.missing = Some(missing);
+                self.remaining_args = Some(remaining);
                 return Ok(Parsed::Incomplete);
             };
             let end = start + length as usize;
             if buffer.len() < end + 2 {
-                self.missing = Some(missing);
+                self.remaining_args = Some(remaining);
                 return Ok(Parsed::Incomplete);
             }
             spans.push(Span { start: start as u32, len: length });
             self.position = end + 2;
-            missing -= 1;
+            remaining -= 1;
         }
         let consumed = self.position;
         *self = RequestParser::default();
@@ -238,14 +239,14 @@ fn count_line(buffer: &[u8], limits: &Limits) -> Result<Option<(u32, usize)>, Pr
     Ok(Some((count.max(0) as u32, 1 + length)))
 }
 
-/// Reads `$<length>\r\n` at `at`. Returns the length and the offset after the line.
+/// Reads `$<length>\r\n` at `offset`. Returns the length and the offset after the line.
 #[inline]
 fn length_line(
     buffer: &[u8],
-    at: usize,
+    offset: usize,
     limits: &Limits,
 ) -> Result<Option<(u32, usize)>, ProtocolError> {
-    let Some((&first, digits)) = buffer.get(at..).and_then(<[u8]>::split_first) else {
+    let Some((&first, digits)) = buffer.get(offset..).and_then(<[u8]>::split_first) else {
         return Ok(None);
     };
     let (bytes, length) = match short_number(digits) {
@@ -272,7 +273,7 @@ fn length_line(
         return Err(ProtocolError::UnauthenticatedLength);
     }
     // Spans count in 32 bits; `client-query-buffer-limit` ends a request long before.
-    let start = at + 1 + length;
+    let start = offset + 1 + length;
     if start as u64 + bytes as u64 > u64::from(u32::MAX) {
         return Err(ProtocolError::InvalidLength);
     }
@@ -288,8 +289,8 @@ fn short_number(line: &[u8]) -> Option<(u32, usize)> {
     for (digits, &byte) in line.iter().take(10).enumerate() {
         let digit = byte.wrapping_sub(b'0');
         if digit > 9 {
-            let plain = byte == b'\r' && (digits == 1 || (digits > 1 && line[0] != b'0'));
-            return (plain && line.len() > digits + 1).then_some((number, digits + 2));
+            let is_canonical = byte == b'\r' && (digits == 1 || (digits > 1 && line[0] != b'0'));
+            return (is_canonical && line.len() > digits + 1).then_some((number, digits + 2));
         }
         if digits == 9 {
             break;
@@ -309,8 +310,8 @@ enum NumberLine {
 /// Reads a line up to its carriage return. Like Redis, skips the next byte without checking it.
 #[cold]
 fn number_line(line: &[u8], limits: &Limits) -> NumberLine {
-    // The limit counts the byte before the number. A line is too long as soon as its bytes say so,
-    // however they arrived.
+    // The limit includes the type byte before the number. A line is rejected as soon as it exceeds
+    // the limit, however the input was split into reads.
     let window = &line[..line.len().min(limits.line_bytes_max as usize)];
     match memchr::memchr(b'\r', window) {
         None if line.len() >= limits.line_bytes_max as usize => NumberLine::TooLong,
@@ -324,7 +325,7 @@ fn inline(
     buffer: &[u8],
     limits: &Limits,
     spans: &mut Vec<Span>,
-    words: &mut Vec<u8>,
+    inline_args: &mut Vec<u8>,
 ) -> Result<Parsed, ProtocolError> {
     let window = limits.line_bytes_max as usize + 1;
     let Some(end) = memchr::memchr(b'\n', &buffer[..buffer.len().min(window)]) else {
@@ -336,8 +337,8 @@ fn inline(
     };
     let text = buffer[..end].strip_suffix(b"\r").unwrap_or(&buffer[..end]);
     spans.clear();
-    words.clear();
-    crate::split_args::split(text, spans, words)?;
+    inline_args.clear();
+    crate::split_args::split(text, spans, inline_args)?;
     let consumed = end + 1;
     Ok(if spans.is_empty() { Parsed::Empty { consumed } } else { Parsed::Inline { consumed } })
 }

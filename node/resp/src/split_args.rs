@@ -5,15 +5,15 @@ use alloc::vec::Vec;
 use crate::number::hex_digit;
 use crate::request::{ProtocolError, Span};
 
-/// Appends the unquoted arguments of `line` to `words`, and their positions to `spans`.
+/// Appends the unquoted arguments of `line` to `out`, and their positions to `spans`.
 ///
-/// Double quotes understand `\xHH \n \r \t \b \a \\ \"`; single quotes only `\'`. A closing quote has to
-/// be followed by a blank or the end.
+/// Double quotes understand `\xHH \n \r \t \b \a \\ \"`; single quotes only `\'`. A closing quote
+/// has to be followed by a blank or the end.
 ///
 /// # Errors
 /// Returns [`ProtocolError::UnbalancedQuotes`] if a quote is not closed or is followed by other
 /// text.
-pub fn split(line: &[u8], spans: &mut Vec<Span>, words: &mut Vec<u8>) -> Result<(), ProtocolError> {
+pub fn split(line: &[u8], spans: &mut Vec<Span>, out: &mut Vec<u8>) -> Result<(), ProtocolError> {
     let mut rest = line;
     loop {
         while let [first, tail @ ..] = rest {
@@ -25,14 +25,14 @@ pub fn split(line: &[u8], spans: &mut Vec<Span>, words: &mut Vec<u8>) -> Result<
         if rest.is_empty() {
             return Ok(());
         }
-        let start = words.len();
-        rest = word(rest, words)?;
-        spans.push(Span { start: start as u32, len: (words.len() - start) as u32 });
+        let start = out.len();
+        rest = parse_arg(rest, out)?;
+        spans.push(Span { start: start as u32, len: (out.len() - start) as u32 });
     }
 }
 
-/// Copies one word, and returns what follows it.
-fn word<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
+/// Copies one argument to `out` and returns the rest of the line.
+fn parse_arg<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
     loop {
         match rest {
             [] => return Ok(rest),

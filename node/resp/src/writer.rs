@@ -29,7 +29,7 @@ pub struct Writer<'a> {
 #[derive(Clone, Copy, Debug)]
 #[must_use = "an aggregate that is never closed leaves the reply without its header"]
 pub struct Deferred {
-    at: usize,
+    offset: usize,
 }
 
 impl<'a> Writer<'a> {
@@ -253,34 +253,34 @@ impl<'a> Writer<'a> {
 
     /// Starts an aggregate whose header is inserted when it is closed.
     pub fn open(&mut self) -> Deferred {
-        Deferred { at: self.out.len() }
+        Deferred { offset: self.out.len() }
     }
 
-    /// Ends an array of `len` replies that was begun with [`Writer::open`].
-    pub fn close_array(&mut self, begun: Deferred, len: usize) {
-        self.insert_header(begun, b'*', len);
+    /// Ends an array of `len` replies that was started with [`Writer::open`].
+    pub fn close_array(&mut self, aggregate: Deferred, len: usize) {
+        self.insert_header(aggregate, b'*', len);
     }
 
-    /// Ends a map of `pairs` pairs that was begun with [`Writer::open`].
-    pub fn close_map(&mut self, begun: Deferred, pairs: usize) {
+    /// Ends a map of `pairs` pairs that was started with [`Writer::open`].
+    pub fn close_map(&mut self, aggregate: Deferred, pairs: usize) {
         if self.is_resp3() {
-            self.insert_header(begun, b'%', pairs);
+            self.insert_header(aggregate, b'%', pairs);
         } else {
-            self.insert_header(begun, b'*', pairs * 2);
+            self.insert_header(aggregate, b'*', pairs * 2);
         }
     }
 
-    /// Ends a set that was begun with [`Writer::open`].
-    pub fn close_set(&mut self, begun: Deferred, len: usize) {
-        self.insert_header(begun, if self.is_resp3() { b'~' } else { b'*' }, len);
+    /// Ends a set that was started with [`Writer::open`].
+    pub fn close_set(&mut self, aggregate: Deferred, len: usize) {
+        self.insert_header(aggregate, if self.is_resp3() { b'~' } else { b'*' }, len);
     }
 
-    fn insert_header(&mut self, begun: Deferred, kind: u8, len: usize) {
+    fn insert_header(&mut self, aggregate: Deferred, kind: u8, len: usize) {
         let mut digits = itoa::Buffer::new();
         let digits = digits.format(len).as_bytes();
         let header = [&[kind], digits, b"\r\n"];
         if self.reserve(digits.len() + 3) {
-            self.out.splice(begun.at..begun.at, header.concat());
+            self.out.splice(aggregate.offset..aggregate.offset, header.concat());
         }
     }
 

@@ -19,9 +19,9 @@ pub(crate) struct HostReturn(bool, Value);
 impl HostReturn {
     pub(crate) fn new(
         lua: &Lua,
-        outcome: core::result::Result<Value, String>,
+        result: core::result::Result<Value, String>,
     ) -> Result<HostReturn> {
-        Ok(match outcome {
+        Ok(match result {
             Ok(value) => HostReturn(true, value),
             Err(message) => HostReturn(false, Value::String(lua.create_string(message)?)),
         })
@@ -40,12 +40,12 @@ pub(crate) fn bad_argument(position: usize, function: &str, reason: &str) -> Str
 }
 
 fn type_error(args: &MultiValue, index: usize, function: &str, kind: &str) -> String {
-    let got = args.get(index).map_or("no value", |value| match value {
+    let actual = args.get(index).map_or("no value", |value| match value {
         Value::LightUserData(_) => "userdata",
         Value::Integer(_) => "number",
         other => other.type_name(),
     });
-    bad_argument(index + 1, function, &format!("{kind} expected, got {got}"))
+    bad_argument(index + 1, function, &format!("{kind} expected, got {actual}"))
 }
 
 /// Returns argument `index` (0-based) as a number. Numeric strings are converted.
@@ -234,5 +234,5 @@ fn sha1hex(meter: &Meter, args: &MultiValue) -> core::result::Result<ApiValue, S
     }
     let bytes = bytes_of(&args[0]).unwrap_or_default();
     meter.charge_bytes(bytes.len() * 4);
-    Ok(ApiValue::String(Sha::of(&bytes).hex().to_vec()))
+    Ok(ApiValue::String(Sha::digest(&bytes).hex().to_vec()))
 }

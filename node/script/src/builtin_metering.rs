@@ -28,13 +28,13 @@ enum CostModel {
     Strings = 1,
     /// The elements from the position in the second argument to the end of the table (`insert`,
     /// `remove`).
-    Moved = 2,
+    Shift = 2,
     /// The elements from the third argument to the fourth, or to the end of the table (`concat`).
-    Joined = 3,
+    Concat = 3,
     /// `n log n` for a table of `n` elements (`sort`).
-    Sorted = 4,
+    Sort = 4,
     /// Like `Results`, after checking the range of `unpack` for overflow.
-    Unpacked = 5,
+    Unpack = 5,
 }
 
 /// Wraps `native`, a C function without upvalues, so that it charges `meter` according to the named
@@ -48,10 +48,10 @@ pub(crate) fn wrap_metered(
     let cost_model = match cost_model {
         "results" => CostModel::Results,
         "texts" => CostModel::Strings,
-        "moved" => CostModel::Moved,
-        "joined" => CostModel::Joined,
-        "sorted" => CostModel::Sorted,
-        "unpacked" => CostModel::Unpacked,
+        "moved" => CostModel::Shift,
+        "joined" => CostModel::Concat,
+        "sorted" => CostModel::Sort,
+        "unpacked" => CostModel::Unpack,
         _ => return Err(Error::runtime("unknown cost model")),
     };
     let meter = Rc::as_ptr(meter).cast_mut().cast::<c_void>();
@@ -80,7 +80,7 @@ unsafe extern "C-unwind" fn call_metered(state: *mut ffi::lua_State) -> c_int {
             ffi::lua_pushstring(state, c"budget".as_ptr());
             ffi::lua_error(state);
         }
-        if cost_model == CostModel::Unpacked as ffi::lua_Integer && unpack_range_overflows(state) {
+        if cost_model == CostModel::Unpack as ffi::lua_Integer && unpack_range_overflows(state) {
             ffi::luaL_error(state, c"too many results to unpack".as_ptr());
         }
         let results = native(state);
@@ -93,7 +93,8 @@ unsafe extern "C-unwind" fn call_metered(state: *mut ffi::lua_State) -> c_int {
 /// Whether the number of results of `unpack(table, first, last)` does not fit a C `int`.
 ///
 /// Lua 5.1 tests for this after a signed overflow, a test that the C compiler removes
-/// (CVE-2025-46817). The arguments are converted exactly as Lua converts them, with the same errors.
+/// (CVE-2025-46817). The arguments are converted exactly as Lua converts them, with the same
+/// errors.
 ///
 /// # Safety
 /// The stack holds the arguments of the call. A Lua error may leave the function.

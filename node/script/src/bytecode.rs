@@ -29,9 +29,9 @@ struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
     fn take(&mut self, len: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(len)?;
+        let (bytes, rest) = self.0.split_at_checked(len)?;
         self.0 = rest;
-        Some(taken)
+        Some(bytes)
     }
 
     fn count(&mut self) -> Option<usize> {
@@ -52,7 +52,8 @@ impl<'a> Reader<'a> {
         let count = self.count()?;
         let code = self.take(count.checked_mul(4)?)?;
         let mut sets = code.chunks_exact(4).any(|instruction| {
-            let number = u32::from_ne_bytes(instruction.try_into().expect("four bytes"));
+            let number =
+                u32::from_ne_bytes(instruction.try_into().expect("an instruction has four bytes"));
             number as u8 & OPCODE_MASK == OP_SETGLOBAL
         });
         for _ in 0..self.count()? {

@@ -132,10 +132,10 @@ impl<T> Fiber<T> {
         let coroutine = self.coroutine.as_mut().expect("a finished fiber must not be resumed");
         match coroutine.resume(()) {
             CoroutineResult::Yield(()) => None,
-            CoroutineResult::Return(outcome) => {
+            CoroutineResult::Return(result) => {
                 let finished = self.coroutine.take().expect("the coroutine was just resumed");
                 *self.control.stack.borrow_mut() = Some(finished.into_stack());
-                Some(outcome)
+                Some(result)
             }
         }
     }

@@ -12,7 +12,7 @@ const TOO_LARGE: &str = "ERR the library needs more memory than a script may hav
 const UNKNOWN: &str = "ERR unknown error";
 
 /// Returns the registered functions, or the error message if the library failed to load.
-pub(crate) fn registered(
+pub(crate) fn parse_registered(
     outcome: &Outcome,
     memory_limit: usize,
 ) -> Result<Vec<RegisteredFunction>, String> {
@@ -50,9 +50,9 @@ fn parse_functions(list: &Table) -> LuaResult<Vec<RegisteredFunction>> {
 fn parse_function(function: &Table) -> LuaResult<RegisteredFunction> {
     let name: LuaString = function.raw_get("function_name")?;
     let description: Option<LuaString> = function.raw_get("description")?;
-    let given: Table = function.raw_get("flags")?;
+    let flag_names: Table = function.raw_get("flags")?;
     let mut flags = ScriptFlags::NONE;
-    for flag in given.sequence_values::<LuaString>() {
+    for flag in flag_names.sequence_values::<LuaString>() {
         let flag = ScriptFlags::by_name(&flag?.as_bytes());
         flags = flags.or(flag.expect("the prelude validates flags"));
     }

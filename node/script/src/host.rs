@@ -18,7 +18,8 @@ use std::rc::Rc;
 
 use mlua::{Table, Value};
 use quoris_engine::scripting::{
-    MEMORY_LIMIT_MAX, Parameters, RegisteredFunction, Script, ScriptContext, ScriptHost, ScriptKind,
+    MEMORY_LIMIT_MAX, RegisteredFunction, Script, ScriptContext, ScriptHost, ScriptKind,
+    ScriptParams,
 };
 use quoris_engine::{CommandError, error::Result};
 use quoris_resp::Writer;
@@ -99,8 +100,8 @@ fn new_interpreter(
 impl ScriptHost for LuaHost {
     fn set_memory_limit(&mut self, bytes: usize) {
         self.memory_limit = bytes;
-        // Strings that the shared interpreter already holds cost a script nothing. They must not let
-        // it finish here when it would exceed the limit in a fresh interpreter.
+        // Strings that the shared interpreter already holds cost a script nothing. They must not
+        // let it finish here when it would exceed the limit in a fresh interpreter.
         self.shared.take_if(|shared| shared.memory_bytes() > bytes / 2);
         if let Some(shared) = &self.shared {
             shared.meter.memory_limit.set(bytes);
@@ -126,7 +127,7 @@ impl ScriptHost for LuaHost {
         let shared = self.shared();
         let outcome = shared.load(library).unwrap_or(Outcome::Aborted(AbortReason::Memory));
         if !matches!(outcome, Outcome::Aborted(AbortReason::Memory)) {
-            let loaded = functions::registered(&outcome, limit);
+            let loaded = functions::parse_registered(&outcome, limit);
             drop(outcome);
             if shared.collect_if_needed().is_err() {
                 self.shared = None;
@@ -137,13 +138,16 @@ impl ScriptHost for LuaHost {
         // The outcome refers to values inside the interpreter, which must outlive it.
         let mut dedicated = new_interpreter(true, &self.config, limit);
         let outcome = dedicated.load(library);
-        functions::registered(&outcome.unwrap_or(Outcome::Aborted(AbortReason::Memory)), limit)
+        functions::parse_registered(
+            &outcome.unwrap_or(Outcome::Aborted(AbortReason::Memory)),
+            limit,
+        )
     }
 
     fn run(
         &mut self,
         script: &Rc<Script>,
-        parameters: Parameters<'_>,
+        parameters: ScriptParams<'_>,
         context: &mut dyn ScriptContext,
         reply: &mut Writer<'_>,
     ) -> Result {
@@ -196,7 +200,7 @@ fn write_outcome(
             let (meter, mark) = (&*interpreter.meter, reply.mark());
             let protocol = meter.protocol.get();
             let mut encoder = ReplyEncoder { reply, protocol, meter, mark, context };
-            encoder.write(value, 0).map_err(|unsayable| match unsayable {
+            encoder.write(value, 0).map_err(|error| match error {
                 ReplyConversionError::TooDeep => TOO_DEEP,
                 ReplyConversionError::Aborted => {
                     aborted_error(interpreter, script, meter.abort_reason())
@@ -227,7 +231,10 @@ fn script_error(script: &Script, error: &Table) -> CommandError {
     match (source, line) {
         (Some(source), Some(line)) => {
             let source = source.to_string_lossy();
-            CommandError::text(format!("{text} script: {}, on {source}:{line}.", script.title()))
+            CommandError::text(format!(
+                "{text} script: {}, on {source}:{line}.",
+                script.display_name()
+            ))
         }
         _ => CommandError::text(text.to_owned()),
     }
@@ -245,15 +252,18 @@ fn aborted_error(
         }
         Some(AbortReason::Memory) => "needs more memory than a script may have".into(),
     };
-    CommandError::text(format!("ERR The script {reason} and was ended script: {}", script.title()))
+    CommandError::text(format!(
+        "ERR The script {reason} and was ended script: {}",
+        script.display_name()
+    ))
 }
 
 fn killed_error(script: &Script, location: Option<(String, usize)>) -> CommandError {
     let location =
         location.map(|(source, line)| format!(", on {source}:{line}.")).unwrap_or_default();
     let command = if script.kind == ScriptKind::Eval { "SCRIPT" } else { "FUNCTION" };
-    let title = script.title();
+    let name = script.display_name();
     CommandError::text(format!(
-        "ERR Script killed by user with {command} KILL... script: {title}{location}"
+        "ERR Script killed by user with {command} KILL... script: {name}{location}"
     ))
 }

@@ -77,10 +77,10 @@ impl InstructionHook {
     /// Charges for allocations and collects garbage. Only valid in a dedicated interpreter, whose
     /// memory usage is deterministic.
     fn account_memory(&self, lua: &Lua) -> Result<()> {
-        let grown = lua.used_memory().saturating_sub(self.last_used_bytes.get());
-        self.allocated.set(self.allocated.get() + grown);
+        let growth_bytes = lua.used_memory().saturating_sub(self.last_used_bytes.get());
+        self.allocated.set(self.allocated.get() + growth_bytes);
         if self.allocated.get() > UNCHARGED_BYTES {
-            self.meter.charge_bytes(grown);
+            self.meter.charge_bytes(growth_bytes);
         }
         if lua.used_memory() > self.collect_at.get() {
             lua.gc_collect()?;

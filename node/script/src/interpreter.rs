@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaOptions, LuaString, Result, StdLib, Table, Value};
-use quoris_engine::scripting::{Parameters, Script, ScriptFlags, ScriptKind, Sha};
+use quoris_engine::scripting::{Script, ScriptFlags, ScriptKind, ScriptParams, Sha};
 
 use crate::builtin_metering::wrap_metered;
 use crate::bytecode::sets_globals;
@@ -22,8 +22,8 @@ use crate::{api, libraries, math, strings};
 const PRELUDE: &str = include_str!("prelude.lua");
 /// The cache of compiled scripts is cleared when their total source size exceeds this.
 const COMPILED_BYTES_MAX: usize = 16 << 20;
-/// Error messages that Lua creates outside a protected call, where a failed allocation terminates the
-/// process. Strings are interned, so creating one that already exists allocates nothing.
+/// Error messages that Lua creates outside a protected call, where a failed allocation terminates
+/// the process. Strings are interned, so creating one that already exists allocates nothing.
 const UNPROTECTED_MESSAGES: [&str; 3] =
     ["C stack overflow", "cannot resume non-suspended coroutine", "error in error handling"];
 /// The step budget for loading a library. Redis allows 500 ms instead.
@@ -117,7 +117,7 @@ impl Interpreter {
 
     fn compile_new(&mut self, script: &Script) -> Result<RegistryRef> {
         let name = if script.kind == ScriptKind::Eval { "@user_script" } else { "@user_function" };
-        let chunk = self.lua.load(script.program()).set_name(name);
+        let chunk = self.lua.load(script.body()).set_name(name);
         let function = chunk.set_mode(ChunkMode::Text).into_function()?;
         if self.compiled_bytes > COMPILED_BYTES_MAX {
             self.clear_cache();
@@ -141,7 +141,7 @@ impl Interpreter {
     pub(crate) fn run(
         &mut self,
         script: &Script,
-        parameters: Parameters<'_>,
+        parameters: ScriptParams<'_>,
         recorder: &mut Recorder<'_>,
     ) -> Result<Outcome> {
         let program = self.compile(script)?;
@@ -199,7 +199,8 @@ impl Interpreter {
         })
     }
 
-    /// Bytes that a script may allocate here. The shared interpreter allows only a fraction of the limit.
+    /// Bytes that a script may allocate here. The shared interpreter allows only a fraction of the
+    /// limit.
     fn allowed_bytes(&self) -> usize {
         let limit = self.meter.memory_limit.get();
         if self.meter.is_dedicated { limit } else { limit / 8 }
@@ -265,8 +266,8 @@ fn host_table(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     host.raw_set("period", HOOK_PERIOD)?;
     host.raw_set("null", Value::NULL)?;
     let builtin_meter = meter.clone();
-    let wrap_builtin = move |lua: &Lua, (native, rate): (Function, String)| {
-        wrap_metered(lua, &builtin_meter, native, &rate)
+    let wrap_builtin = move |lua: &Lua, (native, cost_model): (Function, String)| {
+        wrap_metered(lua, &builtin_meter, native, &cost_model)
     };
     host.raw_set("toll", lua.create_function(wrap_builtin)?)?;
     host.raw_set("string", strings::functions(lua, meter)?)?;
@@ -275,7 +276,7 @@ fn host_table(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     host.raw_set("os", api::clock(lua, meter)?)?;
     host.raw_set("api", api::functions(lua, meter)?)?;
     host.raw_set("guard", lua.create_function(guard)?)?;
-    host.raw_set("libraries", libraries::all(lua, meter)?)?;
+    host.raw_set("libraries", libraries::create_all(lua, meter)?)?;
     Ok(host)
 }
 
@@ -296,8 +297,8 @@ pub(crate) fn script_location(lua: &Lua, from: usize) -> Option<(String, usize)>
             let line = debug.current_line()?;
             (!is_internal).then(|| (source.source.map_or_else(String::new, Cow::into_owned), line))
         });
-        if let Some(place) = found? {
-            return Some(place);
+        if let Some(location) = found? {
+            return Some(location);
         }
     }
     None

@@ -21,7 +21,7 @@ use std::ptr;
 
 use mlua::ffi::{self, lua_State};
 use mlua::{Function, Lua, Result, Table, Value};
-use quoris_engine::scripting::Parameters;
+use quoris_engine::scripting::ScriptParams;
 
 use crate::meter::HOOK_PERIOD;
 use crate::redis_call::{RunContext, push_string_array, set_memory_limit};
@@ -68,7 +68,7 @@ pub(crate) struct Invocation<'a> {
     pub program: RegistryRef,
     /// The function to call if `program` is a library.
     pub name: Option<&'a str>,
-    pub parameters: Parameters<'a>,
+    pub parameters: ScriptParams<'a>,
     /// Whether the script may write.
     pub writes: bool,
 }
@@ -118,12 +118,12 @@ impl Invoker {
                 ffi::lua_settop(state, 0);
             })?;
         }
-        let [result_slot, trap, prepare, begin, globals, keys, values] =
+        let [result_slot, trap, prepare, trampoline_ref, globals, keys, values] =
             references.map(RegistryRef);
         let (names, writes) = ([keys, values], Cell::new(None));
         Ok(Invoker {
             state,
-            trampoline: begin,
+            trampoline: trampoline_ref,
             error_handler: trap,
             prepare,
             globals,
@@ -312,7 +312,7 @@ const PREPARE: c_int = 1;
 const CALL: c_int = 2;
 const GLOBALS: c_int = 3;
 const KEYS: c_int = 4;
-const VALUES: c_int = 5;
+const ARGV: c_int = 5;
 
 /// Calls a script with its keys and arguments. Returns `true` and the script's result, or `false`
 /// and an error.
@@ -340,8 +340,8 @@ unsafe extern "C-unwind" fn trampoline(state: *mut lua_State) -> c_int {
             ffi::lua_pushvalue(state, ffi::lua_upvalueindex(KEYS));
             push_string_array(state, invocation.parameters.keys());
             ffi::lua_rawset(state, -3);
-            ffi::lua_pushvalue(state, ffi::lua_upvalueindex(VALUES));
-            push_string_array(state, invocation.parameters.values());
+            ffi::lua_pushvalue(state, ffi::lua_upvalueindex(ARGV));
+            push_string_array(state, invocation.parameters.argv());
             ffi::lua_rawset(state, -3);
             ffi::lua_settop(state, 3);
             enable_memory_limit(args);
@@ -352,7 +352,7 @@ unsafe extern "C-unwind" fn trampoline(state: *mut lua_State) -> c_int {
         ffi::lua_rawgeti(state, ffi::LUA_REGISTRYINDEX, invocation.program.0.into());
         push_string(state, name.as_bytes());
         push_string_array(state, invocation.parameters.keys());
-        push_string_array(state, invocation.parameters.values());
+        push_string_array(state, invocation.parameters.argv());
         enable_memory_limit(args);
         ffi::lua_call(state, 4, 2);
         2

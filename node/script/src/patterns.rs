@@ -14,7 +14,7 @@ const CAPTURES_MAX: usize = 32;
 /// The maximum recursion depth. Lua 5.2 introduced the same limit.
 const DEPTH_MAX: usize = 200;
 /// The number of matcher steps between budget checks.
-const PERIOD: u32 = 1024;
+const CHARGE_PERIOD: u32 = 1024;
 
 /// The error is Lua's message for an invalid pattern, or `budget` if the script was aborted.
 pub(crate) type MatchResult<T> = Result<T, &'static str>;
@@ -43,7 +43,7 @@ pub(crate) struct Matcher<'a> {
     subject: &'a [u8],
     pattern: &'a [u8],
     captures: [(usize, CaptureState); CAPTURES_MAX],
-    level: usize,
+    capture_level: usize,
     depth: usize,
     steps: u32,
 }
@@ -56,7 +56,7 @@ impl<'a> Matcher<'a> {
             subject,
             pattern: &pattern[..end],
             captures: [(0, CaptureState::Open); CAPTURES_MAX],
-            level: 0,
+            capture_level: 0,
             depth: 0,
             steps: 0,
         }
@@ -70,7 +70,7 @@ impl<'a> Matcher<'a> {
         is_anchored: bool,
     ) -> MatchResult<Option<(usize, usize)>> {
         for start in from..=self.subject.len() {
-            self.level = 0;
+            self.capture_level = 0;
             self.depth = 0;
             if let Some(end) = self.matches(start, 0)? {
                 self.flush_steps()?;
@@ -86,25 +86,25 @@ impl<'a> Matcher<'a> {
 
     /// Returns the number of explicit captures in the last match.
     pub(crate) fn capture_count(&self) -> usize {
-        self.level
+        self.capture_level
     }
 
     /// Returns the number of values that the last match yields. Without captures, the whole match
     /// is the only value.
     pub(crate) fn len(&self) -> usize {
-        self.level.max(1)
+        self.capture_level.max(1)
     }
 
-    /// Returns capture `at` (0-based) of the last match, whose bounds are `whole`.
-    pub(crate) fn capture(&self, at: usize, whole: (usize, usize)) -> MatchResult<Capture> {
-        if at >= self.level {
-            return if at == 0 {
-                Ok(Capture::Text(whole.0, whole.1))
+    /// Returns capture `index` (0-based) of the last match, which spans `bounds`.
+    pub(crate) fn capture(&self, index: usize, bounds: (usize, usize)) -> MatchResult<Capture> {
+        if index >= self.capture_level {
+            return if index == 0 {
+                Ok(Capture::Text(bounds.0, bounds.1))
             } else {
                 Err("invalid capture index")
             };
         }
-        let (start, state) = self.captures[at];
+        let (start, state) = self.captures[index];
         match state {
             CaptureState::Open => Err("unfinished capture"),
             CaptureState::Position => Ok(Capture::Position(start + 1)),
@@ -114,7 +114,7 @@ impl<'a> Matcher<'a> {
 
     fn step(&mut self) -> MatchResult<()> {
         self.steps += 1;
-        if self.steps < PERIOD { Ok(()) } else { self.flush_steps() }
+        if self.steps < CHARGE_PERIOD { Ok(()) } else { self.flush_steps() }
     }
 
     /// Charges the accumulated steps to the budget.
@@ -124,7 +124,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Returns the pattern byte at `offset`, or NUL past the end.
-    fn at(&self, offset: usize) -> u8 {
+    fn pattern_byte(&self, offset: usize) -> u8 {
         self.pattern.get(offset).copied().unwrap_or(0)
     }
 
@@ -142,28 +142,28 @@ impl<'a> Matcher<'a> {
     fn match_items(&mut self, mut s: usize, mut p: usize) -> MatchResult<Option<usize>> {
         loop {
             self.step()?;
-            match self.at(p) {
+            match self.pattern_byte(p) {
                 0 => return Ok(Some(s)),
-                b'(' if self.at(p + 1) == b')' => {
+                b'(' if self.pattern_byte(p + 1) == b')' => {
                     return self.open_capture(s, p + 2, CaptureState::Position);
                 }
                 b'(' => return self.open_capture(s, p + 1, CaptureState::Open),
                 b')' => return self.close_capture(s, p + 1),
-                b'$' if self.at(p + 1) == 0 => {
+                b'$' if self.pattern_byte(p + 1) == 0 => {
                     return Ok((s == self.subject.len()).then_some(s));
                 }
-                b'%' if self.at(p + 1) == b'b' => {
+                b'%' if self.pattern_byte(p + 1) == b'b' => {
                     let Some(end) = self.balanced(s, p + 2)? else { return Ok(None) };
                     (s, p) = (end, p + 4);
                     continue;
                 }
-                b'%' if self.at(p + 1) == b'f' => {
+                b'%' if self.pattern_byte(p + 1) == b'f' => {
                     let Some(end) = self.frontier(s, p + 2)? else { return Ok(None) };
                     p = end;
                     continue;
                 }
-                b'%' if self.at(p + 1).is_ascii_digit() => {
-                    let Some(end) = self.back_reference(s, self.at(p + 1))? else {
+                b'%' if self.pattern_byte(p + 1).is_ascii_digit() => {
+                    let Some(end) = self.back_reference(s, self.pattern_byte(p + 1))? else {
                         return Ok(None);
                     };
                     (s, p) = (end, p + 2);
@@ -172,7 +172,7 @@ impl<'a> Matcher<'a> {
                 _ => {}
             }
             let end = self.class_end(p)?;
-            match self.at(end) {
+            match self.pattern_byte(end) {
                 b'?' => {
                     if self.matches_single(s, p, end)?
                         && let Some(found) = self.matches(s + 1, end + 1)?
@@ -184,7 +184,7 @@ impl<'a> Matcher<'a> {
                 b'*' => return self.match_greedy(s, p, end),
                 b'+' if self.matches_single(s, p, end)? => return self.match_greedy(s + 1, p, end),
                 b'-' => return self.match_lazy(s, p, end),
-                _ if self.at(end) != b'+' && self.matches_single(s, p, end)? => {
+                _ if self.pattern_byte(end) != b'+' && self.matches_single(s, p, end)? => {
                     (s, p) = (s + 1, end)
                 }
                 _ => return Ok(None),
@@ -194,21 +194,21 @@ impl<'a> Matcher<'a> {
 
     /// Returns the offset after the single-character item that starts at `p`.
     fn class_end(&self, p: usize) -> MatchResult<usize> {
-        match self.at(p) {
-            b'%' if self.at(p + 1) == 0 => Err("malformed pattern (ends with '%')"),
+        match self.pattern_byte(p) {
+            b'%' if self.pattern_byte(p + 1) == 0 => Err("malformed pattern (ends with '%')"),
             b'%' => Ok(p + 2),
             b'[' => {
                 let mut p = p + 1;
-                if self.at(p) == b'^' {
+                if self.pattern_byte(p) == b'^' {
                     p += 1;
                 }
                 loop {
-                    match self.at(p) {
+                    match self.pattern_byte(p) {
                         0 => return Err("malformed pattern (missing ']')"),
-                        b'%' if self.at(p + 1) != 0 => p += 2,
+                        b'%' if self.pattern_byte(p + 1) != 0 => p += 2,
                         _ => p += 1,
                     }
-                    if self.at(p) == b']' {
+                    if self.pattern_byte(p) == b']' {
                         return Ok(p + 1);
                     }
                 }
@@ -221,9 +221,9 @@ impl<'a> Matcher<'a> {
     fn matches_single(&mut self, s: usize, p: usize, end: usize) -> MatchResult<bool> {
         self.step()?;
         let Some(&byte) = self.subject.get(s) else { return Ok(false) };
-        Ok(match self.at(p) {
+        Ok(match self.pattern_byte(p) {
             b'.' => true,
-            b'%' => is_in_class(byte, self.at(p + 1)),
+            b'%' => is_in_class(byte, self.pattern_byte(p + 1)),
             b'[' => {
                 // A long set costs steps in proportion to its length.
                 self.steps += ((end - p) / 8) as u32;
@@ -235,21 +235,21 @@ impl<'a> Matcher<'a> {
 
     /// Returns whether `byte` is in the set that opens at `p` and closes at `last`.
     fn is_in_set(&self, byte: u8, p: usize, last: usize) -> bool {
-        let is_complement = self.at(p + 1) == b'^';
+        let is_complement = self.pattern_byte(p + 1) == b'^';
         let mut p = p + 1 + usize::from(is_complement);
         while p < last {
-            if self.at(p) == b'%' {
-                if is_in_class(byte, self.at(p + 1)) {
+            if self.pattern_byte(p) == b'%' {
+                if is_in_class(byte, self.pattern_byte(p + 1)) {
                     return !is_complement;
                 }
                 p += 2;
-            } else if self.at(p + 1) == b'-' && p + 2 < last {
-                if (self.at(p)..=self.at(p + 2)).contains(&byte) {
+            } else if self.pattern_byte(p + 1) == b'-' && p + 2 < last {
+                if (self.pattern_byte(p)..=self.pattern_byte(p + 2)).contains(&byte) {
                     return !is_complement;
                 }
                 p += 3;
             } else {
-                if self.at(p) == byte {
+                if self.pattern_byte(p) == byte {
                     return !is_complement;
                 }
                 p += 1;
@@ -289,32 +289,34 @@ impl<'a> Matcher<'a> {
         p: usize,
         state: CaptureState,
     ) -> MatchResult<Option<usize>> {
-        if self.level >= CAPTURES_MAX {
+        if self.capture_level >= CAPTURES_MAX {
             return Err("too many captures");
         }
-        self.captures[self.level] = (s, state);
-        self.level += 1;
+        self.captures[self.capture_level] = (s, state);
+        self.capture_level += 1;
         let found = self.matches(s, p)?;
         if found.is_none() {
-            self.level -= 1;
+            self.capture_level -= 1;
         }
         Ok(found)
     }
 
     fn close_capture(&mut self, s: usize, p: usize) -> MatchResult<Option<usize>> {
-        let open = (0..self.level).rev().find(|at| self.captures[*at].1 == CaptureState::Open);
-        let at = open.ok_or("invalid pattern capture")?;
-        self.captures[at].1 = CaptureState::Closed(s - self.captures[at].0);
+        let open = (0..self.capture_level)
+            .rev()
+            .find(|index| self.captures[*index].1 == CaptureState::Open);
+        let index = open.ok_or("invalid pattern capture")?;
+        self.captures[index].1 = CaptureState::Closed(s - self.captures[index].0);
         let found = self.matches(s, p)?;
         if found.is_none() {
-            self.captures[at].1 = CaptureState::Open;
+            self.captures[index].1 = CaptureState::Open;
         }
         Ok(found)
     }
 
     /// Matches `%b()`. Returns the offset after the delimiter that closes the one at `s`.
     fn balanced(&mut self, s: usize, p: usize) -> MatchResult<Option<usize>> {
-        let (open, close) = (self.at(p), self.at(p + 1));
+        let (open, close) = (self.pattern_byte(p), self.pattern_byte(p + 1));
         if open == 0 || close == 0 {
             return Err("unbalanced pattern");
         }
@@ -322,13 +324,13 @@ impl<'a> Matcher<'a> {
             return Ok(None);
         }
         let mut depth = 1;
-        for at in s + 1..self.subject.len() {
+        for index in s + 1..self.subject.len() {
             self.step()?;
-            let byte = self.subject[at];
+            let byte = self.subject[index];
             if byte == close {
                 depth -= 1;
                 if depth == 0 {
-                    return Ok(Some(at + 1));
+                    return Ok(Some(index + 1));
                 }
             } else if byte == open {
                 depth += 1;
@@ -340,26 +342,27 @@ impl<'a> Matcher<'a> {
     /// Matches `%f[set]`. Returns the pattern offset after the set if `s` is a transition into the
     /// set.
     fn frontier(&mut self, s: usize, p: usize) -> MatchResult<Option<usize>> {
-        if self.at(p) != b'[' {
+        if self.pattern_byte(p) != b'[' {
             return Err("missing '[' after '%f' in pattern");
         }
         let end = self.class_end(p)?;
-        let before = if s == 0 { 0 } else { self.subject[s - 1] };
-        let here = self.subject.get(s).copied().unwrap_or(0);
-        let begins = !self.is_in_set(before, p, end - 1) && self.is_in_set(here, p, end - 1);
-        Ok(begins.then_some(end))
+        let previous = if s == 0 { 0 } else { self.subject[s - 1] };
+        let current = self.subject.get(s).copied().unwrap_or(0);
+        let is_frontier =
+            !self.is_in_set(previous, p, end - 1) && self.is_in_set(current, p, end - 1);
+        Ok(is_frontier.then_some(end))
     }
 
     /// Matches a back reference such as `%1`. Returns the subject offset after it.
     fn back_reference(&mut self, s: usize, digit: u8) -> MatchResult<Option<usize>> {
-        let at = usize::from(digit).wrapping_sub(usize::from(b'1'));
-        if at >= self.level || self.captures[at].1 == CaptureState::Open {
+        let index = usize::from(digit).wrapping_sub(usize::from(b'1'));
+        if index >= self.capture_level || self.captures[index].1 == CaptureState::Open {
             return Err("invalid capture index");
         }
-        let (start, CaptureState::Closed(len)) = self.captures[at] else { return Ok(None) };
+        let (start, CaptureState::Closed(len)) = self.captures[index] else { return Ok(None) };
         self.steps += (len / 8) as u32;
-        let is_here = self.subject[s..].starts_with(&self.subject[start..start + len]);
-        Ok(is_here.then_some(s + len))
+        let is_match = self.subject[s..].starts_with(&self.subject[start..start + len]);
+        Ok(is_match.then_some(s + len))
     }
 }
 

@@ -38,8 +38,8 @@ pub(crate) struct Recorder<'c> {
     /// The total size of the arguments of all executed commands.
     request_bytes: usize,
     /// The script's memory limit in bytes. After more replies than this, it restarts in a fresh
-    /// interpreter, where replies are not recorded. Its commands may total four times as much: published
-    /// messages are kept until the entry has been applied.
+    /// interpreter, where replies are not recorded. Its commands may total four times as much:
+    /// published messages are kept until the entry has been applied.
     limit: usize,
 }
 

@@ -34,10 +34,11 @@ const NO_COMMAND: &[u8] = b"ERR Invalid command passed to redis.acl_check_cmd()"
 const NO_SCRIPT: &[u8] = b"ERR no script is running";
 
 /// Each function's name and the `kind` upvalue that identifies it to [`dispatch`].
-const FUNCTIONS: [(&str, isize); 3] = [("call", CALL), ("pcall", PCALL), ("acl_check_cmd", CHECK)];
+const FUNCTIONS: [(&str, isize); 3] =
+    [("call", CALL), ("pcall", PCALL), ("acl_check_cmd", ACL_CHECK)];
 const CALL: isize = 0;
 const PCALL: isize = 1;
-const CHECK: isize = 2;
+const ACL_CHECK: isize = 2;
 
 /// Connects the Lua functions of one interpreter to the running script. They hold a pointer to its
 /// `context` cell.
@@ -240,7 +241,7 @@ unsafe fn read_args_and_execute(
 
 fn execute(context: &mut RunContext<'_, '_>, kind: isize) -> CallOutcome {
     let args = Args::new(&context.arg_buffer.0, &context.arg_buffer.1);
-    if kind == CHECK {
+    if kind == ACL_CHECK {
         let permitted = context.recorder.context().permits(&args);
         return permitted.map_or(CallOutcome::Rejected(NO_COMMAND), CallOutcome::Permitted);
     }

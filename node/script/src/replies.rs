@@ -50,7 +50,7 @@ impl ReplyEncoder<'_, '_> {
         match value {
             Value::String(text) => self.reply.bulk(&text.as_bytes()),
             Value::Integer(number) => self.reply.integer(*number),
-            Value::Number(number) => self.reply.integer(truncated(*number)),
+            Value::Number(number) => self.reply.integer(truncate_to_i64(*number)),
             Value::Boolean(boolean) if self.protocol == Protocol::Resp3 => {
                 self.reply.boolean(*boolean)
             }
@@ -162,7 +162,7 @@ impl ReplyEncoder<'_, '_> {
     /// in Redis.
     fn verbatim(&mut self, format: &[u8], text: &[u8]) {
         let mut letters = [b' '; 3];
-        letters.iter_mut().zip(format).for_each(|(letter, given)| *letter = *given);
+        letters.iter_mut().zip(format).for_each(|(letter, byte)| *letter = *byte);
         match core::str::from_utf8(&letters) {
             Ok(letters) => self.reply.verbatim(letters, text),
             Err(_) => self.reply.verbatim("txt", text),
@@ -192,6 +192,6 @@ const I64_END: f64 = -(i64::MIN as f64);
 
 /// Truncates `number` to an integer. NaN and out-of-range values become `i64::MIN`, as in Redis on
 /// x86-64.
-fn truncated(number: f64) -> i64 {
+fn truncate_to_i64(number: f64) -> i64 {
     if number.is_nan() || !(-9.3e18..I64_END).contains(&number) { i64::MIN } else { number as i64 }
 }

@@ -46,29 +46,34 @@ fn rep(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     }
     meter.charge_bytes(unit.len() * times);
     let repeated = if unit.is_empty() { Vec::new() } else { unit.repeat(times) };
-    Ok(one(Value::String(lua.create_string(repeated)?)))
+    Ok(single(Value::String(lua.create_string(repeated)?)))
 }
 
-fn one(value: Value) -> MultiValue {
+fn single(value: Value) -> MultiValue {
     MultiValue::from_iter([value])
 }
 
 /// Returns an argument as a Lua string, which avoids copying a long one.
-fn string(lua: &Lua, args: &MultiValue, at: usize, function: &str) -> NativeResult<LuaString> {
-    match args.get(at) {
+fn string(lua: &Lua, args: &MultiValue, index: usize, function: &str) -> NativeResult<LuaString> {
+    match args.get(index) {
         Some(Value::String(text)) => Ok(text.clone()),
-        _ => Ok(lua.create_string(text(args, at, function)?)?),
+        _ => Ok(lua.create_string(text(args, index, function)?)?),
     }
 }
 
-/// Converts the optional start position in argument `at` to a 0-based offset. The position is
+/// Converts the optional start position in argument `index` to a 0-based offset. The position is
 /// 1-based, or counts from the end if negative.
-fn start_offset(args: &MultiValue, at: usize, function: &str, len: usize) -> NativeResult<usize> {
-    if args.get(at).is_none_or(Value::is_nil) {
+fn start_offset(
+    args: &MultiValue,
+    index: usize,
+    function: &str,
+    len: usize,
+) -> NativeResult<usize> {
+    if args.get(index).is_none_or(Value::is_nil) {
         return Ok(0);
     }
-    let given = integer(args, at, function)?;
-    let from = if given < 0 { given.saturating_add(len as i64 + 1) } else { given };
+    let position = integer(args, index, function)?;
+    let from = if position < 0 { position.saturating_add(len as i64 + 1) } else { position };
     Ok((from.max(1) - 1).min(len as i64) as usize)
 }
 
@@ -82,22 +87,27 @@ fn search(lua: &Lua, meter: &Meter, args: &MultiValue, is_find: bool) -> NativeR
         let found = memchr::memmem::find(&subject[from..], pattern);
         meter.charge_bytes(found.unwrap_or(subject.len() - from) + pattern.len());
         return Ok(found.map_or_else(
-            || one(Value::Nil),
-            |at| MultiValue::from_iter([number(from + at + 1), number(from + at + pattern.len())]),
+            || single(Value::Nil),
+            |offset| {
+                MultiValue::from_iter([
+                    number(from + offset + 1),
+                    number(from + offset + pattern.len()),
+                ])
+            },
         ));
     }
-    let (pattern, is_anchored) = anchored(pattern);
+    let (pattern, is_anchored) = strip_anchor(pattern);
     let mut matcher = Matcher::new(meter, subject, pattern);
-    let Some(whole) = matcher.find(from, is_anchored)? else { return Ok(one(Value::Nil)) };
+    let Some(bounds) = matcher.find(from, is_anchored)? else { return Ok(single(Value::Nil)) };
     let mut results = MultiValue::new();
     if is_find {
-        results.push_back(number(whole.0 + 1));
-        results.push_back(number(whole.1));
+        results.push_back(number(bounds.0 + 1));
+        results.push_back(number(bounds.1));
         if matcher.capture_count() == 0 {
             return Ok(results);
         }
     }
-    captures(lua, &matcher, subject, whole, &mut results)?;
+    push_captures(lua, &matcher, subject, bounds, &mut results)?;
     Ok(results)
 }
 
@@ -110,7 +120,7 @@ fn is_special(pattern: &[u8]) -> bool {
     pattern.iter().take_while(|byte| **byte != 0).any(|byte| SPECIAL.contains(byte))
 }
 
-fn anchored(pattern: &[u8]) -> (&[u8], bool) {
+fn strip_anchor(pattern: &[u8]) -> (&[u8], bool) {
     match pattern.strip_prefix(b"^") {
         Some(rest) => (rest, true),
         None => (pattern, false),
@@ -121,15 +131,15 @@ fn number(position: usize) -> Value {
     Value::Number(position as f64)
 }
 
-fn captures(
+fn push_captures(
     lua: &Lua,
     matcher: &Matcher<'_>,
     subject: &[u8],
-    whole: (usize, usize),
+    bounds: (usize, usize),
     results: &mut MultiValue,
 ) -> NativeResult<()> {
-    for at in 0..matcher.len() {
-        results.push_back(match matcher.capture(at, whole)? {
+    for index in 0..matcher.len() {
+        results.push_back(match matcher.capture(index, bounds)? {
             Capture::Text(start, end) => Value::String(lua.create_string(&subject[start..end])?),
             Capture::Position(position) => number(position),
         });
@@ -142,9 +152,9 @@ fn captures(
 fn subject_and_pattern(lua: &Lua, _: &Meter, args: &MultiValue) -> NativeResult {
     let name = text(args, 0, "?")?;
     let name = String::from_utf8_lossy(&name);
-    let given: MultiValue = args.iter().skip(1).take(2).cloned().collect();
-    let subject = string(lua, &given, 0, &name)?;
-    let pattern = string(lua, &given, 1, &name)?;
+    let call_args: MultiValue = args.iter().skip(1).take(2).cloned().collect();
+    let subject = string(lua, &call_args, 0, &name)?;
+    let pattern = string(lua, &call_args, 1, &name)?;
     Ok(MultiValue::from_iter([Value::String(subject), Value::String(pattern)]))
 }
 
@@ -155,11 +165,11 @@ fn scan(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     let (subject, pattern) = (&*subject.as_bytes(), &*pattern.as_bytes());
     let from = start_offset(args, 2, "scan", subject.len())?;
     let may_anchor = matches!(args.get(3), Some(Value::Boolean(true)));
-    let (pattern, is_anchored) = if may_anchor { anchored(pattern) } else { (pattern, false) };
+    let (pattern, is_anchored) = if may_anchor { strip_anchor(pattern) } else { (pattern, false) };
     let mut matcher = Matcher::new(meter, subject, pattern);
-    let Some(whole) = matcher.find(from, is_anchored)? else { return Ok(MultiValue::new()) };
-    let mut results = MultiValue::from_iter([number(whole.0 + 1), number(whole.1 + 1)]);
-    captures(lua, &matcher, subject, whole, &mut results)?;
+    let Some(bounds) = matcher.find(from, is_anchored)? else { return Ok(MultiValue::new()) };
+    let mut results = MultiValue::from_iter([number(bounds.0 + 1), number(bounds.1 + 1)]);
+    push_captures(lua, &matcher, subject, bounds, &mut results)?;
     Ok(results)
 }
 
@@ -170,27 +180,27 @@ fn replace(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     let replacement = text(args, 2, "gsub")?;
     let max_count =
         if args.get(3).is_none_or(Value::is_nil) { i64::MAX } else { integer(args, 3, "gsub")? };
-    let (pattern, is_anchored) = anchored(pattern);
+    let (pattern, is_anchored) = strip_anchor(pattern);
     let mut matcher = Matcher::new(meter, subject, pattern);
-    let (mut out, mut at, mut count) = (Buffer::new(meter), 0, 0_i64);
+    let (mut out, mut offset, mut count) = (Buffer::new(meter), 0, 0_i64);
     while count < max_count {
-        let Some(whole) = matcher.find(at, is_anchored)? else { break };
+        let Some(bounds) = matcher.find(offset, is_anchored)? else { break };
         count += 1;
-        out.append(&subject[at..whole.0])?;
-        expand(&matcher, subject, whole, &replacement, &mut out)?;
-        at = whole.1;
-        if whole.1 == whole.0 {
-            out.append(subject.get(at..=at).unwrap_or_default())?;
-            at += 1;
+        out.append(&subject[offset..bounds.0])?;
+        expand(&matcher, subject, bounds, &replacement, &mut out)?;
+        offset = bounds.1;
+        if bounds.1 == bounds.0 {
+            out.append(subject.get(offset..=offset).unwrap_or_default())?;
+            offset += 1;
         }
-        if at > subject.len() || is_anchored {
+        if offset > subject.len() || is_anchored {
             break;
         }
         if meter.charge(1 + (replacement.len() / 64) as i64) {
             return Err("budget".into());
         }
     }
-    out.append(subject.get(at..).unwrap_or_default())?;
+    out.append(subject.get(offset..).unwrap_or_default())?;
     meter.charge_bytes(out.len());
     Ok(MultiValue::from_iter([out.into_value(lua)?, Value::Number(count as f64)]))
 }
@@ -199,7 +209,7 @@ fn replace(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
 fn expand(
     matcher: &Matcher<'_>,
     subject: &[u8],
-    whole: (usize, usize),
+    bounds: (usize, usize),
     replacement: &[u8],
     out: &mut Buffer,
 ) -> NativeResult<()> {
@@ -210,8 +220,8 @@ fn expand(
             continue;
         }
         let found = match bytes.next().unwrap_or(0) {
-            b'0' => Capture::Text(whole.0, whole.1),
-            digit @ b'1'..=b'9' => matcher.capture(usize::from(digit - b'1'), whole)?,
+            b'0' => Capture::Text(bounds.0, bounds.1),
+            digit @ b'1'..=b'9' => matcher.capture(usize::from(digit - b'1'), bounds)?,
             other => {
                 out.append(&[other])?;
                 continue;

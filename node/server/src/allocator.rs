@@ -24,8 +24,9 @@ static MALLOC_CONF: &[u8; 52] = b"lg_tcache_nslots_mul:4,tcache_nslots_small_max
 /// The alignment, in bytes, that is obtained by rounding the size up.
 const ALIGN_BY_ROUNDING: usize = 16;
 
-/// Keeps glibc's `malloc`, which only glibc itself uses here, to one arena. Otherwise it reserves 64 MiB
-/// of address space for each thread, which exhausts a small `ulimit -v` before any key is stored.
+/// Keeps glibc's `malloc`, which only glibc itself uses here, to one arena. Otherwise it reserves
+/// 64 MiB of address space for each thread, which exhausts a small `ulimit -v` before any key is
+/// stored.
 pub fn limit_libc_arenas() {
     #[cfg(target_env = "gnu")]
     // SAFETY: the call only sets a parameter, and the caller has not started any thread yet.

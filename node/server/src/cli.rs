@@ -68,21 +68,21 @@ mod tests {
             ("QUORIS_CONF_MAXMEMMORY", "1gb"),
         ];
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let found = parse(&["--port".into(), "3".into()], &variables[..5]);
-        let Ok(Invocation::Run(config)) = found else { panic!("{found:?}") };
+        let result = parse(&["--port".into(), "3".into()], &variables[..5]);
+        let Ok(Invocation::Run(config)) = result else { panic!("{result:?}") };
         assert_eq!((config.port(), config.admin_port()), (3, 2));
         assert_eq!(config.requirepass(), Some("it's two words"));
         assert_eq!(config.bind(), ["10.0.0.1", "::1"]);
         assert_eq!(
-            parse(&[], &variables).expect_err("one is misspelt").to_string(),
+            parse(&[], &variables).expect_err("a directive is misspelled").to_string(),
             "QUORIS_CONF_MAXMEMMORY: unknown directive 'maxmemmory', did you mean 'maxmemory'?"
         );
     }
 
     #[test]
     fn parses_config_file_and_flags() {
-        let found = |arguments: &[&str]| {
-            let arguments: Vec<String> = arguments.iter().map(|word| (*word).into()).collect();
+        let describe = |arguments: &[&str]| {
+            let arguments: Vec<String> = arguments.iter().map(|arg| (*arg).into()).collect();
             match parse(&arguments, &[]) {
                 Ok(Invocation::Run(config)) => format!("port {}", config.port()),
                 Ok(Invocation::Print(text)) => text.lines().next().unwrap_or_default().into(),
@@ -90,16 +90,19 @@ mod tests {
                 Err(error) => error.to_string(),
             }
         };
-        assert_eq!(found(&[]), "port 6379");
-        assert_eq!(found(&["--port", "7000"]), "port 7000");
-        assert_eq!(found(&["--save", "", "--port", "7000", "--bind", "a", "b"]), "port 7000");
-        assert_eq!(found(&["--help"]), "usage: quoris-node [quoris.conf] [--directive value ...]");
-        assert!(found(&["--port", "1", "--version"]).starts_with("quoris-node "));
-        assert_eq!(found(&["--replay", "slots.rdb", "archive", "5", "new"]), "replay until 5");
-        assert!(found(&["--replay", "slots.rdb"]).contains("replay"));
-        assert!(found(&["no-such.conf"]).starts_with("no-such.conf: cannot read"));
-        assert_eq!(found(&["--port"]), "command line: port: wrong number of arguments");
-        let stray = "command line: unexpected argument '-p': expected a configuration file followed by --directive flags, see --help";
-        assert_eq!(found(&["-p", "7000"]), stray);
+        assert_eq!(describe(&[]), "port 6379");
+        assert_eq!(describe(&["--port", "7000"]), "port 7000");
+        assert_eq!(describe(&["--save", "", "--port", "7000", "--bind", "a", "b"]), "port 7000");
+        assert_eq!(
+            describe(&["--help"]),
+            "usage: quoris-node [quoris.conf] [--directive value ...]"
+        );
+        assert!(describe(&["--port", "1", "--version"]).starts_with("quoris-node "));
+        assert_eq!(describe(&["--replay", "slots.rdb", "archive", "5", "new"]), "replay until 5");
+        assert!(describe(&["--replay", "slots.rdb"]).contains("replay"));
+        assert!(describe(&["no-such.conf"]).starts_with("no-such.conf: cannot read"));
+        assert_eq!(describe(&["--port"]), "command line: port: wrong number of arguments");
+        let unexpected_argument = "command line: unexpected argument '-p': expected a configuration file followed by --directive flags, see --help";
+        assert_eq!(describe(&["-p", "7000"]), unexpected_argument);
     }
 }

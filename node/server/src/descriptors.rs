@@ -1,8 +1,8 @@
 //! Divides the process's file descriptors (`RLIMIT_NOFILE`) among their uses.
 //!
 //! Each listener is limited to its share, so a flood on one does not lock out the others. The share
-//! for files is also enforced directly, by [`Tcp::reserve_descriptors_from`]: connections of any kind
-//! cannot keep a node from opening its next segment.
+//! for files is also enforced directly, by [`Tcp::reserve_descriptors_from`]: connections of any
+//! kind cannot keep a node from opening its next segment.
 
 use quoris_config::Config;
 use quoris_consensus::{Tcp, UNAUTHENTICATED_MAX};
@@ -10,7 +10,7 @@ use quoris_gateway::process::UNAUTHENTICATED_RESERVE;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Standard streams, the log file, the OTLP exporter and the event loops outside the nodes.
-const PROCESS: usize = 16;
+const PROCESS_RESERVE: usize = 16;
 /// Connections of the admin port, inbound and outbound.
 const ADMIN_MAX: usize = 512;
 /// Per node: segments, snapshots, metadata, listeners and event loops.
@@ -64,15 +64,15 @@ impl DescriptorBudget {
     fn acquire(nodes: usize, has_admin: bool, maxclients: usize) -> Self {
         let per_node = maxclients + FILES_MAX + BUS_MAX + UNAUTHENTICATED_RESERVE;
         // Small values would scale the other shares down.
-        let wanted = PROCESS + ADMIN_MAX + nodes * per_node.max(4 * BUS_MAX);
-        let budget = Self::divide(raise_limit(wanted as u64) as usize, nodes, has_admin);
+        let required = PROCESS_RESERVE + ADMIN_MAX + nodes * per_node.max(4 * BUS_MAX);
+        let budget = Self::divide(raise_limit(required as u64) as usize, nodes, has_admin);
         Tcp::reserve_descriptors_from(budget.limit.saturating_sub(nodes * budget.files));
         budget
     }
 
     fn divide(limit: usize, nodes: usize, has_admin: bool) -> Self {
         let admin = if has_admin { (limit / 8).min(ADMIN_MAX) } else { 0 };
-        let share = limit.saturating_sub(PROCESS + admin) / nodes;
+        let share = limit.saturating_sub(PROCESS_RESERVE + admin) / nodes;
         let files = (share / 6).clamp(FILES_MIN, FILES_MAX);
         let bus = (share / 3).min(BUS_MAX);
         let unauthenticated = (share / 12).min(UNAUTHENTICATED_RESERVE);
@@ -100,15 +100,15 @@ impl DescriptorBudget {
     }
 }
 
-/// Raises the soft limit towards `wanted` and returns the limit in force.
-fn raise_limit(wanted: u64) -> u64 {
+/// Raises the soft limit toward `required` and returns the limit in force.
+fn raise_limit(required: u64) -> u64 {
     let limit = getrlimit(Resource::Nofile);
     let (current, maximum) = (limit.current.unwrap_or(u64::MAX), limit.maximum.unwrap_or(u64::MAX));
-    if current >= wanted {
+    if current >= required {
         return current;
     }
     // Only a privileged process can raise the hard limit.
-    let attempts = [(wanted, maximum.max(wanted)), (wanted.min(maximum), maximum)];
+    let attempts = [(required, maximum.max(required)), (required.min(maximum), maximum)];
     let raised = attempts.into_iter().find(|(current, maximum)| {
         let limit = Rlimit { current: Some(*current), maximum: Some(*maximum) };
         setrlimit(Resource::Nofile, limit).is_ok()
@@ -124,10 +124,10 @@ mod tests {
     fn shares_never_exceed_the_limit() {
         for limit in (0..5000).chain([65_536, 1 << 20]) {
             for (nodes, has_admin) in [(1, false), (1, true), (3, true), (64, true)] {
-                let it = DescriptorBudget::divide(limit, nodes, has_admin);
-                let per_node = it.files + it.bus + it.unauthenticated + it.clients;
-                let total = PROCESS + it.admin + nodes * per_node;
-                assert!(it.clients == 0 || total <= limit, "{it:?}");
+                let budget = DescriptorBudget::divide(limit, nodes, has_admin);
+                let per_node = budget.files + budget.bus + budget.unauthenticated + budget.clients;
+                let total = PROCESS_RESERVE + budget.admin + nodes * per_node;
+                assert!(budget.clients == 0 || total <= limit, "{budget:?}");
             }
         }
     }

@@ -35,15 +35,15 @@ pub enum StartError {
     #[error(transparent)]
     Formation(#[from] FormationError),
     /// The cluster bus secret is unreadable or malformed.
-    #[error("cluster-secret-file {path}: {problem}", path = path.display())]
-    Secret { path: PathBuf, problem: String },
+    #[error("cluster-secret-file {path}: {reason}", path = path.display())]
+    Secret { path: PathBuf, reason: String },
     /// The cluster bus listener could not be bound.
     #[error("cluster-port {}: cannot listen at {address}: {source}; choose another with --cluster-port", address.port())]
     Bus { address: SocketAddr, source: io::Error },
     /// The RDB or AOF file in a new node's data directory could not be imported.
-    #[error("{path}: import failed: {problem}; regenerate the file without the offending data, or \
+    #[error("{path}: import failed: {reason}; regenerate the file without the offending data, or \
      move it away to start empty", path = path.display())]
-    Import { path: PathBuf, problem: String },
+    Import { path: PathBuf, reason: String },
     /// The topology group failed to start.
     #[error("{dir}: cannot start the topology group: {source}", dir = dir.display())]
     Topology {
@@ -59,21 +59,21 @@ pub enum StartError {
         source: GroupError,
     },
     /// The newest snapshot is corrupt, and the log does not reach back to an older one.
-    #[error("{problem}. Nothing was deleted. {remedy}")]
+    #[error("{reason}. Nothing was deleted. {instructions}")]
     Gap {
         /// The affected file and the kind of corruption.
-        problem: String,
+        reason: String,
         /// Recovery instructions for the operator.
-        remedy: String,
+        instructions: String,
     },
     /// The node was asked to stop before it finished loading.
     #[error("stopped while loading data")]
     Stopped,
     /// A required operating system call failed.
-    #[error("cannot {doing}: {source}")]
+    #[error("cannot {operation}: {source}")]
     System {
         /// The failed operation, as a verb phrase.
-        doing: &'static str,
+        operation: &'static str,
         source: io::Error,
     },
 }

@@ -26,7 +26,7 @@ use quoris_env::event_log::EventLogWriter;
 use quoris_env::{Clock, Entropy as _, Env, Exit};
 use quoris_gateway::Ports;
 use quoris_gateway::process::Process;
-use quoris_gateway::settings::addresses_of;
+use quoris_gateway::settings::bind_addresses;
 use quoris_shard::ENGINE_VERSION;
 use quoris_storage::{Compaction, DataDir, Disk, RealDisk, open_meta};
 
@@ -46,7 +46,7 @@ pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
     descriptors.limit_maxclients(&mut config);
     let configs = config.into_node_configs()?;
     let registry = NodeRegistry::new(
-        configs.iter().map(|config| Ports::of(config).main()).filter(|port| *port > 0),
+        configs.iter().map(|config| Ports::from_config(config).main()).filter(|port| *port > 0),
     );
     if configs[0].admin_port() > 0 {
         start_admin_server(&configs[0], &registry, descriptors.admin)?;
@@ -69,18 +69,18 @@ fn start_otlp_exporter(
     logging: &Logging,
     registry: &NodeRegistry,
 ) -> anyhow::Result<Option<telemetry::ExporterHandle>> {
-    let (Some(endpoint), Some(feed)) = (config.otlp_endpoint(), logging.export_queue()) else {
+    let (Some(endpoint), Some(queue)) = (config.otlp_endpoint(), logging.export_queue()) else {
         return Ok(None);
     };
     let collector =
         telemetry::Collector::new(endpoint, config.otlp_ca_cert_file(), config.otlp_headers())?;
-    let origin = telemetry::ExporterContext {
+    let context = telemetry::ExporterContext {
         version: env!("CARGO_PKG_VERSION"),
         instance: format!("{}:{}", telemetry::host_name(), config.main_port()),
         unix_us: || SystemClock.unix_us(),
         random_bytes: || SystemEntropy.next_id(),
     };
-    let exporter = telemetry::start_exporter(collector, origin, feed.clone(), registry.clone());
+    let exporter = telemetry::start_exporter(collector, context, queue.clone(), registry.clone());
     Ok(Some(exporter.context("failed to start the OTLP exporter thread")?))
 }
 
@@ -91,7 +91,7 @@ fn start_admin_server(
     descriptors: usize,
 ) -> anyhow::Result<()> {
     let port = config.admin_port();
-    let addresses = addresses_of(config).map_err(StartError::Bind)?;
+    let addresses = bind_addresses(config).map_err(StartError::Bind)?;
     let bound =
         quoris_admin::serve(&addresses, port, registry, descriptors, || SystemEntropy.next_id());
     let addresses = bound.with_context(|| format!("listen on admin-port {port}"))?;
@@ -128,20 +128,20 @@ fn run_node<S: Future<Output = ()> + 'static>(
             };
             let gateway = Rc::clone(node.gateway());
             gateway.instruments.set_process(Rc::clone(&process));
-            gateway.trace_if_wanted();
+            gateway.init_tracing();
             tracing::info!(id = gateway.identity.node, addresses = ?node.addresses(), "ready");
             let port = gateway.ports.get().main();
             let registration = registry.register(port, gateway.identity.node.clone());
             let admin_task =
                 tokio::task::spawn_local(registration.serve_queries(Rc::clone(&gateway)));
             on_ready();
-            let (stop, to_stop) = (stop(), Rc::clone(&gateway));
-            let stopping = tokio::task::spawn_local(async move {
+            let (stop, node_gateway) = (stop(), Rc::clone(&gateway));
+            let stop_task = tokio::task::spawn_local(async move {
                 stop.await;
-                to_stop.stop(Exit::Shutdown);
+                node_gateway.stop(Exit::Shutdown);
             });
             let exit = node.run().await;
-            stopping.abort();
+            stop_task.abort();
             admin_task.abort();
             if exit != Exit::Restart {
                 return Ok(exit);
@@ -155,10 +155,10 @@ fn run_node<S: Future<Output = ()> + 'static>(
 fn open_env(config: &Config) -> Result<Env<Tcp>, StartError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let data = DataDir::open(&disk, config.dir(), SystemEntropy.next_id())?;
-    data.rename_if_emptied(&*disk, SystemEntropy.next_id())?;
+    data.replace_id_if_emptied(&*disk, SystemEntropy.next_id())?;
     let meta = open_meta(&disk, &data, Compaction::Thread)?;
     let clock: Rc<dyn Clock> = Rc::new(SystemClock);
-    let journal = EventLogWriter::new(data.path().join("journal"), Rc::clone(&clock));
+    let event_log = EventLogWriter::new(data.path().join("journal"), Rc::clone(&clock));
     Ok(Env {
         transport: Tcp,
         disk,
@@ -166,7 +166,7 @@ fn open_env(config: &Config) -> Result<Env<Tcp>, StartError> {
         data: Rc::new(data),
         clock,
         entropy: Rc::new(SystemEntropy),
-        event_log: Rc::new(journal),
+        event_log: Rc::new(event_log),
         syncers: Arc::new(sync_on_threads),
         offload: Offload::Threads,
         engine_version: ENGINE_VERSION,
@@ -176,10 +176,10 @@ fn open_env(config: &Config) -> Result<Env<Tcp>, StartError> {
 /// Completes on SIGTERM or SIGINT.
 async fn shutdown_signal() {
     use tokio::signal::unix::{SignalKind, signal};
-    let both = || -> io::Result<_> {
+    let install_handlers = || -> io::Result<_> {
         Ok((signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?))
     };
-    let Ok((mut terminate, mut interrupt)) = both() else {
+    let Ok((mut terminate, mut interrupt)) = install_handlers() else {
         return std::future::pending().await;
     };
     tokio::select! {

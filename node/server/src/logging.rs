@@ -76,40 +76,40 @@ impl Logging {
     }
 }
 
-type Built<S> = (S, Logging, WorkerGuard);
+type LoggingParts<S> = (S, Logging, WorkerGuard);
 
-fn build(config: &Config) -> Result<Built<impl Subscriber + Send + Sync>, LoggingError> {
+fn build(config: &Config) -> Result<LoggingParts<impl Subscriber + Send + Sync>, LoggingError> {
     let (writer, guard) = writer(config)?;
     let (filter, handle) = reload::Layer::new(targets(config.loglevel()));
-    let lines = fmt::layer().with_writer(writer).with_ansi(false);
-    let lines = match config.log_format() {
-        LogFormat::Text => lines.boxed(),
-        LogFormat::Json => lines.json().flatten_event(true).boxed(),
+    let layer = fmt::layer().with_writer(writer).with_ansi(false);
+    let layer = match config.log_format() {
+        LogFormat::Text => layer.boxed(),
+        LogFormat::Json => layer.json().flatten_event(true).boxed(),
     };
-    let feed = config.otlp_endpoint().map(|_| ExportQueue::default());
-    let lines = match &feed {
-        Some(feed) => lines.and_then(ForwardLayer::new(feed.clone())).boxed(),
-        None => lines,
+    let queue = config.otlp_endpoint().map(|_| ExportQueue::default());
+    let layer = match &queue {
+        Some(queue) => layer.and_then(ForwardLayer::new(queue.clone())).boxed(),
+        None => layer,
     };
-    let subscriber = tracing_subscriber::registry().with(lines.with_filter(filter));
-    Ok((subscriber, Logging { filter: handle, export_queue: feed }, guard))
+    let subscriber = tracing_subscriber::registry().with(layer.with_filter(filter));
+    Ok((subscriber, Logging { filter: handle, export_queue: queue }, guard))
 }
 
 /// Builds the filter for `level`. Dependencies are logged one level less verbosely than the Quoris
 /// crates.
 fn targets(level: LogLevel) -> Targets {
-    let (ours, theirs) = match level {
+    let (quoris_level, dependency_level) = match level {
         LogLevel::Debug => (LevelFilter::TRACE, LevelFilter::DEBUG),
         LogLevel::Verbose => (LevelFilter::DEBUG, LevelFilter::INFO),
         LogLevel::Notice => (LevelFilter::INFO, LevelFilter::WARN),
         LogLevel::Warning => (LevelFilter::WARN, LevelFilter::ERROR),
         LogLevel::Nothing => return Targets::new(),
     };
-    let noisy = if level == LogLevel::Debug { theirs } else { LevelFilter::ERROR };
+    let noisy = if level == LogLevel::Debug { dependency_level } else { LevelFilter::ERROR };
     Targets::new()
-        .with_target(QUORIS_TARGET, ours)
+        .with_target(QUORIS_TARGET, quoris_level)
         .with_targets(NOISY_TARGETS.map(|target| (target, noisy)))
-        .with_default(theirs)
+        .with_default(dependency_level)
 }
 
 fn writer(config: &Config) -> Result<(NonBlocking, WorkerGuard), LoggingError> {
@@ -171,13 +171,13 @@ mod tests {
     #[test]
     fn records_are_queued_for_otlp_export() {
         let config = Config::from_flags(&["--otlp-endpoint", "http://localhost"]).expect("valid");
-        let (subscriber, logging, _written) = build(&config).expect("it logs");
+        let (subscriber, logging, _guard) = build(&config).expect("logging is initialized");
         with_default(subscriber, || {
             let _node = tracing::error_span!("node", port = 7001).entered();
             info!(target: "quoris_server", slot = 7, name = "a b", "moved");
             debug!(target: "quoris_server", "too much");
         });
-        let lines = logging.export_queue().expect("there is a collector").take().lines;
+        let lines = logging.export_queue().expect("otlp-endpoint is set").take().records;
         let line = &lines[0];
         let fields = [("port", "7001"), ("slot", "7"), ("name", "a b")];
         assert_eq!((line.text.as_str(), line.level), ("moved", "INFO"));

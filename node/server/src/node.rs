@@ -23,8 +23,8 @@ use quoris_engine::Seeds;
 use quoris_env::event_log::Event;
 use quoris_env::{Env, Exit, Stop};
 use quoris_gateway::settings::{
-    addresses_of, archive_of, bus_port_of, cluster_options_of, durability_of, encryption_of,
-    log_sizes_of, timing_of,
+    archive_options, bind_addresses, bus_encryption, cluster_bus_port, cluster_options,
+    compaction_limits, durability, raft_timing,
 };
 use quoris_gateway::{Gateway, GatewayParts, Listeners, Ports, Tls};
 use quoris_shard::{
@@ -61,21 +61,21 @@ impl Node {
         env: &Env<T>,
         bus_limit: usize,
     ) -> Result<Node, StartError> {
-        let binds = addresses_of(&config).map_err(StartError::Bind)?;
+        let bind_addrs = bind_addresses(&config).map_err(StartError::Bind)?;
         let tls = Tls::start(&config, env)?;
         let listeners = Listeners::new(&env.transport);
-        let (mut opened, ports) = listeners.open(&binds, Ports::of(&config)).await?;
-        let addresses: Vec<_> = opened.iter().map(|listener| listener.address).collect();
+        let (mut bound, ports) = listeners.bind(&bind_addrs, Ports::from_config(&config)).await?;
+        let addresses: Vec<_> = bound.iter().map(|listener| listener.address).collect();
 
-        let options = cluster_options_of(&config, ports);
+        let options = cluster_options(&config, ports);
         let (cluster, peers) = load_cluster(&config, options, env)?;
         let formation = cluster.formation();
         let secret = formation.secret().clone();
         let identity = Identity::load(formation, &*env.meta, &*env.entropy)?;
-        let (bus_port, timing) = (bus_port_of(&config, ports), timing_of(&config));
+        let (bus_port, timing) = (cluster_bus_port(&config, ports), raft_timing(&config));
         let reclaim = Reclaim::start(env.offload).map_err(|source| {
-            let doing = "start the thread that frees memory";
-            StartError::System { doing, source }
+            let operation = "start the thread that frees memory";
+            StartError::System { operation, source }
         })?;
         let stop = Stop::default();
         let mut pending_settings =
@@ -83,7 +83,7 @@ impl Node {
         if cluster.is_single_node() {
             pending_settings = pending_settings.discarding_incomplete_sync();
         }
-        let shard = Shard::new(quoris_shard::Parts {
+        let shard = Shard::new(quoris_shard::ShardParts {
             engine: empty_engine(identity.hash_seed),
             cluster: Rc::clone(&cluster),
             reclaim,
@@ -93,7 +93,7 @@ impl Node {
             event_log: Rc::clone(&env.event_log),
             stop: stop.clone(),
         });
-        let clients = GatewayParts {
+        let gateway_parts = GatewayParts {
             config,
             identity,
             shard: Rc::clone(&shard),
@@ -102,11 +102,11 @@ impl Node {
             tls,
             stop,
         };
-        let gateway = Gateway::new(clients, env)?;
+        let gateway = Gateway::new(gateway_parts, env)?;
         if !cluster.is_single_node() {
             shard.sync_settings();
         }
-        let pulse = background_heartbeats(&gateway, &peers, env.offload);
+        let watchdog = stall_watchdog(&gateway, &peers, env.offload);
         let groups = consensus::GroupEnv {
             disk: Arc::clone(&env.disk),
             meta: Arc::clone(&env.meta),
@@ -116,14 +116,14 @@ impl Node {
             registry: Registry::new(),
             clock: consensus::NodeClock::new(Rc::clone(&env.clock)),
             scope: RngScope::new(env.entropy.next_u64()),
-            watchdog: pulse,
+            watchdog,
         };
         let admission = Admission::with_limit(timing, bus_limit);
-        let bus = BusListeners::open(&env.transport, &binds, bus_port, || Bus {
+        let bus = BusListeners::open(&env.transport, &bind_addrs, bus_port, || Bus {
             secret: Some(secret.clone()),
             groups: groups.registry.clone(),
             admin: Rc::new(ClusterAdmin(Rc::clone(&cluster))),
-            messages: Some(gateway.messages()),
+            pubsub: Some(gateway.pubsub_handler()),
             migrations: Some(Rc::new(ShardMigrationHandler(Rc::downgrade(&shard)))),
             peers: groups.peers.clone(),
             admission: admission.clone(),
@@ -134,7 +134,7 @@ impl Node {
         tasks.spawn_local(Loading::run(Rc::clone(&shard)));
         let (dir, redis_files) = data_paths(&gateway);
         if gateway.shard.loading.begin(bytes_on_disk(&*env.disk, &dir, &redis_files)) {
-            gateway.accept(std::mem::take(&mut opened));
+            gateway.accept(std::mem::take(&mut bound));
         }
         let group = match start_shard(&gateway, &groups).await {
             Ok(group) => group,
@@ -153,7 +153,7 @@ impl Node {
 
         shard.spawn_tasks(&mut tasks);
         gateway.start_background_tasks(&mut tasks);
-        gateway.accept(opened);
+        gateway.accept(bound);
         gateway.event_log.open();
         warn_of_lost_writes(env);
         gateway.event_log.record(Event::Started { version: env!("CARGO_PKG_VERSION").to_owned() });
@@ -227,11 +227,17 @@ fn load_cluster<T: Transport>(
         Formation::load(&env.disk, &*env.meta, &env.data, &local, secret, &*env.entropy)?;
     let addresses = Addresses::default();
     let address_book = Arc::new(addresses.clone());
-    let encryption = encryption_of(config, formation.is_bus_encrypted());
+    let encryption = bus_encryption(config, formation.is_bus_encrypted());
     let tls = BusTls::new(Some(formation.secret()), encryption, env.offload);
     let (transport, seed) = (env.transport.clone(), env.entropy.next_u64());
-    let peers =
-        Peers::new(transport, address_book, Some(formation.secret()), tls, timing_of(config), seed);
+    let peers = Peers::new(
+        transport,
+        address_book,
+        Some(formation.secret()),
+        tls,
+        raft_timing(config),
+        seed,
+    );
     let cluster =
         Cluster::new(formation, options, (addresses, peers.clone()), env.engine_version, env)?;
     Ok((cluster, peers))
@@ -239,20 +245,17 @@ fn load_cluster<T: Transport>(
 
 /// Creates the background heartbeat sender, which preserves leadership while the node thread is
 /// busy. Returns `None` in the simulation, which has no threads.
-fn background_heartbeats(
-    gateway: &Gateway,
-    peers: &Peers,
-    offload: Offload,
-) -> Option<StallWatchdog> {
+fn stall_watchdog(gateway: &Gateway, peers: &Peers, offload: Offload) -> Option<StallWatchdog> {
     let config = gateway.config.borrow();
-    let pulse = || StallWatchdog::new(peers, timing_of(&config), config.engine_stall_timeout());
-    (offload == Offload::Threads).then(pulse)
+    let watchdog =
+        || StallWatchdog::new(peers, raft_timing(&config), config.engine_stall_timeout());
+    (offload == Offload::Threads).then(watchdog)
 }
 
 /// Reads `cluster-secret-file`, if configured, and trims surrounding whitespace.
 fn configured_secret(config: &Config, disk: &dyn Disk) -> Result<Option<Secret>, StartError> {
     let Some(path) = config.cluster_secret_file() else { return Ok(None) };
-    let invalid = |problem: String| StartError::Secret { path: path.to_owned(), problem };
+    let invalid = |reason: String| StartError::Secret { path: path.to_owned(), reason };
     let bytes = read_file(disk, path).map_err(|error| invalid(error.to_string()))?;
     let text = String::from_utf8_lossy(&bytes);
     let secret = Secret::new(text.trim());
@@ -278,16 +281,13 @@ async fn start_shard(
     env: &consensus::GroupEnv,
 ) -> Result<GroupHandle, StartError> {
     let (dir, redis_files) = data_paths(gateway);
-    let machine = Rc::new(RefCell::new(ShardMachine::new(&gateway.shard)));
+    let state_machine = Rc::new(RefCell::new(ShardMachine::new(&gateway.shard)));
     let (options, outcomes) = (group_options(gateway), gateway.proposal_failure_handler());
     let seeds = Seeds { hash: gateway.identity.hash_seed };
     let start = async {
         let imported = import_rdb(&gateway.shard, (&redis_files, seeds), &options, &env.disk).await;
-        imported.map_err(|ImportError { path, reason: problem }| StartError::Import {
-            path,
-            problem,
-        })?;
-        Ok::<_, StartError>(GroupHandle::start(options, machine, outcomes, env).await)
+        imported.map_err(|ImportError { path, reason }| StartError::Import { path, reason })?;
+        Ok::<_, StartError>(GroupHandle::start(options, state_machine, outcomes, env).await)
     };
     let mut stopped = gateway.stopped();
     let started = tokio::select! {
@@ -300,7 +300,7 @@ async fn start_shard(
     };
     started.map_err(|source| match source {
         GroupError::Gap(error) => {
-            StartError::Gap { problem: error, remedy: recovery_instructions(gateway, &dir) }
+            StartError::Gap { reason: error, instructions: recovery_instructions(gateway, &dir) }
         }
         source => StartError::Shard { dir, source },
     })
@@ -338,8 +338,8 @@ fn group_options(gateway: &Gateway) -> GroupOptions {
         group: gateway.identity.shard_group(),
         cluster_id: gateway.identity.cluster.clone(),
         raft_id: gateway.identity.raft_id(),
-        timing: timing_of(&config),
-        durability: durability_of(&config),
+        timing: raft_timing(&config),
+        durability: durability(&config),
         log: LogKind::Segments {
             log_dir: config.dir().join("aof"),
             snapshot_dir: config.dir().join("snapshots"),
@@ -347,8 +347,8 @@ fn group_options(gateway: &Gateway) -> GroupOptions {
                 segment_bytes: config.aof_segment_size(),
                 ..LogOptions::default()
             },
-            archive: archive_of(&config),
+            archive: archive_options(&config),
         },
-        compaction: log_sizes_of(&config),
+        compaction: compaction_limits(&config),
     }
 }

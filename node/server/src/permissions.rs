@@ -1,7 +1,7 @@
 //! Keeps a node's files private to its user: mode 0600 for files and 0700 for directories.
 //!
-//! New files are covered by the process's umask, whichever code or library creates them. This module
-//! covers files that exist at startup: those of an earlier build, or restored from a copy.
+//! New files are covered by the process's umask, whichever code or library creates them. This
+//! module covers files that exist at startup: those of an earlier build, or restored from a copy.
 
 use std::fs::{self, Metadata, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -14,7 +14,7 @@ const GROUP_AND_OTHERS: u32 = 0o077;
 const STICKY: u32 = 0o1000;
 
 /// The entries of a node's data directory, apart from the directories of further nodes.
-const DATA: [&str; 10] = [
+const DATA_DIR_ENTRIES: [&str; 10] = [
     "node.id",
     "lock",
     "formation",
@@ -33,7 +33,9 @@ pub(crate) fn restrict_existing(config: &Config) {
     restrict_directory(config.dir(), |path, name| {
         let is_node =
             name.strip_prefix("node-").is_some_and(|number| number.parse::<u16>().is_ok());
-        DATA.contains(&name) || is_node || archive.is_some_and(|archive| is_same(archive, path))
+        DATA_DIR_ENTRIES.contains(&name)
+            || is_node
+            || archive.is_some_and(|archive| is_same_path(archive, path))
     });
     if let Some(archive) = archive {
         // One directory per shard, named by the shard's ID.
@@ -49,15 +51,16 @@ pub(crate) fn restrict_existing(config: &Config) {
     }
 }
 
-/// Restricts the entries of `dir` that `is_ours` selects, recursively, and `dir` itself unless it is
-/// shared. `dir` defaults to the working directory, so it may well be `/tmp` or a home directory.
-fn restrict_directory(dir: &Path, is_ours: impl Fn(&Path, &str) -> bool) {
+/// Restricts the entries of `dir` that `is_node_file` selects, recursively, and `dir` itself unless
+/// it is shared. `dir` defaults to the working directory, so it may well be `/tmp` or a home
+/// directory.
+fn restrict_directory(dir: &Path, is_node_file: impl Fn(&Path, &str) -> bool) {
     let Ok(metadata) = fs::metadata(dir) else { return };
     let mut is_shared = metadata.mode() & STICKY != 0;
     for path in entries(dir) {
         // Follows a link: `aof`, for example, may lead to another disk.
         let Ok(metadata) = fs::metadata(&path) else { continue };
-        if is_ours(&path, &path.file_name().unwrap_or_default().to_string_lossy()) {
+        if is_node_file(&path, &path.file_name().unwrap_or_default().to_string_lossy()) {
             restrict_tree(&path, &metadata);
         } else {
             is_shared |= metadata.is_dir() && metadata.mode() & GROUP_AND_OTHERS != 0;
@@ -95,6 +98,6 @@ fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
-fn is_same(one: &Path, other: &Path) -> bool {
-    matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
+fn is_same_path(left: &Path, right: &Path) -> bool {
+    matches!((left.canonicalize(), right.canonicalize()), (Ok(left), Ok(right)) if left == right)
 }

@@ -48,9 +48,9 @@ impl Arena {
     }
 
     /// Reads the statistic `stats.arenas.<index>.<name>`, or returns 0 if it is unavailable.
-    fn stat(self, what: &str) -> u64 {
+    fn stat(self, statistic: &str) -> u64 {
         use tikv_jemalloc_ctl::{Access as _, AsName as _};
-        let name = format!("stats.arenas.{}.{what}\0", self.0);
+        let name = format!("stats.arenas.{}.{statistic}\0", self.0);
         let count: Result<usize, _> = name.as_bytes().name().read();
         count.map_or(0, |count| count as u64)
     }
@@ -121,19 +121,21 @@ impl Process for SystemProcess {
         // jemalloc keeps the address space of freed memory. It is fragmented, so only half counts.
         let reusable =
             (bytes(stats::mapped::read()) + bytes(stats::retained::read())).saturating_sub(active);
-        let left_of = |resource, field| {
+        let headroom_under = |resource, field| {
             let limit = getrlimit(resource).current?;
             let mapped = kilobytes("/proc/self/status", field) * 1024;
-            // The reserve is larger than for physical memory: one failed mapping aborts the process.
+            // The reserve is larger than for physical memory: one failed mapping aborts the
+            // process.
             Some((limit - limit / 4).saturating_sub(mapped.saturating_sub(reusable / 2)))
         };
         let machine = Some(kilobytes("/proc/meminfo", "MemTotal:") * 1024).filter(|it| *it > 0);
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let container = cgroup_limit(&groups, Path::new("/sys/fs/cgroup"));
-        let physical = [machine, container].map(|limit| Some(left_below(limit?, active)));
-        let mapped = [left_of(Resource::As, "VmSize:"), left_of(Resource::Data, "VmData:")];
-        let left = physical.into_iter().chain(mapped).flatten().min();
-        left.map_or(u64::MAX, |left| left / self.nodes as u64)
+        let physical = [machine, container].map(|limit| Some(physical_headroom(limit?, active)));
+        let mapped =
+            [headroom_under(Resource::As, "VmSize:"), headroom_under(Resource::Data, "VmData:")];
+        let headroom = physical.into_iter().chain(mapped).flatten().min();
+        headroom.map_or(u64::MAX, |headroom| headroom / self.nodes as u64)
     }
 
     fn cpu(&self) -> CpuUse {
@@ -141,8 +143,8 @@ impl Process for SystemProcess {
         // Background threads cannot be attributed to a node, so with several nodes only the node
         // thread is counted.
         let is_shared = self.nodes > 1;
-        let whole = if is_shared { "/proc/thread-self/stat" } else { "/proc/self/stat" };
-        let (user, system) = cpu_times(whole);
+        let stat_path = if is_shared { "/proc/thread-self/stat" } else { "/proc/self/stat" };
+        let (user, system) = cpu_times(stat_path);
         CpuUse { user, system, thread_user, thread_system }
     }
 
@@ -202,11 +204,11 @@ impl Process for SystemProcess {
             // arena, which has no pages to release.
             let name = format!("arena.{arena}.dirty_decay_ms\0");
             let decay = name.as_bytes().name();
-            let kept: Result<isize, _> = decay.read();
-            if let Ok(kept) = kept
+            let previous: Result<isize, _> = decay.read();
+            if let Ok(previous) = previous
                 && decay.write(0_isize).is_ok()
             {
-                let _ = decay.write(kept);
+                let _ = decay.write(previous);
             }
         }
     }
@@ -216,8 +218,8 @@ impl Process for SystemProcess {
         std::thread::sleep(time);
     }
 
-    fn reserve_clients(&self, wanted: usize) -> usize {
-        self.descriptors.with_maxclients(wanted).clients.min(wanted)
+    fn reserve_clients(&self, requested: usize) -> usize {
+        self.descriptors.with_maxclients(requested).clients.min(requested)
     }
 
     fn unauthenticated_reserve(&self) -> usize {
@@ -233,19 +235,20 @@ impl Process for SystemProcess {
     }
 
     fn export_trace(&self, trace: Trace) {
-        if let Some(feed) = self.logging.export_queue() {
-            feed.push_trace(trace);
+        if let Some(queue) = self.logging.export_queue() {
+            queue.push_trace(trace);
         }
     }
 }
 
-/// Bytes left below a limit on physical memory. An eighth is reserved for the log, snapshots and fragmentation.
-fn left_below(limit: u64, used: u64) -> u64 {
+/// Bytes left below a limit on physical memory. An eighth is reserved for the log, snapshots and
+/// fragmentation.
+fn physical_headroom(limit: u64, used: u64) -> u64 {
     (limit - limit / 8).saturating_sub(used)
 }
 
-/// The lowest memory limit of the cgroups in `groups` (the text of `/proc/self/cgroup`) and of their
-/// ancestors, for cgroup v2 and v1.
+/// The lowest memory limit of the cgroups in `groups` (the text of `/proc/self/cgroup`) and of
+/// their ancestors, for cgroup v2 and v1.
 fn cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
     let limits = groups.lines().filter_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
@@ -255,7 +258,10 @@ fn cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
             _ => return None,
         };
         let read = |group| fs::read_to_string(mount.join(group).join(file)).ok();
-        Path::new(group).ancestors().filter_map(|it| read(it)?.trim().parse().ok()).min()
+        Path::new(group)
+            .ancestors()
+            .filter_map(|ancestor| read(ancestor)?.trim().parse().ok())
+            .min()
     });
     limits.min()
 }
@@ -316,7 +322,8 @@ mod tests {
 
     #[test]
     fn reads_disk_usage() {
-        let disk = disk_usage(&std::env::temp_dir()).expect("there is one");
+        let disk =
+            disk_usage(&std::env::temp_dir()).expect("the temporary directory has a file system");
         assert!(disk.free <= disk.total && disk.total > 0, "{disk:?}");
         assert_eq!(disk_usage(Path::new("/no/such/directory")), None);
     }

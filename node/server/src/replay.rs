@@ -1,11 +1,11 @@
-//! `quoris-node --replay BACKUP ARCHIVE UNTIL DIRECTORY [shard=ID] [index=N]`: the state of one shard at
-//! a point in time.
+//! `quoris-node --replay BACKUP ARCHIVE UNTIL DIRECTORY [shard=ID] [index=N]`: the state of one
+//! shard at a point in time.
 //!
-//! Applies the [archived](quoris_storage::Archive) log to a backup file exactly as a replica would, and
-//! writes the result as a snapshot. The replay stops at the first entry stamped later than `UNTIL`, at
-//! the end of the archive, or at the first missing or damaged entry. It only reports where and why it
-//! stopped: `cluster-cli restore` combines the reports of all shards and decides whether they cover
-//! every slot.
+//! Applies the [archived](quoris_storage::Archive) log to a backup file exactly as a replica would,
+//! and writes the result as a snapshot. The replay stops at the first entry stamped later than
+//! `UNTIL`, at the end of the archive, or at the first missing or damaged entry. It only reports
+//! where and why it stopped: `cluster-cli restore` combines the reports of all shards and decides
+//! whether they cover every slot.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub struct Replay {
     /// Later entries are not applied; milliseconds since the Unix epoch.
     pub until_ms: u64,
     /// An empty directory for the result.
-    pub into: PathBuf,
+    pub output_dir: PathBuf,
     /// A shard that is not in the backup. It is replayed from its first entry, and `backup` only
     /// provides the hash seed of the cluster.
     pub new_shard: Option<String>,
@@ -58,10 +58,12 @@ pub struct ReplayReport {
     /// The time of the first batch after the target time, if the replay reached one.
     pub next_ms: Option<u64>,
     /// The gap or corruption that stopped the replay.
-    pub problem: Option<String>,
+    #[serde(rename = "problem")]
+    pub error: Option<String>,
     /// The applied entries that changed the migration state of slots.
     pub transitions: Vec<Transition>,
-    /// Migration attempts (`<job> <number>`) whose slots the shard staged shortly after the target time.
+    /// Migration attempts (`<job> <number>`) whose slots the shard staged shortly after the target
+    /// time.
     pub staged_later: Vec<String>,
     /// The last record of users and settings among the applied entries.
     pub config: Option<Vec<u8>>,
@@ -81,8 +83,8 @@ pub struct Transition {
 impl Replay {
     /// Parses the arguments after `--replay`.
     pub(crate) fn parse(args: &[String]) -> Option<Replay> {
-        let [backup, archive, until_ms, into, options @ ..] = args else { return None };
-        let [backup, archive, into] = [backup, archive, into].map(PathBuf::from);
+        let [backup, archive, until_ms, output_dir, options @ ..] = args else { return None };
+        let [backup, archive, output_dir] = [backup, archive, output_dir].map(PathBuf::from);
         let (mut new_shard, mut last_index) = (None, None);
         for option in options {
             match option.split_once('=')? {
@@ -92,7 +94,7 @@ impl Replay {
             }
         }
         let until_ms = until_ms.parse().ok()?;
-        Some(Replay { backup, archive, until_ms, into, new_shard, last_index })
+        Some(Replay { backup, archive, until_ms, output_dir, new_shard, last_index })
     }
 
     /// Runs the replay, with the whole state of the shard in memory.
@@ -117,9 +119,9 @@ impl Replay {
         let mut report = ReplayReport::default();
         let outcome = self.apply(&mut state, &archive, disk, &mut report);
         if report.next_ms.is_none() {
-            report.problem = outcome.err().map(|error| format!("{error:#}"));
+            report.error = outcome.err().map(|error| format!("{error:#}"));
         }
-        let snapshots = Snapshots::open(Arc::clone(disk), &self.into, &state.meta.group)?;
+        let snapshots = Snapshots::open(Arc::clone(disk), &self.output_dir, &state.meta.group)?;
         let file = state.save(&snapshots)?.path().to_owned();
         Ok(ReplayReport { file, index: state.meta.index, time_ms: state.time_ms(), ..report })
     }
@@ -165,12 +167,15 @@ impl Replay {
     ) -> anyhow::Result<()> {
         let Record { index, term, stamp, .. } = *record;
         let next = state.next_index;
-        let term_fits = match (index + 1).cmp(&next) {
+        let is_consistent = match (index + 1).cmp(&next) {
             std::cmp::Ordering::Less => term <= state.meta.term,
             std::cmp::Ordering::Equal => term == state.meta.term,
             std::cmp::Ordering::Greater => term >= state.meta.term,
         };
-        ensure!(term_fits, "entry {index} (term {term}) belongs to another history of the shard");
+        ensure!(
+            is_consistent,
+            "entry {index} (term {term}) belongs to another history of the shard"
+        );
         // Segments overlap if two replicas archived at the same time.
         if index < next {
             return Ok(());
@@ -244,8 +249,8 @@ impl ReplayState {
     /// Applies a batch, and returns whether it changed the state of slots.
     fn apply(&mut self, record: &Record) -> anyhow::Result<bool> {
         let Record { index, term, stamp, .. } = *record;
-        let known = stamp.engine_version <= ENGINE_VERSION;
-        ensure!(known, "entry {index} is of a newer release: use its quoris-node");
+        let is_supported = stamp.engine_version <= ENGINE_VERSION;
+        ensure!(is_supported, "entry {index} is of a newer release: use its quoris-node");
         ensure!(
             !is_obsolete(stamp.engine_version),
             "entry {index} is of a build that is no longer supported: use its quoris-node"
@@ -253,11 +258,11 @@ impl ReplayState {
         let quoris_storage::Stamp { now_ms, seed, engine_version } = stamp;
         let stamp = Stamp { now_ms, seed, engine_version };
         self.engine.enter_term(term);
-        let mut applying = self.engine.begin(stamp, Interests::default());
-        if let Err(UnknownCommand(name)) = applying.run_payload(&record.payload) {
+        let mut applier = self.engine.begin_entry(stamp, Interests::default());
+        if let Err(UnknownCommand(name)) = applier.run_payload(&record.payload) {
             bail!("entry {index} has a command {name:?} of a newer release: use its quoris-node");
         }
-        Ok(applying.finish().list.iter().any(|effect| matches!(effect, Effect::Slots)))
+        Ok(applier.finish().list.iter().any(|effect| matches!(effect, Effect::Slots)))
     }
 
     fn save(&mut self, snapshots: &Snapshots) -> anyhow::Result<SnapshotFile> {

@@ -84,10 +84,10 @@ fn client_info_has_redis_fields() {
         let line = client.read_bulk().await;
         let names: Vec<_> =
             line.trim_end().split(' ').filter_map(|field| field.split('=').next()).collect();
-        let redis = "id addr laddr fd name age idle flags db sub psub ssub multi watch qbuf \
+        let redis_fields = "id addr laddr fd name age idle flags db sub psub ssub multi watch qbuf \
                      qbuf-free argv-mem multi-mem rbs rbp obl oll omem tot-mem events cmd user \
                      redir resp lib-name lib-ver io-thread tot-net-in tot-net-out tot-cmds";
-        assert_eq!(names.join(" "), redis);
+        assert_eq!(names.join(" "), redis_fields);
         for field in [
             "name=me",
             "flags=e",
@@ -97,7 +97,10 @@ fn client_info_has_redis_fields() {
             "lib-name=lettuce",
             "user=default",
         ] {
-            assert!(line.split_ascii_whitespace().any(|one| one == field), "{field} in {line}");
+            assert!(
+                line.split_ascii_whitespace().any(|actual| actual == field),
+                "{field} in {line}"
+            );
         }
     });
 }
@@ -135,13 +138,13 @@ fn client_reply_suppresses_replies() {
 #[test]
 fn client_pause_delays_writes_until_unpause() {
     with_node(&[], async |gateway| {
-        let (mut one, mut other) =
+        let (mut admin, mut other) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
-        one.assert_reply("CLIENT PAUSE 100000 WRITE", "+OK\r\n").await;
+        admin.assert_reply("CLIENT PAUSE 100000 WRITE", "+OK\r\n").await;
         other.assert_reply("GET a", "$-1\r\n").await;
         other.send(b"SET a 1\r\n").await;
-        one.assert_reply("GET a", "$-1\r\n").await;
-        one.assert_reply("CLIENT UNPAUSE", "+OK\r\n").await;
+        admin.assert_reply("GET a", "$-1\r\n").await;
+        admin.assert_reply("CLIENT UNPAUSE", "+OK\r\n").await;
         other.expect("+OK\r\n").await;
     });
 }
@@ -158,7 +161,7 @@ fn info_returns_requested_sections_without_duplicates() {
         let mut seen = BTreeSet::new();
         for line in lines.iter().filter(|line| !line.is_empty() && !line.starts_with('#')) {
             let (name, _) = line.split_once(':').unwrap_or_else(|| panic!("{line:?}"));
-            assert!(seen.insert(name.to_owned()), "{name} is there twice");
+            assert!(seen.insert(name.to_owned()), "duplicate INFO field {name}");
         }
         for line in [
             "redis_version:8.8.0",
@@ -172,15 +175,15 @@ fn info_returns_requested_sections_without_duplicates() {
             "keyspace_misses:1",
             "db0:keys=1,expires=1,avg_ttl=0",
         ] {
-            assert!(lines.iter().any(|one| one == line), "{line} in {lines:?}");
+            assert!(lines.iter().any(|actual| actual == line), "{line} in {lines:?}");
         }
         let set = lines.iter().find(|line| line.starts_with("cmdstat_set:calls=1,usec="));
         assert!(set.is_some_and(|line| line.ends_with("rejected_calls=0,failed_calls=0")));
         let headings = |lines: &[String]| -> Vec<String> {
             lines.iter().filter(|line| line.starts_with('#')).cloned().collect()
         };
-        let few = info(&mut client, "keyspace CPU").await;
-        assert_eq!(headings(&few), ["# CPU", "# Keyspace"]);
+        let filtered = info(&mut client, "keyspace CPU").await;
+        assert_eq!(headings(&filtered), ["# CPU", "# Keyspace"]);
         client.assert_reply("INFO nonsense", "$0\r\n\r\n").await;
     });
 }
@@ -189,9 +192,9 @@ fn info_returns_requested_sections_without_duplicates() {
 fn config_set_applies_replicated_and_local_directives() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        let before = gateway.shard.counts.entries_proposed.get();
+        let before = gateway.shard.stats.entries_proposed.get();
         client.assert_reply("CONFIG SET maxclients 77 slowlog-max-len 3", "+OK\r\n").await;
-        assert_eq!(gateway.shard.counts.entries_proposed.get(), before);
+        assert_eq!(gateway.shard.stats.entries_proposed.get(), before);
         client
             .send(b"CONFIG SET hash-max-ziplist-entries 2 timeout 9\r\nHSET h a 1 b 2 c 3\r\n")
             .await;
@@ -256,7 +259,8 @@ fn commandlog_records_large_requests_and_replies() {
     let sizes = ["--commandlog-request-larger-than", "40", "--commandlog-reply-larger-than", "20"];
     with_node(&sizes, async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        // The requests have 27 and 40 bytes, the replies 7 and 20, and the last one comes with a write.
+        // The requests have 27 and 40 bytes, the replies 7 and 20, and the last one comes with a
+        // write.
         client.send(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\nGET a\r\n").await;
         client.expect("+OK\r\n$1\r\n1\r\n").await;
         client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$13\r\n1234567890123\r\nGET b\r\n").await;
@@ -395,7 +399,7 @@ fn waitaof_forces_fsync_in_every_appendfsync_mode() {
 }
 
 /// Creates a set that is large enough to be freed lazily.
-async fn fill(client: &mut Client, key: &str) {
+async fn create_large_set(client: &mut Client, key: &str) {
     for part in 0..40 {
         let members: String = (0..500).map(|n| format!(" member:{part}:{n}")).collect();
         client.assert_reply(&format!("SADD {key}{members}"), ":500\r\n").await;
@@ -412,15 +416,15 @@ fn values_deleted_in_transaction_are_freed_lazily() {
             ("SET big x", "+OK"),
             ("EVAL \"return redis.call('DEL', KEYS[1])\" 1 big", ":1"),
         ];
-        for (at, (removal, reply)) in removals.into_iter().enumerate() {
-            fill(&mut client, "big").await;
+        for (index, (removal, reply)) in removals.into_iter().enumerate() {
+            create_large_set(&mut client, "big").await;
             client.assert_reply("MULTI", "+OK\r\n").await;
             client.assert_reply(removal, "+QUEUED\r\n").await;
             client.assert_reply("DEL big", "+QUEUED\r\n").await;
-            let behind = i32::from(removal.starts_with("SET"));
-            client.assert_reply("EXEC", &format!("*2\r\n{reply}\r\n:{behind}\r\n")).await;
+            let deleted = i32::from(removal.starts_with("SET"));
+            client.assert_reply("EXEC", &format!("*2\r\n{reply}\r\n:{deleted}\r\n")).await;
             let memory = info(&mut client, "memory").await;
-            assert!(memory.contains(&format!("lazyfreed_objects:{}", at + 1)), "{removal}");
+            assert!(memory.contains(&format!("lazyfreed_objects:{}", index + 1)), "{removal}");
         }
     });
 }
@@ -429,7 +433,7 @@ fn values_deleted_in_transaction_are_freed_lazily() {
 fn large_deleted_values_are_freed_lazily() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        fill(&mut client, "big").await;
+        create_large_set(&mut client, "big").await;
         client.assert_reply("SADD small member", ":1\r\n").await;
         client.assert_reply("DEL big small", ":2\r\n").await;
         let memory = info(&mut client, "memory").await;
@@ -448,7 +452,10 @@ fn client_info_reports_traffic_and_watched_keys() {
         client.send(b"CLIENT INFO\r\n").await;
         let line = client.read_bulk().await;
         for field in ["watch=2", "tot-net-in=32", "tot-net-out=12", "tot-cmds=2"] {
-            assert!(line.split_ascii_whitespace().any(|one| one == field), "{field} in {line}");
+            assert!(
+                line.split_ascii_whitespace().any(|actual| actual == field),
+                "{field} in {line}"
+            );
         }
         let has_descriptor = |field: &str| {
             field.strip_prefix("fd=").is_some_and(|fd| fd.parse::<u32>().is_ok_and(|fd| fd > 2))
@@ -491,8 +498,8 @@ fn random_read_commands_vary_their_results() {
             for _ in 0..64 {
                 seen.insert(client.read_bulk().await);
             }
-            let least = if line == "RANDOMKEY" { 3 } else { 6 };
-            assert!(seen.len() >= least, "{line}: {seen:?}");
+            let distinct_min = if line == "RANDOMKEY" { 3 } else { 6 };
+            assert!(seen.len() >= distinct_min, "{line}: {seen:?}");
         }
     });
 }
@@ -502,12 +509,12 @@ fn config_set_rebinds_port_and_address() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let before = gateway.ports.get().plain;
-        let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let port = free.local_addr().expect("a bound socket").port();
-        let taken = "-ERR CONFIG SET failed (possibly related to argument 'port') - Unable to listen on this port. Check server logs.\r\n";
-        client.assert_reply(&format!("CONFIG SET port {port}"), taken).await;
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let port = listener.local_addr().expect("a bound socket").port();
+        let port_in_use = "-ERR CONFIG SET failed (possibly related to argument 'port') - Unable to listen on this port. Check server logs.\r\n";
+        client.assert_reply(&format!("CONFIG SET port {port}"), port_in_use).await;
         assert_eq!(gateway.ports.get().plain, before);
-        drop(free);
+        drop(listener);
         client.assert_reply(&format!("CONFIG SET port {port}"), "+OK\r\n").await;
         assert_eq!(gateway.ports.get().plain, port);
         // Existing connections stay open, and new clients use the new port.
@@ -516,8 +523,8 @@ fn config_set_rebinds_port_and_address() {
         other.assert_reply("PING", "+PONG\r\n").await;
         let old = tokio::net::TcpStream::connect(("127.0.0.1", before)).await;
         assert!(old.is_err(), "the old port is still open");
-        let nowhere = "-ERR CONFIG SET failed (possibly related to argument 'bind') - Failed to bind to specified addresses.\r\n";
-        client.assert_reply("CONFIG SET bind 192.0.2.1", nowhere).await;
+        let bind_failed = "-ERR CONFIG SET failed (possibly related to argument 'bind') - Failed to bind to specified addresses.\r\n";
+        client.assert_reply("CONFIG SET bind 192.0.2.1", bind_failed).await;
         client.assert_reply("CONFIG SET bind \"127.0.0.1 -::1\"", "+OK\r\n").await;
         let mut other = Client::connect(&gateway).await;
         other
@@ -530,7 +537,7 @@ fn config_set_rebinds_port_and_address() {
 fn config_resetstat_resets_counters() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        fill(&mut client, "big").await;
+        create_large_set(&mut client, "big").await;
         client.assert_reply("UNLINK big", ":1\r\n").await;
         let memory = info(&mut client, "memory").await;
         assert!(memory.contains(&"lazyfreed_objects:1".to_owned()), "{memory:?}");

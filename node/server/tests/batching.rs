@@ -13,17 +13,18 @@ fn pipelined_writes_share_one_log_entry() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET warm up", "+OK\r\n").await;
-        let before = gateway.shard.counts.entries_proposed.get();
+        let before = gateway.shard.stats.entries_proposed.get();
         let pipeline = b"INCR n\r\nGET n\r\nINCR n\r\n".repeat(100);
         client.send(&pipeline).await;
         let mut expected = String::new();
         for n in (1..200).step_by(2) {
             let next = n + 1;
             let digits = n.to_string().len();
-            write!(expected, ":{n}\r\n${digits}\r\n{n}\r\n:{next}\r\n").expect("memory");
+            write!(expected, ":{n}\r\n${digits}\r\n{n}\r\n:{next}\r\n")
+                .expect("writing to a String cannot fail");
         }
         client.expect(&expected).await;
-        assert_eq!(gateway.shard.counts.entries_proposed.get() - before, 1);
+        assert_eq!(gateway.shard.stats.entries_proposed.get() - before, 1);
     });
 }
 
@@ -83,20 +84,20 @@ fn concurrent_connections_share_log_entries() {
         for client in &mut clients {
             client.assert_reply("PING", "+PONG\r\n").await;
         }
-        let before = gateway.shard.counts.entries_proposed.get();
+        let before = gateway.shard.stats.entries_proposed.get();
         for client in &mut clients {
             client.send(b"INCR n\r\n").await;
         }
-        let mut seen = Vec::new();
+        let mut replies = Vec::new();
         for client in clients {
             let mut client = client;
             client.shutdown_write().await;
-            seen.push(client.read_to_end().await);
+            replies.push(client.read_to_end().await);
         }
-        seen.sort_by_key(|reply| (reply.len(), reply.clone()));
+        replies.sort_by_key(|reply| (reply.len(), reply.clone()));
         let expected: Vec<_> = (1..=20).map(|n| format!(":{n}\r\n")).collect();
-        assert_eq!(seen, expected);
-        assert!(gateway.shard.counts.entries_proposed.get() - before < 20);
+        assert_eq!(replies, expected);
+        assert!(gateway.shard.stats.entries_proposed.get() - before < 20);
     });
 }
 
@@ -133,11 +134,11 @@ fn active_expiry_deletes_unaccessed_keys() {
         client.assert_reply("SET lives x", "+OK\r\n").await;
         client.assert_reply("SELECT 5", "+OK\r\n").await;
         client.assert_reply("SET dies x PX 20", "+OK\r\n").await;
-        let before = gateway.shard.counts.entries_proposed.get();
+        let before = gateway.shard.stats.entries_proposed.get();
         while !gateway.shard.engine.borrow().keyspace().database(5).is_empty() {
             tokio::task::yield_now().await;
         }
-        assert_eq!(gateway.shard.counts.entries_proposed.get() - before, 1);
+        assert_eq!(gateway.shard.stats.entries_proposed.get() - before, 1);
         assert_eq!(gateway.shard.engine.borrow().keyspace().database(0).len(), 1);
     });
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quoris_env::Exit;
 use quoris_gateway::ParkReason;
-use support::{Client, SplitRoutes, run, start, test_env, until_blocked, until_held, with_node};
+use support::{Client, SplitRoutes, run, start, test_env, until_blocked, until_parked, with_node};
 
 #[test]
 fn blocking_pop_returns_available_data_immediately() {
@@ -19,12 +19,12 @@ fn blocking_pop_returns_available_data_immediately() {
         client.assert_reply("BRPOP l 0", "*2\r\n$1\r\nl\r\n$1\r\nd\r\n").await;
         client.assert_reply("BLMOVE l m LEFT RIGHT 0", "$1\r\nb\r\n").await;
         client.assert_reply("BRPOPLPUSH l m 0", "$1\r\nc\r\n").await;
-        let both = "*2\r\n$1\r\nm\r\n*2\r\n$1\r\nc\r\n$1\r\nb\r\n";
-        client.assert_reply("BLMPOP 0 2 l m LEFT COUNT 5", both).await;
+        let popped_list = "*2\r\n$1\r\nm\r\n*2\r\n$1\r\nc\r\n$1\r\nb\r\n";
+        client.assert_reply("BLMPOP 0 2 l m LEFT COUNT 5", popped_list).await;
         client.assert_reply("BZPOPMIN none z 0", "*3\r\n$1\r\nz\r\n$1\r\nx\r\n$1\r\n1\r\n").await;
         client.assert_reply("BZPOPMAX z 0", "*3\r\n$1\r\nz\r\n$1\r\nw\r\n$1\r\n4\r\n").await;
-        let one = "*2\r\n$1\r\nz\r\n*1\r\n*2\r\n$1\r\ny\r\n$1\r\n2\r\n";
-        client.assert_reply("BZMPOP 0 1 z MIN", one).await;
+        let popped_member = "*2\r\n$1\r\nz\r\n*1\r\n*2\r\n$1\r\ny\r\n$1\r\n2\r\n";
+        client.assert_reply("BZMPOP 0 1 z MIN", popped_member).await;
     });
 }
 
@@ -61,12 +61,12 @@ fn push_serves_blocked_clients_in_fifo_order() {
             clients.push(client);
         }
         let mut pusher = Client::connect(&gateway).await;
-        let before = gateway.shard.counts.entries_proposed.get();
+        let before = gateway.shard.stats.entries_proposed.get();
         pusher.assert_reply("RPUSH l a b", ":2\r\n").await;
         clients[0].expect("*2\r\n$1\r\nl\r\n$1\r\na\r\n+PONG\r\n").await;
         clients[1].expect("*2\r\n$1\r\nl\r\n$1\r\nb\r\n+PONG\r\n").await;
         assert_eq!(
-            gateway.shard.counts.entries_proposed.get() - before,
+            gateway.shard.stats.entries_proposed.get() - before,
             1,
             "the push and the pops share one log entry"
         );
@@ -127,11 +127,11 @@ fn any_command_that_creates_key_unblocks_clients() {
         ),
     ];
     with_node(&["--databases", "4"], async |gateway| {
-        for (wait, lines, expected) in table {
+        for (blocking_command, lines, expected) in table {
             let (mut client, mut other) =
                 (Client::connect(&gateway).await, Client::connect(&gateway).await);
             other.assert_reply("FLUSHALL", "+OK\r\n").await;
-            client.send(format!("{wait}\r\n").as_bytes()).await;
+            client.send(format!("{blocking_command}\r\n").as_bytes()).await;
             until_blocked(&gateway, 1).await;
             other.send(format!("{lines}\r\n").as_bytes()).await;
             client.expect(expected).await;
@@ -142,15 +142,16 @@ fn any_command_that_creates_key_unblocks_clients() {
 #[test]
 fn chained_blmove_unblocks_next_client() {
     with_node(&[], async |gateway| {
-        let (mut one, mut two) = (Client::connect(&gateway).await, Client::connect(&gateway).await);
-        one.send(b"BLMOVE a b LEFT LEFT 0\r\n").await;
+        let (mut first, mut second) =
+            (Client::connect(&gateway).await, Client::connect(&gateway).await);
+        first.send(b"BLMOVE a b LEFT LEFT 0\r\n").await;
         until_blocked(&gateway, 1).await;
-        two.send(b"BLPOP b 0\r\n").await;
+        second.send(b"BLPOP b 0\r\n").await;
         until_blocked(&gateway, 2).await;
         let mut pusher = Client::connect(&gateway).await;
         pusher.assert_reply("RPUSH a v", ":1\r\n").await;
-        one.expect("$1\r\nv\r\n").await;
-        two.expect("*2\r\n$1\r\nb\r\n$1\r\nv\r\n").await;
+        first.expect("$1\r\nv\r\n").await;
+        second.expect("*2\r\n$1\r\nb\r\n$1\r\nv\r\n").await;
         pusher.assert_reply("EXISTS a b", ":0\r\n").await;
     });
 }
@@ -159,15 +160,15 @@ fn chained_blmove_unblocks_next_client() {
 fn wrong_type_is_reported_to_blocked_client() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
+        let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
         client.assert_reply("SET s x", "+OK\r\n").await;
-        client.assert_reply("BLPOP s 0", wrong).await;
-        client.assert_reply("BLPOP none s 0", wrong).await;
+        client.assert_reply("BLPOP s 0", wrong_type).await;
+        client.assert_reply("BLPOP none s 0", wrong_type).await;
         client.send(b"BLMOVE l s LEFT LEFT 0\r\n").await;
         until_blocked(&gateway, 1).await;
         let mut pusher = Client::connect(&gateway).await;
         pusher.assert_reply("RPUSH l v", ":1\r\n").await;
-        client.expect(wrong).await;
+        client.expect(wrong_type).await;
         pusher.assert_reply("LRANGE l 0 -1", "*1\r\n$1\r\nv\r\n").await;
     });
 }
@@ -189,10 +190,10 @@ fn disconnected_client_pops_nothing() {
     with_node(&[], async |gateway| {
         let mut pusher = Client::connect(&gateway).await;
         pusher.assert_reply("CLIENT ID", ":1\r\n").await;
-        let mut gone = Client::connect(&gateway).await;
-        gone.send(b"BLPOP l 0\r\n").await;
+        let mut disconnected = Client::connect(&gateway).await;
+        disconnected.send(b"BLPOP l 0\r\n").await;
         until_blocked(&gateway, 1).await;
-        drop(gone);
+        drop(disconnected);
         until_blocked(&gateway, 0).await;
         let mut killed = Client::connect(&gateway).await;
         killed.send(b"BLPOP l 0\r\n").await;
@@ -228,7 +229,7 @@ fn client_unblock_wakes_blocked_client() {
         let error = "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
         for (reason, reply) in [("", ":0\r\n"), (" ERROR", error)] {
             client.send(b"WAIT 1 0\r\nPING\r\n").await;
-            until_held(&gateway, ParkReason::AsyncCommand, 1).await;
+            until_parked(&gateway, ParkReason::AsyncCommand, 1).await;
             other.assert_reply(&format!("CLIENT UNBLOCK 2{reason}"), ":1\r\n").await;
             client.expect(reply).await;
             client.expect("+PONG\r\n").await;
@@ -249,16 +250,16 @@ fn client_unblock_wakes_blocked_client() {
 fn blocked_client_is_redirected_when_slot_migrates() {
     with_node(&[], async |gateway| {
         // foo is in slot 12182, bar in 5061.
-        let (mut moves, mut stays) =
+        let (mut redirected, mut unaffected) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
-        moves.send(b"BLPOP foo 0\r\n").await;
+        redirected.send(b"BLPOP foo 0\r\n").await;
         until_blocked(&gateway, 1).await;
-        stays.send(b"BLPOP bar 0\r\n").await;
+        unaffected.send(b"BLPOP bar 0\r\n").await;
         until_blocked(&gateway, 2).await;
         gateway.set_routes(Rc::new(SplitRoutes(8192)));
-        moves.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
-        moves.assert_reply("RPUSH bar v", ":1\r\n").await;
-        stays.expect("*2\r\n$3\r\nbar\r\n$1\r\nv\r\n").await;
+        redirected.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
+        redirected.assert_reply("RPUSH bar v", ":1\r\n").await;
+        unaffected.expect("*2\r\n$3\r\nbar\r\n$1\r\nv\r\n").await;
     });
 }
 
@@ -271,13 +272,13 @@ fn workers_receive_each_job_exactly_once() {
         for _ in 0..WORKERS {
             let gateway = Rc::clone(&gateway);
             workers.push(tokio::task::spawn_local(async move {
-                let (mut client, mut seen) = (Client::connect(&gateway).await, Vec::new());
+                let (mut client, mut jobs) = (Client::connect(&gateway).await, Vec::new());
                 loop {
                     client.send(b"BLPOP jobs 0\r\n").await;
                     client.expect("*2\r\n$4\r\njobs\r\n").await;
                     match client.read_bulk().await.as_str() {
-                        "end" => return seen,
-                        job => seen.push(job.parse::<usize>().expect("a number")),
+                        "end" => return jobs,
+                        job => jobs.push(job.parse::<usize>().expect("a number")),
                     }
                 }
             }));
@@ -299,12 +300,12 @@ fn workers_receive_each_job_exactly_once() {
         let mut client = Client::connect(&gateway).await;
         client.send(b"RPUSH jobs end end end end end end end end end end\r\n").await;
         client.read_line().await;
-        let mut seen = Vec::new();
+        let mut jobs = Vec::new();
         for worker in workers {
-            seen.extend(worker.await.expect("no panic"));
+            jobs.extend(worker.await.expect("no panic"));
         }
-        seen.sort_unstable();
-        assert!(seen.into_iter().eq(0..JOBS), "a job was lost or came twice");
+        jobs.sort_unstable();
+        assert!(jobs.into_iter().eq(0..JOBS), "a job was lost or came twice");
         client.assert_reply("EXISTS jobs", ":0\r\n").await;
     });
 }
@@ -346,8 +347,8 @@ fn failed_push_leaves_clients_blocked() {
         until_blocked(&gateway, 1).await;
         let mut other = Client::connect(&gateway).await;
         other.assert_reply("SET l x", "+OK\r\n").await;
-        let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
-        other.assert_reply("RPUSH l v", wrong).await;
+        let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
+        other.assert_reply("RPUSH l v", wrong_type).await;
         other.assert_reply("PING", "+PONG\r\n").await;
         until_blocked(&gateway, 1).await;
         other.send(b"DEL l\r\nRPUSH l v\r\n").await;
@@ -359,24 +360,24 @@ fn failed_push_leaves_clients_blocked() {
 #[test]
 fn clients_blocked_on_other_type_are_skipped() {
     with_node(&[], async |gateway| {
-        let (mut sorted, mut list) =
+        let (mut zset_client, mut list_client) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
-        sorted.send(b"BZPOPMIN k 0\r\n").await;
+        zset_client.send(b"BZPOPMIN k 0\r\n").await;
         until_blocked(&gateway, 1).await;
-        list.send(b"BLPOP k 0\r\n").await;
+        list_client.send(b"BLPOP k 0\r\n").await;
         until_blocked(&gateway, 2).await;
         let mut other = Client::connect(&gateway).await;
         other.assert_reply("RPUSH k a b", ":2\r\n").await;
-        list.expect("*2\r\n$1\r\nk\r\n$1\r\na\r\n").await;
+        list_client.expect("*2\r\n$1\r\nk\r\n$1\r\na\r\n").await;
         other.assert_reply("RPUSH o c", ":1\r\n").await;
-        let before = gateway.shard.counts.entries_proposed.get();
+        let before = gateway.shard.stats.entries_proposed.get();
         other.assert_reply("RENAME o k", "+OK\r\n").await;
         other.assert_reply("PING", "+PONG\r\n").await;
         other.send(b"SET x 1\r\nDEL k\r\nZADD k 1 a\r\n").await;
         other.expect("+OK\r\n:1\r\n:1\r\n").await;
-        sorted.expect("*3\r\n$1\r\nk\r\n$1\r\na\r\n$1\r\n1\r\n").await;
+        zset_client.expect("*3\r\n$1\r\nk\r\n$1\r\na\r\n$1\r\n1\r\n").await;
         assert!(
-            gateway.shard.counts.entries_proposed.get() - before < 10,
+            gateway.shard.stats.entries_proposed.get() - before < 10,
             "the blocked client was retried in a loop"
         );
     });
@@ -385,25 +386,25 @@ fn clients_blocked_on_other_type_are_skipped() {
 #[test]
 fn blmovem_waits_for_enough_elements() {
     with_node(&[], async |gateway| {
-        let (mut some, mut all) =
+        let (mut count_client, mut exact_client) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
-        all.send(b"BLMOVEM l m LEFT RIGHT 0 EXACTLY 3 BULK\r\n").await;
+        exact_client.send(b"BLMOVEM l m LEFT RIGHT 0 EXACTLY 3 BULK\r\n").await;
         until_blocked(&gateway, 1).await;
-        some.send(b"BLMOVEM l n LEFT RIGHT 0 COUNT 3 BULK\r\n").await;
+        count_client.send(b"BLMOVEM l n LEFT RIGHT 0 COUNT 3 BULK\r\n").await;
         until_blocked(&gateway, 2).await;
         let mut pusher = Client::connect(&gateway).await;
         pusher.assert_reply("RPUSH l a b", ":2\r\n").await;
-        some.expect("*2\r\n$1\r\na\r\n$1\r\nb\r\n").await;
+        count_client.expect("*2\r\n$1\r\na\r\n$1\r\nb\r\n").await;
         pusher.assert_reply("RPUSH l c d", ":2\r\n").await;
-        let before = gateway.shard.counts.entries_proposed.get();
+        let before = gateway.shard.stats.entries_proposed.get();
         pusher.assert_reply("LRANGE l 0 -1", "*2\r\n$1\r\nc\r\n$1\r\nd\r\n").await;
         assert_eq!(
-            gateway.shard.counts.entries_proposed.get(),
+            gateway.shard.stats.entries_proposed.get(),
             before,
             "an unsatisfiable pop was proposed"
         );
         pusher.assert_reply("RPUSH l e f", ":4\r\n").await;
-        all.expect("*3\r\n$1\r\nc\r\n$1\r\nd\r\n$1\r\ne\r\n").await;
+        exact_client.expect("*3\r\n$1\r\nc\r\n$1\r\nd\r\n$1\r\ne\r\n").await;
         pusher.assert_reply("LRANGE l 0 -1", "*1\r\n$1\r\nf\r\n").await;
     });
 }

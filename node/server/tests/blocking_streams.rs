@@ -40,12 +40,12 @@ fn blocking_read_returns_available_entries_immediately() {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("XADD s 1-1 f a", "$3\r\n1-1\r\n").await;
         client.assert_reply("XGROUP CREATE s g 0", OK).await;
-        let there = entries("s", &[("1-1", "a")]);
-        client.assert_reply("XREAD BLOCK 0 STREAMS s 0", &there).await;
-        client.assert_reply("XREAD BLOCK 0 STREAMS s +", &there).await;
-        client.assert_reply("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", &there).await;
+        let expected = entries("s", &[("1-1", "a")]);
+        client.assert_reply("XREAD BLOCK 0 STREAMS s 0", &expected).await;
+        client.assert_reply("XREAD BLOCK 0 STREAMS s +", &expected).await;
+        client.assert_reply("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", &expected).await;
         // Reading a consumer's pending entries never blocks, even if there are none.
-        client.assert_reply("XREADGROUP GROUP g c BLOCK 0 STREAMS s 0", &there).await;
+        client.assert_reply("XREADGROUP GROUP g c BLOCK 0 STREAMS s 0", &expected).await;
         client.assert_reply("XREADGROUP GROUP g d BLOCK 0 STREAMS s 0", &entries("s", &[])).await;
         client.assert_reply("XREAD STREAMS s $", "*-1\r\n").await;
         client.assert_reply("XREADGROUP GROUP g c STREAMS s >", "*-1\r\n").await;
@@ -94,62 +94,62 @@ fn timeouts_and_errors_match_redis() {
 #[test]
 fn entry_reaches_all_readers_and_one_consumer_per_group() {
     with_node(&[], async |gateway| {
-        let mut adder = Client::connect(&gateway).await;
-        adder.send(b"XADD s 1-0 f old\r\nXGROUP CREATE s g $\r\nXGROUP CREATE s h $\r\n").await;
-        adder.expect("$3\r\n1-0\r\n+OK\r\n+OK\r\n").await;
-        let mut one =
+        let mut producer = Client::connect(&gateway).await;
+        producer.send(b"XADD s 1-0 f old\r\nXGROUP CREATE s g $\r\nXGROUP CREATE s h $\r\n").await;
+        producer.expect("$3\r\n1-0\r\n+OK\r\n+OK\r\n").await;
+        let mut consumer_one =
             blocked_client(&gateway, "XREADGROUP GROUP g one BLOCK 0 STREAMS s >\r\nPING", 1).await;
         let mut reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $\r\nPING", 2).await;
-        let mut two =
+        let mut consumer_two =
             blocked_client(&gateway, "XREADGROUP GROUP g two BLOCK 0 STREAMS s >", 3).await;
         let mut other =
             blocked_client(&gateway, "XREADGROUP GROUP h one BLOCK 0 STREAMS s >", 4).await;
         let mut late = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 7-0", 5).await;
-        let before = gateway.shard.counts.entries_proposed.get();
-        adder.assert_reply("XADD s 2-0 f new", "$3\r\n2-0\r\n").await;
+        let before = gateway.shard.stats.entries_proposed.get();
+        producer.assert_reply("XADD s 2-0 f new", "$3\r\n2-0\r\n").await;
         let new = entries("s", &[("2-0", "new")]);
-        for client in [&mut one, &mut reader] {
+        for client in [&mut consumer_one, &mut reader] {
             client.expect(&format!("{new}+PONG\r\n")).await;
         }
         other.expect(&new).await;
         assert_eq!(
-            gateway.shard.counts.entries_proposed.get() - before,
+            gateway.shard.stats.entries_proposed.get() - before,
             1,
             "the XADD and the deliveries share one log entry"
         );
         until_blocked(&gateway, 2).await;
-        adder.assert_reply("XADD s 9-0 f last", "$3\r\n9-0\r\n").await;
+        producer.assert_reply("XADD s 9-0 f last", "$3\r\n9-0\r\n").await;
         let last = entries("s", &[("9-0", "last")]);
-        two.expect(&last).await;
+        consumer_two.expect(&last).await;
         late.expect(&last).await;
         let pending = "*4\r\n:2\r\n$3\r\n2-0\r\n$3\r\n9-0\r\n*2\r\n*2\r\n$3\r\none\r\n$1\r\n1\r\n*2\r\n$3\r\ntwo\r\n$1\r\n1\r\n";
-        adder.assert_reply("XPENDING s g", pending).await;
+        producer.assert_reply("XPENDING s g", pending).await;
     });
 }
 
 #[test]
 fn multiple_entries_serve_consumers_in_fifo_order() {
     with_node(&[], async |gateway| {
-        let mut adder = Client::connect(&gateway).await;
-        adder.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
+        let mut producer = Client::connect(&gateway).await;
+        producer.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let mut clients = Vec::new();
-        for at in 1..=4 {
-            let line = format!("XREADGROUP GROUP g c{at} COUNT 1 BLOCK 0 STREAMS s >");
-            clients.push(blocked_client(&gateway, &line, at).await);
+        for index in 1..=4 {
+            let line = format!("XREADGROUP GROUP g c{index} COUNT 1 BLOCK 0 STREAMS s >");
+            clients.push(blocked_client(&gateway, &line, index).await);
         }
-        let mut greedy = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 0", 5).await;
-        adder
+        let mut reader_of_all = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 0", 5).await;
+        producer
             .send(b"MULTI\r\nXADD s 1-0 f a\r\nXADD s 2-0 f b\r\nXADD s 3-0 f c\r\nEXEC\r\n")
             .await;
-        adder.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n$3\r\n1-0\r\n$3\r\n2-0\r\n$3\r\n3-0\r\n").await;
+        producer.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n$3\r\n1-0\r\n$3\r\n2-0\r\n$3\r\n3-0\r\n").await;
         for (client, id, value) in [(0, "1-0", "a"), (1, "2-0", "b"), (2, "3-0", "c")] {
             clients[client].expect(&entries("s", &[(id, value)])).await;
         }
-        greedy.expect(&entries("s", &[("1-0", "a"), ("2-0", "b"), ("3-0", "c")])).await;
+        reader_of_all.expect(&entries("s", &[("1-0", "a"), ("2-0", "b"), ("3-0", "c")])).await;
         until_blocked(&gateway, 1).await;
         // Blocked clients are served right after the XADD, before the pipelined DEL.
         let mut reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 2).await;
-        adder.send(b"XADD s 4-0 f d\r\nDEL s\r\n").await;
+        producer.send(b"XADD s 4-0 f d\r\nDEL s\r\n").await;
         reader.expect(&entries("s", &[("4-0", "d")])).await;
         clients[3].expect(&entries("s", &[("4-0", "d")])).await;
     });
@@ -158,17 +158,17 @@ fn multiple_entries_serve_consumers_in_fifo_order() {
 #[test]
 fn dollar_id_is_resolved_when_client_blocks() {
     with_node(&[], async |gateway| {
-        let mut adder = Client::connect(&gateway).await;
+        let mut producer = Client::connect(&gateway).await;
         let mut client = Client::connect(&gateway).await;
         client.send(b"XADD s 5-0 f own\r\nXREAD BLOCK 0 STREAMS s $\r\nPING\r\n").await;
         client.expect("$3\r\n5-0\r\n").await;
         until_blocked(&gateway, 1).await;
         // In a recreated stream, entries below the resolved ID do not unblock the client.
-        adder.send(b"DEL s\r\nXADD s 3-0 f x\r\nXADD s 5-1 f y\r\n").await;
+        producer.send(b"DEL s\r\nXADD s 3-0 f x\r\nXADD s 5-1 f y\r\n").await;
         client.expect(&format!("{}+PONG\r\n", entries("s", &[("5-1", "y")]))).await;
         client.send(b"XREAD COUNT 1 BLOCK 0 STREAMS none s + $\r\n").await;
         until_blocked(&gateway, 1).await;
-        adder.send(b"XADD none 1-0 f z\r\n").await;
+        producer.send(b"XADD none 1-0 f z\r\n").await;
         client.expect(&entries("none", &[("1-0", "z")])).await;
     });
 }
@@ -179,8 +179,8 @@ fn blocked_read_returns_new_entries_of_all_streams() {
         let mut client =
             blocked_client(&gateway, "HELLO 3\r\nXREAD BLOCK 0 STREAMS a b c 0 0 0", 1).await;
         while client.read_line().await != "*0" {}
-        let mut adder = Client::connect(&gateway).await;
-        adder.send(b"MULTI\r\nXADD c 1-0 f v\r\nXADD a 2-0 f v\r\nEXEC\r\n").await;
+        let mut producer = Client::connect(&gateway).await;
+        producer.send(b"MULTI\r\nXADD c 1-0 f v\r\nXADD a 2-0 f v\r\nEXEC\r\n").await;
         let list = |id: &str| format!("*1\r\n*2\r\n$3\r\n{id}\r\n*2\r\n$1\r\nf\r\n$1\r\nv\r\n");
         client.expect(&format!("%2\r\n$1\r\na\r\n{}$1\r\nc\r\n{}", list("2-0"), list("1-0"))).await;
     });
@@ -188,7 +188,7 @@ fn blocked_read_returns_new_entries_of_all_streams() {
 
 #[test]
 fn any_command_that_creates_stream_unblocks_readers() {
-    let there = entries("s", &[("1-0", "v")]);
+    let expected = entries("s", &[("1-0", "v")]);
     let table = [
         "XADD o 1-0 f v\r\nRENAME o s",
         "XADD o 1-0 f v\r\nCOPY o s",
@@ -205,8 +205,8 @@ fn any_command_that_creates_stream_unblocks_readers() {
             let mut client = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 0", 1).await;
             let mut second = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 0", 2).await;
             other.send(format!("{lines}\r\n").as_bytes()).await;
-            client.expect(&there).await;
-            second.expect(&there).await;
+            client.expect(&expected).await;
+            second.expect(&expected).await;
         }
     });
 }
@@ -231,11 +231,11 @@ fn consumers_get_error_when_group_disappears() {
             other.send(b"FLUSHALL\r\nXGROUP CREATE s g $ MKSTREAM\r\n").await;
             other.expect("+OK\r\n+OK\r\n").await;
             let line = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >";
-            let mut one = blocked_client(&gateway, line, 1).await;
-            let mut two = blocked_client(&gateway, line, 2).await;
+            let mut first = blocked_client(&gateway, line, 1).await;
+            let mut second = blocked_client(&gateway, line, 2).await;
             other.send(format!("{lines}\r\n").as_bytes()).await;
-            one.expect(expected).await;
-            two.expect(expected).await;
+            first.expect(expected).await;
+            second.expect(expected).await;
         }
         // Plain XREAD clients stay blocked.
         let mut other = Client::connect(&gateway).await;
@@ -257,7 +257,7 @@ fn unrelated_writes_propose_no_wakeup_entries() {
         let consumer =
             blocked_client(&gateway, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >", 2).await;
         let reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 3).await;
-        let before = gateway.shard.counts.entries_proposed.get();
+        let before = gateway.shard.stats.entries_proposed.get();
         other.assert_reply("XACK s g 1-0", ":1\r\n").await;
         other
             .assert_reply("XREADGROUP GROUP h c STREAMS s >", &entries("s", &[("1-0", "v")]))
@@ -265,7 +265,7 @@ fn unrelated_writes_propose_no_wakeup_entries() {
         other.assert_reply("XGROUP DESTROY s h", ":1\r\n").await;
         other.assert_reply("XADD s 0-1 f v", "-ERR The ID specified in XADD is equal or smaller than the target stream top item\r\n").await;
         other.assert_reply("PING", "+PONG\r\n").await;
-        assert_eq!(gateway.shard.counts.entries_proposed.get() - before, 4);
+        assert_eq!(gateway.shard.stats.entries_proposed.get() - before, 4);
         until_blocked(&gateway, 3).await;
         other.send(b"DEL s\r\nRPUSH s v\r\n").await;
         popper.expect("*2\r\n$1\r\ns\r\n$1\r\nv\r\n").await;
@@ -276,17 +276,17 @@ fn unrelated_writes_propose_no_wakeup_entries() {
 #[test]
 fn disconnected_client_receives_no_entries() {
     with_node(&[], async |gateway| {
-        let mut adder = Client::connect(&gateway).await;
-        adder.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
+        let mut producer = Client::connect(&gateway).await;
+        producer.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let line = "XREADGROUP GROUP g gone BLOCK 0 STREAMS s >";
         drop(blocked_client(&gateway, line, 1).await);
         until_blocked(&gateway, 0).await;
         let killed = blocked_client(&gateway, line, 1).await;
         let unblocked = blocked_client(&gateway, line, 2).await;
         let read = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 3).await;
-        adder.send(b"CLIENT KILL ID 3\r\nCLIENT UNBLOCK 4 ERROR\r\nCLIENT UNBLOCK 5\r\n").await;
-        adder.send(b"XADD s 1-0 f v\r\nXPENDING s g\r\n").await;
-        adder.expect(":1\r\n:1\r\n:1\r\n$3\r\n1-0\r\n*4\r\n:0\r\n$-1\r\n$-1\r\n*-1\r\n").await;
+        producer.send(b"CLIENT KILL ID 3\r\nCLIENT UNBLOCK 4 ERROR\r\nCLIENT UNBLOCK 5\r\n").await;
+        producer.send(b"XADD s 1-0 f v\r\nXPENDING s g\r\n").await;
+        producer.expect(":1\r\n:1\r\n:1\r\n$3\r\n1-0\r\n*4\r\n:0\r\n$-1\r\n$-1\r\n*-1\r\n").await;
         assert_eq!(killed.read_to_end().await, "");
         for (mut client, reply) in
             [(unblocked, "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"), (read, "*-1\r\n")]
@@ -308,8 +308,8 @@ fn reads_do_not_block_in_transaction_or_script() {
         ];
         for (lines, count) in transactions {
             client.send(lines).await;
-            let (queued, nothing) = ("+QUEUED\r\n".repeat(count), "*-1\r\n".repeat(count));
-            client.expect(&format!("+OK\r\n{queued}*{count}\r\n{nothing}")).await;
+            let (queued, nulls) = ("+QUEUED\r\n".repeat(count), "*-1\r\n".repeat(count));
+            client.expect(&format!("+OK\r\n{queued}*{count}\r\n{nulls}")).await;
         }
         for (name, args) in
             [("xread", "'STREAMS','s','$'"), ("xreadgroup", "'GROUP','g','c','STREAMS','s','>'")]
@@ -336,14 +336,14 @@ fn blocked_client_is_redirected_when_slot_migrates() {
         let mut reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS foo $", 1).await;
         let mut consumer =
             blocked_client(&gateway, "XREADGROUP GROUP g c BLOCK 0 STREAMS foo >", 2).await;
-        let mut stays = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS bar $", 3).await;
+        let mut unaffected = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS bar $", 3).await;
         gateway.set_routes(Rc::new(SplitRoutes(8192)));
         reader.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
         consumer.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
-        let crossed = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
-        consumer.assert_reply("XREAD BLOCK 0 STREAMS foo bar $ $", crossed).await;
+        let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
+        consumer.assert_reply("XREAD BLOCK 0 STREAMS foo bar $ $", cross_slot).await;
         consumer.assert_reply("XADD bar 1-0 f v", "$3\r\n1-0\r\n").await;
-        stays.expect(&entries("bar", &[("1-0", "v")])).await;
+        unaffected.expect(&entries("bar", &[("1-0", "v")])).await;
     });
 }
 
@@ -358,7 +358,7 @@ fn consumers_receive_each_entry_exactly_once() {
         for consumer in 0..CONSUMERS {
             let gateway = Rc::clone(&gateway);
             tasks.push(tokio::task::spawn_local(async move {
-                let (mut client, mut seen) = (Client::connect(&gateway).await, Vec::new());
+                let (mut client, mut received) = (Client::connect(&gateway).await, Vec::new());
                 let line =
                     format!("XREADGROUP GROUP g c{consumer} COUNT 1 BLOCK 0 STREAMS s >\r\n");
                 loop {
@@ -367,33 +367,33 @@ fn consumers_receive_each_entry_exactly_once() {
                     client.read_bulk().await;
                     client.expect("*2\r\n$1\r\nf\r\n").await;
                     match client.read_bulk().await.as_str() {
-                        "end" => return seen,
-                        number => seen.push(number.parse::<usize>().expect("a number")),
+                        "end" => return received,
+                        number => received.push(number.parse::<usize>().expect("a number")),
                     }
                 }
             }));
         }
-        let mut adders = Vec::new();
-        for adder in 0..3 {
+        let mut producers = Vec::new();
+        for producer in 0..3 {
             let gateway = Rc::clone(&gateway);
-            adders.push(tokio::task::spawn_local(async move {
+            producers.push(tokio::task::spawn_local(async move {
                 let mut client = Client::connect(&gateway).await;
-                for number in (adder..ENTRIES).step_by(3) {
+                for number in (producer..ENTRIES).step_by(3) {
                     client.send(format!("XADD s * f {number}\r\n").as_bytes()).await;
                     client.read_bulk().await;
                 }
             }));
         }
-        for adder in adders {
-            adder.await.expect("no panic");
+        for producer in producers {
+            producer.await.expect("no panic");
         }
         client.send("XADD s * f end\r\n".repeat(CONSUMERS).as_bytes()).await;
-        let mut seen = Vec::new();
+        let mut received = Vec::new();
         for task in tasks {
-            seen.extend(task.await.expect("no panic"));
+            received.extend(task.await.expect("no panic"));
         }
-        seen.sort_unstable();
-        assert!(seen.into_iter().eq(0..ENTRIES), "an entry was lost or came twice");
+        received.sort_unstable();
+        assert!(received.into_iter().eq(0..ENTRIES), "an entry was lost or came twice");
     });
 }
 
@@ -408,7 +408,7 @@ fn log_replay_reproduces_group_deliveries() {
         let mut waiting = blocked_client(&running.gateway, line, 1).await;
         client.assert_reply("XADD s 1-0 f v", "$3\r\n1-0\r\n").await;
         waiting.expect(&entries("s", &[("1-0", "v")])).await;
-        let _left_alone = blocked_client(&running.gateway, line, 1).await;
+        let _still_blocked = blocked_client(&running.gateway, line, 1).await;
         running.gateway.stop(Exit::Restart);
         running.task.await.expect("no panic");
         assert_eq!(

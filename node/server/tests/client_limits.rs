@@ -17,7 +17,7 @@ fn incomplete_request(bytes: usize) -> Vec<u8> {
 fn reconnect_storm_is_served() {
     with_node(&[], async |gateway| {
         for _ in 0..2 {
-            let arriving: Vec<_> = (0..400)
+            let connecting: Vec<_> = (0..400)
                 .map(|_| {
                     let gateway = Rc::clone(&gateway);
                     tokio::task::spawn_local(async move {
@@ -28,7 +28,7 @@ fn reconnect_storm_is_served() {
                 })
                 .collect();
             let mut served = Vec::new();
-            for client in arriving {
+            for client in connecting {
                 served.push(client.await.expect("a reply"));
             }
             // Disconnect all clients at once.
@@ -55,24 +55,24 @@ fn incomplete_requests_do_not_block_other_clients() {
 #[test]
 fn maxmemory_clients_evicts_largest_client() {
     with_node(&["--maxmemory-clients", "1mb"], async |gateway| {
-        let mut modest = Client::connect(&gateway).await;
-        modest.assert_reply("PING", "+PONG\r\n").await;
-        let mut greedy = Client::connect(&gateway).await;
-        greedy.try_send(&incomplete_request(2 << 20)).await;
-        assert_eq!(greedy.read_to_end().await, "");
-        modest.assert_reply("PING", "+PONG\r\n").await;
+        let mut small_client = Client::connect(&gateway).await;
+        small_client.assert_reply("PING", "+PONG\r\n").await;
+        let mut large_client = Client::connect(&gateway).await;
+        large_client.try_send(&incomplete_request(2 << 20)).await;
+        assert_eq!(large_client.read_to_end().await, "");
+        small_client.assert_reply("PING", "+PONG\r\n").await;
         assert_eq!(gateway.stats.evicted_clients.get(), 1);
 
         // CLIENT NO-EVICT exempts a client from the limit.
-        modest.assert_reply("CLIENT NO-EVICT on", "+OK\r\n").await;
-        modest.assert_reply(&format!("SET a {}", "x".repeat(40_000)), "+OK\r\n").await;
+        small_client.assert_reply("CLIENT NO-EVICT on", "+OK\r\n").await;
+        small_client.assert_reply(&format!("SET a {}", "x".repeat(40_000)), "+OK\r\n").await;
         let value = "x".repeat(2 << 20);
-        modest
+        small_client
             .send(
                 format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n{value}\r\n", value.len()).as_bytes(),
             )
             .await;
-        modest.expect("+OK\r\n").await;
+        small_client.expect("+OK\r\n").await;
         assert_eq!(gateway.stats.evicted_clients.get(), 1);
     });
 }
@@ -80,15 +80,15 @@ fn maxmemory_clients_evicts_largest_client() {
 #[test]
 fn lowering_maxmemory_clients_evicts_immediately() {
     with_node(&[], async |gateway| {
-        let mut greedy = Client::connect(&gateway).await;
-        greedy.send(&incomplete_request(1 << 20)).await;
-        let mut modest = Client::connect(&gateway).await;
+        let mut large_client = Client::connect(&gateway).await;
+        large_client.send(&incomplete_request(1 << 20)).await;
+        let mut small_client = Client::connect(&gateway).await;
         while gateway.sessions.list()[0].input_bytes() < 1 << 20 {
-            modest.assert_reply("PING", "+PONG\r\n").await;
+            small_client.assert_reply("PING", "+PONG\r\n").await;
         }
-        modest.assert_reply("CONFIG SET maxmemory-clients 500kb", "+OK\r\n").await;
-        assert_eq!(greedy.read_to_end().await, "");
-        modest
+        small_client.assert_reply("CONFIG SET maxmemory-clients 500kb", "+OK\r\n").await;
+        assert_eq!(large_client.read_to_end().await, "");
+        small_client
             .assert_reply(
                 "CONFIG GET maxmemory-clients",
                 "*2\r\n$17\r\nmaxmemory-clients\r\n$6\r\n512000\r\n",
@@ -106,9 +106,9 @@ fn oversized_pipeline_output_closes_connection() {
             let mut client = Client::connect(&gateway).await;
             client.assert_reply(&format!("SET a {}", "x".repeat(60_000)), "+OK\r\n").await;
             // Reads pipelined after a write are answered in the same batch.
-            let mut greedy = Client::connect(&gateway).await;
-            greedy.send(format!("SET b 1\r\n{}", "GET a\r\n".repeat(5_000)).as_bytes()).await;
-            assert_eq!(greedy.read_to_end().await, "");
+            let mut large_client = Client::connect(&gateway).await;
+            large_client.send(format!("SET b 1\r\n{}", "GET a\r\n".repeat(5_000)).as_bytes()).await;
+            assert_eq!(large_client.read_to_end().await, "");
             client.assert_reply("GET b", "$1\r\n1\r\n").await;
             let stats = &gateway.stats;
             assert_eq!(stats.evicted_clients.get() + stats.closed_for_output.get(), 1, "{limit:?}");

@@ -23,9 +23,9 @@ fn validation_order_matches_redis() {
         client.assert_reply("foo a b", unknown).await;
         client.assert_reply("get", "-ERR wrong number of arguments for 'get' command\r\n").await;
         client.assert_reply("get a", "-NOAUTH Authentication required.\r\n").await;
-        let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
-        client.assert_reply("auth other secret", wrong).await;
-        client.assert_reply("auth wrong", wrong).await;
+        let wrong_password = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
+        client.assert_reply("auth other secret", wrong_password).await;
+        client.assert_reply("auth wrong", wrong_password).await;
         client.assert_reply("auth secret", "+OK\r\n").await;
         client.assert_reply("get a", "$-1\r\n").await;
     });
@@ -99,10 +99,10 @@ fn protected_mode_rejects_remote_clients() {
         let port = gateway.ports.get().main();
         let connect = async || {
             let stream = tokio::net::TcpStream::connect((address, port)).await;
-            Client::from_stream(stream.expect("the node listens"))
+            Client::from_stream(stream.expect("the node is listening"))
         };
-        let reported = connect().await.read_to_end().await;
-        assert!(reported.starts_with("-DENIED "), "{reported}");
+        let reply = connect().await.read_to_end().await;
+        assert!(reply.starts_with("-DENIED "), "{reply}");
         let mut local = Client::connect(&gateway).await;
         local.assert_reply("CONFIG SET requirepass secret", "+OK\r\n").await;
         connect().await.assert_reply("AUTH secret", "+OK\r\n").await;
@@ -126,8 +126,8 @@ fn hello_switches_protocol_immediately() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("HELLO 4", "-NOPROTO unsupported protocol version\r\n").await;
-        let not = "-ERR Protocol version is not an integer or out of range\r\n";
-        client.assert_reply("HELLO x", not).await;
+        let not_integer = "-ERR Protocol version is not an integer or out of range\r\n";
+        client.assert_reply("HELLO x", not_integer).await;
         client.assert_reply("HELLO 3 FOO", "-ERR Syntax error in HELLO option 'FOO'\r\n").await;
         client.assert_reply("HELLO 3 SETNAME me", "%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n").await;
         client.expect("$7\r\nversion\r\n$5\r\n8.8.0\r\n$5\r\nproto\r\n:3\r\n").await;
@@ -158,18 +158,18 @@ fn command_and_error_stats_are_counted() {
         client.expect("+OK\r\n$1\r\n1\r\n$1\r\n1\r\n").await;
         client.expect("-ERR wrong number of arguments for 'get' command\r\n:2\r\n").await;
         client.expect("-WRONGTYPE Operation against a key").await;
-        let mut seen = Vec::new();
-        gateway.stats.each_command(|number, stats| {
+        let mut actual = Vec::new();
+        gateway.stats.for_each_command(|number, stats| {
             let name = gateway.registry.entry(number).full_name();
-            seen.push((name, stats.calls, stats.rejected, stats.failed));
+            actual.push((name, stats.calls, stats.rejected, stats.failed));
         });
-        seen.sort();
+        actual.sort();
         let expected = [("get", 2, 1, 0), ("incr", 1, 0, 0), ("lpush", 1, 0, 1), ("set", 1, 0, 0)];
         let expected = expected
             .map(|(name, calls, rejected, failed)| (name.to_owned(), calls, rejected, failed));
-        assert_eq!(seen, expected);
+        assert_eq!(actual, expected);
         let mut errors = Vec::new();
-        gateway.stats.each_error(|code, count| errors.push((code.to_owned(), count)));
+        gateway.stats.for_each_error(|code, count| errors.push((code.to_owned(), count)));
         assert_eq!(errors, [("ERR".to_owned(), 1), ("WRONGTYPE".to_owned(), 1)]);
     });
 }

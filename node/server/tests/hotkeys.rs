@@ -24,20 +24,20 @@ fn reports_keys_by_network_bytes() {
         client.assert_reply("SET after 1", "+OK\r\n").await;
         client.assert_reply("HOTKEYS STOP", "$-1\r\n").await;
         client.send(b"HOTKEYS GET\r\n").await;
-        let set = "SET foo 12345\r\n+OK\r\n".len();
-        let mget = "MGET foo bar\r\n*2\r\n$5\r\n12345\r\n$-1\r\n".len();
-        let get = "GET c\r\n$-1\r\n".len();
-        let all = set + mget + get;
-        let mut rest = String::new();
-        while !rest.contains("by-net-bytes\r\n*4\r\n$3\r\nfoo\r\n:") {
-            rest += &client.read_line().await;
-            rest += "\r\n";
+        let set_bytes = "SET foo 12345\r\n+OK\r\n".len();
+        let mget_bytes = "MGET foo bar\r\n*2\r\n$5\r\n12345\r\n$-1\r\n".len();
+        let get_bytes = "GET c\r\n$-1\r\n".len();
+        let total_bytes = set_bytes + mget_bytes + get_bytes;
+        let mut reply = String::new();
+        while !reply.contains("by-net-bytes\r\n*4\r\n$3\r\nfoo\r\n:") {
+            reply += &client.read_line().await;
+            reply += "\r\n";
         }
-        assert!(rest.contains(&format!("total-net-bytes\r\n:{all}\r\n")), "{rest}");
+        assert!(reply.contains(&format!("total-net-bytes\r\n:{total_bytes}\r\n")), "{reply}");
         // MGET's request and reply bytes are split evenly between its two keys.
-        let half = "MGET foo bar\r\n".len() / 2 + "*2\r\n$5\r\n12345\r\n$-1\r\n".len() / 2;
-        assert!(rest.ends_with(&format!(":{}\r\n", set + half)), "{rest}");
-        client.expect(&format!("$3\r\nbar\r\n:{half}\r\n")).await;
+        let mget_share = "MGET foo bar\r\n".len() / 2 + "*2\r\n$5\r\n12345\r\n$-1\r\n".len() / 2;
+        assert!(reply.ends_with(&format!(":{}\r\n", set_bytes + mget_share)), "{reply}");
+        client.expect(&format!("$3\r\nbar\r\n:{mget_share}\r\n")).await;
         client.assert_reply("HOTKEYS RESET", "+OK\r\n").await;
         client.assert_reply("HOTKEYS GET", "$-1\r\n").await;
     });

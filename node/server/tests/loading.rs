@@ -26,7 +26,7 @@ impl Gate {
         self.opened.notify_all();
     }
 
-    fn pass(&self) {
+    fn wait(&self) {
         let is_open = self.is_open.lock().expect("no panic while held");
         drop(self.opened.wait_while(is_open, |is_open| !*is_open).expect("no panic while held"));
     }
@@ -86,7 +86,7 @@ impl DiskFile for SlowFile {
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         if buffer.len() >= 1 << 20 {
-            self.1.pass();
+            self.1.wait();
         }
         self.0.read_exact_at(buffer, offset)
     }
@@ -128,13 +128,13 @@ fn clients_get_loading_error_during_snapshot_load() {
                 async move { start(&env, &["--port", &port.to_string()]).await },
             );
         let mut client = Client::connect_when_ready(port).await;
-        for refused in ["PING", "GET big", "SET a 1", "WATCH a", "FLUSHALL", "SAVE", "DBSIZE"] {
-            client.assert_reply(refused, LOADING).await;
+        for command in ["PING", "GET big", "SET a 1", "WATCH a", "FLUSHALL", "SAVE", "DBSIZE"] {
+            client.assert_reply(command, LOADING).await;
         }
         client.assert_reply("MULTI", "+OK\r\n").await;
         client.assert_reply("GET big", LOADING).await;
-        let discarded = "-EXECABORT Transaction discarded because of previous errors.\r\n";
-        client.assert_reply("EXEC", discarded).await;
+        let exec_abort = "-EXECABORT Transaction discarded because of previous errors.\r\n";
+        client.assert_reply("EXEC", exec_abort).await;
         client.assert_reply("CONFIG SET appendfsync no", LOADING).await;
         client.assert_reply("SELECT 0", "+OK\r\n").await;
         client.send(b"INFO everything\r\n").await;

@@ -222,13 +222,13 @@ fn no_writes_flag_makes_any_call_killable() {
         let mut other = Client::connect(&gateway).await;
         let script = "#!lua flags=no-writes\\nif #ARGV == 0 then while true do end end \
             return redis.call('INCR', 'a')";
-        let refused = "-ERR Write commands are not allowed from read-only scripts. script: \
+        let read_only_error = "-ERR Write commands are not allowed from read-only scripts. script: \
             5dafab82ab439233319cb86eb0934cdede1c58f9, on @user_script:2.\r\n";
         let sha = "5dafab82ab439233319cb86eb0934cdede1c58f9";
         let library = "#!lua name=lib\\nredis.register_function{function_name='endless', \
             callback=function() while true do end end, flags={'no-writes'}}";
         other.assert_reply(&format!("FUNCTION LOAD \"{library}\""), "$3\r\nlib\r\n").await;
-        other.assert_reply(&format!("EVAL \"{script}\" 0 x"), refused).await;
+        other.assert_reply(&format!("EVAL \"{script}\" 0 x"), read_only_error).await;
         other.assert_reply(&format!("SCRIPT EXISTS {sha}"), "*1\r\n:1\r\n").await;
         for call in [format!("EVAL \"{script}\" 0\r\n"), format!("EVALSHA {sha} 0\r\n")] {
             let mut client = start_script(&gateway, call.as_bytes()).await;

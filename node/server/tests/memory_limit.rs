@@ -9,7 +9,7 @@ use quoris_gateway::Gateway;
 use quoris_gateway::process::{MemoryUse, Process};
 use support::{Client, with_node};
 
-const FULL: &str = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
+const OOM_REPLY: &str = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
 
 /// Reports the memory usage that the test sets.
 struct FixedUsage(Rc<Cell<u64>>);
@@ -37,14 +37,14 @@ impl Process for PerKeyUsage {
 /// Sends a `SET` for each argument string, in pipelines of 50.
 async fn set(client: &mut Client, keys: impl Iterator<Item = String>) {
     let requests: Vec<_> = keys.map(|key| format!("SET {key}\r\n")).collect();
-    for some in requests.chunks(50) {
-        client.send(some.concat().as_bytes()).await;
-        client.expect(&"+OK\r\n".repeat(some.len())).await;
+    for chunk in requests.chunks(50) {
+        client.send(chunk.concat().as_bytes()).await;
+        client.expect(&"+OK\r\n".repeat(chunk.len())).await;
     }
 }
 
 /// Repeats `request` until the first line of the reply is `expected`.
-async fn until(client: &mut Client, request: &str, expected: &str) {
+async fn retry_until(client: &mut Client, request: &str, expected: &str) {
     loop {
         client.send(format!("{request}\r\n").as_bytes()).await;
         if client.read_line().await == expected {
@@ -64,9 +64,9 @@ fn noeviction_rejects_writes_with_oom() {
         client.assert_reply("MULTI", "+OK\r\n").await;
         client.assert_reply("SET b 1", "+QUEUED\r\n").await;
         used.set(200 << 20);
-        let refused = FULL.trim_end();
+        let oom_line = OOM_REPLY.trim_end();
         let mut other = Client::connect(&gateway).await;
-        until(&mut other, "SET other 2", refused).await;
+        retry_until(&mut other, "SET other 2", oom_line).await;
         client
             .assert_reply(
                 "EXEC",
@@ -75,7 +75,7 @@ fn noeviction_rejects_writes_with_oom() {
             .await;
         client.assert_reply("GET a", "$1\r\n1\r\n").await;
         client.assert_reply("MULTI", "+OK\r\n").await;
-        client.assert_reply("GET a", FULL).await;
+        client.assert_reply("GET a", OOM_REPLY).await;
         client.assert_reply("DISCARD", "+OK\r\n").await;
         // The OOM state reaches scripts through the log, slightly later, so that all replicas
         // agree.
@@ -86,7 +86,7 @@ fn noeviction_rejects_writes_with_oom() {
             client.send(format!("{write}\r\n").as_bytes()).await;
             tokio::task::yield_now().await;
         }
-        client.expect(&format!("{}\r\n", &refused[1..])).await;
+        client.expect(&format!("{}\r\n", &oom_line[1..])).await;
         client
             .assert_reply(
                 "EVAL \"#!lua\\nreturn 1\" 0",
@@ -101,7 +101,7 @@ fn noeviction_rejects_writes_with_oom() {
             .await;
         client.assert_reply("DEL a", ":1\r\n").await;
         used.set(0);
-        until(&mut client, "SET a 4", "+OK").await;
+        retry_until(&mut client, "SET a 4", "+OK").await;
         client.assert_reply("INFO nothing", "$0\r\n\r\n").await;
     });
 }
@@ -111,8 +111,8 @@ fn allkeys_lru_evicts_keys() {
     let flags = ["--maxmemory", "5000", "--maxmemory-policy", "allkeys-lru"];
     with_node(&[&flags[..], &["--notify-keyspace-events", "Ee"]].concat(), async |gateway| {
         gateway.instruments.set_process(Rc::new(PerKeyUsage(Rc::downgrade(&gateway))));
-        let mut listener = Client::connect(&gateway).await;
-        listener
+        let mut subscriber = Client::connect(&gateway).await;
+        subscriber
             .assert_reply(
                 "SUBSCRIBE __keyevent@0__:evicted",
                 "*3\r\n$9\r\nsubscribe\r\n$22\r\n__keyevent@0__:evicted\r\n:1\r\n",
@@ -123,9 +123,9 @@ fn allkeys_lru_evicts_keys() {
         while gateway.shard.key_count() > 100 {
             tokio::task::yield_now().await;
         }
-        let evicted = gateway.shard.counts.evicted_keys.get();
+        let evicted = gateway.shard.stats.evicted_keys.get();
         assert_eq!(evicted as usize, 1000 - gateway.shard.key_count());
-        listener.expect("*3\r\n$7\r\nmessage\r\n$22\r\n__keyevent@0__:evicted\r\n").await;
+        subscriber.expect("*3\r\n$7\r\nmessage\r\n$22\r\n__keyevent@0__:evicted\r\n").await;
     });
 }
 
@@ -147,6 +147,6 @@ fn volatile_ttl_spares_persistent_keys() {
             client.send(format!("SET kept:{n} value\r\n").as_bytes()).await;
             client.read_line().await;
         }
-        until(&mut client, "SET one:more value", FULL.trim_end()).await;
+        retry_until(&mut client, "SET one:more value", OOM_REPLY.trim_end()).await;
     });
 }

@@ -9,9 +9,9 @@ use support::{Client, with_node};
 
 const OK: &str = "+OK\r\n";
 
-async fn until_held(gateway: &Gateway, count: usize) {
-    let is_held = |session: &Rc<Session>| session.park_reason() == ParkReason::Paused;
-    while gateway.sessions.list().iter().filter(|session| is_held(session)).count() != count {
+async fn wait_for_paused(gateway: &Gateway, count: usize) {
+    let is_paused = |session: &Rc<Session>| session.park_reason() == ParkReason::Paused;
+    while gateway.sessions.list().iter().filter(|session| is_paused(session)).count() != count {
         tokio::task::yield_now().await;
     }
 }
@@ -28,7 +28,7 @@ fn write_pause_suspends_writes_and_publishes() {
     with_node(&[], async |gateway| {
         let mut operator = Client::connect(&gateway).await;
         operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
-        let held = [
+        let paused_commands = [
             ("SET a 1", "+OK\r\n"),
             ("PUBLISH a b", ":0\r\n"),
             ("SPUBLISH a b", ":0\r\n"),
@@ -36,9 +36,9 @@ fn write_pause_suspends_writes_and_publishes() {
             ("EVAL \"return 1\" 0", ":1\r\n"),
         ];
         let mut clients = Vec::new();
-        for (count, (line, _)) in held.iter().enumerate() {
+        for (count, (line, _)) in paused_commands.iter().enumerate() {
             clients.push(send_on_new_connection(&gateway, line).await);
-            until_held(&gateway, count + 1).await;
+            wait_for_paused(&gateway, count + 1).await;
         }
         for (line, reply) in [
             ("GET a", "$-1\r\n"),
@@ -50,7 +50,7 @@ fn write_pause_suspends_writes_and_publishes() {
             send_on_new_connection(&gateway, line).await.expect(reply).await;
         }
         operator.assert_reply("CLIENT UNPAUSE", OK).await;
-        for (client, (_, reply)) in clients.iter_mut().zip(held) {
+        for (client, (_, reply)) in clients.iter_mut().zip(paused_commands) {
             client.expect(reply).await;
         }
     });
@@ -78,7 +78,7 @@ fn pause_all_suspends_client_pause() {
         let mut operator = Client::connect(&gateway).await;
         operator.assert_reply("CLIENT PAUSE 100 ALL", OK).await;
         let mut other = send_on_new_connection(&gateway, "CLIENT PAUSE 1000000 WRITE").await;
-        until_held(&gateway, 1).await;
+        wait_for_paused(&gateway, 1).await;
         other.expect(OK).await;
         // The second pause is now in effect, and it covers only writes.
         operator.assert_reply("PING", "+PONG\r\n").await;
@@ -92,7 +92,7 @@ fn paused_clients_count_as_blocked() {
         let mut operator = Client::connect(&gateway).await;
         operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
         let mut client = send_on_new_connection(&gateway, "SET a 1").await;
-        until_held(&gateway, 1).await;
+        wait_for_paused(&gateway, 1).await;
         operator.send(b"INFO clients\r\n").await;
         let info = operator.read_bulk().await;
         assert!(info.contains("\r\nblocked_clients:1\r\n"), "{info}");
@@ -118,9 +118,9 @@ fn active_expiry_stops_during_write_pause() {
             tokio::task::yield_now().await;
         }
         operator.assert_reply("GET key", "$-1\r\n").await;
-        assert_eq!(gateway.shard.counts.expired_keys.get(), 0);
+        assert_eq!(gateway.shard.stats.expired_keys.get(), 0);
         operator.assert_reply("CLIENT UNPAUSE", OK).await;
-        while gateway.shard.counts.expired_keys.get() == 0 {
+        while gateway.shard.stats.expired_keys.get() == 0 {
             tokio::task::yield_now().await;
         }
     });

@@ -16,7 +16,7 @@ async fn field(client: &mut Client, name: &str) -> i64 {
 }
 
 /// Waits until no save or rewrite is in progress.
-async fn idle(client: &mut Client) {
+async fn wait_until_idle(client: &mut Client) {
     while field(client, "rdb_bgsave_in_progress").await > 0
         || field(client, "aof_rewrite_in_progress").await > 0
     {
@@ -56,7 +56,7 @@ fn only_one_snapshot_runs_at_a_time() {
         client.expect("-ERR Background save already in progress\r\n").await;
         client.expect("-ERR Background save already in progress\r\n").await;
         client.expect("+Background append only file rewriting scheduled\r\n").await;
-        idle(&mut client).await;
+        wait_until_idle(&mut client).await;
         assert_eq!(field(&mut client, "rdb_saves").await, 1);
         assert_eq!(field(&mut client, "aof_rewrites").await, 1);
         client.send(b"BGREWRITEAOF\r\nBGREWRITEAOF\r\nBGSAVE\r\nBGSAVE schedule\r\n").await;
@@ -64,7 +64,7 @@ fn only_one_snapshot_runs_at_a_time() {
         client.expect("-ERR Background append only file rewriting already in progress\r\n").await;
         client.expect("-ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to schedule a BGSAVE whenever possible.\r\n").await;
         client.expect("+Background saving scheduled\r\n").await;
-        idle(&mut client).await;
+        wait_until_idle(&mut client).await;
         assert_eq!(field(&mut client, "rdb_saves").await, 2);
         assert_eq!(field(&mut client, "aof_rewrites").await, 2);
         client.assert_reply("BGSAVE now", "-ERR syntax error\r\n").await;

@@ -10,9 +10,9 @@ use support::{Client, SplitRoutes, with_node};
 fn array(args: &[&str]) -> String {
     let args: String = args
         .iter()
-        .map(|word| match word.strip_prefix(':') {
+        .map(|element| match element.strip_prefix(':') {
             Some(number) => format!(":{number}\r\n"),
-            None => format!("${}\r\n{word}\r\n", word.len()),
+            None => format!("${}\r\n{element}\r\n", element.len()),
         })
         .collect();
     let count = args.matches(['$', ':']).count();
@@ -44,8 +44,8 @@ fn messages_reach_channels_and_patterns_in_order() {
             array(&["message", "old", "4"]),
         ];
         subscriber.expect(&messages.concat()).await;
-        let many: Vec<String> = (0..1000).map(|n| format!("PUBLISH old {n}\r\n")).collect();
-        publisher.send(many.concat().as_bytes()).await;
+        let requests: Vec<String> = (0..1000).map(|n| format!("PUBLISH old {n}\r\n")).collect();
+        publisher.send(requests.concat().as_bytes()).await;
         for n in 0..1000 {
             subscriber.expect(&array(&["message", "old", &n.to_string()])).await;
             publisher.expect(":1\r\n").await;
@@ -57,15 +57,16 @@ fn messages_reach_channels_and_patterns_in_order() {
 fn unsubscribe_confirms_each_channel() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        let none = "*3\r\n$11\r\nunsubscribe\r\n$-1\r\n:0\r\n";
-        client.assert_reply("UNSUBSCRIBE", none).await;
+        let no_subscriptions = "*3\r\n$11\r\nunsubscribe\r\n$-1\r\n:0\r\n";
+        client.assert_reply("UNSUBSCRIBE", no_subscriptions).await;
         client.assert_reply("PUNSUBSCRIBE a", &array(&["punsubscribe", "a", ":0"])).await;
         client.assert_reply("SUBSCRIBE b", &array(&["subscribe", "b", ":1"])).await;
         client.assert_reply("SUBSCRIBE b", &array(&["subscribe", "b", ":1"])).await;
         client.assert_reply("SUBSCRIBE a", &array(&["subscribe", "a", ":2"])).await;
         client.assert_reply("SSUBSCRIBE s", &array(&["ssubscribe", "s", ":1"])).await;
-        let ends = [array(&["unsubscribe", "a", ":1"]), array(&["unsubscribe", "b", ":0"])];
-        client.assert_reply("UNSUBSCRIBE", &ends.concat()).await;
+        let confirmations =
+            [array(&["unsubscribe", "a", ":1"]), array(&["unsubscribe", "b", ":0"])];
+        client.assert_reply("UNSUBSCRIBE", &confirmations.concat()).await;
         client.assert_reply("PUNSUBSCRIBE", "*3\r\n$12\r\npunsubscribe\r\n$-1\r\n:0\r\n").await;
         // The shard channel keeps the client in subscriber mode.
         client.assert_reply("PING", &array(&["pong", ""])).await;
@@ -114,8 +115,8 @@ fn resp3_pushes_messages_between_replies() {
         client.assert_reply("SUBSCRIBE a", &push(&["subscribe", "a", ":1"])).await;
         client.assert_reply("GET a", "$1\r\n1\r\n").await;
         // A message to itself follows the reply, as in Redis since 7.2.
-        let own = [":1\r\n".to_owned(), push(&["message", "a", "x"])].concat();
-        client.assert_reply("PUBLISH a x", &own).await;
+        let reply_and_message = [":1\r\n".to_owned(), push(&["message", "a", "x"])].concat();
+        client.assert_reply("PUBLISH a x", &reply_and_message).await;
         client.assert_reply("UNSUBSCRIBE b", &push(&["unsubscribe", "b", ":1"])).await;
         client.assert_reply("PUNSUBSCRIBE", ">3\r\n$12\r\npunsubscribe\r\n_\r\n:1\r\n").await;
         client.assert_reply("PING", "+PONG\r\n").await;
@@ -152,8 +153,8 @@ fn pubsub_introspection_reports_subscriptions() {
         client
             .assert_reply("PUBSUB FOO", "-ERR unknown subcommand 'FOO'. Try PUBSUB HELP.\r\n")
             .await;
-        let wrong = "-ERR unknown subcommand or wrong number of arguments for 'CHANNELS'. Try PUBSUB HELP.\r\n";
-        client.assert_reply("PUBSUB CHANNELS a b", wrong).await;
+        let error = "-ERR unknown subcommand or wrong number of arguments for 'CHANNELS'. Try PUBSUB HELP.\r\n";
+        client.assert_reply("PUBSUB CHANNELS a b", error).await;
         client.send(b"INFO stats\r\n").await;
         let info = client.read_bulk().await;
         for field in ["pubsub_channels:2", "pubsub_patterns:2", "pubsubshard_channels:1"] {
@@ -180,9 +181,9 @@ fn pubsub_introspection_reports_subscriptions() {
 fn slow_subscriber_is_disconnected() {
     let flags = ["--client-output-buffer-limit", "pubsub 1mb 0 0"];
     with_node(&flags, async |gateway| {
-        let mut lazy = Client::connect(&gateway).await;
-        let mut keen = Client::connect(&gateway).await;
-        for client in [&mut lazy, &mut keen] {
+        let mut slow = Client::connect(&gateway).await;
+        let mut fast = Client::connect(&gateway).await;
+        for client in [&mut slow, &mut fast] {
             client.assert_reply("SUBSCRIBE a", &array(&["subscribe", "a", ":1"])).await;
         }
         let mut publisher = Client::connect(&gateway).await;
@@ -192,7 +193,7 @@ fn slow_subscriber_is_disconnected() {
         // The socket buffers absorb several megabytes first.
         for _ in 0..2000 {
             publisher.send(array(&["PUBLISH", "a", &payload]).as_bytes()).await;
-            keen.expect(&message).await;
+            fast.expect(&message).await;
             receivers = publisher.read_line().await[1..].parse().expect("a count");
             if receivers == 1 {
                 break;
@@ -212,9 +213,9 @@ fn shard_channels_are_routed_by_slot() {
         publisher.assert_reply("SET bar 1", "+OK\r\n").await;
         // foo is in slot 12182, bar in 5061.
         gateway.set_routes(Rc::new(SplitRoutes(6000)));
-        let crossing = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
+        let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
         let moved = "-MOVED 12182 10.0.0.9:7009\r\n";
-        subscriber.assert_reply("SSUBSCRIBE bar foo", crossing).await;
+        subscriber.assert_reply("SSUBSCRIBE bar foo", cross_slot).await;
         subscriber.assert_reply("SSUBSCRIBE foo", moved).await;
         let confirmed =
             [array(&["ssubscribe", "bar", ":1"]), array(&["ssubscribe", "{bar}1", ":2"])];
@@ -228,9 +229,9 @@ fn shard_channels_are_routed_by_slot() {
         // Regular channels are not routed by slot.
         publisher.assert_reply("PUBLISH foo 1", ":0\r\n").await;
         gateway.set_routes(Rc::new(SplitRoutes(5000)));
-        let ends =
+        let confirmations =
             [array(&["sunsubscribe", "bar", ":1"]), array(&["sunsubscribe", "{bar}1", ":0"])];
-        subscriber.expect(&ends.concat()).await;
+        subscriber.expect(&confirmations.concat()).await;
         subscriber.assert_reply("PING", "+PONG\r\n").await;
     });
 }
@@ -242,7 +243,7 @@ fn own_shard_message_follows_spublish_reply() {
         client.send(b"HELLO 3\r\nECHO ready\r\n").await;
         while client.read_line().await != "ready" {}
         client.assert_reply("SSUBSCRIBE a", &push(&["ssubscribe", "a", ":1"])).await;
-        let own = [":1\r\n".to_owned(), push(&["smessage", "a", "x"])].concat();
-        client.assert_reply("SPUBLISH a x", &own).await;
+        let reply_and_message = [":1\r\n".to_owned(), push(&["smessage", "a", "x"])].concat();
+        client.assert_reply("SPUBLISH a x", &reply_and_message).await;
     });
 }

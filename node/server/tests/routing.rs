@@ -24,8 +24,8 @@ impl Routes for SplitRoutes {
         self.has_leader && slot.number() < self.slot
     }
 
-    fn decide(&self, slot: Slot, leads: bool, _: bool, _: bool) -> Route {
-        match (slot.number() < self.slot, self.has_leader && leads) {
+    fn decide(&self, slot: Slot, is_leader: bool, _: bool, _: bool) -> Route {
+        match (slot.number() < self.slot, self.has_leader && is_leader) {
             (true, true) => Route::Local,
             (true, false) => Route::LeaderUnknown,
             (false, _) => Route::Moved { host: "10.0.0.9".to_owned(), port: 7009 },
@@ -49,9 +49,9 @@ fn foreign_and_mixed_slots_are_rejected() {
         client.assert_reply("SET foo 1", "-MOVED 12182 10.0.0.9:7009\r\n").await;
         client.assert_reply("MGET {foo}a {foo}b", "-MOVED 12182 10.0.0.9:7009\r\n").await;
         client.assert_reply("MGET {bar}a bar", "*2\r\n$-1\r\n$1\r\n2\r\n").await;
-        let crossing = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
-        client.assert_reply("MGET bar foo", crossing).await;
-        client.assert_reply("MSET bar 1 foo 2", crossing).await;
+        let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
+        client.assert_reply("MGET bar foo", cross_slot).await;
+        client.assert_reply("MSET bar 1 foo 2", cross_slot).await;
         client.assert_reply("PING", "+PONG\r\n").await;
         client.assert_reply("DBSIZE", ":2\r\n").await;
         // A redirect keeps its position in the pipeline.
@@ -66,12 +66,12 @@ fn migrate_is_routed_by_its_keys() {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("EXISTS bar foo", ":0\r\n").await;
         gateway.set_routes(Rc::new(SplitRoutes { slot: 6000, has_leader: true }));
-        let crossing = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
+        let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
         client.assert_reply("MIGRATE h 1 foo 0 9", "-MOVED 12182 10.0.0.9:7009\r\n").await;
         client
             .assert_reply("MIGRATE h 1 \"\" 0 9 KEYS foo", "-MOVED 12182 10.0.0.9:7009\r\n")
             .await;
-        client.assert_reply("MIGRATE h 1 \"\" 0 9 KEYS bar foo", crossing).await;
+        client.assert_reply("MIGRATE h 1 \"\" 0 9 KEYS bar foo", cross_slot).await;
         client.assert_reply("MIGRATE h 1 \"\" 0 9 KEYS bar {bar}2", "+NOKEY\r\n").await;
     });
 }
@@ -93,8 +93,8 @@ fn sort_patterns_must_stay_in_slot() {
         };
         client.assert_reply("SORT bar BY w_*", &denied("BY")).await;
         client.assert_reply("SORT_RO bar GET # GET {foo}*", &denied("GET")).await;
-        let crossing = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
-        client.assert_reply("SORT bar STORE foo", crossing).await;
+        let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
+        client.assert_reply("SORT bar STORE foo", cross_slot).await;
         client.assert_reply("SORT foo BY {foo}w_*", "-MOVED 12182 10.0.0.9:7009\r\n").await;
     });
 }

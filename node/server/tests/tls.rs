@@ -63,7 +63,7 @@ impl Fixture {
     fn write(&self, name: &str, text: &str) {
         let path = Path::new("/tls").join(name);
         let file = self.disk.open(&path, OpenMode::Truncate).expect("a file");
-        file.write_all_at(text.as_bytes(), 0).expect("there is room");
+        file.write_all_at(text.as_bytes(), 0).expect("the file is writable");
     }
 
     fn install(&self, identity: &Identity) {
@@ -95,19 +95,21 @@ impl Fixture {
     ) -> io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
         let trusted = CertificateDer::from_pem_slice(self.authority.certificate().as_bytes());
-        roots.add(trusted.expect("a certificate")).expect("of an authority");
-        #[expect(deprecated, reason = "it is what the node uses")]
+        roots.add(trusted.expect("a certificate")).expect("the CA certificate is valid");
+        #[expect(deprecated, reason = "the node uses the same provider")]
         let provider = Arc::new(ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider);
-        let config = config.with_safe_default_protocol_versions().expect("it has ciphers");
+        let config = config
+            .with_safe_default_protocol_versions()
+            .expect("the provider supports the default versions");
         let config = config.with_root_certificates(roots);
         let config = match identity {
             None => config.with_no_client_auth(),
             Some(Identity { certificate, key }) => {
                 let chain = CertificateDer::from_pem_slice(certificate.as_bytes());
                 let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("a key");
-                let config = config.with_client_auth_cert(vec![chain.expect("one")], key);
-                config.expect("they belong together")
+                let config = config.with_client_auth_cert(vec![chain.expect("a certificate")], key);
+                config.expect("the key matches the certificate")
             }
         };
         let stream = TcpStream::connect(("127.0.0.1", gateway.ports.get().tls)).await?;
@@ -128,7 +130,7 @@ impl Fixture {
     async fn server_certificate(&self, gateway: &Gateway) -> CertificateDer<'static> {
         let stream = self.connect(gateway, None).await.expect("TLS connect");
         let (_, connection) = stream.get_ref();
-        connection.peer_certificates().expect("it shows one")[0].clone()
+        connection.peer_certificates().expect("the server presents a certificate")[0].clone()
     }
 }
 
@@ -149,7 +151,7 @@ fn tls_and_plain_ports_work_together() {
 fn handles_large_and_fragmented_traffic() {
     let fixture = Fixture::new();
     fixture.with_node(&[], async |gateway| {
-        assert_eq!(gateway.ports.get().plain, 0, "there is no other port");
+        assert_eq!(gateway.ports.get().plain, 0, "the plain port is disabled");
         let mut client = fixture.client(&gateway, None).await.expect("TLS connect");
         // Larger than every TLS and socket buffer.
         let value = "0123456789abcdef".repeat(1 << 20);
@@ -179,16 +181,16 @@ fn tls_auth_clients_controls_client_verification() {
         ("yes", [false, true, false]),
     ];
     fixture.with_node(&[], async |gateway| {
-        for (demand, expected) in table {
+        for (mode, expected) in table {
             let mut admin =
                 fixture.client(&gateway, Some(&trusted_client)).await.expect("TLS connect");
-            admin.assert_reply(&format!("CONFIG SET tls-auth-clients {demand}"), "+OK\r\n").await;
+            admin.assert_reply(&format!("CONFIG SET tls-auth-clients {mode}"), "+OK\r\n").await;
             let mut accepted = Vec::new();
             for identity in [None, Some(&trusted_client), Some(&untrusted)] {
                 accepted.push(fixture.is_accepted(&gateway, identity).await);
             }
-            assert_eq!(accepted, expected, "{demand}");
-            assert_eq!(fixture.is_accepted(&gateway, Some(&expired)).await, demand == "no");
+            assert_eq!(accepted, expected, "{mode}");
+            assert_eq!(fixture.is_accepted(&gateway, Some(&expired)).await, mode == "no");
         }
     });
 }
@@ -203,8 +205,8 @@ fn invalid_tls_config_is_rejected_without_effect() {
     fixture.write("old.crt", &expired.certificate);
     fixture.write("old.key", &expired.key);
     fixture.write("locked.key", "-----BEGIN ENCRYPTED PRIVATE KEY-----\n");
-    let refused = |name: &str, why: &str| {
-        format!("-ERR CONFIG SET failed (possibly related to argument '{name}') - {why}\r\n")
+    let error_reply = |name: &str, reason: &str| {
+        format!("-ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}\r\n")
     };
     let table = [
         ("tls-cert-file /tls/none.crt", "tls-cert-file", "/tls/none.crt: entity not found"),
@@ -243,8 +245,8 @@ fn invalid_tls_config_is_rejected_without_effect() {
     fixture.with_node(&[], async |gateway| {
         let mut client = fixture.client(&gateway, None).await.expect("TLS connect");
         let before = fixture.server_certificate(&gateway).await;
-        for (setting, name, why) in table {
-            client.assert_reply(&format!("CONFIG SET {setting}"), &refused(name, why)).await;
+        for (setting, name, reason) in table {
+            client.assert_reply(&format!("CONFIG SET {setting}"), &error_reply(name, reason)).await;
             assert_eq!(fixture.server_certificate(&gateway).await, before, "{setting}");
         }
         client
@@ -253,8 +255,8 @@ fn invalid_tls_config_is_rejected_without_effect() {
                 "*2\r\n$12\r\ntls-key-file\r\n$13\r\n/tls/node.key\r\n",
             )
             .await;
-        let both = "CONFIG SET tls-cert-file /tls/other.crt tls-key-file /tls/other.key";
-        client.assert_reply(both, "+OK\r\n").await;
+        let command = "CONFIG SET tls-cert-file /tls/other.crt tls-key-file /tls/other.key";
+        client.assert_reply(command, "+OK\r\n").await;
         assert_eq!(fixture.server_certificate(&gateway).await, der(&other));
         client.assert_reply("PING", "+PONG\r\n").await;
     });
@@ -319,13 +321,13 @@ fn node_without_valid_certificate_fails_to_start() {
     run(async {
         let env = test_env_on(&fixture.memory);
         let flags = ["--port", "0", "--tls-port", "1", "--dir", "/node"];
-        let refusal = async |flags: &[&str]| {
+        let start_error = async |flags: &[&str]| {
             let config = Config::from_flags(flags).expect("valid flags");
-            Node::start(config, &env).await.err().expect("it refuses").to_string()
+            Node::start(config, &env).await.err().expect("the node fails to start").to_string()
         };
-        let message = refusal(&flags).await;
+        let message = start_error(&flags).await;
         assert_eq!(message, "tls-cert-file: required when tls-port is set");
-        let message = refusal(&[&flags, &FILES[..]].concat()).await;
+        let message = start_error(&[&flags, &FILES[..]].concat()).await;
         let expected =
             "tls-key-file /tls/node.key: the key does not match the certificate in /tls/node.crt";
         assert_eq!(message, expected);

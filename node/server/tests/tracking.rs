@@ -8,7 +8,7 @@ use support::{Client, with_node};
 const OK: &str = "+OK\r\n";
 
 /// Connects a RESP3 client and returns it with its client ID.
-async fn resp3(gateway: &Gateway) -> (Client, i64) {
+async fn connect_resp3(gateway: &Gateway) -> (Client, i64) {
     let mut client = Client::connect(gateway).await;
     client.send(b"HELLO 3\r\nECHO ready\r\nCLIENT ID\r\n").await;
     while client.read_line().await != "ready" {}
@@ -17,8 +17,8 @@ async fn resp3(gateway: &Gateway) -> (Client, i64) {
 }
 
 fn invalidation(keys: &[&str]) -> String {
-    let words: String = keys.iter().map(|key| format!("${}\r\n{key}\r\n", key.len())).collect();
-    format!(">2\r\n$10\r\ninvalidate\r\n*{}\r\n{words}", keys.len())
+    let elements: String = keys.iter().map(|key| format!("${}\r\n{key}\r\n", key.len())).collect();
+    format!(">2\r\n$10\r\ninvalidate\r\n*{}\r\n{elements}", keys.len())
 }
 
 const INVALIDATE_ALL: &str = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
@@ -26,7 +26,7 @@ const INVALIDATE_ALL: &str = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
 #[test]
 fn read_key_is_invalidated_once() {
     with_node(&[], async |gateway| {
-        let (mut reader, _) = resp3(&gateway).await;
+        let (mut reader, _) = connect_resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
         writer.assert_reply("MSET a 1 b 2 c 3", OK).await;
         reader.assert_reply("GET c", "$1\r\n3\r\n").await;
@@ -59,12 +59,12 @@ fn read_key_is_invalidated_once() {
 #[test]
 fn script_reads_are_tracked_but_writes_are_not() {
     with_node(&[], async |gateway| {
-        let (mut reader, _) = resp3(&gateway).await;
+        let (mut reader, _) = connect_resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
         writer.assert_reply("MSET a 1 b 2", OK).await;
         reader.assert_reply("CLIENT TRACKING ON", OK).await;
-        let copies = "redis.call('SET', KEYS[2], redis.call('GET', KEYS[1]))";
-        reader.assert_reply(&format!("EVAL \"{copies}\" 2 a b"), "_\r\n").await;
+        let copy_script = "redis.call('SET', KEYS[2], redis.call('GET', KEYS[1]))";
+        reader.assert_reply(&format!("EVAL \"{copy_script}\" 2 a b"), "_\r\n").await;
         for line in ["SET b 3", "SET a 2", "SET a 3"] {
             writer.assert_reply(line, OK).await;
         }
@@ -76,10 +76,10 @@ fn script_reads_are_tracked_but_writes_are_not() {
         // In OPTIN mode, CLIENT CACHING YES applies to one command.
         reader.assert_reply("CLIENT TRACKING OFF", OK).await;
         reader.assert_reply("CLIENT TRACKING ON OPTIN", OK).await;
-        let gets = |key| format!("EVAL \"return redis.call('GET', KEYS[1])\" 1 {key}");
+        let get_script = |key| format!("EVAL \"return redis.call('GET', KEYS[1])\" 1 {key}");
         reader.assert_reply("CLIENT CACHING YES", OK).await;
-        reader.assert_reply(&gets("a"), "$1\r\n3\r\n").await;
-        reader.assert_reply(&gets("b"), "$1\r\n4\r\n").await;
+        reader.assert_reply(&get_script("a"), "$1\r\n3\r\n").await;
+        reader.assert_reply(&get_script("b"), "$1\r\n4\r\n").await;
         for line in ["SET b 5", "SET a 4"] {
             writer.assert_reply(line, OK).await;
         }
@@ -91,7 +91,7 @@ fn script_reads_are_tracked_but_writes_are_not() {
 #[test]
 fn read_only_scripts_track_keys_actually_read() {
     with_node(&[], async |gateway| {
-        let (mut reader, _) = resp3(&gateway).await;
+        let (mut reader, _) = connect_resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
         writer.assert_reply("MSET a 1 b 2 c 3", OK).await;
         reader.assert_reply("CLIENT TRACKING ON", OK).await;
@@ -107,12 +107,11 @@ fn read_only_scripts_track_keys_actually_read() {
             writer.assert_reply("SET a 1", OK).await;
             reader.expect(&invalidation(&["a"])).await;
         }
-        for (between, replies) in
-            [("", "*1\r\n$1\r\n1\r\n"), ("SET c 4", "*2\r\n+OK\r\n$1\r\n1\r\n")]
+        for (write, replies) in [("", "*1\r\n$1\r\n1\r\n"), ("SET c 4", "*2\r\n+OK\r\n$1\r\n1\r\n")]
         {
             reader.assert_reply("MULTI", OK).await;
-            if !between.is_empty() {
-                reader.assert_reply(between, "+QUEUED\r\n").await;
+            if !write.is_empty() {
+                reader.assert_reply(write, "+QUEUED\r\n").await;
             }
             reader.assert_reply(&calls[0], "+QUEUED\r\n").await;
             reader.assert_reply("EXEC", replies).await;
@@ -127,7 +126,7 @@ fn read_only_scripts_track_keys_actually_read() {
 #[test]
 fn expired_key_is_invalidated() {
     with_node(&[], async |gateway| {
-        let (mut reader, _) = resp3(&gateway).await;
+        let (mut reader, _) = connect_resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
         reader.assert_reply("CLIENT TRACKING ON NOLOOP", OK).await;
         writer.assert_reply("SET a 1 PX 300", OK).await;
@@ -141,8 +140,8 @@ fn expired_key_is_invalidated() {
 #[test]
 fn noloop_skips_own_writes() {
     with_node(&[], async |gateway| {
-        let (mut reader, _) = resp3(&gateway).await;
-        let (mut other, _) = resp3(&gateway).await;
+        let (mut reader, _) = connect_resp3(&gateway).await;
+        let (mut other, _) = connect_resp3(&gateway).await;
         for client in [&mut reader, &mut other] {
             client.assert_reply("CLIENT TRACKING ON NOLOOP", OK).await;
             client.assert_reply("GET a", "_\r\n").await;
@@ -159,7 +158,7 @@ fn noloop_skips_own_writes() {
 #[test]
 fn optin_and_optout_apply_per_command() {
     with_node(&[], async |gateway| {
-        let (mut reader, _) = resp3(&gateway).await;
+        let (mut reader, _) = connect_resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
         reader.assert_reply("CLIENT TRACKING ON OPTIN", OK).await;
         reader.assert_reply("GET a", "_\r\n").await;
@@ -171,9 +170,9 @@ fn optin_and_optout_apply_per_command() {
         reader.assert_reply("GET d", "_\r\n").await;
         reader.send(b"CLIENT CACHING YES\r\nMULTI\r\nGET e\r\nGET f\r\nEXEC\r\nGET g\r\n").await;
         reader.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n_\r\n_\r\n_\r\n").await;
-        let no =
+        let optout_error =
             "-ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.\r\n";
-        reader.assert_reply("CLIENT CACHING NO", no).await;
+        reader.assert_reply("CLIENT CACHING NO", optout_error).await;
         writer.assert_reply("MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1", OK).await;
         reader
             .expect(&[invalidation(&["b"]), invalidation(&["e"]), invalidation(&["f"])].concat())
@@ -192,20 +191,20 @@ fn optin_and_optout_apply_per_command() {
 #[test]
 fn bcast_invalidates_by_prefix() {
     with_node(&[], async |gateway| {
-        let (mut all, _) = resp3(&gateway).await;
-        let (mut some, _) = resp3(&gateway).await;
+        let (mut all_keys, _) = connect_resp3(&gateway).await;
+        let (mut prefixed, _) = connect_resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
-        all.assert_reply("CLIENT TRACKING ON BCAST NOLOOP", OK).await;
-        some.assert_reply("CLIENT TRACKING ON BCAST PREFIX user: PREFIX item:", OK).await;
+        all_keys.assert_reply("CLIENT TRACKING ON BCAST NOLOOP", OK).await;
+        prefixed.assert_reply("CLIENT TRACKING ON BCAST PREFIX user: PREFIX item:", OK).await;
         writer.assert_reply("MSET user:1 a item:1 b other c", OK).await;
-        all.expect(&invalidation(&["item:1", "other", "user:1"])).await;
-        some.expect(&[invalidation(&["item:1"]), invalidation(&["user:1"])].concat()).await;
-        all.assert_reply("SET user:2 a", OK).await;
-        some.expect(&invalidation(&["user:2"])).await;
-        all.assert_reply("PING", "+PONG\r\n").await;
+        all_keys.expect(&invalidation(&["item:1", "other", "user:1"])).await;
+        prefixed.expect(&[invalidation(&["item:1"]), invalidation(&["user:1"])].concat()).await;
+        all_keys.assert_reply("SET user:2 a", OK).await;
+        prefixed.expect(&invalidation(&["user:2"])).await;
+        all_keys.assert_reply("PING", "+PONG\r\n").await;
         writer.assert_reply("FLUSHDB", OK).await;
-        all.expect(INVALIDATE_ALL).await;
-        some.expect(INVALIDATE_ALL).await;
+        all_keys.expect(INVALIDATE_ALL).await;
+        prefixed.expect(INVALIDATE_ALL).await;
         let mut other = Client::connect(&gateway).await;
         other.send(b"INFO stats\r\nINFO clients\r\n").await;
         let info = other.read_bulk().await + &other.read_bulk().await;
@@ -236,27 +235,29 @@ fn redirect_sends_invalidations_to_other_client() {
         let info = reader.read_bulk().await;
         assert!(info.contains(&format!(" redir={listener_id} ")) && info.contains(" flags=t "));
         // A RESP3 client is notified when its redirect target is gone.
-        let (mut modern, _) = resp3(&gateway).await;
-        modern.assert_reply(&format!("CLIENT TRACKING ON BCAST REDIRECT {listener_id}"), OK).await;
+        let (mut resp3_client, _) = connect_resp3(&gateway).await;
+        resp3_client
+            .assert_reply(&format!("CLIENT TRACKING ON BCAST REDIRECT {listener_id}"), OK)
+            .await;
         listener.assert_reply("QUIT", OK).await;
         listener.read_to_end().await;
         writer.assert_reply("SET a 1", OK).await;
         let broken = format!(">2\r\n$21\r\ntracking-redir-broken\r\n:{listener_id}\r\n");
-        modern.expect(&broken).await;
+        resp3_client.expect(&broken).await;
         let flags = "~3\r\n$2\r\non\r\n$5\r\nbcast\r\n$15\r\nbroken_redirect\r\n";
         let info = format!(
             "%3\r\n$5\r\nflags\r\n{flags}$8\r\nredirect\r\n:{listener_id}\r\n$8\r\nprefixes\r\n*1\r\n$0\r\n\r\n"
         );
-        modern.assert_reply("CLIENT TRACKINGINFO", &info).await;
-        modern.assert_reply("RESET", "+RESET\r\n").await;
-        modern.assert_reply("CLIENT GETREDIR", ":-1\r\n").await;
+        resp3_client.assert_reply("CLIENT TRACKINGINFO", &info).await;
+        resp3_client.assert_reply("RESET", "+RESET\r\n").await;
+        resp3_client.assert_reply("CLIENT GETREDIR", ":-1\r\n").await;
     });
 }
 
 #[test]
 fn full_tracking_table_invalidates_keys() {
     with_node(&["--tracking-table-max-keys", "2"], async |gateway| {
-        let (mut reader, _) = resp3(&gateway).await;
+        let (mut reader, _) = connect_resp3(&gateway).await;
         reader.assert_reply("CLIENT TRACKING ON", OK).await;
         for key in ["a", "b"] {
             reader.assert_reply(&format!("GET {key}"), "_\r\n").await;
@@ -318,7 +319,7 @@ fn invalid_options_match_redis_errors() {
 #[test]
 fn read_after_write_in_transaction_is_not_invalidated() {
     with_node(&[], async |gateway| {
-        let (mut reader, _) = resp3(&gateway).await;
+        let (mut reader, _) = connect_resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
         reader.assert_reply("CLIENT TRACKING ON", OK).await;
         reader.send(b"MULTI\r\nSET y 1\r\nGET y\r\nEXEC\r\n").await;
@@ -336,7 +337,7 @@ fn read_after_write_in_transaction_is_not_invalidated() {
 #[test]
 fn lazy_expiry_sends_invalidation() {
     with_node(&["--enable-debug-command", "yes"], async |gateway| {
-        let (mut reader, _) = resp3(&gateway).await;
+        let (mut reader, _) = connect_resp3(&gateway).await;
         let mut other = Client::connect(&gateway).await;
         other.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", OK).await;
         reader.assert_reply("CLIENT TRACKING ON", OK).await;
@@ -355,7 +356,7 @@ fn lazy_expiry_sends_invalidation() {
 #[test]
 fn shrinking_tracking_table_evicts_immediately() {
     with_node(&[], async |gateway| {
-        let (mut reader, _) = resp3(&gateway).await;
+        let (mut reader, _) = connect_resp3(&gateway).await;
         let mut operator = Client::connect(&gateway).await;
         reader.assert_reply("CLIENT TRACKING ON", OK).await;
         reader.assert_reply("MGET a b", "*2\r\n_\r\n_\r\n").await;

@@ -16,10 +16,10 @@ fn queued_commands_commit_as_one_entry() {
         client.assert_reply("GET a", "+QUEUED\r\n").await;
         client.assert_reply("LPUSH a x", "+QUEUED\r\n").await;
         client.assert_reply("INCR a", "+QUEUED\r\n").await;
-        let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
-        let before = gateway.shard.counts.entries_proposed.get();
-        client.assert_reply("EXEC", &format!("*4\r\n+OK\r\n$1\r\n1\r\n{wrong}:2\r\n")).await;
-        assert_eq!(gateway.shard.counts.entries_proposed.get() - before, 1);
+        let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
+        let before = gateway.shard.stats.entries_proposed.get();
+        client.assert_reply("EXEC", &format!("*4\r\n+OK\r\n$1\r\n1\r\n{wrong_type}:2\r\n")).await;
+        assert_eq!(gateway.shard.stats.entries_proposed.get() - before, 1);
         client.assert_reply("GET a", "$1\r\n2\r\n").await;
         client.assert_reply("MULTI", "+OK\r\n").await;
         client.assert_reply("EXEC", "*0\r\n").await;
@@ -31,10 +31,13 @@ fn pipelined_transactions_share_one_entry() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET a 0", "+OK\r\n").await;
-        let before = gateway.shard.counts.entries_proposed.get();
-        let one = "MULTI\r\nINCR a\r\nGET a\r\nEXEC\r\n";
+        let before = gateway.shard.stats.entries_proposed.get();
+        let transaction = "MULTI\r\nINCR a\r\nGET a\r\nEXEC\r\n";
         client
-            .send(format!("{one}GET a\r\n{one}MULTI\r\nNOSUCH\r\nEXEC\r\nGET a\r\n").as_bytes())
+            .send(
+                format!("{transaction}GET a\r\n{transaction}MULTI\r\nNOSUCH\r\nEXEC\r\nGET a\r\n")
+                    .as_bytes(),
+            )
             .await;
         let queued = "+OK\r\n+QUEUED\r\n+QUEUED\r\n";
         client.expect(&format!("{queued}*2\r\n:1\r\n$1\r\n1\r\n$1\r\n1\r\n")).await;
@@ -42,7 +45,7 @@ fn pipelined_transactions_share_one_entry() {
         client.expect("-ERR unknown command 'NOSUCH'\r\n").await;
         client.expect("-EXECABORT Transaction discarded because of previous errors.\r\n").await;
         client.expect("$1\r\n2\r\n").await;
-        assert_eq!(gateway.shard.counts.entries_proposed.get() - before, 1);
+        assert_eq!(gateway.shard.stats.entries_proposed.get() - before, 1);
     });
 }
 
@@ -51,11 +54,11 @@ fn read_only_transaction_skips_log() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
-        let before = gateway.shard.counts.entries_proposed.get();
+        let before = gateway.shard.stats.entries_proposed.get();
         client.send(b"MULTI\r\nGET a\r\nECHO x\r\nDBSIZE\r\nEXEC\r\n").await;
         client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n").await;
         client.expect("*3\r\n$1\r\n1\r\n$1\r\nx\r\n:1\r\n").await;
-        assert_eq!(gateway.shard.counts.entries_proposed.get(), before);
+        assert_eq!(gateway.shard.stats.entries_proposed.get(), before);
     });
 }
 
@@ -101,10 +104,10 @@ fn queueing_error_aborts_transaction() {
 fn discard_reset_and_quit_drop_transaction() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        for (leave, reply) in [("DISCARD", "+OK\r\n"), ("RESET", "+RESET\r\n")] {
+        for (command, reply) in [("DISCARD", "+OK\r\n"), ("RESET", "+RESET\r\n")] {
             client.assert_reply("MULTI", "+OK\r\n").await;
             client.assert_reply("SET a 1", "+QUEUED\r\n").await;
-            client.assert_reply(leave, reply).await;
+            client.assert_reply(command, reply).await;
             client.assert_reply("EXEC", "-ERR EXEC without MULTI\r\n").await;
         }
         client.assert_reply("MULTI", "+OK\r\n").await;
@@ -125,8 +128,8 @@ fn select_in_transaction_applies_to_later_commands() {
             .await;
         client.expect("+OK\r\n").await;
         client.expect(&"+QUEUED\r\n".repeat(5)).await;
-        let range = "-ERR DB index is out of range\r\n";
-        client.expect(&format!("*5\r\n+OK\r\n{range}+OK\r\n+OK\r\n$1\r\n3\r\n")).await;
+        let range_error = "-ERR DB index is out of range\r\n";
+        client.expect(&format!("*5\r\n+OK\r\n{range_error}+OK\r\n+OK\r\n$1\r\n3\r\n")).await;
         client.assert_reply("GET a", "$1\r\n3\r\n").await;
         client.assert_reply("SELECT 0", "+OK\r\n").await;
         client.assert_reply("GET a", "$1\r\n0\r\n").await;
@@ -216,8 +219,8 @@ fn transaction_is_limited_to_one_slot() {
         client.assert_reply("MULTI", "+OK\r\n").await;
         client.assert_reply("SET bar 1", "+QUEUED\r\n").await;
         client.assert_reply("SET hello 1", "+QUEUED\r\n").await;
-        let crossing = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
-        client.assert_reply("EXEC", crossing).await;
+        let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
+        client.assert_reply("EXEC", cross_slot).await;
         client.assert_reply("EXEC", "-ERR EXEC without MULTI\r\n").await;
         client.assert_reply("DBSIZE", ":0\r\n").await;
     });
@@ -243,31 +246,32 @@ fn conditional_exec_checks_keys() {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("MSET a 1 n 0", "+OK\r\n").await;
         client.assert_reply("LPUSH l x", ":1\r\n").await;
-        let ran = "*1\r\n:1\r\n";
-        let wrong = "-EXECABORT Transaction discarded because of: ";
-        let syntax = format!("{wrong}invalid check condition syntax\r\n");
-        let of_type =
-            format!("{wrong}WRONGTYPE Operation against a key holding the wrong kind of value\r\n");
+        let executed = "*1\r\n:1\r\n";
+        let abort_prefix = "-EXECABORT Transaction discarded because of: ";
+        let syntax = format!("{abort_prefix}invalid check condition syntax\r\n");
+        let type_error = format!(
+            "{abort_prefix}WRONGTYPE Operation against a key holding the wrong kind of value\r\n"
+        );
         let table = [
-            ("EXEC IFEQ a 1", ran),
+            ("EXEC IFEQ a 1", executed),
             ("EXEC ifeq a 2", "*-1\r\n"),
             ("EXEC IFEQ missing 1", "*-1\r\n"),
-            ("EXEC IFNE a 2 XX a NX missing", ran),
+            ("EXEC IFNE a 2 XX a NX missing", executed),
             ("EXEC IFNE a 2 XX a NX a", "*-1\r\n"),
-            ("EXEC IFNE missing 1", ran),
+            ("EXEC IFNE missing 1", executed),
             ("EXEC XX missing", "*-1\r\n"),
-            ("EXEC XX l", ran),
-            ("EXEC IFEQ l x", &of_type),
+            ("EXEC XX l", executed),
+            ("EXEC IFEQ l x", &type_error),
             ("EXEC IFEQ a", &syntax),
             ("EXEC FOO a", &syntax),
-            ("EXEC", ran),
+            ("EXEC", executed),
         ];
         for (exec, reply) in table {
             client.assert_reply("SET n 0", "+OK\r\n").await;
             client.assert_reply("MULTI", "+OK\r\n").await;
             client.assert_reply("INCR n", "+QUEUED\r\n").await;
             client.assert_reply(exec, reply).await;
-            let n = if reply == ran { "1" } else { "0" };
+            let n = if reply == executed { "1" } else { "0" };
             client.assert_reply("GET n", &format!("$1\r\n{n}\r\n")).await;
         }
         client.assert_reply("EXEC XX a", "-ERR EXEC without MULTI\r\n").await;
@@ -278,13 +282,18 @@ fn conditional_exec_checks_keys() {
 fn exec_conditions_see_pending_writes_and_expiry() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        let one = "MULTI\r\nINCR a\r\nEXEC";
-        client.send(format!("SET a 1\r\n{one} IFEQ a 1\r\n{one} IFEQ a 1\r\n").as_bytes()).await;
+        let transaction = "MULTI\r\nINCR a\r\nEXEC";
+        client
+            .send(
+                format!("SET a 1\r\n{transaction} IFEQ a 1\r\n{transaction} IFEQ a 1\r\n")
+                    .as_bytes(),
+            )
+            .await;
         client.expect("+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n:2\r\n").await;
         client.expect("+OK\r\n+QUEUED\r\n*-1\r\n").await;
         client.assert_reply("SET a 1 PX 50", "+OK\r\n").await;
         tokio::time::sleep(std::time::Duration::from_millis(60)).await;
-        client.send(format!("{one} XX a\r\n{one} NX a\r\n").as_bytes()).await;
+        client.send(format!("{transaction} XX a\r\n{transaction} NX a\r\n").as_bytes()).await;
         client.expect("+OK\r\n+QUEUED\r\n*-1\r\n+OK\r\n+QUEUED\r\n*1\r\n:1\r\n").await;
     });
 }

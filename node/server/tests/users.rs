@@ -23,11 +23,11 @@ async fn admin_and_user(gateway: &Rc<Gateway>, rules: &str) -> (Client, Client) 
 fn auth_switches_user_only_with_correct_password() {
     with_node(&[], async |gateway| {
         let (mut admin, mut al) = admin_and_user(&gateway, "+acl|whoami +hello +reset").await;
-        let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
+        let wrong_password = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
         al.assert_reply("ACL WHOAMI", "$2\r\nal\r\n").await;
-        al.assert_reply("AUTH al other", wrong).await;
-        al.assert_reply("AUTH nobody pw", wrong).await;
-        al.assert_reply("HELLO 2 AUTH al other", wrong).await;
+        al.assert_reply("AUTH al other", wrong_password).await;
+        al.assert_reply("AUTH nobody pw", wrong_password).await;
+        al.assert_reply("HELLO 2 AUTH al other", wrong_password).await;
         al.assert_reply("ACL WHOAMI", "$2\r\nal\r\n").await;
         al.assert_reply("RESET", "+RESET\r\n").await;
         al.assert_reply("ACL WHOAMI", "$7\r\ndefault\r\n").await;
@@ -36,7 +36,7 @@ fn auth_switches_user_only_with_correct_password() {
 
         // A disabled user cannot authenticate, but its existing connections continue.
         admin.assert_reply("ACL SETUSER al off", "+OK\r\n").await;
-        admin.assert_reply("AUTH al pw", wrong).await;
+        admin.assert_reply("AUTH al pw", wrong_password).await;
         al.assert_reply("ACL WHOAMI", "$2\r\nal\r\n").await;
 
         admin.assert_reply("CONFIG SET requirepass master", "+OK\r\n").await;
@@ -65,8 +65,8 @@ fn command_key_and_channel_permissions_are_enforced() {
         al.assert_reply("PUBLISH ch m", ":0\r\n").await;
         al.assert_reply("PUBLISH other m", NO_CHANNEL).await;
         al.assert_reply("SUBSCRIBE ch other", NO_CHANNEL).await;
-        let by = "-ERR BY option of SORT denied due to insufficient ACL permissions.\r\n";
-        al.assert_reply("SORT ab BY w*", by).await;
+        let by_denied = "-ERR BY option of SORT denied due to insufficient ACL permissions.\r\n";
+        al.assert_reply("SORT ab BY w*", by_denied).await;
         al.assert_reply("SORT ab BY nothing", "*0\r\n").await;
         // An error after a pipelined write keeps its position.
         al.send(b"SET a 2\r\nGET b\r\nGET a\r\n").await;
@@ -82,7 +82,7 @@ fn transaction_is_checked_at_queue_and_exec() {
         al.assert_reply("GET b", NO_KEY).await;
         al.assert_reply("EXEC", "-EXECABORT Transaction discarded because of previous errors.\r\n")
             .await;
-        let since = "-NOPERM ACLs rules changed between the moment the transaction was accumulated \
+        let denied_at_exec = "-NOPERM ACLs rules changed between the moment the transaction was accumulated \
                      and the EXEC call. This command is no longer allowed for the following reason: \
                      no permission to execute the command or subcommand\r\n";
         for write in ["GET a", "SET a 1"] {
@@ -90,8 +90,8 @@ fn transaction_is_checked_at_queue_and_exec() {
             al.send(format!("MULTI\r\nGET a\r\n{write}\r\n").as_bytes()).await;
             al.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n").await;
             admin.assert_reply("ACL SETUSER al -get", "+OK\r\n").await;
-            let second = if write == "GET a" { since } else { "+OK\r\n" };
-            al.assert_reply("EXEC", &format!("*2\r\n{since}{second}")).await;
+            let second = if write == "GET a" { denied_at_exec } else { "+OK\r\n" };
+            al.assert_reply("EXEC", &format!("*2\r\n{denied_at_exec}{second}")).await;
         }
     });
 }
@@ -194,7 +194,7 @@ fn stored_users_survive_restart_and_override_config() {
 #[test]
 fn aclfile_is_loaded_and_saved() {
     let dir = std::env::temp_dir().join(format!("quoris-users-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).expect("a temporary folder can be made");
+    std::fs::create_dir_all(&dir).expect("the temporary directory is writable");
     let path = dir.join("users.acl");
     std::fs::write(&path, "user al on nopass +ping ~a (+get ~b)\n\n").expect("write file");
     with_node(&["--aclfile", path.to_str().expect("text")], async |gateway| {
@@ -202,7 +202,7 @@ fn aclfile_is_loaded_and_saved() {
         admin.assert_reply("ACL USERS", "*2\r\n$2\r\nal\r\n$7\r\ndefault\r\n").await;
         admin.assert_reply("ACL SETUSER bo on nopass", "+OK\r\n").await;
         admin.assert_reply("ACL SAVE", "+OK\r\n").await;
-        let written = std::fs::read_to_string(&path).expect("it exists");
+        let written = std::fs::read_to_string(&path).expect("the ACL file exists");
         let al = "user al on nopass sanitize-payload ~a resetchannels -@all +ping \
                   (~b resetchannels -@all +get)\n";
         assert!(written.starts_with(al), "{written}");
@@ -210,19 +210,19 @@ fn aclfile_is_loaded_and_saved() {
 
         std::fs::write(&path, "user bo on +nosuch\nuser\n").expect("write file");
         admin.send(b"ACL LOAD\r\n").await;
-        let refused = admin.read_line().await;
+        let reply = admin.read_line().await;
         let name = path.display();
         let expected = format!(
             "-ERR {name}:1: Unknown command or category name in ACL. {name}:2 should start with user \
              keyword followed by the username. WARNING: ACL errors detected, no change to the \
              previously active ACL rules was performed"
         );
-        assert_eq!(refused, expected);
+        assert_eq!(reply, expected);
         std::fs::write(&path, al).expect("write file");
         admin.assert_reply("ACL LOAD", "+OK\r\n").await;
         admin.assert_reply("ACL USERS", "*2\r\n$2\r\nal\r\n$7\r\ndefault\r\n").await;
     });
-    std::fs::remove_dir_all(&dir).expect("it is ours");
+    std::fs::remove_dir_all(&dir).expect("the temporary directory is removable");
 }
 
 #[test]

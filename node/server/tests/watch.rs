@@ -7,19 +7,19 @@ use std::rc::Rc;
 use quoris_gateway::Gateway;
 use support::{Client, with_node};
 
-/// Runs `before`, watches keys `a` and `b`, runs `meanwhile` on another connection, and asserts
+/// Runs `before`, watches keys `a` and `b`, runs `concurrent` on another connection, and asserts
 /// whether `EXEC` aborts.
-async fn check_watch(gateway: &Rc<Gateway>, before: &str, meanwhile: &str, fails: bool) {
+async fn check_watch(gateway: &Rc<Gateway>, before: &str, concurrent: &str, aborts: bool) {
     let (mut client, mut other) = (Client::connect(gateway).await, Client::connect(gateway).await);
     other.send(format!("FLUSHALL\r\n{before}\r\nECHO ready\r\n").as_bytes()).await;
     while other.read_line().await != "ready" {}
     client.assert_reply("WATCH a b", "+OK\r\n").await;
-    other.send(format!("{meanwhile}\r\nECHO done\r\n").as_bytes()).await;
+    other.send(format!("{concurrent}\r\nECHO done\r\n").as_bytes()).await;
     while other.read_line().await != "done" {}
     client.assert_reply("MULTI", "+OK\r\n").await;
     client.assert_reply("SET ran 1", "+QUEUED\r\n").await;
-    client.assert_reply("EXEC", if fails { "*-1\r\n" } else { "*1\r\n+OK\r\n" }).await;
-    client.assert_reply("EXISTS ran", if fails { ":0\r\n" } else { ":1\r\n" }).await;
+    client.assert_reply("EXEC", if aborts { "*-1\r\n" } else { "*1\r\n+OK\r\n" }).await;
+    client.assert_reply("EXISTS ran", if aborts { ":0\r\n" } else { ":1\r\n" }).await;
     // EXEC clears the watched keys in either case.
     client.send(b"MULTI\r\nPING\r\nEXEC\r\n").await;
     client.expect("+OK\r\n+QUEUED\r\n*1\r\n+PONG\r\n").await;
@@ -50,8 +50,8 @@ fn exec_aborts_if_watched_key_changed() {
         ("PING", "MULTI\r\nSET a 1\r\nDISCARD", false),
     ];
     with_node(&["--databases", "4"], async |gateway| {
-        for (before, meanwhile, fails) in table {
-            check_watch(&gateway, before, meanwhile, fails).await;
+        for (before, concurrent, aborts) in table {
+            check_watch(&gateway, before, concurrent, aborts).await;
         }
     });
 }
@@ -86,23 +86,23 @@ async fn until_expired(client: &mut Client) {
 
 #[test]
 fn expiry_aborts_only_if_key_was_live_when_watched() {
-    for removes in [false, true] {
+    for active_expiry in [false, true] {
         with_node(&["--hz", "500", "--enable-debug-command", "yes"], async |gateway| {
-            let (mut one, mut other) =
+            let (mut client, mut other) =
                 (Client::connect(&gateway).await, Client::connect(&gateway).await);
-            one.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", "+OK\r\n").await;
-            one.assert_reply("SET a 1 PX 1000", "+OK\r\n").await;
-            one.assert_reply("WATCH a", "+OK\r\n").await;
+            client.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", "+OK\r\n").await;
+            client.assert_reply("SET a 1 PX 1000", "+OK\r\n").await;
+            client.assert_reply("WATCH a", "+OK\r\n").await;
             until_expired(&mut other).await;
             other.assert_reply("WATCH a", "+OK\r\n").await;
-            if removes {
-                one.assert_reply("DEBUG SET-ACTIVE-EXPIRE 1", "+OK\r\n").await;
+            if active_expiry {
+                client.assert_reply("DEBUG SET-ACTIVE-EXPIRE 1", "+OK\r\n").await;
                 while !gateway.shard.engine.borrow().keyspace().database(0).is_empty() {
                     tokio::task::yield_now().await;
                 }
             }
-            one.send(b"MULTI\r\nSET ran 1\r\nEXEC\r\n").await;
-            one.expect("+OK\r\n+QUEUED\r\n*-1\r\n").await;
+            client.send(b"MULTI\r\nSET ran 1\r\nEXEC\r\n").await;
+            client.expect("+OK\r\n+QUEUED\r\n*-1\r\n").await;
             other.send(b"MULTI\r\nSET ran 2\r\nEXEC\r\n").await;
             other.expect("+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n").await;
         });
@@ -112,22 +112,22 @@ fn expiry_aborts_only_if_key_was_live_when_watched() {
 #[test]
 fn recreating_expired_key_aborts_exec() {
     with_node(&["--enable-debug-command", "yes"], async |gateway| {
-        let (mut one, mut other) =
+        let (mut client, mut other) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
-        one.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", "+OK\r\n").await;
-        one.assert_reply("SET a 1 PX 10", "+OK\r\n").await;
+        client.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", "+OK\r\n").await;
+        client.assert_reply("SET a 1 PX 10", "+OK\r\n").await;
         until_expired(&mut other).await;
-        one.assert_reply("WATCH a", "+OK\r\n").await;
+        client.assert_reply("WATCH a", "+OK\r\n").await;
         other.assert_reply("SET a 2", "+OK\r\n").await;
-        one.send(b"MULTI\r\nPING\r\nEXEC\r\n").await;
-        one.expect("+OK\r\n+QUEUED\r\n*-1\r\n").await;
+        client.send(b"MULTI\r\nPING\r\nEXEC\r\n").await;
+        client.expect("+OK\r\n+QUEUED\r\n*-1\r\n").await;
     });
 }
 
 #[test]
 fn optimistic_increments_are_not_lost() {
     const CLIENTS: usize = 8;
-    const EACH: usize = 20;
+    const INCREMENTS_PER_CLIENT: usize = 20;
     with_node(&[], async |gateway| {
         let mut tasks = Vec::new();
         for _ in 0..CLIENTS {
@@ -135,7 +135,7 @@ fn optimistic_increments_are_not_lost() {
             tasks.push(tokio::task::spawn_local(async move {
                 let mut client = Client::connect(&gateway).await;
                 let mut done = 0;
-                while done < EACH {
+                while done < INCREMENTS_PER_CLIENT {
                     client.send(b"WATCH n\r\nGET n\r\n").await;
                     client.expect("+OK\r\n").await;
                     let header = client.read_line().await;
@@ -153,7 +153,7 @@ fn optimistic_increments_are_not_lost() {
                             client.expect("+OK\r\n").await;
                             done += 1;
                         }
-                        other => panic!("EXEC said {other}"),
+                        other => panic!("unexpected EXEC reply: {other}"),
                     }
                 }
             }));

@@ -2,10 +2,11 @@
 //!
 //! Two limits apply:
 //!
-//! * `maxmemory`. As in Redis, a write is accepted while the data is within the limit, and may take it
-//!   beyond. Unlike in Redis, it may not take it beyond the *ceiling*: one and a half times the limit.
-//! * The *headroom* of the process: what the operating system lets it allocate, less a reserve. A write
-//!   or a reply may use half of it, which leaves room for temporary copies.
+//! * `maxmemory`. As in Redis, a write is accepted while the data is within the limit, and may take
+//!   it beyond. Unlike in Redis, it may not take it beyond the *ceiling*: one and a half times the
+//!   limit.
+//! * The *headroom* of the process: what the operating system lets it allocate, less a reserve. A
+//!   write or a reply may use half of it, which leaves room for temporary copies.
 //!
 //! Both are local to the leader. Followers learn only the resulting budget, from the entry; see
 //! [`quoris_engine::growth`].
@@ -20,7 +21,8 @@ use crate::frontend::MemoryLimit;
 
 /// The least distance between `maxmemory` and the ceiling, in bytes.
 const OVERSHOOT_MIN: u64 = 32 << 20;
-/// The limit on buffers in bytes when no headroom is left, so that clients can still read and delete.
+/// The limit on buffers in bytes when no headroom is left, so that clients can still read and
+/// delete.
 const BUFFER_MIN: u64 = 2 << 20;
 /// Peak memory per byte of encoded topology. Its log grows to three times the size of its snapshot,
 /// and the log store, the metadata store and a compaction each hold copies of both.
@@ -57,17 +59,18 @@ pub enum Admission {
 impl Shard {
     /// Decides about a write. `reserved` is the sum of [`Estimate::max`] over the writes in flight.
     pub fn admit(&self, estimate: Estimate, reserved: u64) -> Admission {
-        let (room, limit) = (self.room(), self.frontend().options().memory);
-        if estimate.min > room {
+        let (available, limit) = (self.writable_bytes(), self.frontend().options().memory);
+        if estimate.min > available {
             let fits_after_eviction = limit.is_some_and(|it| estimate.min <= overshoot(it));
-            let waits = fits_after_eviction && self.eviction.in_flight_bytes() > 0;
-            return if waits { Admission::Wait } else { Admission::Reject };
+            let should_wait = fits_after_eviction && self.eviction.in_flight_bytes() > 0;
+            return if should_wait { Admission::Wait } else { Admission::Reject };
         }
         // Reservations are upper bounds. They delay a write until the real usage is known.
         let may_be_full = limit.is_some_and(|limit| {
             limit.policy.is_none() && self.used_bytes(limit.bytes) + reserved > limit.bytes
         });
-        if reserved > 0 && estimate.max > 0 && (may_be_full || reserved + estimate.min > room) {
+        if reserved > 0 && estimate.max > 0 && (may_be_full || reserved + estimate.min > available)
+        {
             Admission::Wait
         } else {
             Admission::Admit
@@ -91,7 +94,7 @@ impl Shard {
     }
 
     /// Bytes that writes may add to the applied state.
-    pub fn room(&self) -> u64 {
+    pub fn writable_bytes(&self) -> u64 {
         let below_ceiling = self.frontend().options().memory.map_or(u64::MAX, |limit| {
             (limit.bytes + overshoot(limit)).saturating_sub(self.used_bytes(limit.bytes))
         });
@@ -104,8 +107,8 @@ impl Shard {
         (self.headroom() / 2).max(BUFFER_MIN) as usize
     }
 
-    /// The most bytes of one request or transaction. It is copied into the entry, the log record and
-    /// the keyspace.
+    /// The most bytes of one request or transaction. It is copied into the entry, the log record
+    /// and the keyspace.
     pub fn request_bytes_max(&self) -> usize {
         (self.headroom() / 4).max(BUFFER_MIN) as usize
     }
@@ -115,9 +118,9 @@ impl Shard {
         quoris_engine::scripting::memory_limit(self.headroom())
     }
 
-    /// The most bytes that the verification of a snapshot may buffer for one value. The decoded value
-    /// can be ten times as large, and counts towards `maxmemory` while it exists.
-    pub(crate) fn check_buffer_bytes(&self) -> usize {
+    /// The most bytes that the verification of a snapshot may buffer for one value. The decoded
+    /// value can be ten times as large, and counts towards `maxmemory` while it exists.
+    pub(crate) fn snapshot_check_bytes_max(&self) -> usize {
         let limit = self.frontend().options().memory.map_or(u64::MAX, |limit| limit.bytes);
         (limit / 128).min(self.headroom() / 32).max(1 << 20) as usize
     }
@@ -127,7 +130,7 @@ impl Shard {
     pub fn note_allocation(&self, bytes: usize) {
         let headroom = &self.eviction.headroom;
         match headroom.credit.get().checked_sub(bytes as u64) {
-            Some(left) => headroom.credit.set(left),
+            Some(remaining) => headroom.credit.set(remaining),
             None => headroom.invalidate(),
         }
     }

@@ -64,12 +64,12 @@ pub struct Budget {
 }
 
 impl Budget {
-    fn record(&self, task: &BackgroundTask, time: Duration, units: usize) {
+    fn record(&self, task: &BackgroundTask, elapsed: Duration, units: usize) {
         let mut stats = self.stats.borrow_mut();
         let stats = stats.entry(task.name).or_default();
         stats.steps += 1;
-        stats.time += time;
-        stats.time_max = stats.time_max.max(time);
+        stats.time += elapsed;
+        stats.time_max = stats.time_max.max(elapsed);
         stats.units += units as u64;
         stats.units_max = stats.units_max.max(units as u64);
         debug_assert!(
@@ -81,7 +81,7 @@ impl Budget {
     }
 
     /// Visits every task that has run a step, in order of name.
-    pub fn each(&self, mut visit: impl FnMut(&str, &StepStats)) {
+    pub fn for_each(&self, mut visit: impl FnMut(&str, &StepStats)) {
         self.stats.borrow().iter().for_each(|(name, stats)| visit(name, stats));
     }
 
@@ -94,12 +94,12 @@ impl Budget {
 impl Shard {
     /// Runs one step of `task` and records its duration and work.
     pub fn step<R>(&self, task: &BackgroundTask, run: impl FnOnce(&mut WorkBudget) -> R) -> R {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut work = WorkBudget::with_limit(task.quota);
         let result = run(&mut work);
-        let time = begun.elapsed();
-        self.budget.record(task, time, work.used());
-        self.frontend().record_latency(task.name, time);
+        let elapsed = started_at.elapsed();
+        self.budget.record(task, elapsed, work.used());
+        self.frontend().record_latency(task.name, elapsed);
         result
     }
 }
@@ -116,8 +116,8 @@ mod tests {
         for (micros, units) in [(5, 3), (90, 8), (7, 20)] {
             budget.record(&SWEEPING, Duration::from_micros(micros), units);
         }
-        let mut seen = Vec::new();
-        budget.each(|name, stats| seen.push((name.to_owned(), *stats)));
+        let mut actual = Vec::new();
+        budget.for_each(|name, stats| actual.push((name.to_owned(), *stats)));
         let expected = StepStats {
             steps: 3,
             time: Duration::from_micros(102),
@@ -125,7 +125,7 @@ mod tests {
             units: 31,
             units_max: 20,
         };
-        assert_eq!(seen, [("sweeping".to_owned(), expected)]);
+        assert_eq!(actual, [("sweeping".to_owned(), expected)]);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::admission::Headroom;
 use crate::budget::BackgroundTask;
-use crate::expiry::payload;
+use crate::expiry::removal_payload;
 use crate::frontend::MemoryLimit;
 use crate::tags::EVICTION;
 use crate::{Shard, expiry};
@@ -40,7 +40,7 @@ const MEASUREMENT_TTL_NEAR_LIMIT: Duration = Duration::from_millis(1);
 const SLACK_DIVISOR: u64 = 1024;
 
 /// An entry that allocates more bytes than this forces a new measurement.
-const MEASURED_GROWTH: u64 = 64 << 10;
+const REMEASURE_THRESHOLD_BYTES: u64 = 64 << 10;
 
 /// Keys examined by one background step.
 const STEP_KEYS: usize = 10_000;
@@ -56,7 +56,7 @@ pub struct Eviction {
     /// Bytes to be freed by each eviction entry in flight.
     in_flight: RefCell<VecDeque<u64>>,
     /// Bytes of evicted values that the reclaim thread may not have freed yet.
-    dropping: Cell<u64>,
+    pending_free_bytes: Cell<u64>,
     /// `None` until it has been determined for the current limit, leader and data.
     is_full: Cell<Option<bool>>,
     pub(crate) headroom: Headroom,
@@ -69,7 +69,7 @@ impl Eviction {
         if tag == Some(EVICTION) {
             let bytes = self.in_flight.borrow_mut().pop_front().unwrap_or(0);
             self.used.set(self.used.get().saturating_sub(bytes));
-            self.dropping.set(self.dropping.get() + bytes);
+            self.pending_free_bytes.set(self.pending_free_bytes.get() + bytes);
         }
     }
 
@@ -118,7 +118,8 @@ impl Shard {
         self.eviction.measured_at.set(None);
         self.eviction.is_full.set(None);
         self.is_still_full();
-        // An earlier announcement may be in flight, and would override the applied one.
+        // An earlier proposal of this setting may be in flight, and would override the applied
+        // value.
         let is_in_flight = !self.eviction.in_flight.borrow().is_empty();
         self.replicate_oom_state(is_in_flight);
     }
@@ -129,7 +130,7 @@ impl Shard {
         self.note_allocation(bytes as usize);
         eviction.used.set(eviction.used.get() + bytes);
         eviction.is_full.set(None);
-        if bytes > MEASURED_GROWTH {
+        if bytes > REMEASURE_THRESHOLD_BYTES {
             // It may have replaced as much as it stored.
             eviction.measured_at.set(None);
         }
@@ -146,46 +147,47 @@ impl Shard {
             return false;
         }
         let Ok(engine) = self.engine.try_borrow() else { return false };
-        let (wanted, now_ms) = (excess + limit.bytes / SLACK_DIVISOR, self.now_ms());
+        let (target_bytes, now_ms) = (excess + limit.bytes / SLACK_DIVISOR, self.now_ms());
         let task = BackgroundTask::new("eviction-cycle", quota);
-        let choose = |work: &mut WorkBudget| {
+        let find_victims = |work: &mut WorkBudget| {
             let rng = &mut *self.rng.borrow_mut();
-            engine.find_victims(policy, wanted as usize, now_ms, rng, work)
+            engine.find_victims(policy, target_bytes as usize, now_ms, rng, work)
         };
-        let Victims { keys, bytes, is_exhausted } = self.step(&task, choose);
+        let Victims { keys, bytes, is_exhausted } = self.step(&task, find_victims);
         drop(engine);
         self.set_full(is_exhausted);
         if keys.is_empty() {
             return false;
         }
         self.eviction.in_flight.borrow_mut().push_back(bytes as u64);
-        self.propose(EVICTION, payload("quoris.evict", &keys));
+        self.propose(EVICTION, removal_payload("quoris.evict", &keys));
         (bytes as u64) < excess
     }
 
-    /// Bytes that count towards `limit`, as they will be when the proposed evictions have been applied.
+    /// Bytes that count towards `limit`, as they will be when the proposed evictions have been
+    /// applied.
     pub(crate) fn used_bytes(&self, limit: u64) -> u64 {
         let (eviction, now) = (&self.eviction, Instant::now());
-        let is_near = eviction.used.get() > limit / 16 * 15;
-        let ttl = if is_near { MEASUREMENT_TTL_NEAR_LIMIT } else { MEASUREMENT_TTL };
+        let is_near_limit = eviction.used.get() > limit / 16 * 15;
+        let ttl = if is_near_limit { MEASUREMENT_TTL_NEAR_LIMIT } else { MEASUREMENT_TTL };
         if eviction.measured_at.get().is_none_or(|measured_at| now - measured_at > ttl) {
             eviction.measured_at.set(Some(now));
             if self.reclaim.pending() == 0 {
-                eviction.dropping.set(0);
+                eviction.pending_free_bytes.set(0);
             }
             let bytes = self.frontend().data_bytes();
-            eviction.used.set(bytes.saturating_sub(eviction.dropping.get()));
+            eviction.used.set(bytes.saturating_sub(eviction.pending_free_bytes.get()));
         }
         eviction.used.get().saturating_sub(eviction.in_flight_bytes())
     }
 
     /// Proposes the out-of-memory setting if it differs from the replicated one or `always` is set.
-    fn replicate_oom_state(&self, always: bool) {
+    fn replicate_oom_state(&self, force: bool) {
         let Some(is_full) = self.eviction.is_full.get() else { return };
         let Ok(engine) = self.engine.try_borrow() else { return };
-        if (always || engine.settings().out_of_memory != is_full) && expiry::may_remove_keys(self) {
-            let answer: &[u8] = if is_full { b"yes" } else { b"no" };
-            let args = [b"quoris.setting", Settings::OUT_OF_MEMORY.as_bytes(), answer];
+        if (force || engine.settings().out_of_memory != is_full) && expiry::may_remove_keys(self) {
+            let value: &[u8] = if is_full { b"yes" } else { b"no" };
+            let args = [b"quoris.setting", Settings::OUT_OF_MEMORY.as_bytes(), value];
             let mut out = Vec::new();
             encode_command(&mut out, args.into_iter());
             self.eviction.in_flight.borrow_mut().push_back(0);

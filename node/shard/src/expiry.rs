@@ -21,8 +21,8 @@ const REMOVALS_MAX: usize = 1000;
 /// Pause between consecutive steps, in which clients are served.
 const PAUSE: Duration = Duration::from_millis(2);
 
-const SEARCH: BackgroundTask = BackgroundTask::new("expire-cycle", 2000);
-const REMOVAL: BackgroundTask = BackgroundTask::new("expire-del", REMOVALS_MAX);
+const SCAN_TASK: BackgroundTask = BackgroundTask::new("expire-cycle", 2000);
+const REMOVAL_TASK: BackgroundTask = BackgroundTask::new("expire-del", REMOVALS_MAX);
 
 /// State of active expiry.
 pub struct Expiry {
@@ -53,18 +53,18 @@ pub(crate) async fn run(shard: Rc<Shard>) {
     loop {
         let hz = shard.frontend().options().hz.clamp(1, 500);
         sleep(Duration::from_secs(1) / hz).await;
-        let mut leaves_fields = false;
+        let mut has_more_fields = false;
         while may_scan(&shard) {
             let now_ms = shard.now_ms();
-            let expired = shard.step(&SEARCH, |work| {
+            let expired = shard.step(&SCAN_TASK, |work| {
                 shard.engine.borrow_mut().find_expired(now_ms, REMOVALS_MAX, &mut cursor, work)
             });
             if !expired.keys.is_empty() {
-                shard.propose(EXPIRY, payload("quoris.expire", &expired.keys));
+                shard.propose(EXPIRY, removal_payload("quoris.expire", &expired.keys));
                 shard.expiry.proposal_done.notified().await;
             }
-            leaves_fields |= expired.has_more_fields;
-            if expired.is_last && !std::mem::take(&mut leaves_fields) {
+            has_more_fields |= expired.has_more_fields;
+            if expired.is_complete && !std::mem::take(&mut has_more_fields) {
                 break;
             }
             sleep(PAUSE).await;
@@ -75,24 +75,24 @@ pub(crate) async fn run(shard: Rc<Shard>) {
 /// Removes everything that has expired at `now_ms`, even if active expiry is off. False if an entry
 /// was not committed.
 pub(crate) async fn remove_all(shard: &Shard, now_ms: u64) -> bool {
-    let (mut cursor, mut has_found) = (ExpiryCursor::default(), false);
+    let (mut cursor, mut found_expired) = (ExpiryCursor::default(), false);
     loop {
-        let expired = shard.step(&SEARCH, |work| {
+        let expired = shard.step(&SCAN_TASK, |work| {
             // A paused script borrows the engine.
             let mut engine = shard.engine.try_borrow_mut().ok()?;
             Some(engine.find_expired(now_ms, REMOVALS_MAX, &mut cursor, work))
         });
         if let Some(expired) = expired {
             if !expired.keys.is_empty() {
-                has_found = true;
-                if shard.propose_and_wait(payload("quoris.expire", &expired.keys)).await
+                found_expired = true;
+                if shard.propose_and_wait(removal_payload("quoris.expire", &expired.keys)).await
                     != ProposalOutcome::Applied
                 {
                     return false;
                 }
             }
             // Only a complete pass that finds nothing proves that nothing is left.
-            if expired.is_last && !std::mem::take(&mut has_found) {
+            if expired.is_complete && !std::mem::take(&mut found_expired) {
                 return true;
             }
         }
@@ -105,7 +105,7 @@ pub(crate) fn apply(shard: &Shard, tag: Option<u64>, run: impl FnOnce() -> Effec
     if tag != Some(EXPIRY) {
         return run();
     }
-    shard.step(&REMOVAL, |work| {
+    shard.step(&REMOVAL_TASK, |work| {
         let effects = run();
         work.charge(effects.changes as usize);
         effects
@@ -123,10 +123,10 @@ pub(crate) fn may_remove_keys(shard: &Shard) -> bool {
     shard.is_leader() && shard.frontend().allows_background_writes()
 }
 
-/// `SELECT db` and `command key…` for each run of keys of one database.
-pub(crate) fn payload(command: &str, found: &[(u16, Vec<u8>)]) -> Bytes {
+/// Builds an entry payload: `SELECT db` and `command key…` for each run of keys of one database.
+pub(crate) fn removal_payload(command: &str, found: &[(u16, Vec<u8>)]) -> Bytes {
     let mut out = Vec::new();
-    for keys in found.chunk_by(|one, next| one.0 == next.0) {
+    for keys in found.chunk_by(|a, b| a.0 == b.0) {
         let db = keys[0].0.to_string();
         encode_command(&mut out, [b"SELECT" as &[u8], db.as_bytes()].into_iter());
         let args: Vec<&[u8]> = std::iter::once(command.as_bytes())
@@ -144,7 +144,8 @@ mod tests {
     #[test]
     fn keys_of_one_database_are_removed_by_one_command() {
         let found = [(0, b"a".to_vec()), (0, b"b".to_vec()), (3, b"c".to_vec())];
-        let text = String::from_utf8(payload("quoris.expire", &found).to_vec()).expect("ASCII");
+        let text =
+            String::from_utf8(removal_payload("quoris.expire", &found).to_vec()).expect("ASCII");
         let expected = "*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n\
              *3\r\n$13\r\nquoris.expire\r\n$1\r\na\r\n$1\r\nb\r\n\
              *2\r\n$6\r\nSELECT\r\n$1\r\n3\r\n*2\r\n$13\r\nquoris.expire\r\n$1\r\nc\r\n";

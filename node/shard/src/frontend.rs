@@ -20,8 +20,8 @@ pub trait Frontend {
     /// Bytes of memory used by the data. Takes a few microseconds.
     fn data_bytes(&self) -> u64;
 
-    /// Bytes that the node can still allocate before the process nears a limit of the operating system;
-    /// `u64::MAX` if none is known. Reads a few files in `/proc` and `/sys`.
+    /// Bytes that the node can still allocate before the process nears a limit of the operating
+    /// system; `u64::MAX` if none is known. Reads a few files in `/proc` and `/sys`.
     fn available_bytes(&self) -> u64;
 
     /// Whether background tasks may change data now. False while writes are paused.
@@ -31,13 +31,13 @@ pub trait Frontend {
     /// its commands, replies and returns true. The frontend then handles the effects, using
     /// [`Shard::record_effects`](crate::Shard::record_effects) and
     /// [`Shard::handle_effect`](crate::Shard::handle_effect).
-    fn apply(self: Rc<Self>, tag: u64, stamp: Stamp, position: LogPosition) -> bool;
+    fn apply_client_batch(self: Rc<Self>, tag: u64, stamp: Stamp, position: LogPosition) -> bool;
 
     /// Reports the effects of an applied entry that was not a local client batch.
-    fn applied(&self, effects: Effects, tag: Option<u64>, stamp: Stamp);
+    fn on_entry_applied(&self, effects: Effects, tag: Option<u64>, stamp: Stamp);
 
     /// The whole state was replaced by a snapshot.
-    fn state_replaced(&self);
+    fn on_state_replaced(&self);
 
     /// Retries parked requests, because a condition for serving them has changed.
     fn retry_parked(&self);

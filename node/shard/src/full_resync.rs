@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use crate::Shard;
 use crate::budget::BackgroundTask;
 
-const COPY: BackgroundTask = BackgroundTask::new("copy", 10_000);
+const RESYNC_TASK: BackgroundTask = BackgroundTask::new("copy", 10_000);
 
 /// Size of one write to the disk.
 const CHUNK_BYTES: usize = 1 << 18;
@@ -72,13 +72,13 @@ impl Shard {
         let mut writer = self.group().begin_export().await;
         let (mut chunk, mut trailing_commands) =
             (Vec::with_capacity(CHUNK_BYTES * 5 / 4), Vec::new());
-        let outcome = loop {
+        let result = loop {
             let step = self.step_full_resync(&mut chunk, &mut trailing_commands);
             let is_done = matches!(step, Step::Complete | Step::Replaced);
             if is_done || chunk.len() >= CHUNK_BYTES {
                 // The traversal must run to its end even after a write error.
-                if let Ok(open) = &mut writer
-                    && let Err(error) = open.write(&mut chunk).await
+                if let Ok(file_writer) = &mut writer
+                    && let Err(error) = file_writer.write(&mut chunk).await
                 {
                     writer = Err(error);
                 }
@@ -93,7 +93,7 @@ impl Shard {
             }
         };
         self.is_writing_full_resync.set(false);
-        outcome?;
+        result?;
         Ok(ResyncSnapshot { file: writer?.finish().await?, trailing_commands })
     }
 
@@ -102,10 +102,10 @@ impl Shard {
         if !engine.is_writing_snapshot() {
             return Step::Replaced;
         }
-        let before = chunk.len();
-        self.step(&COPY, |work| {
+        let start_len = chunk.len();
+        self.step(&RESYNC_TASK, |work| {
             let has_more = engine.write_full_resync(chunk, trailing_commands);
-            work.charge_bytes(chunk.len() - before);
+            work.charge_bytes(chunk.len() - start_len);
             if has_more { Step::More } else { Step::Complete }
         })
     }

@@ -89,7 +89,7 @@ pub struct Shard {
     pub engine: RefCell<Engine>,
     /// The kinds of effects that the frontend needs from applied entries.
     pub interests: Cell<Interests>,
-    pub counts: Counts,
+    pub stats: ShardStats,
     /// Time that background tasks have spent on the node thread.
     pub budget: Budget,
     /// Frees large values in the background.
@@ -125,7 +125,7 @@ pub struct Shard {
 }
 
 /// Arguments of [`Shard::new`].
-pub struct Parts {
+pub struct ShardParts {
     /// An empty engine.
     pub engine: Engine,
     /// The cluster that the shard belongs to.
@@ -143,7 +143,7 @@ pub struct Parts {
 
 /// Statistics of a replica.
 #[derive(Debug, Default)]
-pub struct Counts {
+pub struct ShardStats {
     pub entries_proposed: Cell<u64>,
     /// Changes to the data since startup.
     pub changes: Cell<u64>,
@@ -153,7 +153,7 @@ pub struct Counts {
     pub evicted_keys: Cell<u64>,
 }
 
-impl Counts {
+impl ShardStats {
     /// `CONFIG RESETSTAT`.
     pub fn reset(&self) {
         let removed = [&self.expired_keys, &self.expired_fields, &self.evicted_keys];
@@ -165,22 +165,22 @@ impl Counts {
 
 impl Shard {
     /// Creates a replica without a group. [`Shard::set_group`] attaches one.
-    pub fn new(parts: Parts) -> Rc<Self> {
-        let Parts {
+    pub fn new(parts: ShardParts) -> Rc<Self> {
+        let ShardParts {
             engine,
             cluster,
             reclaim,
             pending_settings,
             clock,
             entropy,
-            event_log: journal,
+            event_log,
             stop,
         } = parts;
         let now_ms = clock.unix_ms();
         Rc::new(Shard {
             engine: RefCell::new(engine),
             interests: Cell::default(),
-            counts: Counts::default(),
+            stats: ShardStats::default(),
             budget: Budget::default(),
             reclaim,
             expiry: Expiry::default(),
@@ -201,7 +201,7 @@ impl Shard {
             replay_error: Cell::default(),
             rng: RefCell::new(Rng::new(entropy.next_u64())),
             clock,
-            event_log: journal,
+            event_log,
             stop,
             clock_anchor: Cell::new((Instant::now(), now_ms)),
         })
@@ -311,8 +311,8 @@ impl Shard {
     /// The wall clock at `now`, in milliseconds since the Unix epoch.
     #[inline]
     pub fn unix_ms(&self, now: Instant) -> u64 {
-        let (at, unix_ms) = self.clock_anchor.get();
-        let elapsed = now.saturating_duration_since(at).as_millis();
+        let (anchor, unix_ms) = self.clock_anchor.get();
+        let elapsed = now.saturating_duration_since(anchor).as_millis();
         if elapsed < CLOCK_CACHE_MS {
             return unix_ms + elapsed as u64;
         }
@@ -344,7 +344,7 @@ impl Shard {
         let seed = self.rng.borrow_mut().next_u64();
         let engine_version = self.engine_version();
         let stamp = quoris_consensus::Stamp { now_ms, seed, engine_version };
-        self.counts.entries_proposed.set(self.counts.entries_proposed.get() + 1);
+        self.stats.entries_proposed.set(self.stats.entries_proposed.get() + 1);
         if let Some(group) = self.try_group() {
             group.propose(Proposal { tag, stamp, payload });
         }
@@ -353,7 +353,7 @@ impl Shard {
     /// Reports that the proposal with `tag` was rejected or that its outcome is unknown.
     pub fn proposal_failed(&self, tag: u64) {
         self.expiry.on_proposal_done(Some(tag));
-        migration::lost(self, tag);
+        migration::on_proposal_lost(self, tag);
         self.eviction.on_proposal_done(Some(tag));
     }
 }

@@ -29,7 +29,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 pub struct Loading {
     /// How much of the snapshot has been read.
     pub progress: LoadProgress,
-    since: Cell<Instant>,
+    started_at: Cell<Instant>,
     is_long: Cell<bool>,
     rejects_commands: Cell<bool>,
     stage: Cell<Stage>,
@@ -61,8 +61,9 @@ impl LoadingStatus {
 
     /// Estimated remaining time at the average rate so far.
     pub fn eta(&self) -> Duration {
-        let rest = (self.total - self.loaded) as f64 / self.loaded.max(1) as f64;
-        Duration::try_from_secs_f64(rest * self.elapsed.as_secs_f64()).unwrap_or(Duration::MAX)
+        let remaining_ratio = (self.total - self.loaded) as f64 / self.loaded.max(1) as f64;
+        Duration::try_from_secs_f64(remaining_ratio * self.elapsed.as_secs_f64())
+            .unwrap_or(Duration::MAX)
     }
 
     fn megabytes_per_second(&self) -> f64 {
@@ -74,7 +75,7 @@ impl Loading {
     pub(crate) fn new() -> Self {
         Loading {
             progress: LoadProgress::default(),
-            since: Cell::new(Instant::now()),
+            started_at: Cell::new(Instant::now()),
             is_long: Cell::new(false),
             rejects_commands: Cell::new(false),
             stage: Cell::new(Stage::Reading),
@@ -93,7 +94,7 @@ impl Loading {
 
     /// Restarts the timer, so that the rate of the next phase is measured separately.
     pub(crate) fn restart_timer(&self) {
-        self.since.set(Instant::now());
+        self.started_at.set(Instant::now());
     }
 
     /// Whether commands that need the data get a `LOADING` error.
@@ -124,7 +125,7 @@ impl Loading {
         Some(LoadingStatus {
             total,
             loaded: loaded.min(total),
-            elapsed: self.since.get().elapsed(),
+            elapsed: self.started_at.get().elapsed(),
         })
     }
 }
@@ -149,14 +150,14 @@ impl Loading {
             sleep(POLL_INTERVAL).await;
             if let Some(group) = &*shard.group.borrow() {
                 // A follower redirects clients to the leader, or parks them while there is none.
-                let serves = group.is_leader() || !group.has_other_voters();
-                loading.rejects_commands.set(loading.is_long.get() && serves);
+                let serves_clients = group.is_leader() || !group.has_other_voters();
+                loading.rejects_commands.set(loading.is_long.get() && serves_clients);
             }
         }
         loading.stage.set(Stage::Done);
         loading.rejects_commands.set(false);
         if loading.is_long.get() {
-            tracing::info!(elapsed = ?loading.since.get().elapsed(), "data loaded");
+            tracing::info!(elapsed = ?loading.started_at.get().elapsed(), "data loaded");
         }
     }
 }
@@ -170,13 +171,15 @@ pub(crate) fn on_snapshot_loaded(shard: &Shard) {
 /// Returns the bytes to load: the newest snapshot and the log, or the Redis files that a new node
 /// imports. Unreadable files count as 0; loading reports the error.
 pub fn bytes_on_disk(disk: &dyn Disk, dir: &Path, redis: &RedisFiles) -> u64 {
-    let log: u64 = sizes(disk, &dir.join("aof"), ".aof").iter().sum();
-    let own = log + sizes(disk, &dir.join("snapshots"), ".rdb").last().copied().unwrap_or(0);
-    if own > 0 { own } else { redis.bytes(disk) }
+    let log_bytes: u64 = file_sizes(disk, &dir.join("aof"), ".aof").iter().sum();
+    let own_bytes =
+        log_bytes + file_sizes(disk, &dir.join("snapshots"), ".rdb").last().copied().unwrap_or(0);
+    if own_bytes > 0 { own_bytes } else { redis.bytes(disk) }
 }
 
-/// Returns the sizes of the files in `dir` whose names end with `end`.
-pub(crate) fn sizes(disk: &dyn Disk, dir: &Path, end: &str) -> Vec<u64> {
-    let names = disk.list(dir).unwrap_or_default().into_iter().filter(|name| name.ends_with(end));
+/// Returns the sizes of the files in `dir` whose names end with `suffix`.
+pub(crate) fn file_sizes(disk: &dyn Disk, dir: &Path, suffix: &str) -> Vec<u64> {
+    let names =
+        disk.list(dir).unwrap_or_default().into_iter().filter(|name| name.ends_with(suffix));
     names.filter_map(|name| disk.open(&dir.join(name), OpenMode::Read).ok()?.len().ok()).collect()
 }

@@ -39,7 +39,7 @@ impl ShardMachine {
     }
 
     /// Returns the shard unless the node has stopped, which the snapshot builder may notice late.
-    fn running(&self) -> Option<Rc<Shard>> {
+    fn running_shard(&self) -> Option<Rc<Shard>> {
         self.shard.upgrade().filter(|shard| shard.has_frontend())
     }
 }
@@ -63,8 +63,8 @@ impl StateMachine for ShardMachine {
 
     fn apply(&mut self, entry: Committed<'_>) {
         let shard = self.shard();
-        let known = shard.cluster().newest_version();
-        if self.fatal_error.is_none() && entry.stamp.engine_version > known {
+        let max_supported_version = shard.cluster().newest_version();
+        if self.fatal_error.is_none() && entry.stamp.engine_version > max_supported_version {
             self.fatal_error = Some(upgrade_required(entry.position, "behavior"));
         }
         if self.fatal_error.is_none() && is_obsolete(entry.stamp.engine_version) {
@@ -80,21 +80,24 @@ impl StateMachine for ShardMachine {
         self.applied = Some(entry.position);
         shard.expiry.on_proposal_done(entry.tag);
         shard.eviction.on_proposal_done(entry.tag);
-        let stamp = stamp_of(entry.stamp);
+        let stamp = to_engine_stamp(entry.stamp);
         shard.time.observe_stamp(stamp.now_ms);
         shard.engine.borrow_mut().enter_term(entry.position.term);
-        if entry.tag.is_some_and(|tag| shard.frontend().apply(tag, stamp, entry.position)) {
+        if entry
+            .tag
+            .is_some_and(|tag| shard.frontend().apply_client_batch(tag, stamp, entry.position))
+        {
             return;
         }
-        let mut outcome = Ok(0);
+        let mut result = Ok(0);
         let mut effects = expiry::apply(&shard, entry.tag, || {
             let mut engine = shard.engine.borrow_mut();
-            let mut applying = engine.begin(stamp, shard.interests.get());
-            outcome = applying.run_payload(entry.payload);
-            applying.finish()
+            let mut entry_cx = engine.begin_entry(stamp, shard.interests.get());
+            result = entry_cx.run_payload(entry.payload);
+            entry_cx.finish()
         });
-        let failed = match outcome {
-            Ok(failed) => failed,
+        let failed_commands = match result {
+            Ok(failed_commands) => failed_commands,
             Err(UnknownCommand(name)) => {
                 self.fatal_error =
                     Some(upgrade_required(entry.position, &format!("command {name:?}")));
@@ -107,11 +110,11 @@ impl StateMachine for ShardMachine {
         if let Some(now_ms) = effects.time_reset_ms {
             shard.time.reset(now_ms);
         }
-        shard.frontend().applied(effects, entry.tag, stamp);
-        settings::applied(&shard, entry.tag);
-        functions::applied(&shard, entry.tag);
-        migration::applied(&shard, entry.tag, failed);
-        verify::applied(&shard, entry.position);
+        shard.frontend().on_entry_applied(effects, entry.tag, stamp);
+        settings::on_entry_applied(&shard, entry.tag);
+        functions::on_entry_applied(&shard, entry.tag);
+        migration::on_entry_applied(&shard, entry.tag, failed_commands);
+        verify::on_entry_applied(&shard, entry.position);
     }
 
     fn skip(&mut self, position: LogPosition) {
@@ -119,7 +122,7 @@ impl StateMachine for ShardMachine {
     }
 
     fn begin_snapshot(&mut self, out: &mut Vec<u8>) -> SnapshotProgress {
-        let Some(shard) = self.running() else { return SnapshotProgress::Replaced };
+        let Some(shard) = self.running_shard() else { return SnapshotProgress::Replaced };
         if shard.verifier.has_diverged() {
             return SnapshotProgress::Busy;
         }
@@ -141,16 +144,16 @@ impl StateMachine for ShardMachine {
     }
 
     fn continue_snapshot(&mut self, out: &mut Vec<u8>) -> SnapshotProgress {
-        let Some(shard) = self.running() else { return SnapshotProgress::Replaced };
+        let Some(shard) = self.running_shard() else { return SnapshotProgress::Replaced };
         if shard.verifier.has_diverged() {
             return SnapshotProgress::Busy;
         }
         match shard.engine.try_borrow_mut() {
             Ok(mut engine) if engine.is_writing_snapshot() => {
-                let before = out.len();
+                let start_len = out.len();
                 shard.step(&SNAPSHOT, |work| {
                     let has_more = engine.write_snapshot(out);
-                    work.charge_bytes(out.len() - before);
+                    work.charge_bytes(out.len() - start_len);
                     snapshot_progress(has_more)
                 })
             }
@@ -160,12 +163,14 @@ impl StateMachine for ShardMachine {
     }
 
     fn is_inside_record(&self) -> bool {
-        let shard = self.running();
+        let shard = self.running_shard();
         shard.is_some_and(|it| it.engine.try_borrow().is_ok_and(|engine| engine.is_inside_record()))
     }
 
     fn verifier(&self) -> Option<Box<dyn SnapshotVerifier>> {
-        Some(Box::new(EngineCheck(Checker::new(self.running()?.check_buffer_bytes()))))
+        Some(Box::new(EngineVerifier(Checker::new(
+            self.running_shard()?.snapshot_check_bytes_max(),
+        ))))
     }
 
     fn loader(&self) -> Box<dyn SnapshotLoader> {
@@ -184,12 +189,12 @@ impl StateMachine for ShardMachine {
         let shard = self.shard();
         restored.inherit_script_host(&mut shard.engine.borrow_mut());
         shard.time.reset(restored.last_stamp().now_ms);
-        let replaced = shard.engine.replace(restored);
-        shard.reclaim.free(vec![replaced.into_garbage()]);
+        let old_engine = shard.engine.replace(restored);
+        shard.reclaim.free(vec![old_engine.into_garbage()]);
         shard.sync_settings();
         shard.function_changes.notify();
         shard.slots_changed();
-        shard.frontend().state_replaced();
+        shard.frontend().on_state_replaced();
         self.applied = position;
         Ok(())
     }
@@ -208,9 +213,10 @@ impl SnapshotLoader for EngineLoader {
     }
 }
 
-struct EngineCheck(Checker);
+/// Validates a snapshot as it is written.
+struct EngineVerifier(Checker);
 
-impl SnapshotVerifier for EngineCheck {
+impl SnapshotVerifier for EngineVerifier {
     fn feed(&mut self, chunk: &[u8], is_inside_record: bool) -> anyhow::Result<()> {
         Ok(self.0.push(chunk, is_inside_record)?)
     }
@@ -225,14 +231,14 @@ pub fn empty_engine(hash_seed: [u8; 16]) -> Engine {
 }
 
 /// The error for an entry that only a newer release can apply.
-fn upgrade_required(position: LogPosition, what: &str) -> String {
+fn upgrade_required(position: LogPosition, feature: &str) -> String {
     format!(
-        "entry {position} asks for a {what} that this release does not know: start a newer release \
+        "entry {position} asks for a {feature} that this release does not know: start a newer release \
          on this data directory; nothing is lost"
     )
 }
 
-fn stamp_of(stamp: quoris_consensus::Stamp) -> Stamp {
+fn to_engine_stamp(stamp: quoris_consensus::Stamp) -> Stamp {
     let quoris_consensus::Stamp { now_ms, seed, engine_version } = stamp;
     Stamp { now_ms, seed, engine_version }
 }
@@ -241,7 +247,7 @@ impl Shard {
     /// Adds an entry's effects to the statistics, and frees the values that it removed.
     #[inline]
     pub fn record_effects(&self, effects: &mut Effects) {
-        let counts = &self.counts;
+        let counts = &self.stats;
         counts.changes.set(counts.changes.get() + effects.changes);
         counts.expired_keys.set(counts.expired_keys.get() + effects.expired);
         counts.expired_fields.set(counts.expired_fields.get() + effects.expired_fields);
@@ -254,7 +260,7 @@ impl Shard {
         match effect {
             Effect::Functions => self.function_changes.notify(),
             Effect::Verify => self.verifier.request(),
-            Effect::Settings => settings::changed(self, tag, stamp.now_ms),
+            Effect::Settings => settings::on_settings_changed(self, tag, stamp.now_ms),
             Effect::Slots => self.slots_changed(),
             Effect::Touched { .. }
             | Effect::Ready { .. }

@@ -110,17 +110,20 @@ mod tests {
 
     impl Drop for DropProbe {
         fn drop(&mut self) {
-            self.0.send(current()).expect("the test listens");
+            self.0.send(current()).expect("the receiver is alive");
         }
     }
 
     #[test]
     fn values_are_dropped_on_the_background_thread() {
-        let reclaim = Reclaim::start(Offload::Threads).expect("a thread");
+        let reclaim = Reclaim::start(Offload::Threads).expect("failed to start the thread");
         let (sender, receiver) = channel();
         reclaim.free(vec![DropProbe(sender.clone()), DropProbe(sender.clone())]);
         for _ in 0..2 {
-            assert_eq!(receiver.recv().expect("it was dropped").name(), Some("quoris-reclaim"));
+            assert_eq!(
+                receiver.recv().expect("the probe was dropped").name(),
+                Some("quoris-reclaim")
+            );
         }
         // The thread may not have counted yet.
         assert_eq!(reclaim.pending() + reclaim.freed(), 2);
@@ -128,10 +131,10 @@ mod tests {
 
     #[test]
     fn inline_mode_drops_immediately() {
-        let reclaim = Reclaim::start(Offload::Inline).expect("no thread");
+        let reclaim = Reclaim::start(Offload::Inline).expect("inline mode starts no thread");
         let (sender, receiver) = channel();
         reclaim.free(vec![DropProbe(sender)]);
-        assert_eq!(receiver.try_recv().expect("it was dropped").id(), current().id());
+        assert_eq!(receiver.try_recv().expect("the probe was dropped").id(), current().id());
         assert_eq!((reclaim.pending(), reclaim.freed()), (0, 1));
     }
 }

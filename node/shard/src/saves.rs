@@ -30,8 +30,7 @@ pub enum SaveKind {
 #[derive(Clone, Copy, Debug)]
 pub struct SaveJob {
     pub kind: SaveKind,
-    /// Start time.
-    pub since: Instant,
+    pub started_at: Instant,
 }
 
 /// Statistics of the snapshots of one kind.
@@ -47,7 +46,7 @@ pub struct SaveStats {
 
 /// The newest snapshot at the last check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Newest {
+struct NewestSnapshot {
     /// Its log index, or `None` if there is no snapshot.
     index: Option<u64>,
 }
@@ -57,12 +56,12 @@ pub struct Saves {
     job: Cell<Option<SaveJob>>,
     scheduled: Cell<Option<SaveKind>>,
     requested: Notify,
-    ended: watch::Sender<u64>,
-    saved: Cell<SaveStats>,
-    rewritten: Cell<SaveStats>,
+    finished_count: watch::Sender<u64>,
+    save_stats: Cell<SaveStats>,
+    rewrite_stats: Cell<SaveStats>,
     /// `None` until the first check.
-    newest: Cell<Option<Newest>>,
-    saved_ms: Cell<u64>,
+    newest: Cell<Option<NewestSnapshot>>,
+    last_save_ms: Cell<u64>,
     changes_at_save: Cell<u64>,
 }
 
@@ -73,11 +72,11 @@ impl Saves {
             job: Cell::default(),
             scheduled: Cell::default(),
             requested: Notify::new(),
-            ended: watch::channel(0).0,
-            saved: Cell::default(),
-            rewritten: Cell::default(),
+            finished_count: watch::channel(0).0,
+            save_stats: Cell::default(),
+            rewrite_stats: Cell::default(),
             newest: Cell::default(),
-            saved_ms: Cell::new(started_ms),
+            last_save_ms: Cell::new(started_ms),
             changes_at_save: Cell::new(0),
         }
     }
@@ -94,7 +93,7 @@ impl Saves {
 
     /// Starts a snapshot. None may be in progress.
     pub fn begin(&self, kind: SaveKind) {
-        self.job.set(Some(SaveJob { kind, since: Instant::now() }));
+        self.job.set(Some(SaveJob { kind, started_at: Instant::now() }));
         self.requested.notify_one();
     }
 
@@ -104,8 +103,8 @@ impl Saves {
     }
 
     /// Subscribes to the count of finished requests, successful or not.
-    pub fn ended(&self) -> watch::Receiver<u64> {
-        self.ended.subscribe()
+    pub fn subscribe_finished(&self) -> watch::Receiver<u64> {
+        self.finished_count.subscribe()
     }
 
     pub fn stats(&self, kind: SaveKind) -> SaveStats {
@@ -114,14 +113,14 @@ impl Saves {
 
     fn stats_cell(&self, kind: SaveKind) -> &Cell<SaveStats> {
         match kind {
-            SaveKind::Save => &self.saved,
-            SaveKind::Rewrite => &self.rewritten,
+            SaveKind::Save => &self.save_stats,
+            SaveKind::Rewrite => &self.rewrite_stats,
         }
     }
 
     /// When the newest snapshot was taken, in milliseconds since the Unix epoch.
-    pub fn saved_ms(&self) -> u64 {
-        self.saved_ms.get()
+    pub fn last_save_ms(&self) -> u64 {
+        self.last_save_ms.get()
     }
 
     /// Value of the change counter at the newest snapshot.
@@ -137,34 +136,35 @@ impl Saves {
         now_ms: u64,
         changes: u64,
     ) -> bool {
-        let newest = Newest { index: newest.map(|position| position.index) };
-        let before = self.newest.replace(Some(newest));
-        let is_new = before.is_some_and(|before| before < newest) && self.job.get().is_none();
+        let newest = NewestSnapshot { index: newest.map(|position| position.index) };
+        let previous = self.newest.replace(Some(newest));
+        let is_new = previous.is_some_and(|previous| previous < newest) && self.job.get().is_none();
         if is_new {
-            self.count(SaveKind::Save, None);
+            self.record_success(SaveKind::Save, None);
             self.set_last_save(now_ms, changes);
         }
         is_new
     }
 
-    fn count(&self, kind: SaveKind, took: Option<Duration>) {
-        let SaveStats { count, last_duration: before, .. } = self.stats(kind);
-        let stats = SaveStats { count: count + 1, last_duration: took.or(before), failed: false };
+    fn record_success(&self, kind: SaveKind, duration: Option<Duration>) {
+        let SaveStats { count, last_duration: previous, .. } = self.stats(kind);
+        let stats =
+            SaveStats { count: count + 1, last_duration: duration.or(previous), failed: false };
         self.stats_cell(kind).set(stats);
     }
 
     fn set_last_save(&self, now_ms: u64, changes: u64) {
-        self.saved_ms.set(now_ms);
+        self.last_save_ms.set(now_ms);
         self.changes_at_save.set(changes);
     }
 
-    fn end(&self, job: SaveJob) {
+    fn finish_job(&self, job: SaveJob) {
         self.job.set(None);
         if let Some(kind) = self.scheduled.take() {
             self.begin(kind);
         }
-        tracing::info!(kind = ?job.kind, elapsed = ?job.since.elapsed(), "snapshot request finished");
-        self.ended.send_modify(|count| *count += 1);
+        tracing::info!(kind = ?job.kind, elapsed = ?job.started_at.elapsed(), "snapshot request finished");
+        self.finished_count.send_modify(|count| *count += 1);
     }
 }
 
@@ -174,20 +174,20 @@ pub(crate) async fn run(shard: Rc<Shard>) {
     loop {
         saves.requested.notified().await;
         let Some(job) = saves.job() else { continue };
-        let changes = shard.counts.changes.get();
+        let changes = shard.stats.changes.get();
         if shard.take_snapshot().await {
             let index = shard.group().status().snapshot.map(|position| position.index);
-            saves.newest.set(Some(Newest { index }));
-            saves.count(job.kind, Some(job.since.elapsed()));
+            saves.newest.set(Some(NewestSnapshot { index }));
+            saves.record_success(job.kind, Some(job.started_at.elapsed()));
             saves.set_last_save(shard.unix_ms(Instant::now()), changes);
-            let took_ms = Some(job.since.elapsed().as_millis() as u64);
-            shard.event_log.record(Event::SnapshotTaken { index: index.unwrap_or(0), took_ms });
+            let duration_ms = Some(job.started_at.elapsed().as_millis() as u64);
+            shard.event_log.record(Event::SnapshotTaken { index: index.unwrap_or(0), duration_ms });
         } else {
             shard.event_log.record(Event::SnapshotFailed);
             let failed = SaveStats { failed: true, ..saves.stats(job.kind) };
             saves.stats_cell(job.kind).set(failed);
         }
-        saves.end(job);
+        saves.finish_job(job);
     }
 }
 
@@ -198,11 +198,11 @@ impl Shard {
     pub async fn take_snapshot(&self) -> bool {
         let group = self.group();
         let index = |position: Option<LogPosition>| position.map(|position| position.index);
-        let wanted = index(group.status().applied);
+        let target_index = index(group.status().applied);
         let failures = group.snapshot_status().failures;
         loop {
             let status = group.status();
-            if index(status.snapshot) >= wanted {
+            if index(status.snapshot) >= target_index {
                 return true;
             }
             let snapshot_status = group.snapshot_status();
@@ -211,7 +211,7 @@ impl Shard {
             }
             // A snapshot in progress may have started too early, in which case another is triggered
             // after it.
-            if snapshot_status.since.is_none()
+            if snapshot_status.started_at.is_none()
                 && let Err(error) = group.trigger_snapshot().await
             {
                 tracing::error!(%error, "failed to trigger a snapshot");

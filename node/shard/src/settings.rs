@@ -40,13 +40,13 @@ pub struct PendingSettings {
 }
 
 impl PendingSettings {
-    /// `given` returns the configured value of a setting by name. `is_single_shard` comes from the
-    /// topology.
-    pub fn new(given: impl Fn(&str) -> Option<String>, is_single_shard: bool) -> Self {
-        let given = |name| Some((name, given(name)?));
-        let mut values: Vec<_> = Settings::NAMES.into_iter().filter_map(given).collect();
+    /// `configured` returns the configured value of a setting by name. `is_single_shard` comes from
+    /// the topology.
+    pub fn new(configured: impl Fn(&str) -> Option<String>, is_single_shard: bool) -> Self {
+        let configured = |name| Some((name, configured(name)?));
+        let mut values: Vec<_> = Settings::NAMES.into_iter().filter_map(configured).collect();
         if !is_single_shard {
-            values.push((Settings::SEVERAL_SHARDS, "yes".to_owned()));
+            values.push((Settings::MULTI_SHARD, "yes".to_owned()));
         }
         PendingSettings { values: RefCell::new(values), cleared: Notify::new() }
     }
@@ -66,7 +66,7 @@ impl PendingSettings {
 
     /// The payload that applies them to `settings`, if they differ.
     pub(crate) fn payload_for(&self, settings: &Settings) -> Option<Bytes> {
-        payload(&self.values.borrow(), settings)
+        build_payload(&self.values.borrow(), settings)
     }
 
     fn clear(&self) {
@@ -84,8 +84,10 @@ pub(crate) async fn run(shard: Rc<Shard>) {
             if shard.group().renew_lease().await.is_err() {
                 break;
             }
-            let payload =
-                payload(&shard.pending_settings.values.borrow(), shard.engine.borrow().settings());
+            let payload = build_payload(
+                &shard.pending_settings.values.borrow(),
+                shard.engine.borrow().settings(),
+            );
             match payload {
                 Some(payload) => shard.propose(SETTINGS, payload),
                 None => shard.pending_settings.clear(),
@@ -120,7 +122,7 @@ impl Shard {
 }
 
 /// Handles a change of settings by an entry that was stamped at `stamped_ms`.
-pub(crate) fn changed(shard: &Shard, tag: Option<u64>, stamped_ms: u64) {
+pub(crate) fn on_settings_changed(shard: &Shard, tag: Option<u64>, stamped_ms: u64) {
     let changed_names = sync_config(shard);
     if tag == Some(SETTINGS) {
         shard.pending_settings.clear();
@@ -135,7 +137,7 @@ pub(crate) fn changed(shard: &Shard, tag: Option<u64>, stamped_ms: u64) {
 }
 
 /// Drops the pending settings if their entry was applied without taking effect.
-pub(crate) fn applied(shard: &Shard, tag: Option<u64>) {
+pub(crate) fn on_entry_applied(shard: &Shard, tag: Option<u64>) {
     if tag == Some(SETTINGS) && !shard.pending_settings.is_empty() {
         let values = shard.pending_settings.values.borrow();
         tracing::warn!(settings = ?values, "the shard rejected settings from this node's configuration");
@@ -146,7 +148,7 @@ pub(crate) fn applied(shard: &Shard, tag: Option<u64>) {
 
 /// Builds the entry that applies `pending` to `settings`, or returns `None` if nothing would
 /// change.
-fn payload(pending: &[(&'static str, String)], settings: &Settings) -> Option<Bytes> {
+fn build_payload(pending: &[(&'static str, String)], settings: &Settings) -> Option<Bytes> {
     let mut args: Vec<&[u8]> = vec![b"quoris.setting"];
     for (name, value) in pending {
         let mut updated = settings.clone();
@@ -158,7 +160,7 @@ fn payload(pending: &[(&'static str, String)], settings: &Settings) -> Option<By
     let mut out = Vec::new();
     if args.contains(&Settings::SYNC_INCOMPLETE.as_bytes()) {
         tracing::warn!("discarding the partial data of an interrupted REPLICAOF full sync");
-        out = crate::import::replication::clear(false);
+        out = crate::import::replication::clear_requests(false);
     }
     encode_command(&mut out, args.iter().copied());
     (args.len() > 1).then(|| out.into())
@@ -168,15 +170,18 @@ fn payload(pending: &[(&'static str, String)], settings: &Settings) -> Option<By
 mod tests {
     use super::*;
 
-    fn pending_for(given: &[(&str, &str)], is_single_shard: bool) -> Vec<(&'static str, String)> {
-        let find = |name: &str| given.iter().find(|(one, _)| *one == name);
-        let given = |name: &str| find(name).map(|(_, value)| (*value).to_owned());
-        PendingSettings::new(given, is_single_shard).values.into_inner()
+    fn pending_for(
+        configured: &[(&str, &str)],
+        is_single_shard: bool,
+    ) -> Vec<(&'static str, String)> {
+        let find = |name: &str| configured.iter().find(|(key, _)| *key == name);
+        let configured = |name: &str| find(name).map(|(_, value)| (*value).to_owned());
+        PendingSettings::new(configured, is_single_shard).values.into_inner()
     }
 
     #[test]
     fn multi_shard_topology_adds_a_pending_setting() {
-        let payload = payload(&pending_for(&[], false), &Settings::default());
+        let payload = build_payload(&pending_for(&[], false), &Settings::default());
         let payload = payload.expect("one shard is the default");
         assert!(String::from_utf8_lossy(&payload).contains("several-shards\r\n$3\r\nyes\r\n"));
         assert!(
@@ -187,10 +192,12 @@ mod tests {
 
     #[test]
     fn only_differing_settings_are_proposed() {
-        let given = pending_for(&[("set-max-intset-entries", "512"), ("databases", "4")], true);
-        let payload = payload(&given, &Settings::default()).expect("16 databases are the default");
+        let configured =
+            pending_for(&[("set-max-intset-entries", "512"), ("databases", "4")], true);
+        let payload =
+            build_payload(&configured, &Settings::default()).expect("16 databases are the default");
         let expected = "*3\r\n$14\r\nquoris.setting\r\n$9\r\ndatabases\r\n$1\r\n4\r\n";
         assert_eq!(String::from_utf8_lossy(&payload), expected);
-        assert_eq!(super::payload(&given[..0], &Settings::default()), None);
+        assert_eq!(super::build_payload(&configured[..0], &Settings::default()), None);
     }
 }

@@ -4,9 +4,10 @@
 //!
 //! - A leader whose clock disagrees with its quorum's never uses it. It stamps entries with the
 //!   [quorum clock](quoris_consensus::ClockSkew) and transfers leadership.
-//! - Shard time does not decrease. If it is ahead of the clock, because a majority of the clocks was
-//!   wrong, it advances at [`NUMERATOR`]/[`DENOMINATOR`] of real time until the clock has caught up.
-//!   Meanwhile relative TTLs last up to a tenth longer, and absolute expiration times come early.
+//! - Shard time does not decrease. If it is ahead of the clock, because a majority of the clocks
+//!   was wrong, it advances at [`SLEW_NUMERATOR`]/[`SLEW_DENOMINATOR`] of real time until the clock
+//!   has caught up. Meanwhile relative TTLs last up to a tenth longer, and absolute expiration
+//!   times come early.
 //! - An operator can set it back with [`Shard::reset_time`].
 //!
 //! Reads hide only what has expired at the last *applied* timestamp. A leader whose clock has
@@ -28,13 +29,13 @@ use crate::{Shard, expiry};
 /// How often the leader compares its clock with the quorum's while the shard is idle.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How far shard time may be behind that of a shard that imports its slots, in milliseconds. Generous,
-/// because it includes the time that the data spends in transit.
+/// How far shard time may be behind that of a shard that imports its slots, in milliseconds.
+/// Generous, because it includes the time that the data spends in transit.
 const IMPORT_LAG_MAX_MS: u64 = 60_000;
 
 /// Rate of shard time relative to real time while it is ahead of the clock.
-const NUMERATOR: u128 = 9;
-const DENOMINATOR: u128 = 10;
+const SLEW_NUMERATOR: u128 = 9;
+const SLEW_DENOMINATOR: u128 = 10;
 
 /// This node's view of shard time.
 #[derive(Debug, Default)]
@@ -62,37 +63,39 @@ pub enum ResetTimeError {
 }
 
 /// Ends a reset when it is dropped.
-struct Resetting<'a>(&'a ShardTime);
+struct ResetGuard<'a>(&'a ShardTime);
 
-impl Drop for Resetting<'_> {
+impl Drop for ResetGuard<'_> {
     fn drop(&mut self) {
         self.0.is_resetting.set(false);
     }
 }
 
 impl Shard {
-    /// Shard time at `now`, for reads. Never used as a timestamp: it may lag behind a clock correction.
+    /// Shard time at `now`, for reads. Never used as a timestamp: it may lag behind a clock
+    /// correction.
     #[inline]
     pub fn ms_at(&self, now: Instant) -> u64 {
-        self.time.at(now, self.unix_ms(now).saturating_add_signed(self.time.correction_ms.get()))
+        self.time
+            .time_at(now, self.unix_ms(now).saturating_add_signed(self.time.correction_ms.get()))
     }
 
     /// Shard time at this moment, which an entry would be stamped with.
     pub fn now_ms(&self) -> u64 {
         let now = Instant::now();
-        let own_ms = self.unix_ms(now);
+        let local_ms = self.unix_ms(now);
         let correction_ms = match self.try_group().filter(|group| group.is_leader()) {
-            Some(group) => match group.clock_skew(own_ms) {
+            Some(group) => match group.clock_skew(local_ms) {
                 Some(skew) => skew.correction_ms(),
                 // A new leader can trust neither its clock nor the timestamps that it has applied,
                 // which a later entry may reset.
-                None => return own_ms.min(self.time.stamped_ms.get()),
+                None => return local_ms.min(self.time.stamped_ms.get()),
             },
             None => 0,
         };
         self.time.correction_ms.set(correction_ms);
-        let clock_ms = own_ms.saturating_add_signed(correction_ms);
-        if self.time.is_resetting.get() { clock_ms } else { self.time.at(now, clock_ms) }
+        let clock_ms = local_ms.saturating_add_signed(correction_ms);
+        if self.time.is_resetting.get() { clock_ms } else { self.time.time_at(now, clock_ms) }
     }
 
     /// How this node's clock compares with those of the other voters; `None` unless it leads.
@@ -106,18 +109,19 @@ impl Shard {
         let now = Instant::now();
         let correction_ms = self.clock_skew().map_or(0, |skew| skew.correction_ms());
         let clock_ms = self.unix_ms(now).saturating_add_signed(correction_ms);
-        self.time.at(now, clock_ms) - clock_ms
+        self.time.time_at(now, clock_ms) - clock_ms
     }
 
-    /// Commits the current shard time with an empty entry and waits until that is applied. On `true`,
-    /// this node was the leader after the call began, and everything due by then has expired for good.
+    /// Commits the current shard time with an empty entry and waits until that is applied. On
+    /// `true`, this node was the leader after the call began, and every key due by then has expired
+    /// permanently.
     pub async fn commit_time(&self) -> bool {
         self.propose_and_wait(Bytes::new()).await == ProposalOutcome::Applied
     }
 
-    /// Sets shard time back to the leader's clock and returns by how many milliseconds. Keys that have
-    /// expired are removed first; the others keep their absolute deadlines. The caller holds back
-    /// client writes meanwhile.
+    /// Sets shard time back to the leader's clock and returns by how many milliseconds. Keys that
+    /// have expired are removed first; the others keep their absolute deadlines. The caller holds
+    /// back client writes meanwhile.
     ///
     /// # Errors
     /// See [`ResetTimeError`].
@@ -130,11 +134,11 @@ impl Shard {
             return Err(ResetTimeError::Busy);
         }
         // From here on entries carry the clock's time, so applied time stands still if it is ahead.
-        let _resetting = Resetting(&self.time);
+        let _guard = ResetGuard(&self.time);
         let term = self.group().term();
         let check = |is_done: bool| {
-            let leads = is_done && self.is_leader() && self.group().term() == term;
-            if leads { Ok(()) } else { Err(ResetTimeError::LeadershipLost) }
+            let is_still_leader = is_done && self.is_leader() && self.group().term() == term;
+            if is_still_leader { Ok(()) } else { Err(ResetTimeError::LeadershipLost) }
         };
         check(self.commit_time().await)?;
         let applied_ms = self.engine.borrow().last_stamp().now_ms;
@@ -153,22 +157,22 @@ impl Shard {
         Ok(back_ms)
     }
 
-    /// Prepares for keys from a shard whose time is `source_ms`: later entries are stamped no earlier,
-    /// so that a key that has expired there stays expired here.
+    /// Prepares for keys from a shard whose time is `source_ms`: later entries are stamped no
+    /// earlier, so that a key that has expired there stays expired here.
     ///
     /// # Errors
-    /// A message for the operator if the two times are too far apart. Accepting the keys would expire
-    /// those of one shard early.
+    /// A message for the operator if the two times are too far apart. Accepting the keys would
+    /// expire those of one shard early.
     pub(crate) fn adopt_time(&self, source_ms: u64) -> Result<(), String> {
-        let own_ms = self.now_ms();
-        let is_near = source_ms <= own_ms + CLOCK_SKEW_MAX_MS
-            && own_ms <= source_ms + IMPORT_LAG_MAX_MS
+        let local_ms = self.now_ms();
+        let is_within_tolerance = source_ms <= local_ms + CLOCK_SKEW_MAX_MS
+            && local_ms <= source_ms + IMPORT_LAG_MAX_MS
             && !self.time.is_resetting.get();
-        if !is_near {
+        if !is_within_tolerance {
             return Err(format!(
                 "the times of the two shards differ by {} ms: correct the clocks, then run CLUSTER \
                  RESETTIME on the shard that is ahead",
-                source_ms.abs_diff(own_ms)
+                source_ms.abs_diff(local_ms)
             ));
         }
         self.time.observe_stamp(source_ms);
@@ -219,17 +223,17 @@ impl ShardTime {
 
     /// The shard's time at `now`, when this node's clock shows `clock_ms`.
     #[inline]
-    pub fn at(&self, now: Instant, clock_ms: u64) -> u64 {
+    pub fn time_at(&self, now: Instant, clock_ms: u64) -> u64 {
         let is_ahead = clock_ms < self.stamped_ms.get() || self.anchor.get().is_some();
-        if is_ahead { self.ahead(now, clock_ms) } else { clock_ms }
+        if is_ahead { self.slewed_time_at(now, clock_ms) } else { clock_ms }
     }
 
     #[cold]
-    fn ahead(&self, now: Instant, clock_ms: u64) -> u64 {
+    fn slewed_time_at(&self, now: Instant, clock_ms: u64) -> u64 {
         let stamped_ms = self.stamped_ms.get();
-        let extrapolated = self.anchor.get().map_or(0, |(at, ms)| {
-            let elapsed = now.saturating_duration_since(at).as_millis();
-            ms + (elapsed * NUMERATOR / DENOMINATOR) as u64
+        let extrapolated = self.anchor.get().map_or(0, |(anchored_at, ms)| {
+            let elapsed = now.saturating_duration_since(anchored_at).as_millis();
+            ms + (elapsed * SLEW_NUMERATOR / SLEW_DENOMINATOR) as u64
         });
         if clock_ms >= extrapolated.max(stamped_ms) {
             self.anchor.set(None);
@@ -249,54 +253,54 @@ mod tests {
 
     const HOUR_MS: u64 = 3_600_000;
 
-    fn after(begin: Instant, ms: u64) -> Instant {
-        begin + Duration::from_millis(ms)
+    fn after(start: Instant, ms: u64) -> Instant {
+        start + Duration::from_millis(ms)
     }
 
     #[test]
     fn shard_time_follows_a_correct_clock() {
-        let (time, begin) = (ShardTime::default(), Instant::now());
+        let (time, start) = (ShardTime::default(), Instant::now());
         for ms in [0, 1, 500, HOUR_MS] {
-            assert_eq!(time.at(after(begin, ms), 7_000 + ms), 7_000 + ms);
+            assert_eq!(time.time_at(after(start, ms), 7_000 + ms), 7_000 + ms);
             time.observe_stamp(7_000 + ms);
         }
     }
 
     #[test]
     fn shard_time_advances_slowly_until_the_clock_catches_up() {
-        let (time, begin) = (ShardTime::default(), Instant::now());
+        let (time, start) = (ShardTime::default(), Instant::now());
         time.observe_stamp(HOUR_MS);
-        let shown = |ms: u64| time.at(after(begin, ms), ms);
-        assert_eq!(shown(0), HOUR_MS);
-        assert_eq!(shown(1000), HOUR_MS + 900);
+        let shard_ms = |ms: u64| time.time_at(after(start, ms), ms);
+        assert_eq!(shard_ms(0), HOUR_MS);
+        assert_eq!(shard_ms(1000), HOUR_MS + 900);
         // Frequent stamps do not accumulate rounding errors.
         for ms in 1001..2000 {
-            time.observe_stamp(shown(ms));
+            time.observe_stamp(shard_ms(ms));
         }
-        assert_eq!(shown(2000), HOUR_MS + 1800);
-        assert_eq!(shown(9 * HOUR_MS), HOUR_MS + 9 * HOUR_MS / 10 * 9);
-        assert_eq!(shown(10 * HOUR_MS), 10 * HOUR_MS);
-        assert_eq!(shown(11 * HOUR_MS), 11 * HOUR_MS);
+        assert_eq!(shard_ms(2000), HOUR_MS + 1800);
+        assert_eq!(shard_ms(9 * HOUR_MS), HOUR_MS + 9 * HOUR_MS / 10 * 9);
+        assert_eq!(shard_ms(10 * HOUR_MS), 10 * HOUR_MS);
+        assert_eq!(shard_ms(11 * HOUR_MS), 11 * HOUR_MS);
     }
 
     #[test]
     fn shard_time_is_monotonic_across_clock_and_leader_changes() {
-        let (time, begin) = (ShardTime::default(), Instant::now());
+        let (time, start) = (ShardTime::default(), Instant::now());
         let (mut last, mut state) = (0, 1_u64);
         for step in 0..100_000 {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let offset_ms = [0, 5, 300, 20_000][(state >> 40) as usize % 4];
-            let (now, clock_ms) = (after(begin, step * 7), step * 7 + offset_ms);
+            let (now, clock_ms) = (after(start, step * 7), step * 7 + offset_ms);
             if (state >> 33).is_multiple_of(16) {
                 // A stamp from another leader, which is at least as late as all earlier ones.
                 time.observe_stamp(last + offset_ms);
                 last += offset_ms;
             }
-            let shown = time.at(now, clock_ms);
+            let shard_ms = time.time_at(now, clock_ms);
             if state >> 50 & 1 == 0 {
-                assert!(shown >= last, "{shown} after {last}");
-                time.observe_stamp(shown);
-                last = shown;
+                assert!(shard_ms >= last, "{shard_ms} after {last}");
+                time.observe_stamp(shard_ms);
+                last = shard_ms;
             }
         }
     }

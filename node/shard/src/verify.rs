@@ -58,12 +58,12 @@ pub struct ReplicaVerifier {
     /// The entry being applied has requested a digest.
     is_requested: Cell<bool>,
     /// Index of the entry whose state is being digested.
-    digesting: Cell<Option<u64>>,
-    begun: Notify,
+    digest_index: Cell<Option<u64>>,
+    digest_started: Notify,
     /// A snapshot waits for the digest to be complete.
-    is_awaited: Cell<bool>,
+    is_expedited: Cell<bool>,
     /// When the last round began.
-    last_round: Cell<Instant>,
+    last_round_at: Cell<Instant>,
     has_diverged: Cell<bool>,
 }
 
@@ -71,10 +71,10 @@ impl Default for ReplicaVerifier {
     fn default() -> Self {
         ReplicaVerifier {
             is_requested: Cell::default(),
-            digesting: Cell::default(),
-            begun: Notify::new(),
-            is_awaited: Cell::default(),
-            last_round: Cell::new(Instant::now()),
+            digest_index: Cell::default(),
+            digest_started: Notify::new(),
+            is_expedited: Cell::default(),
+            last_round_at: Cell::new(Instant::now()),
             has_diverged: Cell::default(),
         }
     }
@@ -88,7 +88,7 @@ impl ReplicaVerifier {
 
     /// Removes the pauses from the current digest, because a snapshot is waiting for it.
     pub(crate) fn expedite(&self) {
-        self.is_awaited.set(true);
+        self.is_expedited.set(true);
     }
 
     /// Whether this node's state has diverged and must not be served.
@@ -98,12 +98,12 @@ impl ReplicaVerifier {
 }
 
 /// Starts a digest if the entry just applied has requested one.
-pub(crate) fn applied(shard: &Shard, position: LogPosition) {
+pub(crate) fn on_entry_applied(shard: &Shard, position: LogPosition) {
     let verifier = &shard.verifier;
     if !verifier.is_requested.take() {
         return;
     }
-    verifier.last_round.set(Instant::now());
+    verifier.last_round_at.set(Instant::now());
     let mut engine = shard.engine.borrow_mut();
     if engine.is_writing_snapshot() || engine.is_digesting() {
         tracing::info!(
@@ -113,14 +113,14 @@ pub(crate) fn applied(shard: &Shard, position: LogPosition) {
         return;
     }
     engine.begin_digest();
-    verifier.digesting.set(Some(position.index));
-    verifier.begun.notify_one();
+    verifier.digest_index.set(Some(position.index));
+    verifier.digest_started.notify_one();
 }
 
 impl Shard {
     /// Starts a verification round. Must be called on the leader.
     pub fn propose_verification(&self) {
-        self.verifier.last_round.set(Instant::now());
+        self.verifier.last_round_at.set(Instant::now());
         self.propose(VERIFY, Bytes::from_static(PAYLOAD));
     }
 }
@@ -130,11 +130,11 @@ pub(crate) async fn digest(shard: Rc<Shard>) {
     let verifier = &shard.verifier;
     let mut buffer = Vec::new();
     loop {
-        verifier.begun.notified().await;
-        verifier.is_awaited.set(false);
-        while let Some(index) = verifier.digesting.get() {
+        verifier.digest_started.notified().await;
+        verifier.is_expedited.set(false);
+        while let Some(index) = verifier.digest_index.get() {
             step(&shard, index, &mut buffer);
-            if verifier.is_awaited.get() {
+            if verifier.is_expedited.get() {
                 yield_now().await;
             } else {
                 sleep(PAUSE).await;
@@ -149,7 +149,7 @@ fn step(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
     let Ok(mut engine) = shard.engine.try_borrow_mut() else { return };
     if !engine.is_digesting() {
         // The state has been replaced as a whole.
-        return shard.verifier.digesting.set(None);
+        return shard.verifier.digest_index.set(None);
     }
     let digest = shard.step(&DIGEST, |work| {
         let digest = engine.continue_digest(buffer);
@@ -157,7 +157,7 @@ fn step(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
         digest
     });
     if let Some(digest) = digest {
-        shard.verifier.digesting.set(None);
+        shard.verifier.digest_index.set(None);
         shard.cluster().report_digest(index, digest);
         tracing::info!(index, digest = %format_args!("{digest:032x}"), "computed state digest");
     }
@@ -166,13 +166,15 @@ fn step(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
 /// Starts rounds while this node is the leader, and acts on their results. Runs until dropped or a
 /// rebuild.
 pub(crate) async fn run(shard: Rc<Shard>) {
-    let mut last = DigestComparison::default();
+    let mut previous = DigestComparison::default();
     // A replica had diverged and has not been verified since.
     let mut is_unconfirmed = false;
     loop {
         sleep(COMPARE_INTERVAL).await;
         let comparison = shard.cluster().compare_digests();
-        if (&comparison.diverged, &comparison.undecided) != (&last.diverged, &last.undecided) {
+        if (&comparison.diverged, &comparison.undecided)
+            != (&previous.diverged, &previous.undecided)
+        {
             report_divergence(&shard, &comparison);
         }
         if comparison.diverged.contains(&shard.cluster().raft_id()) {
@@ -180,36 +182,38 @@ pub(crate) async fn run(shard: Rc<Shard>) {
             return;
         }
         is_unconfirmed |= !comparison.diverged.is_empty();
-        let since = shard.verifier.last_round.get().elapsed();
-        let is_back = is_unconfirmed && comparison.diverged.is_empty();
-        let is_due = shard.frontend().options().verify_period.is_some_and(|period| since >= period);
-        let is_time = is_due || is_back && since >= RECHECK_DELAY;
-        if is_time && leads_others(&shard.group()) {
+        let elapsed = shard.verifier.last_round_at.get().elapsed();
+        let has_recovered = is_unconfirmed && comparison.diverged.is_empty();
+        let is_due =
+            shard.frontend().options().verify_period.is_some_and(|period| elapsed >= period);
+        let should_start = is_due || has_recovered && elapsed >= RECHECK_DELAY;
+        if should_start && is_leader_with_peers(&shard.group()) {
             shard.propose_verification();
-            is_unconfirmed &= !is_back;
+            is_unconfirmed &= !has_recovered;
         }
-        last = comparison;
+        previous = comparison;
     }
 }
 
-fn leads_others(group: &GroupHandle) -> bool {
+fn is_leader_with_peers(group: &GroupHandle) -> bool {
     let state = group.watch();
     let state = state.borrow();
     group.is_leader() && state.voters.len() + state.learners.len() > 1
 }
 
 fn report_divergence(shard: &Shard, comparison: &DigestComparison) {
-    let DigestComparison { index, diverged: wrong, undecided: at_odds, .. } = comparison;
+    let DigestComparison { index, diverged: diverged_nodes, undecided: undecided_nodes, .. } =
+        comparison;
     let cluster = shard.cluster();
-    if !(wrong.is_empty() && at_odds.is_empty()) {
+    if !(diverged_nodes.is_empty() && undecided_nodes.is_empty()) {
         cluster.record_divergence(comparison);
     }
-    if !wrong.is_empty() {
-        let wrong = cluster.format_node_ids(wrong);
-        tracing::error!(index, nodes = %wrong, "replica state differs from the shard's majority; it will be rebuilt automatically");
-    } else if !at_odds.is_empty() {
-        let at_odds = cluster.format_node_ids(at_odds);
-        tracing::error!(index, nodes = %at_odds, "replica states differ and no majority agrees");
+    if !diverged_nodes.is_empty() {
+        let diverged_nodes = cluster.format_node_ids(diverged_nodes);
+        tracing::error!(index, nodes = %diverged_nodes, "replica state differs from the shard's majority; it will be rebuilt automatically");
+    } else if !undecided_nodes.is_empty() {
+        let undecided_nodes = cluster.format_node_ids(undecided_nodes);
+        tracing::error!(index, nodes = %undecided_nodes, "replica states differ and no majority agrees");
     }
 }
 
@@ -220,7 +224,7 @@ async fn rebuild(shard: &Rc<Shard>, comparison: &DigestComparison) {
     let group = shard.group();
     tokio::select! {
         () = avoid_leadership(&group, &comparison.matching, shard.cluster().retry_backoff()) => {}
-        () = fetch(&group, &comparison.matching, shard.cluster().background_backoff()) => {}
+        () = fetch_snapshot(&group, &comparison.matching, shard.cluster().background_backoff()) => {}
     }
     tracing::warn!("restarting from the snapshot of another replica");
     shard.stop.request(Exit::Restart);
@@ -228,9 +232,9 @@ async fn rebuild(shard: &Rc<Shard>, comparison: &DigestComparison) {
 
 /// Transfers leadership away whenever this node has it. It can still be elected, because its log is
 /// valid.
-async fn avoid_leadership(group: &GroupHandle, right: &[RaftId], mut backoff: Backoff) {
+async fn avoid_leadership(group: &GroupHandle, matching_nodes: &[RaftId], mut backoff: Backoff) {
     loop {
-        for node in right {
+        for node in matching_nodes {
             if group.is_leader()
                 && let Err(error) = group.transfer_leader(*node).await
             {
@@ -242,17 +246,17 @@ async fn avoid_leadership(group: &GroupHandle, right: &[RaftId], mut backoff: Ba
 }
 
 /// Fetches a snapshot, and waits until this node has applied its log up to the snapshot's index.
-async fn fetch(group: &GroupHandle, right: &[RaftId], mut backoff: Backoff) {
-    let applied = || group.status().applied.map_or(0, |position| position.index);
+async fn fetch_snapshot(group: &GroupHandle, matching_nodes: &[RaftId], mut backoff: Backoff) {
+    let applied_index = || group.status().applied.map_or(0, |position| position.index);
     // The fetched snapshot is then at least as new as any that this node has or is writing.
-    let wanted = applied();
+    let min_index = applied_index();
     // Try the leader last, because it has the most load.
-    let mut peers = right.to_vec();
+    let mut peers = matching_nodes.to_vec();
     peers.sort_by_key(|node| Some(*node) == group.leader());
     for node in peers.iter().cycle() {
-        match group.fetch_snapshot(*node, wanted).await {
+        match group.fetch_snapshot(*node, min_index).await {
             Ok(index) => {
-                while applied() < index {
+                while applied_index() < index {
                     sleep(CATCH_UP_POLL).await;
                 }
                 return;

@@ -44,16 +44,16 @@ pub fn contained<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
-    let (done, outcome) = channel();
+    let (sender, outcome) = channel();
     let run = move || {
-        let report = done.clone();
+        let report = sender.clone();
         PANIC_REPORTER.set(Some(Box::new(move |message| {
             // The caller holds the receiver until a result arrives.
             let _ = report.send(Err(message));
         })));
         let result = work();
         PANIC_REPORTER.set(None);
-        let _ = done.send(Ok(result));
+        let _ = sender.send(Ok(result));
     };
     thread::Builder::new().name(name.to_owned()).spawn(run)?;
     let outcome = outcome.recv().unwrap_or_else(|_| Err("the thread panicked".to_owned()));

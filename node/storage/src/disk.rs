@@ -154,12 +154,12 @@ pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
 /// process can read them and a later sync skips them, but a power failure loses them (Rebello et
 /// al., "Can Applications Recover from fsync Failures?", USENIX ATC 2020).
 pub(crate) fn redirty(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
-    let mut at = range.start;
-    while at < range.end {
-        let mut chunk = vec![0; (range.end - at).min(CHUNK_BYTES) as usize];
-        file.read_exact_at(&mut chunk, at)?;
-        file.write_all_at(&chunk, at)?;
-        at += chunk.len() as u64;
+    let mut offset = range.start;
+    while offset < range.end {
+        let mut chunk = vec![0; (range.end - offset).min(CHUNK_BYTES) as usize];
+        file.read_exact_at(&mut chunk, offset)?;
+        file.write_all_at(&chunk, offset)?;
+        offset += chunk.len() as u64;
     }
     Ok(())
 }

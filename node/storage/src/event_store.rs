@@ -6,7 +6,7 @@
 //!
 //! sled does not fully sync its writes and panics on some files left by a power failure. Nothing
 //! else is therefore stored in it, and callers must use it inside [`contained`](crate::contained).
-//! An unreadable database is set aside: the store continues in `<dir>/<n + 1>/`, and the previous
+//! An unreadable database is quarantined: the store continues in `<dir>/<n + 1>/`, and the previous
 //! database is kept for inspection.
 
 use std::fs;
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 /// sled's default is a gigabyte.
 const CACHE_BYTES: u64 = 1024 * 1024;
 /// Interval of sled's background flush. [`EventStore::flush`] writes records sooner.
-const FLUSH_EVERY_MS: u64 = 10_000;
+const FLUSH_INTERVAL_MS: u64 = 10_000;
 
 /// An error of the event store.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +65,7 @@ impl RecordId {
         key
     }
 
-    fn of_key(key: &[u8]) -> Option<RecordId> {
+    fn from_key(key: &[u8]) -> Option<RecordId> {
         let (at_ms, number) = key.split_first_chunk()?;
         let (at_ms, number) = (u64::from_be_bytes(*at_ms), number.try_into().ok()?);
         Some(RecordId { at_ms, number: u32::from_be_bytes(number) })
@@ -76,14 +76,14 @@ impl EventStore {
     /// Opens the newest database in `dir`, or creates the first.
     ///
     /// # Errors
-    /// [`EventStoreError::Database`] if it is corrupt; see [`EventStore::set_aside`].
+    /// [`EventStoreError::Database`] if it is corrupt; see [`EventStore::quarantine`].
     ///
     /// # Panics
     /// Panics if sled does, which also indicates corruption.
     pub fn open(dir: &Path) -> Result<EventStore, EventStoreError> {
-        let path = newest(dir).map_err(io_error(dir))?;
+        let path = newest_database(dir).map_err(io_error(dir))?;
         let config = sled::Config::new().path(&path).cache_capacity(CACHE_BYTES);
-        let opened = config.flush_every_ms(Some(FLUSH_EVERY_MS)).open();
+        let opened = config.flush_every_ms(Some(FLUSH_INTERVAL_MS)).open();
         let store = EventStore { database: opened.map_err(database_error(&path))?, path };
         store.verify().map_err(database_error(&store.path))?;
         Ok(store)
@@ -94,12 +94,12 @@ impl EventStore {
     ///
     /// # Errors
     /// [`EventStoreError::Io`] if a directory cannot be created or removed.
-    pub fn set_aside(dir: &Path) -> Result<PathBuf, EventStoreError> {
-        let old = newest(dir).map_err(io_error(dir))?;
-        let number = number_of(&old);
+    pub fn quarantine(dir: &Path) -> Result<PathBuf, EventStoreError> {
+        let old = newest_database(dir).map_err(io_error(dir))?;
+        let number = database_number(&old);
         fs::create_dir(dir.join((number + 1).to_string())).map_err(io_error(dir))?;
         for path in databases(dir).map_err(io_error(dir))? {
-            if number_of(&path) < number {
+            if database_number(&path) < number {
                 fs::remove_dir_all(&path).map_err(io_error(&path))?;
             }
         }
@@ -144,7 +144,7 @@ impl Series {
 
     fn insert(&mut self, at_ms: u64, record: &[u8]) -> sled::Result<RecordId> {
         let end = RecordId { at_ms, number: u32::MAX };
-        let last = self.tree.get_lt(end.to_key())?.and_then(|(key, _)| RecordId::of_key(&key));
+        let last = self.tree.get_lt(end.to_key())?.and_then(|(key, _)| RecordId::from_key(&key));
         let last = last.filter(|last| last.at_ms == at_ms);
         let id = RecordId { at_ms, number: last.map_or(0, |last| last.number + 1) };
         self.tree.insert(id.to_key(), record)?;
@@ -166,7 +166,7 @@ impl Series {
         let newest = self.tree.range(from..).rev().take(count);
         let mut records = newest
             .filter_map(|pair| match pair {
-                Ok((key, record)) => Some(Ok((RecordId::of_key(&key)?, record.to_vec()))),
+                Ok((key, record)) => Some(Ok((RecordId::from_key(&key)?, record.to_vec()))),
                 Err(error) => Some(Err(error)),
             })
             .collect::<sled::Result<Vec<_>>>()
@@ -185,7 +185,7 @@ impl Series {
     ) -> Result<(), EventStoreError> {
         for key in self.tree.iter().keys() {
             let key = key.map_err(database_error(&self.path))?;
-            if !RecordId::of_key(&key).is_some_and(&mut keep) {
+            if !RecordId::from_key(&key).is_some_and(&mut keep) {
                 self.tree.remove(key).map_err(database_error(&self.path))?;
                 self.count -= 1;
             }
@@ -203,7 +203,7 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> EventStoreError {
 }
 
 /// Parses the name of a database directory as a number. Returns 0 for any other name.
-fn number_of(path: &Path) -> u64 {
+fn database_number(path: &Path) -> u64 {
     let name = path.file_name().and_then(|name| name.to_str());
     name.and_then(|name| name.parse().ok()).unwrap_or(0)
 }
@@ -211,12 +211,12 @@ fn number_of(path: &Path) -> u64 {
 fn databases(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
     let paths = paths.collect::<io::Result<Vec<_>>>()?;
-    Ok(paths.into_iter().filter(|path| number_of(path) > 0).collect())
+    Ok(paths.into_iter().filter(|path| database_number(path) > 0).collect())
 }
 
 /// Returns the path of the newest database, or of the first one if none exists yet.
-fn newest(dir: &Path) -> io::Result<PathBuf> {
+fn newest_database(dir: &Path) -> io::Result<PathBuf> {
     fs::create_dir_all(dir)?;
-    let newest = databases(dir)?.into_iter().max_by_key(|path| number_of(path));
+    let newest = databases(dir)?.into_iter().max_by_key(|path| database_number(path));
     Ok(newest.unwrap_or_else(|| dir.join("1")))
 }

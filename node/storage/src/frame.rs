@@ -17,7 +17,7 @@ use std::io;
 use crate::disk::DiskFile;
 
 /// Bytes before the body.
-pub(crate) const HEAD_BYTES: usize = 8;
+pub(crate) const HEADER_BYTES: usize = 8;
 
 /// Size of one read while scanning.
 const CHUNK_BYTES: usize = 128 * 1024;
@@ -32,20 +32,20 @@ pub(crate) struct FramePosition {
 /// Starts a frame at the end of `buffer`; the body is appended by the caller.
 pub(crate) fn begin(buffer: &mut Vec<u8>) -> usize {
     let start = buffer.len();
-    buffer.extend_from_slice(&[0; HEAD_BYTES]);
+    buffer.extend_from_slice(&[0; HEADER_BYTES]);
     start
 }
 
-/// Fills in the head of the frame begun at `start`.
+/// Fills in the header of the frame that starts at `start`.
 pub(crate) fn finish(buffer: &mut [u8], start: usize, position: FramePosition) {
-    let (head, body) = buffer[start..].split_at_mut(HEAD_BYTES);
-    let len = length(body.len());
-    head[..4].copy_from_slice(&len);
-    head[4..].copy_from_slice(&checksum(position, len, body).to_le_bytes());
+    let (header, body) = buffer[start..].split_at_mut(HEADER_BYTES);
+    let len = encode_length(body.len());
+    header[..4].copy_from_slice(&len);
+    header[4..].copy_from_slice(&checksum(position, len, body).to_le_bytes());
 }
 
 /// Encodes the length field for a body of `body` bytes.
-pub(crate) fn length(body: usize) -> [u8; 4] {
+pub(crate) fn encode_length(body: usize) -> [u8; 4] {
     u32::try_from(body).expect("the caller bounds a body to u32").to_le_bytes()
 }
 
@@ -53,11 +53,11 @@ pub(crate) fn length(body: usize) -> [u8; 4] {
 pub(crate) struct FrameChecksum(u32);
 
 impl FrameChecksum {
-    /// Starts with the first bytes of the frame: the head with its length filled in, and optionally
-    /// part of the body.
+    /// Starts with the first bytes of the frame: the header with its length filled in, and
+    /// optionally part of the body.
     pub fn begin(position: FramePosition, frame: &[u8]) -> FrameChecksum {
-        let (head, body) = frame.split_at(HEAD_BYTES);
-        FrameChecksum(checksum(position, head[..4].try_into().expect("four bytes"), body))
+        let (header, body) = frame.split_at(HEADER_BYTES);
+        FrameChecksum(checksum(position, header[..4].try_into().expect("four bytes"), body))
     }
 
     /// Adds more of the body.
@@ -65,9 +65,9 @@ impl FrameChecksum {
         self.0 = crc32c::crc32c_append(self.0, chunk);
     }
 
-    /// Fills in the checksum in the frame's head.
+    /// Fills in the checksum in the frame's header.
     pub fn finish(self, frame: &mut [u8]) {
-        frame[4..HEAD_BYTES].copy_from_slice(&self.0.to_le_bytes());
+        frame[4..HEADER_BYTES].copy_from_slice(&self.0.to_le_bytes());
     }
 }
 
@@ -79,9 +79,10 @@ fn checksum(position: FramePosition, len: [u8; 4], body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&prefix), body)
 }
 
-fn head(bytes: &[u8]) -> (usize, u32) {
-    let word = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
-    (word(0) as usize, word(4))
+fn decode_header(bytes: &[u8]) -> (usize, u32) {
+    let read_u32 =
+        |pos: usize| u32::from_le_bytes(bytes[pos..pos + 4].try_into().expect("four bytes"));
+    (read_u32(0) as usize, read_u32(4))
 }
 
 /// Result of [`Reader::next`].
@@ -98,7 +99,7 @@ pub(crate) enum Step<'a> {
 /// Reads the frames of a file one after another.
 pub(crate) struct Reader<'a> {
     file: &'a dyn DiskFile,
-    number: u64,
+    file_number: u64,
     offset: u64,
     end: u64,
     buffer: Vec<u8>,
@@ -108,8 +109,8 @@ pub(crate) struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// Reads `offset..end` of the file with that number.
-    pub fn new(file: &'a dyn DiskFile, number: u64, offset: u64, end: u64) -> Reader<'a> {
-        Reader { file, number, offset, end, buffer: Vec::new(), start: 0 }
+    pub fn new(file: &'a dyn DiskFile, file_number: u64, offset: u64, end: u64) -> Reader<'a> {
+        Reader { file, file_number, offset, end, buffer: Vec::new(), start: 0 }
     }
 
     /// Where the next frame starts.
@@ -122,45 +123,46 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// Returns the I/O error if the read fails.
     pub fn next(&mut self) -> io::Result<Step<'_>> {
-        let left = self.end - self.offset;
-        if left == 0 {
+        let remaining = self.end - self.offset;
+        if remaining == 0 {
             return Ok(Step::End);
         }
-        if left < HEAD_BYTES as u64 {
+        if remaining < HEADER_BYTES as u64 {
             return Ok(Step::Invalid("it is cut short"));
         }
-        self.fill(HEAD_BYTES)?;
-        let (len, expected) = head(&self.buffer[self.start..]);
-        let whole = HEAD_BYTES + len;
-        if len == 0 || whole as u64 > left {
-            return Ok(Step::Invalid("its length cannot be right"));
+        self.fill(HEADER_BYTES)?;
+        let (len, expected) = decode_header(&self.buffer[self.start..]);
+        let frame_len = HEADER_BYTES + len;
+        if len == 0 || frame_len as u64 > remaining {
+            return Ok(Step::Invalid("its length is invalid"));
         }
-        self.fill(whole)?;
-        let position = FramePosition { file: self.number, offset: self.offset };
-        let body = &self.buffer[self.start + HEAD_BYTES..self.start + whole];
+        self.fill(frame_len)?;
+        let position = FramePosition { file: self.file_number, offset: self.offset };
+        let body = &self.buffer[self.start + HEADER_BYTES..self.start + frame_len];
         if checksum(position, (len as u32).to_le_bytes(), body) != expected {
             return Ok(Step::Invalid("its checksum does not match"));
         }
-        self.start += whole;
-        self.offset += whole as u64;
+        self.start += frame_len;
+        self.offset += frame_len as u64;
         Ok(Step::Frame { offset: position.offset, body })
     }
 
     /// Makes `count` bytes from `offset` available in the buffer.
     fn fill(&mut self, count: usize) -> io::Result<()> {
-        let have = self.buffer.len() - self.start;
-        if have >= count {
+        let buffered = self.buffer.len() - self.start;
+        if buffered >= count {
             return Ok(());
         }
         self.buffer.drain(..self.start);
         self.start = 0;
-        let wanted = (count.max(CHUNK_BYTES) as u64).min(self.end - self.offset) as usize;
-        self.buffer.resize(wanted, 0);
-        let read = self.file.read_exact_at(&mut self.buffer[have..], self.offset + have as u64);
-        if read.is_err() {
-            self.buffer.truncate(have);
+        let target_len = (count.max(CHUNK_BYTES) as u64).min(self.end - self.offset) as usize;
+        self.buffer.resize(target_len, 0);
+        let result =
+            self.file.read_exact_at(&mut self.buffer[buffered..], self.offset + buffered as u64);
+        if result.is_err() {
+            self.buffer.truncate(buffered);
         }
-        read
+        result
     }
 }
 
@@ -172,17 +174,17 @@ impl<'a> Reader<'a> {
 /// Returns the I/O error if the read fails.
 pub(crate) fn any_valid(
     file: &dyn DiskFile,
-    number: u64,
+    file_number: u64,
     from: u64,
     end: u64,
     plausible: impl Fn(u64, &[u8]) -> bool,
 ) -> io::Result<bool> {
     let mut bytes = vec![0; end.saturating_sub(from) as usize];
     file.read_exact_at(&mut bytes, from)?;
-    Ok((0..bytes.len().saturating_sub(HEAD_BYTES)).any(|at| {
-        let (len, expected) = head(&bytes[at..]);
-        let Some(body) = bytes[at + HEAD_BYTES..].get(..len) else { return false };
-        let position = FramePosition { file: number, offset: from + at as u64 };
+    Ok((0..bytes.len().saturating_sub(HEADER_BYTES)).any(|pos| {
+        let (len, expected) = decode_header(&bytes[pos..]);
+        let Some(body) = bytes[pos + HEADER_BYTES..].get(..len) else { return false };
+        let position = FramePosition { file: file_number, offset: from + pos as u64 };
         len > 0
             && plausible(position.offset, body)
             && checksum(position, (len as u32).to_le_bytes(), body) == expected

@@ -16,7 +16,7 @@ const ID_FILE: &str = "node.id";
 const LOCK_FILE: &str = "lock";
 
 /// Files and directories that only a node with an id creates. `meta` must come first.
-const CONTENT: [&str; 6] =
+const DATA_ENTRIES: [&str; 6] =
     ["meta", "aof", "snapshots", "formation", GroupWatermark::SHARD, GroupWatermark::TOPOLOGY];
 
 /// Why a data directory was refused.
@@ -77,15 +77,15 @@ impl DataDir {
             _ => io_error("lock the file", &lock_path)(error),
         })?;
         let id_path = dir.join(ID_FILE);
-        let known = disk.exists(&id_path).map_err(io_error("look for the file", &id_path))?;
-        let node_id = if known {
+        let has_id = disk.exists(&id_path).map_err(io_error("look for the file", &id_path))?;
+        let node_id = if has_id {
             read_id(disk.as_ref(), &id_path)?
         } else {
             reject_data_without_id(disk.as_ref(), dir)?;
             create_id(disk.as_ref(), &id_path, new_id)?
         };
         let node_id = RefCell::new(node_id);
-        Ok(DataDir { path: dir.to_owned(), node_id, is_new: !known, _lock: lock })
+        Ok(DataDir { path: dir.to_owned(), node_id, is_new: !has_id, _lock: lock })
     }
 
     /// The node's id: 40 hexadecimal digits in lower case.
@@ -97,7 +97,7 @@ impl DataDir {
     ///
     /// # Errors
     /// Returns an error if the write fails. The file then holds either the old or the new id.
-    pub fn rename_node(&self, disk: &dyn Disk, new_id: [u8; 20]) -> Result<(), IdentityError> {
+    pub fn replace_node_id(&self, disk: &dyn Disk, new_id: [u8; 20]) -> Result<(), IdentityError> {
         let id = create_id(disk, &self.path.join(ID_FILE), new_id)?;
         self.node_id.replace(id);
         Ok(())
@@ -108,7 +108,7 @@ impl DataDir {
     /// # Errors
     /// Returns the I/O error.
     pub fn has_state(&self, disk: &dyn Disk) -> io::Result<bool> {
-        for name in &CONTENT[1..] {
+        for name in &DATA_ENTRIES[1..] {
             if disk.exists(&self.path.join(name))? {
                 return Ok(true);
             }
@@ -121,7 +121,7 @@ impl DataDir {
     ///
     /// # Errors
     /// [`IdentityError::Io`].
-    pub fn rename_if_emptied(
+    pub fn replace_id_if_emptied(
         &self,
         disk: &dyn Disk,
         new_id: [u8; 20],
@@ -132,7 +132,7 @@ impl DataDir {
         };
         if is_emptied().map_err(io_error("list the directory", &self.path))? {
             tracing::warn!(old_id = self.node_id(), "only node.id is left; starting as a new node");
-            self.rename_node(disk, new_id)?;
+            self.replace_node_id(disk, new_id)?;
         }
         Ok(())
     }
@@ -169,8 +169,8 @@ impl DataDir {
 fn read_id(disk: &dyn Disk, path: &Path) -> Result<String, IdentityError> {
     let bytes = read_file(disk, path).map_err(io_error("read the file", path))?;
     let digits = bytes.strip_suffix(b"\n").unwrap_or(&bytes);
-    let hexadecimal = |byte: &u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(byte);
-    if digits.len() == 40 && digits.iter().all(hexadecimal) {
+    let is_hex_digit = |byte: &u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(byte);
+    if digits.len() == 40 && digits.iter().all(is_hex_digit) {
         return Ok(digits.iter().map(|digit| char::from(*digit)).collect());
     }
     Err(IdentityError::Corrupt { path: path.to_owned() })
@@ -184,7 +184,7 @@ fn create_id(disk: &dyn Disk, path: &Path, new_id: [u8; 20]) -> Result<String, I
 }
 
 fn reject_data_without_id(disk: &dyn Disk, dir: &Path) -> Result<(), IdentityError> {
-    for name in CONTENT {
+    for name in DATA_ENTRIES {
         let path = dir.join(name);
         if disk.exists(&path).map_err(io_error("look for the file", &path))? {
             return Err(IdentityError::Foreign { path });

@@ -96,7 +96,7 @@ pub use watermark::{Watermark, Watermarks};
 use self::cache::Cache;
 use self::index::{Index, Run};
 use self::mark::{MarkFile, PurgeMark};
-use self::record::{Head, Kind, PAYLOAD_BYTES_MAX};
+use self::record::{Kind, PAYLOAD_BYTES_MAX, RecordHeader};
 use self::segment::{Segment, Spare};
 use crate::disk::Disk;
 use crate::frame::FramePosition;
@@ -104,7 +104,7 @@ use crate::sync::{SyncState, SyncTicket};
 use crate::watermark::{Generation, GroupWatermark, Position};
 
 /// The write buffer shrinks back to this after a larger append.
-const BUFFER_BYTES_KEPT: usize = 1024 * 1024;
+const BUFFER_CAPACITY_MAX: usize = 1024 * 1024;
 
 /// Size limits of a [`Log`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,15 +149,15 @@ pub struct Log {
     cache: Cache,
     last: Option<(u64, u64)>,
     purged: Option<(u64, u64)>,
-    mark: MarkFile,
+    purge_mark: MarkFile,
     relaxed: bool,
     /// Bytes of the largest record in the newest segment.
-    largest: u64,
+    largest_record_bytes: u64,
     buffer: Vec<u8>,
     /// Bytes appended since opening. Ticket positions refer to this count.
     written: u64,
     /// Value of `written` after the last truncation.
-    truncated: u64,
+    written_at_truncation: u64,
     sync: Arc<SyncState>,
     generation: Generation,
     /// The term starts of entries that have been purged since opening; see [`Log::term_starts`].
@@ -168,7 +168,7 @@ pub struct Log {
 /// Stops pending purges, so that the directory can be reopened immediately.
 impl Drop for Log {
     fn drop(&mut self) {
-        self.mark.close();
+        self.purge_mark.close();
     }
 }
 
@@ -181,10 +181,10 @@ impl Log {
     /// [`LogError::Corrupt`], [`LogError::Segment`] or [`LogError::Foreign`]
     /// for a directory that is damaged or not a log, [`LogError::Io`].
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, options: LogOptions) -> Result<Log, LogError> {
-        let found = recover::recover(&disk, dir)?;
+        let recovered = recover::recover(&disk, dir)?;
         let sync = Arc::new(SyncState::default());
         let mut written = 0;
-        for segment in found.segments.iter().filter(|segment| segment.relaxed) {
+        for segment in recovered.segments.iter().filter(|segment| segment.relaxed) {
             written += segment.len;
             sync.mark_dirty(&segment.file);
         }
@@ -192,24 +192,24 @@ impl Log {
             disk,
             dir: dir.to_owned(),
             options,
-            segments: found.segments,
+            segments: recovered.segments,
             spares: VecDeque::new(),
             obsolete: ObsoleteFiles::default(),
-            next_sequence: found.next_sequence,
-            index: found.index,
+            next_sequence: recovered.next_sequence,
+            index: recovered.index,
             cache: Cache::new(options.cache_bytes),
-            last: found.last,
-            purged: found.purged,
-            mark: found.mark,
+            last: recovered.last,
+            purged: recovered.purged,
+            purge_mark: recovered.mark,
             relaxed: false,
-            largest: 0,
+            largest_record_bytes: 0,
             buffer: Vec::new(),
             written,
-            truncated: if found.truncated { written } else { 0 },
+            written_at_truncation: if recovered.truncated { written } else { 0 },
             sync,
             generation: Generation::default(),
             purged_term_starts: Vec::new(),
-            was_torn: found.was_torn,
+            was_torn: recovered.was_torn,
         })
     }
 
@@ -249,7 +249,7 @@ impl Log {
         disk.create_dir_all(dir).map_err(LogError::io("create the directory", dir))?;
         let files = recover::list_files(disk, dir)?;
         recover::remove_newest(&mut files.open(disk, dir)?, 0)?;
-        for name in files.spares.iter().map(String::as_str).chain([mark::NAME]) {
+        for name in files.spares.iter().map(String::as_str).chain([mark::FILE_NAME]) {
             let path = dir.join(name);
             if disk.exists(&path).map_err(LogError::io("look for the file", &path))? {
                 disk.remove_file(&path).map_err(LogError::io("remove the file", &path))?;
@@ -282,8 +282,8 @@ impl Log {
     /// The lowest index that can be read, `None` if there is no record.
     pub fn first_index(&self) -> Option<u64> {
         let (last, _) = self.last?;
-        let held = self.index.first_index()?;
-        let first = self.purged.map_or(held, |(purged, _)| held.max(purged + 1));
+        let first_indexed = self.index.first_index()?;
+        let first = self.purged.map_or(first_indexed, |(purged, _)| first_indexed.max(purged + 1));
         (first <= last).then_some(first)
     }
 
@@ -295,8 +295,8 @@ impl Log {
             return Some(term);
         }
         let (last, _) = self.last?;
-        let held = self.first_index().is_some_and(|first| (first..=last).contains(&index));
-        held.then(|| self.index.find(index).map(|(run, _)| run.term)).flatten()
+        let is_stored = self.first_index().is_some_and(|first| (first..=last).contains(&index));
+        is_stored.then(|| self.index.find(index).map(|(run, _)| run.term)).flatten()
     }
 
     /// Bytes of the log after `index`, to within 64 KiB.
@@ -338,9 +338,15 @@ impl Log {
                 self.defer_write(record, unsynced);
                 continue;
             }
-            let place =
+            let position =
                 FramePosition { file, offset: self.newest().len + self.buffer.len() as u64 };
-            record::encode(&mut self.buffer, &Head::of(record), &record.payload, place, unsynced);
+            record::encode(
+                &mut self.buffer,
+                &RecordHeader::from_record(record),
+                &record.payload,
+                position,
+                unsynced,
+            );
         }
         self.write(self.segments.len() - 1)?;
         let written = self.sync.written_below();
@@ -348,7 +354,7 @@ impl Log {
             let Record { index, term, .. } = *record;
             self.index.push(Run { index, term, segment: file, offset, position: base + offset });
             offset += record.disk_bytes();
-            self.largest = self.largest.max(record.disk_bytes());
+            self.largest_record_bytes = self.largest_record_bytes.max(record.disk_bytes());
             self.cache.push(record.clone(), written);
             self.last = Some((index, term));
         }
@@ -376,7 +382,8 @@ impl Log {
             let (path, expected) = (self.dir.clone(), purged + 1);
             return Err(LogError::OutOfOrder { path, expected, got: first_removed });
         }
-        let keeper = self.segments.iter().rposition(|it| it.first < first_removed).unwrap_or(0);
+        let last_kept_segment =
+            self.segments.iter().rposition(|segment| segment.first < first_removed).unwrap_or(0);
         let kept = first_removed.checked_sub(1).and_then(|kept| Some((kept, self.term_of(kept)?)));
         let kept = kept.or(self.purged);
         if let Some(watermark) = self.sync.watermark.get() {
@@ -384,11 +391,11 @@ impl Log {
             self.generation = watermark.generation();
             lowered.map_err(LogError::io("lower the watermark", &self.dir))?;
         }
-        self.write_truncation(keeper, first_removed)?;
+        self.write_truncation(last_kept_segment, first_removed)?;
         self.last = kept;
         self.index.truncate(first_removed);
         self.cache.truncate(first_removed);
-        self.remove_after(keeper)
+        self.remove_after(last_kept_segment)
     }
 
     /// Purges the log through `index`, which a durable snapshot must cover and which may be beyond
@@ -415,33 +422,36 @@ impl Log {
             return Ok(None);
         }
         self.check_usable()?;
-        if self.truncated > self.sync.position() {
+        if self.written_at_truncation > self.sync.position() {
             // Otherwise truncated records could reappear after a crash and contradict the purge
             // mark.
             self.sync_ticket().run().map_err(LogError::io("sync the segment", &self.dir))?;
         }
-        let is_all = self.last.is_none_or(|(last, _)| last <= index);
-        let covered =
-            if is_all { self.segments.len() } else { recover::covered(&self.segments, index) };
+        let purges_all = self.last.is_none_or(|(last, _)| last <= index);
+        let covered = if purges_all {
+            self.segments.len()
+        } else {
+            recover::covered_count(&self.segments, index)
+        };
         let relaxed = self.segments.get(covered).is_some_and(|oldest| oldest.relaxed);
         let mut starts = self.term_starts();
-        let continues = self.term_of(index) == Some(term);
-        starts.retain(|start| continues && start.index <= index);
+        let is_same_history = self.term_of(index) == Some(term);
+        starts.retain(|start| is_same_history && start.index <= index);
         self.purged_term_starts = starts;
         self.purged = Some((index, term));
         self.cache.purge(index);
         self.index.purge(index);
-        if is_all {
+        if purges_all {
             self.last = self.purged;
             self.index.clear();
         }
         Ok(Some(Purge {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
-            file: self.mark.clone(),
+            file: self.purge_mark.clone(),
             mark: PurgeMark { purged: (index, term), relaxed },
             segments: self.segments.drain(..covered).collect(),
-            emptied_at: is_all.then_some(self.written),
+            emptied_at: purges_all.then_some(self.written),
         }))
     }
 
@@ -511,11 +521,11 @@ impl Log {
     fn write_truncation(&mut self, segment: usize, first_removed: u64) -> Result<(), LogError> {
         let Segment { sequence: file, len: offset, .. } = self.segments[segment];
         self.buffer.clear();
-        let mark = Head::mark(Kind::Truncate, first_removed, 0);
+        let mark = RecordHeader::control(Kind::Truncate, first_removed, 0);
         let unsynced = self.unsynced_bytes();
         record::encode(&mut self.buffer, &mark, &[], FramePosition { file, offset }, unsynced);
         self.write(segment)?;
-        self.truncated = self.written;
+        self.written_at_truncation = self.written;
         Ok(())
     }
 
@@ -540,7 +550,7 @@ impl Log {
         }
         target.len += self.buffer.len() as u64;
         self.written += self.buffer.len() as u64;
-        if self.buffer.capacity() > BUFFER_BYTES_KEPT {
+        if self.buffer.capacity() > BUFFER_CAPACITY_MAX {
             self.buffer = Vec::new();
         }
         self.buffer.clear();

@@ -17,9 +17,9 @@ use crate::disk::{Disk, OpenMode, replace_file};
 use crate::log::{Log, LogOptions, Record};
 use crate::snapshots::SnapshotFile;
 
-const DIR: &str = "lost-writes";
-const README: &str = "README";
-const SNAPSHOT: &str = "snapshot.rdb";
+const DIR_NAME: &str = "lost-writes";
+const README_FILE: &str = "README";
+const SNAPSHOT_FILE: &str = "snapshot.rdb";
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// The `lost-writes` directory of one node.
@@ -68,7 +68,7 @@ impl LostWrites {
 
     /// For the node whose data directory is `data_dir`. Nothing is created yet.
     pub fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
-        Self { disk, dir: data_dir.join(DIR) }
+        Self { disk, dir: data_dir.join(DIR_NAME) }
     }
 
     /// Writes the copy `name` durably, unless it is already complete, and returns its directory.
@@ -77,7 +77,7 @@ impl LostWrites {
     /// Returns the I/O error. The caller must then keep the original; calling again starts over.
     pub fn preserve(&self, name: &str, discarded: &Discarded<'_>) -> io::Result<PathBuf> {
         let dir = self.dir.join(name);
-        if self.disk.exists(&dir.join(README))? {
+        if self.disk.exists(&dir.join(README_FILE))? {
             self.disk.sync_dir(&dir)?;
             return Ok(dir);
         }
@@ -99,13 +99,14 @@ impl LostWrites {
             dir.display()
         );
         if let Some(snapshot) = &discarded.snapshot {
-            self.copy(snapshot, &dir.join(SNAPSHOT))?;
+            self.copy_snapshot(snapshot, &dir.join(SNAPSHOT_FILE))?;
             let index = snapshot.meta().index;
-            let line = format!("{SNAPSHOT} holds the data as of entry {index}, in RDB format.\n");
+            let line =
+                format!("{SNAPSHOT_FILE} holds the data as of entry {index}, in RDB format.\n");
             readme += &line;
         }
         readme += "Delete this directory when it is no longer needed.\n";
-        replace_file(&*self.disk, &dir.join(README), readme.as_bytes())?;
+        replace_file(&*self.disk, &dir.join(README_FILE), readme.as_bytes())?;
         Ok(dir)
     }
 
@@ -141,7 +142,7 @@ impl LostWrites {
         Ok(())
     }
 
-    fn copy(&self, snapshot: &SnapshotFile, to: &Path) -> io::Result<()> {
+    fn copy_snapshot(&self, snapshot: &SnapshotFile, to: &Path) -> io::Result<()> {
         let file = self.disk.open(to, OpenMode::Truncate)?;
         for offset in (0..snapshot.file_bytes()).step_by(CHUNK_BYTES) {
             file.write_all_at(&snapshot.chunk(offset, CHUNK_BYTES)?, offset)?;

@@ -134,7 +134,7 @@ impl Snapshots {
         disk.create_dir_all(dir).map_err(io_error("create the directory", dir))?;
         let snapshots = Snapshots { disk, dir: dir.to_owned(), group: group.to_owned() };
         for name in snapshots.names()? {
-            match Path::new(&name).extension().and_then(|it| it.to_str()) {
+            match Path::new(&name).extension().and_then(|extension| extension.to_str()) {
                 Some("tmp" | "partial") => snapshots.remove(&name)?,
                 Some("snapshot") => return Err(SnapshotError::Obsolete { path: dir.join(name) }),
                 _ => {}
@@ -161,7 +161,7 @@ impl Snapshots {
     fn install(&self, file: Arc<dyn DiskFile>, from: &Path) -> Result<SnapshotFile, SnapshotError> {
         file.sync_data().map_err(io_error("sync the snapshot", from))?;
         let snapshot = self.read_header(file, from)?;
-        let path = self.dir.join(name_of(&snapshot.meta));
+        let path = self.dir.join(file_name(&snapshot.meta));
         self.disk.rename(from, &path).map_err(io_error("rename the snapshot", from))?;
         self.disk.sync_dir(&self.dir).map_err(io_error("sync the directory", &self.dir))?;
         Ok(SnapshotFile { path, ..snapshot })
@@ -173,7 +173,7 @@ impl Snapshots {
     /// # Errors
     /// [`SnapshotError::Foreign`], [`SnapshotError::Io`].
     pub fn latest(&self) -> Result<Option<SnapshotFile>, SnapshotError> {
-        for name in self.finished()?.iter().rev() {
+        for name in self.complete_names()?.iter().rev() {
             match self.open_file(name) {
                 Ok(snapshot) => return Ok(Some(snapshot)),
                 Err(error @ SnapshotError::Corrupt { .. }) => {
@@ -191,9 +191,9 @@ impl Snapshots {
     /// # Errors
     /// [`SnapshotError::Io`].
     pub fn prune(&self, keep: usize) -> Result<(), SnapshotError> {
-        let names = self.finished()?;
-        let surplus = names.len().saturating_sub(keep);
-        for name in &names[..surplus] {
+        let names = self.complete_names()?;
+        let excess = names.len().saturating_sub(keep);
+        for name in &names[..excess] {
             self.remove(name)?;
         }
         Ok(())
@@ -213,7 +213,7 @@ impl Snapshots {
     /// # Errors
     /// [`SnapshotError::Io`], [`SnapshotError::Corrupt`].
     pub fn adopt(&self, snapshot: &SnapshotFile) -> Result<(), SnapshotError> {
-        if self.finished()?.contains(&name_of(&snapshot.meta)) {
+        if self.complete_names()?.contains(&file_name(&snapshot.meta)) {
             return Ok(());
         }
         let mut copy = self.receive(snapshot.checksum()?)?;
@@ -229,7 +229,7 @@ impl Snapshots {
         let file =
             self.disk.open(&path, OpenMode::Read).map_err(io_error("open the snapshot", &path))?;
         let snapshot = self.read_header(Arc::from(file), &path)?;
-        if name_of(&snapshot.meta) != name {
+        if file_name(&snapshot.meta) != name {
             return Err(SnapshotError::Corrupt { path, detail: "it was renamed".to_owned() });
         }
         Ok(snapshot)
@@ -250,9 +250,10 @@ impl Snapshots {
     }
 
     /// Names of complete snapshots, oldest first.
-    fn finished(&self) -> Result<Vec<String>, SnapshotError> {
+    fn complete_names(&self) -> Result<Vec<String>, SnapshotError> {
         let mut names = self.names()?;
-        names.retain(|name| Path::new(name).extension().is_some_and(|it| it == "rdb"));
+        names
+            .retain(|name| Path::new(name).extension().is_some_and(|extension| extension == "rdb"));
         Ok(names)
     }
 
@@ -267,8 +268,10 @@ impl Snapshots {
 
     fn quarantine_file(&self, name: &str) -> Result<(), SnapshotError> {
         let path = self.dir.join(name);
-        let aside = path.with_extension("rdb.damaged");
-        self.disk.rename(&path, &aside).map_err(io_error("rename the snapshot", &path))?;
+        let quarantine_path = path.with_extension("rdb.damaged");
+        self.disk
+            .rename(&path, &quarantine_path)
+            .map_err(io_error("rename the snapshot", &path))?;
         self.disk.sync_dir(&self.dir).map_err(io_error("sync the directory", &self.dir))
     }
 
@@ -277,9 +280,9 @@ impl Snapshots {
     /// # Errors
     /// [`SnapshotError::Io`].
     pub fn previous_index(&self, snapshot: &SnapshotFile) -> Result<Option<u64>, SnapshotError> {
-        let (name, names) = (name_of(&snapshot.meta), self.finished()?);
-        let before = names.iter().rev().find(|other| **other < name);
-        Ok(before.and_then(|before| before.get(..INDEX_DIGITS)?.parse().ok()))
+        let (name, names) = (file_name(&snapshot.meta), self.complete_names()?);
+        let previous = names.iter().rev().find(|other| **other < name);
+        Ok(previous.and_then(|previous| previous.get(..INDEX_DIGITS)?.parse().ok()))
     }
 
     /// Lists the quarantined snapshots, newest first.
@@ -288,7 +291,9 @@ impl Snapshots {
     /// [`SnapshotError::Io`].
     pub fn quarantined(&self) -> Result<Vec<PathBuf>, SnapshotError> {
         let mut names = self.names()?;
-        names.retain(|name| Path::new(name).extension().is_some_and(|it| it == "damaged"));
+        names.retain(|name| {
+            Path::new(name).extension().is_some_and(|extension| extension == "damaged")
+        });
         Ok(names.iter().rev().map(|name| self.dir.join(name)).collect())
     }
 
@@ -298,7 +303,7 @@ impl Snapshots {
     /// # Errors
     /// [`SnapshotError::Io`].
     pub fn quarantine(&self, snapshot: &SnapshotFile) -> Result<(), SnapshotError> {
-        self.quarantine_file(&name_of(&snapshot.meta))
+        self.quarantine_file(&file_name(&snapshot.meta))
     }
 }
 
@@ -323,10 +328,10 @@ impl SnapshotFile {
     }
 
     fn read_header(file: Arc<dyn DiskFile>, path: &Path) -> Result<SnapshotFile, SnapshotError> {
-        let found =
+        let header =
             format::read_header(file.as_ref()).map_err(io_error("read the snapshot", path))?;
         let Layout { meta, state_offset: state_at, len } =
-            found.map_err(|detail| corrupt(path, detail))?;
+            header.map_err(|detail| corrupt(path, detail))?;
         Ok(SnapshotFile { meta, path: path.to_owned(), file, state_offset: state_at, len })
     }
 
@@ -359,8 +364,8 @@ impl SnapshotFile {
     /// # Errors
     /// [`SnapshotError::Io`].
     pub fn chunk(&self, offset: u64, len: usize) -> Result<Bytes, SnapshotError> {
-        let left = self.len.saturating_sub(offset);
-        let mut chunk = vec![0; left.min(len as u64) as usize];
+        let remaining = self.len.saturating_sub(offset);
+        let mut chunk = vec![0; remaining.min(len as u64) as usize];
         self.read(&mut chunk, offset)?;
         Ok(Bytes::from(chunk))
     }
@@ -375,19 +380,19 @@ impl SnapshotFile {
         &self,
         mut consume: impl FnMut(&[u8]) -> Result<(), String>,
     ) -> Result<(), SnapshotError> {
-        let (mut digest, mut at) = (CRC64.digest(), 0);
+        let (mut digest, mut offset) = (CRC64.digest(), 0);
         let end = self.len - format::CHECKSUM_BYTES;
         let mut buffer = vec![0; CHUNK_BYTES];
-        while at < end {
+        while offset < end {
             // The header is read separately, because it is not passed on.
-            let until = if at < self.state_offset { self.state_offset } else { end };
-            let len = (until - at).min(CHUNK_BYTES as u64) as usize;
-            self.read(&mut buffer[..len], at)?;
+            let section_end = if offset < self.state_offset { self.state_offset } else { end };
+            let len = (section_end - offset).min(CHUNK_BYTES as u64) as usize;
+            self.read(&mut buffer[..len], offset)?;
             digest.update(&buffer[..len]);
-            if at >= self.state_offset {
+            if offset >= self.state_offset {
                 consume(&buffer[..len]).map_err(|detail| corrupt(&self.path, &detail))?;
             }
-            at += len as u64;
+            offset += len as u64;
         }
         if digest.finalize() == self.checksum()? {
             Ok(())
@@ -397,8 +402,8 @@ impl SnapshotFile {
     }
 
     fn read(&self, buffer: &mut [u8], offset: u64) -> Result<(), SnapshotError> {
-        let read = self.file.read_exact_at(buffer, offset);
-        read.map_err(io_error("read the snapshot", &self.path))
+        let result = self.file.read_exact_at(buffer, offset);
+        result.map_err(io_error("read the snapshot", &self.path))
     }
 }
 
@@ -406,7 +411,7 @@ fn corrupt(path: &Path, detail: &str) -> SnapshotError {
     SnapshotError::Corrupt { path: path.to_owned(), detail: detail.to_owned() }
 }
 
-fn name_of(meta: &SnapshotMeta) -> String {
+fn file_name(meta: &SnapshotMeta) -> String {
     format!("{:020}-{:020}.rdb", meta.index, meta.term)
 }
 

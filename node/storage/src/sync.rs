@@ -49,9 +49,9 @@ impl SyncState {
     pub fn forget_file(&self, file: &Arc<SegmentFile>) -> bool {
         self.dirty().retain(|dirty| !Arc::ptr_eq(dirty, file));
         let mut deferred = self.deferred();
-        let before = deferred.len();
+        let previous_len = deferred.len();
         deferred.retain(|deferred| !Arc::ptr_eq(&deferred.file, file));
-        deferred.len() == before
+        deferred.len() == previous_len
     }
 
     /// Queues a record that the next ticket must write before it syncs.
@@ -66,11 +66,11 @@ impl SyncState {
 
     /// Returns the offset up to which segment `file`, of `len` bytes, is readable from `offset`:
     /// the next deferred record or the end.
-    pub fn written_from(&self, file: u64, offset: u64, len: u64) -> u64 {
+    pub fn readable_until(&self, file: u64, offset: u64, len: u64) -> u64 {
         let deferred = self.deferred();
-        let mut places = deferred.iter().map(|deferred| deferred.position);
-        let next = places.find(|place| place.file == file && place.offset >= offset);
-        next.map_or(len, |place| place.offset)
+        let mut positions = deferred.iter().map(|deferred| deferred.position);
+        let next = positions.find(|position| position.file == file && position.offset >= offset);
+        next.map_or(len, |position| position.offset)
     }
 
     fn deferred(&self) -> MutexGuard<'_, VecDeque<Arc<DeferredWrite>>> {
@@ -78,18 +78,18 @@ impl SyncState {
     }
 
     /// Returns the first deferred record that ends at or before `position`.
-    fn deferred_before(&self, position: u64) -> Option<Arc<DeferredWrite>> {
+    fn first_deferred_up_to(&self, position: u64) -> Option<Arc<DeferredWrite>> {
         self.deferred().front().filter(|deferred| deferred.end <= position).cloned()
     }
 
     /// Writes the deferred records up to `position`. A record is dequeued only after its write, so
     /// an empty queue means that all are written.
     fn write(&self, position: u64) -> io::Result<()> {
-        if self.deferred_before(position).is_none() {
+        if self.first_deferred_up_to(position).is_none() {
             return Ok(());
         }
         let _guard = self.io_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        while let Some(next) = self.deferred_before(position) {
+        while let Some(next) = self.first_deferred_up_to(position) {
             next.write()?;
             self.deferred().pop_front_if(|deferred| Arc::ptr_eq(deferred, &next));
         }
@@ -167,7 +167,7 @@ impl SyncTicket {
                 if let Some(watermark) = self.state.watermark.get()
                     && let Some(((index, term), generation)) = self.last
                 {
-                    watermark.raise_in(generation, Position { term, index });
+                    watermark.raise_if_current(generation, Position { term, index });
                 }
                 self.state.advance_to(self.position);
                 Ok(())
@@ -197,7 +197,7 @@ impl SyncTicket {
 
     /// Whether there is nothing for [`SyncTicket::write`] to do.
     fn is_written(&self) -> bool {
-        self.state.deferred_before(self.position).is_none()
+        self.state.first_deferred_up_to(self.position).is_none()
     }
 
     /// Whether a sync has covered it already.
@@ -205,12 +205,12 @@ impl SyncTicket {
         self.state.position() >= self.position
     }
 
-    fn same_log(&self, other: &SyncTicket) -> bool {
+    fn is_same_log(&self, other: &SyncTicket) -> bool {
         Arc::ptr_eq(&self.state, &other.state)
     }
 }
 
-type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// Runs tickets and completes their callbacks according to a durability policy.
 #[derive(Clone)]
@@ -228,7 +228,7 @@ pub struct PendingSync(Job);
 impl PendingSync {
     /// Runs the syncs and calls their callbacks in submission order.
     pub fn run(batch: Vec<PendingSync>) {
-        run_batch(batch.into_iter().map(|unsynced| unsynced.0).collect());
+        run_batch(batch.into_iter().map(|pending| pending.0).collect());
     }
 }
 
@@ -313,31 +313,43 @@ impl Syncer {
         matches!(self.0, Mode::Skip | Mode::Background(_))
     }
 
-    /// Submits a ticket. `done` is called exactly once with the result, possibly on another thread.
-    /// The callbacks of one syncer run in submission order.
-    pub fn submit(&self, ticket: SyncTicket, done: impl FnOnce(io::Result<()>) + Send + 'static) {
+    /// Submits a ticket. `callback` is called exactly once with the result, possibly on another
+    /// thread. The callbacks of one syncer run in submission order.
+    pub fn submit(
+        &self,
+        ticket: SyncTicket,
+        callback: impl FnOnce(io::Result<()>) + Send + 'static,
+    ) {
         match &self.0 {
-            Mode::Inline => done(ticket.run()),
-            Mode::Skip => done(ticket.write()),
-            Mode::External(submit) => submit(PendingSync(Job::sync(ticket, Some(Box::new(done))))),
-            Mode::Thread(worker) => worker.submit(Job::sync(ticket, Some(Box::new(done)))),
+            Mode::Inline => callback(ticket.run()),
+            Mode::Skip => callback(ticket.write()),
+            Mode::External(submit) => {
+                submit(PendingSync(Job::sync(ticket, Some(Box::new(callback)))))
+            }
+            Mode::Thread(worker) => worker.submit(Job::sync(ticket, Some(Box::new(callback)))),
             Mode::EverySecond(workers) => {
                 workers.syncs.submit(Job::sync(ticket.clone(), None));
-                workers.writes.write(ticket, done);
+                workers.writes.write(ticket, callback);
             }
-            Mode::Background(workers) => workers.writes.write(ticket, done),
+            Mode::Background(workers) => workers.writes.write(ticket, callback),
         }
     }
 
     /// Submits a ticket that is synced regardless of the mode, though possibly after a delay.
-    /// `done` is called exactly once with the result.
-    pub fn force(&self, ticket: SyncTicket, done: impl FnOnce(io::Result<()>) + Send + 'static) {
+    /// `callback` is called exactly once with the result.
+    pub fn force(
+        &self,
+        ticket: SyncTicket,
+        callback: impl FnOnce(io::Result<()>) + Send + 'static,
+    ) {
         match &self.0 {
-            Mode::Inline | Mode::Skip => done(ticket.run()),
-            Mode::External(submit) => submit(PendingSync(Job::sync(ticket, Some(Box::new(done))))),
-            Mode::Thread(worker) => worker.submit(Job::sync(ticket, Some(Box::new(done)))),
+            Mode::Inline | Mode::Skip => callback(ticket.run()),
+            Mode::External(submit) => {
+                submit(PendingSync(Job::sync(ticket, Some(Box::new(callback)))))
+            }
+            Mode::Thread(worker) => worker.submit(Job::sync(ticket, Some(Box::new(callback)))),
             Mode::EverySecond(workers) | Mode::Background(workers) => {
-                workers.syncs.submit(Job::sync(ticket, Some(Box::new(done))));
+                workers.syncs.submit(Job::sync(ticket, Some(Box::new(callback))));
             }
         }
     }
@@ -367,17 +379,17 @@ struct Queue {
 /// A ticket and what to do with it.
 struct Job {
     ticket: SyncTicket,
-    syncs: bool,
-    done: Option<Done>,
+    needs_sync: bool,
+    callback: Option<Callback>,
 }
 
 impl Job {
-    fn sync(ticket: SyncTicket, done: Option<Done>) -> Job {
-        Job { ticket, syncs: true, done }
+    fn sync(ticket: SyncTicket, callback: Option<Callback>) -> Job {
+        Job { ticket, needs_sync: true, callback }
     }
 
     fn run(&self) -> io::Result<()> {
-        if self.syncs { self.ticket.run() } else { self.ticket.write() }
+        if self.needs_sync { self.ticket.run() } else { self.ticket.write() }
     }
 }
 
@@ -405,8 +417,8 @@ impl Worker {
     fn submit(&self, job: Job) {
         let mut queue = self.shared.lock();
         match queue.waiting.last_mut() {
-            Some(Job { ticket, done: None, .. })
-                if job.done.is_none() && ticket.same_log(&job.ticket) =>
+            Some(Job { ticket, callback: None, .. })
+                if job.callback.is_none() && ticket.is_same_log(&job.ticket) =>
             {
                 *ticket = job.ticket;
             }
@@ -420,13 +432,13 @@ impl Worker {
         }
     }
 
-    /// Calls `done` once the ticket's records are written: immediately, unless a write is deferred
-    /// or earlier jobs are in flight.
-    fn write(&self, ticket: SyncTicket, done: impl FnOnce(io::Result<()>) + Send + 'static) {
+    /// Calls `callback` once the ticket's records are written: immediately, unless a write is
+    /// deferred or earlier jobs are in flight.
+    fn write(&self, ticket: SyncTicket, callback: impl FnOnce(io::Result<()>) + Send + 'static) {
         if self.shared.in_flight.load(Ordering::Acquire) == 0 && ticket.is_written() {
-            return done(Ok(()));
+            return callback(Ok(()));
         }
-        self.submit(Job { ticket, syncs: false, done: Some(Box::new(done)) });
+        self.submit(Job { ticket, needs_sync: false, callback: Some(Box::new(callback)) });
     }
 }
 
@@ -434,7 +446,7 @@ impl Drop for Worker {
     fn drop(&mut self) {
         self.shared.lock().closing = true;
         self.shared.wake.notify_one();
-        let thread = self.thread.take().expect("taken here only");
+        let thread = self.thread.take().expect("the thread handle is taken only in drop");
         // A completion may hold the last handle; a thread cannot wait for itself.
         if thread.thread().id() != thread::current().id() {
             thread.join().expect("the sync thread must not panic");
@@ -449,13 +461,13 @@ impl Shared {
 
     /// Waits for tickets, then for `delay`; `None` once closing and empty.
     fn take(&self, delay: Duration) -> Option<Vec<Job>> {
-        let idle = |queue: &mut Queue| queue.waiting.is_empty() && !queue.closing;
-        let queue = self.wake.wait_while(self.lock(), idle);
+        let is_idle = |queue: &mut Queue| queue.waiting.is_empty() && !queue.closing;
+        let queue = self.wake.wait_while(self.lock(), is_idle);
         let mut queue = queue.unwrap_or_else(PoisonError::into_inner);
         if !delay.is_zero() {
-            let open = |queue: &mut Queue| !queue.closing;
-            let waited = self.wake.wait_timeout_while(queue, delay, open);
-            queue = waited.unwrap_or_else(PoisonError::into_inner).0;
+            let is_open = |queue: &mut Queue| !queue.closing;
+            let result = self.wake.wait_timeout_while(queue, delay, is_open);
+            queue = result.unwrap_or_else(PoisonError::into_inner).0;
         }
         let batch = std::mem::take(&mut queue.waiting);
         (!batch.is_empty() || !queue.closing).then_some(batch)
@@ -467,8 +479,8 @@ fn run_batch(batch: Vec<Job>) {
     let mut outcomes: Vec<io::Result<()>> = batch.iter().rev().map(Job::run).collect();
     for job in batch {
         let outcome = outcomes.pop().expect("one outcome per ticket");
-        if let Some(done) = job.done {
-            done(outcome);
+        if let Some(callback) = job.callback {
+            callback(outcome);
         }
     }
 }

@@ -22,10 +22,10 @@ pub fn parse(text: &str) -> Option<u64> {
     let text = text.strip_suffix('Z').unwrap_or(text);
     let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, ""));
     let (year, month_and_day) = date.split_once('-')?;
-    let [month, day] = numbers(month_and_day, '-')?[..] else { return None };
+    let [month, day] = parse_numbers(month_and_day, '-')?[..] else { return None };
     let date = Date::from_calendar_date(year.parse().ok()?, Month::try_from(month).ok()?, day);
     let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
-    let time = match numbers(if time.is_empty() { "0:0" } else { time }, ':')?[..] {
+    let time = match parse_numbers(if time.is_empty() { "0:0" } else { time }, ':')?[..] {
         [hour, minute] => date.ok()?.with_hms(hour, minute, 0),
         [hour, minute, second] => date.ok()?.with_hms(hour, minute, second),
         _ => return None,
@@ -37,6 +37,6 @@ pub fn parse(text: &str) -> Option<u64> {
     Some(u64::try_from(time.ok()?.as_utc().unix_timestamp()).ok()? * 1000 + millis)
 }
 
-fn numbers(text: &str, separator: char) -> Option<Vec<u8>> {
+fn parse_numbers(text: &str, separator: char) -> Option<Vec<u8>> {
     text.split(separator).map(|part| part.parse().ok()).collect()
 }

@@ -28,7 +28,7 @@ use crate::disk::{Disk, DiskFile, OpenMode, parent, redirty};
 const MAGIC: [u8; 8] = *b"QUORWMK\n";
 const BODY_BYTES: usize = 72;
 const SLOT_BYTES: usize = BODY_BYTES + 4;
-const SLOT_DISTANCE: u64 = 4096;
+const SLOT_STRIDE_BYTES: u64 = 4096;
 const UNSYNCED_SLOT: u64 = 0;
 
 /// A log position, ordered as Raft orders logs.
@@ -111,9 +111,9 @@ impl GroupWatermark {
         let file = disk.open(path, mode)?;
         let len = file.len()?;
         let mut slots = Vec::new();
-        for slot in (0..3).filter(|slot| slot * SLOT_DISTANCE + SLOT_BYTES as u64 <= len) {
+        for slot in (0..3).filter(|slot| slot * SLOT_STRIDE_BYTES + SLOT_BYTES as u64 <= len) {
             let mut bytes = [0; SLOT_BYTES];
-            file.read_exact_at(&mut bytes, slot * SLOT_DISTANCE)?;
+            file.read_exact_at(&mut bytes, slot * SLOT_STRIDE_BYTES)?;
             slots.extend(decode(&bytes).map(|marks| (slot, marks)));
         }
         if len > 0 {
@@ -136,8 +136,8 @@ impl GroupWatermark {
         self.state().marks
     }
 
-    /// Changes the marks without waiting for the disk. A failed write is ignored: the file then lags,
-    /// which is safe, and the next [`GroupWatermark::sync`] writes everything again.
+    /// Changes the marks without waiting for the disk. A failed write is ignored: the file then
+    /// lags, which is safe, and the next [`GroupWatermark::sync`] writes everything again.
     pub fn update(&self, change: impl FnOnce(&mut Marks)) {
         self.update_locked(&mut self.state(), change);
     }
@@ -147,26 +147,27 @@ impl GroupWatermark {
         self.update(|marks| marks.durable = marks.durable.max(Some(durable)));
     }
 
-    /// Lowers the durable position to at most `kept`, durably. Call it before truncating the log.
+    /// Lowers the durable position to at most `limit`, durably. Call it before truncating the log.
     ///
     /// # Errors
     /// Returns the I/O error. The log must not be truncated then.
-    pub fn lower(&self, kept: Option<Position>) -> io::Result<()> {
+    pub fn lower(&self, limit: Option<Position>) -> io::Result<()> {
         let mut state = self.state();
         state.generation.0 += 1;
-        if state.marks.durable <= kept {
+        if state.marks.durable <= limit {
             return Ok(());
         }
-        self.update_locked(&mut state, |marks| marks.durable = kept);
+        self.update_locked(&mut state, |marks| marks.durable = limit);
         drop(state);
         self.sync(|_| Ok(()))
     }
 
-    /// Makes the marks durable if they have changed, and then passes their sequence number to `then`.
+    /// Makes the marks durable if they have changed, and then passes their sequence number to
+    /// `on_synced`.
     ///
     /// # Errors
-    /// Returns the I/O error, or the error of `then`.
-    pub fn sync(&self, then: impl FnOnce(u64) -> io::Result<()>) -> io::Result<()> {
+    /// Returns the I/O error, or the error of `on_synced`.
+    pub fn sync(&self, on_synced: impl FnOnce(u64) -> io::Result<()>) -> io::Result<()> {
         let mut synced = self.synced();
         let state = self.state();
         let marks = state.marks;
@@ -175,10 +176,10 @@ impl GroupWatermark {
         }
         drop(state);
         let slot = 3 - synced.slot;
-        self.0.file.write_all_at(&encode(&marks), slot * SLOT_DISTANCE)?;
+        self.0.file.write_all_at(&encode(&marks), slot * SLOT_STRIDE_BYTES)?;
         self.0.file.sync_data()?;
         *synced = Synced { slot, sequence: marks.sequence };
-        then(marks.sequence)
+        on_synced(marks.sequence)
     }
 
     /// Whether [`GroupWatermark::sync`] is known to have nothing to do. Never waits for the disk.
@@ -186,7 +187,8 @@ impl GroupWatermark {
         self.0.synced.try_lock().is_ok_and(|synced| synced.sequence == self.marks().sequence)
     }
 
-    /// Waits for a running sync, and ignores all later changes: the directory may be reused at once.
+    /// Waits for a running sync, and ignores all later changes: the directory may be reused at
+    /// once.
     pub fn close(&self) {
         let _synced = self.synced();
         self.state().is_closed = true;
@@ -197,7 +199,7 @@ impl GroupWatermark {
     }
 
     /// [`GroupWatermark::raise`], unless the log has been truncated since `generation`.
-    pub(crate) fn raise_in(&self, generation: Generation, durable: Position) {
+    pub(crate) fn raise_if_current(&self, generation: Generation, durable: Position) {
         let mut state = self.state();
         if state.generation == generation {
             self.update_locked(&mut state, |marks| {
@@ -211,7 +213,8 @@ impl GroupWatermark {
         change(&mut state.marks);
         if state.marks != before && !state.is_closed {
             state.marks.sequence += 1;
-            let _ = self.0.file.write_all_at(&encode(&state.marks), UNSYNCED_SLOT * SLOT_DISTANCE);
+            let _ =
+                self.0.file.write_all_at(&encode(&state.marks), UNSYNCED_SLOT * SLOT_STRIDE_BYTES);
         }
     }
 
@@ -254,9 +257,11 @@ fn encode(marks: &Marks) -> [u8; SLOT_BYTES] {
 
 fn decode(slot: &[u8; SLOT_BYTES]) -> Option<Marks> {
     let checksum = crc32c::crc32c(&slot[..BODY_BYTES]).to_le_bytes();
-    let word = |at: usize| u64::from_le_bytes(slot[at..at + 8].try_into().expect("eight bytes"));
+    let word = |offset: usize| {
+        u64::from_le_bytes(slot[offset..offset + 8].try_into().expect("eight bytes"))
+    };
     let flag = |bit: u64| word(16) & bit != 0;
-    let position = |at: usize| Position { term: word(at), index: word(at + 8) };
+    let position = |offset: usize| Position { term: word(offset), index: word(offset + 8) };
     (slot[..8] == MAGIC && slot[BODY_BYTES..] == checksum).then(|| Marks {
         sequence: word(8),
         vote: flag(1).then(|| SavedVote { term: word(24), node: word(32), is_committed: flag(2) }),
@@ -273,7 +278,7 @@ mod tests {
     use super::*;
     use crate::disk::MemoryDisk;
 
-    fn at(index: u64) -> Position {
+    fn position_at(index: u64) -> Position {
         Position { term: 2, index }
     }
 
@@ -284,14 +289,17 @@ mod tests {
             let disk = MemoryDisk::new();
             disk.create_dir_all(parent(path)).unwrap();
             let watermark = GroupWatermark::open(&disk, path).unwrap();
-            watermark.raise(at(9));
+            watermark.raise(position_at(9));
             let before_truncation = watermark.generation();
-            watermark.lower(Some(at(4))).unwrap();
-            watermark.raise_in(before_truncation, at(10));
-            watermark.raise(at(5));
+            watermark.lower(Some(position_at(4))).unwrap();
+            watermark.raise_if_current(before_truncation, position_at(10));
+            watermark.raise(position_at(5));
             disk.crash(seed);
             let durable = GroupWatermark::open(&disk, path).unwrap().marks().durable;
-            assert!([Some(at(4)), Some(at(5))].contains(&durable), "seed {seed}: {durable:?}");
+            assert!(
+                [Some(position_at(4)), Some(position_at(5))].contains(&durable),
+                "seed {seed}: {durable:?}"
+            );
         }
     }
 
@@ -300,7 +308,7 @@ mod tests {
         let marks = Marks {
             sequence: 7,
             vote: Some(SavedVote { term: 3, node: u64::MAX, is_committed: false }),
-            durable: Some(at(0)),
+            durable: Some(position_at(0)),
             is_recovering: true,
             ..Marks::default()
         };

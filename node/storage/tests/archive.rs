@@ -96,8 +96,8 @@ fn segments_are_contiguous_and_listed_in_the_manifest() {
         assert!(segments.len() > 2, "{segments:?}");
         assert!(segments.windows(2).all(|pair| pair[0].last + 1 == pair[1].first));
         assert_eq!(fixture.archived(0), records(0..4000, 1));
-        let late = fixture.archived(3990);
-        assert!(late.len() < 4000 && late.ends_with(&records(3990..4000, 1)));
+        let tail_records = fixture.archived(3990);
+        assert!(tail_records.len() < 4000 && tail_records.ends_with(&records(3990..4000, 1)));
         let manifest =
             read_file(&*fixture.disk, &fixture.archive.dir().join("manifest.txt")).unwrap();
         let manifest = String::from_utf8(manifest).unwrap();
@@ -121,7 +121,10 @@ fn overlapping_segments_are_deduplicated() {
         fixture.add(0, 19, u64::MAX);
         fixture.add(0, 14, u64::MAX);
         let segments = fixture.archive.segments().unwrap();
-        assert_eq!(segments.iter().map(|it| (it.first, it.last)).collect::<Vec<_>>(), [(0, 19)]);
+        assert_eq!(
+            segments.iter().map(|segment| (segment.first, segment.last)).collect::<Vec<_>>(),
+            [(0, 19)]
+        );
         assert_eq!(fixture.archived(0), records(0..20, 1));
     });
 }

@@ -36,17 +36,21 @@ fn crash_keeps_a_possibly_torn_prefix_of_unsynced_writes() {
         content(&disk, FILE).unwrap()
     };
     let outcomes: Vec<Vec<u8>> = (0..200).map(outcome).collect();
-    assert_eq!(outcomes, (0..200).map(outcome).collect::<Vec<_>>(), "seeds must repeat");
-    let whole = b"synced-one-two";
+    assert_eq!(
+        outcomes,
+        (0..200).map(outcome).collect::<Vec<_>>(),
+        "equal seeds must give equal outcomes"
+    );
+    let complete = b"synced-one-two";
     let zeroed = |bytes: &[u8]| bytes.iter().rev().take_while(|byte| **byte == 0).count();
-    let is_prefix = |found: &[u8]| whole.starts_with(&found[..found.len() - zeroed(found)]);
+    let is_prefix = |found: &[u8]| complete.starts_with(&found[..found.len() - zeroed(found)]);
     for found in &outcomes {
-        assert!(found.len() <= whole.len() && found.starts_with(b"synced"), "{found:?}");
+        assert!(found.len() <= complete.len() && found.starts_with(b"synced"), "{found:?}");
     }
     let scrambled = outcomes.iter().filter(|found| !is_prefix(found)).count();
     assert!((1..50).contains(&scrambled), "{scrambled} of 200 end with a scrambled sector");
     assert!(outcomes.iter().any(|found| found == b"synced"));
-    assert!(outcomes.iter().any(|found| found == whole));
+    assert!(outcomes.iter().any(|found| found == complete));
     assert!(outcomes.iter().any(|found| found == b"synced-one"));
     assert!(outcomes.iter().any(|found| found.starts_with(b"synced-o") && found.len() == 8));
     assert!(outcomes.iter().any(|found| zeroed(found) > 0));

@@ -45,13 +45,13 @@ fn database(dir: &Path, number: u64) -> std::path::PathBuf {
     dir.join(number.to_string()).join("db")
 }
 
-/// Opens the store as the node does, setting aside an unreadable database.
+/// Opens the store as the node does, quarantining an unreadable database.
 fn open(dir: &Path) -> EventStore {
     let path = dir.to_owned();
     match contained("journal", move || EventStore::open(&path)) {
         Ok(Ok(store)) => store,
         Ok(Err(EventStoreError::Database { .. })) | Err(_) => {
-            EventStore::set_aside(dir).unwrap();
+            EventStore::quarantine(dir).unwrap();
             EventStore::open(dir).unwrap()
         }
         Ok(Err(error)) => panic!("{error}"),
@@ -59,7 +59,7 @@ fn open(dir: &Path) -> EventStore {
 }
 
 #[test]
-fn corrupt_database_is_set_aside_and_only_the_last_is_kept() {
+fn corrupt_database_is_quarantined_and_only_the_last_is_kept() {
     let dir = tempfile::tempdir().unwrap();
     for run in 1..4 {
         let store = open(dir.path());

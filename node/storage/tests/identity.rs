@@ -34,10 +34,10 @@ fn an_identity_is_created_once_and_kept() {
 fn a_directory_has_one_owner_at_a_time() {
     on_both_disks(|disk, dir| {
         let first = DataDir::open(disk, dir, ID).unwrap();
-        let refused = DataDir::open(disk, dir, ID).unwrap_err();
-        assert!(matches!(refused, IdentityError::InUse { .. }));
-        let line = refused.to_string();
-        assert!(line.contains("lock: locked by a running node; stop it"), "{line}");
+        let error = DataDir::open(disk, dir, ID).unwrap_err();
+        assert!(matches!(error, IdentityError::InUse { .. }));
+        let message = error.to_string();
+        assert!(message.contains("lock: locked by a running node; stop it"), "{message}");
         drop(first);
         DataDir::open(disk, dir, ID).unwrap();
     });
@@ -45,7 +45,7 @@ fn a_directory_has_one_owner_at_a_time() {
 
 #[test]
 fn corrupt_node_id_is_rejected_with_its_path() {
-    let rows: [&[u8]; 6] = [
+    let cases: [&[u8]; 6] = [
         b"",
         b"\n",
         b"abc\n",
@@ -53,14 +53,17 @@ fn corrupt_node_id_is_rejected_with_its_path() {
         &[b'A'; 40],
         &[b"ab".repeat(20), vec![b'\n'; 2]].concat(),
     ];
-    for bytes in rows {
+    for bytes in cases {
         on_both_disks(|disk, dir| {
             disk.create_dir_all(dir).unwrap();
             write(disk, &dir.join("node.id"), bytes);
-            let refused = DataDir::open(disk, dir, ID).unwrap_err();
-            assert!(matches!(refused, IdentityError::Corrupt { .. }), "{bytes:?}");
-            let line = refused.to_string();
-            assert!(line.contains("node.id: not a node id") && !line.contains('\n'), "{line}");
+            let error = DataDir::open(disk, dir, ID).unwrap_err();
+            assert!(matches!(error, IdentityError::Corrupt { .. }), "{bytes:?}");
+            let message = error.to_string();
+            assert!(
+                message.contains("node.id: not a node id") && !message.contains('\n'),
+                "{message}"
+            );
         });
     }
 }
@@ -73,8 +76,8 @@ fn data_without_an_identity_is_refused_and_other_files_are_not() {
         drop(DataDir::open(disk, dir, ID).unwrap());
         disk.remove_file(&dir.join("node.id")).unwrap();
         disk.create_dir_all(&dir.join("aof")).unwrap();
-        let refused = DataDir::open(disk, dir, ID).unwrap_err();
-        assert!(matches!(refused, IdentityError::Foreign { ref path } if path.ends_with("aof")));
+        let error = DataDir::open(disk, dir, ID).unwrap_err();
+        assert!(matches!(error, IdentityError::Foreign { ref path } if path.ends_with("aof")));
     });
 }
 
@@ -83,6 +86,6 @@ fn a_new_identity_survives_a_crash() {
     let memory = MemoryDisk::new();
     let id = DataDir::open(&memory.mount(), Path::new("/data"), ID).unwrap().node_id();
     memory.crash(0);
-    let again = DataDir::open(&memory.mount(), Path::new("/data"), [9; 20]).unwrap();
-    assert_eq!(again.node_id(), id);
+    let reopened = DataDir::open(&memory.mount(), Path::new("/data"), [9; 20]).unwrap();
+    assert_eq!(reopened.node_id(), id);
 }

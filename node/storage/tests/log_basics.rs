@@ -80,18 +80,22 @@ fn appended_records_are_readable_before_and_after_reopening() {
 fn evicted_records_are_read_from_segments() {
     on_both_disks(|disk, dir| {
         let all = records(0..40, 1);
-        let roomy = LogOptions { cache_bytes: 1 << 20, ..SMALL };
-        let mut log = Log::open(disk.clone(), dir, roomy).unwrap();
+        let large_cache = LogOptions { cache_bytes: 1 << 20, ..SMALL };
+        let mut log = Log::open(disk.clone(), dir, large_cache).unwrap();
         append(&mut log, &all);
-        let (whole, one) = (log.cached_bytes(), log.cached_bytes() / 40);
+        let (total_bytes, record_bytes) = (log.cached_bytes(), log.cached_bytes() / 40);
         log.evict_cached(9, 0);
-        assert_eq!(log.cached_bytes(), whole - 10 * one, "later records stay cached");
-        log.evict_cached(39, 5 * one);
-        assert_eq!(log.cached_bytes(), 5 * one);
+        assert_eq!(
+            log.cached_bytes(),
+            total_bytes - 10 * record_bytes,
+            "later records stay cached"
+        );
+        log.evict_cached(39, 5 * record_bytes);
+        assert_eq!(log.cached_bytes(), 5 * record_bytes);
         assert_eq!(log.read(0, 40, usize::MAX).unwrap(), all);
         log.evict_cached(39, 0);
         append(&mut log, &records(40..42, 1));
-        assert_eq!(log.cached_bytes(), 2 * one);
+        assert_eq!(log.cached_bytes(), 2 * record_bytes);
         assert_eq!(log.read(0, 42, usize::MAX).unwrap(), records(0..42, 1));
     });
 }
@@ -101,10 +105,10 @@ fn a_read_is_bounded_by_bytes_but_returns_at_least_one_record() {
     on_both_disks(|disk, dir| {
         let mut log = open(&disk, dir);
         append(&mut log, &records(0..20, 1));
-        let one = record(0, 1).disk_bytes() as usize;
+        let record_bytes = record(0, 1).disk_bytes() as usize;
         for from in [0, 15, 18] {
             assert_eq!(indexes(&log.read(from, 20, 0).unwrap()), [from]);
-            assert_eq!(indexes(&log.read(from, 20, 2 * one).unwrap()), [from, from + 1]);
+            assert_eq!(indexes(&log.read(from, 20, 2 * record_bytes).unwrap()), [from, from + 1]);
         }
         assert_eq!(log.read(20, 30, 1000).unwrap(), []);
         assert_eq!(log.read(5, 5, 1000).unwrap(), []);
@@ -142,8 +146,8 @@ fn truncated_records_are_replaced_across_segments_and_reopening() {
 #[test]
 fn purging_removes_covered_segments_and_is_remembered() {
     on_both_disks(|disk, dir| {
-        let frugal = LogOptions { spare_bytes: 0, ..SMALL };
-        let mut log = Log::open(disk.clone(), dir, frugal).unwrap();
+        let no_spares = LogOptions { spare_bytes: 0, ..SMALL };
+        let mut log = Log::open(disk.clone(), dir, no_spares).unwrap();
         for record in records(0..30, 1) {
             append(&mut log, &[record]);
         }
@@ -181,13 +185,13 @@ fn purged_segments_are_recycled_up_to_the_limit_but_not_after_restart() {
         log.purge_to(27, 1).unwrap();
         log.take_obsolete().remove().unwrap();
         let spares = count(&disk, dir, ".spare");
-        assert!((2..=3).contains(&spares), "as many as fit, {spares}");
+        assert!((2..=3).contains(&spares), "{spares} spare files");
         let files = disk.list(dir).unwrap().len();
         for record in records(30..39, 1) {
             append(&mut log, &[record]);
         }
         assert!(count(&disk, dir, ".spare") < spares);
-        assert_eq!(disk.list(dir).unwrap().len(), files, "a segment was made of a spare file");
+        assert_eq!(disk.list(dir).unwrap().len(), files, "a spare file was recycled");
         assert_eq!(log.read(0, 100, usize::MAX).unwrap(), records(28..39, 1));
         drop(log);
         let log = open(&disk, dir);
@@ -212,8 +216,7 @@ fn stale_bytes_in_recycled_segment_are_not_a_torn_record() {
             }
             drop(log);
             if is_damaged {
-                let segments =
-                    disk.list(dir).unwrap().into_iter().filter(|it| it.contains(".aof"));
+                let segments = disk.list(dir).unwrap().into_iter().filter(|it| it.contains(".aof"));
                 let file =
                     disk.open(&dir.join(segments.max().unwrap()), OpenMode::ReadWrite).unwrap();
                 let mut bytes = vec![0; file.len().unwrap() as usize];
@@ -247,8 +250,8 @@ fn purging_beyond_the_end_moves_the_log_there() {
         let mut log = open(&disk, dir);
         assert_eq!((log.purged(), log.last()), (Some((100, 4)), Some((100, 4))));
         assert_eq!(log.first_index(), None);
-        let refused = log.append(&[record(5, 4)]).unwrap_err();
-        assert!(matches!(refused, LogError::OutOfOrder { expected: 101, got: 5, .. }), "{refused}");
+        let result = log.append(&[record(5, 4)]).unwrap_err();
+        assert!(matches!(result, LogError::OutOfOrder { expected: 101, got: 5, .. }), "{result}");
         append(&mut log, &records(101..103, 5));
         drop(log);
         let log = open(&disk, dir);
@@ -273,9 +276,9 @@ fn changes_out_of_order_are_refused_and_change_nothing() {
         let gap = log.append(&[record(11, 1)]);
         let overlap = log.append(&[record(9, 1)]);
         let hole = log.append(&[record(10, 1), record(12, 1)]);
-        let void = log.truncate_after(3);
-        for refused in [gap, overlap, hole, void] {
-            assert!(matches!(refused, Err(LogError::OutOfOrder { .. })), "{refused:?}");
+        let below_purged = log.truncate_after(3);
+        for result in [gap, overlap, hole, below_purged] {
+            assert!(matches!(result, Err(LogError::OutOfOrder { .. })), "{result:?}");
         }
         assert_eq!(log.last(), Some((9, 1)));
         append(&mut log, &[record(10, 1)]);

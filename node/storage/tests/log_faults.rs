@@ -54,7 +54,10 @@ fn failed_sync_is_permanent() {
     let (first, second) = (log.sync_ticket(), log.sync_ticket());
     disk.fail_syncs(Fault::Io, 1);
     assert_eq!(first.run().unwrap_err().raw_os_error(), Some(libc::EIO));
-    assert!(second.run().is_err(), "the kernel would call this one a success");
+    assert!(
+        second.run().is_err(),
+        "a later ticket must fail although the kernel would report success"
+    );
     assert!(matches!(log.append(&[record(1)]), Err(LogError::Failed { .. })));
     disk.crash(0);
     assert_eq!(open(&disk).last(), None);
@@ -173,9 +176,9 @@ fn a_completion_may_hold_the_last_handle_of_its_syncer() {
     log.append(&[record(0)]).unwrap();
     let syncer = Syncer::thread("log").unwrap();
     let (sender, receiver) = mpsc::channel();
-    let held = syncer.clone();
+    let last_handle = syncer.clone();
     syncer.submit(log.sync_ticket(), move |outcome| {
-        drop(held);
+        drop(last_handle);
         sender.send(outcome.is_ok()).unwrap();
     });
     drop(syncer);
@@ -195,12 +198,12 @@ fn non_blocking_modes_complete_inline_and_differ_in_syncing() {
         log.append(&[record(0)]).unwrap();
         let ticket = log.sync_ticket();
         let (sender, receiver) = mpsc::channel();
-        let here = std::thread::current().id();
+        let current_thread = std::thread::current().id();
         syncer.submit(log.sync_ticket(), move |outcome| {
             outcome.unwrap();
             sender.send(std::thread::current().id()).unwrap();
         });
-        assert_eq!(receiver.try_recv(), Ok(here), "{syncer:?}");
+        assert_eq!(receiver.try_recv(), Ok(current_thread), "{syncer:?}");
         drop(syncer);
         assert_eq!(ticket.is_done(), syncs);
     }
@@ -229,11 +232,11 @@ fn callbacks_wait_for_earlier_deferred_writes() {
             syncer.submit(log.sync_ticket(), move |outcome| {
                 outcome.unwrap();
                 let path = Path::new(DIR).join("00000000000000000000-0000000001.aof");
-                let (mut all, mut head) = (vec![0; LARGE], [0; 4]);
+                let (mut all, mut length_field) = (vec![0; LARGE], [0; 4]);
                 let file = disk.open(&path, OpenMode::Read).unwrap();
-                file.read_exact_at(&mut head, 52).unwrap();
+                file.read_exact_at(&mut length_field, 52).unwrap();
                 file.read_exact_at(&mut all, 52 + 49).unwrap();
-                assert!(head != [0; 4] && all.iter().all(|byte| *byte == 7));
+                assert!(length_field != [0; 4] && all.iter().all(|byte| *byte == 7));
                 sender.send(index).unwrap();
             });
         }
@@ -319,8 +322,8 @@ fn a_wiped_log_stays_empty_and_a_foreign_directory_is_not_wiped() {
         disk.crash(seed);
         assert_eq!(open(&disk).last(), None);
         disk.open(&Path::new(DIR).join("dump.rdb"), OpenMode::CreateNew).unwrap();
-        let refused = Log::wipe(&disk.mount(), Path::new(DIR));
-        assert!(matches!(refused, Err(LogError::Foreign { .. })));
+        let result = Log::wipe(&disk.mount(), Path::new(DIR));
+        assert!(matches!(result, Err(LogError::Foreign { .. })));
     }
 }
 
@@ -348,7 +351,7 @@ fn records_recovered_after_a_failed_sync_survive_power_failure() {
 /// A purge mark read from the page cache must be made durable too, because recovery removes the
 /// segments that it covers.
 #[test]
-fn a_purge_mark_found_after_a_failed_sync_survives_a_power_cut() {
+fn purge_mark_recovered_after_a_failed_sync_survives_power_failure() {
     for seed in 0..20 {
         let disk = MemoryDisk::new();
         let mut log = open(&disk);
@@ -358,9 +361,9 @@ fn a_purge_mark_found_after_a_failed_sync_survives_a_power_cut() {
         disk.fail_syncs(Fault::Io, 1);
         assert!(log.purge_to(2, 1).is_err());
         disk.unmount();
-        let found = open(&disk).purged();
+        let purged = open(&disk).purged();
         disk.crash(seed);
-        assert_eq!(open(&disk).purged(), found, "seed {seed}");
+        assert_eq!(open(&disk).purged(), purged, "seed {seed}");
     }
 }
 

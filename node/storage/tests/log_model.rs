@@ -82,7 +82,7 @@ struct Content {
 }
 
 impl Content {
-    fn of(log: &Log) -> Content {
+    fn from_log(log: &Log) -> Content {
         let records = log.read(0, u64::MAX, usize::MAX).unwrap();
         Content { records, purged: log.purged() }
     }
@@ -91,7 +91,7 @@ impl Content {
         self.records.last().map(|record| (record.index, record.term)).or(self.purged)
     }
 
-    fn part(&self, numerator: u8, denominator: usize) -> usize {
+    fn fraction_len(&self, numerator: u8, denominator: usize) -> usize {
         self.records.len() * usize::from(numerator) / denominator
     }
 
@@ -112,32 +112,32 @@ impl Content {
 struct Harness {
     disk: MemoryDisk,
     log: Log,
-    now: Content,
+    current: Content,
     /// The states that recovery may yield, including the current one.
     possible: Vec<Content>,
     /// The seed of the crash that follows once the power is out.
-    outage: Option<u64>,
+    crash_seed: Option<u64>,
     term: u64,
     /// Whether relaxed mode has been used, so that reopening may not sync the log.
     relaxed: bool,
     /// Which of the possible states is the first since the last truncation.
-    truncated: usize,
+    first_since_truncation: usize,
 }
 
 impl Harness {
     fn new() -> Harness {
         let disk = MemoryDisk::new();
         let log = Log::open(disk.mount(), Path::new(DIR), OPTIONS).unwrap();
-        let now = Content::default();
+        let current = Content::default();
         Harness {
             disk,
             log,
-            possible: vec![now.clone()],
-            now,
-            outage: None,
+            possible: vec![current.clone()],
+            current,
+            crash_seed: None,
             term: 1,
             relaxed: false,
-            truncated: 0,
+            first_since_truncation: 0,
         }
     }
 
@@ -155,11 +155,11 @@ impl Harness {
                 self.relaxed |= relaxed;
             }
             Op::Slow { slow } => self.disk.set_slow(slow),
-            Op::Reopen if self.outage.is_none() => self.reopen(),
+            Op::Reopen if self.crash_seed.is_none() => self.reopen(),
             Op::Crash { seed } => self.crash(seed),
-            Op::CutPower { changes, seed } if self.outage.is_none() => {
+            Op::CutPower { changes, seed } if self.crash_seed.is_none() => {
                 self.disk.cut_power_after(u64::from(changes));
-                self.outage = Some(seed);
+                self.crash_seed = Some(seed);
             }
             Op::Read { from, len, max_bytes } => self.read(from, len, max_bytes),
             Op::Reopen | Op::CutPower { .. } => {}
@@ -168,46 +168,46 @@ impl Harness {
 
     fn append(&mut self, count: u8, payload: u8, next_term: bool) {
         self.term += u64::from(next_term);
-        let first = self.now.last().map_or(0, |(last, _)| last + 1);
+        let first = self.current.last().map_or(0, |(last, _)| last + 1);
         let records: Vec<Record> = (first..first + u64::from(count))
             .map(|index| record(index, self.term, payload))
             .collect();
         for record in &records {
-            self.now.append(record.clone());
-            self.possible.push(self.now.clone());
+            self.current.append(record.clone());
+            self.possible.push(self.current.clone());
         }
         let outcome = self.log.append(&records);
         self.check_outcome(outcome.map_err(LogErrorOrIo::Log), false);
     }
 
     fn truncate(&mut self, kept: u8) {
-        let kept = self.now.part(kept, 256);
+        let kept = self.current.fraction_len(kept, 256);
         let last_kept = match kept.checked_sub(1) {
-            Some(at) => Some(self.now.records[at].index),
-            None => self.now.purged.map(|(index, _)| index),
+            Some(position) => Some(self.current.records[position].index),
+            None => self.current.purged.map(|(index, _)| index),
         };
-        if self.now.last().map(|(last, _)| last) > last_kept {
-            self.truncated = self.possible.len();
+        if self.current.last().map(|(last, _)| last) > last_kept {
+            self.first_since_truncation = self.possible.len();
         }
-        self.now.truncate(last_kept);
-        self.possible.push(self.now.clone());
+        self.current.truncate(last_kept);
+        self.possible.push(self.current.clone());
         let outcome = self.log.truncate_after(last_kept);
         self.check_outcome(outcome.map_err(LogErrorOrIo::Log), false);
     }
 
     fn purge(&mut self, parts: u8) {
-        let at = self.now.part(parts, 128);
-        let position = match self.now.records.get(at) {
+        let at = self.current.fraction_len(parts, 128);
+        let position = match self.current.records.get(at) {
             Some(record) => (record.index, record.term),
-            None => (self.now.last().map_or(0, |(last, _)| last) + u64::from(parts), self.term),
+            None => (self.current.last().map_or(0, |(last, _)| last) + u64::from(parts), self.term),
         };
-        if self.now.purged.is_some_and(|(purged, _)| position.0 <= purged) {
+        if self.current.purged.is_some_and(|(purged, _)| position.0 <= purged) {
             return;
         }
-        self.now.purge(position);
-        let before = std::mem::replace(&mut self.possible, vec![self.now.clone()]);
+        self.current.purge(position);
+        let before = std::mem::replace(&mut self.possible, vec![self.current.clone()]);
         // A purge first makes earlier truncations durable.
-        let purged = before[self.truncated..].iter().cloned().map(|mut state| {
+        let purged = before[self.first_since_truncation..].iter().cloned().map(|mut state| {
             state.purge(position);
             state
         });
@@ -216,24 +216,24 @@ impl Harness {
         if outcome.is_err() {
             self.possible.extend(before);
         }
-        self.truncated = 0;
+        self.first_since_truncation = 0;
         self.check_outcome(outcome.map_err(LogErrorOrIo::Log), false);
     }
 
     /// After a success the log must agree with the model; after a failure the
     /// power must be out, and the node restarts.
     fn check_outcome(&mut self, outcome: Result<(), LogErrorOrIo>, synced: bool) {
-        match (outcome, self.outage) {
+        match (outcome, self.crash_seed) {
             (Ok(()), _) => {
-                assert_eq!(self.log.last(), self.now.last());
-                assert_eq!(self.log.purged(), self.now.purged);
+                assert_eq!(self.log.last(), self.current.last());
+                assert_eq!(self.log.purged(), self.current.purged);
                 if synced {
-                    self.possible = vec![self.now.clone()];
-                    self.truncated = 0;
+                    self.possible = vec![self.current.clone()];
+                    self.first_since_truncation = 0;
                 }
             }
             (Err(_), Some(seed)) => self.crash(seed),
-            (Err(error), None) => panic!("failed without a reason: {error:?}"),
+            (Err(error), None) => panic!("unexpected error: {error:?}"),
         }
     }
 
@@ -241,7 +241,7 @@ impl Harness {
         // A deferred record exists only in memory until a ticket writes it.
         self.log.sync_ticket().write().unwrap();
         self.log = Log::open(self.disk.mount(), Path::new(DIR), OPTIONS).unwrap();
-        assert_eq!(Content::of(&self.log), self.now);
+        assert_eq!(Content::from_log(&self.log), self.current);
         if !self.relaxed {
             self.check_outcome(Ok(()), true);
         }
@@ -249,52 +249,53 @@ impl Harness {
 
     /// Crashes, starts again, perhaps crashes while starting, and starts.
     fn crash(&mut self, seed: u64) {
-        self.outage = None;
+        self.crash_seed = None;
         self.disk.crash(seed);
         if seed.is_multiple_of(3) {
             self.disk.cut_power_after(seed / 3 % 8);
             match Log::open(self.disk.mount(), Path::new(DIR), OPTIONS) {
-                Ok(log) => self.adopt(&log),
+                Ok(log) => self.check_recovered(&log),
                 Err(LogError::Io { .. }) => {}
-                Err(damage) => panic!("a crash was reported as corruption: {damage}"),
+                Err(error) => panic!("a crash was reported as corruption: {error}"),
             }
             self.disk.crash(!seed);
         }
         self.log = Log::open(self.disk.mount(), Path::new(DIR), OPTIONS).unwrap();
         let log = Log::open(self.disk.mount(), Path::new(DIR), OPTIONS).unwrap();
-        self.adopt(&log);
-        assert_eq!(self.log.last(), self.now.last());
+        self.check_recovered(&log);
+        assert_eq!(self.log.last(), self.current.last());
     }
 
-    fn adopt(&mut self, log: &Log) {
-        let found = Content::of(log);
+    fn check_recovered(&mut self, log: &Log) {
+        let recovered = Content::from_log(log);
         assert!(
-            self.possible.contains(&found),
-            "{:?} purged {:?} came back, which is none of {:?}",
-            found.last(),
-            found.purged,
+            self.possible.contains(&recovered),
+            "recovered {:?} purged {:?}, which is none of {:?}",
+            recovered.last(),
+            recovered.purged,
             self.possible
                 .iter()
-                .map(|it| (it.records.first().map(|r| r.index), it.last(), it.purged))
+                .map(|state| (state.records.first().map(|r| r.index), state.last(), state.purged))
                 .collect::<Vec<_>>(),
         );
-        assert_eq!(log.last(), found.last());
-        self.possible = vec![found.clone()];
-        self.truncated = 0;
-        self.now = found;
+        assert_eq!(log.last(), recovered.last());
+        self.possible = vec![recovered.clone()];
+        self.first_since_truncation = 0;
+        self.current = recovered;
     }
 
     fn read(&self, from: u8, len: u8, max_bytes: u16) {
-        let first = self.now.records.first().map_or(0, |record| record.index);
+        let first = self.current.records.first().map_or(0, |record| record.index);
         let from = first.saturating_sub(2) + u64::from(from);
         let to = from + u64::from(len);
         let mut bytes = 0;
-        let wanted = self.now.records.iter().filter(|record| (from..to).contains(&record.index));
-        let expected: Vec<Record> = wanted
+        let in_range =
+            self.current.records.iter().filter(|record| (from..to).contains(&record.index));
+        let expected: Vec<Record> = in_range
             .enumerate()
-            .take_while(|(at, record)| {
+            .take_while(|(position, record)| {
                 bytes += record.disk_bytes();
-                *at == 0 || bytes <= u64::from(max_bytes)
+                *position == 0 || bytes <= u64::from(max_bytes)
             })
             .map(|(_, record)| record.clone())
             .collect();
@@ -330,40 +331,40 @@ proptest! {
         for op in &ops {
             harness.run(op);
         }
-        let seed = harness.outage.unwrap_or(7);
+        let seed = harness.crash_seed.unwrap_or(7);
         harness.crash(seed);
     }
 
     #[test]
     fn damage_before_the_last_record_is_refused_and_names_the_file(
         sizes in prop::collection::vec(0..200u8, 2..20),
-        place in any::<prop::sample::Index>(),
+        corrupt_at in any::<prop::sample::Index>(),
         bit in 0..8u32,
     ) {
         let disk = MemoryDisk::new();
         let mut log = Log::open(disk.mount(), Path::new(DIR), OPTIONS).unwrap();
-        let mut whole = Vec::new();
+        let mut records = Vec::new();
         for (index, size) in sizes.iter().enumerate() {
-            whole.push(record(index as u64, 1, *size));
-            log.append(&whole[index..]).unwrap();
+            records.push(record(index as u64, 1, *size));
+            log.append(&records[index..]).unwrap();
             log.sync_ticket().run().unwrap();
         }
         drop(log);
         let files = files(&disk.mount());
         let bytes: u64 = files.iter().map(|(_, len)| len).sum();
-        let mut at = place.index(bytes as usize) as u64;
-        let last_record = bytes - whole.last().unwrap().disk_bytes();
-        let only = files.last().unwrap().1 - (bytes - last_record) < 60;
+        let mut position = corrupt_at.index(bytes as usize) as u64;
+        let last_record = bytes - records.last().unwrap().disk_bytes();
+        let is_only_record = files.last().unwrap().1 - (bytes - last_record) < 60;
         let last_header = bytes - files.last().unwrap().1;
         // No later record proves that the last write was synced, so corruption there looks like a
         // torn tail.
-        let in_last_record = at >= last_record || only && at >= last_header;
-        let (name, _) = files.iter().find(|(_, len)| at < *len || { at -= len; false }).unwrap();
-        disk.corrupt(&Path::new(DIR).join(name), at, 1 << bit).unwrap();
+        let in_last_record = position >= last_record || is_only_record && position >= last_header;
+        let (name, _) = files.iter().find(|(_, len)| position < *len || { position -= len; false }).unwrap();
+        disk.corrupt(&Path::new(DIR).join(name), position, 1 << bit).unwrap();
         match Log::open(disk.mount(), Path::new(DIR), OPTIONS) {
             Ok(log) => {
                 prop_assert!(in_last_record);
-                prop_assert_eq!(log.read(0, 100, usize::MAX).unwrap(), &whole[..whole.len() - 1]);
+                prop_assert_eq!(log.read(0, 100, usize::MAX).unwrap(), &records[..records.len() - 1]);
             }
             Err(error) => {
                 prop_assert!(!in_last_record);

@@ -41,9 +41,11 @@ fn content(meta: &dyn Meta) -> Pairs {
 struct Harness {
     disk: MemoryDisk,
     meta: DiskMeta,
-    now: Pairs,
+    current: Pairs,
+    /// The states that recovery may yield.
     possible: Vec<Pairs>,
-    outage: Option<u64>,
+    /// The seed of the crash that follows a scheduled power failure.
+    crash_seed: Option<u64>,
 }
 
 impl Harness {
@@ -51,14 +53,14 @@ impl Harness {
         match *op {
             Op::Put(key, size) => {
                 let value = vec![key; usize::from(size)];
-                self.now.insert(vec![key], value.clone());
-                self.possible.push(self.now.clone());
+                self.current.insert(vec![key], value.clone());
+                self.possible.push(self.current.clone());
                 let outcome = self.meta.put(&[key], &value);
                 self.check_outcome(outcome, false);
             }
             Op::Delete(key) => {
-                self.now.remove([key].as_slice());
-                self.possible.push(self.now.clone());
+                self.current.remove([key].as_slice());
+                self.possible.push(self.current.clone());
                 let outcome = self.meta.delete(&[key]);
                 self.check_outcome(outcome, false);
             }
@@ -67,35 +69,35 @@ impl Harness {
                 self.check_outcome(outcome, true);
             }
             Op::Crash(seed) => self.crash(seed),
-            Op::CutPower(changes, seed) if self.outage.is_none() => {
+            Op::CutPower(changes, seed) if self.crash_seed.is_none() => {
                 self.disk.cut_power_after(u64::from(changes));
-                self.outage = Some(seed);
+                self.crash_seed = Some(seed);
             }
             Op::CutPower(..) => {}
         }
     }
 
     fn check_outcome(&mut self, outcome: Result<(), MetaError>, durable: bool) {
-        match (outcome, self.outage) {
+        match (outcome, self.crash_seed) {
             (Ok(()), _) => {
-                assert_eq!(content(&self.meta), self.now);
+                assert_eq!(content(&self.meta), self.current);
                 if durable {
-                    self.possible = vec![self.now.clone()];
+                    self.possible = vec![self.current.clone()];
                 }
             }
             (Err(_), Some(seed)) => self.crash(seed),
-            (Err(error), None) => panic!("failed without a reason: {error}"),
+            (Err(error), None) => panic!("unexpected error: {error}"),
         }
     }
 
     fn crash(&mut self, seed: u64) {
-        self.outage = None;
+        self.crash_seed = None;
         self.disk.crash(seed);
         self.meta = DiskMeta::open(self.disk.mount(), Path::new(DIR)).unwrap();
-        let found = content(&self.meta);
-        assert!(self.possible.contains(&found), "an impossible state came back");
-        self.possible = vec![found.clone()];
-        self.now = found;
+        let recovered = content(&self.meta);
+        assert!(self.possible.contains(&recovered), "recovery yielded an impossible state");
+        self.possible = vec![recovered.clone()];
+        self.current = recovered;
     }
 }
 
@@ -107,12 +109,12 @@ proptest! {
         let disk = MemoryDisk::new();
         let meta = DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();
         let mut harness = Harness {
-            disk, meta, now: Pairs::new(), possible: vec![Pairs::new()], outage: None,
+            disk, meta, current: Pairs::new(), possible: vec![Pairs::new()], crash_seed: None,
         };
         for op in &ops {
             harness.run(op);
         }
-        harness.crash(harness.outage.unwrap_or(3));
+        harness.crash(harness.crash_seed.unwrap_or(3));
     }
 }
 
@@ -167,13 +169,13 @@ fn writes_continue_during_background_compaction() {
 fn failed_compaction_is_retried() {
     let directory = tempfile::tempdir().unwrap();
     let meta = DiskMeta::open(Arc::new(RealDisk), directory.path()).unwrap();
-    let in_the_way = directory.path().join("meta.tmp");
-    std::fs::create_dir(&in_the_way).unwrap();
+    let blocking_dir = directory.path().join("meta.tmp");
+    std::fs::create_dir(&blocking_dir).unwrap();
     let len = || std::fs::metadata(directory.path().join("meta.log")).unwrap().len();
     let put = |times: u32| (0..times).for_each(|_| meta.put_durable(b"key", &[7; 1000]).unwrap());
     put(100);
     assert!(len() > 100_000);
-    std::fs::remove_dir(&in_the_way).unwrap();
+    std::fs::remove_dir(&blocking_dir).unwrap();
     put(100);
     assert!(len() < 100_000, "{} bytes", len());
 }

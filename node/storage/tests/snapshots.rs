@@ -17,7 +17,7 @@ fn meta(index: u64) -> SnapshotMeta {
 }
 
 fn payload(index: u64) -> Vec<u8> {
-    (0..index * 1000).map(|at| (at * index) as u8).collect()
+    (0..index * 1000).map(|offset| (offset * index) as u8).collect()
 }
 
 fn open(disk: &MemoryDisk) -> Snapshots {
@@ -36,11 +36,11 @@ fn save(snapshots: &Snapshots, index: u64) -> SnapshotFile {
     try_save(snapshots, index).unwrap()
 }
 
-fn assert_is(snapshot: &SnapshotFile, index: u64) {
+fn assert_snapshot(snapshot: &SnapshotFile, index: u64) {
     assert_eq!(snapshot.meta(), &meta(index));
-    let whole = snapshot.chunk(0, usize::MAX).unwrap();
-    assert_eq!(whole.len() as u64, snapshot.file_bytes());
-    assert!(whole[..whole.len() - 8].ends_with(&payload(index)));
+    let contents = snapshot.chunk(0, usize::MAX).unwrap();
+    assert_eq!(contents.len() as u64, snapshot.file_bytes());
+    assert!(contents[..contents.len() - 8].ends_with(&payload(index)));
 }
 
 #[test]
@@ -52,11 +52,11 @@ fn latest_snapshot_is_found_after_reopening() {
         let snapshots = Snapshots::open(disk.clone(), dir, "shard").unwrap();
         assert!(snapshots.latest().unwrap().is_none());
         for index in [0, 3, 9, 1200] {
-            assert_is(&save(&snapshots, index), index);
+            assert_snapshot(&save(&snapshots, index), index);
         }
         save(&snapshots, 27);
         let snapshots = Snapshots::open(disk.clone(), dir, "shard").unwrap();
-        assert_is(&snapshots.latest().unwrap().unwrap(), 1200);
+        assert_snapshot(&snapshots.latest().unwrap().unwrap(), 1200);
         snapshots.prune(2).unwrap();
         let names = disk.list(dir).unwrap();
         assert_eq!(names.len(), 2);
@@ -72,11 +72,11 @@ fn a_crash_at_any_step_leaves_the_old_snapshot_or_the_new() {
             save(&open(&disk), 5);
             disk.cut_power_after(changes);
             let snapshots = Snapshots::open(disk.mount(), Path::new(DIR), "shard");
-            let saved = snapshots.and_then(|them| try_save(&them, 6));
+            let saved = snapshots.and_then(|opened| try_save(&opened, 6));
             disk.crash(seed);
             let snapshots = open(&disk);
             let found = snapshots.latest().unwrap().unwrap();
-            assert_is(&found, if saved.is_ok() { 6 } else { found.meta().index });
+            assert_snapshot(&found, if saved.is_ok() { 6 } else { found.meta().index });
             let names = disk.list(Path::new(DIR)).unwrap();
             assert!(names.iter().all(|name| Path::new(name).extension().unwrap() == "rdb"));
         }
@@ -92,15 +92,15 @@ fn corrupt_or_quarantined_snapshot_falls_back_to_the_previous_one() {
     let new = save(&snapshots, 7);
     snapshots.quarantine(&new).unwrap();
     let new = snapshots.latest().unwrap().unwrap();
-    assert_is(&new, 6);
+    assert_snapshot(&new, 6);
     for offset in 0..35 {
         disk.corrupt(new.path(), offset, 0x10).unwrap();
-        assert_is(&snapshots.latest().unwrap().unwrap(), 5);
+        assert_snapshot(&snapshots.latest().unwrap().unwrap(), 5);
         save(&snapshots, 6);
     }
     let names = disk.list(Path::new(DIR)).unwrap();
-    let kept = names.iter().filter(|name| name.ends_with(".damaged")).count();
-    assert_eq!(kept, 2, "quarantined files are kept: {names:?}");
+    let quarantined_count = names.iter().filter(|name| name.ends_with(".damaged")).count();
+    assert_eq!(quarantined_count, 2, "quarantined files are kept: {names:?}");
 }
 
 #[test]
@@ -132,24 +132,24 @@ fn interrupted_transfer_resumes() {
         assert!(matches!(gap, SnapshotError::Gap { .. }));
     }
     assert!(snapshots.latest().unwrap().is_none());
-    assert_is(&partial.finish(source.checksum().unwrap()).unwrap(), 30);
+    assert_snapshot(&partial.finish(source.checksum().unwrap()).unwrap(), 30);
     disk.crash(0);
-    assert_is(&open(&disk).latest().unwrap().unwrap(), 30);
+    assert_snapshot(&open(&disk).latest().unwrap().unwrap(), 30);
 }
 
 #[test]
 fn a_transfer_that_is_short_altered_or_not_as_announced_is_refused() {
     let source = save(&open(&MemoryDisk::new()), 3);
-    let whole = source.chunk(0, usize::MAX).unwrap();
-    assert_eq!(whole.len() as u64, source.file_bytes());
-    let mut altered = whole.to_vec();
+    let contents = source.chunk(0, usize::MAX).unwrap();
+    assert_eq!(contents.len() as u64, source.file_bytes());
+    let mut altered = contents.to_vec();
     altered[90] ^= 1;
     let disk = MemoryDisk::new();
     let snapshots = open(&disk);
     let cases = [
-        (&whole[..whole.len() - 1], source.checksum().unwrap()),
+        (&contents[..contents.len() - 1], source.checksum().unwrap()),
         (&altered[..], source.checksum().unwrap()),
-        (&whole[..], !source.checksum().unwrap()),
+        (&contents[..], !source.checksum().unwrap()),
         (&[], 0),
     ];
     for (bytes, checksum) in cases {

@@ -52,7 +52,7 @@ impl Topology {
                 self.set_shard_function_version(shard, version)
             }
             Change::SetUsers(change) => self.set_users(change),
-            Change::StartMigrations { orders, at_ms } => self.start_migrations(&orders, at_ms),
+            Change::StartMigrations { specs, at_ms } => self.start_migrations(&specs, at_ms),
             Change::AdvanceMigration { id, step, at_ms } => self.advance_migration(id, step, at_ms),
             Change::SettleMigration { id, side } => self.settle_migration(id, side),
         };
@@ -154,9 +154,9 @@ impl Topology {
     fn is_already_added(&self, node: &Node) -> Result<bool, ChangeError> {
         node.address().check().map_err(ChangeError::InvalidAddress)?;
         match self.node_by_raft_id(node.id.raft_id()) {
-            Some(known) if known == node => Ok(true),
-            Some(known) if known.id == node.id => Err(ChangeError::NodeExists(node.id)),
-            Some(known) => Err(ChangeError::RaftIdCollision(known.id, node.id)),
+            Some(existing) if existing == node => Ok(true),
+            Some(existing) if existing.id == node.id => Err(ChangeError::NodeExists(node.id)),
+            Some(existing) => Err(ChangeError::RaftIdCollision(existing.id, node.id)),
             None if self.was_removed(node.id.raft_id()) => Err(ChangeError::RemovedNode(node.id)),
             None => Ok(false),
         }
@@ -193,9 +193,9 @@ impl Topology {
 
     fn set_successor(&mut self, id: NodeId, successor: NodeId) -> Result<Effect, ChangeError> {
         let successor = Some(successor);
-        if let Some(known) = self.departures.iter_mut().find(|known| known.node.id == id) {
-            let before = core::mem::replace(&mut known.successor, successor);
-            return Ok(if before == successor { NoChange } else { Internal });
+        if let Some(existing) = self.departures.iter_mut().find(|existing| existing.node.id == id) {
+            let previous = core::mem::replace(&mut existing.successor, successor);
+            return Ok(if previous == successor { NoChange } else { Internal });
         }
         let node = self.node(id).ok_or(ChangeError::UnknownNode(id))?.clone();
         let shard_position = self.shard_position(node.shard)?;
@@ -205,13 +205,13 @@ impl Topology {
 
     fn assign_slots(&mut self, id: ShardId, ranges: &[SlotRange]) -> Result<Effect, ChangeError> {
         let position = self.shard_position(id)?;
-        let moving = self.migrating_slots();
+        let migrating = self.migrating_slots();
         for slot in expand_ranges(ranges)? {
             match self.shard_of(slot) {
                 Some(owner) if owner.id != id => {
                     return Err(ChangeError::SlotAlreadyOwned { slot, shard: owner.id });
                 }
-                _ => self.check_not_migrating(&moving, slot)?,
+                _ => self.check_not_migrating(&migrating, slot)?,
             }
         }
         Ok(self.set_slot_owner(ranges, Some(position)))
@@ -219,12 +219,12 @@ impl Topology {
 
     fn release_slots(&mut self, id: ShardId, ranges: &[SlotRange]) -> Result<Effect, ChangeError> {
         let position = self.shard_position(id)?;
-        let moving = self.migrating_slots();
+        let migrating = self.migrating_slots();
         for slot in expand_ranges(ranges)? {
             if self.slots.owner(slot).is_some_and(|owner| owner != position) {
                 return Err(ChangeError::SlotNotOwned { slot, shard: id });
             }
-            self.check_not_migrating(&moving, slot)?;
+            self.check_not_migrating(&migrating, slot)?;
         }
         Ok(self.set_slot_owner(ranges, None))
     }
@@ -257,10 +257,10 @@ impl Topology {
         id: ShardId,
         version: u64,
     ) -> Result<Effect, ChangeError> {
-        let newest = self.function_version();
+        let latest_version = self.function_version();
         let shard = self.shard_mut(id)?;
-        if version > newest {
-            return Err(ChangeError::FunctionVersionConflict { version: newest });
+        if version > latest_version {
+            return Err(ChangeError::FunctionVersionConflict { version: latest_version });
         }
         if version <= shard.function_version {
             return Ok(NoChange);
@@ -296,23 +296,23 @@ impl Topology {
         if specs.is_empty() {
             return Err(ChangeError::NoSlots);
         }
-        let before = self.migrations.len();
-        for order in specs {
-            if let Err(rejection) = self.start_migration(order, at_ms) {
-                self.migrations.truncate(before);
+        let original_len = self.migrations.len();
+        for spec in specs {
+            if let Err(rejection) = self.start_migration(spec, at_ms) {
+                self.migrations.truncate(original_len);
                 return Err(rejection);
             }
         }
-        Ok(if self.migrations.len() == before { NoChange } else { Internal })
+        Ok(if self.migrations.len() == original_len { NoChange } else { Internal })
     }
 
     fn start_migration(&mut self, spec: &MigrationSpec, at_ms: u64) -> Result<(), ChangeError> {
         let &MigrationSpec { id, slots: ref ranges, from, to } = spec;
         let slots = expand_ranges(ranges)?.collect::<SlotSet>().ranges().collect::<Vec<_>>();
-        let mut known = self.migrations.iter().chain(&self.finished);
-        if let Some(job) = known.find(|job| job.id == id) {
-            let same = (job.from, job.to, &job.slots) == (from, to, &slots);
-            return if same { Ok(()) } else { Err(ChangeError::JobExists(id)) };
+        let mut jobs = self.migrations.iter().chain(&self.finished);
+        if let Some(job) = jobs.find(|job| job.id == id) {
+            let is_same_job = (job.from, job.to, &job.slots) == (from, to, &slots);
+            return if is_same_job { Ok(()) } else { Err(ChangeError::JobExists(id)) };
         }
         if from == to {
             return Err(ChangeError::SameShard(to));
@@ -322,12 +322,12 @@ impl Topology {
         if self.shards[target].members.is_empty() {
             return Err(ChangeError::EmptyShard(to));
         }
-        let moving = self.migrating_slots();
+        let migrating = self.migrating_slots();
         for slot in expand_ranges(ranges)? {
             if self.slots.owner(slot) != Some(source) {
                 return Err(ChangeError::SlotNotOwned { slot, shard: from });
             }
-            self.check_not_migrating(&moving, slot)?;
+            self.check_not_migrating(&migrating, slot)?;
         }
         self.migrations.push(Migration::new(spec, slots, at_ms));
         Ok(())
@@ -344,8 +344,8 @@ impl Topology {
             Some(position) => self.migrations[position].clone(),
             None => self.finished_job(id)?.clone(),
         };
-        let taken = job.apply_step(step, at_ms);
-        if !taken.map_err(|misstep| ChangeError::InvalidStep { job: id, cause: misstep })? {
+        let result = job.apply_step(step, at_ms);
+        if !result.map_err(|cause| ChangeError::InvalidStep { job: id, cause })? {
             return Ok(NoChange);
         }
         let mut effect = Internal;
@@ -353,7 +353,7 @@ impl Topology {
             let target = self.shard_position(job.to)?;
             effect = self.set_slot_owner(&job.slots, Some(target));
         }
-        let position = position.expect("a finished job has no steps left");
+        let position = position.expect("no step is valid for a finished job");
         self.migrations[position] = job;
         Ok(effect)
     }
@@ -387,10 +387,10 @@ impl Topology {
 
     /// Moves settled jobs to the bounded history of finished jobs.
     fn archive_settled(&mut self) {
-        let over = self.migrations.extract_if(.., |job| job.is_settled());
-        self.finished.extend(over);
-        let surplus = self.finished.len().saturating_sub(FINISHED_JOBS_MAX);
-        self.finished.drain(..surplus);
+        let settled = self.migrations.extract_if(.., |job| job.is_settled());
+        self.finished.extend(settled);
+        let excess = self.finished.len().saturating_sub(FINISHED_JOBS_MAX);
+        self.finished.drain(..excess);
     }
 
     /// Assigns slots to the shard at `position`, or unassigns them if it is `None`. Only the new
@@ -400,12 +400,12 @@ impl Topology {
         let epoch: Epoch = self.epoch.next();
         let mut effect = NoChange;
         for slot in ranges.iter().flat_map(|range| range.slots()) {
-            let before = self.slots.owner(slot);
-            if before == position {
+            let previous_owner = self.slots.owner(slot);
+            if previous_owner == position {
                 continue;
             }
             self.slots.set(slot, position);
-            if let Some(changed) = position.or(before) {
+            if let Some(changed) = position.or(previous_owner) {
                 self.shards[changed].config_epoch = epoch;
             }
             effect = ClientVisible;
@@ -428,23 +428,23 @@ impl Topology {
     }
 
     fn has_active_migration(&self, shard: ShardId) -> bool {
-        let mut binding = self.migrations.iter().filter(|job| job.locks_slots());
-        binding.any(|job| job.from == shard || job.to == shard)
+        let mut active = self.migrations.iter().filter(|job| job.locks_slots());
+        active.any(|job| job.from == shard || job.to == shard)
     }
 
     /// Maps each slot that is locked by a migration to the job's index in `migrations`.
     fn migrating_slots(&self) -> SlotMap {
-        let mut moving = SlotMap::empty();
+        let mut migrating = SlotMap::empty();
         for (position, job) in
             self.migrations.iter().enumerate().filter(|(_, job)| job.locks_slots())
         {
-            job.slots().for_each(|slot| moving.set(slot, Some(position)));
+            job.slots().for_each(|slot| migrating.set(slot, Some(position)));
         }
-        moving
+        migrating
     }
 
-    fn check_not_migrating(&self, moving: &SlotMap, slot: Slot) -> Result<(), ChangeError> {
-        match moving.owner(slot) {
+    fn check_not_migrating(&self, migrating: &SlotMap, slot: Slot) -> Result<(), ChangeError> {
+        match migrating.owner(slot) {
             Some(position) => {
                 Err(ChangeError::SlotMigrating { slot, job: self.migrations[position].id })
             }

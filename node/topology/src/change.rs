@@ -40,7 +40,7 @@ pub enum Change {
     /// Removes a node permanently; its ID cannot be reused. A shard without slots is removed with
     /// its last node.
     RemoveNode { node: NodeId },
-    /// Notes which node is to replace a member, or one that has been removed. Changes no membership.
+    /// Records which node replaces a current or removed member. Does not change the membership.
     SetSuccessor { node: NodeId, successor: NodeId },
     /// Assigns unowned slots to a shard.
     AssignSlots { shard: ShardId, slots: Vec<SlotRange> },
@@ -64,7 +64,8 @@ pub enum Change {
     SetUsers(UserChange),
     /// Starts migrations atomically: either all of them start or none does.
     StartMigrations {
-        orders: Vec<MigrationSpec>,
+        #[serde(rename = "orders")]
+        specs: Vec<MigrationSpec>,
         /// Unix time in milliseconds.
         at_ms: u64,
     },
@@ -154,8 +155,8 @@ impl fmt::Display for ChangeError {
                 "node {node} was permanently removed from the cluster; reset it to give it a \
                  new ID"
             ),
-            Self::RaftIdCollision(one, other) => {
-                write!(f, "the IDs of nodes {one} and {other} start with the same 16 digits")
+            Self::RaftIdCollision(first, second) => {
+                write!(f, "the IDs of nodes {first} and {second} start with the same 16 digits")
             }
             Self::ShardExists(shard) => write!(f, "shard {shard} is already in the cluster"),
             Self::TooManyShards => f.write_str("the cluster already has as many shards as slots"),

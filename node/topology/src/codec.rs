@@ -161,7 +161,7 @@ impl Topology {
     /// Serializes the whole topology. Equal topologies produce identical bytes.
     pub fn snapshot(&self) -> Vec<u8> {
         let has_migrations = !(self.migrations.is_empty() && self.finished.is_empty());
-        let record = TopologySnapshot {
+        let snapshot = TopologySnapshot {
             cluster: self.cluster,
             epoch: self.epoch,
             nodes: self.nodes.values().cloned().collect(),
@@ -175,13 +175,13 @@ impl Topology {
             functions: self.functions().cloned(),
             users: self.users().map(|users| Users::clone(users)),
         };
-        let format = match (&record.users, has_migrations) {
-            _ if !record.departures.is_empty() => FORMAT_WITH_DEPARTURES,
+        let format = match (&snapshot.users, has_migrations) {
+            _ if !snapshot.departures.is_empty() => FORMAT_WITH_DEPARTURES,
             (Some(_), _) => FORMAT_WITH_USERS,
             (None, true) => FORMAT_WITH_MIGRATIONS,
             (None, false) => 1,
         };
-        encode(format, &record)
+        encode(format, &snapshot)
     }
 
     /// Decodes the output of [`snapshot`](Self::snapshot).
@@ -189,80 +189,90 @@ impl Topology {
     /// # Errors
     /// Returns an error if the input cannot be decoded or the topology violates an invariant.
     pub fn restore(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let record: TopologySnapshot = decode(bytes, SNAPSHOT_BYTES_MAX)?;
-        if record.shards.len() > SLOT_COUNT {
+        let snapshot: TopologySnapshot = decode(bytes, SNAPSHOT_BYTES_MAX)?;
+        if snapshot.shards.len() > SLOT_COUNT {
             return Err(DecodeError::Inconsistent("there are more shards than slots"));
         }
         let topology = Self {
-            cluster: record.cluster,
-            epoch: record.epoch,
-            slots: slot_map(&record.slots, record.shards.len())?,
-            nodes: record.nodes.into_iter().map(|node| (node.id, node)).collect(),
-            removed: record.removed,
-            departures: record.departures,
-            shards: record.shards,
-            voters: record.voters,
-            migrations: record.migrations,
-            finished: record.finished,
-            functions: record.functions.map(Arc::new),
-            users: record.users.map(Arc::new),
+            cluster: snapshot.cluster,
+            epoch: snapshot.epoch,
+            slots: slot_map_from_ranges(&snapshot.slots, snapshot.shards.len())?,
+            nodes: snapshot.nodes.into_iter().map(|node| (node.id, node)).collect(),
+            removed: snapshot.removed,
+            departures: snapshot.departures,
+            shards: snapshot.shards,
+            voters: snapshot.voters,
+            migrations: snapshot.migrations,
+            finished: snapshot.finished,
+            functions: snapshot.functions.map(Arc::new),
+            users: snapshot.users.map(Arc::new),
         };
         topology.check_invariants()?;
         Ok(topology)
     }
 
     fn check_invariants(&self) -> Result<(), DecodeError> {
-        let require = |holds: bool, error: &'static str| {
-            if holds { Ok(()) } else { Err(DecodeError::Inconsistent(error)) }
+        let require = |condition: bool, error: &'static str| {
+            if condition { Ok(()) } else { Err(DecodeError::Inconsistent(error)) }
         };
-        let mut homes = BTreeMap::new();
+        let mut shard_by_node = BTreeMap::new();
         let mut shards = BTreeSet::new();
         for shard in &self.shards {
             require(shards.insert(shard.id), "duplicate shard")?;
             require(!shard.members.is_empty(), "a shard has no members")?;
             for member in &shard.members {
-                require(homes.insert(*member, shard.id).is_none(), "a node belongs to two shards")?;
+                require(
+                    shard_by_node.insert(*member, shard.id).is_none(),
+                    "a node belongs to two shards",
+                )?;
             }
-            let leads = |leader| shard.members.contains(&leader);
-            require(shard.leader.is_none_or(leads), "a leader is not a member")?;
-            let is_recorded = shard.function_version <= self.function_version();
-            require(is_recorded, "a shard's function version is newer than the cluster's")?;
+            let is_member = |leader| shard.members.contains(&leader);
+            require(shard.leader.is_none_or(is_member), "a leader is not a member")?;
+            let is_valid_version = shard.function_version <= self.function_version();
+            require(is_valid_version, "a shard's function version is newer than the cluster's")?;
         }
-        require(homes.len() == self.nodes.len(), "a member is unknown, or a node has no shard")?;
+        require(
+            shard_by_node.len() == self.nodes.len(),
+            "a member is unknown, or a node has no shard",
+        )?;
         for node in self.nodes.values() {
             require(
-                homes.get(&node.id) == Some(&node.shard),
+                shard_by_node.get(&node.id) == Some(&node.shard),
                 "a node is not a member of its own shard",
             )?;
         }
-        let has_left = |node: &NodeId| self.was_removed(node.raft_id());
-        require(!self.nodes.keys().any(has_left), "a removed node is still listed")?;
+        let is_removed = |node: &NodeId| self.was_removed(node.raft_id());
+        require(!self.nodes.keys().any(is_removed), "a removed node is still listed")?;
         let is_known = |voter| self.nodes.contains_key(voter);
         require(self.voters.iter().all(is_known), "a voter is unknown")?;
         require(self.finished.len() <= FINISHED_JOBS_MAX, "too many finished migrations")?;
-        self.check_jobs().map_or(Ok(()), |error| require(false, error))
+        self.find_job_inconsistency().map_or(Ok(()), |error| require(false, error))
     }
 
-    fn check_jobs(&self) -> Option<&'static str> {
-        let mut moving = SlotMap::empty();
+    fn find_job_inconsistency(&self) -> Option<&'static str> {
+        let mut migrating = SlotMap::empty();
         for job in &self.migrations {
             if self.shard(job.from).is_none() || self.shard(job.to).is_none() {
                 return Some("a migration has an unknown shard");
             }
             for slot in job.slots().filter(|_| job.locks_slots()) {
-                if moving.owner(slot).is_some() {
+                if migrating.owner(slot).is_some() {
                     return Some("a slot is part of two migrations");
                 }
-                moving.set(slot, Some(0));
+                migrating.set(slot, Some(0));
             }
         }
-        let settled = |job: &Migration| job.is_settled();
-        let mixed = self.migrations.iter().any(settled) || !self.finished.iter().all(settled);
-        mixed.then_some("a migration is in the wrong list")
+        let is_settled = |job: &Migration| job.is_settled();
+        let is_misfiled =
+            self.migrations.iter().any(is_settled) || !self.finished.iter().all(is_settled);
+        is_misfiled.then_some("a migration is in the wrong list")
     }
 }
 
-fn slot_map(ranges: &[(SlotRange, usize)], shard_count: usize) -> Result<SlotMap, DecodeError> {
+fn slot_map_from_ranges(
+    ranges: &[(SlotRange, usize)],
+    shard_count: usize,
+) -> Result<SlotMap, DecodeError> {
     let mut map = SlotMap::empty();
     for (range, index) in ranges {
         if *index >= shard_count {

@@ -1,5 +1,5 @@
-//! Recent removals and replacements, so that an interrupted membership command can be rerun: it
-//! has to tell a node that it has already removed from a mistyped name.
+//! Recent node removals and replacements. They let a rerun of an interrupted membership command
+//! distinguish an already removed node from a mistyped name.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ pub const DEPARTURES_MAX: usize = 256;
 pub struct Departure {
     /// The node as it was last recorded.
     pub node: Node,
-    /// The position that its shard then had in [`Topology::shards`].
+    /// The index of its shard in [`Topology::shards`] at that time.
     pub shard_position: usize,
     /// The node that replaces it, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -31,8 +31,10 @@ impl Topology {
 
     /// Makes `departure` the newest one. It inherits the successor of an earlier record.
     pub(crate) fn record_departure(&mut self, mut departure: Departure) {
-        if let Some(at) = self.departures.iter().position(|it| it.node.id == departure.node.id) {
-            departure.successor = departure.successor.or(self.departures.remove(at).successor);
+        if let Some(index) =
+            self.departures.iter().position(|entry| entry.node.id == departure.node.id)
+        {
+            departure.successor = departure.successor.or(self.departures.remove(index).successor);
         }
         self.departures.push(departure);
         if self.departures.len() > DEPARTURES_MAX {

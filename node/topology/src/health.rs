@@ -1,8 +1,8 @@
 //! The reply to `CLUSTER HEALTH`: one node's live Raft state, as JSON.
 //!
-//! Nodes only report these facts. The crate `quoris-diagnostics` evaluates them for `cluster-cli`
-//! and the dashboard. Node IDs are 40 hex digits; a Raft member that the topology no longer lists
-//! has only its first 16.
+//! Nodes only report their state. The crate `quoris-diagnostics` evaluates it for `cluster-cli` and
+//! the dashboard. Node IDs are 40 hex digits; a Raft member that the topology no longer lists has
+//! only its first 16.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -33,19 +33,19 @@ pub struct GroupHealth {
     pub term: u64,
     /// The node itself if it leads, or the leader it has heard from recently.
     pub leader: Option<String>,
-    /// Whether a quorum has acknowledged that leader within the election timeout. A follower learns this
-    /// from the leader's pings, up to a second late.
+    /// Whether a quorum has acknowledged that leader within the election timeout. A follower learns
+    /// this from the leader's pings, up to a second late.
     pub has_quorum: bool,
     /// The voters in the node's Raft configuration.
     pub voters: Vec<String>,
-    /// Whether those differ from the voters that the topology prescribes.
+    /// Whether `voters` differs from the desired voters in the topology.
     pub is_reconfiguring: bool,
     /// Entries that the leader has announced as committed and the node has not applied.
     pub lag_entries: u64,
     /// The error that stopped the group on this node.
     pub fault: Option<String>,
-    /// Present if the node has just committed and applied a no-op entry as leader: the members that have
-    /// written it to their logs, learners and the leader included.
+    /// Present if the node has just committed and applied a no-op entry as leader: the members that
+    /// have written it to their logs, learners and the leader included.
     pub probe: Option<Vec<String>>,
 }
 

@@ -156,9 +156,9 @@ mod tests {
 
     #[test]
     fn parse_rejects_anything_but_40_hex_digits() {
-        let sign = "+7fa4b83c0ece5b2d262f7dff96db5b5a7d82535";
-        let wide = "é7fa4b83c0ece5b2d262f7dff96db5b5a7d8253";
-        for text in ["", "77fa", &HEX[1..], &[HEX, "0"].concat(), sign, wide] {
+        let with_sign = "+7fa4b83c0ece5b2d262f7dff96db5b5a7d82535";
+        let non_ascii = "é7fa4b83c0ece5b2d262f7dff96db5b5a7d8253";
+        for text in ["", "77fa", &HEX[1..], &[HEX, "0"].concat(), with_sign, non_ascii] {
             assert_eq!(text.parse::<ShardId>(), Err(ParseIdError), "{text}");
         }
     }

@@ -21,21 +21,21 @@ pub fn next_leader_transfer(
     leader_of: impl Fn(&Shard) -> Option<NodeId>,
     may_lead: impl Fn(NodeId) -> bool,
 ) -> Option<(ShardId, NodeId)> {
-    let machine = |node: NodeId| topology.node(node).map(|node| node.host.as_str());
+    let host_of = |node: NodeId| topology.node(node).map(|node| node.host.as_str());
     let mut leader_counts: BTreeMap<&str, usize> = BTreeMap::new();
     for shard in topology.shards() {
         // Do nothing while a shard has no leader, because its election will change the counts.
-        *leader_counts.entry(machine(leader_of(shard)?)?).or_default() += 1;
+        *leader_counts.entry(host_of(leader_of(shard)?)?).or_default() += 1;
     }
-    let count = |node: NodeId| {
-        machine(node).map_or(0, |host| leader_counts.get(host).copied().unwrap_or(0))
+    let leader_count = |node: NodeId| {
+        host_of(node).map_or(0, |host| leader_counts.get(host).copied().unwrap_or(0))
     };
     let mut best: Option<(usize, ShardId, NodeId)> = None;
     for shard in topology.shards() {
-        let now = count(leader_of(shard)?);
+        let source_count = leader_count(leader_of(shard)?);
         for member in shard.members.iter().filter(|member| may_lead(**member)) {
-            let gain = now.saturating_sub(count(*member));
-            if gain >= 2 && best.is_none_or(|(most, ..)| gain > most) {
+            let gain = source_count.saturating_sub(leader_count(*member));
+            if gain >= 2 && best.is_none_or(|(best_gain, ..)| gain > best_gain) {
                 best = Some((gain, shard.id, *member));
             }
         }

@@ -35,7 +35,8 @@ impl LeaderHints {
     }
 
     fn update(&mut self, shard: ShardId, hint: Hint) -> bool {
-        let is_current = self.by_shard.get(&shard).is_none_or(|known| known.term <= hint.term);
+        let is_current =
+            self.by_shard.get(&shard).is_none_or(|existing| existing.term <= hint.term);
         if is_current {
             self.by_shard.insert(shard, hint);
         }

@@ -84,7 +84,8 @@ pub struct Migration {
     /// The current attempt number, or 0 before the first attempt.
     pub attempt: u32,
     /// A random token by which a source leader recognizes the current attempt as its own.
-    pub carrier: u64,
+    #[serde(rename = "carrier")]
+    pub leader_token: u64,
     /// Why the previous attempt or the job ended early. May be empty.
     pub reason: String,
     /// Start time, as Unix time in milliseconds.
@@ -121,8 +122,9 @@ pub enum Step {
     Begin {
         /// Must be the recorded attempt number plus one.
         attempt: u32,
-        /// A random token; see [`Migration::carrier`].
-        carrier: u64,
+        /// A random token; see [`Migration::leader_token`].
+        #[serde(rename = "carrier")]
+        leader_token: u64,
         /// Why the previous attempt ended.
         reason: String,
     },
@@ -233,7 +235,7 @@ impl Migration {
             phase: Phase::Started,
             is_paused: false,
             attempt: 0,
-            carrier: 0,
+            leader_token: 0,
             reason: String::new(),
             started_ms,
             ended_ms: 0,
@@ -267,8 +269,8 @@ impl Migration {
     /// them as soon as the source serves them again; keys left at the target are deleted when the
     /// slots are next migrated there.
     pub fn locks_slots(&self) -> bool {
-        let is_free = self.phase == Phase::Cancelled && self.source_settled;
-        !(is_free || self.is_settled())
+        let is_released = self.phase == Phase::Cancelled && self.source_settled;
+        !(is_released || self.is_settled())
     }
 
     /// Applies a step. Returns `false` if it was already applied.
@@ -278,15 +280,15 @@ impl Migration {
     /// state.
     pub fn apply_step(&mut self, step: Step, at_ms: u64) -> Result<bool, InvalidTransition> {
         match (self.phase, step) {
-            (Phase::Started, Step::Begin { attempt, carrier, reason }) => {
-                if (attempt, carrier) == (self.attempt, self.carrier) {
+            (Phase::Started, Step::Begin { attempt, leader_token, reason }) => {
+                if (attempt, leader_token) == (self.attempt, self.leader_token) {
                     return Ok(false);
                 }
                 if self.attempt.checked_add(1) != Some(attempt) {
                     return Err(InvalidTransition::WrongAttempt(self.attempt));
                 }
-                (self.attempt, self.carrier, self.reason) =
-                    (attempt, carrier, truncate_reason(reason));
+                (self.attempt, self.leader_token, self.reason) =
+                    (attempt, leader_token, truncate_reason(reason));
             }
             (Phase::Started, Step::Move { attempt, keys, bytes }) => {
                 if attempt != self.attempt || attempt == 0 {
@@ -326,9 +328,9 @@ impl Migration {
             Side::Source => &mut self.source_settled,
             Side::Target => &mut self.target_settled,
         };
-        let changes = is_decided && !*settled;
-        *settled |= changes;
-        changes
+        let changed = is_decided && !*settled;
+        *settled |= changed;
+        changed
     }
 
     /// Returns the source leader's next action, given the state in its shard's log. `owns_attempt`
@@ -390,15 +392,15 @@ mod tests {
         Migration::new(&spec, Vec::new(), 5)
     }
 
-    fn begin(attempt: u32, carrier: u64) -> Step {
-        Step::Begin { attempt, carrier, reason: String::new() }
+    fn begin_step(attempt: u32, leader_token: u64) -> Step {
+        Step::Begin { attempt, leader_token, reason: String::new() }
     }
 
-    fn moved(attempt: u32) -> Step {
+    fn move_step(attempt: u32) -> Step {
         Step::Move { attempt, keys: 1, bytes: 2 }
     }
 
-    fn cancel() -> Step {
+    fn cancel_step() -> Step {
         Step::Cancel { reason: String::new() }
     }
 
@@ -406,19 +408,19 @@ mod tests {
     fn only_current_attempt_can_decide() {
         let mut job = new_job();
         let table = [
-            (moved(0), Err(InvalidTransition::WrongAttempt(0))),
-            (begin(2, 7), Err(InvalidTransition::WrongAttempt(0))),
-            (begin(1, 7), Ok(true)),
-            (begin(1, 7), Ok(false)),
-            (begin(1, 8), Err(InvalidTransition::WrongAttempt(1))),
-            (begin(2, 8), Ok(true)),
-            (moved(1), Err(InvalidTransition::WrongAttempt(2))),
+            (move_step(0), Err(InvalidTransition::WrongAttempt(0))),
+            (begin_step(2, 7), Err(InvalidTransition::WrongAttempt(0))),
+            (begin_step(1, 7), Ok(true)),
+            (begin_step(1, 7), Ok(false)),
+            (begin_step(1, 8), Err(InvalidTransition::WrongAttempt(1))),
+            (begin_step(2, 8), Ok(true)),
+            (move_step(1), Err(InvalidTransition::WrongAttempt(2))),
             (Step::Pause, Ok(true)),
             (Step::Pause, Ok(false)),
-            (moved(2), Ok(true)),
-            (moved(2), Ok(false)),
-            (begin(3, 9), Err(InvalidTransition::Decided(Phase::Moved))),
-            (cancel(), Err(InvalidTransition::Decided(Phase::Moved))),
+            (move_step(2), Ok(true)),
+            (move_step(2), Ok(false)),
+            (begin_step(3, 9), Err(InvalidTransition::Decided(Phase::Moved))),
+            (cancel_step(), Err(InvalidTransition::Decided(Phase::Moved))),
             (Step::Resume, Err(InvalidTransition::Decided(Phase::Moved))),
         ];
         for (step, expected) in table {
@@ -434,8 +436,8 @@ mod tests {
     fn cancelled_job_releases_slots_once_source_settles() {
         let mut job = new_job();
         assert!(!job.settle(Side::Source) && job.locks_slots());
-        assert_eq!(job.apply_step(cancel(), 9), Ok(true));
-        assert_eq!(job.apply_step(cancel(), 10), Ok(false));
+        assert_eq!(job.apply_step(cancel_step(), 9), Ok(true));
+        assert_eq!(job.apply_step(cancel_step(), 10), Ok(false));
         assert!(job.locks_slots() && job.settle(Side::Source) && !job.locks_slots());
         assert!(!job.is_settled() && job.settle(Side::Target) && job.is_settled());
     }
@@ -444,8 +446,8 @@ mod tests {
     fn reason_is_truncated_at_char_boundary() {
         let long = "é".repeat(REASON_BYTES_MAX);
         assert_eq!(truncate_reason(long).len(), REASON_BYTES_MAX);
-        let odd = alloc::format!("x{}", "é".repeat(REASON_BYTES_MAX));
-        assert_eq!(truncate_reason(odd).len(), REASON_BYTES_MAX - 1);
+        let misaligned = alloc::format!("x{}", "é".repeat(REASON_BYTES_MAX));
+        assert_eq!(truncate_reason(misaligned).len(), REASON_BYTES_MAX - 1);
     }
 
     proptest! {
@@ -456,9 +458,9 @@ mod tests {
             let mut outcome = None;
             for (kind, attempt) in steps {
                 let step = match kind {
-                    0 => begin(attempt, u64::from(attempt)),
-                    1 => moved(attempt),
-                    2 => cancel(),
+                    0 => begin_step(attempt, u64::from(attempt)),
+                    1 => move_step(attempt),
+                    2 => cancel_step(),
                     3 => Step::Pause,
                     _ => Step::Resume,
                 };

@@ -139,9 +139,9 @@ impl Node {
     /// Returns the TLS or plaintext client port. Falls back to the other one if the node has only
     /// one.
     pub fn client_port(&self, tls: bool) -> u16 {
-        let (wanted, other) =
+        let (preferred, fallback) =
             if tls { (self.tls_port, self.port) } else { (self.port, self.tls_port) };
-        if wanted == 0 { other } else { wanted }
+        if preferred == 0 { fallback } else { preferred }
     }
 }
 
@@ -197,17 +197,18 @@ impl Address {
     /// Like [`check`](Self::check), but allows an empty host for a node that does not know its
     /// address yet.
     pub(crate) fn check_allowing_empty_host(&self) -> Result<(), AddressError> {
-        let visible = |byte: u8| byte.is_ascii_graphic() && byte != b',' && byte != b'@';
-        if self.host.len() > 255 || !self.host.bytes().all(visible) {
+        let is_host_char = |byte: u8| byte.is_ascii_graphic() && byte != b',' && byte != b'@';
+        if self.host.len() > 255 || !self.host.bytes().all(is_host_char) {
             return Err(AddressError::BadHost);
         }
         let hostname = self.hostname.as_deref().unwrap_or_default();
-        let named = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'.';
-        if hostname.len() > 255 || !hostname.bytes().all(named) {
+        let is_hostname_char =
+            |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'.';
+        if hostname.len() > 255 || !hostname.bytes().all(is_hostname_char) {
             return Err(AddressError::BadHostname);
         }
         let zone = self.zone.as_deref().unwrap_or("?");
-        if zone.is_empty() || zone.len() > 64 || !zone.bytes().all(visible) {
+        if zone.is_empty() || zone.len() > 64 || !zone.bytes().all(is_host_char) {
             return Err(AddressError::BadZone);
         }
         if self.port == self.tls_port {
@@ -230,27 +231,27 @@ mod tests {
 
     #[test]
     fn check_reports_each_invalid_field() {
-        let with = |change: fn(&mut Address)| {
+        let check_with = |change: fn(&mut Address)| {
             let mut address = address();
             change(&mut address);
             address.check()
         };
-        assert_eq!(with(|_| ()), Ok(()));
-        assert_eq!(with(|a| a.host = "fe80::1".into()), Ok(()));
-        assert_eq!(with(|a| a.hostname = Some("a-1.example".into())), Ok(()));
-        assert_eq!(with(|a| a.host.clear()), Err(AddressError::EmptyHost));
-        assert_eq!(with(|a| a.host = "a b".into()), Err(AddressError::BadHost));
-        assert_eq!(with(|a| a.host = "a,b".into()), Err(AddressError::BadHost));
-        assert_eq!(with(|a| a.host = "a\n".into()), Err(AddressError::BadHost));
-        assert_eq!(with(|a| a.host = "a".repeat(256)), Err(AddressError::BadHost));
-        assert_eq!(with(|a| a.hostname = Some("a_b".into())), Err(AddressError::BadHostname));
-        assert_eq!(with(|a| a.zone = Some("eu-1a".into())), Ok(()));
-        assert_eq!(with(|a| a.zone = Some(String::new())), Err(AddressError::BadZone));
-        assert_eq!(with(|a| a.zone = Some("a b".into())), Err(AddressError::BadZone));
-        assert_eq!(with(|a| a.port = 0), Err(AddressError::BadPort));
-        assert_eq!(with(|a| a.tls_port = 1), Err(AddressError::BadPort));
-        assert_eq!(with(|a| a.bus_port = 0), Err(AddressError::BadBusPort));
-        assert_eq!(with(|a| a.bus_port = 1), Err(AddressError::BadBusPort));
+        assert_eq!(check_with(|_| ()), Ok(()));
+        assert_eq!(check_with(|a| a.host = "fe80::1".into()), Ok(()));
+        assert_eq!(check_with(|a| a.hostname = Some("a-1.example".into())), Ok(()));
+        assert_eq!(check_with(|a| a.host.clear()), Err(AddressError::EmptyHost));
+        assert_eq!(check_with(|a| a.host = "a b".into()), Err(AddressError::BadHost));
+        assert_eq!(check_with(|a| a.host = "a,b".into()), Err(AddressError::BadHost));
+        assert_eq!(check_with(|a| a.host = "a\n".into()), Err(AddressError::BadHost));
+        assert_eq!(check_with(|a| a.host = "a".repeat(256)), Err(AddressError::BadHost));
+        assert_eq!(check_with(|a| a.hostname = Some("a_b".into())), Err(AddressError::BadHostname));
+        assert_eq!(check_with(|a| a.zone = Some("eu-1a".into())), Ok(()));
+        assert_eq!(check_with(|a| a.zone = Some(String::new())), Err(AddressError::BadZone));
+        assert_eq!(check_with(|a| a.zone = Some("a b".into())), Err(AddressError::BadZone));
+        assert_eq!(check_with(|a| a.port = 0), Err(AddressError::BadPort));
+        assert_eq!(check_with(|a| a.tls_port = 1), Err(AddressError::BadPort));
+        assert_eq!(check_with(|a| a.bus_port = 0), Err(AddressError::BadBusPort));
+        assert_eq!(check_with(|a| a.bus_port = 1), Err(AddressError::BadBusPort));
     }
 
     #[test]

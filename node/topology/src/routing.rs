@@ -104,8 +104,12 @@ impl<'a> Routing<'a> {
         if self.is_down {
             return Route::Down(Down::Cluster);
         }
-        let is_mine = self.myself.is_some_and(|node| node.shard == owner.id);
-        if is_mine && (is_leader || readonly) { Route::Local } else { self.redirect(slot, owner) }
+        let is_own_shard = self.myself.is_some_and(|node| node.shard == owner.id);
+        if is_own_shard && (is_leader || readonly) {
+            Route::Local
+        } else {
+            self.redirect(slot, owner)
+        }
     }
 
     fn redirect(&self, slot: Slot, owner: &Shard) -> Route<'a> {

@@ -81,8 +81,8 @@ mod tests {
         for (number, index) in [(0, 1), (1, 1), (2, 0), (4, 0), (16383, 2)] {
             map.set(slot(number), Some(index));
         }
-        let shown = alloc::format!("{map:?}");
-        assert!(shown.contains("SlotRange"), "{shown}");
+        let debug_text = alloc::format!("{map:?}");
+        assert!(debug_text.contains("SlotRange"), "{debug_text}");
         let range = |start, end| SlotRange::new(start, end).expect("in order");
         assert_eq!(
             map.ranges(),

@@ -22,9 +22,9 @@ impl Serialize for ByteString {
 impl<'de> Deserialize<'de> for ByteString {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        let bytes = text.chars().map(|letter| {
-            u8::try_from(u32::from(letter)).map_err(|_| {
-                D::Error::custom(format!("character {letter:?} is outside the byte range"))
+        let bytes = text.chars().map(|character| {
+            u8::try_from(u32::from(character)).map_err(|_| {
+                D::Error::custom(format!("character {character:?} is outside the byte range"))
             })
         });
         bytes.collect::<Result<_, _>>().map(ByteString)

@@ -161,8 +161,8 @@ impl Topology {
     /// Whether a node with this Raft ID was permanently removed. The ID is never reused, because a
     /// new node would not know the votes and acknowledgments of the old one.
     pub fn was_removed(&self, raft_id: u64) -> bool {
-        let mut later = self.removed.range(NodeId::first_with_raft_id(raft_id)..);
-        later.next().is_some_and(|node| node.raft_id() == raft_id)
+        let mut candidates = self.removed.range(NodeId::first_with_raft_id(raft_id)..);
+        candidates.next().is_some_and(|node| node.raft_id() == raft_id)
     }
 
     /// Whether the cluster has, or has ever had, more than one node.
@@ -242,8 +242,8 @@ impl Topology {
 
     /// Returns the job that currently locks the slot.
     pub fn migration_of(&self, slot: Slot) -> Option<&Migration> {
-        let mut binding = self.migrations.iter().filter(|job| job.locks_slots());
-        binding.find(|job| job.slots.iter().any(|range| range.contains(slot)))
+        let mut active = self.migrations.iter().filter(|job| job.locks_slots());
+        active.find(|job| job.slots.iter().any(|range| range.contains(slot)))
     }
 
     /// Looks up an active or finished job.

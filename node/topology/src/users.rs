@@ -57,15 +57,15 @@ impl Users {
         self.version = change.version;
         for name in change.removed {
             self.rules.remove(&name);
-            self.removed.retain(|known| *known != name);
+            self.removed.retain(|tombstone| *tombstone != name);
             self.removed.push(name);
         }
         for (name, rules) in change.set {
-            self.removed.retain(|known| *known != name);
+            self.removed.retain(|tombstone| *tombstone != name);
             self.rules.insert(name, rules);
         }
-        let surplus = self.removed.len().saturating_sub(REMOVED_USERS_MAX);
-        self.removed.drain(..surplus);
+        let excess = self.removed.len().saturating_sub(REMOVED_USERS_MAX);
+        self.removed.drain(..excess);
     }
 
     /// Returns the total size of names, rules and tombstones.

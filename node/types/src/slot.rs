@@ -77,7 +77,7 @@ impl fmt::Display for Slot {
 }
 
 /// `TABLES[k][b]` is the checksum of byte `b` followed by `k` zeros.
-static TABLES: [[u16; 256]; 8] = include!(concat!(env!("OUT_DIR"), "/crc16_tables.rs"));
+static CRC_TABLES: [[u16; 256]; 8] = include!(concat!(env!("OUT_DIR"), "/crc16_tables.rs"));
 
 /// CRC16-CCITT (XMODEM), using slicing-by-8 because it runs for every command.
 #[inline]
@@ -86,16 +86,17 @@ fn crc16(bytes: &[u8]) -> u16 {
     let mut crc = 0_u16;
     for &[a, b, c, d, e, f, g, h] in words {
         let [high, low] = crc.to_be_bytes();
-        crc = TABLES[7][usize::from(a ^ high)]
-            ^ TABLES[6][usize::from(b ^ low)]
-            ^ TABLES[5][usize::from(c)]
-            ^ TABLES[4][usize::from(d)]
-            ^ TABLES[3][usize::from(e)]
-            ^ TABLES[2][usize::from(f)]
-            ^ TABLES[1][usize::from(g)]
-            ^ TABLES[0][usize::from(h)];
+        crc = CRC_TABLES[7][usize::from(a ^ high)]
+            ^ CRC_TABLES[6][usize::from(b ^ low)]
+            ^ CRC_TABLES[5][usize::from(c)]
+            ^ CRC_TABLES[4][usize::from(d)]
+            ^ CRC_TABLES[3][usize::from(e)]
+            ^ CRC_TABLES[2][usize::from(f)]
+            ^ CRC_TABLES[1][usize::from(g)]
+            ^ CRC_TABLES[0][usize::from(h)];
     }
-    rest.iter().fold(crc, |crc, byte| crc << 8 ^ TABLES[0][usize::from((crc >> 8) as u8 ^ byte)])
+    rest.iter()
+        .fold(crc, |crc, byte| crc << 8 ^ CRC_TABLES[0][usize::from((crc >> 8) as u8 ^ byte)])
 }
 
 /// Returns the hash tag of a key, or the whole key if it has none.
@@ -115,7 +116,7 @@ mod tests {
     #[test]
     fn crc16_matches_check_value_and_bytewise_implementation() {
         assert_eq!(crc16(b"123456789"), 0x31c3);
-        let bytes: [u8; 100] = core::array::from_fn(|at| (at * 37 + 11) as u8);
+        let bytes: [u8; 100] = core::array::from_fn(|i| (i * 37 + 11) as u8);
         for len in 0..bytes.len() {
             let expected = crc16::State::<crc16::XMODEM>::calculate(&bytes[..len]);
             assert_eq!(crc16(&bytes[..len]), expected, "{len} bytes");

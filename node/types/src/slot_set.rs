@@ -21,7 +21,7 @@ impl Default for SlotSet {
 }
 
 impl SlotSet {
-    /// Adds a slot; false if it was in it.
+    /// Adds a slot and returns whether it was new.
     pub fn insert(&mut self, slot: Slot) -> bool {
         let is_new = !self.contains(slot);
         self.words[slot.index() / WORD_BITS] |= 1 << (slot.index() % WORD_BITS);
@@ -29,15 +29,15 @@ impl SlotSet {
     }
 
     /// Adds the slots of another set.
-    pub fn insert_all(&mut self, others: &SlotSet) {
-        self.words.iter_mut().zip(&*others.words).for_each(|(word, other)| *word |= other);
+    pub fn insert_all(&mut self, other_set: &SlotSet) {
+        self.words.iter_mut().zip(&*other_set.words).for_each(|(word, other)| *word |= other);
     }
 
-    /// Removes a slot; false if it was not in it.
+    /// Removes a slot and returns whether it was present.
     pub fn remove(&mut self, slot: Slot) -> bool {
-        let was_in = self.contains(slot);
+        let was_present = self.contains(slot);
         self.words[slot.index() / WORD_BITS] &= !(1 << (slot.index() % WORD_BITS));
-        was_in
+        was_present
     }
 
     #[inline]
@@ -56,22 +56,22 @@ impl SlotSet {
     /// Returns the lowest slot in the set that is at least `number`.
     pub fn first_from(&self, number: u16) -> Option<Slot> {
         let first = usize::from(number) / WORD_BITS;
-        let found = self.words.iter().enumerate().skip(first).find_map(|(at, word)| {
-            let passed = if at == first { usize::from(number) % WORD_BITS } else { 0 };
-            let word = word >> passed << passed;
-            (word != 0).then(|| at * WORD_BITS + word.trailing_zeros() as usize)
+        let found = self.words.iter().enumerate().skip(first).find_map(|(index, word)| {
+            let skipped = if index == first { usize::from(number) % WORD_BITS } else { 0 };
+            let word = word >> skipped << skipped;
+            (word != 0).then(|| index * WORD_BITS + word.trailing_zeros() as usize)
         });
         found.and_then(|number| Slot::new(number as u16))
     }
 
     /// Iterates over the slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
-        self.words.iter().enumerate().flat_map(|(at, word)| {
-            let mut left = *word;
+        self.words.iter().enumerate().flat_map(|(index, word)| {
+            let mut remaining = *word;
             core::iter::from_fn(move || {
-                let bit = left.trailing_zeros() as usize;
-                left &= left.wrapping_sub(1);
-                (bit < WORD_BITS).then(|| Slot::new((at * WORD_BITS + bit) as u16)).flatten()
+                let bit = remaining.trailing_zeros() as usize;
+                remaining &= remaining.wrapping_sub(1);
+                (bit < WORD_BITS).then(|| Slot::new((index * WORD_BITS + bit) as u16)).flatten()
             })
         })
     }
@@ -103,8 +103,8 @@ impl FromIterator<Slot> for SlotSet {
 impl fmt::Display for SlotSet {
     /// `0-100 200 300-400`
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, range) in self.ranges().enumerate() {
-            let space = if at > 0 { " " } else { "" };
+        for (index, range) in self.ranges().enumerate() {
+            let space = if index > 0 { " " } else { "" };
             write!(f, "{space}{range}")?;
         }
         Ok(())
@@ -120,8 +120,8 @@ impl fmt::Debug for SlotSet {
 impl SlotSet {
     /// Adds a range written as `first-last`, or a single slot. Returns `None` without changes if
     /// the text is invalid.
-    pub fn add_range(&mut self, word: &str) -> Option<()> {
-        word.parse::<SlotRange>().ok()?.slots().for_each(|slot| {
+    pub fn add_range(&mut self, text: &str) -> Option<()> {
+        text.parse::<SlotRange>().ok()?.slots().for_each(|slot| {
             self.insert(slot);
         });
         Some(())
@@ -137,8 +137,8 @@ mod tests {
     #[test]
     fn ranges_round_trip_through_text() {
         let mut set = SlotSet::default();
-        for word in ["0-70", "100", "16000-16383", "71"] {
-            set.add_range(word).expect("a range");
+        for range in ["0-70", "100", "16000-16383", "71"] {
+            set.add_range(range).expect("the range is valid");
         }
         assert_eq!(set.to_string(), "0-71 100 16000-16383");
         assert_eq!(set.len(), 72 + 1 + 384);
@@ -148,9 +148,9 @@ mod tests {
         }
         assert_eq!(set.first_from(16384), None);
         let before = set.clone();
-        for word in ["", "-", "5-", "-5", "7-6", "16384", "0-16384", "a", "1-2-3", "+1"] {
-            let read = set.add_range(word);
-            assert!(read.is_none() || word == "+1", "{word}");
+        for range in ["", "-", "5-", "-5", "7-6", "16384", "0-16384", "a", "1-2-3", "+1"] {
+            let result = set.add_range(range);
+            assert!(result.is_none() || range == "+1", "{range}");
         }
         assert_eq!(set, before);
         assert!(SlotSet::default().to_string().is_empty());
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn insert_and_remove_report_changes() {
-        let slot = Slot::new(64).expect("a slot");
+        let slot = Slot::new(64).expect("the slot number is in range");
         let mut set: SlotSet = [slot].into_iter().collect();
         assert!(!set.insert(slot) && set.contains(slot) && !set.is_empty());
         assert!(set.remove(slot) && !set.remove(slot) && set.is_empty());

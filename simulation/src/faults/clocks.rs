@@ -32,18 +32,18 @@ struct IsolateLeader {
     leaders: RefCell<Vec<usize>>,
 }
 
-pub fn change_timeouts(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(ChangeTimeouts((0..spec.nodes()).map(|_| maybe_timeout(random)).collect()))
+pub fn change_timeouts(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(ChangeTimeouts((0..spec.nodes()).map(|_| maybe_timeout(rng)).collect()))
 }
 
-pub fn isolate_leader(random: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
-    let drift = signed_offset(random, DRIFT_MAX) as i32;
-    let followers_timeout_ms = maybe_timeout(random);
+pub fn isolate_leader(rng: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
+    let drift = signed_offset(rng, DRIFT_MAX) as i32;
+    let followers_timeout_ms = maybe_timeout(rng);
     Rc::new(IsolateLeader { drift, followers_timeout_ms, leaders: RefCell::default() })
 }
 
-fn maybe_timeout(random: &mut Random) -> Option<u64> {
-    random.percent(60).then(|| TIMEOUTS_MS[pick_index(random, TIMEOUTS_MS.len())])
+fn maybe_timeout(rng: &mut Random) -> Option<u64> {
+    rng.percent(60).then(|| TIMEOUTS_MS[pick_index(rng, TIMEOUTS_MS.len())])
 }
 
 impl Fault for ChangeTimeouts {
@@ -59,7 +59,7 @@ impl Fault for ChangeTimeouts {
 impl Fault for IsolateLeader {
     fn inject(&self, harness: &mut Harness) {
         let leaders = harness.nodes.leaders();
-        for_each_link(harness, &leaders, |sim, one, other| sim.partition(one, other));
+        for_each_link(harness, &leaders, |sim, from, to| sim.partition(from, to));
         for node in 0..harness.nodes.names().len() {
             if leaders.contains(&node) {
                 harness.nodes.set_drift(node, harness.sim.elapsed(), self.drift);
@@ -71,7 +71,7 @@ impl Fault for IsolateLeader {
     }
 
     fn heal(&self, harness: &mut Harness) {
-        for_each_link(harness, &self.leaders.take(), |sim, one, other| sim.repair(one, other));
+        for_each_link(harness, &self.leaders.take(), |sim, from, to| sim.repair(from, to));
     }
 }
 
@@ -79,31 +79,31 @@ impl Fault for IsolateLeader {
 #[derive(Debug)]
 struct Jump {
     node: usize,
-    by_ms: i64,
+    offset_ms: i64,
 }
 
 /// Gives each node's wall clock a different offset, which is not healed.
 #[derive(Debug)]
 struct Skew(Vec<i64>);
 
-pub fn jump(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+pub fn jump(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     Rc::new(Jump {
-        node: pick_index(random, spec.nodes()),
-        by_ms: signed_offset(random, JUMP_MAX_MS),
+        node: pick_index(rng, spec.nodes()),
+        offset_ms: signed_offset(rng, JUMP_MAX_MS),
     })
 }
 
-pub fn skew(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Skew((0..spec.nodes()).map(|_| signed_offset(random, SKEW_MAX_MS)).collect()))
+pub fn skew(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Skew((0..spec.nodes()).map(|_| signed_offset(rng, SKEW_MAX_MS)).collect()))
 }
 
-fn signed_offset(random: &mut Random, max: u64) -> i64 {
-    random.below(2 * max + 1) as i64 - max as i64
+fn signed_offset(rng: &mut Random, max: u64) -> i64 {
+    rng.below(2 * max + 1) as i64 - max as i64
 }
 
 impl Fault for Jump {
     fn inject(&self, harness: &mut Harness) {
-        harness.nodes.set_clock(self.node, self.by_ms);
+        harness.nodes.set_clock(self.node, self.offset_ms);
     }
 
     fn heal(&self, harness: &mut Harness) {
@@ -113,6 +113,6 @@ impl Fault for Jump {
 
 impl Fault for Skew {
     fn inject(&self, harness: &mut Harness) {
-        (0..).zip(&self.0).for_each(|(node, by_ms)| harness.nodes.set_clock(node, *by_ms));
+        (0..).zip(&self.0).for_each(|(node, offset_ms)| harness.nodes.set_clock(node, *offset_ms));
     }
 }

@@ -23,12 +23,12 @@ struct CrashFollower(usize);
 #[derive(Debug)]
 struct Kill(usize);
 
-pub fn crash_one(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Crash(vec![pick_index(random, spec.nodes())]))
+pub fn crash_one(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Crash(vec![pick_index(rng, spec.nodes())]))
 }
 
-pub fn crash_majority(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Crash(pick_nodes(random, spec.nodes(), spec.nodes() / 2 + 1)))
+pub fn crash_majority(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Crash(pick_nodes(rng, spec.nodes(), spec.nodes() / 2 + 1)))
 }
 
 pub fn crash_all(_: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
@@ -39,17 +39,17 @@ pub fn crash_leader(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
     Rc::new(CrashLeader)
 }
 
-pub fn crash_follower(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(CrashFollower(pick_index(random, spec.nodes())))
+pub fn crash_follower(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(CrashFollower(pick_index(rng, spec.nodes())))
 }
 
-pub fn kill(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Kill(pick_index(random, spec.nodes())))
+pub fn kill(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Kill(pick_index(rng, spec.nodes())))
 }
 
 impl Fault for Crash {
     fn inject(&self, harness: &mut Harness) {
-        self.0.iter().for_each(|at| harness.nodes.crash(&mut harness.sim, *at));
+        self.0.iter().for_each(|node| harness.nodes.crash(&mut harness.sim, *node));
     }
 
     fn heal(&self, harness: &mut Harness) {
@@ -59,9 +59,9 @@ impl Fault for Crash {
 
 impl Fault for CrashLeader {
     fn inject(&self, harness: &mut Harness) {
-        for at in harness.nodes.leaders() {
-            harness.log(&format!("crashing leader node{at}"));
-            harness.nodes.crash(&mut harness.sim, at);
+        for node in harness.nodes.leaders() {
+            harness.log(&format!("crashing leader node{node}"));
+            harness.nodes.crash(&mut harness.sim, node);
         }
     }
 

@@ -50,29 +50,29 @@ struct BitFlip {
     seed: u64,
 }
 
-pub fn failing(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    let operation = *random.choose(&[
+pub fn failing(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    let operation = *rng.choose(&[
         DiskOperation::Write,
         DiskOperation::Sync,
         DiskOperation::Sync,
         DiskOperation::Metadata,
     ]);
-    let error = *random.choose(&[DiskFault::Io, DiskFault::NoSpace]);
-    let count = *random.choose(&[1, 2, u32::MAX]);
-    Rc::new(Failing { node: pick_index(random, spec.nodes()), operation, error, count })
+    let error = *rng.choose(&[DiskFault::Io, DiskFault::NoSpace]);
+    let count = *rng.choose(&[1, 2, u32::MAX]);
+    Rc::new(Failing { node: pick_index(rng, spec.nodes()), operation, error, count })
 }
 
-pub fn full(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    let count = 1 + random.below(spec.nodes() as u64) as usize;
-    Rc::new(Full(pick_nodes(random, spec.nodes(), count)))
+pub fn full(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    let count = 1 + rng.below(spec.nodes() as u64) as usize;
+    Rc::new(Full(pick_nodes(rng, spec.nodes(), count)))
 }
 
-pub fn slow(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Slow { node: pick_index(random, spec.nodes()), sync: random.millis(20, 1500) })
+pub fn slow(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Slow { node: pick_index(rng, spec.nodes()), sync: rng.millis(20, 1500) })
 }
 
-pub fn bit_flip(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(BitFlip { node: pick_index(random, spec.nodes()), seed: random.next_u64() })
+pub fn bit_flip(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(BitFlip { node: pick_index(rng, spec.nodes()), seed: rng.next_u64() })
 }
 
 impl Fault for Failing {
@@ -81,7 +81,7 @@ impl Fault for Failing {
         match self.operation {
             DiskOperation::Write => disk.fail_writes(self.error, self.count),
             DiskOperation::Sync => disk.fail_syncs(self.error, self.count),
-            DiskOperation::Metadata => disk.fail_names(self.error, self.count),
+            DiskOperation::Metadata => disk.fail_directory_ops(self.error, self.count),
         }
     }
 
@@ -93,11 +93,11 @@ impl Fault for Failing {
 
 impl Fault for Full {
     fn inject(&self, harness: &mut Harness) {
-        self.0.iter().for_each(|at| harness.nodes.disk(*at).set_full(true));
+        self.0.iter().for_each(|node| harness.nodes.disk(*node).set_full(true));
     }
 
     fn heal(&self, harness: &mut Harness) {
-        self.0.iter().for_each(|at| harness.nodes.disk(*at).clear_faults());
+        self.0.iter().for_each(|node| harness.nodes.disk(*node).clear_faults());
         harness.nodes.restart_all(&mut harness.sim);
     }
 }

@@ -1,7 +1,8 @@
 //! Files that are lost or restored from an older copy, up to a whole data directory.
 //!
-//! The fault sets up the case in which a loss is fatal unless it is detected: one node misses writes,
-//! the other two acknowledge them, and then one of those two loses files while the other is down.
+//! The fault sets up the case in which a loss is fatal unless it is detected: one node misses
+//! writes, the other two acknowledge them, and then one of those two loses files while the other is
+//! down.
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -18,8 +19,8 @@ use crate::nodes::{BUS_PORT, PORT};
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 
-const DATA: &str = "/data";
-const RETRY: Duration = Duration::from_millis(200);
+const DATA_DIR: &str = "/data";
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug)]
 enum LossKind {
@@ -55,35 +56,37 @@ struct Loss {
     /// Chooses the segment and the length.
     seed: u64,
     /// The victim's ID and files when the fault began; `None` if the fault was skipped.
-    before: RefCell<Option<Before>>,
+    before: RefCell<Option<VictimState>>,
 }
 
-struct Before(String, Files);
+struct VictimState(String, Files);
 
-impl std::fmt::Debug for Before {
+impl std::fmt::Debug for VictimState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-pub fn lose_files(random: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
-    let (victim, kind) = (pick_index(random, 3), *random.choose(&LOSS_KINDS));
-    Rc::new(Loss { victim, kind, seed: random.next_u64(), before: RefCell::default() })
+pub fn lose_files(rng: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
+    let (victim, kind) = (pick_index(rng, 3), *rng.choose(&LOSS_KINDS));
+    Rc::new(Loss { victim, kind, seed: rng.next_u64(), before: RefCell::default() })
 }
 
 impl Fault for Loss {
     fn inject(&self, harness: &mut Harness) {
         // Two damaged nodes in one shard would need an operator's decision.
         let id = harness.nodes.member_id(self.victim);
-        let Some(id) = id.filter(|_| harness.operators_done() && harness.nodes.all_vote()) else {
+        let Some(id) = id.filter(|_| harness.operators_done() && harness.nodes.all_are_voters())
+        else {
             return harness.nodes.restart_all(&mut harness.sim);
         };
-        *self.before.borrow_mut() = Some(Before(id, read_all(harness.nodes.disk(self.victim))));
+        *self.before.borrow_mut() =
+            Some(VictimState(id, read_all(harness.nodes.disk(self.victim))));
         harness.nodes.crash(&mut harness.sim, (self.victim + 1) % 3);
     }
 
     fn heal(&self, harness: &mut Harness) {
-        let Some(Before(id, files)) = self.before.take() else { return };
+        let Some(VictimState(id, files)) = self.before.take() else { return };
         let victim = self.victim;
         harness.nodes.kill(&mut harness.sim, victim);
         self.apply(harness.nodes.disk(victim), &files);
@@ -98,36 +101,37 @@ impl Fault for Loss {
 
 impl Loss {
     fn apply(&self, disk: &MemoryDisk, before: &Files) {
-        let mut random = Random::new(self.seed);
+        let mut rng = Random::new(self.seed);
         let mut files = read_all(disk);
-        let is_in = |path: &Path, parts: &[&str]| {
-            parts.iter().any(|part| path.starts_with(Path::new(DATA).join(part)))
+        let has_prefix = |path: &Path, prefixes: &[&str]| {
+            prefixes.iter().any(|prefix| path.starts_with(Path::new(DATA_DIR).join(prefix)))
         };
-        let is_segment = |at: &usize| files[*at].0.extension().is_some_and(|it| it == "aof");
+        let is_segment =
+            |index: &usize| files[*index].0.extension().is_some_and(|extension| extension == "aof");
         let segments: Vec<usize> = (0..files.len()).filter(is_segment).collect();
         match self.kind {
-            LossKind::Remove(parts) => files.retain(|(path, _)| !is_in(path, parts)),
-            LossKind::RollBack(parts) => {
-                files.retain(|(path, _)| !is_in(path, parts));
-                files.extend(before.iter().filter(|(path, _)| is_in(path, parts)).cloned());
+            LossKind::Remove(prefixes) => files.retain(|(path, _)| !has_prefix(path, prefixes)),
+            LossKind::RollBack(prefixes) => {
+                files.retain(|(path, _)| !has_prefix(path, prefixes));
+                files.extend(before.iter().filter(|(path, _)| has_prefix(path, prefixes)).cloned());
             }
             _ if segments.is_empty() => {}
-            LossKind::RemoveSegment => drop(files.remove(*random.choose(&segments))),
+            LossKind::RemoveSegment => drop(files.remove(*rng.choose(&segments))),
             LossKind::TruncateSegment => {
-                let (_, bytes) = &mut files[*random.choose(&segments)];
-                bytes.truncate(random.below(bytes.len().max(1) as u64) as usize);
+                let (_, bytes) = &mut files[*rng.choose(&segments)];
+                bytes.truncate(rng.below(bytes.len().max(1) as u64) as usize);
             }
         }
         wipe(disk);
         for (path, bytes) in files {
-            let dir = path.parent().expect("it is below the data directory");
+            let dir = path.parent().expect("the file is below the data directory");
             let written = disk.create_dir_all(dir).and_then(|()| {
                 let file = disk.open(&path, OpenMode::CreateNew)?;
                 file.write_all_at(&bytes, 0)?;
                 file.sync_data()?;
                 disk.sync_dir(dir)
             });
-            written.expect("the disk works");
+            written.expect("failed to write the file");
         }
     }
 }
@@ -142,9 +146,12 @@ fn walk(disk: &MemoryDisk, dir: &Path, visit: &mut impl FnMut(&Path, bool)) {
 
 fn read_all(disk: &MemoryDisk) -> Files {
     let mut files = Files::new();
-    walk(disk, Path::new(DATA), &mut |path, is_dir| {
+    walk(disk, Path::new(DATA_DIR), &mut |path, is_dir| {
         if !is_dir {
-            files.push((path.to_owned(), read_file(disk, path).expect("it was listed")));
+            files.push((
+                path.to_owned(),
+                read_file(disk, path).expect("failed to read a listed file"),
+            ));
         }
     });
     files
@@ -152,33 +159,36 @@ fn read_all(disk: &MemoryDisk) -> Files {
 
 /// Empties the data directory durably.
 pub fn wipe(disk: &MemoryDisk) {
-    walk(disk, Path::new(DATA), &mut |path, is_dir| {
+    walk(disk, Path::new(DATA_DIR), &mut |path, is_dir| {
         let removed = if is_dir { disk.remove_dir(path) } else { disk.remove_file(path) };
-        removed.expect("it was listed");
+        removed.expect("failed to remove a listed file");
     });
-    disk.sync_dir(Path::new(DATA)).expect("the disk works");
+    disk.sync_dir(Path::new(DATA_DIR)).expect("failed to sync the data directory");
 }
 
 /// Replaces the member `old` if its node restarts with a new ID, as `cluster-cli operate` does.
 async fn replace_if_wiped(operator: &Operator, node: usize, old: &str) {
-    let id = until_some(async || operator.send_to(node, &["CLUSTER", "MYID"]).await).await;
-    let id = id.as_str().expect("an ID is text");
+    let id = retry_until_reply(async || operator.send_to(node, &["CLUSTER", "MYID"]).await).await;
+    let id = id.as_str().expect("the node ID is valid UTF-8");
     if id == old {
         return;
     }
-    until_some(async || operator.send_to_any_except(node, &["CLUSTER", "FORGET", old]).await).await;
+    retry_until_reply(async || {
+        operator.send_to_any_except(node, &["CLUSTER", "FORGET", old]).await
+    })
+    .await;
     let (ip, port, bus_port) = (operator.ip(node), PORT.to_string(), BUS_PORT.to_string());
     let invite = ["CLUSTER", "INVITE", id, &ip, &port, &bus_port];
-    let plan = until_some(async || operator.send_to_any_except(node, &invite).await).await;
-    let plan = plan.as_str().expect("a plan is text");
-    until_some(async || operator.send_to(node, &["CLUSTER", "FORM", plan]).await).await;
+    let plan = retry_until_reply(async || operator.send_to_any_except(node, &invite).await).await;
+    let plan = plan.as_str().expect("the plan is valid UTF-8");
+    retry_until_reply(async || operator.send_to(node, &["CLUSTER", "FORM", plan]).await).await;
 }
 
-async fn until_some(attempt: impl AsyncFn() -> Option<Reply>) -> Reply {
+async fn retry_until_reply(attempt: impl AsyncFn() -> Option<Reply>) -> Reply {
     loop {
         if let Some(reply) = attempt().await {
             return reply;
         }
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
 }

@@ -14,11 +14,8 @@ struct TransferLeadership {
     is_forced: bool,
 }
 
-pub fn transfer(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(TransferLeadership {
-        to: pick_index(random, spec.nodes()),
-        is_forced: random.percent(30),
-    })
+pub fn transfer(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(TransferLeadership { to: pick_index(rng, spec.nodes()), is_forced: rng.percent(30) })
 }
 
 impl Fault for TransferLeadership {

@@ -14,34 +14,36 @@ use crate::random::Random;
 #[derive(Debug)]
 struct Add {
     /// An index into the spare nodes, modulo their number.
-    which: usize,
+    spare_index: usize,
 }
 
 /// Removes a member and resets it, so that it can be added again.
 #[derive(Debug)]
 struct Remove(usize);
 
-pub fn add(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Add { which: pick_index(random, spec.nodes()) })
+pub fn add(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Add { spare_index: pick_index(rng, spec.nodes()) })
 }
 
-pub fn remove(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Remove(pick_index(random, spec.nodes())))
+pub fn remove(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Remove(pick_index(rng, spec.nodes())))
 }
 
 impl Fault for Add {
     fn inject(&self, harness: &mut Harness) {
         let spares = harness.nodes.spares();
-        let Some(joining) = spares.get(self.which % spares.len().max(1)).copied() else { return };
+        let Some(joining) = spares.get(self.spare_index % spares.len().max(1)).copied() else {
+            return;
+        };
         harness.log(&format!("adding node{joining}"));
         harness.spawn_operator(async move |operator| {
             let Some(id) = operator.send_to(joining, &["CLUSTER", "MYID"]).await else { return };
-            let id = id.as_str().expect("an id is a text").to_owned();
+            let id = id.as_str().expect("the node ID is valid UTF-8").to_owned();
             let ip = operator.ip(joining);
             let (port, bus_port) = (PORT.to_string(), BUS_PORT.to_string());
             let invite = ["CLUSTER", "INVITE", &id, &ip, &port, &bus_port];
             let Some(Reply::Bulk(plan)) = operator.send_to_any(&invite).await else { return };
-            let plan = String::from_utf8(plan).expect("a plan is a text");
+            let plan = String::from_utf8(plan).expect("the plan is valid UTF-8");
             if operator.send_to(joining, &["CLUSTER", "FORM", &plan]).await.is_some() {
                 operator.add_seed(joining);
             }

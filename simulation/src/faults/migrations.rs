@@ -25,15 +25,15 @@ struct Cancel;
 #[derive(Debug)]
 struct Pause;
 
-pub fn start(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    let [one, other] = [(); 2].map(|()| random.below(SLOT_COUNT as u64) as u16);
-    let to = random.below(spec.shards as u64) as usize;
-    Rc::new(Start { first: one.min(other), last: one.max(other), to })
+pub fn start(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    let [start, end] = [(); 2].map(|()| rng.below(SLOT_COUNT as u64) as u16);
+    let to = rng.below(spec.shards as u64) as usize;
+    Rc::new(Start { first: start.min(end), last: start.max(end), to })
 }
 
 /// Always migrates slots 0 to 15, so that slots return to a previous owner. They are usually empty.
-pub fn back_and_forth(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Start { first: 0, last: 15, to: random.below(spec.shards as u64) as usize })
+pub fn back_and_forth(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Start { first: 0, last: 15, to: rng.below(spec.shards as u64) as usize })
 }
 
 pub fn cancel(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
@@ -46,7 +46,8 @@ pub fn pause(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
 
 impl Fault for Start {
     fn inject(&self, harness: &mut Harness) {
-        let Some(request) = harness.nodes.topology().and_then(|known| self.request(&known)) else {
+        let Some(request) = harness.nodes.topology().and_then(|topology| self.request(&topology))
+        else {
             return;
         };
         harness.spawn_operator(async move |operator| {
@@ -61,7 +62,7 @@ impl Start {
     fn request(&self, topology: &Topology) -> Option<Vec<String>> {
         let target = topology.shards().get(self.to)?;
         let is_eligible = |number: &u16| {
-            let slot = Slot::new(*number).expect("it was drawn among the slots");
+            let slot = Slot::new(*number).expect("the slot number is in range");
             let owner = topology.shard_of(slot).map(|shard| shard.id);
             owner != Some(target.id) && topology.migration_of(slot).is_none()
         };

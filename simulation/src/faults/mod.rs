@@ -44,41 +44,41 @@ pub type Schedule = Vec<(Duration, FaultEvent)>;
 /// Generates a schedule of `count` lasting faults, with instantaneous events between and during
 /// them.
 pub fn schedule(
-    random: &mut Random,
+    rng: &mut Random,
     (profile, spec): (FaultProfile, ClusterSpec),
     count: usize,
 ) -> Schedule {
     let mut schedule = Schedule::new();
     for _ in 0..count {
-        let fault = profile.random_fault(random, spec);
+        let fault = profile.random_fault(rng, spec);
         for (pause, event) in [
-            (random.millis(200, 1400), FaultEvent::Inject(Rc::clone(&fault))),
-            (random.millis(100, 2400), FaultEvent::Heal(fault)),
+            (rng.millis(200, 1400), FaultEvent::Inject(Rc::clone(&fault))),
+            (rng.millis(100, 2400), FaultEvent::Heal(fault)),
         ] {
-            let mut left = pause;
+            let mut remaining = pause;
             for _ in 0..profile.events_per_pause() {
-                if random.percent(40) {
-                    left /= 2;
-                    schedule.push((left, FaultEvent::Inject(profile.random_event(random, spec))));
+                if rng.percent(40) {
+                    remaining /= 2;
+                    schedule.push((remaining, FaultEvent::Inject(profile.random_event(rng, spec))));
                 }
             }
-            schedule.push((left, event));
+            schedule.push((remaining, event));
         }
     }
     schedule
 }
 
 /// Picks `count` distinct node indexes from `0..nodes`, in ascending order.
-fn pick_nodes(random: &mut Random, nodes: usize, count: usize) -> Vec<usize> {
-    let mut left: Vec<usize> = (0..nodes).collect();
-    while left.len() > count {
-        left.remove(random.below(left.len() as u64) as usize);
+fn pick_nodes(rng: &mut Random, nodes: usize, count: usize) -> Vec<usize> {
+    let mut remaining: Vec<usize> = (0..nodes).collect();
+    while remaining.len() > count {
+        remaining.remove(rng.below(remaining.len() as u64) as usize);
     }
-    left
+    remaining
 }
 
-fn pick_index(random: &mut Random, nodes: usize) -> usize {
-    random.below(nodes as u64) as usize
+fn pick_index(rng: &mut Random, nodes: usize) -> usize {
+    rng.below(nodes as u64) as usize
 }
 
 #[cfg(test)]
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn every_fault_kind_is_scheduled_by_some_seed() {
-        let wanted: &[(FaultProfile, &[&str])] = &[
+        let expected: &[(FaultProfile, &[&str])] = &[
             (
                 FaultProfile::Outages,
                 &["Crash([0])", "Crash([0, 1])", "Crash([0, 1, 2])", "CrashLeader"],
@@ -125,10 +125,11 @@ mod tests {
             (FaultProfile::Clocks, &["Jump", "Skew", "ChangeTimeouts", "IsolateLeader"]),
             (FaultProfile::Upgrades, &["Upgrade", "Start", "CrashLeader"]),
         ];
-        for (profile, kinds) in wanted {
-            let all: String = (0..40).flat_map(|seed| describe_schedule(seed, *profile)).collect();
+        for (profile, kinds) in expected {
+            let description: String =
+                (0..40).flat_map(|seed| describe_schedule(seed, *profile)).collect();
             for kind in *kinds {
-                assert!(all.contains(kind), "{profile:?} has no {kind}");
+                assert!(description.contains(kind), "{profile:?} has no {kind}");
             }
         }
     }

@@ -17,36 +17,36 @@ struct Partition(Vec<usize>);
 #[derive(Debug)]
 struct Delay(Vec<usize>);
 
-pub fn partition(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Partition(minority(random, spec.nodes())))
+pub fn partition(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Partition(minority(rng, spec.nodes())))
 }
 
-pub fn delay(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Delay(minority(random, spec.nodes())))
+pub fn delay(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Delay(minority(rng, spec.nodes())))
 }
 
-fn minority(random: &mut Random, nodes: usize) -> Vec<usize> {
-    let size = 1 + random.below(((nodes - 1) / 2).max(1) as u64) as usize;
-    pick_nodes(random, nodes, size)
+fn minority(rng: &mut Random, nodes: usize) -> Vec<usize> {
+    let size = 1 + rng.below(((nodes - 1) / 2).max(1) as u64) as usize;
+    pick_nodes(rng, nodes, size)
 }
 
 impl Fault for Partition {
     fn inject(&self, harness: &mut Harness) {
-        for_each_link(harness, &self.0, |sim, one, other| sim.partition(one, other));
+        for_each_link(harness, &self.0, |sim, from, to| sim.partition(from, to));
     }
 
     fn heal(&self, harness: &mut Harness) {
-        for_each_link(harness, &self.0, |sim, one, other| sim.repair(one, other));
+        for_each_link(harness, &self.0, |sim, from, to| sim.repair(from, to));
     }
 }
 
 impl Fault for Delay {
     fn inject(&self, harness: &mut Harness) {
-        for_each_link(harness, &self.0, |sim, one, other| sim.hold(one, other));
+        for_each_link(harness, &self.0, |sim, from, to| sim.hold(from, to));
     }
 
     fn heal(&self, harness: &mut Harness) {
-        for_each_link(harness, &self.0, |sim, one, other| sim.release(one, other));
+        for_each_link(harness, &self.0, |sim, from, to| sim.release(from, to));
     }
 }
 
@@ -57,9 +57,9 @@ pub(super) fn for_each_link(
     action: impl Fn(&Sim<'static>, &str, &str),
 ) {
     let names = harness.nodes.names();
-    for one in side {
-        for other in (0..names.len()).filter(|other| !side.contains(other)) {
-            action(&harness.sim, &names[*one], &names[other]);
+    for from in side {
+        for to in (0..names.len()).filter(|to| !side.contains(to)) {
+            action(&harness.sim, &names[*from], &names[to]);
         }
     }
 }

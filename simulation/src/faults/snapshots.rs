@@ -12,13 +12,13 @@ use crate::random::Random;
 #[derive(Debug)]
 struct Snapshot(Vec<usize>);
 
-pub fn take(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    let count = 1 + random.below(spec.nodes() as u64) as usize;
-    Rc::new(Snapshot(pick_nodes(random, spec.nodes(), count)))
+pub fn take(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    let count = 1 + rng.below(spec.nodes() as u64) as usize;
+    Rc::new(Snapshot(pick_nodes(rng, spec.nodes(), count)))
 }
 
 impl Fault for Snapshot {
     fn inject(&self, harness: &mut Harness) {
-        self.0.iter().for_each(|at| harness.nodes.snapshot(*at));
+        self.0.iter().for_each(|node| harness.nodes.snapshot(*node));
     }
 }

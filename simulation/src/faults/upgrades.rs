@@ -11,8 +11,8 @@ use crate::random::Random;
 #[derive(Debug)]
 struct Upgrade(usize);
 
-pub fn upgrade(random: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Upgrade(pick_index(random, spec.nodes())))
+pub fn upgrade(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(Upgrade(pick_index(rng, spec.nodes())))
 }
 
 impl Fault for Upgrade {

@@ -26,7 +26,7 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
         }
         if let Some((called, balances)) = last {
             check_final_balances(&operations, called, balances)
-                .map_err(|what| format!("{bank}: {what}"))?;
+                .map_err(|error| format!("{bank}: {error}"))?;
         }
     }
     Ok(())
@@ -40,28 +40,28 @@ fn check_final_balances(
     balances: &[i64],
 ) -> Result<(), String> {
     for (account, balance) in balances.iter().enumerate() {
-        let (mut least, mut most) = (0, 0);
+        let (mut min, mut max) = (0, 0);
         for operation in operations {
             let Invocation::Transfer { from, to, amount } = operation.invocation else { continue };
             let change = match account {
-                it if it == from => -amount,
-                it if it == to => amount,
+                index if index == from => -amount,
+                index if index == to => amount,
                 _ => continue,
             };
             match operation.completion {
                 Completion::Ok if operation.returned < called => {
-                    least += change;
-                    most += change;
+                    min += change;
+                    max += change;
                 }
                 Completion::Refused => {}
                 _ => {
-                    least += change.min(0);
-                    most += change.max(0);
+                    min += change.min(0);
+                    max += change.max(0);
                 }
             }
         }
-        if !(least..=most).contains(balance) {
-            return Err(format!("account {account} has {balance}, expected {least} to {most}"));
+        if !(min..=max).contains(balance) {
+            return Err(format!("account {account} has {balance}, expected {min} to {max}"));
         }
     }
     Ok(())
@@ -104,9 +104,9 @@ mod tests {
 
     #[test]
     fn detects_excessive_overdraft() {
-        let too_much = OVERDRAFT_MAX + 1;
+        let excessive = OVERDRAFT_MAX + 1;
         assert!(
-            check(&[transfer(too_much, Completion::Ok), read(&[-too_much, too_much])]).is_err()
+            check(&[transfer(excessive, Completion::Ok), read(&[-excessive, excessive])]).is_err()
         );
     }
 }

@@ -59,7 +59,7 @@ fn check_group(operations: &[&Operation]) -> Result<(), String> {
 }
 
 fn record<'a>(operation: &'a Operation, entries: &mut BTreeMap<u64, EntryHistory<'a>>) {
-    let mut take = |values: &[u64], idle_ms, from_ms, until_ms| {
+    let mut add_deliveries = |values: &[u64], idle_ms, from_ms, until_ms| {
         for value in values {
             let delivery = Delivery { operation, idle_ms, from_ms, until_ms };
             entries.entry(*value).or_default().deliveries.push(delivery);
@@ -67,13 +67,13 @@ fn record<'a>(operation: &'a Operation, entries: &mut BTreeMap<u64, EntryHistory
     };
     match (&operation.invocation, &operation.completion) {
         (Invocation::Deliver { at_ms }, Completion::Delivered { values, at_ms: until_ms }) => {
-            take(values, None, *at_ms, *until_ms);
+            add_deliveries(values, None, *at_ms, *until_ms);
         }
         (
             Invocation::Claim { idle_ms, at_ms },
             Completion::Delivered { values, at_ms: until_ms },
         ) => {
-            take(values, Some(*idle_ms), *at_ms, *until_ms);
+            add_deliveries(values, Some(*idle_ms), *at_ms, *until_ms);
         }
         (Invocation::Acknowledge(value), _) => {
             entries.entry(*value).or_default().acknowledgements.push(operation);
@@ -103,19 +103,19 @@ fn check_owners(operation: &Operation) -> Result<(), String> {
 }
 
 fn check_deliveries(deliveries: &[Delivery<'_>]) -> Result<(), String> {
-    let fresh = deliveries.iter().filter(|delivery| delivery.idle_ms.is_none()).count();
-    if fresh > 1 {
-        return Err(format!("was delivered as new {fresh} times"));
+    let first_deliveries = deliveries.iter().filter(|delivery| delivery.idle_ms.is_none()).count();
+    if first_deliveries > 1 {
+        return Err(format!("was delivered as new {first_deliveries} times"));
     }
-    for (at, one) in deliveries.iter().enumerate() {
-        for other in &deliveries[at + 1..] {
-            let apart_ms = one.until_ms.max(other.until_ms) - one.from_ms.min(other.from_ms);
+    for (index, left) in deliveries.iter().enumerate() {
+        for right in &deliveries[index + 1..] {
+            let apart_ms = left.until_ms.max(right.until_ms) - left.from_ms.min(right.from_ms);
             // In either order, the two deliveries must be at least the claim's idle time apart.
-            let least_ms = [one.idle_ms, other.idle_ms].into_iter().flatten().min();
-            if least_ms.is_some_and(|least_ms| apart_ms < least_ms) {
-                let [one, other] = [one, other].map(|delivery| delivery.operation);
+            let min_idle_ms = [left.idle_ms, right.idle_ms].into_iter().flatten().min();
+            if min_idle_ms.is_some_and(|min_idle_ms| apart_ms < min_idle_ms) {
+                let [left, right] = [left, right].map(|delivery| delivery.operation);
                 return Err(format!(
-                    "was claimed before its idle time elapsed: {one:?}, {other:?}"
+                    "was claimed before its idle time elapsed: {left:?}, {right:?}"
                 ));
             }
         }
@@ -126,18 +126,19 @@ fn check_deliveries(deliveries: &[Delivery<'_>]) -> Result<(), String> {
 fn check_acknowledgements(entry: &EntryHistory<'_>) -> Result<(), String> {
     let completion = |completion: Completion| move |op: &&&Operation| op.completion == completion;
     let acknowledgements = entry.acknowledgements.iter();
-    let first = acknowledgements.clone().filter(completion(Completion::Acknowledged(true))).count();
-    if first > 1 {
-        return Err(format!("was successfully acknowledged {first} times"));
+    let successes =
+        acknowledgements.clone().filter(completion(Completion::Acknowledged(true))).count();
+    if successes > 1 {
+        return Err(format!("was successfully acknowledged {successes} times"));
     }
-    if first + acknowledgements.clone().filter(completion(Completion::Unknown)).count() == 0 {
+    if successes + acknowledgements.clone().filter(completion(Completion::Unknown)).count() == 0 {
         return Err("was never acknowledged".into());
     }
-    for done in acknowledgements.filter(|op| matches!(op.completion, Completion::Acknowledged(_))) {
-        let again =
-            entry.deliveries.iter().find(|delivery| done.returned < delivery.operation.called);
-        if let Some(again) = again {
-            return Err(format!("was redelivered after {done:?}: {:?}", again.operation));
+    for ack in acknowledgements.filter(|op| matches!(op.completion, Completion::Acknowledged(_))) {
+        let redelivery =
+            entry.deliveries.iter().find(|delivery| ack.returned < delivery.operation.called);
+        if let Some(redelivery) = redelivery {
+            return Err(format!("was redelivered after {ack:?}: {:?}", redelivery.operation));
         }
     }
     Ok(())
@@ -200,8 +201,8 @@ mod tests {
 
     #[test]
     fn detects_two_successful_acks() {
-        let completion = |one, other| {
-            check(&[add(), deliver(3, 10), acknowledge(5, one), acknowledge(7, other)])
+        let completion = |left, right| {
+            check(&[add(), deliver(3, 10), acknowledge(5, left), acknowledge(7, right)])
         };
         assert!(completion(FIRST, AGAIN).is_ok());
         assert!(completion(FIRST, FIRST).is_err());
@@ -211,8 +212,8 @@ mod tests {
     fn detects_redelivery_after_ack() {
         for first in [FIRST, AGAIN] {
             let unknown = acknowledge(5, Completion::Unknown);
-            let done = acknowledge(7, first);
-            let history = [add(), deliver(3, 10), unknown, done, claim(9, 900)];
+            let ack = acknowledge(7, first);
+            let history = [add(), deliver(3, 10), unknown, ack, claim(9, 900)];
             assert!(check(&history[..4]).is_ok());
             assert!(check(&history).is_err());
         }
@@ -230,7 +231,7 @@ mod tests {
 
     #[test]
     fn detects_entry_with_two_owners() {
-        let shown = |group: &[&str], consumers: &[&[&str]]| {
+        let check_pending = |group: &[&str], consumers: &[&[&str]]| {
             let texts = |ids: &[&str]| ids.iter().map(|id| (*id).to_owned()).collect();
             let consumers = consumers.iter().map(|ids| texts(ids)).collect();
             let completion = Completion::Pending { group: texts(group), consumers };
@@ -240,9 +241,9 @@ mod tests {
                 step(3, Invocation::ReadPending, completion),
             ])
         };
-        assert!(shown(&["1-0", "2-0"], &[&["2-0"], &["1-0"]]).is_ok());
-        assert!(shown(&["1-0", "2-0"], &[&["2-0", "1-0"], &["1-0"]]).is_err());
-        assert!(shown(&["1-0", "2-0"], &[&["2-0"], &[]]).is_err());
-        assert!(shown(&["1-0"], &[&["2-0"], &["1-0"]]).is_err());
+        assert!(check_pending(&["1-0", "2-0"], &[&["2-0"], &["1-0"]]).is_ok());
+        assert!(check_pending(&["1-0", "2-0"], &[&["2-0", "1-0"], &["1-0"]]).is_err());
+        assert!(check_pending(&["1-0", "2-0"], &[&["2-0"], &[]]).is_err());
+        assert!(check_pending(&["1-0"], &[&["2-0"], &["1-0"]]).is_err());
     }
 }

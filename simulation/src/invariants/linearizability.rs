@@ -21,10 +21,11 @@ use crate::history::{Completion, Invocation, Operation};
 /// Returns the key and the operations of a register that is not linearizable.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     for (key, operations) in by_key(history) {
-        let steps: Vec<Step> = operations.iter().filter_map(|op| Step::of(op)).collect();
+        let steps: Vec<Step> =
+            operations.iter().filter_map(|op| Step::from_operation(op)).collect();
         if !is_linearizable(&steps) {
-            let shown: Vec<_> = operations.iter().map(|op| format!("  {op:?}")).collect();
-            return Err(format!("register {key} is not linearizable:\n{}", shown.join("\n")));
+            let lines: Vec<_> = operations.iter().map(|op| format!("  {op:?}")).collect();
+            return Err(format!("register {key} is not linearizable:\n{}", lines.join("\n")));
         }
     }
     Ok(())
@@ -38,7 +39,7 @@ struct Step {
     /// The value written, or for a read the value seen.
     effect: Effect,
     /// False if the outcome is unknown, in which case the search may omit the step.
-    certain: bool,
+    is_certain: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -72,7 +73,7 @@ impl Effect {
 impl Step {
     /// Returns `None` for operations that constrain nothing: refused operations and unanswered
     /// reads.
-    fn of(operation: &Operation) -> Option<Step> {
+    fn from_operation(operation: &Operation) -> Option<Step> {
         let write = |value, may_expire| Effect::Write(Register { value: Some(value), may_expire });
         let certain = operation.completion != Completion::Unknown;
         let effect = match (&operation.invocation, &operation.completion) {
@@ -87,7 +88,12 @@ impl Step {
             (Invocation::Read, Completion::Value(value)) => Effect::Read(*value),
             _ => return None,
         };
-        Some(Step { called: operation.called, returned: operation.returned, effect, certain })
+        Some(Step {
+            called: operation.called,
+            returned: operation.returned,
+            effect,
+            is_certain: certain,
+        })
     }
 }
 
@@ -107,21 +113,22 @@ fn search(
     value: Register,
     visited: &mut Visited,
 ) -> bool {
-    let open = |at: &usize| linearized[at / 64] & (1 << (at % 64)) == 0;
-    let left: Vec<usize> = (0..steps.len()).filter(open).collect();
-    if left.iter().all(|at| !steps[*at].certain) {
+    let is_pending = |index: &usize| linearized[index / 64] & (1 << (index % 64)) == 0;
+    let remaining: Vec<usize> = (0..steps.len()).filter(is_pending).collect();
+    if remaining.iter().all(|index| !steps[*index].is_certain) {
         return true;
     }
     if !visited.insert((linearized.clone(), value)) {
         return false;
     }
     // The next step must have been called before the earliest remaining return.
-    let first_return = left.iter().map(|at| steps[*at].returned).min().unwrap_or(u64::MAX);
-    for at in left.into_iter().filter(|at| steps[*at].called < first_return) {
-        let Some(next) = steps[at].effect.apply(value) else { continue };
-        linearized[at / 64] |= 1 << (at % 64);
+    let first_return =
+        remaining.iter().map(|index| steps[*index].returned).min().unwrap_or(u64::MAX);
+    for index in remaining.into_iter().filter(|index| steps[*index].called < first_return) {
+        let Some(next) = steps[index].effect.apply(value) else { continue };
+        linearized[index / 64] |= 1 << (index % 64);
         let found = search(steps, linearized, next, visited);
-        linearized[at / 64] &= !(1 << (at % 64));
+        linearized[index / 64] &= !(1 << (index % 64));
         if found {
             return true;
         }
@@ -158,9 +165,9 @@ mod tests {
 
     #[test]
     fn accepts_either_order_of_concurrent_writes() {
-        let one = [write(1, 10, 1), write(2, 9, 2), read(11, 12, Some(1))];
-        let other = [write(1, 10, 1), write(2, 9, 2), read(11, 12, Some(2))];
-        assert!(check(&one).is_ok() && check(&other).is_ok());
+        let first_wins = [write(1, 10, 1), write(2, 9, 2), read(11, 12, Some(1))];
+        let second_wins = [write(1, 10, 1), write(2, 9, 2), read(11, 12, Some(2))];
+        assert!(check(&first_wins).is_ok() && check(&second_wins).is_ok());
     }
 
     #[test]

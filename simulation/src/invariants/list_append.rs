@@ -126,7 +126,7 @@ mod tests {
         }
     }
 
-    fn at(length: u64) -> Completion {
+    fn with_length(length: u64) -> Completion {
         Completion::Lengths(vec![length])
     }
 
@@ -143,19 +143,19 @@ mod tests {
 
     #[test]
     fn acknowledged_append_must_appear_once() {
-        let one = append(1, 2, 1, at(1));
-        assert!(check(&[one.clone(), read(&[1])]).is_ok());
-        assert!(check(&[one.clone(), read(&[])]).is_err());
-        assert!(check(&[one.clone(), read(&[1, 1])]).is_err());
-        assert!(check(&[one]).is_err(), "a list that is never read proves nothing");
+        let first = append(1, 2, 1, with_length(1));
+        assert!(check(&[first.clone(), read(&[1])]).is_ok());
+        assert!(check(&[first.clone(), read(&[])]).is_err());
+        assert!(check(&[first.clone(), read(&[1, 1])]).is_err());
+        assert!(check(&[first]).is_err(), "a list that is never read proves nothing");
     }
 
     #[test]
     fn acknowledged_append_without_position_must_appear_once() {
-        let one = append(1, 2, 1, Completion::Ok);
-        assert!(check(&[one.clone(), read(&[1])]).is_ok());
-        assert!(check(&[one.clone(), read(&[])]).is_err());
-        assert!(check(&[one, read(&[1, 1])]).is_err());
+        let first = append(1, 2, 1, Completion::Ok);
+        assert!(check(&[first.clone(), read(&[1])]).is_ok());
+        assert!(check(&[first.clone(), read(&[])]).is_err());
+        assert!(check(&[first, read(&[1, 1])]).is_err());
     }
 
     #[test]
@@ -173,26 +173,26 @@ mod tests {
 
     #[test]
     fn appends_must_respect_real_time_order() {
-        let (one, two) = (append(1, 2, 1, at(1)), append(3, 4, 2, at(2)));
-        assert!(check(&[one.clone(), two.clone(), read(&[1, 2])]).is_ok());
-        assert!(check(&[one, two, read(&[2, 1])]).is_err());
+        let (first, second) = (append(1, 2, 1, with_length(1)), append(3, 4, 2, with_length(2)));
+        assert!(check(&[first.clone(), second.clone(), read(&[1, 2])]).is_ok());
+        assert!(check(&[first, second, read(&[2, 1])]).is_err());
     }
 
     #[test]
     fn detects_wrong_reported_length() {
-        let (one, two) = (append(1, 2, 1, at(1)), append(3, 4, 2, at(3)));
-        assert!(check(&[one, two, read(&[1, 2])]).is_err());
+        let (first, second) = (append(1, 2, 1, with_length(1)), append(3, 4, 2, with_length(3)));
+        assert!(check(&[first, second, read(&[1, 2])]).is_err());
     }
 
     #[test]
     fn intermediate_reads_are_checked_against_final_read() {
         let early = |called, list: &[u64]| Operation { called, returned: called + 1, ..read(list) };
-        let (one, two) = (append(1, 2, 1, at(1)), append(5, 6, 2, at(2)));
-        let with = |middle| check(&[one.clone(), middle, two.clone(), read(&[1, 2])]);
-        assert!(with(early(3, &[1])).is_ok());
-        assert!(with(early(3, &[])).is_err(), "a stale read");
-        assert!(with(early(3, &[1, 2])).is_err(), "a read from the future");
-        assert!(with(early(7, &[1])).is_err(), "a stale read after the last append");
-        assert!(with(early(7, &[2, 1])).is_err(), "another order");
+        let (first, second) = (append(1, 2, 1, with_length(1)), append(5, 6, 2, with_length(2)));
+        let check_with = |middle| check(&[first.clone(), middle, second.clone(), read(&[1, 2])]);
+        assert!(check_with(early(3, &[1])).is_ok());
+        assert!(check_with(early(3, &[])).is_err(), "a stale read");
+        assert!(check_with(early(3, &[1, 2])).is_err(), "a read from the future");
+        assert!(check_with(early(7, &[1])).is_err(), "a stale read after the last append");
+        assert!(check_with(early(7, &[2, 1])).is_err(), "another order");
     }
 }

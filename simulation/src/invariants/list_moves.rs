@@ -45,14 +45,15 @@ fn check_chain(operations: &[&Operation]) -> Result<(), String> {
 /// Checks that an item that definitely left a list before another also precedes it in the last
 /// list.
 fn check_order(moves: &BTreeMap<u64, &Operation>, last: &[u64]) -> Result<(), String> {
-    let places: BTreeMap<u64, usize> =
-        last.iter().enumerate().map(|(place, value)| (*value, place)).collect();
+    let positions: BTreeMap<u64, usize> =
+        last.iter().enumerate().map(|(position, value)| (*value, position)).collect();
     for (value, early) in moves {
-        let Some(place) = places.get(value) else {
+        let Some(position) = positions.get(value) else {
             return Err(format!("{value} did not arrive: {early:?}"));
         };
         let overtook = moves.iter().find(|(other, late)| {
-            early.returned < late.called && places.get(other).is_some_and(|at| at < place)
+            early.returned < late.called
+                && positions.get(other).is_some_and(|other_position| other_position < position)
         });
         if let Some((other, _)) = overtook {
             return Err(format!("{other} overtook {value}"));
@@ -98,9 +99,9 @@ mod tests {
 
     #[test]
     fn detects_reordered_items() {
-        let (one, other) = (moved(1, 0, 1), moved(3, 0, 2));
-        assert!(check(&[one.clone(), other.clone(), last(&[1, 2])]).is_ok());
-        assert!(check(&[one.clone(), other, last(&[2, 1])]).is_err());
-        assert!(check(&[one, moved(2, 0, 2), last(&[2, 1])]).is_ok(), "they overlap");
+        let (first, second) = (moved(1, 0, 1), moved(3, 0, 2));
+        assert!(check(&[first.clone(), second.clone(), last(&[1, 2])]).is_ok());
+        assert!(check(&[first.clone(), second, last(&[2, 1])]).is_err());
+        assert!(check(&[first, moved(2, 0, 2), last(&[2, 1])]).is_ok(), "they overlap");
     }
 }

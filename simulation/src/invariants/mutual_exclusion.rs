@@ -40,7 +40,9 @@ impl Hold {
 fn holds(operations: &[&Operation]) -> Vec<Hold> {
     let released = |token| {
         operations.iter().find_map(|operation| match operation.invocation {
-            Invocation::Release { token: it, at_ms } if it == token => Some(at_ms),
+            Invocation::Release { token: released_token, at_ms } if released_token == token => {
+                Some(at_ms)
+            }
             _ => None,
         })
     };
@@ -55,11 +57,11 @@ fn holds(operations: &[&Operation]) -> Vec<Hold> {
 }
 
 fn check_holds(holds: &[Hold]) -> Result<(), String> {
-    for (at, one) in holds.iter().enumerate() {
-        for other in &holds[at + 1..] {
-            if one.from_ms.max(other.from_ms) < one.until_ms.min(other.until_ms) {
-                let [one, other] = [one, other].map(Hold::describe);
-                return Err(format!("two clients held the lock at once: {one}, {other}"));
+    for (index, left) in holds.iter().enumerate() {
+        for right in &holds[index + 1..] {
+            if left.from_ms.max(right.from_ms) < left.until_ms.min(right.until_ms) {
+                let [left, right] = [left, right].map(Hold::describe);
+                return Err(format!("two clients held the lock at once: {left}, {right}"));
             }
         }
     }
@@ -74,8 +76,8 @@ fn check_fencing_tokens(operations: &[&Operation]) -> Result<(), String> {
     let tokens: Vec<(u64, &Operation)> = tokens.collect();
     for (number, later) in &tokens {
         let before = tokens.iter().filter(|(_, earlier)| earlier.returned < later.called);
-        if let Some((wrong, _)) = before.clone().find(|(earlier, _)| earlier >= number) {
-            return Err(format!("fencing token {number} was issued after {wrong}"));
+        if let Some((earlier_token, _)) = before.clone().find(|(earlier, _)| earlier >= number) {
+            return Err(format!("fencing token {number} was issued after {earlier_token}"));
         }
         if tokens.iter().filter(|(other, _)| other == number).count() > 1 {
             return Err(format!("fencing token {number} was issued twice"));
@@ -123,11 +125,11 @@ mod tests {
 
     #[test]
     fn detects_decreasing_or_duplicate_fencing_tokens() {
-        let draw = |called, number| {
+        let issue_token = |called, number| {
             step(called, Invocation::NextFencingToken, Completion::FencingToken(number))
         };
-        assert!(check(&[draw(1, 1), draw(3, 2)]).is_ok());
-        assert!(check(&[draw(1, 2), draw(3, 1)]).is_err());
-        assert!(check(&[draw(1, 1), draw(1, 1)]).is_err());
+        assert!(check(&[issue_token(1, 1), issue_token(3, 2)]).is_ok());
+        assert!(check(&[issue_token(1, 2), issue_token(3, 1)]).is_err());
+        assert!(check(&[issue_token(1, 1), issue_token(1, 1)]).is_err());
     }
 }

@@ -35,10 +35,10 @@ pub fn check(replicas: &[Replica]) -> Result<(), String> {
     }
     for ((shard, index), peers) in states {
         if peers.iter().any(|replica| replica.digest != peers[0].digest) {
-            let shown = peers.iter().map(|peer| format!("{} {:032x}", peer.node, peer.digest));
-            let shown: Vec<_> = shown.collect();
-            let shown = shown.join(", ");
-            return Err(format!("replicas of shard {shard} differ at index {index}: {shown}"));
+            let digests = peers.iter().map(|peer| format!("{} {:032x}", peer.node, peer.digest));
+            let digests: Vec<_> = digests.collect();
+            let digests = digests.join(", ");
+            return Err(format!("replicas of shard {shard} differ at index {index}: {digests}"));
         }
     }
     Ok(())
@@ -61,7 +61,7 @@ mod tests {
             replica("node3", "two", 9, 7),
             replica("node4", "two", 9, 7),
         ];
-        let error = check(&replicas).expect_err("node2 is not like the others");
+        let error = check(&replicas).expect_err("node2 has a different digest");
         for part in ["shard one", "index 8", &format!("node2 {:032x}", 6)] {
             assert!(error.contains(part), "{part} is missing: {error}");
         }

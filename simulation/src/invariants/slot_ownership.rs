@@ -32,8 +32,8 @@ struct ShardSlots {
 
 impl ShardSlots {
     fn owns(&self, slot: Slot) -> bool {
-        let is_given = self.initial[slot.index()] || self.states.attempt(slot).is_some();
-        is_given && self.states.state(slot) == SlotState::Served
+        let is_assigned = self.initial[slot.index()] || self.states.attempt(slot).is_some();
+        is_assigned && self.states.state(slot) == SlotState::Served
     }
 }
 
@@ -58,24 +58,25 @@ impl SlotOwnership {
     pub fn observe(&mut self, shard: &str, index: u64, engine: &Engine) -> Result<(), String> {
         let initial = || vec![false; SLOT_COUNT];
         let new = || ShardSlots { index: 0, states: SlotStates::default(), initial: initial() };
-        let known = self.shards.entry(shard.to_owned()).or_insert_with(new);
-        if index <= known.index {
+        let shard_slots = self.shards.entry(shard.to_owned()).or_insert_with(new);
+        if index <= shard_slots.index {
             return Ok(());
         }
-        known.index = index;
+        shard_slots.index = index;
         let states = engine.keyspace().slots();
-        if known.states == *states {
+        if shard_slots.states == *states {
             return Ok(());
         }
-        known.states = states.clone();
+        shard_slots.states = states.clone();
         self.check()?;
         self.check_keys(shard, engine)
     }
 
     fn check(&self) -> Result<(), String> {
         for slot in Slot::all() {
-            let owners = self.shards.iter().filter(|(_, known)| known.owns(slot));
-            let owners: Vec<_> = owners.map(|(shard, known)| (shard, known.index)).collect();
+            let owners = self.shards.iter().filter(|(_, shard_slots)| shard_slots.owns(slot));
+            let owners: Vec<_> =
+                owners.map(|(shard, shard_slots)| (shard, shard_slots.index)).collect();
             if owners.len() > 1 {
                 return Err(format!("slot {} has several owners: {owners:?}", slot.number()));
             }
@@ -89,9 +90,10 @@ impl SlotOwnership {
     /// # Errors
     /// Returns an error that names an unserved slot.
     pub fn check_served(&self, topology: &Topology) -> Result<(), String> {
-        for (shard, given) in SlotOwnership::from_topology(topology).shards {
-            let serves = |slot| self.shards.get(&shard).is_some_and(|known| known.owns(slot));
-            if let Some(slot) = Slot::all().find(|slot| given.owns(*slot) && !serves(*slot)) {
+        for (shard, expected) in SlotOwnership::from_topology(topology).shards {
+            let serves =
+                |slot| self.shards.get(&shard).is_some_and(|shard_slots| shard_slots.owns(slot));
+            if let Some(slot) = Slot::all().find(|slot| expected.owns(*slot) && !serves(*slot)) {
                 return Err(format!("shard {shard} does not serve its slot {}", slot.number()));
             }
         }
@@ -103,7 +105,7 @@ impl SlotOwnership {
     /// # Errors
     /// Returns an error that names the slot.
     pub fn check_keys(&self, shard: &str, engine: &Engine) -> Result<(), String> {
-        let Some(known) = self.shards.get(shard) else { return Ok(()) };
+        let Some(shard_slots) = self.shards.get(shard) else { return Ok(()) };
         let keyspace = engine.keyspace();
         let databases: Vec<_> = (0..keyspace.database_count())
             .map(|number| keyspace.database(number))
@@ -111,9 +113,9 @@ impl SlotOwnership {
             .collect();
         for slot in Slot::all() {
             let count: usize = databases.iter().map(|database| database.slot_len(slot)).sum();
-            let state = known.states.state(slot);
-            let is_moving = matches!(state, SlotState::Staged | SlotState::Sealed);
-            if count > 0 && !is_moving && !known.owns(slot) {
+            let state = shard_slots.states.state(slot);
+            let is_migrating = matches!(state, SlotState::Staged | SlotState::Sealed);
+            if count > 0 && !is_migrating && !shard_slots.owns(slot) {
                 let number = slot.number();
                 return Err(format!(
                     "shard {shard} holds {count} keys of slot {number}: {state:?}"
@@ -133,13 +135,14 @@ mod tests {
 
     /// Two shards, the first of which owns all slots.
     fn owners() -> SlotOwnership {
-        let known = |is_first| ShardSlots {
+        let shard_slots = |is_first| ShardSlots {
             index: 0,
             states: SlotStates::default(),
             initial: vec![is_first; SLOT_COUNT],
         };
         SlotOwnership {
-            shards: [("one".to_owned(), known(true)), ("two".to_owned(), known(false))].into(),
+            shards: [("one".to_owned(), shard_slots(true)), ("two".to_owned(), shard_slots(false))]
+                .into(),
         }
     }
 
@@ -152,43 +155,43 @@ mod tests {
         let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
         encode_command(&mut payload, args.into_iter());
         let stamp = Stamp { now_ms: 1, seed: 1, engine_version: quoris_engine::VERSION };
-        let mut applying = engine.begin(stamp, Interests::default());
-        assert_eq!(applying.run_payload(&payload).expect("it is known"), 0, "{line}");
+        let mut applying = engine.begin_entry(stamp, Interests::default());
+        assert_eq!(applying.run_payload(&payload).expect("the payload is valid"), 0, "{line}");
         applying.finish();
     }
 
-    fn change(engine: &mut Engine, word: &str) {
-        run(engine, &format!("quoris.slots {word} {} 1 100-200", "07".repeat(20)));
+    fn transition_slots(engine: &mut Engine, transition: &str) {
+        run(engine, &format!("quoris.slots {transition} {} 1 100-200", "07".repeat(20)));
     }
 
     #[test]
     fn correct_migration_never_has_two_owners() {
         let (mut owners, mut source, mut target) = (owners(), engine(), engine());
         let steps = [(2, "stage"), (1, "seal"), (2, "serve"), (1, "drop")];
-        for (index, (shard, word)) in (1..).zip(steps) {
+        for (index, (shard, transition)) in (1..).zip(steps) {
             let (name, engine) =
                 if shard == 1 { ("one", &mut source) } else { ("two", &mut target) };
-            change(engine, word);
-            assert_eq!(owners.observe(name, index, engine), Ok(()), "{word}");
+            transition_slots(engine, transition);
+            assert_eq!(owners.observe(name, index, engine), Ok(()), "{transition}");
         }
     }
 
     #[test]
     fn detects_target_serving_before_source_seals() {
         let (mut owners, mut target) = (owners(), engine());
-        change(&mut target, "stage");
+        transition_slots(&mut target, "stage");
         assert_eq!(owners.observe("two", 1, &target), Ok(()));
-        change(&mut target, "serve");
+        transition_slots(&mut target, "serve");
         let error = owners.observe("two", 2, &target).expect_err("the source has not sealed them");
         assert!(error.contains("slot 100 has several owners"), "{error}");
     }
 
     #[test]
     fn ignores_lagging_replica() {
-        let (mut owners, mut source, behind) = (owners(), engine(), engine());
-        change(&mut source, "seal");
+        let (mut owners, mut source, lagging) = (owners(), engine(), engine());
+        transition_slots(&mut source, "seal");
         assert_eq!(owners.observe("one", 5, &source), Ok(()));
-        assert_eq!(owners.observe("one", 4, &behind), Ok(()));
+        assert_eq!(owners.observe("one", 4, &lagging), Ok(()));
         assert_eq!(owners.shards["one"].states, *source.keyspace().slots());
     }
 
@@ -197,7 +200,7 @@ mod tests {
         let (owners, mut engine) = (owners(), engine());
         run(&mut engine, "set key value");
         assert_eq!(owners.check_keys("one", &engine), Ok(()));
-        let error = owners.check_keys("two", &engine).expect_err("it owns nothing");
+        let error = owners.check_keys("two", &engine).expect_err("the shard owns no slots");
         assert!(error.contains("1 keys of slot"), "{error}");
     }
 }

@@ -13,8 +13,8 @@ pub async fn run(context: &mut Context) {
     let mut client = context.connect();
     let mut sequence = 0;
     while !context.stop.get() {
-        let key = format!("list:{}", context.random.below(LISTS));
-        if context.random.percent(5) {
+        let key = format!("list:{}", context.rng.below(LISTS));
+        if context.rng.percent(5) {
             read(context, &mut client, &key).await;
         } else {
             sequence += 1;

@@ -18,7 +18,7 @@ pub const OVERDRAFT_MAX: i64 = 50;
 pub async fn run(context: &mut Context) {
     let mut client = context.connect();
     while !context.stop.get() {
-        if context.random.percent(30) {
+        if context.rng.percent(30) {
             read(context, &mut client).await;
         } else {
             transfer(context, &mut client).await;
@@ -34,23 +34,26 @@ pub async fn finish(context: &mut Context) {
 }
 
 async fn transfer(context: &mut Context, client: &mut Client) {
-    let from = context.random.below(ACCOUNTS as u64) as usize;
-    let to = (from + 1 + context.random.below(ACCOUNTS as u64 - 1) as usize) % ACCOUNTS;
-    let amount = 1 + context.random.below(30) as i64;
+    let from = context.rng.below(ACCOUNTS as u64) as usize;
+    let to = (from + 1 + context.rng.below(ACCOUNTS as u64 - 1) as usize) % ACCOUNTS;
+    let amount = 1 + context.rng.below(30) as i64;
     let [source, target] = [account(from), account(to)];
     let Some(balances) = client.watch(&[&source, &target]).await else { return };
-    let [left, more] = [balance(&balances[0]) - amount, balance(&balances[1]) + amount];
-    if left < -OVERDRAFT_MAX {
+    let [source_balance, target_balance] =
+        [balance(&balances[0]) - amount, balance(&balances[1]) + amount];
+    if source_balance < -OVERDRAFT_MAX {
         // If UNWATCH fails, the next EXEC is merely more likely to abort.
         client.request(&["UNWATCH"]).await;
         return;
     }
     let pending = context.call(BANK, Invocation::Transfer { from, to, amount });
-    let [left, more] = [left.to_string(), more.to_string()];
-    let outcome = client.exec(&[&["SET", &source, &left], &["SET", &target, &more]]).await;
-    let done =
+    let [source_balance, target_balance] = [source_balance.to_string(), target_balance.to_string()];
+    let outcome = client
+        .exec(&[&["SET", &source, &source_balance], &["SET", &target, &target_balance]])
+        .await;
+    let to_completion =
         |reply: &Reply| if *reply == Reply::Null { Completion::Refused } else { Completion::Ok };
-    context.history.complete(&pending, completion_of(outcome, done));
+    context.history.complete(&pending, completion_of(outcome, to_completion));
 }
 
 async fn read(context: &mut Context, client: &mut Client) -> bool {
@@ -61,7 +64,7 @@ async fn read(context: &mut Context, client: &mut Client) -> bool {
     let outcome = client.transaction(&gets).await;
     let is_read = matches!(outcome, Outcome::Reply(_));
     let balances = |reply: &Reply| {
-        let replies = reply.as_slice().expect("nothing is watched");
+        let replies = reply.as_slice().expect("EXEC returns an array when no key is watched");
         Completion::Balances(replies.iter().map(balance).collect())
     };
     context.history.complete(&pending, completion_of(outcome, balances));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quoris_resp::Reply;
 
-use super::register::value;
+use super::register::parse_value;
 use super::{Context, completion_of, now_ms};
 use crate::history::{Completion, Invocation};
 
@@ -30,8 +30,8 @@ async fn write(context: &mut Context) {
         sequence += 1;
         let (key, value) = (key(), context.unique_value(sequence));
         // The TTL is close to the commit latency, so that keys expire while entries replicate.
-        let (text, ttl_ms) = (value.to_string(), (5 + context.random.below(40)).to_string());
-        let (invocation, args) = match context.random.below(5) {
+        let (text, ttl_ms) = (value.to_string(), (5 + context.rng.below(40)).to_string());
+        let (invocation, args) = match context.rng.below(5) {
             0 => (Invocation::Write(value), vec!["SET", &key, &text]),
             1 | 2 => (Invocation::WriteExpiring(value), vec!["SET", &key, &text, "PX", &ttl_ms]),
             _ => (Invocation::Expire, vec!["PEXPIRE", &key, &ttl_ms]),
@@ -54,8 +54,8 @@ async fn read(context: &mut Context) {
     while !context.stop.get() {
         let key = key();
         let pending = context.call(&key, Invocation::Read);
-        let answer = client.request(&["GET", &key]).await;
-        context.history.complete(&pending, completion_of(answer, value));
+        let outcome = client.request(&["GET", &key]).await;
+        context.history.complete(&pending, completion_of(outcome, parse_value));
         context.pause().await;
     }
 }

@@ -23,7 +23,7 @@ pub async fn run(context: &mut Context) {
     create_group(&mut client).await;
     let mut sequence = 0;
     while !context.stop.get() {
-        match context.random.below(10) {
+        match context.rng.below(10) {
             0..=4 => {
                 sequence += 1;
                 add(context, &mut client, sequence).await;
@@ -32,12 +32,12 @@ pub async fn run(context: &mut Context) {
                 let entries = read(context, &mut client).await;
                 // Leave some entries unacknowledged, so that they get claimed.
                 for entry in entries.iter().flatten() {
-                    if context.random.percent(80) {
+                    if context.rng.percent(80) {
                         acknowledge(context, &mut client, entry).await;
                     }
                 }
             }
-            9 if context.random.percent(20) => {
+            9 if context.rng.percent(20) => {
                 read_pending(context, &mut client).await;
             }
             _ => {
@@ -55,12 +55,12 @@ pub async fn finish(context: &mut Context) {
     let mut client = context.connect();
     create_group(&mut client).await;
     loop {
-        let fresh = read(context, &mut client).await;
-        let left = claim(context, &mut client, 0).await;
-        for entry in fresh.iter().chain(&left).flatten() {
+        let new_entries = read(context, &mut client).await;
+        let claimed = claim(context, &mut client, 0).await;
+        for entry in new_entries.iter().chain(&claimed).flatten() {
             while !acknowledge(context, &mut client, entry).await {}
         }
-        if let (Some([]), Some([])) = (fresh.as_deref(), left.as_deref()) {
+        if let (Some([]), Some([])) = (new_entries.as_deref(), claimed.as_deref()) {
             break;
         }
     }
@@ -85,8 +85,9 @@ async fn read(context: &mut Context, client: &mut Client) -> Option<Vec<Entry>> 
     let consumer = context.client.to_string();
     let pending = context.call(STREAM, Invocation::Deliver { at_ms: now_ms() });
     let read = ["XREADGROUP", "GROUP", GROUP, &consumer, "COUNT", "3"];
-    let wait: &[&str] = if context.random.percent(50) { &["BLOCK", "200"] } else { &[] };
-    let outcome = client.request(&[&read[..], wait, &["STREAMS", STREAM, ">"]].concat()).await;
+    let block_args: &[&str] = if context.rng.percent(50) { &["BLOCK", "200"] } else { &[] };
+    let outcome =
+        client.request(&[&read[..], block_args, &["STREAMS", STREAM, ">"]].concat()).await;
     let entries = match &outcome {
         Outcome::Reply(Reply::Null) => Some(Vec::new()),
         Outcome::Reply(streams) => Some(entries(element(element(streams, 0), 1))),
@@ -116,10 +117,10 @@ async fn claim(context: &mut Context, client: &mut Client, idle_ms: u64) -> Opti
 async fn acknowledge(context: &mut Context, client: &mut Client, entry: &Entry) -> bool {
     let pending = context.call(STREAM, Invocation::Acknowledge(entry.value));
     let outcome = client.request(&["XACK", STREAM, GROUP, &entry.id]).await;
-    let is_known = matches!(outcome, Outcome::Reply(_));
-    let first = |reply: &Reply| Completion::Acknowledged(*reply == Reply::Integer(1));
-    context.history.complete(&pending, completion_of(outcome, first));
-    is_known
+    let has_reply = matches!(outcome, Outcome::Reply(_));
+    let to_completion = |reply: &Reply| Completion::Acknowledged(*reply == Reply::Integer(1));
+    context.history.complete(&pending, completion_of(outcome, to_completion));
+    has_reply
 }
 
 /// Reads the pending entries lists and returns whether a reply arrived.
@@ -138,15 +139,16 @@ async fn read_pending(context: &mut Context, client: &mut Client) -> bool {
 
 /// Returns the IDs of the pending entries of a group or consumer.
 fn ids(owner: &Reply) -> Vec<String> {
-    let entries = field(owner, "pending").as_slice().expect("what is pending is a list").iter();
-    entries.map(|entry| element(entry, 0).as_str().expect("an id is a text").to_owned()).collect()
+    let entries =
+        field(owner, "pending").as_slice().expect("the pending entries are an array").iter();
+    entries.map(|entry| element(entry, 0).as_str().expect("an ID is a string").to_owned()).collect()
 }
 
 /// Looks up `name` in a flat array of names and values.
 fn field<'a>(reply: &'a Reply, name: &str) -> &'a Reply {
     let args = reply.as_slice().expect("names and values");
-    let place = args.iter().position(|word| word.as_str() == Some(name));
-    &args[place.expect("the field is present") + 1]
+    let position = args.iter().position(|item| item.as_str() == Some(name));
+    &args[position.expect("the field is present") + 1]
 }
 
 async fn read_all(context: &mut Context, client: &mut Client) -> bool {
@@ -171,12 +173,12 @@ fn entries(reply: &Reply) -> Vec<Entry> {
     let entries = reply.as_slice().expect("entries come in an array").iter();
     entries
         .map(|entry| Entry {
-            id: element(entry, 0).as_str().expect("an id is a text").to_owned(),
+            id: element(entry, 0).as_str().expect("an ID is a string").to_owned(),
             value: parse_number(element(element(entry, 1), 1)).expect("only numbers are added"),
         })
         .collect()
 }
 
-fn element(reply: &Reply, at: usize) -> &Reply {
-    &reply.as_slice().expect("the reply is an array")[at]
+fn element(reply: &Reply, index: usize) -> &Reply {
+    &reply.as_slice().expect("the reply is an array")[index]
 }

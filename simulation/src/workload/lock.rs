@@ -16,13 +16,13 @@ pub async fn run(context: &mut Context) {
     let mut client = context.connect();
     let mut sequence = 0;
     while !context.stop.get() {
-        let lock = format!("lock:{}", context.random.below(LOCKS));
+        let lock = format!("lock:{}", context.rng.below(LOCKS));
         sequence += 1;
         let token = context.unique_value(sequence);
         if acquire(context, &mut client, &lock, token).await {
             next_fencing_token(context, &mut client, &lock).await;
             // Sometimes work for longer than the TTL.
-            let work = context.random.millis(0, TTL_MS * 5 / 4);
+            let work = context.rng.millis(0, TTL_MS * 5 / 4);
             tokio::time::sleep(work).await;
             release(context, &mut client, &lock, token).await;
         }
@@ -35,11 +35,11 @@ async fn acquire(context: &mut Context, client: &mut Client, lock: &str, token: 
     let pending = context.call(lock, Invocation::Acquire { token, until_ms });
     let (text, ttl) = (token.to_string(), TTL_MS.to_string());
     let outcome = client.request(&["SET", lock, &text, "NX", "PX", &ttl]).await;
-    let held = |reply: &Reply| match reply {
+    let to_completion = |reply: &Reply| match reply {
         Reply::Null => Completion::Refused,
         _ => Completion::Acquired { from_ms: now_ms() },
     };
-    let completion = completion_of(outcome, held);
+    let completion = completion_of(outcome, to_completion);
     let is_held = matches!(completion, Completion::Acquired { .. });
     context.history.complete(&pending, completion);
     is_held
@@ -50,7 +50,7 @@ async fn next_fencing_token(context: &mut Context, client: &mut Client, lock: &s
     let pending = context.call(&fence, Invocation::NextFencingToken);
     let outcome = client.request(&["INCR", &fence]).await;
     let number = |reply: &Reply| {
-        Completion::FencingToken(reply.as_integer().expect("INCR answers with a number") as u64)
+        Completion::FencingToken(reply.as_integer().expect("INCR returns an integer") as u64)
     };
     context.history.complete(&pending, completion_of(outcome, number));
 }
@@ -59,7 +59,7 @@ async fn next_fencing_token(context: &mut Context, client: &mut Client, lock: &s
 async fn release(context: &mut Context, client: &mut Client, lock: &str, token: u64) {
     let pending = context.call(lock, Invocation::Release { token, at_ms: now_ms() });
     let text = token.to_string();
-    let outcome = if context.random.percent(50) {
+    let outcome = if context.rng.percent(50) {
         release_optimistically(client, lock, &text).await
     } else {
         client.request(&["DELEX", lock, "IFEQ", &text]).await

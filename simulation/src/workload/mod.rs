@@ -64,16 +64,16 @@ impl Workload {
 
     /// Picks up to `count` distinct workloads among those that `is_supported` accepts.
     pub fn pick_random(
-        random: &mut Random,
+        rng: &mut Random,
         count: usize,
         is_supported: impl Fn(Workload) -> bool,
     ) -> Vec<Workload> {
-        let mut left = Workload::ALL.to_vec();
-        left.retain(|workload| is_supported(*workload));
-        while left.len() > count {
-            left.remove(random.below(left.len() as u64) as usize);
+        let mut remaining = Workload::ALL.to_vec();
+        remaining.retain(|workload| is_supported(*workload));
+        while remaining.len() > count {
+            remaining.remove(rng.below(remaining.len() as u64) as usize);
         }
-        left
+        remaining
     }
 
     /// Runs one client until `context.stop` is set.
@@ -117,7 +117,7 @@ pub struct Context {
     /// The nodes that the client may connect to.
     pub nodes: SeedNodes,
     pub history: History,
-    pub random: Random,
+    pub rng: Random,
     /// Set when clients should stop.
     pub stop: Rc<Cell<bool>>,
     /// The number of clients still running.
@@ -139,7 +139,7 @@ impl Context {
     /// Clones the context with an independent random generator, for a concurrent task of the same
     /// client.
     fn fork(&mut self, part: u64) -> Context {
-        Context { random: self.random.fork(part), ..self.clone() }
+        Context { rng: self.rng.fork(part), ..self.clone() }
     }
 
     fn call(&self, key: &str, invocation: Invocation) -> PendingOperation {
@@ -148,7 +148,7 @@ impl Context {
 
     /// Sleeps for a random think time of up to 25 ms.
     async fn pause(&mut self) {
-        let pause = self.random.millis(0, 25);
+        let pause = self.rng.millis(0, 25);
         tokio::time::sleep(pause).await;
     }
 }
@@ -158,12 +158,12 @@ fn now_ms() -> u64 {
     turmoil::sim_elapsed().unwrap_or_default().as_millis() as u64
 }
 
-/// Converts a request outcome into a history completion, using `reply` to interpret a reply.
-fn completion_of(outcome: Outcome, reply: impl FnOnce(&Reply) -> Completion) -> Completion {
+/// Converts a request outcome into a history completion, using `interpret` to interpret a reply.
+fn completion_of(outcome: Outcome, interpret: impl FnOnce(&Reply) -> Completion) -> Completion {
     match outcome {
         Outcome::Refused => Completion::Refused,
         Outcome::Unknown => Completion::Unknown,
-        Outcome::Reply(outcome) => reply(&outcome),
+        Outcome::Reply(outcome) => interpret(&outcome),
     }
 }
 
@@ -178,7 +178,7 @@ fn parse_lengths(reply: &Reply) -> Completion {
 
 fn parse_list(reply: &Reply) -> Vec<u64> {
     let items = reply.as_slice().expect("a list is an array");
-    items.iter().map(|item| parse_number(item).expect("only numbers are in it")).collect()
+    items.iter().map(|item| parse_number(item).expect("the list holds only numbers")).collect()
 }
 
 fn parse_number(reply: &Reply) -> Option<u64> {
@@ -191,10 +191,10 @@ mod tests {
 
     #[test]
     fn seeds_cover_all_workloads() {
-        let draw = |seed| Workload::pick_random(&mut Random::new(seed), 3, |_| true);
-        assert_eq!(draw(1), draw(1));
-        let drawn: Vec<Workload> = (1..=30).flat_map(draw).collect();
-        assert!(Workload::ALL.iter().all(|workload| drawn.contains(workload)));
-        assert_eq!(drawn.len(), 90);
+        let pick = |seed| Workload::pick_random(&mut Random::new(seed), 3, |_| true);
+        assert_eq!(pick(1), pick(1));
+        let picked: Vec<Workload> = (1..=30).flat_map(pick).collect();
+        assert!(Workload::ALL.iter().all(|workload| picked.contains(workload)));
+        assert_eq!(picked.len(), 90);
     }
 }

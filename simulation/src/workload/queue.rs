@@ -30,15 +30,15 @@ struct QueueCommands {
 
 /// Runs one producer and two consumers until `context.stop` is set.
 pub async fn run(context: &mut Context) {
-    let [mut one, mut other] = [context.fork(1), context.fork(2)];
-    tokio::join!(produce(context), consume(&mut one), consume(&mut other));
+    let [mut first, mut second] = [context.fork(1), context.fork(2)];
+    tokio::join!(produce(context), consume(&mut first), consume(&mut second));
 }
 
 /// Drains the queues.
 pub async fn finish(context: &mut Context) {
     let mut client = context.connect();
-    for (queue, words) in COMMANDS.iter().enumerate() {
-        while !pop(context, &mut client, &[words.pop, &name(queue)], REPLY_GRACE).await {}
+    for (queue, commands) in COMMANDS.iter().enumerate() {
+        while !pop(context, &mut client, &[commands.pop, &queue_key(queue)], REPLY_GRACE).await {}
     }
 }
 
@@ -46,12 +46,12 @@ async fn produce(context: &mut Context) {
     let mut client = context.connect();
     let mut sequence = 0;
     while !context.stop.get() {
-        let queue = context.random.below(COMMANDS.len() as u64) as usize;
+        let queue = context.rng.below(COMMANDS.len() as u64) as usize;
         sequence += 1;
         let value = context.unique_value(sequence);
         let pending = context.call(QUEUES, Invocation::Push { queue, value, at_ms: now_ms() });
-        let words = [COMMANDS[queue].push, &name(queue), &value.to_string()];
-        let outcome = client.request(&words).await;
+        let args = [COMMANDS[queue].push, &queue_key(queue), &value.to_string()];
+        let outcome = client.request(&args).await;
         context.history.complete(&pending, completion_of(outcome, |_| Completion::Ok));
         context.pause().await;
     }
@@ -60,24 +60,24 @@ async fn produce(context: &mut Context) {
 async fn consume(context: &mut Context) {
     let mut client = context.connect();
     while !context.stop.get() {
-        let timeout = context.random.millis(1, 900);
-        let waits_for_reply = context.random.percent(85);
+        let timeout = context.rng.millis(1, 900);
+        let waits_for_reply = context.rng.percent(85);
         let client_timeout = if waits_for_reply { timeout + REPLY_GRACE } else { timeout / 2 };
         let seconds = timeout.as_secs_f64().to_string();
-        let queue = context.random.below(COMMANDS.len() as u64) as usize;
-        let (words, name) = (&COMMANDS[queue], name(queue));
-        match context.random.below(10) {
-            0 => pop(context, &mut client, &[words.pop, &name], REPLY_GRACE).await,
+        let queue = context.rng.below(COMMANDS.len() as u64) as usize;
+        let (commands, name) = (&COMMANDS[queue], queue_key(queue));
+        match context.rng.below(10) {
+            0 => pop(context, &mut client, &[commands.pop, &name], REPLY_GRACE).await,
             1 | 2 => {
-                let words = ["BLMPOP", &seconds, "1", &name, words.side];
-                pop(context, &mut client, &words, client_timeout).await
+                let args = ["BLMPOP", &seconds, "1", &name, commands.side];
+                pop(context, &mut client, &args, client_timeout).await
             }
             3 | 4 => {
-                let words = ["BLPOP", "{queue}:1", "{queue}:2", &seconds];
-                pop(context, &mut client, &words, client_timeout).await
+                let args = ["BLPOP", "{queue}:1", "{queue}:2", &seconds];
+                pop(context, &mut client, &args, client_timeout).await
             }
             _ => {
-                pop(context, &mut client, &[words.blocking_pop, &name, &seconds], client_timeout)
+                pop(context, &mut client, &[commands.blocking_pop, &name, &seconds], client_timeout)
                     .await
             }
         };
@@ -88,13 +88,13 @@ async fn consume(context: &mut Context) {
 async fn pop(
     context: &mut Context,
     client: &mut Client,
-    words: &[&str],
+    args: &[&str],
     client_timeout: Duration,
 ) -> bool {
     let pending = context.call(QUEUES, Invocation::Pop);
-    let outcome = client.request_with_timeout(words, client_timeout).await;
+    let outcome = client.request_with_timeout(args, client_timeout).await;
     let is_empty = outcome == Outcome::Reply(Reply::Null);
-    let completion = match completion_of(outcome, |reply| popped(words[1], reply)) {
+    let completion = match completion_of(outcome, |reply| parse_pop(args[1], reply)) {
         Completion::Unknown => Completion::Disconnected { at_ms: now_ms() },
         completion => completion,
     };
@@ -104,17 +104,19 @@ async fn pop(
 
 /// Parses the reply to a pop of queue `key`. Blocking pops also return the queue's name, and
 /// `BLMPOP` returns a list of items.
-fn popped(key: &str, reply: &Reply) -> Completion {
+fn parse_pop(key: &str, reply: &Reply) -> Completion {
     let (key, item) = match reply {
         Reply::Null => return Completion::Popped(None),
-        Reply::Array(both) => (both[0].as_str().expect("a queue has a name"), &both[1]),
+        Reply::Array(pair) => (pair[0].as_str().expect("a queue has a name"), &pair[1]),
         item => (key, item),
     };
     let item = item.as_slice().map_or(item, |items| &items[0]);
-    let queue = (0..COMMANDS.len()).find(|queue| name(*queue) == key).expect("it was asked for");
+    let queue = (0..COMMANDS.len())
+        .find(|queue| queue_key(*queue) == key)
+        .expect("the key is one of the queues");
     Completion::Popped(Some((queue, parse_number(item).expect("only numbers are pushed"))))
 }
 
-fn name(queue: usize) -> String {
+fn queue_key(queue: usize) -> String {
     format!("{QUEUES}:{queue}")
 }

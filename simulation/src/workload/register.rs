@@ -14,9 +14,9 @@ pub async fn run(context: &mut Context) {
     let mut sequence = 0;
     while !context.stop.get() {
         // Rotating the registers keeps each history short enough to search.
-        let key = format!("register:{}:{}", sequence / 12, context.random.below(REGISTERS));
+        let key = format!("register:{}:{}", sequence / 12, context.rng.below(REGISTERS));
         sequence += 1;
-        if context.random.percent(50) {
+        if context.rng.percent(50) {
             let value = context.unique_value(sequence);
             let pending = context.call(&key, Invocation::Write(value));
             let outcome = client.request(&["SET", &key, &value.to_string()]).await;
@@ -24,13 +24,13 @@ pub async fn run(context: &mut Context) {
         } else {
             let pending = context.call(&key, Invocation::Read);
             let outcome = client.request(&["GET", &key]).await;
-            context.history.complete(&pending, completion_of(outcome, value));
+            context.history.complete(&pending, completion_of(outcome, parse_value));
         }
         context.pause().await;
     }
 }
 
-pub(super) fn value(reply: &Reply) -> Completion {
+pub(super) fn parse_value(reply: &Reply) -> Completion {
     match reply {
         Reply::Null => Completion::Value(None),
         reply => Completion::Value(Some(parse_number(reply).expect("only numbers are written"))),

@@ -20,8 +20,8 @@ const REPLY_GRACE: Duration = Duration::from_secs(2);
 
 /// Runs one producer and two movers until `context.stop` is set.
 pub async fn run(context: &mut Context) {
-    let [mut one, mut other] = [context.fork(1), context.fork(2)];
-    tokio::join!(produce(context), move_items(&mut one, 0), move_items(&mut other, 1));
+    let [mut first, mut second] = [context.fork(1), context.fork(2)];
+    tokio::join!(produce(context), move_items(&mut first, 0), move_items(&mut second, 1));
 }
 
 /// Moves all items to the last list and reads it.
@@ -40,7 +40,7 @@ async fn produce(context: &mut Context) {
         sequence += 1;
         let value = context.unique_value(sequence);
         let pending = context.call(CHAIN, Invocation::Append(value));
-        let outcome = client.request(&["RPUSH", &name(0), &value.to_string()]).await;
+        let outcome = client.request(&["RPUSH", &list_key(0), &value.to_string()]).await;
         context.history.complete(&pending, completion_of(outcome, |_| Completion::Ok));
         context.pause().await;
     }
@@ -48,32 +48,32 @@ async fn produce(context: &mut Context) {
 
 async fn move_items(context: &mut Context, from: usize) {
     let mut client = context.connect();
-    let (source, target) = (name(from), name(from + 1));
+    let (source, target) = (list_key(from), list_key(from + 1));
     while !context.stop.get() {
-        let timeout = context.random.millis(1, 900);
-        let waits_for_reply = context.random.percent(80);
+        let timeout = context.rng.millis(1, 900);
+        let waits_for_reply = context.rng.percent(80);
         let client_timeout = if waits_for_reply { timeout + REPLY_GRACE } else { timeout / 2 };
         let seconds = timeout.as_secs_f64().to_string();
         let pending = context.call(CHAIN, Invocation::Move);
         let args = ["BLMOVE", &source, &target, "LEFT", "RIGHT", &seconds];
         let outcome = client.request_with_timeout(&args, client_timeout).await;
-        context.history.complete(&pending, completion_of(outcome, |reply| moved(from, reply)));
+        context.history.complete(&pending, completion_of(outcome, |reply| parse_move(from, reply)));
     }
 }
 
 /// Moves one item without blocking and returns whether the source was empty.
 async fn move_one(context: &mut Context, client: &mut Client, from: usize) -> bool {
     let pending = context.call(CHAIN, Invocation::Move);
-    let args = ["LMOVE", &name(from), &name(from + 1), "LEFT", "RIGHT"];
+    let args = ["LMOVE", &list_key(from), &list_key(from + 1), "LEFT", "RIGHT"];
     let outcome = client.request(&args).await;
     let is_empty = outcome == Outcome::Reply(Reply::Null);
-    context.history.complete(&pending, completion_of(outcome, |reply| moved(from, reply)));
+    context.history.complete(&pending, completion_of(outcome, |reply| parse_move(from, reply)));
     is_empty
 }
 
 async fn read(context: &mut Context, client: &mut Client) -> bool {
     let pending = context.call(CHAIN, Invocation::ReadLists);
-    let outcome = client.request(&["LRANGE", &name(LISTS - 1), "0", "-1"]).await;
+    let outcome = client.request(&["LRANGE", &list_key(LISTS - 1), "0", "-1"]).await;
     let is_read = matches!(outcome, Outcome::Reply(_));
     context.history.complete(
         &pending,
@@ -82,7 +82,7 @@ async fn read(context: &mut Context, client: &mut Client) -> bool {
     is_read
 }
 
-fn moved(from: usize, reply: &Reply) -> Completion {
+fn parse_move(from: usize, reply: &Reply) -> Completion {
     match reply {
         Reply::Null => Completion::Popped(None),
         item => {
@@ -91,6 +91,6 @@ fn moved(from: usize, reply: &Reply) -> Completion {
     }
 }
 
-fn name(list: usize) -> String {
+fn list_key(list: usize) -> String {
     format!("{CHAIN}:{list}")
 }

@@ -35,15 +35,15 @@ struct ScriptClient {
 
 /// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
-    let mut caller = ScriptClient::new(context).await;
+    let mut script_client = ScriptClient::new(context).await;
     let mut sequence = 0;
     while !context.stop.get() {
-        let pair = context.random.below(PAIRS);
-        if context.random.percent(20) {
-            read(context, &mut caller, pair).await;
+        let pair = context.rng.below(PAIRS);
+        if context.rng.percent(20) {
+            read(context, &mut script_client, pair).await;
         } else {
             sequence += 1;
-            append(context, &mut caller, pair, sequence).await;
+            append(context, &mut script_client, pair, sequence).await;
         }
         context.pause().await;
     }
@@ -51,9 +51,9 @@ pub async fn run(context: &mut Context) {
 
 /// Reads every pair.
 pub async fn finish(context: &mut Context) {
-    let mut caller = ScriptClient::new(context).await;
+    let mut script_client = ScriptClient::new(context).await;
     for pair in 0..PAIRS {
-        while !read(context, &mut caller, pair).await {}
+        while !read(context, &mut script_client, pair).await {}
     }
 }
 
@@ -73,8 +73,8 @@ impl ScriptClient {
     ) -> Outcome {
         let digest = &self.digests[usize::from(script == READ)];
         let is_loaded = self.loaded.contains(&(pair, script));
-        let by_digest = is_loaded && context.random.percent(80);
-        let read_only = script == READ && context.random.percent(50);
+        let by_digest = is_loaded && context.rng.percent(80);
+        let read_only = script == READ && context.rng.percent(50);
         let command = match (by_digest, read_only) {
             (true, true) => "EVALSHA_RO",
             (true, false) => "EVALSHA",
@@ -82,8 +82,8 @@ impl ScriptClient {
             (false, false) => "EVAL",
         };
         let program = if by_digest { digest } else { script };
-        let [one, other, counter, dice] = keys(pair);
-        let args = [command, program, "4", &one, &other, &counter, &dice, value];
+        let [first, second, counter, random_key] = keys(pair);
+        let args = [command, program, "4", &first, &second, &counter, &random_key, value];
         let outcome = self.client.request(&args).await;
         if matches!(&outcome, Outcome::Reply(Reply::Error(_))) {
             // NOSCRIPT: the slot migrated to a shard that has not seen the script. Like a client
@@ -103,21 +103,21 @@ impl ScriptClient {
 async fn load(client: &mut Client, script: &str) -> String {
     loop {
         if let Outcome::Reply(digest) = client.request(&["SCRIPT", "LOAD", script]).await {
-            return digest.as_str().expect("a digest is a text").to_owned();
+            return digest.as_str().expect("a digest is a string").to_owned();
         }
     }
 }
 
-async fn append(context: &mut Context, caller: &mut ScriptClient, pair: u64, sequence: u64) {
+async fn append(context: &mut Context, script_client: &mut ScriptClient, pair: u64, sequence: u64) {
     let value = context.unique_value(sequence);
     let pending = context.call(&name(pair), Invocation::Append(value));
-    let outcome = caller.call(context, (APPEND, pair), &value.to_string()).await;
+    let outcome = script_client.call(context, (APPEND, pair), &value.to_string()).await;
     context.history.complete(&pending, completion_of(outcome, parse_lengths));
 }
 
-async fn read(context: &mut Context, caller: &mut ScriptClient, pair: u64) -> bool {
+async fn read(context: &mut Context, script_client: &mut ScriptClient, pair: u64) -> bool {
     let pending = context.call(&name(pair), Invocation::ReadLists);
-    let outcome = caller.call(context, (READ, pair), "").await;
+    let outcome = script_client.call(context, (READ, pair), "").await;
     let is_read = matches!(outcome, Outcome::Reply(_));
     let lists = |reply: &Reply| {
         let replies = reply.as_slice().expect("the script returns a table");

@@ -13,8 +13,8 @@ pub async fn run(context: &mut Context) {
     let mut client = context.connect();
     let mut sequence = 0;
     while !context.stop.get() {
-        let pair = format!("{{pair:{}}}", context.random.below(PAIRS));
-        if context.random.percent(20) {
+        let pair = format!("{{pair:{}}}", context.rng.below(PAIRS));
+        if context.rng.percent(20) {
             read(context, &mut client, &pair).await;
         } else {
             sequence += 1;
@@ -35,20 +35,22 @@ pub async fn finish(context: &mut Context) {
 async fn append(context: &mut Context, client: &mut Client, pair: &str, sequence: u64) {
     let value = context.unique_value(sequence);
     let text = value.to_string();
-    let [one, other] = keys(pair);
+    let [first, second] = keys(pair);
     let pending = context.call(pair, Invocation::Append(value));
-    let outcome = client.transaction(&[&["RPUSH", &one, &text], &["RPUSH", &other, &text]]).await;
+    let outcome =
+        client.transaction(&[&["RPUSH", &first, &text], &["RPUSH", &second, &text]]).await;
     context.history.complete(&pending, completion_of(outcome, parse_lengths));
 }
 
 async fn read(context: &mut Context, client: &mut Client, pair: &str) -> bool {
-    let [one, other] = keys(pair);
+    let [first, second] = keys(pair);
     let pending = context.call(pair, Invocation::ReadLists);
-    let outcome =
-        client.transaction(&[&["LRANGE", &one, "0", "-1"], &["LRANGE", &other, "0", "-1"]]).await;
+    let outcome = client
+        .transaction(&[&["LRANGE", &first, "0", "-1"], &["LRANGE", &second, "0", "-1"]])
+        .await;
     let is_read = matches!(outcome, Outcome::Reply(_));
     let lists = |reply: &Reply| {
-        let replies = reply.as_slice().expect("nothing is watched");
+        let replies = reply.as_slice().expect("EXEC returns an array when no key is watched");
         Completion::Lists(replies.iter().map(parse_list).collect())
     };
     context.history.complete(&pending, completion_of(outcome, lists));

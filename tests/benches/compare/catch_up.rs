@@ -44,43 +44,47 @@ pub fn run(options: BenchOptions) -> Result<()> {
     let keys = if options.quick { 2_000_000 } else { 20_000_000 };
     let mut cluster = Cluster::start(1, 3, &quoris_arguments(Durability::Memory));
     let leader = cluster.leaders()[0];
-    let (address, away) = (cluster.nodes[leader].address(), (leader + 1) % 3);
-    cluster.nodes[away].kill();
+    let (address, follower) = (cluster.nodes[leader].address(), (leader + 1) % 3);
+    cluster.nodes[follower].kill();
     let started = Instant::now();
     fill(address, keys)?;
-    let loaded = started.elapsed().as_secs_f64();
+    let load_seconds = started.elapsed().as_secs_f64();
     println!("### A follower that missed {keys} keys of {VALUE_BYTES} bytes\n");
-    println!("Loading them through the other two nodes took {loaded:.1} s.\n");
+    println!("Loading them through the other two nodes took {load_seconds:.1} s.\n");
     wait::until("the others have written their snapshots", || {
-        let rests = |node: &Node| {
+        let is_idle = |node: &Node| {
             query(node.address(), "INFO persistence")
                 .is_ok_and(|info| text(&info).contains("rdb_bgsave_in_progress:0"))
         };
-        let mut others = (0..3).filter(|at| *at != away).map(|at| &cluster.nodes[at]);
-        others.all(rests).then_some(())
+        let mut others =
+            (0..3).filter(|index| *index != follower).map(|index| &cluster.nodes[index]);
+        others.all(is_idle).then_some(())
     });
     let load = SteadyLoad::start(address, CONNECTIONS, keys);
     thread::sleep(Duration::from_secs(2));
-    let quiet = Instant::now();
+    let baseline_start = Instant::now();
     thread::sleep(Duration::from_secs(8));
     let started = Instant::now();
-    cluster.nodes[away].restart();
-    wait::until("the follower is equal", || {
-        let led: u64 = info(address, "quoris_applied_index")?;
-        (info::<u64>(cluster.nodes[away].address(), "quoris_applied_index")? >= led).then_some(())
+    cluster.nodes[follower].restart();
+    wait::until("the follower has caught up", || {
+        let leader_index: u64 = info(address, "quoris_applied_index")?;
+        (info::<u64>(cluster.nodes[follower].address(), "quoris_applied_index")? >= leader_index)
+            .then_some(())
     });
-    let result = Instant::now();
+    let caught_up_at = Instant::now();
     let samples = load.finish()?;
-    let of = |range, share| percentile(&samples, range, share).as_secs_f64() * 1000.0;
+    let latency_ms = |range, quantile| percentile(&samples, range, quantile).as_secs_f64() * 1000.0;
     println!(
         "| caught up after | writes | p50 | p99 | p99.9 | slowest |\n|---|---|---|---|---|---|"
     );
-    for (name, range) in [("before", [quiet, started]), ("meanwhile", [started, result])] {
-        let took = (range[1] - range[0]).as_secs_f64();
-        let took = if name == "before" { String::new() } else { format!("{took:.1} s") };
-        let cells =
-            [0.5, 0.99, 0.999, 0.999_999].map(|share| format!("{:.2} ms", of(range, share)));
-        println!("| {took} | {name} | {} |", cells.join(" | "));
+    for (name, range) in
+        [("before", [baseline_start, started]), ("meanwhile", [started, caught_up_at])]
+    {
+        let elapsed = (range[1] - range[0]).as_secs_f64();
+        let elapsed = if name == "before" { String::new() } else { format!("{elapsed:.1} s") };
+        let cells = [0.5, 0.99, 0.999, 0.999_999]
+            .map(|quantile| format!("{:.2} ms", latency_ms(range, quantile)));
+        println!("| {elapsed} | {name} | {} |", cells.join(" | "));
     }
     println!();
     Ok(())

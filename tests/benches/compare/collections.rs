@@ -21,7 +21,7 @@ fn member(random: u64) -> Numbered {
 }
 
 /// Returns the key of a random small collection. `prefix` ends with a colon.
-fn small(prefix: &'static str, random: u64) -> Numbered {
+fn small_key(prefix: &'static str, random: u64) -> Numbered {
     Numbered { prefix, number: (random >> 32) % KEYS, digits: 4, suffix: "" }
 }
 
@@ -55,7 +55,7 @@ const READS: &[Case] = &[
         name: "GEOSEARCH, 10 of 10 k places",
         reply_lines: 21,
         encode: |out, random| {
-            let (x, y) = place(random % PLACES);
+            let (x, y) = geo_point(random % GEO_POINTS);
             request!(
                 out,
                 "GEOSEARCH",
@@ -86,13 +86,13 @@ const WRITES: &[Case] = &[
     Case {
         name: "LPUSH",
         reply_lines: 1,
-        encode: |out, random| request!(out, "LPUSH", small("list:", random), member(random)),
+        encode: |out, random| request!(out, "LPUSH", small_key("list:", random), member(random)),
     },
     Case {
         name: "LPUSH and RPOP",
         reply_lines: 3,
         encode: |out, random| {
-            let key = small("queue:", random);
+            let key = small_key("queue:", random);
             request!(out, "LPUSH", key, member(random));
             request!(out, "RPOP", key);
         },
@@ -100,26 +100,26 @@ const WRITES: &[Case] = &[
     Case {
         name: "SADD",
         reply_lines: 1,
-        encode: |out, random| request!(out, "SADD", small("set:", random), member(random)),
+        encode: |out, random| request!(out, "SADD", small_key("set:", random), member(random)),
     },
     Case {
         name: "HSET",
         reply_lines: 1,
         encode: |out, random| {
-            request!(out, "HSET", small("hash:", random), member(random), "value")
+            request!(out, "HSET", small_key("hash:", random), member(random), "value")
         },
     },
     Case {
         name: "ZADD",
         reply_lines: 1,
         encode: |out, random| {
-            request!(out, "ZADD", small("zset:", random), random % 1_000_000, member(random));
+            request!(out, "ZADD", small_key("zset:", random), random % 1_000_000, member(random));
         },
     },
     Case {
         name: "INCR",
         reply_lines: 1,
-        encode: |out, random| request!(out, "INCR", small("counter:", random)),
+        encode: |out, random| request!(out, "INCR", small_key("counter:", random)),
     },
     Case {
         name: "MSET of ten",
@@ -128,7 +128,7 @@ const WRITES: &[Case] = &[
             begin(out, 21);
             "MSET".append_to(out);
             for round in 0..10 {
-                small("string:", random.rotate_left(6 * round)).append_to(out);
+                small_key("string:", random.rotate_left(6 * round)).append_to(out);
                 "value".append_to(out);
             }
         },
@@ -137,15 +137,15 @@ const WRITES: &[Case] = &[
         name: "XADD",
         reply_lines: 2,
         encode: |out, random| {
-            request!(out, "XADD", small("stream:", random), "*", "field", "value")
+            request!(out, "XADD", small_key("stream:", random), "*", "field", "value")
         },
     },
 ];
 
-const PLACES: u64 = 10_000;
+const GEO_POINTS: u64 = 10_000;
 
 /// Returns the coordinates of a point on a half-degree grid.
-fn place(number: u64) -> (f64, f64) {
+fn geo_point(number: u64) -> (f64, f64) {
     ((number % 200) as f64 / 2.0 - 50.0, (number / 200) as f64 / 2.0 - 12.5)
 }
 
@@ -153,9 +153,9 @@ fn place(number: u64) -> (f64, f64) {
 pub fn run(options: BenchOptions) -> Result<()> {
     table::header("Collections at pipeline 16, 50 connections, `appendfsync no`");
     servers::pin_load();
-    let ours = servers::quoris(Durability::Memory);
-    let theirs = servers::redis(Durability::Memory)?;
-    for server in [&ours, &theirs] {
+    let quoris = servers::quoris(Durability::Memory);
+    let redis = servers::redis(Durability::Memory)?;
+    for server in [&quoris, &redis] {
         fill(server)?;
     }
     for case in READS.iter().chain(WRITES) {
@@ -167,9 +167,9 @@ pub fn run(options: BenchOptions) -> Result<()> {
             keys: KEYS,
         };
         // Skip commands that this build does not support.
-        match load::probe(ours.address, case)?.as_error() {
+        match load::probe(quoris.address, case)?.as_error() {
             Some(error) => table::skipped_row(case.name, error),
-            None => table::row(case.name, &table::compare(&ours, &theirs, &load, options)?),
+            None => table::row(case.name, &table::compare(&quoris, &redis, &load, options)?),
         }
     }
     servers::unpin_load();
@@ -183,8 +183,8 @@ fn fill(server: &Server) -> Result<()> {
     load::fill(server.address, ELEMENTS, |out, n| request!(out, "HSET", "hash", member(n), "v"))?;
     load::fill(server.address, ELEMENTS, |out, n| request!(out, "RPUSH", "list", member(n)))?;
     load::fill(server.address, ELEMENTS, |out, n| request!(out, "SADD", "set", member(n)))?;
-    load::fill(server.address, PLACES, |out, n| {
-        let (x, y) = place(n);
+    load::fill(server.address, GEO_POINTS, |out, n| {
+        let (x, y) = geo_point(n);
         request!(out, "GEOADD", "geo", x, y, member(n));
     })?;
     let add = |out: &mut Vec<u8>, n: u64| {

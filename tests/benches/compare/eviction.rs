@@ -35,7 +35,7 @@ const SET: Case = Case {
 pub fn run(options: BenchOptions) -> Result<()> {
     throughput(options)?;
     hit_rate::run(options)?;
-    hit_rate::over_failover(options)
+    hit_rate::across_failover(options)
 }
 
 /// Measures write throughput and peak memory while every write forces an eviction.
@@ -44,8 +44,8 @@ fn throughput(options: BenchOptions) -> Result<()> {
     servers::pin_load();
     let mut peaks = Vec::new();
     for policy in ["allkeys-lru", "allkeys-lfu"] {
-        let ours = servers::quoris(Durability::Memory);
-        let theirs = servers::redis(Durability::Memory)?;
+        let quoris = servers::quoris(Durability::Memory);
+        let redis = servers::redis(Durability::Memory)?;
         let load = |pipeline| Load {
             kind: Kind::Custom(&SET),
             connections: 50,
@@ -54,22 +54,23 @@ fn throughput(options: BenchOptions) -> Result<()> {
             keys: u64::MAX,
         };
         let mut limits = Vec::new();
-        for server in [&ours, &theirs] {
+        for server in [&quoris, &redis] {
             limits.push(set_maxmemory(server.address, DATA_BYTES, policy)?);
             fill(server, &load(16))?;
         }
         for pipeline in if options.quick { &[16][..] } else { &[1, 16] } {
-            let figures = table::compare(&ours, &theirs, &load(*pipeline), options)?;
-            table::row(&format!("SET P{pipeline}, {policy}"), &figures);
+            let summaries = table::compare(&quoris, &redis, &load(*pipeline), options)?;
+            table::row(&format!("SET P{pipeline}, {policy}"), &summaries);
         }
         let round = Duration::from_millis(options.round_ms) * options.rounds as u32;
-        for (name, server, limit) in [("Quoris", &ours, limits[0]), ("Redis", &theirs, limits[1])] {
+        for (name, server, limit) in [("Quoris", &quoris, limits[0]), ("Redis", &redis, limits[1])]
+        {
             let Peak { data, resident } = peak(server, &load(16), round)?;
-            let share = |bytes: u64| bytes as f64 / limit as f64 * 100.0;
+            let percent_of_limit = |bytes: u64| bytes as f64 / limit as f64 * 100.0;
             peaks.push(format!(
                 "| {name}, {policy} | **{:.1} %** | {:.1} % |",
-                share(data),
-                share(resident)
+                percent_of_limit(data),
+                percent_of_limit(resident)
             ));
         }
     }
@@ -79,14 +80,15 @@ fn throughput(options: BenchOptions) -> Result<()> {
     Ok(())
 }
 
-/// Sets the eviction policy, and `maxmemory` to the current usage plus `room_bytes`. Returns the
+/// Sets the eviction policy, and `maxmemory` to the current usage plus `headroom_bytes`. Returns
+/// the
 /// limit.
-pub fn set_maxmemory(address: SocketAddr, room_bytes: u64, policy: &str) -> Result<u64> {
+pub fn set_maxmemory(address: SocketAddr, headroom_bytes: u64, policy: &str) -> Result<u64> {
     let mut conn = RespConnection::connect(address)?;
-    let bytes = data_bytes(&mut conn)? + room_bytes;
+    let bytes = data_bytes(&mut conn)? + headroom_bytes;
     for (name, value) in [("maxmemory", bytes.to_string().as_str()), ("maxmemory-policy", policy)] {
-        let answer = text(&conn.call(&["CONFIG", "SET", name, value])?);
-        ensure!(answer == "OK", "CONFIG SET {name} {value}: {answer}");
+        let reply = text(&conn.call(&["CONFIG", "SET", name, value])?);
+        ensure!(reply == "OK", "CONFIG SET {name} {value}: {reply}");
     }
     Ok(bytes)
 }
@@ -111,11 +113,11 @@ struct Peak {
 
 /// Samples a server's memory usage every 5 ms under load.
 fn peak(server: &Server, load: &Load, round: Duration) -> Result<Peak> {
-    let is_over = AtomicBool::new(false);
+    let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
-        let watching = scope.spawn(|| -> Result<Peak> {
+        let sampler = scope.spawn(|| -> Result<Peak> {
             let (mut conn, mut peak) = (RespConnection::connect(server.address)?, Peak::default());
-            while !is_over.load(Relaxed) {
+            while !is_done.load(Relaxed) {
                 peak.data = peak.data.max(data_bytes(&mut conn)?);
                 peak.resident = peak.resident.max(server.resident_bytes()?);
                 thread::sleep(Duration::from_millis(5));
@@ -123,9 +125,9 @@ fn peak(server: &Server, load: &Load, round: Duration) -> Result<Peak> {
             Ok(peak)
         });
         let measured = load::run(server.address, load, round);
-        is_over.store(true, Relaxed);
+        is_done.store(true, Relaxed);
         measured?;
-        watching.join().expect("no panic")
+        sampler.join().expect("no panic")
     })
 }
 

@@ -17,14 +17,15 @@ pub fn run(options: BenchOptions) -> Result<()> {
     let rounds = if options.quick { 5 } else { 20 };
     let mut cluster = Cluster::start(1, 3, &quoris_arguments(Durability::Always));
     let addresses = cluster.addresses();
-    let mut writer = Writer { addresses, at: 0, written: 0, refused: 0 };
-    let handed_over: Result<Vec<_>> =
+    let mut writer = Writer { addresses, current: 0, written: 0, refused: 0 };
+    let transfer_outages: Result<Vec<_>> =
         (0..rounds).map(|_| transfer_leadership(&mut writer)).collect();
     let refused = writer.refused;
-    report("`CLUSTER FAILOVER`", handed_over?, &writer)?;
+    report("`CLUSTER FAILOVER`", transfer_outages?, &writer)?;
     println!("Writes rejected with an error other than `MOVED`: {refused}\n");
-    let killed: Result<Vec<_>> = (0..rounds).map(|_| kill(&mut cluster, &mut writer)).collect();
-    report("`kill -9` of a leader", killed?, &writer)
+    let kill_outages: Result<Vec<_>> =
+        (0..rounds).map(|_| kill(&mut cluster, &mut writer)).collect();
+    report("`kill -9` of a leader", kill_outages?, &writer)
 }
 
 /// Runs `CLUSTER FAILOVER` on a follower and returns the longest gap between successful writes.
@@ -32,14 +33,14 @@ fn transfer_leadership(writer: &mut Writer) -> Result<Duration> {
     for _ in 0..100 {
         writer.write_until_ok()?;
     }
-    let (old, mut longest, mut last) = (writer.at, Duration::ZERO, Instant::now());
+    let (old, mut longest, mut last_write) = (writer.current, Duration::ZERO, Instant::now());
     let successor = writer.addresses[(old + 1) % writer.addresses.len()];
-    let answer = text(&query(successor, "CLUSTER FAILOVER")?);
-    ensure!(answer == "OK", "{answer}");
-    while writer.at == old {
+    let reply = text(&query(successor, "CLUSTER FAILOVER")?);
+    ensure!(reply == "OK", "{reply}");
+    while writer.current == old {
         writer.write_until_ok()?;
-        longest = longest.max(last.elapsed());
-        last = Instant::now();
+        longest = longest.max(last_write.elapsed());
+        last_write = Instant::now();
     }
     Ok(longest)
 }
@@ -49,7 +50,7 @@ fn kill(cluster: &mut Cluster, writer: &mut Writer) -> Result<Duration> {
     for _ in 0..100 {
         writer.write_until_ok()?;
     }
-    let leader = writer.at;
+    let leader = writer.current;
     let started = Instant::now();
     cluster.nodes[leader].kill();
     writer.write_until_ok()?;
@@ -59,12 +60,12 @@ fn kill(cluster: &mut Cluster, writer: &mut Writer) -> Result<Duration> {
     Ok(outage)
 }
 
-fn report(what: &str, mut outages: Vec<Duration>, writer: &Writer) -> Result<()> {
-    let missing = writer.missing()?;
+fn report(title: &str, mut outages: Vec<Duration>, writer: &Writer) -> Result<()> {
+    let missing = writer.count_missing()?;
     ensure!(missing == 0, "{missing} acknowledged writes are missing");
     outages.sort_unstable();
     let rounds = outages.len();
-    println!("### {what}, {rounds} times, {} writes acknowledged\n", writer.written);
+    println!("### {title}, {rounds} times, {} writes acknowledged\n", writer.written);
     println!("| min | median | max | acknowledged writes missing |\n|---|---|---|---|");
     println!(
         "| {} ms | **{} ms** | {} ms | {missing} |\n",
@@ -78,7 +79,8 @@ fn report(what: &str, mut outages: Vec<Duration>, writer: &Writer) -> Result<()>
 /// Writes sequentially numbered keys to the current leader.
 struct Writer {
     addresses: Vec<SocketAddr>,
-    at: usize,
+    /// The index in `addresses` of the node that receives the next write.
+    current: usize,
     written: u64,
     /// The number of writes rejected with an error other than `MOVED`.
     refused: u64,
@@ -90,33 +92,33 @@ impl Writer {
         let deadline = Instant::now() + Duration::from_secs(30);
         while Instant::now() < deadline {
             let command = format!("SET key:{} {}", self.written, self.written);
-            match query(self.addresses[self.at], &command) {
+            match query(self.addresses[self.current], &command) {
                 Ok(Reply::Simple(_)) => {
                     self.written += 1;
                     return Ok(());
                 }
-                Ok(reply) => self.follow(&text(&reply)),
-                Err(_) => self.at = (self.at + 1) % self.addresses.len(),
+                Ok(reply) => self.follow_redirect(&text(&reply)),
+                Err(_) => self.current = (self.current + 1) % self.addresses.len(),
             }
         }
         bail!("no write succeeded for thirty seconds")
     }
 
-    fn follow(&mut self, reply: &str) {
+    fn follow_redirect(&mut self, reply: &str) {
         let target = reply.strip_prefix("MOVED ").and_then(|rest| rest.split_whitespace().nth(1));
         self.refused += u64::from(target.is_none());
-        let known = target.and_then(|target| {
+        let target_index = target.and_then(|target| {
             self.addresses.iter().position(|address| address.to_string() == target)
         });
-        self.at = known.unwrap_or((self.at + 1) % self.addresses.len());
+        self.current = target_index.unwrap_or((self.current + 1) % self.addresses.len());
     }
 
     /// Counts the acknowledged keys that are missing on the leader.
-    fn missing(&self) -> Result<u64> {
+    fn count_missing(&self) -> Result<u64> {
         let mut missing = 0;
         for key in 0..self.written {
-            let reply = query(self.addresses[self.at], &format!("GET key:{key}"))?;
-            let value = reply.as_bytes().context("the leader answers reads")?;
+            let reply = query(self.addresses[self.current], &format!("GET key:{key}"))?;
+            let value = reply.as_bytes().context("an acknowledged key has no value")?;
             missing += u64::from(value != key.to_string().as_bytes());
         }
         Ok(missing)

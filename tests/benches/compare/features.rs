@@ -26,29 +26,30 @@ pub fn run(options: BenchOptions) -> Result<()> {
     tls(options)?;
     table::header_against("With a feature and without, at pipeline 16", "without");
     let [with, without] = [(); 2].map(|()| servers::quoris(Durability::Memory));
-    let duel = |case, kind| {
+    let compare = |case, kind| {
         let load = Load { kind, connections: 50, pipeline: 16, value_bytes: 3, keys: KEYS };
-        table::compare(&with, &without, &load, options).map(|figures| table::row(case, &figures))
+        table::compare(&with, &without, &load, options)
+            .map(|summaries| table::row(case, &summaries))
     };
     populate(with.address, KEYS, 3)?;
     populate(without.address, KEYS, 3)?;
     expect_ok(&with, &format!("ACL SETUSER default {TWENTY_RULES}"))?;
-    duel("GET by a user with 20 rules", Kind::Get)?;
+    compare("GET by a user with 20 rules", Kind::Get)?;
     expect_ok(&with, "ACL SETUSER default allkeys allchannels +@all")?;
     // The replica shares a core with the load generator, so only the CPU time is meaningful.
     let replica = Redis::start(&["--replicaof", "127.0.0.1", &with.address.port().to_string()]);
     wait::until("the replica is online", || {
         info::<String>(replica.address(), "master_link_status").filter(|status| status == "up")
     });
-    duel("SET with a Redis replica attached", Kind::Set)?;
+    compare("SET with a Redis replica attached", Kind::Set)?;
     servers::unpin_load();
     println!();
     Ok(())
 }
 
 fn expect_ok(server: &Server, line: &str) -> Result<()> {
-    let answer = query_text(server.address, line);
-    ensure!(answer == "OK", "{line}: {answer}");
+    let reply = query_text(server.address, line);
+    ensure!(reply == "OK", "{line}: {reply}");
     Ok(())
 }
 
@@ -57,8 +58,9 @@ fn tls(options: BenchOptions) -> Result<()> {
     let (dir, identity) = (TempDir::new()?, Authority::new("bench").issue("server"));
     let file = dir.path().join("server.pem");
     fs::write(&file, identity.certificate + &identity.key)?;
-    let (ours, theirs) = (servers::quoris(Durability::Memory), servers::redis(Durability::Memory)?);
-    for server in [&ours, &theirs] {
+    let (quoris, redis) =
+        (servers::quoris(Durability::Memory), servers::redis(Durability::Memory)?);
+    for server in [&quoris, &redis] {
         populate(server.address, KEYS, 3)?;
         let files = format!("tls-cert-file {0} tls-key-file {0}", file.display());
         expect_ok(
@@ -67,17 +69,16 @@ fn tls(options: BenchOptions) -> Result<()> {
         )?;
     }
     for (pipeline, requests) in [(1, 150_000), (16, 1_500_000)] {
-        let figures = table::compare_with(&ours, &theirs, options, |address| {
+        let summaries = table::compare_with(&quoris, &redis, options, |address| {
             let port =
                 text(&query(address, "CONFIG GET tls-port")?.as_slice().context("a pair")?[1]);
             let line = format!(
                 "--tls --insecure --csv -t get -p {port} -r {KEYS} -P {pipeline} -n {requests}"
             );
-            let reported =
+            let output =
                 subprocess::run("redis-benchmark", &line.split(' ').collect::<Vec<_>>(), "")
                     .success();
-            let cells: Vec<f64> =
-                reported.split('"').filter_map(|cell| cell.parse().ok()).collect();
+            let cells: Vec<f64> = output.split('"').filter_map(|cell| cell.parse().ok()).collect();
             let [rate, _, _, p50, _, p99, _] = cells[..].try_into()?;
             // `compare_with` assumes that one sixth of each round is warm-up.
             let requests = requests * 5 / 6;
@@ -85,7 +86,7 @@ fn tls(options: BenchOptions) -> Result<()> {
             let [elapsed, p50, p99] = times.map(Duration::from_secs_f64);
             Ok(Measurement { requests, elapsed, p50, p99 })
         })?;
-        table::row(&format!("GET P{pipeline}"), &figures);
+        table::row(&format!("GET P{pipeline}"), &summaries);
     }
     println!();
     Ok(())

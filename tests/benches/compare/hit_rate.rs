@@ -40,20 +40,20 @@ pub fn run(options: BenchOptions) -> Result<()> {
         let (mut servers, mut clients) = (Vec::new(), Vec::new());
         for policy in POLICIES {
             for server in [servers::quoris_unpinned(), servers::redis_unpinned()?] {
-                let limited = set_maxmemory(server.address, DATA_BYTES, policy);
+                let maxmemory = set_maxmemory(server.address, DATA_BYTES, policy);
                 // Skip policies that this build does not support.
-                clients.push(limited.and_then(|_| Client::connect(server.address)));
+                clients.push(maxmemory.and_then(|_| Client::connect(server.address)));
                 servers.push(server);
             }
         }
         replay_trace(trace, &mut clients, seconds)?;
         for (policy, pair) in POLICIES.iter().zip(clients.chunks(2)) {
-            let ratios = [&pair[0], &pair[1]].map(|client| client.as_ref().map(Client::ratio));
+            let ratios = [&pair[0], &pair[1]].map(|client| client.as_ref().map(Client::hit_ratio));
             match ratios {
-                [Ok(ours), Ok(theirs)] => println!(
-                    "| {} | {policy} | {ours:.1} % | {theirs:.1} % | **{:+.1}** |",
+                [Ok(quoris), Ok(redis)] => println!(
+                    "| {} | {policy} | {quoris:.1} % | {redis:.1} % | **{:+.1}** |",
                     trace.name,
-                    ours - theirs
+                    quoris - redis
                 ),
                 [Err(error), _] | [_, Err(error)] => {
                     println!("| {} | {policy} | {error} | | |", trace.name);
@@ -94,7 +94,7 @@ fn pace(started: Instant, number: usize) {
 }
 
 /// Kills the leader of a three-node shard and compares the hit ratio before and after.
-pub fn over_failover(options: BenchOptions) -> Result<()> {
+pub fn across_failover(options: BenchOptions) -> Result<()> {
     println!("### Hit ratio over a failover: three nodes, their leader is killed\n");
     println!("| policy | before | the second after | the ten seconds after | difference |");
     println!("|---|---|---|---|---|");
@@ -107,7 +107,7 @@ pub fn over_failover(options: BenchOptions) -> Result<()> {
         let mut trace = traces.zipf();
         let leader = cluster.leaders()[0];
         let mut client = Client::connect(cluster.nodes[leader].address())?;
-        let mut watch = |client: &mut Client, seconds: usize| -> Result<f64> {
+        let mut measure = |client: &mut Client, seconds: usize| -> Result<f64> {
             client.reset_counters();
             let started = Instant::now();
             for number in 0..seconds * REQUESTS_PER_SECOND / PIPELINE {
@@ -117,22 +117,22 @@ pub fn over_failover(options: BenchOptions) -> Result<()> {
                 client.finish()?;
                 pace(started, number);
             }
-            Ok(client.ratio())
+            Ok(client.hit_ratio())
         };
-        watch(&mut client, if options.quick { 10 } else { 20 })?;
-        let before = watch(&mut client, 10)?;
+        measure(&mut client, if options.quick { 10 } else { 20 })?;
+        let before = measure(&mut client, 10)?;
         cluster.nodes[leader].kill();
-        let successor = quoris_tests::wait::until("another node leads", || {
+        let successor = quoris_tests::wait::until("another node is the leader", || {
             let others =
-                cluster.addresses().into_iter().enumerate().filter(|(at, _)| *at != leader);
+                cluster.addresses().into_iter().enumerate().filter(|(index, _)| *index != leader);
             others.map(|(_, address)| address).find(|address| accepts_writes(*address))
         });
         let mut client = Client::connect(successor)?;
-        let at_once = watch(&mut client, 1)?;
-        let later = watch(&mut client, 9)?;
-        let after = (at_once + later * 9.0) / 10.0;
+        let first_second = measure(&mut client, 1)?;
+        let next_nine_seconds = measure(&mut client, 9)?;
+        let after = (first_second + next_nine_seconds * 9.0) / 10.0;
         println!(
-            "| {policy} | {before:.1} % | {at_once:.1} % | {after:.1} % | **{:+.1}** |",
+            "| {policy} | {before:.1} % | {first_second:.1} % | {after:.1} % | **{:+.1}** |",
             after - before
         );
     }
@@ -149,16 +149,16 @@ fn accepts_writes(address: SocketAddr) -> bool {
 #[derive(Clone, Copy, Debug)]
 enum ExpectedReply {
     /// The reply to a `GET`.
-    Value(CacheRequest),
+    Get(CacheRequest),
     /// The reply to a `SET`.
-    Done,
+    Set,
 }
 
 /// A cache-aside client.
 struct Client {
     connection: BlockingConnection<TcpStream>,
     out: Vec<u8>,
-    awaited: VecDeque<ExpectedReply>,
+    expected_replies: VecDeque<ExpectedReply>,
     value: String,
     lookups: u64,
     hits: u64,
@@ -171,7 +171,7 @@ impl Client {
         Ok(Client {
             connection: BlockingConnection::new(stream, NO_LIMIT),
             out: Vec::new(),
-            awaited: VecDeque::new(),
+            expected_replies: VecDeque::new(),
             value: "x".repeat(VALUE_BYTES),
             lookups: 0,
             hits: 0,
@@ -183,17 +183,17 @@ impl Client {
     }
 
     /// Returns the hit ratio in percent.
-    fn ratio(&self) -> f64 {
+    fn hit_ratio(&self) -> f64 {
         self.hits as f64 * 100.0 / self.lookups as f64
     }
 
     fn send_batch(&mut self, batch: &[CacheRequest]) -> Result<()> {
-        for asked in batch {
-            if asked.writes {
-                self.set(asked.key);
+        for request in batch {
+            if request.is_write {
+                self.set(request.key);
             } else {
-                request!(&mut self.out, "GET", key(asked.key));
-                self.awaited.push_back(ExpectedReply::Value(*asked));
+                request!(&mut self.out, "GET", key(request.key));
+                self.expected_replies.push_back(ExpectedReply::Get(*request));
             }
         }
         self.send()
@@ -213,7 +213,7 @@ impl Client {
 
     fn set(&mut self, number: u64) {
         request!(&mut self.out, "SET", key(number), self.value.as_str());
-        self.awaited.push_back(ExpectedReply::Done);
+        self.expected_replies.push_back(ExpectedReply::Set);
     }
 
     fn send(&mut self) -> Result<()> {
@@ -225,18 +225,18 @@ impl Client {
     /// Reads all outstanding replies and returns the keys that missed.
     fn read_replies(&mut self) -> Result<Vec<u64>> {
         let mut missing = Vec::new();
-        while let Some(awaited) = self.awaited.pop_front() {
+        while let Some(expected) = self.expected_replies.pop_front() {
             let reply = self.connection.receive().context("read a reply")?;
             if let Some(error) = reply.as_error() {
                 bail!("the server answered {error}");
             }
-            if let ExpectedReply::Value(asked) = awaited {
-                let is_there = reply.as_bytes().is_some();
-                if !is_there {
-                    missing.push(asked.key);
+            if let ExpectedReply::Get(request) = expected {
+                let is_hit = reply.as_bytes().is_some();
+                if !is_hit {
+                    missing.push(request.key);
                 }
-                self.lookups += u64::from(asked.counts);
-                self.hits += u64::from(asked.counts && is_there);
+                self.lookups += u64::from(request.is_counted);
+                self.hits += u64::from(request.is_counted && is_hit);
             }
         }
         Ok(missing)

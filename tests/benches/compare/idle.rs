@@ -39,17 +39,17 @@ pub fn run() -> Result<()> {
     println!("### Memory of {CONNECTIONS} idle connections: growth of the resident set\n");
     println!("| bytes for a connection | Quoris | Redis | ratio |\n|---|---|---|---|");
     for case in &CASES {
-        let ours = per_connection(&servers::quoris(Durability::Memory), case)?;
-        let theirs = per_connection(&servers::redis(Durability::Memory)?, case)?;
-        println!("| {} | {ours:.0} | {theirs:.0} | **{:.2}×** |", case.name, ours / theirs);
+        let quoris = per_connection(&servers::quoris(Durability::Memory), case)?;
+        let redis = per_connection(&servers::redis(Durability::Memory)?, case)?;
+        println!("| {} | {quoris:.0} | {redis:.0} | **{:.2}×** |", case.name, quoris / redis);
     }
     println!();
     Ok(())
 }
 
 fn per_connection(server: &Server, case: &Case) -> Result<f64> {
-    let mut asking = RespConnection::connect(server.address)?;
-    asking.call(&["CONFIG", "SET", "maxclients", "12000"])?;
+    let mut control = RespConnection::connect(server.address)?;
+    control.call(&["CONFIG", "SET", "maxclients", "12000"])?;
     let before = server.resident_bytes()?;
     let mut idle = Vec::new();
     for number in 0..CONNECTIONS {
@@ -60,8 +60,8 @@ fn per_connection(server: &Server, case: &Case) -> Result<f64> {
     }
     // Redis shrinks buffers that have been idle for two seconds.
     std::thread::sleep(std::time::Duration::from_secs(6));
-    let clients = asking.call(&["CLIENT", "LIST"])?;
+    let clients = control.call(&["CLIENT", "LIST"])?;
     let clients = clients.as_str().map_or(0, |list| list.lines().count());
-    ensure!(clients > CONNECTIONS, "only {clients} connections are there");
+    ensure!(clients > CONNECTIONS, "only {clients} connections are open");
     Ok((server.resident_bytes()?.saturating_sub(before)) as f64 / CONNECTIONS as f64)
 }

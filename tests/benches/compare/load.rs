@@ -72,11 +72,11 @@ impl Measurement {
     /// Computes the percentiles from per-pipeline latencies.
     pub fn new(requests: u64, elapsed: Duration, latencies_us: &mut [u32]) -> Self {
         latencies_us.sort_unstable();
-        let at = |share: f64| {
-            let index = (latencies_us.len() as f64 * share) as usize;
+        let percentile = |quantile: f64| {
+            let index = (latencies_us.len() as f64 * quantile) as usize;
             Duration::from_micros(u64::from(latencies_us.get(index).copied().unwrap_or(0)))
         };
-        Measurement { requests, elapsed, p50: at(0.5), p99: at(0.99) }
+        Measurement { requests, elapsed, p50: percentile(0.5), p99: percentile(0.99) }
     }
 
     /// Requests per second.
@@ -90,8 +90,8 @@ struct Connection {
     out: Vec<u8>,
     sent: usize,
     /// Lines of replies still to come for the pipeline in flight.
-    missing: usize,
-    begun: Instant,
+    remaining_lines: usize,
+    sent_at: Instant,
 }
 
 /// Stores every key once.
@@ -145,13 +145,13 @@ pub fn run(address: SocketAddr, load: &Load, round: Duration) -> Result<Measurem
             stream,
             out: Vec::new(),
             sent: 0,
-            missing: 0,
-            begun: started,
+            remaining_lines: 0,
+            sent_at: started,
         });
     }
     let mut generator = Generator::new(load);
     for connection in &mut connections {
-        generator.begin(connection)?;
+        generator.send_pipeline(connection)?;
     }
     generator.drive(&mut poll, &mut connections, round)
 }
@@ -160,7 +160,7 @@ struct Generator {
     load: Load,
     value: Vec<u8>,
     reply_lines: usize,
-    random: u64,
+    rng_state: u64,
     buffer: Vec<u8>,
     latencies_us: Vec<u32>,
 }
@@ -177,7 +177,7 @@ impl Generator {
             load: *load,
             value,
             reply_lines,
-            random: 88_172_645_463_325_252,
+            rng_state: 88_172_645_463_325_252,
             buffer: vec![0; 256 * 1024],
             latencies_us: Vec::new(),
         }
@@ -192,7 +192,7 @@ impl Generator {
         let warm_up = round / 5;
         let mut events = Events::with_capacity(1024);
         let mut start = Instant::now();
-        let (mut warm, mut requests) = (false, 0u64);
+        let (mut is_warm, mut requests) = (false, 0u64);
         loop {
             poll.poll(&mut events, Some(Duration::from_secs(5)))?;
             if events.is_empty() {
@@ -202,12 +202,12 @@ impl Generator {
                 let connection = &mut connections[event.token().0];
                 requests += self.poll_connection(connection)?;
             }
-            if !warm && start.elapsed() >= warm_up {
-                warm = true;
+            if !is_warm && start.elapsed() >= warm_up {
+                is_warm = true;
                 requests = 0;
                 self.latencies_us.clear();
                 start = Instant::now();
-            } else if warm && start.elapsed() >= round {
+            } else if is_warm && start.elapsed() >= round {
                 return Ok(Measurement::new(requests, start.elapsed(), &mut self.latencies_us));
             }
         }
@@ -216,52 +216,54 @@ impl Generator {
     /// Performs the pending I/O of a connection and returns the number of completed requests.
     fn poll_connection(&mut self, connection: &mut Connection) -> Result<u64> {
         flush(connection)?;
-        let mut answered = 0;
+        let mut completed = 0;
         loop {
             let read = match connection.stream.read(&mut self.buffer) {
                 Ok(0) => bail!("the server closed a connection"),
                 Ok(read) => read,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(answered),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(completed),
                 Err(error) => return Err(error.into()),
             };
-            check(&self.buffer[..read])?;
+            check_reply(&self.buffer[..read])?;
             let breaks = self.buffer[..read].iter().map(|byte| usize::from(*byte == b'\n'));
             let lines = breaks.sum();
-            connection.missing =
-                connection.missing.checked_sub(lines).context("more lines than expected")?;
-            if connection.missing == 0 {
-                self.latencies_us.push(connection.begun.elapsed().as_micros() as u32);
-                answered += self.load.pipeline as u64;
-                self.begin(connection)?;
+            connection.remaining_lines = connection
+                .remaining_lines
+                .checked_sub(lines)
+                .context("more lines than expected")?;
+            if connection.remaining_lines == 0 {
+                self.latencies_us.push(connection.sent_at.elapsed().as_micros() as u32);
+                completed += self.load.pipeline as u64;
+                self.send_pipeline(connection)?;
             }
             if read < self.buffer.len() {
-                return Ok(answered);
+                return Ok(completed);
             }
         }
     }
 
     /// Sends the next pipeline.
-    fn begin(&mut self, connection: &mut Connection) -> Result<()> {
+    fn send_pipeline(&mut self, connection: &mut Connection) -> Result<()> {
         connection.out.clear();
         connection.sent = 0;
         for _ in 0..self.load.pipeline {
             // Marsaglia's xorshift64 is good enough to spread the keys.
-            self.random ^= self.random << 13;
-            self.random ^= self.random >> 7;
-            self.random ^= self.random << 17;
+            self.rng_state ^= self.rng_state << 13;
+            self.rng_state ^= self.rng_state >> 7;
+            self.rng_state ^= self.rng_state << 17;
             let number = match self.load.kind {
-                Kind::Custom(_) => self.random,
-                Kind::Get | Kind::Set => self.random % self.load.keys,
+                Kind::Custom(_) => self.rng_state,
+                Kind::Get | Kind::Set => self.rng_state % self.load.keys,
             };
             encode(&mut connection.out, self.load.kind, number, &self.value);
         }
-        connection.missing = self.reply_lines * self.load.pipeline;
-        connection.begun = Instant::now();
+        connection.remaining_lines = self.reply_lines * self.load.pipeline;
+        connection.sent_at = Instant::now();
         flush(connection)
     }
 }
 
-fn check(reply: &[u8]) -> Result<()> {
+fn check_reply(reply: &[u8]) -> Result<()> {
     if reply[0] == b'-' {
         bail!("the server answered {}", String::from_utf8_lossy(&reply[..reply.len().min(200)]));
     }

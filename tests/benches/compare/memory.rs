@@ -22,7 +22,7 @@ struct Case {
 }
 
 fn to_args<const N: usize>(argv: [&dyn ToString; N]) -> Vec<String> {
-    argv.iter().map(|word| word.to_string()).collect()
+    argv.iter().map(|arg| arg.to_string()).collect()
 }
 
 const PLAIN: Case = Case {
@@ -89,12 +89,14 @@ pub fn run(options: BenchOptions) -> Result<()> {
 
 fn row(case: &Case) -> Result<()> {
     let name = case.name;
-    let ours = bytes_per_element(&servers::quoris(Durability::Memory), case);
-    let theirs = bytes_per_element(&servers::redis(Durability::Memory)?, case)?;
-    match ours {
-        Ok(ours) => println!("| {name} | {ours:.1} | {theirs:.1} | **{:.2}×** |", ours / theirs),
+    let quoris = bytes_per_element(&servers::quoris(Durability::Memory), case);
+    let redis = bytes_per_element(&servers::redis(Durability::Memory)?, case)?;
+    match quoris {
+        Ok(quoris) => {
+            println!("| {name} | {quoris:.1} | {redis:.1} | **{:.2}×** |", quoris / redis)
+        }
         // Skip commands that this build does not support.
-        Err(error) => println!("| {name} | {error} | {theirs:.1} | |"),
+        Err(error) => println!("| {name} | {error} | {redis:.1} | |"),
     }
     Ok(())
 }
@@ -103,8 +105,8 @@ fn bytes_per_element(server: &Server, case: &Case) -> Result<f64> {
     fill(server, case, 0)?;
     let before = server.resident_bytes()?;
     fill(server, case, case.requests)?;
-    let grown = server.resident_bytes()? as f64 - before as f64;
-    Ok(grown / case.requests as f64)
+    let growth = server.resident_bytes()? as f64 - before as f64;
+    Ok(growth / case.requests as f64)
 }
 
 /// Sends `case.requests` requests, numbered from `first`.

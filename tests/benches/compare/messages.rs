@@ -31,10 +31,10 @@ const SESSION: &str = "redis.call('SET', KEYS[1], ARGV[1]) \
 const SESSION_DIGEST: &str = "bd057cc542adb4bb496c804318f98e12eec53647";
 
 fn request(out: &mut Vec<u8>, args: &[&str]) {
-    quoris_resp::encode_command(out, args.iter().map(|word| word.as_bytes()));
+    quoris_resp::encode_command(out, args.iter().map(|arg| arg.as_bytes()));
 }
 
-fn lock(random: u64) -> String {
+fn lock_key(random: u64) -> String {
     format!("lock:{:06}", random % KEYS)
 }
 
@@ -43,7 +43,7 @@ const CASES: &[Case] = &[
         name: "EVALSHA, check that fails",
         reply_lines: 1,
         encode: |out, random| {
-            request(out, &["EVALSHA", RELEASE_DIGEST, "1", &lock(random), "another"]);
+            request(out, &["EVALSHA", RELEASE_DIGEST, "1", &lock_key(random), "another"]);
         },
     },
     Case {
@@ -88,9 +88,9 @@ const CASES: &[Case] = &[
 pub fn run(options: BenchOptions) -> Result<()> {
     table::header("Scripts, transactions and messages, `appendfsync no`");
     servers::pin_load();
-    let ours = servers::quoris(Durability::Memory);
-    let theirs = servers::redis(Durability::Memory)?;
-    for server in [&ours, &theirs] {
+    let quoris = servers::quoris(Durability::Memory);
+    let redis = servers::redis(Durability::Memory)?;
+    for server in [&quoris, &redis] {
         prepare(server)?;
     }
     for case in CASES {
@@ -101,15 +101,17 @@ pub fn run(options: BenchOptions) -> Result<()> {
             value_bytes: 0,
             keys: KEYS,
         };
-        table::row(case.name, &table::compare(&ours, &theirs, &load, options)?);
+        table::row(case.name, &table::compare(&quoris, &redis, &load, options)?);
     }
     let round = Duration::from_millis(options.round_ms);
     let name = format!("PUBLISH to {} subscribers", fan_out::SUBSCRIBERS);
-    let figures = table::compare_with(&ours, &theirs, options, |at| fan_out::run(at, round))?;
-    table::row(&name, &figures);
-    let figures =
-        table::compare_with(&ours, &theirs, options, |at| blocking_latency::run(at, round))?;
-    table::row("LPUSH to a blocked BLPOP", &figures);
+    let summaries =
+        table::compare_with(&quoris, &redis, options, |address| fan_out::run(address, round))?;
+    table::row(&name, &summaries);
+    let summaries = table::compare_with(&quoris, &redis, options, |address| {
+        blocking_latency::run(address, round)
+    })?;
+    table::row("LPUSH to a blocked BLPOP", &summaries);
     servers::unpin_load();
     println!();
     Ok(())
@@ -118,9 +120,11 @@ pub fn run(options: BenchOptions) -> Result<()> {
 /// Loads the scripts and creates the locks for the failing-check case.
 fn prepare(server: &Server) -> Result<()> {
     for (script, digest) in [(RELEASE, RELEASE_DIGEST), (SESSION, SESSION_DIGEST)] {
-        let reported = quoris_tests::client::RespConnection::connect(server.address)?
+        let reply = quoris_tests::client::RespConnection::connect(server.address)?
             .call(&["SCRIPT", "LOAD", script])?;
-        ensure!(reported.as_str() == Some(digest), "the digest of a script is {reported:?}");
+        ensure!(reply.as_str() == Some(digest), "the digest of a script is {reply:?}");
     }
-    load::fill(server.address, KEYS, |out, number| request(out, &["SET", &lock(number), "token"]))
+    load::fill(server.address, KEYS, |out, number| {
+        request(out, &["SET", &lock_key(number), "token"])
+    })
 }

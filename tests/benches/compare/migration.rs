@@ -35,8 +35,8 @@ pub fn run(options: BenchOptions) -> Result<()> {
     let megabytes = (keys as usize * VALUE_BYTES) >> 20;
     println!("### Migrating a quarter of {megabytes} MB between two shards under write load\n");
     println!("| cluster | MB/s | p50 | p99 | slowest write | errors |\n|---|---|---|---|---|---|");
-    let ours = Cluster::start(3, 1, &quoris_arguments(Durability::Memory));
-    let addresses = ours.addresses();
+    let quoris = Cluster::start(3, 1, &quoris_arguments(Durability::Memory));
+    let addresses = quoris.addresses();
     row("Quoris", &addresses, keys, &|| {
         let mut command = Command::new(binaries::cli());
         let [from, to] = [addresses[0].to_string(), addresses[1].to_string()];
@@ -44,14 +44,14 @@ pub fn run(options: BenchOptions) -> Result<()> {
         command.args(["--slots", &format!("0-{}", SLOTS - 1)]);
         command
     })?;
-    drop(ours);
-    let theirs = Masters::start()?;
+    drop(quoris);
+    let redis = Masters::start()?;
     let ids: Result<Vec<String>> =
-        theirs.addresses.iter().map(|node| Ok(text(&query(*node, "CLUSTER MYID")?))).collect();
+        redis.addresses.iter().map(|node| Ok(text(&query(*node, "CLUSTER MYID")?))).collect();
     let ids = ids?;
-    row("Redis", &theirs.addresses, keys, &|| {
+    row("Redis", &redis.addresses, keys, &|| {
         let mut command = Command::new("redis-cli");
-        command.args(["--cluster", "reshard", &theirs.addresses[0].to_string(), "--cluster-yes"]);
+        command.args(["--cluster", "reshard", &redis.addresses[0].to_string(), "--cluster-yes"]);
         command.args(["--cluster-from", &ids[0], "--cluster-to", &ids[1]]);
         command.args(["--cluster-slots", &SLOTS.to_string()]);
         command
@@ -63,42 +63,46 @@ pub fn run(options: BenchOptions) -> Result<()> {
 fn row(name: &str, nodes: &[SocketAddr], keys: u64, tool: &dyn Fn() -> Command) -> Result<()> {
     let mut client = Client::new(nodes[0]);
     for key in 0..keys {
-        let answer = client.set(&key_of(key))?;
-        ensure!(answer == "OK", "filling: {answer}");
+        let reply_text = client.set(&key_of(key))?;
+        ensure!(reply_text == "OK", "filling: {reply_text}");
     }
-    let moving: Vec<String> =
+    let migrating_keys: Vec<String> =
         (0..keys).map(key_of).filter(|key| Slot::of_key(key.as_bytes()).number() < SLOTS).collect();
-    let (moving, stop) = (Arc::new(moving), Arc::new(AtomicBool::new(false)));
+    let (migrating_keys, stop) = (Arc::new(migrating_keys), Arc::new(AtomicBool::new(false)));
     let clients: Vec<_> = (0..CLIENTS)
         .map(|first| {
-            let (moving, stop, node) = (moving.clone(), stop.clone(), nodes[0]);
-            thread::spawn(move || write(node, &moving, first, &stop))
+            let (migrating_keys, stop, node) = (migrating_keys.clone(), stop.clone(), nodes[0]);
+            thread::spawn(move || write(node, &migrating_keys, first, &stop))
         })
         .collect();
     thread::sleep(Duration::from_secs(1));
-    let quiet = Instant::now();
+    let baseline_start = Instant::now();
     thread::sleep(Duration::from_secs(5));
     let started = Instant::now();
     let output = tool().stdin(Stdio::null()).output().context("start the tool")?;
-    let result = Instant::now();
+    let finished_at = Instant::now();
     thread::sleep(Duration::from_millis(200));
     stop.store(true, Ordering::Relaxed);
     let (mut samples, mut errors) = (Vec::new(), 0);
     for client in clients {
-        let (seen, refused) = client.join().expect("a client does not panic")?;
-        samples.extend(seen);
-        errors += refused;
+        let (client_samples, client_errors) = client.join().expect("a client does not panic")?;
+        samples.extend(client_samples);
+        errors += client_errors;
     }
-    let response = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "resharding failed: {response}");
-    let cell = |share| {
-        let of = |range| percentile(&samples, range, share).as_secs_f64() * 1000.0;
-        format!("{:.2} → {:.2} ms", of([quiet, started]), of([started, result]))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "resharding failed: {stderr}");
+    let cell = |quantile| {
+        let latency_ms = |range| percentile(&samples, range, quantile).as_secs_f64() * 1000.0;
+        format!(
+            "{:.2} → {:.2} ms",
+            latency_ms([baseline_start, started]),
+            latency_ms([started, finished_at])
+        )
     };
-    let megabytes = (moving.len() * VALUE_BYTES) as f64 / f64::from(1 << 20);
+    let megabytes = (migrating_keys.len() * VALUE_BYTES) as f64 / f64::from(1 << 20);
     println!(
         "| {name} | {:.0} | {} | {} | {} | {errors} |",
-        megabytes / (result - started).as_secs_f64(),
+        megabytes / (finished_at - started).as_secs_f64(),
         cell(0.5),
         cell(0.99),
         cell(0.999_999)
@@ -155,32 +159,32 @@ impl Client {
             }
             let reply = conn.call(&["SET", key, &value]);
             self.value = value;
-            let answer = match reply? {
+            let reply_text = match reply? {
                 Reply::Error(error) => error,
                 reply => return Ok(text(&reply)),
             };
-            let mut words = answer.split_whitespace();
-            let (kind, target) = (words.next(), words.nth(1).and_then(|node| node.parse().ok()));
+            let mut tokens = reply_text.split_whitespace();
+            let (kind, target) = (tokens.next(), tokens.nth(1).and_then(|node| node.parse().ok()));
             match (kind, target) {
                 (Some("MOVED"), Some(target)) => {
                     (self.owner, node, asking) = (target, target, false);
                 }
                 (Some("ASK"), Some(target)) => (node, asking) = (target, true),
-                _ => return Ok(answer),
+                _ => return Ok(reply_text),
             }
         }
         Ok("too many redirects".to_owned())
     }
 
     fn connection(&mut self, node: SocketAddr) -> Result<&mut RespConnection> {
-        let at = self.connections.iter().position(|(open, _)| *open == node);
-        let at = if let Some(at) = at {
-            at
+        let index = self.connections.iter().position(|(address, _)| *address == node);
+        let index = if let Some(index) = index {
+            index
         } else {
             self.connections.push((node, RespConnection::connect(node)?));
             self.connections.len() - 1
         };
-        Ok(&mut self.connections[at].1)
+        Ok(&mut self.connections[index].1)
     }
 }
 
@@ -213,10 +217,10 @@ impl Masters {
         let output = create.output().context("start redis-cli")?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
         wait::until("the cluster of redis-server serves all slots", || {
-            let well = |node: &SocketAddr| {
+            let is_ok = |node: &SocketAddr| {
                 query(*node, "CLUSTER INFO").is_ok_and(|info| text(&info).contains("state:ok"))
             };
-            masters.addresses.iter().all(well).then_some(())
+            masters.addresses.iter().all(is_ok).then_some(())
         });
         Ok(masters)
     }

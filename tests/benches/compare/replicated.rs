@@ -22,15 +22,15 @@ pub fn run(options: BenchOptions) -> Result<()> {
         ),
     ] {
         table::header(title);
-        let ours = servers::quoris_replicated(durability);
-        let theirs = servers::redis_replicated(durability)?;
+        let quoris = servers::quoris_replicated(durability);
+        let redis = servers::redis_replicated(durability)?;
         let keys = 100_000;
-        populate(ours.address, keys, 3)?;
-        populate(theirs.address, keys, 3)?;
+        populate(quoris.address, keys, 3)?;
+        populate(redis.address, keys, 3)?;
         for (pipeline, connections) in [(1, 50), (16, 50), (1, 1), (1, 500)] {
             let load = Load { kind: Kind::Set, connections, pipeline, value_bytes: 3, keys };
-            let figures = table::compare(&ours, &theirs, &load, options)?;
-            table::row(&format!("SET P{pipeline}, {connections} conn."), &figures);
+            let summaries = table::compare(&quoris, &redis, &load, options)?;
+            table::row(&format!("SET P{pipeline}, {connections} conn."), &summaries);
         }
         println!();
     }

@@ -14,7 +14,7 @@ macro_rules! request {
 pub(crate) use request;
 
 /// The maximum length of a [`Numbered`] argument.
-const SHORT_MAX: usize = 40;
+const NUMBERED_BYTES_MAX: usize = 40;
 
 /// A value that can be encoded as a request argument.
 pub trait Argument {
@@ -53,7 +53,7 @@ pub struct Numbered {
 
 impl Argument for Numbered {
     fn append_to(&self, out: &mut Vec<u8>) {
-        let (mut digits, mut text, mut len) = ([0; 20], [0; SHORT_MAX], 0);
+        let (mut digits, mut text, mut len) = ([0; 20], [0; NUMBERED_BYTES_MAX], 0);
         let number = decimal(&mut digits, self.number, self.digits);
         for part in [self.prefix.as_bytes(), number, self.suffix.as_bytes()] {
             text[len..len + part.len()].copy_from_slice(part);
@@ -81,10 +81,10 @@ fn header(out: &mut Vec<u8>, kind: u8, len: usize) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Formats `number`, zero-padded to at least `least` digits (at most 20).
-fn decimal(digits: &mut [u8; 20], mut number: u64, least: usize) -> &[u8] {
+/// Formats `number`, zero-padded to at least `min_digits` digits (at most 20).
+fn decimal(digits: &mut [u8; 20], mut number: u64, min_digits: usize) -> &[u8] {
     let mut first = digits.len();
-    while number > 0 || digits.len() - first < least {
+    while number > 0 || digits.len() - first < min_digits {
         first -= 1;
         digits[first] = b'0' + (number % 10) as u8;
         number /= 10;

@@ -10,7 +10,7 @@ use quoris_tests::client::{query, text};
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 
-use crate::servers::cpu_of;
+use crate::servers::cpu_time_of;
 
 /// Enough keys to reach every shard.
 const KEYS_PER_NODE: usize = 10;
@@ -61,7 +61,7 @@ fn on_every_key(nodes: &[Node], template: &str, expected: &str) -> Result<()> {
         retry(&command, || {
             let mut reply = text(&query(node.address(), &command)?);
             if let Some((_, target)) =
-                reply.strip_prefix("MOVED ").and_then(|it| it.split_once(' '))
+                reply.strip_prefix("MOVED ").and_then(|rest| rest.split_once(' '))
             {
                 reply = text(&query(target.parse()?, &command)?);
             }
@@ -72,19 +72,19 @@ fn on_every_key(nodes: &[Node], template: &str, expected: &str) -> Result<()> {
     Ok(())
 }
 
-fn retry(what: &str, attempt: impl Fn() -> Result<()>) -> Result<()> {
+fn retry(operation: &str, attempt: impl Fn() -> Result<()>) -> Result<()> {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     loop {
         let result = attempt();
         if result.is_ok() || Instant::now() >= deadline {
-            return result.with_context(|| format!("{what} keeps failing"));
+            return result.with_context(|| format!("{operation} keeps failing"));
         }
         thread::sleep(Duration::from_millis(100));
     }
 }
 
 fn idle_cores(nodes: &[Node]) -> f64 {
-    let cpu = || nodes.iter().filter_map(Node::pid).map(cpu_of).sum::<Duration>();
+    let cpu = || nodes.iter().filter_map(Node::pid).map(cpu_time_of).sum::<Duration>();
     let (before, started) = (cpu(), Instant::now());
     thread::sleep(Duration::from_secs(5));
     cpu().saturating_sub(before).div_duration_f64(started.elapsed())

@@ -45,12 +45,12 @@ impl Drop for Server {
 }
 
 impl Server {
-    fn of_nodes(nodes: Vec<Node>) -> Server {
-        let (address, pid) = (nodes[0].address(), nodes[0].pid().expect("it was started"));
+    fn from_nodes(nodes: Vec<Node>) -> Server {
+        let (address, pid) = (nodes[0].address(), nodes[0].pid().expect("the node is running"));
         Server { address, pid, _nodes: nodes, processes: Vec::new(), _dirs: Vec::new() }
     }
 
-    fn of_redis(port: u16, processes: Vec<Child>, dirs: Vec<TempDir>) -> Server {
+    fn from_redis(port: u16, processes: Vec<Child>, dirs: Vec<TempDir>) -> Server {
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let pid = processes[0].id();
         Server { address, pid, _nodes: Vec::new(), processes, _dirs: dirs }
@@ -58,7 +58,7 @@ impl Server {
 
     /// CPU time that the process behind `address` has used so far, all threads.
     pub fn cpu(&self) -> Duration {
-        cpu_of(self.pid)
+        cpu_time_of(self.pid)
     }
 
     /// Resident memory of the process behind `address`, in bytes.
@@ -85,7 +85,7 @@ fn redis_standalone(durability: Durability, pinned: bool) -> Result<Server> {
     let port = free_port();
     let process =
         redis_process(port, dir.path().to_str().context("path")?, durability, None, pinned)?;
-    let server = Server::of_redis(port, vec![process], vec![dir]);
+    let server = Server::from_redis(port, vec![process], vec![dir]);
     wait::until("redis-server answers", || query(server.address, "PING").ok());
     Ok(server)
 }
@@ -101,7 +101,7 @@ pub fn redis_replicated(durability: Durability) -> Result<Server> {
         ports.push(port);
         dirs.push(dir);
     }
-    let server = Server::of_redis(ports[0], processes, dirs);
+    let server = Server::from_redis(ports[0], processes, dirs);
     wait::until("both replicas are online", || {
         let info = text(&query(server.address, "INFO replication").ok()?);
         (info.matches("state=online").count() == 2).then_some(())
@@ -121,7 +121,7 @@ fn redis_process(
     leader: Option<u16>,
     pinned: bool,
 ) -> Result<Child> {
-    let launcher: &[&str] = if pinned { PINNED } else { &[] };
+    let launcher: &[&str] = if pinned { PIN_LAUNCHER } else { &[] };
     let args = launcher.iter().map(OsString::from).chain([redis_program()]);
     let args: Vec<OsString> = args.collect();
     let mut command = Command::new(&args[0]);
@@ -139,12 +139,12 @@ fn redis_process(
 
 /// One Quoris node, pinned to the first core.
 pub fn quoris(durability: Durability) -> Server {
-    Server::of_nodes(vec![Node::start_with_launcher(PINNED, &quoris_arguments(durability))])
+    Server::from_nodes(vec![Node::start_with_launcher(PIN_LAUNCHER, &quoris_arguments(durability))])
 }
 
 /// One Quoris node without fsync that runs on any core.
 pub fn quoris_unpinned() -> Server {
-    Server::of_nodes(vec![Node::start(&quoris_arguments(Durability::Memory))])
+    Server::from_nodes(vec![Node::start(&quoris_arguments(Durability::Memory))])
 }
 
 /// A shard of three Quoris nodes; requests go to its leader.
@@ -154,7 +154,7 @@ pub fn quoris_replicated(durability: Durability) -> Server {
     let mut nodes = cluster.nodes;
     // The first process is the one whose CPU time is reported.
     nodes.swap(0, leader);
-    Server::of_nodes(nodes)
+    Server::from_nodes(nodes)
 }
 
 /// Returns the node flags for a persistence mode.
@@ -162,7 +162,7 @@ pub fn quoris_arguments(durability: Durability) -> [&'static str; 2] {
     ["--appendfsync", if durability == Durability::Memory { "no" } else { "always" }]
 }
 
-const PINNED: &[&str] = &["taskset", "-c", "0"];
+const PIN_LAUNCHER: &[&str] = &["taskset", "-c", "0"];
 
 /// Pins this process, the load generator, to the second core.
 pub fn pin_load() {
@@ -176,7 +176,7 @@ pub fn unpin_load() {
     let _ = Command::new("taskset").args(["-p", "-c", "0,1", &pid]).stdout(Stdio::null()).status();
 }
 
-pub fn cpu_of(pid: u32) -> Duration {
+pub fn cpu_time_of(pid: u32) -> Duration {
     let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return Duration::ZERO };
     let nanos = threads.flatten().filter_map(|thread| {
         let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
@@ -196,7 +196,9 @@ pub fn machine() -> String {
 
 /// Returns the version string of the redis-server baseline.
 pub fn baseline_version() -> Result<String> {
-    let reported =
-        Command::new(redis_program()).arg("--version").output().context("ask redis-server")?;
-    Ok(String::from_utf8_lossy(&reported.stdout).trim().to_owned())
+    let output = Command::new(redis_program())
+        .arg("--version")
+        .output()
+        .context("run redis-server --version")?;
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -14,19 +14,19 @@ pub fn run(options: BenchOptions) -> Result<()> {
     let key_counts: &[u64] = if options.quick { &[100_000] } else { &[100_000, 1_000_000] };
     for &value_bytes in sizes {
         for &keys in key_counts {
-            let ours = servers::quoris(Durability::Memory);
-            let theirs = servers::redis(Durability::Memory)?;
-            populate(ours.address, keys, value_bytes)?;
-            populate(theirs.address, keys, value_bytes)?;
+            let quoris = servers::quoris(Durability::Memory);
+            let redis = servers::redis(Durability::Memory)?;
+            populate(quoris.address, keys, value_bytes)?;
+            populate(redis.address, keys, value_bytes)?;
             for kind in [Kind::Get, Kind::Set] {
                 for (pipeline, connections) in [(1, 50), (16, 50), (64, 50), (1, 1), (1, 500)] {
                     let load = Load { kind, connections, pipeline, value_bytes, keys };
-                    let figures = table::compare(&ours, &theirs, &load, options)?;
+                    let summaries = table::compare(&quoris, &redis, &load, options)?;
                     let case = format!(
                         "{kind:?} P{pipeline}, {connections} conn., {value_bytes} B, {} k keys",
                         keys / 1000
                     );
-                    table::row(&case, &figures);
+                    table::row(&case, &summaries);
                 }
             }
         }
@@ -40,12 +40,13 @@ pub fn run(options: BenchOptions) -> Result<()> {
 pub fn sustained(options: BenchOptions) -> Result<()> {
     table::header("SET of 1 KiB for a minute in all, beside redis-server without persistence");
     servers::pin_load();
-    let (ours, theirs) = (servers::quoris(Durability::Memory), servers::redis(Durability::Memory)?);
+    let (quoris, redis) =
+        (servers::quoris(Durability::Memory), servers::redis(Durability::Memory)?);
     for pipeline in [64, 16, 1] {
         let load =
             Load { kind: Kind::Set, connections: 50, pipeline, value_bytes: 1024, keys: 100_000 };
         let options = BenchOptions { rounds: 3, round_ms: 4 * options.round_ms, ..options };
-        table::row(&format!("P{pipeline}"), &table::compare(&ours, &theirs, &load, options)?);
+        table::row(&format!("P{pipeline}"), &table::compare(&quoris, &redis, &load, options)?);
     }
     servers::unpin_load();
     println!();

@@ -37,7 +37,7 @@ fn row(name: &str, server: &Server, keys: u64) -> Result<()> {
     let resident = server.resident_bytes()? as f64;
     let load = SteadyLoad::start(server.address, CONNECTIONS, keys);
     thread::sleep(Duration::from_secs(2));
-    let quiet = Instant::now();
+    let baseline_start = Instant::now();
     thread::sleep(Duration::from_secs(8));
     let (started, anonymous) = (Instant::now(), anonymous_bytes()?);
     query(server.address, "BGSAVE")?;
@@ -46,15 +46,19 @@ fn row(name: &str, server: &Server, keys: u64) -> Result<()> {
         peak = peak.max(anonymous_bytes()?);
         thread::sleep(Duration::from_millis(20));
     }
-    let result = Instant::now();
+    let finished_at = Instant::now();
     let samples = load.finish()?;
-    let cell = |share| {
-        let of = |range| percentile(&samples, range, share).as_secs_f64() * 1000.0;
-        format!("{:.2} → {:.2} ms", of([quiet, started]), of([started, result]))
+    let cell = |quantile| {
+        let latency_ms = |range| percentile(&samples, range, quantile).as_secs_f64() * 1000.0;
+        format!(
+            "{:.2} → {:.2} ms",
+            latency_ms([baseline_start, started]),
+            latency_ms([started, finished_at])
+        )
     };
     println!(
         "| {name} | {:.1} s | {:.2}× | {} | {} | {} | {} |",
-        (result - started).as_secs_f64(),
+        (finished_at - started).as_secs_f64(),
         1.0 + (peak - anonymous) / resident,
         cell(0.5),
         cell(0.99),
@@ -72,8 +76,8 @@ fn is_saving(server: &Server) -> bool {
 /// Returns the machine's total anonymous memory. Unlike a sum of resident sets, this counts pages
 /// shared with a forked child only once.
 fn anonymous_bytes() -> Result<f64> {
-    let reported = fs::read_to_string("/proc/meminfo")?;
-    let line = reported.lines().find_map(|line| line.strip_prefix("AnonPages:"));
+    let meminfo = fs::read_to_string("/proc/meminfo")?;
+    let line = meminfo.lines().find_map(|line| line.strip_prefix("AnonPages:"));
     let kilobytes = line.and_then(|line| line.split_whitespace().next()).context("no AnonPages")?;
     Ok(kilobytes.parse::<f64>()? * 1024.0)
 }

@@ -48,7 +48,7 @@ impl SteadyLoad {
 struct Connection {
     stream: TcpStream,
     /// The scheduled times of the outstanding requests.
-    waiting: VecDeque<Instant>,
+    scheduled_at: VecDeque<Instant>,
     /// The number of bytes received of the next reply.
     partial: usize,
 }
@@ -62,38 +62,38 @@ fn write(
     stop: &AtomicBool,
 ) -> Result<Vec<Sample>> {
     let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(connections));
-    let mut open = Vec::new();
+    let mut streams = Vec::new();
     for token in 0..connections {
         let blocking = std::net::TcpStream::connect(address).context("connect")?;
         blocking.set_nodelay(true)?;
         blocking.set_nonblocking(true)?;
         let mut stream = TcpStream::from_std(blocking);
         poll.registry().register(&mut stream, Token(token), Interest::READABLE)?;
-        open.push(Connection { stream, waiting: VecDeque::new(), partial: 0 });
+        streams.push(Connection { stream, scheduled_at: VecDeque::new(), partial: 0 });
     }
-    let (mut samples, mut due, mut random) = (Vec::new(), Instant::now(), 1u64);
+    let (mut samples, mut due, mut rng_state) = (Vec::new(), Instant::now(), 1u64);
     let mut out = Vec::new();
     while !stop.load(Ordering::Relaxed) {
         while due <= Instant::now() {
-            for connection in &mut open {
-                random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            for connection in &mut streams {
+                rng_state = rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 out.clear();
-                let key = format!("key:{:012}", (random >> 20) % keys);
+                let key = format!("key:{:012}", (rng_state >> 20) % keys);
                 let args = [b"SET", key.as_bytes(), &[b'x'; 32]];
                 quoris_resp::encode_command(&mut out, args.into_iter());
                 // The socket buffer holds thousands of requests, so this does not block.
                 connection.stream.write_all(&out).context("send")?;
-                connection.waiting.push_back(due);
+                connection.scheduled_at.push_back(due);
             }
             due += TICK;
         }
-        if open.iter().all(|connection| connection.waiting.is_empty()) {
+        if streams.iter().all(|connection| connection.scheduled_at.is_empty()) {
             thread::sleep(due.saturating_duration_since(Instant::now()));
             continue;
         }
         poll.poll(&mut events, Some(TICK))?;
         for event in &events {
-            open[event.token().0].receive(&mut samples)?;
+            streams[event.token().0].receive(&mut samples)?;
         }
     }
     Ok(samples)
@@ -115,8 +115,10 @@ impl Connection {
                 }
                 self.partial = (self.partial + 1) % OK_REPLY.len();
                 if self.partial == 0 {
-                    let due =
-                        self.waiting.pop_front().context("received a reply without a request")?;
+                    let due = self
+                        .scheduled_at
+                        .pop_front()
+                        .context("received a reply without a request")?;
                     samples.push((due, due.elapsed()));
                 }
             }
@@ -124,10 +126,10 @@ impl Connection {
     }
 }
 
-/// Returns the latency at quantile `share` (0 to 1) of the samples scheduled in `from..to`.
-pub fn percentile(samples: &[Sample], [from, to]: [Instant; 2], share: f64) -> Duration {
+/// Returns the latency at `quantile` (0 to 1) of the samples scheduled in `from..to`.
+pub fn percentile(samples: &[Sample], [from, to]: [Instant; 2], quantile: f64) -> Duration {
     let within = samples.iter().filter(|(due, _)| (from..to).contains(due));
-    let mut took: Vec<Duration> = within.map(|(_, took)| *took).collect();
-    took.sort_unstable();
-    took.get((took.len() as f64 * share) as usize).copied().unwrap_or_default()
+    let mut latencies: Vec<Duration> = within.map(|(_, latencies)| *latencies).collect();
+    latencies.sort_unstable();
+    latencies.get((latencies.len() as f64 * quantile) as usize).copied().unwrap_or_default()
 }

@@ -24,25 +24,25 @@ pub struct Summary {
 
 /// Runs `load` against both servers in alternating rounds.
 pub fn compare(
-    ours: &Server,
-    theirs: &Server,
+    subject: &Server,
+    baseline: &Server,
     load: &Load,
     options: BenchOptions,
 ) -> Result<[Summary; 2]> {
     let round = Duration::from_millis(options.round_ms);
-    compare_with(ours, theirs, options, |address| load::run(address, load, round))
+    compare_with(subject, baseline, options, |address| load::run(address, load, round))
 }
 
 /// Like [`compare`], with a custom function that runs one round against an address.
 pub fn compare_with(
-    ours: &Server,
-    theirs: &Server,
+    subject: &Server,
+    baseline: &Server,
     options: BenchOptions,
     round: impl Fn(SocketAddr) -> Result<Measurement>,
 ) -> Result<[Summary; 2]> {
     let mut rounds: [Vec<(Measurement, Duration)>; 2] = [Vec::new(), Vec::new()];
     for _ in 0..options.rounds {
-        for (server, rounds) in [ours, theirs].into_iter().zip(&mut rounds) {
+        for (server, rounds) in [subject, baseline].into_iter().zip(&mut rounds) {
             let before = server.cpu();
             let measured = round(server.address)?;
             // The CPU time includes the warm-up, which adds a fifth to the round.
@@ -59,8 +59,8 @@ pub fn compare_with(
 }
 
 /// Prints a row for a case that could not be measured.
-pub fn skipped_row(case: &str, why: &str) {
-    println!("| {case} | {why} | | | | | | | |");
+pub fn skipped_row(case: &str, reason: &str) {
+    println!("| {case} | {reason} | | | | | | | |");
 }
 
 fn median<T: PartialOrd + Copy>(mut values: Vec<T>) -> T {
@@ -73,29 +73,29 @@ pub fn header(title: &str) {
     header_against(title, "Redis");
 }
 
-/// Prints the table header for a comparison with `other`.
-pub fn header_against(title: &str, other: &str) {
+/// Prints the table header for a comparison with `baseline_name`.
+pub fn header_against(title: &str, baseline_name: &str) {
     println!("### {title}\n");
     println!(
-        "| case | Quoris req/s | {other} req/s | ratio | CPU/req Quoris | {other} | ratio | \
-         p50 Quoris / {other} | p99 Quoris / {other} |"
+        "| case | Quoris req/s | {baseline_name} req/s | ratio | CPU/req Quoris | {baseline_name} | ratio | \
+         p50 Quoris / {baseline_name} | p99 Quoris / {baseline_name} |"
     );
     println!("|---|---|---|---|---|---|---|---|---|");
 }
 
 /// Prints one row of a comparison table.
-pub fn row(case: &str, [ours, theirs]: &[Summary; 2]) {
+pub fn row(case: &str, [subject, baseline]: &[Summary; 2]) {
     println!(
         "| {case} | {:.0} | {:.0} | **{:.2}×** | {:.2} µs | {:.2} µs | {:.2}× | {} / {} µs | {} / {} µs |",
-        ours.rate,
-        theirs.rate,
-        ours.rate / theirs.rate,
-        ours.cpu.as_nanos() as f64 / 1000.0,
-        theirs.cpu.as_nanos() as f64 / 1000.0,
-        ours.cpu.as_secs_f64() / theirs.cpu.as_secs_f64(),
-        ours.p50.as_micros(),
-        theirs.p50.as_micros(),
-        ours.p99.as_micros(),
-        theirs.p99.as_micros(),
+        subject.rate,
+        baseline.rate,
+        subject.rate / baseline.rate,
+        subject.cpu.as_nanos() as f64 / 1000.0,
+        baseline.cpu.as_nanos() as f64 / 1000.0,
+        subject.cpu.as_secs_f64() / baseline.cpu.as_secs_f64(),
+        subject.p50.as_micros(),
+        baseline.p50.as_micros(),
+        subject.p99.as_micros(),
+        baseline.p99.as_micros(),
     );
 }

@@ -3,7 +3,7 @@
 /// The number of keys in the Zipf distribution.
 const KEYS: usize = 200_000;
 /// One in this many requests is an unconditional write.
-const WRITES: u64 = 10;
+const WRITE_EVERY: u64 = 10;
 /// The period of scans, in requests.
 const SCAN_EVERY: u64 = 50_000;
 /// The number of keys per scan. They are never requested again.
@@ -15,15 +15,15 @@ const SHIFT_EVERY: u64 = 20;
 pub struct CacheRequest {
     pub key: u64,
     /// Whether the request is a `SET` instead of a `GET`.
-    pub writes: bool,
+    pub is_write: bool,
     /// Whether the request counts toward the hit ratio. Scan requests do not.
-    pub counts: bool,
+    pub is_counted: bool,
 }
 
 /// A Zipf distribution with exponent 1, from which traces are generated.
 pub struct Traces {
     /// The cumulative weights by rank.
-    sums: Vec<f64>,
+    cumulative_weights: Vec<f64>,
 }
 
 /// An endless sequence of requests.
@@ -31,10 +31,10 @@ pub struct Traces {
 pub struct Trace<'a> {
     /// The label in the report.
     pub name: &'static str,
-    sums: &'a [f64],
-    scans: bool,
-    shifts: bool,
-    random: u64,
+    cumulative_weights: &'a [f64],
+    has_scans: bool,
+    shifts_popularity: bool,
+    rng_state: u64,
     sent: u64,
 }
 
@@ -44,22 +44,29 @@ impl Traces {
             *sum += 1.0 / rank as f64;
             Some(*sum)
         });
-        Traces { sums: sums.collect() }
+        Traces { cumulative_weights: sums.collect() }
     }
 
     /// Returns the plain Zipf trace.
     pub fn zipf(&self) -> Trace<'_> {
-        let random = 88_172_645_463_325_252;
-        Trace { name: "zipf", sums: &self.sums, scans: false, shifts: false, random, sent: 0 }
+        let rng_state = 88_172_645_463_325_252;
+        Trace {
+            name: "zipf",
+            cumulative_weights: &self.cumulative_weights,
+            has_scans: false,
+            shifts_popularity: false,
+            rng_state,
+            sent: 0,
+        }
     }
 
     /// Returns the plain trace and its variants with scans and with shifting popularity.
     pub fn all(&self) -> [Trace<'_>; 3] {
-        let popular = self.zipf();
+        let plain = self.zipf();
         [
-            popular,
-            Trace { name: "zipf with scans in between", scans: true, ..popular },
-            Trace { name: "shifting popularity", shifts: true, ..popular },
+            plain,
+            Trace { name: "zipf with scans in between", has_scans: true, ..plain },
+            Trace { name: "shifting popularity", shifts_popularity: true, ..plain },
         ]
     }
 }
@@ -68,21 +75,27 @@ impl Trace<'_> {
     pub fn next(&mut self) -> CacheRequest {
         let number = self.sent;
         self.sent += 1;
-        if self.scans && number % SCAN_EVERY >= SCAN_EVERY - SCAN_LEN {
-            return CacheRequest { key: (1 << 38) + number, writes: false, counts: false };
+        if self.has_scans && number % SCAN_EVERY >= SCAN_EVERY - SCAN_LEN {
+            return CacheRequest { key: (1 << 38) + number, is_write: false, is_counted: false };
         }
-        let chance = (self.draw() >> 11) as f64 / (1_u64 << 53) as f64 * self.sums[KEYS - 1];
-        let rank = self.sums.partition_point(|&sum| sum < chance) as u64;
+        let point = (self.next_random() >> 11) as f64 / (1_u64 << 53) as f64
+            * self.cumulative_weights[KEYS - 1];
+        let rank = self.cumulative_weights.partition_point(|&sum| sum < point) as u64;
         // Each new key takes rank 0 and pushes the older ones down.
-        let key = if self.shifts { KEYS as u64 + number / SHIFT_EVERY - rank } else { rank };
-        CacheRequest { key, writes: self.draw().is_multiple_of(WRITES), counts: true }
+        let key =
+            if self.shifts_popularity { KEYS as u64 + number / SHIFT_EVERY - rank } else { rank };
+        CacheRequest {
+            key,
+            is_write: self.next_random().is_multiple_of(WRITE_EVERY),
+            is_counted: true,
+        }
     }
 
     /// Marsaglia's xorshift64.
-    fn draw(&mut self) -> u64 {
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        self.random
+    fn next_random(&mut self) -> u64 {
+        self.rng_state ^= self.rng_state << 13;
+        self.rng_state ^= self.rng_state >> 7;
+        self.rng_state ^= self.rng_state << 17;
+        self.rng_state
     }
 }

@@ -11,7 +11,7 @@ use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::wait;
 
-const TIMEOUT: [&str; 2] = ["--cluster-node-timeout", "1000"];
+const TIMEOUT_ARGS: [&str; 2] = ["--cluster-node-timeout", "1000"];
 
 /// Where a node listens, and what it announces.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +38,7 @@ impl Location {
 
     fn start(self, node: &mut Node) {
         let (ip, hostname) = (self.ip().to_string(), self.hostname());
-        let mut arguments = TIMEOUT.to_vec();
+        let mut arguments = TIMEOUT_ARGS.to_vec();
         if self.announces_ip {
             arguments.extend(["--cluster-announce-ip", &ip]);
         }
@@ -74,20 +74,21 @@ impl Shard {
 
     /// Kills all the given nodes, then starts them at their new locations.
     fn relocate(&mut self, moves: &[(usize, Location)]) {
-        for (at, _) in moves {
-            self.cluster.nodes[*at].kill();
+        for (index, _) in moves {
+            self.cluster.nodes[*index].kill();
         }
-        for (at, location) in moves {
-            location.start(&mut self.cluster.nodes[*at]);
-            self.locations[*at] = *location;
+        for (index, location) in moves {
+            location.start(&mut self.cluster.nodes[*index]);
+            self.locations[*index] = *location;
         }
     }
 
     /// Waits until every node lists every current address and has applied a new write.
     fn assert_converges(&mut self) {
         let nodes = &self.cluster.nodes;
-        for (node, (other, location)) in
-            nodes.iter().flat_map(|node| nodes.iter().zip(self.locations).map(move |it| (node, it)))
+        for (node, (other, location)) in nodes
+            .iter()
+            .flat_map(|node| nodes.iter().zip(self.locations).map(move |peer| (node, peer)))
         {
             let hostname = location.hostname().map(|name| format!(",{name}")).unwrap_or_default();
             let entry = format!(" {}@{}{hostname}", other.address(), other.bus_port());
@@ -116,17 +117,17 @@ impl Shard {
 fn two_of_three_nodes_restart_with_new_announced_addresses() {
     let mut shard = Shard::start(true);
     // The node that stays misses a write, so one of the moved nodes must lead and find the other.
-    let stays = (shard.cluster.leaders()[0] + 1) % 3;
-    shard.cluster.nodes[stays].kill();
+    let stationary = (shard.cluster.leaders()[0] + 1) % 3;
+    shard.cluster.nodes[stationary].kill();
     let leader = shard.cluster.nodes[shard.cluster.leader_of("key")].address();
     assert_eq!(query_text(leader, "ACL SETUSER newer"), "OK");
     assert_eq!(query_text(leader, "SET key newer"), "OK");
     let moves = [1, 2].map(|step| {
-        let at = (stays + step) % 3;
-        (at, Location { host: 10 + step as u8, ..shard.locations[at] })
+        let index = (stationary + step) % 3;
+        (index, Location { host: 10 + step as u8, ..shard.locations[index] })
     });
     shard.relocate(&moves);
-    shard.cluster.nodes[stays].restart();
+    shard.cluster.nodes[stationary].restart();
     shard.assert_converges();
 }
 
@@ -147,7 +148,7 @@ fn a_removed_node_is_reached_until_its_shard_has_dropped_it() {
     let id = query_text(old.address(), "CLUSTER MYID");
     // In a shard without slots, a node can be removed while it is down.
     cluster.invite_at("127.0.0.5", old, "NEWSHARD");
-    let shard = wait::until("it has joined", || {
+    let shard = wait::until("the node has joined", || {
         let old = cluster.nodes[3].address();
         let has_joined = text(&query(old, "CLUSTER NODES").ok()?).lines().count() == 4;
         has_joined.then(|| query_text(old, "CLUSTER MYSHARDID"))
@@ -162,21 +163,21 @@ fn a_removed_node_is_reached_until_its_shard_has_dropped_it() {
     wait::until("both vote", || (info(successor, "quoris_voters") == Some(2)).then_some(()));
 
     // The probe leaves the old leader with the longer log, so only it can win the next election.
-    cluster.nodes[4].terminate().expect("it is our child");
+    cluster.nodes[4].terminate().expect("send SIGTERM");
     query(cluster.nodes[3].address(), "CLUSTER HEALTH").expect("the leader answers");
     cluster.nodes[3].kill();
-    wait::until("it is removed", || {
+    wait::until("the node is removed", || {
         (query_text(seed, &format!("CLUSTER FORGET {id}")) == "OK").then_some(())
     });
     cluster.nodes[4].restart();
-    wait::until("the successor knows", || {
+    wait::until("the successor has applied the removal", || {
         (!query_text(successor, "CLUSTER NODES").contains(&id)).then_some(())
     });
     cluster.nodes[4].terminate().expect("a child process");
     cluster.nodes[3..].iter_mut().for_each(Node::restart);
-    wait::until("the successor leads alone", || {
-        let leads = info(successor, "role") == Some("master".to_owned());
-        (leads && info(successor, "quoris_voters") == Some(1)).then_some(())
+    wait::until("the successor is the leader and only voter", || {
+        let is_leader = info(successor, "role") == Some("master".to_owned());
+        (is_leader && info(successor, "quoris_voters") == Some(1)).then_some(())
     });
 }
 
@@ -196,16 +197,16 @@ fn random_address_changes_converge() {
         for _ in 0..3 {
             let mut order = [0, 1, 2];
             rng.shuffle(&mut order);
-            let ([stays, a, b], before) = (order, shard.locations);
-            let mut change = |at: usize, rng: &mut fastrand::Rng| {
+            let ([stationary, a, b], before) = (order, shard.locations);
+            let mut change = |index: usize, rng: &mut fastrand::Rng| {
                 let host =
-                    if rng.bool() { hosts.next().expect("endless") } else { before[at].host };
+                    if rng.bool() { hosts.next().expect("endless") } else { before[index].host };
                 let mut location = Location::new(host, rng.bool());
                 location.announces_hostname = rng.bool();
                 if rng.bool() {
-                    location.ports = before[at].ports;
+                    location.ports = before[index].ports;
                 }
-                (at, location)
+                (index, location)
             };
             let mut moves = match rng.u8(0..4) {
                 0 => vec![change(a, &mut rng)],
@@ -220,7 +221,7 @@ fn random_address_changes_converge() {
                 }
             };
             if rng.bool() {
-                moves.push((stays, before[stays]));
+                moves.push((stationary, before[stationary]));
             }
             println!("{moves:?}");
             shard.relocate(&moves);

@@ -56,16 +56,16 @@ fn backup_restores_into_different_shard_layout() {
         assert_eq!(text(&found), format!("value {number}"));
     }
     assert!(text(&leaders.call(&target, &["GET", "big"])) == big);
-    let left = leaders.call(&target, &["TTL", "brief"]).as_integer();
-    assert!(left.is_some_and(|left| (1..=100_000).contains(&left)), "{left:?}");
+    let ttl = leaders.call(&target, &["TTL", "brief"]).as_integer();
+    assert!(ttl.is_some_and(|ttl| (1..=100_000).contains(&ttl)), "{ttl:?}");
 
     let refused = cli(&["restore", path, &address]);
-    assert_eq!(refused.code, Some(4), "it is not empty any more: {refused:?}");
-    let file = fs::read_dir(path).expect("it exists").find_map(|entry| {
+    assert_eq!(refused.code, Some(4), "the target is no longer empty: {refused:?}");
+    let file = fs::read_dir(path).expect("the backup directory exists").find_map(|entry| {
         let path = entry.expect("read file").path();
-        path.extension().is_some_and(|it| it == "rdb").then_some(path)
+        path.extension().is_some_and(|extension| extension == "rdb").then_some(path)
     });
-    let file = file.expect("it has a file");
+    let file = file.expect("the backup has an RDB file");
     let mut bytes = fs::read(&file).expect("read file");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
@@ -77,7 +77,7 @@ fn backup_restores_into_different_shard_layout() {
 /// Returns the cluster's `TIME` in milliseconds since the Unix epoch.
 pub fn now_ms(cluster: &Cluster) -> i64 {
     let reply = query(cluster.nodes[0].address(), "TIME").expect("a reply");
-    let part = |at: usize| text(&reply.as_slice().expect("two numbers")[at]).parse::<i64>();
+    let part = |index: usize| text(&reply.as_slice().expect("two numbers")[index]).parse::<i64>();
     part(0).expect("seconds") * 1000 + part(1).expect("microseconds") / 1000
 }
 
@@ -92,7 +92,7 @@ pub fn format_time(unix_ms: i64) -> String {
 /// Waits until the whole log of every shard is archived.
 fn wait_until_archived(cluster: &Cluster) {
     for node in &cluster.nodes {
-        wait::until("its log is archived", || {
+        wait::until("the node's log is archived", || {
             let info = text(&query(node.address(), "INFO persistence").ok()?);
             info.contains("quoris_archive_lag:0\r").then_some(())
         });
@@ -104,7 +104,7 @@ fn point_in_time_recovery_restores_exact_state() {
     let dir = TempDir::new().expect("a temp directory");
     let path = |name: &str| dir.path().join(name).to_str().expect("a UTF-8 path").to_owned();
     let (backup, archive) = (path("backup"), path("archive"));
-    fs::create_dir(&archive).expect("it is new");
+    fs::create_dir(&archive).expect("create directory");
     let source = Cluster::start(2, 1, &["--archive-dir", &archive, "--archive-timeout", "1"]);
     let mut leaders = Leaders::default();
     // The replay must reproduce random choices and script effects exactly.
@@ -136,8 +136,10 @@ fn point_in_time_recovery_restores_exact_state() {
     let address = source.nodes[0].address().to_string();
     cli(&["backup", &backup, &address]).success();
     write("behind ");
-    let (wanted, moment) = (state(&source), now_ms(&source));
-    wait::until("it is later", || (now_ms(&source) > moment + 10).then_some(()));
+    let (expected, target_ms) = (state(&source), now_ms(&source));
+    wait::until("the clock has passed the target time", || {
+        (now_ms(&source) > target_ms + 10).then_some(())
+    });
     write("mistake ");
     for node in &source.nodes {
         assert_eq!(text(&query(node.address(), "FLUSHALL").expect("a reply")), "OK");
@@ -156,8 +158,8 @@ fn point_in_time_recovery_restores_exact_state() {
         let until = format_time(until);
         cli(&["restore", &backup, &address, "--until", &until, "--archive", &archive])
     };
-    let too_early = restore(moment - 1_000_000);
+    let too_early = restore(target_ms - 1_000_000);
     assert!(too_early.stderr.contains("take an older backup"), "{too_early:?}");
-    restore(moment).success();
-    assert!(state(&target) == wanted, "the state is another one");
+    restore(target_ms).success();
+    assert!(state(&target) == expected, "the restored state differs");
 }

@@ -13,9 +13,9 @@ use super::CLUSTER;
 const ROUNDS: usize = 3;
 
 /// Sends a request and waits until one more client of the node is blocked.
-pub fn block(address: SocketAddr, before: &[&str], line: &str) -> RespConnection {
+pub fn block(address: SocketAddr, setup: &[&str], line: &str) -> RespConnection {
     let mut conn = RespConnection::connect(address).expect("the node listens");
-    for line in before {
+    for line in setup {
         assert_eq!(text(&call(&mut conn, line)), "OK");
     }
     let blocked = blocked_clients(address).expect("a reply") + 1;
@@ -38,7 +38,8 @@ pub fn call(conn: &mut RespConnection, line: &str) -> Reply {
 
 /// Returns the entry IDs in the reply to a read of one stream.
 pub fn ids(reply: &Reply) -> Vec<String> {
-    let streams = reply.as_slice().unwrap_or_else(|| panic!("there is something: {reply:?}"));
+    let streams =
+        reply.as_slice().unwrap_or_else(|| panic!("expected an array of streams: {reply:?}"));
     let entries = streams[0].as_slice().and_then(|pair| pair[1].as_slice());
     let id = |entry: &Reply| text(&entry.as_slice().expect("an id and fields")[0]);
     entries.expect("a list of entries").iter().map(id).collect()
@@ -53,26 +54,24 @@ fn blocked_clients_are_released_on_leadership_transfer() {
     CLUSTER.with_cluster(|cluster| {
         let key = "waiting:moves";
         let address = leader(cluster, key);
-        query(address, &format!("XGROUP CREATE {key} g $ MKSTREAM")).expect("it is made");
+        query(address, &format!("XGROUP CREATE {key} g $ MKSTREAM"))
+            .expect("XGROUP CREATE replies");
         let lines = [
             format!("XREAD BLOCK 0 STREAMS {key} $"),
             format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >"),
             format!("BLPOP {{{key}}}:list 0"),
         ];
-        let waiting: Vec<RespConnection> =
+        let blocked_conns: Vec<RespConnection> =
             lines.iter().map(|line| block(address, &[], line)).collect();
         let new = cluster.followers_of(&format!("none:{{{key}}}"))[0];
         cli(&["failover", "--yes", &cluster.nodes[new].address().to_string()]).success();
-        for mut conn in waiting {
-            let reported = text(&conn.reply().expect("a reply"));
-            assert!(
-                reported.starts_with("UNBLOCKED ") || reported.starts_with("MOVED "),
-                "{reported}"
-            );
+        for mut conn in blocked_conns {
+            let error = text(&conn.reply().expect("a reply"));
+            assert!(error.starts_with("UNBLOCKED ") || error.starts_with("MOVED "), "{error}");
         }
         let address = leader(cluster, key);
         let mut consumer = block(address, &[], &lines[1]);
-        query(address, &format!("XADD {key} 1-1 f v")).expect("it is added");
+        query(address, &format!("XADD {key} 1-1 f v")).expect("XADD replies");
         assert_eq!(ids(&consumer.reply().expect("a reply")), ["1-1"]);
     });
 }
@@ -82,29 +81,30 @@ fn stream_entry_is_delivered_once_across_leader_crashes() {
     CLUSTER.with_cluster(|cluster| {
         let key = "waiting:dies";
         let address = leader(cluster, key);
-        query(address, &format!("XGROUP CREATE {key} g $ MKSTREAM")).expect("it is made");
+        query(address, &format!("XGROUP CREATE {key} g $ MKSTREAM"))
+            .expect("XGROUP CREATE replies");
         let line = format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >");
         for round in 1..=ROUNDS {
             let key_of_shard = format!("none:{{{key}}}");
-            let dying = cluster.leader_of(&key_of_shard);
-            let mut gone = block(cluster.nodes[dying].address(), &[], &line);
+            let old_leader = cluster.leader_of(&key_of_shard);
+            let mut orphaned = block(cluster.nodes[old_leader].address(), &[], &line);
             // A reader on a follower stays blocked, even if that follower becomes leader.
             let follower = cluster.nodes[cluster.followers_of(&key_of_shard)[0]].address();
             let read = format!("XREAD BLOCK 0 STREAMS {key} $");
             let mut reader = block(follower, &["READONLY"], &read);
-            cluster.nodes[dying].kill();
-            gone.reply().expect_err("its node is gone");
+            cluster.nodes[old_leader].kill();
+            orphaned.reply().expect_err("the node was killed");
             cluster.wait_until_healthy();
             let address = leader(cluster, key);
             let mut consumer = block(address, &[], &line);
             let id = format!("{round}-1");
-            query(address, &format!("XADD {key} {id} f v")).expect("it is added");
+            query(address, &format!("XADD {key} {id} f v")).expect("XADD replies");
             assert_eq!(ids(&consumer.reply().expect("a reply")), [&*id]);
             assert_eq!(ids(&reader.reply().expect("a reply")), [&*id]);
-            let pending = query(address, &format!("XPENDING {key} g")).expect("it is counted");
+            let pending = query(address, &format!("XPENDING {key} g")).expect("XPENDING replies");
             let count = pending.as_slice().and_then(|parts| parts[0].as_integer());
             assert_eq!(count, Some(round as i64), "{pending:?}");
-            cluster.nodes[dying].restart();
+            cluster.nodes[old_leader].restart();
             cluster.wait_until_healthy();
         }
     });

@@ -18,20 +18,21 @@ use quoris_tests::wait;
 use rustls::NamedGroup;
 use rustls::server::Acceptor;
 
-const TLS: &[&str] = &["--tls-cluster", "yes", "--cluster-node-timeout", "1000"];
+const TLS_ARGS: &[&str] = &["--tls-cluster", "yes", "--cluster-node-timeout", "1000"];
 
 /// The HTTP/2 client preface and an empty SETTINGS frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// Openings that stall before the first byte, in TLS, in the preface and before the first request.
-const STALLED_OPENINGS: [&[u8]; 5] = [b"", b"\x16", b"x", b"PRI * HTTP", PREFACE];
+/// Connection prefixes that stall before the first byte, in TLS, in the preface and before the
+/// first request.
+const INCOMPLETE_HANDSHAKES: [&[u8]; 5] = [b"", b"\x16", b"x", b"PRI * HTTP", PREFACE];
 
 /// Adds a member whose bus port is the returned listener. Returns the invitation too.
-fn invite(inviter: &Node, id: &str, port: u16, place: &str) -> (TcpListener, String) {
+fn invite(inviter: &Node, id: &str, port: u16, placement: &str) -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     listener.set_nonblocking(true).expect("a socket");
     let bus_port = listener.local_addr().expect("a bound socket").port();
-    let command = format!("CLUSTER INVITE {id} 127.0.0.1 {port} {bus_port} {place}");
+    let command = format!("CLUSTER INVITE {id} 127.0.0.1 {port} {bus_port} {placement}");
     let reply = wait::until("the invitation is recorded", || {
         query(inviter.address(), command.trim_end()).ok().filter(|reply| reply.as_error().is_none())
     });
@@ -52,7 +53,7 @@ fn bus_address(node: &Node) -> SocketAddr {
 
 #[test]
 fn key_exchange_uses_x25519() {
-    let node = Node::start(TLS);
+    let node = Node::start(TLS_ARGS);
     let mut stream = accept(&fake_peer(&node, 1));
     let mut acceptor = Acceptor::default();
     let accepted = loop {
@@ -77,7 +78,7 @@ fn reconnects_back_off_when_a_peer_closes_every_connection() {
     for _ in 0..12 {
         accept(&peer);
     }
-    // Two lanes, each with at least 500 ms between attempts by now.
+    // Two connections (pings and pub/sub), each with at least 500 ms between attempts by now.
     assert!(started.elapsed() >= Duration::from_millis(2400), "{:?}", started.elapsed());
 }
 
@@ -117,26 +118,26 @@ fn forward_late(client: TcpStream, target: SocketAddr) -> io::Result<()> {
 
 #[test]
 fn handshake_may_outlast_its_rpc() {
-    let (leader, guest) = (Node::start(TLS), Node::start(TLS));
-    let id = query_text(guest.address(), "CLUSTER MYID");
-    let (proxy, invitation) = invite(&leader, &id, guest.address().port(), "");
+    let (leader, joiner) = (Node::start(TLS_ARGS), Node::start(TLS_ARGS));
+    let id = query_text(joiner.address(), "CLUSTER MYID");
+    let (proxy, invitation) = invite(&leader, &id, joiner.address().port(), "");
     proxy.set_nonblocking(false).expect("a socket");
-    let target = bus_address(&guest);
+    let target = bus_address(&joiner);
     thread::spawn(move || {
         for client in proxy.incoming().flatten() {
             thread::spawn(move || forward_late(client, target));
         }
     });
-    let mut conn = RespConnection::connect(guest.address()).expect("connect");
+    let mut conn = RespConnection::connect(joiner.address()).expect("connect");
     assert_eq!(text(&conn.call(&["CLUSTER", "FORM", &invitation]).expect("a reply")), "OK");
-    wait::until("the guest is a voter", || {
+    wait::until("the new node is a voter", || {
         (info(leader.address(), "quoris_voters") == Some(2)).then_some(())
     });
 }
 
 fn stalled_connection(address: SocketAddr, number: usize) -> io::Result<TcpStream> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(30))?;
-    stream.write_all(STALLED_OPENINGS[number % STALLED_OPENINGS.len()])?;
+    stream.write_all(INCOMPLETE_HANDSHAKES[number % INCOMPLETE_HANDSHAKES.len()])?;
     stream.set_nonblocking(true)?;
     Ok(stream)
 }
@@ -148,7 +149,7 @@ fn is_open(mut stream: &TcpStream) -> bool {
     }
 }
 
-fn descriptors(node: &Node) -> usize {
+fn open_fd_count(node: &Node) -> usize {
     let directory = format!("/proc/{}/fd", node.pid().expect("a running process"));
     std::fs::read_dir(directory).expect("the node is our child").count()
 }
@@ -156,11 +157,11 @@ fn descriptors(node: &Node) -> usize {
 #[test]
 fn unauthenticated_connections_are_limited_and_time_out() {
     let node = Node::start(&[]);
-    let limit = descriptors(&node) + 200;
+    let limit = open_fd_count(&node) + 200;
     let connect = |number| stalled_connection(bus_address(&node), number).expect("a connection");
     let mut streams: Vec<_> = (0..400).map(connect).collect();
     wait::until("the node has closed all connections", || {
-        assert!(descriptors(&node) < limit, "{} file descriptors", descriptors(&node));
+        assert!(open_fd_count(&node) < limit, "{} file descriptors", open_fd_count(&node));
         streams.retain(is_open);
         streams.is_empty().then_some(())
     });
@@ -185,22 +186,22 @@ fn connection_flood_does_not_lock_out_peers() {
         let arguments = ["--tls-cluster", tls, "--cluster-node-timeout", "1000"];
         let mut cluster = Cluster::from_nodes(1, vec![Node::start(&arguments)]);
         let target = bus_address(&cluster.nodes[0]);
-        let is_over = Arc::new(AtomicBool::new(false));
+        let is_stopped = Arc::new(AtomicBool::new(false));
         let open = move |number| stalled_connection(target, number).ok();
         let mut streams: VecDeque<_> = (0..200).filter_map(open).collect();
         let flood = thread::spawn({
-            let is_over = Arc::clone(&is_over);
+            let is_stopped = Arc::clone(&is_stopped);
             move || {
                 // Replaces each connection that the node closes.
-                for number in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                for number in (0..).take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
                     streams.retain(is_open);
-                    streams.extend((streams.len()..200).filter_map(|at| open(at + number)));
+                    streams.extend((streams.len()..200).filter_map(|index| open(index + number)));
                     thread::sleep(Duration::from_millis(10));
                 }
             }
         });
         cluster.join(Node::start(&arguments), "");
-        is_over.store(true, Ordering::Relaxed);
+        is_stopped.store(true, Ordering::Relaxed);
         flood.join().expect("the flood does not panic");
     }
 }

@@ -13,7 +13,7 @@ use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 use quoris_tests::{migration, wait};
 
-const TIMEOUT: &str = "--cluster-node-timeout";
+const TIMEOUT_FLAG: &str = "--cluster-node-timeout";
 const HOUR_MS: i64 = 3_600_000;
 const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 
@@ -23,7 +23,7 @@ fn signal(node: &Node, signal: &str) {
 }
 
 fn with_fake_clocks(shards: usize, nodes: usize, timeout_ms: &str) -> (Cluster, Vec<FakeClock>) {
-    let arguments = [TIMEOUT, timeout_ms, "--enable-debug-command", "yes"];
+    let arguments = [TIMEOUT_FLAG, timeout_ms, "--enable-debug-command", "yes"];
     let (nodes, clocks) = (0..nodes).map(|_| FakeClock::start_node(&arguments)).unzip();
     (Cluster::bootstrap(shards, nodes), clocks)
 }
@@ -35,12 +35,12 @@ fn set_clock(node: &Node, clock: &FakeClock, offset_ms: i64) {
     assert_eq!(query_text(node.address(), "PING"), "PONG");
 }
 
-/// Transfers leadership of the only shard to node `at`.
-fn promote(cluster: &Cluster, at: usize) -> SocketAddr {
-    let address = cluster.nodes[at].address();
+/// Transfers leadership of the only shard to node `index`.
+fn promote(cluster: &Cluster, index: usize) -> SocketAddr {
+    let address = cluster.nodes[index].address();
     wait::until("the node leads", || {
         query_text(address, "CLUSTER FAILOVER");
-        (cluster.leader_of("k") == at).then_some(address)
+        (cluster.leader_of("k") == index).then_some(address)
     })
 }
 
@@ -53,7 +53,7 @@ fn write_to_any(nodes: &[Node], line: &str) -> SocketAddr {
     })
 }
 
-/// Sends blank-separated commands without waiting for the replies.
+/// Sends inline commands, one per line, without waiting for the replies.
 fn send(address: SocketAddr, lines: &str) -> RespConnection {
     let mut conn = RespConnection::connect(address).expect("the node listens");
     conn.send(format!("{lines}\r\n").as_bytes()).expect("the node reads");
@@ -67,7 +67,7 @@ fn set_until_tomorrow() -> String {
 
 /// One shard whose first node has a much longer timeout than the others.
 fn with_mixed_timeouts() -> Cluster {
-    let nodes = ["20000", "1000", "1000"].map(|timeout| Node::start(&[TIMEOUT, timeout]));
+    let nodes = ["20000", "1000", "1000"].map(|timeout| Node::start(&[TIMEOUT_FLAG, timeout]));
     Cluster::bootstrap(1, nodes.into())
 }
 
@@ -88,7 +88,7 @@ fn a_leader_with_a_longer_timeout_than_its_followers_serves_no_stale_read() {
     // The read is redirected, or waits for a quorum for longer than the test does.
     assert_eq!(query_text(old, "PING"), "PONG");
     sleep(Duration::from_millis(500));
-    let reply = reader.try_reply().expect("it is connected");
+    let reply = reader.try_reply().expect("the connection is open");
     assert!(matches!(reply, None | Some(Reply::Error(_))), "{reply:?}");
 }
 
@@ -107,14 +107,14 @@ fn a_leader_sends_heartbeats_as_often_as_its_followers_need_them() {
 
 #[test]
 fn followers_honor_lease_after_restart_with_shorter_timeout() {
-    let mut cluster = Cluster::start(1, 3, &[TIMEOUT, "4000"]);
+    let mut cluster = Cluster::start(1, 3, &[TIMEOUT_FLAG, "4000"]);
     let leader = promote(&cluster, 0);
     let granted_after = Instant::now();
     assert_eq!(query_text(leader, "SET k old"), "OK");
     signal(&cluster.nodes[0], "-STOP");
     for follower in &mut cluster.nodes[1..] {
         follower.kill();
-        follower.set_arguments(&[TIMEOUT, "400"]);
+        follower.set_arguments(&[TIMEOUT_FLAG, "400"]);
         follower.restart();
     }
     write_to_any(&cluster.nodes[1..], "SET k new");
@@ -133,7 +133,11 @@ fn a_lease_expires_while_the_machine_is_suspended() {
     let mut reader = send(leader, "GET k");
     assert_eq!(query_text(leader, "PING"), "PONG");
     sleep(Duration::from_millis(500));
-    assert_eq!(reader.try_reply().expect("it is connected"), None, "served without a quorum");
+    assert_eq!(
+        reader.try_reply().expect("the connection is open"),
+        None,
+        "served without a quorum"
+    );
 }
 
 #[test]
@@ -153,7 +157,7 @@ fn reads_do_not_see_an_expiry_that_a_replicating_write_prevents() {
     let last_reply = |conn: &mut RespConnection, lines: &str| {
         lines.lines().map(|_| conn.reply().expect("a reply")).last().expect("a command")
     };
-    let cluster = Cluster::start(1, 3, &[TIMEOUT, "10000"]);
+    let cluster = Cluster::start(1, 3, &[TIMEOUT_FLAG, "10000"]);
     let leader = promote(&cluster, 0);
     let write_for = |ttl: Duration| {
         let ms = ttl.as_millis();
@@ -247,7 +251,7 @@ fn an_operator_resets_shard_time_without_reviving_expired_keys() {
     set_clock(&node, &clock, YEAR_MS);
     assert_eq!(query_text(address, "SET other v"), "OK");
     set_clock(&node, &clock, 0);
-    let ahead_ms = || info::<i64>(address, "quoris_time_ahead_ms").expect("it is reported");
+    let ahead_ms = || info::<i64>(address, "quoris_time_ahead_ms").expect("INFO has the field");
     assert!(ahead_ms() > YEAR_MS - HOUR_MS);
     let report = cli(&["doctor", &address.to_string()]);
     assert!(format!("{report:?}").contains("CLUSTER RESETTIME"), "{report:#?}");
@@ -258,8 +262,8 @@ fn an_operator_resets_shard_time_without_reviving_expired_keys() {
     let restore = cli(&["restore", &backup, &address.to_string(), "--replace", "--yes"]);
     assert!(restore.stderr.contains("CLUSTER RESETTIME"), "{restore:#?}");
 
-    let back_ms: i64 = query_text(address, "CLUSTER RESETTIME").parse().expect("milliseconds");
-    assert!(back_ms > YEAR_MS - HOUR_MS);
+    let rewound_ms: i64 = query_text(address, "CLUSTER RESETTIME").parse().expect("milliseconds");
+    assert!(rewound_ms > YEAR_MS - HOUR_MS);
     for _ in ["after the reset", "after replaying the log"] {
         write_to_any(std::slice::from_ref(&node), &set_until_tomorrow());
         assert_eq!(query_text(address, "EXISTS k other"), "2");
@@ -289,7 +293,7 @@ fn slots_do_not_move_to_a_shard_whose_time_would_expire_their_keys() {
 
 #[test]
 fn drained_voters_elect_a_leader_when_no_other_node_can() {
-    let mut cluster = Cluster::start(1, 3, &[TIMEOUT, "1000"]);
+    let mut cluster = Cluster::start(1, 3, &[TIMEOUT_FLAG, "1000"]);
     promote(&cluster, 0);
     for follower in &cluster.nodes[1..] {
         assert_eq!(query_text(follower.address(), "CLUSTER DRAIN"), "OK");
@@ -323,6 +327,6 @@ fn config_set_takes_effect_or_is_refused() {
     assert_eq!(query_text(address, "CONFIG SET snapshot-log-bytes 1mb"), "OK");
     assert_eq!(query_text(address, &format!("SET k {}", "x".repeat(2 << 20))), "OK");
     wait::until("the log has triggered a snapshot", || {
-        std::fs::read_dir(node.data().join("snapshots")).ok()?.next().map(drop)
+        std::fs::read_dir(node.data_dir().join("snapshots")).ok()?.next().map(drop)
     });
 }

@@ -33,11 +33,11 @@ fn controller_reconciles_membership() {
     // One node restarts with an empty data directory.
     let lost = &mut cluster.nodes[2];
     lost.kill();
-    let waiting = operate(&cluster.nodes);
-    assert!(waiting.stderr.contains("is the node running?"), "{waiting:?}");
+    let blocked = operate(&cluster.nodes);
+    assert!(blocked.stderr.contains("is the node running?"), "{blocked:?}");
     let lost = &mut cluster.nodes[2];
-    std::fs::remove_dir_all(lost.data()).expect("the node has stopped");
-    std::fs::create_dir(lost.data()).expect("its place is free");
+    std::fs::remove_dir_all(lost.data_dir()).expect("the node has stopped");
+    std::fs::create_dir(lost.data_dir()).expect("create directory");
     lost.restart();
     let mut nodes = reconcile(1, cluster.nodes).nodes;
     writer.wait_for_rounds(1);
@@ -51,10 +51,10 @@ fn controller_reconciles_membership() {
     // Remove the first three nodes.
     let writer = Writer::start(&cluster, "moved");
     let mut nodes = cluster.nodes;
-    let left = nodes.split_off(3);
-    let cluster = reconcile(1, left);
+    let remaining = nodes.split_off(3);
+    let cluster = reconcile(1, remaining);
     for node in &nodes {
-        wait::until("it knows that it was removed", || {
+        wait::until("the node reports its removal", || {
             let output = query(node.address(), "DBSIZE").ok()?;
             output.as_error()?.contains("was removed").then_some(())
         });

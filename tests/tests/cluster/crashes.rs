@@ -20,9 +20,9 @@ fn wait_for_catch_up(cluster: &Cluster, node: usize, key: &str) {
     let mut conn = RespConnection::connect(cluster.nodes[node].address()).expect("connect");
     conn.call(&["READONLY"]).expect("a reply");
     wait::until("the node has caught up", || {
-        let mine = conn.call(&["GET", key]).expect("a reply");
-        let theirs = query(leader, &format!("GET {key}")).ok()?;
-        (!mine.is_null() && mine == theirs).then_some(())
+        let actual = conn.call(&["GET", key]).expect("a reply");
+        let expected = query(leader, &format!("GET {key}")).ok()?;
+        (!actual.is_null() && actual == expected).then_some(())
     });
 }
 
@@ -80,9 +80,10 @@ fn shard_without_quorum_acknowledges_nothing() {
 /// loaded. `CRASH_ROUNDS=300` sets the number of rounds, and `CRASH_APPENDFSYNC=no` disables fsync.
 #[test]
 fn writes_survive_random_crashes() {
-    let wanted = std::env::var("CRASH_ROUNDS").ok();
-    let rounds = wanted.map_or(3, |rounds| rounds.parse().expect("CRASH_ROUNDS is a number"));
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("it is later");
+    let configured = std::env::var("CRASH_ROUNDS").ok();
+    let rounds = configured.map_or(3, |rounds| rounds.parse().expect("CRASH_ROUNDS is a number"));
+    let now =
+        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("the clock is after 1970");
     let mut rng = Xorshift(now.as_nanos() as u64 | 1);
     println!("seed {}", rng.0);
     SHORT_LOG.with_cluster(|cluster| {
@@ -117,13 +118,13 @@ fn kill_some(cluster: &mut Cluster, rng: &mut Xorshift) {
     grow_log(cluster, rng.below(120));
     std::thread::sleep(Duration::from_millis(rng.below(30) as u64));
     let (first, count) = (rng.below(3), 1 + rng.below(3));
-    let dead = (first..first + count).map(|at| at % 3);
-    dead.clone().for_each(|at| cluster.nodes[at].kill());
+    let dead = (first..first + count).map(|index| index % 3);
+    dead.clone().for_each(|index| cluster.nodes[index].kill());
     if count == 1 {
         // The log may advance so far that the killed node needs a snapshot.
         grow_log(cluster, rng.below(240));
     }
-    dead.for_each(|at| cluster.nodes[at].restart());
+    dead.for_each(|index| cluster.nodes[index].restart());
     cluster.wait_until_healthy();
 }
 

@@ -7,9 +7,9 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::subprocess::cli;
 use quoris_tests::{binaries, wait};
 
-/// Returns the output of `log events` for node `at`.
-fn event_history(cluster: &Cluster, at: usize) -> String {
-    cli(&["log", "events", &cluster.nodes[at].address().to_string()]).success()
+/// Returns the output of `log events` for node `index`.
+fn event_history(cluster: &Cluster, index: usize) -> String {
+    cli(&["log", "events", &cluster.nodes[index].address().to_string()]).success()
 }
 
 #[test]
@@ -17,21 +17,22 @@ fn failover_is_reported_once() {
     let mut cluster = Cluster::start(1, 3, &[]);
     let killed = cluster.leaders()[0];
     let killed_address = cluster.nodes[killed].address().to_string();
-    let asked = (killed + 1) % 3;
+    let observer = (killed + 1) % 3;
     let follow = Command::new(binaries::cli())
         .args(["log", "events", "--follow", "--json", "--since", "7d"])
-        .arg(cluster.nodes[asked].address().to_string())
+        .arg(cluster.nodes[observer].address().to_string())
         .stdout(Stdio::piped())
         .spawn();
     let mut follow = follow.expect("cluster-cli was built");
 
     cluster.nodes[killed].kill();
-    let lost = format!("{killed_address} is unreachable");
+    let unreachable_text = format!("{killed_address} is unreachable");
     let history = wait::until("the failure is reported", || {
-        let history = event_history(&cluster, asked);
-        (history.contains(&lost) && history.contains("ms without a leader")).then_some(history)
+        let history = event_history(&cluster, observer);
+        (history.contains(&unreachable_text) && history.contains("ms without a leader"))
+            .then_some(history)
     });
-    assert_eq!(history.matches(&lost).count(), 1, "{history}");
+    assert_eq!(history.matches(&unreachable_text).count(), 1, "{history}");
     assert_eq!(
         history.matches("the cluster was formed: 3 nodes, 1 shards").count(),
         1,
@@ -43,15 +44,15 @@ fn failover_is_reported_once() {
     assert!(times.is_sorted(), "{history}");
 
     cluster.nodes[killed].restart();
-    let found = format!("{killed_address} is reachable again");
+    let reachable_text = format!("{killed_address} is reachable again");
     wait::until("the recovery is reported", || {
-        event_history(&cluster, asked).contains(&found).then_some(())
+        event_history(&cluster, observer).contains(&reachable_text).then_some(())
     });
     // `--follow` has printed the same events.
     let mut lines = std::io::BufRead::lines(std::io::BufReader::new(
-        follow.stdout.take().expect("it is piped"),
+        follow.stdout.take().expect("stdout is piped"),
     ));
-    let seen = lines.any(|line| line.expect("valid UTF-8").contains(&found));
+    let seen = lines.any(|line| line.expect("valid UTF-8").contains(&reachable_text));
     assert!(seen, "the followed output ended early");
     follow.kill().expect("a child process");
     follow.wait().expect("a child process");
@@ -64,7 +65,7 @@ fn events_survive_restart() {
     let address = node.address();
     let call = |line: &str| text(&query(address, line).expect("a reply"));
     assert_eq!(call("CONFIG SET maxclients 777 requirepass secret"), "OK");
-    node.terminate().expect("it is asked to stop");
+    node.terminate().expect("send SIGTERM");
     node.restart();
     // The password persists across the restart.
     let history = cli(&["log", "events", &address.to_string(), "--password", "secret"]).success();

@@ -1,5 +1,5 @@
-//! Health reporting: no tool or view calls a cluster healthy unless every shard and the topology group can
-//! commit and every replica is receiving the log.
+//! Health reporting: no tool or view calls a cluster healthy unless every shard and the topology
+//! group can commit and every replica is receiving the log.
 //!
 //! `SEEDS` and `FROM` in the environment choose the seeds of the generative test.
 
@@ -21,13 +21,13 @@ use quoris_tests::{http, wait};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const TIMEOUT: [&str; 2] = ["--cluster-node-timeout", "2000"];
+const TIMEOUT_ARGS: [&str; 2] = ["--cluster-node-timeout", "2000"];
 
 /// Forwards a loopback port to another address, unless it is blocked.
 struct Proxy {
     port: u16,
     /// The open connections; `None` while blocked.
-    open: Arc<Mutex<Option<Vec<TcpStream>>>>,
+    connections: Arc<Mutex<Option<Vec<TcpStream>>>>,
     is_dropped: Arc<AtomicBool>,
 }
 
@@ -35,10 +35,10 @@ impl Proxy {
     fn start(port: u16, target: SocketAddr) -> Proxy {
         let listener = TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
         let open = Arc::new(Mutex::new(Some(Vec::new())));
-        let proxy = Proxy { port, open: Arc::clone(&open), is_dropped: Arc::default() };
+        let proxy = Proxy { port, connections: Arc::clone(&open), is_dropped: Arc::default() };
         let is_dropped = Arc::clone(&proxy.is_dropped);
         let forward = move |client: TcpStream| -> io::Result<()> {
-            let mut open = open.lock().expect("no panic while held");
+            let mut open = open.lock().expect("the lock is not poisoned");
             let Some(open) = open.as_mut() else { return Ok(()) };
             let server = TcpStream::connect(target)?;
             for (from, to) in [(&client, &server), (&server, &client)] {
@@ -63,7 +63,7 @@ impl Proxy {
     }
 
     fn set_blocked(&self, is_blocked: bool) {
-        let mut open = self.open.lock().expect("no panic while held");
+        let mut open = self.connections.lock().expect("the lock is not poisoned");
         if is_blocked {
             for connection in open.take().into_iter().flatten() {
                 let _ = connection.shutdown(Shutdown::Both);
@@ -87,7 +87,7 @@ impl Drop for Proxy {
 fn start_with_admin(arguments: &[&str]) -> (Node, u16) {
     let admin = free_port();
     let admin_port = ["--admin-port", &admin.to_string()];
-    (Node::start(&[&TIMEOUT[..], &admin_port, arguments].concat()), admin)
+    (Node::start(&[&TIMEOUT_ARGS[..], &admin_port, arguments].concat()), admin)
 }
 
 fn cli_on(command: &str, node: &Node) -> ProcessOutput {
@@ -119,7 +119,7 @@ fn wait_for_readiness(admin: u16, path: &str, status: u16) {
 }
 
 fn signal(node: &Node, signal: &str) {
-    let pid = node.pid().expect("it is running").to_string();
+    let pid = node.pid().expect("the node is running").to_string();
     assert!(Command::new("kill").args([signal, &pid]).status().expect("kill runs").success());
 }
 
@@ -142,7 +142,8 @@ fn create_fails_and_all_views_report_a_firewalled_bus() {
     let closed = [(); 3].map(|()| free_port().to_string());
     let start = |port: &String| start_with_admin(&["--cluster-announce-bus-port", port]);
     let (mut nodes, admins): (Vec<Node>, Vec<u16>) = closed.iter().map(start).unzip();
-    // A slow machine can time out before the nodes have restarted as members; `create` can be rerun.
+    // A slow machine can time out before the nodes have restarted as members; `create` can be
+    // rerun.
     wait::until("create names the unreachable bus addresses", || {
         let create = cli_on_all(&["create", "--yes", "--timeout", "3"], &nodes);
         assert_ne!(create.code, Some(0), "{create:#?}");
@@ -160,7 +161,7 @@ fn create_fails_and_all_views_report_a_firewalled_bus() {
     // No node knows a working address of any other, so `create` has to reconnect them.
     for node in &mut nodes {
         node.kill();
-        node.set_arguments(&TIMEOUT);
+        node.set_arguments(&TIMEOUT_ARGS);
     }
     nodes.iter_mut().for_each(Node::restart);
     cli_on_all(&["create", "--yes"], &nodes).success();
@@ -168,11 +169,11 @@ fn create_fails_and_all_views_report_a_firewalled_bus() {
 
 #[test]
 fn a_follower_with_another_secret_is_not_replicating() {
-    let mut cluster = Cluster::start(1, 3, &TIMEOUT);
+    let mut cluster = Cluster::start(1, 3, &TIMEOUT_ARGS);
     let leader = cluster.leaders()[0];
     let follower = (leader + 1) % 3;
     let admin = free_port();
-    let arguments = [TIMEOUT[0], TIMEOUT[1], "--admin-port", &admin.to_string()];
+    let arguments = [TIMEOUT_ARGS[0], TIMEOUT_ARGS[1], "--admin-port", &admin.to_string()];
     restart_with_wrong_secret(&mut cluster.nodes[follower], &arguments);
     let expected = format!("degraded: {} of shard A", cluster.nodes[follower].address());
     for node in &cluster.nodes {
@@ -204,7 +205,8 @@ fn doctor_names_the_nodes_that_restore_the_topology_quorum() {
     assert!(!doctor.stdout.contains("replace-node"), "{doctor:#?}");
     let report: Value = serde_json::from_str(&doctor.stdout).expect("JSON");
     let mut findings = report["findings"].as_array().expect("a list").iter().map(Value::to_string);
-    let advice = findings.find(|it| it.contains("the topology group has lost its quorum"));
+    let advice =
+        findings.find(|finding| finding.contains("the topology group has lost its quorum"));
     let advice = advice.unwrap_or_else(|| panic!("{doctor:#?}"));
     wait_for_readiness(admins[survivor], "/readyz", 503);
     wait_for_readiness(admins[survivor], "/readyz?exclude=topology", 200);
@@ -226,49 +228,56 @@ fn a_node_of_another_cluster_at_a_members_address_is_never_used() {
     cli(&["backup", backup, &source.address().to_string()]).success();
 
     let (nodes, admins): (Vec<Node>, Vec<u16>) = (0..3).map(|_| start_with_admin(&[])).unzip();
-    let (mut ours, theirs) = (Cluster::bootstrap(1, nodes), Cluster::start(1, 3, &TIMEOUT));
+    let (mut cluster, foreign_cluster) =
+        (Cluster::bootstrap(1, nodes), Cluster::start(1, 3, &TIMEOUT_ARGS));
     let epoch = |cluster: &Cluster| {
         let status = cli_on_all(&["status", "--json"], &cluster.nodes[..1]).success();
         serde_json::from_str::<Value>(&status).expect("JSON")["epoch"].as_u64()
     };
     wait::until("the other cluster has the higher epoch", || {
-        let follower = (theirs.leader_of("key") + 1) % 3;
-        cli_on_all(&["failover", "--yes"], &theirs.nodes[follower..=follower]);
-        (epoch(&theirs) > epoch(&ours)).then_some(())
+        let follower = (foreign_cluster.leader_of("key") + 1) % 3;
+        cli_on_all(&["failover", "--yes"], &foreign_cluster.nodes[follower..=follower]);
+        (epoch(&foreign_cluster) > epoch(&cluster)).then_some(())
     });
-    let leader = ours.leader_of("key");
+    let leader = cluster.leader_of("key");
     let dead = (leader + 1) % 3;
-    ours.nodes[dead].kill();
-    let foreign = theirs.nodes[theirs.leader_of("key")].address();
-    let _reuse = Proxy::start(ours.nodes[dead].address().port(), foreign);
-    let seed = ours.nodes[leader].address();
+    cluster.nodes[dead].kill();
+    let foreign = foreign_cluster.nodes[foreign_cluster.leader_of("key")].address();
+    let _reuse = Proxy::start(cluster.nodes[dead].address().port(), foreign);
+    let seed = cluster.nodes[leader].address();
 
     cli(&["restore", backup, &seed.to_string()]).success();
     assert_eq!(query_text(seed, "DBSIZE"), "100");
-    let doctor = cli_on("doctor", &ours.nodes[leader]);
+    let doctor = cli_on("doctor", &cluster.nodes[leader]);
     assert_eq!(doctor.code, Some(6), "{doctor:#?}");
-    let words: Vec<&str> = doctor.stdout.split_whitespace().collect();
-    assert!(words.join(" ").contains("has cluster ID"), "{doctor:#?}");
+    let tokens: Vec<&str> = doctor.stdout.split_whitespace().collect();
+    assert!(tokens.join(" ").contains("has cluster ID"), "{doctor:#?}");
     let set = cli(&["config", "set", "timeout", "77", "--yes", "--node", &seed.to_string()]);
     assert_eq!(set.code, Some(3), "{set:#?}");
     let request = json!({ "nodes": ["*"], "commands": [["CONFIG", "SET", "timeout", "77"]] });
     assert!(dashboard(admins[leader], "run", &request).to_string().contains("has cluster ID"));
-    let operate = cli_on_all(&["operate", "--once"], &ours.nodes);
+    let operate = cli_on_all(&["operate", "--once"], &cluster.nodes);
     assert!(operate.stderr.contains("belong to different clusters"), "{operate:#?}");
     assert_eq!(operate.code, Some(5));
 
-    assert_eq!(query_text(theirs.nodes[theirs.leader_of("key")].address(), "DBSIZE"), "0");
+    assert_eq!(
+        query_text(foreign_cluster.nodes[foreign_cluster.leader_of("key")].address(), "DBSIZE"),
+        "0"
+    );
     let timeout = query(foreign, "CONFIG GET timeout").expect("a reply");
     assert_eq!(text(&timeout.as_slice().expect("a name and a value")[1]), "0");
 }
 
 #[test]
 fn operate_fails_on_a_cluster_that_is_down() {
-    let mut cluster = Cluster::start(1, 3, &TIMEOUT);
+    let mut cluster = Cluster::start(1, 3, &TIMEOUT_ARGS);
     cluster.nodes.iter_mut().for_each(Node::kill);
     // No node knows the new bus address of any other.
     for node in &mut cluster.nodes {
-        restart_with(node, &[TIMEOUT[0], TIMEOUT[1], "--cluster-port", &free_port().to_string()]);
+        restart_with(
+            node,
+            &[TIMEOUT_ARGS[0], TIMEOUT_ARGS[1], "--cluster-port", &free_port().to_string()],
+        );
     }
     let operate = cli_on_all(&["operate", "--once"], &cluster.nodes);
     assert_eq!(operate.code, Some(1), "{operate:#?}");
@@ -278,18 +287,18 @@ fn operate_fails_on_a_cluster_that_is_down() {
 #[test]
 fn a_leader_that_rejects_writes_is_not_healthy() {
     let node = Node::start(&[]);
-    for (fault, cure, reason) in [
+    for (fault, undo, reason) in [
         ("CLIENT PAUSE 600000 WRITE", "CLIENT UNPAUSE", "CLIENT PAUSE"),
         ("CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0", "maxmemory"),
     ] {
         wait_until_healthy(&node);
         assert_eq!(query_text(node.address(), "SET key value"), "OK");
         assert_eq!(query_text(node.address(), fault), "OK");
-        wait::until("check reports it", || {
+        wait::until("check reports the fault", || {
             let check = cli_on("check", &node);
             (check.code == Some(1) && check.stdout.contains(reason)).then_some(())
         });
-        assert_eq!(query_text(node.address(), cure), "OK");
+        assert_eq!(query_text(node.address(), undo), "OK");
     }
 }
 
@@ -400,8 +409,8 @@ impl FaultyCluster {
         wait::until(&format!("{command} commits"), || nodes.iter().find(accepts));
     }
 
-    /// The ground truth for "healthy", established without any health report. Users are stored in the
-    /// topology, so creating one is a topology change.
+    /// The ground truth for "healthy", established without any health report. Users are stored in
+    /// the topology, so creating one is a topology change.
     fn assert_healthy(&mut self) {
         let all: Vec<usize> = (0..self.cluster.nodes.len()).collect();
         let value = self.write_to_every_shard(&all);
@@ -410,8 +419,9 @@ impl FaultyCluster {
             wait::until("every replica has the write and the user", || {
                 let mut conn = RespConnection::connect(node.address()).ok()?;
                 conn.call(&["READONLY"]).ok()?;
-                let mut has = |key| conn.call(&["GET", key]).is_ok_and(|it| text(&it) == value);
-                let has_write = Self::KEYS.into_iter().any(&mut has);
+                let mut has_value =
+                    |key| conn.call(&["GET", key]).is_ok_and(|reply| text(&reply) == value);
+                let has_write = Self::KEYS.into_iter().any(&mut has_value);
                 let user = conn.call(&["ACL", "GETUSER", &value]).ok()?;
                 (has_write && user.as_slice().is_some()).then_some(())
             });
@@ -438,13 +448,14 @@ fn check_agrees_with_ground_truth_under_random_faults() {
         for (node, fault) in &faults {
             subject.set_fault(*node, *fault, true);
         }
-        let answering = faults.iter().filter(|(_, fault)| !matches!(fault, Kill | Suspend));
-        intact.extend(answering.map(|(node, _)| *node));
-        let asked = intact[rng.below(intact.len())];
-        let check = cli_on("check", &subject.cluster.nodes[asked]);
+        let reachable = faults.iter().filter(|(_, fault)| !matches!(fault, Kill | Suspend));
+        intact.extend(reachable.map(|(node, _)| *node));
+        let seed_node = intact[rng.below(intact.len())];
+        let check = cli_on("check", &subject.cluster.nodes[seed_node]);
         match check.code {
             Some(0) => {
-                // Every other fault cuts a replica off; no need to wait for the ground truth to time out.
+                // Every other fault cuts a replica off; no need to wait for the ground truth to
+                // time out.
                 assert!(
                     faults.iter().all(|(_, fault)| *fault == Restart),
                     "seed {seed}: {check:#?}"
@@ -458,7 +469,7 @@ fn check_agrees_with_ground_truth_under_random_faults() {
         for (node, fault) in faults {
             subject.set_fault(node, fault, false);
         }
-        wait_until_healthy(&subject.cluster.nodes[asked]);
+        wait_until_healthy(&subject.cluster.nodes[seed_node]);
         subject.assert_healthy();
     }
 }

@@ -17,7 +17,8 @@ const SHARDS: usize = 4;
 /// Returns the host of each node by shard, leader first.
 fn hosts_of_shards(node: SocketAddr) -> Vec<Vec<String>> {
     let reply = query(node, "CLUSTER SLOTS").expect("a reply");
-    let shards = reply.as_slice().expect("it is a list").iter().filter_map(|it| it.as_slice());
+    let shards =
+        reply.as_slice().expect("the reply is an array").iter().filter_map(|it| it.as_slice());
     let host = |node: &quoris_resp::Reply| text(&node.as_slice().expect("a node is a list")[0]);
     shards.map(|shard| shard[2..].iter().map(host).collect()).collect()
 }
@@ -37,7 +38,7 @@ fn cluster_survives_host_crash() {
     let addresses: Vec<SocketAddr> = hosts.iter().map(Node::address).collect();
     for host in &addresses {
         let last = SocketAddr::new(host.ip(), host.port() + count - 1);
-        wait::until("its last node answers", || is_alive(last).then_some(()));
+        wait::until("the host's last node responds", || is_alive(last).then_some(()));
     }
     let names: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -59,10 +60,10 @@ fn cluster_survives_host_crash() {
     hosts[1].kill();
     writer.wait_for_rounds(2);
     hosts[1].restart();
-    wait::until("the cluster is whole", || {
+    wait::until("the cluster is healthy", || {
         (cli(&["check", names[0]]).code == Some(0)).then_some(())
     });
-    wait::until("it leads something again", || {
+    wait::until("every host has a leader again", || {
         let shards = hosts_of_shards(addresses[0]);
         let leaders: BTreeSet<&String> = shards.iter().map(|shard| &shard[0]).collect();
         (leaders.len() == HOSTS).then_some(())
@@ -79,23 +80,23 @@ fn failed_node_does_not_affect_others_on_host() {
     let mut host = Node::prepare_host(1, ports, 2, &[]);
     let first = host.address();
     let second = SocketAddr::new(first.ip(), first.port() + 1);
-    let in_the_way = TcpListener::bind(second).expect("the port is free");
+    let port_blocker = TcpListener::bind(second).expect("the port is free");
     host.restart();
     wait::until("the failure is logged", || {
         host.log().contains(&format!("node is down port={}", second.port())).then_some(())
     });
     assert!(is_alive(first));
-    drop(in_the_way);
-    wait::until("it is started again", || is_alive(second).then_some(()));
+    drop(port_blocker);
+    wait::until("the node is restarted", || is_alive(second).then_some(()));
 
     let info = text(&query(second, "INFO server").expect("a reply"));
-    let row = format!("quoris_host_ports:{}-{}\r\n", first.port(), second.port());
-    assert!(info.contains(&row), "{info}");
+    let ports_line = format!("quoris_host_ports:{}-{}\r\n", first.port(), second.port());
+    assert!(info.contains(&ports_line), "{info}");
     assert_eq!(text(&query(first, "SET here only").expect("a reply")), "OK");
-    assert!(query(second, "GET here").expect("a reply").is_null(), "each is a cluster by itself");
+    assert!(query(second, "GET here").expect("a reply").is_null(), "the nodes share no data");
 
     // SHUTDOWN stops only the node that receives it.
-    query(first, "SHUTDOWN").expect_err("it ends the connection");
+    query(first, "SHUTDOWN").expect_err("SHUTDOWN closes the connection");
     wait::until("the node has stopped", || (!is_alive(first)).then_some(()));
     assert!(is_alive(second));
     let status = host.terminate().expect("send signal");

@@ -20,21 +20,21 @@ const COUNTERS: usize = 50;
 /// Continuously increments counters and runs multi-key writes on keys prefixed with `tag`. Signals
 /// after each round. When the server rejects writes at cutover, the thread returns the last
 /// acknowledged value of each counter.
-fn write(server: SocketAddr, tag: &str) -> (Receiver<()>, JoinHandle<Vec<i64>>) {
-    let ((begun, has_begun), tag) = (channel(), tag.to_owned());
+fn start_writer(server: SocketAddr, tag: &str) -> (Receiver<()>, JoinHandle<Vec<i64>>) {
+    let ((round_tx, round_rx), tag) = (channel(), tag.to_owned());
     let writer = spawn(move || {
         let mut conn = RespConnection::connect(server).expect("connect");
-        let mut counted = vec![0; COUNTERS];
+        let mut counters = vec![0; COUNTERS];
         let key = |name: &str| format!("{tag}{name}");
         let (one, other, list, copy) = (key("one"), key("other"), key("list"), key("copy"));
         let (union, z1, z2, scripted) = (key("union"), key("z1"), key("z2"), key("scripted"));
         for round in 1.. {
-            for (number, last) in counted.iter_mut().enumerate() {
+            for (number, last) in counters.iter_mut().enumerate() {
                 match conn.call(&["INCR", &key(&format!("counter:{number}"))]).expect("a reply") {
                     Reply::Integer(value) => *last = value,
                     Reply::Error(text) => {
                         assert!(text.starts_with("NOREPLICAS"), "{text}");
-                        return counted;
+                        return counters;
                     }
                     other => panic!("{other:?}"),
                 }
@@ -50,11 +50,11 @@ fn write(server: SocketAddr, tag: &str) -> (Receiver<()>, JoinHandle<Vec<i64>>) 
                 // These writes may already be rejected by the cutover.
                 let _ = conn.call(args).expect("a reply");
             }
-            let _ = begun.send(());
+            let _ = round_tx.send(());
         }
-        counted
+        counters
     });
-    (has_begun, writer)
+    (round_rx, writer)
 }
 
 /// Sends a command to the leader that owns its first key.
@@ -69,15 +69,15 @@ fn query_owner(cluster: &Cluster, db: &str, args: &[&str]) -> Reply {
 }
 
 /// Asserts that every acknowledged increment was applied exactly once.
-fn assert_counters(cluster: &Cluster, tag: &str, counted: &[i64]) {
-    for (number, last) in counted.iter().enumerate() {
+fn assert_counters(cluster: &Cluster, tag: &str, counters: &[i64]) {
+    for (number, last) in counters.iter().enumerate() {
         let key = format!("{tag}counter:{number}");
         assert_eq!(text(&query_owner(cluster, "0", &["GET", &key])), last.to_string(), "{key}");
     }
 }
 
 fn key_count(servers: impl Iterator<Item = SocketAddr>) -> i64 {
-    servers.filter_map(|it| query(it, "DBSIZE").expect("a reply").as_integer()).sum()
+    servers.filter_map(|server| query(server, "DBSIZE").expect("a reply").as_integer()).sum()
 }
 
 fn assert_live_import(redis: &Redis) {
@@ -99,18 +99,18 @@ fn assert_live_import(redis: &Redis) {
     {
         other.call(args).expect("a reply");
     }
-    let (has_begun, writer) = write(server, "");
-    has_begun.recv().expect("it writes");
+    let (round_rx, writer) = start_writer(server, "");
+    round_rx.recv().expect("the writer completes a round");
 
     let cluster = Cluster::start(3, 1, &["--databases", "16"]);
     let (old, new) = (server.to_string(), cluster.nodes[1].address().to_string());
-    let seen = cli(&["import", &old, &new, "--dry-run"]).success();
-    assert!(seen.contains("keys"), "{seen}");
+    let dry_run = cli(&["import", &old, &new, "--dry-run"]).success();
+    assert!(dry_run.contains("keys"), "{dry_run}");
     let output = cli(&["import", &old, &new, "--cut-over", "--json"]).success();
     assert!(output.contains("\"cut_over\":true"), "{output}");
 
-    let counted = writer.join().expect("it ends when the old server takes no more");
-    assert_counters(&cluster, "", &counted);
+    let counters = writer.join().expect("the writer stops at the cutover");
+    assert_counters(&cluster, "", &counters);
     let get = |db, args: &[&str]| query_owner(&cluster, db, args);
     let mut redis_conn = RespConnection::connect(server).expect("connect");
     for args in [
@@ -125,9 +125,9 @@ fn assert_live_import(redis: &Redis) {
         assert_eq!(get("0", args), redis_conn.call(args).expect("a reply"), "{args:?}");
     }
     assert_eq!(text(&get("5", &["HGET", "hash", "field"])), "value");
-    assert!(get("0", &["TTL", "brief"]).as_integer().is_some_and(|left| left > 0));
-    let here = key_count(cluster.nodes.iter().map(Node::address));
-    assert_eq!(here, key_count([server].into_iter()), "there is no key too many");
+    assert!(get("0", &["TTL", "brief"]).as_integer().is_some_and(|ttl| ttl > 0));
+    let imported_keys = key_count(cluster.nodes.iter().map(Node::address));
+    assert_eq!(imported_keys, key_count([server].into_iter()), "the key counts must match");
 
     let refused = cli(&["import", &old, &new]);
     assert_eq!(refused.code, Some(4), "the cluster is not empty any more: {refused:?}");
@@ -159,34 +159,34 @@ fn import_filters_and_renames_keys() {
         redis_conn.call(args).expect("a reply");
     }
     let cluster = Cluster::start(1, 1, &["--databases", "16"]);
-    let here = cluster.nodes[0].address();
-    let part = ["--match", "user:*", "--exclude", "*:tmp", "--rename", "user:=shop:"];
-    let (old, new) = (server.to_string(), here.to_string());
+    let target = cluster.nodes[0].address();
+    let selection = ["--match", "user:*", "--exclude", "*:tmp", "--rename", "user:=shop:"];
+    let (old, new) = (server.to_string(), target.to_string());
     let command = ["import", &old, &new, "--database", "5=0", "--cut-over", "--json"];
-    let output = cli(&[&command[..], &part].concat()).success();
+    let output = cli(&[&command[..], &selection].concat()).success();
     assert!(output.contains("\"keys\":2,"), "{output}");
     assert!(output.contains("\"compared\":2,"), "{output}");
-    let values = query(here, "MGET shop:1 shop:2").expect("a reply");
+    let values = query(target, "MGET shop:1 shop:2").expect("a reply");
     assert_eq!(values, Reply::Array(vec![Reply::Bulk("a".into()), Reply::Bulk("d".into())]));
-    assert_eq!(query(here, "DBSIZE").expect("a reply").as_integer(), Some(2));
+    assert_eq!(query(target, "DBSIZE").expect("a reply").as_integer(), Some(2));
 
     let compare = || {
         let command = ["compare", &old, &new, "--database", "5=0", "--rounds", "1", "--json"];
-        cli(&[&command[..], &part].concat())
+        cli(&[&command[..], &selection].concat())
     };
     let output = compare().success();
     assert!(output.contains("\"equal\":2"), "{output}");
-    query(here, "SET shop:2 changed").expect("a reply");
-    let differs = compare();
-    assert_eq!(differs.code, Some(1), "{differs:?}");
-    assert!(differs.stdout.contains("{\"database\":5,\"key\":\"user:2\"}"), "{differs:?}");
+    query(target, "SET shop:2 changed").expect("a reply");
+    let mismatch = compare();
+    assert_eq!(mismatch.code, Some(1), "{mismatch:?}");
+    assert!(mismatch.stdout.contains("{\"database\":5,\"key\":\"user:2\"}"), "{mismatch:?}");
 }
 
 /// `export` copies the cluster to a Redis server and then streams its changes.
 #[test]
 fn export_keeps_redis_in_sync_for_rollback() {
     let cluster = Cluster::start(2, 1, &["--databases", "16"]);
-    let here = cluster.nodes[0].address().to_string();
+    let source = cluster.nodes[0].address().to_string();
     let send = |args: &[&str]| {
         let leader = cluster.nodes[cluster.leader_of(&format!("{{{}}}", args[1]))].address();
         let mut conn = RespConnection::connect(leader).expect("connect");
@@ -196,18 +196,18 @@ fn export_keeps_redis_in_sync_for_rollback() {
         send(&["SET", &format!("key:{number}"), &number.to_string()]);
     }
     let redis = Redis::start(&[]);
-    let (server, redis_conn) = (redis.address(), redis.address().to_string());
-    let output = cli(&["export", &here, &redis_conn, "--once", "--json"]).success();
+    let (server, target) = (redis.address(), redis.address().to_string());
+    let output = cli(&["export", &source, &target, "--once", "--json"]).success();
     assert!(output.contains("\"keys\":1000"), "{output}");
     assert_eq!(text(&query(server, "GET key:77").expect("a reply")), "77");
-    let refused = cli(&["export", &here, &redis_conn, "--once"]);
-    assert_eq!(refused.code, Some(4), "there are keys already: {refused:?}");
+    let refused = cli(&["export", &source, &target, "--once"]);
+    assert_eq!(refused.code, Some(4), "the target is not empty: {refused:?}");
     query(server, "FLUSHALL").expect("a reply");
 
     let mut follow = Command::new(binaries::cli());
-    follow.args(["export", &here, &redis_conn]).stderr(Stdio::null()).stdout(Stdio::null());
+    follow.args(["export", &source, &target]).stderr(Stdio::null()).stdout(Stdio::null());
     let mut follow = follow.spawn().expect("cluster-cli was built");
-    wait::until("all keys are there", || {
+    wait::until("all keys are copied", || {
         (query(server, "DBSIZE").ok()?.as_integer() == Some(1000)).then_some(())
     });
     send(&["SET", "fresh", "1"]);
@@ -255,8 +255,8 @@ fn imports_redis_cluster_under_write_load() {
             let reply = redis_conn.call(&[&[kind, &key], values].concat()).expect("a reply");
             assert!(reply.as_error().is_none(), "{reply:?}");
         }
-        let (has_begun, writer) = write(server, tag);
-        has_begun.recv().expect("it writes");
+        let (round_rx, writer) = start_writer(server, tag);
+        round_rx.recv().expect("the writer completes a round");
         writers.push(writer);
     }
     let cluster = Cluster::start(2, 1, &[]);
@@ -264,14 +264,10 @@ fn imports_redis_cluster_under_write_load() {
     let output = cli(&["import", &from, &to, "--cut-over", "--json"]).success();
     assert!(output.contains("\"cut_over\":true"), "{output}");
     for (writer, tag) in writers.into_iter().zip(&tags) {
-        assert_counters(
-            &cluster,
-            tag,
-            &writer.join().expect("it ends when its server takes no more"),
-        );
+        assert_counters(&cluster, tag, &writer.join().expect("the writer stops at the cutover"));
     }
-    let here = key_count(cluster.nodes.iter().map(Node::address));
-    assert_eq!(here, key_count(servers()), "there is no key too many");
+    let imported_keys = key_count(cluster.nodes.iter().map(Node::address));
+    assert_eq!(imported_keys, key_count(servers()), "the key counts must match");
 }
 
 #[test]
@@ -284,18 +280,18 @@ fn import_follows_swapdb() {
     send(&["SELECT", "1"]);
     send(&["MSET", "both", "1", "only-1", "1"]);
     let cluster = Cluster::start(1, 1, &["--databases", "16"]);
-    let here = cluster.nodes[0].address();
+    let target = cluster.nodes[0].address();
     let mut follow = Command::new(binaries::cli());
-    follow.args(["import", &server.to_string(), &here.to_string()]);
+    follow.args(["import", &server.to_string(), &target.to_string()]);
     let mut follow =
-        follow.stderr(Stdio::null()).stdout(Stdio::null()).spawn().expect("it was built");
-    wait::until("all keys are there", || (key_count([here].into_iter()) == 2).then_some(()));
+        follow.stderr(Stdio::null()).stdout(Stdio::null()).spawn().expect("cluster-cli was built");
+    wait::until("all keys are copied", || (key_count([target].into_iter()) == 2).then_some(()));
     send(&["SWAPDB", "0", "1"]);
     // This key moved from database 0 with the swap, so the importer must delete it from the right
     // one.
     send(&["DEL", "only-0"]);
     send(&["SET", "last", "1"]);
-    let mut conn = RespConnection::connect(here).expect("connect");
+    let mut conn = RespConnection::connect(target).expect("connect");
     let mut keys = |db: &str| {
         conn.call(&["SELECT", db]).expect("a reply");
         let found = conn.call(&["KEYS", "*"]).expect("a reply");
@@ -303,10 +299,10 @@ fn import_follows_swapdb() {
         found.sort_unstable();
         found
     };
-    wait::until("both are as they are there", || {
+    wait::until("both databases match the source", || {
         (keys("0") == ["both", "only-1"] && keys("1") == ["both", "last"]).then_some(())
     });
-    assert_eq!(text(&query(here, "GET both").expect("a reply")), "1");
+    assert_eq!(text(&query(target, "GET both").expect("a reply")), "1");
     follow.kill().expect("a child process");
     follow.wait().expect("a child process");
 }
@@ -325,6 +321,6 @@ fn import_rejects_replica_or_unauthenticated_source() {
         "{refused:?}"
     );
     let refused = cli(&["import", &master.address().to_string(), &new]);
-    assert_eq!(refused.code, Some(3), "it wants a password: {refused:?}");
+    assert_eq!(refused.code, Some(3), "the source requires a password: {refused:?}");
     assert_eq!(text(&query(cluster.nodes[0].address(), "DBSIZE").expect("a reply")), "0");
 }

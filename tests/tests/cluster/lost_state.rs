@@ -36,47 +36,45 @@ fn read_from_replica(node: &Node) -> Option<String> {
 }
 
 fn wait_for_value(node: &Node, value: &str) {
-    wait::until("the node has the value", || read_from_replica(node).filter(|it| it == value));
+    wait::until("the node has the value", || {
+        read_from_replica(node).filter(|actual| actual == value)
+    });
 }
 
 fn copy(from: &Path, to: &Path) {
     assert!(
-        Command::new("cp")
-            .arg("-r")
-            .args([from, to])
-            .status()
-            .expect("a running process")
-            .success()
+        Command::new("cp").arg("-r").args([from, to]).status().expect("failed to run cp").success()
     );
 }
 
 /// Keeps a copy of the data directory for [`roll_back`].
 fn save_copy(node: &Node) {
     let _ = fs::remove_dir_all(node.dir().join("old"));
-    copy(&node.data(), &node.dir().join("old"));
+    copy(&node.data_dir(), &node.dir().join("old"));
 }
 
 /// Replaces one directory of a stopped node with its saved copy; `""` means the whole data
 /// directory.
 fn roll_back(node: &Node, part: &str) {
-    fs::remove_dir_all(node.data().join(part)).expect("it exists");
-    copy(&node.dir().join("old").join(part), &node.data().join(part));
+    fs::remove_dir_all(node.data_dir().join(part)).expect("remove directory");
+    copy(&node.dir().join("old").join(part), &node.data_dir().join(part));
 }
 
 fn newest_segment(node: &Node) -> PathBuf {
-    let files = fs::read_dir(node.data().join("aof")).expect("it exists").flatten();
-    let segments =
-        files.map(|file| file.path()).filter(|path| path.extension().is_some_and(|it| it == "aof"));
+    let files = fs::read_dir(node.data_dir().join("aof")).expect("list directory").flatten();
+    let segments = files
+        .map(|file| file.path())
+        .filter(|path| path.extension().is_some_and(|extension| extension == "aof"));
     segments.max().expect("there is a segment")
 }
 
 fn remove_log(node: &Node) {
-    fs::remove_dir_all(node.data().join("aof")).expect("it exists");
+    fs::remove_dir_all(node.data_dir().join("aof")).expect("remove directory");
 }
 
 fn truncate_newest_segment(node: &Node) {
-    let bytes = fs::read(newest_segment(node)).expect("it is readable");
-    fs::write(newest_segment(node), &bytes[..bytes.len() - 3]).expect("it is writable");
+    let bytes = fs::read(newest_segment(node)).expect("read file");
+    fs::write(newest_segment(node), &bytes[..bytes.len() - 3]).expect("write file");
 }
 
 /// C misses a write; A and B acknowledge it; B loses it; B and C must not elect a leader.
@@ -166,7 +164,7 @@ fn the_leader_reveals_a_rollback_of_the_whole_directory() {
 fn a_member_without_its_formation_file_refuses_to_start() {
     let mut cluster = Cluster::start(2, 1, &ARGUMENTS);
     cluster.nodes[0].kill();
-    fs::remove_file(cluster.nodes[0].data().join("formation")).expect("it exists");
+    fs::remove_file(cluster.nodes[0].data_dir().join("formation")).expect("remove file");
     let result = cluster.nodes[0].run_until_exit();
     assert!(result.stderr.contains("formation: missing"), "{result:#?}");
 }
@@ -185,7 +183,7 @@ fn a_single_node_refuses_to_start_until_the_loss_is_accepted() {
         assert_eq!(result.code, Some(1), "{result:#?}");
         assert!(result.stderr.contains("state has been lost"), "{result:#?}");
     }
-    cli(&["repair", "--accept-loss", &node.data().to_string_lossy()]).success();
+    cli(&["repair", "--accept-loss", &node.data_dir().to_string_lossy()]).success();
     node.restart();
     assert_eq!(query_text(node.address(), "GET key"), "old");
 }

@@ -40,7 +40,7 @@ fn standalone_node_grows_into_shard_and_shrinks_again() {
     cluster.nodes[dead].kill();
     writer.wait_for_rounds(1);
     cluster.invite(Node::start(ARGUMENTS), "");
-    drop(cluster.forget(dead).expect("the others go on without it"));
+    drop(cluster.forget(dead).expect("the dead node can be removed"));
     cluster.wait_until_healthy();
     writer.wait_for_rounds(1);
     assert_replicas_equal(&cluster, 3);
@@ -48,8 +48,10 @@ fn standalone_node_grows_into_shard_and_shrinks_again() {
     // A removal that would break the quorum is rejected.
     let stopped = (cluster.leaders()[0] + 1) % 3;
     cluster.nodes[stopped].kill();
-    let other = (0..3).find(|at| *at != stopped && !cluster.leaders().contains(at));
-    let refused = cluster.forget(other.expect("one of three")).expect_err("two are too few");
+    let other = (0..3).find(|index| *index != stopped && !cluster.leaders().contains(index));
+    let refused = cluster
+        .forget(other.expect("one of three"))
+        .expect_err("the removal would break the quorum");
     assert!(refused.contains("would have no quorum"), "{refused}");
     cluster.nodes[stopped].restart();
     cluster.wait_until_healthy();
@@ -58,20 +60,20 @@ fn standalone_node_grows_into_shard_and_shrinks_again() {
 
     // Remove the leader twice, leaving one node. Removed nodes reject requests.
     let writer = Writer::start(&cluster, "one is left");
-    let mut left = Vec::new();
+    let mut removed = Vec::new();
     for _ in 0..2 {
         let leader = cluster.leaders()[0];
-        left.push(cluster.forget(leader).expect("another one takes over"));
+        removed.push(cluster.forget(leader).expect("the leader can be removed"));
         cluster.wait_until_healthy();
     }
     writer.finish().assert_present(&cluster);
     assert_eq!(text(&query(cluster.nodes[0].address(), "GET old").expect("a reply")), "here");
 
-    let mut node = left.pop().expect("two have left");
+    let mut node = removed.pop().expect("two have left");
     let reply_of = |node: &Node, line: &str| {
         text(&query(node.address(), line).unwrap_or(quoris_resp::Reply::Null))
     };
-    wait::until("it knows that it was removed", || {
+    wait::until("the node reports its removal", || {
         reply_of(&node, "GET old").starts_with("CLUSTERDOWN This node was removed").then_some(())
     });
     node.kill();
@@ -89,8 +91,8 @@ fn standalone_node_grows_into_shard_and_shrinks_again() {
         (output == "OK").then_some(())
     });
     wait::until("the node has a new ID", || {
-        let now = reply_of(&node, "CLUSTER MYID");
-        (now.len() == 40 && now != id).then_some(())
+        let new_id = reply_of(&node, "CLUSTER MYID");
+        (new_id.len() == 40 && new_id != id).then_some(())
     });
     assert_eq!(reply_of(&node, "GET old"), "");
     cluster.join(node, "");
@@ -120,7 +122,7 @@ fn node_of_five_voter_shard_can_be_replaced() {
         (Cluster::start(1, 5, &["--cluster-node-timeout", "2000"]), Node::start(&[]));
     let [from, to] = [&cluster.nodes[1], &new].map(|node| node.address().to_string());
     cli(&["replace-node", "--yes", "--node", &from, &from, &to]).success();
-    wait::until("it is one of five", || {
+    wait::until("the new node is one of five voters", || {
         query_text(new.address(), "INFO replication").contains("quoris_voters:5").then_some(())
     });
 }
@@ -136,7 +138,7 @@ fn membership_changes_survive_full_restart() {
     for _ in 0..3 {
         cluster.join(Node::start(&[]), "");
     }
-    let [first, second] = [0, 1].map(|at| cluster.nodes[at].address().to_string());
+    let [first, second] = [0, 1].map(|index| cluster.nodes[index].address().to_string());
     cli(&["remove-node", "--yes", "--node", &second, &first]).success();
     cluster.nodes.remove(0);
     assert_eq!(query_text(cluster.nodes[0].address(), "ACL SETUSER default -keys"), "OK");
@@ -161,16 +163,16 @@ fn redis_cli_adds_and_deletes_node() {
     assert!(output.contains("New node added correctly"), "{output}");
     cluster = Cluster::from_nodes(2, vec![cluster.nodes.remove(0), new]);
     wait::until("both know of two masters", || {
-        let knows = |node: &Node| {
+        let has_two_masters = |node: &Node| {
             let nodes = text(&query(node.address(), "CLUSTER NODES").ok()?);
             (nodes.matches("master").count() == 2).then_some(())
         };
-        cluster.nodes.iter().all(|node| knows(node).is_some()).then_some(())
+        cluster.nodes.iter().all(|node| has_two_masters(node).is_some()).then_some(())
     });
     let id = text(&query(cluster.nodes[1].address(), "CLUSTER MYID").expect("a reply"));
     let output = run("redis-cli", &["--cluster", "del-node", &host, &id], "").success();
     assert!(output.contains("Sending CLUSTER RESET SOFT"), "{output}");
-    wait::until("it is alone again, under another name", || {
+    wait::until("the node is standalone with a new ID", || {
         let nodes = text(&query(cluster.nodes[1].address(), "CLUSTER NODES").ok()?);
         (nodes.lines().count() == 1 && !nodes.contains(&id)).then_some(())
     });
@@ -192,11 +194,11 @@ fn peers_discover_unannounced_address_change() {
     cluster.nodes[moved].kill();
     cluster.nodes[moved].set_arguments(&[ARGUMENTS, &["--bind", "127.0.0.1"]].concat());
     cluster.nodes[moved].restart();
-    let now = cluster.nodes[moved].address().to_string();
+    let new_address = cluster.nodes[moved].address().to_string();
     for node in &cluster.nodes {
         wait::until("all nodes list the new address", || {
             let nodes = text(&query(node.address(), "CLUSTER NODES").ok()?);
-            nodes.contains(&format!(" {now}@")).then_some(())
+            nodes.contains(&format!(" {new_address}@")).then_some(())
         });
     }
     cluster.wait_until_healthy();

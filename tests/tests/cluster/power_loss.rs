@@ -20,24 +20,19 @@ fn shard() -> (Cluster, [usize; 3]) {
 
 fn copy(from: &Path, to: &Path) {
     assert!(
-        Command::new("cp")
-            .arg("-r")
-            .args([from, to])
-            .status()
-            .expect("a running process")
-            .success()
+        Command::new("cp").arg("-r").args([from, to]).status().expect("failed to run cp").success()
     );
 }
 
 /// Saves the current log as the state that survives [`lose_power`].
-fn sync(node: &Node) {
-    copy(&node.data().join("aof"), &node.dir().join("synced"));
+fn save_synced_log(node: &Node) {
+    copy(&node.data_dir().join("aof"), &node.dir().join("synced"));
 }
 
 fn lose_power(node: &mut Node) {
     node.kill();
-    fs::remove_dir_all(node.data().join("aof")).expect("it exists");
-    copy(&node.dir().join("synced"), &node.data().join("aof"));
+    fs::remove_dir_all(node.data_dir().join("aof")).expect("remove directory");
+    copy(&node.dir().join("synced"), &node.data_dir().join("aof"));
 }
 
 fn write(leader: &Node, value: &str, times: usize) {
@@ -62,7 +57,7 @@ fn write_unsynced(cluster: &Cluster, leader: usize, followers: [usize; 2]) {
     write(&cluster.nodes[leader], "synced", 1);
     for follower in followers {
         wait_for_value(&cluster.nodes[follower], "synced");
-        sync(&cluster.nodes[follower]);
+        save_synced_log(&cluster.nodes[follower]);
     }
     write(&cluster.nodes[leader], "lost", 50);
 }
@@ -89,7 +84,7 @@ fn assert_rejoins(cluster: &mut Cluster, node: usize, leader: usize) {
 #[test]
 fn follower_recovers_lost_log_tail() {
     let (mut cluster, [leader, follower, _]) = shard();
-    sync(&cluster.nodes[follower]);
+    save_synced_log(&cluster.nodes[follower]);
     write(&cluster.nodes[leader], "confirmed", 20);
     wait_for_value(&cluster.nodes[follower], "confirmed");
     lose_power(&mut cluster.nodes[follower]);
@@ -109,7 +104,7 @@ fn node_ahead_of_quorum_stops_and_is_repaired() {
     assert!(format!("{stopped:?}").contains("writes that its shard has lost"), "{stopped:?}");
     let preserved = super::wiped::lost_writes(&cluster.nodes[ahead]);
     assert!(preserved.matches("SET key lost").count() >= 50, "{preserved}");
-    let (dir, other) = (cluster.nodes[ahead].data(), cluster.nodes[leader].address());
+    let (dir, other) = (cluster.nodes[ahead].data_dir(), cluster.nodes[leader].address());
     cli(&["repair", dir.to_str().expect("valid UTF-8"), &other.to_string()]).success();
     assert_rejoins(&mut cluster, ahead, leader);
 }
@@ -121,6 +116,6 @@ fn node_recovers_from_crash_between_snapshot_install_and_log_truncation() {
     cluster.nodes[deposed].kill();
     let leader = elect_after_power_cut(&mut cluster, followers);
     assert_eq!(query_text(cluster.nodes[leader].address(), "SAVE"), "OK");
-    copy(&cluster.nodes[leader].data().join("snapshots"), &cluster.nodes[deposed].data());
+    copy(&cluster.nodes[leader].data_dir().join("snapshots"), &cluster.nodes[deposed].data_dir());
     assert_rejoins(&mut cluster, deposed, leader);
 }

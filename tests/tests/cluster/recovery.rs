@@ -1,4 +1,5 @@
-//! Backup, restore and point-in-time recovery: exit code 0 means that the data is complete and current.
+//! Backup, restore and point-in-time recovery: exit code 0 means that the data is complete and
+//! current.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -25,11 +26,11 @@ use crate::backup::{format_time, now_ms};
 type Model = BTreeMap<(u16, String), String>;
 
 /// A directory for backups, with an archive in it.
-struct Files(TempDir);
+struct BackupDir(TempDir);
 
-impl Files {
-    fn new() -> Files {
-        let files = Files(TempDir::new().unwrap());
+impl BackupDir {
+    fn new() -> BackupDir {
+        let files = BackupDir(TempDir::new().unwrap());
         fs::create_dir(files.path("archive")).unwrap();
         files
     }
@@ -53,13 +54,13 @@ impl Files {
         name: &str,
         target: &Node,
         until_ms: Option<i64>,
-        more: &[&str],
+        extra_args: &[&str],
     ) -> ProcessOutput {
         let (backup, archive, target) = (self.path(name), self.path("archive"), address(target));
         let until = until_ms.map(format_time);
         let mut args = vec!["restore", &backup, &target];
         args.extend(until.iter().flat_map(|until| ["--until", until, "--archive", &archive]));
-        cli(&[&args, more].concat())
+        cli(&[&args, extra_args].concat())
     }
 
     fn manifest(&self, name: &str) -> Value {
@@ -123,19 +124,19 @@ fn key_count(nodes: &[Node]) -> i64 {
 fn point_in_time(cluster: &Cluster) -> i64 {
     // A node's cached clock can be a millisecond or two off.
     let after =
-        |ms: i64| wait::until("time passes", || Some(now_ms(cluster)).filter(|it| *it > ms));
+        |ms: i64| wait::until("time passes", || Some(now_ms(cluster)).filter(|now| *now > ms));
     let point = after(now_ms(cluster) + 5);
     after(point + 5);
     point
 }
 
 /// Runs a `cluster-cli` command that changes the topology.
-fn change(cluster: &Cluster, args: &[&str]) -> ProcessOutput {
+fn change_topology(cluster: &Cluster, args: &[&str]) -> ProcessOutput {
     cli(&[args, &["--yes", "-n", &address(&cluster.nodes[0])]].concat())
 }
 
 fn add_shard(cluster: &mut Cluster, node: Node) {
-    change(cluster, &["add-shard", &address(&node)]).success();
+    change_topology(cluster, &["add-shard", &address(&node)]).success();
     cluster.nodes.push(node);
 }
 
@@ -145,7 +146,8 @@ fn assert_refused(result: &ProcessOutput, expected: &str, target: &Node) {
 }
 
 fn segments(dir: &Path) -> Vec<PathBuf> {
-    let mut paths: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|it| it.unwrap().path()).collect();
+    let mut paths: Vec<PathBuf> =
+        fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "aof"));
     paths.sort();
     paths
@@ -158,7 +160,7 @@ fn wait_until_archived(node: &Node) {
 
 #[test]
 fn point_in_time_recovery_follows_added_and_removed_shards() {
-    let files = Files::new();
+    let files = BackupDir::new();
     let mut cluster = Cluster::from_nodes(1, vec![files.archiving_node()]);
     let first = fill(&cluster.nodes, 1000, "first");
     files.backup("backup", &cluster.nodes[0]);
@@ -173,7 +175,7 @@ fn point_in_time_recovery_follows_added_and_removed_shards() {
 
     // The only shard of the backup leaves and is stopped at once.
     cluster.nodes.swap(0, 1);
-    change(&cluster, &["remove-shard", &address(&cluster.nodes[1])]).success();
+    change_topology(&cluster, &["remove-shard", &address(&cluster.nodes[1])]).success();
     cluster.nodes.pop();
     assert_eq!(query_text(target.address(), "FLUSHALL"), "OK");
     let (backup, archive) = (files.path("backup"), files.path("archive"));
@@ -183,7 +185,7 @@ fn point_in_time_recovery_follows_added_and_removed_shards() {
 
 #[test]
 fn incomplete_archive_is_rejected_before_writing() {
-    let files = Files::new();
+    let files = BackupDir::new();
     let mut cluster = Cluster::from_nodes(1, vec![files.archiving_node()]);
     files.backup("backup", &cluster.nodes[0]);
     add_shard(&mut cluster, files.archiving_node());
@@ -216,10 +218,10 @@ fn incomplete_archive_is_rejected_before_writing() {
         assert_refused(&restore(until), dir.to_str().unwrap(), &target);
         fs::write(path, bytes).unwrap();
     }
-    let (last, aside) = (paths.last().unwrap(), files.path("aside"));
-    fs::rename(last, &aside).unwrap();
+    let (last, moved_path) = (paths.last().unwrap(), files.path("aside"));
+    fs::rename(last, &moved_path).unwrap();
     assert_refused(&restore(until), "the archive ends with entry", &target);
-    fs::rename(&aside, last).unwrap();
+    fs::rename(&moved_path, last).unwrap();
 
     // Another cluster, which shares the archive directory.
     let other = Cluster::from_nodes(1, vec![files.archiving_node()]);
@@ -238,8 +240,8 @@ fn incomplete_archive_is_rejected_before_writing() {
     assert_eq!(contents(&target), model);
 }
 
-/// Forwards connections to `node`. A request that contains `trigger` is held back until the sender that
-/// is delivered for it is dropped.
+/// Forwards connections to `node`. A request that contains `trigger` is held back until the sender
+/// that is delivered for it is dropped.
 fn proxy(
     listener: TcpListener,
     node: SocketAddr,
@@ -256,8 +258,8 @@ fn proxy(
                 let mut buffer = vec![0; 1 << 16];
                 while let Ok(len @ 1..) = client.read(&mut buffer) {
                     if buffer[..len].windows(trigger.len()).any(|window| window == trigger) {
-                        let (resume, gate) = mpsc::channel();
-                        let _ = notify.send(resume).map_err(drop).map(|()| gate.recv());
+                        let (resume, resumed) = mpsc::channel();
+                        let _ = notify.send(resume).map_err(drop).map(|()| resumed.recv());
                     }
                     if server.write_all(&buffer[..len]).is_err() {
                         break;
@@ -271,7 +273,7 @@ fn proxy(
 
 #[test]
 fn backup_restarts_if_migration_finishes_before_snapshots() {
-    let (files, listener) = (Files::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (files, listener) = (BackupDir::new(), TcpListener::bind("127.0.0.1:0").unwrap());
     let port = listener.local_addr().unwrap().port().to_string();
     let mut cluster =
         Cluster::from_nodes(1, vec![Node::start(&["--cluster-announce-port", &port])]);
@@ -292,7 +294,7 @@ fn backup_restarts_if_migration_finishes_before_snapshots() {
 
 #[test]
 fn verify_and_restore_reject_a_damaged_backup() {
-    let (files, cluster, target) = (Files::new(), Cluster::start(2, 1, &[]), Node::start(&[]));
+    let (files, cluster, target) = (BackupDir::new(), Cluster::start(2, 1, &[]), Node::start(&[]));
     let model = fill(&cluster.nodes, 100, "value");
     call(&cluster.nodes, 15, &["SET", "key", "value"]);
     files.backup("backup", &cluster.nodes[0]);
@@ -308,7 +310,7 @@ fn verify_and_restore_reject_a_damaged_backup() {
     assert_rejected("slots 8192-16383");
     fs::write(&manifest_path, manifest.to_string()).unwrap();
 
-    for path in fs::read_dir(&dir).unwrap().map(|it| it.unwrap().path()).collect::<Vec<_>>() {
+    for path in fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>() {
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         let (bytes, name) = (fs::read(&path).unwrap(), path.to_str().unwrap());
         fs::write(&path, &bytes[..bytes.len() - 9]).unwrap();
@@ -332,7 +334,7 @@ fn verify_and_restore_reject_a_damaged_backup() {
 
 #[test]
 fn values_beyond_the_request_limits_are_restored() {
-    let (files, source) = (Files::new(), [Node::start(&[])]);
+    let (files, source) = (BackupDir::new(), [Node::start(&[])]);
     let write = |args: &[&str]| call(&source, 3, args);
     for number in 0..6 {
         let element = &format!("{number}{}", "x".repeat(400 << 10));
@@ -375,7 +377,7 @@ fn values_beyond_the_request_limits_are_restored() {
 
 #[test]
 fn users_roles_functions_and_settings_are_restored() {
-    let files = Files::new();
+    let files = BackupDir::new();
     let source = Cluster::from_nodes(1, vec![files.archiving_node()]);
     let run = |line: &str| call(&source.nodes, 0, &line.split(' ').collect::<Vec<_>>());
     run("ACL SETROLE reader +get ~app:* &news");
@@ -424,7 +426,7 @@ fn users_roles_functions_and_settings_are_restored() {
 
 #[test]
 fn restore_fails_if_target_evicts_keys() {
-    let (files, source) = (Files::new(), [Node::start(&[])]);
+    let (files, source) = (BackupDir::new(), [Node::start(&[])]);
     fill(&source, 200, &"x".repeat(100 << 10));
     files.backup("backup", &source[0]);
     let target = [Node::start(&["--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"])];
@@ -435,7 +437,7 @@ fn restore_fails_if_target_evicts_keys() {
 
 #[test]
 fn restore_survives_migration_and_node_loss() {
-    let (files, source) = (Files::new(), [Node::start(&[])]);
+    let (files, source) = (BackupDir::new(), [Node::start(&[])]);
     fill(&source, 4000, &"x".repeat(2 << 10));
     call(&source, 0, &["SET", "large", &"y".repeat(6 << 20)]);
     files.backup("backup", &source[0]);
@@ -450,8 +452,8 @@ fn restore_survives_migration_and_node_loss() {
     target.nodes[leader].kill();
     restore.join().unwrap().success();
     migration::wait_until_moved(&target);
-    wait::until("all keys are there", || {
-        let counts = target.leaders().into_iter().map(|at| keys(&target.nodes[at]));
+    wait::until("all keys are restored", || {
+        let counts = target.leaders().into_iter().map(|index| keys(&target.nodes[index]));
         (counts.sum::<Option<i64>>()? == 4001).then_some(())
     });
 }
@@ -471,7 +473,7 @@ fn random_histories_are_restored_exactly() {
 /// Node 0 and 1 belong to a shard that is never removed; all others are shards of one node.
 struct Scenario {
     rng: Rng,
-    files: Files,
+    files: BackupDir,
     cluster: Cluster,
     model: Model,
     /// The state of each backup; its position is its name.
@@ -482,7 +484,7 @@ struct Scenario {
 
 impl Scenario {
     fn start(seed: u64) -> Scenario {
-        let files = Files::new();
+        let files = BackupDir::new();
         let mut cluster = Cluster::from_nodes(1, vec![files.archiving_node()]);
         cluster.join(files.archiving_node(), "");
         let (model, backups, points) = Default::default();
@@ -500,7 +502,7 @@ impl Scenario {
         for _ in 0..8 {
             self.change_topology();
             self.write();
-            self.point();
+            self.record_restore_point();
         }
         let target = Node::start(&[]);
         let check = |backup: usize, until: Option<i64>, expected: &Model| {
@@ -535,7 +537,7 @@ impl Scenario {
         self.backups.push(self.model.clone());
     }
 
-    fn point(&mut self) {
+    fn record_restore_point(&mut self) {
         self.points.push((point_in_time(&self.cluster), self.backups.len(), self.model.clone()));
     }
 
@@ -547,19 +549,19 @@ impl Scenario {
         match choice {
             0 if nodes < 5 => add_shard(&mut self.cluster, self.files.archiving_node()),
             1 if nodes > 2 => {
-                let at = 2 + self.below(nodes - 2);
-                self.retry(&["remove-shard", &address(&self.cluster.nodes[at])]);
-                self.cluster.nodes.remove(at).terminate().unwrap();
+                let index = 2 + self.below(nodes - 2);
+                self.retry(&["remove-shard", &address(&self.cluster.nodes[index])]);
+                self.cluster.nodes.remove(index).terminate().unwrap();
             }
             2 => {
-                let is_follower = |at: &usize| !self.cluster.leaders().contains(at);
+                let is_follower = |index: &usize| !self.cluster.leaders().contains(index);
                 let follower = &self.cluster.nodes[(0..2).find(is_follower).unwrap()];
                 cli(&["failover", "--yes", &address(follower)]).success();
             }
             3 => {
-                let (at, new) = (1 + self.below(nodes - 1), self.files.archiving_node());
-                self.retry(&["replace-node", &address(&self.cluster.nodes[at]), &address(&new)]);
-                self.cluster.nodes[at] = new;
+                let (index, new) = (1 + self.below(nodes - 1), self.files.archiving_node());
+                self.retry(&["replace-node", &address(&self.cluster.nodes[index]), &address(&new)]);
+                self.cluster.nodes[index] = new;
             }
             _ => return self.reshard(),
         }
@@ -571,7 +573,7 @@ impl Scenario {
     /// Topology changes are refused while the previous one is being cleaned up.
     fn retry(&self, args: &[&str]) {
         wait::until(args[0], || {
-            let result = change(&self.cluster, args);
+            let result = change_topology(&self.cluster, args);
             assert!(matches!(result.code, Some(0 | 4)), "{result:#?}");
             (result.code == Some(0)).then_some(())
         });
@@ -579,9 +581,9 @@ impl Scenario {
 
     /// A backup and a restore point during a migration, which then finishes or is cancelled.
     fn reshard(&mut self) {
-        let rate = |nodes: &[Node], rate: u64| {
+        let rate = |nodes: &[Node], set_rate_limit: u64| {
             for node in nodes {
-                let line = format!("CONFIG SET migration-max-bytes-per-sec {rate}");
+                let line = format!("CONFIG SET migration-max-bytes-per-sec {set_rate_limit}");
                 assert_eq!(query_text(node.address(), &line), "OK");
             }
         };
@@ -589,10 +591,10 @@ impl Scenario {
         let (first, to) = (self.below(12_000), self.below(self.cluster.nodes.len()));
         let (slots, to) = (format!("{first}-{}", first + 4000), address(&self.cluster.nodes[to]));
         // Refused if the shard has these slots already.
-        change(&self.cluster, &["reshard", "--detach", "--slots", &slots, "--to", &to]);
+        change_topology(&self.cluster, &["reshard", "--detach", "--slots", &slots, "--to", &to]);
         self.write();
         self.backup();
-        self.point();
+        self.record_restore_point();
         if self.below(2) == 0 {
             query_text(self.cluster.nodes[0].address(), "CLUSTER CANCELSLOTMIGRATIONS");
         }
@@ -608,7 +610,7 @@ impl Scenario {
 
 #[test]
 fn restore_fails_on_rename_collision() {
-    let (files, source) = (Files::new(), Node::start(&[]));
+    let (files, source) = (BackupDir::new(), Node::start(&[]));
     assert_eq!(query_text(source.address(), "MSET a:1 first b:1 second"), "OK");
     files.backup("backup", &source);
     let collided = files.restore("backup", &Node::start(&[]), None, &["--rename", "a:=b:"]);
@@ -621,7 +623,7 @@ fn restore_fails_on_rename_collision() {
 
 #[test]
 fn standalone_node_serves_after_restoring_cluster_backup() {
-    let files = Files::new();
+    let files = BackupDir::new();
     let source = Cluster::start(2, 1, &["--cluster-require-join", "yes"]);
     call(&source.nodes, 0, &["SET", "key", "value"]);
     files.backup("backup", &source.nodes[0]);

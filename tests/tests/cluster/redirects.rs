@@ -22,7 +22,7 @@ fn raw(cluster: &Cluster, node: usize, request: &str) -> String {
     conn.send(format!("{request}\r\nQUIT\r\n").as_bytes()).expect("send");
     let received = conn.read_to_end().expect("a reply");
     let received = String::from_utf8(received).expect("valid UTF-8");
-    received.strip_suffix("+OK\r\n").expect("it says goodbye").to_owned()
+    received.strip_suffix("+OK\r\n").expect("QUIT replies OK").to_owned()
 }
 
 fn moved(cluster: &Cluster, slot: u16, leader: usize) -> String {
@@ -48,10 +48,10 @@ fn non_leaders_redirect_to_leader() {
 #[test]
 fn multi_key_commands_require_one_slot() {
     CLUSTER.with_cluster(|cluster| {
-        let crossed = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
+        let crossslot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
         for node in 0..9 {
-            assert_eq!(raw(cluster, node, "MGET foo bar"), crossed);
-            assert_eq!(raw(cluster, node, "MSET {a}1 x {b}1 y"), crossed);
+            assert_eq!(raw(cluster, node, "MGET foo bar"), crossslot);
+            assert_eq!(raw(cluster, node, "MSET {a}1 x {b}1 y"), crossslot);
         }
         let leader = cluster.leader_of("{tag}");
         assert_eq!(raw(cluster, leader, "MSET {tag}a 1 {tag}b 2"), "+OK\r\n");

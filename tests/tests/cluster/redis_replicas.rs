@@ -24,7 +24,7 @@ fn follow(redis: &Redis, node: &Node) {
 
 fn assert_converges(redis: &Redis, leader: &Node) {
     let both = || (dump_keyspace(leader.address()), dump_keyspace(redis.address()));
-    let is_equal = |(ours, theirs)| (ours == theirs).then_some(());
+    let is_equal = |(expected, actual)| (expected == actual).then_some(());
     assert!(wait::try_until(|| is_equal(both())).is_some(), "{:#?}", both());
 }
 
@@ -33,8 +33,8 @@ fn assert_converges(redis: &Redis, leader: &Node) {
 fn assert_partial_resync_on_every_node(redis: &Redis) {
     let mut cluster = Cluster::start(1, 3, &["--databases", "16"]);
     let first = cluster.leader_of(KEY);
-    let grouped = query(cluster.nodes[first].address(), "XGROUP CREATE stream group 0 MKSTREAM");
-    assert_eq!(text(&grouped.expect("a reply")), "OK");
+    let created = query(cluster.nodes[first].address(), "XGROUP CREATE stream group 0 MKSTREAM");
+    assert_eq!(text(&created.expect("a reply")), "OK");
     write(cluster.nodes[first].address(), 5);
     follow(redis, &cluster.nodes[first]);
 
@@ -47,12 +47,12 @@ fn assert_partial_resync_on_every_node(redis: &Redis) {
     writer.finish().assert_present(&cluster);
     assert_converges(redis, &cluster.nodes[second]);
 
-    let third = cluster.followers_of(KEY).into_iter().find(|at| *at != first);
+    let third = cluster.followers_of(KEY).into_iter().find(|index| *index != first);
     let third = third.expect("there are three");
     // A node waits only one second for entries that its replica already has, then starts a full
     // resync.
-    let applied = |at: usize| {
-        quoris_tests::client::info::<u64>(cluster.nodes[at].address(), "quoris_applied_index")
+    let applied = |index: usize| {
+        quoris_tests::client::info::<u64>(cluster.nodes[index].address(), "quoris_applied_index")
     };
     let target = applied(second);
     wait::until("the follower has caught up", || (applied(third) >= target).then_some(()));
@@ -98,8 +98,8 @@ fn a_redis_replica_resumes_after_it_has_followed_through_a_leader_change() {
     let redis = Redis::start(&[]);
     let mut cluster = Cluster::start(1, 3, &["--databases", "16"]);
     let (leader, followers) = (cluster.leader_of(KEY), cluster.followers_of(KEY));
-    let grouped = query(cluster.nodes[leader].address(), "XGROUP CREATE stream group 0 MKSTREAM");
-    assert_eq!(text(&grouped.expect("the node answers")), "OK");
+    let created = query(cluster.nodes[leader].address(), "XGROUP CREATE stream group 0 MKSTREAM");
+    assert_eq!(text(&created.expect("the node answers")), "OK");
     follow(&redis, &cluster.nodes[followers[0]]);
     write(cluster.nodes[leader].address(), 5);
     assert_converges(&redis, &cluster.nodes[leader]);
@@ -120,15 +120,15 @@ fn redis_replica_receives_published_messages() {
     let cluster = Cluster::start(2, 1, &[]);
     let redis = Redis::start(&[]);
     follow(&redis, &cluster.nodes[0]);
-    let mut listener = RespConnection::connect(redis.address()).expect("connect");
-    listener.call(&["SUBSCRIBE", "news"]).expect("a reply");
+    let mut subscriber = RespConnection::connect(redis.address()).expect("connect");
+    subscriber.call(&["SUBSCRIBE", "news"]).expect("a reply");
     for (node, message) in cluster.nodes.iter().zip(["one", "other"]) {
         // The first node may not have subscribed at the other one yet.
-        wait::until("it is heard", || {
+        wait::until("the subscriber receives the message", || {
             query(node.address(), &format!("PUBLISH news {message}")).expect("a reply");
-            let heard = listener.try_reply().expect("connect")?;
-            let heard: Vec<String> = heard.as_slice()?.iter().map(text).collect();
-            (heard == ["message", "news", message]).then_some(())
+            let received = subscriber.try_reply().expect("connect")?;
+            let received: Vec<String> = received.as_slice()?.iter().map(text).collect();
+            (received == ["message", "news", message]).then_some(())
         });
     }
 }
@@ -140,31 +140,31 @@ const FAILOVERS: usize = 2;
 /// failover.
 #[test]
 fn redis_and_valkey_replicas_survive_failovers() {
-    let followers = [Redis::start_newest(&[]), Redis::start_valkey(&[])];
+    let replicas = [Redis::start_newest(&[]), Redis::start_valkey(&[])];
     let mut cluster = Cluster::start(1, 3, &["--databases", "16"]);
     let failovers =
-        std::env::var("FAILOVERS").map_or(FAILOVERS, |it| it.parse().expect("a number"));
+        std::env::var("FAILOVERS").map_or(FAILOVERS, |count| count.parse().expect("a number"));
     let mut writes = RandomWrites::new(1);
     for round in 0..failovers {
         let leader = cluster.leader_of(KEY);
-        for (at, redis) in followers.iter().flatten().enumerate() {
-            follow(redis, &cluster.nodes[(round + at) % 3]);
+        for (index, redis) in replicas.iter().flatten().enumerate() {
+            follow(redis, &cluster.nodes[(round + index) % 3]);
         }
         let mut conn = RespConnection::connect(cluster.nodes[leader].address()).expect("connect");
         (0..20).for_each(|_| writes.send(&mut conn, 100).expect("a reply"));
         std::thread::scope(|scope| {
-            let last = scope.spawn(|| while writes.send(&mut conn, 10).is_ok() {});
+            let workload = scope.spawn(|| while writes.send(&mut conn, 10).is_ok() {});
             cluster.nodes[leader].kill();
-            last.join().expect("no panic");
+            workload.join().expect("no panic");
         });
         let next = cluster.leader_of(KEY);
         let mut conn = RespConnection::connect(cluster.nodes[next].address()).expect("connect");
         writes.send(&mut conn, 100).expect("a reply");
         cluster.nodes[leader].restart();
         cluster.wait_until_healthy();
-        for (at, redis) in followers.iter().flatten().enumerate() {
+        for (index, redis) in replicas.iter().flatten().enumerate() {
             // Switch nodes, because the replica's master may have been killed.
-            follow(redis, &cluster.nodes[(round + at + 1) % 3]);
+            follow(redis, &cluster.nodes[(round + index + 1) % 3]);
             assert_converges(redis, &cluster.nodes[cluster.leader_of(KEY)]);
         }
     }

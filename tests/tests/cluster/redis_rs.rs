@@ -26,21 +26,21 @@ fn pipelines(cluster: &Cluster) {
         pipe.set(format!("rs:pipe:{number}"), number).ignore();
         pipe.cmd("INCRBY").arg(format!("rs:pipe:{number}")).arg(1000);
     }
-    let replies: Vec<u32> = pipe.query(&mut connection).expect("a running process");
+    let replies: Vec<u32> = pipe.query(&mut connection).expect("the pipeline succeeds");
     assert_eq!(replies, (1000..1200).collect::<Vec<_>>());
 }
 
 fn collections(cluster: &Cluster) {
     let mut connection = connect(cluster);
-    let hash: usize = connection.hset("rs:hash", "field", "value").expect("write succeeds");
-    let board: usize = connection.zadd("rs:board", "ann", 3.5).expect("write succeeds");
-    assert_eq!((hash, board), (1, 1));
+    let hash_added: usize = connection.hset("rs:hash", "field", "value").expect("write succeeds");
+    let zset_added: usize = connection.zadd("rs:board", "ann", 3.5).expect("write succeeds");
+    assert_eq!((hash_added, zset_added), (1, 1));
     let pairs: Vec<(String, String)> = connection.hgetall("rs:hash").expect("read succeeds");
     assert_eq!(pairs, [("field".to_owned(), "value".to_owned())]);
     let score: f64 = connection.zscore("rs:board", "ann").expect("read succeeds");
     assert_eq!(score, 3.5);
-    let wrong: RedisResult<u32> = connection.incr("rs:hash", 1);
-    assert_eq!(wrong.expect_err("it is a hash").code(), Some("WRONGTYPE"));
+    let wrong_type: RedisResult<u32> = connection.incr("rs:hash", 1);
+    assert_eq!(wrong_type.expect_err("INCR on a hash fails").code(), Some("WRONGTYPE"));
 }
 
 #[test]

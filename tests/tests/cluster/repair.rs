@@ -11,15 +11,16 @@ use super::writer::Writer;
 
 /// Returns the newest file with this extension.
 fn newest(dir: &Path, extension: &str) -> PathBuf {
-    let files = fs::read_dir(dir).expect("it exists").map(|it| it.expect("read file").path());
-    let files = files.filter(|path| path.extension().is_some_and(|it| it == extension));
-    files.max().expect("there is one")
+    let files =
+        fs::read_dir(dir).expect("list directory").map(|entry| entry.expect("read file").path());
+    let files = files.filter(|path| path.extension().is_some_and(|actual| actual == extension));
+    files.max().expect("a file has this extension")
 }
 
-fn flip_a_bit(path: &Path, at: impl Fn(usize) -> usize) {
+fn flip_a_bit(path: &Path, offset_for: impl Fn(usize) -> usize) {
     let mut bytes = fs::read(path).expect("read file");
-    let at = at(bytes.len());
-    bytes[at] ^= 1;
+    let offset = offset_for(bytes.len());
+    bytes[offset] ^= 1;
     fs::write(path, bytes).expect("write file");
 }
 
@@ -31,7 +32,7 @@ fn corrupt_and_repair(cluster: &mut Cluster, damage: impl Fn(&Path)) -> String {
     let writer = Writer::start(cluster, "a disk fails");
     super::snapshot::make_snapshots(cluster);
     cluster.nodes[follower].kill();
-    let data = cluster.nodes[follower].data();
+    let data = cluster.nodes[follower].data_dir();
     damage(&data);
     let refused = cluster.nodes[follower].run_until_exit();
     assert!(refused.stderr.contains("cluster-cli repair"), "{refused:?}");

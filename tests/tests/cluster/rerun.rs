@@ -38,7 +38,7 @@ fn assert_members(observer: &Node, expected: &[&Node]) {
 fn existing_member_cannot_be_added_or_replace_another() {
     let cluster = Cluster::start(2, 3, ARGUMENTS);
     let [own, other] = ["a", "b"].map(|key| cluster.members_of(key));
-    let [old, peer, foreign] = [own[0], own[1], other[0]].map(|at| name(&cluster.nodes[at]));
+    let [old, peer, foreign] = [own[0], own[1], other[0]].map(|index| name(&cluster.nodes[index]));
     for command in [
         &["replace-node", &old, &foreign][..],
         &["replace-node", &old, &peer],
@@ -81,7 +81,7 @@ fn unresponsive_leaving_node_is_not_assumed_dead() {
     let forget = format!("CLUSTER FORGET {leaving_id}");
     assert_eq!(query_text(cluster.nodes[leader].address(), &forget), "OK");
     assert!(
-        Command::new("kill").args(["-STOP", &pid]).status().expect("a running process").success()
+        Command::new("kill").args(["-STOP", &pid]).status().expect("failed to run kill").success()
     );
     let result = cli(&["remove-node", "--yes", "--timeout", "1", "--node", &seed, &leaving_id]);
     if result.code == Some(0) {
@@ -136,9 +136,9 @@ fn every_membership_command_can_be_interrupted_and_rerun() {
         let mut interrupter = Interrupter(seed);
         let mut nodes: Vec<Node> = (0..7).map(|_| Node::start(ARGUMENTS)).collect();
         let names: Vec<String> = nodes.iter().map(name).collect();
-        let [a, b, c, d, e, f, g] = [0, 1, 2, 3, 4, 5, 6].map(|at| names[at].as_str());
+        let [a, b, c, d, e, f, g] = [0, 1, 2, 3, 4, 5, 6].map(|index| names[index].as_str());
         let check = |nodes: &[Node], members: &[usize]| {
-            let expected: Vec<&Node> = members.iter().map(|at| &nodes[*at]).collect();
+            let expected: Vec<&Node> = members.iter().map(|index| &nodes[*index]).collect();
             assert_members(expected[0], &expected);
         };
         interrupter.run(&["create", a, b, c]);

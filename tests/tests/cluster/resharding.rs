@@ -18,14 +18,14 @@ use super::writer::{Writer, connect};
 /// The stop flag and round counter shared by the clients of a test.
 #[derive(Default)]
 struct Progress {
-    is_over: AtomicBool,
+    is_stopped: AtomicBool,
     rounds: AtomicU64,
 }
 
 impl Progress {
-    /// Waits until the clients have completed `more` additional rounds in total.
-    fn wait_for_rounds(&self, more: u64) {
-        let target = self.rounds.load(Ordering::SeqCst) + more;
+    /// Waits until the clients have completed `rounds` additional rounds in total.
+    fn wait_for_rounds(&self, rounds: u64) {
+        let target = self.rounds.load(Ordering::SeqCst) + rounds;
         wait::until("the clients make progress", || {
             (self.rounds.load(Ordering::SeqCst) >= target).then_some(())
         });
@@ -38,13 +38,14 @@ fn spawn_client(
     progress: &Arc<Progress>,
     mut round: impl FnMut(&mut redis::cluster::ClusterConnection, u64) + Send + 'static,
 ) -> JoinHandle<()> {
-    let urls: Vec<_> = cluster.addresses().iter().map(|at| format!("redis://{at}")).collect();
+    let urls: Vec<_> =
+        cluster.addresses().iter().map(|address| format!("redis://{address}")).collect();
     let progress = Arc::clone(progress);
     spawn(move || {
         let client = ClusterClient::new(urls).expect("addresses");
-        let mut connection = client.get_connection().expect("the cluster is there");
+        let mut connection = client.get_connection().expect("connect");
         let mut number = 0;
-        while !progress.is_over.load(Ordering::SeqCst) {
+        while !progress.is_stopped.load(Ordering::SeqCst) {
             number += 1;
             round(&mut connection, number);
             progress.rounds.fetch_add(1, Ordering::SeqCst);
@@ -63,7 +64,7 @@ fn migration_causes_no_client_errors() {
     let progress = Arc::new(Progress::default());
     let counters = spawn_client(&cluster, &progress, |connection, number| {
         for key in 0..16 {
-            let count: u64 = connection.incr(format!("counter:{key}"), 1).expect("it is counted");
+            let count: u64 = connection.incr(format!("counter:{key}"), 1).expect("INCR succeeds");
             assert_eq!(count, number, "counter:{key}");
         }
     });
@@ -76,17 +77,16 @@ fn migration_causes_no_client_errors() {
             .key(format!("{tag}list"))
             .arg(number)
             .invoke(connection)
-            .expect("a running process");
+            .expect("the script succeeds");
         assert_eq!(count, number / 16 + u64::from(number % 16 > 0));
     });
     let pushes = spawn_client(&cluster, &progress, |connection, number| {
         let queue = format!("queue:{}", number % 8);
-        let _: u64 = connection.rpush(queue, number).expect("it is pushed");
+        let _: u64 = connection.rpush(queue, number).expect("RPUSH succeeds");
     });
     let pops = spawn_client(&cluster, &progress, |connection, number| {
         let queue = format!("queue:{}", number % 8);
-        let popped: Option<(String, u64)> =
-            connection.blpop(&queue, 5.0).expect("the client is blocked");
+        let popped: Option<(String, u64)> = connection.blpop(&queue, 5.0).expect("BLPOP succeeds");
         // The pop times out once the producer has stopped.
         assert!(popped.is_none_or(|popped| popped == (queue, number)));
     });
@@ -98,7 +98,7 @@ fn migration_causes_no_client_errors() {
         move_to(&cluster, "4096 8191", 0);
         move_to(&cluster, "12000 16383", 1);
     }
-    progress.is_over.store(true, Ordering::SeqCst);
+    progress.is_stopped.store(true, Ordering::SeqCst);
     for (name, client) in
         [("counters", counters), ("scripts", scripts), ("pushes", pushes), ("pops", pops)]
     {
@@ -154,14 +154,16 @@ fn migration_survives_source_and_target_failover() {
     // Pause the migration in its first attempt until both leaders have been killed.
     let id = wait::until("the first attempt has begun", || {
         let job = jobs(any_running_node(&cluster)?).into_iter().next()?;
-        let is_begun = job.iter().any(|(name, value)| name == "attempt" && value == "1");
-        is_begun.then(|| job[0].1.clone())
+        let has_started = job.iter().any(|(name, value)| name == "attempt" && value == "1");
+        has_started.then(|| job[0].1.clone())
     });
-    let control = |cluster: &Cluster, what: &str| {
-        wait::until("the topology agrees", || {
-            let reply =
-                query(any_running_node(cluster)?, &format!("CLUSTER MIGRATION {what} ID {id}"))
-                    .ok()?;
+    let control = |cluster: &Cluster, subcommand: &str| {
+        wait::until("the command is accepted", || {
+            let reply = query(
+                any_running_node(cluster)?,
+                &format!("CLUSTER MIGRATION {subcommand} ID {id}"),
+            )
+            .ok()?;
             (text(&reply) == "OK").then_some(())
         });
     };
@@ -180,7 +182,7 @@ fn migration_survives_source_and_target_failover() {
     writer.finish().assert_present(&cluster);
     let mut connection = connect(&cluster);
     for number in 0..LARGE {
-        let length: usize = connection.strlen(format!("large:{number}")).expect("it exists");
+        let length: usize = connection.strlen(format!("large:{number}")).expect("STRLEN succeeds");
         assert_eq!(length, 50_001, "large:{number}");
     }
 }

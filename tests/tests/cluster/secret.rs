@@ -17,7 +17,7 @@ fn node_with_wrong_secret_is_rejected_and_logs_it() {
     cluster.nodes[outsider].kill();
     cluster.nodes[outsider].set_arguments(&[&arguments[..], &[path]].concat());
     cluster.nodes[outsider].restart();
-    wait::until("it says that it was refused", || {
+    wait::until("the node logs its rejection", || {
         let log = cluster.nodes[outsider].log();
         log.contains("the cluster secret is wrong").then_some(())
     });
@@ -35,7 +35,7 @@ fn node_with_wrong_secret_is_rejected_and_logs_it() {
     cluster.nodes[outsider].restart();
     let mut conn = RespConnection::connect(cluster.nodes[outsider].address()).expect("connect");
     conn.call(&["READONLY"]).expect("a reply");
-    wait::until("it has caught up", || {
+    wait::until("the node has caught up", || {
         (text(&conn.call(&["GET", "hidden"]).ok()?) == "1").then_some(())
     });
 }

@@ -43,7 +43,7 @@ fn replicated_directive_overrides_local_config() {
     // leader.
     let entries = leader + 1;
     for address in cluster.addresses() {
-        wait::until("the node says what holds for the shard", || {
+        wait::until("the node reports the shard's value", || {
             (setting(address)? == entries.to_string()).then_some(())
         });
     }
@@ -59,7 +59,7 @@ fn replicated_directive_overrides_local_config() {
 
     let follower = cluster.addresses()[(leader + 1) % 3];
     let refused = query(follower, &format!("CONFIG SET {NAME} 9")).expect("a reply");
-    let refusal = refused.as_error().expect("it is refused").to_owned();
+    let refusal = refused.as_error().expect("a follower rejects the change").to_owned();
     assert!(refusal.ends_with(&format!("set it on its leader, {address}")), "{refusal}");
     assert_eq!(text(&query(address, &format!("CONFIG SET {NAME} 9")).expect("a reply")), "OK");
     for address in cluster.addresses() {
@@ -97,15 +97,16 @@ fn cli_config_set_is_all_or_nothing() {
         assert_eq!(value(node, "slowlog-max-len"), "9");
         assert_eq!(value(node, "dbfilename"), "dump.rdb");
     }
-    let misspelt = config(&["set", "--yes", "slowlog-max-length", "5"]);
-    assert!(misspelt.stderr.contains("did you mean 'slowlog-max-len'"), "{}", misspelt.stderr);
-    let own = config(&["set", "--yes", "port", "5"]);
-    assert!(own.stderr.contains("port is a per-node directive"), "{}", own.stderr);
+    let misspelled = config(&["set", "--yes", "slowlog-max-length", "5"]);
+    assert!(misspelled.stderr.contains("did you mean 'slowlog-max-len'"), "{}", misspelled.stderr);
+    let per_node = config(&["set", "--yes", "port", "5"]);
+    assert!(per_node.stderr.contains("port is a per-node directive"), "{}", per_node.stderr);
 
     query(cluster.addresses()[1], "CONFIG SET slowlog-max-len 8").expect("a reply");
-    let seen = config(&["get", "slowlog-max-len", NAME]).success();
-    let line =
-        |parts: &[&str]| seen.lines().any(|line| line.split_whitespace().eq(parts.iter().copied()));
-    assert!(line(&[NAME, "7", "all"]), "{seen}");
-    assert!(line(&["slowlog-max-len", "8", &cluster.addresses()[1].to_string()]), "{seen}");
+    let output = config(&["get", "slowlog-max-len", NAME]).success();
+    let line = |parts: &[&str]| {
+        output.lines().any(|line| line.split_whitespace().eq(parts.iter().copied()))
+    };
+    assert!(line(&[NAME, "7", "all"]), "{output}");
+    assert!(line(&["slowlog-max-len", "8", &cluster.addresses()[1].to_string()]), "{output}");
 }

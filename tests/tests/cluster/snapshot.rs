@@ -50,11 +50,11 @@ fn indexes(directory: &Path) -> Vec<u64> {
 }
 
 fn newest_record(node: &Node) -> u64 {
-    indexes(&node.data().join("aof")).into_iter().max().unwrap_or_default()
+    indexes(&node.data_dir().join("aof")).into_iter().max().unwrap_or_default()
 }
 
 fn oldest_record(node: &Node) -> u64 {
-    indexes(&node.data().join("aof")).into_iter().min().unwrap_or_default()
+    indexes(&node.data_dir().join("aof")).into_iter().min().unwrap_or_default()
 }
 
 fn get(conn: &mut RespConnection, key: &str) -> String {
@@ -96,7 +96,7 @@ pub fn make_snapshots(cluster: &Cluster) {
 /// Sends a signal such as `-STOP` or `-CONT` to the node.
 fn signal(node: &Node, name: &str) {
     let id = node.pid().expect("a running process").to_string();
-    let status = Command::new("kill").args([name, &id]).status().expect("there is a kill");
+    let status = Command::new("kill").args([name, &id]).status().expect("failed to run kill");
     assert!(status.success(), "{status}");
 }
 
@@ -116,14 +116,14 @@ fn snapshot_install_wakes_blocked_readers_on_follower() {
         }
         let mut plain = RespConnection::connect(follower.address()).expect("connect");
         call(&mut plain, "READONLY");
-        wait::until("the follower has them", || {
+        wait::until("the follower has the streams", || {
             (call(&mut plain, "XLEN r") == Reply::Integer(1)).then_some(())
         });
-        let waits = |line: &str| block(follower.address(), &["READONLY"], line);
-        let mut by_snapshot = waits("XREAD BLOCK 0 STREAMS s none $ 0");
-        let mut by_all = waits("XREAD BLOCK 0 STREAMS s t $ $");
-        let mut later = waits("XREAD BLOCK 0 STREAMS t $");
-        let mut replaced = waits("XREAD BLOCK 0 STREAMS r $");
+        let block_on_follower = |line: &str| block(follower.address(), &["READONLY"], line);
+        let mut by_snapshot = block_on_follower("XREAD BLOCK 0 STREAMS s none $ 0");
+        let mut by_all = block_on_follower("XREAD BLOCK 0 STREAMS s t $ $");
+        let mut later = block_on_follower("XREAD BLOCK 0 STREAMS t $");
+        let mut replaced = block_on_follower("XREAD BLOCK 0 STREAMS r $");
 
         signal(follower, "-STOP");
         let last_seen = newest_record(follower);
@@ -139,7 +139,7 @@ fn snapshot_install_wakes_blocked_readers_on_follower() {
         assert_eq!(read_ids(&mut by_all), ["2-1"]);
         let read = call(&mut plain, "XREAD COUNT 2 STREAMS s 1");
         assert_eq!(ids(&read), ["1-1", "2-1"]);
-        let snapshots = indexes(&follower.data().join("snapshots"));
+        let snapshots = indexes(&follower.data_dir().join("snapshots"));
         assert!(snapshots.iter().any(|index| *index > last_seen), "{snapshots:?}, {last_seen}");
         // Readers that the snapshot did not satisfy stay blocked until later writes.
         for line in ["XADD t 2-1 f v", "XADD r 9-1 f v"] {
@@ -154,7 +154,7 @@ fn snapshot_install_wakes_blocked_readers_on_follower() {
 /// below half that size.
 fn write_without_growth(cluster: &Cluster, leader: &Node, megabytes: u64) {
     let (mut connection, value) = (connect(cluster), value());
-    let aof = leader.data().join("aof");
+    let aof = leader.data_dir().join("aof");
     let mut megabyte = redis::cluster::cluster_pipe();
     for number in 0..50 {
         megabyte.set(format!("few:{number}"), &value).ignore();
@@ -164,21 +164,21 @@ fn write_without_growth(cluster: &Cluster, leader: &Node, megabytes: u64) {
             let reply: RedisResult<()> = megabyte.query(&mut connection);
             reply.ok()
         });
-        let files = fs::read_dir(&aof).expect("it exists").filter_map(Result::ok);
-        let bytes: u64 = files.filter_map(|it| Some(it.metadata().ok()?.len())).sum();
+        let files = fs::read_dir(&aof).expect("list directory").filter_map(Result::ok);
+        let bytes: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
         assert!(bytes < megabytes << 19, "{bytes} bytes after {written} MB");
     }
 }
 
 /// Keeps a node suspended most of the time, in intervals shorter than the node timeout.
-struct Slowed<'a> {
+struct Throttler<'a> {
     node: &'a Node,
-    is_over: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
-impl Slowed<'_> {
+impl Throttler<'_> {
     fn run(&self) {
-        while !self.is_over.load(Ordering::Relaxed) {
+        while !self.is_stopped.load(Ordering::Relaxed) {
             signal(self.node, "-STOP");
             std::thread::sleep(Duration::from_millis(150));
             signal(self.node, "-CONT");
@@ -196,25 +196,25 @@ fn stalled_or_slow_follower_does_not_grow_leader_log() {
     signal(follower, "-STOP");
     write_without_growth(cluster, &cluster.nodes[leader], 60);
     signal(follower, "-CONT");
-    let follows = |key: &str| {
+    let assert_replicates = |key: &str| {
         let mut conn = RespConnection::connect(follower.address()).expect("connect");
         conn.call(&["READONLY"]).expect("a reply");
         let leader = cluster.nodes[cluster.leaders()[0]].address();
         assert_eq!(text(&query(leader, &format!("SET {key} 1")).expect("a reply")), "OK");
         wait::until("the follower is back", || (get(&mut conn, key) == "1").then_some(()));
     };
-    follows("stopped");
+    assert_replicates("stopped");
 
-    let slowed = Slowed { node: follower, is_over: AtomicBool::new(false) };
+    let throttler = Throttler { node: follower, is_stopped: AtomicBool::new(false) };
     std::thread::scope(|scope| {
-        scope.spawn(|| slowed.run());
+        scope.spawn(|| throttler.run());
         let written = std::panic::catch_unwind(AssertUnwindSafe(|| {
             write_without_growth(cluster, &cluster.nodes[cluster.leaders()[0]], 60);
         }));
-        slowed.is_over.store(true, Ordering::Relaxed);
+        throttler.is_stopped.store(true, Ordering::Relaxed);
         written.unwrap_or_else(|failure| resume_unwind(failure));
     });
-    follows("slowed");
+    assert_replicates("slowed");
 }
 
 #[test]
@@ -224,16 +224,16 @@ fn lagging_follower_catches_up_from_snapshot() {
 
 fn assert_catches_up_from_snapshot(cluster: &mut Cluster) {
     let leader = cluster.leaders()[0];
-    let away = (leader + 1) % 3;
+    let lagging = (leader + 1) % 3;
     let mut connection = connect(cluster);
     let _: () = connection.set("before", 1).expect("write succeeds");
-    cluster.nodes[away].kill();
-    let last_seen = newest_record(&cluster.nodes[away]);
+    cluster.nodes[lagging].kill();
+    let last_seen = newest_record(&cluster.nodes[lagging]);
     let written = write_past(&mut connection, &cluster.nodes[leader], last_seen);
     let value = value();
 
-    cluster.nodes[away].restart();
-    let mut conn = RespConnection::connect(cluster.nodes[away].address()).expect("connect");
+    cluster.nodes[lagging].restart();
+    let mut conn = RespConnection::connect(cluster.nodes[lagging].address()).expect("connect");
     conn.call(&["READONLY"]).expect("a reply");
     let last = format!("key:{}", written - 1);
     wait::until("the follower has everything", || (get(&mut conn, &last) == value).then_some(()));
@@ -241,14 +241,16 @@ fn assert_catches_up_from_snapshot(cluster: &mut Cluster) {
     for number in 0..written {
         assert_eq!(get(&mut conn, &format!("key:{number}")), value, "key:{number}");
     }
-    let snapshots = indexes(&cluster.nodes[away].data().join("snapshots"));
+    let snapshots = indexes(&cluster.nodes[lagging].data_dir().join("snapshots"));
     assert!(snapshots.iter().any(|index| *index > last_seen), "{snapshots:?}, {last_seen}");
 
     // The received snapshot is also used after a restart.
-    cluster.nodes[away].kill();
-    cluster.nodes[away].restart();
-    let mut conn = RespConnection::connect(cluster.nodes[away].address()).expect("connect");
+    cluster.nodes[lagging].kill();
+    cluster.nodes[lagging].restart();
+    let mut conn = RespConnection::connect(cluster.nodes[lagging].address()).expect("connect");
     conn.call(&["READONLY"]).expect("a reply");
-    wait::until("it still has everything", || (get(&mut conn, &last) == value).then_some(()));
+    wait::until("the follower has all keys after the restart", || {
+        (get(&mut conn, &last) == value).then_some(())
+    });
     assert_eq!(get(&mut conn, "key:0"), value);
 }

@@ -89,13 +89,14 @@ fn collector_receives_traces_metrics_and_logs() {
     assert_eq!(send(&["CLIENT", "SETINFO", "TRACEPARENT", ""]), "OK");
     assert_eq!(send(&["INCR", "untold"]), "1");
 
-    let ours = || collector.spans().into_iter().filter(|span| hex::encode(&span.trace_id) == TRACE);
-    let find = |name: &str| ours().find(|span| span.name == name);
+    let trace_spans =
+        || collector.spans().into_iter().filter(|span| hex::encode(&span.trace_id) == TRACE);
+    let find = |name: &str| trace_spans().find(|span| span.name == name);
     let set = wait::until("the write is traced", || find("SET"));
     let get = wait::until("the read is traced", || find("GET"));
     assert_eq!(hex::encode(&set.parent_span_id), SPAN);
     assert_eq!(hex::encode(&get.parent_span_id), SPAN);
-    let steps: Vec<_> = ours().filter(|span| span.parent_span_id == set.span_id).collect();
+    let steps: Vec<_> = trace_spans().filter(|span| span.parent_span_id == set.span_id).collect();
     let names: BTreeSet<_> = steps.iter().map(|span| span.name.as_str()).collect();
     // The two followers form a quorum, so the leader's own sync span may be missing.
     let names: Vec<_> = names.into_iter().filter(|name| *name != "sync").collect();

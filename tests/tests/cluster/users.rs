@@ -58,12 +58,12 @@ fn acl_change_applies_to_all_nodes() {
     // A subscriber that loses access to its channel is disconnected.
     call(&mut clients[2], "SUBSCRIBE news");
     expect_ok(nodes[0], "ACL SETUSER app resetchannels");
-    assert_eq!(clients[2].read_to_end().expect("it ends"), b"");
+    assert_eq!(clients[2].read_to_end().expect("the connection is closed"), b"");
 
     assert_eq!(text(&query(nodes[2], "ACL DELUSER app nobody").expect("a reply")), "1");
     for client in &mut clients[..2] {
         assert_eq!(
-            client.read_to_end().expect("it ends"),
+            client.read_to_end().expect("the connection is closed"),
             b"",
             "clients of a deleted user are disconnected"
         );

@@ -44,8 +44,8 @@ fn dead_node_disables_no_feature_after_restart() {
     }
     wait::until("the newest version is enabled", || try_new_command(&cluster));
     let node = address.to_string();
-    let set = cli(&["config", "set", "--yes", "-n", &node, "requirepass", "hunter2"]).success();
-    assert!(!set.contains("hunter2"), "{set}");
+    let output = cli(&["config", "set", "--yes", "-n", &node, "requirepass", "hunter2"]).success();
+    assert!(!output.contains("hunter2"), "{output}");
 
     cluster.nodes[2].restart();
     wait::until("the returning node has the password", || {

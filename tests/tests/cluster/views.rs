@@ -15,11 +15,11 @@ fn query_node(cluster: &Cluster, node: usize, command: &str) -> Reply {
 }
 
 fn elements(reply: &Reply) -> &[Reply] {
-    reply.as_slice().unwrap_or_else(|| panic!("{reply:?} is no array"))
+    reply.as_slice().unwrap_or_else(|| panic!("expected an array, got {reply:?}"))
 }
 
 fn number(reply: &Reply) -> i64 {
-    reply.as_integer().unwrap_or_else(|| panic!("{reply:?} is no number"))
+    reply.as_integer().unwrap_or_else(|| panic!("expected an integer, got {reply:?}"))
 }
 
 /// Parses `CLUSTER SLOTS` into the first slot, last slot and ports of each range, leader first.
@@ -50,9 +50,9 @@ fn cluster_slots_covers_every_slot_with_three_nodes() {
                 assert_eq!(*first, next, "{ranges:?}");
                 next = last + 1;
                 assert_eq!(ports.len(), 3, "{ranges:?}");
-                let leads =
-                    |at: &&usize| i64::from(cluster.nodes[**at].address().port()) == ports[0];
-                assert!(leaders.iter().any(|at| leads(&at)), "{ranges:?}");
+                let is_first_node =
+                    |index: &&usize| i64::from(cluster.nodes[**index].address().port()) == ports[0];
+                assert!(leaders.iter().any(|index| is_first_node(&index)), "{ranges:?}");
             }
             assert_eq!(next, 16384, "{ranges:?}");
         }
@@ -64,16 +64,17 @@ fn cluster_nodes_has_a_line_per_node() {
     CLUSTER.with_cluster(|cluster| {
         for node in 0..9 {
             let nodes = text(&query_node(cluster, node, "CLUSTER NODES"));
-            let lines: Vec<Vec<&str>> = nodes.lines().map(|it| it.split(' ').collect()).collect();
+            let lines: Vec<Vec<&str>> =
+                nodes.lines().map(|text_line| text_line.split(' ').collect()).collect();
             assert_eq!(lines.len(), 9, "{nodes}");
             let my_id = text(&query_node(cluster, node, "CLUSTER MYID"));
-            let (leaders, others): (Vec<_>, Vec<_>) =
+            let (leaders, followers): (Vec<_>, Vec<_>) =
                 lines.iter().partition(|line| line[2].contains("master"));
-            assert_eq!((leaders.len(), others.len()), (3, 6), "{nodes}");
+            assert_eq!((leaders.len(), followers.len()), (3, 6), "{nodes}");
             for line in &leaders {
                 assert_eq!((line[3], line.len()), ("-", 9), "{nodes}");
             }
-            for line in &others {
+            for line in &followers {
                 assert!(line[2].contains("slave") && line.len() == 8, "{nodes}");
                 assert!(leaders.iter().any(|leader| leader[0] == line[3]), "{nodes}");
             }
@@ -82,9 +83,13 @@ fn cluster_nodes_has_a_line_per_node() {
                 assert_eq!(line[2].starts_with("myself,"), line[0] == my_id, "{nodes}");
             }
             let ports = lines.iter().map(|line| line[1].split(['@', ',']).next().expect("a part"));
-            let known: BTreeSet<String> =
+            let expected_addresses: BTreeSet<String> =
                 cluster.addresses().iter().map(ToString::to_string).collect();
-            assert_eq!(ports.map(str::to_owned).collect::<BTreeSet<_>>(), known, "{nodes}");
+            assert_eq!(
+                ports.map(str::to_owned).collect::<BTreeSet<_>>(),
+                expected_addresses,
+                "{nodes}"
+            );
         }
     });
 }
@@ -132,7 +137,7 @@ fn cluster_info_reports_slot_and_node_counts() {
             "cluster_known_nodes:9",
             "cluster_size:3",
         ] {
-            assert!(info.lines().any(|it| it == line), "{line} is not in {info}");
+            assert!(info.lines().any(|text_line| text_line == line), "{line} is not in {info}");
         }
     });
 }
@@ -141,9 +146,9 @@ fn cluster_info_reports_slot_and_node_counts() {
 fn cli_reports_node_failure_and_recovery() {
     CLUSTER.with_cluster(|cluster| {
         let follower = cluster.followers_of("some:key")[0];
-        let asked = cluster.nodes[(follower + 1) % 9].address().to_string();
+        let seed = cluster.nodes[(follower + 1) % 9].address().to_string();
         let status: Value =
-            serde_json::from_str(&cli(&["status", "--json", &asked]).success()).expect("JSON");
+            serde_json::from_str(&cli(&["status", "--json", &seed]).success()).expect("JSON");
         assert_eq!(status["state"], "ok", "{status:#}");
         let shards = status["shards"].as_array().expect("a list");
         assert_eq!(shards.len(), 3, "{status:#}");
@@ -155,17 +160,17 @@ fn cli_reports_node_failure_and_recovery() {
         }
         let slots = shards.iter().map(|shard| shard["slot_count"].as_u64().expect("a number"));
         assert_eq!(slots.sum::<u64>(), 16384);
-        let table = cli(&["status", &asked]).success();
+        let table = cli(&["status", &seed]).success();
         assert!(table.starts_with("healthy: 3 shards, 9 nodes, "), "{table}");
-        cli(&["check", &asked]).success();
+        cli(&["check", &seed]).success();
 
         cluster.nodes[follower].kill();
-        let result = cli(&["check", &asked]);
+        let result = cli(&["check", &seed]);
         assert_eq!(result.code, Some(6), "{result:#?}");
         let dead = cluster.nodes[follower].address().to_string();
         assert!(result.stdout.contains(&dead), "{result:#?}");
         cluster.nodes[follower].restart();
         cluster.wait_until_healthy();
-        cli(&["check", &asked]).success();
+        cli(&["check", &seed]).success();
     });
 }

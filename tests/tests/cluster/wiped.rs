@@ -10,18 +10,18 @@ use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
-const TIMEOUT: [&str; 2] = ["--cluster-node-timeout", "1000"];
+const TIMEOUT_FLAGS: [&str; 2] = ["--cluster-node-timeout", "1000"];
 const NOT_JOINED: &str = "CLUSTERDOWN This node has not joined its cluster yet";
 
 pub(super) fn wipe(node: &mut Node) {
     node.kill();
-    fs::remove_dir_all(node.data()).expect("the node has stopped");
-    fs::create_dir(node.data()).expect("the path is free");
+    fs::remove_dir_all(node.data_dir()).expect("the node has stopped");
+    fs::create_dir(node.data_dir()).expect("the path is free");
 }
 
 /// The output of `cluster-cli log print` for all copies under `lost-writes/`.
 pub(super) fn lost_writes(node: &Node) -> String {
-    let copies = fs::read_dir(node.data().join("lost-writes")).into_iter().flatten().flatten();
+    let copies = fs::read_dir(node.data_dir().join("lost-writes")).into_iter().flatten().flatten();
     let print =
         |copy: fs::DirEntry| cli(&["log", "print", &copy.path().to_string_lossy()]).success();
     copies.map(print).collect()
@@ -54,11 +54,11 @@ fn require_join_blocks_data_until_node_joins() {
 
 #[test]
 fn a_wiped_node_is_claimed_and_its_writes_are_preserved() {
-    let mut cluster = Cluster::start(1, 3, &TIMEOUT);
+    let mut cluster = Cluster::start(1, 3, &TIMEOUT_FLAGS);
     let wiped = cluster.leader_of("key");
     let address = cluster.nodes[wiped].address();
     assert_eq!(query_text(address, "SET key clustered"), "OK");
-    // With its peers down, nothing can tell the node what it was.
+    // With its peers down, the node cannot learn that it was a cluster member.
     cluster.nodes.iter_mut().for_each(Node::kill);
     wipe(&mut cluster.nodes[wiped]);
     cluster.nodes[wiped].restart();
@@ -88,7 +88,8 @@ fn a_wiped_node_is_claimed_and_its_writes_are_preserved() {
 #[test]
 fn a_claim_works_with_a_password_and_with_a_secret_file() {
     let secret = tempfile::NamedTempFile::new().expect("a temporary file");
-    fs::write(&secret, "0123456789abcdef0123456789abcdef").expect("it is writable");
+    fs::write(&secret, "0123456789abcdef0123456789abcdef")
+        .expect("failed to write the secret file");
     let secret = secret.path().to_string_lossy();
     for extra in [&[][..], &["--cluster-secret-file", &secret]] {
         let arguments = [&["--requirepass", "word", "--tls-cluster", "required"], extra].concat();
@@ -139,7 +140,7 @@ fn a_claim_uses_the_current_password_and_does_not_reveal_it() {
 
 #[test]
 fn an_unauthenticated_peer_cannot_claim_a_node() {
-    let mut cluster = Cluster::start(2, 1, &TIMEOUT);
+    let mut cluster = Cluster::start(2, 1, &TIMEOUT_FLAGS);
     wipe(&mut cluster.nodes[1]);
     let node = &mut cluster.nodes[1];
     node.set_arguments(&["--requirepass", "other"]);

@@ -29,7 +29,8 @@ pub struct AcknowledgedWrites {
 pub struct Writer {
     /// The number of rounds in which every write was acknowledged.
     rounds: Arc<AtomicU64>,
-    stop: Arc<AtomicU64>,
+    /// The value of `rounds` at which the writer stops.
+    stop_at_round: Arc<AtomicU64>,
     thread: JoinHandle<AcknowledgedWrites>,
 }
 
@@ -41,7 +42,7 @@ pub fn connect(cluster: &Cluster) -> ClusterConnection {
 
 /// Connects a redis-rs cluster client to the given seed nodes.
 pub fn connect_to(addresses: &[SocketAddr]) -> ClusterConnection {
-    let urls: Vec<String> = addresses.iter().map(|at| format!("redis://{at}")).collect();
+    let urls: Vec<String> = addresses.iter().map(|address| format!("redis://{address}")).collect();
     wait::until("redis-rs connects", || {
         // The default retry policy would wait minutes for a dead node.
         let client = ClusterClient::builder(urls.clone()).retries(3).max_retry_wait(100);
@@ -78,15 +79,15 @@ impl Writer {
             }
             written
         });
-        let writer = Writer { rounds, stop, thread };
+        let writer = Writer { rounds, stop_at_round: stop, thread };
         writer.wait_for_rounds(1);
         writer
     }
 
-    /// Waits for `more` additional rounds without errors.
-    pub fn wait_for_rounds(&self, more: u64) {
-        let target = self.rounds.load(Ordering::SeqCst) + more;
-        wait::until("all writes get through", || {
+    /// Waits for `extra_rounds` additional rounds without errors.
+    pub fn wait_for_rounds(&self, extra_rounds: u64) {
+        let target = self.rounds.load(Ordering::SeqCst) + extra_rounds;
+        wait::until("all writes are acknowledged", || {
             assert!(!self.thread.is_finished(), "the writer has failed");
             (self.rounds.load(Ordering::SeqCst) >= target).then_some(())
         });
@@ -94,7 +95,7 @@ impl Writer {
 
     /// Stops the writer after at least one more complete round without errors.
     pub fn finish(self) -> AcknowledgedWrites {
-        self.stop.store(self.rounds.load(Ordering::SeqCst) + 2, Ordering::SeqCst);
+        self.stop_at_round.store(self.rounds.load(Ordering::SeqCst) + 2, Ordering::SeqCst);
         wait::until("the writer has finished", || self.thread.is_finished().then_some(()));
         self.thread.join().expect("no panic")
     }

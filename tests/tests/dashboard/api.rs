@@ -11,7 +11,7 @@ use quoris_tests::ports::free_port;
 use serde_json::{Value, json};
 
 /// Starts a node and returns it with its admin port.
-fn node() -> (Node, u16) {
+fn start_node() -> (Node, u16) {
     let admin = free_port();
     (Node::start(&["--admin-port", &admin.to_string()]), admin)
 }
@@ -31,13 +31,15 @@ fn run(admin: u16, session: &str, request: &Value) -> Value {
 
 #[test]
 fn commands_run_as_logged_in_user() {
-    let (node, admin) = node();
+    let (node, admin) = start_node();
     for line in ["ACL SETUSER ann on >secret ~* +get +ping", "CONFIG SET requirepass word"] {
         query(node.address(), line).expect("a reply");
     }
-    for wrong in [json!({}), json!({"user": "ann", "password": "word"}), json!({"password": ""})] {
-        let (status, response) = http::post_api(admin, "login", "", &wrong);
-        assert_eq!((status, response.get("session")), (401, None), "{wrong}");
+    for credentials in
+        [json!({}), json!({"user": "ann", "password": "word"}), json!({"password": ""})]
+    {
+        let (status, response) = http::post_api(admin, "login", "", &credentials);
+        assert_eq!((status, response.get("session")), (401, None), "{credentials}");
     }
     let (status, _) = http::post_api(admin, "run", "", &json!({"commands": [["PING"]]}));
     assert_eq!(status, 401, "without a session");
@@ -49,10 +51,10 @@ fn commands_run_as_logged_in_user() {
     assert_eq!(response[0]["replies"], json!([{"status": "PONG"}, {"error": denied}, null]));
 
     // Changing the password invalidates the session.
-    let mut admins =
+    let mut admin_conn =
         quoris_tests::client::RespConnection::connect(node.address()).expect("connect");
-    admins.call(&["AUTH", "word"]).expect("a reply");
-    admins.call(&["ACL", "SETUSER", "ann", "resetpass", ">other"]).expect("a reply");
+    admin_conn.call(&["AUTH", "word"]).expect("a reply");
+    admin_conn.call(&["ACL", "SETUSER", "ann", "resetpass", ">other"]).expect("a reply");
     let (status, _) = http::post_api(admin, "run", &session, &commands);
     assert_eq!(status, 401);
     let session = login(admin, &json!({"user": "ann", "password": "other"}));
@@ -62,22 +64,26 @@ fn commands_run_as_logged_in_user() {
 
 #[test]
 fn cross_site_requests_are_rejected() {
-    let (node, admin) = node();
+    let (node, admin) = start_node();
     let no_credentials = json!({});
-    let status = |head: &str, body: &Value| http::post_api(admin, "login", head, body).0;
-    for head in [
+    let status = |headers: &str, body: &Value| http::post_api(admin, "login", headers, body).0;
+    for headers in [
         "Origin: http://evil.example\r\n",
         "Sec-Fetch-Site: cross-site\r\n",
         // DNS rebinding against a node without a password.
         "Host: evil.example\r\nOrigin: http://evil.example\r\nSec-Fetch-Site: same-origin\r\n",
     ] {
-        assert_eq!(status(head, &no_credentials), 403, "{head}");
+        assert_eq!(status(headers, &no_credentials), 403, "{headers}");
     }
-    let simple = "Content-Type: text/plain\r\n";
-    let reply = http::request(admin, "POST /api/login", simple, "{}");
+    let plain_text = "Content-Type: text/plain\r\n";
+    let reply = http::request(admin, "POST /api/login", plain_text, "{}");
     assert!(reply.starts_with("HTTP/1.1 403"), "{reply}");
-    let asked = http::request(admin, "OPTIONS /api/login", "Origin: http://evil.example\r\n", "");
-    assert!(asked.starts_with("HTTP/1.1 405") && !asked.contains("access-control"), "{asked}");
+    let preflight =
+        http::request(admin, "OPTIONS /api/login", "Origin: http://evil.example\r\n", "");
+    assert!(
+        preflight.starts_with("HTTP/1.1 405") && !preflight.contains("access-control"),
+        "{preflight}"
+    );
 
     assert_eq!(status("Host: localhost:1\r\nOrigin: http://localhost:1\r\n", &no_credentials), 200);
     // A browser does not send the password on its own, so any host name is accepted with one.
@@ -91,25 +97,25 @@ fn api_connects_only_to_cluster_members() {
     let nodes = vec![Node::start(&["--admin-port", &admin.to_string()]), Node::start(&[])];
     let cluster = Cluster::bootstrap(2, nodes);
     let session = login(admin, &json!({}));
-    let name =
+    let query_roles =
         |nodes: Value| run(admin, &session, &json!({"nodes": nodes, "commands": [["ROLE"]]}));
-    assert_eq!(name(json!(["*"])).as_array().map(Vec::len), Some(2));
+    assert_eq!(query_roles(json!(["*"])).as_array().map(Vec::len), Some(2));
 
     let outsider = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = outsider.local_addr().expect("a bound socket").to_string();
-    assert_eq!(name(json!([address, "0".repeat(40)])), json!([]));
-    outsider.set_nonblocking(true).expect("it can wait");
+    assert_eq!(query_roles(json!([address, "0".repeat(40)])), json!([]));
+    outsider.set_nonblocking(true).expect("failed to make the listener non-blocking");
     assert!(outsider.accept().is_err(), "the API connected to a non-member");
 
     // The API reports the same status as `cluster-cli status --json`.
-    let (status, survey) = http::post_api(admin, "survey", &session, &json!({}));
-    assert_eq!((status, &survey["state"]), (200, &json!("ok")), "{survey}");
-    let shards = survey["shards"].as_array().expect("there are shards");
+    let (status, report) = http::post_api(admin, "survey", &session, &json!({}));
+    assert_eq!((status, &report["state"]), (200, &json!("ok")), "{report}");
+    let shards = report["shards"].as_array().expect("there are shards");
     let ports = shards.iter().flat_map(|shard| shard["nodes"].as_array().expect("with nodes"));
-    let mut response: Vec<_> =
+    let mut reported: Vec<_> =
         ports.map(|node| node["address"].as_str().expect("a text")).collect();
     let mut addresses: Vec<_> = cluster.addresses().iter().map(ToString::to_string).collect();
-    response.sort_unstable();
+    reported.sort_unstable();
     addresses.sort_unstable();
-    assert_eq!(response, addresses);
+    assert_eq!(reported, addresses);
 }

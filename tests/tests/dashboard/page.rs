@@ -12,9 +12,9 @@ use quoris_tests::program::{Program, javascript};
 fn chromium() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let names = ["chromium", "chromium-browser", "google-chrome"];
-    let places =
+    let candidates =
         names.iter().flat_map(|name| std::env::split_paths(&path).map(move |dir| dir.join(name)));
-    let found = places.into_iter().find(|program| program.exists());
+    let found = candidates.into_iter().find(|program| program.exists());
     let is_required = std::env::var("CI").is_ok_and(|value| value == "true");
     assert!(found.is_some() || !is_required, "there is no chromium on PATH");
     found
@@ -23,7 +23,7 @@ fn chromium() -> Option<PathBuf> {
 #[test]
 fn dashboard_shows_failover_and_recovery() {
     let Some(program) = chromium() else {
-        eprintln!("skipped: there is no chromium on PATH to look at the dashboard with");
+        eprintln!("skipping the dashboard test: chromium is not on PATH");
         return;
     };
     let admin: Vec<u16> = (0..3).map(|_| free_port()).collect();
@@ -36,7 +36,10 @@ fn dashboard_shows_failover_and_recovery() {
     // Use the dashboard of a node that is not killed.
     let port = admin[(leader + 1) % admin.len()];
     let page = http::get(port, "/", "");
-    assert!(page.contains("dashboard.js"), "it was built without: run make dashboard\n{page}");
+    assert!(
+        page.contains("dashboard.js"),
+        "the node was built without the dashboard: run make dashboard\n{page}"
+    );
 
     let password = "tell nobody";
     let mut conn = quoris_tests::client::RespConnection::connect(cluster.nodes[leader].address())

@@ -13,7 +13,7 @@ use super::scenario::Step;
 /// High enough that only a real failure reaches it.
 const POLLS_MAX: usize = 100_000;
 /// An argument with this prefix is replaced by the SHA1 digest of the rest.
-const DIGEST_OF: &[u8] = b"sha1 of ";
+const DIGEST_PREFIX: &[u8] = b"sha1 of ";
 /// The kinds of push messages, which are not replies.
 const MESSAGES: [&[u8]; 4] = [b"message", b"pmessage", b"smessage", b"invalidate"];
 /// The keys that the grammar uses.
@@ -24,14 +24,16 @@ struct Connection {
     conn: RespConnection,
     id: String,
     /// The number of requests awaiting a reply.
-    awaited: usize,
+    pending_replies: usize,
 }
 
 impl Connection {
     fn open(address: SocketAddr) -> Connection {
-        let mut wire = RespConnection::connect(address).expect("the server listens");
-        let Ok(Reply::Integer(id)) = wire.call(&["CLIENT", "ID"]) else { panic!("it has an id") };
-        Connection { conn: wire, id: id.to_string(), awaited: 0 }
+        let mut wire = RespConnection::connect(address).expect("failed to connect");
+        let Ok(Reply::Integer(id)) = wire.call(&["CLIENT", "ID"]) else {
+            panic!("CLIENT ID returns an integer")
+        };
+        Connection { conn: wire, id: id.to_string(), pending_replies: 0 }
     }
 
     /// Appends the available bytes to `received`. Returns false if the server closed the
@@ -43,7 +45,7 @@ impl Connection {
                     // Redis puts a message to the sender among the EXEC replies, which leaves one
                     // reply too many.
                     let is_reply = usize::from(!is_message(&reply));
-                    self.awaited = self.awaited.saturating_sub(is_reply);
+                    self.pending_replies = self.pending_replies.saturating_sub(is_reply);
                     received.extend(bytes);
                 }
                 Ok(None) => return true,
@@ -75,7 +77,7 @@ pub struct Harness {
 impl Harness {
     /// Flushes the server and opens `count` connections.
     pub fn new(address: SocketAddr, count: usize) -> Harness {
-        let mut control = RespConnection::connect(address).expect("the server listens");
+        let mut control = RespConnection::connect(address).expect("failed to connect");
         for line in ["FLUSHALL", "SCRIPT FLUSH", "FUNCTION FLUSH"] {
             let args: Vec<&str> = line.split(' ').collect();
             assert_eq!(text(&control.call(&args).expect("a reply")), "OK");
@@ -88,33 +90,36 @@ impl Harness {
     /// Sends the step's requests, or unblocks its connection if it is blocked. Returns what each
     /// connection received.
     pub fn run_step(&mut self, step: &Step) -> Vec<Vec<u8>> {
-        if self.connections[step.at].awaited > 0 {
-            let how = if step.with_error { "ERROR" } else { "TIMEOUT" };
-            let id = self.connections[step.at].id.clone();
-            let reply = self.call(&["CLIENT", "UNBLOCK", &id, how]);
-            assert_eq!(reply, Reply::Integer(1), "it is waiting");
+        if self.connections[step.connection].pending_replies > 0 {
+            let mode = if step.with_error { "ERROR" } else { "TIMEOUT" };
+            let id = self.connections[step.connection].id.clone();
+            let reply = self.call(&["CLIENT", "UNBLOCK", &id, mode]);
+            assert_eq!(reply, Reply::Integer(1), "the client was not blocked");
         } else {
             let mut bytes = Vec::new();
             for request in &step.requests {
-                let args: Vec<_> = request.iter().map(|word| self.resolve(word)).collect();
+                let args: Vec<_> = request.iter().map(|arg| self.resolve(arg)).collect();
                 encode_command(&mut bytes, args.iter().map(Vec::as_slice));
             }
-            let connection = &mut self.connections[step.at];
-            connection.awaited = step.requests.len();
+            let connection = &mut self.connections[step.connection];
+            connection.pending_replies = step.requests.len();
             // A closed connection is detected by the next read.
             let _ = connection.conn.send(&bytes);
         }
         self.settle();
-        self.received.iter_mut().map(|received| masked(std::mem::take(received))).collect()
+        self.received
+            .iter_mut()
+            .map(|received| mask_hello_fields(std::mem::take(received)))
+            .collect()
     }
 
     /// Returns whether any connection is blocked.
     pub fn has_blocked(&self) -> bool {
-        self.connections.iter().any(|connection| connection.awaited > 0)
+        self.connections.iter().any(|connection| connection.pending_replies > 0)
     }
 
-    fn resolve(&mut self, word: &[u8]) -> Vec<u8> {
-        let Some(script) = word.strip_prefix(DIGEST_OF) else { return word.to_vec() };
+    fn resolve(&mut self, arg: &[u8]) -> Vec<u8> {
+        let Some(script) = arg.strip_prefix(DIGEST_PREFIX) else { return arg.to_vec() };
         if let Some(digest) = self.digests.get(script) {
             return digest.clone();
         }
@@ -138,15 +143,16 @@ impl Harness {
 
     fn is_settled(&mut self) -> bool {
         let info = text(&self.control.call(&["INFO", "clients"]).expect("a reply"));
-        let (_, rest) = info.split_once("blocked_clients:").expect("it is counted");
-        let blocked = rest.lines().next().expect("it is a number").parse::<usize>();
+        let (_, rest) = info.split_once("blocked_clients:").expect("INFO has blocked_clients");
+        let blocked = rest.lines().next().expect("the field has a value").parse::<usize>();
         for (connection, received) in self.connections.iter_mut().zip(&mut self.received) {
             if !connection.drain(received) {
                 received.extend(b"(closed)");
                 *connection = Connection::open(self.address);
             }
         }
-        let waiting = self.connections.iter().filter(|connection| connection.awaited > 0).count();
+        let waiting =
+            self.connections.iter().filter(|connection| connection.pending_replies > 0).count();
         blocked == Ok(waiting)
     }
 
@@ -164,7 +170,7 @@ impl Harness {
                     "zset" => self.call(&["ZRANGE", key, "0", "-1", "WITHSCORES"]),
                     "stream" => self.call(&["XRANGE", key, "-", "+"]),
                     "hash" => self.call(&["HLEN", key]),
-                    other => panic!("no command makes a {other}"),
+                    other => panic!("unexpected type {other}"),
                 };
                 let expiry = self.call(&["PEXPIRETIME", key]);
                 writeln!(state, "{db} {key} {kind} {expiry:?} {contents:?}")
@@ -180,11 +186,13 @@ impl Harness {
 }
 
 /// Removes the server version and client ID from `HELLO` replies.
-fn masked(mut received: Vec<u8>) -> Vec<u8> {
+fn mask_hello_fields(mut received: Vec<u8>) -> Vec<u8> {
     for (field, lines) in [(&b"$7\r\nversion\r\n"[..], 2), (b"$2\r\nid\r\n", 1)] {
         let mut from = 0;
-        while let Some(at) = received[from..].windows(field.len()).position(|it| it == field) {
-            from += at + field.len();
+        while let Some(offset) =
+            received[from..].windows(field.len()).position(|window| window == field)
+        {
+            from += offset + field.len();
             let ends = received[from..].iter().enumerate().filter(|(_, byte)| **byte == b'\n');
             let end = ends.map(|(end, _)| from + end + 1).nth(lines - 1);
             received.drain(from..end.unwrap_or(received.len()));

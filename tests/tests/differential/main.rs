@@ -31,9 +31,9 @@ use scenario::{Step, generate, shrink};
 /// The default number of scenarios.
 const SEEDS: u64 = 150;
 /// The maximum number of failures that are shrunk and printed.
-const SHOWN_MAX: usize = 12;
+const REPORTED_FAILURES_MAX: usize = 12;
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
@@ -52,33 +52,33 @@ impl Drop for SeedGuard {
 /// Runs `steps` on both servers. On a difference, returns the number of steps executed and a
 /// description.
 fn compare(servers: [SocketAddr; 2], count: usize, steps: &[Step]) -> Result<(), (usize, String)> {
-    let [mut ours, mut theirs] = servers.map(|address| harness::Harness::new(address, count));
-    for (at, step) in steps.iter().enumerate() {
+    let [mut quoris, mut reference] = servers.map(|address| harness::Harness::new(address, count));
+    for (index, step) in steps.iter().enumerate() {
         // After SWAPDB, the order in which blocked clients are served depends on hash table order.
-        if step.swaps() && theirs.has_blocked() {
+        if step.has_swapdb() && reference.has_blocked() {
             continue;
         }
-        let (ours, theirs) = (ours.run_step(step), theirs.run_step(step));
-        let received = ours.iter().zip(&theirs).enumerate();
-        let different =
-            received.filter(|(_, (ours, theirs))| !tolerances::is_same(step, ours, theirs));
-        let text: String = different
-            .map(|(at, (ours, theirs))| {
-                let (ours, theirs) = (ours.escape_ascii(), theirs.escape_ascii());
-                format!("{at} received {ours}\n  from Redis {theirs}\n")
+        let (quoris, reference) = (quoris.run_step(step), reference.run_step(step));
+        let received = quoris.iter().zip(&reference).enumerate();
+        let mismatches = received
+            .filter(|(_, (quoris, reference))| !tolerances::is_same(step, quoris, reference));
+        let text: String = mismatches
+            .map(|(index, (quoris, reference))| {
+                let (quoris, reference) = (quoris.escape_ascii(), reference.escape_ascii());
+                format!("{index} received {quoris}\n  from Redis {reference}\n")
             })
             .collect();
         if !text.is_empty() {
-            return Err((at + 1, text));
+            return Err((index + 1, text));
         }
     }
-    let (ours, theirs) = (ours.state(), theirs.state());
-    if ours == theirs {
+    let (quoris, reference) = (quoris.state(), reference.state());
+    if quoris == reference {
         return Ok(());
     }
     Err((
         steps.len(),
-        format!("--- final state of Quoris\n{ours}--- final state of Redis\n{theirs}"),
+        format!("--- final state of Quoris\n{quoris}--- final state of Redis\n{reference}"),
     ))
 }
 
@@ -88,20 +88,20 @@ fn every_connection_receives_same_bytes_as_from_redis() {
     let redis = Redis::start(&[]);
     let servers = [node.address(), redis.address()];
     let grammar = Grammar::parse(&[include_str!("grammar")]);
-    let first = number("FROM").unwrap_or(1);
-    let (mut shown, mut failed) = (BTreeSet::new(), Vec::new());
-    for seed in first..first + number("SEEDS").unwrap_or(SEEDS) {
+    let first = env_number("FROM").unwrap_or(1);
+    let (mut reported, mut failed) = (BTreeSet::new(), Vec::new());
+    for seed in first..first + env_number("SEEDS").unwrap_or(SEEDS) {
         let _guard = SeedGuard(seed);
         let (count, steps) = generate(&grammar, seed);
         let check = |steps: &[Step]| compare(servers, count, steps);
         let Err(failure) = check(&steps) else { continue };
         failed.push(seed);
-        if shown.len() == SHOWN_MAX {
+        if reported.len() == REPORTED_FAILURES_MAX {
             break;
         }
         let (steps, (_, text)) = shrink(steps, failure, check);
         let transcript: String = steps.iter().map(Step::to_string).collect();
-        if shown.insert(steps.last().map(Step::to_string)) {
+        if reported.insert(steps.last().map(Step::to_string)) {
             eprintln!("=== seed {seed}, {count} connections\n{transcript}{text}");
         }
     }

@@ -14,7 +14,7 @@ const ATTEMPTS_MAX: usize = 300;
 #[derive(Clone, Debug)]
 pub struct Step {
     /// The index of the connection.
-    pub at: usize,
+    pub connection: usize,
     /// The requests. If the connection is blocked, it is unblocked instead.
     pub requests: Vec<Request>,
     /// Whether `CLIENT UNBLOCK` uses `ERROR` instead of `TIMEOUT`.
@@ -23,27 +23,28 @@ pub struct Step {
 
 impl Step {
     /// Returns whether the step contains `SWAPDB`.
-    pub fn swaps(&self) -> bool {
-        let swaps = |word: &Vec<u8>| word.to_ascii_lowercase().windows(6).any(|it| it == b"swapdb");
-        self.requests.iter().flatten().any(swaps)
+    pub fn has_swapdb(&self) -> bool {
+        let is_swapdb =
+            |arg: &Vec<u8>| arg.to_ascii_lowercase().windows(6).any(|window| window == b"swapdb");
+        self.requests.iter().flatten().any(is_swapdb)
     }
 }
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ends = if self.with_error { "ERROR" } else { "TIMEOUT" };
+        let unblock_mode = if self.with_error { "ERROR" } else { "TIMEOUT" };
         for (number, request) in self.requests.iter().enumerate() {
-            let together = if number > 0 { "+" } else { ">" };
-            let args: Vec<String> = request.iter().map(|word| quote(word)).collect();
-            writeln!(f, "{}{together} {}    (or {ends})", self.at, args.join(" "))?;
+            let prompt = if number > 0 { "+" } else { ">" };
+            let args: Vec<String> = request.iter().map(|arg| quote(arg)).collect();
+            writeln!(f, "{}{prompt} {}    (or {unblock_mode})", self.connection, args.join(" "))?;
         }
         Ok(())
     }
 }
 
-fn quote(word: &[u8]) -> String {
-    let is_plain = !word.is_empty() && word.iter().all(u8::is_ascii_graphic);
-    let text = word.escape_ascii().to_string();
+fn quote(arg: &[u8]) -> String {
+    let is_plain = !arg.is_empty() && arg.iter().all(u8::is_ascii_graphic);
+    let text = arg.escape_ascii().to_string();
     if is_plain { text } else { format!("\"{text}\"") }
 }
 
@@ -54,14 +55,14 @@ pub fn generate(grammar: &Grammar, seed: u64) -> (usize, Vec<Step>) {
     let mut generators = vec![RequestGenerator::default(); count];
     let mut number = 0;
     let steps = (0..STEPS).map(|_| {
-        let at = rng.below(count);
-        let mut requests = generators[at].pipeline(grammar, &mut rng);
+        let index = rng.below(count);
+        let mut requests = generators[index].pipeline(grammar, &mut rng);
         // `#` stands for a number that must increase from request to request.
-        for word in requests.iter_mut().flatten().filter(|word| *word == b"#") {
+        for arg in requests.iter_mut().flatten().filter(|arg| *arg == b"#") {
             number += 1;
-            *word = number.to_string().into_bytes();
+            *arg = number.to_string().into_bytes();
         }
-        Step { at, requests, with_error: rng.below(2) == 0 }
+        Step { connection: index, requests, with_error: rng.below(2) == 0 }
     });
     let steps = steps.collect();
     (count, steps)
@@ -100,10 +101,10 @@ impl RequestGenerator {
 
     /// Generates a transaction that is sent in one pipeline, as most clients do.
     fn transaction(&mut self, grammar: &Grammar, rng: &mut Rng) -> Vec<Request> {
-        let word = |name: &[u8]| vec![name.to_vec()];
-        let begin = (!self.is_in_multi).then(|| word(b"MULTI"));
-        let inside = (0..=rng.below(4)).map(|_| grammar.request("queued", rng));
-        let requests = begin.into_iter().chain(inside).chain([word(b"EXEC")]).collect();
+        let command = |name: &[u8]| vec![name.to_vec()];
+        let begin = (!self.is_in_multi).then(|| command(b"MULTI"));
+        let queued = (0..=rng.below(4)).map(|_| grammar.request("queued", rng));
+        let requests = begin.into_iter().chain(queued).chain([command(b"EXEC")]).collect();
         self.is_in_multi = false;
         requests
     }
@@ -122,29 +123,31 @@ pub fn shrink(
     let mut attempts = 0;
     let mut width = steps.len().div_ceil(2);
     while width > 0 {
-        let mut at = 0;
-        while at < steps.len() && attempts < ATTEMPTS_MAX {
-            let end = (at + width).min(steps.len());
-            let fewer = [&steps[..at], &steps[end..]].concat();
+        let mut index = 0;
+        while index < steps.len() && attempts < ATTEMPTS_MAX {
+            let end = (index + width).min(steps.len());
+            let candidate = [&steps[..index], &steps[end..]].concat();
             attempts += 1;
-            match check(&fewer) {
-                Err(shorter) if !fewer.is_empty() => {
-                    steps = fewer;
-                    steps.truncate(shorter.0);
-                    failure = shorter;
+            match check(&candidate) {
+                Err(new_failure) if !candidate.is_empty() => {
+                    steps = candidate;
+                    steps.truncate(new_failure.0);
+                    failure = new_failure;
                 }
-                _ => at = end,
+                _ => index = end,
             }
         }
         width /= 2;
     }
-    for at in 0..steps.len() {
+    for index in 0..steps.len() {
         let mut number = 0;
-        while number < steps[at].requests.len() && steps[at].requests.len() > 1 {
-            let mut fewer = steps.clone();
-            fewer[at].requests.remove(number);
-            match check(&fewer) {
-                Err(shorter) if shorter.0 == steps.len() => (steps, failure) = (fewer, shorter),
+        while number < steps[index].requests.len() && steps[index].requests.len() > 1 {
+            let mut candidate = steps.clone();
+            candidate[index].requests.remove(number);
+            match check(&candidate) {
+                Err(new_failure) if new_failure.0 == steps.len() => {
+                    (steps, failure) = (candidate, new_failure)
+                }
                 _ => number += 1,
             }
         }

@@ -7,16 +7,16 @@ use super::harness::is_message;
 use super::scenario::Step;
 
 /// Returns whether a connection received the same bytes, or what Redis 7.2 would send instead.
-pub fn is_same(step: &Step, ours: &[u8], theirs: &[u8]) -> bool {
-    let sends_itself = || {
-        let says =
+pub fn is_same(step: &Step, actual: &[u8], expected: &[u8]) -> bool {
+    let may_receive_own_message = || {
+        let has_command =
             |name: &[u8]| step.requests.iter().any(|args| args[0].eq_ignore_ascii_case(name));
-        says(b"exec") || says(b"publish") || says(b"spublish")
+        has_command(b"exec") || has_command(b"publish") || has_command(b"spublish")
     };
-    ours == theirs
-        || text(ours) == since_72(&text(theirs))
-        || is_specific_xreadgroup_error(&text(ours), &text(theirs))
-        || sends_itself() && without_messages(ours) == without_messages(theirs)
+    actual == expected
+        || text(actual) == with_7_2_wording(&text(expected))
+        || is_specific_xreadgroup_error(&text(actual), &text(expected))
+        || may_receive_own_message() && without_messages(actual) == without_messages(expected)
 }
 
 /// Decodes lossily, because Quoris replaces invalid UTF-8 that an error message echoes.
@@ -25,14 +25,14 @@ fn text(received: &[u8]) -> String {
 }
 
 /// Redis 7.2 names the command in lower case.
-fn since_72(theirs: &str) -> String {
-    theirs.replace("ERR Unbalanced XREAD list", "ERR Unbalanced 'xread' list")
+fn with_7_2_wording(expected: &str) -> String {
+    expected.replace("ERR Unbalanced XREAD list", "ERR Unbalanced 'xread' list")
 }
 
 /// Redis 7.2 replies to a blocked `XREADGROUP` with the specific error when its key disappears.
-fn is_specific_xreadgroup_error(ours: &str, theirs: &str) -> bool {
-    theirs == "-UNBLOCKED the stream key no longer exists\r\n"
-        && ["-WRONGTYPE ", "-NOGROUP "].iter().any(|code| ours.starts_with(code))
+fn is_specific_xreadgroup_error(actual: &str, expected: &str) -> bool {
+    expected == "-UNBLOCKED the stream key no longer exists\r\n"
+        && ["-WRONGTYPE ", "-NOGROUP "].iter().any(|code| actual.starts_with(code))
 }
 
 /// Strips push messages, whose position varies by version. A message to the sender follows the

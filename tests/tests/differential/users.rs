@@ -8,7 +8,7 @@ use quoris_tests::client::{RespConnection, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 
-use super::number;
+use super::env_number;
 
 /// The default total number of rules.
 const RULES: u64 = 400;
@@ -143,8 +143,8 @@ impl RuleGenerator {
         (self.0 >> 33) as usize % bound
     }
 
-    fn pick(&mut self, from: &[&'static str]) -> &'static str {
-        from[self.below(from.len())]
+    fn pick(&mut self, candidates: &[&'static str]) -> &'static str {
+        candidates[self.below(candidates.len())]
     }
 
     fn rule(&mut self) -> String {
@@ -155,7 +155,7 @@ impl RuleGenerator {
             5..7 => format!("{}{}", self.pick(&["~", "%R~", "%W~", "%rw~"]), self.pick(PATTERNS)),
             7 => format!("&{}", self.pick(PATTERNS)),
             8 => {
-                let rules: Vec<_> = (0..self.below(4)).map(|_| self.simple()).collect();
+                let rules: Vec<_> = (0..self.below(4)).map(|_| self.selector_rule()).collect();
                 format!("({})", rules.join(" "))
             }
             _ => self.pick(OTHERS).to_owned(),
@@ -163,7 +163,7 @@ impl RuleGenerator {
     }
 
     /// Returns a rule that is valid inside a selector.
-    fn simple(&mut self) -> String {
+    fn selector_rule(&mut self) -> String {
         let rules = [
             format!("+{}", self.pick(COMMANDS)),
             format!("-@{}", self.pick(CATEGORIES)),
@@ -185,28 +185,29 @@ enum Strictness {
 }
 
 /// Returns the parts of an `ACL GETUSER` reply that must match.
-fn described(reply: &Reply, strictness: Strictness) -> String {
+fn comparable_fields(reply: &Reply, strictness: Strictness) -> String {
     let mut text = format!("{reply:?}");
     if strictness == Strictness::Partial {
         let fields = reply.as_slice().unwrap_or_default().chunks_exact(2);
-        let is_same = |name: &str| matches!(name, "passwords" | "keys" | "channels");
+        let is_compared = |name: &str| matches!(name, "passwords" | "keys" | "channels");
         text.clear();
-        for pair in fields.filter(|pair| is_same(pair[0].as_str().unwrap_or_default())) {
+        for pair in fields.filter(|pair| is_compared(pair[0].as_str().unwrap_or_default())) {
             let _ = write!(text, "{pair:?}");
         }
     }
     text
 }
 
-fn compare(ours: &Node, theirs: &Redis, strictness: Strictness) {
-    let seed = number("FROM").unwrap_or(1);
+fn compare(node: &Node, server: &Redis, strictness: Strictness) {
+    let seed = env_number("FROM").unwrap_or(1);
     let mut generator = RuleGenerator(seed);
-    let [mut ours, mut theirs] = [ours.address(), theirs.address()]
+    let [mut node_conn, mut server_conn] = [node.address(), server.address()]
         .map(|address| RespConnection::connect(address).expect("connect"));
-    let mut both =
-        |args: &[&str]| [&mut ours, &mut theirs].map(|conn| conn.call(args).expect("a reply"));
+    let mut call_both = |args: &[&str]| {
+        [&mut node_conn, &mut server_conn].map(|conn| conn.call(args).expect("a reply"))
+    };
     let mut history = Vec::new();
-    for round in 0..number("RULES").unwrap_or(RULES) {
+    for round in 0..env_number("RULES").unwrap_or(RULES) {
         let name = format!("user{}", round / RULES_PER_USER);
         let rule = generator.rule();
         if strictness == Strictness::Partial && rule.contains('@') && !rule.contains("@all") {
@@ -217,23 +218,27 @@ fn compare(ours: &Node, theirs: &Redis, strictness: Strictness) {
         }
         history.push(rule.clone());
         let context = format!("seed {seed}, {name}: {history:?}");
-        let [ours, theirs] = both(&["ACL", "SETUSER", &name, &rule]);
-        assert_eq!(ours, theirs, "{context}");
-        let [ours, theirs] = both(&["ACL", "GETUSER", &name]);
-        assert_eq!(described(&ours, strictness), described(&theirs, strictness), "{context}");
+        let [actual, expected] = call_both(&["ACL", "SETUSER", &name, &rule]);
+        assert_eq!(actual, expected, "{context}");
+        let [actual, expected] = call_both(&["ACL", "GETUSER", &name]);
+        assert_eq!(
+            comparable_fields(&actual, strictness),
+            comparable_fields(&expected, strictness),
+            "{context}"
+        );
         for _ in 0..6 {
             let request = generator.pick(REQUESTS);
             let args: Vec<_> =
                 ["ACL", "DRYRUN", &name].into_iter().chain(request.split(' ')).collect();
-            let [ours, theirs] = both(&args).map(|reply| text(&reply));
+            let [actual, expected] = call_both(&args).map(|reply| text(&reply));
             // Before 7.2, the user was not named.
-            let theirs = theirs.replace("This user has", &format!("User {name} has"));
-            assert_eq!(ours, theirs, "{context}: {request}");
+            let expected = expected.replace("This user has", &format!("User {name} has"));
+            assert_eq!(actual, expected, "{context}: {request}");
         }
     }
     if strictness == Strictness::Full {
-        let [ours, theirs] = both(&["ACL", "LIST"]);
-        assert_eq!(ours, theirs);
+        let [actual, expected] = call_both(&["ACL", "LIST"]);
+        assert_eq!(actual, expected);
     }
 }
 

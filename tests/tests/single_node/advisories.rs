@@ -4,7 +4,7 @@ use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, text};
 use quoris_tests::node::Node;
 
-/// An advisory, a request with `|` between its words, and part of the expected reply.
+/// An advisory, a request with `|` between its arguments, and part of the expected reply.
 const CASES: &[(&str, &str, &str)] = &[
     ("CVE-2025-46818", "EVAL|getmetatable('').__index = nil|0", "readonly table"),
     ("CVE-2025-46818", "EVAL|return setfenv|0", "nonexistent global"),

@@ -75,8 +75,10 @@ struct Connection {
 
 impl Connection {
     fn open(address: SocketAddr) -> Connection {
-        let mut wire = RespConnection::connect(address).expect("the server listens");
-        let Ok(Reply::Integer(id)) = wire.call(&["CLIENT", "ID"]) else { panic!("it has an id") };
+        let mut wire = RespConnection::connect(address).expect("failed to connect");
+        let Ok(Reply::Integer(id)) = wire.call(&["CLIENT", "ID"]) else {
+            panic!("CLIENT ID returns an integer")
+        };
         Connection { conn: wire, id: id.to_string(), awaits_reply: false }
     }
 }
@@ -91,7 +93,7 @@ struct Harness {
 
 impl Harness {
     fn new(address: SocketAddr) -> Harness {
-        let mut control = RespConnection::connect(address).expect("the server listens");
+        let mut control = RespConnection::connect(address).expect("failed to connect");
         control.call(&["FLUSHALL"]).expect("a reply");
         for group in ["g", "h"] {
             let create = ["XGROUP", "CREATE", "t", group, "0", "MKSTREAM"];
@@ -101,38 +103,38 @@ impl Harness {
         Harness { control, connections, number: 1, transcript: Vec::new() }
     }
 
-    /// Sends `request` on connection `at`, or unblocks the connection if it is blocked.
-    fn step(&mut self, at: usize, request: &str, with_error: bool) {
-        let own = self.connections[at].id.clone();
-        if self.connections[at].awaits_reply {
-            let how = if with_error { "ERROR" } else { "TIMEOUT" };
-            let reply = self.control.call(&["CLIENT", "UNBLOCK", &own, how]);
-            self.transcript.push(format!("unblock {at}: {reply:?}"));
+    /// Sends `request` on connection `index`, or unblocks the connection if it is blocked.
+    fn step(&mut self, index: usize, request: &str, with_error: bool) {
+        let client_id = self.connections[index].id.clone();
+        if self.connections[index].awaits_reply {
+            let mode = if with_error { "ERROR" } else { "TIMEOUT" };
+            let reply = self.control.call(&["CLIENT", "UNBLOCK", &client_id, mode]);
+            self.transcript.push(format!("unblock {index}: {reply:?}"));
         } else {
             let lines: Vec<&str> = request.split("; ").collect();
             if lines.len() > 1 {
-                self.send(at, "MULTI");
+                self.send(index, "MULTI");
             }
             for line in &lines {
-                self.send(at, line);
+                self.send(index, line);
             }
             if lines.len() > 1 {
-                self.send(at, "EXEC");
+                self.send(index, "EXEC");
             }
         }
         self.settle();
     }
 
     /// Sends one command and waits until it is answered or blocked.
-    fn send(&mut self, at: usize, line: &str) {
+    fn send(&mut self, index: usize, line: &str) {
         self.number += 1;
-        let line = line.replace('#', &self.number.to_string()).replace('%', &at.to_string());
-        self.transcript.push(format!("{at} says {line}"));
-        self.connections[at]
+        let line = line.replace('#', &self.number.to_string()).replace('%', &index.to_string());
+        self.transcript.push(format!("{index} sends {line}"));
+        self.connections[index]
             .conn
             .send(format!("{line}\r\n").as_bytes())
             .expect("an open connection");
-        self.connections[at].awaits_reply = true;
+        self.connections[index].awaits_reply = true;
         self.settle();
     }
 
@@ -149,37 +151,37 @@ impl Harness {
 
     fn is_settled(&mut self) -> bool {
         let info = text(&self.control.call(&["INFO", "clients"]).expect("a reply"));
-        let (_, rest) = info.split_once("blocked_clients:").expect("it is counted");
-        let blocked = rest.lines().next().expect("it is a number").parse::<usize>();
+        let (_, rest) = info.split_once("blocked_clients:").expect("INFO has blocked_clients");
+        let blocked = rest.lines().next().expect("the field has a value").parse::<usize>();
         self.receive();
         let waiting = self.connections.iter().filter(|connection| connection.awaits_reply).count();
         blocked == Ok(waiting)
     }
 
     fn receive(&mut self) {
-        for (at, connection) in self.connections.iter_mut().enumerate() {
+        for (index, connection) in self.connections.iter_mut().enumerate() {
             if let Some(reply) = connection.conn.try_reply().expect("an open connection") {
                 connection.awaits_reply = false;
-                self.transcript.push(format!("{at} gets {reply:?}"));
+                self.transcript.push(format!("{index} gets {reply:?}"));
             }
         }
     }
 }
 
 /// Runs the same random steps on both servers and compares the transcripts.
-fn compare(ours: SocketAddr, redis: SocketAddr, seed: u64) {
-    let mut random = Random(seed);
-    let (mut ours, mut redis) = (Harness::new(ours), Harness::new(redis));
+fn compare(quoris: SocketAddr, redis: SocketAddr, seed: u64) {
+    let mut rng = Random(seed);
+    let (mut quoris, mut redis) = (Harness::new(quoris), Harness::new(redis));
     for _ in 0..STEPS {
-        let (at, request) = (random.below(CONNECTIONS), REQUESTS[random.below(REQUESTS.len())]);
-        let with_error = random.below(2) == 0;
-        for harness in [&mut ours, &mut redis] {
-            harness.step(at, request, with_error);
+        let (index, request) = (rng.below(CONNECTIONS), REQUESTS[rng.below(REQUESTS.len())]);
+        let with_error = rng.below(2) == 0;
+        for harness in [&mut quoris, &mut redis] {
+            harness.step(index, request, with_error);
             // The replies within one step can arrive in any order.
             harness.transcript.sort();
         }
-        assert_eq!(ours.transcript, redis.transcript, "seed {seed}");
-        ours.transcript.clear();
+        assert_eq!(quoris.transcript, redis.transcript, "seed {seed}");
+        quoris.transcript.clear();
         redis.transcript.clear();
     }
 }

@@ -35,27 +35,27 @@ fn split_args(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-fn blocked(control: &mut RespConnection) -> String {
+fn blocked_clients(control: &mut RespConnection) -> String {
     let info = text(&control.call(&["INFO", "clients"]).expect("a reply"));
-    let (_, rest) = info.split_once("blocked_clients:").expect("it is counted");
-    rest.lines().next().expect("it is a number").to_owned()
+    let (_, rest) = info.split_once("blocked_clients:").expect("INFO has blocked_clients");
+    rest.lines().next().expect("the field has a value").to_owned()
 }
 
-/// Blocks `client` on `line`, then unblocks it by sending `end` on the control connection.
+/// Blocks `client` on `line`, then unblocks it by sending `release` on the control connection.
 fn block_and_release(
     client: &mut RespConnection,
     control: &mut RespConnection,
     line: &str,
-    end: &[&str],
+    release: &[&str],
 ) {
     client.send(format!("{line}\r\n").as_bytes()).expect("an open connection");
-    wait::until("the client is blocked", || (blocked(control) == "1").then_some(()));
-    control.call(end).expect("a reply");
+    wait::until("the client is blocked", || (blocked_clients(control) == "1").then_some(()));
+    control.call(release).expect("a reply");
     client.reply().expect("a reply");
 }
 
 /// Returns the `MONITOR` output without times and addresses.
-fn monitored(monitor: &mut RespConnection) -> Vec<String> {
+fn read_monitor_output(monitor: &mut RespConnection) -> Vec<String> {
     let mut lines = Vec::new();
     loop {
         let line = text(&monitor.reply().expect("a MONITOR line"));
@@ -65,7 +65,7 @@ fn monitored(monitor: &mut RespConnection) -> Vec<String> {
             return lines;
         }
         if !command.starts_with("\"INFO\"") {
-            lines.push(format!("{} {command}", db.expect("it has a database")));
+            lines.push(format!("{} {command}", db.expect("the prefix has a database")));
         }
     }
 }
@@ -86,11 +86,13 @@ fn slowlog(control: &mut RespConnection) -> Vec<Vec<String>> {
 }
 
 /// Returns the call counts of the blocking commands.
-fn calls(control: &mut RespConnection) -> Vec<String> {
+fn call_counts(control: &mut RespConnection) -> Vec<String> {
     let info = text(&control.call(&["INFO", "commandstats"]).expect("a reply"));
-    let waits = |line: &&str| line.starts_with("cmdstat_b") || line.starts_with("cmdstat_xread");
-    let lines = info.lines().filter(waits);
-    let calls = lines.map(|line| line.split(',').next().expect("split gives one").to_owned());
+    let is_blocking =
+        |line: &&str| line.starts_with("cmdstat_b") || line.starts_with("cmdstat_xread");
+    let lines = info.lines().filter(is_blocking);
+    let calls = lines
+        .map(|line| line.split(',').next().expect("split yields at least one part").to_owned());
     let mut calls: Vec<_> = calls.collect();
     calls.sort();
     calls
@@ -101,7 +103,7 @@ type Observations = (Vec<String>, Vec<Vec<String>>, Vec<String>);
 fn observe(address: SocketAddr) -> Observations {
     let connect = || RespConnection::connect(address).expect("connect");
     let (mut control, mut client, mut monitor) = (connect(), connect(), connect());
-    let own = client.call(&["CLIENT", "ID"]).expect("a reply").as_integer().expect("an id");
+    let client_id = client.call(&["CLIENT", "ID"]).expect("a reply").as_integer().expect("an id");
     control.call(&split_args("CONFIG SET slowlog-log-slower-than 0")).expect("a reply");
     control.call(&split_args("CONFIG SET slowlog-max-len 10000")).expect("a reply");
     control.call(&split_args("XGROUP CREATE t g $ MKSTREAM")).expect("a reply");
@@ -117,17 +119,17 @@ fn observe(address: SocketAddr) -> Observations {
         &mut client,
         &mut control,
         UNSERVED,
-        &["CLIENT", "UNBLOCK", &own.to_string()],
+        &["CLIENT", "UNBLOCK", &client_id.to_string()],
     );
     control.call(&["PING", "end"]).expect("a reply");
-    (monitored(&mut monitor), slowlog(&mut control), calls(&mut control))
+    (read_monitor_output(&mut monitor), slowlog(&mut control), call_counts(&mut control))
 }
 
 #[test]
 fn blocked_commands_are_observed_as_in_redis() {
     let (node, redis) = (Node::start(&[]), Redis::start(&[]));
-    let (ours, theirs) = (observe(node.address()), observe(redis.address()));
-    assert_eq!(ours.0, theirs.0, "MONITOR");
-    assert_eq!(ours.1, theirs.1, "SLOWLOG");
-    assert_eq!(ours.2, theirs.2, "INFO commandstats");
+    let (actual, expected) = (observe(node.address()), observe(redis.address()));
+    assert_eq!(actual.0, expected.0, "MONITOR");
+    assert_eq!(actual.1, expected.1, "SLOWLOG");
+    assert_eq!(actual.2, expected.2, "INFO commandstats");
 }

@@ -17,22 +17,22 @@ const TABLE: &str = include_str!("../../../node/gateway/src/commands/command/red
 
 /// Commands whose documented arguments differ from Redis, with the reason.
 const KNOWN_DIFFERENCES: &[(&str, &str)] = &[
-    ("bitcount", "one position is enough, as in Valkey"),
-    ("client|kill", "filters stand next to each other"),
-    ("cluster|migration", "it can pause and resume"),
-    ("debug", "Redis says nothing of it"),
-    ("delex", "a digest is no integer"),
-    ("exec", "it can have conditions, as in Valkey"),
-    ("set", "a digest is no integer"),
+    ("bitcount", "the end position is optional, as in Valkey"),
+    ("client|kill", "the filters are listed side by side"),
+    ("cluster|migration", "supports pause and resume"),
+    ("debug", "Redis does not document its arguments"),
+    ("delex", "a digest is not an integer"),
+    ("exec", "accepts conditions, as in Valkey"),
+    ("set", "a digest is not an integer"),
     ("zinter", "weights are decimal numbers"),
     ("zinterstore", "weights are decimal numbers"),
-    ("zscan", "it can leave the scores out, as in Valkey"),
+    ("zscan", "accepts NOSCORES, as in Valkey"),
     ("zunion", "weights are decimal numbers"),
     ("zunionstore", "weights are decimal numbers"),
 ];
 
-fn word(reply: &Reply) -> &str {
-    reply.as_str().unwrap_or_else(|| panic!("{reply:?} is no word"))
+fn as_text(reply: &Reply) -> &str {
+    reply.as_str().unwrap_or_else(|| panic!("expected a string, got {reply:?}"))
 }
 
 /// Describes every command and subcommand, except those of modules, in one line each.
@@ -43,7 +43,7 @@ fn lines(server: SocketAddr) -> BTreeSet<String> {
     while let Some(command) = rest.pop() {
         let fields = command.as_slice().expect("fields");
         let flags = fields[2].as_slice().expect("flags");
-        if flags.iter().all(|flag| word(flag) != "module") {
+        if flags.iter().all(|flag| as_text(flag) != "module") {
             lines.insert(described::line(command));
         }
         rest.extend(fields[9].as_slice().expect("subcommands"));
@@ -52,7 +52,7 @@ fn lines(server: SocketAddr) -> BTreeSet<String> {
 }
 
 fn name(line: &str) -> &str {
-    line.split(' ').next().expect("a line has a first word")
+    line.split(' ').next().expect("a line starts with a name")
 }
 
 #[test]
@@ -62,63 +62,65 @@ fn reference_tables_match_redis() {
     let names: Vec<&str> = NAMES.lines().filter(|line| !line.starts_with('#')).map(name).collect();
     assert_eq!(lines.iter().map(|line| name(line)).collect::<Vec<_>>(), names);
     let table: BTreeSet<&str> = TABLE.lines().collect();
-    let there: BTreeSet<&str> = table.iter().map(|line| name(line)).collect();
-    let expected = lines.iter().map(String::as_str).filter(|line| there.contains(name(line)));
+    let table_names: BTreeSet<&str> = table.iter().map(|line| name(line)).collect();
+    let expected = lines.iter().map(String::as_str).filter(|line| table_names.contains(name(line)));
     assert_eq!(table, expected.collect());
 }
 
 /// Looks up `key` in a flat array of keys and values.
 pub fn get<'r>(map: &'r Reply, key: &str) -> Option<&'r Reply> {
     let mut pairs = map.as_slice()?.chunks(2);
-    pairs.find(|pair| word(&pair[0]) == key).map(|pair| &pair[1])
+    pairs.find(|pair| as_text(&pair[0]) == key).map(|pair| &pair[1])
 }
 
 /// Formats the syntax of an argument, ignoring its name.
-fn grammar(argument: &Reply) -> String {
-    let text = |key| get(argument, key).map(word);
+fn format_syntax(argument: &Reply) -> String {
+    let text = |key| get(argument, key).map(as_text);
     let flags = get(argument, "flags").and_then(Reply::as_slice).unwrap_or_default();
-    let has = |flag| flags.iter().any(|one| word(one) == flag);
+    let has = |flag| flags.iter().any(|candidate| as_text(candidate) == flag);
     let children = get(argument, "arguments").and_then(Reply::as_slice).unwrap_or_default();
-    let inner: Vec<String> = children.iter().map(grammar).collect();
-    let own = match text("type").expect("an argument has a type") {
+    let inner: Vec<String> = children.iter().map(format_syntax).collect();
+    let own_syntax = match text("type").expect("an argument has a type") {
         "pure-token" => String::new(),
         "oneof" => format!("<{}>", inner.join(" | ")),
         "block" => format!("{{{}}}", inner.join(" ")),
         kind => kind.to_owned(),
     };
-    let mut syntax = format!("{} {own}", text("token").unwrap_or_default()).trim().to_owned();
+    let mut syntax =
+        format!("{} {own_syntax}", text("token").unwrap_or_default()).trim().to_owned();
     if has("multiple") {
-        syntax += if has("multiple_token") { " ... with its word" } else { " ..." };
+        syntax += if has("multiple_token") { " ... with its token" } else { " ..." };
     }
     if has("optional") { format!("[{syntax}]") } else { syntax }
 }
 
 /// Returns the syntax of every command and subcommand.
-fn grammars(server: SocketAddr) -> BTreeMap<String, String> {
+fn command_syntaxes(server: SocketAddr) -> BTreeMap<String, String> {
     let reply = query(server, "COMMAND DOCS").expect("a reply");
-    let (mut rest, mut grammars) = (vec![&reply], BTreeMap::new());
+    let (mut rest, mut syntaxes) = (vec![&reply], BTreeMap::new());
     while let Some(map) = rest.pop() {
         for pair in map.as_slice().expect("a map").chunks(2) {
             let arguments = get(&pair[1], "arguments").and_then(Reply::as_slice);
-            let syntax: Vec<String> = arguments.unwrap_or_default().iter().map(grammar).collect();
-            grammars.insert(word(&pair[0]).to_owned(), syntax.join(" "));
+            let syntax: Vec<String> =
+                arguments.unwrap_or_default().iter().map(format_syntax).collect();
+            syntaxes.insert(as_text(&pair[0]).to_owned(), syntax.join(" "));
             rest.extend(get(&pair[1], "subcommands"));
         }
     }
-    grammars
+    syntaxes
 }
 
 #[test]
 fn command_docs_match_redis() {
     let Some(redis) = Redis::start_newest(&[]) else { return };
     let node = Node::start(&["--appendfsync", "no"]);
-    let (ours, theirs) = (grammars(node.address()), grammars(redis.address()));
+    let (actual, expected) = (command_syntaxes(node.address()), command_syntaxes(redis.address()));
     let mut differences = Vec::new();
-    for (name, theirs) in &theirs {
-        let Some(ours) = ours.get(name) else { continue };
-        let is_known = KNOWN_DIFFERENCES.iter().any(|(other, _)| other == name);
-        if (ours != theirs) != is_known {
-            differences.push(format!("{name}\n- {theirs}\n+ {ours}"));
+    for (name, expected) in &expected {
+        let Some(actual) = actual.get(name) else { continue };
+        let is_known = KNOWN_DIFFERENCES.iter().any(|(known_name, _)| known_name == name);
+        if (actual != expected) != is_known {
+            differences.push(format!("{name}\n- {expected}\n+ {actual}"));
         }
     }
     assert!(differences.is_empty(), "\n{}", differences.join("\n"));

@@ -1,4 +1,5 @@
-//! Directive values and `INFO` fields match Redis 8.8, or `docs/reference/compatibility.md` lists the difference.
+//! Directive values and `INFO` fields match Redis 8.8, or `docs/reference/compatibility.md` lists
+//! the difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -9,7 +10,7 @@ use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 
 /// Directives that the test cannot change without losing its connection or affecting the machine.
-const UNTOUCHED: [&str; 10] = [
+const SKIPPED_DIRECTIVES: [&str; 10] = [
     "port",
     "cluster-port",
     "bind",
@@ -60,36 +61,37 @@ fn candidates(redis: &mut RespConnection, name: &str) -> Vec<String> {
 #[test]
 fn directive_values_match_or_are_listed() {
     let (node, server) = (Node::start(&[]), redis(&[]));
-    let [mut ours, mut theirs] =
-        [node.address(), server.address()].map(|it| RespConnection::connect(it).unwrap());
-    let (our_defaults, their_defaults) = (get(&mut ours, "*"), get(&mut theirs, "*"));
+    let [mut quoris, mut reference] =
+        [node.address(), server.address()].map(|address| RespConnection::connect(address).unwrap());
+    let (node_defaults, redis_defaults) = (get(&mut quoris, "*"), get(&mut reference, "*"));
     let listed = listed("Directive values");
     let mut unlisted = Vec::new();
-    for (name, default) in &their_defaults {
-        if UNTOUCHED.contains(&name.as_str())
+    for (name, default) in &redis_defaults {
+        if SKIPPED_DIRECTIVES.contains(&name.as_str())
             || listed.contains(&name.replace("ziplist", "listpack"))
         {
             continue;
         }
-        if our_defaults.get(name) != Some(default) {
-            unlisted.push(format!("{name}: default {:?}, not {default:?}", our_defaults.get(name)));
+        if node_defaults.get(name) != Some(default) {
+            unlisted
+                .push(format!("{name}: default {:?}, not {default:?}", node_defaults.get(name)));
             continue;
         }
-        for value in candidates(&mut theirs, name) {
-            if set(&mut theirs, name, &value) == "OK" {
-                let got = (set(&mut ours, name, &value), get(&mut ours, name));
-                if got != ("OK".to_owned(), get(&mut theirs, name)) {
-                    unlisted.push(format!("{name} {value}: {got:?}"));
+        for value in candidates(&mut reference, name) {
+            if set(&mut reference, name, &value) == "OK" {
+                let actual = (set(&mut quoris, name, &value), get(&mut quoris, name));
+                if actual != ("OK".to_owned(), get(&mut reference, name)) {
+                    unlisted.push(format!("{name} {value}: {actual:?}"));
                 }
             }
         }
-        for conn in [&mut ours, &mut theirs] {
+        for conn in [&mut quoris, &mut reference] {
             set(conn, name, default);
         }
     }
     assert!(unlisted.is_empty(), "{unlisted:#?}");
     let events = "notify-keyspace-events";
-    assert_eq!(set(&mut ours, events, "?"), set(&mut theirs, events, "?"));
+    assert_eq!(set(&mut quoris, events, "?"), set(&mut reference, events, "?"));
 }
 
 #[test]
@@ -98,14 +100,14 @@ fn info_fields_match_or_are_listed() {
     let servers = [node.address(), server.address()];
     for command in ["SET key value", "HOTKEYS START METRICS 1 CPU", "HOTKEYS STOP", "HOTKEYS RESET"]
     {
-        let [ours, theirs] = servers.map(|address| {
+        let [quoris, reference] = servers.map(|address| {
             assert_eq!(query_text(address, command), "OK");
             query_text(address, "INFO hotkeys").lines().take(2).collect::<Vec<_>>().join(" ")
         });
-        assert_eq!(ours, theirs, "after {command}");
+        assert_eq!(quoris, reference, "after {command}");
     }
 
-    let [ours, theirs] = servers.map(|address| {
+    let [quoris, reference] = servers.map(|address| {
         query_text(address, "HOTKEYS START METRICS 1 CPU");
         let mut names = BTreeSet::new();
         for section in query_text(address, "INFO everything").split("# ").skip(1) {
@@ -114,13 +116,15 @@ fn info_fields_match_or_are_listed() {
             let fields = lines.filter_map(|line| Some(line.split_once(':')?.0));
             // The lines of these sections depend on the commands run and on the build.
             let fields = fields.filter(|_| !title.ends_with("stats") && title != "Modules");
-            names.extend(fields.chain([title.as_str()]).map(|it| (title.clone(), it.to_owned())));
+            names.extend(
+                fields.chain([title.as_str()]).map(|item| (title.clone(), item.to_owned())),
+            );
         }
         names
     });
     let listed = listed("INFO fields");
-    let unlisted: Vec<_> = theirs
-        .difference(&ours)
+    let unlisted: Vec<_> = reference
+        .difference(&quoris)
         .filter(|(section, field)| !listed.contains(section) && !listed.contains(field))
         .collect();
     assert!(unlisted.is_empty(), "{unlisted:#?}");
@@ -138,8 +142,9 @@ fn acl_files_saved_by_redis_and_valkey_load() {
         if !is_valkey {
             rules.push_str(" -@array");
             let commands = query(server.address(), "ACL CAT array").unwrap();
-            rules
-                .extend(commands.as_slice().unwrap().iter().flat_map(|it| [" +".into(), text(it)]));
+            rules.extend(
+                commands.as_slice().unwrap().iter().flat_map(|item| [" +".into(), text(item)]),
+            );
         }
         assert_eq!(query_text(server.address(), &format!("ACL SETUSER ann {rules}")), "OK");
         assert_eq!(query_text(server.address(), "ACL SAVE"), "OK");

@@ -11,10 +11,10 @@ use quoris_tests::oracle::Redis;
 fn all_redis_and_valkey_directives_are_known() {
     let node = Node::start(&[]);
     for server in [Redis::start_newest(&[]), Redis::start_valkey(&[])].iter().flatten() {
-        let theirs = query(server.address(), "CONFIG GET *").expect("a reply");
-        for name in theirs.as_slice().expect("pairs").iter().step_by(2).map(text) {
-            let ours = query(node.address(), &format!("CONFIG GET {name}")).expect("a reply");
-            assert_eq!(ours.as_slice().map(<[_]>::len), Some(2), "{name}");
+        let reference = query(server.address(), "CONFIG GET *").expect("a reply");
+        for name in reference.as_slice().expect("pairs").iter().step_by(2).map(text) {
+            let quoris = query(node.address(), &format!("CONFIG GET {name}")).expect("a reply");
+            assert_eq!(quoris.as_slice().map(<[_]>::len), Some(2), "{name}");
         }
     }
 }
@@ -24,15 +24,15 @@ fn rename_command_matches_redis_and_does_not_affect_log() {
     let lines = [["FLUSHALL", ""], ["incr", "up"], ["CONFIG", "secret"], ["decr", "incr"]];
     let flags = lines.map(|[old, new]| ["--rename-command", old, new]).concat();
     let (mut node, redis) = (Node::start(&flags), Redis::start(&flags));
-    let [mut ours, mut theirs] =
-        [node.address(), redis.address()].map(|it| RespConnection::connect(it).expect("connect"));
+    let [mut quoris, mut reference] = [node.address(), redis.address()]
+        .map(|address| RespConnection::connect(address).expect("connect"));
     let requests = "UP n;up n;INCR n;DECR n;FLUSHALL x;CONFIG GET hz;SECRET GET hz;MULTI;UP n;EXEC;\
                     MULTI;FLUSHALL x;EXEC; x";
     for request in requests.split(';') {
         let args: Vec<&str> = request.split(' ').collect();
-        assert_eq!(ours.call(&args).unwrap(), theirs.call(&args).unwrap(), "{request}");
+        assert_eq!(quoris.call(&args).unwrap(), reference.call(&args).unwrap(), "{request}");
     }
-    let by_script = ours.call(&["EVAL", "return redis.call('flushall')", "0"]).unwrap();
+    let by_script = quoris.call(&["EVAL", "return redis.call('flushall')", "0"]).unwrap();
     assert!(by_script.as_error().is_some(), "{by_script:?}");
     node.kill();
     node.set_arguments(&[]);

@@ -1,4 +1,4 @@
-//! No request crashes or exhausts a node, and whatever it has accepted is there after a restart.
+//! No request crashes a node or exhausts its memory, and all accepted writes survive a restart.
 
 use quoris_resp::{Reply, encode_command};
 use quoris_tests::client::{RespConnection, info, query_text, text};
@@ -10,7 +10,7 @@ const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 const MB: u64 = 1 << 20;
 
 /// A node whose address space is limited, so that a failure cannot exhaust the machine.
-pub fn limited(megabytes: u64, arguments: &[&str]) -> Node {
+pub fn start_with_memory_limit(megabytes: u64, arguments: &[&str]) -> Node {
     let limit = format!("--as={}", megabytes * MB);
     Node::start_with_launcher(&["prlimit", &limit], arguments)
 }
@@ -27,11 +27,11 @@ fn in_multi(lines: impl IntoIterator<Item = String>) -> impl Iterator<Item = Str
     ["MULTI".to_owned()].into_iter().chain(lines).chain(["EXEC".to_owned()])
 }
 
-fn refused(replies: &[Reply]) -> usize {
+fn oom_count(replies: &[Reply]) -> usize {
     replies.iter().filter(|reply| text(reply).contains(OOM)).count()
 }
 
-fn used(node: &Node) -> u64 {
+fn used_memory(node: &Node) -> u64 {
     info(node.address(), "used_memory").unwrap()
 }
 
@@ -67,9 +67,9 @@ fn streams_survive_a_snapshot_whatever_was_deleted() {
 
 #[test]
 fn a_pipeline_is_refused_once_maxmemory_is_exceeded() {
-    let node = limited(2048, &["--maxmemory", "20mb"]);
+    let node = start_with_memory_limit(2048, &["--maxmemory", "20mb"]);
     assert_eq!(
-        refused(&pipeline(&node, (0..30).map(|n| format!("SETBIT day:{n} 4000000000 1")))),
+        oom_count(&pipeline(&node, (0..30).map(|n| format!("SETBIT day:{n} 4000000000 1")))),
         30
     );
     let members = "for i = 1, 20 do redis.call('sadd', KEYS[1], string.rep('m', 100000) .. i) end";
@@ -84,40 +84,44 @@ fn a_pipeline_is_refused_once_maxmemory_is_exceeded() {
         query_text(node.address(), "FLUSHALL");
         let sources = [format!("EVAL \"{members}\" 1 set"), "SETRANGE string 2000000 x".to_owned()];
         wait::until("the memory is free again", || {
-            (used(&node) < 14 * MB && refused(&pipeline(&node, sources.clone())) == 0).then_some(())
+            (used_memory(&node) < 14 * MB && oom_count(&pipeline(&node, sources.clone())) == 0)
+                .then_some(())
         });
         let replies = pipeline(&node, (0..60).map(|n| request.replace("k:#", &format!("k:{n}"))));
-        assert!((45..58).contains(&refused(&replies)), "{request}: {}", refused(&replies));
-        assert!(used(&node) < 32 * MB, "{request}: {}", used(&node));
+        assert!((45..58).contains(&oom_count(&replies)), "{request}: {}", oom_count(&replies));
+        assert!(used_memory(&node) < 32 * MB, "{request}: {}", used_memory(&node));
         assert!(query_text(node.address(), "SET small 1").contains(OOM));
     }
 }
 
 #[test]
 fn a_transaction_that_does_not_fit_is_aborted() {
-    let node = limited(2048, &["--maxmemory", "100mb"]);
+    let node = start_with_memory_limit(2048, &["--maxmemory", "100mb"]);
     let replies = pipeline(&node, in_multi((0..60).map(|n| format!("SETRANGE k:{n} 10000000 x"))));
-    assert!(text(&replies[61]).contains("EXECABORT") && refused(&replies) == 1);
+    assert!(text(&replies[61]).contains("EXECABORT") && oom_count(&replies) == 1);
     assert_eq!(query_text(node.address(), "DBSIZE"), "0");
     // Writes to the same key do not add up.
     let replies =
         pipeline(&node, in_multi((0..60).map(|n| format!("SETBIT k {} 1", 80_000_000 + n))));
-    assert_eq!(refused(&replies), 0);
+    assert_eq!(oom_count(&replies), 0);
 }
 
 #[test]
 fn eviction_frees_memory_for_pipeline() {
-    let node = limited(2048, &["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
+    let node = start_with_memory_limit(
+        2048,
+        &["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"],
+    );
     assert!(query_text(node.address(), "SETBIT b 4294967295 1").contains(OOM));
     let replies = pipeline(&node, (0..40).map(|n| format!("SETRANGE k:{n} 10000000 x")));
-    assert_eq!(refused(&replies), 0);
-    wait::until("keys are evicted", || (used(&node) < 110 * MB).then_some(()));
+    assert_eq!(oom_count(&replies), 0);
+    wait::until("keys are evicted", || (used_memory(&node) < 110 * MB).then_some(()));
 }
 
 #[test]
 fn a_write_beyond_the_limit_of_the_process_is_not_proposed() {
     for arguments in [&["--maxmemory", "50mb"][..], &[]] {
-        let mut node = limited(400, arguments);
+        let mut node = start_with_memory_limit(400, arguments);
         assert!(query_text(node.address(), "SETBIT b 4294967295 1").contains(OOM));
         let script = ["EVAL", "redis.call('setbit', 'b', 4294967295, 1)", "0"];
         assert!(
@@ -125,7 +129,7 @@ fn a_write_beyond_the_limit_of_the_process_is_not_proposed() {
                 .contains(OOM)
         );
         let replies = pipeline(&node, (0..100).map(|n| format!("SETRANGE k:{n} 10000000 x")));
-        assert!((30..100).contains(&refused(&replies)), "{}", refused(&replies));
+        assert!((30..100).contains(&oom_count(&replies)), "{}", oom_count(&replies));
         restart(&mut node);
     }
 }
@@ -136,13 +140,13 @@ fn a_lower_maxmemory_applies_to_the_next_write() {
     for write in ["SET x 1", "EVAL \"redis.call('set', 'x', 1)\" 0"] {
         let lines = ["CONFIG SET maxmemory 1", write, "CONFIG SET maxmemory 0", write];
         let replies = pipeline(&node, lines.map(str::to_owned));
-        assert_eq!((refused(&replies[..2]), refused(&replies[2..])), (1, 0), "{write}");
+        assert_eq!((oom_count(&replies[..2]), oom_count(&replies[2..])), (1, 0), "{write}");
     }
 }
 
 #[test]
 fn replies_and_requests_stay_within_the_limit_of_the_process() {
-    let mut node = limited(400, &[]);
+    let mut node = start_with_memory_limit(400, &[]);
     query_text(node.address(), "SETRANGE k 10000000 x");
     assert!(query_text(node.address(), &format!("MGET{}", " k".repeat(50))).contains("OOM"));
     let gets = |get: &str| format!("{get}\r\n").repeat(200);
@@ -212,7 +216,7 @@ fn acl_checks_keys_that_command_actually_uses() {
 #[test]
 fn scripts_stay_within_the_memory_of_the_process() {
     const SHARED: &str = "local s, t = ('x'):rep(2e6), {} for i = 1, 120 do t[i] = s end";
-    let mut node = limited(400, &["--maxmemory", "50mb"]);
+    let mut node = start_with_memory_limit(400, &["--maxmemory", "50mb"]);
     let mut conn = RespConnection::connect(node.address()).unwrap();
     conn.call(&["SETRANGE", "k", "4000000", "x"]).unwrap();
     let scripts = [
@@ -265,7 +269,7 @@ fn commands_without_denyoom_cannot_exhaust_the_process() {
         "WATCH #",
         "SUBSCRIBE #",
     ] {
-        let node = limited(400, &["--maxmemory", "50mb", "--appendfsync", "no"]);
+        let node = start_with_memory_limit(400, &["--maxmemory", "50mb", "--appendfsync", "no"]);
         pipeline(&node, ["XADD x 1-1 a b", "XGROUP CREATE x g 0"].map(str::to_owned));
         let mut conn = RespConnection::connect(node.address()).unwrap();
         for number in 0..300 {
@@ -293,7 +297,7 @@ fn cluster_wide_records_cannot_exhaust_the_process() {
         &["ACL", "SETUSER", "u", "reset", "~@"],
         &["FUNCTION", "LOAD", "REPLACE", library],
     ] {
-        let mut node = limited(400, &["--appendfsync", "no"]);
+        let mut node = start_with_memory_limit(400, &["--appendfsync", "no"]);
         let mut conn = RespConnection::connect(node.address()).unwrap();
         for number in 0..40 {
             let name = format!("{number}{}", "n".repeat(2_000_000));
@@ -323,7 +327,7 @@ fn many_clients_cannot_exhaust_the_process() {
         ("unread replies", encode(&["GET", "large"])),
         ("subscriber", encode(&["SUBSCRIBE", "channel"])),
     ] {
-        let node = limited(400, &["--appendfsync", "no"]);
+        let node = start_with_memory_limit(400, &["--appendfsync", "no"]);
         query_text(node.address(), "SETRANGE large 10000000 x");
         let connect = || RespConnection::connect(node.address()).expect(case);
         let mut clients: Vec<_> = (0..300).map(|_| connect()).collect();
@@ -346,7 +350,7 @@ fn many_clients_cannot_exhaust_the_process() {
 
 #[test]
 fn repeated_command_names_get_an_error_instead_of_an_oversized_reply() {
-    let node = limited(400, &[]);
+    let node = start_with_memory_limit(400, &[]);
     for subcommand in ["DOCS", "INFO"] {
         let line = format!("COMMAND {subcommand}{}", " cluster".repeat(200_000));
         assert!(query_text(node.address(), &line).contains("OOM"), "{subcommand}");

@@ -21,7 +21,7 @@ fn call(server: SocketAddr, args: &[&[u8]]) -> Reply {
 fn bulk(reply: Reply) -> Vec<u8> {
     match reply {
         Reply::Bulk(bytes) => bytes,
-        other => panic!("{other:?} is no bulk string"),
+        other => panic!("expected a bulk string, got {other:?}"),
     }
 }
 
@@ -36,8 +36,9 @@ fn function_dumps_are_interchangeable_with_redis() {
         let output = call(to, &[b"FCALL_RO", b"f", b"0", b"noir"]);
         assert_eq!(bulk(output), b"caf\xe9 noir");
         // redis-server compresses its dumps, so compare the libraries instead of the payloads.
-        let [given, taken] = [from, to].map(|at| call(at, &[b"FUNCTION", b"LIST", b"WITHCODE"]));
-        assert_eq!(given, taken);
+        let [source_list, target_list] =
+            [from, to].map(|at| call(at, &[b"FUNCTION", b"LIST", b"WITHCODE"]));
+        assert_eq!(source_list, target_list);
         for server in servers {
             assert_eq!(text(&call(server, &[b"FUNCTION", b"FLUSH"])), "OK");
         }

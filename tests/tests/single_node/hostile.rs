@@ -1,4 +1,4 @@
-//! Unauthenticated peers can neither act nor exhaust anything, on any listener.
+//! Unauthenticated peers can neither run commands nor exhaust resources, on any listener.
 //!
 //! `SEEDS` and `FROM` select the seeds of the generative test.
 
@@ -59,7 +59,8 @@ impl Target {
 
     fn assert_probes_answer(&self) {
         for path in ["/healthz", "/readyz"] {
-            // Shorter than the header timeout, so that waiting for a place does not pass.
+            // Shorter than the header timeout, so that the test fails if the probe has to wait for
+            // a connection slot.
             let mut probe = send(self.admin, format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes());
             probe.set_nonblocking(false).unwrap();
             probe.set_read_timeout(Some(Duration::from_secs(8))).unwrap();
@@ -108,16 +109,16 @@ fn unauthenticated_connections_do_not_hold_client_slots() {
     let target = Target::start(&[], &["--maxclients", "3"]);
     let ports = [target.port(), target.tls];
     let flood: Vec<_> = (0..200).map(|number| send(ports[number % 2], b"")).collect();
-    let mut late = RespConnection::connect(target.node.address()).unwrap();
-    assert!(text(&late.call(&["PING"]).unwrap()).starts_with("NOAUTH"));
+    let mut unauthenticated = RespConnection::connect(target.node.address()).unwrap();
+    assert!(text(&unauthenticated.call(&["PING"]).unwrap()).starts_with("NOAUTH"));
     let _clients = [target.login(), target.login(), target.login()];
     assert!(flood.iter().filter(|stream| is_closed(stream)).count() > 0);
-    // The limit holds for a connection that was accepted while there was room.
-    let full = "ERR max number of clients reached";
-    assert_eq!(text(&late.call(&["AUTH", PASSWORD]).unwrap()), full);
+    // The limit also applies to a connection that was accepted before it was reached.
+    let maxclients_error = "ERR max number of clients reached";
+    assert_eq!(text(&unauthenticated.call(&["AUTH", PASSWORD]).unwrap()), maxclients_error);
     assert_eq!(
         text(&RespConnection::connect(target.node.address()).unwrap().reply().unwrap()),
-        full
+        maxclients_error
     );
 }
 
@@ -126,10 +127,10 @@ fn traffic_does_not_extend_the_authentication_timeout() {
     let target = Target::start(&[], &["--authentication-timeout", "3"]);
     let mut client = target.login();
     assert_eq!(text(&client.call(&["RESET"]).unwrap()), "RESET");
-    let (silent, mut chatty) = (send(target.port(), b""), send(target.port(), b""));
+    let (idle, mut active) = (send(target.port(), b""), send(target.port(), b""));
     wait::until("both connections are closed", || {
-        let _ = chatty.write_all(b"RESET\r\nAUTH wrong\r\n");
-        (is_closed(&chatty) && is_closed(&silent)).then_some(())
+        let _ = active.write_all(b"RESET\r\nAUTH wrong\r\n");
+        (is_closed(&active) && is_closed(&idle)).then_some(())
     });
     assert_eq!(text(&client.call(&["AUTH", PASSWORD]).unwrap()), "OK");
 }
@@ -145,10 +146,10 @@ fn unauthenticated_connections_cannot_accumulate_buffers() {
         let open = flood.iter().filter(|stream| !is_closed(stream)).count();
         (open * request.len() <= 5 << 20).then_some(())
     });
-    let mut deaf = send(target.port(), b"");
+    let mut non_reading = send(target.port(), b"");
     let commands = format!("{}\r\n", "x".repeat(100)).repeat(1000);
     wait::until("a connection that never reads is closed", || {
-        let error = deaf.write_all(commands.as_bytes()).err()?;
+        let error = non_reading.write_all(commands.as_bytes()).err()?;
         (error.kind() != io::ErrorKind::WouldBlock).then_some(())
     });
     target.login();
@@ -159,26 +160,26 @@ fn a_foreign_host_name_needs_a_real_password_on_every_route() {
     let admin = free_port();
     let flags = ["--admin-port", &admin.to_string(), "--cluster-announce-hostname", "db.example"];
     let node = Node::start(&flags);
-    let evil = "Host: evil.example\r\n";
-    let login = |head: &str, body| http::post_api(admin, "login", head, &body);
-    let metrics = |head: &str| http::get(admin, "/metrics", head)[9..12].to_owned();
+    let foreign_host = "Host: evil.example\r\n";
+    let login = |headers: &str, body| http::post_api(admin, "login", headers, &body);
+    let metrics = |headers: &str| http::get(admin, "/metrics", headers)[9..12].to_owned();
 
-    assert_eq!(login(evil, json!({"password": "any"})).0, 403);
-    assert_eq!(metrics(evil), "403");
+    assert_eq!(login(foreign_host, json!({"password": "any"})).0, 403);
+    assert_eq!(metrics(foreign_host), "403");
     // default:any
-    assert_eq!(metrics(&format!("{evil}Authorization: Basic ZGVmYXVsdDphbnk=\r\n")), "403");
+    assert_eq!(metrics(&format!("{foreign_host}Authorization: Basic ZGVmYXVsdDphbnk=\r\n")), "403");
     assert_eq!(metrics("Origin: http://evil.example\r\n"), "403");
     assert_eq!(metrics("Host: DB.example:9121\r\n"), "200");
     let session = login("", json!({})).1["session"].as_str().unwrap().to_owned();
     for path in ["run", "survey", "directives"] {
-        let head = format!("{evil}Quoris-Session: {session}\r\n");
-        assert_eq!(http::post_api(admin, path, &head, &json!({"commands": [["PING"]]})).0, 403);
+        let headers = format!("{foreign_host}Quoris-Session: {session}\r\n");
+        assert_eq!(http::post_api(admin, path, &headers, &json!({"commands": [["PING"]]})).0, 403);
     }
 
     assert_eq!(query_text(node.address(), "ACL SETUSER guest on nopass +@all"), "OK");
     assert_eq!(query_text(node.address(), "CONFIG SET requirepass word"), "OK");
-    assert_eq!(login(evil, json!({"user": "guest", "password": "any"})).0, 403);
-    assert_eq!(login(evil, json!({"password": "word"})).0, 200);
+    assert_eq!(login(foreign_host, json!({"user": "guest", "password": "any"})).0, 403);
+    assert_eq!(login(foreign_host, json!({"password": "word"})).0, 200);
 }
 
 #[test]
@@ -217,10 +218,10 @@ impl Random {
                    Content-Length: 31\r\n\r\n{\"commands\":[[\"DEL\",\"canary\"]]}"
                 .to_vec(),
         };
-        let at = self.below(bytes.len() + 1);
+        let offset = self.below(bytes.len() + 1);
         match self.below(4) {
-            0 => bytes.truncate(at),
-            1 => bytes.insert(at, self.below(256) as u8),
+            0 => bytes.truncate(offset),
+            1 => bytes.insert(offset, self.below(256) as u8),
             _ => {}
         }
         bytes
@@ -233,24 +234,24 @@ fn clients_probes_and_storage_keep_working_under_random_hostile_traffic() {
     let (from, seeds): (u64, u64) = (variable("FROM", 1), variable("SEEDS", 2));
     for seed in from..from + seeds {
         println!("seed {seed}");
-        let mut random = Random(seed);
+        let mut rng = Random(seed);
         let target = Target::start(&FEW_DESCRIPTORS, &["--aof-segment-size", "16kb"]);
         let ports = [target.port(), target.tls, target.admin, target.node.bus_port()];
         let mut client = target.login();
         assert_eq!(text(&client.call(&["SET", "canary", "1"]).unwrap()), "OK");
-        let mut hostile = VecDeque::new();
+        let mut connections = VecDeque::new();
         for round in 0..8 {
             // Concentrates on one listener, with more connections than the node has descriptors.
-            let focus = ports[(seed as usize + round) % ports.len()];
-            let common = random.payload();
+            let target_port = ports[(seed as usize + round) % ports.len()];
+            let shared_payload = rng.payload();
             for _ in 0..350 {
-                hostile.push_back(match random.below(10) {
-                    0 => send(ports[random.below(ports.len())], &random.payload()),
-                    1 => send(focus, &random.payload()),
-                    _ => send(focus, if round < 4 { b"G" } else { &common }),
+                connections.push_back(match rng.below(10) {
+                    0 => send(ports[rng.below(ports.len())], &rng.payload()),
+                    1 => send(target_port, &rng.payload()),
+                    _ => send(target_port, if round < 4 { b"G" } else { &shared_payload }),
                 });
-                if hostile.len() > 400 {
-                    hostile.pop_front();
+                if connections.len() > 400 {
+                    connections.pop_front();
                 }
             }
             // Each value fills a segment.

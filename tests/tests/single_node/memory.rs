@@ -18,7 +18,7 @@ fn run(node: &Node, script: &str) {
 }
 
 fn info_field(node: &Node, field: &str) -> u64 {
-    info(node.address(), field).expect("INFO has it")
+    info(node.address(), field).expect("INFO has the field")
 }
 
 #[test]
@@ -38,14 +38,14 @@ fn active_defrag_reduces_fragmentation() {
         Node::start(&["--active-defrag-ignore-bytes", "1mb", "--enable-debug-command", "yes"]);
     run(&node, FILL);
     run(&node, THIN_OUT);
-    let (unused, digest) =
+    let (fragmented_bytes, digest) =
         (info_field(&node, "allocator_frag_bytes"), query_text(node.address(), "DEBUG DIGEST"));
-    assert!(unused > 25_000_000, "{unused}");
+    assert!(fragmented_bytes > 25_000_000, "{fragmented_bytes}");
     assert_eq!(query_text(node.address(), "CONFIG SET activedefrag yes"), "OK");
-    wait::until("all keys have moved", || {
+    wait::until("all keys are defragmented", || {
         (info_field(&node, "active_defrag_hits") >= 10_000).then_some(())
     });
-    assert!(info_field(&node, "allocator_frag_bytes") < unused / 4);
+    assert!(info_field(&node, "allocator_frag_bytes") < fragmented_bytes / 4);
     assert_eq!(query_text(node.address(), "DEBUG DIGEST"), digest);
 }
 

@@ -13,14 +13,13 @@ use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 
 fn connect(address: SocketAddr) -> RespConnection {
-    RespConnection::connect(address).expect("the server listens")
+    RespConnection::connect(address).expect("failed to connect")
 }
 
 /// Sends a command line, in which `''` is the empty argument, and returns the reply as text.
 fn call(conn: &mut RespConnection, line: &str) -> String {
-    let args: Vec<&str> =
-        line.split(' ').map(|word| if word == "''" { "" } else { word }).collect();
-    match conn.call(&args).expect("the server answers") {
+    let args: Vec<&str> = line.split(' ').map(|arg| if arg == "''" { "" } else { arg }).collect();
+    match conn.call(&args).expect("failed to read the reply") {
         Reply::Integer(number) => number.to_string(),
         Reply::Array(elements) => elements.iter().map(text).collect::<Vec<_>>().join(", "),
         other => text(&other),
@@ -54,22 +53,22 @@ fn migrate_preserves_values_and_ttls() {
     let mut names = Vec::new();
     for line in VALUES {
         call(&mut source_conn, line);
-        let name = line.split(' ').nth(1).expect("it names a key");
-        let dumped = source_conn.call(&["DUMP", name]).expect("a reply");
-        names.push((name, dumped));
+        let name = line.split(' ').nth(1).expect("the second argument is the key");
+        let payload = source_conn.call(&["DUMP", name]).expect("a reply");
+        names.push((name, payload));
     }
     call(&mut source_conn, "PEXPIREAT list 4000000000000");
     let keys: Vec<&str> = names.iter().map(|(name, _)| *name).collect();
     let line =
         format!("MIGRATE 127.0.0.1 {port} '' 3 5000 AUTH secret KEYS none {}", keys.join(" "));
     assert_eq!(call(&mut source_conn, &line), "OK");
-    for (name, dumped) in &names {
+    for (name, payload) in &names {
         assert_eq!(call(&mut source_conn, &format!("EXISTS {name}")), "0", "{name}");
-        assert_eq!(target_conn.call(&["DUMP", name]).expect("a reply"), *dumped, "{name}");
+        assert_eq!(target_conn.call(&["DUMP", name]).expect("a reply"), *payload, "{name}");
     }
-    let left: i64 = call(&mut target_conn, "PEXPIRETIME list").parse().expect("a number");
+    let expire_at_ms: i64 = call(&mut target_conn, "PEXPIRETIME list").parse().expect("a number");
     // MIGRATE transfers a relative TTL, so the expiration time shifts slightly.
-    assert!((3_999_999_000_000..4_000_000_100_000).contains(&left), "{left}");
+    assert!((3_999_999_000_000..4_000_000_100_000).contains(&expire_at_ms), "{expire_at_ms}");
     assert_eq!(call(&mut target_conn, "PTTL string"), "-1");
 }
 
@@ -99,7 +98,7 @@ fn migrate_honors_copy_and_replace() {
 
 #[test]
 fn migrate_errors_match_redis() {
-    let (ours, target) = (Node::start(&[]), Node::start(&[]));
+    let (node, target) = (Node::start(&[]), Node::start(&[]));
     let redis = Redis::start(&[]);
     let (port, closed) = (target.address().port(), closed_port());
     let lines = [
@@ -119,12 +118,12 @@ fn migrate_errors_match_redis() {
         "GET a".to_owned(),
     ];
     call(&mut connect(target.address()), "SET taken 1");
-    let answers = |address: SocketAddr| {
+    let replies = |address: SocketAddr| {
         let mut conn = connect(address);
         call(&mut conn, "MSET a 1 taken 2");
         lines.iter().map(|line| format!("{line}: {}", call(&mut conn, line))).collect::<Vec<_>>()
     };
-    assert_eq!(answers(ours.address()), answers(redis.address()));
+    assert_eq!(replies(node.address()), replies(redis.address()));
 }
 
 #[test]
@@ -158,13 +157,13 @@ fn concurrent_writes_are_neither_lost_nor_duplicated() {
         let output = call(&mut source_conn, &format!("MIGRATE 127.0.0.1 {port} counter {db} 5000"));
         assert!(output == "OK" || output == "NOKEY", "{output}");
     }
-    writer.join().expect("the writer was served");
-    let mut found: u64 = call(&mut source_conn, "GET counter").parse().unwrap_or(0);
+    writer.join().expect("the writer thread panicked");
+    let mut total: u64 = call(&mut source_conn, "GET counter").parse().unwrap_or(0);
     for db in 0..16 {
         call(&mut target_conn, &format!("SELECT {db}"));
-        found += call(&mut target_conn, "GET counter").parse::<u64>().unwrap_or(0);
+        total += call(&mut target_conn, "GET counter").parse::<u64>().unwrap_or(0);
     }
-    assert_eq!(found, WRITES);
+    assert_eq!(total, WRITES);
 }
 
 #[test]

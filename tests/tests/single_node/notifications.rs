@@ -53,23 +53,23 @@ const END: &str = "__key_end__";
 
 /// Runs `sequence` and returns the notifications that the server published.
 fn events(address: SocketAddr, sequence: &str) -> Vec<String> {
-    let mut client = RespConnection::connect(address).expect("the server listens");
-    let mut listener = RespConnection::connect(address).expect("the server listens");
-    listener.call(&["PSUBSCRIBE", "__key*"]).expect("a confirmation");
+    let mut client = RespConnection::connect(address).expect("failed to connect");
+    let mut subscriber = RespConnection::connect(address).expect("failed to connect");
+    subscriber.call(&["PSUBSCRIBE", "__key*"]).expect("a confirmation");
     for line in sequence.split("; ") {
-        let words: Vec<&str> = line.split(' ').collect();
-        client.call(&words).expect("a reply");
+        let args: Vec<&str> = line.split(' ').collect();
+        client.call(&args).expect("a reply");
     }
     client.call(&["FLUSHALL"]).expect("a reply");
     client.call(&["PUBLISH", END, ""]).expect("a reply");
     let mut seen = Vec::new();
     loop {
-        let message = listener.reply().expect("a message");
-        let words: Vec<String> = message.as_slice().expect("an array").iter().map(text).collect();
-        if words[2] == END {
+        let message = subscriber.reply().expect("a message");
+        let parts: Vec<String> = message.as_slice().expect("an array").iter().map(text).collect();
+        if parts[2] == END {
             return seen;
         }
-        seen.push(format!("{} {}", words[2], words[3]));
+        seen.push(format!("{} {}", parts[2], parts[3]));
     }
 }
 
@@ -79,11 +79,11 @@ fn differences(servers: [SocketAddr; 2], classes: &str, sequences: &[&str]) -> S
         let set = query(address, &format!("CONFIG SET notify-keyspace-events {classes}"));
         assert_eq!(set.ok(), Some(Reply::Simple("OK".to_owned())));
     }
-    let differ = |sequence: &&str| {
-        let [expected, got] = servers.map(|address| events(address, sequence).join(", "));
-        (expected != got).then(|| format!("{sequence}\n- {expected}\n+ {got}\n"))
+    let describe_difference = |sequence: &&str| {
+        let [expected, actual] = servers.map(|address| events(address, sequence).join(", "));
+        (expected != actual).then(|| format!("{sequence}\n- {expected}\n+ {actual}\n"))
     };
-    sequences.iter().filter_map(differ).collect()
+    sequences.iter().filter_map(describe_difference).collect()
 }
 
 #[test]
@@ -91,29 +91,29 @@ fn events_match_redis() {
     let redis = Redis::start(&[]);
     let node = Node::start(&["--appendfsync", "no", "--databases", "4"]);
     let servers = [redis.address(), node.address()];
-    let found = [
+    let reports = [
         differences(servers, "KEAn", SEQUENCES),
         differences(servers, "Km", READS),
         differences(servers, "E$lx", &SEQUENCES[..10]),
         differences(servers, "Ag", &SEQUENCES[..2]),
     ];
-    assert_eq!(found.concat(), "");
+    assert_eq!(reports.concat(), "");
 }
 
 #[test]
 fn active_expiry_publishes_expired_events() {
     for (address, _server) in [start_redis(), start_node()] {
         query(address, "CONFIG SET notify-keyspace-events Ex").expect("a reply");
-        let mut listener = RespConnection::connect(address).expect("the server listens");
-        listener.call(&["PSUBSCRIBE", "*"]).expect("a confirmation");
+        let mut subscriber = RespConnection::connect(address).expect("failed to connect");
+        subscriber.call(&["PSUBSCRIBE", "*"]).expect("a confirmation");
         for line in ["SET a 1 PX 5", "HSET h f v", "PEXPIRE h 10"] {
             query(address, line).expect("a reply");
         }
         let mut keys = [0, 1].map(|_| {
-            let message = listener.reply().expect("a message");
-            let words: Vec<_> = message.as_slice().expect("an array").iter().map(text).collect();
-            assert_eq!(words[..3], ["pmessage", "*", "__keyevent@0__:expired"]);
-            words[3].clone()
+            let message = subscriber.reply().expect("a message");
+            let parts: Vec<_> = message.as_slice().expect("an array").iter().map(text).collect();
+            assert_eq!(parts[..3], ["pmessage", "*", "__keyevent@0__:expired"]);
+            parts[3].clone()
         });
         keys.sort();
         assert_eq!(keys, ["a", "h"]);

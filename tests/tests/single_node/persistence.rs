@@ -69,14 +69,14 @@ fn keys_expire_across_restart() {
     }
     node.kill();
     node.restart();
-    wait::until("the brief key has gone", || {
+    wait::until("the short-lived key has expired", || {
         query(address, "GET brief").ok()?.is_null().then_some(())
     });
-    wait::until("it is not counted either", || {
+    wait::until("the expired key is deleted", || {
         (query(address, "DBSIZE").ok()? == Reply::Integer(2)).then_some(())
     });
-    let left = query(address, "TTL long").expect("a reply").as_integer().expect("a number");
-    assert!((1..=10_000).contains(&left), "{left}");
+    let ttl = query(address, "TTL long").expect("a reply").as_integer().expect("a number");
+    assert!((1..=10_000).contains(&ttl), "{ttl}");
     assert_eq!(query(address, "TTL forever").expect("a reply"), Reply::Integer(-1));
 }
 
@@ -101,16 +101,16 @@ fn log_is_purged_after_snapshot_without_data_loss() {
         "0",
     ]);
     let mut conn = RespConnection::connect(node.address()).expect("connect");
-    let aof = node.data().join("aof");
+    let aof = node.data_dir().join("aof");
     let oldest = || {
-        let names = std::fs::read_dir(&aof).expect("it has a log");
+        let names = std::fs::read_dir(&aof).expect("the log directory exists");
         let names = names.map(|entry| entry.expect("read file").path());
-        names.filter(|path| path.extension().is_some_and(|it| it == "aof")).min()
+        names.filter(|path| path.extension().is_some_and(|extension| extension == "aof")).min()
     };
     let first = oldest();
     let value = "v".repeat(10_000);
     let mut written = 0;
-    wait::until("the beginning of the log is gone", || {
+    wait::until("the first segment is purged", || {
         for _ in 0..50 {
             let reply = conn.call(&["SET", &format!("key:{written}"), &value]).expect("a reply");
             assert_eq!(text(&reply), "OK");

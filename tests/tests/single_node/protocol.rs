@@ -15,61 +15,61 @@ const QUIT: &[u8] = b"QUIT\r\n";
 /// How the bytes of a request are sent.
 #[derive(Clone, Copy, Debug)]
 enum Delivery {
-    AtOnce,
+    Whole,
     ByteByByte,
 }
 
 fn send(conn: &mut RespConnection, bytes: &[u8], delivery: Delivery) {
     match delivery {
-        Delivery::AtOnce => conn.send(bytes).expect("the server reads"),
+        Delivery::Whole => conn.send(bytes).expect("failed to send"),
         Delivery::ByteByByte => {
-            bytes.chunks(1).for_each(|byte| conn.send(byte).expect("the server reads"));
+            bytes.chunks(1).for_each(|byte| conn.send(byte).expect("failed to send"));
         }
     }
 }
 
-fn check(server: &str, address: SocketAddr, rows: &[Case], delivery: Delivery) {
-    for (request, reply, then) in rows {
-        let what = format!("{server}, {delivery:?}: {}", request.escape_ascii());
-        let mut conn = RespConnection::connect(address).expect("the server listens");
+fn check(server: &str, address: SocketAddr, cases: &[Case], delivery: Delivery) {
+    for (request, reply, state) in cases {
+        let context = format!("{server}, {delivery:?}: {}", request.escape_ascii());
+        let mut conn = RespConnection::connect(address).expect("failed to connect");
         send(&mut conn, request, delivery);
         let mut expected = reply.to_vec();
-        if *then == ConnectionState::Open {
-            conn.send(QUIT).expect(&what);
+        if *state == ConnectionState::Open {
+            conn.send(QUIT).expect(&context);
             expected.extend_from_slice(b"+OK\r\n");
         }
-        let received = conn.read_to_end().expect(&what);
+        let received = conn.read_to_end().expect(&context);
         assert_eq!(
             received.escape_ascii().to_string(),
             expected.escape_ascii().to_string(),
-            "{what}"
+            "{context}"
         );
     }
 }
 
 /// Runs the cases on a fresh node and on a fresh Redis.
-fn check_both(rows: &[Case], arguments: &[&str]) {
+fn check_both(cases: &[Case], arguments: &[&str]) {
     if let Some(redis) = Redis::start_newest(arguments) {
-        check("redis", redis.address(), rows, Delivery::AtOnce);
+        check("redis", redis.address(), cases, Delivery::Whole);
     }
     let node = Node::start(arguments);
-    check("node", node.address(), rows, Delivery::AtOnce);
-    let staying: Vec<Case> =
-        rows.iter().copied().filter(|row| row.2 == ConnectionState::Open).collect();
-    query(node.address(), "FLUSHALL").expect("the node answers");
-    check("node", node.address(), &staying, Delivery::ByteByByte);
+    check("node", node.address(), cases, Delivery::Whole);
+    let open_cases: Vec<Case> =
+        cases.iter().copied().filter(|case| case.2 == ConnectionState::Open).collect();
+    query(node.address(), "FLUSHALL").expect("FLUSHALL gets a reply");
+    check("node", node.address(), &open_cases, Delivery::ByteByByte);
 }
 
 #[test]
 fn framing_inline_requests_and_errors_match_redis() {
-    let rows = [
+    let cases = [
         protocol_cases::FRAMES,
         protocol_cases::INLINE,
-        protocol_cases::REFUSED,
+        protocol_cases::REJECTED,
         protocol_cases::ARGUMENTS,
         protocol_cases::HANDSHAKES,
     ];
-    check_both(&rows.concat(), &[]);
+    check_both(&cases.concat(), &[]);
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn half_closed_client_receives_replies() {
     let node = Node::start(&[]);
     let mut conn = RespConnection::connect(node.address()).expect("connect");
     conn.send(b"SET a 1\r\nGET a\r\nSET b 2\r\n").expect("send");
-    conn.shutdown_write().expect("it is connected");
+    conn.shutdown_write().expect("failed to shut down the write side");
     assert_eq!(conn.read_to_end().expect("read to EOF"), b"+OK\r\n$1\r\n1\r\n+OK\r\n");
     assert_eq!(text(&query(node.address(), "GET b").expect("a reply")), "2");
 }
@@ -168,17 +168,17 @@ fn hello_switches_between_resp2_and_resp3() {
 
 /// Sends `HELLO` and checks the fields that client libraries rely on.
 fn assert_hello(conn: &mut RespConnection, version: &str) {
-    let facts = match conn.call(&["HELLO", version]).expect("a reply") {
+    let fields = match conn.call(&["HELLO", version]).expect("a reply") {
         Reply::Map(pairs) if version == "3" => pairs,
-        Reply::Array(words) if version == "2" => {
-            words.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()
+        Reply::Array(elements) if version == "2" => {
+            elements.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()
         }
         other => panic!("HELLO {version}: {other:?}"),
     };
-    let names: Vec<String> = facts.iter().map(|(name, _)| text(name)).collect();
+    let names: Vec<String> = fields.iter().map(|(name, _)| text(name)).collect();
     assert_eq!(names, ["server", "version", "proto", "id", "mode", "role", "modules"]);
-    assert_eq!(text(&facts[0].1), "redis");
-    assert!(text(&facts[1].1).starts_with("8."), "{facts:?}");
-    assert_eq!(facts[2].1, Reply::Integer(version.parse().expect("a digit")));
-    assert_eq!(text(&facts[5].1), "master");
+    assert_eq!(text(&fields[0].1), "redis");
+    assert!(text(&fields[1].1).starts_with("8."), "{fields:?}");
+    assert_eq!(fields[2].1, Reply::Integer(version.parse().expect("a digit")));
+    assert_eq!(text(&fields[5].1), "master");
 }

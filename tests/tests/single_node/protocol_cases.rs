@@ -53,7 +53,7 @@ pub const INLINE: &[Case] = &[
 ];
 
 /// Unknown commands and wrong argument counts.
-pub const REFUSED: &[Case] = &[
+pub const REJECTED: &[Case] = &[
     (b"foo\r\n", b"-ERR unknown command 'foo'\r\n", Open),
     (
         b"foo bar baz\r\n",

@@ -42,45 +42,45 @@ const READS: [&[&str]; 12] = [
     &["FCALL", "one", "0"],
 ];
 
-fn calls(conn: &mut RespConnection, commands: &[&[&str]]) -> Vec<Reply> {
+fn call_all(conn: &mut RespConnection, commands: &[&[&str]]) -> Vec<Reply> {
     let replies = commands.iter().map(|args| conn.call(args).expect("a reply"));
     replies.inspect(|reply| assert!(reply.as_error().is_none(), "{reply:?}")).collect()
 }
 
 /// Returns an RDB file written by redis-server, and that server's replies to `READS`.
-fn dump_of_redis() -> (Vec<u8>, Vec<Reply>) {
+fn redis_rdb_file() -> (Vec<u8>, Vec<Reply>) {
     let redis = Redis::start(&[]);
     let mut conn = RespConnection::connect(redis.address()).expect("connect");
-    calls(&mut conn, &WRITES);
-    let answers = calls(&mut conn, &READS);
-    calls(&mut conn, &[&["SAVE"]]);
+    call_all(&mut conn, &WRITES);
+    let replies = call_all(&mut conn, &READS);
+    call_all(&mut conn, &[&["SAVE"]]);
     let dir = conn.call(&["CONFIG", "GET", "dir"]).expect("a reply");
     let dir = PathBuf::from(text(&dir.as_slice().expect("a name and a value")[1]));
-    (fs::read(dir.join("dump.rdb")).expect("it was saved"), answers)
+    (fs::read(dir.join("dump.rdb")).expect("failed to read the RDB file"), replies)
 }
 
 #[test]
 fn new_node_imports_redis_rdb() {
-    let (dump, expected) = dump_of_redis();
+    let (dump, expected) = redis_rdb_file();
     let mut node = Node::prepare(&[], &[]);
-    let path = node.data().join("dump.rdb");
+    let path = node.data_dir().join("dump.rdb");
     fs::write(&path, &dump).expect("write file");
     node.restart();
-    let answers = |node: &Node| {
+    let read_all = |node: &Node| {
         let mut conn = RespConnection::connect(node.address()).expect("connect");
-        calls(&mut conn, &[&["SELECT", "3"]]);
-        calls(&mut conn, &READS)
+        call_all(&mut conn, &[&["SELECT", "3"]]);
+        call_all(&mut conn, &READS)
     };
-    assert_eq!(answers(&node), expected);
-    let left = query(node.address(), "TTL number").expect("a reply").as_integer();
-    assert!(left.is_some_and(|left| (1..=100_000).contains(&left)), "{left:?}");
+    assert_eq!(read_all(&node), expected);
+    let ttl = query(node.address(), "TTL number").expect("a reply").as_integer();
+    assert!(ttl.is_some_and(|ttl| (1..=100_000).contains(&ttl)), "{ttl:?}");
 
     assert_eq!(text(&query(node.address(), "SET number 43").expect("a reply")), "OK");
     node.kill();
     node.restart();
     assert_eq!(text(&query(node.address(), "GET number").expect("a reply")), "43");
     assert!(node.log().contains("ignoring Redis data"), "{}", node.log());
-    assert_eq!(fs::read(&path).expect("it is still there"), dump);
+    assert_eq!(fs::read(&path).expect("the RDB file still exists"), dump);
 }
 
 /// Writes after the last rewrite are imported too, except for a truncated final command.
@@ -88,40 +88,44 @@ fn new_node_imports_redis_rdb() {
 fn new_node_imports_redis_aof() {
     let redis = Redis::start(&["--appendonly", "yes"]);
     let mut conn = RespConnection::connect(redis.address()).expect("connect");
-    let (before, since) = WRITES.split_at(6);
-    calls(&mut conn, before);
-    calls(&mut conn, &[&["BGREWRITEAOF"]]);
-    quoris_tests::wait::until("the keys are written", || {
+    let (before_rewrite, after_rewrite) = WRITES.split_at(6);
+    call_all(&mut conn, before_rewrite);
+    call_all(&mut conn, &[&["BGREWRITEAOF"]]);
+    quoris_tests::wait::until("the AOF rewrite has finished", || {
         let output = text(&query(redis.address(), "INFO persistence").ok()?);
         output.contains("aof_rewrite_in_progress:0").then_some(())
     });
-    calls(&mut conn, since);
-    let answers = calls(&mut conn, &READS);
+    call_all(&mut conn, after_rewrite);
+    let replies = call_all(&mut conn, &READS);
     let dir = conn.call(&["CONFIG", "GET", "dir"]).expect("a reply");
     let dir = PathBuf::from(text(&dir.as_slice().expect("a name and a value")[1]));
 
-    let read = |name: &str| fs::read(dir.join("appendonlydir").join(name)).expect("it writes one");
+    let read = |name: &str| {
+        fs::read(dir.join("appendonlydir").join(name)).expect("failed to read the AOF part")
+    };
     let manifest = read("appendonly.aof.manifest");
     let names = text(&Reply::Bulk(manifest.clone()));
     let names = names.lines().filter_map(|line| line.split(' ').nth(1));
     let mut files: Vec<(&str, Vec<u8>)> = names.map(|name| (name, read(name))).collect();
-    let (_, writes) = files.last_mut().expect("there are writes");
+    let (_, writes) = files.last_mut().expect("the manifest lists at least one file");
     writes.extend(b"*3\r\n$3\r\nSET\r\n$5\r\nnever");
     // Redis 6 used a single AOF file, which Redis 7 adopts as its base.
-    let whole = files.iter().flat_map(|(_, bytes)| bytes.clone()).collect();
-    let list = b"file appendonly.aof seq 1 type b\n".to_vec();
+    let single_file = files.iter().flat_map(|(_, bytes)| bytes.clone()).collect();
+    let single_manifest = b"file appendonly.aof seq 1 type b\n".to_vec();
     files.push(("appendonly.aof.manifest", manifest));
-    for files in [files, vec![("appendonly.aof", whole), ("appendonly.aof.manifest", list)]] {
+    for files in
+        [files, vec![("appendonly.aof", single_file), ("appendonly.aof.manifest", single_manifest)]]
+    {
         let mut node = Node::prepare(&[], &[]);
-        let there = node.data().join("appendonlydir");
-        fs::create_dir(&there).expect("create directory");
+        let aof_dir = node.data_dir().join("appendonlydir");
+        fs::create_dir(&aof_dir).expect("create directory");
         for (name, bytes) in files {
-            fs::write(there.join(name), bytes).expect("write file");
+            fs::write(aof_dir.join(name), bytes).expect("write file");
         }
         node.restart();
         let mut conn = RespConnection::connect(node.address()).expect("connect");
-        calls(&mut conn, &[&["SELECT", "3"]]);
-        assert_eq!(calls(&mut conn, &READS), answers);
+        call_all(&mut conn, &[&["SELECT", "3"]]);
+        assert_eq!(call_all(&mut conn, &READS), replies);
         assert!(node.log().contains("truncated write"), "{}", node.log());
     }
 }

@@ -14,13 +14,13 @@ use quoris_tests::wait;
 const RDB_PREFIX: &[u8] = b"REDIS0011\xfe\0\0\x01k\x01v";
 const RDB_TRAILER: &[u8] = b"\xff\0\0\0\0\0\0\0\0";
 
-fn follow(node: SocketAddr, master: SocketAddr) {
+fn start_replication(node: SocketAddr, master: SocketAddr) {
     assert_eq!(query_text(node, "DBSIZE"), "0");
     assert_eq!(query_text(node, &format!("REPLICAOF 127.0.0.1 {}", master.port())), "OK");
 }
 
 fn wait_for_reply(node: SocketAddr, line: &str, part: &str) {
-    wait::until(&format!("{line} says {part}"), || {
+    wait::until(&format!("{line} contains {part}"), || {
         query_text(node, line).contains(part).then_some(())
     });
 }
@@ -28,7 +28,7 @@ fn wait_for_reply(node: SocketAddr, line: &str, part: &str) {
 /// Starts a fake master that has accepted the handshake and sent `RDB_PREFIX`.
 fn scripted_master(node: SocketAddr) -> TcpStream {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    follow(node, listener.local_addr().unwrap());
+    start_replication(node, listener.local_addr().unwrap());
     let (mut master, _) = listener.accept().unwrap();
     write!(
         master,
@@ -42,7 +42,7 @@ fn scripted_master(node: SocketAddr) -> TcpStream {
 
 fn propagate(master: &mut TcpStream, args: &[&str]) {
     let mut bytes = Vec::new();
-    encode_command(&mut bytes, args.iter().map(|word| word.as_bytes()));
+    encode_command(&mut bytes, args.iter().map(|arg| arg.as_bytes()));
     master.write_all(&bytes).unwrap();
 }
 
@@ -53,33 +53,33 @@ fn replicates_master_and_keeps_data_after_promotion() {
         [Some(Redis::start(&user)), Redis::start_newest(&user), Redis::start_valkey(&user)];
     for master in masters.iter().flatten().map(Redis::address) {
         let mut node = Node::start(&["--masteruser", "copy", "--masterauth", "pw"]);
-        let (ours, mut writes) = (node.address(), RandomWrites::new(7));
+        let (replica, mut writes) = (node.address(), RandomWrites::new(7));
         let mut conn = RespConnection::connect(master).unwrap();
         // No pipelining: Valkey 9.1 stalls in a long pipeline of these writes, some of which block.
         let mut write =
             |conn: &mut RespConnection| (0..1000).for_each(|_| writes.send(conn, 1).unwrap());
         write(&mut conn);
-        follow(ours, master);
+        start_replication(replica, master);
         for (db, event) in [("3", "PUBLISH a b"), ("0", "CLIENT KILL TYPE replica")] {
-            wait_for_reply(ours, "INFO", "master_link_status:up");
+            wait_for_reply(replica, "INFO", "master_link_status:up");
             query_text(master, event);
             conn.call(&["SELECT", db]).unwrap();
             write(&mut conn);
-            wait::until("both are equal", || {
-                (dump_keyspace(ours) == dump_keyspace(master)).then_some(())
+            wait::until("the keyspaces are equal", || {
+                (dump_keyspace(replica) == dump_keyspace(master)).then_some(())
             });
         }
         assert_eq!(info(master, "sync_full"), Some(1));
-        assert!(query_text(ours, "SET mine 1").starts_with("READONLY "));
+        assert!(query_text(replica, "SET mine 1").starts_with("READONLY "));
         assert!(
-            query_text(ours, "EVAL return(redis.call('set','mine',1)) 0").contains("READONLY ")
+            query_text(replica, "EVAL return(redis.call('set','mine',1)) 0").contains("READONLY ")
         );
-        assert_eq!(query_text(ours, "REPLICAOF NO ONE"), "OK");
-        assert_eq!([ours, master].map(|server| query_text(server, "SET mine 1")), ["OK", "OK"]);
+        assert_eq!(query_text(replica, "REPLICAOF NO ONE"), "OK");
+        assert_eq!([replica, master].map(|server| query_text(server, "SET mine 1")), ["OK", "OK"]);
         node.kill();
         node.restart();
-        wait::until("both are equal", || {
-            (dump_keyspace(ours) == dump_keyspace(master)).then_some(())
+        wait::until("the keyspaces are equal", || {
+            (dump_keyspace(replica) == dump_keyspace(master)).then_some(())
         });
     }
 }

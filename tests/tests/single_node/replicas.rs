@@ -29,11 +29,11 @@ fn assert_replicates(node: &Node, redis: &Redis) {
         output.contains("state=online").then_some(())
     });
     write(node.address(), 50);
-    let ours = dump_keyspace(node.address());
-    let theirs = wait::try_until(|| (dump_keyspace(redis.address()) == ours).then_some(()));
-    assert!(theirs.is_some(), "{:#?}\n{:#?}", ours, dump_keyspace(redis.address()));
-    let listed = text(&query(node.address(), "CLIENT LIST TYPE replica").expect("a reply"));
-    assert!(listed.contains("flags=S"), "{listed}");
+    let expected = dump_keyspace(node.address());
+    let converged = wait::try_until(|| (dump_keyspace(redis.address()) == expected).then_some(()));
+    assert!(converged.is_some(), "{:#?}\n{:#?}", expected, dump_keyspace(redis.address()));
+    let client_list = text(&query(node.address(), "CLIENT LIST TYPE replica").expect("a reply"));
+    assert!(client_list.contains("flags=S"), "{client_list}");
 }
 
 fn node_with_data() -> Node {
@@ -62,17 +62,17 @@ fn newest_redis_replicates_and_resyncs_partially() {
     let Some(redis) = Redis::start_newest(&["--replicaof", "127.0.0.1", &port]) else { return };
     assert_replicates(&node, &redis);
     // After a disconnect, the replica does a partial resync.
-    let syncs = |name: &str| {
+    let replication_field = |name: &str| {
         let output = text(&query(redis.address(), "INFO replication").expect("a reply"));
         output.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()))
     };
-    let id = syncs("master_replid:");
+    let id = replication_field("master_replid:");
     query(node.address(), "CLIENT KILL TYPE replica").expect("a reply");
     write(node.address(), 5);
-    let ours = dump_keyspace(node.address());
-    let equal = wait::try_until(|| (dump_keyspace(redis.address()) == ours).then_some(()));
-    assert!(equal.is_some(), "it catches up");
-    assert_eq!(syncs("master_replid:"), id);
+    let expected = dump_keyspace(node.address());
+    let converged = wait::try_until(|| (dump_keyspace(redis.address()) == expected).then_some(()));
+    assert!(converged.is_some(), "the replica did not catch up");
+    assert_eq!(replication_field("master_replid:"), id);
     assert!(node.log().contains("accepted a partial resync"), "{}", node.log());
 }
 
@@ -84,7 +84,7 @@ fn redis_cli_rdb_download_loads_in_redis() {
     let file = dir.path().join("dump.rdb");
     let path = file.to_str().expect("a UTF-8 path");
     run("redis-cli", &["-p", &port, "--rdb", path], "").success();
-    assert!(fs::metadata(&file).expect("it was written").len() > 100);
+    assert!(fs::metadata(&file).expect("the RDB file exists").len() > 100);
     let dir = dir.path().to_str().expect("a UTF-8 path");
     let redis = Redis::start(&["--dir", dir]);
     assert_eq!(dump_keyspace(redis.address()), dump_keyspace(node.address()));
@@ -93,17 +93,17 @@ fn redis_cli_rdb_download_loads_in_redis() {
 #[test]
 fn replica_that_does_not_read_is_disconnected() {
     let node = Node::start(&["--client-output-buffer-limit", "replica 1mb 0 0"]);
-    let mut deaf = RespConnection::connect(node.address()).expect("connect");
-    deaf.send(b"PSYNC ? -1\r\n").expect("connect");
-    let replicas = || {
+    let mut non_reading = RespConnection::connect(node.address()).expect("connect");
+    non_reading.send(b"PSYNC ? -1\r\n").expect("connect");
+    let has_replica = || {
         let output = text(&query(node.address(), "INFO replication").ok()?);
         Some(output.contains("connected_slaves:1"))
     };
-    wait::until("it is a replica", || replicas().filter(|is_there| *is_there));
+    wait::until("the replica is connected", || has_replica().filter(|is_connected| *is_connected));
     let mut conn = RespConnection::connect(node.address()).expect("connect");
     let value = "x".repeat(1 << 16);
-    wait::until("it is dropped", || {
+    wait::until("the replica is disconnected", || {
         conn.call(&["SET", "key", &value]).expect("a reply");
-        replicas().filter(|is_there| !is_there)
+        has_replica().filter(|is_connected| !is_connected)
     });
 }

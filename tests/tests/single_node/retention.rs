@@ -10,7 +10,7 @@ use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::node::Node;
 
 use crate::command_table::get;
-use crate::fatal_requests::limited;
+use crate::fatal_requests::start_with_memory_limit;
 
 /// Commands that would stop the node, make it read-only or connect to another server.
 const EXCLUDED: [&str; 6] = ["shutdown", "replicaof", "slaveof", "psync", "failover", "migrate"];
@@ -120,7 +120,7 @@ fn templates(docs: &Reply) -> Vec<(&str, Vec<&str>)> {
 
 /// Starts a node with the keys of [`CREATE_KEYS`] and no memory left for writes.
 fn full_node() -> Node {
-    let node = limited(400, &["--appendfsync", "no"]);
+    let node = start_with_memory_limit(400, &["--appendfsync", "no"]);
     let mut conn = RespConnection::connect(node.address()).unwrap();
     let created = conn.call(&["EVAL", CREATE_KEYS, "0", &KEYS_PER_TYPE.to_string()]).unwrap();
     assert_eq!(created.as_error(), None);

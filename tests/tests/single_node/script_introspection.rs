@@ -82,7 +82,7 @@ fn call(client: &mut RespConnection, line: &str) -> Reply {
 }
 
 /// Returns the `MONITOR` output without times and addresses.
-fn monitored(monitor: &mut RespConnection) -> Vec<String> {
+fn read_monitor_output(monitor: &mut RespConnection) -> Vec<String> {
     let mut lines = Vec::new();
     loop {
         let line = text(&monitor.reply().expect("a MONITOR line"));
@@ -90,8 +90,8 @@ fn monitored(monitor: &mut RespConnection) -> Vec<String> {
         if command == "\"PING\" \"end\"" {
             return lines;
         }
-        let by = if head.ends_with(" lua") { "a script" } else { "a client" };
-        lines.push(format!("{by}: {command}"));
+        let source = if head.ends_with(" lua") { "a script" } else { "a client" };
+        lines.push(format!("{source}: {command}"));
     }
 }
 
@@ -135,17 +135,17 @@ fn observe(address: SocketAddr) -> Observations {
     call(&mut client, "PING end");
     let (commands, errors) =
         (counters(&mut client, "commandstats"), counters(&mut client, "errorstats"));
-    (monitored(&mut monitor), slowlog(&mut client), commands, errors)
+    (read_monitor_output(&mut monitor), slowlog(&mut client), commands, errors)
 }
 
 #[test]
 fn scripts_and_transactions_are_observed_as_in_redis() {
     let (node, redis) = (Node::start(&[]), Redis::start(&[]));
-    let (ours, theirs) = (observe(node.address()), observe(redis.address()));
-    assert_eq!(ours.0, theirs.0, "MONITOR");
-    assert_eq!(ours.1, theirs.1, "SLOWLOG");
-    assert_eq!(ours.2, theirs.2, "INFO commandstats");
-    assert_eq!(ours.3, theirs.3, "INFO errorstats");
+    let (actual, expected) = (observe(node.address()), observe(redis.address()));
+    assert_eq!(actual.0, expected.0, "MONITOR");
+    assert_eq!(actual.1, expected.1, "SLOWLOG");
+    assert_eq!(actual.2, expected.2, "INFO commandstats");
+    assert_eq!(actual.3, expected.3, "INFO errorstats");
 }
 
 #[test]
@@ -153,13 +153,13 @@ fn server_commands_in_scripts_match_redis() {
     let debug = ["--enable-debug-command", "yes"];
     let (node, redis) = (Node::start(&debug), Redis::start(&debug));
     let connect = |address| RespConnection::connect(address).expect("connect");
-    let (mut ours, mut theirs) = (connect(node.address()), connect(redis.address()));
+    let (mut node_conn, mut redis_conn) = (connect(node.address()), connect(redis.address()));
     for line in SAME_REPLIES {
-        assert_eq!(call(&mut ours, line), call(&mut theirs, line), "{line}");
+        assert_eq!(call(&mut node_conn, line), call(&mut redis_conn, line), "{line}");
     }
     for (line, expected) in NEWER_REPLIES {
-        ours.send(format!("{line}\r\n").as_bytes()).expect("an open connection");
-        let heard = ours.read_through(b"\r\n").expect("a reply");
-        assert_eq!(String::from_utf8_lossy(&heard), *expected, "{line}");
+        node_conn.send(format!("{line}\r\n").as_bytes()).expect("an open connection");
+        let received = node_conn.read_through(b"\r\n").expect("a reply");
+        assert_eq!(String::from_utf8_lossy(&received), *expected, "{line}");
     }
 }

@@ -45,16 +45,16 @@ fn unpack_rejects_a_range_that_overflows() {
 
 #[test]
 fn library_functions_do_not_allocate_without_bound() {
-    const MANY: &str = "local s, t = ('x'):rep(1e7), {} for i = 1, 1000 do t[i] = s end ";
+    const SETUP: &str = "local s, t = ('x'):rep(1e7), {} for i = 1, 1000 do t[i] = s end ";
     let node = limited_node();
     for script in [
         "return string.gsub(('x'):rep(1e6), '.+', ('%0'):rep(1e5))".to_owned(),
-        format!("{MANY} return struct.pack(('s'):rep(1000), unpack(t))"),
-        format!("{MANY} return cmsgpack.pack(unpack(t))"),
+        format!("{SETUP} return struct.pack(('s'):rep(1000), unpack(t))"),
+        format!("{SETUP} return cmsgpack.pack(unpack(t))"),
     ] {
         assert_error(&eval(&node, &script), "not enough memory");
     }
-    assert!(eval(&node, &format!("{MANY} redis.log(redis.LOG_NOTICE, unpack(t))")).is_null());
+    assert!(eval(&node, &format!("{SETUP} redis.log(redis.LOG_NOTICE, unpack(t))")).is_null());
     let library = "#!lua name=large\n\
         local text = 'x' for i = 1, 23 do text = text .. text end \
         for i = 1, 1000 do redis.register_function{\

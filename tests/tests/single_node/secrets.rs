@@ -11,21 +11,23 @@ use quoris_tests::subprocess::{cli, run, run_command};
 use quoris_tests::{binaries, wait};
 
 /// `path` and everything below it that group or others can access.
-fn exposed(path: &Path) -> Vec<PathBuf> {
-    let is_open = fs::metadata(path).is_ok_and(|it| it.permissions().mode() & 0o077 != 0);
-    let below = fs::read_dir(path).into_iter().flatten().flatten();
-    let below = below.flat_map(|entry| exposed(&entry.path()));
-    is_open.then(|| path.to_owned()).into_iter().chain(below).collect()
+fn exposed_paths(path: &Path) -> Vec<PathBuf> {
+    let is_exposed =
+        fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o077 != 0);
+    let children = fs::read_dir(path).into_iter().flatten().flatten();
+    let children = children.flat_map(|entry| exposed_paths(&entry.path()));
+    is_exposed.then(|| path.to_owned()).into_iter().chain(children).collect()
 }
 
-fn shown_by_ps(pid: u32) -> String {
+fn command_line(pid: u32) -> String {
     fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap()
 }
 
 #[test]
 fn new_and_existing_files_are_private() {
     let mut node = Node::prepare(&["sh", "-c", "umask 0; exec \"$@\"", "sh"], &[]);
-    let [archive, log, users] = ["archive", "node.log", "users.acl"].map(|it| node.dir().join(it));
+    let [archive, log, users] =
+        ["archive", "node.log", "users.acl"].map(|name| node.dir().join(name));
     fs::create_dir(&archive).unwrap();
     fs::write(&users, "user ann on >secret\n").unwrap();
     let [archive_dir, logfile, aclfile] = [&archive, &log, &users].map(|it| it.to_str().unwrap());
@@ -36,8 +38,8 @@ fn new_and_existing_files_are_private() {
         assert_eq!(query_text(node.address(), command), "OK", "{command}");
     }
     wait::until("the log is archived", || fs::read_dir(&archive).unwrap().next()?.ok());
-    let data = node.data();
-    let all_exposed = || [&data, &archive, &log, &users].map(|path| exposed(path)).concat();
+    let data = node.data_dir();
+    let all_exposed = || [&data, &archive, &log, &users].map(|path| exposed_paths(path)).concat();
     assert_eq!(all_exposed(), [] as [PathBuf; 0]);
 
     node.kill();
@@ -49,13 +51,13 @@ fn new_and_existing_files_are_private() {
 #[test]
 fn a_shared_directory_keeps_its_mode() {
     let mut node = Node::prepare(&[], &[]);
-    let (data, other) = (node.data(), node.data().join("other"));
+    let (data, other) = (node.data_dir(), node.data_dir().join("other"));
     fs::create_dir(&other).unwrap();
     for dir in [&data, &other] {
         fs::set_permissions(dir, Permissions::from_mode(0o755)).unwrap();
     }
     node.restart();
-    assert_eq!(exposed(&data), [data, other]);
+    assert_eq!(exposed_paths(&data), [data, other]);
 }
 
 #[test]
@@ -76,7 +78,7 @@ fn passwords_are_read_from_files_and_stay_there() {
     assert_eq!(text(&masterauth.as_slice().unwrap()[1]), "two words");
     assert_eq!(text(&conn.call(&["CONFIG", "REWRITE"]).unwrap()), "OK");
     assert!(!fs::read_to_string(&config_file).unwrap().contains("two words"));
-    assert!(exposed(&config_file).is_empty());
+    assert!(exposed_paths(&config_file).is_empty());
 
     let ping = |variable: (&str, &str), flags: &[&str]| {
         let mut command = Command::new(binaries::cli());
@@ -100,34 +102,34 @@ fn an_unusable_password_file_is_an_error() {
     ] {
         let node = Node::prepare(&[], &["--requirepass-file", file]).run_until_exit();
         assert!(node.code == Some(1) && node.stderr.contains(error), "{node:?}");
-        let tool = cli(&["ping", "--password-file", file, "127.0.0.1:1"]);
-        assert!(tool.code == Some(2) && tool.stderr.contains(error), "{tool:?}");
+        let output = cli(&["ping", "--password-file", file, "127.0.0.1:1"]);
+        assert!(output.code == Some(2) && output.stderr.contains(error), "{output:?}");
     }
-    let both =
+    let conflict =
         Node::prepare(&[], &["--requirepass", "x", "--requirepass-file", "y"]).run_until_exit();
-    assert!(both.stderr.contains("requirepass is also set"), "{both:?}");
+    assert!(conflict.stderr.contains("requirepass is also set"), "{conflict:?}");
 }
 
 #[test]
 fn passwords_on_the_command_line_are_masked() {
     let flags = "--requirepass hunter2 --masterauth hunter3 --user ann on >hunter4 --maxclients 99";
     let node = Node::start(&flags.split(' ').collect::<Vec<_>>());
-    let shown = shown_by_ps(node.pid().unwrap());
-    assert!(!shown.contains("hunter") && shown.contains("--maxclients\x0099"), "{shown}");
+    let cmdline = command_line(node.pid().unwrap());
+    assert!(!cmdline.contains("hunter") && cmdline.contains("--maxclients\x0099"), "{cmdline}");
     assert_eq!(query_text(node.address(), "AUTH hunter2"), "OK");
     assert!(!node.log().contains("hunter"));
 
-    // The tool waits for this listener to answer.
+    // `cluster-cli` keeps running while it waits for this listener to reply.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     for flags in [&["-a", "hunter2"][..], &["-ahunter2"], &["--password=hunter2"]] {
         let mut command = Command::new(binaries::cli());
-        let mut tool =
+        let mut process =
             command.args(["ping", &address]).args(flags).stderr(Stdio::null()).spawn().unwrap();
         let _connection = listener.accept().unwrap();
-        let shown = shown_by_ps(tool.id());
-        tool.kill().unwrap();
-        tool.wait().unwrap();
-        assert!(!shown.contains("hunter"), "{shown}");
+        let cmdline = command_line(process.id());
+        process.kill().unwrap();
+        process.wait().unwrap();
+        assert!(!cmdline.contains("hunter"), "{cmdline}");
     }
 }

@@ -17,14 +17,14 @@ fn call(node: &Node, line: &str) -> String {
 fn last_reply(node: &Node, lines: &[&[&str]]) -> String {
     let mut conn = RespConnection::connect(node.address()).expect("connect");
     let replies = lines.iter().map(|line| text(&conn.call(line).expect("a reply")));
-    replies.last().expect("there are lines")
+    replies.last().expect("at least one command is given")
 }
 
 #[test]
 fn encoding_limits_apply_only_to_new_values() {
     let mut node = Node::start(&[]);
     assert_eq!(call(&node, "HSET old a 1 b 2"), "2");
-    node.terminate().expect("it stops");
+    node.terminate().expect("failed to terminate the node");
     node.set_arguments(&["--hash-max-listpack-entries", "1"]);
     node.restart();
     assert_eq!(call(&node, "HSET new a 1 b 2"), "2");
@@ -96,7 +96,8 @@ fn log_sizes_take_effect_without_a_restart() {
     let node = Node::start(&["--aof-segment-size", "1mb"]);
     assert_eq!(call(&node, "CONFIG SET repl-backlog-size 0 snapshot-log-bytes 1mb"), "OK");
     let oldest_segment = || {
-        let files = std::fs::read_dir(node.data().join("aof")).expect("the log directory exists");
+        let files =
+            std::fs::read_dir(node.data_dir().join("aof")).expect("the log directory exists");
         let names = files.flatten().map(|file| file.file_name());
         names.filter(|name| name.as_encoded_bytes()[0].is_ascii_digit()).min()
     };

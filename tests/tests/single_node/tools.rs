@@ -31,9 +31,9 @@ fn redis_cli_pipe_mode_works() {
     let mut requests = Vec::new();
     for number in 0..500 {
         let (key, value) = (format!("key{number:03}"), format!("{number:03}"));
-        encode_command(&mut requests, ["SET", &key, &value].iter().map(|word| word.as_bytes()));
+        encode_command(&mut requests, ["SET", &key, &value].iter().map(|arg| arg.as_bytes()));
     }
-    let requests = String::from_utf8(requests).expect("digits are text");
+    let requests = String::from_utf8(requests).expect("the requests are ASCII");
     let output = run("redis-cli", &["-p", &port_of(&node), "--pipe"], &requests).success();
     assert!(output.contains("errors: 0, replies: 500"), "{output}");
     assert_eq!(text(&query(node.address(), "GET key499").expect("a reply")), "499");
@@ -48,8 +48,8 @@ fn standalone_node_passes_redis_cli_cluster_check() {
     assert!(output.contains("[OK] All 16384 slots covered."), "{output}");
     let output = run("redis-cli", &["--cluster", "info", &address], "").success();
     assert!(output.contains("0 keys in 1 masters."), "{output}");
-    let answers = "CLUSTER KEYSLOT foo\nCLUSTER COUNTKEYSINSLOT 12182\n";
-    let output = run("redis-cli", &["-c", "-p", &port_of(&node)], answers).success();
+    let input = "CLUSTER KEYSLOT foo\nCLUSTER COUNTKEYSINSLOT 12182\n";
+    let output = run("redis-cli", &["-c", "-p", &port_of(&node)], input).success();
     assert_eq!(output, "12182\n0\n");
 }
 

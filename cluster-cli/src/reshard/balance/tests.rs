@@ -19,7 +19,7 @@ fn thirds() -> Owners {
     owners(&[(5461, 0), (10923, 1), (SLOT_COUNT, 2)])
 }
 
-fn after(owners: &Owners, moves: &[Move]) -> Owners {
+fn apply_moves(owners: &Owners, moves: &[Move]) -> Owners {
     let mut after = owners.clone();
     for Move { from, to, slots } in moves {
         for (first, last) in slots {
@@ -31,17 +31,19 @@ fn after(owners: &Owners, moves: &[Move]) -> Owners {
     after
 }
 
-fn texts(moves: &[Move]) -> Vec<String> {
+fn format_moves(moves: &[Move]) -> Vec<String> {
     moves
         .iter()
-        .map(|one| format!("{}>{} {}", one.from, one.to, format_slots(&one.slots)))
+        .map(|migration| {
+            format!("{}>{} {}", migration.from, migration.to, format_slots(&migration.slots))
+        })
         .collect()
 }
 
 #[test]
 fn new_shard_gets_its_share_in_few_ranges() {
     let moves = rebalance(&thirds(), &[1.0; 4], &Costs::Even, 0.02);
-    assert_eq!(texts(&moves), ["0>3 4096-5460", "1>3 5461-6826", "2>3 15019-16383"]);
+    assert_eq!(format_moves(&moves), ["0>3 4096-5460", "1>3 5461-6826", "2>3 15019-16383"]);
 }
 
 #[test]
@@ -49,22 +51,28 @@ fn balanced_cluster_needs_no_moves() {
     assert_eq!(rebalance(&thirds(), &[1.0; 3], &Costs::Even, 0.0), []);
     let slightly_off = owners(&[(5500, 0), (10923, 1), (SLOT_COUNT, 2)]);
     assert_eq!(rebalance(&slightly_off, &[1.0; 3], &Costs::Even, 0.02), []);
-    assert_eq!(texts(&rebalance(&slightly_off, &[1.0; 3], &Costs::Even, 0.0)), ["0>1 5462-5499",]);
+    assert_eq!(
+        format_moves(&rebalance(&slightly_off, &[1.0; 3], &Costs::Even, 0.0)),
+        ["0>1 5462-5499",]
+    );
 }
 
 #[test]
 fn zero_weight_empties_a_shard() {
     let moves = rebalance(&thirds(), &[1.0, 0.0, 1.0], &Costs::Even, 0.02);
-    let after = after(&thirds(), &moves);
+    let after = apply_moves(&thirds(), &moves);
     assert_eq!(loads(&after, 3, &Costs::Even), [8192, 0, 8192]);
-    assert!(moves.iter().all(|one| one.from == 1 && one.slots.len() == 1), "{moves:?}");
+    assert!(
+        moves.iter().all(|migration| migration.from == 1 && migration.slots.len() == 1),
+        "{moves:?}"
+    );
 }
 
 #[test]
 fn empty_slots_are_spread_evenly_when_balancing_by_keys() {
-    let nothing = Costs::measured(vec![0; SLOT_COUNT]);
-    let moves = rebalance(&thirds(), &[1.0, 0.0, 1.0], &nothing, 0.02);
-    let after = loads(&after(&thirds(), &moves), 3, &Costs::Even);
+    let zero_costs = Costs::measured(vec![0; SLOT_COUNT]);
+    let moves = rebalance(&thirds(), &[1.0, 0.0, 1.0], &zero_costs, 0.02);
+    let after = loads(&apply_moves(&thirds(), &moves), 3, &Costs::Even);
     assert!(after[1] == 0 && (after[0] - after[2]).abs() < 8192 / 50, "{after:?}");
 }
 
@@ -84,21 +92,28 @@ fn one_slot_hotter_than_a_share_is_left_alone() {
     costs[7] = 10_000_000;
     let halves = owners(&[(8192, 0), (SLOT_COUNT, 1)]);
     let moves = rebalance(&halves, &[1.0; 2], &Costs::measured(costs), 0.02);
-    assert!(moves.iter().all(|one| !one.slots.iter().any(|range| range.0 <= 7 && 7 <= range.1)));
+    assert!(
+        moves
+            .iter()
+            .all(|migration| !migration.slots.iter().any(|range| range.0 <= 7 && 7 <= range.1))
+    );
 }
 
 #[test]
 fn slots_are_taken_in_proportion() {
-    let moves = take(&thirds(), 3, &[0, 1], 2, 101);
-    assert_eq!(moves.iter().map(|one| slot_count(&one.slots)).collect::<Vec<_>>(), [50, 51]);
-    let all = take(&thirds(), 3, &[0], 2, 5461);
-    assert_eq!(texts(&all), ["0>2 0-5460"]);
+    let moves = take_from(&thirds(), 3, &[0, 1], 2, 101);
+    assert_eq!(
+        moves.iter().map(|migration| slot_count(&migration.slots)).collect::<Vec<_>>(),
+        [50, 51]
+    );
+    let all = take_from(&thirds(), 3, &[0], 2, 5461);
+    assert_eq!(format_moves(&all), ["0>2 0-5460"]);
 }
 
 #[test]
 fn explicit_slots_move_from_their_owners() {
     let moves = assign(&thirds(), &[(5460, 5461), (16383, 16383)], 2);
-    assert_eq!(texts(&moves), ["0>2 5460", "1>2 5461"]);
+    assert_eq!(format_moves(&moves), ["0>2 5460", "1>2 5461"]);
 }
 
 proptest! {
@@ -117,14 +132,14 @@ proptest! {
         cuts.push((SLOT_COUNT, 4));
         let before = owners(&cuts);
         let moves = rebalance(&before, &weights, &Costs::Even, 0.0);
-        let had = loads(&before, 5, &Costs::Even);
-        let has = loads(&after(&before, &moves), 5, &Costs::Even);
-        for (index, load) in has.iter().enumerate() {
+        let loads_before = loads(&before, 5, &Costs::Even);
+        let loads_after = loads(&apply_moves(&before, &moves), 5, &Costs::Even);
+        for (index, load) in loads_after.iter().enumerate() {
             let share = SLOT_COUNT as f64 * weights[index] / weights.iter().sum::<f64>();
-            prop_assert!((*load as f64 - share).abs() <= 1.0, "{has:?} for {weights:?}");
+            prop_assert!((*load as f64 - share).abs() <= 1.0, "{loads_after:?} for {weights:?}");
         }
-        let moved: i64 = moves.iter().map(|one| slot_count(&one.slots) as i64).sum();
-        let surplus: i64 = had.iter().zip(&has).map(|(had, has)| (had - has).max(0)).sum();
+        let moved: i64 = moves.iter().map(|migration| slot_count(&migration.slots) as i64).sum();
+        let surplus: i64 = loads_before.iter().zip(&loads_after).map(|(loads_before, loads_after)| (loads_before - loads_after).max(0)).sum();
         prop_assert_eq!(moved, surplus);
     }
 }

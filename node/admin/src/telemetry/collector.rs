@@ -128,7 +128,7 @@ fn parse_headers(text: &str) -> anyhow::Result<HeaderMap> {
         if entry.trim().is_empty() {
             continue;
         }
-        let context = |problem| format!("otlp-headers: entry {} {problem}", index + 1);
+        let context = |error| format!("otlp-headers: entry {} {error}", index + 1);
         let (name, value) = entry.split_once('=').with_context(|| context("is not key=value"))?;
         let name = HeaderName::try_from(name.trim()).ok();
         let name = name.with_context(|| context("has an invalid key"))?;

@@ -30,7 +30,7 @@ use crate::node_registry::{NodeRegistry, NodeStatus};
 const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Metrics are exported once in this many export intervals.
-const METRICS_EVERY: u32 = 15;
+const METRICS_PERIOD_TICKS: u32 = 15;
 
 /// Identifies the exporting process and supplies its clock and randomness.
 #[derive(Clone, Debug)]
@@ -102,29 +102,29 @@ struct OtlpExporter {
 
 impl OtlpExporter {
     async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
-        let mut periods = interval(EXPORT_INTERVAL);
-        periods.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut until_metrics = 0;
+        let mut ticker = interval(EXPORT_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks_until_metrics = 0;
         loop {
             let is_last = tokio::select! {
                 _ = &mut stopped => true,
-                _ = periods.tick() => false,
+                _ = ticker.tick() => false,
             };
             self.export_queued().await;
             if is_last {
                 return;
             }
             // Nodes that are still starting have no metrics, so retry at the next tick.
-            if until_metrics > 0 {
-                until_metrics -= 1;
+            if ticks_until_metrics > 0 {
+                ticks_until_metrics -= 1;
             } else if self.export_metrics().await {
-                until_metrics = METRICS_EVERY - 1;
+                ticks_until_metrics = METRICS_PERIOD_TICKS - 1;
             }
         }
     }
 
     async fn export_queued(&mut self) {
-        let ExportBatch { lines, traces, dropped: lost } = self.queue.take();
+        let ExportBatch { records: lines, traces, dropped: lost } = self.queue.take();
         if lost > 0 {
             tracing::warn!(
                 dropped = lost,
@@ -141,8 +141,8 @@ impl OtlpExporter {
 
     /// Returns `false` if no node provided metrics.
     async fn export_metrics(&mut self) -> bool {
-        let statuses = self.registry.metrics(None).await;
-        let nodes = statuses.into_iter().filter_map(|(port, statuses)| match statuses {
+        let status = self.registry.metrics(None).await;
+        let nodes = status.into_iter().filter_map(|(port, statuses)| match statuses {
             NodeStatus::Responded(samples) => Some((port, samples.ok()?)),
             NodeStatus::NotRunning | NodeStatus::Unresponsive => None,
         });

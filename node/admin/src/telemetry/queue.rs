@@ -28,7 +28,7 @@ pub struct ExportQueue(Arc<Mutex<ExportBatch>>);
 /// The contents of an [`ExportQueue`].
 #[derive(Debug, Default)]
 pub struct ExportBatch {
-    pub lines: Vec<LogRecord>,
+    pub records: Vec<LogRecord>,
     pub traces: Vec<Trace>,
     /// Number of records and traces dropped because the queue was full.
     pub dropped: u64,
@@ -36,10 +36,10 @@ pub struct ExportBatch {
 
 impl ExportQueue {
     /// Queues a log record, or drops it if the queue is full.
-    pub fn push_log(&self, line: LogRecord) {
+    pub fn push_log(&self, record: LogRecord) {
         let mut queued = self.lock();
-        if queued.lines.len() < QUEUED_MAX {
-            queued.lines.push(line);
+        if queued.records.len() < QUEUED_MAX {
+            queued.records.push(record);
         } else {
             queued.dropped += 1;
         }

@@ -9,9 +9,9 @@ use quoris_storage::{
 };
 use quoris_topology::NodeId;
 
-use super::own_shard;
+use super::standalone_shard_id;
 
-const READ_BYTES: usize = 1 << 20;
+const READ_BATCH_BYTES: usize = 1 << 20;
 
 const REASON: &str = "This node started without its data directory and accepted these writes as a \
                       standalone server. They never reached the cluster.";
@@ -23,9 +23,9 @@ pub(super) fn preserve_writes(
     me: NodeId,
 ) -> io::Result<Option<PathBuf>> {
     let log = Log::open(Arc::clone(disk), &data.aof(), LogOptions::default())?;
-    let read = |from| Ok(log.read(from, u64::MAX, READ_BYTES)?);
+    let read = |from| Ok(log.read(from, u64::MAX, READ_BATCH_BYTES)?);
     let snapshots =
-        Snapshots::open(Arc::clone(disk), &data.snapshots(), &own_shard(me).to_string());
+        Snapshots::open(Arc::clone(disk), &data.snapshots(), &standalone_shard_id(me).to_string());
     let snapshot = snapshots?.latest()?;
     if snapshot.is_none() && !Discarded::any(&read, 0, is_client_write)? {
         return Ok(None);

@@ -49,8 +49,8 @@ use quoris_topology::{
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-const FILE: &str = "formation";
-const FORMAT: u32 = 1;
+const FILE_NAME: &str = "formation";
+const FORMAT_VERSION: u32 = 1;
 /// Metadata key of the newest topology that this node has seen.
 const TOPOLOGY_KEY: &[u8] = b"cluster/topology";
 /// Metadata key of the configured address at the time the topology was last up to date.
@@ -83,8 +83,8 @@ pub enum FormationError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The formation file is missing, malformed or belongs to another node.
-    #[error("{path}: {problem}; restore it from a backup, or empty the data directory and add the node again", path = path.display())]
-    Corrupt { path: PathBuf, problem: String },
+    #[error("{path}: {reason}; restore it from a backup, or empty the data directory and add the node again", path = path.display())]
+    Corrupt { path: PathBuf, reason: String },
     /// The node's configured address is invalid.
     #[error("invalid node address: {0}; check port, cluster-port and cluster-announce-*")]
     Address(PlanError),
@@ -134,7 +134,7 @@ impl Formation {
         let disk = &**shared_disk;
         let id_of =
             |data: &DataDir| NodeId::from_str(&data.node_id()).expect("an identity has 40 digits");
-        let path = data.path().join(FILE);
+        let path = data.path().join(FILE_NAME);
         let exists = disk.exists(&path).map_err(io_error("look for the file", &path))?;
         let record = if exists { Some(read(disk, &path, id_of(data))?) } else { None };
         let Some(mut record) = record.filter(|record| record.stage != Stage::Left) else {
@@ -143,10 +143,10 @@ impl Formation {
             }
             let me = id_of(data);
             let plan = standalone_plan(me, address)?;
-            let seen = stored_topology(meta)?.and_then(|seen| seen.cluster_id());
-            if let Some(cluster) = seen.filter(|cluster| *cluster != plan.cluster_id) {
+            let stored = stored_topology(meta)?.and_then(|stored| stored.cluster_id());
+            if let Some(cluster) = stored.filter(|cluster| *cluster != plan.cluster_id) {
                 let error = format!("missing, although this node is a member of cluster {cluster}");
-                return Err(FormationError::Corrupt { path, problem: error });
+                return Err(FormationError::Corrupt { path, reason: error });
             }
             let secret = secret.map_or_else(|| own_secret(meta, entropy), Ok)?;
             return Ok(Self { me, plan, is_standalone: true, secret, preserved_writes: None });
@@ -167,8 +167,8 @@ impl Formation {
             record.stage = Stage::Formed;
             write(disk, &path, &record)?;
         }
-        let planned = || record.plan.secret.as_ref().and_then(|secret| Secret::new(&*secret.0));
-        let secret = secret.or_else(planned);
+        let plan_secret = || record.plan.secret.as_ref().and_then(|secret| Secret::new(&*secret.0));
+        let secret = secret.or_else(plan_secret);
         let secret = secret.map_or_else(|| own_secret(meta, entropy), Ok)?;
         Ok(Self { me, plan: record.plan, is_standalone: false, secret, preserved_writes })
     }
@@ -190,15 +190,16 @@ impl Formation {
 
     /// Whether this node must bootstrap its shard's group.
     pub fn bootstraps_shard(&self) -> bool {
-        match &self.plan.guest {
-            Some(guest) => guest.founds_shard,
+        match &self.plan.invitee {
+            Some(invitee) => invitee.bootstraps_shard,
             None => self.shard().members.first() == Some(&self.me),
         }
     }
 
     /// Whether this node must bootstrap the topology group.
     pub fn bootstraps_topology(&self) -> bool {
-        self.plan.guest.is_none() && self.plan.nodes.first().is_some_and(|node| node.id == self.me)
+        self.plan.invitee.is_none()
+            && self.plan.nodes.first().is_some_and(|node| node.id == self.me)
     }
 
     /// Whether the node has never accepted a plan. It may still have invited other nodes into its
@@ -245,14 +246,14 @@ impl Formation {
     /// not from the secret in use, which an operator can change. A new shard starts with this seed;
     /// from the first snapshot on, it is part of the replicated state.
     pub fn hash_seed(&self) -> Option<[u8; 16]> {
-        if let Some(guest) = &self.plan.guest {
-            return guest.seed();
+        if let Some(invitee) = &self.plan.invitee {
+            return invitee.seed();
         }
-        let generated = self.plan.secret.as_ref().filter(|_| !self.is_standalone)?;
+        let plan_secret = self.plan.secret.as_ref().filter(|_| !self.is_standalone)?;
         let digest = Sha256::new()
             .chain_update(b"quoris hash seed")
             .chain_update(self.plan.cluster_id.as_bytes())
-            .chain_update(generated.0.as_bytes())
+            .chain_update(plan_secret.0.as_bytes())
             .finalize();
         Some(digest[..16].try_into().expect("a digest has 32 bytes"))
     }
@@ -263,9 +264,9 @@ impl Formation {
     /// # Errors
     /// Returns an error if the metadata cannot be read.
     pub fn initial_topology(&self, meta: &dyn Meta) -> Result<Topology, MetaError> {
-        let seen =
-            stored_topology(meta)?.filter(|seen| seen.cluster_id() == Some(self.plan.cluster_id));
-        Ok(seen.unwrap_or_else(|| Topology::from_plan(&self.plan)))
+        let stored = stored_topology(meta)?
+            .filter(|stored| stored.cluster_id() == Some(self.plan.cluster_id));
+        Ok(stored.unwrap_or_else(|| Topology::from_plan(&self.plan)))
     }
 }
 
@@ -340,25 +341,26 @@ pub fn store_local_address(meta: &dyn Meta, address: &Address) -> Result<(), Met
 /// # Errors
 /// Returns an error if the file cannot be written. The plan may or may not take effect then.
 pub fn accept(disk: &dyn Disk, dir: &Path, plan: &Plan) -> Result<(), FormationError> {
-    let record = FormationFile { format: FORMAT, stage: Stage::Accepted, plan: plan.clone() };
-    write(disk, &dir.join(FILE), &record)
+    let record =
+        FormationFile { format: FORMAT_VERSION, stage: Stage::Accepted, plan: plan.clone() };
+    write(disk, &dir.join(FILE_NAME), &record)
 }
 
 /// Marks a removed node to be reset at its next start. `plan` is its current plan.
 ///
 /// # Errors
 /// Returns an error if the file cannot be written. The reset may or may not happen then.
-pub fn leave(disk: &dyn Disk, dir: &Path, plan: &Plan) -> Result<(), FormationError> {
-    let record = FormationFile { format: FORMAT, stage: Stage::Left, plan: plan.clone() };
-    write(disk, &dir.join(FILE), &record)
+pub fn schedule_reset(disk: &dyn Disk, dir: &Path, plan: &Plan) -> Result<(), FormationError> {
+    let record = FormationFile { format: FORMAT_VERSION, stage: Stage::Left, plan: plan.clone() };
+    write(disk, &dir.join(FILE_NAME), &record)
 }
 
 /// Durably deletes the formation file, for example to roll back a failed [`accept`].
 ///
 /// # Errors
 /// Returns an error if the file may still exist at the next start.
-pub fn withdraw(disk: &dyn Disk, dir: &Path) -> Result<(), FormationError> {
-    let path = dir.join(FILE);
+pub fn delete_record(disk: &dyn Disk, dir: &Path) -> Result<(), FormationError> {
+    let path = dir.join(FILE_NAME);
     if disk.exists(&path).map_err(io_error("look for the file", &path))? {
         disk.remove_file(&path).map_err(io_error("remove the file", &path))?;
     }
@@ -366,11 +368,11 @@ pub fn withdraw(disk: &dyn Disk, dir: &Path) -> Result<(), FormationError> {
 }
 
 fn read(disk: &dyn Disk, path: &Path, me: NodeId) -> Result<FormationFile, FormationError> {
-    let corrupt = |problem: String| FormationError::Corrupt { path: path.to_owned(), problem };
+    let corrupt = |reason: String| FormationError::Corrupt { path: path.to_owned(), reason };
     let bytes = read_file(disk, path).map_err(io_error("read the file", path))?;
     let record: FormationFile =
         serde_json::from_slice(&bytes).map_err(|error| corrupt(error.to_string()))?;
-    if record.format != FORMAT {
+    if record.format != FORMAT_VERSION {
         return Err(corrupt(format!("unsupported format {}", record.format)));
     }
     record.plan.validate().map_err(|error| corrupt(error.to_string()))?;
@@ -403,8 +405,8 @@ fn reset_node(
 ) -> Result<(), FormationError> {
     wipe_files(disk, data)?;
     wipe_records(meta, &[GROUP_PREFIXES[0], GROUP_PREFIXES[1], NODE_PREFIX])?;
-    data.rename_node(disk, entropy.next_id())?;
-    withdraw(disk, data.path())
+    data.replace_node_id(disk, entropy.next_id())?;
+    delete_record(disk, data.path())
 }
 
 fn wipe_files(disk: &dyn Disk, data: &DataDir) -> Result<(), FormationError> {
@@ -438,8 +440,9 @@ fn wipe_records(meta: &dyn Meta, prefixes: &[&[u8]]) -> Result<(), MetaError> {
 
 /// Returns a standalone node's bus secret, generating it at the first start.
 fn own_secret(meta: &dyn Meta, entropy: &dyn Entropy) -> Result<Secret, MetaError> {
-    let known = meta.get(SECRET_KEY)?.and_then(|bytes| Secret::new(String::from_utf8(bytes).ok()?));
-    if let Some(secret) = known {
+    let stored =
+        meta.get(SECRET_KEY)?.and_then(|bytes| Secret::new(String::from_utf8(bytes).ok()?));
+    if let Some(secret) = stored {
         return Ok(secret);
     }
     let generated = quoris_topology::Secret::from_random(entropy.next_key());
@@ -449,18 +452,19 @@ fn own_secret(meta: &dyn Meta, entropy: &dyn Entropy) -> Result<Secret, MetaErro
 
 fn standalone_plan(me: NodeId, address: &Address) -> Result<Plan, FormationError> {
     let cluster = ClusterId::new(derive_id("cluster", me));
-    Plan::single_node(cluster, me, own_shard(me), address.clone()).map_err(FormationError::Address)
+    Plan::single_node(cluster, me, standalone_shard_id(me), address.clone())
+        .map_err(FormationError::Address)
 }
 
 /// The shard of a standalone node.
-fn own_shard(me: NodeId) -> ShardId {
+fn standalone_shard_id(me: NodeId) -> ShardId {
     ShardId::new(derive_id("shard", me))
 }
 
 /// Derives an ID from the node ID, so that a standalone node has the same cluster and shard IDs at
 /// every start.
-fn derive_id(what: &str, me: NodeId) -> [u8; 20] {
-    let digest = Sha256::new().chain_update(what).chain_update(me.as_bytes()).finalize();
+fn derive_id(label: &str, me: NodeId) -> [u8; 20] {
+    let digest = Sha256::new().chain_update(label).chain_update(me.as_bytes()).finalize();
     digest[..20].try_into().expect("a digest has 32 bytes")
 }
 

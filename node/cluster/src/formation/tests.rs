@@ -24,10 +24,10 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
-        Self::of(1)
+        Self::with_number(1)
     }
 
-    fn of(number: u8) -> Self {
+    fn with_number(number: u8) -> Self {
         Self { disk: MemoryDisk::new(), number }
     }
 
@@ -48,11 +48,11 @@ impl Node {
     }
 
     fn load(&self) -> anyhow::Result<Formation> {
-        self.load_with(None)
+        self.load_with_secret(None)
     }
 
     /// Loads the formation with `secret` as the content of `cluster-secret-file`.
-    fn load_with(&self, secret: Option<&str>) -> anyhow::Result<Formation> {
+    fn load_with_secret(&self, secret: Option<&str>) -> anyhow::Result<Formation> {
         let (address, secret) = (fixture::address(1), secret.and_then(Secret::new));
         Ok(self.try_start(|disk, meta, data| {
             Formation::load(disk, meta, data, &address, secret, &CountingEntropy::default())
@@ -113,18 +113,18 @@ fn accepted_plan_wipes_old_groups_at_next_start() {
     assert_eq!(formed.shard_group().0, formed.plan().shards[0].id.to_string());
     assert!(formed.hash_seed().is_some());
     assert_eq!(node.group_state_count(), 0);
-    let kept = node.start(|_, meta, _| meta.get(b"node/hash-seed").unwrap());
-    assert!(kept.is_some(), "only the groups are wiped");
+    let seed_record = node.start(|_, meta, _| meta.get(b"node/hash-seed").unwrap());
+    assert!(seed_record.is_some(), "only the groups are wiped");
 }
 
 #[test]
 fn changing_secret_keeps_hash_seed() {
     let node = Node::new();
-    assert_eq!(node.load_with(Some("own")).unwrap().hash_seed(), None);
+    assert_eq!(node.load_with_secret(Some("own")).unwrap().hash_seed(), None);
     node.accept(&fixture::plan(3)).unwrap();
     let seed = node.load().unwrap().hash_seed();
     for secret in ["one", "other"] {
-        let formed = node.load_with(Some(secret)).unwrap();
+        let formed = node.load_with_secret(Some(secret)).unwrap();
         assert_eq!(formed.secret().reveal(), secret);
         assert_eq!(formed.hash_seed(), seed);
     }
@@ -144,23 +144,27 @@ fn formed_node_keeps_group_state_across_restarts() {
 #[test]
 fn crash_while_forming_leaves_node_standalone_or_formed() {
     let mut was_formed = [false; 2];
-    for changes in 0.. {
+    for op_count in 0.. {
         let node = Node::new();
         node.write_group_state();
         node.load().unwrap();
-        node.disk.cut_power_after(changes);
+        node.disk.cut_power_after(op_count);
         let accepted = node.accept(&fixture::plan(3)).is_ok();
         let finished = accepted && node.load().is_ok();
-        node.disk.crash(changes);
+        node.disk.crash(op_count);
         let after = node.load().unwrap();
-        assert!(!(accepted && after.is_standalone()), "an accepted plan was lost at {changes}");
+        assert!(!(accepted && after.is_standalone()), "an accepted plan was lost at {op_count}");
         was_formed[usize::from(!after.is_standalone())] = true;
         if after.is_standalone() {
-            assert_eq!(node.group_state_count(), 3, "a standalone node lost its data at {changes}");
+            assert_eq!(
+                node.group_state_count(),
+                3,
+                "a standalone node lost its data at {op_count}"
+            );
             node.accept(&fixture::plan(3)).unwrap();
         }
         assert_eq!(*node.load().unwrap().plan(), fixture::plan(3));
-        assert_eq!(node.group_state_count(), 0, "at {changes}");
+        assert_eq!(node.group_state_count(), 0, "at {op_count}");
         if finished {
             break;
         }
@@ -176,21 +180,24 @@ fn invitee_bootstraps_only_a_new_shard() {
     let me = fixture::node(7);
     let leader = topology.shards()[1].members[0];
     topology.apply(quoris_topology::Change::SetLeader { shard, node: leader, term });
-    for founds in [false, true] {
-        let shard = if founds { ShardId::new([0xee; 20]) } else { shard };
-        let new = quoris_topology::Node::new(me, shard, fixture::address(7));
+    for is_new_shard in [false, true] {
+        let shard = if is_new_shard { ShardId::new([0xee; 20]) } else { shard };
+        let node_record = quoris_topology::Node::new(me, shard, fixture::address(7));
         let mut topology = topology.clone();
-        topology.apply(if founds {
-            quoris_topology::Change::AddShard(new)
+        topology.apply(if is_new_shard {
+            quoris_topology::Change::AddShard(node_record)
         } else {
-            quoris_topology::Change::AddNode(new)
+            quoris_topology::Change::AddNode(node_record)
         });
         let secret = quoris_topology::Secret("c0ffee".into());
         let plan = Plan::invitation(&topology, me, (secret, false), [7; 16]).unwrap();
-        let guest = Node::of(7);
-        guest.accept(&plan).unwrap();
-        let formed = guest.load().unwrap();
-        assert_eq!((formed.bootstraps_shard(), formed.bootstraps_topology()), (founds, false));
+        let invitee = Node::with_number(7);
+        invitee.accept(&plan).unwrap();
+        let formed = invitee.load().unwrap();
+        assert_eq!(
+            (formed.bootstraps_shard(), formed.bootstraps_topology()),
+            (is_new_shard, false)
+        );
         assert_eq!((formed.hash_seed(), formed.shard().id), (Some([7; 16]), shard));
         assert_eq!(formed.secret().reveal(), "c0ffee");
     }
@@ -199,28 +206,29 @@ fn invitee_bootstraps_only_a_new_shard() {
 /// Injects a power failure after each disk operation, starting when the reset is requested.
 #[test]
 fn removed_node_resets_with_new_id() {
-    for changes in 0.. {
+    for op_count in 0.. {
         let node = Node::new();
         node.accept(&fixture::plan(3)).unwrap();
         let old = node.load().unwrap();
         node.write_group_state();
         node.start(|_, meta, _| store_removal(meta)).unwrap();
-        node.disk.cut_power_after(changes);
-        let left = node.try_start(|disk, _, data| leave(&**disk, data.path(), old.plan()));
-        let left = left.is_ok_and(|left| left.is_ok());
-        let finished = left && node.load().is_ok();
-        node.disk.crash(changes);
+        node.disk.cut_power_after(op_count);
+        let is_scheduled =
+            node.try_start(|disk, _, data| schedule_reset(&**disk, data.path(), old.plan()));
+        let is_scheduled = is_scheduled.is_ok_and(|is_scheduled| is_scheduled.is_ok());
+        let finished = is_scheduled && node.load().is_ok();
+        node.disk.crash(op_count);
         let after = node.load().unwrap();
         if after.me() == old.me() {
-            assert!(!left, "an acknowledged reset was lost at {changes}");
-            assert_eq!(node.group_state_count(), 3, "at {changes}");
+            assert!(!is_scheduled, "an acknowledged reset was lost at {op_count}");
+            assert_eq!(node.group_state_count(), 3, "at {op_count}");
             assert!(node.start(|_, meta, _| was_removed(meta)).unwrap());
             continue;
         }
-        assert!(after.is_standalone(), "at {changes}");
-        assert_eq!(node.group_state_count(), 0, "at {changes}");
+        assert!(after.is_standalone(), "at {op_count}");
+        assert_eq!(node.group_state_count(), 0, "at {op_count}");
         assert!(!node.start(|_, meta, _| was_removed(meta)).unwrap());
-        assert_eq!(node.load().unwrap().me(), after.me(), "at {changes}");
+        assert_eq!(node.load().unwrap().me(), after.me(), "at {op_count}");
         if finished {
             break;
         }
@@ -229,14 +237,14 @@ fn removed_node_resets_with_new_id() {
 
 #[test]
 fn foreign_or_unsupported_formation_file_is_rejected() {
-    let refused = |bytes: &[u8]| {
+    let load_error = |bytes: &[u8]| {
         let node = Node::new();
         node.start(|disk, _, data| {
-            replace_private_file(&**disk, &data.path().join(FILE), bytes).unwrap();
+            replace_private_file(&**disk, &data.path().join(FILE_NAME), bytes).unwrap();
         });
         node.load().unwrap_err().to_string()
     };
-    assert!(refused(b"{}").starts_with("/node/formation: missing field"));
+    assert!(load_error(b"{}").starts_with("/node/formation: missing field"));
     let mut foreign = FormationFile { format: 1, stage: Stage::Formed, plan: fixture::plan(3) };
     foreign.plan = Plan::single_node(
         ClusterId::new([9; 20]),
@@ -245,10 +253,10 @@ fn foreign_or_unsupported_formation_file_is_rejected() {
         fixture::address(9),
     )
     .unwrap();
-    let text = refused(&serde_json::to_vec(&foreign).unwrap());
+    let text = load_error(&serde_json::to_vec(&foreign).unwrap());
     assert!(text.contains("does not include node 0101"), "{text}");
     foreign.format = 2;
-    let text = refused(&serde_json::to_vec(&foreign).unwrap());
+    let text = load_error(&serde_json::to_vec(&foreign).unwrap());
     assert!(text.contains("unsupported format 2"), "{text}");
 }
 
@@ -259,14 +267,16 @@ fn restart_uses_last_stored_topology() {
     let formed = node.load().unwrap();
     node.start(|_, meta, _| {
         let mut topology = formed.initial_topology(meta).unwrap();
-        let mut moved = fixture::address(2);
-        moved.port = 7777;
-        let change =
-            quoris_topology::Change::SetAddress { node: fixture::node(2), address: moved.clone() };
+        let mut new_address = fixture::address(2);
+        new_address.port = 7777;
+        let change = quoris_topology::Change::SetAddress {
+            node: fixture::node(2),
+            address: new_address.clone(),
+        };
         topology.apply(change);
         store_topology(meta, &topology).unwrap();
-        let again = formed.initial_topology(meta).unwrap();
-        assert_eq!(again.node(fixture::node(2)).unwrap().address(), moved);
+        let reloaded = formed.initial_topology(meta).unwrap();
+        assert_eq!(reloaded.node(fixture::node(2)).unwrap().address(), new_address);
         // A stored topology of another cluster is ignored.
         store_topology(meta, &Topology::from_plan(&fixture::plan(6))).unwrap();
         let planned = formed.initial_topology(meta).unwrap();

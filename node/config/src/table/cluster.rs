@@ -88,10 +88,10 @@ const DIRECTIVES: &[Directive] = &[
         "IP address advertised to clients and other nodes. If empty, the address that they \
          observe is used.",
     )
-    .checked(checks::address)
+    .validated_by(checks::address)
     .node_local(),
     text("cluster-announce-hostname", "", "Host name advertised to clients.")
-        .checked(checks::hostname)
+        .validated_by(checks::hostname)
         .node_local(),
     text(
         "cluster-zone",
@@ -100,7 +100,7 @@ const DIRECTIVES: &[Directive] = &[
          group are spread across zones, and the zone is reported to clients.",
     )
     .alias("availability-zone")
-    .checked(checks::zone)
+    .validated_by(checks::zone)
     .node_local(),
     integer("cluster-announce-port", PORT, 0, "Client port to advertise; 0 means `port`.")
         .node_local(),

@@ -13,6 +13,7 @@ pub(super) const GROUP: Group = Group {
     directives: DIRECTIVES,
 };
 
+// Reasons for ignoring or rejecting a directive.
 const SNAPSHOTS: &str = "snapshots are triggered by log size, see snapshot-log-bytes";
 const TESTS: &str = "it exists only for the Redis test suite";
 const RDB: &str = "snapshots use their own file format";
@@ -27,12 +28,13 @@ const PROCESS: &str = "Quoris does not manage this process setting";
 const SYSLOG: &str = "logs are written to a file or to standard output, see logfile";
 const ARRAYS: &str = "arrays and vector sets are not supported";
 const MIGRATION: &str = "slot migration does its own pacing, see migration-max-bytes-per-sec";
-const ANNOUNCED: &str =
+const USE_CLUSTER_ANNOUNCE: &str =
     "use cluster-announce-hostname, cluster-announce-port and the related directives";
-const PRODUCERS: &str = "set it per stream with XCFGSET";
+const PER_STREAM: &str = "set it per stream with XCFGSET";
 const SLOWLOG: &str = "the slow log keeps up to 32 arguments of 128 bytes each";
 const TCP: &str = "only standard TCP connections are supported";
 const MODULES: &str = "modules are not supported";
+// Valid ranges and keywords.
 const PORT: (i64, i64) = (0, 65535);
 const I32: (i64, i64) = (0, i32::MAX as i64);
 const POSITIVE: (i64, i64) = (1, i32::MAX as i64);
@@ -292,13 +294,13 @@ const DIRECTIVES: &[Directive] = &[
         .ignored("a leader transfers leadership before it shuts down"),
     special(
         "shutdown-on-sigint",
-        Kind::Choices { of: SHUTDOWN, default: "default" },
+        Kind::Choices { keywords: SHUTDOWN, default: "default" },
         "Shutdown options on SIGINT.",
     )
     .ignored("the log is already on disk, so no final save is needed"),
     special(
         "shutdown-on-sigterm",
-        Kind::Choices { of: SHUTDOWN, default: "default" },
+        Kind::Choices { keywords: SHUTDOWN, default: "default" },
         "Shutdown options on SIGTERM.",
     )
     .ignored("the log is already on disk, so no final save is needed"),
@@ -400,14 +402,14 @@ const DIRECTIVES: &[Directive] = &[
         100,
         "Seconds for which idempotent stream producer IDs are retained.",
     )
-    .rejected(PRODUCERS),
+    .rejected(PER_STREAM),
     integer(
         "stream-idmp-maxsize",
         POSITIVE,
         100,
         "Maximum number of idempotent IDs retained per stream producer.",
     )
-    .rejected(PRODUCERS),
+    .rejected(PER_STREAM),
     // Valkey directives.
     integer(
         "active-defrag-cycle-us",
@@ -417,13 +419,13 @@ const DIRECTIVES: &[Directive] = &[
     )
     .ignored(DEFRAG),
     text("cluster-announce-client-ipv4", "", "IPv4 address advertised only to clients.")
-        .rejected(ANNOUNCED),
+        .rejected(USE_CLUSTER_ANNOUNCE),
     text("cluster-announce-client-ipv6", "", "IPv6 address advertised only to clients.")
-        .rejected(ANNOUNCED),
+        .rejected(USE_CLUSTER_ANNOUNCE),
     integer("cluster-announce-client-port", PORT, 0, "Port advertised only to clients.")
-        .rejected(ANNOUNCED),
+        .rejected(USE_CLUSTER_ANNOUNCE),
     integer("cluster-announce-client-tls-port", PORT, 0, "TLS port advertised only to clients.")
-        .rejected(ANNOUNCED),
+        .rejected(USE_CLUSTER_ANNOUNCE),
     integer("cluster-blacklist-ttl", I64, 60, "Seconds before a forgotten node may rejoin.")
         .ignored("node removal is permanent"),
     choice(

@@ -30,7 +30,7 @@ const DIRECTIVES: &[Directive] = &[
          OTLP/HTTP, such as `http://localhost:4318` or `https://example.com/otlp`. Empty \
          disables the export.",
     )
-    .checked(checks::otlp_endpoint)
+    .validated_by(checks::otlp_endpoint)
     .immutable(),
     text(
         "otlp-ca-cert-file",
@@ -105,7 +105,7 @@ const DIRECTIVES: &[Directive] = &[
     flag("latency-tracking", true, "Collect per-command latency histograms."),
     special(
         "cluster-slot-stats-enabled",
-        Kind::Choices { of: &["yes", "no", "cpu", "net", "mem"], default: "no" },
+        Kind::Choices { keywords: &["yes", "no", "cpu", "net", "mem"], default: "no" },
         "Collect per-slot statistics for `CLUSTER SLOT-STATS`. Any value but `no` enables all of them.",
     ),
     special(

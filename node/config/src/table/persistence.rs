@@ -18,7 +18,7 @@ const GIB: i64 = 1 << 30;
 
 const DIRECTIVES: &[Directive] = &[
     text("dir", ".", "Data directory. Only one node can use it at a time.")
-        .checked(checks::directory)
+        .validated_by(checks::directory)
         .immutable()
         .node_local(),
     text(
@@ -26,7 +26,7 @@ const DIRECTIVES: &[Directive] = &[
         "dump.rdb",
         "Redis or Valkey RDB file in `dir` that a new node imports. Never written.",
     )
-    .checked(checks::file_name)
+    .validated_by(checks::file_name)
     .protected(),
     flag(
         "appendonly",

@@ -13,7 +13,7 @@ pub(super) const GROUP: Group = Group {
     directives: DIRECTIVES,
 };
 
-const OUTGOING: &str = "nodes authenticate each other with the cluster secret";
+const CLIENT_CERT_UNUSED: &str = "nodes authenticate each other with the cluster secret";
 const PORT: (i64, i64) = (0, 65535);
 const I32: (i64, i64) = (0, i32::MAX as i64);
 
@@ -63,13 +63,13 @@ const DIRECTIVES: &[Directive] = &[
         "",
         "Enabled TLS versions: `TLSv1.2`, `TLSv1.3` or both. Empty enables both.",
     )
-    .checked(checks::tls_protocols),
+    .validated_by(checks::tls_protocols),
     text(
         "tls-ciphersuites",
         "",
         "Colon-separated TLS 1.3 cipher suites in order of preference. Empty enables all.",
     )
-    .checked(checks::tls_ciphersuites),
+    .validated_by(checks::tls_ciphersuites),
     text("tls-ciphers", "", "TLS 1.2 cipher suites.")
         .ignored("TLS 1.2 always uses AEAD cipher suites with forward secrecy"),
     flag(
@@ -100,10 +100,10 @@ const DIRECTIVES: &[Directive] = &[
     flag("tls-replication", false, "Encrypt replication.")
         .ignored("replication uses the cluster bus, see tls-cluster"),
     text("tls-client-cert-file", "", "Certificate for connections to other nodes.")
-        .ignored(OUTGOING),
+        .ignored(CLIENT_CERT_UNUSED),
     text("tls-client-key-file", "", "Private key for connections to other nodes.")
-        .ignored(OUTGOING),
+        .ignored(CLIENT_CERT_UNUSED),
     text("tls-client-key-file-pass", "", "Passphrase of the client private key.")
         .sensitive()
-        .ignored(OUTGOING),
+        .ignored(CLIENT_CERT_UNUSED),
 ];

@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::{Config, Flag};
 
 fn load(text: &str, flags: &[Flag]) -> Result<Config, String> {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = directory.path().join("quoris.conf");
     fs::write(&path, text).expect("write the file");
     Config::load(Some(&path), flags).map_err(|error| {
@@ -18,7 +18,7 @@ fn load(text: &str, flags: &[Flag]) -> Result<Config, String> {
 fn flag(name: &str, words: &[&str]) -> Flag {
     Flag {
         name: name.into(),
-        args: words.iter().map(|word| (*word).into()).collect(),
+        args: words.iter().map(|arg| (*arg).into()).collect(),
         origin: crate::error::Origin::Flags,
     }
 }
@@ -144,7 +144,7 @@ fn errors_report_location_and_cause() {
 
 #[test]
 fn include_reads_other_files() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let write = |name: &str, text: String| {
         let path = directory.path().join(name);
         fs::write(&path, text).expect("write a file");
@@ -157,13 +157,14 @@ fn include_reads_other_files() {
     let config = Config::load(Some(&main), &[]).expect("valid");
     assert_eq!((config.maxclients(), config.port()), (6, 2), "in order, and later lines win");
 
-    let wrong = write("wrong.inc", "bogus 1\n".into());
-    let main = write("main.conf", format!("include {}\n", wrong.display()));
+    let invalid_file = write("wrong.inc", "bogus 1\n".into());
+    let main = write("main.conf", format!("include {}\n", invalid_file.display()));
     let error = Config::load(Some(&main), &[]).expect_err("invalid").to_string();
-    assert!(error.starts_with(&format!("{}:1: unknown", wrong.display())), "{error}");
+    assert!(error.starts_with(&format!("{}:1: unknown", invalid_file.display())), "{error}");
 
-    let looping = directory.path().join("loop.conf");
-    fs::write(&looping, format!("include {}\n", looping.display())).expect("write a file");
-    let error = Config::load(Some(&looping), &[]).expect_err("a loop").to_string();
+    let recursive_file = directory.path().join("loop.conf");
+    fs::write(&recursive_file, format!("include {}\n", recursive_file.display()))
+        .expect("write a file");
+    let error = Config::load(Some(&recursive_file), &[]).expect_err("a loop").to_string();
     assert!(error.ends_with("includes are nested too deeply"), "{error}");
 }

@@ -29,14 +29,14 @@ fn nodes_get_consecutive_ports_and_subdirectories() {
         ]
     );
     assert!(nodes.iter().all(|node| node.host_ports() == Some(7000..=7002)));
-    let buses =
+    let with_bus_port =
         node_configs(&["--nodes", "2", "--cluster-port", "8000"]).expect("valid port ranges");
-    assert_eq!(buses[1].bus_port(), 8001);
+    assert_eq!(with_bus_port[1].bus_port(), 8001);
 }
 
 #[test]
 fn single_node_config_is_unchanged() {
-    let [node] = &node_configs(&["--port", "0"]).expect("any port will do")[..] else {
+    let [node] = &node_configs(&["--port", "0"]).expect("a single node may use port 0")[..] else {
         panic!("expected one node")
     };
     assert_eq!((node.port(), node.host_ports()), (0, None));
@@ -61,16 +61,16 @@ fn rejects_invalid_port_ranges() {
 
 #[test]
 fn any_node_rewrites_the_shared_file() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = directory.path().join("quoris.conf");
     let old = "nodes 2\nport 7000\ndir \"/data\"\nmaxclients 5\n";
     fs::write(&path, old).expect("write the file");
     let config = Config::load(Some(&path), &[]).expect("a valid file");
     let mut second =
-        config.into_node_configs().expect("there are ports").pop().expect("there are two");
+        config.into_node_configs().expect("valid port ranges").pop().expect("two nodes");
     second.set(&[(b"maxclients", b"6")], true).expect("a valid value");
     second.rewrite().expect("a rewrite");
-    let new = fs::read_to_string(&path).expect("the file is there");
+    let new = fs::read_to_string(&path).expect("failed to read the file");
     assert_eq!(new, old.replace('5', "6"));
 
     let error = second.set(&[(b"port", b"7005")], true).expect_err("ports must stay consecutive");

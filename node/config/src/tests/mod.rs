@@ -36,8 +36,8 @@ fn defaults_round_trip_through_parse() {
 fn only_summaries_end_with_a_period() {
     for directive in &DIRECTIVES {
         assert!(directive.summary.ends_with('.'), "{}", directive.name);
-        if let Effect::Ignored(why) | Effect::Rejected(why) = directive.effect {
-            assert!(!why.is_empty() && !why.ends_with('.'), "{}", directive.name);
+        if let Effect::Ignored(reason) | Effect::Rejected(reason) = directive.effect {
+            assert!(!reason.is_empty() && !reason.ends_with('.'), "{}", directive.name);
         }
     }
 }
@@ -45,11 +45,12 @@ fn only_summaries_end_with_a_period() {
 #[test]
 fn secret_directives_are_marked_sensitive() {
     for directive in &DIRECTIVES {
-        let named_so = ["pass", "masterauth", "masteruser", "seed", "headers"].iter().any(|part| {
-            directive.name.contains(part) && matches!(directive.kind, Kind::Text { .. })
-        });
-        let named_so = named_so && !directive.name.ends_with("-file");
-        assert_eq!(directive.sensitive, named_so, "{}", directive.name);
+        let is_secret =
+            ["pass", "masterauth", "masteruser", "seed", "headers"].iter().any(|part| {
+                directive.name.contains(part) && matches!(directive.kind, Kind::Text { .. })
+            });
+        let is_secret = is_secret && !directive.name.ends_with("-file");
+        assert_eq!(directive.sensitive, is_secret, "{}", directive.name);
     }
 }
 

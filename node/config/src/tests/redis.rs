@@ -19,14 +19,14 @@ struct Redis {
 impl Redis {
     /// Starts `redis-server` on a private Unix socket. Returns `None` if it is not installed.
     fn start() -> Option<Redis> {
-        let directory = tempfile::tempdir().expect("a directory");
-        let started = Command::new("redis-server")
+        let directory = tempfile::tempdir().expect("failed to create a temporary directory");
+        let spawn_result = Command::new("redis-server")
             .args(["--port", "0", "--save", "", "--appendfsync", "always"])
             .args(["--unixsocket", "redis.sock"])
             .current_dir(directory.path())
             .stdout(Stdio::piped())
             .spawn();
-        let Ok(mut child) = started else {
+        let Ok(mut child) = spawn_result else {
             eprintln!("redis-server is not installed: nothing to compare with");
             return None;
         };
@@ -138,23 +138,23 @@ fn config_set_matches_redis() {
     let Some(redis) = Redis::start() else { return };
     let mut config = Config::default();
     for setting in SETTINGS {
-        let theirs = redis.request(&[&["CONFIG", "SET"], *setting].concat());
+        let expected = redis.request(&[&["CONFIG", "SET"], *setting].concat());
         let pairs: Vec<(&[u8], &[u8])> =
             setting.chunks(2).map(|pair| (pair[0].as_bytes(), pair[1].as_bytes())).collect();
-        let ours = match config.set(&pairs, false) {
+        let actual = match config.set(&pairs, false) {
             Ok(_) => Reply::Simple("OK".into()),
             Err(error) => Reply::Error(error.to_string()),
         };
-        assert_eq!(ours, theirs, "{setting:?}");
+        assert_eq!(actual, expected, "{setting:?}");
         if setting[0] != "requirepass" && setting[0] != "nonsense" {
-            let theirs = redis.request(&["CONFIG", "GET", setting[0]]);
-            let ours: Vec<Reply> = config
+            let expected = redis.request(&["CONFIG", "GET", setting[0]]);
+            let actual: Vec<Reply> = config
                 .get([setting[0]])
                 .into_iter()
                 .flat_map(|(name, value)| [name, value])
                 .map(|text| Reply::Bulk(text.into()))
                 .collect();
-            assert_eq!(Reply::Array(ours), theirs, "after {setting:?}");
+            assert_eq!(Reply::Array(actual), expected, "after {setting:?}");
         }
     }
 }
@@ -181,15 +181,15 @@ const DIFFERENT_DEFAULTS: &[&str] = &[
 fn all_redis_directives_are_known() {
     let Some(redis) = Redis::start() else { return };
     let config = Config::default();
-    let theirs = redis.request(&["CONFIG", "GET", "*"]);
-    let theirs: Vec<&str> =
-        theirs.as_slice().expect("an array").iter().filter_map(Reply::as_str).collect();
-    assert!(theirs.len() > 300, "names and values");
-    for pair in theirs.chunks(2) {
-        let ours = config.print(pair[0]);
-        assert!(ours.is_some(), "{} is unknown", pair[0]);
+    let expected = redis.request(&["CONFIG", "GET", "*"]);
+    let expected: Vec<&str> =
+        expected.as_slice().expect("an array").iter().filter_map(Reply::as_str).collect();
+    assert!(expected.len() > 300, "names and values");
+    for pair in expected.chunks(2) {
+        let actual = config.print(pair[0]);
+        assert!(actual.is_some(), "{} is unknown", pair[0]);
         if !DIFFERENT_DEFAULTS.contains(&pair[0]) {
-            assert_eq!(ours.as_deref(), Some(pair[1]), "{}", pair[0]);
+            assert_eq!(actual.as_deref(), Some(pair[1]), "{}", pair[0]);
         }
     }
 }

@@ -74,9 +74,9 @@ fn protected_directives_need_permission() {
 
 #[test]
 fn eviction_policy_error_matches_redis_8() {
-    let refused = Config::default().set(&[(b"maxmemory-policy", b"foo")], false);
+    let result = Config::default().set(&[(b"maxmemory-policy", b"foo")], false);
     assert_eq!(
-        refused.expect_err("unknown policy").to_string(),
+        result.expect_err("unknown policy").to_string(),
         "ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - argument(s) must be \
          one of the following: volatile-lru, volatile-lfu, volatile-random, volatile-ttl, volatile-lrm, \
          allkeys-lru, allkeys-lfu, allkeys-random, allkeys-lrm, noeviction"

@@ -63,12 +63,12 @@ async fn handshake<S: Stream>(
     };
     // The TLS handshake has proved that the peer knows the secret.
     let ticket = (!wire.is_encrypted()).then_some(ticket);
-    Some(Accepted { wire, caller, ticket, read_limit })
+    Some(Accepted { stream: wire, caller, ticket, read_limit })
 }
 
 /// An accepted connection.
 pub(super) struct Accepted<S> {
-    wire: BusStream<S>,
+    stream: BusStream<S>,
     caller: Arc<Caller>,
     /// `None` once the connection is authenticated.
     ticket: Option<Ticket>,
@@ -105,7 +105,7 @@ impl<S: Stream> AsyncRead for Accepted<S> {
     ) -> Poll<io::Result<()>> {
         self.check_ticket(cx)?;
         if self.ticket.is_none() {
-            return Pin::new(&mut self.wire).poll_read(cx, buf);
+            return Pin::new(&mut self.stream).poll_read(cx, buf);
         }
         // Not an error: a peer sends the body of its first request before the headers have been
         // checked. The ticket wakes this task either way.
@@ -114,7 +114,7 @@ impl<S: Stream> AsyncRead for Accepted<S> {
         }
         let limit = self.read_limit.min(buf.remaining());
         let mut limited = ReadBuf::new(buf.initialize_unfilled_to(limit));
-        ready!(Pin::new(&mut self.wire).poll_read(cx, &mut limited))?;
+        ready!(Pin::new(&mut self.stream).poll_read(cx, &mut limited))?;
         let count = limited.filled().len();
         buf.advance(count);
         self.read_limit -= count;
@@ -129,7 +129,7 @@ impl<S: Stream> AsyncWrite for Accepted<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         self.check_ticket(cx)?;
-        Pin::new(&mut self.wire).poll_write(cx, bytes)
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -138,18 +138,18 @@ impl<S: Stream> AsyncWrite for Accepted<S> {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.check_ticket(cx)?;
-        Pin::new(&mut self.wire).poll_write_vectored(cx, parts)
+        Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.wire.is_write_vectored()
+        self.stream.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.wire).poll_flush(cx)
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.wire).poll_shutdown(cx)
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

@@ -60,10 +60,10 @@ pub trait Admin: 'static {
     /// Handles a peer's announcement that it leads a shard.
     fn announce(&self, announcement: Announcement);
 
-    /// Handles a ping from the IP address `at`. `payload` is the peer's opaque status, and the result
-    /// is this node's.
-    fn ping(&self, from: RaftId, at: IpAddr, payload: Bytes) -> Bytes {
-        let _ = (from, at, payload);
+    /// Handles a ping from the IP address `source`. `payload` is the peer's opaque status, and the
+    /// result is this node's.
+    fn ping(&self, from: RaftId, source: IpAddr, payload: Bytes) -> Bytes {
+        let _ = (from, source, payload);
         Bytes::new()
     }
 
@@ -104,8 +104,8 @@ impl Service for AdminService {
     ) -> Result<Response<wire::ProposeReply>, Status> {
         let request = request.into_inner();
         self.check_cluster_id(&request.cluster_id)?;
-        let work = self.0.propose(GroupId(request.group_id), request.payload);
-        let result = SendWrapper::new(work).await;
+        let future = self.0.propose(GroupId(request.group_id), request.payload);
+        let result = SendWrapper::new(future).await;
         Ok(Response::new(encode_propose_result(result)))
     }
 
@@ -124,14 +124,14 @@ impl Service for AdminService {
         request: Request<wire::PingRequest>,
     ) -> Result<Response<wire::PingReply>, Status> {
         let caller = request.extensions().get::<Arc<Caller>>().map(|caller| caller.source);
-        let at = caller.ok_or_else(|| Status::internal("the caller's address is unknown"))?;
+        let source = caller.ok_or_else(|| Status::internal("the caller's address is unknown"))?;
         let wire::PingRequest { cluster_id, from, payload, to } = request.into_inner();
         self.check_cluster_id(&cluster_id).inspect_err(|_| {
             if to.is_some_and(|to| to != self.0.raft_id()) {
                 self.0.on_foreign_ping(&cluster_id);
             }
         })?;
-        let payload = self.0.ping(from, at, payload);
+        let payload = self.0.ping(from, source, payload);
         Ok(Response::new(wire::PingReply { node: self.0.raft_id(), payload }))
     }
 
@@ -141,8 +141,8 @@ impl Service for AdminService {
     ) -> Result<Response<wire::RequestTransferReply>, Status> {
         let wire::RequestTransferRequest { cluster_id, group_id, to } = request.into_inner();
         self.check_cluster_id(&cluster_id)?;
-        let work = self.0.request_transfer(GroupId(group_id), to);
-        let result = SendWrapper::new(work).await;
+        let future = self.0.request_transfer(GroupId(group_id), to);
+        let result = SendWrapper::new(future).await;
         let accepted = result.is_ok();
         let reason = result.err().unwrap_or_default();
         Ok(Response::new(wire::RequestTransferReply { accepted, reason }))
@@ -160,7 +160,7 @@ fn encode_propose_result(result: Result<Bytes, ProposeError>) -> wire::ProposeRe
     wire::ProposeReply { outcome: outcome.into(), leader, reply }
 }
 
-pub(crate) fn propose_result(reply: wire::ProposeReply) -> Result<Bytes, ProposeError> {
+pub(crate) fn decode_propose_result(reply: wire::ProposeReply) -> Result<Bytes, ProposeError> {
     use wire::propose_reply::Outcome;
     match reply.outcome() {
         Outcome::Committed => Ok(reply.reply),
@@ -176,15 +176,15 @@ mod tests {
 
     #[test]
     fn propose_results_round_trip() {
-        let answers = [
+        let results = [
             Ok(Bytes::from_static(b"done")),
             Err(ProposeError::NotAppended { leader: Some(7) }),
             Err(ProposeError::NotAppended { leader: None }),
             Err(ProposeError::Unknown),
             Err(ProposeError::Refused(Bytes::from_static(b"no"))),
         ];
-        for answer in answers {
-            assert_eq!(propose_result(encode_propose_result(answer.clone())), answer);
+        for result in results {
+            assert_eq!(decode_propose_result(encode_propose_result(result.clone())), result);
         }
     }
 }

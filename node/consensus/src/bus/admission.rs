@@ -46,7 +46,7 @@ struct Shared {
 
 impl Shared {
     fn pending(&self) -> MutexGuard<'_, Vec<Arc<Caller>>> {
-        self.pending.lock().expect("no panic while held")
+        self.pending.lock().expect("the mutex is not poisoned")
     }
 
     fn remove(&self, caller: &Arc<Caller>) {
@@ -59,8 +59,8 @@ impl Shared {
         for caller in pending.iter() {
             *counts.entry(caller.source).or_default() += 1;
         }
-        let most = counts.values().max()?;
-        pending.iter().find(|caller| counts[&caller.source] == *most).cloned()
+        let max_count = counts.values().max()?;
+        pending.iter().find(|caller| counts[&caller.source] == *max_count).cloned()
     }
 }
 
@@ -81,7 +81,7 @@ impl Admission {
 
     /// Waits for a free slot, evicting another connection if necessary.
     pub(super) async fn admit(&self, source: IpAddr) -> Ticket {
-        let slot = self.free_slot().await;
+        let slot = self.acquire_slot().await;
         let caller = Arc::new(Caller {
             source,
             accepted_at: Instant::now(),
@@ -94,7 +94,7 @@ impl Admission {
         Ticket { caller, deadline, admission: Arc::clone(&self.0), _slot: slot }
     }
 
-    async fn free_slot(&self) -> OwnedSemaphorePermit {
+    async fn acquire_slot(&self) -> OwnedSemaphorePermit {
         let acquire = || Arc::clone(&self.0.slots).acquire_owned();
         if let Ok(slot) = Arc::clone(&self.0.slots).try_acquire_owned() {
             return slot;
@@ -143,7 +143,8 @@ impl Ticket {
         Arc::clone(&self.caller)
     }
 
-    /// Ready with `Ok` once the connection is authenticated, and with an error if it must be closed.
+    /// Ready with `Ok` once the connection is authenticated, and with an error if it must be
+    /// closed.
     pub(super) fn poll_outcome(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.caller.waker.register(cx.waker());
         if self.caller.is_authenticated.load(Ordering::Relaxed) {

@@ -11,7 +11,7 @@ use tonic::{Request, Status};
 
 use super::admission::Caller;
 
-const KEY: &str = "quoris-secret";
+const SECRET_HEADER: &str = "quoris-secret";
 
 /// The secret that all nodes of a cluster share.
 #[derive(Clone, PartialEq, Eq)]
@@ -21,8 +21,8 @@ impl Secret {
     /// Returns `None` unless `text` is a non-empty string of ASCII letters, digits and punctuation.
     pub fn new(text: impl Into<String>) -> Option<Self> {
         let text = text.into();
-        let fits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
-        fits.then_some(Self(text))
+        let is_valid = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
+        is_valid.then_some(Self(text))
     }
 
     /// Returns the secret in plain text.
@@ -55,7 +55,7 @@ impl Credentials {
 impl Interceptor for Credentials {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(secret) = &self.0 {
-            request.metadata_mut().insert(KEY, secret.clone());
+            request.metadata_mut().insert(SECRET_HEADER, secret.clone());
         }
         Ok(request)
     }
@@ -84,10 +84,10 @@ impl Interceptor for Authenticator {
                 "this node has no cluster secret: it has no peers",
             ));
         };
-        let Some(given) = request.metadata().get(KEY) else {
+        let Some(presented) = request.metadata().get(SECRET_HEADER) else {
             return Err(Status::unauthenticated("the cluster secret is missing"));
         };
-        if bool::from(given.as_bytes().ct_eq(expected.0.as_bytes())) {
+        if bool::from(presented.as_bytes().ct_eq(expected.0.as_bytes())) {
             if let Some(caller) = request.extensions().get::<Arc<Caller>>() {
                 caller.set_authenticated();
             }
@@ -114,10 +114,10 @@ mod tests {
             (None, secret("abc"), false),
             (None, None, false),
         ];
-        for (ours, theirs, passes) in table {
-            let request = Credentials::new(theirs.as_ref()).call(Request::new(())).unwrap();
-            let result = Authenticator::new(ours.clone()).call(request);
-            assert_eq!(result.is_ok(), passes, "{ours:?} {theirs:?}");
+        for (server_secret, client_secret, is_accepted) in table {
+            let request = Credentials::new(client_secret.as_ref()).call(Request::new(())).unwrap();
+            let result = Authenticator::new(server_secret.clone()).call(request);
+            assert_eq!(result.is_ok(), is_accepted, "{server_secret:?} {client_secret:?}");
             if let Err(status) = result {
                 assert_eq!(status.code(), Code::Unauthenticated);
             }

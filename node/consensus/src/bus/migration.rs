@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use futures::stream::{LocalBoxStream, Stream, StreamExt as _};
 use quoris_proto::migration as wire;
-use quoris_proto::migration::migration_server::Migration as Serve;
+use quoris_proto::migration::migration_server::Migration as MigrationRpc;
 use send_wrapper::SendWrapper;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
@@ -36,7 +36,7 @@ pub(super) struct Service {
 type Outbound = Pin<Box<dyn Stream<Item = Result<wire::ChunkAck, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl Serve for Service {
+impl MigrationRpc for Service {
     type TransferStream = Outbound;
 
     async fn transfer(
@@ -45,7 +45,7 @@ impl Serve for Service {
     ) -> Result<Response<Outbound>, Status> {
         let mut inbound = request.into_inner();
         let first = inbound.message().await?;
-        let header = self.check(first.and_then(|first| first.header))?;
+        let header = self.check_header(first.and_then(|first| first.header))?;
         // Any error ends the stream.
         let chunks = inbound.take_while(|chunk| std::future::ready(chunk.is_ok()));
         let chunks = chunks.filter_map(|chunk| std::future::ready(chunk.ok()));
@@ -57,7 +57,7 @@ impl Serve for Service {
 }
 
 impl Service {
-    fn check(
+    fn check_header(
         &self,
         header: Option<wire::MigrationHeader>,
     ) -> Result<wire::MigrationHeader, Status> {

@@ -6,8 +6,8 @@ mod admin;
 mod admission;
 mod auth;
 mod leader_contact;
-mod messages;
 mod migration;
+mod pubsub;
 mod raft;
 mod registry;
 mod snapshot_receiver;
@@ -28,14 +28,14 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 use tower::util::MapResponseLayer;
 
-pub(crate) use self::admin::propose_result;
+pub(crate) use self::admin::decode_propose_result;
 pub use self::admin::{Admin, Announcement, ProposeError};
 pub use self::admission::{Admission, UNAUTHENTICATED_MAX};
 pub(crate) use self::auth::Credentials;
 pub use self::auth::Secret;
 pub(crate) use self::leader_contact::LeaderContact;
-pub use self::messages::{InterestStream, PubSubHandler, PublishStream};
 pub use self::migration::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
+pub use self::pubsub::{InterestStream, PubSubHandler, PublishStream};
 pub use self::registry::Registry;
 pub(crate) use self::registry::{Member, Registration};
 pub(crate) use self::snapshot_receiver::SnapshotReceiver;
@@ -57,7 +57,7 @@ pub struct Bus {
     /// Handles the RPCs other than replication.
     pub admin: Rc<dyn Admin>,
     /// Receives Pub/Sub messages from other nodes. If `None`, such streams are rejected.
-    pub messages: Option<Rc<dyn PubSubHandler>>,
+    pub pubsub: Option<Rc<dyn PubSubHandler>>,
     /// Receives slots that migrate to this node's shard. If `None`, such streams are rejected.
     pub migrations: Option<Rc<dyn MigrationHandler>>,
     /// Supplies the TLS settings and timeouts, which are the same in both directions.
@@ -77,16 +77,16 @@ impl Bus {
         shutdown: impl Future<Output = ()> + 'static,
     ) -> io::Result<()> {
         let (close, closed) = watch::channel(false);
-        let gate = auth::Authenticator::new(self.secret);
+        let authenticator = auth::Authenticator::new(self.secret);
         let connections = accept::connections::<T>(
             listener,
             self.peers.tls().clone(),
             self.admission,
-            gate.read_limit(),
+            authenticator.read_limit(),
             self.peers.retry_backoff(),
         );
         let me = HeaderValue::from(self.admin.raft_id());
-        let name_responder = MapResponseLayer::new(move |mut response: Response<Body>| {
+        let add_responder_header = MapResponseLayer::new(move |mut response: Response<Body>| {
             response.headers_mut().insert(RESPONDER_HEADER, me.clone());
             response
         });
@@ -99,17 +99,17 @@ impl Bus {
             let admin = SendWrapper::new(admin);
             let service = migration::Service { handler: migrations, admin, closed: closed.clone() };
             let server = MigrationServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
-            InterceptedService::new(server, gate.clone())
+            InterceptedService::new(server, authenticator.clone())
         });
         let admin = AdminServer::new(admin::AdminService(SendWrapper::new(self.admin)))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let messages = self.messages.map(|messages| {
-            let service = messages::Service { messages: SendWrapper::new(messages), closed };
+        let messages = self.pubsub.map(|messages| {
+            let service = pubsub::Service { handler: SendWrapper::new(messages), closed };
             let server = PubSubServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
-            InterceptedService::new(server, gate.clone())
+            InterceptedService::new(server, authenticator.clone())
         });
-        let end = SendWrapper::new(async move {
+        let shutdown_signal = SendWrapper::new(async move {
             shutdown.await;
             let _ = close.send(true);
         });
@@ -120,12 +120,12 @@ impl Bus {
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_frame_size(FRAME_BYTES)
-            .layer(name_responder)
-            .add_service(InterceptedService::new(raft, gate.clone()))
-            .add_service(InterceptedService::new(admin, gate))
+            .layer(add_responder_header)
+            .add_service(InterceptedService::new(raft, authenticator.clone()))
+            .add_service(InterceptedService::new(admin, authenticator))
             .add_optional_service(messages)
             .add_optional_service(migration)
-            .serve_with_incoming_shutdown(connections, end)
+            .serve_with_incoming_shutdown(connections, shutdown_signal)
             .await
             .map_err(io::Error::other)
     }

@@ -54,7 +54,7 @@ impl Raft for RaftService {
         check_against_leader(&member, codec::vote_from_wire(first.vote)?, first.view.take())
             .await?;
         let messages = stream::once(async { Ok(first) }).chain(inbound);
-        let Member { raft, scope, left, lease, clock, .. } = member.clone();
+        let Member { raft, scope, unregistered, lease, clock, .. } = member.clone();
         let requests = chunking::reassemble(messages).map(move |request| {
             member.leader_contact.record();
             let request = decode_append(request?)?;
@@ -73,7 +73,7 @@ impl Raft for RaftService {
         };
         let replies = replies
             .take_until(wait_until_true(self.closed.clone()))
-            .take_until(wait_until_true(left));
+            .take_until(wait_until_true(unregistered));
         Ok(Response::new(Box::pin(replies)))
     }
 
@@ -101,7 +101,7 @@ impl Raft for RaftService {
     ) -> Result<Response<wire::FindSnapshotReply>, Status> {
         let mut header = request.into_inner();
         let member = self.groups.find(header.route.take())?;
-        let received = member.snapshot_receiver.received(&header).await;
+        let received = member.snapshot_receiver.received_bytes(&header).await;
         Ok(Response::new(wire::FindSnapshotReply { received }))
     }
 
@@ -149,12 +149,10 @@ impl Raft for RaftService {
             request.to_node,
             request.last.map(codec::log_id_from_wire),
         );
-        let handled = member.scope.run(member.raft.handle_transfer_leader(transfer)).await;
-        let reply = match handled.map_err(|fatal| stopped(&fatal))? {
+        let result = member.scope.run(member.raft.handle_transfer_leader(transfer)).await;
+        let reply = match result.map_err(|fatal| stopped(&fatal))? {
             Ok(()) => wire::TransferLeaderReply { accepted: true, reason: String::new() },
-            Err(refusal) => {
-                wire::TransferLeaderReply { accepted: false, reason: refusal.to_string() }
-            }
+            Err(error) => wire::TransferLeaderReply { accepted: false, reason: error.to_string() },
         };
         Ok(Response::new(reply))
     }
@@ -165,12 +163,12 @@ impl Raft for RaftService {
     ) -> Result<Response<Chunks>, Status> {
         let wire::FetchSnapshotRequest { route, index } = request.into_inner();
         let member = self.groups.find(route.clone())?;
-        let found = member.scope.run(snapshot_covering(&member, index)).await?;
-        let header = snapshot::header(route.unwrap_or_default(), None, &found);
+        let newest = member.scope.run(snapshot_covering(&member, index)).await?;
+        let header = snapshot::header(route.unwrap_or_default(), None, &newest);
         let header = header.map_err(|error| Status::internal(error.to_string()))?;
         let offload = member.snapshot_receiver.store().offload();
-        let chunks = snapshot::chunks(header, found.snapshot, offload).map(Ok);
-        Ok(Response::new(Box::pin(chunks.take_until(wait_until_true(member.left)))))
+        let chunks = snapshot::chunks(header, newest.snapshot, offload).map(Ok);
+        Ok(Response::new(Box::pin(chunks.take_until(wait_until_true(member.unregistered)))))
     }
 }
 
@@ -204,8 +202,9 @@ fn check_history(
         // Conflicting entries from a deposed leader are normal.
         metrics.last_applied.filter(|_| leader.leader_id.term >= metrics.current_term)
     };
-    let found = applied.and_then(|own| entries.find(|entry| supersedes(*entry, own)));
-    let Some(LogId { index, .. }) = found else { return Ok(()) };
+    let conflict =
+        applied.and_then(|applied_id| entries.find(|entry| supersedes(*entry, applied_id)));
+    let Some(LogId { index, .. }) = conflict else { return Ok(()) };
     let error = io::Error::other(format!(
         "this node has writes that its shard has lost, at entry {index}: a quorum lost power \
          before syncing them; run `cluster-cli repair` to resync it from the other replicas"
@@ -224,8 +223,8 @@ async fn snapshot_covering(member: &Member, index: u64) -> Result<Snapshot, Stat
             return Ok(Snapshot { meta, snapshot });
         }
         let raft = &member.raft;
-        let arrival = raft.wait(Some(SNAPSHOT_POLL_INTERVAL));
-        match arrival.applied_index_at_least(Some(index), "the index is applied").await {
+        let wait = raft.wait(Some(SNAPSHOT_POLL_INTERVAL));
+        match wait.applied_index_at_least(Some(index), "the index is applied").await {
             // A snapshot in progress may be too old. The next iteration then triggers another.
             Ok(_) => raft.trigger().snapshot().await.map_err(|fatal| stopped(&fatal))?,
             Err(WaitError::Timeout(..)) => continue,
@@ -233,11 +232,11 @@ async fn snapshot_covering(member: &Member, index: u64) -> Result<Snapshot, Stat
                 return Err(Status::unavailable("the group has stopped"));
             }
         }
-        let is_taken = |metrics: &RaftMetrics<TypeConfig>| {
+        let has_snapshot = |metrics: &RaftMetrics<TypeConfig>| {
             metrics.snapshot.is_some_and(|snapshot| snapshot.index >= index)
         };
         // The next iteration checks the result.
-        let _ = raft.wait(Some(SNAPSHOT_POLL_INTERVAL)).metrics(is_taken, "a snapshot").await;
+        let _ = raft.wait(Some(SNAPSHOT_POLL_INTERVAL)).metrics(has_snapshot, "a snapshot").await;
     }
 }
 
@@ -300,14 +299,16 @@ fn encode_append(
     lease: Duration,
     unix_ms: u64,
 ) -> wire::AppendReply {
-    use wire::append_reply::{Matched, Result as Answer};
-    let answer = match result {
-        Ok(last) => Answer::Matched(Matched { last: last.map(codec::log_id_to_wire) }),
-        Err(StreamAppendError::Conflict(at)) => Answer::Conflict(codec::log_id_to_wire(*at)),
-        Err(StreamAppendError::HigherVote(vote)) => Answer::HigherVote(codec::vote_to_wire(vote)),
+    use wire::append_reply::{Matched, Result as Outcome};
+    let outcome = match result {
+        Ok(last) => Outcome::Matched(Matched { last: last.map(codec::log_id_to_wire) }),
+        Err(StreamAppendError::Conflict(log_id)) => {
+            Outcome::Conflict(codec::log_id_to_wire(*log_id))
+        }
+        Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(codec::vote_to_wire(vote)),
     };
     let lease_ms = u32::try_from(lease.as_millis()).unwrap_or(u32::MAX);
-    wire::AppendReply { result: Some(answer), lease_ms, unix_ms }
+    wire::AppendReply { result: Some(outcome), lease_ms, unix_ms }
 }
 
 pub(super) async fn wait_until_true(mut flag: watch::Receiver<bool>) {

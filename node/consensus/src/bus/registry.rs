@@ -24,7 +24,7 @@ pub struct Registry(Arc<Mutex<BTreeMap<GroupId, Member>>>);
 
 impl fmt::Debug for Registry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let groups = self.0.lock().expect("no panic while held");
+        let groups = self.0.lock().expect("the mutex is not poisoned");
         f.debug_set().entries(groups.keys()).finish()
     }
 }
@@ -36,7 +36,7 @@ pub(crate) struct Member {
     pub(crate) me: RaftId,
     pub(crate) raft: Raft,
     pub(crate) election_gate: ElectionGate,
-    /// The lease that this node grants with each acknowledgement.
+    /// The lease that this node grants with each acknowledgment.
     pub(crate) lease: Duration,
     pub(crate) clock: NodeClock,
     pub(crate) scope: RngScope,
@@ -45,7 +45,7 @@ pub(crate) struct Member {
     pub(crate) leader_contact: LeaderContact,
     pub(crate) fault: GroupFault,
     /// Becomes true when the group is unregistered.
-    pub(crate) left: watch::Receiver<bool>,
+    pub(crate) unregistered: watch::Receiver<bool>,
 }
 
 /// Keeps a group in the registry until it is dropped.
@@ -53,7 +53,7 @@ pub(crate) struct Member {
 pub(crate) struct Registration {
     registry: Registry,
     group: GroupId,
-    leave: watch::Sender<bool>,
+    unregister: watch::Sender<bool>,
 }
 
 impl Registry {
@@ -67,13 +67,13 @@ impl Registry {
         group: GroupId,
         member: impl FnOnce(watch::Receiver<bool>) -> Member,
     ) -> Option<Registration> {
-        let mut groups = self.0.lock().expect("no panic while held");
+        let mut groups = self.0.lock().expect("the mutex is not poisoned");
         if groups.contains_key(&group) {
             return None;
         }
-        let (leave, left) = watch::channel(false);
-        groups.insert(group.clone(), member(left));
-        Some(Registration { registry: self.clone(), group, leave })
+        let (unregister, unregistered) = watch::channel(false);
+        groups.insert(group.clone(), member(unregistered));
+        Some(Registration { registry: self.clone(), group, unregister })
     }
 
     /// Looks up the group that a call addresses. Rejects a call for another cluster, another node
@@ -81,7 +81,7 @@ impl Registry {
     pub(super) fn find(&self, route: Option<Route>) -> Result<Member, Status> {
         let route = route.ok_or_else(|| Status::invalid_argument("route is missing"))?;
         let group = GroupId(route.group_id);
-        let groups = self.0.lock().expect("no panic while held");
+        let groups = self.0.lock().expect("the mutex is not poisoned");
         let Some(member) = groups.get(&group) else {
             return Err(Status::not_found(format!("group {group} is not on this node")));
         };
@@ -98,7 +98,7 @@ impl Registry {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.registry.0.lock().expect("no panic while held").remove(&self.group);
-        let _ = self.leave.send(true);
+        self.registry.0.lock().expect("the mutex is not poisoned").remove(&self.group);
+        let _ = self.unregister.send(true);
     }
 }

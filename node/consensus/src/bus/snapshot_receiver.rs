@@ -3,7 +3,7 @@
 //! The bytes received before a connection breaks are kept. The leader, or a later leader with an
 //! identical file, resumes at that offset.
 
-use std::sync::{Arc, Mutex as Shared, PoisonError};
+use std::sync::{Arc, Mutex as SyncMutex, PoisonError};
 
 use quoris_proto::raft as wire;
 use quoris_proto::raft::snapshot_chunk::Part;
@@ -30,12 +30,12 @@ pub(crate) struct SnapshotReceiver {
 #[derive(Clone)]
 struct Partial {
     id: SnapshotId,
-    file: Arc<Shared<Option<PartialSnapshot>>>,
+    file: Arc<SyncMutex<Option<PartialSnapshot>>>,
 }
 
 impl Partial {
     /// Calls `f` with the locked file, which is `None` once it has been finished or abandoned.
-    fn with<T>(
+    fn with_file<T>(
         &self,
         f: impl FnOnce(&mut Option<PartialSnapshot>) -> Result<T, SnapshotError>,
     ) -> Result<T, Status> {
@@ -43,8 +43,9 @@ impl Partial {
         f(&mut file).map_err(|error| Status::internal(error.to_string()))
     }
 
-    fn received(&self) -> u64 {
-        let received = self.with(|file| Ok(file.as_ref().map_or(0, PartialSnapshot::received)));
+    fn received_bytes(&self) -> u64 {
+        let received =
+            self.with_file(|file| Ok(file.as_ref().map_or(0, PartialSnapshot::received)));
         received.unwrap_or(0)
     }
 }
@@ -58,7 +59,7 @@ struct SnapshotId {
 }
 
 impl SnapshotId {
-    fn of(header: &wire::SnapshotHeader) -> Self {
+    fn from_header(header: &wire::SnapshotHeader) -> Self {
         let wire::SnapshotHeader { last, total_bytes, checksum, .. } = *header;
         Self { last, total_bytes, checksum }
     }
@@ -75,10 +76,11 @@ impl SnapshotReceiver {
 
     /// Returns how many bytes of this snapshot have been received. Waits for a transfer in progress
     /// to end.
-    pub(super) async fn received(&self, header: &wire::SnapshotHeader) -> u64 {
+    pub(super) async fn received_bytes(&self, header: &wire::SnapshotHeader) -> u64 {
         let partial = self.partial.lock().await;
-        let same = partial.as_ref().filter(|partial| partial.id == SnapshotId::of(header));
-        same.map_or(0, Partial::received)
+        let matching =
+            partial.as_ref().filter(|partial| partial.id == SnapshotId::from_header(header));
+        matching.map_or(0, Partial::received_bytes)
     }
 
     /// Receives the rest of a snapshot. A file is added to this node's snapshots.
@@ -90,18 +92,18 @@ impl SnapshotReceiver {
         let SnapshotStore::Files { snapshots, offload, .. } = &self.snapshots else {
             return receive_in_memory(header, inbound).await;
         };
-        let mut kept = self.partial.lock().await;
-        let of = SnapshotId::of(header);
-        let resumes = kept.as_ref().is_some_and(|partial| partial.id == of);
-        if !resumes || header.offset == 0 {
-            if let Some(before) = kept.take() {
-                before.with(|file| file.take().map_or(Ok(()), PartialSnapshot::abandon))?;
+        let mut current = self.partial.lock().await;
+        let of = SnapshotId::from_header(header);
+        let is_resumable = current.as_ref().is_some_and(|partial| partial.id == of);
+        if !is_resumable || header.offset == 0 {
+            if let Some(previous) = current.take() {
+                previous.with_file(|file| file.take().map_or(Ok(()), PartialSnapshot::abandon))?;
             }
             let file = snapshots.receive(of.checksum);
             let file = file.map_err(|error| Status::internal(error.to_string()))?;
-            *kept = Some(Partial { id: of, file: Arc::new(Shared::new(Some(file))) });
+            *current = Some(Partial { id: of, file: Arc::new(SyncMutex::new(Some(file))) });
         }
-        let partial = kept.clone().expect("a partial file was just set");
+        let partial = current.clone().expect("a partial file was just set");
         let mut received = header.offset;
         tracing::info!(total_bytes = of.total_bytes, offset = received, "receiving a snapshot");
         loop {
@@ -115,16 +117,18 @@ impl SnapshotReceiver {
                 return Err(Status::invalid_argument("more bytes than announced"));
             }
             let write = move || {
-                partial.with(|file| file.as_mut().map_or(Ok(()), |file| file.write(offset, &data)))
+                partial.with_file(|file| {
+                    file.as_mut().map_or(Ok(()), |file| file.write(offset, &data))
+                })
             };
             offload.run(write).await??;
         }
         if received != of.total_bytes {
             return Err(Status::aborted("fewer bytes than announced"));
         }
-        *kept = None;
+        *current = None;
         let finish = move || {
-            partial.with(|file| file.take().map(|file| file.finish(of.checksum)).transpose())
+            partial.with_file(|file| file.take().map(|file| file.finish(of.checksum)).transpose())
         };
         let file = offload.run(finish).await??;
         file.map(SnapshotData::File)

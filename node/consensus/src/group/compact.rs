@@ -34,10 +34,10 @@ pub(crate) struct ReplicationCutoff(watch::Sender<u64>);
 impl ReplicationCutoff {
     /// Completes once `next_index` is below the cutoff, whether or not the follower still responds.
     /// Never completes for `None`.
-    pub(crate) async fn passed(&self, next_index: Option<u64>) {
+    pub(crate) async fn wait_until_cut_off(&self, next_index: Option<u64>) {
         let Some(next) = next_index else { return std::future::pending().await };
         // `self` keeps the sender alive.
-        let _ = self.0.subscribe().wait_for(|before| next < *before).await;
+        let _ = self.0.subscribe().wait_for(|cutoff| next < *cutoff).await;
     }
 
     fn set(&self, next: u64) {
@@ -73,8 +73,10 @@ pub(super) fn start_archiver(
     (raft, store): (&Raft, &LogStore),
     env: &GroupEnv,
 ) -> Option<(ArchiveHold, ArchiveHandle)> {
-    let (LogKind::Segments { log_dir, options: sizes, archive, .. }, LogStore::Segments(store)) =
-        (&options.log, store)
+    let (
+        LogKind::Segments { log_dir, options: log_options, archive, .. },
+        LogStore::Segments(store),
+    ) = (&options.log, store)
     else {
         return None;
     };
@@ -91,7 +93,7 @@ pub(super) fn start_archiver(
         store: store.clone(),
         offload: env.offload,
         log_dir: log_dir.clone(),
-        segment_bytes: sizes.segment_bytes,
+        segment_bytes: log_options.segment_bytes,
         options: archive,
         handle: handle.clone(),
     };
@@ -108,16 +110,16 @@ pub(super) struct Compactor {
 
 impl Compactor {
     /// Runs until the state machine is dropped.
-    pub(super) async fn run(self, mut due: mpsc::Receiver<CompactionTask>) {
-        let (mut wanted, mut requested) = (None, None);
+    pub(super) async fn run(self, mut tasks: mpsc::Receiver<CompactionTask>) {
+        let (mut purge_target, mut last_requested) = (None, None);
         let mut archived = self.archive_hold.as_ref().map(|hold| hold.handle.watch());
         loop {
             let next = tokio::select! {
-                due = due.recv() => match due {
-                    Some(due) => Some(due),
+                received = tasks.recv() => match received {
+                    Some(task) => Some(task),
                     None => return,
                 },
-                () = changed(&mut archived), if wanted.is_some() => None,
+                () = changed(&mut archived), if purge_target.is_some() => None,
             };
             match next {
                 Some(CompactionTask::Snapshot) => {
@@ -127,41 +129,42 @@ impl Compactor {
                     continue;
                 }
                 Some(CompactionTask::Purge { upto, snapshot }) => {
-                    let is_known = |metrics: &Metrics| {
-                        metrics.snapshot.is_some_and(|known| known.index >= snapshot)
+                    let has_snapshot = |metrics: &Metrics| {
+                        metrics.snapshot.is_some_and(|latest| latest.index >= snapshot)
                     };
                     let wait = self.raft.wait(None);
-                    if wait.metrics(is_known, "the snapshot is known").await.is_err() {
+                    if wait.metrics(has_snapshot, "the snapshot is known").await.is_err() {
                         return;
                     }
-                    wanted = wanted.max(Some(upto));
-                    self.cut_off_slow_followers(requested).await;
+                    purge_target = purge_target.max(Some(upto));
+                    self.cut_off_slow_followers(last_requested).await;
                 }
                 None => {}
             }
-            let Some(upto) = wanted else { continue };
+            let Some(upto) = purge_target else { continue };
             let allowed =
                 self.archive_hold.as_ref().map_or(Some(upto), |hold| hold.purge_limit(upto));
-            if allowed == wanted {
-                wanted = None;
+            if allowed == purge_target {
+                purge_target = None;
             }
-            if let Some(upto) = allowed.filter(|upto| requested < Some(*upto)) {
+            if let Some(upto) = allowed.filter(|upto| last_requested < Some(*upto)) {
                 if self.raft.trigger().purge_log(upto).await.is_err() {
                     return;
                 }
-                requested = Some(upto);
+                last_requested = Some(upto);
             }
         }
     }
 
     /// If the previously requested purge is still pending, aborts replication to the followers that
     /// block it.
-    async fn cut_off_slow_followers(&self, requested: Option<u64>) {
+    async fn cut_off_slow_followers(&self, last_requested: Option<u64>) {
         let is_purged = |metrics: &Metrics| {
             metrics.state != ServerState::Leader
-                || metrics.purged.map(|purged| purged.index) >= requested
+                || metrics.purged.map(|purged| purged.index) >= last_requested
         };
-        let Some(upto) = requested.filter(|_| !is_purged(&self.raft.metrics().borrow_watched()))
+        let Some(upto) =
+            last_requested.filter(|_| !is_purged(&self.raft.metrics().borrow_watched()))
         else {
             return;
         };
@@ -176,9 +179,9 @@ impl Compactor {
     }
 }
 
-async fn changed<T>(watched: &mut Option<watch::Receiver<T>>) {
-    if let Some(watched) = watched
-        && watched.changed().await.is_ok()
+async fn changed<T>(receiver: &mut Option<watch::Receiver<T>>) {
+    if let Some(receiver) = receiver
+        && receiver.changed().await.is_ok()
     {
         return;
     }

@@ -19,19 +19,23 @@ pub(super) fn may_have_promised(
     voters: &BTreeSet<RaftId>,
 ) -> bool {
     let Some(vote) = vote else { return false };
-    let alone = voters.iter().eq([&me]);
-    !(alone && vote.leader_id.voted_for == me)
+    let is_sole_voter = voters.iter().eq([&me]);
+    !(is_sole_voter && vote.leader_id.voted_for == me)
 }
 
-/// Lifts the quarantine once `promised`, the longest lease that this node may have granted before it
-/// restarted, has expired.
-pub(super) async fn release_after(raft: Raft, election_gate: ElectionGate, promised: Duration) {
+/// Lifts the quarantine once `promised`, the longest lease that this node may have granted before
+/// it restarted, has expired.
+pub(super) async fn lift_quarantine_after(
+    raft: Raft,
+    election_gate: ElectionGate,
+    promised: Duration,
+) {
     tokio::time::sleep(promised).await;
-    release(&raft, &election_gate);
+    lift_quarantine(&raft, &election_gate);
 }
 
-/// After a restart with a shorter timeout: once the leases granted under the previous one have expired,
-/// records the new one, so that the next restart does not wait for them again.
+/// After a restart with a shorter timeout: once the leases granted under the previous one have
+/// expired, records the new one, so that the next restart does not wait for them again.
 pub(super) async fn shorten_promise(
     vote_store: VoteStore,
     promised: Duration,
@@ -42,7 +46,7 @@ pub(super) async fn shorten_promise(
         ?promised,
         "the election timeout was shortened: earlier leases are still honored"
     );
-    let stopped = raft_state.wait_for(|now| now.role == Role::Stopped);
+    let stopped = raft_state.wait_for(|state| state.role == Role::Stopped);
     if tokio::time::timeout(promised, stopped).await.is_err() {
         // A failure stops the group, which reports it.
         let _ = vote_store.save_promise(timeout).await;
@@ -50,7 +54,7 @@ pub(super) async fn shorten_promise(
 }
 
 /// Lets the node campaign and vote.
-pub(super) fn release(raft: &Raft, election_gate: &ElectionGate) {
+pub(super) fn lift_quarantine(raft: &Raft, election_gate: &ElectionGate) {
     election_gate.lift_quarantine();
     raft.runtime_config().elect(election_gate.may_campaign());
 }

@@ -1,7 +1,7 @@
 //! Extra heartbeats for voters whose election timeout is shorter than the leader's.
 //!
-//! openraft's heartbeat interval is fixed when the group starts. Without these, such voters would time
-//! out between two heartbeats, and the lease that they grant would keep lapsing.
+//! openraft's heartbeat interval is fixed when the group starts. Without these, such voters would
+//! time out between two heartbeats, and the lease that they grant would keep lapsing.
 
 use tokio::sync::watch;
 use tokio::time::sleep;

@@ -70,10 +70,10 @@ impl LeaderProbe {
     pub(super) async fn run(self, mut state: watch::Receiver<RaftState>) {
         let probe_after = self.timing.heartbeat.mul_f64(MISSED_HEARTBEATS);
         loop {
-            let now = state.borrow_and_update().clone();
+            let current = state.borrow_and_update().clone();
             let contact = self.leader_contact.last();
-            let (Some(leader), Some(contact)) = (self.monitored_leader(&now), contact) else {
-                if now.role == Role::Stopped || state.changed().await.is_err() {
+            let (Some(leader), Some(contact)) = (self.monitored_leader(&current), contact) else {
+                if current.role == Role::Stopped || state.changed().await.is_err() {
                     return;
                 }
                 continue;
@@ -84,7 +84,7 @@ impl LeaderProbe {
                 && self.refuses_connections(leader).await
             {
                 tracing::info!(leader = %format_args!("{leader:016x}"), "the leader's address refuses connections");
-                self.campaign_in_slots(&now, contact, &mut state).await;
+                self.campaign_in_slots(&current, contact, &mut state).await;
             } else {
                 sleep(self.timing.heartbeat).await;
             }
@@ -93,8 +93,8 @@ impl LeaderProbe {
 
     /// Returns the current leader if this node is a voting follower.
     fn monitored_leader(&self, state: &RaftState) -> Option<RaftId> {
-        let may_lead = state.role == Role::Follower && state.voters.contains(&self.me);
-        state.leader.filter(|leader| may_lead && *leader != self.me)
+        let is_voting_follower = state.role == Role::Follower && state.voters.contains(&self.me);
+        state.leader.filter(|leader| is_voting_follower && *leader != self.me)
     }
 
     /// The time after which only the regular election timer applies.
@@ -111,24 +111,25 @@ impl LeaderProbe {
     /// the deadline passes.
     async fn campaign_in_slots(
         &self,
-        before: &RaftState,
+        initial: &RaftState,
         contact: Instant,
         state: &mut watch::Receiver<RaftState>,
     ) {
-        let others = before.voters.iter().filter(|voter| Some(**voter) != before.leader);
-        let others: Vec<_> = others.collect();
-        let rank = others.iter().position(|voter| **voter == self.me).unwrap_or(0);
-        let free_at = contact + self.timing.election_max;
+        let candidates = initial.voters.iter().filter(|voter| Some(**voter) != initial.leader);
+        let candidates: Vec<_> = candidates.collect();
+        let rank = candidates.iter().position(|voter| **voter == self.me).unwrap_or(0);
+        let lease_expires_at = contact + self.timing.election_max;
         while Instant::now() < self.probe_deadline(contact)
             && self.leader_contact.last() == Some(contact)
         {
-            let pause = free_at.saturating_duration_since(Instant::now()).max(RETRY_INTERVAL);
-            let changed = timeout(pause, state.changed()).await;
-            if changed.is_ok_and(|changed| changed.is_err()) || *state.borrow() != *before {
+            let delay =
+                lease_expires_at.saturating_duration_since(Instant::now()).max(RETRY_INTERVAL);
+            let changed = timeout(delay, state.changed()).await;
+            if changed.is_ok_and(|changed| changed.is_err()) || *state.borrow() != *initial {
                 return;
             }
-            let slot = free_at.elapsed().as_nanos() / CAMPAIGN_SLOT.as_nanos();
-            let is_my_slot = slot as usize % others.len().max(1) == rank;
+            let slot = lease_expires_at.elapsed().as_nanos() / CAMPAIGN_SLOT.as_nanos();
+            let is_my_slot = slot as usize % candidates.len().max(1) == rank;
             if is_my_slot && self.election_gate.may_campaign() {
                 // A stopped group reports the error in its `RaftState`.
                 let _ = self.raft.trigger().elect(true).await;

@@ -55,13 +55,13 @@ pub struct DesiredMembership {
 }
 
 impl DesiredMembership {
-    /// Returns the current membership without the nodes for which `leaves` is true. If no voter
+    /// Returns the current membership without the nodes for which `is_leaving` is true. If no voter
     /// remains, the learners become the voters.
-    pub fn without(state: &RaftState, leaves: impl Fn(RaftId) -> bool) -> DesiredMembership {
-        let rest = |of: &BTreeSet<RaftId>| -> BTreeSet<RaftId> {
-            of.iter().copied().filter(|node| !leaves(*node)).collect()
+    pub fn without(state: &RaftState, is_leaving: impl Fn(RaftId) -> bool) -> DesiredMembership {
+        let remaining = |nodes: &BTreeSet<RaftId>| -> BTreeSet<RaftId> {
+            nodes.iter().copied().filter(|node| !is_leaving(*node)).collect()
         };
-        let (mut voters, mut learners) = (rest(&state.voters), rest(&state.learners));
+        let (mut voters, mut learners) = (remaining(&state.voters), remaining(&state.learners));
         if voters.is_empty() {
             std::mem::swap(&mut voters, &mut learners);
         }
@@ -125,31 +125,33 @@ impl fmt::Display for MembershipStep {
 impl GroupHandle {
     /// Takes one step towards `desired` and returns it once it is committed. Returns `None` if no
     /// step is possible now. The caller must poll, because members catch up, fail and return
-    /// without notification. `since` is the time at which this node became the leader.
+    /// without notification. `leader_since` is the time at which this node became the leader.
     ///
     /// # Errors
     /// [`GroupError::NotLeader`], or [`GroupError::Refused`] if the group rejects the change.
     pub async fn reconcile_membership(
         &self,
         desired: &DesiredMembership,
-        since: Instant,
+        leader_since: Instant,
     ) -> Result<Option<MembershipStep>, GroupError> {
-        let Some(step) = next_step(&self.membership_view(since), desired) else { return Ok(None) };
+        let Some(step) = next_step(&self.membership_view(leader_since), desired) else {
+            return Ok(None);
+        };
         match &step {
             MembershipStep::LeaveJoint => {
-                self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await?
+                self.apply_change(ChangeMembers::AddVoterIds(BTreeSet::new())).await?
             }
             MembershipStep::AddLearner(node) => self.add_learner(*node).await?,
             MembershipStep::SetVoters(voters) => self.change_voters(voters.clone(), true).await?,
             MembershipStep::TransferLeader(target) => self.transfer_leader(*target).await?,
             MembershipStep::Remove(nodes) => {
-                self.change(ChangeMembers::RemoveNodes(nodes.clone())).await?
+                self.apply_change(ChangeMembers::RemoveNodes(nodes.clone())).await?
             }
         }
         Ok(Some(step))
     }
 
-    async fn change(
+    async fn apply_change(
         &self,
         change: ChangeMembers<RaftId, openraft::EmptyNode>,
     ) -> Result<(), GroupError> {
@@ -157,26 +159,29 @@ impl GroupHandle {
         self.map_change_result(self.0.scope.run(change).await)
     }
 
-    fn membership_view(&self, since: Instant) -> MembershipView {
+    fn membership_view(&self, leader_since: Instant) -> MembershipView {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let timeout = self.0.timing.election_max;
-        let silence = |node: &RaftId| {
+        let since_last_ack = |node: &RaftId| {
             let acked = metrics.heartbeat.as_ref().and_then(|acked| *acked.get(node)?);
             acked.map(|acked| acked.elapsed())
         };
-        let keeps_up = |node: &RaftId| {
-            let held = metrics.replication.as_ref().and_then(|held| *held.get(node)?);
-            held.is_some_and(|held| self.0.store.bytes_after(Some(held.index)) <= LAG_BYTES_MAX)
+        let is_caught_up = |node: &RaftId| {
+            let matched = metrics.replication.as_ref().and_then(|matched| *matched.get(node)?);
+            matched.is_some_and(|matched| {
+                self.0.store.bytes_after(Some(matched.index)) <= LAG_BYTES_MAX
+            })
         };
-        let answers = |node: &RaftId| {
-            silence(node).is_some_and(|time| time < timeout * UNRESPONSIVE_TIMEOUTS)
+        let is_responsive = |node: &RaftId| {
+            since_last_ack(node).is_some_and(|time| time < timeout * UNRESPONSIVE_TIMEOUTS)
         };
-        let is_ready = |node: &RaftId| *node == self.0.me || (answers(node) && keeps_up(node));
+        let is_ready =
+            |node: &RaftId| *node == self.0.me || (is_responsive(node) && is_caught_up(node));
         let is_lost = |node: &RaftId| {
-            let silence = silence(node).unwrap_or_else(|| since.elapsed());
-            *node != self.0.me && silence > timeout * LOST_TIMEOUTS
+            let since_last_ack = since_last_ack(node).unwrap_or_else(|| leader_since.elapsed());
+            *node != self.0.me && since_last_ack > timeout * LOST_TIMEOUTS
         };
         let members = || membership.nodes().map(|(node, _)| *node);
         MembershipView {
@@ -190,48 +195,54 @@ impl GroupHandle {
     }
 }
 
-fn next_step(now: &MembershipView, desired: &DesiredMembership) -> Option<MembershipStep> {
-    if now.is_joint {
+fn next_step(current: &MembershipView, desired: &DesiredMembership) -> Option<MembershipStep> {
+    if current.is_joint {
         return Some(MembershipStep::LeaveJoint);
     }
-    let leaves = !desired.voters.contains(&now.me);
+    let is_leaving = !desired.voters.contains(&current.me);
     let mut targets =
-        now.voters.intersection(&desired.voters).filter(|node| now.ready.contains(node));
-    if let Some(target) = targets.next().filter(|_| leaves) {
+        current.voters.intersection(&desired.voters).filter(|node| current.ready.contains(node));
+    if let Some(target) = targets.next().filter(|_| is_leaving) {
         return Some(MembershipStep::TransferLeader(*target));
     }
-    let all: BTreeSet<RaftId> = desired.voters.union(&desired.learners).copied().collect();
-    let is_in = |node: &RaftId| now.voters.contains(node) || now.learners.contains(node);
-    if let Some(newcomer) = all.iter().find(|node| !is_in(node) && !desired.absent.contains(node)) {
-        return Some(MembershipStep::AddLearner(*newcomer));
+    let desired_members: BTreeSet<RaftId> =
+        desired.voters.union(&desired.learners).copied().collect();
+    let is_member =
+        |node: &RaftId| current.voters.contains(node) || current.learners.contains(node);
+    if let Some(missing) =
+        desired_members.iter().find(|node| !is_member(node) && !desired.absent.contains(node))
+    {
+        return Some(MembershipStep::AddLearner(*missing));
     }
-    let voters = next_voters(now, desired);
-    if voters != now.voters && fault_tolerance(&voters, &now.ready).is_some() {
+    let voters = next_voters(current, desired);
+    if voters != current.voters && fault_tolerance(&voters, &current.ready).is_some() {
         return Some(MembershipStep::SetVoters(voters));
     }
-    let gone: BTreeSet<RaftId> = now.learners.difference(&all).copied().collect();
-    (!gone.is_empty()).then_some(MembershipStep::Remove(gone))
+    let removable: BTreeSet<RaftId> =
+        current.learners.difference(&desired_members).copied().collect();
+    (!removable.is_empty()).then_some(MembershipStep::Remove(removable))
 }
 
 /// Computes the next set of voters. The leader stays a voter until it has transferred leadership.
-fn next_voters(now: &MembershipView, desired: &DesiredMembership) -> BTreeSet<RaftId> {
-    let stays = |node: &&RaftId| desired.voters.contains(node) || **node == now.me;
-    let staying: BTreeSet<RaftId> = now.voters.iter().filter(stays).copied().collect();
-    let fresh = desired.voters.difference(&now.voters).filter(|node| now.ready.contains(node));
-    let fresh: Vec<RaftId> = fresh.copied().collect();
-    if desired.voters.is_subset(&now.ready) {
-        return staying.into_iter().chain(fresh).collect();
+fn next_voters(current: &MembershipView, desired: &DesiredMembership) -> BTreeSet<RaftId> {
+    let is_retained = |node: &&RaftId| desired.voters.contains(node) || **node == current.me;
+    let retained: BTreeSet<RaftId> = current.voters.iter().filter(is_retained).copied().collect();
+    let promotable =
+        desired.voters.difference(&current.voters).filter(|node| current.ready.contains(node));
+    let promotable: Vec<RaftId> = promotable.copied().collect();
+    if desired.voters.is_subset(&current.ready) {
+        return retained.into_iter().chain(promotable).collect();
     }
-    let present: BTreeSet<RaftId> = staying.difference(&now.lost).copied().collect();
-    let with = |voters: &BTreeSet<RaftId>, count: usize| -> BTreeSet<RaftId> {
-        voters.iter().chain(&fresh[..count]).copied().collect()
+    let not_lost: BTreeSet<RaftId> = retained.difference(&current.lost).copied().collect();
+    let with_promoted = |voters: &BTreeSet<RaftId>, count: usize| -> BTreeSet<RaftId> {
+        voters.iter().chain(&promotable[..count]).copied().collect()
     };
     // `max_by_key` picks the last of equal choices, so no node is promoted or demoted without
     // benefit.
-    let counts = || (0..=fresh.len()).rev();
-    let without_lost = counts().map(|count| with(&present, count));
-    let choices = without_lost.chain(counts().map(|count| with(&staying, count)));
-    choices.max_by_key(|voters| fault_tolerance(voters, &now.ready)).unwrap_or_default()
+    let counts = || (0..=promotable.len()).rev();
+    let without_lost = counts().map(|count| with_promoted(&not_lost, count));
+    let choices = without_lost.chain(counts().map(|count| with_promoted(&retained, count)));
+    choices.max_by_key(|voters| fault_tolerance(voters, &current.ready)).unwrap_or_default()
 }
 
 /// Returns how many more voters may fail, or `None` if the ready voters are not a quorum.
@@ -268,28 +279,28 @@ mod tests {
 
     #[test]
     fn next_step_matches_each_situation() {
-        let to = |nodes: &[RaftId]| Some(MembershipStep::SetVoters(set(nodes)));
+        let set_voters = |nodes: &[RaftId]| Some(MembershipStep::SetVoters(set(nodes)));
         let table: [(&str, MembershipView, &[RaftId], Option<MembershipStep>); 19] = [
             ("converged", view(&[1, 2, 3], &[], &[1, 2, 3]), &[1, 2, 3], None),
             ("new member", view(&[1], &[], &[1]), &[1, 2], Some(MembershipStep::AddLearner(2))),
             ("learner is lagging", view(&[1], &[2], &[1]), &[1, 2], None),
-            ("learner has caught up", view(&[1], &[2], &[1, 2]), &[1, 2], to(&[1, 2])),
+            ("learner has caught up", view(&[1], &[2], &[1, 2]), &[1, 2], set_voters(&[1, 2])),
             ("two would be worse than one", view(&[1], &[2, 3], &[1, 2]), &[1, 2, 3], None),
             (
                 "both learners are ready",
                 view(&[1], &[2, 3], &[1, 2, 3]),
                 &[1, 2, 3],
-                to(&[1, 2, 3]),
+                set_voters(&[1, 2, 3]),
             ),
             (
                 "three of five",
                 view(&[1], &[2, 3, 4, 5], &[1, 2, 3, 4]),
                 &[1, 2, 3, 4, 5],
-                to(&[1, 2, 3]),
+                set_voters(&[1, 2, 3]),
             ),
             ("a dead voter is kept", view(&[1, 2, 3], &[4], &[1, 2, 4]), &[1, 2, 3, 4], None),
-            ("or replaced", view(&[1, 2, 3], &[4], &[1, 2, 4]), &[1, 2, 4], to(&[1, 2, 4])),
-            ("or removed", view(&[1, 2, 3], &[], &[1, 2]), &[1, 2], to(&[1, 2])),
+            ("or replaced", view(&[1, 2, 3], &[4], &[1, 2, 4]), &[1, 2, 4], set_voters(&[1, 2, 4])),
+            ("or removed", view(&[1, 2, 3], &[], &[1, 2]), &[1, 2], set_voters(&[1, 2])),
             (
                 "a demoted voter is removed",
                 view(&[1, 2], &[3], &[1, 2, 3]),
@@ -303,13 +314,13 @@ mod tests {
                 Some(MembershipStep::TransferLeader(3)),
             ),
             ("no transfer target", view(&[1], &[2], &[1]), &[2], None),
-            ("target is promoted first", view(&[1], &[2], &[1, 2]), &[2], to(&[1, 2])),
+            ("target is promoted first", view(&[1], &[2], &[1, 2]), &[2], set_voters(&[1, 2])),
             ("quorum would be lost", view(&[1, 2, 3], &[], &[1, 2]), &[1, 3], None),
             (
                 "a lost voter is replaced",
                 MembershipView { lost: set(&[3]), ..view(&[1, 2, 3], &[4], &[1, 2, 4]) },
                 &[1, 2, 3, 4],
-                to(&[1, 2, 4]),
+                set_voters(&[1, 2, 4]),
             ),
             (
                 "a lost voter has no replacement",
@@ -321,7 +332,7 @@ mod tests {
                 "two of five are lost",
                 MembershipView { lost: set(&[4, 5]), ..view(&[1, 2, 3, 4, 5], &[], &[1, 2, 3]) },
                 &[1, 2, 3, 4, 5],
-                to(&[1, 2, 3]),
+                set_voters(&[1, 2, 3]),
             ),
             (
                 "joint consensus",
@@ -330,23 +341,23 @@ mod tests {
                 Some(MembershipStep::LeaveJoint),
             ),
         ];
-        for (case, now, desired, expected) in table {
-            assert_eq!(next_step(&now, &voters(desired)), expected, "{case}");
+        for (case, current, desired, expected) in table {
+            assert_eq!(next_step(&current, &voters(desired)), expected, "{case}");
         }
         let with_learners = DesiredMembership {
             voters: set(&[1]),
             learners: set(&[2, 3]),
             ..DesiredMembership::default()
         };
-        let now = view(&[1], &[2, 3], &[1, 2, 3]);
-        assert_eq!(next_step(&now, &with_learners), None, "desired learners are not promoted");
-        let now = view(&[1, 2], &[3], &[1, 2, 3]);
+        let current = view(&[1], &[2, 3], &[1, 2, 3]);
+        assert_eq!(next_step(&current, &with_learners), None, "desired learners are not promoted");
+        let current = view(&[1, 2], &[3], &[1, 2, 3]);
         let leaving = DesiredMembership { learners: set(&[3]), ..voters(&[2]) };
-        assert_eq!(next_step(&now, &leaving), Some(MembershipStep::TransferLeader(2)));
+        assert_eq!(next_step(&current, &leaving), Some(MembershipStep::TransferLeader(2)));
         let invited = DesiredMembership { absent: set(&[2]), ..voters(&[1, 2, 3]) };
-        let now = view(&[1], &[], &[1]);
+        let current = view(&[1], &[], &[1]);
         assert_eq!(
-            next_step(&now, &invited),
+            next_step(&current, &invited),
             Some(MembershipStep::AddLearner(3)),
             "node 2 is absent"
         );
@@ -355,7 +366,7 @@ mod tests {
     /// A group whose nodes fail and return between the steps.
     #[derive(Debug)]
     struct Group {
-        now: MembershipView,
+        view: MembershipView,
         alive: BTreeSet<RaftId>,
         /// No failed node counts as lost yet.
         failures_are_recent: bool,
@@ -363,35 +374,35 @@ mod tests {
 
     impl Group {
         fn has_quorum(&self) -> bool {
-            fault_tolerance(&self.now.voters, &self.alive).is_some()
+            fault_tolerance(&self.view.voters, &self.alive).is_some()
         }
 
         /// Takes one step, after electing a new leader if the current one has failed or is no
         /// longer a voter.
         fn step(&mut self, desired: &DesiredMembership) -> Option<MembershipStep> {
-            let mut electable = self.now.voters.intersection(&self.alive);
-            if !self.alive.contains(&self.now.me) || !self.now.voters.contains(&self.now.me) {
-                self.now.me = *electable.next()?;
+            let mut electable = self.view.voters.intersection(&self.alive);
+            if !self.alive.contains(&self.view.me) || !self.view.voters.contains(&self.view.me) {
+                self.view.me = *electable.next()?;
             }
-            self.now.ready = self.alive.clone();
+            self.view.ready = self.alive.clone();
             if self.failures_are_recent {
-                self.now.lost.clear();
+                self.view.lost.clear();
             } else {
-                self.now.lost = (1..8).filter(|node| !self.alive.contains(node)).collect();
+                self.view.lost = (1..8).filter(|node| !self.alive.contains(node)).collect();
             }
-            let step = next_step(&self.now, desired)?;
+            let step = next_step(&self.view, desired)?;
             match &step {
-                MembershipStep::LeaveJoint => self.now.is_joint = false,
-                MembershipStep::AddLearner(node) => drop(self.now.learners.insert(*node)),
+                MembershipStep::LeaveJoint => self.view.is_joint = false,
+                MembershipStep::AddLearner(node) => drop(self.view.learners.insert(*node)),
                 MembershipStep::SetVoters(voters) => {
-                    let all: BTreeSet<_> =
-                        self.now.voters.union(&self.now.learners).copied().collect();
-                    self.now.learners = all.difference(voters).copied().collect();
-                    self.now.voters.clone_from(voters);
+                    let desired_members: BTreeSet<_> =
+                        self.view.voters.union(&self.view.learners).copied().collect();
+                    self.view.learners = desired_members.difference(voters).copied().collect();
+                    self.view.voters.clone_from(voters);
                 }
-                MembershipStep::TransferLeader(target) => self.now.me = *target,
+                MembershipStep::TransferLeader(target) => self.view.me = *target,
                 MembershipStep::Remove(nodes) => {
-                    self.now.learners.retain(|node| !nodes.contains(node))
+                    self.view.learners.retain(|node| !nodes.contains(node))
                 }
             }
             Some(step)
@@ -414,10 +425,10 @@ mod tests {
                 1..12,
             ),
         ) {
-            let me = *first.iter().next().expect("it is not empty");
+            let me = *first.iter().next().expect("the set is not empty");
             let (learners, ready) = (BTreeSet::new(), first.clone());
-            let now = MembershipView { me, voters: first, learners, is_joint: false, ready, lost: BTreeSet::new() };
-            let mut group = Group { now, alive: (1..8).collect(), failures_are_recent: true };
+            let current = MembershipView { me, voters: first, learners, is_joint: false, ready, lost: BTreeSet::new() };
+            let mut group = Group { view: current, alive: (1..8).collect(), failures_are_recent: true };
             for (desired, dead, failures_are_recent) in rounds {
                 group.failures_are_recent = failures_are_recent;
                 let desired = DesiredMembership { voters: desired, ..DesiredMembership::default() };
@@ -426,19 +437,19 @@ mod tests {
                     if !group.has_quorum() {
                         break;
                     }
-                    let before = group.now.voters.clone();
+                    let before = group.view.voters.clone();
                     let tolerance_before = fault_tolerance(&before, &group.alive);
                     let step = group.step(&desired);
                     prop_assert!(group.has_quorum(), "{step:?} from {before:?}");
-                    let tolerance_after = fault_tolerance(&group.now.voters, &group.alive);
-                    let is_smaller = before.iter().any(|node| !desired.voters.contains(node));
-                    prop_assert!(tolerance_after >= tolerance_before || is_smaller, "{step:?} from {before:?}");
+                    let tolerance_after = fault_tolerance(&group.view.voters, &group.alive);
+                    let removes_voters = before.iter().any(|node| !desired.voters.contains(node));
+                    prop_assert!(tolerance_after >= tolerance_before || removes_voters, "{step:?} from {before:?}");
                 }
                 group.alive = (1..8).collect();
                 let steps = (0..40).take_while(|_| group.step(&desired).is_some()).count();
                 prop_assert!(steps < 40, "the membership does not converge: {group:?}");
-                prop_assert_eq!(&group.now.voters, &desired.voters);
-                prop_assert!(group.now.learners.is_empty());
+                prop_assert_eq!(&group.view.voters, &desired.voters);
+                prop_assert!(group.view.learners.is_empty());
             }
         }
     }

@@ -65,16 +65,17 @@ pub enum GroupError {
     #[error("{0}")]
     Refused(String),
     /// The group's storage failed.
-    #[error("{doing}: {source}")]
+    #[error("{operation}: {source}")]
     Storage {
         /// The failed operation, as a verb phrase.
-        doing: &'static str,
+        operation: &'static str,
         source: io::Error,
     },
     /// Entries are missing between the newest intact snapshot and the log.
     #[error("{0}")]
     Gap(String),
-    /// A part of the data directory is missing or outdated, and there is no replica to catch up from.
+    /// A part of the data directory is missing or outdated, and there is no replica to catch up
+    /// from.
     #[error(
         "state has been lost: {0}. This node has no replica: restore the directory from a backup, \
          or, if some data is left, start with that after cluster-cli repair --accept-loss"
@@ -127,8 +128,8 @@ impl GroupHandle {
     /// remain valid if it commits. The result is reported under the proposal's tag, to
     /// [`StateMachine::apply`](crate::StateMachine::apply) or as an [`Outcome`](crate::Outcome).
     pub fn propose(&self, proposal: Proposal) {
-        let (term, at) = (self.0.lease.led_term(), Instant::now());
-        let queued = proposer::QueuedProposal { term, at, proposal };
+        let (term, queued_at) = (self.0.lease.leader_term(), Instant::now());
+        let queued = proposer::QueuedProposal { term, queued_at, proposal };
         // The proposer task lives as long as this handle.
         let _ = self.0.proposals.send(queued);
     }
@@ -136,7 +137,7 @@ impl GroupHandle {
     /// Whether this node considers itself the leader. It may already have been deposed, so reads
     /// must use [`GroupHandle::can_read`].
     pub fn is_leader(&self) -> bool {
-        self.0.lease.led_term().is_some()
+        self.0.lease.leader_term().is_some()
     }
 
     pub fn has_other_voters(&self) -> bool {
@@ -196,14 +197,15 @@ impl GroupHandle {
         self.0.raft_state.borrow().term
     }
 
-    /// Whether the lease is valid, so that requests that arrived before this call may be answered from
-    /// the applied state. `now` is a recent reading of the monotonic clock.
+    /// Whether the lease is valid, so that requests that arrived before this call may be answered
+    /// from the applied state. `now` is a recent reading of the monotonic clock.
     pub fn can_read(&self, now: Instant) -> bool {
         self.0.lease.is_valid(&self.0.raft, &self.0.clock, now)
     }
 
-    /// Compares this node's wall clock, which shows `own_ms`, with those of the other voters. `None`
-    /// unless this node leads, has applied an entry of its own term and has heard from a quorum.
+    /// Compares this node's wall clock, which shows `own_ms`, with those of the other voters.
+    /// `None` unless this node leads, has applied an entry of its own term and has heard from a
+    /// quorum.
     pub fn clock_skew(&self, own_ms: u64) -> Option<ClockSkew> {
         let Inner { raft, lease, me, clock, follower_clocks, .. } = &*self.0;
         let metrics = raft.metrics();
@@ -219,8 +221,8 @@ impl GroupHandle {
         follower_clocks.compare(*me, voters, own_ms, clock.boot_time())
     }
 
-    /// Changes for how long the node thread may be busy before this node stops sending heartbeats. It
-    /// applies to all groups of the node.
+    /// Changes for how long the node thread may be busy before this node stops sending heartbeats.
+    /// It applies to all groups of the node.
     pub fn set_stall_timeout(&self, timeout: std::time::Duration) {
         if let Some(watchdog) = &self.0.stall_heartbeats.watchdog {
             watchdog.set_stall_max(timeout);
@@ -241,7 +243,7 @@ impl GroupHandle {
 
     /// Returns the current Raft state and log positions.
     pub fn status(&self) -> GroupStatus {
-        GroupStatus::of(&self.0.raft, self.0.raft_state.borrow().clone())
+        GroupStatus::from_raft(&self.0.raft, self.0.raft_state.borrow().clone())
     }
 
     /// When this node last received a request from a leader, if it has since startup.
@@ -382,7 +384,7 @@ impl GroupHandle {
     pub async fn shutdown(&self) {
         self.0.lease.poison();
         self.0.stall_heartbeats.unregister();
-        let registration = self.0.registration.lock().expect("no panic while held").take();
+        let registration = self.0.registration.lock().expect("the mutex is not poisoned").take();
         drop(registration);
         // The only error is that the core panicked, which it has reported.
         let _ = self.0.scope.run(self.0.raft.shutdown()).await;

@@ -56,7 +56,8 @@ pub struct GroupOptions {
     pub compaction: CompactionLimits,
     /// The node's data directory, for the watermark and for discarded entries.
     pub data_dir: PathBuf,
-    /// Whether other nodes keep the group's log. If not, the group refuses to start after losing state.
+    /// Whether other nodes keep the group's log. If not, the group refuses to start after losing
+    /// state.
     pub has_replicas: bool,
 }
 
@@ -129,7 +130,7 @@ impl LogStore {
 }
 
 /// The storage components of a group, which are opened first.
-struct Parts {
+struct StorageParts {
     lease: Lease,
     fault: GroupFault,
     vote_store: VoteStore,
@@ -139,9 +140,9 @@ struct Parts {
 }
 
 impl From<RestoreError> for GroupError {
-    fn from(problem: RestoreError) -> Self {
-        match problem {
-            RestoreError::Failed(error) => storage("read the snapshots")(error),
+    fn from(error: RestoreError) -> Self {
+        match error {
+            RestoreError::Failed(error) => storage_error("read the snapshots")(error),
             RestoreError::Gap(missing) => GroupError::Gap(missing),
         }
     }
@@ -159,18 +160,18 @@ impl GroupHandle {
     pub async fn start<M: StateMachine>(
         options: GroupOptions,
         machine: Rc<RefCell<M>>,
-        outcomes: OutcomeCallback,
+        on_outcome: OutcomeCallback,
         env: &GroupEnv,
     ) -> Result<Self, GroupError> {
         if machine.borrow().applied().is_some() {
             return Err(GroupError::Refused("a group starts with an empty machine".to_owned()));
         }
-        let parts = open(&options, env).await?;
+        let parts = open_storage(&options, env).await?;
         let timeout = options.timing.election_max;
         let longest_lease = parts.vote_store.extend_promise(timeout).await;
-        let longest_lease = longest_lease.map_err(storage("record the lease duration"))?;
+        let longest_lease = longest_lease.map_err(storage_error("record the lease duration"))?;
         let tags = CommittedTags::default();
-        let Parts {
+        let StorageParts {
             lease,
             fault,
             store,
@@ -181,7 +182,7 @@ impl GroupHandle {
         let (task_sender, tasks) = mpsc::channel(COMPACTION_TASKS_MAX);
         let sizes = watch::Sender::new(options.compaction);
         let log_size = LogSizeTracker::new(options.raft_id, sizes.subscribe(), task_sender);
-        let mut sm = MachineAdapter::new(
+        let mut adapter = MachineAdapter::new(
             machine,
             tags.clone(),
             log_size,
@@ -190,11 +191,12 @@ impl GroupHandle {
             fault.clone(),
             snapshot_backoff(env.scope.next_seed()),
         );
-        sm.recover(store.purged(), |index| store.bytes_after(index)).await?;
-        let startup = check_at_startup(&options, (&store, sm.applied()), (&*env.meta, &ballot));
+        adapter.recover(store.purged(), |index| store.bytes_after(index)).await?;
+        let startup =
+            check_at_startup(&options, (&store, adapter.applied()), (&*env.meta, &ballot));
         let startup = startup.await?;
-        let vote = ballot.read().map_err(storage("read the vote"))?;
-        let snapshot_tracker = sm.snapshot_tracker();
+        let vote = ballot.read().map_err(storage_error("read the vote"))?;
+        let snapshot_tracker = adapter.snapshot_tracker();
         let cutoff = ReplicationCutoff::default();
         let follower_clocks = FollowerClocks::default();
         let acks = AckRecorder {
@@ -203,11 +205,11 @@ impl GroupHandle {
             clock: env.clock.clone(),
             follower_clocks: follower_clocks.clone(),
         };
-        let started = start_raft(&options, env, (acks, &cutoff), &store, sm);
-        let (raft, voters) = env.scope.run(started).await?;
+        let start_future = start_raft(&options, env, (acks, &cutoff), &store, adapter);
+        let (raft, voters) = env.scope.run(start_future).await?;
 
-        let promised = election::may_have_promised(options.raft_id, vote.as_ref(), &voters);
-        let election_gate = ElectionGate::new(promised);
+        let is_quarantined = election::may_have_promised(options.raft_id, vote.as_ref(), &voters);
+        let election_gate = ElectionGate::new(is_quarantined);
         election_gate.set_recovering(startup.loss.is_some());
         let integrity = Arc::new(Integrity {
             group: options.group.clone(),
@@ -228,7 +230,7 @@ impl GroupHandle {
             peers: env.peers.clone(),
             receiver: SnapshotReceiver::new(images),
         };
-        let registration = env.registry.register(options.group.clone(), |left| Member {
+        let registration = env.registry.register(options.group.clone(), |unregistered| Member {
             cluster_id: options.cluster_id.clone(),
             me: options.raft_id,
             raft: raft.clone(),
@@ -240,7 +242,7 @@ impl GroupHandle {
             integrity: Arc::clone(&integrity),
             leader_contact: leader_contact.clone(),
             fault: fault.clone(),
-            left,
+            unregistered,
         });
         let Some(registration) = registration else {
             let _ = env.scope.run(raft.shutdown()).await;
@@ -252,39 +254,39 @@ impl GroupHandle {
         if let Some(watchdog) = &env.watchdog {
             watchdog.register(&options.group, raft.clone(), election_gate.clone());
         }
-        if promised {
-            let release =
-                election::release_after(raft.clone(), election_gate.clone(), longest_lease);
-            tokio::spawn(env.scope.run(release));
+        if is_quarantined {
+            let lift_quarantine =
+                election::lift_quarantine_after(raft.clone(), election_gate.clone(), longest_lease);
+            tokio::spawn(env.scope.run(lift_quarantine));
         } else {
-            election::release(&raft, &election_gate);
+            election::lift_quarantine(&raft, &election_gate);
         }
 
         let (archive_hold, archive_handle) = start_archiver(&options, (&raft, &store), env).unzip();
         let compactor = Compactor { raft: raft.clone(), archive_hold, cutoff };
         tokio::spawn(env.scope.run(compactor.run(tasks)));
-        let (state_sender, raft_state) = watch::channel(RaftState::of(&raft, &lease, None));
+        let (state_sender, raft_state) = watch::channel(RaftState::from_raft(&raft, &lease, None));
         let stall_heartbeats = StallHeartbeats {
             watchdog: env.watchdog.clone(),
             group: options.group.clone(),
             cluster_id: options.cluster_id.clone(),
             me: options.raft_id,
         };
-        let follow = status::publish_state(
+        let publish_task = status::publish_state(
             raft.clone(),
             lease.clone(),
             fault,
             stall_heartbeats.clone(),
             state_sender,
         );
-        tokio::spawn(env.scope.run(follow));
+        tokio::spawn(env.scope.run(publish_task));
         tokio::spawn(env.scope.run(Arc::clone(&integrity).run(raft_state.clone())));
         let leader_probe =
             LeaderProbe::new(&options, env, &raft, (&leader_contact, &election_gate));
         tokio::spawn(env.scope.run(leader_probe.run(raft_state.clone())));
-        let extra =
+        let extra_heartbeats =
             heartbeats::run(raft.clone(), lease.clone(), options.timing, raft_state.clone());
-        tokio::spawn(env.scope.run(extra));
+        tokio::spawn(env.scope.run(extra_heartbeats));
         if longest_lease > timeout {
             tokio::spawn(election::shorten_promise(
                 ballot,
@@ -293,9 +295,9 @@ impl GroupHandle {
                 raft_state.clone(),
             ));
         }
-        let (proposals, received) = mpsc::unbounded_channel();
-        let proposer = Proposer::new(&options, &raft, tags, outcomes);
-        tokio::spawn(env.scope.run(proposer.run(received)));
+        let (proposals, proposal_queue) = mpsc::unbounded_channel();
+        let proposer = Proposer::new(&options, &raft, tags, on_outcome);
+        tokio::spawn(env.scope.run(proposer.run(proposal_queue)));
         Ok(Self(Arc::new(Inner {
             export_dir: options.log.export_dir(env),
             group: options.group,
@@ -325,26 +327,28 @@ impl GroupHandle {
     }
 }
 
-async fn open(options: &GroupOptions, env: &GroupEnv) -> Result<Parts, GroupError> {
+async fn open_storage(options: &GroupOptions, env: &GroupEnv) -> Result<StorageParts, GroupError> {
     let lease = Lease::new(options.raft_id);
     let fault = GroupFault::new(lease.clone());
     let cache_retention = LogCacheRetention::default();
     let group = &options.group;
-    let records = AsyncMeta { meta: env.meta.clone(), offload: env.offload };
+    let async_meta = AsyncMeta { meta: env.meta.clone(), offload: env.offload };
     let watermark = GroupWatermark::open(&*env.disk, &options.watermark_path());
-    let watermark = watermark.map_err(storage("open the watermark"))?;
+    let watermark = watermark.map_err(storage_error("open the watermark"))?;
     let vote_store =
-        VoteStore::new(records.clone(), group, lease.clone(), fault.clone(), watermark);
+        VoteStore::new(async_meta.clone(), group, lease.clone(), fault.clone(), watermark);
     let (store, snapshot_store) = match &options.log {
-        LogKind::Segments { log_dir, snapshot_dir, options: sizes, .. } => {
-            let (disk, dir, sizes) = (env.disk.clone(), log_dir.clone(), *sizes);
+        LogKind::Segments { log_dir, snapshot_dir, options: log_options, .. } => {
+            let (disk, dir, log_options) = (env.disk.clone(), log_dir.clone(), *log_options);
             // Opening scans the whole log, so it is offloaded.
-            let log = env.offload.run(move || Log::open(disk, &dir, sizes)).await;
-            let log = log.map_err(storage("open the log"))?.map_err(storage("open the log"))?;
+            let log = env.offload.run(move || Log::open(disk, &dir, log_options)).await;
+            let log = log
+                .map_err(storage_error("open the log"))?
+                .map_err(storage_error("open the log"))?;
             let syncer =
-                (env.syncers)(options.durability).map_err(storage("start the log thread"))?;
+                (env.syncers)(options.durability).map_err(storage_error("start the log thread"))?;
             let snapshots = Snapshots::open(env.disk.clone(), snapshot_dir, &group.0)
-                .map_err(storage("open the snapshots"))?;
+                .map_err(storage_error("open the snapshots"))?;
             let threads = (syncer, env.offload);
             let store = SegmentStore::new(
                 log,
@@ -357,12 +361,12 @@ async fn open(options: &GroupOptions, env: &GroupEnv) -> Result<Parts, GroupErro
             (LogStore::Segments(store), snapshot_store)
         }
         LogKind::Meta => {
-            let store = MetaLogStore::open(records, group, vote_store.clone(), fault.clone())
-                .map_err(storage("read the log"))?;
+            let store = MetaLogStore::open(async_meta, group, vote_store.clone(), fault.clone())
+                .map_err(storage_error("read the log"))?;
             (LogStore::Meta(store), SnapshotStore::in_meta(env.meta.clone(), group))
         }
     };
-    Ok(Parts { lease, fault, vote_store, store, snapshot_store, cache_retention })
+    Ok(StorageParts { lease, fault, vote_store, store, snapshot_store, cache_retention })
 }
 
 /// Capacity of the compactor's task queue.
@@ -374,7 +378,7 @@ async fn start_raft(
     env: &GroupEnv,
     (acks, cutoff): (AckRecorder, &ReplicationCutoff),
     store: &LogStore,
-    sm: MachineAdapter,
+    adapter: MachineAdapter,
 ) -> Result<(Raft, BTreeSet<RaftId>), GroupError> {
     let views = ViewSource::new(store.clone());
     let network = NetworkFactory {
@@ -393,10 +397,14 @@ async fn start_raft(
             LogStore::Meta(log) => log.bounds(),
         },
     };
-    let config = Arc::new(config(options)?);
+    let config = Arc::new(raft_config(options)?);
     let raft = match store {
-        LogStore::Segments(log) => build(options.raft_id, config, network, log.clone(), sm).await,
-        LogStore::Meta(log) => build(options.raft_id, config, network, log.clone(), sm).await,
+        LogStore::Segments(log) => {
+            build_raft(options.raft_id, config, network, log.clone(), adapter).await
+        }
+        LogStore::Meta(log) => {
+            build_raft(options.raft_id, config, network, log.clone(), adapter).await
+        }
     }?;
     views.connect(&raft);
     let voters =
@@ -405,26 +413,32 @@ async fn start_raft(
     Ok((raft, voters))
 }
 
-async fn build<L: RaftLogStorage<TypeConfig>>(
+async fn build_raft<L: RaftLogStorage<TypeConfig>>(
     me: RaftId,
     config: Arc<Config>,
     network: NetworkFactory,
     mut log: L,
-    sm: MachineAdapter,
+    adapter: MachineAdapter,
 ) -> Result<Raft, GroupError> {
     // The node may have crashed after storing a leader's snapshot, but before truncating
     // conflicting entries of an earlier term beyond its index. openraft would treat that as
     // corruption.
-    let held = log.get_log_state().await.map_err(storage("read the log"))?;
-    if sm.applied().zip(held.last_log_id).is_some_and(|(kept, last)| supersedes(kept, last)) {
-        log.truncate_after(held.last_purged_log_id).await.map_err(storage("truncate the log"))?;
+    let log_state = log.get_log_state().await.map_err(storage_error("read the log"))?;
+    if adapter
+        .applied()
+        .zip(log_state.last_log_id)
+        .is_some_and(|(applied, last)| supersedes(applied, last))
+    {
+        log.truncate_after(log_state.last_purged_log_id)
+            .await
+            .map_err(storage_error("truncate the log"))?;
     }
-    Raft::new(me, config, network, log, sm)
+    Raft::new(me, config, network, log, adapter)
         .await
-        .map_err(|fatal| storage("recover the group")(io::Error::other(fatal.to_string())))
+        .map_err(|fatal| storage_error("recover the group")(io::Error::other(fatal.to_string())))
 }
 
-fn config(options: &GroupOptions) -> Result<Config, GroupError> {
+fn raft_config(options: &GroupOptions) -> Result<Config, GroupError> {
     let millis = |duration: std::time::Duration| duration.as_millis() as u64;
     let config = Config {
         cluster_name: options.group.0.clone(),
@@ -456,6 +470,6 @@ fn config(options: &GroupOptions) -> Result<Config, GroupError> {
     config.validate().map_err(|error| GroupError::Refused(error.to_string()))
 }
 
-fn storage<E: Into<io::Error>>(doing: &'static str) -> impl FnOnce(E) -> GroupError {
-    move |error| GroupError::Storage { doing, source: error.into() }
+fn storage_error<E: Into<io::Error>>(operation: &'static str) -> impl FnOnce(E) -> GroupError {
+    move |error| GroupError::Storage { operation, source: error.into() }
 }

@@ -1,7 +1,7 @@
 //! Whether a group can commit, and which members receive its log.
 //!
-//! Heartbeats cannot answer that for an idle group: they use their own connection and touch no disk. So
-//! [`GroupHandle::probe`] sends a no-op entry along the path that a write takes.
+//! Heartbeats cannot answer that for an idle group: they use their own connection and touch no
+//! disk. So [`GroupHandle::probe`] sends a no-op entry along the path that a write takes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,25 +16,26 @@ use crate::types::RaftId;
 /// How often a probe checks the members' match indexes.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// A member that is not acknowledging heartbeats gets only this fraction of a probe's timeout, so that a
-/// dead node does not delay every probe.
-const SILENT_TIMEOUT_DIVISOR: u32 = 4;
+/// A member that is not acknowledging heartbeats gets only this fraction of a probe's timeout, so
+/// that a dead node does not delay every probe.
+const UNRESPONSIVE_TIMEOUT_DIVISOR: u32 = 4;
 
 impl GroupHandle {
-    /// Commits a no-op entry, and returns the members that have written it to their logs within `limit`.
-    /// Returns `None` if this node is not the leader or the entry was not applied within `limit`.
+    /// Commits a no-op entry, and returns the members that have written it to their logs within
+    /// `limit`. Returns `None` if this node is not the leader or the entry was not applied within
+    /// `limit`.
     pub async fn probe(&self, limit: Duration) -> Option<BTreeSet<RaftId>> {
         if !self.is_leader() {
             return None;
         }
-        let started = Instant::now();
-        let written = timeout(limit, self.0.scope.run(self.0.raft.write_blank())).await;
-        let index = written.ok()?.ok()?.log_id.index;
+        let started_at = Instant::now();
+        let result = timeout(limit, self.0.scope.run(self.0.raft.write_blank())).await;
+        let index = result.ok()?.ok()?.log_id.index;
         loop {
             let (matched, missing) = self.partition_by_match(index)?;
             let is_responsive = missing.iter().any(|member| self.is_acknowledging(*member));
-            let limit = if is_responsive { limit } else { limit / SILENT_TIMEOUT_DIVISOR };
-            if missing.is_empty() || started.elapsed() >= limit {
+            let limit = if is_responsive { limit } else { limit / UNRESPONSIVE_TIMEOUT_DIVISOR };
+            if missing.is_empty() || started_at.elapsed() >= limit {
                 return Some(matched);
             }
             sleep(POLL_INTERVAL).await;
@@ -53,7 +54,8 @@ impl GroupHandle {
         if self.is_leader() {
             return Some(self.0.me);
         }
-        let is_recent = |heard: Instant| heard.elapsed() < self.0.timing.leader_contact_timeout();
+        let is_recent =
+            |contact_at: Instant| contact_at.elapsed() < self.0.timing.leader_contact_timeout();
         let is_live = self.last_leader_contact().is_some_and(is_recent);
         self.leader().filter(|leader| is_live && *leader != self.0.me)
     }

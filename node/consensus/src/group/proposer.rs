@@ -15,7 +15,7 @@ use crate::types::{Batch, CommittedLeaderId, Proposal, Raft, RaftId, TypeConfig}
 
 /// Processing a batch of this size can block a node thread for longer than the lease: the leader's
 /// before the proposal, and the followers' after it.
-const LARGE_BYTES: usize = 1 << 20;
+const LARGE_BATCH_BYTES: usize = 1 << 20;
 
 /// Minimum rate at which followers are assumed to process a batch. The wait for a quorum is
 /// extended accordingly.
@@ -28,7 +28,7 @@ const QUORUM_WAIT_TIMEOUTS: u32 = 5;
 /// A proposal, its creation time, and the term that this node led at that time.
 pub(super) struct QueuedProposal {
     pub(super) term: Option<u64>,
-    pub(super) at: Instant,
+    pub(super) queued_at: Instant,
     pub(super) proposal: Proposal,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Proposer {
     timing: Timing,
     raft: Raft,
     tags: CommittedTags,
-    sink: OutcomeCallback,
+    on_outcome: OutcomeCallback,
 }
 
 impl Proposer {
@@ -45,22 +45,28 @@ impl Proposer {
         options: &GroupOptions,
         raft: &Raft,
         tags: CommittedTags,
-        sink: OutcomeCallback,
+        on_outcome: OutcomeCallback,
     ) -> Proposer {
-        Proposer { me: options.raft_id, timing: options.timing, raft: raft.clone(), tags, sink }
+        Proposer {
+            me: options.raft_id,
+            timing: options.timing,
+            raft: raft.clone(),
+            tags,
+            on_outcome,
+        }
     }
 
     /// Runs until all handles of the group are dropped.
     pub(super) async fn run(self, mut proposals: mpsc::UnboundedReceiver<QueuedProposal>) {
         let mut previous_bytes = 0;
-        while let Some(QueuedProposal { term, at, proposal }) = proposals.recv().await {
+        while let Some(QueuedProposal { term, queued_at: at, proposal }) = proposals.recv().await {
             let Some(term) = term else {
                 let leader = self.known_leader();
-                (self.sink)(proposal.tag, Outcome::NotAppended { leader });
+                (self.on_outcome)(proposal.tag, Outcome::NotAppended { leader });
                 continue;
             };
             let Proposal { tag, stamp, payload } = proposal;
-            let is_large = payload.len().max(previous_bytes) >= LARGE_BYTES;
+            let is_large = payload.len().max(previous_bytes) >= LARGE_BATCH_BYTES;
             if is_large || !self.has_recent_quorum() {
                 let processing_time =
                     Duration::from_secs_f64(previous_bytes as f64 / FOLLOWER_BYTES_PER_SECOND);
@@ -71,7 +77,7 @@ impl Proposer {
             }
             previous_bytes = payload.len();
             let responder: ProposalResponder<ClientWriteResult<TypeConfig>> =
-                ProposalResponder::new(tag, self.me, self.tags.clone(), self.sink.clone());
+                ProposalResponder::new(tag, self.me, self.tags.clone(), self.on_outcome.clone());
             let write = self.raft.write(Batch { stamp, payload });
             // A stopped group drops the responder, which reports an unknown outcome.
             let _ = write.responder(responder).with_leader(CommittedLeaderId::new(term)).await;
@@ -88,21 +94,21 @@ impl Proposer {
             || metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < lease)
     }
 
-    /// Tries to renew openraft's lease until `end`. openraft rejects writes without a lease, and a
-    /// follower that is briefly blocked on its disk should not cause client errors. The result is
-    /// ignored, because the write itself fails if leadership is lost. Without a quorum, later
-    /// proposals queue behind this one, but each only until its own deadline.
-    async fn wait_for_lease(&self, end: Instant) {
+    /// Tries to renew openraft's lease until `deadline`. openraft rejects writes without a lease,
+    /// and a follower that is briefly blocked on its disk should not cause client errors. The
+    /// result is ignored, because the write itself fails if leadership is lost. Without a quorum,
+    /// later proposals queue behind this one, but each only until its own deadline.
+    async fn wait_for_lease(&self, deadline: Instant) {
         loop {
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             let option = LinearizerOption::new(Some(Duration::ZERO), true);
-            let option = option.with_wait_timeout(end.saturating_duration_since(asked));
+            let option = option.with_wait_timeout(deadline.saturating_duration_since(requested_at));
             let is_confirmed = self.raft.get_read_linearizer(option).await.is_ok();
             // A lease starts when the request is sent, so it may have expired by the time of a late
             // reply.
             if !is_confirmed
-                || asked.elapsed() < self.timing.election_max / 2
-                || Instant::now() >= end
+                || requested_at.elapsed() < self.timing.election_max / 2
+                || Instant::now() >= deadline
             {
                 return;
             }

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::GroupHandle;
 use crate::bus::SnapshotReceiver;
-use crate::network::peers::{Lane, Peers};
+use crate::network::peers::{Peers, TrafficClass};
 use crate::types::RaftId;
 
 /// The resources needed to fetch a snapshot.
@@ -40,10 +40,10 @@ impl GroupHandle {
             from: self.0.me,
             to: from,
         };
-        let wanted = wire::FetchSnapshotRequest { route: Some(route), index };
+        let request = wire::FetchSnapshotRequest { route: Some(route), index };
         let fetch = async {
-            let mut client = peers.raft(from, Lane::Snapshots).map_err(Status::from)?;
-            let mut inbound = client.fetch_snapshot(wanted).await?.into_inner();
+            let mut client = peers.raft(from, TrafficClass::Snapshots).map_err(Status::from)?;
+            let mut inbound = client.fetch_snapshot(request).await?.into_inner();
             let first = inbound.message().await?.and_then(|chunk| chunk.part);
             let Some(Part::Header(header)) = first else {
                 return Err(Status::data_loss("a snapshot stream must start with a header"));

@@ -20,13 +20,13 @@ impl StallHeartbeats {
     /// Sets a heartbeat for every other voter if this node is the leader, and none otherwise.
     pub(super) fn update(&self, state: &RaftState, lease: &Lease) {
         let Some(watchdog) = &self.watchdog else { return };
-        let led = lease.led_term().filter(|_| state.fault.is_none());
+        let leader_term = lease.leader_term().filter(|_| state.fault.is_none());
         let mut members = state.voters.union(&state.learners);
         if members.any(|member| *member != self.me) {
             watchdog.ensure_started();
         }
         // Learners never campaign, and in the topology group most nodes are learners.
-        let heartbeats = led.map(|term| {
+        let heartbeats = leader_term.map(|term| {
             state
                 .voters
                 .iter()

@@ -65,7 +65,7 @@ pub struct GroupStatus {
 }
 
 impl GroupStatus {
-    pub(super) fn of(raft: &Raft, raft_state: RaftState) -> Self {
+    pub(super) fn from_raft(raft: &Raft, raft_state: RaftState) -> Self {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let replicated = metrics.replication.iter().flatten();
@@ -85,11 +85,11 @@ impl GroupStatus {
 }
 
 impl RaftState {
-    pub(super) fn of(raft: &Raft, lease: &Lease, fault: Option<String>) -> Self {
+    pub(super) fn from_raft(raft: &Raft, lease: &Lease, fault: Option<String>) -> Self {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let stopped = metrics.running_state.as_ref().err();
-        let led = lease.led_term();
+        let leader_term = lease.leader_term();
         let role = match metrics.state {
             _ if stopped.is_some() || fault.is_some() => Role::Stopped,
             ServerState::Learner => Role::Learner,
@@ -104,7 +104,7 @@ impl RaftState {
             role,
             leader: metrics.current_leader.filter(|_| role != Role::Stopped),
             term: metrics.current_term,
-            is_ready: role == Role::Leader && led.is_some() && led == applied_term,
+            is_ready: role == Role::Leader && leader_term.is_some() && leader_term == applied_term,
             voters: membership.voter_ids().collect(),
             learners: membership.learner_ids().collect(),
             is_joint: membership.get_joint_config().len() > 1,
@@ -128,13 +128,13 @@ pub(super) async fn publish_state(
     let mut data = raft.data_metrics();
     let mut faults = fault.watch();
     loop {
-        let now = RaftState::of(&raft, &lease, faults.borrow_and_update().clone());
+        let state = RaftState::from_raft(&raft, &lease, faults.borrow_and_update().clone());
         let (is_stopped, waits_for_apply) =
-            (now.role == Role::Stopped, now.role == Role::Leader && !now.is_ready);
-        stall_heartbeats.update(&now, &lease);
-        raft_state.send_if_modified(|before| {
-            let changed = *before != now;
-            *before = now;
+            (state.role == Role::Stopped, state.role == Role::Leader && !state.is_ready);
+        stall_heartbeats.update(&state, &lease);
+        raft_state.send_if_modified(|published| {
+            let changed = *published != state;
+            *published = state;
             changed
         });
         if is_stopped {
@@ -148,13 +148,13 @@ pub(super) async fn publish_state(
         }
     }
     lease.poison();
-    let mut last = RaftState::of(&raft, &lease, faults.borrow().clone());
-    if last.role != Role::Stopped {
+    let mut final_state = RaftState::from_raft(&raft, &lease, faults.borrow().clone());
+    if final_state.role != Role::Stopped {
         // openraft's task ended without reporting an error.
-        last.role = Role::Stopped;
-        (last.leader, last.is_ready) = (None, false);
-        last.fault = Some("the Raft task terminated unexpectedly".to_owned());
+        final_state.role = Role::Stopped;
+        (final_state.leader, final_state.is_ready) = (None, false);
+        final_state.fault = Some("the Raft task terminated unexpectedly".to_owned());
     }
-    stall_heartbeats.update(&last, &lease);
-    raft_state.send_replace(last);
+    stall_heartbeats.update(&final_state, &lease);
+    raft_state.send_replace(final_state);
 }

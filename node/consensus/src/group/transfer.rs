@@ -53,21 +53,21 @@ pub(super) struct LeaderTransfer {
 }
 
 /// Guard that resumes writes when dropped, unless the transfer has become irrevocable.
-struct Attempt<'a> {
+struct TransferGuard<'a> {
     transfer: &'a LeaderTransfer,
-    is_final: bool,
+    is_irrevocable: bool,
 }
 
 impl LeaderTransfer {
-    fn begin(&self) -> Option<Attempt<'_>> {
-        let is_free = !self.in_progress.swap(true, Ordering::Relaxed);
+    fn try_begin(&self) -> Option<TransferGuard<'_>> {
+        let is_acquired = !self.in_progress.swap(true, Ordering::Relaxed);
         // Dropping a guard ends the transfer, so a rejected attempt must not create one.
-        is_free.then(|| Attempt { transfer: self, is_final: false })
+        is_acquired.then(|| TransferGuard { transfer: self, is_irrevocable: false })
     }
 
-    fn holds(&self, led_term: Option<u64>) -> bool {
-        let held = self.held_term.load(Ordering::Relaxed);
-        held != NONE && led_term == Some(held - 1)
+    fn is_holding_writes(&self, leader_term: Option<u64>) -> bool {
+        let held_term = self.held_term.load(Ordering::Relaxed);
+        held_term != NONE && leader_term == Some(held_term - 1)
     }
 
     fn is_idle(&self) -> bool {
@@ -75,9 +75,9 @@ impl LeaderTransfer {
     }
 }
 
-impl Drop for Attempt<'_> {
+impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
-        if !self.is_final {
+        if !self.is_irrevocable {
             self.transfer.held_term.store(NONE, Ordering::Relaxed);
         }
         self.transfer.in_progress.store(false, Ordering::Relaxed);
@@ -89,7 +89,7 @@ impl GroupHandle {
     /// the term, or when the transfer is canceled.
     #[inline]
     pub fn is_transferring_leadership(&self) -> bool {
-        self.0.transfer.holds(self.0.lease.led_term())
+        self.0.transfer.is_holding_writes(self.0.lease.leader_term())
     }
 
     /// Sets the check that a transfer waits for: `is_idle` returns true if no client is waiting for
@@ -108,14 +108,14 @@ impl GroupHandle {
     /// leader is elected in time.
     pub async fn transfer_leader(&self, to: RaftId) -> Result<(), GroupError> {
         let mut state = self.watch();
-        let before = state.borrow_and_update().clone();
-        let Some(term) = self.0.lease.led_term() else {
-            return Err(self.not_leader(before.leader).into());
+        let initial = state.borrow_and_update().clone();
+        let Some(term) = self.0.lease.leader_term() else {
+            return Err(self.not_leader(initial.leader).into());
         };
-        if to == self.0.me || !before.voters.contains(&to) {
+        if to == self.0.me || !initial.voters.contains(&to) {
             return refuse(format!("{to:016x} is not another voter"));
         }
-        let Some(mut attempt) = self.0.transfer.begin() else {
+        let Some(mut guard) = self.0.transfer.try_begin() else {
             return refuse("a leadership transfer is already in progress".to_owned());
         };
         let timeout = self.0.timing.election_max;
@@ -126,15 +126,15 @@ impl GroupHandle {
         let is_ready = || self.0.transfer.is_idle() && self.is_caught_up(to);
         let error = || "timed out waiting for in-flight writes".to_owned();
         self.wait_as_leader(timeout * HOLD_TIMEOUTS, term, is_ready, error).await?;
-        attempt.is_final = true;
+        guard.is_irrevocable = true;
         // The lease must end before the followers are released from their promises.
         self.0.lease.revoke();
         self.0.stall_heartbeats.clear();
         self.0.scope.run(self.0.raft.trigger().transfer_leader(to)).await.map_err(stopped)?;
-        let taken_over = state.wait_for(|now| {
-            now.term > before.term && now.leader.is_some_and(|leader| leader != self.0.me)
+        let new_leader = state.wait_for(|current| {
+            current.term > initial.term && current.leader.is_some_and(|leader| leader != self.0.me)
         });
-        match tokio::time::timeout(timeout * ELECTION_TIMEOUTS, taken_over).await {
+        match tokio::time::timeout(timeout * ELECTION_TIMEOUTS, new_leader).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(GroupError::Stopped("during a leadership transfer".to_owned())),
             Err(_) => refuse("no new leader was elected in time".to_owned()),
@@ -150,7 +150,7 @@ impl GroupHandle {
         &self,
         may_lead: impl Fn(RaftId) -> bool,
     ) -> Result<(), GroupError> {
-        let Some(term) = self.0.lease.led_term() else { return Ok(()) };
+        let Some(term) = self.0.lease.leader_term() else { return Ok(()) };
         let candidates = || {
             let voters = self.0.raft_state.borrow().voters.clone();
             voters.into_iter().filter(|node| *node != self.0.me && may_lead(*node))
@@ -159,9 +159,9 @@ impl GroupHandle {
             return refuse("no other voter is eligible for leadership".to_owned());
         }
         let limit = self.0.timing.election_max * CATCH_UP_TIMEOUTS;
-        let is_one_ready = || candidates().any(|node| self.can_take_over(node));
+        let is_any_ready = || candidates().any(|node| self.can_take_over(node));
         let error = || "all eligible voters are lagging or unreachable".to_owned();
-        self.wait_as_leader(limit, term, is_one_ready, error).await?;
+        self.wait_as_leader(limit, term, is_any_ready, error).await?;
         let ready = candidates().filter(|node| self.can_take_over(*node));
         let target = ready.max_by_key(|node| self.match_index(*node));
         let target = target.or_else(|| candidates().next()).expect("a candidate was found above");
@@ -176,12 +176,12 @@ impl GroupHandle {
         condition: impl Fn() -> bool,
         error: impl Fn() -> String,
     ) -> Result<(), GroupError> {
-        let end = Instant::now() + limit;
+        let deadline = Instant::now() + limit;
         while !condition() {
-            if self.0.lease.led_term() != Some(term) {
+            if self.0.lease.leader_term() != Some(term) {
                 return Err(self.not_leader(self.leader()).into());
             }
-            if Instant::now() >= end {
+            if Instant::now() >= deadline {
                 return refuse(error());
             }
             sleep(POLL_INTERVAL).await;
@@ -191,21 +191,21 @@ impl GroupHandle {
 
     /// Whether `node` acknowledges heartbeats and lags by at most [`LAG_BYTES_MAX`].
     fn can_take_over(&self, node: RaftId) -> bool {
-        let answered_at = {
+        let acked_at = {
             let metrics = self.0.raft.metrics();
             let metrics = metrics.borrow_watched();
             metrics.heartbeat.as_ref().and_then(|acked| *acked.get(&node)?)
         };
-        let answers = answered_at.is_some_and(|at| at.elapsed() < self.0.timing.election_max);
-        let held = self.match_index(node);
-        answers && held.is_some() && self.0.store.bytes_after(held) <= LAG_BYTES_MAX
+        let is_responsive = acked_at.is_some_and(|at| at.elapsed() < self.0.timing.election_max);
+        let matched = self.match_index(node);
+        is_responsive && matched.is_some() && self.0.store.bytes_after(matched) <= LAG_BYTES_MAX
     }
 
     fn match_index(&self, node: RaftId) -> Option<u64> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let held = metrics.replication.as_ref().and_then(|held| *held.get(&node)?);
-        held.map(|held| held.index)
+        let log_id = metrics.replication.as_ref().and_then(|matched| *matched.get(&node)?);
+        log_id.map(|log_id| log_id.index)
     }
 
     /// Whether `node` has replicated the whole log.
@@ -226,9 +226,9 @@ mod tests {
     #[test]
     fn rejected_attempt_does_not_end_the_running_transfer() {
         let transfer = LeaderTransfer::default();
-        let running = transfer.begin();
+        let running = transfer.try_begin();
         assert!(running.is_some());
-        assert!(transfer.begin().is_none());
-        assert!(transfer.begin().is_none());
+        assert!(transfer.try_begin().is_none());
+        assert!(transfer.try_begin().is_none());
     }
 }

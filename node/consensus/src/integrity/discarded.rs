@@ -20,12 +20,12 @@ use crate::group::LogStore;
 use crate::log::SegmentStore;
 use crate::snapshot_store::SnapshotData;
 
-const UNCONFIRMED: &str = "unconfirmed-";
+const UNCONFIRMED_PREFIX: &str = "unconfirmed-";
 /// An ordinary leader crash can leave such a copy, so their number is limited.
-const UNCONFIRMED_KEPT: usize = 16;
-const READ_BYTES: usize = 1 << 20;
+const UNCONFIRMED_COPIES_MAX: usize = 16;
+const READ_BATCH_BYTES: usize = 1 << 20;
 
-/// Where two logs stop being equal.
+/// The point at which two logs diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Divergence {
     /// The first index at which they are known to differ.
@@ -51,7 +51,7 @@ impl Integrity {
     /// Copies the entries that a leader with these term starts does not have.
     pub(super) async fn preserve_discarded(&self, leader: &[Position]) -> io::Result<()> {
         let LogStore::Segments(store) = &self.store else { return Ok(()) };
-        let (own, last) = store.with(|log| (log.term_starts(), log.last()));
+        let (own, last) = store.with_log(|log| (log.term_starts(), log.last()));
         let Some((last, last_term)) = last else { return Ok(()) };
         let Some(divergence) = divergence(&own, last, leader) else { return Ok(()) };
         let first = divergence.index;
@@ -60,23 +60,23 @@ impl Integrity {
         // a log that was replaced earlier has a lower term.
         let reaches =
             |end: Option<Position>| end.is_some_and(|end| end.index >= first && end.term >= term);
-        self.note_applied();
+        self.record_applied();
         let is_applied = reaches(self.applied());
         let were_committed = reaches(self.watermark.marks().committed);
         if !were_committed && !reaches(self.state.last_at_startup) {
             return Ok(());
         }
-        let prefix = if were_committed { LostWrites::ACKNOWLEDGED } else { UNCONFIRMED };
+        let prefix = if were_committed { LostWrites::ACKNOWLEDGED } else { UNCONFIRMED_PREFIX };
         let name = format!("{prefix}term-{last_term:010}-entries-{first}-{last}");
-        let copied = self.copy(store, name, (divergence, last), were_committed).await;
+        let copied = self.copy_discarded(store, name, (divergence, last), were_committed).await;
         let path = copied.map_err(|error| self.fault.raise("preserve discarded entries", error))?;
         let Some(path) = path else { return Ok(()) };
-        let shown = path.display();
+        let path_display = path.display();
         if were_committed {
             tracing::error!(
                 first,
                 last,
-                path = %shown,
+                path = %path_display,
                 "the shard has lost acknowledged writes; they are preserved, list them with \
                  `cluster-cli log print`"
             );
@@ -84,7 +84,7 @@ impl Integrity {
             tracing::warn!(
                 first,
                 last,
-                path = %shown,
+                path = %path_display,
                 "discarding entries that the new leader lacks; they were acknowledged only if a \
                  majority has lost writes, and are preserved, list them with `cluster-cli log print`"
             );
@@ -93,16 +93,16 @@ impl Integrity {
         if !is_applied {
             return Ok(());
         }
-        let problem = io::Error::other(format!(
+        let cause = io::Error::other(format!(
             "this node has writes that its shard has lost, from entry {first}; they are \
-             preserved in {shown}; run `cluster-cli repair` to resync it from the other \
+             preserved in {path_display}; run `cluster-cli repair` to resync it from the other \
              replicas"
         ));
-        Err(self.fault.raise("follow the leader", problem))
+        Err(self.fault.raise("follow the leader", cause))
     }
 
     /// Returns the directory of the copy, or `None` if there is nothing worth copying.
-    async fn copy(
+    async fn copy_discarded(
         &self,
         store: &SegmentStore,
         name: String,
@@ -117,7 +117,7 @@ impl Integrity {
         };
         let (store, lost_writes) = (store.clone(), self.lost_writes.clone());
         let copy = move || {
-            let read = |from| Ok(store.with(|log| log.read(from, last + 1, READ_BYTES))?);
+            let read = |from| Ok(store.with_log(|log| log.read(from, last + 1, READ_BATCH_BYTES))?);
             let is_write = |record: &quoris_storage::Record| record.kind == RecordKind::Batch;
             if !were_committed && !Discarded::any(&read, first, is_write)? {
                 return Ok(None);
@@ -129,7 +129,7 @@ impl Integrity {
             );
             let discarded = Discarded { reason: &reason, first, read: &read, snapshot };
             let path = lost_writes.preserve(&name, &discarded)?;
-            lost_writes.prune(UNCONFIRMED, UNCONFIRMED_KEPT)?;
+            lost_writes.prune(UNCONFIRMED_PREFIX, UNCONFIRMED_COPIES_MAX)?;
             Ok(Some(path))
         };
         self.offload.run(copy).await?
@@ -166,10 +166,10 @@ mod tests {
             };
             let (own, leader) = (log(&own_tail), log(&leader_tail));
             let from = (purged.0 % own.len(), purged.1 % leader.len());
-            let found = divergence(&starts(&own, from.0), own.len() as u64 - 1, &starts(&leader, from.1));
+            let actual = divergence(&starts(&own, from.0), own.len() as u64 - 1, &starts(&leader, from.1));
             let first = common.len().max(from.0).max(from.1);
-            prop_assert_eq!(found.map(|it| it.index), (first < own.len()).then_some(first as u64));
-            prop_assert!(found.is_none_or(|it| !it.is_exact || it.index == common.len() as u64));
+            prop_assert_eq!(actual.map(|point| point.index), (first < own.len()).then_some(first as u64));
+            prop_assert!(actual.is_none_or(|point| !point.is_exact || point.index == common.len() as u64));
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Detection of, and recovery from, state lost by a node or by a majority of its group.
 //!
 //! Raft assumes that a node never forgets its vote or an entry that it has acknowledged. A node
-//! that has forgotten entries could help to elect a leader that lacks committed writes. So it enters
-//! *recovery*: it follows a leader and acknowledges entries, but neither votes nor campaigns until
-//! it has applied an entry that the leader committed in its own term, and everything it is known to
-//! have had before. The flag is stored in the [`GroupWatermark`], so it survives restarts.
+//! that has forgotten entries could help to elect a leader that lacks committed writes. So it
+//! enters *recovery*: it follows a leader and acknowledges entries, but neither votes nor campaigns
+//! until it has applied an entry that the leader committed in its own term, and everything it is
+//! known to have had before. The flag is stored in the [`GroupWatermark`], so it survives restarts.
 //!
 //! A loss is detected in two ways:
 //!
@@ -41,7 +41,7 @@ use crate::types::{GroupId, LogId, Raft, RaftId, TypeConfig, Vote};
 /// How often a changed watermark is synced. It bounds how far it lags after a power failure.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a recovering node checks whether it has caught up.
-const CATCH_UP_POLL: Duration = Duration::from_millis(10);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// An event concerning a group's storage on this node, to be reported to the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,9 +51,9 @@ pub enum IntegrityEvent {
         /// Describes the missing state.
         reason: String,
     },
-    /// It has caught up and votes again.
+    /// The node has caught up and votes again.
     CaughtUp,
-    /// It has preserved entries that the leader does not have.
+    /// The node has preserved entries that the leader does not have.
     Preserved {
         /// The directory of the copy.
         path: PathBuf,
@@ -79,8 +79,8 @@ pub(crate) struct Integrity {
 
 /// The mutable part of [`Integrity`].
 pub(crate) struct State {
-    goal: Mutex<Goal>,
-    began_recovery: Notify,
+    target: Mutex<RecoveryTarget>,
+    recovery_started: Notify,
     /// The last term whose leader's log has been compared with this node's.
     compared_term: tokio::sync::Mutex<Option<u64>>,
     /// The end of the log at startup. Entries up to here may have been committed by then.
@@ -89,22 +89,22 @@ pub(crate) struct State {
 }
 
 /// The point that a recovering node has to reach.
-struct Goal {
-    /// The last entry that it is known to have had.
-    had: Option<Position>,
+struct RecoveryTarget {
+    /// The last entry that the node is known to have stored.
+    last_known: Option<Position>,
     /// The first commit index of its own term that the current leader has sent.
     committed: Option<Position>,
 }
 
 impl State {
     pub(crate) fn new(startup: Startup) -> Self {
-        let lost = startup.loss.map(|reason| IntegrityEvent::StateLost { reason });
+        let loss_event = startup.loss.map(|reason| IntegrityEvent::StateLost { reason });
         Self {
-            goal: Mutex::new(Goal { had: startup.had, committed: None }),
-            began_recovery: Notify::new(),
+            target: Mutex::new(RecoveryTarget { last_known: startup.last_known, committed: None }),
+            recovery_started: Notify::new(),
             compared_term: tokio::sync::Mutex::default(),
             last_at_startup: startup.last,
-            events: watch::Sender::new(lost.into_iter().collect()),
+            events: watch::Sender::new(loss_event.into_iter().collect()),
         }
     }
 }
@@ -115,8 +115,8 @@ impl Integrity {
         self.state.events.subscribe()
     }
 
-    /// Compares this node's log with what a leader says about its own. Must complete before openraft
-    /// sees a request of that stream, because openraft would truncate or refill the log silently.
+    /// Compares this node's log with the leader's view. Must complete before openraft sees a
+    /// request of that stream, because openraft would truncate or refill the log silently.
     ///
     /// # Errors
     /// The group has stopped, or stops now because the leader lacks entries that were applied here.
@@ -133,18 +133,18 @@ impl Integrity {
 
     async fn compare(self: Arc<Self>, term: u64, view: wire::LeaderView) -> io::Result<()> {
         let mut compared_term = self.state.compared_term.lock().await;
-        let own = self.raft.with_raft_state(|state| {
+        let local_state = self.raft.with_raft_state(|state| {
             (state.vote_ref().leader_id.term, state.log_ids.last().copied())
         });
-        let (own_term, last) = own.await.map_err(io::Error::other)?;
+        let (own_term, last) = local_state.await.map_err(io::Error::other)?;
         if term < own_term {
             return Ok(());
         }
         let position_of = |id| position(codec::log_id_from_wire(id));
-        if let Some(had) = view.acknowledged.map(position_of)
-            && last.map(position) < Some(had)
+        if let Some(last_known) = view.acknowledged.map(position_of)
+            && last.map(position) < Some(last_known)
         {
-            self.begin_recovery(had).await?;
+            self.begin_recovery(last_known).await?;
         }
         if *compared_term < Some(term) {
             let term_starts: Vec<_> = view.term_starts.into_iter().map(position_of).collect();
@@ -154,7 +154,7 @@ impl Integrity {
         Ok(())
     }
 
-    /// Notes the commit index in a request from a leader.
+    /// Records the commit index in a request from a leader.
     #[inline]
     pub(crate) fn observe_commit(&self, leader: Vote, commit: Option<LogId>) {
         if !self.election_gate.is_recovering() {
@@ -164,25 +164,31 @@ impl Integrity {
         let term = leader.leader_id.term;
         let commit = commit.map(position).filter(|commit| commit.term == term);
         let is_current = term >= self.raft.metrics().borrow_watched().current_term;
-        let mut goal = self.goal();
-        if is_current && commit.is_some() && goal.committed.is_none_or(|known| known.term < term) {
-            goal.committed = commit;
+        let mut target = self.target();
+        if is_current
+            && commit.is_some()
+            && target.committed.is_none_or(|recorded| recorded.term < term)
+        {
+            target.committed = commit;
         }
     }
 
     /// Syncs the watermark and ends recoveries until the group stops.
     pub(crate) async fn run(self: Arc<Self>, mut raft_state: watch::Receiver<RaftState>) {
         loop {
-            let pause =
-                if self.election_gate.is_recovering() { CATCH_UP_POLL } else { SYNC_INTERVAL };
+            let delay = if self.election_gate.is_recovering() {
+                CATCH_UP_POLL_INTERVAL
+            } else {
+                SYNC_INTERVAL
+            };
             tokio::select! {
                 biased;
-                _ = raft_state.wait_for(|now| now.role == Role::Stopped) => return,
-                () = self.state.began_recovery.notified() => {}
-                () = sleep(pause) => {}
+                _ = raft_state.wait_for(|state| state.role == Role::Stopped) => return,
+                () = self.state.recovery_started.notified() => {}
+                () = sleep(delay) => {}
             }
             let result = if !self.election_gate.is_recovering() {
-                self.note_applied();
+                self.record_applied();
                 self.sync_watermark().await
             } else if self.has_caught_up() {
                 self.end_recovery().await
@@ -198,22 +204,22 @@ impl Integrity {
 
     /// Records the final commit index. The watermark is not written afterwards.
     pub(crate) fn close(&self) {
-        self.note_applied();
+        self.record_applied();
         self.watermark.close();
     }
 
-    async fn begin_recovery(&self, had: Position) -> io::Result<()> {
+    async fn begin_recovery(&self, last_known: Position) -> io::Result<()> {
         {
-            let mut goal = self.goal();
-            goal.had = goal.had.max(Some(had));
+            let mut target = self.target();
+            target.last_known = target.last_known.max(Some(last_known));
             if self.election_gate.is_recovering() {
                 return Ok(());
             }
-            goal.committed = None;
+            target.committed = None;
         }
         self.set_recovering(true);
-        self.state.began_recovery.notify_one();
-        let reason = format!("the log lacks entry {}, which it acknowledged", had.index);
+        self.state.recovery_started.notify_one();
+        let reason = format!("the log lacks entry {}, which it acknowledged", last_known.index);
         log_loss(&self.group, &reason);
         self.report(IntegrityEvent::StateLost { reason });
         let synced = self.sync_watermark().await;
@@ -221,8 +227,8 @@ impl Integrity {
     }
 
     fn has_caught_up(&self) -> bool {
-        let goal = self.goal();
-        goal.committed.is_some() && self.applied() >= goal.committed.max(goal.had)
+        let target = self.target();
+        target.committed.is_some() && self.applied() >= target.committed.max(target.last_known)
     }
 
     async fn end_recovery(&self) -> io::Result<()> {
@@ -245,7 +251,7 @@ impl Integrity {
         self.raft.metrics().borrow_watched().last_applied.map(position)
     }
 
-    fn note_applied(&self) {
+    fn record_applied(&self) {
         let applied = self.applied();
         self.watermark.update(|marks| marks.committed = marks.committed.max(applied));
     }
@@ -263,8 +269,8 @@ impl Integrity {
         self.state.events.send_modify(|events| events.push(event));
     }
 
-    fn goal(&self) -> MutexGuard<'_, Goal> {
-        self.state.goal.lock().expect("no panic while held")
+    fn target(&self) -> MutexGuard<'_, RecoveryTarget> {
+        self.state.target.lock().expect("the mutex is not poisoned")
     }
 }
 
@@ -295,7 +301,7 @@ impl ViewSource {
         let mut starts = Vec::new();
         if let LogStore::Segments(log) = &self.store {
             let last;
-            (starts, last) = log.with(|log| (log.term_starts(), log.last()));
+            (starts, last) = log.with_log(|log| (log.term_starts(), log.last()));
             // A new leader may not have appended the first entry of its term yet.
             let old_end = last.filter(|(_, last_term)| *last_term < term);
             starts.extend(old_end.map(|(index, _)| Position { term, index: index + 1 }));

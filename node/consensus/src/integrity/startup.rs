@@ -13,9 +13,9 @@ use crate::types::{LogId, Vote};
 pub(crate) struct Startup {
     /// Why the node starts in recovery, if it does.
     pub(crate) loss: Option<String>,
-    /// The last entry that the node is known to have had.
-    pub(super) had: Option<Position>,
-    /// The last entry that it has.
+    /// The last entry that the node is known to have stored.
+    pub(super) last_known: Option<Position>,
+    /// The last entry that the node has now.
     pub(super) last: Option<Position>,
 }
 
@@ -52,17 +52,18 @@ impl StoredState {
         let term = self.vote.map_or(0, |vote| vote.leader_id.term);
         let is_vote_behind = self.has_entries && self.log.is_some_and(|log| log.term > term);
         let followed_a_leader = self.vote.is_some_and(|vote| vote.committed && term > 0);
-        // A directory written before there were watermarks has only the vote to show for its log.
+        // In a directory written before watermarks existed, only the vote shows that there was a
+        // log.
         let had_log = if self.marks.sequence == 0 { followed_a_leader } else { durable.is_some() };
         let has_exact_mark = self.marks.sequence > 0 && !self.marks.is_relaxed;
         Some(if self.marks.sequence < self.sequence {
             "the watermark file is missing or older than the metadata".to_owned()
         } else if self.lost_vote().is_some() || is_vote_behind {
             "meta/meta.log is older than the rest of the directory".to_owned()
-        } else if let Some(had) = durable.filter(|had| self.last() < Some(*had)) {
+        } else if let Some(synced) = durable.filter(|synced| self.last() < Some(*synced)) {
             let end = |last: Position| format!("ends at entry {}", last.index);
             let end = self.last().map_or_else(|| "is missing".to_owned(), end);
-            format!("the log {end}, but entry {} had been synced", had.index)
+            format!("the log {end}, but entry {} had been synced", synced.index)
         } else if had_log && self.log.is_none() && !has_exact_mark {
             "the log is missing".to_owned()
         } else if self.marks.is_recovering {
@@ -76,10 +77,11 @@ impl StoredState {
     /// (`aof-load-truncated`).
     fn lacks_only_torn_record(&self) -> bool {
         let next = self.log.map(|last| last.index + 1);
-        let without_it = StoredState { marks: Marks { durable: self.log, ..self.marks }, ..*self };
+        let without_record =
+            StoredState { marks: Marks { durable: self.log, ..self.marks }, ..*self };
         self.was_torn
-            && self.marks.durable.map(|had| had.index) == next
-            && without_it.loss().is_none()
+            && self.marks.durable.map(|synced| synced.index) == next
+            && without_record.loss().is_none()
     }
 }
 
@@ -93,14 +95,15 @@ pub(crate) async fn check_at_startup(
     (store, snapshot): (&LogStore, Option<LogId>),
     (meta, vote_store): (&dyn Meta, &VoteStore),
 ) -> Result<Startup, GroupError> {
-    let failed = |source| GroupError::Storage { doing: "check for lost state", source };
+    let storage_error = |source| GroupError::Storage { operation: "check for lost state", source };
     let watermark = vote_store.watermark();
-    let found = read(options, (store, snapshot), (meta, vote_store)).map_err(failed)?;
-    let mut loss = found.loss();
+    let stored =
+        read_stored_state(options, (store, snapshot), (meta, vote_store)).map_err(storage_error)?;
+    let mut loss = stored.loss();
     if let Some(reason) = loss.take_if(|_| {
         let is_accepted =
-            found.marks.accepts_loss && (options.has_replicas || found.last().is_some());
-        is_accepted || !options.has_replicas && found.lacks_only_torn_record()
+            stored.marks.accepts_loss && (options.has_replicas || stored.last().is_some());
+        is_accepted || !options.has_replicas && stored.lacks_only_torn_record()
     }) {
         tracing::error!(group = %options.group, reason, "starting despite lost state");
     }
@@ -113,30 +116,34 @@ pub(crate) async fn check_at_startup(
     let is_recovering = loss.is_some();
     let prepared = async {
         watermark.update(|marks| {
-            marks.sequence = marks.sequence.max(found.sequence) + 1;
+            marks.sequence = marks.sequence.max(stored.sequence) + 1;
             (marks.is_recovering, marks.accepts_loss) = (is_recovering, false);
-            // From here on the flag stands for what is missing.
-            marks.durable = marks.durable.min(found.last());
+            // From here on, `is_recovering` records that entries are missing.
+            marks.durable = marks.durable.min(stored.last());
         });
         sync_watermark(watermark, meta, &options.group)?;
         // Without its last vote, the node could acknowledge entries of a deposed leader.
-        if let Some(vote) = found.lost_vote() {
+        if let Some(vote) = stored.lost_vote() {
             vote_store.restore(&vote).await?;
         }
-        attach(store, watermark)
+        attach_watermark(store, watermark)
     };
-    prepared.await.map_err(failed)?;
-    Ok(Startup { had: found.marks.durable.filter(|_| is_recovering), last: found.last(), loss })
+    prepared.await.map_err(storage_error)?;
+    Ok(Startup {
+        last_known: stored.marks.durable.filter(|_| is_recovering),
+        last: stored.last(),
+        loss,
+    })
 }
 
-fn read(
+fn read_stored_state(
     options: &GroupOptions,
     (store, snapshot): (&LogStore, Option<LogId>),
     (meta, vote_store): (&dyn Meta, &VoteStore),
 ) -> io::Result<StoredState> {
-    let sequence = meta.get(&sequence_key(&options.group))?.and_then(|it| it.try_into().ok());
+    let sequence = meta.get(&sequence_key(&options.group))?.and_then(|bytes| bytes.try_into().ok());
     let (log, has_entries, was_torn) = match store {
-        LogStore::Segments(store) => store.with(|log| {
+        LogStore::Segments(store) => store.with_log(|log| {
             let last = log.last().map(|(index, term)| Position { term, index });
             (last, log.first_index().is_some(), log.was_torn())
         }),
@@ -153,9 +160,9 @@ fn read(
     })
 }
 
-fn attach(store: &LogStore, watermark: &GroupWatermark) -> io::Result<()> {
+fn attach_watermark(store: &LogStore, watermark: &GroupWatermark) -> io::Result<()> {
     match store {
-        LogStore::Segments(store) => store.with(|log| log.attach(watermark.clone()))?,
+        LogStore::Segments(store) => store.with_log(|log| log.attach(watermark.clone()))?,
         LogStore::Meta(store) => {
             store.last().into_iter().for_each(|id| watermark.raise(position(id)))
         }
@@ -184,7 +191,7 @@ mod tests {
             ..StoredState::default()
         };
         let no_log = StoredState { log: None, has_entries: false, ..intact };
-        let old_release = |found| StoredState { marks: Marks::default(), sequence: 0, ..found };
+        let old_release = |stored| StoredState { marks: Marks::default(), sequence: 0, ..stored };
         let covered = StoredState { snapshot: at(3, 20), ..no_log };
         let table = [
             ("a new directory", StoredState::default(), false),
@@ -211,8 +218,8 @@ mod tests {
                 true,
             ),
         ];
-        for (name, found, is_loss) in table {
-            assert_eq!(found.loss().is_some(), is_loss, "{name}");
+        for (name, stored, is_loss) in table {
+            assert_eq!(stored.loss().is_some(), is_loss, "{name}");
         }
     }
 }

@@ -86,7 +86,7 @@ impl MetaLogStore {
     }
 
     fn cached(&self) -> MutexGuard<'_, CachedLog> {
-        self.0.cached.lock().expect("no panic while held")
+        self.0.cached.lock().expect("the mutex is not poisoned")
     }
 
     fn key(&self, index: u64) -> Vec<u8> {
@@ -183,8 +183,8 @@ impl RaftLogStorage<TypeConfig> for MetaLogStore {
         let removed = {
             let mut cached = self.cached();
             cached.purged = Some(upto);
-            let kept = cached.entries.split_off(&(upto.index + 1));
-            std::mem::replace(&mut cached.entries, kept)
+            let retained = cached.entries.split_off(&(upto.index + 1));
+            std::mem::replace(&mut cached.entries, retained)
         };
         let purged_key = format!("{}purged", self.0.prefix);
         let purged = async {

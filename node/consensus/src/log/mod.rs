@@ -61,18 +61,21 @@ impl LogBounds {
     }
 }
 
-/// Intersects `wanted` with `held`. The resulting half-open range may be empty.
-fn clamp(wanted: &impl RangeBounds<u64>, held: std::ops::Range<u64>) -> std::ops::Range<u64> {
-    let start = match wanted.start_bound() {
+/// Intersects `requested` with `available`. The resulting half-open range may be empty.
+fn clamp(
+    requested: &impl RangeBounds<u64>,
+    available: std::ops::Range<u64>,
+) -> std::ops::Range<u64> {
+    let start = match requested.start_bound() {
         Bound::Included(start) => *start,
-        Bound::Excluded(before) => before + 1,
+        Bound::Excluded(excluded) => excluded + 1,
         Bound::Unbounded => 0,
     };
-    let end = match wanted.end_bound() {
+    let end = match requested.end_bound() {
         Bound::Included(last) => last + 1,
         Bound::Excluded(end) => *end,
         Bound::Unbounded => u64::MAX,
     };
-    let start = start.max(held.start);
-    start..end.min(held.end).max(start)
+    let start = start.max(available.start);
+    start..end.min(available.end).max(start)
 }

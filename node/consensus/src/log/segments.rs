@@ -23,13 +23,13 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 
 /// Bytes read at a time for a follower or for the state machine. At least one
 /// entry is read, however large.
-const READ_BYTES: usize = 1 << 20;
+const READ_BATCH_BYTES: usize = 1 << 20;
 
 /// Bytes of applied entries that stay cached on a node without followers.
 const SOLE_MEMBER_CACHE_BYTES: usize = 256 << 10;
 
 /// An entry of at least this size may exceed the cache limit.
-const LARGE_BYTES: usize = 1 << 20;
+const LARGE_ENTRY_BYTES: usize = 1 << 20;
 
 /// A large entry stays cached for at least this long, and until it has been applied.
 const LARGE_ENTRY_RETENTION: Duration = Duration::from_secs(1);
@@ -105,41 +105,41 @@ impl SegmentStore {
     /// Replaces the syncer, starting with the next append.
     pub(crate) fn set_syncer(&self, syncer: Syncer) {
         self.log().set_relaxed(syncer.is_relaxed());
-        *self.0.syncer.lock().expect("no panic while held") = syncer;
+        *self.0.syncer.lock().expect("the mutex is not poisoned") = syncer;
     }
 
     /// Waits until everything appended so far has been synced.
     pub(crate) async fn sync(&self) -> io::Result<()> {
         let ticket = self.log().sync_ticket();
-        let syncer = self.0.syncer.lock().expect("no panic while held").clone();
-        let (done, result) = oneshot::channel();
+        let syncer = self.0.syncer.lock().expect("the mutex is not poisoned").clone();
+        let (sender, result) = oneshot::channel();
         syncer.force(ticket, move |outcome| {
             // The caller may have stopped waiting.
-            let _ = done.send(outcome);
+            let _ = sender.send(outcome);
         });
         let outcome = result.await.map_err(io::Error::other).flatten();
         outcome.map_err(|error| self.0.fault.raise("sync the log", error))
     }
 
     /// Runs `f` while holding the log's lock.
-    pub(crate) fn with<R>(&self, f: impl FnOnce(&mut Log) -> R) -> R {
+    pub(crate) fn with_log<R>(&self, f: impl FnOnce(&mut Log) -> R) -> R {
         f(&mut self.log())
     }
 
     fn log(&self) -> MutexGuard<'_, Log> {
-        self.0.log.lock().expect("no panic while held")
+        self.0.log.lock().expect("the mutex is not poisoned")
     }
 
-    /// Entries from `start` on, up to `READ_BYTES` but at least one.
+    /// Entries from `start` on, up to `READ_BATCH_BYTES` but at least one.
     fn read(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let records = self.log().read(start, end, READ_BYTES)?;
+        let records = self.log().read(start, end, READ_BATCH_BYTES)?;
         records.into_iter().map(|record| Ok(codec::entry_from_record(record)?)).collect()
     }
 
-    fn available_range(&self, wanted: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
+    fn available_range(&self, requested: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
         let log = self.log();
         let end = log.last().map_or(0, |(index, _)| index + 1);
-        clamp(wanted, log.first_index().unwrap_or(end)..end)
+        clamp(requested, log.first_index().unwrap_or(end)..end)
     }
 }
 
@@ -226,7 +226,7 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
         I::IntoIter: OptionalSend,
     {
         let records: Vec<_> = entries.into_iter().map(codec::entry_to_record).collect();
-        if let Some(large) = records.iter().rfind(|it| it.payload.len() >= LARGE_BYTES) {
+        if let Some(large) = records.iter().rfind(|it| it.payload.len() >= LARGE_ENTRY_BYTES) {
             tokio::spawn(evict_when_applied(Arc::downgrade(&self.0), large.index));
         }
         let ticket = {
@@ -241,7 +241,7 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
         let last = records.last().map_or(0, |record| record.index);
         self.0.timeline.record(Stage::Written, last);
         let (fault, timeline) = (self.0.fault.clone(), self.timeline());
-        let syncer = self.0.syncer.lock().expect("no panic while held").clone();
+        let syncer = self.0.syncer.lock().expect("the mutex is not poisoned").clone();
         syncer.submit(ticket, move |synced| {
             timeline.record(Stage::Durable, last);
             callback.io_completed(synced.map_err(|error| fault.raise("sync the log", error)));
@@ -251,15 +251,15 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let mut log = self.log();
-        let cut = log.truncate_after(last.map(|id| id.index));
+        let truncated = log.truncate_after(last.map(|id| id.index));
         self.0.bounds.set_last(log.last().map(|(index, _)| index));
-        cut.map_err(|error| self.0.fault.raise("truncate the log", error))
+        truncated.map_err(|error| self.0.fault.raise("truncate the log", error))
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        let begun = self.log().begin_purge(upto.index, upto.leader_id.term);
-        let begun = begun.map_err(|error| self.0.fault.raise("purge the log", error))?;
-        match begun {
+        let pending = self.log().begin_purge(upto.index, upto.leader_id.term);
+        let pending = pending.map_err(|error| self.0.fault.raise("purge the log", error))?;
+        match pending {
             None => Ok(()),
             Some(purge) if purge.is_urgent() => self.0.end_purge(purge.run()),
             Some(purge) => {
@@ -272,9 +272,9 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
 
 impl Inner {
     fn end_purge(&self, purged: Result<Purged, LogError>) -> io::Result<()> {
-        let mut log = self.log.lock().expect("no panic while held");
-        let ended = log.end_purge(purged);
-        ended.map_err(|error| self.fault.raise("purge the log", error))?;
+        let mut log = self.log.lock().expect("the mutex is not poisoned");
+        let result = log.end_purge(purged);
+        result.map_err(|error| self.fault.raise("purge the log", error))?;
         let obsolete = log.take_obsolete();
         if !obsolete.is_empty() {
             tokio::spawn(remove_segments(obsolete, self.offload));
@@ -306,7 +306,7 @@ async fn evict_when_applied(store: Weak<Inner>, index: u64) {
         tokio::time::sleep(LARGE_ENTRY_RETENTION).await;
         let Some(store) = store.upgrade() else { return };
         if store.cache_retention.has_applied(index) {
-            return store.log.lock().expect("no panic while held").trim_cache(index);
+            return store.log.lock().expect("the mutex is not poisoned").trim_cache(index);
         }
     }
 }

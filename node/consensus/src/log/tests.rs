@@ -57,7 +57,7 @@ impl StateMachine for NullMachine {
 }
 
 /// The parts of a store on one simulated disk.
-struct Parts {
+struct StoreParts {
     disk: Arc<dyn quoris_storage::Disk>,
     meta: Arc<DiskMeta>,
     group: GroupId,
@@ -65,16 +65,16 @@ struct Parts {
     fault: GroupFault,
 }
 
-impl Parts {
-    fn on(disk: &MemoryDisk) -> Self {
+impl StoreParts {
+    fn open(disk: &MemoryDisk) -> Self {
         let disk = disk.mount();
         let meta = Arc::new(DiskMeta::open(disk.clone(), Path::new("meta")).unwrap());
         let group = GroupId("shard".to_owned());
         let lease = Lease::new(ME);
         let fault = GroupFault::new(lease.clone());
-        let records = AsyncMeta { meta: meta.clone(), offload: Offload::Inline };
+        let async_meta = AsyncMeta { meta: meta.clone(), offload: Offload::Inline };
         let watermark = GroupWatermark::open(&*disk, Path::new("meta/watermark")).unwrap();
-        let vote_store = VoteStore::new(records, &group, lease, fault.clone(), watermark);
+        let vote_store = VoteStore::new(async_meta, &group, lease, fault.clone(), watermark);
         Self { disk, meta, group, vote_store, fault }
     }
 
@@ -97,8 +97,8 @@ impl Parts {
 
     fn meta_log(&self) -> MetaLogStore {
         let (vote_store, fault) = (self.vote_store.clone(), self.fault.clone());
-        let records = AsyncMeta { meta: self.meta.clone(), offload: Offload::Inline };
-        MetaLogStore::open(records, &self.group, vote_store, fault).unwrap()
+        let async_meta = AsyncMeta { meta: self.meta.clone(), offload: Offload::Inline };
+        MetaLogStore::open(async_meta, &self.group, vote_store, fault).unwrap()
     }
 
     fn machine(&self, snapshots: SnapshotStore) -> MachineAdapter {
@@ -121,11 +121,11 @@ impl Parts {
     }
 }
 
-struct OnSegments;
+struct SegmentStoreBuilder;
 
-impl StoreBuilder<TypeConfig, SegmentStore, MachineAdapter> for OnSegments {
+impl StoreBuilder<TypeConfig, SegmentStore, MachineAdapter> for SegmentStoreBuilder {
     async fn build(&self) -> Result<((), SegmentStore, MachineAdapter), StorageError<TypeConfig>> {
-        let parts = Parts::on(&MemoryDisk::new());
+        let parts = StoreParts::open(&MemoryDisk::new());
         let dir = Path::new("snapshots");
         let snapshots = Snapshots::open(parts.disk.clone(), dir, &parts.group.0).unwrap();
         let machine =
@@ -134,11 +134,11 @@ impl StoreBuilder<TypeConfig, SegmentStore, MachineAdapter> for OnSegments {
     }
 }
 
-struct OnMeta;
+struct MetaStoreBuilder;
 
-impl StoreBuilder<TypeConfig, MetaLogStore, MachineAdapter> for OnMeta {
+impl StoreBuilder<TypeConfig, MetaLogStore, MachineAdapter> for MetaStoreBuilder {
     async fn build(&self) -> Result<((), MetaLogStore, MachineAdapter), StorageError<TypeConfig>> {
-        let parts = Parts::on(&MemoryDisk::new());
+        let parts = StoreParts::open(&MemoryDisk::new());
         let machine = parts.machine(SnapshotStore::in_meta(parts.meta.clone(), &parts.group));
         Ok(((), parts.meta_log(), machine))
     }
@@ -146,12 +146,12 @@ impl StoreBuilder<TypeConfig, MetaLogStore, MachineAdapter> for OnMeta {
 
 #[tokio::test]
 async fn segment_store_passes_openraft_suite() {
-    Suite::test_all(OnSegments).await.unwrap();
+    Suite::test_all(SegmentStoreBuilder).await.unwrap();
 }
 
 #[tokio::test]
 async fn meta_store_passes_openraft_suite() {
-    Suite::test_all(OnMeta).await.unwrap();
+    Suite::test_all(MetaStoreBuilder).await.unwrap();
 }
 
 fn entry(term: u64, index: u64, len: usize) -> Entry {
@@ -160,12 +160,12 @@ fn entry(term: u64, index: u64, len: usize) -> Entry {
     Entry { log_id: LogId::new_term_index(term, index), payload }
 }
 
-async fn survives_a_crash<S>(open: impl Fn(&Parts) -> S)
+async fn assert_survives_crash<S>(open: impl Fn(&StoreParts) -> S)
 where
     S: RaftLogStorage<TypeConfig> + RaftLogReader<TypeConfig>,
 {
     let disk = MemoryDisk::new();
-    let mut store = open(&Parts::on(&disk));
+    let mut store = open(&StoreParts::open(&disk));
     let vote = Vote::new_committed(3, 2);
     store.save_vote(&vote).await.unwrap();
     let written: Vec<_> = (0..40).map(|index| entry(3, index, 100)).collect();
@@ -177,7 +177,7 @@ where
     tokio::task::yield_now().await;
 
     disk.crash(11);
-    let mut store = open(&Parts::on(&disk));
+    let mut store = open(&StoreParts::open(&disk));
     assert_eq!(store.read_vote().await.unwrap(), Some(vote));
     let state = store.get_log_state().await.unwrap();
     assert_eq!(state.last_purged_log_id, Some(LogId::new_term_index(3, 9)));
@@ -189,14 +189,14 @@ where
 
 #[tokio::test]
 async fn a_synced_log_survives_a_crash() {
-    survives_a_crash(Parts::segments).await;
-    survives_a_crash(Parts::meta_log).await;
+    assert_survives_crash(StoreParts::segments).await;
+    assert_survives_crash(StoreParts::meta_log).await;
 }
 
 #[tokio::test]
 async fn reads_are_chunked_without_splitting_entries() {
     use futures::StreamExt;
-    let mut store = Parts::on(&MemoryDisk::new()).segments();
+    let mut store = StoreParts::open(&MemoryDisk::new()).segments();
     let written: Vec<_> = (0..6).map(|index| entry(1, index, 700 << 10)).collect();
     store.append(written.clone(), IOFlushed::noop()).await.unwrap();
     let chunk = store.limited_get_log_entries(0, 6).await.unwrap();
@@ -208,14 +208,14 @@ async fn reads_are_chunked_without_splitting_entries() {
 #[tokio::test]
 async fn sync_failure_raises_a_fault() {
     let disk = MemoryDisk::new();
-    let parts = Parts::on(&disk);
+    let parts = StoreParts::open(&disk);
     let mut store = parts.segments();
     store.append([entry(1, 0, 10)], IOFlushed::noop()).await.unwrap();
     let fault = parts.fault.watch();
     assert_eq!(*fault.borrow(), None);
     disk.fail_syncs(quoris_storage::disk::Fault::Io, 1);
-    let (done, outcome) = TypeConfig::oneshot();
-    store.append([entry(1, 1, 10)], IOFlushed::signal(done)).await.unwrap();
+    let (sender, outcome) = TypeConfig::oneshot();
+    store.append([entry(1, 1, 10)], IOFlushed::signal(sender)).await.unwrap();
     assert!(outcome.await.unwrap().is_err());
     assert!(fault.borrow().as_ref().unwrap().contains("sync the log"));
     assert!(store.append([entry(1, 2, 10)], IOFlushed::noop()).await.is_err());

@@ -71,7 +71,7 @@ impl VoteStore {
     /// Stores a vote and updates the lease. The vote is synced regardless of the durability of
     /// entries, because a node that forgets it could vote twice in a term.
     pub(crate) async fn save(&self, vote: &Vote) -> io::Result<()> {
-        self.lease.vote_saved(vote);
+        self.lease.on_save_vote(vote);
         self.restore(vote).await
     }
 

@@ -7,7 +7,7 @@ use quoris_proto::admin as wire;
 use tonic::{Code, Status};
 
 use super::peers::Peers;
-use crate::bus::{Announcement, ProposeError, propose_result};
+use crate::bus::{Announcement, ProposeError, decode_propose_result};
 use crate::types::{GroupId, RaftId};
 
 impl Peers {
@@ -32,7 +32,7 @@ impl Peers {
             return Err(ProposeError::NotAppended { leader: None });
         };
         match client.propose(request).await {
-            Ok(reply) => propose_result(reply.into_inner()),
+            Ok(reply) => decode_propose_result(reply.into_inner()),
             Err(status) if was_refused(&status) => Err(ProposeError::NotAppended { leader: None }),
             Err(_) => Err(ProposeError::Unknown),
         }

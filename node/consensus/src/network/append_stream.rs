@@ -29,7 +29,7 @@ use crate::timing::Timing;
 use crate::types::{RaftId, TypeConfig};
 
 /// Maximum number of requests in flight.
-const WINDOW: usize = 64;
+const WINDOW_REQUESTS: usize = 64;
 /// Bytes in flight after which no further request is sent. One request may
 /// exceed it by its own size.
 const WINDOW_BYTES: usize = 16 << 20;
@@ -59,7 +59,7 @@ impl AckRecorder {
         let InFlight { term, sent_at, .. } = *request;
         if let Some(wire::append_reply::Result::Matched(_)) = reply.result {
             let timeout = Duration::from_millis(reply.lease_ms.into());
-            self.lease.granted(Grant { follower, term, sent_at, timeout }, &self.timing);
+            self.lease.record_grant(Grant { follower, term, sent_at, timeout }, &self.timing);
         }
         let unix_ms = reply.unix_ms;
         let received_at = self.clock.boot_time();
@@ -69,7 +69,7 @@ impl AckRecorder {
 
 /// The follower sends the response headers only after it has received the first request.
 enum Replies {
-    Opening(BoxFuture<'static, Result<Response<Streaming<wire::AppendReply>>, Status>>),
+    Pending(BoxFuture<'static, Result<Response<Streaming<wire::AppendReply>>, Status>>),
     Open(Pin<Box<Streaming<wire::AppendReply>>>),
 }
 
@@ -87,12 +87,12 @@ impl AppendStream {
         follower: RaftId,
         acks: AckRecorder,
     ) -> Self {
-        let (requests, outbound) = mpsc::channel(WINDOW);
+        let (requests, outbound) = mpsc::channel(WINDOW_REQUESTS);
         let outbound = ReceiverStream::new(outbound).flat_map(chunking::split);
         let call = async move { client.append_stream(outbound).await };
         Self {
             requests,
-            replies: Replies::Opening(Box::pin(call)),
+            replies: Replies::Pending(Box::pin(call)),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             session: 0,
@@ -106,8 +106,8 @@ impl AppendStream {
         self.session += 1;
     }
 
-    pub(super) fn has_room(&self) -> bool {
-        self.in_flight.len() < WINDOW && self.in_flight_bytes < WINDOW_BYTES
+    pub(super) fn has_capacity(&self) -> bool {
+        self.in_flight.len() < WINDOW_REQUESTS && self.in_flight_bytes < WINDOW_BYTES
     }
 
     /// Whether more bytes are in flight than is usual for a follower that is in sync.
@@ -126,10 +126,10 @@ impl AppendStream {
         route: &wire::Route,
         view: impl FnOnce() -> Option<wire::LeaderView>,
     ) -> Result<(), Status> {
-        let route = self.is_unused().then(|| route.clone());
+        let route = self.is_first_request().then(|| route.clone());
         let (term, sent_at) = (request.vote.leader_id.term, self.acks.clock.boot_time());
         let mut request = encode(request, route);
-        if self.is_unused() {
+        if self.is_first_request() {
             request.view = view();
         }
         let bytes = request.encoded_len();
@@ -145,14 +145,14 @@ impl AppendStream {
     pub(super) async fn reply(&mut self) -> Result<StreamAppendResult<TypeConfig>, Status> {
         loop {
             let reply = self.next_reply().await?;
-            let answered = self
+            let request = self
                 .in_flight
                 .pop_front()
                 .ok_or_else(|| Status::internal("received a reply without a request"))?;
-            self.in_flight_bytes -= answered.bytes;
-            self.acks.record(self.follower, &answered, &reply);
+            self.in_flight_bytes -= request.bytes;
+            self.acks.record(self.follower, &request, &reply);
             let result = decode(reply)?;
-            if answered.session == self.session {
+            if request.session == self.session {
                 return Ok(result);
             }
             if result.is_err() {
@@ -163,18 +163,18 @@ impl AppendStream {
     }
 
     async fn next_reply(&mut self) -> Result<wire::AppendReply, Status> {
-        if let Replies::Opening(call) = &mut self.replies {
+        if let Replies::Pending(call) = &mut self.replies {
             self.replies = Replies::Open(Box::pin(call.await?.into_inner()));
         }
         let Replies::Open(replies) = &mut self.replies else {
-            unreachable!("opened just now");
+            unreachable!("the stream was opened above");
         };
         replies.message().await?.ok_or_else(|| Status::unavailable("the append stream has ended"))
     }
 
     /// Whether the next request is the stream's first, which carries the route.
-    fn is_unused(&self) -> bool {
-        matches!(self.replies, Replies::Opening(_)) && self.in_flight.is_empty()
+    fn is_first_request(&self) -> bool {
+        matches!(self.replies, Replies::Pending(_)) && self.in_flight.is_empty()
     }
 }
 
@@ -193,11 +193,13 @@ fn encode(
 }
 
 fn decode(reply: wire::AppendReply) -> Result<StreamAppendResult<TypeConfig>, Malformed> {
-    use wire::append_reply::Result as Answer;
+    use wire::append_reply::Result as Outcome;
     Ok(match reply.result.ok_or(Malformed::Missing("result"))? {
-        Answer::Matched(matched) => Ok(matched.last.map(codec::log_id_from_wire)),
-        Answer::Conflict(at) => Err(StreamAppendError::Conflict(codec::log_id_from_wire(at))),
-        Answer::HigherVote(vote) => {
+        Outcome::Matched(matched) => Ok(matched.last.map(codec::log_id_from_wire)),
+        Outcome::Conflict(log_id) => {
+            Err(StreamAppendError::Conflict(codec::log_id_from_wire(log_id)))
+        }
+        Outcome::HigherVote(vote) => {
             Err(StreamAppendError::HigherVote(codec::vote_from_wire(Some(vote))?))
         }
     })

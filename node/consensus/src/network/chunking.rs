@@ -26,11 +26,11 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Splits a request into the messages to send.
 pub(super) fn split(mut request: wire::AppendRequest) -> impl Stream<Item = wire::AppendRequest> {
     let large = request.entries.iter_mut().filter(|entry| entry.payload.len() > INLINE_BYTES_MAX);
-    let payloads: Vec<_> = large.map(announce).collect();
+    let payloads: Vec<_> = large.map(detach_payload).collect();
     stream::iter(std::iter::once(request).chain(payloads.into_iter().flat_map(chunk_messages)))
 }
 
-fn announce(entry: &mut wire::Entry) -> Bytes {
+fn detach_payload(entry: &mut wire::Entry) -> Bytes {
     let payload = std::mem::take(&mut entry.payload);
     entry.set_kind(wire::entry::Kind::BatchChunked);
     entry.bytes_to_follow = payload.len() as u64;
@@ -38,11 +38,11 @@ fn announce(entry: &mut wire::Entry) -> Bytes {
 }
 
 fn chunk_messages(mut payload: Bytes) -> impl Iterator<Item = wire::AppendRequest> {
-    let pieces = std::iter::from_fn(move || {
+    let chunks = std::iter::from_fn(move || {
         let chunk = payload.split_to(CHUNK_BYTES.min(payload.len()));
         (!chunk.is_empty()).then_some(chunk)
     });
-    pieces.map(|chunk| wire::AppendRequest { chunk, ..Default::default() })
+    chunks.map(|chunk| wire::AppendRequest { chunk, ..Default::default() })
 }
 
 /// Reassembles requests from received messages. The stream ends after an error.
@@ -52,7 +52,7 @@ pub(crate) fn reassemble(
     stream::unfold(Some(Box::pin(messages)), |messages| async {
         let mut messages = messages?;
         let request = match messages.next().await? {
-            Ok(request) => complete(request, &mut messages).await,
+            Ok(request) => read_chunked_payloads(request, &mut messages).await,
             Err(status) => Err(status),
         };
         let rest = request.is_ok().then_some(messages);
@@ -60,7 +60,7 @@ pub(crate) fn reassemble(
     })
 }
 
-async fn complete(
+async fn read_chunked_payloads(
     mut request: wire::AppendRequest,
     messages: &mut (impl Stream<Item = Result<wire::AppendRequest, Status>> + Unpin),
 ) -> Result<wire::AppendRequest, Status> {
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     fn entry(index: u64, len: usize) -> wire::Entry {
-        let payload: Vec<u8> = (0..len).map(|at| (at * 31 + at / 7919) as u8).collect();
+        let payload: Vec<u8> = (0..len).map(|offset| (offset * 31 + offset / 7919) as u8).collect();
         let mut entry = wire::Entry { index, payload: payload.into(), ..Default::default() };
         entry.set_kind(wire::entry::Kind::Batch);
         entry
@@ -120,7 +120,9 @@ mod tests {
         sizes.into_iter().map(request).collect()
     }
 
-    async fn received(messages: Vec<wire::AppendRequest>) -> Vec<Result<wire::AppendRequest, ()>> {
+    async fn reassemble_all(
+        messages: Vec<wire::AppendRequest>,
+    ) -> Vec<Result<wire::AppendRequest, ()>> {
         let messages = stream::iter(messages.into_iter().map(Ok));
         reassemble(messages).map(|request| request.map_err(|_| ())).collect().await
     }
@@ -128,9 +130,13 @@ mod tests {
     #[tokio::test]
     async fn requests_round_trip_in_bounded_messages() {
         let messages: Vec<_> = stream::iter(requests()).flat_map(split).collect().await;
-        assert!(messages.iter().all(|it| prost::Message::encoded_len(it) < INLINE_BYTES_MAX + 100));
+        assert!(
+            messages
+                .iter()
+                .all(|message| prost::Message::encoded_len(message) < INLINE_BYTES_MAX + 100)
+        );
         let expected: Vec<_> = requests().into_iter().map(Ok).collect();
-        assert_eq!(received(messages).await, expected);
+        assert_eq!(reassemble_all(messages).await, expected);
     }
 
     #[tokio::test]
@@ -142,18 +148,18 @@ mod tests {
             entry.set_kind(wire::entry::Kind::BatchChunked);
             wire::AppendRequest { entries: vec![entry], ..Default::default() }
         };
-        let bad = [
+        let invalid_cases = [
             vec![chunk(1)],
             vec![announced(3), chunk(4)],
             vec![announced(3), chunk(2), announced(0)],
             vec![announced(3), chunk(2)],
             vec![announced(u64::MAX), chunk(2)],
         ];
-        for bad in bad {
-            let count = bad.len();
-            let all = [bad, messages.clone()].concat();
-            assert_eq!(received(all[..count].to_vec()).await, [Err(())]);
-            assert_eq!(received(all).await.len(), 1);
+        for invalid in invalid_cases {
+            let count = invalid.len();
+            let all = [invalid, messages.clone()].concat();
+            assert_eq!(reassemble_all(all[..count].to_vec()).await, [Err(())]);
+            assert_eq!(reassemble_all(all).await.len(), 1);
         }
     }
 }

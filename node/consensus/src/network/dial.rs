@@ -12,13 +12,13 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::body::Body;
 
-use super::peers::{CONNECTION_WINDOW, Lane, STREAM_WINDOW};
+use super::peers::{CONNECTION_WINDOW, STREAM_WINDOW, TrafficClass};
 use crate::timing::Timing;
 use crate::tls::BusTls;
 use crate::transport::Transport;
 
-/// Concurrent outgoing handshakes per lane. Lanes do not share the limit, so that the many pub/sub
-/// connections of a large cluster cannot delay replication.
+/// Concurrent outgoing handshakes per traffic class. Classes do not share the limit, so that the
+/// many pub/sub connections of a large cluster cannot delay replication.
 const HANDSHAKES_MAX: usize = 8;
 
 /// [`Dialer`] without its type parameter.
@@ -26,7 +26,7 @@ pub(super) trait Dial: Send + Sync {
     fn dial<'a>(
         &'a self,
         address: &'a str,
-        lane: Lane,
+        class: TrafficClass,
     ) -> BoxFuture<'a, io::Result<SendRequest<Body>>>;
 
     /// Opens a TCP connection and closes it again.
@@ -37,7 +37,7 @@ pub(super) struct Dialer<T> {
     transport: T,
     tls: BusTls,
     timing: Timing,
-    handshakes: [Semaphore; Lane::COUNT],
+    handshakes: [Semaphore; TrafficClass::COUNT],
 }
 
 impl<T: Transport> Dialer<T> {
@@ -46,27 +46,30 @@ impl<T: Transport> Dialer<T> {
         Self { transport, tls, timing, handshakes }
     }
 
-    async fn connect(&self, address: &str, lane: Lane) -> io::Result<SendRequest<Body>> {
+    async fn connect(&self, address: &str, class: TrafficClass) -> io::Result<SendRequest<Body>> {
         let timing = self.timing;
         // Name resolution can take much longer than a TCP handshake.
-        let is_name = address.parse::<SocketAddr>().is_err();
-        let limit = if is_name { timing.handshake_timeout() } else { timing.connect_timeout() };
-        let stream = within(limit, self.transport.connect(address)).await?;
+        let is_hostname = address.parse::<SocketAddr>().is_err();
+        let limit = if is_hostname { timing.handshake_timeout() } else { timing.connect_timeout() };
+        let stream = with_timeout(limit, self.transport.connect(address)).await?;
 
-        let permit = self.handshakes[lane as usize].acquire().await.map_err(io::Error::other)?;
+        let permit = self.handshakes[class as usize].acquire().await.map_err(io::Error::other)?;
         let mut handshake =
-            pin!(within(timing.handshake_timeout(), self.tls.connect(stream, address)));
+            pin!(with_timeout(timing.handshake_timeout(), self.tls.connect(stream, address)));
         // A frozen peer accepts TCP connections but never replies. Its handshake continues without
         // the permit, so that it does not keep this node from reaching healthy peers.
-        let early = timeout(timing.handshake_slot(), &mut handshake).await;
+        let first_try = timeout(timing.handshake_slot_timeout(), &mut handshake).await;
         drop(permit);
-        let stream = match early {
+        let stream = match first_try {
             Ok(result) => result?,
             Err(_) => handshake.await?,
         };
 
-        let keepalive =
-            if lane == Lane::Control { timing.control_keepalive() } else { timing.keepalive() };
+        let keepalive = if class == TrafficClass::Control {
+            timing.control_keepalive()
+        } else {
+            timing.keepalive()
+        };
         let http2 = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(keepalive.interval)
@@ -89,9 +92,9 @@ impl<T: Transport> Dial for Dialer<T> {
     fn dial<'a>(
         &'a self,
         address: &'a str,
-        lane: Lane,
+        class: TrafficClass,
     ) -> BoxFuture<'a, io::Result<SendRequest<Body>>> {
-        Box::pin(self.connect(address, lane))
+        Box::pin(self.connect(address, class))
     }
 
     fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>> {
@@ -99,6 +102,9 @@ impl<T: Transport> Dial for Dialer<T> {
     }
 }
 
-async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    timeout(limit, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+async fn with_timeout<T>(
+    limit: Duration,
+    future: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    timeout(limit, future).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }

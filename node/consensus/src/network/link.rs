@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 
-use super::peers::{Lane, Peers};
+use super::peers::{Peers, TrafficClass};
 use crate::bus::responder;
 use crate::types::RaftId;
 
@@ -38,7 +38,7 @@ struct Connection {
 
 pub(super) struct Link {
     target: RaftId,
-    lane: Lane,
+    class: TrafficClass,
     state: Mutex<State>,
     retry_now: Notify,
 }
@@ -69,10 +69,10 @@ impl State {
 }
 
 impl Link {
-    pub(super) fn new(target: RaftId, lane: Lane, backoff: Backoff) -> Self {
+    pub(super) fn new(target: RaftId, class: TrafficClass, backoff: Backoff) -> Self {
         let address = String::new();
         let state = State { address, connection: None, attempt: None, backoff, not_before: None };
-        Self { target, lane, state: Mutex::new(state), retry_now: Notify::new() }
+        Self { target, class, state: Mutex::new(state), retry_now: Notify::new() }
     }
 
     /// Lets the next attempt start without delay. If it fails, the backoff continues where it was.
@@ -82,7 +82,7 @@ impl Link {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic while held")
+        self.state.lock().expect("the mutex is not poisoned")
     }
 
     /// Returns the open connection, or else the outcome of the current or next attempt.
@@ -120,8 +120,8 @@ impl Link {
             state.attempt = None;
             state.connection = result.as_ref().ok().cloned();
         }
-        if result.is_ok() && self.lane == Lane::Control {
-            peers.retry_lanes(self.target, |lane| lane != Lane::Control);
+        if result.is_ok() && self.class == TrafficClass::Control {
+            peers.retry_classes(self.target, |class| class != TrafficClass::Control);
         }
         Ok(result?)
     }
@@ -145,14 +145,14 @@ impl Link {
             }
             tokio::select! {
                 biased;
-                result = peers.dial(&address, self.lane) => return result,
-                () = self.moved_from(&address, peers) => {}
+                result = peers.dial(&address, self.class) => return result,
+                () = self.wait_for_new_address(&address, peers) => {}
             }
         }
     }
 
     /// Completes when the peer is reported back at an address other than `address`.
-    async fn moved_from(&self, address: &str, peers: &Peers) {
+    async fn wait_for_new_address(&self, address: &str, peers: &Peers) {
         loop {
             self.retry_now.notified().await;
             if peers.address(self.target).is_ok_and(|current| current != address) {

@@ -27,7 +27,7 @@ impl Peers {
         let response = self.migration(target)?.transfer(outbound).await;
         let response = response.map_err(|status| rpc_error(&status))?;
         let acks = response.into_inner();
-        let acks = acks.take_while(|one| std::future::ready(one.is_ok()));
-        Ok(acks.filter_map(|one| std::future::ready(one.ok())).boxed_local())
+        let acks = acks.take_while(|item| std::future::ready(item.is_ok()));
+        Ok(acks.filter_map(|item| std::future::ready(item.ok())).boxed_local())
     }
 }

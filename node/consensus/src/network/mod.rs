@@ -5,10 +5,10 @@ mod append_stream;
 pub(crate) mod chunking;
 mod dial;
 mod link;
-mod messages;
 mod migration;
 mod pacer;
 pub(crate) mod peers;
+mod pubsub;
 pub(crate) mod snapshot;
 
 use std::future::{Future, poll_fn};
@@ -32,7 +32,7 @@ use tonic::Status;
 pub(crate) use self::append_stream::AckRecorder;
 use self::append_stream::AppendStream;
 use self::pacer::Pacer;
-use self::peers::{Lane, Peers};
+use self::peers::{Peers, TrafficClass};
 use crate::codec;
 use crate::env::Offload;
 use crate::group::compact::ReplicationCutoff;
@@ -45,7 +45,7 @@ use crate::types::{GroupId, RaftId, TypeConfig, Vote};
 
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 type RpcError = RPCError<TypeConfig>;
-type Appended = Result<StreamAppendResult<TypeConfig>, RpcError>;
+type AppendResult = Result<StreamAppendResult<TypeConfig>, RpcError>;
 
 /// Creates a [`Network`] for each openraft task that communicates with a member.
 #[derive(Clone)]
@@ -67,7 +67,7 @@ pub(crate) struct NetworkFactory {
 impl NetworkFactory {
     /// `None` once this node has been deposed, because its log may have changed since.
     fn leader_view(&self, vote: &Vote, follower: RaftId) -> Option<wire::LeaderView> {
-        let term = self.lease.led_term().filter(|term| *term == vote.leader_id.term)?;
+        let term = self.lease.leader_term().filter(|term| *term == vote.leader_id.term)?;
         Some(self.views.view(term, follower))
     }
 }
@@ -87,7 +87,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             route,
             factory: self.clone(),
             stream: Mutex::new(None),
-            lane: Lane::Control,
+            class: TrafficClass::Control,
         }
     }
 }
@@ -100,19 +100,19 @@ pub(crate) struct Network {
     /// Never locked. The mutex only makes the network `Sync`, which openraft requires and a pending
     /// call is not.
     stream: Mutex<Option<AppendStream>>,
-    /// The lane on which `stream` was opened.
-    lane: Lane,
+    /// The traffic class for which `stream` was opened.
+    class: TrafficClass,
 }
 
 impl Network {
-    fn append_stream(&mut self, lane: Lane) -> Result<&mut AppendStream, RpcError> {
+    fn append_stream(&mut self, class: TrafficClass) -> Result<&mut AppendStream, RpcError> {
         let appends = self.stream.get_mut().expect("never locked");
-        if appends.is_none() || self.lane != lane {
-            let client = self.factory.peers.raft(self.target, lane).map_err(unreachable)?;
+        if appends.is_none() || self.class != class {
+            let client = self.factory.peers.raft(self.target, class).map_err(unreachable)?;
             *appends = Some(AppendStream::open(client, self.target, self.factory.acks.clone()));
-            self.lane = lane;
+            self.class = class;
         }
-        Ok(appends.as_mut().expect("opened just now"))
+        Ok(appends.as_mut().expect("the stream was opened above"))
     }
 
     fn close_stream(&mut self) {
@@ -134,7 +134,7 @@ fn unreachable(error: io::Error) -> RpcError {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
-fn failed(status: &Status) -> RpcError {
+fn status_to_rpc_error(status: &Status) -> RpcError {
     let reason = format!("{:?}: {}", status.code(), status.message());
     RPCError::Unreachable(Unreachable::from_string(reason))
 }
@@ -166,7 +166,7 @@ impl<S> Session<'_, S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
-    async fn next(mut self) -> Option<(Appended, Self)> {
+    async fn next(mut self) -> Option<(AppendResult, Self)> {
         if self.is_done {
             return None;
         }
@@ -177,7 +177,7 @@ where
                         let stage = Stage::Replicated(self.network.target);
                         self.network.factory.timeline.record(stage, last.index);
                     }
-                    self.next_index = Some(matched.map_or(0, |it| it.index + 1));
+                    self.next_index = Some(matched.map_or(0, |log_id| log_id.index + 1));
                 } else {
                     // The follower closes the stream after a rejection.
                     self.network.close_stream();
@@ -188,7 +188,7 @@ where
             Err(status) => {
                 self.network.close_stream();
                 self.is_done = true;
-                Err(failed(&status))
+                Err(status_to_rpc_error(&status))
             }
         };
         Some((result, self))
@@ -196,15 +196,15 @@ where
 
     /// Sends requests until a reply arrives. Returns `None` once all requests have been answered.
     async fn exchange(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, Status>> {
-        let Network { stream: pipe, route, factory: ours, lane, .. } = &mut *self.network;
-        let appends = pipe.get_mut().expect("never locked").as_mut()?;
+        let Network { stream: stream_slot, route, factory, class, .. } = &mut *self.network;
+        let appends = stream_slot.get_mut().expect("never locked").as_mut()?;
         loop {
             if self.input.is_none() && !appends.is_busy() {
                 return None;
             }
             // Heartbeats do not read the log, so the cutoff does not apply.
-            let wants = self.next_index.filter(|_| *lane == Lane::Entries);
-            let cut_off = pin!(ours.cutoff.passed(wants));
+            let needed_index = self.next_index.filter(|_| *class == TrafficClass::Entries);
+            let cut_off = pin!(factory.cutoff.wait_until_cut_off(needed_index));
             match next_event(cut_off, appends, self.input.as_mut(), &mut self.pacer).await {
                 Event::CutOff => {
                     let reason = "the follower is lagging and blocks log purging";
@@ -212,8 +212,8 @@ where
                 }
                 Event::Reply(reply) => return Some(reply),
                 Event::Request(Some(request)) => {
-                    let next = request.prev_log_id.map_or(0, |it| it.index + 1);
-                    if *lane == Lane::Entries && ours.log_bounds.is_purged(next) {
+                    let next = request.prev_log_id.map_or(0, |log_id| log_id.index + 1);
+                    if *class == TrafficClass::Entries && factory.log_bounds.is_purged(next) {
                         return Some(Err(Status::aborted(
                             "the entries that the follower needs have been purged",
                         )));
@@ -221,7 +221,7 @@ where
                     self.pacer.on_sent(&request);
                     self.next_index.get_or_insert(next);
                     let vote = request.vote;
-                    let view = || ours.leader_view(&vote, route.to);
+                    let view = || factory.leader_view(&vote, route.to);
                     if let Err(status) = appends.send(request, route, view) {
                         return Some(Err(status));
                     }
@@ -246,7 +246,7 @@ async fn next_event<S>(
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
-    let (has_room, is_busy) = (appends.has_room(), appends.is_busy());
+    let (has_capacity, is_busy) = (appends.has_capacity(), appends.is_busy());
     let mut reply = pin!(appends.reply());
     let event = poll_fn(|cx| {
         if cut_off.as_mut().poll(cx).is_ready() {
@@ -256,7 +256,7 @@ where
             return Poll::Ready(Event::Reply(reply));
         }
         if let Some(input) = &mut input
-            && has_room
+            && has_capacity
             && pacer.should_poll(cx, is_busy)
         {
             match input.poll_next_unpin(cx) {
@@ -289,16 +289,16 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'_, Result<BoxStream<'_, Appended>, RpcError>>
+    ) -> BoxFuture<'_, Result<BoxStream<'_, AppendResult>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         // The sessions of openraft's heartbeat task have exactly one request. A heartbeat that is
         // not recognized this way would only be queued behind entries.
         let is_single = input.size_hint().1 == Some(1);
-        let lane = if is_single { Lane::Control } else { Lane::Entries };
+        let class = if is_single { TrafficClass::Control } else { TrafficClass::Entries };
         Box::pin(async move {
-            match self.append_stream(lane) {
+            match self.append_stream(class) {
                 Ok(appends) => appends.begin_session(),
                 // openraft backs off only while it is polled for a request, so take one before
                 // failing.
@@ -323,9 +323,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let message = self.vote_request(&request);
         let mut client =
-            self.factory.peers.raft(self.target, Lane::Control).map_err(unreachable)?;
+            self.factory.peers.raft(self.target, TrafficClass::Control).map_err(unreachable)?;
         let reply = client.vote(message).await;
-        vote_response(reply.map_err(|status| failed(&status))?.into_inner())
+        vote_response(reply.map_err(|status| status_to_rpc_error(&status))?.into_inner())
     }
 
     async fn pre_vote(
@@ -335,9 +335,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let message = self.vote_request(&request);
         let mut client =
-            self.factory.peers.raft(self.target, Lane::Control).map_err(unreachable)?;
+            self.factory.peers.raft(self.target, TrafficClass::Control).map_err(unreachable)?;
         let reply = client.pre_vote(message).await;
-        vote_response(reply.map_err(|status| failed(&status))?.into_inner())
+        vote_response(reply.map_err(|status| status_to_rpc_error(&status))?.into_inner())
     }
 
     async fn full_snapshot(
@@ -348,23 +348,23 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let mut client =
-            self.factory.peers.raft(self.target, Lane::Snapshots).map_err(unreachable)?;
-        let unreadable = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
+            self.factory.peers.raft(self.target, TrafficClass::Snapshots).map_err(unreachable)?;
+        let read_error = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
         let mut header =
-            snapshot::header(self.route.clone(), Some(&vote), &snapshot).map_err(unreadable)?;
+            snapshot::header(self.route.clone(), Some(&vote), &snapshot).map_err(read_error)?;
         header.view = self.factory.leader_view(&vote, self.target);
         let data = snapshot.snapshot;
         let offload = self.factory.offload;
         let send = async {
-            let found = client.find_snapshot(header.clone()).await?;
-            header.offset = found.into_inner().received;
+            let progress = client.find_snapshot(header.clone()).await?;
+            header.offset = progress.into_inner().received;
             client.install_snapshot(snapshot::chunks(header, data, offload)).await
         };
         let reply = tokio::select! {
             reply = send => reply,
             closed = cancel => return Err(StreamingError::Closed(closed)),
         };
-        let reply = reply.map_err(|status| failed(&status))?.into_inner();
+        let reply = reply.map_err(|status| status_to_rpc_error(&status))?.into_inner();
         let vote = codec::vote_from_wire(reply.vote)
             .map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
         Ok(SnapshotResponse::new(vote))
@@ -384,9 +384,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
             last: request.last_log_id().copied().map(codec::log_id_to_wire),
         };
         let mut client =
-            self.factory.peers.raft(self.target, Lane::Control).map_err(unreachable)?;
+            self.factory.peers.raft(self.target, TrafficClass::Control).map_err(unreachable)?;
         let reply = client.transfer_leader(message).await;
-        let reply = reply.map_err(|status| failed(&status))?.into_inner();
+        let reply = reply.map_err(|status| status_to_rpc_error(&status))?.into_inner();
         if reply.accepted {
             return Ok(Ok(()));
         }

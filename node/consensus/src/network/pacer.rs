@@ -29,7 +29,7 @@ const COMMIT_DELAY: Duration = Duration::from_millis(1);
 pub(super) struct Pacer {
     log_bounds: LogBounds,
     /// The last sent index plus one.
-    sent: u64,
+    next_index: u64,
     /// Whether openraft has returned `Pending` since the last request.
     is_drained: bool,
     /// Expires when openraft may be polled without new entries.
@@ -38,17 +38,18 @@ pub(super) struct Pacer {
 
 impl Pacer {
     pub(super) fn new(log_bounds: LogBounds) -> Self {
-        Self { log_bounds, sent: 0, is_drained: false, commit_timer: None }
+        Self { log_bounds, next_index: 0, is_drained: false, commit_timer: None }
     }
 
     /// Whether to poll openraft for a request now. If not, the task is woken by the timer, by a
     /// reply, or by openraft when there are new entries.
     pub(super) fn should_poll(&mut self, cx: &mut Context<'_>, is_busy: bool) -> bool {
-        if !self.is_drained || self.log_bounds.end() > self.sent {
+        if !self.is_drained || self.log_bounds.end() > self.next_index {
             return true;
         }
         // The reply wakes the task too.
-        !is_busy && self.commit_timer.as_mut().is_none_or(|it| it.as_mut().poll(cx).is_ready())
+        !is_busy
+            && self.commit_timer.as_mut().is_none_or(|timer| timer.as_mut().poll(cx).is_ready())
     }
 
     /// Records that openraft had no request and has registered the task's waker.
@@ -58,12 +59,12 @@ impl Pacer {
 
     pub(super) fn on_sent(&mut self, request: &AppendEntriesRequest<TypeConfig>) {
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        self.sent = last.map_or(0, |id| id.index + 1);
+        self.next_index = last.map_or(0, |id| id.index + 1);
         self.is_drained = false;
-        let end = Instant::now() + COMMIT_DELAY;
+        let deadline = Instant::now() + COMMIT_DELAY;
         match &mut self.commit_timer {
-            Some(timer) => timer.as_mut().reset(end),
-            None => self.commit_timer = Some(Box::pin(sleep_until(end))),
+            Some(timer) => timer.as_mut().reset(deadline),
+            None => self.commit_timer = Some(Box::pin(sleep_until(deadline))),
         }
     }
 }

@@ -35,9 +35,9 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 1 << 30;
 /// Maximum size of an HTTP/2 frame, which bounds how long one stream blocks the others.
 pub(crate) const FRAME_BYTES: u32 = 256 << 10;
 
-/// A traffic class. Each has its own connection to a peer.
+/// A kind of bus traffic. Each has its own connection to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Lane {
+pub(crate) enum TrafficClass {
     /// Votes, heartbeats and other small RPCs.
     Control,
     /// Log replication.
@@ -48,7 +48,7 @@ pub(crate) enum Lane {
     Migration,
 }
 
-impl Lane {
+impl TrafficClass {
     pub(super) const COUNT: usize = Self::Migration as usize + 1;
 }
 
@@ -62,23 +62,23 @@ pub struct Peers(Arc<Inner>);
 struct Inner {
     tls: BusTls,
     credentials: Credentials,
-    book: Arc<dyn AddressBook>,
-    /// See [`Peers::at`].
+    address_book: Arc<dyn AddressBook>,
+    /// See [`Peers::at_address`].
     is_tentative: bool,
     dialer: Arc<dyn Dial>,
     timing: Timing,
     /// Seeds the jitter of backoffs.
     scope: RngScope,
-    links: Mutex<BTreeMap<RaftId, BTreeMap<Lane, Arc<Link>>>>,
+    links: Mutex<BTreeMap<RaftId, BTreeMap<TrafficClass, Arc<Link>>>>,
 }
 
 impl Peers {
-    /// Creates a client that connects over `transport` and `tls` to the addresses in `book`, and
-    /// authenticates with the cluster `secret`. `seed` must come from the node's entropy; it seeds
-    /// the jitter of retries.
+    /// Creates a client that connects over `transport` and `tls` to the addresses in
+    /// `address_book`, and authenticates with the cluster `secret`. `seed` must come from the
+    /// node's entropy; it seeds the jitter of retries.
     pub fn new<T: Transport>(
         transport: T,
-        book: Arc<dyn AddressBook>,
+        address_book: Arc<dyn AddressBook>,
         secret: Option<&Secret>,
         tls: BusTls,
         timing: Timing,
@@ -88,7 +88,7 @@ impl Peers {
             dialer: Arc::new(Dialer::new(transport, tls.clone(), timing)),
             tls,
             credentials: Credentials::new(secret),
-            book,
+            address_book,
             is_tentative: false,
             timing,
             scope: RngScope::new(seed),
@@ -98,21 +98,21 @@ impl Peers {
 
     /// Returns a client for the same peers with its own connections, for use in another runtime.
     pub(crate) fn with_new_connections(&self) -> Self {
-        self.with_book(Arc::clone(&self.0.book), false)
+        self.with_address_book(Arc::clone(&self.0.address_book), false)
     }
 
-    /// Sends all RPCs to `address` (`"host:port"`) over new connections, which close when the result
-    /// is dropped. Used to test a candidate address without disturbing other traffic.
+    /// Sends all RPCs to `address` (`"host:port"`) over new connections, which close when the
+    /// result is dropped. Used to test a candidate address without disturbing other traffic.
     #[must_use]
-    pub fn at(&self, address: String) -> Self {
-        self.with_book(Arc::new(FixedAddress(address)), true)
+    pub fn at_address(&self, address: String) -> Self {
+        self.with_address_book(Arc::new(FixedAddress(address)), true)
     }
 
-    fn with_book(&self, book: Arc<dyn AddressBook>, is_tentative: bool) -> Self {
+    fn with_address_book(&self, address_book: Arc<dyn AddressBook>, is_tentative: bool) -> Self {
         Self(Arc::new(Inner {
             tls: self.0.tls.clone(),
             credentials: self.0.credentials.clone(),
-            book,
+            address_book,
             is_tentative,
             dialer: Arc::clone(&self.0.dialer),
             timing: self.0.timing,
@@ -150,16 +150,16 @@ impl Peers {
         self.0.timing.background_backoff(self.seed())
     }
 
-    /// Skips the reconnect delays for `target`. Call it when that node has contacted this one or its
-    /// address has changed.
+    /// Skips the reconnect delays for `target`. Call it when that node has contacted this one or
+    /// its address has changed.
     pub fn retry_now(&self, target: RaftId) {
-        self.retry_lanes(target, |_| true);
+        self.retry_classes(target, |_| true);
     }
 
-    pub(super) fn retry_lanes(&self, target: RaftId, is_selected: impl Fn(Lane) -> bool) {
-        let links = self.0.links.lock().expect("no panic while held");
-        for (lane, link) in links.get(&target).into_iter().flatten() {
-            if is_selected(*lane) {
+    pub(super) fn retry_classes(&self, target: RaftId, is_selected: impl Fn(TrafficClass) -> bool) {
+        let links = self.0.links.lock().expect("the mutex is not poisoned");
+        for (class, link) in links.get(&target).into_iter().flatten() {
+            if is_selected(*class) {
                 link.retry_now();
             }
         }
@@ -168,49 +168,58 @@ impl Peers {
     /// Whether a TCP connection to `target` is refused, which means that no process listens there.
     pub(crate) async fn is_refused(&self, target: RaftId) -> bool {
         let Ok(address) = self.address(target) else { return false };
-        let answer = self.0.dialer.probe(&address).await;
-        answer.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+        let result = self.0.dialer.probe(&address).await;
+        result.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
-    pub(crate) fn raft(&self, target: RaftId, lane: Lane) -> io::Result<RaftClient<AuthChannel>> {
-        Ok(RaftClient::with_origin(self.channel(target, lane)?, origin())
+    pub(crate) fn raft(
+        &self,
+        target: RaftId,
+        class: TrafficClass,
+    ) -> io::Result<RaftClient<AuthChannel>> {
+        Ok(RaftClient::with_origin(self.channel(target, class)?, origin())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     pub(crate) fn admin(&self, target: RaftId) -> io::Result<AdminClient<AuthChannel>> {
-        Ok(AdminClient::with_origin(self.channel(target, Lane::Control)?, origin())
+        Ok(AdminClient::with_origin(self.channel(target, TrafficClass::Control)?, origin())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    pub(super) fn messages(&self, target: RaftId) -> io::Result<PubSubClient<AuthChannel>> {
-        let client = PubSubClient::with_origin(self.channel(target, Lane::PubSub)?, origin());
+    pub(super) fn pubsub(&self, target: RaftId) -> io::Result<PubSubClient<AuthChannel>> {
+        let client =
+            PubSubClient::with_origin(self.channel(target, TrafficClass::PubSub)?, origin());
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     pub(super) fn migration(&self, target: RaftId) -> io::Result<MigrationClient<AuthChannel>> {
-        Ok(MigrationClient::with_origin(self.channel(target, Lane::Migration)?, origin())
+        Ok(MigrationClient::with_origin(self.channel(target, TrafficClass::Migration)?, origin())
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     pub(super) fn address(&self, target: RaftId) -> io::Result<String> {
-        self.0.book.bus_address(target).ok_or_else(|| {
+        self.0.address_book.bus_address(target).ok_or_else(|| {
             let message = format!("no bus address known for node {target:016x}");
             io::Error::new(io::ErrorKind::NotFound, message)
         })
     }
 
-    pub(super) async fn dial(&self, address: &str, lane: Lane) -> io::Result<SendRequest<Body>> {
-        self.0.dialer.dial(address, lane).await
+    pub(super) async fn dial(
+        &self,
+        address: &str,
+        class: TrafficClass,
+    ) -> io::Result<SendRequest<Body>> {
+        self.0.dialer.dial(address, class).await
     }
 
-    fn channel(&self, target: RaftId, lane: Lane) -> io::Result<AuthChannel> {
+    fn channel(&self, target: RaftId, class: TrafficClass) -> io::Result<AuthChannel> {
         self.address(target)?;
-        let mut links = self.0.links.lock().expect("no panic while held");
-        let new_link = || Arc::new(Link::new(target, lane, self.background_backoff()));
+        let mut links = self.0.links.lock().expect("the mutex is not poisoned");
+        let new_link = || Arc::new(Link::new(target, class, self.background_backoff()));
         let link =
-            Arc::clone(links.entry(target).or_default().entry(lane).or_insert_with(new_link));
+            Arc::clone(links.entry(target).or_default().entry(class).or_insert_with(new_link));
         let channel = Channel { link, peers: self.clone() };
         Ok(InterceptedService::new(channel, self.0.credentials.clone()))
     }

@@ -45,11 +45,11 @@ pub(crate) fn chunks(
     offload: Offload,
 ) -> impl Stream<Item = wire::SnapshotChunk> + Send + 'static {
     let reads = stream::unfold((snapshot, header.offset), move |(snapshot, offset)| async move {
-        let read = offload.run(move || (snapshot.chunk(offset), snapshot)).await;
-        match read {
-            Ok((Ok(read), snapshot)) if !read.is_empty() => {
-                let offset = offset + read.len() as u64;
-                Some((split_chunks(read), (snapshot, offset)))
+        let result = offload.run(move || (snapshot.chunk(offset), snapshot)).await;
+        match result {
+            Ok((Ok(bytes), snapshot)) if !bytes.is_empty() => {
+                let offset = offset + bytes.len() as u64;
+                Some((split_chunks(bytes), (snapshot, offset)))
             }
             Ok((Ok(_), _)) => None,
             Ok((Err(error), _)) | Err(error) => {
@@ -63,10 +63,10 @@ pub(crate) fn chunks(
     parts.map(|part| wire::SnapshotChunk { part: Some(part) })
 }
 
-fn split_chunks(mut read: Bytes) -> Vec<Bytes> {
-    let mut pieces = Vec::with_capacity(read.len().div_ceil(CHUNK_BYTES));
-    while !read.is_empty() {
-        pieces.push(read.split_to(CHUNK_BYTES.min(read.len())));
+fn split_chunks(mut bytes: Bytes) -> Vec<Bytes> {
+    let mut chunks = Vec::with_capacity(bytes.len().div_ceil(CHUNK_BYTES));
+    while !bytes.is_empty() {
+        chunks.push(bytes.split_to(CHUNK_BYTES.min(bytes.len())));
     }
-    pieces
+    chunks
 }

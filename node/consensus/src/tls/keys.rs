@@ -25,7 +25,7 @@ use sha2::Sha256;
 use crate::bus::Secret;
 
 /// HKDF label. Any other use of the secret must use a different one.
-const LABEL: &[u8] = b"quoris bus ed25519 1";
+const HKDF_LABEL: &[u8] = b"quoris bus ed25519 1";
 /// Error for a peer that presents a different key.
 const WRONG_SECRET: &str = "the cluster secret is wrong";
 /// The PKCS #8 prefix of a 32-byte Ed25519 key (RFC 8410).
@@ -43,14 +43,14 @@ pub struct BusKeys {
 
 impl BusKeys {
     /// Derives the configurations, which are the same on all nodes with this secret.
-    pub(crate) fn of(secret: &Secret) -> Self {
+    pub(crate) fn from_secret(secret: &Secret) -> Self {
         let provider = Arc::new(provider());
         let key = shared_key(secret);
         let public_key = key.cert[0].clone();
         let verifier = Arc::new(PinnedKeyVerifier { public_key, provider: Arc::clone(&provider) });
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
-            .expect("its ciphers are those of TLS 1.3");
+            .expect("the provider supports TLS 1.3");
         let mut client = client
             .dangerous()
             .with_custom_certificate_verifier(Arc::clone(&verifier) as _)
@@ -62,7 +62,7 @@ impl BusKeys {
         client.enable_sni = false;
         let server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
-            .expect("its ciphers are those of TLS 1.3");
+            .expect("the provider supports TLS 1.3");
         let mut server = server
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(key)));
@@ -85,13 +85,13 @@ fn provider() -> CryptoProvider {
 
 fn shared_key(secret: &Secret) -> Arc<CertifiedKey> {
     let mut pkcs8 = [0; 48];
-    let (head, seed) = pkcs8.split_at_mut(PKCS8_PREFIX.len());
-    head.copy_from_slice(&PKCS8_PREFIX);
+    let (prefix, seed) = pkcs8.split_at_mut(PKCS8_PREFIX.len());
+    prefix.copy_from_slice(&PKCS8_PREFIX);
     let secret = Hkdf::<Sha256>::new(None, secret.reveal().as_bytes());
-    secret.expand(LABEL, seed).expect("32 bytes are not too many");
+    secret.expand(HKDF_LABEL, seed).expect("32 bytes is a valid HKDF output length");
     let key = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(&pkcs8[..]));
-    let key = key.expect("any 32 bytes are a key");
-    let public_key = key.public_key().expect("an Ed25519 key knows its public half");
+    let key = key.expect("any 32 bytes are a valid Ed25519 key");
+    let public_key = key.public_key().expect("an Ed25519 key has a public key");
     let public_key = CertificateDer::from(public_key.as_ref().to_vec());
     Arc::new(CertifiedKey::new(vec![public_key], key))
 }
@@ -105,19 +105,19 @@ struct PinnedKeyVerifier {
 
 impl PinnedKeyVerifier {
     fn check_key(&self, presented: &CertificateDer<'_>) -> Result<(), Error> {
-        let is_ours = *presented == self.public_key;
-        is_ours.then_some(()).ok_or_else(|| Error::General(WRONG_SECRET.to_owned()))
+        let is_match = *presented == self.public_key;
+        is_match.then_some(()).ok_or_else(|| Error::General(WRONG_SECRET.to_owned()))
     }
 
     fn check_signature(
         &self,
         message: &[u8],
         key: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let key = SubjectPublicKeyInfoDer::from(key.as_ref());
         let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature_with_raw_key(message, &key, signed, algorithms)
+        verify_tls13_signature_with_raw_key(message, &key, signature, algorithms)
     }
 }
 
@@ -146,9 +146,9 @@ impl ServerCertVerifier for PinnedKeyVerifier {
         &self,
         message: &[u8],
         key: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.check_signature(message, key, signed)
+        self.check_signature(message, key, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -187,9 +187,9 @@ impl ClientCertVerifier for PinnedKeyVerifier {
         &self,
         message: &[u8],
         key: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.check_signature(message, key, signed)
+        self.check_signature(message, key, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -10,7 +10,7 @@
 //! In simulation they run inline.
 
 mod keys;
-mod wire;
+mod stream;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,13 +25,13 @@ use tokio::task::JoinSet;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub(crate) use self::keys::BusKeys;
-pub(crate) use self::wire::BusStream;
-use self::wire::{Peeked, Revocation};
+pub(crate) use self::stream::BusStream;
+use self::stream::{Peeked, Revocation};
 use crate::bus::Secret;
 use crate::env::Offload;
 
 /// The first byte of a TLS connection. An HTTP/2 preface never starts with it.
-const HANDSHAKE: u8 = 0x16;
+const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 /// Maximum number of peers for which a handshake failure is remembered as logged.
 const WARNED_PEERS_MAX: usize = 256;
 
@@ -66,7 +66,7 @@ impl BusTls {
     /// Derives the keys from the cluster `secret`.
     pub fn new(secret: Option<&Secret>, encryption: Encryption, offload: Offload) -> Self {
         Self(Arc::new(Inner {
-            keys: secret.map(BusKeys::of),
+            keys: secret.map(BusKeys::from_secret),
             encryption: RwLock::new(encryption),
             outgoing: Mutex::default(),
             offload,
@@ -77,18 +77,18 @@ impl BusTls {
 
     /// Changes the mode. A change closes all outgoing connections, so that they reconnect in the
     /// new mode.
-    pub fn set(&self, encryption: Encryption) {
-        let mut current = self.0.encryption.write().expect("no panic while held");
+    pub fn set_encryption(&self, encryption: Encryption) {
+        let mut current = self.0.encryption.write().expect("the mutex is not poisoned");
         if *current != encryption {
             *current = encryption;
             let outgoing =
-                std::mem::take(&mut *self.0.outgoing.lock().expect("no panic while held"));
+                std::mem::take(&mut *self.0.outgoing.lock().expect("the mutex is not poisoned"));
             outgoing.iter().filter_map(Weak::upgrade).for_each(|connection| connection.revoke());
         }
     }
 
     fn encryption(&self) -> Encryption {
-        *self.0.encryption.read().expect("no panic while held")
+        *self.0.encryption.read().expect("the mutex is not poisoned")
     }
 
     /// Performs the client handshake on `stream`, if encryption is enabled. `address` is used for
@@ -106,25 +106,25 @@ impl BusTls {
     async fn try_connect<S: Stream>(&self, stream: S) -> io::Result<BusStream<S>> {
         let revocation = Arc::new(Revocation::default());
         {
-            let mut outgoing = self.0.outgoing.lock().expect("no panic while held");
+            let mut outgoing = self.0.outgoing.lock().expect("the mutex is not poisoned");
             outgoing.retain(|connection| connection.strong_count() > 0);
             outgoing.push(Arc::downgrade(&revocation));
         }
-        let opened = Peeked::new(stream, None);
+        let peeked = Peeked::new(stream, None);
         let keys = self.0.keys.as_ref().filter(|_| self.encryption() != Encryption::Off);
-        let wire = match keys {
-            None => BusStream::plain(opened),
+        let bus_stream = match keys {
+            None => BusStream::plain(peeked),
             Some(keys) => {
                 let connector = TlsConnector::from(Arc::clone(&keys.client));
                 // The name is not checked: the key proves cluster membership, and each call names
                 // its target.
-                let name = ServerName::try_from("node").expect("it is a name");
+                let name = ServerName::try_from("node").expect("the server name is valid");
                 BusStream::encrypted(
-                    self.run_handshake(connector.connect(name, opened)).await?.into(),
+                    self.run_handshake(connector.connect(name, peeked)).await?.into(),
                 )
             }
         };
-        Ok(wire.revocable(revocation))
+        Ok(bus_stream.revocable(revocation))
     }
 
     /// Accepts a TLS or plaintext connection. Returns `None` if it is rejected. The accept loop
@@ -138,7 +138,7 @@ impl BusTls {
     /// Logs a handshake failure once per peer, until a handshake with it succeeds. Broken
     /// connections are not logged.
     fn log_handshake_result(&self, peer: &str, error: Option<&io::Error>, operation: &str) {
-        let mut warned = self.0.warned_peers.lock().expect("no panic while held");
+        let mut warned = self.0.warned_peers.lock().expect("the mutex is not poisoned");
         match error {
             None => {
                 warned.remove(peer);
@@ -154,23 +154,23 @@ impl BusTls {
 
     async fn try_accept<S: Stream>(&self, mut stream: S) -> io::Result<BusStream<S>> {
         let first = stream.read_u8().await?;
-        let opened = Peeked::new(stream, Some(first));
-        if first != HANDSHAKE {
+        let peeked = Peeked::new(stream, Some(first));
+        if first != TLS_HANDSHAKE_BYTE {
             let is_refused = self.encryption() == Encryption::Required;
-            let refused = "the peer did not use TLS";
-            let refused = || io::Error::new(io::ErrorKind::InvalidData, refused);
-            return if is_refused { Err(refused()) } else { Ok(BusStream::plain(opened)) };
+            let message = "the peer did not use TLS";
+            let plaintext_error = || io::Error::new(io::ErrorKind::InvalidData, message);
+            return if is_refused { Err(plaintext_error()) } else { Ok(BusStream::plain(peeked)) };
         }
         let keys = self.0.keys.as_ref();
         let keys = keys.ok_or_else(|| io::Error::other("this node has no cluster secret"))?;
         let acceptor = TlsAcceptor::from(Arc::clone(&keys.server));
-        Ok(BusStream::encrypted(self.run_handshake(acceptor.accept(opened)).await?.into()))
+        Ok(BusStream::encrypted(self.run_handshake(acceptor.accept(peeked)).await?.into()))
     }
 
     /// Runs a handshake on the handshake thread, which is started on first use.
     async fn run_handshake<T: Send + 'static>(
         &self,
-        work: impl Future<Output = io::Result<T>> + Send + 'static,
+        handshake: impl Future<Output = io::Result<T>> + Send + 'static,
     ) -> io::Result<T> {
         let thread = self.0.thread.get_or_init(|| match self.0.offload {
             Offload::Inline => None,
@@ -184,10 +184,10 @@ impl BusTls {
             Some(thread) => {
                 // Dropping the `JoinSet` aborts the handshake.
                 let mut task = JoinSet::new();
-                task.spawn_on(work, &thread.runtime);
-                task.join_next().await.expect("there is one")?
+                task.spawn_on(handshake, &thread.runtime);
+                task.join_next().await.expect("one task was spawned")?
             }
-            None => work.await,
+            None => handshake.await,
         }
     }
 }
@@ -208,9 +208,9 @@ impl HandshakeThread {
     fn start() -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
         let handle = runtime.handle().clone();
-        let (running, ended) = oneshot::channel::<()>();
+        let (running, shutdown) = oneshot::channel::<()>();
         let thread = std::thread::Builder::new().name("quoris-bus-keys".to_owned());
-        thread.spawn(move || drop(runtime.block_on(ended)))?;
+        thread.spawn(move || drop(runtime.block_on(shutdown)))?;
         Ok(Self { runtime: handle, _running: running })
     }
 }

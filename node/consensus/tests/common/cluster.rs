@@ -44,11 +44,11 @@ impl Cluster {
     /// Waits for a leader that can serve.
     pub async fn leader(&self) -> &Node {
         let ready = self.nodes.values().map(|node| {
-            let mut watched = node.group.watch();
+            let mut receiver = node.group.watch();
             Box::pin(async move {
                 let ready = |state: &RaftState| state.is_ready && state.fault.is_none();
                 // A stopped node never becomes the leader.
-                if watched.wait_for(ready).await.is_err() {
+                if receiver.wait_for(ready).await.is_err() {
                     std::future::pending::<()>().await;
                 }
                 node
@@ -79,10 +79,10 @@ impl Cluster {
     }
 
     /// Waits until all running nodes hold the same `count` entries.
-    pub async fn agrees_on(&self, count: usize) -> Vec<Bytes> {
+    pub async fn wait_for_agreement(&self, count: usize) -> Vec<Bytes> {
         let mut agreed: Option<Vec<Bytes>> = None;
         for node in self.nodes.values() {
-            node.applied(count).await;
+            node.wait_for_applied(count).await;
             let entries = node.machine.borrow().entries.clone();
             assert_eq!(entries.len(), count, "node {}", node.id);
             assert_eq!(*agreed.get_or_insert_with(|| entries.clone()), entries, "node {}", node.id);

@@ -37,18 +37,20 @@ pub fn run(test: impl Future<Output = ()> + 'static) {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build().unwrap();
     LocalSet::new().block_on(&runtime, async {
-        tokio::time::timeout(TIMEOUT * 4, test).await.expect("the test hangs");
+        tokio::time::timeout(TIMEOUT * 4, test).await.expect("the test timed out");
     });
 }
 
-/// Waits until the watched value satisfies `is_true`. Panics after [`TIMEOUT`].
+/// Waits until the watched value satisfies `condition`. Panics after [`TIMEOUT`].
 pub async fn until<T>(
-    watched: &mut watch::Receiver<T>,
-    what: &str,
-    is_true: impl FnMut(&T) -> bool,
+    receiver: &mut watch::Receiver<T>,
+    description: &str,
+    condition: impl FnMut(&T) -> bool,
 ) {
-    let waited = tokio::time::timeout(TIMEOUT, watched.wait_for(is_true)).await;
-    waited.unwrap_or_else(|_| panic!("timed out waiting until {what}")).expect("the sender lives");
+    let result = tokio::time::timeout(TIMEOUT, receiver.wait_for(condition)).await;
+    result
+        .unwrap_or_else(|_| panic!("timed out waiting until {description}"))
+        .expect("the sender is alive");
 }
 
 /// A state machine that records every batch in order.
@@ -56,6 +58,7 @@ pub async fn until<T>(
 pub struct RecordingMachine {
     pub entries: Vec<Bytes>,
     applied: Option<LogPosition>,
+    /// The number of snapshots restored.
     pub restored: u32,
     waiting: Waiting,
     pub length: watch::Sender<usize>,
@@ -140,12 +143,13 @@ impl AddressBook for TestAddressBook {
     }
 }
 
-pub struct Echo {
+/// Echoes topology proposals and records announcements.
+pub struct EchoAdmin {
     pub me: RaftId,
     pub announced: Rc<RefCell<Vec<Announcement>>>,
 }
 
-impl Admin for Echo {
+impl Admin for EchoAdmin {
     fn cluster_id(&self) -> String {
         CLUSTER.to_owned()
     }
@@ -178,7 +182,7 @@ pub struct Setup {
     pub log: Kind,
     pub snapshot_log_bytes: u64,
     /// Bytes of log retained after a snapshot.
-    pub kept: u64,
+    pub retained_bytes: u64,
     pub cache_bytes: usize,
     pub watchdog: bool,
     /// Use a real disk and the same threads as production.
@@ -200,7 +204,7 @@ impl Default for Setup {
             timing: Timing::default(),
             log: Kind::Segments,
             snapshot_log_bytes: u64::MAX,
-            kept: 0,
+            retained_bytes: 0,
             cache_bytes: 1024,
             watchdog: false,
             real: false,
@@ -258,21 +262,21 @@ impl NodeConfig {
 
     pub async fn start_with(&self, machine: RecordingMachine) -> Node {
         let listener = self.bind().await;
-        self.start_over(&Tcp, listener, machine).await
+        self.start_with_transport(&Tcp, listener, machine).await
     }
 
     /// Starts the node on the given transport.
-    pub async fn start_over<T: Transport>(
+    pub async fn start_with_transport<T: Transport>(
         &self,
         transport: &T,
         listener: T::Listener,
         mut machine: RecordingMachine,
     ) -> Node {
-        let env = self.env_over(transport);
+        let env = self.env_with_transport(transport);
         let waiting = Waiting::default();
         machine.waiting = Rc::clone(&waiting);
         let machine = Rc::new(RefCell::new(machine));
-        let outcomes = {
+        let on_outcome = {
             let waiting = send_wrapper::SendWrapper::new(Rc::clone(&waiting));
             Arc::new(move |tag, outcome| {
                 if let Some(waiter) = waiting.borrow_mut().remove(&tag) {
@@ -280,15 +284,15 @@ impl NodeConfig {
                 }
             })
         };
-        let group = GroupHandle::start(self.options(), Rc::clone(&machine), outcomes, &env);
+        let group = GroupHandle::start(self.options(), Rc::clone(&machine), on_outcome, &env);
         let group = group.await.unwrap();
 
         let announced = Rc::default();
-        let admin = Rc::new(Echo { me: self.id, announced: Rc::clone(&announced) });
+        let admin = Rc::new(EchoAdmin { me: self.id, announced: Rc::clone(&announced) });
         let (stop, stopped) = oneshot::channel::<()>();
         let (secret, groups) = (self.setup.secret.clone(), env.registry.clone());
         let (peers, admission) = (env.peers.clone(), Admission::new(self.setup.timing));
-        let bus = Bus { secret, groups, admin, messages: None, migrations: None, peers, admission };
+        let bus = Bus { secret, groups, admin, pubsub: None, migrations: None, peers, admission };
         let serving = bus.serve::<T>(listener, async { drop(stopped.await) });
         Node {
             id: self.id,
@@ -306,8 +310,8 @@ impl NodeConfig {
 
     /// Binds the node's previous address if it is free, and a new one otherwise.
     async fn bind(&self) -> TcpListener {
-        let old = self.book.0.lock().unwrap().get(&self.id).copied();
-        let address = old.unwrap_or_else(|| ([127, 0, 0, 1], 0).into());
+        let previous = self.book.0.lock().unwrap().get(&self.id).copied();
+        let address = previous.unwrap_or_else(|| ([127, 0, 0, 1], 0).into());
         let listener = match Tcp.bind(address).await {
             Ok(listener) => listener,
             Err(_) => Tcp.bind(([127, 0, 0, 1], 0).into()).await.unwrap(),
@@ -317,10 +321,10 @@ impl NodeConfig {
     }
 
     pub fn env(&self) -> GroupEnv {
-        self.env_over(&Tcp)
+        self.env_with_transport(&Tcp)
     }
 
-    fn env_over<T: Transport>(&self, transport: &T) -> GroupEnv {
+    fn env_with_transport<T: Transport>(&self, transport: &T) -> GroupEnv {
         let secret = self.setup.secret.as_ref();
         let tls = BusTls::new(secret, self.setup.encryption, Offload::Threads);
         let book = Arc::new(self.book.clone());
@@ -380,7 +384,7 @@ impl NodeConfig {
             log,
             compaction: CompactionLimits {
                 snapshot_after: self.setup.snapshot_log_bytes,
-                retained: self.setup.kept,
+                retained: self.setup.retained_bytes,
             },
             data_dir: self.path("meta"),
             has_replicas: true,
@@ -397,22 +401,23 @@ impl Node {
         self.waiting.borrow_mut().insert(tag, waiter);
         self.group.propose(Proposal { tag, stamp: stamp_of(&payload), payload });
         let outcome = tokio::time::timeout(TIMEOUT, outcome).await;
-        outcome.expect("a proposal has an outcome").expect("and only one")
+        outcome.expect("the proposal timed out").expect("the waiter was dropped")
     }
 
     pub async fn wait_for_state(
         &self,
-        what: &str,
-        is_true: impl FnMut(&RaftState) -> bool,
+        description: &str,
+        condition: impl FnMut(&RaftState) -> bool,
     ) -> RaftState {
-        let mut watched = self.group.watch();
-        until(&mut watched, &format!("node {} {what}", self.id), is_true).await;
-        watched.borrow().clone()
+        let mut receiver = self.group.watch();
+        until(&mut receiver, &format!("node {} {description}", self.id), condition).await;
+        receiver.borrow().clone()
     }
 
-    pub async fn applied(&self, entries: usize) {
-        let mut watched = self.machine.borrow().length.subscribe();
-        until(&mut watched, &format!("node {} has {entries}", self.id), |n| *n >= entries).await;
+    /// Waits until the node has applied at least `entries` batches.
+    pub async fn wait_for_applied(&self, entries: usize) {
+        let mut receiver = self.machine.borrow().length.subscribe();
+        until(&mut receiver, &format!("node {} has {entries}", self.id), |n| *n >= entries).await;
     }
 
     /// Simulates a power failure. Unsynced data may be lost.

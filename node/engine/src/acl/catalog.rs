@@ -109,8 +109,9 @@ impl CommandCatalog {
             }
             Numbering::Subcommands(first) | Numbering::ContainerAndSubcommands(first) => {
                 let Run::Container(subs) = command.run else { return None };
-                let word = args.try_get(1)?;
-                let is_match = |sub: &Command| word.eq_ignore_ascii_case(sub.spec.name.as_bytes());
+                let subcommand = args.try_get(1)?;
+                let is_match =
+                    |sub: &Command| subcommand.eq_ignore_ascii_case(sub.spec.name.as_bytes());
                 Some((first + subs.iter().position(is_match)? as u16, false))
             }
         }
@@ -127,8 +128,8 @@ impl CommandCatalog {
 
     /// Resolves the name in a rule: `get`, `config` (with all subcommands) or `config|get`.
     pub(super) fn resolve_rule(&self, name: &str) -> Option<RuleTarget> {
-        let mut words = name.splitn(2, '|');
-        let (id, command) = self.table.find(words.next()?.as_bytes())?;
+        let mut parts = name.splitn(2, '|');
+        let (id, command) = self.table.find(parts.next()?.as_bytes())?;
         if command.spec.flags.has(Flags::INTERNAL) {
             return None;
         }
@@ -142,7 +143,7 @@ impl CommandCatalog {
                 _,
             ) => (first, &[]),
         };
-        let Some(word) = words.next() else {
+        let Some(subcommand) = parts.next() else {
             let runs_alone = !matches!(self.numbering[id.0 as usize], Numbering::Subcommands(_));
             let count = subs.len() as u16 + u16::from(runs_alone);
             return Some(RuleTarget {
@@ -150,9 +151,10 @@ impl CommandCatalog {
                 has_subcommands: !subs.is_empty(),
             });
         };
-        let at = subs.iter().position(|sub| word.eq_ignore_ascii_case(sub.spec.name))? as u16;
+        let index =
+            subs.iter().position(|sub| subcommand.eq_ignore_ascii_case(sub.spec.name))? as u16;
         let number = first
-            + at
+            + index
             + u16::from(matches!(
                 self.numbering[id.0 as usize],
                 Numbering::ContainerAndSubcommands(_)

@@ -34,12 +34,12 @@ impl Denial {
 
     /// Formats the message for an administrator, which includes the key or channel name.
     pub fn explain_verbose(self, user: &[u8], command: &CatalogEntry, args: &Args<'_>) -> String {
-        let (at, what) = match self {
+        let (index, kind) = match self {
             Self::Command => return self.explain(user, command),
-            Self::Key(at) => (at, "key"),
-            Self::Channel(at) => (at, "channel"),
+            Self::Key(index) => (index, "key"),
+            Self::Channel(index) => (index, "channel"),
         };
-        let [user, name] = [user, &args[at]].map(String::from_utf8_lossy);
-        format!("User {user} has no permissions to access the '{name}' {what}")
+        let [user, name] = [user, &args[index]].map(String::from_utf8_lossy);
+        format!("User {user} has no permissions to access the '{name}' {kind}")
     }
 }

@@ -6,7 +6,7 @@ use core::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AclParseError {
     /// There is no such command or category.
-    Unknown,
+    UnknownName,
     Syntax,
     /// A key pattern was added after `allkeys`.
     AllKeys,
@@ -24,7 +24,7 @@ pub enum AclParseError {
 impl fmt::Display for AclParseError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Unknown => "Unknown command or category name in ACL",
+            Self::UnknownName => "Unknown command or category name in ACL",
             Self::Syntax => "Syntax error",
             Self::AllKeys => {
                 "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does \

@@ -26,7 +26,7 @@ impl Pattern {
         let is_special = |byte: &u8| matches!(byte, b'*' | b'?' | b'[' | b'\\');
         let shape = match text.iter().position(is_special) {
             None => Shape::Literal,
-            Some(at) if text[at..] == *b"*" => Shape::Prefix,
+            Some(index) if text[index..] == *b"*" => Shape::Prefix,
             Some(_) => Shape::Glob,
         };
         Pattern { text: text.to_vec(), shape }
@@ -58,13 +58,13 @@ impl Access {
 
     /// Returns the permissions that a command's key access requires.
     #[inline]
-    pub(super) const fn of(access: KeyAccess) -> Access {
+    pub(super) const fn required_by(access: KeyAccess) -> Access {
         Access { reads: access.reads(), writes: access.writes() }
     }
 
     #[inline]
-    pub(super) const fn includes(self, wanted: Access) -> bool {
-        (self.reads || !wanted.reads) && (self.writes || !wanted.writes)
+    pub(super) const fn includes(self, required: Access) -> bool {
+        (self.reads || !required.reads) && (self.writes || !required.writes)
     }
 
     /// Returns the union.
@@ -78,12 +78,12 @@ impl Access {
         let tilde = rule.iter().position(|byte| *byte == b'~').unwrap_or(rule.len());
         let mut access = Access { reads: false, writes: false };
         for letter in &rule[1..tilde] {
-            let right = match letter {
+            let flag = match letter {
                 b'r' | b'R' => &mut access.reads,
                 b'w' | b'W' => &mut access.writes,
                 _ => return None,
             };
-            if core::mem::replace(right, true) {
+            if core::mem::replace(flag, true) {
                 return None;
             }
         }
@@ -113,12 +113,12 @@ impl KeyPattern {
     /// [`RuleFormat::Exact`] writes a full-access `*` as `%RW~*`.
     pub(super) fn rule(&self, rule_format: RuleFormat) -> Vec<u8> {
         let looks_like_allkeys = self.access == Access::FULL && self.pattern.text == b"*";
-        let sign = if rule_format == RuleFormat::Exact && looks_like_allkeys {
+        let prefix = if rule_format == RuleFormat::Exact && looks_like_allkeys {
             "%RW~"
         } else {
             self.access.prefix()
         };
-        [sign.as_bytes(), &self.pattern.text].concat()
+        [prefix.as_bytes(), &self.pattern.text].concat()
     }
 }
 

@@ -15,13 +15,13 @@ use crate::error::Result;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permissions {
     root: Selector,
-    others: Vec<Selector>,
+    additional: Vec<Selector>,
 }
 
 impl Permissions {
     /// Creates permissions for no commands and no keys, and for all channels or none.
     pub fn new(all_channels: bool) -> Self {
-        Permissions { root: Selector::new(all_channels), others: Vec::new() }
+        Permissions { root: Selector::new(all_channels), additional: Vec::new() }
     }
 
     pub fn root(&self) -> &Selector {
@@ -29,12 +29,12 @@ impl Permissions {
     }
 
     /// Returns the selectors other than the root.
-    pub fn others(&self) -> &[Selector] {
-        &self.others
+    pub fn additional(&self) -> &[Selector] {
+        &self.additional
     }
 
     fn selectors(&self) -> impl Iterator<Item = &Selector> {
-        core::iter::once(&self.root).chain(&self.others)
+        core::iter::once(&self.root).chain(&self.additional)
     }
 
     /// Whether nothing is denied.
@@ -53,32 +53,32 @@ impl Permissions {
         all_channels: bool,
     ) -> Result<(), AclParseError> {
         if rule.eq_ignore_ascii_case(b"clearselectors") {
-            self.others.clear();
+            self.additional.clear();
             return Ok(());
         }
         let [b'(', rules @ .., b')'] = rule else { return self.root.apply(rule, catalog) };
         let mut selector = Selector::new(all_channels);
-        let (mut spans, mut words) = (Vec::new(), Vec::new());
+        let (mut spans, mut unquoted) = (Vec::new(), Vec::new());
         // As in Redis, unbalanced quotes yield an empty selector.
-        if split_words(rules, &mut spans, &mut words).is_err() {
+        if split_words(rules, &mut spans, &mut unquoted).is_err() {
             spans.clear();
         }
         for span in &spans {
-            selector.apply(span.of(&words), catalog)?;
+            selector.apply(span.of(&unquoted), catalog)?;
         }
-        self.others.push(selector);
+        self.additional.push(selector);
         Ok(())
     }
 
-    /// Adds all selectors of `others`.
-    pub fn extend(&mut self, others: &Permissions) {
-        self.others.extend(others.selectors().cloned());
+    /// Adds all selectors of `other`.
+    pub fn extend(&mut self, other: &Permissions) {
+        self.additional.extend(other.selectors().cloned());
     }
 
     /// Removes a command from every selector. Unknown names are ignored.
     pub fn forbid(&mut self, command: &str, catalog: &CommandCatalog) {
         let rule = [b"-", command.as_bytes()].concat();
-        for selector in core::iter::once(&mut self.root).chain(&mut self.others) {
+        for selector in core::iter::once(&mut self.root).chain(&mut self.additional) {
             let _ = selector.apply(&rule, catalog);
         }
     }
@@ -86,7 +86,7 @@ impl Permissions {
     /// Formats the rules that recreate these permissions.
     pub fn describe(&self, rule_format: RuleFormat) -> Vec<u8> {
         let mut text = self.root.describe(rule_format);
-        for selector in &self.others {
+        for selector in &self.additional {
             text.extend_from_slice(b" (");
             text.extend(selector.describe(rule_format));
             text.push(b')');
@@ -101,9 +101,11 @@ impl Permissions {
     #[inline]
     pub fn check(&self, (number, command): (u16, &Command), args: &Args<'_>) -> Result<(), Denial> {
         let Err(mut denial) = self.root.check((number, command), args) else { return Ok(()) };
-        for selector in &self.others {
-            let Err(other) = selector.check((number, command), args) else { return Ok(()) };
-            denial = denial.max(other);
+        for selector in &self.additional {
+            let Err(selector_denial) = selector.check((number, command), args) else {
+                return Ok(());
+            };
+            denial = denial.max(selector_denial);
         }
         Err(denial)
     }
@@ -118,14 +120,14 @@ impl Permissions {
         args: &Args<'_>,
     ) -> Result {
         let Some(error) = crate::commands::reads_by_pattern(command, args) else { return Ok(()) };
-        let may = |selector: &Selector| {
+        let allows = |selector: &Selector| {
             selector.reads_all_keys() && selector.check((number, command), args).is_ok()
         };
-        if self.selectors().any(may) { Ok(()) } else { Err(error) }
+        if self.selectors().any(allows) { Ok(()) } else { Err(error) }
     }
 
     /// Whether a client may stay subscribed to a channel, or to a pattern.
-    pub fn allow_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
+    pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors().any(|selector| selector.allows_channel(channel, is_pattern))
     }
 
@@ -137,7 +139,7 @@ impl Permissions {
     /// Parses the output of [`encode`](Self::encode). Rules for commands that this release lacks
     /// are ignored.
     pub fn decode<'a>(texts: impl Iterator<Item = &'a [u8]>, catalog: &CommandCatalog) -> Self {
-        let read = |text: &[u8]| {
+        let parse = |text: &[u8]| {
             let mut selector = Selector::new(false);
             for rule in text.split(|byte| *byte == b' ').filter(|rule| !rule.is_empty()) {
                 let _ = selector.apply(rule, catalog);
@@ -145,8 +147,8 @@ impl Permissions {
             selector
         };
         let mut selectors: vec::IntoIter<Selector> =
-            texts.map(read).collect::<Vec<_>>().into_iter();
+            texts.map(parse).collect::<Vec<_>>().into_iter();
         let root = selectors.next().unwrap_or_else(|| Selector::new(false));
-        Permissions { root, others: selectors.collect() }
+        Permissions { root, additional: selectors.collect() }
     }
 }

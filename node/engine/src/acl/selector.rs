@@ -13,11 +13,11 @@ use super::{AclParseError, Denial, has_whitespace};
 use crate::command::{Args, Command, Run};
 use crate::spec::{Categories, Channels, Flags};
 
-const BITS: usize = u64::BITS as usize;
+const WORD_BITS: usize = u64::BITS as usize;
 
-/// The category and the commands of Redis 8.8's array type, which Quoris does not have. Rules that name
-/// them are kept but match nothing, so that ACL files can move in both directions.
-const ABSENT: &str = "@array arcount ardel ardelrange arget argetrange argrep arinfo arinsert \
+/// The category and the commands of Redis 8.8's array type, which Quoris does not have. Rules that
+/// name them are kept but match nothing, so that ACL files can move in both directions.
+const UNSUPPORTED_NAMES: &str = "@array arcount ardel ardelrange arget argetrange argrep arinfo arinsert \
                       arlastitems arlen armget armset arnext arop arring arscan arseek arset";
 
 /// Permissions that are evaluated together: commands, key patterns and channel patterns.
@@ -66,7 +66,7 @@ impl Selector {
     /// # Errors
     /// Returns why the rule is invalid. The selector is unchanged in that case.
     pub fn apply(&mut self, rule: &[u8], catalog: &CommandCatalog) -> Result<(), AclParseError> {
-        let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
+        let is = |keyword: &str| rule.eq_ignore_ascii_case(keyword.as_bytes());
         if is("allkeys") || is("~*") {
             (self.all_keys, self.keys) = (true, Vec::new());
         } else if is("resetkeys") {
@@ -86,7 +86,7 @@ impl Selector {
                 [b'~' | b'%', ..] => self.add_keys(rule),
                 [b'&', pattern @ ..] => self.add_channels(pattern),
                 [sign @ (b'+' | b'-'), name @ ..] => {
-                    let name = str::from_utf8(name).map_err(|_| AclParseError::Unknown)?;
+                    let name = str::from_utf8(name).map_err(|_| AclParseError::UnknownName)?;
                     self.apply_command_rule(*sign == b'+', &name.to_ascii_lowercase(), catalog)
                 }
                 _ => Err(AclParseError::Syntax),
@@ -95,10 +95,10 @@ impl Selector {
         Ok(())
     }
 
-    fn reset_commands(&mut self, with_all: bool, catalog: &CommandCatalog) {
-        let word = if with_all { u64::MAX } else { 0 };
-        self.commands = vec![word; catalog.len().div_ceil(BITS)];
-        (self.all_commands, self.begins_with_all) = (with_all, with_all);
+    fn reset_commands(&mut self, allow_all: bool, catalog: &CommandCatalog) {
+        let word = if allow_all { u64::MAX } else { 0 };
+        self.commands = vec![word; catalog.len().div_ceil(WORD_BITS)];
+        (self.all_commands, self.begins_with_all) = (allow_all, allow_all);
         self.rules.clear();
         self.first_args.clear();
     }
@@ -114,8 +114,8 @@ impl Selector {
         if has_whitespace(text) {
             return Err(AclParseError::Syntax);
         }
-        match self.keys.iter_mut().find(|known| known.pattern.text == text) {
-            Some(known) => known.access = known.access.or(access),
+        match self.keys.iter_mut().find(|existing| existing.pattern.text == text) {
+            Some(existing) => existing.access = existing.access.or(access),
             None => self.keys.push(KeyPattern { pattern: Pattern::new(text), access }),
         }
         Ok(())
@@ -128,7 +128,7 @@ impl Selector {
         if has_whitespace(text) {
             return Err(AclParseError::Syntax);
         }
-        if !self.channels.iter().any(|known| known.text == text) {
+        if !self.channels.iter().any(|pattern| pattern.text == text) {
             self.channels.push(Pattern::new(text));
         }
         Ok(())
@@ -141,41 +141,41 @@ impl Selector {
         name: &str,
         catalog: &CommandCatalog,
     ) -> Result<(), AclParseError> {
-        if ABSENT.split(' ').any(|absent| absent == name) {
+        if UNSUPPORTED_NAMES.split(' ').any(|absent| absent == name) {
             // Only recorded, below.
         } else if let Some(category) = name.strip_prefix('@') {
-            let category = Categories::by_name(category).ok_or(AclParseError::Unknown)?;
+            let category = Categories::by_name(category).ok_or(AclParseError::UnknownName)?;
             for (number, listed) in catalog.entries().iter().enumerate() {
                 if listed.is_in(category) {
                     self.set(number as u16, allow, catalog);
                 }
             }
-        } else if let Some((command, word)) = name.rsplit_once('|').filter(|_| allow) {
-            let named = catalog.resolve_rule(command).ok_or(AclParseError::Unknown)?;
+        } else if let Some((command, first_arg)) = name.rsplit_once('|').filter(|_| allow) {
+            let target = catalog.resolve_rule(command).ok_or(AclParseError::UnknownName)?;
             if command.contains('|') {
                 return Err(AclParseError::FirstArgOfSubcommand);
-            } else if word.is_empty() {
+            } else if first_arg.is_empty() {
                 return Err(AclParseError::Syntax);
-            } else if named.has_subcommands {
-                let named = catalog.resolve_rule(name).ok_or(AclParseError::Unknown)?;
-                named.numbers.for_each(|number| self.set(number, true, catalog));
+            } else if target.has_subcommands {
+                let target = catalog.resolve_rule(name).ok_or(AclParseError::UnknownName)?;
+                target.numbers.for_each(|number| self.set(number, true, catalog));
             } else {
-                let entry = (named.numbers.start, word.to_owned());
+                let entry = (target.numbers.start, first_arg.to_owned());
                 if !self.first_args.contains(&entry) {
                     self.first_args.push(entry);
                 }
             }
         } else {
-            let named = catalog.resolve_rule(name).ok_or(AclParseError::Unknown)?;
-            named.numbers.for_each(|number| self.set(number, allow, catalog));
+            let target = catalog.resolve_rule(name).ok_or(AclParseError::UnknownName)?;
+            target.numbers.for_each(|number| self.set(number, allow, catalog));
         }
         self.record_rule(allow, name);
         Ok(())
     }
 
     fn set(&mut self, number: u16, allow: bool, catalog: &CommandCatalog) {
-        self.commands.resize(catalog.len().div_ceil(BITS), 0);
-        let (word, bit) = (usize::from(number) / BITS, 1 << (usize::from(number) % BITS));
+        self.commands.resize(catalog.len().div_ceil(WORD_BITS), 0);
+        let (word, bit) = (usize::from(number) / WORD_BITS, 1 << (usize::from(number) % WORD_BITS));
         if allow {
             self.commands[word] |= bit;
         } else {
@@ -208,52 +208,53 @@ impl Selector {
             return Err(Denial::Command);
         }
         if !self.all_keys {
-            let denied = command
-                .find_key(args, |at, access| !self.allows_key(&args[at], Access::of(access)));
-            denied.map_or(Ok(()), |at| Err(Denial::Key(at)))?;
+            let denied = command.find_key(args, |index, access| {
+                !self.allows_key(&args[index], Access::required_by(access))
+            });
+            denied.map_or(Ok(()), |index| Err(Denial::Key(index)))?;
         }
         if !self.all_channels && command.spec.channels != Channels::None {
-            let mut words = command.spec.channels.indexes(args.len());
+            let mut indexes = command.spec.channels.indexes(args.len());
             let is_pattern = command.spec.channels == Channels::Patterns;
-            let denied = words.find(|at| !self.allows_channel(&args[*at], is_pattern));
-            denied.map_or(Ok(()), |at| Err(Denial::Channel(at)))?;
+            let denied = indexes.find(|index| !self.allows_channel(&args[*index], is_pattern));
+            denied.map_or(Ok(()), |index| Err(Denial::Channel(index)))?;
         }
         Ok(())
     }
 
     #[inline]
     fn allows_command(&self, number: u16, command: &Command, args: &Args<'_>) -> bool {
-        let (word, bit) = (usize::from(number) / BITS, usize::from(number) % BITS);
+        let (word, bit) = (usize::from(number) / WORD_BITS, usize::from(number) % WORD_BITS);
         if self.commands.get(word).is_some_and(|word| word >> bit & 1 == 1) {
             return true;
         }
-        let is_first_arg = |word: &String| {
-            args.try_get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
+        let is_first_arg = |allowed: &String| {
+            args.try_get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(allowed.as_bytes()))
         };
         command.spec.flags.has(Flags::NO_AUTH)
             || self
                 .first_args
                 .iter()
-                .any(|(command, word)| *command == number && is_first_arg(word))
+                .any(|(command, allowed)| *command == number && is_first_arg(allowed))
     }
 
     fn allows_key(&self, key: &[u8], access: Access) -> bool {
-        self.keys.iter().any(|known| known.access.includes(access) && known.pattern.matches(key))
+        self.keys.iter().any(|rule| rule.access.includes(access) && rule.pattern.matches(key))
     }
 
     /// Whether all keys may be read.
     pub(super) fn reads_all_keys(&self) -> bool {
-        let is_all = |known: &KeyPattern| known.access.reads && known.pattern.text == b"*";
+        let is_all = |rule: &KeyPattern| rule.access.reads && rule.pattern.text == b"*";
         self.all_keys || self.keys.iter().any(is_all)
     }
 
     /// Returns whether a channel may be used. A pattern subscription must equal an allowed pattern
     /// literally.
     pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
-        let fits = |known: &Pattern| {
-            if is_pattern { known.text == channel } else { known.matches(channel) }
+        let permits = |pattern: &Pattern| {
+            if is_pattern { pattern.text == channel } else { pattern.matches(channel) }
         };
-        self.all_channels || self.channels.iter().any(fits)
+        self.all_channels || self.channels.iter().any(permits)
     }
 
     /// Formats the command rules: `-@all +get`.
@@ -271,7 +272,11 @@ impl Selector {
         if self.all_keys {
             return b"~*".to_vec();
         }
-        self.keys.iter().map(|known| known.rule(rule_format)).collect::<Vec<_>>().join(&b' ')
+        self.keys
+            .iter()
+            .map(|key_pattern| key_pattern.rule(rule_format))
+            .collect::<Vec<_>>()
+            .join(&b' ')
     }
 
     /// Formats the channel rules: `&a* &b`.
@@ -279,7 +284,7 @@ impl Selector {
         if self.all_channels {
             return b"&*".to_vec();
         }
-        let rule = |known: &Pattern| [b"&", &known.text[..]].concat();
+        let rule = |pattern: &Pattern| [b"&", &pattern.text[..]].concat();
         self.channels.iter().map(rule).collect::<Vec<_>>().join(&b' ')
     }
 
@@ -298,31 +303,34 @@ impl Selector {
     /// Like `describe`, but names every command, so that a release with different categories
     /// interprets it identically.
     pub(super) fn encode(&self, catalog: &CommandCatalog) -> Vec<u8> {
-        let listed = catalog.entries().iter().enumerate();
-        let is_on = |number: usize| {
-            self.commands.get(number / BITS).is_some_and(|word| word >> (number % BITS) & 1 == 1)
+        let entries = catalog.entries().iter().enumerate();
+        let is_allowed = |number: usize| {
+            self.commands
+                .get(number / WORD_BITS)
+                .is_some_and(|word| word >> (number % WORD_BITS) & 1 == 1)
         };
         let mut commands = self.commands()[..5].to_owned();
         // A rule for a container also covers its subcommands, so each of them must follow
         // explicitly.
-        let mut named = None;
-        for (number, listed) in listed {
-            let (command, container) = (listed.command, listed.container.map(|it| it.spec.name));
-            let is_implied = container.is_some() && container == named;
+        let mut last_container = None;
+        for (number, entry) in entries {
+            let (command, container) =
+                (entry.command, entry.container.map(|parent| parent.spec.name));
+            let is_implied = container.is_some() && container == last_container;
             if command.spec.flags.has(Flags::INTERNAL)
-                || is_on(number) == self.begins_with_all && !is_implied
+                || is_allowed(number) == self.begins_with_all && !is_implied
             {
                 continue;
             }
             if matches!(command.run, Run::Container(_)) {
-                named = Some(command.spec.name);
+                last_container = Some(command.spec.name);
             }
-            let sign = if is_on(number) { '+' } else { '-' };
-            let _ = write!(commands, " {sign}{}", listed.full_name());
+            let sign = if is_allowed(number) { '+' } else { '-' };
+            let _ = write!(commands, " {sign}{}", entry.full_name());
         }
-        for (number, word) in &self.first_args {
+        for (number, first_arg) in &self.first_args {
             let name = catalog.entries()[usize::from(*number)].command.spec.name;
-            let _ = write!(commands, " +{name}|{word}");
+            let _ = write!(commands, " +{name}|{first_arg}");
         }
         self.describe_with(&commands, RuleFormat::Exact)
     }

@@ -46,24 +46,25 @@ fn parse_rules(rules: &str, catalog: &CommandCatalog) -> Result<Permissions, Acl
     Ok(permissions)
 }
 
-fn described(permissions: &Permissions) -> String {
+fn describe(permissions: &Permissions) -> String {
     let mut texts: Vec<String> = Vec::new();
-    for selector in core::iter::once(permissions.root()).chain(permissions.others()) {
+    for selector in core::iter::once(permissions.root()).chain(permissions.additional()) {
         texts.push(String::from_utf8(selector.describe(RuleFormat::Display)).unwrap());
     }
     texts.join(" | ")
 }
 
 fn check(permissions: &Permissions, line: &str, catalog: &CommandCatalog) -> Result<(), String> {
-    let (mut spans, mut words) = (Vec::new(), Vec::new());
-    split_words(line.as_bytes(), &mut spans, &mut words).expect("words");
-    let args = Args::new(&words, &spans);
-    let (number, _) = catalog.find(&args).expect("a command");
-    let listed = &catalog.entries()[usize::from(number)];
-    let checked = permissions.check((number, listed.command), &args);
-    checked.map_err(|denial| denial.explain_verbose(b"al", listed, &args))?;
+    let (mut spans, mut unquoted) = (Vec::new(), Vec::new());
+    split_words(line.as_bytes(), &mut spans, &mut unquoted)
+        .expect("the command line splits into arguments");
+    let args = Args::new(&unquoted, &spans);
+    let (number, _) = catalog.find(&args).expect("the command is in the catalog");
+    let entry = &catalog.entries()[usize::from(number)];
+    let result = permissions.check((number, entry.command), &args);
+    result.map_err(|denial| denial.explain_verbose(b"al", entry, &args))?;
     permissions
-        .check_pattern_options((number, listed.command), &args)
+        .check_pattern_options((number, entry.command), &args)
         .map_err(|error| error.to_string())
 }
 
@@ -94,8 +95,9 @@ fn rules_are_normalized_like_redis() {
         ("(+get ~a) ()", "resetchannels -@all | ~a resetchannels -@all +get | resetchannels -@all"),
         ("(+get) clearselectors (+set)", "resetchannels -@all | resetchannels -@all +set"),
     ] {
-        let made = parse_rules(rules, &catalog).unwrap_or_else(|error| panic!("{rules}: {error}"));
-        assert_eq!(described(&made), expected, "{rules}");
+        let permissions =
+            parse_rules(rules, &catalog).unwrap_or_else(|error| panic!("{rules}: {error}"));
+        assert_eq!(describe(&permissions), expected, "{rules}");
     }
 }
 
@@ -104,24 +106,24 @@ fn invalid_rules_are_rejected_without_changes() {
     let catalog = catalog();
     let before = parse_rules("+get ~a &b (+set)", &catalog).unwrap();
     let all = parse_rules("+get ~* &*", &catalog).unwrap();
-    for (from, rule, expected) in [
+    for (original, rule, expected) in [
         (&before, "foo", AclParseError::Syntax),
         (&before, ")", AclParseError::Syntax),
         (&before, "(", AclParseError::Syntax),
         (&before, "(foo)", AclParseError::Syntax),
         (&before, "(clearselectors)", AclParseError::Syntax),
-        (&before, "(+get +nosuch)", AclParseError::Unknown),
-        (&before, "+", AclParseError::Unknown),
-        (&before, "-", AclParseError::Unknown),
-        (&before, "+@", AclParseError::Unknown),
-        (&before, "+nosuch", AclParseError::Unknown),
-        (&before, "-nosuch", AclParseError::Unknown),
-        (&before, "+@nosuch", AclParseError::Unknown),
-        (&before, "-@nosuch", AclParseError::Unknown),
-        (&before, "+object|nosuch", AclParseError::Unknown),
-        (&before, "-get|a", AclParseError::Unknown),
-        (&before, "+get|a|b", AclParseError::Unknown),
-        (&before, "+quoris.expire", AclParseError::Unknown),
+        (&before, "(+get +nosuch)", AclParseError::UnknownName),
+        (&before, "+", AclParseError::UnknownName),
+        (&before, "-", AclParseError::UnknownName),
+        (&before, "+@", AclParseError::UnknownName),
+        (&before, "+nosuch", AclParseError::UnknownName),
+        (&before, "-nosuch", AclParseError::UnknownName),
+        (&before, "+@nosuch", AclParseError::UnknownName),
+        (&before, "-@nosuch", AclParseError::UnknownName),
+        (&before, "+object|nosuch", AclParseError::UnknownName),
+        (&before, "-get|a", AclParseError::UnknownName),
+        (&before, "+get|a|b", AclParseError::UnknownName),
+        (&before, "+quoris.expire", AclParseError::UnknownName),
         (&before, "+object|", AclParseError::Syntax),
         (&before, "+get|", AclParseError::Syntax),
         (&before, "+object|freq|a", AclParseError::FirstArgOfSubcommand),
@@ -134,9 +136,9 @@ fn invalid_rules_are_rejected_without_changes() {
         (&all, "%R~a", AclParseError::AllKeys),
         (&all, "&a", AclParseError::AllChannels),
     ] {
-        let mut changed = from.clone();
+        let mut changed = original.clone();
         assert_eq!(changed.apply(rule.as_bytes(), &catalog, false), Err(expected), "{rule}");
-        assert_eq!(&changed, from, "{rule}");
+        assert_eq!(&changed, original, "{rule}");
     }
 }
 
@@ -189,13 +191,13 @@ fn one_selector_must_allow_the_whole_request() {
         assert_eq!(check(&permissions, line, &catalog), expected, "{rules}: {line}");
         // A replica that decodes the permissions from the log reaches the same decision.
         let texts = permissions.encode(&catalog);
-        let read = Permissions::decode(texts.iter().map(Vec::as_slice), &catalog);
-        assert_eq!(check(&read, line, &catalog), expected, "{rules}, decoded: {line}");
+        let decoded = Permissions::decode(texts.iter().map(Vec::as_slice), &catalog);
+        assert_eq!(check(&decoded, line, &catalog), expected, "{rules}, decoded: {line}");
     }
 }
 
-fn format_denied(does: &str, name: &str, what: &str) -> String {
-    alloc::format!("User al has no permissions to {does} '{name}' {what}")
+fn format_denied(action: &str, name: &str, kind: &str) -> String {
+    alloc::format!("User al has no permissions to {action} '{name}' {kind}")
 }
 
 fn denied_option(name: &str) -> String {
@@ -214,16 +216,17 @@ fn encoded_permissions_round_trip_for_every_command() {
     ] {
         let permissions = parse_rules(&[rules, " ~* &*"].concat(), &catalog).unwrap();
         let texts = permissions.encode(&catalog);
-        let read = Permissions::decode(texts.iter().map(Vec::as_slice), &catalog);
-        for (number, listed) in catalog.entries().iter().enumerate() {
-            if listed.command.spec.flags.has(Flags::INTERNAL) {
+        let decoded = Permissions::decode(texts.iter().map(Vec::as_slice), &catalog);
+        for (number, entry) in catalog.entries().iter().enumerate() {
+            if entry.command.spec.flags.has(Flags::INTERNAL) {
                 continue;
             }
             let (bytes, spans) = (b"x", [quoris_resp::Span { start: 0, len: 1 }]);
             let args = Args::new(bytes, &spans);
-            let request = (number as u16, listed.command);
-            let (one, other) = (permissions.check(request, &args), read.check(request, &args));
-            assert_eq!(one, other, "{rules}: {}", listed.full_name());
+            let request = (number as u16, entry.command);
+            let (expected, actual) =
+                (permissions.check(request, &args), decoded.check(request, &args));
+            assert_eq!(expected, actual, "{rules}: {}", entry.full_name());
         }
     }
 }

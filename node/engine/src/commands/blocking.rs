@@ -44,10 +44,12 @@ pub fn timeout_index(spec: &Spec, args: &Args<'_>) -> usize {
 /// Returns how many elements a key needs before a blocked request can be served: 1, unless
 /// `EXACTLY count` follows the timeout.
 pub fn min_elements(spec: &Spec, args: &Args<'_>) -> usize {
-    let arg = timeout_index(spec, args) + 1;
+    let option_index = timeout_index(spec, args) + 1;
     // A timeout in first position is followed by keys, not options.
-    let is_exact = arg > 2 && args.try_get(arg).is_some_and(|arg| options::is(arg, "exactly"));
-    let count = args.try_get(arg + 1).filter(|_| is_exact).and_then(quoris_resp::parse_i64);
+    let is_exact = option_index > 2
+        && args.try_get(option_index).is_some_and(|arg| options::is(arg, "exactly"));
+    let count =
+        args.try_get(option_index + 1).filter(|_| is_exact).and_then(quoris_resp::parse_i64);
     count.and_then(|count| usize::try_from(count).ok()).unwrap_or(1)
 }
 

@@ -12,7 +12,7 @@ use crate::version::RESOURCE_LIMITS;
 
 pub(super) const COMMANDS: &[Command] = &[BUDGET];
 
-/// QUORIS.BUDGET total [script-memory-limit]
+/// `QUORIS.BUDGET total [script-memory-limit]`
 const BUDGET: Command = Command {
     spec: Spec::new(
         "quoris.budget",
@@ -31,9 +31,9 @@ fn budget(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let limit = args.try_get(2).map(options::integer).transpose()?;
     cx.effects.script_memory_limit = limit.and_then(|bytes| usize::try_from(bytes).ok());
     let charged = cx.effects.charged_before + cx.effects.charged;
-    let left = total.saturating_sub(charged);
-    cx.effects.budget = Some(left.max(BUDGET_MIN));
-    cx.effects.is_memory_exhausted = left < BUDGET_MIN;
+    let remaining = total.saturating_sub(charged);
+    cx.effects.budget = Some(remaining.max(BUDGET_MIN));
+    cx.effects.is_memory_exhausted = remaining < BUDGET_MIN;
     reply.ok();
     Ok(())
 }

@@ -9,8 +9,9 @@ use alloc::format;
 use alloc::string::{String, ToString as _};
 use core::cmp::Ordering;
 
-const PLACES: i32 = 17;
-const ONE: i128 = 100_000_000_000_000_000;
+const DECIMAL_PLACES: i32 = 17;
+/// The value 1 in fixed point.
+const SCALE: i128 = 100_000_000_000_000_000;
 
 /// A number parsed from decimal text.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -36,13 +37,13 @@ impl Decimal {
             let is_literal_infinity = !text.iter().any(u8::is_ascii_digit);
             return is_literal_infinity.then_some(Decimal::Approximate(approximate));
         }
-        Some(exact(text).map_or(Decimal::Approximate(approximate), Decimal::Exact))
+        Some(parse_fixed_point(text).map_or(Decimal::Approximate(approximate), Decimal::Exact))
     }
 
     /// Returns the sum, or `None` if it is infinite or NaN.
     pub fn add(self, other: Decimal) -> Option<Decimal> {
-        if let (Decimal::Exact(one), Decimal::Exact(two)) = (self, other)
-            && let Some(sum) = one.checked_add(two)
+        if let (Decimal::Exact(left), Decimal::Exact(right)) = (self, other)
+            && let Some(sum) = left.checked_add(right)
         {
             return Some(Decimal::Exact(sum));
         }
@@ -52,7 +53,7 @@ impl Decimal {
 
     fn to_f64(self) -> f64 {
         match self {
-            Decimal::Exact(scaled) => scaled as f64 / ONE as f64,
+            Decimal::Exact(scaled) => scaled as f64 / SCALE as f64,
             Decimal::Approximate(value) => value,
         }
     }
@@ -62,9 +63,9 @@ impl Decimal {
         let text = match self {
             Decimal::Exact(scaled) => {
                 let sign = if scaled < 0 { "-" } else { "" };
-                let (whole, part) =
-                    (scaled.unsigned_abs() / ONE as u128, scaled.unsigned_abs() % ONE as u128);
-                format!("{sign}{whole}.{part:017}")
+                let (whole, fraction) =
+                    (scaled.unsigned_abs() / SCALE as u128, scaled.unsigned_abs() % SCALE as u128);
+                format!("{sign}{whole}.{fraction:017}")
             }
             Decimal::Approximate(value) => format!("{value:.17}"),
         };
@@ -79,7 +80,7 @@ impl Decimal {
 
     pub fn compare(self, other: Decimal) -> Ordering {
         match (self, other) {
-            (Decimal::Exact(one), Decimal::Exact(two)) => one.cmp(&two),
+            (Decimal::Exact(left), Decimal::Exact(right)) => left.cmp(&right),
             _ => self.to_f64().total_cmp(&other.to_f64()),
         }
     }
@@ -95,14 +96,16 @@ impl Decimal {
 }
 
 /// Parses the number as a multiple of 10^-17, rounded to nearest. Returns `None` on overflow.
-fn exact(text: &[u8]) -> Option<i128> {
+fn parse_fixed_point(text: &[u8]) -> Option<i128> {
     let (mantissa, exponent) = match text.iter().position(|b| b.eq_ignore_ascii_case(&b'e')) {
-        Some(at) => (&text[..at], core::str::from_utf8(&text[at + 1..]).ok()?.parse::<i32>().ok()?),
+        Some(index) => {
+            (&text[..index], core::str::from_utf8(&text[index + 1..]).ok()?.parse::<i32>().ok()?)
+        }
         None => (text, 0),
     };
     let mut scaled: i128 = 0;
     // The power of ten by which the digits read so far must still be scaled.
-    let mut shift = PLACES.checked_add(exponent)?;
+    let mut shift = DECIMAL_PLACES.checked_add(exponent)?;
     let (mut after_point, mut rounded) = (false, false);
     for &byte in mantissa {
         match byte {
@@ -121,12 +124,12 @@ fn exact(text: &[u8]) -> Option<i128> {
             _ => {}
         }
     }
-    let scaled = move_point(scaled, shift)?;
+    let scaled = scale_by_power_of_ten(scaled, shift)?;
     Some(if text[0] == b'-' { -scaled } else { scaled })
 }
 
 /// `scaled * 10^shift`, rounded to nearest.
-fn move_point(scaled: i128, shift: i32) -> Option<i128> {
+fn scale_by_power_of_ten(scaled: i128, shift: i32) -> Option<i128> {
     match shift {
         0.. if scaled == 0 => Some(0),
         0.. => scaled.checked_mul(10_i128.checked_pow(shift.unsigned_abs())?),
@@ -144,9 +147,9 @@ fn move_point(scaled: i128, shift: i32) -> Option<i128> {
 mod tests {
     use super::*;
 
-    fn sum(one: &str, two: &str) -> String {
-        let one = Decimal::parse(one.as_bytes()).expect("a number");
-        one.add(Decimal::parse(two.as_bytes()).expect("a number")).expect("finite").format()
+    fn sum(left: &str, right: &str) -> String {
+        let left = Decimal::parse(left.as_bytes()).expect("a number");
+        left.add(Decimal::parse(right.as_bytes()).expect("a number")).expect("finite").format()
     }
 
     #[test]
@@ -180,8 +183,8 @@ mod tests {
             ("1701411834604692317316.873037158841057275", "0", "1701411834604692439040"),
             ("170141183460469231731687303715884105727e-38", "0", "1.70141183460469232"),
         ];
-        for (one, two, expected) in table {
-            assert_eq!(sum(one, two), expected, "{one} + {two}");
+        for (left, right, expected) in table {
+            assert_eq!(sum(left, right), expected, "{left} + {right}");
         }
         assert_eq!(sum("1e300", "1").len(), 301, "a number beyond the exact range keeps its size");
     }

@@ -28,22 +28,22 @@ pub fn write_or_null(reply: &mut Writer<'_>, element: Option<Element<'_>>) {
     }
 }
 
-/// Samples `count` distinct indexes below `len`, which must be at least `count`. `below(n)` must
-/// return a random number below `n`.
+/// Samples `count` distinct indexes below `len`, which must be at least `count`. `random_below(n)`
+/// must return a random number below `n`.
 ///
 /// This is a partial Fisher-Yates shuffle. Only swapped positions are stored, so the cost depends
 /// on `count` and not on `len`.
 pub fn sample_indexes(
     len: usize,
     count: usize,
-    mut below: impl FnMut(usize) -> usize,
+    mut random_below: impl FnMut(usize) -> usize,
 ) -> Vec<usize> {
-    let mut moved = BTreeMap::new();
+    let mut swapped = BTreeMap::new();
     (0..count)
-        .map(|at| {
-            let chosen = at + below(len - at);
-            let here = moved.get(&at).copied().unwrap_or(at);
-            moved.insert(chosen, here).unwrap_or(chosen)
+        .map(|index| {
+            let chosen = index + random_below(len - index);
+            let current = swapped.get(&index).copied().unwrap_or(index);
+            swapped.insert(chosen, current).unwrap_or(chosen)
         })
         .collect()
 }
@@ -144,7 +144,7 @@ mod tests {
         let mut seen = vec![0; 10];
         for _ in 0..10_000 {
             let mut sampled = sample_indexes(10, 4, |bound| rng.below(bound));
-            sampled.iter().for_each(|&at| seen[at] += 1);
+            sampled.iter().for_each(|&index| seen[index] += 1);
             sampled.sort_unstable();
             sampled.dedup();
             assert_eq!(sampled.len(), 4);
@@ -162,7 +162,7 @@ mod tests {
         for seed in 0..200 {
             let mut rng = Rng::new(seed);
             let mut elements: Vec<u32> = (0..50).collect();
-            let (mut seen, mut cursor, mut new) = (vec![], 0, 1000);
+            let (mut seen, mut cursor, mut next_element) = (vec![], 0, 1000);
             loop {
                 let (range, next) = scan_range(cursor, 7, elements.len(), false);
                 seen.extend_from_slice(&elements[range]);
@@ -171,18 +171,18 @@ mod tests {
                     break;
                 }
                 for _ in 0..rng.below(6) {
-                    let at = rng.below(elements.len());
+                    let index = rng.below(elements.len());
                     // Elements below 20 are never removed.
-                    if elements[at] >= 20 {
-                        elements.swap_remove(at);
+                    if elements[index] >= 20 {
+                        elements.swap_remove(index);
                     }
                 }
                 for _ in 0..rng.below(4) {
-                    elements.push(new);
-                    new += 1;
+                    elements.push(next_element);
+                    next_element += 1;
                 }
             }
-            assert!((0..20).all(|stays| seen.contains(&stays)), "seed {seed}");
+            assert!((0..20).all(|element| seen.contains(&element)), "seed {seed}");
         }
     }
 

@@ -32,14 +32,14 @@ pub enum TimeUnit {
 
 impl TimeUnit {
     /// Parses an option name, ignoring case.
-    pub fn from_option(word: &[u8]) -> Option<TimeUnit> {
+    pub fn from_option(arg: &[u8]) -> Option<TimeUnit> {
         const ALL: [(&str, TimeUnit); 4] = [
             ("ex", TimeUnit::Seconds),
             ("px", TimeUnit::Milliseconds),
             ("exat", TimeUnit::UnixSeconds),
             ("pxat", TimeUnit::UnixMilliseconds),
         ];
-        ALL.iter().find(|(name, _)| is(word, name)).map(|(_, unit)| *unit)
+        ALL.iter().find(|(name, _)| is(arg, name)).map(|(_, unit)| *unit)
     }
 
     /// Whether the time counts from the Unix epoch.
@@ -48,7 +48,7 @@ impl TimeUnit {
     }
 
     /// Converts `value` to Unix milliseconds. Returns `None` on overflow.
-    pub fn at_ms(self, value: i64, now_ms: u64) -> Option<i64> {
+    pub fn to_unix_ms(self, value: i64, now_ms: u64) -> Option<i64> {
         let ms = match self {
             Self::Seconds | Self::UnixSeconds => value.checked_mul(1000)?,
             Self::Milliseconds | Self::UnixMilliseconds => value,
@@ -64,6 +64,6 @@ impl TimeUnit {
 /// `ERR value is not an integer …` or `ERR invalid expire time in '<name>' command`.
 pub fn positive_time(text: &[u8], unit: TimeUnit, now_ms: u64, name: &str) -> Result<u64> {
     let value = integer(text)?;
-    let at_ms = unit.at_ms(value, now_ms).filter(|_| value > 0);
-    at_ms.map(|at| at as u64).ok_or_else(|| CommandError::invalid_expire(name))
+    let at_ms = unit.to_unix_ms(value, now_ms).filter(|_| value > 0);
+    at_ms.map(|time_ms| time_ms as u64).ok_or_else(|| CommandError::invalid_expire(name))
 }

@@ -28,54 +28,54 @@ pub trait PartSyntax: Expiring {
     /// The keyword before the part count.
     const KEYWORD: &'static str;
     /// The error for a missing or misplaced keyword.
-    const NO_PARTS: CommandError;
+    const KEYWORD_MISSING: CommandError;
     /// The `EXPIRE` family's errors for a keyword that is missing, repeated, or not followed by
     /// parts.
-    const MISPLACED: [CommandError; 3];
+    const EXPIRE_KEYWORD_ERRORS: [CommandError; 3];
     /// The error for a count that does not match the number of parts.
     const COUNT_MISMATCH: CommandError;
     /// The error of most commands for a count that is not a positive integer.
-    const POSITIVE: CommandError;
+    const COUNT_NOT_POSITIVE: CommandError;
     /// The `EXPIRE` family's error for a count that is not a positive integer.
-    const ABOVE_ZERO: CommandError;
+    const EXPIRE_COUNT_NOT_POSITIVE: CommandError;
     /// Keyspace event names for setting an expiration time, clearing it, and deleting a part.
     const EVENTS: [&'static str; 3];
 }
 
 impl PartSyntax for Hash {
     const KEYWORD: &'static str = "fields";
-    const NO_PARTS: CommandError = CommandError::fixed(
+    const KEYWORD_MISSING: CommandError = CommandError::fixed(
         "ERR Mandatory argument FIELDS is missing or not at the right position",
     );
-    const MISPLACED: [CommandError; 3] = [
+    const EXPIRE_KEYWORD_ERRORS: [CommandError; 3] = [
         CommandError::fixed("ERR missing FIELDS argument"),
         CommandError::fixed("ERR FIELDS keyword specified multiple times"),
         CommandError::fixed("ERR FIELDS requires at least numfields and one field argument"),
     ];
     const COUNT_MISMATCH: CommandError =
         CommandError::fixed("ERR The `numfields` parameter must match the number of arguments");
-    const POSITIVE: CommandError =
+    const COUNT_NOT_POSITIVE: CommandError =
         CommandError::fixed("ERR Number of fields must be a positive integer");
-    const ABOVE_ZERO: CommandError =
+    const EXPIRE_COUNT_NOT_POSITIVE: CommandError =
         CommandError::fixed("ERR Parameter `numFields` should be greater than 0");
     const EVENTS: [&'static str; 3] = ["hexpire", "hpersist", "hdel"];
 }
 
 impl PartSyntax for Set {
     const KEYWORD: &'static str = "members";
-    const NO_PARTS: CommandError = CommandError::fixed(
+    const KEYWORD_MISSING: CommandError = CommandError::fixed(
         "ERR Mandatory argument MEMBERS is missing or not at the right position",
     );
-    const MISPLACED: [CommandError; 3] = [
+    const EXPIRE_KEYWORD_ERRORS: [CommandError; 3] = [
         CommandError::fixed("ERR missing MEMBERS argument"),
         CommandError::fixed("ERR MEMBERS keyword specified multiple times"),
         CommandError::fixed("ERR MEMBERS requires at least nummembers and one member argument"),
     ];
     const COUNT_MISMATCH: CommandError =
         CommandError::fixed("ERR The `nummembers` parameter must match the number of arguments");
-    const POSITIVE: CommandError =
+    const COUNT_NOT_POSITIVE: CommandError =
         CommandError::fixed("ERR Number of members must be a positive integer");
-    const ABOVE_ZERO: CommandError =
+    const EXPIRE_COUNT_NOT_POSITIVE: CommandError =
         CommandError::fixed("ERR Parameter `numMembers` should be greater than 0");
     const EVENTS: [&'static str; 3] = ["sexpire", "spersist", "srem"];
 }
@@ -94,31 +94,31 @@ const EXPIRE_TIME_MS_MAX: i64 = ((1 << 48) - 2) >> 2;
 pub fn first_part_index<T: PartSyntax>(args: &Args<'_>) -> Result<usize> {
     const FIRST: usize = 4;
     if !is(args.get(2), T::KEYWORD) {
-        return Err(T::NO_PARTS);
+        return Err(T::KEYWORD_MISSING);
     }
-    let count = options::integer_or(args.get(3), T::POSITIVE)?;
+    let count = options::integer_or(args.get(3), T::COUNT_NOT_POSITIVE)?;
     if count < 1 {
-        return Err(T::POSITIVE);
+        return Err(T::COUNT_NOT_POSITIVE);
     }
     let matches = usize::try_from(count).ok() == args.len().checked_sub(FIRST);
     if matches { Ok(FIRST) } else { Err(T::COUNT_MISMATCH) }
 }
 
-/// Parses the part count at index `at` and returns the argument range of the parts, each of which
-/// has `args_per_part` arguments. More options may follow.
+/// Parses the part count at `index` and returns the argument range of the parts, each of which has
+/// `args_per_part` arguments. More options may follow.
 ///
 /// # Errors
 /// Returns `not_positive` for an invalid count, or an arity error if there are too few arguments.
 pub fn part_range(
     args: &Args<'_>,
-    at: usize,
+    index: usize,
     args_per_part: usize,
     not_positive: &CommandError,
 ) -> Result<Range<usize>> {
     const TOO_FEW: CommandError = CommandError::fixed("ERR wrong number of arguments");
-    let count = options::integer_or(args.get(at), not_positive.clone())?;
+    let count = options::integer_or(args.get(index), not_positive.clone())?;
     let count = i32::try_from(count).ok().filter(|count| *count > 0);
-    let first = at + 1;
+    let first = index + 1;
     let end = first + count.ok_or_else(|| not_positive.clone())? as usize * args_per_part;
     if end <= args.len() { Ok(first..end) } else { Err(TOO_FEW) }
 }
@@ -138,14 +138,15 @@ pub fn parse_expire_time(text: &[u8], unit: TimeUnit, now_ms: u64, name: &str) -
     if value < 0 {
         return Err(NEGATIVE_TIME);
     }
-    let at_ms = unit.at_ms(value, now_ms).filter(|at_ms| *at_ms <= EXPIRE_TIME_MS_MAX);
+    let at_ms = unit.to_unix_ms(value, now_ms).filter(|at_ms| *at_ms <= EXPIRE_TIME_MS_MAX);
     at_ms.map(|at_ms| at_ms as u64).ok_or_else(|| CommandError::invalid_expire(name))
 }
 
+// Status codes that are returned for each part.
 const NO_PART: i64 = -2;
 const NO_TTL: i64 = -1;
-const NOT_MET: i64 = 0;
-const DONE: i64 = 1;
+const CONDITION_NOT_MET: i64 = 0;
+const UPDATED: i64 = 1;
 const DELETED: i64 = 2;
 
 /// The `NX`, `XX`, `GT` or `LT` condition on the current expiration time.
@@ -186,24 +187,24 @@ fn parse_condition_and_parts<T: PartSyntax>(
 ) -> Result<(Option<Condition>, Range<usize>)> {
     const TWO_CONDITIONS: CommandError =
         CommandError::fixed("ERR Multiple condition flags specified");
-    let [missing, repeated, incomplete] = T::MISPLACED;
+    let [missing, repeated, incomplete] = T::EXPIRE_KEYWORD_ERRORS;
     let (mut condition, mut part_args) = (None, None);
-    let mut at = 3;
-    while let Some(arg) = args.try_get(at) {
-        at += 1;
+    let mut index = 3;
+    while let Some(arg) = args.try_get(index) {
+        index += 1;
         if is(arg, T::KEYWORD) {
             if part_args.is_some() {
                 return Err(repeated);
             }
-            if args.len() < at + 2 {
+            if args.len() < index + 2 {
                 return Err(incomplete);
             }
-            let range = part_range(args, at, 1, &T::ABOVE_ZERO)?;
-            at = range.end;
+            let range = part_range(args, index, 1, &T::EXPIRE_COUNT_NOT_POSITIVE)?;
+            index = range.end;
             part_args = Some(range);
         } else {
             let found = Condition::parse(arg).ok_or_else(|| unknown_argument(arg))?;
-            if condition.replace(found).is_some_and(|before| before != found) {
+            if condition.replace(found).is_some_and(|previous| previous != found) {
                 return Err(TWO_CONDITIONS);
             }
         }
@@ -227,8 +228,8 @@ pub fn expire<T: PartSyntax>(
     cx.get::<T>(&key)?;
     let at_ms = parse_expire_time(args.get(2), unit, cx.stamp_ms(), name)?;
     let (condition, part_args) = parse_condition_and_parts::<T>(&args)?;
-    let is_plain = part_args == (5 + usize::from(condition.is_some())..args.len());
-    if !is_plain && !cx.supports(BASELINE) {
+    let is_legacy_syntax = part_args == (5 + usize::from(condition.is_some())..args.len());
+    if !is_legacy_syntax && !cx.supports(BASELINE) {
         return Err(UPGRADE_PENDING);
     }
     let part_args = args.range(part_args);
@@ -242,7 +243,9 @@ pub fn expire<T: PartSyntax>(
     for part in part_args {
         let code = match collection.deadline_ms(part, now_ms) {
             None => NO_PART,
-            Some(old) if condition.is_some_and(|wanted| !wanted.holds(old, at_ms)) => NOT_MET,
+            Some(old) if condition.is_some_and(|condition| !condition.holds(old, at_ms)) => {
+                CONDITION_NOT_MET
+            }
             Some(_) if at_ms <= now_ms => {
                 collection.remove(part);
                 deleted = true;
@@ -251,14 +254,14 @@ pub fn expire<T: PartSyntax>(
             Some(_) => {
                 collection.set_deadline(part, Some(at_ms), seed);
                 changed = true;
-                DONE
+                UPDATED
             }
         };
         reply.integer(code);
     }
     if changed || deleted {
         let [expire, _, remove] = T::EVENTS;
-        cx.changed(&key, T::CLASS, if deleted { remove } else { expire });
+        cx.record_change(&key, T::CLASS, if deleted { remove } else { expire });
         cx.remove_if_empty::<T>(&key);
         cx.track_element_expiry(&key);
     }
@@ -291,12 +294,12 @@ pub fn persist<T: PartSyntax>(
             Some(Some(_)) => {
                 collection.set_deadline(part, None, seed);
                 changed = true;
-                DONE
+                UPDATED
             }
         });
     }
     if changed {
-        cx.changed(&key, T::CLASS, T::EVENTS[1]);
+        cx.record_change(&key, T::CLASS, T::EVENTS[1]);
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ pub const ONE_EXPIRY_OR_KEEPTTL: CommandError =
 const NO_TIME: CommandError = CommandError::fixed("ERR missing expire time");
 
 /// The keywords and error replies that differ between these commands.
-pub struct Grammar {
+pub struct OptionSyntax {
     pub command: &'static str,
     /// The keyword before the part count: `fields` or `members`.
     pub keyword: &'static str,
@@ -28,9 +28,9 @@ pub struct Grammar {
     pub existence: Option<([&'static str; 2], CommandError)>,
     /// The option that replaces a time (`KEEPTTL` or `PERSIST`), its effect, and the error for
     /// conflicting expiration options.
-    pub untimed: (&'static str, Expiry, CommandError),
+    pub no_time_option: (&'static str, Expiry, CommandError),
     /// The error for a repeated keyword.
-    pub repeated: CommandError,
+    pub repeated_keyword: CommandError,
     /// The error for an invalid part count.
     pub bad_count: CommandError,
 }
@@ -38,7 +38,7 @@ pub struct Grammar {
 /// The parsed options.
 pub struct Options {
     /// `Some(true)` if all parts must exist, `Some(false)` if none may exist.
-    pub exist: Option<bool>,
+    pub must_exist: Option<bool>,
     /// The requested change to the expiration times, if any.
     pub expiry: Option<Expiry>,
     /// Argument indexes of the parts.
@@ -50,58 +50,58 @@ impl Options {
     ///
     /// # Errors
     /// Returns Redis's error for an unknown, conflicting or incomplete option.
-    pub fn parse(cx: &WriteCx<'_>, args: &Args<'_>, grammar: &Grammar) -> Result<Options> {
-        let (untimed, unchanged, one_expiry) = &grammar.untimed;
+    pub fn parse(cx: &WriteCx<'_>, args: &Args<'_>, syntax: &OptionSyntax) -> Result<Options> {
+        let (no_time_keyword, no_time_expiry, expiry_conflict) = &syntax.no_time_option;
         let (mut exist, mut expiry, mut part_args) = (None, None, None);
-        let mut at = 2;
-        while let Some(arg) = args.try_get(at) {
-            at += 1;
-            let given = if is(arg, untimed) {
-                *unchanged
+        let mut index = 2;
+        while let Some(arg) = args.try_get(index) {
+            index += 1;
+            let requested = if is(arg, no_time_keyword) {
+                *no_time_expiry
             } else if let Some(unit) = TimeUnit::from_option(arg) {
                 if expiry.is_some() {
-                    return Err(one_expiry.clone());
+                    return Err(expiry_conflict.clone());
                 }
-                let text = args.try_get(at).ok_or(NO_TIME)?;
-                at += 1;
-                Expiry::At(parse_expire_time(text, unit, cx.stamp_ms(), grammar.command)?)
-            } else if is(arg, grammar.keyword) {
+                let text = args.try_get(index).ok_or(NO_TIME)?;
+                index += 1;
+                Expiry::At(parse_expire_time(text, unit, cx.stamp_ms(), syntax.command)?)
+            } else if is(arg, syntax.keyword) {
                 if part_args.is_some() {
-                    return Err(grammar.repeated.clone());
+                    return Err(syntax.repeated_keyword.clone());
                 }
-                if at == args.len() {
-                    return Err(CommandError::arity(grammar.command));
+                if index == args.len() {
+                    return Err(CommandError::arity(syntax.command));
                 }
-                let range = part_range(args, at, grammar.args_per_part, &grammar.bad_count)?;
-                at = range.end;
+                let range = part_range(args, index, syntax.args_per_part, &syntax.bad_count)?;
+                index = range.end;
                 part_args = Some(range);
                 continue;
             } else {
-                let (must_exist, both) =
-                    grammar.existence_option(arg).ok_or_else(|| unknown_argument(arg))?;
+                let (must_exist, conflict) =
+                    syntax.existence_option(arg).ok_or_else(|| unknown_argument(arg))?;
                 if exist.replace(must_exist).is_some() {
-                    return Err(both);
+                    return Err(conflict);
                 }
                 continue;
             };
-            if expiry.replace(given).is_some() {
-                return Err(one_expiry.clone());
+            if expiry.replace(requested).is_some() {
+                return Err(expiry_conflict.clone());
             }
         }
-        let part_args = part_args.ok_or_else(|| CommandError::arity(grammar.command))?;
+        let part_args = part_args.ok_or_else(|| CommandError::arity(syntax.command))?;
         if part_args.end < args.len() && !cx.supports(BASELINE) {
             return Err(UPGRADE_PENDING);
         }
-        Ok(Options { exist, expiry, part_args })
+        Ok(Options { must_exist: exist, expiry, part_args })
     }
 }
 
-impl Grammar {
+impl OptionSyntax {
     /// Parses an existence option. Returns whether the parts must exist, and the error to use if
     /// the option is repeated.
     fn existence_option(&self, arg: &[u8]) -> Option<(bool, CommandError)> {
-        let ([all, none], both) = self.existence.as_ref()?;
+        let ([all, none], conflict) = self.existence.as_ref()?;
         let must_exist = is(arg, all);
-        (must_exist || is(arg, none)).then(|| (must_exist, both.clone()))
+        (must_exist || is(arg, none)).then(|| (must_exist, conflict.clone()))
     }
 }

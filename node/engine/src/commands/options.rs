@@ -37,12 +37,12 @@ pub fn int32(text: &[u8]) -> Result<i32> {
 pub fn double(text: &[u8]) -> Result<f64> {
     let value = parse_double(text).ok_or(NOT_FLOAT)?;
     let mantissa = text.split(|byte| matches!(byte, b'e' | b'E')).next().unwrap_or_default();
-    let lost = if value == 0.0 {
+    let is_out_of_range = if value == 0.0 {
         mantissa.iter().any(|byte| matches!(byte, b'1'..=b'9'))
     } else {
         value.is_infinite() && text.iter().any(u8::is_ascii_digit)
     };
-    if lost { Err(NOT_FLOAT) } else { Ok(value) }
+    if is_out_of_range { Err(NOT_FLOAT) } else { Ok(value) }
 }
 
 /// Parses a range bound as leniently as Redis does with `strtod`: an empty string is 0, leading
@@ -86,7 +86,7 @@ pub fn cursor(text: &[u8]) -> Result<u64> {
 ///
 /// # Errors
 /// Fails if the text is not an integer or is out of range.
-pub fn signed(text: &[u8]) -> Result<i64> {
+pub fn negatable_integer(text: &[u8]) -> Result<i64> {
     const RANGE: CommandError = CommandError::fixed(
         "ERR value is out of range, value must between -9223372036854775807 and \
          9223372036854775807",
@@ -121,12 +121,12 @@ pub struct ScanOptions<'a> {
 }
 
 impl<'a> ScanOptions<'a> {
-    /// Parses `[MATCH pattern] [COUNT count]` from index `at` to the last argument.
+    /// Parses `[MATCH pattern] [COUNT count]` from `index` to the last argument.
     ///
     /// # Errors
     /// Returns a syntax error, or an integer error for an invalid count.
-    pub fn parse(args: &Args<'a>, at: usize) -> Result<ScanOptions<'a>> {
-        ScanOptions::parse_with(args, at, |_| false)
+    pub fn parse(args: &Args<'a>, index: usize) -> Result<ScanOptions<'a>> {
+        ScanOptions::parse_with(args, index, |_| false)
     }
 
     /// Like [`Self::parse`], but also accepts the valueless flags that `is_flag` recognizes.
@@ -135,17 +135,17 @@ impl<'a> ScanOptions<'a> {
     /// Returns a syntax error, or an integer error for an invalid count.
     pub fn parse_with(
         args: &Args<'a>,
-        at: usize,
+        index: usize,
         mut is_flag: impl FnMut(&[u8]) -> bool,
     ) -> Result<ScanOptions<'a>> {
         let mut scan = ScanOptions { pattern: None, count: 10 };
-        let mut at = at;
-        while let Some(arg) = args.try_get(at) {
+        let mut index = index;
+        while let Some(arg) = args.try_get(index) {
             if is_flag(arg) {
-                at += 1;
+                index += 1;
                 continue;
             }
-            let value = args.try_get(at + 1).ok_or(SYNTAX)?;
+            let value = args.try_get(index + 1).ok_or(SYNTAX)?;
             if is(arg, "count") {
                 scan.count =
                     usize::try_from(integer(value)?).ok().filter(|n| *n > 0).ok_or(SYNTAX)?;
@@ -154,7 +154,7 @@ impl<'a> ScanOptions<'a> {
             } else {
                 return Err(SYNTAX);
             }
-            at += 2;
+            index += 2;
         }
         Ok(scan)
     }

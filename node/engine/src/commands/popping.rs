@@ -10,8 +10,8 @@ use crate::context::WriteCx;
 use crate::error::{CommandError, MUST_BE_POSITIVE, Result, SYNTAX};
 use crate::keyspace::Key;
 
-const NUMKEYS: CommandError = CommandError::fixed("ERR numkeys should be greater than 0");
-const COUNT: CommandError = CommandError::fixed("ERR count should be greater than 0");
+const INVALID_NUMKEYS: CommandError = CommandError::fixed("ERR numkeys should be greater than 0");
+const INVALID_COUNT: CommandError = CommandError::fixed("ERR count should be greater than 0");
 
 /// Parses the optional count of `LPOP key [count]`.
 ///
@@ -34,29 +34,31 @@ pub struct MultiPopArgs<End> {
 }
 
 impl<End> MultiPopArgs<End> {
-    /// Parses `numkeys key [key …] end [COUNT count]`, starting at index `at`.
+    /// Parses `numkeys key [key …] end [COUNT count]`, starting at `numkeys_index`.
     ///
     /// # Errors
     /// Returns Redis's error for invalid arguments, or the error of `parse_end`.
     pub fn parse(
         args: &Args<'_>,
-        at: usize,
+        numkeys_index: usize,
         parse_end: impl FnOnce(&[u8]) -> Result<End>,
     ) -> Result<MultiPopArgs<End>> {
-        let positive = |text: &[u8], error: CommandError| {
+        let parse_positive = |text: &[u8], error: CommandError| {
             let number = options::integer_or(text, error.clone())?;
             usize::try_from(number).ok().filter(|number| *number > 0).ok_or(error)
         };
-        let keys = positive(args.get(at), NUMKEYS)?;
-        let first = at + 1;
-        let end_index =
-            keys.checked_add(first).filter(|end_index| *end_index < args.len()).ok_or(SYNTAX)?;
+        let key_count = parse_positive(args.get(numkeys_index), INVALID_NUMKEYS)?;
+        let first = numkeys_index + 1;
+        let end_index = key_count
+            .checked_add(first)
+            .filter(|end_index| *end_index < args.len())
+            .ok_or(SYNTAX)?;
         let end = parse_end(args.get(end_index))?;
         let count = match args.len() - end_index {
             1 => 1,
-            more @ 3.. if options::is(args.get(end_index + 1), "count") => {
-                let count = positive(args.get(end_index + 2), COUNT)?;
-                if more > 3 {
+            remaining @ 3.. if options::is(args.get(end_index + 1), "count") => {
+                let count = parse_positive(args.get(end_index + 2), INVALID_COUNT)?;
+                if remaining > 3 {
                     return Err(SYNTAX);
                 }
                 count

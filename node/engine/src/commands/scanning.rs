@@ -21,21 +21,21 @@ pub const fn spec(name: &'static str, group: Group, summary: &'static str) -> Sp
 /// Writes a scan reply: the next cursor, then the elements with their optional values.
 pub fn write<'a>(
     reply: &mut Writer<'_>,
-    next: u64,
+    next_cursor: u64,
     found: impl Iterator<Item = (Element<'a>, Option<Element<'a>>)>,
 ) {
     reply.array(2);
-    reply.bulk(itoa::Buffer::new().format(next).as_bytes());
-    let (begun, mut replies) = (reply.open(), 0);
+    reply.bulk(itoa::Buffer::new().format(next_cursor).as_bytes());
+    let (array, mut len) = (reply.open(), 0);
     for (element, value) in found {
         elements::write(reply, element);
-        replies += 1;
+        len += 1;
         if let Some(value) = value {
             elements::write(reply, value);
-            replies += 1;
+            len += 1;
         }
     }
-    reply.close_array(begun, replies);
+    reply.close_array(array, len);
 }
 
 /// Writes the reply for a missing key. The caller does not validate the options in that case.

@@ -13,7 +13,7 @@ use crate::spec::{Flags, Group, Spec, block, string};
 
 pub(super) const COMMANDS: &[Command] = &[SETTING, CONFIG];
 
-/// QUORIS.SETTING name value [name value ...]
+/// `QUORIS.SETTING name value [name value ...]`
 const SETTING: Command = Command {
     spec: Spec::new("quoris.setting", Group::Server, "0.1.0", "Changes replicated settings.")
         .args(&[block("setting", &[string("name"), string("value")]).multiple()])
@@ -55,7 +55,7 @@ fn setting(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     }
     keyspace.ensure_database(settings.databases - 1);
     *cx.settings_mut() = settings;
-    cx.settings_changed();
+    cx.record_settings_change();
     reply.ok();
     Ok(())
 }

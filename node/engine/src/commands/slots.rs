@@ -47,8 +47,8 @@ fn slots(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     let change = SlotChange::parse(args.get(1)).ok_or(SYNTAX)?;
     let attempt = MigrationAttempt::parse(args.get(2), args.get(3)).ok_or(NOT_INTEGER)?;
     let mut slots = SlotSet::default();
-    for word in args.from(4) {
-        let range = core::str::from_utf8(word).ok().and_then(|word| slots.add_range(word));
+    for arg in args.from(4) {
+        let range = core::str::from_utf8(arg).ok().and_then(|arg| slots.add_range(arg));
         range.ok_or(BAD_RANGE)?;
     }
     if cx.keyspace_mut().change_slots(change, attempt, &slots)? {

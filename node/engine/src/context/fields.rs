@@ -10,7 +10,7 @@ use crate::types::{Element, Fields, Hash, Members, Set};
 
 /// Maximum number of additional expired elements that a write removes. This cleans up modified
 /// collections gradually without slowing any one command.
-const SWEPT_MAX: usize = 16;
+const EXTRA_EXPIRED_MAX: usize = 16;
 
 /// A collection whose elements can have a TTL: hash fields and set members.
 pub trait Expiring: Collection {
@@ -55,24 +55,24 @@ macro_rules! expiring {
                 $kind::earliest_ms(self)
             }
 
-            fn deadline_ms(&self, part: &[u8], now_ms: u64) -> Option<Option<u64>> {
-                ($deadline)(self.at(now_ms), part)
+            fn deadline_ms(&self, element: &[u8], now_ms: u64) -> Option<Option<u64>> {
+                ($deadline)(self.at(now_ms), element)
             }
 
-            fn set_deadline(&mut self, part: &[u8], deadline_ms: Option<u64>, seed: [u8; 16]) {
-                ($set_deadline)(self, part, deadline_ms, seed);
+            fn set_deadline(&mut self, element: &[u8], deadline_ms: Option<u64>, seed: [u8; 16]) {
+                ($set_deadline)(self, element, deadline_ms, seed);
             }
 
-            fn remove(&mut self, part: &[u8]) -> bool {
-                $kind::remove(self, part)
+            fn remove(&mut self, element: &[u8]) -> bool {
+                $kind::remove(self, element)
             }
 
-            fn remove_if_expired(&mut self, part: &[u8], now_ms: u64) -> bool {
-                $kind::remove_if_expired(self, part, now_ms)
+            fn remove_if_expired(&mut self, element: &[u8], now_ms: u64) -> bool {
+                $kind::remove_if_expired(self, element, now_ms)
             }
 
-            fn remove_expired(&mut self, now_ms: u64, most: usize) -> usize {
-                $kind::remove_expired(self, now_ms, most)
+            fn remove_expired(&mut self, now_ms: u64, limit: usize) -> usize {
+                $kind::remove_expired(self, now_ms, limit)
             }
 
             fn first_expired(&self, now_ms: u64) -> Option<Vec<u8>> {
@@ -89,7 +89,7 @@ expiring!(
     Set,
     "sexpired",
     b"SREM",
-    |members: Members<'_>, member| members.deadline_ms(Element::of(member)),
+    |members: Members<'_>, member| members.deadline_ms(Element::from_bytes(member)),
     Set::set_deadline
 );
 
@@ -130,9 +130,9 @@ impl WriteCx<'_> {
     pub fn hash_mut<'a>(
         &mut self,
         key: &Key<'_>,
-        named: impl Iterator<Item = &'a [u8]>,
+        elements: impl Iterator<Item = &'a [u8]>,
     ) -> Result<Option<&mut Hash>> {
-        self.expiring_mut(key, named)
+        self.expiring_mut(key, elements)
     }
 
     /// Like [`WriteCx::hash_mut`], but creates an empty hash if the key is missing.
@@ -143,12 +143,12 @@ impl WriteCx<'_> {
     pub fn hash_or_new<'a>(
         &mut self,
         key: &Key<'_>,
-        named: impl Iterator<Item = &'a [u8]>,
+        elements: impl Iterator<Item = &'a [u8]>,
     ) -> Result<&mut Hash> {
-        self.expiring_or_new(key, named)
+        self.expiring_or_new(key, elements)
     }
 
-    /// Returns the hash or set at `key` for modification. Expired elements among `named` are
+    /// Returns the hash or set at `key` for modification. Those of `elements` that have expired are
     /// removed first, and the key is deleted if that empties it.
     ///
     /// # Errors
@@ -157,13 +157,13 @@ impl WriteCx<'_> {
     pub fn expiring_mut<'a, T: Expiring>(
         &mut self,
         key: &Key<'_>,
-        named: impl Iterator<Item = &'a [u8]>,
+        elements: impl Iterator<Item = &'a [u8]>,
     ) -> Result<Option<&mut T>> {
         match self.keyspace.database(self.db).get(key) {
             None => return Ok(None),
             Some(entry) if self.is_live(entry) && !is_timed::<T>(entry) => {}
             Some(_) => {
-                self.expire_elements::<T>(key, named, SWEPT_MAX);
+                self.expire_elements::<T>(key, elements, EXTRA_EXPIRED_MAX);
                 return self.get_mut::<T>(key);
             }
         }
@@ -180,13 +180,13 @@ impl WriteCx<'_> {
     pub fn expiring_or_new<'a, T: Expiring>(
         &mut self,
         key: &Key<'_>,
-        named: impl Iterator<Item = &'a [u8]>,
+        elements: impl Iterator<Item = &'a [u8]>,
     ) -> Result<&mut T> {
         match self.keyspace.database(self.db).get(key) {
             None => return self.get_or_new::<T>(key),
             Some(entry) if self.is_live(entry) && !is_timed::<T>(entry) => {}
             Some(_) => {
-                self.expire_elements::<T>(key, named, SWEPT_MAX);
+                self.expire_elements::<T>(key, elements, EXTRA_EXPIRED_MAX);
                 return self.get_or_new::<T>(key);
             }
         }
@@ -195,29 +195,30 @@ impl WriteCx<'_> {
         entry.collection_mut().ok_or(WRONG_TYPE)
     }
 
-    /// Removes the expired elements among `named`, and up to `limit` others, from the hash or set
+    /// Removes those of `elements` that have expired, and up to `limit` others, from the hash or
+    /// set
     /// at `key`. Deletes the key if it becomes empty. Returns the number removed.
     pub fn expire_elements<'a, T: Expiring>(
         &mut self,
         key: &Key<'_>,
-        named: impl Iterator<Item = &'a [u8]>,
+        elements: impl Iterator<Item = &'a [u8]>,
         limit: usize,
     ) -> usize {
         let (now_ms, propagates) = (self.now_ms(), self.effects.replication.is_enabled());
         let Ok(Some(collection)) = self.get_mut::<T>(key) else { return 0 };
         let mut expired_names = Vec::new();
-        let named = named.filter(|element| {
+        let elements = elements.filter(|element| {
             let expired = collection.remove_if_expired(element, now_ms);
             if expired && propagates {
                 expired_names.push(element.to_vec());
             }
             expired
         });
-        let mut removed = named.count();
+        let mut removed = elements.count();
         if propagates {
             // Removing them one at a time yields the same order as removing them together.
-            let others = removed + limit;
-            while removed < others
+            let removed_max = removed + limit;
+            while removed < removed_max
                 && let Some(element) = collection.first_expired(now_ms)
             {
                 removed += collection.remove_expired(now_ms, 1);
@@ -228,7 +229,7 @@ impl WriteCx<'_> {
         }
         if removed > 0 {
             self.effects.expired_fields += removed as u64;
-            self.changed(key, T::CLASS, T::EXPIRED);
+            self.record_change(key, T::CLASS, T::EXPIRED);
             if propagates {
                 self.propagate_expired_elements(key, T::REMOVE, &expired_names);
             }

@@ -85,13 +85,16 @@ impl<'e> ReadCx<'e> {
         self.keyspace.database(self.db)
     }
 
-    /// Returns argument `word` as a key with its slot and hash.
+    /// Returns argument `index` as a key with its slot and hash.
     #[inline]
-    pub fn key<'a>(&self, args: &Args<'a>, word: usize) -> Key<'a> {
-        debug_assert!(self.table.declares_key(args, word), "argument {word} is not a declared key");
-        let bytes = args.get(word);
+    pub fn key<'a>(&self, args: &Args<'a>, index: usize) -> Key<'a> {
+        debug_assert!(
+            self.table.declares_key(args, index),
+            "argument {index} is not a declared key"
+        );
+        let bytes = args.get(index);
         match args.prepared_for(bytes) {
-            Some(ready) => Key { bytes, slot: ready.slot, hash: ready.hash },
+            Some(prepared) => Key { bytes, slot: prepared.slot, hash: prepared.hash },
             None => self.keyspace.key(bytes),
         }
     }
@@ -103,7 +106,7 @@ impl<'e> ReadCx<'e> {
 
     /// Returns whether an entry is visible to clients, that is, not expired.
     pub fn is_live(&self, entry: &Entry) -> bool {
-        entry.expire_at_ms().is_none_or(|at| at > self.expiry_ms)
+        entry.expire_at_ms().is_none_or(|expire_at_ms| expire_at_ms > self.expiry_ms)
     }
 
     /// Looks up an unexpired key, and updates the hit statistics and LRU/LFU metadata.

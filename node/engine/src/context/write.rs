@@ -47,8 +47,8 @@ impl WriteCx<'_> {
         self.now_ms
     }
 
-    /// The entry's time, in milliseconds since the Unix epoch: the base of relative TTLs, and the time
-    /// that streams record.
+    /// The entry's time, in milliseconds since the Unix epoch: the base of relative TTLs, and the
+    /// time that streams record.
     pub fn stamp_ms(&self) -> u64 {
         self.stamp_ms
     }
@@ -73,7 +73,7 @@ impl WriteCx<'_> {
     }
 
     /// Emits [`Effect::Settings`].
-    pub(crate) fn settings_changed(&mut self) {
+    pub(crate) fn record_settings_change(&mut self) {
         self.effects.list.push(Effect::Settings);
     }
 
@@ -110,19 +110,22 @@ impl WriteCx<'_> {
         }
     }
 
-    /// Returns argument `word` as a key with its slot and hash.
+    /// Returns argument `index` as a key with its slot and hash.
     #[inline]
-    pub fn key<'a>(&self, args: &Args<'a>, word: usize) -> Key<'a> {
-        debug_assert!(self.table.declares_key(args, word), "argument {word} is not a declared key");
-        let bytes = args.get(word);
+    pub fn key<'a>(&self, args: &Args<'a>, index: usize) -> Key<'a> {
+        debug_assert!(
+            self.table.declares_key(args, index),
+            "argument {index} is not a declared key"
+        );
+        let bytes = args.get(index);
         match args.prepared_for(bytes) {
-            Some(ready) => Key { bytes, slot: ready.slot, hash: ready.hash },
+            Some(prepared) => Key { bytes, slot: prepared.slot, hash: prepared.hash },
             None => self.keyspace.key(bytes),
         }
     }
 
     pub(crate) fn is_live(&self, entry: &Entry) -> bool {
-        entry.expire_at_ms().is_none_or(|at| at > self.now_ms)
+        entry.expire_at_ms().is_none_or(|expire_at_ms| expire_at_ms > self.now_ms)
     }
 
     /// Looks up an unexpired key.
@@ -212,7 +215,7 @@ impl WriteCx<'_> {
     /// Stores a string, overwriting any existing value. Numeric strings get the integer encoding.
     #[inline]
     pub fn put_string(&mut self, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {
-        self.store(key, Content::String(StringRef::of(bytes)), expiry);
+        self.store(key, Content::String(StringRef::from_bytes(bytes)), expiry);
     }
 
     /// Stores a string without trying the integer encoding.
@@ -241,13 +244,14 @@ impl WriteCx<'_> {
         Ok(database.grow_string(key, len).expect("the key was created above"))
     }
 
-    /// [`WriteCx::grow_string`] for a length that the request chooses freely.
+    /// Like [`WriteCx::grow_string`], but charges the growth to the entry's budget. Used when the
+    /// request chooses the length freely.
     ///
     /// # Errors
     /// `WRONGTYPE`, or `-OOM` if the growth exceeds the entry's budget.
-    pub fn extend_string(&mut self, key: &Key<'_>, len: usize) -> Result<&mut [u8]> {
-        let old = self.string(key)?.map_or(0, StringRef::len);
-        self.charge(len.saturating_sub(old))?;
+    pub fn grow_string_charged(&mut self, key: &Key<'_>, len: usize) -> Result<&mut [u8]> {
+        let old_len = self.string(key)?.map_or(0, StringRef::len);
+        self.charge(len.saturating_sub(old_len))?;
         self.grow_string(key, len)
     }
 
@@ -311,7 +315,7 @@ impl WriteCx<'_> {
     }
 
     /// Emits [`Effect::Flushed`] for one database, or for all.
-    pub fn flushed(&mut self, db: Option<u16>) {
+    pub fn record_flush(&mut self, db: Option<u16>) {
         self.effects.changes += 1;
         self.effects.list.push(Effect::Flushed { db });
     }
@@ -324,8 +328,8 @@ impl WriteCx<'_> {
 
     /// Frees elements removed from a collection, deferring the work if they are large.
     #[inline]
-    pub fn discard(&mut self, part: impl Removed) {
-        self.keyspace.discard_part(part);
+    pub fn discard(&mut self, elements: impl Removed) {
+        self.keyspace.discard_elements(elements);
     }
 
     /// Prefetches keys that are about to be deleted.
@@ -375,7 +379,7 @@ impl WriteCx<'_> {
     /// Records a modification of `key` and sends its keyspace notification. Call it once per key
     /// and change, after the change.
     #[inline]
-    pub fn changed(&mut self, key: &Key<'_>, class: EventClass, event: &'static str) {
+    pub fn record_change(&mut self, key: &Key<'_>, class: EventClass, event: &'static str) {
         self.effects.changes += 1;
         if self.interests.touched {
             self.effects.list.push(Effect::Touched { db: self.db, key: key.bytes.to_vec() });
@@ -413,11 +417,11 @@ impl WriteCx<'_> {
     }
 
     /// Records a change that does not affect blocked clients, `WATCH` or client-side caches.
-    pub fn changed_silently(&mut self) {
+    pub fn record_silent_change(&mut self) {
         self.effects.changes += 1;
     }
 
-    /// Wakes the clients blocked on `key`. Call it after [`WriteCx::changed_silently`].
+    /// Wakes the clients blocked on `key`. Call it after [`WriteCx::record_silent_change`].
     pub fn signal_ready(&mut self, key: &Key<'_>) {
         if self.interests.touched {
             self.effects.list.push(Effect::Ready { db: self.db, key: key.bytes.to_vec() });
@@ -446,7 +450,7 @@ impl WriteCx<'_> {
             PriorState::Missing => self.notify(EventClass::New, "new", key),
             PriorState::Expired => {
                 self.effects.expired += 1;
-                self.changed(key, EventClass::Expired, "expired");
+                self.record_change(key, EventClass::Expired, "expired");
                 self.notify(EventClass::New, "new", key);
             }
         }
@@ -466,7 +470,7 @@ impl WriteCx<'_> {
         if expired {
             self.keyspace.delete(self.db, key);
             self.effects.expired += 1;
-            self.changed(key, EventClass::Expired, "expired");
+            self.record_change(key, EventClass::Expired, "expired");
         }
         expired
     }

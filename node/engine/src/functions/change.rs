@@ -19,7 +19,8 @@ const BAD_POLICY: CommandError = CommandError::fixed(
 const BAD_PAYLOAD: CommandError =
     CommandError::fixed("ERR DUMP payload version or checksum are wrong");
 const NOT_A_FUNCTION: CommandError = CommandError::fixed("ERR given type is not a function");
-const TOO_OLD: CommandError = CommandError::fixed("ERR Pre-release function format not supported.");
+const PRE_GA_FORMAT: CommandError =
+    CommandError::fixed("ERR Pre-release function format not supported.");
 const TRUNCATED: CommandError = CommandError::fixed("ERR Failed loading library payload");
 const TOO_LARGE: CommandError =
     CommandError::fixed("ERR The libraries of a payload may expand to at most 16 MiB");
@@ -79,10 +80,10 @@ impl<'a> Change<'a> {
     fn load(args: &Args<'a>) -> Result<Self> {
         let last = args.len() - 1;
         let mut replace = false;
-        for word in args.from(2).take(last - 2) {
-            if !word.eq_ignore_ascii_case(b"replace") {
-                let word = String::from_utf8_lossy(word);
-                return Err(CommandError::text(format!("ERR Unknown option given: {word}")));
+        for option in args.from(2).take(last - 2) {
+            if !option.eq_ignore_ascii_case(b"replace") {
+                let option = String::from_utf8_lossy(option);
+                return Err(CommandError::text(format!("ERR Unknown option given: {option}")));
             }
             replace = true;
         }
@@ -93,10 +94,11 @@ impl<'a> Change<'a> {
         if args.len() > 3 {
             return Err(CommandError::bad_subcommand("FUNCTION", args.get(1)));
         }
-        let known =
-            |word: &[u8]| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async");
-        let fits = args.try_get(2).is_none_or(known);
-        if fits { Ok(Change::Flush) } else { Err(FLUSH_OPTIONS) }
+        let is_flush_mode = |option: &[u8]| {
+            option.eq_ignore_ascii_case(b"sync") || option.eq_ignore_ascii_case(b"async")
+        };
+        let is_valid = args.try_get(2).is_none_or(is_flush_mode);
+        if is_valid { Ok(Change::Flush) } else { Err(FLUSH_OPTIONS) }
     }
 
     fn restore(args: &Args<'a>) -> Result<Self> {
@@ -146,14 +148,14 @@ impl Functions {
             }
             self.preloaded.remove(&name);
         } else {
-            self.link(header.load(host)?)?;
+            self.install(header.load(host)?)?;
         }
         Ok(ChangeReply::Loaded(name))
     }
 
     fn delete(&mut self, name: &[u8]) -> Result {
         let name = core::str::from_utf8(name).map_err(|_| NOT_FOUND)?;
-        let found = self.unlink(name) || self.predeleted.remove(name);
+        let found = self.uninstall(name) || self.predeleted.remove(name);
         if found { Ok(()) } else { Err(NOT_FOUND) }
     }
 
@@ -180,23 +182,23 @@ impl Functions {
                 return Err(CommandError::text(format!("ERR Library {name} already exists")));
             }
         }
-        // Unlink all replaced libraries first, because a function may move between them.
+        // Remove all replaced libraries first, because a function may move between them.
         for library in restored.libraries() {
-            self.unlink(&library.name);
+            self.uninstall(&library.name);
         }
-        restored.libraries().try_for_each(|library| self.link(Library::clone(library)))
+        restored.libraries().try_for_each(|library| self.install(Library::clone(library)))
     }
 }
 
 /// Loads the libraries in a `FUNCTION DUMP` payload.
 fn read_payload(payload: &[u8], host: &mut dyn ScriptHost) -> Result<Functions> {
     let mut input = Input::new(payload_body(payload).map_err(|_| BAD_PAYLOAD)?);
-    input.expansion_left = DECOMPRESSED_BYTES_MAX;
+    input.decompression_budget = DECOMPRESSED_BYTES_MAX;
     let mut restored = Functions::default();
     while !input.is_empty() {
         match input.byte() {
             Ok(FUNCTION) => {}
-            Ok(FUNCTION_PRE_GA) => return Err(TOO_OLD),
+            Ok(FUNCTION_PRE_GA) => return Err(PRE_GA_FORMAT),
             _ => return Err(NOT_A_FUNCTION),
         }
         let source = input.string().map_err(|error| match error {

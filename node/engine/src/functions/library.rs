@@ -45,7 +45,7 @@ pub(crate) struct Header<'a> {
     name: String,
     source: &'a [u8],
     /// Offset of the end of the shebang line.
-    begin: usize,
+    body_offset: usize,
 }
 
 impl<'a> Header<'a> {
@@ -57,31 +57,31 @@ impl<'a> Header<'a> {
         if !source.starts_with(b"#!") {
             return Err(NO_METADATA);
         }
-        let begin = memchr::memchr(b'\n', source).ok_or(BAD_METADATA)?;
+        let body_offset = memchr::memchr(b'\n', source).ok_or(BAD_METADATA)?;
         let (mut spans, mut bytes) = (Vec::new(), Vec::new());
-        quoris_resp::split_words(&source[..begin], &mut spans, &mut bytes)
+        quoris_resp::split_words(&source[..body_offset], &mut spans, &mut bytes)
             .map_err(|_| BAD_METADATA)?;
-        let words = Args::new(&bytes, &spans);
+        let tokens = Args::new(&bytes, &spans);
         let mut name = None;
-        for word in words.from(1) {
-            match word.split_at_checked(5) {
+        for token in tokens.from(1) {
+            match token.split_at_checked(5) {
                 Some((key, value)) if key.eq_ignore_ascii_case(b"name=") => {
                     if name.replace(value).is_some() {
                         return Err(NAME_TWICE);
                     }
                 }
                 _ => {
-                    let word = String::from_utf8_lossy(word);
-                    let text = format!("ERR Invalid metadata value given: {word}");
+                    let token = String::from_utf8_lossy(token);
+                    let text = format!("ERR Invalid metadata value given: {token}");
                     return Err(CommandError::text(text));
                 }
             }
         }
         let name = name.ok_or(NO_NAME)?;
         check_name(name)?;
-        check_engine(&words[0][2..])?;
+        check_engine(&tokens[0][2..])?;
         let name = String::from_utf8_lossy(name).into_owned();
-        Ok(Header { name, source, begin })
+        Ok(Header { name, source, body_offset })
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -94,17 +94,19 @@ impl<'a> Header<'a> {
     /// Fails if compilation or registration fails, or if no function is registered.
     pub(crate) fn load(self, host: &mut dyn ScriptHost) -> Result<Library> {
         let source: Rc<[u8]> = self.source.into();
-        let sha = Sha::of(&source);
+        let sha = Sha::digest(&source);
         let script = |part, flags| {
-            let (source, begin) = (Rc::clone(&source), self.begin);
-            Rc::new(Script { sha, source, begin, flags, kind: part })
+            let (source, body_offset) = (Rc::clone(&source), self.body_offset);
+            Rc::new(Script { sha, source, body_offset, flags, kind: part })
         };
         let program = script(ScriptKind::Library, ScriptFlags::NONE);
-        let failed =
-            |what: &str, why: String| CommandError::text(format!("ERR Error {what}: {why}"));
-        host.compile(&program).map_err(|why| failed("compiling function", why))?;
+        let load_error = |action: &str, reason: String| {
+            CommandError::text(format!("ERR Error {action}: {reason}"))
+        };
+        host.compile(&program).map_err(|reason| load_error("compiling function", reason))?;
         let registered = host.load(&program);
-        let registered = registered.map_err(|why| failed("registering functions", why))?;
+        let registered =
+            registered.map_err(|reason| load_error("registering functions", reason))?;
         if registered.is_empty() {
             return Err(NO_FUNCTIONS);
         }
@@ -118,8 +120,8 @@ impl<'a> Header<'a> {
 }
 
 fn check_name(name: &[u8]) -> Result {
-    let fits = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
-    if name.is_empty() || !name.iter().all(fits) { Err(BAD_NAME) } else { Ok(()) }
+    let is_valid = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
+    if name.is_empty() || !name.iter().all(is_valid) { Err(BAD_NAME) } else { Ok(()) }
 }
 
 fn check_engine(name: &[u8]) -> Result {

@@ -11,7 +11,7 @@
 //! # Clusters with several shards
 //!
 //! All shards have the same libraries. The topology group stores them as a versioned record, and
-//! each shard's leader catches up with [`Functions::adopt`]. Cluster-aware clients send
+//! each shard's leader catches up with [`Functions::sync_to_version`]. Cluster-aware clients send
 //! `FUNCTION LOAD` to every shard, as Redis Cluster requires. They must not get an "already exists"
 //! error just because the record arrived first. Two sets of names handle this:
 //!
@@ -80,8 +80,8 @@ impl Functions {
     }
 
     /// Estimates the memory used, excluding the Lua interpreter.
-    pub(crate) fn bytes(&self) -> usize {
-        let of_library = |library: &Rc<Library>| {
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let library_bytes = |library: &Rc<Library>| {
             let functions = library.functions.iter();
             let names = functions.map(|function| {
                 let description = function.description.as_ref().map_or(0, Vec::len);
@@ -89,14 +89,14 @@ impl Functions {
             });
             size_of::<Library>() + library.name.len() + library.source.len() + names.sum::<usize>()
         };
-        self.libraries.values().map(of_library).sum()
+        self.libraries.values().map(library_bytes).sum()
     }
 
     /// Installs a library, replacing any library with the same name.
     ///
     /// # Errors
     /// Fails without changes if another library already registers one of its function names.
-    fn link(&mut self, library: Library) -> Result {
+    fn install(&mut self, library: Library) -> Result {
         let old = self.libraries.get(&library.name).cloned();
         let is_own = |key: &str| {
             let mut functions = old.iter().flat_map(|old| &old.functions);
@@ -108,7 +108,7 @@ impl Functions {
                 return Err(library::function_exists(&function.name));
             }
         }
-        self.unlink(&library.name);
+        self.uninstall(&library.name);
         for function in &library.functions {
             self.by_name.insert(function.name.to_ascii_lowercase(), Rc::clone(&function.script));
         }
@@ -118,7 +118,7 @@ impl Functions {
     }
 
     /// Removes a library and returns whether it existed.
-    fn unlink(&mut self, name: &str) -> bool {
+    fn uninstall(&mut self, name: &str) -> bool {
         let Some(library) = self.libraries.remove(name) else { return false };
         for function in &library.functions {
             self.by_name.remove(&function.name.to_ascii_lowercase());
@@ -135,20 +135,21 @@ impl Functions {
     }
 
     /// Whether both hold the same libraries.
-    fn is_same(&self, other: &Functions) -> bool {
+    fn has_same_libraries(&self, other: &Functions) -> bool {
         self.sources().eq(other.sources())
     }
 
     /// Replaces the libraries with `version` of the cluster-wide record. Returns false if that
-    /// version or a later one is already installed. `is_ours` means that the change came from a
+    /// version or a later one is already installed. `is_local_origin` means that the change came
+    /// from a
     /// client of this shard.
     ///
     /// # Errors
     /// Fails without changes if a library does not load.
-    pub(crate) fn adopt<'a>(
+    pub(crate) fn sync_to_version<'a>(
         &mut self,
         version: u64,
-        is_ours: bool,
+        is_local_origin: bool,
         sources: impl Iterator<Item = &'a [u8]>,
         host: &mut dyn ScriptHost,
     ) -> Result<bool> {
@@ -159,18 +160,19 @@ impl Functions {
             Functions { version, predeleted: self.predeleted.clone(), ..Self::default() };
         for source in sources {
             let header = library::Header::parse(source)?;
-            let known = self.libraries.get(header.name()).filter(|known| *known.source == *source);
+            let existing =
+                self.libraries.get(header.name()).filter(|existing| *existing.source == *source);
             let name = header.name().into();
-            if if known.is_some() { self.preloaded.contains(&name) } else { !is_ours } {
+            if if existing.is_some() { self.preloaded.contains(&name) } else { !is_local_origin } {
                 next.preloaded.insert(name);
             }
-            next.link(match known {
-                Some(known) => Library::clone(known),
+            next.install(match existing {
+                Some(existing) => Library::clone(existing),
                 None => header.load(host)?,
             })?;
         }
         let deleted = self.libraries.keys().filter(|name| !next.libraries.contains_key(*name));
-        if is_ours {
+        if is_local_origin {
             deleted.for_each(|name| _ = next.predeleted.remove(name));
         } else {
             next.predeleted.extend(deleted.cloned());

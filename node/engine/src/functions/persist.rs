@@ -28,12 +28,12 @@ impl Functions {
     }
 
     /// Emits the cluster synchronization state as auxiliary fields.
-    pub(crate) fn save_fields(&self, field: &mut dyn FnMut(&str, &[u8])) {
+    pub(crate) fn save_fields(&self, emit: &mut dyn FnMut(&str, &[u8])) {
         if self.version > 0 {
-            field(VERSION, self.version.to_string().as_bytes());
+            emit(VERSION, self.version.to_string().as_bytes());
         }
-        self.preloaded.iter().for_each(|name| field(PRELOADED, name.as_bytes()));
-        self.predeleted.iter().for_each(|name| field(PREDELETED, name.as_bytes()));
+        self.preloaded.iter().for_each(|name| emit(PRELOADED, name.as_bytes()));
+        self.predeleted.iter().for_each(|name| emit(PREDELETED, name.as_bytes()));
     }
 
     /// Loads an auxiliary field. Returns false if the field is not about functions.
@@ -68,8 +68,8 @@ impl Functions {
         let preloaded = core::mem::take(&mut self.preloaded);
         for source in core::mem::take(&mut self.pending_sources) {
             let loaded = Header::parse(&source).and_then(|header| header.load(host));
-            let linked = loaded.and_then(|library| self.link(library));
-            linked.expect("a previously loaded library must load again");
+            let installed = loaded.and_then(|library| self.install(library));
+            installed.expect("a previously loaded library must load again");
         }
         self.preloaded = preloaded;
     }

@@ -63,11 +63,11 @@ impl Engine {
         let change = Change::parse(args)?;
         let current = &self.scripting.functions;
         let mut next = current.clone();
-        let answer = next.apply(change, self.scripting.borrow_host()?.get())?;
-        if !next.is_same(current) {
+        let change_reply = next.apply(change, self.scripting.borrow_host()?.get())?;
+        if !next.has_same_libraries(current) {
             let sources = next.sources().map(<[u8]>::to_vec).collect();
             return Ok(FunctionPlan {
-                reply: answer,
+                reply: change_reply,
                 sources: Some(sources),
                 requested: Vec::new(),
             });
@@ -75,7 +75,7 @@ impl Engine {
         let preloaded = current.preloaded.difference(&next.preloaded);
         let requested = preloaded.chain(current.predeleted.difference(&next.predeleted));
         let requested = requested.map(|name| name.as_bytes().to_vec()).collect();
-        Ok(FunctionPlan { reply: answer, sources: None, requested })
+        Ok(FunctionPlan { reply: change_reply, sources: None, requested })
     }
 
     /// Checks that the libraries of `other`, which has no script host yet, load with this engine's
@@ -94,7 +94,7 @@ impl Engine {
     /// Clears the state tied to the original cluster: the multi-shard flag, slot migration states
     /// and function synchronization state.
     pub fn leave_cluster(&mut self) {
-        self.settings.several_shards = false;
+        self.settings.multi_shard = false;
         self.keyspace.reset_migrations();
         self.scripting.functions.leave_cluster();
     }
@@ -107,9 +107,9 @@ impl Engine {
     /// Returns whether the requests for all `names` were recorded; see [`FunctionPlan::requested`].
     pub fn are_function_requests_recorded(&self, names: &[Vec<u8>]) -> bool {
         let current = &self.scripting.functions;
-        let is_open =
+        let is_pending =
             |name: &str| current.preloaded.contains(name) || current.predeleted.contains(name);
-        !names.iter().any(|name| core::str::from_utf8(name).is_ok_and(is_open))
+        !names.iter().any(|name| core::str::from_utf8(name).is_ok_and(is_pending))
     }
 
     /// Returns the source of all libraries.

@@ -67,7 +67,7 @@ impl Database {
 
     /// Returns whether any entry may have expired at `now_ms`. There are no false negatives.
     pub(crate) fn may_have_any_expired(&self, now_ms: u64) -> bool {
-        self.expiry_bounds.first() <= now_ms
+        self.expiry_bounds.min() <= now_ms
     }
 
     /// Lowers the expiry bounds for a key whose hint was set to `due_ms`.
@@ -108,11 +108,11 @@ impl Database {
                 *cursor = ExpiryScanCursor { slot, part: 0 };
             }
             let since_ms = self.expiry_bounds.at(slot);
-            let Some(first_ms) = self.slots[slot].scan_expired(&mut cursor.part, since_ms, scan)
+            let Some(earliest_ms) = self.slots[slot].scan_expired(&mut cursor.part, since_ms, scan)
             else {
                 return false;
             };
-            self.expiry_bounds.set(slot, first_ms);
+            self.expiry_bounds.set(slot, earliest_ms);
             *cursor = ExpiryScanCursor { slot: slot + 1, part: 0 };
         }
         *cursor = ExpiryScanCursor::default();
@@ -139,11 +139,11 @@ impl SlotTable {
                 return None;
             }
             let since_ms = parts.expiry_bounds.at(next);
-            let first_ms = scan.scan_table(parts.table_mut(next), since_ms)?;
-            parts.expiry_bounds.set(next, first_ms);
+            let earliest_ms = scan.scan_table(parts.table_mut(next), since_ms)?;
+            parts.expiry_bounds.set(next, earliest_ms);
             *part = next + 1;
         }
-        Some(parts.expiry_bounds.first())
+        Some(parts.expiry_bounds.min())
     }
 }
 
@@ -157,15 +157,15 @@ impl ExpiryScan<'_> {
     fn scan_table(&mut self, table: &mut HashTable<Entry>, since_ms: u64) -> Option<u64> {
         self.work.charge(1 + table.len() / HINTS_PER_UNIT);
         let window = ExpiryWindow::between(since_ms, self.now_ms);
-        let mut first_ms = u64::MAX;
+        let mut earliest_ms = u64::MAX;
         for entry in table.iter_mut() {
             let next_ms = match window.next_ms(entry.expiry_hint()) {
                 Some(next_ms) => next_ms,
                 None => self.check_entry(entry)?,
             };
-            first_ms = first_ms.min(next_ms);
+            earliest_ms = earliest_ms.min(next_ms);
         }
-        Some(first_ms)
+        Some(earliest_ms)
     }
 
     /// Reads an entry whose hint is due and collects it if it has expired. Returns its expiration

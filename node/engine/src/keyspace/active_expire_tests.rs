@@ -47,37 +47,41 @@ impl Fixture {
         assert_eq!(removed.is_some(), self.model.remove(name).is_some());
     }
 
-    /// Runs a full scan in steps of `room` keys and `budget` units. Returns the keys found and the
+    /// Runs a full scan in steps of `limit` keys and `budget` units. Returns the keys found and the
     /// total work.
-    fn search(&mut self, room: usize, budget: usize) -> (BTreeSet<String>, usize) {
-        let (mut cursor, mut found, mut all) = (ExpiryScanCursor::default(), BTreeSet::new(), 0);
+    fn full_scan(&mut self, limit: usize, budget: usize) -> (BTreeSet<String>, usize) {
+        let (mut cursor, mut found, mut total_work) =
+            (ExpiryScanCursor::default(), BTreeSet::new(), 0);
         loop {
             let mut work = WorkBudget::with_limit(budget);
-            let mut search = ExpiryScan {
+            let mut scan = ExpiryScan {
                 now_ms: self.now_ms,
-                remaining: room,
+                remaining: limit,
                 work: &mut work,
                 found: Vec::new(),
                 has_more_fields: false,
             };
-            let is_end = self.database.scan_expired(&mut cursor, &mut search);
-            let step = core::mem::take(&mut search.found);
-            assert!(step.len() <= room);
-            all += work.used();
+            let is_complete = self.database.scan_expired(&mut cursor, &mut scan);
+            let step = core::mem::take(&mut scan.found);
+            assert!(step.len() <= limit);
+            total_work += work.used();
             assert!(work.used() <= budget + 1000, "{} units in a step of {budget}", work.used());
             for key in step {
-                let name = String::from_utf8(key).expect("a readable key");
+                let name = String::from_utf8(key).expect("keys are UTF-8");
                 self.remove(&name);
                 assert!(found.insert(name), "a removed key is not found again");
             }
-            if is_end {
-                return (found, all);
+            if is_complete {
+                return (found, total_work);
             }
         }
     }
 
-    fn due(&self) -> BTreeSet<String> {
-        let due = self.model.iter().filter(|(_, at)| at.is_some_and(|at| at <= self.now_ms));
+    fn expired_keys(&self) -> BTreeSet<String> {
+        let due = self
+            .model
+            .iter()
+            .filter(|(_, deadline)| deadline.is_some_and(|deadline| deadline <= self.now_ms));
         due.map(|(name, _)| name.clone()).collect()
     }
 }
@@ -105,11 +109,11 @@ fn scan_matches_reference_model() {
             // Intervals range from a leader's frequent scans to a node that has not been leader for
             // a long time.
             fixture.now_ms += rng.below(1 << (6 + (round * 7) % 26)) as u64;
-            let expected = fixture.due();
-            let (found, _) = fixture.search(1 + rng.below(50), 1 + rng.below(500));
+            let expected = fixture.expired_keys();
+            let (found, _) = fixture.full_scan(1 + rng.below(50), 1 + rng.below(500));
             assert_eq!(found, expected, "seed {seed}, round {round}");
         }
-        let expiring = fixture.model.values().filter(|at| at.is_some()).count();
+        let expiring = fixture.model.values().filter(|deadline| deadline.is_some()).count();
         assert_eq!(fixture.database.expiring_len(), expiring);
     }
 }
@@ -128,7 +132,7 @@ fn scan_cost_in_large_slot_is_proportional_to_results() {
     let (mut found, mut work) = (0, 0);
     for _ in 0..200 {
         fixture.now_ms += 100;
-        let (step, units) = fixture.search(1000, 2000);
+        let (step, units) = fixture.full_scan(1000, 2000);
         found += step.len();
         work += units;
     }
@@ -144,7 +148,7 @@ fn empty_scans_are_cheap() {
     // Six hours in total: first every 100 ms, then every 10 s.
     for step in 0..4000 {
         fixture.now_ms += if step < 2000 { 100 } else { 10_000 };
-        work += fixture.search(1000, 2000).1;
+        work += fixture.full_scan(1000, 2000).1;
     }
     assert!(work < 400_000, "{work} units");
 }
@@ -156,7 +160,7 @@ fn long_keys_stay_within_step_budget() {
         fixture.set(&format!("{{t}}{n:02000}"), Some(START_MS + 500));
     }
     fixture.now_ms += 1000;
-    assert_eq!(fixture.search(1000, 2000).0.len(), 800);
+    assert_eq!(fixture.full_scan(1000, 2000).0.len(), 800);
 }
 
 #[test]
@@ -164,7 +168,7 @@ fn mass_expiration_is_found_incrementally() {
     let mut fixture = Fixture::new();
     (0..50_000).for_each(|n| fixture.set(&format!("{{t}}{n}"), Some(START_MS + 500)));
     fixture.now_ms += 1000;
-    let (found, work) = fixture.search(1000, 2000);
+    let (found, work) = fixture.full_scan(1000, 2000);
     assert_eq!(found.len(), 50_000);
     assert!(work < 50_000 * 3, "{work} units");
 }
@@ -181,14 +185,14 @@ fn hash_is_found_when_its_first_field_expires() {
     let content = Content::Owned(Value::Hash(alloc::boxed::Box::new(hash)));
     fixture.database.insert(&key, Entry::new(b"hash", content, None), &fixture.hasher);
     let mut work = WorkBudget::with_limit(2000);
-    let mut search = ExpiryScan {
+    let mut scan = ExpiryScan {
         now_ms: START_MS + 5000,
         remaining: 1000,
         work: &mut work,
         found: Vec::new(),
         has_more_fields: false,
     };
-    fixture.database.scan_expired(&mut ExpiryScanCursor::default(), &mut search);
-    assert_eq!((search.found.len(), search.remaining, search.has_more_fields), (1, 0, true));
+    fixture.database.scan_expired(&mut ExpiryScanCursor::default(), &mut scan);
+    assert_eq!((scan.found.len(), scan.remaining, scan.has_more_fields), (1, 0, true));
     assert!(work.used() < 50, "{} units", work.used());
 }

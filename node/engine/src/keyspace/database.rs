@@ -28,7 +28,7 @@ pub struct Database {
     /// One table per slot, allocated when the first key is inserted.
     pub(super) slots: Vec<SlotTable>,
     /// Key count of each group of [`GROUP_LEN`] slots.
-    groups: Vec<usize>,
+    group_lens: Vec<usize>,
     /// Per-slot lower bound on the next expiration; see [`super::active_expire`]. Allocated with
     /// the first TTL.
     pub(super) expiry_bounds: MinTree,
@@ -38,7 +38,7 @@ pub struct Database {
     /// Memory used by entries, excluding the elements of collections.
     entry_bytes: usize,
     /// Entries whose mark differs from this one have not been saved yet; see [`super::saving`].
-    pub(super) mark: bool,
+    pub(super) snapshot_mark: bool,
     /// Present while a snapshot or slot migration must observe writes.
     pub(super) hooks: Option<Box<WriteHooks>>,
     /// The slots that are not served, if there are any.
@@ -139,7 +139,7 @@ impl Database {
     #[inline]
     pub fn prefetch_entry(&self, slot: Slot, hash: u64) -> Option<&Entry> {
         let entry = self.slots.get(slot.index())?.part(hash).find(hash, |_| true)?;
-        prefetch(entry.byte(0));
+        prefetch(entry.byte_ptr(0));
         Some(entry)
     }
 
@@ -154,7 +154,7 @@ impl Database {
     pub fn get_mut(&mut self, key: &Key<'_>) -> Option<&mut Entry> {
         let entry = self.slots.get_mut(key.slot.index())?.find_mut(key.hash, key.bytes)?;
         if let Some(hooks) = &mut self.hooks {
-            hooks.before_modify(key, entry, self.mark);
+            hooks.before_modify(key, entry, self.snapshot_mark);
         }
         Some(entry)
     }
@@ -172,7 +172,7 @@ impl Database {
             Some(location) => {
                 let entry = self.slots[slot].at_mut(location);
                 if let Some(hooks) = &mut self.hooks {
-                    hooks.before_modify(key, entry, self.mark);
+                    hooks.before_modify(key, entry, self.snapshot_mark);
                 }
                 entry
             }
@@ -202,11 +202,11 @@ impl Database {
             self.insert(key, entry, hasher);
             return (PriorState::Missing, None);
         };
-        let (old_bytes, old_expiry) = (entry.allocated(), entry.expire_at_ms());
-        let expired = old_expiry.is_some_and(|at| at <= now_ms);
+        let (old_bytes, old_expiry) = (entry.allocated_bytes(), entry.expire_at_ms());
+        let expired = old_expiry.is_some_and(|expire_at_ms| expire_at_ms <= now_ms);
         let replaced = match &mut self.hooks {
             None => entry.overwrite(content),
-            Some(hooks) => hooks.overwrite(key, entry, content, self.mark),
+            Some(hooks) => hooks.overwrite(key, entry, content, self.snapshot_mark),
         };
         entry.mark_used(clock);
         let new_expiry = match expiry {
@@ -221,8 +221,8 @@ impl Database {
             self.keys_blessed -= 1;
         }
         let due_ms = entry.due_ms();
-        self.entry_bytes = self.entry_bytes + entry.allocated() - old_bytes;
-        self.count_expiry(old_expiry, new_expiry);
+        self.entry_bytes = self.entry_bytes + entry.allocated_bytes() - old_bytes;
+        self.update_expiring_count(old_expiry, new_expiry);
         self.lower_expiry_bound(key, due_ms);
         (if expired { PriorState::Expired } else { PriorState::Live }, replaced)
     }
@@ -231,18 +231,18 @@ impl Database {
     pub fn insert(&mut self, key: &Key<'_>, mut entry: Entry, hasher: &KeyHasher) -> &mut Entry {
         if self.slots.is_empty() {
             self.slots.resize_with(SLOT_COUNT, SlotTable::default);
-            self.groups.resize(SLOT_COUNT / GROUP_LEN, 0);
+            self.group_lens.resize(SLOT_COUNT / GROUP_LEN, 0);
         }
         if let Some(hooks) = &mut self.hooks {
             hooks.on_insert(key);
         }
-        entry.set_mark(self.mark);
-        self.count_expiry(None, entry.expire_at_ms());
+        entry.set_mark(self.snapshot_mark);
+        self.update_expiring_count(None, entry.expire_at_ms());
         self.keys_blessed += usize::from(entry.is_blessed());
         self.lower_expiry_bound(key, entry.refresh_expiry_hint());
         self.keys += 1;
-        self.groups[key.slot.index() / GROUP_LEN] += 1;
-        self.entry_bytes += entry.allocated();
+        self.group_lens[key.slot.index() / GROUP_LEN] += 1;
+        self.entry_bytes += entry.allocated_bytes();
         self.slots[key.slot.index()].insert(key.hash, entry, hasher)
     }
 
@@ -250,7 +250,7 @@ impl Database {
     pub fn remove(&mut self, key: &Key<'_>, hasher: &KeyHasher) -> Option<Entry> {
         let entry = self.unlink(key, hasher)?;
         if let Some(hooks) = &mut self.hooks {
-            hooks.before_modify(key, &entry, self.mark);
+            hooks.before_modify(key, &entry, self.snapshot_mark);
         }
         Some(entry)
     }
@@ -259,11 +259,11 @@ impl Database {
     /// it.
     pub(super) fn delete(&mut self, key: &Key<'_>, hasher: &KeyHasher) -> (bool, Option<Entry>) {
         let Some(entry) = self.unlink(key, hasher) else { return (false, None) };
-        let left = match &mut self.hooks {
+        let to_discard = match &mut self.hooks {
             None => Some(entry),
-            Some(hooks) => hooks.on_delete(key, entry, self.mark),
+            Some(hooks) => hooks.on_delete(key, entry, self.snapshot_mark),
         };
-        (true, left)
+        (true, to_discard)
     }
 
     fn unlink(&mut self, key: &Key<'_>, hasher: &KeyHasher) -> Option<Entry> {
@@ -278,25 +278,25 @@ impl Database {
     #[inline]
     pub(super) fn subtract_keys(&mut self, slot: Slot, keys: usize) {
         self.keys -= keys;
-        self.groups[slot.index() / GROUP_LEN] -= keys;
+        self.group_lens[slot.index() / GROUP_LEN] -= keys;
     }
 
     /// Subtracts a removed entry from the TTL, blessed and memory counters.
     #[inline]
     pub(super) fn subtract_entry(&mut self, entry: &Entry) {
-        self.count_expiry(entry.expire_at_ms(), None);
+        self.update_expiring_count(entry.expire_at_ms(), None);
         self.keys_blessed -= usize::from(entry.is_blessed());
-        self.entry_bytes -= entry.allocated();
+        self.entry_bytes -= entry.allocated_bytes();
     }
 
     /// Sets or clears the expiry of a key; false if there is no such key.
     pub fn set_expiry(&mut self, key: &Key<'_>, at_ms: Option<u64>) -> bool {
         let Some(entry) = self.get_mut(key) else { return false };
-        let (old_bytes, old) = (entry.allocated(), entry.expire_at_ms());
+        let (old_bytes, old_expiry) = (entry.allocated_bytes(), entry.expire_at_ms());
         entry.set_expiry(at_ms);
-        let (new_bytes, due_ms) = (entry.allocated(), entry.due_ms());
+        let (new_bytes, due_ms) = (entry.allocated_bytes(), entry.due_ms());
         self.entry_bytes = self.entry_bytes + new_bytes - old_bytes;
-        self.count_expiry(old, at_ms);
+        self.update_expiring_count(old_expiry, at_ms);
         self.lower_expiry_bound(key, due_ms);
         true
     }
@@ -306,11 +306,11 @@ impl Database {
         let table = self.slots.get_mut(key.slot.index())?;
         let entry = table.find_mut(key.hash, key.bytes)?;
         if let Some(hooks) = &mut self.hooks {
-            hooks.before_modify(key, entry, self.mark);
+            hooks.before_modify(key, entry, self.snapshot_mark);
         }
-        let old_bytes = entry.allocated();
+        let old_bytes = entry.allocated_bytes();
         let len = entry.grow_string(len).len();
-        self.entry_bytes = self.entry_bytes + entry.allocated() - old_bytes;
+        self.entry_bytes = self.entry_bytes + entry.allocated_bytes() - old_bytes;
         Some(entry.grow_string(len))
     }
 
@@ -321,9 +321,9 @@ impl Database {
 
     /// Updates the count of keys with a TTL after an expiration time changed.
     #[inline]
-    fn count_expiry(&mut self, old: Option<u64>, new: Option<u64>) {
+    fn update_expiring_count(&mut self, previous: Option<u64>, new: Option<u64>) {
         self.keys_expiring =
-            self.keys_expiring + usize::from(new.is_some()) - usize::from(old.is_some());
+            self.keys_expiring + usize::from(new.is_some()) - usize::from(previous.is_some());
     }
 
     /// Iterates over the entries of a slot in unspecified order.
@@ -337,30 +337,30 @@ impl Database {
         self.slots.get(slot.index()).into_iter().flat_map(SlotTable::iter)
     }
 
-    /// Calls `each` with the entries of a slot in the order of their hashes, until it breaks.
+    /// Calls `visit` with the entries of a slot in the order of their hashes, until it breaks.
     pub fn walk_slot<'a>(
         &'a self,
         slot: Slot,
         hasher: &KeyHasher,
-        each: &mut dyn FnMut(&'a Entry) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&'a Entry) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         match self.slots.get(slot.index()) {
             Some(table) if !self.is_staged(slot) => {
-                table.walk(0, hasher, &mut |_, entry| each(entry))
+                table.walk(0, hasher, &mut |_, entry| visit(entry))
             }
             _ => ControlFlow::Continue(()),
         }
     }
 
-    /// Calls `each` with all entries, slot by slot and in the order of their hashes, until it
+    /// Calls `visit` with all entries, slot by slot and in the order of their hashes, until it
     /// breaks.
     pub fn walk<'a>(
         &'a self,
         hasher: &KeyHasher,
-        each: &mut dyn FnMut(&'a Entry) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&'a Entry) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         let mut visible = self.occupied().filter(|(slot, _)| !self.is_staged(*slot));
-        visible.try_for_each(|(_, table)| table.walk(0, hasher, &mut |_, entry| each(entry)))
+        visible.try_for_each(|(_, table)| table.walk(0, hasher, &mut |_, entry| visit(entry)))
     }
 
     /// Iterates over all entries, including staged ones, in unspecified order.
@@ -370,13 +370,13 @@ impl Database {
 
     /// The tables that are not empty, with their slots.
     fn occupied(&self) -> impl Iterator<Item = (Slot, &SlotTable)> {
-        let groups = self.slots.chunks(GROUP_LEN).zip(&self.groups).enumerate();
+        let groups = self.slots.chunks(GROUP_LEN).zip(&self.group_lens).enumerate();
         let tables = groups.filter(|(_, (_, keys))| **keys > 0).flat_map(|(group, (tables, _))| {
             let first = group * GROUP_LEN;
-            tables.iter().enumerate().map(move |(at, table)| (first + at, table))
+            tables.iter().enumerate().map(move |(offset, table)| (first + offset, table))
         });
         let occupied = tables.filter(|(_, table)| table.len() > 0);
-        occupied.filter_map(|(at, table)| Some((Slot::new(at as u16)?, table)))
+        occupied.filter_map(|(index, table)| Some((Slot::new(index as u16)?, table)))
     }
 
     /// Returns the slot that holds the key at `index`, counting slot by slot. `index` must be below
@@ -384,18 +384,21 @@ impl Database {
     pub(super) fn slot_of_nth(&self, mut index: usize) -> Option<usize> {
         if self.unserved.as_ref().is_some_and(|unserved| !unserved.staged.is_empty()) {
             let mut visible = self.occupied().filter(|(slot, _)| !self.is_staged(*slot));
-            let found = visible.find(|(_, table)| skip(&mut index, table.len()));
+            let found = visible.find(|(_, table)| consume_index(&mut index, table.len()));
             return found.map(|(slot, _)| slot.index());
         }
-        let group = self.groups.iter().position(|&len| skip(&mut index, len))?;
+        let group = self.group_lens.iter().position(|&len| consume_index(&mut index, len))?;
         let first = group * GROUP_LEN;
         let slots = self.slots[first..].iter();
-        slots.map(SlotTable::len).position(|len| skip(&mut index, len)).map(|at| first + at)
+        slots
+            .map(SlotTable::len)
+            .position(|len| consume_index(&mut index, len))
+            .map(|offset| first + offset)
     }
 }
 
 /// Returns true if `index` is below `len`. Otherwise subtracts `len` from it.
-fn skip(index: &mut usize, len: usize) -> bool {
+fn consume_index(index: &mut usize, len: usize) -> bool {
     let within = *index < len;
     if !within {
         *index -= len;

@@ -15,7 +15,7 @@ const ALLOCATIONS_MAX: usize = 16;
 const BYTES_MAX: usize = 16 << 10;
 
 /// Work units for one allocation and one deallocation.
-const UNITS_TO_MOVE: usize = 4;
+const WORK_UNITS_PER_MOVE: usize = 4;
 
 /// Position of an incremental defragmentation pass.
 #[derive(Debug, Default)]
@@ -39,7 +39,7 @@ impl Keyspace {
             let Some(database) = self.databases.get_mut(cursor.db) else {
                 return (moved > 0).then_some(moved);
             };
-            match database.slots.get_mut(cursor.slot).map(|slot| slot.numbered_part(cursor.part)) {
+            match database.slots.get_mut(cursor.slot).map(|slot| slot.part_by_index(cursor.part)) {
                 None => *cursor = DefragCursor { db: cursor.db + 1, ..DefragCursor::default() },
                 Some(None) => (cursor.slot, cursor.part, cursor.bucket) = (cursor.slot + 1, 0, 0),
                 Some(Some(table)) if cursor.bucket >= table.num_buckets() => {
@@ -71,6 +71,6 @@ fn reallocate(entry: &mut Entry, work: &mut WorkBudget) {
     let bytes = (allocations <= ALLOCATIONS_MAX).then(|| memory_bytes(entry));
     let bytes = bytes.filter(|bytes| *bytes <= BYTES_MAX);
     entry.reallocate(bytes.is_some());
-    work.charge(UNITS_TO_MOVE * (1 + bytes.map_or(0, |_| 2 * allocations)));
+    work.charge(WORK_UNITS_PER_MOVE * (1 + bytes.map_or(0, |_| 2 * allocations)));
     work.charge_bytes(bytes.unwrap_or(entry.key().len()));
 }

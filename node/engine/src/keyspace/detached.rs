@@ -75,7 +75,7 @@ impl Database {
     /// number of entries visited, or `None` if there is no such table.
     pub(super) fn save_detached(&mut self) -> Option<usize> {
         let mut table = self.detached.unsaved.pop()?;
-        let (len, mark) = (table.len(), self.mark);
+        let (len, mark) = (table.len(), self.snapshot_mark);
         let unsaved: Vec<Entry> = table.extract_if(|entry| entry.mark() != mark).collect();
         unsaved.iter().for_each(|entry| self.subtract_entry(entry));
         if let Some(saving) = self.saving_mut() {

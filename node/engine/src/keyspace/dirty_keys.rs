@@ -72,17 +72,17 @@ impl Database {
         changed.is_some_and(|keys| keys.contains(key.bytes))
     }
 
-    /// Calls `each` with the entries of a slot in position order, starting at `from`, until it
+    /// Calls `visit` with the entries of a slot in position order, starting at `from`, until it
     /// breaks.
     pub(crate) fn walk_from<'a>(
         &'a self,
         slot: Slot,
         from: u64,
         hasher: &KeyHasher,
-        each: &mut dyn FnMut(u64, &'a Entry) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(u64, &'a Entry) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         match self.slots.get(slot.index()) {
-            Some(table) => table.walk(from, hasher, each),
+            Some(table) => table.walk(from, hasher, visit),
             None => ControlFlow::Continue(()),
         }
     }
@@ -134,9 +134,12 @@ impl Keyspace {
     }
 
     /// Counts the keys in `slots` across all databases.
-    pub(crate) fn len_of(&self, slots: &SlotSet) -> u64 {
+    pub(crate) fn key_count_in(&self, slots: &SlotSet) -> u64 {
         let len = |slot| {
-            self.databases.iter().map(|it| it.slot_len_with_staged(slot) as u64).sum::<u64>()
+            self.databases
+                .iter()
+                .map(|database| database.slot_len_with_staged(slot) as u64)
+                .sum::<u64>()
         };
         slots.iter().map(len).sum()
     }

@@ -16,11 +16,11 @@
 /// Number of bits that count ticks.
 const TICK_BITS: u32 = 14;
 const TICK_MASK: u64 = (1 << TICK_BITS) - 1;
-const IS_SET: u16 = 1 << 15;
-const IS_FAR: u16 = 1 << 14;
+const SET_FLAG: u16 = 1 << 15;
+const FAR_FLAG: u16 = 1 << 14;
 /// Base-2 logarithm of the tick length in milliseconds.
-const NEAR: u32 = 7;
-const FAR: u32 = 16;
+const NEAR_TICK_SHIFT: u32 = 7;
+const FAR_TICK_SHIFT: u32 = 16;
 
 /// An approximate expiration time that lets scans skip an entry without reading it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ impl ExpiryHint {
     pub(super) fn at(due_ms: Option<u64>) -> ExpiryHint {
         match due_ms {
             None => ExpiryHint(0),
-            Some(at_ms) => ExpiryHint(IS_SET | (at_ms >> NEAR & TICK_MASK) as u16),
+            Some(at_ms) => ExpiryHint(SET_FLAG | (at_ms >> NEAR_TICK_SHIFT & TICK_MASK) as u16),
         }
     }
 
@@ -40,8 +40,8 @@ impl ExpiryHint {
     /// first.
     pub(super) fn relative_to(now_ms: u64, due_ms: Option<u64>) -> ExpiryHint {
         match due_ms {
-            Some(at_ms) if at_ms.saturating_sub(now_ms) >> NEAR >= TICK_MASK => {
-                ExpiryHint(IS_SET | IS_FAR | (at_ms >> FAR & TICK_MASK) as u16)
+            Some(at_ms) if at_ms.saturating_sub(now_ms) >> NEAR_TICK_SHIFT >= TICK_MASK => {
+                ExpiryHint(SET_FLAG | FAR_FLAG | (at_ms >> FAR_TICK_SHIFT & TICK_MASK) as u16)
             }
             _ => Self::at(due_ms),
         }
@@ -51,13 +51,13 @@ impl ExpiryHint {
 /// The time interval in which a scan treats hints as due.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExpiryWindow {
-    near: Span,
-    far: Span,
+    near: TickWindow,
+    far: TickWindow,
 }
 
 /// An [`ExpiryWindow`] in ticks of one resolution.
 #[derive(Clone, Copy, Debug)]
-struct Span {
+struct TickWindow {
     now: u64,
     ticks: u64,
 }
@@ -65,23 +65,27 @@ struct Span {
 impl ExpiryWindow {
     /// Covers `since_ms..=now_ms`. No remaining entry may expire before `since_ms`.
     pub(super) fn between(since_ms: u64, now_ms: u64) -> ExpiryWindow {
-        let span = |step: u32| {
-            let now = now_ms >> step;
-            Span { now, ticks: now.saturating_sub(since_ms >> step) }
+        let span = |shift: u32| {
+            let now = now_ms >> shift;
+            TickWindow { now, ticks: now.saturating_sub(since_ms >> shift) }
         };
-        ExpiryWindow { near: span(NEAR), far: span(FAR) }
+        ExpiryWindow { near: span(NEAR_TICK_SHIFT), far: span(FAR_TICK_SHIFT) }
     }
 
     /// Returns `None` if the hint is due within the window, otherwise the next time it will be due.
     #[inline]
     pub(super) fn next_ms(&self, hint: ExpiryHint) -> Option<u64> {
-        if hint.0 & IS_SET == 0 {
+        if hint.0 & SET_FLAG == 0 {
             return Some(u64::MAX);
         }
-        let (span, step) = if hint.0 & IS_FAR == 0 { (self.near, NEAR) } else { (self.far, FAR) };
+        let (span, shift) = if hint.0 & FAR_FLAG == 0 {
+            (self.near, NEAR_TICK_SHIFT)
+        } else {
+            (self.far, FAR_TICK_SHIFT)
+        };
         let ticks_ago = span.now.wrapping_sub(hint.0.into()) & TICK_MASK;
         let is_not_due = ticks_ago > span.ticks;
-        is_not_due.then(|| (span.now + TICK_MASK + 1 - ticks_ago) << step)
+        is_not_due.then(|| (span.now + TICK_MASK + 1 - ticks_ago) << shift)
     }
 }
 
@@ -110,15 +114,15 @@ mod tests {
                     None if now_ms >= due_ms => break,
                     None => {
                         hint = ExpiryHint::relative_to(now_ms, Some(due_ms));
-                        false_positives += u64::from(due_ms - now_ms > 1 << (FAR + 1));
+                        false_positives += u64::from(due_ms - now_ms > 1 << (FAR_TICK_SHIFT + 1));
                         due_ms
                     }
                 };
-                let others_ms = now_ms + rng.below(span_ms / 32) as u64;
-                since_ms = others_ms.min(bound_ms);
+                let other_entries_ms = now_ms + rng.below(span_ms / 32) as u64;
+                since_ms = other_entries_ms.min(bound_ms);
             }
-            let years = span_ms as u64 >> (FAR + TICK_BITS);
-            assert!(false_positives <= 1 + years, "{false_positives} times in {span_ms} ms");
+            let wraparounds = span_ms as u64 >> (FAR_TICK_SHIFT + TICK_BITS);
+            assert!(false_positives <= 1 + wraparounds, "{false_positives} times in {span_ms} ms");
         }
     }
 

@@ -18,11 +18,11 @@ const INLINE_FREE_ALLOCATIONS_MAX: usize = 512;
 /// Removed data that is slow to free. Dropping it frees the memory.
 #[derive(Debug)]
 pub struct Garbage {
-    _dropped: Dropped,
+    _payload: Payload,
 }
 
 #[derive(Debug)]
-enum Dropped {
+enum Payload {
     Entry { _entry: Entry },
     Databases { _databases: Vec<Database> },
     Part { _part: Box<dyn Removed> },
@@ -31,24 +31,25 @@ enum Dropped {
 impl Garbage {
     /// Wraps a removed entry if it is slow to free, otherwise drops it.
     pub(super) fn of_entry(entry: Entry) -> Option<Garbage> {
-        is_big(entry.value()).then(|| Garbage { _dropped: Dropped::Entry { _entry: entry } })
+        is_slow_to_free(entry.value())
+            .then(|| Garbage { _payload: Payload::Entry { _entry: entry } })
     }
 
     /// Wraps removed elements if they are slow to free, otherwise drops them.
     #[inline]
-    pub(super) fn of_part(part: impl Removed) -> Option<Garbage> {
-        let is_big = part.allocation_count() > INLINE_FREE_ALLOCATIONS_MAX;
-        is_big.then(|| Garbage { _dropped: Dropped::Part { _part: Box::new(part) } })
+    pub(super) fn of_elements(part: impl Removed) -> Option<Garbage> {
+        let is_slow = part.allocation_count() > INLINE_FREE_ALLOCATIONS_MAX;
+        is_slow.then(|| Garbage { _payload: Payload::Part { _part: Box::new(part) } })
     }
 
     pub(super) fn of_databases(databases: Vec<Database>) -> Garbage {
-        Garbage { _dropped: Dropped::Databases { _databases: databases } }
+        Garbage { _payload: Payload::Databases { _databases: databases } }
     }
 }
 
 /// Returns whether a value is slow to free.
 #[inline]
-fn is_big(value: ValueRef<'_>) -> bool {
+fn is_slow_to_free(value: ValueRef<'_>) -> bool {
     let allocations = match value {
         ValueRef::String(StringRef::Integer(_)) => return false,
         ValueRef::String(StringRef::Bytes(bytes)) => bytes.len() / BYTES_PER_ALLOCATION,

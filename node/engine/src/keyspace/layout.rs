@@ -20,7 +20,8 @@
 //!
 //! This is one of the two modules that may use `unsafe`. Its invariants:
 //!
-//! - `Entry::at` owns an 8-byte-aligned allocation of `Header::size` bytes that starts with a valid
+//! - `Entry::ptr` owns an 8-byte-aligned allocation of `Header::size` bytes that starts with a
+//!   valid
 //!   header.
 //! - The words that the header declares are initialized, and so are the key and value bytes.
 //! - A pointer word owns a box of the type that the kind names.
@@ -36,7 +37,7 @@ use core::ptr::{self, NonNull};
 use core::{fmt, slice};
 
 use super::expiry_hint::ExpiryHint;
-use super::header::{Header, INLINE_MAX, Kind, WORD};
+use super::header::{Header, INLINE_MAX, Kind, WORD_BYTES};
 use super::rank::EvictionRank;
 use super::tagged_ptr::TaggedPtr;
 use super::usage;
@@ -44,14 +45,14 @@ use super::value::{Collection, Content, StringRef, StringValue, Value, ValueMut,
 use crate::types::{Hash, List, Set, SortedSet, Stream};
 
 /// Value of the expiry word for a key without a TTL.
-const NEVER: u64 = u64::MAX;
+const NO_EXPIRY: u64 = u64::MAX;
 
 /// Up to this length, a growing string stays inline with doubled capacity.
 const GROW_INLINE_MAX: usize = INLINE_MAX / 2;
 
 /// One key with its expiry and value.
 pub struct Entry {
-    at: TaggedPtr,
+    ptr: TaggedPtr,
     /// The entry owns collections.
     owned: PhantomData<Value>,
 }
@@ -74,45 +75,45 @@ impl Entry {
         entry
     }
 
-    fn with_value(key: &[u8], value: Value, expires: bool) -> Self {
+    fn with_value(key: &[u8], value: Value, has_expiry: bool) -> Self {
         match value {
             Value::String(StringValue::Integer(value)) => {
-                Self::with_word(key, Kind::Integer, value, expires)
+                Self::with_word(key, Kind::Integer, value, has_expiry)
             }
             Value::String(StringValue::Bytes(bytes)) if bytes.len() <= INLINE_MAX => {
-                Self::with_bytes(key, &bytes, bytes.len(), expires)
+                Self::with_bytes(key, &bytes, bytes.len(), has_expiry)
             }
             Value::String(StringValue::Bytes(bytes)) => {
-                Self::with_word(key, Kind::Big, Box::into_raw(Box::new(bytes)), expires)
+                Self::with_word(key, Kind::HeapString, Box::into_raw(Box::new(bytes)), has_expiry)
             }
-            Value::List(list) => Self::with_word(key, Kind::List, Box::into_raw(list), expires),
-            Value::Set(set) => Self::with_word(key, Kind::Set, Box::into_raw(set), expires),
+            Value::List(list) => Self::with_word(key, Kind::List, Box::into_raw(list), has_expiry),
+            Value::Set(set) => Self::with_word(key, Kind::Set, Box::into_raw(set), has_expiry),
             Value::SortedSet(set) => {
-                Self::with_word(key, Kind::SortedSet, Box::into_raw(set), expires)
+                Self::with_word(key, Kind::SortedSet, Box::into_raw(set), has_expiry)
             }
-            Value::Hash(hash) => Self::with_word(key, Kind::Hash, Box::into_raw(hash), expires),
+            Value::Hash(hash) => Self::with_word(key, Kind::Hash, Box::into_raw(hash), has_expiry),
             Value::Stream(stream) => {
-                Self::with_word(key, Kind::Stream, Box::into_raw(stream), expires)
+                Self::with_word(key, Kind::Stream, Box::into_raw(stream), has_expiry)
             }
         }
     }
 
     /// Creates an entry with an inline string of the given capacity, or with a vector if `bytes` is
     /// too long.
-    fn with_bytes(key: &[u8], bytes: &[u8], capacity: usize, expires: bool) -> Self {
+    fn with_bytes(key: &[u8], bytes: &[u8], capacity: usize, has_expiry: bool) -> Self {
         if bytes.len() > INLINE_MAX {
             let bytes = Box::into_raw(Box::new(bytes.to_vec()));
-            return Self::with_word(key, Kind::Big, bytes, expires);
+            return Self::with_word(key, Kind::HeapString, bytes, has_expiry);
         }
-        let mut entry = Self::allocate(Header::inline(key.len(), capacity, expires), key);
+        let mut entry = Self::allocate(Header::for_inline(key.len(), capacity, has_expiry), key);
         entry.write_inline(bytes);
         entry
     }
 
     /// An entry whose value is a word: an integer, or a pointer from `Box::into_raw`.
-    fn with_word<T: Copy>(key: &[u8], kind: Kind, word: T, expires: bool) -> Self {
-        const { assert!(size_of::<T>() == WORD && align_of::<T>() <= WORD) };
-        let entry = Self::allocate(Header::word(kind, key.len(), expires), key);
+    fn with_word<T: Copy>(key: &[u8], kind: Kind, word: T, has_expiry: bool) -> Self {
+        const { assert!(size_of::<T>() == WORD_BYTES && align_of::<T>() <= WORD_BYTES) };
+        let entry = Self::allocate(Header::for_value_word(kind, key.len(), has_expiry), key);
         // SAFETY: every kind except `Inline` has a value word at this offset, and `T` is
         // word-sized.
         unsafe { entry.value_word::<T>().write(word) };
@@ -124,19 +125,21 @@ impl Entry {
     fn allocate(header: Header, key: &[u8]) -> Self {
         let layout = layout_of(header, key.len());
         // SAFETY: the size is at least that of the header.
-        let Some(at) = NonNull::new(unsafe { alloc(layout) }) else { handle_alloc_error(layout) };
-        let entry = Entry { at: TaggedPtr::new(at.cast()), owned: PhantomData };
+        let Some(allocation) = NonNull::new(unsafe { alloc(layout) }) else {
+            handle_alloc_error(layout)
+        };
+        let entry = Entry { ptr: TaggedPtr::new(allocation.cast()), owned: PhantomData };
         // SAFETY: the allocation is as large as the header says, for this key and these words.
         unsafe {
-            entry.at.get().write(header.0);
+            entry.ptr.get().write(header.0);
             if header.has_expiry() {
-                entry.at.get().add(1).write(NEVER);
+                entry.ptr.get().add(1).write(NO_EXPIRY);
             }
             if header.has_long_key() {
                 let word = 1 + usize::from(header.has_expiry());
-                entry.at.get().add(word).write(key.len() as u64);
+                entry.ptr.get().add(word).write(key.len() as u64);
             }
-            ptr::copy_nonoverlapping(key.as_ptr(), entry.byte(header.key_offset()), key.len());
+            ptr::copy_nonoverlapping(key.as_ptr(), entry.byte_ptr(header.key_offset()), key.len());
         }
         entry
     }
@@ -144,25 +147,25 @@ impl Entry {
     #[inline]
     fn header(&self) -> Header {
         // SAFETY: an entry begins with its header.
-        Header(unsafe { self.at.get().read() })
+        Header(unsafe { self.ptr.get().read() })
     }
 
     #[inline]
     fn set_header(&self, header: Header) {
         // SAFETY: an entry begins with its header, and no reference to that word exists (module
         // invariant).
-        unsafe { self.at.get().write(header.0) }
+        unsafe { self.ptr.get().write(header.0) }
     }
 
     /// The address of a byte of the entry, for prefetching or for access within bounds.
     #[inline]
-    pub(super) fn byte(&self, offset: usize) -> *mut u8 {
-        self.at.get().cast::<u8>().wrapping_add(offset)
+    pub(super) fn byte_ptr(&self, offset: usize) -> *mut u8 {
+        self.ptr.get().cast::<u8>().wrapping_add(offset)
     }
 
     #[inline]
     fn value_word<T>(&self) -> *mut T {
-        self.byte(self.header().value_word_offset()).cast()
+        self.byte_ptr(self.header().value_word_offset()).cast()
     }
 
     #[inline]
@@ -172,13 +175,13 @@ impl Entry {
             return header.short_key_len();
         }
         // SAFETY: the long-key flag guarantees that this word exists.
-        unsafe { self.at.get().add(1 + usize::from(header.has_expiry())).read() as usize }
+        unsafe { self.ptr.get().add(1 + usize::from(header.has_expiry())).read() as usize }
     }
 
     #[inline]
     pub fn key(&self) -> &[u8] {
         // SAFETY: the key's bytes are initialized and never written while the entry lives.
-        unsafe { slice::from_raw_parts(self.byte(self.header().key_offset()), self.key_len()) }
+        unsafe { slice::from_raw_parts(self.byte_ptr(self.header().key_offset()), self.key_len()) }
     }
 
     /// Returns the expiration time in milliseconds since the Unix epoch.
@@ -188,7 +191,7 @@ impl Entry {
             return None;
         }
         // SAFETY: the expiry flag guarantees that this word exists.
-        Some(unsafe { self.at.get().add(1).read() }).filter(|&at_ms| at_ms != NEVER)
+        Some(unsafe { self.ptr.get().add(1).read() }).filter(|&at_ms| at_ms != NO_EXPIRY)
     }
 
     /// Sets or clears the expiry.
@@ -199,7 +202,7 @@ impl Entry {
         }
         if self.header().has_expiry() {
             // SAFETY: the expiry flag guarantees that this word exists.
-            unsafe { self.at.get().add(1).write(expire_at_ms.unwrap_or(NEVER)) }
+            unsafe { self.ptr.get().add(1).write(expire_at_ms.unwrap_or(NO_EXPIRY)) }
         }
         self.refresh_expiry_hint();
     }
@@ -224,7 +227,7 @@ impl Entry {
     /// Returns the expiry hint without reading the entry's memory.
     #[inline]
     pub(super) fn expiry_hint(&self) -> ExpiryHint {
-        self.at.expiry_hint()
+        self.ptr.expiry_hint()
     }
 
     /// Returns whether the key or an element has a TTL, without reading the entry's memory.
@@ -236,12 +239,12 @@ impl Entry {
     /// Prefetches the entry's first cache line.
     #[inline]
     pub(crate) fn prefetch(&self) {
-        super::prefetch(self.at.get());
+        super::prefetch(self.ptr.get());
     }
 
     #[inline]
     pub(super) fn set_expiry_hint(&mut self, hint: ExpiryHint) {
-        self.at.set_expiry_hint(hint);
+        self.ptr.set_expiry_hint(hint);
     }
 
     /// Moves the entry, and optionally its collection, to new allocations without changing its
@@ -275,17 +278,21 @@ impl Entry {
     fn reallocate_with_header(&mut self, header: Header) {
         let old = self.header();
         let new = Self::allocate(header, self.key());
-        let value = old.value_word_offset();
+        let value_offset = old.value_word_offset();
         if old.kind() == Kind::Inline {
             let (from, to) = (self.inline_offset(), new.inline_offset());
             // SAFETY: both entries have the same inline capacity, which is at least `inline_len`.
             unsafe {
-                ptr::copy_nonoverlapping(self.byte(from), new.byte(to), old.inline_len());
+                ptr::copy_nonoverlapping(self.byte_ptr(from), new.byte_ptr(to), old.inline_len());
             }
         } else {
             // SAFETY: both have a value word; the new one owns it from now on.
             unsafe {
-                ptr::copy_nonoverlapping(self.byte(value), new.value_word::<u8>(), WORD);
+                ptr::copy_nonoverlapping(
+                    self.byte_ptr(value_offset),
+                    new.value_word::<u8>(),
+                    WORD_BYTES,
+                );
             }
         }
         let old = core::mem::replace(self, new);
@@ -295,10 +302,10 @@ impl Entry {
     /// Deallocates the entry without dropping what the value word owns.
     fn free(self) {
         let layout = layout_of(self.header(), self.key_len());
-        let at = self.at.get().cast();
+        let allocation = self.ptr.get().cast();
         core::mem::forget(self);
         // SAFETY: this is how it was allocated, and it is not used again.
-        unsafe { dealloc(at, layout) }
+        unsafe { dealloc(allocation, layout) }
     }
 
     /// Returns the LRU/LFU metadata; see [`super::usage`].
@@ -310,45 +317,45 @@ impl Entry {
     /// Initializes the LRU/LFU metadata of a new entry.
     #[inline]
     pub fn mark_new(&self, clock: usage::AccessClock) {
-        let record = clock.fresh();
-        self.set_access(record);
-        self.set_rank(clock.rank(record));
+        let access = clock.initial();
+        self.set_access(access);
+        self.set_rank(clock.rank(access));
     }
 
     /// Records an access in the LRU/LFU metadata.
     #[inline]
     pub fn mark_used(&self, clock: usage::AccessClock) {
-        let record = clock.used(self.access());
-        self.set_access(record);
-        self.set_rank(clock.rank(record));
+        let access = clock.after_access(self.access());
+        self.set_access(access);
+        self.set_rank(clock.rank(access));
     }
 
     /// Returns the eviction rank; see [`super::rank`].
     #[inline]
     pub(crate) fn rank(&self) -> EvictionRank {
-        self.at.rank()
+        self.ptr.rank()
     }
 
     #[inline]
     pub(crate) fn set_rank(&self, rank: EvictionRank) {
-        self.at.set_rank(rank);
+        self.ptr.set_rank(rank);
     }
 
     /// Sets the LRU/LFU metadata.
     #[inline]
-    pub fn set_access(&self, record: u32) {
+    pub fn set_access(&self, access: u32) {
         let header = self.header();
-        if header.access() != record & usage::MASK {
-            self.set_header(header.with_access(record & usage::MASK));
+        if header.access() != access & usage::ACCESS_MASK {
+            self.set_header(header.with_access(access & usage::ACCESS_MASK));
         }
     }
 
     /// Returns the memory used by the entry, excluding the elements of a collection.
     #[inline]
-    pub fn allocated(&self) -> usize {
+    pub fn allocated_bytes(&self) -> usize {
         let header = self.header();
-        let outside = match self.value() {
-            ValueRef::String(_) if header.kind() == Kind::Big => {
+        let heap_bytes = match self.value() {
+            ValueRef::String(_) if header.kind() == Kind::HeapString => {
                 // SAFETY: a big string's word owns a vector.
                 size_of::<Vec<u8>>() + unsafe { (**self.value_word::<*mut Vec<u8>>()).capacity() }
             }
@@ -359,7 +366,7 @@ impl Entry {
             ValueRef::Hash(_) => size_of::<Hash>(),
             ValueRef::Stream(_) => size_of::<Stream>(),
         };
-        header.size(self.key_len()) + outside
+        header.size(self.key_len()) + heap_bytes
     }
 
     /// Returns the `OBJECT ENCODING` name.
@@ -420,7 +427,7 @@ impl Entry {
         // SAFETY: the inline area starts here and is large enough. `bytes` cannot overlap it,
         // because the entry is borrowed exclusively.
         unsafe {
-            let to = self.byte(self.inline_offset());
+            let to = self.byte_ptr(self.inline_offset());
             ptr::copy_nonoverlapping(bytes.as_ptr(), to, bytes.len());
         }
         self.set_header(header.with_inline_len(bytes.len()).with_raw(false));
@@ -434,12 +441,12 @@ impl Entry {
         unsafe {
             match header.kind() {
                 Kind::Inline => {
-                    let from = self.byte(self.inline_offset());
+                    let from = self.byte_ptr(self.inline_offset());
                     let bytes = slice::from_raw_parts(from, header.inline_len());
                     ValueRef::String(StringRef::Bytes(bytes))
                 }
                 Kind::Integer => ValueRef::String(StringRef::Integer(*self.value_word())),
-                Kind::Big => {
+                Kind::HeapString => {
                     let bytes: &Vec<u8> = &**self.value_word::<*mut Vec<u8>>();
                     ValueRef::String(StringRef::Bytes(bytes))
                 }
@@ -458,7 +465,7 @@ impl Entry {
         // SAFETY: as in `value`, with the entry borrowed exclusively.
         unsafe {
             Some(match self.header().kind() {
-                Kind::Inline | Kind::Integer | Kind::Big => return None,
+                Kind::Inline | Kind::Integer | Kind::HeapString => return None,
                 Kind::List => ValueMut::List(&mut **self.value_word::<*mut List>()),
                 Kind::Set => ValueMut::Set(&mut **self.value_word::<*mut Set>()),
                 Kind::SortedSet => ValueMut::SortedSet(&mut **self.value_word::<*mut SortedSet>()),
@@ -490,7 +497,7 @@ impl Entry {
         let header = self.header();
         match (&content, header.kind()) {
             (Content::String(StringRef::Bytes(bytes)), Kind::Inline)
-                if header.fits(bytes.len()) =>
+                if header.fits_inline(bytes.len()) =>
             {
                 self.write_inline(bytes);
             }
@@ -518,7 +525,7 @@ impl Entry {
         self.reserve_string(len);
         self.set_raw(true);
         let header = self.header();
-        if header.kind() == Kind::Big {
+        if header.kind() == Kind::HeapString {
             // SAFETY: a big string's word owns a vector.
             let bytes = unsafe { &mut **self.value_word::<*mut Vec<u8>>() };
             if len > bytes.capacity() {
@@ -529,21 +536,21 @@ impl Entry {
             bytes.resize(bytes.len().max(len), 0);
             return bytes;
         }
-        let (old, new) = (header.inline_len(), header.inline_len().max(len));
-        self.set_header(header.with_inline_len(new));
+        let (old_len, new_len) = (header.inline_len(), header.inline_len().max(len));
+        self.set_header(header.with_inline_len(new_len));
         // SAFETY: the capacity was reserved above, and the new bytes are zeroed before the slice is
         // created.
         unsafe {
-            let from = self.byte(self.inline_offset());
-            ptr::write_bytes(from.add(old), 0, new - old);
-            slice::from_raw_parts_mut(from, new)
+            let from = self.byte_ptr(self.inline_offset());
+            ptr::write_bytes(from.add(old_len), 0, new_len - old_len);
+            slice::from_raw_parts_mut(from, new_len)
         }
     }
 
     /// Converts the string to a byte representation that can grow to `len`.
     fn reserve_string(&mut self, len: usize) {
         let header = self.header();
-        if header.kind() == Kind::Big
+        if header.kind() == Kind::HeapString
             || header.kind() == Kind::Inline && header.inline_capacity() >= len
         {
             return;
@@ -552,14 +559,14 @@ impl Entry {
             panic!("the value must be a string");
         };
         let needed = len.max(string.len());
-        let expires = self.expire_at_ms().is_some();
+        let has_expiry = self.expire_at_ms().is_some();
         let mut new = if needed <= GROW_INLINE_MAX {
-            string.with_bytes(|bytes| Self::with_bytes(self.key(), bytes, needed * 2, expires))
+            string.with_bytes(|bytes| Self::with_bytes(self.key(), bytes, needed * 2, has_expiry))
         } else {
             let mut bytes = Vec::with_capacity(needed);
             string.with_bytes(|old| bytes.extend_from_slice(old));
             let bytes = Box::into_raw(Box::new(bytes));
-            Self::with_word(self.key(), Kind::Big, bytes, expires)
+            Self::with_word(self.key(), Kind::HeapString, bytes, has_expiry)
         };
         new.set_expiry(self.expire_at_ms());
         new.set_blessed(self.is_blessed());
@@ -578,7 +585,7 @@ impl Entry {
                     _ => unreachable!("inline values are strings"),
                 },
                 Kind::Integer => Value::String(StringValue::Integer(*self.value_word())),
-                Kind::Big => {
+                Kind::HeapString => {
                     let bytes: Box<Vec<u8>> = Box::from_raw(*self.value_word());
                     Value::String(StringValue::Bytes(*bytes))
                 }
@@ -605,12 +612,12 @@ impl Entry {
             match header.kind() {
                 Kind::Inline => None,
                 Kind::Integer => Some(*self.value_word()),
-                Kind::Big => Some(self.copied(Vec::<u8>::clone)),
-                Kind::List => Some(self.copied(List::clone)),
-                Kind::Set => Some(self.copied(Set::snapshot_copy)),
-                Kind::SortedSet => Some(self.copied(SortedSet::snapshot_copy)),
-                Kind::Hash => Some(self.copied(Hash::snapshot_copy)),
-                Kind::Stream => Some(self.copied(Stream::clone)),
+                Kind::HeapString => Some(self.boxed_copy(Vec::<u8>::clone)),
+                Kind::List => Some(self.boxed_copy(List::clone)),
+                Kind::Set => Some(self.boxed_copy(Set::snapshot_copy)),
+                Kind::SortedSet => Some(self.boxed_copy(SortedSet::snapshot_copy)),
+                Kind::Hash => Some(self.boxed_copy(Hash::snapshot_copy)),
+                Kind::Stream => Some(self.boxed_copy(Stream::clone)),
             }
         };
         let mut copy = Self::allocate(header, self.key());
@@ -619,8 +626,12 @@ impl Entry {
             if let Some(word) = word {
                 copy.value_word::<u64>().write(word);
             } else {
-                let at = self.inline_offset();
-                ptr::copy_nonoverlapping(self.byte(at), copy.byte(at), header.inline_len());
+                let offset = self.inline_offset();
+                ptr::copy_nonoverlapping(
+                    self.byte_ptr(offset),
+                    copy.byte_ptr(offset),
+                    header.inline_len(),
+                );
             }
         }
         copy.set_expiry(self.expire_at_ms());
@@ -631,7 +642,7 @@ impl Entry {
     ///
     /// # Safety
     /// The value word must own a box of `T`.
-    unsafe fn copied<T>(&self, copy: fn(&T) -> T) -> u64 {
+    unsafe fn boxed_copy<T>(&self, copy: fn(&T) -> T) -> u64 {
         // SAFETY: the caller guarantees the type, and the box lives as long as the entry.
         let original = unsafe { &**self.value_word::<*const T>() };
         Box::into_raw(Box::new(copy(original))) as usize as u64
@@ -644,14 +655,14 @@ impl Drop for Entry {
         unsafe {
             match self.header().kind() {
                 Kind::Inline | Kind::Integer => {}
-                Kind::Big => drop(Box::<Vec<u8>>::from_raw(*self.value_word())),
+                Kind::HeapString => drop(Box::<Vec<u8>>::from_raw(*self.value_word())),
                 Kind::List => drop(Box::<List>::from_raw(*self.value_word())),
                 Kind::Set => drop(Box::<Set>::from_raw(*self.value_word())),
                 Kind::SortedSet => drop(Box::<SortedSet>::from_raw(*self.value_word())),
                 Kind::Hash => drop(Box::<Hash>::from_raw(*self.value_word())),
                 Kind::Stream => drop(Box::<Stream>::from_raw(*self.value_word())),
             }
-            dealloc(self.at.get().cast(), layout_of(self.header(), self.key_len()));
+            dealloc(self.ptr.get().cast(), layout_of(self.header(), self.key_len()));
         }
     }
 }
@@ -667,7 +678,7 @@ impl fmt::Debug for Entry {
 }
 
 fn layout_of(header: Header, key_len: usize) -> Layout {
-    Layout::from_size_align(header.size(key_len), WORD).expect("the entry size fits in isize")
+    Layout::from_size_align(header.size(key_len), WORD_BYTES).expect("the entry size fits in isize")
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ fn check(entry: &Entry, model: &Model) {
 const LENGTHS: [usize; 16] =
     [0, 1, 7, 8, 9, 44, 63, 64, 255, 256, 2044, 2046, 4086, 4087, 4088, 10_000];
 
-fn bytes(rng: &mut Rng, len: usize) -> Vec<u8> {
+fn random_bytes(rng: &mut Rng, len: usize) -> Vec<u8> {
     (0..len).map(|_| rng.next_u64() as u8).collect()
 }
 
@@ -34,14 +34,14 @@ fn random_string(rng: &mut Rng) -> Vec<u8> {
         return itoa::Buffer::new().format(rng.next_u64() as i64).as_bytes().to_vec();
     }
     let len = LENGTHS[rng.below(LENGTHS.len())];
-    bytes(rng, len)
+    random_bytes(rng, len)
 }
 
-fn change(entry: &mut Entry, model: &mut Model, rng: &mut Rng) {
+fn mutate(entry: &mut Entry, model: &mut Model, rng: &mut Rng) {
     match rng.below(5) {
         0 => {
             model.string = random_string(rng);
-            drop(entry.overwrite(Content::String(StringRef::of(&model.string))));
+            drop(entry.overwrite(Content::String(StringRef::from_bytes(&model.string))));
             assert!(!entry.is_raw());
         }
         1 => {
@@ -50,7 +50,7 @@ fn change(entry: &mut Entry, model: &mut Model, rng: &mut Rng) {
             entry.overwrite(Content::Owned(owned));
         }
         2 => {
-            model.expire_at_ms = Some(rng.next_u64() >> 1).filter(|at| at % 3 > 0);
+            model.expire_at_ms = Some(rng.next_u64() >> 1).filter(|at_ms| at_ms % 3 > 0);
             entry.set_expiry(model.expire_at_ms);
         }
         3 => {
@@ -65,7 +65,7 @@ fn change(entry: &mut Entry, model: &mut Model, rng: &mut Rng) {
             assert!(entry.is_raw());
         }
         _ => {
-            let record = rng.next_u64() as u32 & usage::MASK;
+            let record = rng.next_u64() as u32 & usage::ACCESS_MASK;
             entry.set_access(record);
             assert_eq!(entry.access(), record);
         }
@@ -78,12 +78,12 @@ fn string_entry_matches_model() {
     for len in [0, 1, 16, 255, 256, 5000] {
         for _ in 0..20 {
             let string = random_string(&mut rng);
-            let mut model = Model { key: bytes(&mut rng, len), expire_at_ms: None, string };
-            let content = Content::String(StringRef::of(&model.string));
+            let mut model = Model { key: random_bytes(&mut rng, len), expire_at_ms: None, string };
+            let content = Content::String(StringRef::from_bytes(&model.string));
             let mut entry = Entry::new(&model.key, content, None);
             for _ in 0..40 {
                 check(&entry, &model);
-                change(&mut entry, &mut model, &mut rng);
+                mutate(&mut entry, &mut model, &mut rng);
             }
             check(&entry, &model);
             match entry.into_value() {
@@ -101,7 +101,7 @@ fn string_entry_matches_model() {
 fn entry_owns_and_returns_collections() {
     for expire_at_ms in [None, Some(5)] {
         let mut entry = Entry::new(b"list", Content::Owned(List::empty()), expire_at_ms);
-        entry.collection_mut::<List>().expect("it is a list").push(End::Back, b"element");
+        entry.collection_mut::<List>().expect("the value is a list").push(End::Back, b"element");
         assert!(entry.collection_mut::<Set>().is_none(), "a list must not downcast to a set");
         entry.set_expiry(Some(77));
         assert_eq!(entry.expire_at_ms(), Some(77));
@@ -122,32 +122,32 @@ fn entry_owns_and_returns_collections() {
 fn small_entry_is_one_allocation() {
     let value = vec![b'v'; 32];
     let entry = Entry::new(&[b'k'; 16], Content::String(StringRef::Bytes(&value)), None);
-    assert_eq!(entry.allocated(), 8 + 16 + 32);
+    assert_eq!(entry.allocated_bytes(), 8 + 16 + 32);
     let entry = Entry::new(&[b'k'; 16], Content::String(StringRef::Integer(1)), Some(9));
-    assert_eq!(entry.allocated(), 8 + 8 + 8 + 16);
+    assert_eq!(entry.allocated_bytes(), 8 + 8 + 8 + 16);
 }
 
 #[test]
 fn similar_sized_value_is_overwritten_in_place() {
     let mut entry = Entry::new(b"key", Content::String(StringRef::Bytes(&[1; 30])), None);
-    let before = entry.byte(0);
+    let before = entry.byte_ptr(0);
     for len in [30, 20, 29, 1] {
         entry.overwrite(Content::String(StringRef::Bytes(&vec![2; len])));
-        assert_eq!(entry.byte(0), before, "{len} bytes fit");
+        assert_eq!(entry.byte_ptr(0), before, "{len} bytes fit");
     }
     let mut entry = Entry::new(b"key", Content::String(StringRef::Bytes(&[1; 1000])), None);
     entry.overwrite(Content::String(StringRef::Bytes(&[2; 10])));
-    assert!(entry.allocated() < 100, "excess capacity is released");
+    assert!(entry.allocated_bytes() < 100, "excess capacity is released");
 }
 
 #[test]
 fn appends_rarely_reallocate() {
     let mut entry = Entry::new(b"key", Content::String(StringRef::Bytes(b"")), None);
-    let (mut moves, mut at) = (0, entry.grow_string(1).as_ptr());
+    let (mut moves, mut previous) = (0, entry.grow_string(1).as_ptr());
     for len in 1..=100_000 {
-        let now = entry.grow_string(len).as_ptr();
-        moves += usize::from(now != at);
-        at = now;
+        let address = entry.grow_string(len).as_ptr();
+        moves += usize::from(address != previous);
+        previous = address;
     }
     assert!(moves < 40, "a hundred thousand appends moved the string {moves} times");
 }

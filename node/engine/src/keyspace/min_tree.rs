@@ -19,66 +19,66 @@ const FANOUT: usize = 32;
 #[derive(Debug, Default)]
 pub(super) struct MinTree {
     /// The leaves first, then each level above. The last has at most [`FANOUT`] nodes.
-    rows: Vec<Vec<u64>>,
+    levels: Vec<Vec<u64>>,
 }
 
 impl MinTree {
     /// Creates `len` leaves that are all `at_ms`.
     pub(super) fn new(len: usize, at_ms: u64) -> Self {
-        let mut tree = MinTree { rows: vec![vec![at_ms; len]] };
-        tree.raise_top();
+        let mut tree = MinTree { levels: vec![vec![at_ms; len]] };
+        tree.add_levels();
         tree
     }
 
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.rows.is_empty()
+        self.levels.is_empty()
     }
 
     /// Returns the time at `index`, or `u64::MAX` if it is out of range.
     #[inline]
     pub(super) fn at(&self, index: usize) -> u64 {
-        self.rows.first().and_then(|times| times.get(index)).copied().unwrap_or(u64::MAX)
+        self.levels.first().and_then(|times| times.get(index)).copied().unwrap_or(u64::MAX)
     }
 
     /// Returns the minimum of all times.
-    pub(super) fn first(&self) -> u64 {
-        self.rows.last().map_or(u64::MAX, |top| least(top))
+    pub(super) fn min(&self) -> u64 {
+        self.levels.last().map_or(u64::MAX, |top| min_time(top))
     }
 
     /// Appends a leaf.
     pub(super) fn push(&mut self, at_ms: u64) {
-        let mut index = self.rows.first().map_or(0, Vec::len);
+        let mut index = self.levels.first().map_or(0, Vec::len);
         let last = index;
-        for row in &mut self.rows {
-            if index == row.len() {
-                row.push(u64::MAX);
+        for level in &mut self.levels {
+            if index == level.len() {
+                level.push(u64::MAX);
             }
             index /= FANOUT;
         }
-        self.raise_top();
+        self.add_levels();
         self.lower(last, at_ms);
     }
 
     /// Sets the time at `index` to `at_ms` if that is earlier.
     #[inline]
     pub(super) fn lower(&mut self, mut index: usize, at_ms: u64) {
-        for row in &mut self.rows {
-            if row[index] <= at_ms {
+        for level in &mut self.levels {
+            if level[index] <= at_ms {
                 return;
             }
-            row[index] = at_ms;
+            level[index] = at_ms;
             index /= FANOUT;
         }
     }
 
     pub(super) fn set(&mut self, mut index: usize, at_ms: u64) {
-        self.rows[0][index] = at_ms;
-        for above in 1..self.rows.len() {
+        self.levels[0][index] = at_ms;
+        for parent_level in 1..self.levels.len() {
             index /= FANOUT;
-            let below = &self.rows[above - 1];
+            let below = &self.levels[parent_level - 1];
             let end = below.len().min((index + 1) * FANOUT);
-            self.rows[above][index] = least(&below[index * FANOUT..end]);
+            self.levels[parent_level][index] = min_time(&below[index * FANOUT..end]);
         }
     }
 
@@ -86,10 +86,11 @@ impl MinTree {
     pub(super) fn next_due(&self, mut index: usize, now_ms: u64) -> Option<usize> {
         let mut height = 0;
         loop {
-            let row = self.rows.get(height)?;
-            let is_top = height + 1 == self.rows.len();
-            let end = if is_top { row.len() } else { row.len().min((index / FANOUT + 1) * FANOUT) };
-            match (index..end).find(|&at| row[at] <= now_ms) {
+            let level = self.levels.get(height)?;
+            let is_top = height + 1 == self.levels.len();
+            let end =
+                if is_top { level.len() } else { level.len().min((index / FANOUT + 1) * FANOUT) };
+            match (index..end).find(|&i| level[i] <= now_ms) {
                 Some(found) if height == 0 => return Some(found),
                 Some(found) => {
                     height -= 1;
@@ -106,21 +107,21 @@ impl MinTree {
 
     /// Returns the heap memory used, in bytes.
     pub(super) fn allocated(&self) -> usize {
-        self.rows.iter().map(|row| row.capacity() * size_of::<u64>()).sum()
+        self.levels.iter().map(|level| level.capacity() * size_of::<u64>()).sum()
     }
 
     /// Adds levels until the top has at most [`FANOUT`] nodes.
-    fn raise_top(&mut self) {
-        while let Some(top) = self.rows.last()
+    fn add_levels(&mut self) {
+        while let Some(top) = self.levels.last()
             && top.len() > FANOUT
         {
-            let above = top.chunks(FANOUT).map(least).collect();
-            self.rows.push(above);
+            let parent_level = top.chunks(FANOUT).map(min_time).collect();
+            self.levels.push(parent_level);
         }
     }
 }
 
-fn least(times: &[u64]) -> u64 {
+fn min_time(times: &[u64]) -> u64 {
     times.iter().copied().min().unwrap_or(u64::MAX)
 }
 
@@ -133,29 +134,29 @@ mod tests {
     fn matches_linear_search() {
         for len in [1, 31, 32, 33, 1024, 1025, 5000] {
             let mut rng = Rng::new(len as u64);
-            let (mut tree, mut plain) = (MinTree::new(len, 500), vec![500; len]);
+            let (mut tree, mut model) = (MinTree::new(len, 500), vec![500; len]);
             for step in 0..2000 {
-                let (index, at_ms) = (rng.below(plain.len()), rng.below(1000) as u64);
+                let (index, at_ms) = (rng.below(model.len()), rng.below(1000) as u64);
                 match step % 4 {
                     0 => {
                         tree.push(at_ms);
-                        plain.push(at_ms);
+                        model.push(at_ms);
                     }
                     1 => {
                         tree.lower(index, at_ms);
-                        plain[index] = at_ms.min(plain[index]);
+                        model[index] = at_ms.min(model[index]);
                     }
                     _ => {
                         let at_ms = if step % 8 == 2 { at_ms } else { u64::MAX };
                         tree.set(index, at_ms);
-                        plain[index] = at_ms;
+                        model[index] = at_ms;
                     }
                 }
-                let (from, now_ms) = (rng.below(plain.len() + 1), rng.below(1000) as u64 / 10);
-                let expected = (from..plain.len()).find(|&at| plain[at] <= now_ms);
+                let (from, now_ms) = (rng.below(model.len() + 1), rng.below(1000) as u64 / 10);
+                let expected = (from..model.len()).find(|&i| model[i] <= now_ms);
                 assert_eq!(tree.next_due(from, now_ms), expected, "of {len} from {from}");
-                assert_eq!(tree.first(), least(&plain));
-                assert_eq!(tree.at(index), plain[index]);
+                assert_eq!(tree.min(), min_time(&model));
+                assert_eq!(tree.at(index), model[index]);
             }
         }
     }

@@ -71,7 +71,7 @@ impl Expiry {
     /// Returns the resulting expiration time for a key that had none.
     const fn at_ms(self) -> Option<u64> {
         match self {
-            Expiry::At(at) => Some(at),
+            Expiry::At(at_ms) => Some(at_ms),
             Expiry::Clear | Expiry::Keep => None,
         }
     }
@@ -138,8 +138,8 @@ impl Keyspace {
     }
 
     /// Swaps two databases. No slot import may be in progress.
-    pub fn swap(&mut self, one: u16, other: u16) {
-        self.databases.swap(one as usize, other as usize);
+    pub fn swap(&mut self, first: u16, second: u16) {
+        self.databases.swap(first as usize, second as usize);
         self.flush_epoch += 1;
     }
 
@@ -155,11 +155,11 @@ impl Keyspace {
         clock: usage::AccessClock,
     ) -> PriorState {
         let (database, hasher) = (&mut self.databases[db as usize], &self.hasher);
-        let (before, replaced) = database.upsert(key, content, expiry, now_ms, clock, hasher);
+        let (prior_state, replaced) = database.upsert(key, content, expiry, now_ms, clock, hasher);
         if let Some(replaced) = replaced {
             self.discard(replaced);
         }
-        before
+        prior_state
     }
 
     /// Returns the entry for `key`, inserting `make()` if it is missing. The caller must not change
@@ -186,8 +186,8 @@ impl Keyspace {
 
     /// Deletes an entry and returns whether it existed.
     pub fn delete(&mut self, db: u16, key: &Key<'_>) -> bool {
-        let (existed, left) = self.databases[db as usize].delete(key, &self.hasher);
-        if let Some(entry) = left {
+        let (existed, to_discard) = self.databases[db as usize].delete(key, &self.hasher);
+        if let Some(entry) = to_discard {
             self.discard(entry);
         }
         existed
@@ -201,8 +201,8 @@ impl Keyspace {
 
     /// Frees elements removed from a value, or queues them as garbage if they are large.
     #[inline]
-    pub fn discard_part(&mut self, part: impl Removed) {
-        self.garbage.extend(Garbage::of_part(part));
+    pub fn discard_elements(&mut self, elements: impl Removed) {
+        self.garbage.extend(Garbage::of_elements(elements));
     }
 
     /// Removes all keys of a database, except those staged by a slot import.
@@ -216,7 +216,8 @@ impl Keyspace {
         if database.saved_as().is_some() {
             self.cleared.push(database);
         } else if self.garbage.len() >= GARBAGE_MAX {
-            // Even one key costs a table per slot, so repeated flushes in one entry must not pile up.
+            // Even one key costs a table per slot, so repeated flushes in one entry must not pile
+            // up.
             drop(database);
         } else if !database.was_never_used() {
             self.garbage.push(Garbage::of_databases(alloc::vec![database]));
@@ -243,7 +244,9 @@ impl Keyspace {
 
     /// Returns the databases that the snapshot still has to save, including flushed ones, and the
     /// hasher.
-    pub(crate) fn being_saved(&mut self) -> (impl Iterator<Item = &mut Database>, &KeyHasher) {
+    pub(crate) fn unsaved_databases(
+        &mut self,
+    ) -> (impl Iterator<Item = &mut Database>, &KeyHasher) {
         let databases = self.databases.iter_mut().chain(&mut self.cleared);
         (databases.filter(|database| database.saved_as().is_some()), &self.hasher)
     }

@@ -28,9 +28,9 @@ pub(crate) fn prefetch<T>(address: *const T) {
 /// Prefetches every cache line of `object`.
 #[inline]
 pub(crate) fn prefetch_whole<T>(object: &T) {
-    const LINE: usize = 64;
+    const CACHE_LINE_BYTES: usize = 64;
     let object = core::ptr::from_ref(object).cast::<u8>();
-    for line in (0..size_of::<T>()).step_by(LINE) {
+    for line in (0..size_of::<T>()).step_by(CACHE_LINE_BYTES) {
         prefetch(object.wrapping_add(line));
     }
     // The object may not be aligned to a cache line.

@@ -16,43 +16,45 @@ use super::table::{POSITION_BITS, SlotTable, position};
 const RANGE_LEN: usize = 256;
 
 impl Database {
-    /// Picks a random hash range, then a random key in it that satisfies `wanted`. Returns `None`
-    /// if the range has no such key. `below(n)` must return a random number in `0..n`.
-    pub fn choose(
+    /// Picks a random hash range, then a random key in it that satisfies `filter`. Returns `None`
+    /// if the range has no such key. `random_below(n)` must return a random number in `0..n`.
+    pub fn random_entry(
         &self,
         hasher: &KeyHasher,
-        below: &mut dyn FnMut(usize) -> usize,
-        wanted: &mut dyn FnMut(&Entry) -> bool,
+        random_below: &mut dyn FnMut(usize) -> usize,
+        filter: &mut dyn FnMut(&Entry) -> bool,
     ) -> Option<&Entry> {
-        let table = &self.slots[self.slot_of_nth(below(self.len()))?];
+        let table = &self.slots[self.slot_of_nth(random_below(self.len()))?];
         let bits = (table.len() / RANGE_LEN).checked_ilog2().unwrap_or(0);
-        let range = below(1 << bits) as u64;
+        let range = random_below(1 << bits) as u64;
         let width = POSITION_BITS - bits;
-        let mut keys = table.entries_in_range(range << width, (range + 1) << width, hasher, wanted);
+        let mut keys = table.entries_in_range(range << width, (range + 1) << width, hasher, filter);
         if keys.is_empty() {
             return None;
         }
-        let chosen = below(keys.len());
-        let (_, (_, entry), _) = keys.select_nth_unstable_by(chosen, |(one, a), (other, b)| {
-            one.cmp(other).then_with(|| a.key().cmp(b.key()))
-        });
+        let chosen = random_below(keys.len());
+        let (_, (_, entry), _) =
+            keys.select_nth_unstable_by(chosen, |(a_position, a), (b_position, b)| {
+                a_position.cmp(b_position).then_with(|| a.key().cmp(b.key()))
+            });
         Some(entry)
     }
 }
 
 impl SlotTable {
-    /// Returns the `wanted` entries with positions in `from..end`, unordered, with their positions.
+    /// Returns the entries that satisfy `filter` and have positions in `from..end`, unordered, with
+    /// their positions.
     fn entries_in_range(
         &self,
         from: u64,
         end: u64,
         hasher: &KeyHasher,
-        wanted: &mut dyn FnMut(&Entry) -> bool,
+        filter: &mut dyn FnMut(&Entry) -> bool,
     ) -> Vec<(u64, &Entry)> {
         let (mut found, mut next) = (Vec::new(), Some(from));
-        while let Some(at) = next.filter(|&at| at < end) {
-            let (table, following) = self.part_from(at);
-            for entry in table.iter().filter(|entry| wanted(entry)) {
+        while let Some(start) = next.filter(|&start| start < end) {
+            let (table, following) = self.part_from(start);
+            for entry in table.iter().filter(|entry| filter(entry)) {
                 let position = position(hasher.hash(entry.key()));
                 if (from..end).contains(&position) {
                     found.push((position, entry));
@@ -93,7 +95,7 @@ mod tests {
             let (mut rng, mut chosen) = (Rng::new(1), BTreeMap::new());
             for _ in 0..len * 15 {
                 let mut visited = 0;
-                let entry = database.choose(&hasher, &mut |end| rng.below(end), &mut |_| {
+                let entry = database.random_entry(&hasher, &mut |end| rng.below(end), &mut |_| {
                     visited += 1;
                     true
                 });
@@ -118,12 +120,13 @@ mod tests {
             shrunk.remove(&Key::new(name.as_bytes(), &hasher), &hasher).expect("the key exists");
         }
         for seed in 0..200 {
-            let draw = |database: &Database| {
+            let pick = |database: &Database| {
                 let mut rng = Rng::new(seed);
-                let entry = database.choose(&hasher, &mut |end| rng.below(end), &mut |_| true);
+                let entry =
+                    database.random_entry(&hasher, &mut |end| rng.below(end), &mut |_| true);
                 entry.expect("there are keys").key().to_vec()
             };
-            assert_eq!(draw(&fresh), draw(&shrunk));
+            assert_eq!(pick(&fresh), pick(&shrunk));
         }
     }
 }

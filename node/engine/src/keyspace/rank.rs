@@ -30,8 +30,9 @@ impl EvictionRank {
 
     /// Maps an LFU counter (see [`super::usage`]; 5 for a new entry) to a rank.
     pub(crate) fn of_frequency(counter: u8) -> EvictionRank {
-        let higher = [5, 6, 7, 9, 14, 29, 79].into_iter().filter(|&most| counter > most).count();
-        EvictionRank(EvictionRank::LAST.0 - higher as u8)
+        let exceeded =
+            [5, 6, 7, 9, 14, 29, 79].into_iter().filter(|&threshold| counter > threshold).count();
+        EvictionRank(EvictionRank::LAST.0 - exceeded as u8)
     }
 
     /// Returns the rank for `position` among `count` entries sorted by eviction priority.
@@ -40,14 +41,14 @@ impl EvictionRank {
     }
 }
 
-/// Ages the sample until at least `wanted` entries have the last rank, and retains only those.
-pub(crate) fn retain_candidates(sample: &mut Vec<(u16, &Entry)>, wanted: usize) {
+/// Ages the sample until at least `min_count` entries have the last rank, and retains only those.
+pub(crate) fn retain_candidates(sample: &mut Vec<(u16, &Entry)>, min_count: usize) {
     let mut counts = [0; EvictionRank::COUNT];
     for (_, entry) in &*sample {
         counts[usize::from(entry.rank().0)] += 1;
     }
     let (mut steps, mut found) = (0, counts[usize::from(EvictionRank::LAST.0)]);
-    while found < wanted.min(sample.len()) {
+    while found < min_count.min(sample.len()) {
         steps += 1;
         found += counts[usize::from(EvictionRank::LAST.0 - steps)];
     }

@@ -20,7 +20,7 @@ pub struct ValueBuilder {
     set_limits: SetLimits,
     hash_limits: HashLimits,
     compact: SortedSetTuning,
-    big: SortedSetTuning,
+    skiplist: SortedSetTuning,
 }
 
 impl ValueBuilder {
@@ -36,20 +36,20 @@ impl ValueBuilder {
             sorted_set_compact_value: u32::MAX,
             ..Settings::default()
         };
-        let none = Settings { sorted_set_compact_entries: 0, ..Settings::default() };
+        let never_compact = Settings { sorted_set_compact_entries: 0, ..Settings::default() };
         ValueBuilder {
             set_limits: SetLimits::new(&unlimited, hasher),
             hash_limits: HashLimits::new(&unlimited, hasher),
             compact: SortedSetTuning::new(&unlimited, hasher),
-            big: SortedSetTuning::new(&none, hasher),
+            skiplist: SortedSetTuning::new(&never_compact, hasher),
         }
     }
 
     /// An empty list.
-    pub fn list(&self, encoding: Encoding) -> List {
+    pub fn new_list(&self, encoding: Encoding) -> List {
         let mut list = List::default();
         if encoding == Encoding::Quicklist {
-            list.make_chain();
+            list.convert_to_quicklist();
         }
         list
     }
@@ -65,7 +65,7 @@ impl ValueBuilder {
     }
 
     /// An empty set.
-    pub fn set(&self, encoding: Encoding) -> Set {
+    pub fn new_set(&self, encoding: Encoding) -> Set {
         let mut set = Set::default();
         set.convert_to(encoding, &self.set_limits);
         set
@@ -88,7 +88,7 @@ impl ValueBuilder {
     }
 
     /// An empty hash.
-    pub fn hash(&self, encoding: Encoding) -> Hash {
+    pub fn new_hash(&self, encoding: Encoding) -> Hash {
         let mut hash = Hash::default();
         match encoding {
             Encoding::Hashtable => hash.make_table(&self.hash_limits),
@@ -118,7 +118,7 @@ impl ValueBuilder {
         member: &[u8],
         score: f64,
     ) -> bool {
-        set.insert(member, score, if compact { &self.compact } else { &self.big }).is_none()
+        set.insert(member, score, if compact { &self.compact } else { &self.skiplist }).is_none()
     }
 
     /// Appends a member to a sorted set. Returns false for a duplicate, which a compact sorted set
@@ -145,7 +145,7 @@ impl ValueBuilder {
     }
 
     fn copy_list(&self, list: &List) -> List {
-        let mut copy = self.list(list.encoding());
+        let mut copy = self.new_list(list.encoding());
         list.iter().for_each(|element| element.with_bytes(|text| self.push(&mut copy, text)));
         copy
     }

@@ -15,44 +15,47 @@ const SPARSE_TTL_RATIO: usize = 4;
 const SLOTS_PER_UNIT: usize = 16;
 
 impl Database {
-    /// Calls `each` with about `wanted` adjacent entries (more if a slot is large) without reading
+    /// Calls `visit` with about `count` adjacent entries (more if a slot is large) without reading
     /// them, and returns the work units used. With `volatile_only`, the sample may include keys of
-    /// which only an element has a TTL. `below(n)` must return a random number in `0..n`.
+    /// which only an element has a TTL. `random_below(n)` must return a random number in `0..n`.
     pub(crate) fn sample<'a>(
         &'a self,
-        wanted: usize,
+        count: usize,
         volatile_only: bool,
-        below: &mut dyn FnMut(usize) -> usize,
-        each: &mut dyn FnMut(&'a Entry),
+        random_below: &mut dyn FnMut(usize) -> usize,
+        visit: &mut dyn FnMut(&'a Entry),
     ) -> usize {
         let is_sparse = volatile_only && self.expiring_len() < self.len() / SPARSE_TTL_RATIO;
-        let Some(first) = self.slot_of_nth(below(self.len().max(1))) else { return 0 };
-        let (mut found, mut seen) = (0, 0);
-        let mut next = if is_sparse { below(self.slots.len()) } else { first };
+        let Some(first) = self.slot_of_nth(random_below(self.len().max(1))) else { return 0 };
+        let (mut found, mut visited) = (0, 0);
+        let mut next = if is_sparse { random_below(self.slots.len()) } else { first };
         let end = next + self.slots.len();
-        while found < wanted && next < end {
-            let at = next % self.slots.len();
+        while found < count && next < end {
+            let index = next % self.slots.len();
             next += 1;
-            if is_sparse && self.expiry_bounds.at(at) == u64::MAX {
+            if is_sparse && self.expiry_bounds.at(index) == u64::MAX {
                 // No key in this slot has a TTL: skip to the next slot that has one.
-                let jump = self.expiry_bounds.next_due(at, u64::MAX - 1);
-                next = jump.map_or(next - at - 1 + self.slots.len(), |to| next - at - 1 + to);
-                seen += 1;
+                let next_with_ttl = self.expiry_bounds.next_due(index, u64::MAX - 1);
+                next = next_with_ttl.map_or(next - index - 1 + self.slots.len(), |target| {
+                    next - index - 1 + target
+                });
+                visited += 1;
                 continue;
             }
-            if self.slots[at].len() == 0 || Slot::new(at as u16).is_none_or(|it| self.is_staged(it))
+            if self.slots[index].len() == 0
+                || Slot::new(index as u16).is_none_or(|slot| self.is_staged(slot))
             {
                 continue;
             }
-            let (part, _) = self.slots[at].part_from(below(1 << POSITION_BITS) as u64);
+            let (part, _) = self.slots[index].part_from(random_below(1 << POSITION_BITS) as u64);
             for entry in part {
                 if !volatile_only || entry.has_expiry_hint() {
                     found += 1;
-                    each(entry);
+                    visit(entry);
                 }
             }
-            seen += part.len();
+            visited += part.len();
         }
-        seen + (next + self.slots.len() - end) / SLOTS_PER_UNIT + 1
+        visited + (next + self.slots.len() - end) / SLOTS_PER_UNIT + 1
     }
 }

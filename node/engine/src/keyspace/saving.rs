@@ -20,7 +20,7 @@ use super::layout::Entry;
 use super::prefetch;
 use super::value::{Content, ValueRef};
 use crate::inspect::memory_bytes;
-use crate::rdb::is_big;
+use crate::rdb::is_large;
 
 /// How many entries ahead of the walk to prefetch.
 const PREFETCH_DISTANCE: usize = 8;
@@ -53,8 +53,8 @@ impl PreImages {
         self.entries.push(entry);
     }
 
-    fn remove(&mut self, at: usize) -> Entry {
-        let entry = self.entries.swap_remove(at);
+    fn remove(&mut self, index: usize) -> Entry {
+        let entry = self.entries.swap_remove(index);
         self.bytes -= entry.unshared_bytes();
         entry
     }
@@ -64,14 +64,14 @@ impl Entry {
     /// Returns the memory cost of keeping this entry as a pre-image. A large collection counts as
     /// zero, because it shares most of its storage with the live value.
     pub(crate) fn unshared_bytes(&self) -> usize {
-        let is_shared = !matches!(self.value(), ValueRef::String(_)) && is_big(self.value());
+        let is_shared = !matches!(self.value(), ValueRef::String(_)) && is_large(self.value());
         if is_shared { 0 } else { memory_bytes(self) }
     }
 }
 
 impl SaveProgress {
     /// Keeps a pre-image of an entry that is about to change, unless it is already saved.
-    pub(super) fn keep(&mut self, entry: &Entry, mark: bool) {
+    pub(super) fn keep_pre_image(&mut self, entry: &Entry, mark: bool) {
         if entry.mark() != mark {
             self.pre_images.push(entry.snapshot_copy());
             entry.set_mark(mark);
@@ -109,7 +109,7 @@ impl Database {
     /// every current entry in its current state.
     pub(crate) fn begin_saving(&mut self, number: u16) {
         assert!(self.saving().is_none(), "one snapshot is taken at a time");
-        self.mark = !self.mark;
+        self.snapshot_mark = !self.snapshot_mark;
         self.detached.release_unsaved();
         self.hooks_or_default().saving =
             Some(SaveProgress { number, slot: 0, from: 0, pre_images: PreImages::default() });
@@ -127,15 +127,15 @@ impl Database {
         &mut self,
         save: &mut dyn FnMut(&Entry) -> ControlFlow<()>,
     ) -> Option<usize> {
-        let mark = self.mark;
+        let mark = self.snapshot_mark;
         let saving = self.hooks.as_mut()?.saving.as_mut()?;
         while let Some(table) = self.slots.get(saving.slot) {
             if table.len() > 0 {
                 let (part, next) = table.part_from(saving.from);
-                let mut ahead = part.iter().skip(PREFETCH_DISTANCE);
-                let ended = part.iter().try_for_each(|entry| {
-                    if let Some(later) = ahead.next() {
-                        prefetch(later.byte(0));
+                let mut lookahead = part.iter().skip(PREFETCH_DISTANCE);
+                let flow = part.iter().try_for_each(|entry| {
+                    if let Some(upcoming) = lookahead.next() {
+                        prefetch(upcoming.byte_ptr(0));
                     }
                     if entry.mark() != mark {
                         save(entry)?;
@@ -143,7 +143,7 @@ impl Database {
                     }
                     ControlFlow::Continue(())
                 });
-                if ended.is_continue() {
+                if flow.is_continue() {
                     saving.slot += usize::from(next.is_none());
                     saving.from = next.unwrap_or(0);
                 }
@@ -164,12 +164,13 @@ impl Database {
 
     /// Passes a batch of pre-images to `take`.
     pub(crate) fn take_pre_images(&mut self, mut take: impl FnMut(Entry)) {
-        let Some(SaveProgress { pre_images: aside, .. }) = self.saving_mut() else { return };
-        let before = aside.bytes;
-        while before - aside.bytes < PRE_IMAGE_BATCH_BYTES.max(before / PRE_IMAGE_BATCH_DIVISOR)
-            && let Some(last) = aside.entries.len().checked_sub(1)
+        let Some(SaveProgress { pre_images, .. }) = self.saving_mut() else { return };
+        let initial_bytes = pre_images.bytes;
+        while initial_bytes - pre_images.bytes
+            < PRE_IMAGE_BATCH_BYTES.max(initial_bytes / PRE_IMAGE_BATCH_DIVISOR)
+            && let Some(last) = pre_images.entries.len().checked_sub(1)
         {
-            take(aside.remove(last));
+            take(pre_images.remove(last));
         }
     }
 
@@ -177,19 +178,19 @@ impl Database {
     pub(crate) fn take_pre_image(&mut self, key: &[u8], hasher: &KeyHasher) -> Option<Entry> {
         let pre_images = &mut self.saving_mut()?.pre_images;
         match pre_images.entries.iter().position(|entry| entry.key() == key) {
-            Some(at) => Some(pre_images.remove(at)),
+            Some(index) => Some(pre_images.remove(index)),
             None => self.take_detached(&Key::new(key, hasher)),
         }
     }
 
     /// Returns the live entry of a key if it is unsaved, and hence unmodified.
     pub(crate) fn unsaved(&self, key: &[u8], hasher: &KeyHasher) -> Option<&Entry> {
-        self.get(&Key::new(key, hasher)).filter(|entry| entry.mark() != self.mark)
+        self.get(&Key::new(key, hasher)).filter(|entry| entry.mark() != self.snapshot_mark)
     }
 
     pub(crate) fn mark_saved(&self, key: &[u8], hasher: &KeyHasher) {
         if let Some(entry) = self.unsaved(key, hasher) {
-            entry.set_mark(self.mark);
+            entry.set_mark(self.snapshot_mark);
         }
     }
 

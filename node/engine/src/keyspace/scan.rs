@@ -21,7 +21,7 @@ use super::table::POSITION_BITS;
 const OMITTED_BITS: u32 = POSITION_BITS - 24;
 
 impl Database {
-    /// Calls `each` with at least `count` entries starting at `cursor`, and returns the next
+    /// Calls `visit` with at least `count` entries starting at `cursor`, and returns the next
     /// cursor. Cursor 0 starts and ends a scan. An entry that exists during the whole scan is
     /// returned at least once, however the tables change.
     pub fn scan<'a>(
@@ -29,12 +29,12 @@ impl Database {
         cursor: u64,
         count: usize,
         hasher: &KeyHasher,
-        each: &mut dyn FnMut(&'a Entry),
+        visit: &mut dyn FnMut(&'a Entry),
     ) -> u64 {
-        let mut left = count;
+        let mut remaining = count;
         let (first, mut from) = (cursor % SLOT_COUNT as u64, cursor / SLOT_COUNT as u64);
         for slot in first as usize..self.slots.len() {
-            if let Some(next) = self.scan_slot(slot, from, &mut left, hasher, each) {
+            if let Some(next) = self.scan_slot(slot, from, &mut remaining, hasher, visit) {
                 return next * SLOT_COUNT as u64 + slot as u64;
             }
             from = 0;
@@ -42,15 +42,16 @@ impl Database {
         0
     }
 
-    /// Scans one slot from the position prefix `from`, decrementing `left` for each entry. Returns
+    /// Scans one slot from the position prefix `from`, decrementing `remaining` for each entry.
+    /// Returns
     /// the prefix to continue from if entries remain.
     pub fn scan_slot<'a>(
         &'a self,
         slot: usize,
         from: u64,
-        left: &mut usize,
+        remaining: &mut usize,
         hasher: &KeyHasher,
-        each: &mut dyn FnMut(&'a Entry),
+        visit: &mut dyn FnMut(&'a Entry),
     ) -> Option<u64> {
         let (mut last, mut next) = (None, None);
         // Mask off bits that no valid cursor has.
@@ -59,14 +60,14 @@ impl Database {
             return None;
         }
         let _ = self.slots.get(slot)?.walk(from, hasher, &mut |position, entry| {
-            let here = position >> OMITTED_BITS;
-            if *left == 0 && last != Some(here) {
-                next = Some(here);
+            let prefix = position >> OMITTED_BITS;
+            if *remaining == 0 && last != Some(prefix) {
+                next = Some(prefix);
                 return ControlFlow::Break(());
             }
-            last = Some(here);
-            *left = left.saturating_sub(1);
-            each(entry);
+            last = Some(prefix);
+            *remaining = remaining.saturating_sub(1);
+            visit(entry);
             ControlFlow::Continue(())
         });
         next

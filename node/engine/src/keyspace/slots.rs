@@ -49,7 +49,8 @@ impl Keyspace {
         slots: &SlotSet,
     ) -> Result<bool> {
         let mut states = core::mem::take(&mut self.slots);
-        let holds_keys = |slot| self.databases.iter().any(|it| it.slot_len_with_staged(slot) > 0);
+        let holds_keys =
+            |slot| self.databases.iter().any(|database| database.slot_len_with_staged(slot) > 0);
         let changed = states.change(change, attempt, slots, holds_keys);
         self.set_slots(states);
         let changed = changed?;

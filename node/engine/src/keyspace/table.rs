@@ -33,7 +33,7 @@ pub(super) const POSITION_BITS: u32 = 48;
 const PART_LEN_MAX: usize = 896;
 
 /// A table shrinks when its length falls below its capacity divided by this.
-const SHRINK_BELOW: usize = 8;
+const SHRINK_DIVISOR: usize = 8;
 
 /// Returns a hash's position in the order of its slot. It uses the middle bits, because hashbrown
 /// uses the lowest for the bucket and the highest seven for its control bytes.
@@ -133,7 +133,9 @@ impl SlotTable {
             SlotTable::One(table) => table,
             SlotTable::Many(parts) => &mut parts.list[location.part].table,
         };
-        table.get_bucket_mut(location.bucket).expect("the table has not changed since")
+        table
+            .get_bucket_mut(location.bucket)
+            .expect("the table has not changed since the entry was located")
     }
 
     #[inline]
@@ -153,7 +155,7 @@ impl SlotTable {
         if let SlotTable::One(table) = self
             && table.len() >= PART_LEN_MAX
         {
-            let parts = Parts::of(core::mem::take(table));
+            let parts = Parts::from_table(core::mem::take(table));
             *self = SlotTable::Many(Box::new(parts));
         }
         let rehash = |entry: &Entry| hasher.hash(entry.key());
@@ -188,7 +190,7 @@ impl SlotTable {
     }
 
     /// Returns the part with this index, if it exists.
-    pub(super) fn numbered_part(&mut self, number: usize) -> Option<&mut HashTable<Entry>> {
+    pub(super) fn part_by_index(&mut self, number: usize) -> Option<&mut HashTable<Entry>> {
         match self {
             SlotTable::One(table) => (number == 0).then_some(table),
             SlotTable::Many(parts) => parts.list.get_mut(number).map(|part| &mut part.table),
@@ -204,12 +206,12 @@ impl SlotTable {
 
     /// Iterates in layout order, which must never be exposed to clients.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
-        let (one, many) = match self {
+        let (single, split) = match self {
             SlotTable::One(table) => (Some(table), None),
             SlotTable::Many(parts) => (None, Some(&parts.list)),
         };
-        let parts = many.into_iter().flatten().map(|part| &part.table);
-        one.into_iter().chain(parts).flat_map(HashTable::iter)
+        let parts = split.into_iter().flatten().map(|part| &part.table);
+        single.into_iter().chain(parts).flat_map(HashTable::iter)
     }
 
     /// Returns the part that holds position `from`, and the first position after that part.
@@ -225,24 +227,24 @@ impl SlotTable {
         }
     }
 
-    /// Calls `each` with the entries whose position is at least `from`, by position (and by key
+    /// Calls `visit` with the entries whose position is at least `from`, by position (and by key
     /// where positions are equal), until it breaks.
     pub(super) fn walk<'a>(
         &'a self,
         from: u64,
         hasher: &KeyHasher,
-        each: &mut dyn FnMut(u64, &'a Entry) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(u64, &'a Entry) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        let mut row = Vec::new();
+        let mut sorted = Vec::new();
         match self {
-            SlotTable::One(table) => walk_part(table, from, hasher, &mut row, each),
+            SlotTable::One(table) => walk_part(table, from, hasher, &mut sorted, visit),
             SlotTable::Many(parts) => {
-                let mut place = parts.directory_index(from);
-                while place < parts.directory.len() {
-                    let part = &parts.list[parts.directory[place] as usize];
-                    walk_part(&part.table, from, hasher, &mut row, each)?;
-                    let shared = (1 << (parts.bits - part.bits)) - 1;
-                    place = (place | shared) + 1;
+                let mut index = parts.directory_index(from);
+                while index < parts.directory.len() {
+                    let part = &parts.list[parts.directory[index] as usize];
+                    walk_part(&part.table, from, hasher, &mut sorted, visit)?;
+                    let shared_mask = (1 << (parts.bits - part.bits)) - 1;
+                    index = (index | shared_mask) + 1;
                 }
                 ControlFlow::Continue(())
             }
@@ -254,29 +256,31 @@ fn walk_part<'a>(
     table: &'a HashTable<Entry>,
     from: u64,
     hasher: &KeyHasher,
-    row: &mut Vec<(u64, &'a Entry)>,
-    each: &mut dyn FnMut(u64, &'a Entry) -> ControlFlow<()>,
+    sorted: &mut Vec<(u64, &'a Entry)>,
+    visit: &mut dyn FnMut(u64, &'a Entry) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
-    row.clear();
-    row.extend(
+    sorted.clear();
+    sorted.extend(
         table
             .iter()
             .map(|entry| (position(hasher.hash(entry.key())), entry))
             .filter(|e| e.0 >= from),
     );
-    row.sort_unstable_by(|(one, a), (other, b)| one.cmp(other).then_with(|| a.key().cmp(b.key())));
-    row.iter().try_for_each(|(position, entry)| each(*position, entry))
+    sorted.sort_unstable_by(|(a_position, a), (b_position, b)| {
+        a_position.cmp(b_position).then_with(|| a.key().cmp(b.key()))
+    });
+    sorted.iter().try_for_each(|(position, entry)| visit(*position, entry))
 }
 
 /// Gives memory back when most of a table is empty.
 fn shrink(table: &mut HashTable<Entry>, hasher: &KeyHasher) {
-    if table.capacity() > 16 && table.len() < table.capacity() / SHRINK_BELOW {
+    if table.capacity() > 16 && table.len() < table.capacity() / SHRINK_DIVISOR {
         table.shrink_to(table.len() * 2, |entry| hasher.hash(entry.key()));
     }
 }
 
 impl Parts {
-    fn of(table: HashTable<Entry>) -> Parts {
+    fn from_table(table: HashTable<Entry>) -> Parts {
         let len = table.len();
         let list = vec![Part { bits: 0, table }];
         // A bound of 0 makes the next expiration scan compute the real one.
@@ -335,8 +339,8 @@ impl Parts {
         self.list.push(Part { bits, table: upper });
         self.expiry_bounds.push(self.expiry_bounds.at(index));
         let shift = self.bits - bits;
-        for (place, part) in self.directory.iter_mut().enumerate() {
-            if *part as usize == index && (place >> shift) & 1 == 1 {
+        for (position, part) in self.directory.iter_mut().enumerate() {
+            if *part as usize == index && (position >> shift) & 1 == 1 {
                 *part = new;
             }
         }
@@ -378,12 +382,12 @@ mod tests {
         table.insert(hasher.hash(name.as_bytes()), entry, &hasher);
     }
 
-    fn drop_key(table: &mut SlotTable, name: &str) -> bool {
+    fn remove_key(table: &mut SlotTable, name: &str) -> bool {
         let hasher = hasher();
         table.remove(hasher.hash(name.as_bytes()), name.as_bytes(), &hasher).is_some()
     }
 
-    fn walked(table: &SlotTable) -> Vec<(u64, String)> {
+    fn keys_in_order(table: &SlotTable) -> Vec<(u64, String)> {
         let mut found = Vec::new();
         let _ = table.walk(0, &hasher(), &mut |position, entry| {
             found.push((position, String::from_utf8_lossy(entry.key()).into_owned()));
@@ -402,19 +406,19 @@ mod tests {
         let SlotTable::Many(parts) = &table else { panic!("a large table is split") };
         assert!(parts.list.iter().all(|part| part.table.len() <= PART_LEN_MAX));
         assert_eq!(table.len(), count);
-        let all = walked(&table);
+        let all = keys_in_order(&table);
         assert!(all.is_sorted(), "by position");
         assert_eq!(all.iter().map(|(_, key)| key).collect::<BTreeSet<_>>().len(), count);
 
         for n in 100..count {
-            assert!(drop_key(&mut table, &format!("key:{n}")), "key:{n} exists");
+            assert!(remove_key(&mut table, &format!("key:{n}")), "key:{n} exists");
         }
         assert!(matches!(table, SlotTable::One(_)), "few keys are merged");
         let rest: Vec<_> = all
             .into_iter()
-            .filter(|(_, key)| key[4..].parse::<usize>().expect("a number") < 100)
+            .filter(|(_, key)| key[4..].parse::<usize>().expect("keys end in a number") < 100)
             .collect();
-        assert_eq!(walked(&table), rest, "the order is independent of capacity");
+        assert_eq!(keys_in_order(&table), rest, "the order is independent of capacity");
         assert!(table.allocated() < 8192, "memory is released");
     }
 

@@ -16,8 +16,8 @@ use super::expiry_hint::ExpiryHint;
 use super::rank::EvictionRank;
 
 const ADDRESS_BITS: u32 = 48;
-const RANK: usize = 7;
-const ADDRESS: usize = ((1 << ADDRESS_BITS) - 1) & !RANK;
+const RANK_MASK: usize = 7;
+const ADDRESS_MASK: usize = ((1 << ADDRESS_BITS) - 1) & !RANK_MASK;
 
 /// A pointer to an entry, with its expiry hint and eviction rank.
 pub(super) struct TaggedPtr(Cell<NonNull<u64>>);
@@ -25,18 +25,18 @@ pub(super) struct TaggedPtr(Cell<NonNull<u64>>);
 impl TaggedPtr {
     /// Creates a pointer with no expiry hint and the rank of a just-accessed entry.
     #[inline]
-    pub(super) fn new(at: NonNull<u64>) -> Self {
+    pub(super) fn new(ptr: NonNull<u64>) -> Self {
         assert!(
-            at.addr().get() & !ADDRESS == 0,
+            ptr.addr().get() & !ADDRESS_MASK == 0,
             "entry addresses must be 8-byte aligned and fit in 48 bits"
         );
-        TaggedPtr(Cell::new(at))
+        TaggedPtr(Cell::new(ptr))
     }
 
     /// Returns the pointer without its tags.
     #[inline]
     pub(super) fn get(&self) -> *mut u64 {
-        self.0.get().as_ptr().map_addr(|bits| bits & ADDRESS)
+        self.0.get().as_ptr().map_addr(|bits| bits & ADDRESS_MASK)
     }
 
     #[inline]
@@ -46,25 +46,25 @@ impl TaggedPtr {
 
     #[inline]
     pub(super) fn set_expiry_hint(&self, hint: ExpiryHint) {
-        self.set(usize::from(hint.0) << ADDRESS_BITS | usize::from(self.rank().0));
+        self.set_tags(usize::from(hint.0) << ADDRESS_BITS | usize::from(self.rank().0));
     }
 
     #[inline]
     pub(super) fn rank(&self) -> EvictionRank {
-        EvictionRank((self.0.get().addr().get() & RANK) as u8)
+        EvictionRank((self.0.get().addr().get() & RANK_MASK) as u8)
     }
 
     /// Takes `&self` because it changes neither the address nor the entry.
     #[inline]
     pub(super) fn set_rank(&self, rank: EvictionRank) {
         if rank != self.rank() {
-            self.set(usize::from(self.expiry_hint().0) << ADDRESS_BITS | usize::from(rank.0));
+            self.set_tags(usize::from(self.expiry_hint().0) << ADDRESS_BITS | usize::from(rank.0));
         }
     }
 
     #[inline]
-    fn set(&self, others: usize) {
-        let at = self.get().map_addr(|address| address | others);
-        self.0.set(NonNull::new(at).expect("allocations are non-null"));
+    fn set_tags(&self, tags: usize) {
+        let ptr = self.get().map_addr(|address| address | tags);
+        self.0.set(NonNull::new(ptr).expect("allocations are non-null"));
     }
 }

@@ -14,8 +14,8 @@
 
 use super::rank::EvictionRank;
 
-/// All bits of a record.
-pub const MASK: u32 = (1 << 24) - 1;
+/// Covers the 24 bits of LRU/LFU metadata.
+pub const ACCESS_MASK: u32 = (1 << 24) - 1;
 
 /// Initial LFU counter, which protects a new entry from immediate eviction.
 const COUNTER_START: u32 = 5;
@@ -33,7 +33,7 @@ pub struct AccessClock {
 impl AccessClock {
     /// Returns the metadata of a newly created entry.
     #[inline]
-    pub fn fresh(self) -> u32 {
+    pub fn initial(self) -> u32 {
         if self.track_frequency {
             minutes(self.now_ms) << 8 | COUNTER_START
         } else {
@@ -43,19 +43,19 @@ impl AccessClock {
 
     /// Returns the metadata after an access.
     #[inline]
-    pub fn used(self, record: u32) -> u32 {
+    pub fn after_access(self, access: u32) -> u32 {
         if !self.track_frequency {
             return seconds(self.now_ms);
         }
-        let counter = u32::from(frequency(record, self.now_ms));
-        minutes(self.now_ms) << 8 | log_increment(counter, self.now_ms ^ u64::from(record) << 32)
+        let counter = u32::from(frequency(access, self.now_ms));
+        minutes(self.now_ms) << 8 | log_increment(counter, self.now_ms ^ u64::from(access) << 32)
     }
 
     /// Returns the eviction rank of an entry that was just accessed.
     #[inline]
-    pub(super) fn rank(self, record: u32) -> EvictionRank {
+    pub(super) fn rank(self, access: u32) -> EvictionRank {
         if self.track_frequency {
-            EvictionRank::of_frequency(record as u8)
+            EvictionRank::of_frequency(access as u8)
         } else {
             EvictionRank::default()
         }
@@ -68,34 +68,35 @@ impl AccessClock {
             return frequency.map(|count| minutes(self.now_ms) << 8 | u32::from(count));
         }
         // The idle time saturates at the largest representable value.
-        let idle = idle_seconds.map(|idle| u32::try_from(idle).unwrap_or(MASK).min(MASK));
-        idle.map(|idle| seconds(self.now_ms).wrapping_sub(idle) & MASK)
+        let idle =
+            idle_seconds.map(|idle| u32::try_from(idle).unwrap_or(ACCESS_MASK).min(ACCESS_MASK));
+        idle.map(|idle| seconds(self.now_ms).wrapping_sub(idle) & ACCESS_MASK)
     }
 }
 
 /// The seconds since the last use.
-pub fn idle_seconds(record: u32, now_ms: u64) -> u32 {
-    seconds(now_ms).wrapping_sub(record) & MASK
+pub fn idle_seconds(access: u32, now_ms: u64) -> u32 {
+    seconds(now_ms).wrapping_sub(access) & ACCESS_MASK
 }
 
 /// Returns the LFU counter after decay.
-pub fn frequency(record: u32, now_ms: u64) -> u8 {
-    let passed = minutes(now_ms).wrapping_sub(record >> 8) & 0xffff;
-    (record & 0xff).saturating_sub(passed) as u8
+pub fn frequency(access: u32, now_ms: u64) -> u8 {
+    let idle_minutes = minutes(now_ms).wrapping_sub(access >> 8) & 0xffff;
+    (access & 0xff).saturating_sub(idle_minutes) as u8
 }
 
 fn log_increment(counter: u32, noise: u64) -> u32 {
     if counter == 255 {
         return counter;
     }
-    let odds = counter.saturating_sub(COUNTER_START) * LOG_FACTOR + 1;
-    let drawn = noise.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
-    counter + u32::from(drawn.is_multiple_of(u64::from(odds)))
+    let denominator = counter.saturating_sub(COUNTER_START) * LOG_FACTOR + 1;
+    let random = noise.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
+    counter + u32::from(random.is_multiple_of(u64::from(denominator)))
 }
 
 #[inline]
 fn seconds(now_ms: u64) -> u32 {
-    (now_ms / 1000) as u32 & MASK
+    (now_ms / 1000) as u32 & ACCESS_MASK
 }
 
 fn minutes(now_ms: u64) -> u32 {
@@ -108,21 +109,21 @@ mod tests {
 
     #[test]
     fn idle_time_survives_the_clock_wrapping_around() {
-        let start = u64::from(MASK) * 1000;
-        let record = AccessClock { now_ms: start, track_frequency: false }.fresh();
-        assert_eq!(idle_seconds(record, start + 5000), 5);
+        let start = u64::from(ACCESS_MASK) * 1000;
+        let access = AccessClock { now_ms: start, track_frequency: false }.initial();
+        assert_eq!(idle_seconds(access, start + 5000), 5);
     }
 
     #[test]
     fn lfu_counter_rises_with_access_and_decays_with_time() {
-        let at = |now_ms| AccessClock { now_ms, track_frequency: true };
-        let mut record = at(0).fresh();
+        let clock_at = |now_ms| AccessClock { now_ms, track_frequency: true };
+        let mut access = clock_at(0).initial();
         for now_ms in 0..10_000 {
-            record = at(now_ms).used(record);
+            access = clock_at(now_ms).after_access(access);
         }
-        let risen = frequency(record, 10_000);
-        assert!((10..200).contains(&risen), "ten thousand uses gave {risen}");
-        assert_eq!(frequency(record, 10_000 + 60_000 * 3), risen - 3);
-        assert_eq!(frequency(record, 60_000 * 1000), 0);
+        let counter = frequency(access, 10_000);
+        assert!((10..200).contains(&counter), "ten thousand uses gave {counter}");
+        assert_eq!(frequency(access, 10_000 + 60_000 * 3), counter - 3);
+        assert_eq!(frequency(access, 60_000 * 1000), 0);
     }
 }

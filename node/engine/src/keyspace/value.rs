@@ -50,7 +50,7 @@ impl Content<'_> {
 impl<'a> StringRef<'a> {
     /// Chooses the encoding for a client's string: integer if it is one in canonical form.
     #[inline]
-    pub fn of(bytes: &'a [u8]) -> StringRef<'a> {
+    pub fn from_bytes(bytes: &'a [u8]) -> StringRef<'a> {
         match quoris_resp::parse_i64(bytes) {
             Some(integer) => StringRef::Integer(integer),
             None => StringRef::Bytes(bytes),
@@ -152,14 +152,14 @@ impl ValueKind {
 }
 
 /// Maximum length of Redis's `embstr` encoding.
-const EMBEDDED_MAX: usize = 44;
+const EMBSTR_LEN_MAX: usize = 44;
 
 impl ValueRef<'_> {
     /// Returns the `OBJECT ENCODING` name. `raw` marks a string that was modified in place.
     pub fn encoding(&self, raw: bool) -> &'static str {
         match self {
             Self::String(StringRef::Integer(_)) => "int",
-            Self::String(StringRef::Bytes(bytes)) if !raw && bytes.len() <= EMBEDDED_MAX => {
+            Self::String(StringRef::Bytes(bytes)) if !raw && bytes.len() <= EMBSTR_LEN_MAX => {
                 "embstr"
             }
             Self::String(_) => "raw",

@@ -25,7 +25,7 @@ impl WriteHooks {
     pub(super) fn before_modify(&mut self, key: &Key<'_>, entry: &Entry, mark: bool) {
         self.dirty.record(key);
         if let Some(saving) = &mut self.saving {
-            saving.keep(entry, mark);
+            saving.keep_pre_image(entry, mark);
         }
     }
 

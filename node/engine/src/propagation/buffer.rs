@@ -79,7 +79,7 @@ impl ReplicationBuffer {
             Some(StreamSwitch::End) => *stream = None,
             None => {
                 if let Some(stream) = stream {
-                    stream.end += self.bytes.len() as u64;
+                    stream.end_offset += self.bytes.len() as u64;
                     stream.db = self.selected;
                 }
             }
@@ -112,9 +112,9 @@ impl ReplicationBuffer {
         }
         if self.depth > 0 {
             let (_, commands) = self.multi.get_or_insert_with(|| {
-                let begun = (self.bytes.len(), 0);
+                let start = (self.bytes.len(), 0);
                 self.bytes.extend_from_slice(MULTI);
-                begun
+                start
             });
             *commands += 1;
         }
@@ -139,7 +139,7 @@ impl ReplicationBuffer {
 
     /// Appends `HPEXPIREAT` commands for hash fields.
     pub(crate) fn expire_fields(&mut self, db: u16, key: &[u8], ttls: &[(Vec<u8>, u64)]) {
-        for run in ttls.chunk_by(|(_, one), (_, other)| one == other) {
+        for run in ttls.chunk_by(|(_, a_ms), (_, b_ms)| a_ms == b_ms) {
             let (mut at_ms, mut count) = (itoa::Buffer::new(), itoa::Buffer::new());
             let mut args: Vec<&[u8]> = Vec::with_capacity(5 + run.len());
             args.extend([&b"HPEXPIREAT"[..], key, at_ms.format(run[0].1).as_bytes()]);
@@ -183,7 +183,7 @@ impl ReplicationBuffer {
         }
         match self.multi.take() {
             None => {}
-            Some((at, 1)) => drop(self.bytes.drain(at..at + MULTI.len())),
+            Some((offset, 1)) => drop(self.bytes.drain(offset..offset + MULTI.len())),
             Some(_) => self.bytes.extend_from_slice(EXEC),
         }
         true
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn select_follows_multi_since_revision_7() {
+    fn select_follows_multi_since_engine_version_7() {
         for (version, expected) in [
             (PLAIN_REPLICATION_COMMANDS - 1, "*2 SELECT 2 *1 MULTI *2 DEL a *2 DEL b *1 EXEC"),
             (PLAIN_REPLICATION_COMMANDS, "*1 MULTI *2 SELECT 2 *2 DEL a *2 DEL b *1 EXEC"),

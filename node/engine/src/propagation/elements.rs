@@ -23,16 +23,16 @@ pub(super) fn blocking_pop(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
 
 /// `LMPOP`, `ZMPOP` and their blocking forms: a plain pop of as many elements as were taken.
 pub(super) fn multi_pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
-    let blocks = usize::from(args.get(0)[0].eq_ignore_ascii_case(&b'b'));
+    let timeout_args = usize::from(args.get(0)[0].eq_ignore_ascii_case(&b'b'));
     if !cx.supports(PLAIN_REPLICATION_COMMANDS) {
-        if blocks == 0 {
+        if timeout_args == 0 {
             return cx.effects.replication.propagate_verbatim(cx.db, args);
         }
-        let words: Vec<&[u8]> = core::iter::once(&args.get(0)[1..]).chain(args.from(2)).collect();
-        return cx.propagate(&words);
+        let command: Vec<&[u8]> = core::iter::once(&args.get(0)[1..]).chain(args.from(2)).collect();
+        return cx.propagate(&command);
     }
-    let Ok(wanted) = MultiPopArgs::parse(args, 1 + blocks, |_| Ok(())) else { return };
-    let pop: &[u8] = match args.get(wanted.keys.end) {
+    let Ok(pop_args) = MultiPopArgs::parse(args, 1 + timeout_args, |_| Ok(())) else { return };
+    let pop: &[u8] = match args.get(pop_args.keys.end) {
         end if is(end, "left") => b"LPOP",
         end if is(end, "right") => b"RPOP",
         end if is(end, "min") => b"ZPOPMIN",
@@ -46,13 +46,13 @@ pub(super) fn multi_pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
 
 /// `BLMOVE`, `BRPOPLPUSH`: the non-blocking equivalent.
 pub(super) fn blocking_move(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
-    let words = core::iter::once(&args.get(0)[1..]).chain(args.range(1..args.len() - 1));
-    cx.propagate(&words.collect::<Vec<_>>());
+    let command = core::iter::once(&args.get(0)[1..]).chain(args.range(1..args.len() - 1));
+    cx.propagate(&command.collect::<Vec<_>>());
 }
 
 /// `LMOVEM`, `BLMOVEM`: a pop and a push in one transaction.
 pub(super) fn lmovem(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
-    let mut elements = bulks(reply);
+    let mut elements = bulk_strings(reply);
     let mut count = itoa::Buffer::new();
     let pop: &[u8] = if is(args.get(3), "left") { b"LPOP" } else { b"RPOP" };
     let push: &[u8] = if is(args.get(4), "left") { b"LPUSH" } else { b"RPUSH" };
@@ -67,24 +67,24 @@ pub(super) fn lmovem(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
 
 /// `SPOP`: an `SREM` of the selected members.
 pub(super) fn spop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
-    propagate_chunked(cx, &[b"SREM", args.get(1)], &bulks(reply));
+    propagate_chunked(cx, &[b"SREM", args.get(1)], &bulk_strings(reply));
 }
 
 /// `ZREMRANGEBYSCORE`: normalizes the bounds, because servers differ in the number formats they
 /// accept.
 pub(super) fn zremrangebyscore(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
-    let plain = |text: &[u8]| {
+    let normalize = |text: &[u8]| {
         let (sign, digits) = text.strip_prefix(b"(").map_or(("", text), |digits| ("(", digits));
         bound(digits).map(|score| [sign, &format_double(score)].concat().into_bytes())
     };
-    if let (Some(min), Some(max)) = (plain(args.get(2)), plain(args.get(3))) {
+    if let (Some(min), Some(max)) = (normalize(args.get(2)), normalize(args.get(3))) {
         cx.propagate(&[b"ZREMRANGEBYSCORE", args.get(1), &min, &max]);
     }
 }
 
 /// `HINCRBYFLOAT`: an `HSET` of the result, which avoids floating-point differences.
 pub(super) fn hincrbyfloat(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
-    if let [value] = bulks(reply)[..] {
+    if let [value] = bulk_strings(reply)[..] {
         cx.propagate(&[b"HSET", args.get(1), args.get(2), value]);
         defer_field_ttls(cx, args, &[args.get(2)]);
     }
@@ -92,16 +92,16 @@ pub(super) fn hincrbyfloat(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) 
 
 /// Commands with a `FIELDS` clause: the resulting values and TTLs of those fields.
 pub(super) fn fields(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
-    let sets = is(args.get(0), "hsetex");
-    let named = clause_names(args, "fields", if sets { 2 } else { 1 });
+    let is_hsetex = is(args.get(0), "hsetex");
+    let fields = clause_names(args, "fields", if is_hsetex { 2 } else { 1 });
     let (mut present, mut absent) = (Vec::new(), Vec::new());
     let (key, now_ms) = (cx.key(args, 1), cx.now_ms());
     let hash = cx.get::<Hash>(&key).ok().flatten().map(|hash| hash.at(now_ms));
-    for field in named {
+    for field in fields {
         let is_present = hash.is_some_and(|hash| hash.contains(field));
         if is_present { present.push(field) } else { absent.push(field) }
     }
-    if sets && let Some(hash) = hash {
+    if is_hsetex && let Some(hash) = hash {
         let values = present.iter().filter_map(|field| Some((*field, hash.get(field)?.to_vec())));
         let values: Vec<(&[u8], Vec<u8>)> = values.collect();
         let pairs: Vec<&[u8]> =
@@ -136,32 +136,32 @@ fn defer_field_ttls(cx: &mut WriteCx<'_>, args: &Args<'_>, fields: &[&[u8]]) {
     let is_timed = cx.get::<Hash>(&cx.key(args, 1)).ok().flatten().is_some_and(Hash::is_timed);
     // `HSET` clears the TTL on the replica, so a hash without TTLs needs nothing more.
     if is_timed || !is(args.get(0), "hsetex") && !is(args.get(0), "hincrbyfloat") {
-        let noted = fields.iter().map(|field| (db, key.to_vec(), field.to_vec()));
-        cx.effects.notes.field_ttls.extend(noted);
+        let entries = fields.iter().map(|field| (db, key.to_vec(), field.to_vec()));
+        cx.effects.notes.field_ttls.extend(entries);
     }
 }
 
 /// Returns the names in a `FIELDS n …` or `MEMBERS n …` clause, taking every `step`th argument.
-fn clause_names<'a>(args: &Args<'a>, word: &str, step: usize) -> Vec<&'a [u8]> {
-    let found = (2..args.len()).find(|at| is(args.get(*at), word));
-    let Some(count) = found.and_then(|at| args.try_get(at + 1)) else { return Vec::new() };
+fn clause_names<'a>(args: &Args<'a>, keyword: &str, step: usize) -> Vec<&'a [u8]> {
+    let found = (2..args.len()).find(|index| is(args.get(*index), keyword));
+    let Some(count) = found.and_then(|index| args.try_get(index + 1)) else { return Vec::new() };
     let count = parse_i64(count).and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
     args.from(found.unwrap_or(0) + 2).step_by(step).take(count).collect()
 }
 
-/// Propagates `first` followed by `others`, split over several commands if needed. Does nothing if
-/// `others` is empty.
-pub(super) fn propagate_chunked(cx: &mut WriteCx<'_>, first: &[&[u8]], others: &[&[u8]]) {
-    for part in others.chunks(ARGS_MAX) {
-        let words: Vec<&[u8]> = first.iter().chain(part).copied().collect();
-        cx.propagate(&words);
+/// Propagates `prefix` followed by `elements`, split over several commands if needed. Does nothing
+/// if `elements` is empty.
+pub(super) fn propagate_chunked(cx: &mut WriteCx<'_>, prefix: &[&[u8]], elements: &[&[u8]]) {
+    for chunk in elements.chunks(ARGS_MAX) {
+        let command: Vec<&[u8]> = prefix.iter().chain(chunk).copied().collect();
+        cx.propagate(&command);
     }
 }
 
 /// Extracts the bulk strings from an encoded reply.
-pub(super) fn bulks(mut reply: &[u8]) -> Vec<&[u8]> {
+pub(super) fn bulk_strings(mut reply: &[u8]) -> Vec<&[u8]> {
     let mut found = Vec::new();
-    while let Some(end) = reply.windows(2).position(|two| two == b"\r\n") {
+    while let Some(end) = reply.windows(2).position(|pair| pair == b"\r\n") {
         let (line, rest) = (&reply[..end], &reply[end + 2..]);
         reply = rest;
         if let [b'$', len @ ..] = line

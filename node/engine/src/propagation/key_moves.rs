@@ -19,7 +19,7 @@ pub(super) fn rename(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
 /// `MOVE`. An expired key in the target database would make it fail, so a `DEL` precedes it.
 pub(super) fn move_key(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let (db, key) = (cx.db, args.get(1));
-    let target_db = number(args.get(2)).unwrap_or(db);
+    let target_db = parse_db(args.get(2)).unwrap_or(db);
     cx.effects.replication.propagate(target_db, &[b"DEL", key]);
     cx.effects.replication.propagate_verbatim(db, args);
     move_field_ttls(cx, (db, key), (target_db, key), false);
@@ -28,8 +28,8 @@ pub(super) fn move_key(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
 /// `COPY`. Always uses `REPLACE`, because the Redis replica may still hold an expired destination.
 pub(super) fn copy(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let (db, from, to) = (cx.db, args.get(1), args.get(2));
-    let option = (3..args.len()).find(|at| is(args.get(*at), "db"));
-    let target_db = option.and_then(|at| number(args.try_get(at + 1)?)).unwrap_or(db);
+    let option = (3..args.len()).find(|index| is(args.get(*index), "db"));
+    let target_db = option.and_then(|index| parse_db(args.try_get(index + 1)?)).unwrap_or(db);
     let mut text = itoa::Buffer::new();
     cx.propagate(&[b"COPY", from, to, b"DB", text.format(target_db).as_bytes(), b"REPLACE"]);
     move_field_ttls(cx, (db, from), (target_db, to), true);
@@ -37,29 +37,31 @@ pub(super) fn copy(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
 
 pub(super) fn swapdb(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     cx.effects.replication.propagate_verbatim(cx.db, args);
-    let (Some(one), Some(other)) = (number(args.get(1)), number(args.get(2))) else { return };
+    let (Some(first), Some(second)) = (parse_db(args.get(1)), parse_db(args.get(2))) else {
+        return;
+    };
     for (db, ..) in &mut cx.effects.notes.field_ttls {
         *db = match *db {
-            db if db == one => other,
-            db if db == other => one,
+            db if db == first => second,
+            db if db == second => first,
             db => db,
         };
     }
 }
 
-fn number(text: &[u8]) -> Option<u16> {
+fn parse_db(text: &[u8]) -> Option<u16> {
     u16::try_from(parse_i64(text)?).ok()
 }
 
 fn move_field_ttls(cx: &mut WriteCx<'_>, from: (u16, &[u8]), to: (u16, &[u8]), keep_source: bool) {
     let field_ttls = &mut cx.effects.notes.field_ttls;
     let is_source = |(db, key, _): &(u16, Vec<u8>, Vec<u8>)| (*db, key.as_slice()) == from;
-    let mut taken: Vec<_> = field_ttls.iter().filter(|it| is_source(it)).cloned().collect();
+    let mut moved: Vec<_> = field_ttls.iter().filter(|ttl| is_source(ttl)).cloned().collect();
     if !keep_source {
-        field_ttls.retain(|it| !is_source(it));
+        field_ttls.retain(|ttl| !is_source(ttl));
     }
-    for (db, key, _) in &mut taken {
+    for (db, key, _) in &mut moved {
         (*db, *key) = (to.0, to.1.to_vec());
     }
-    field_ttls.append(&mut taken);
+    field_ttls.append(&mut moved);
 }

@@ -70,33 +70,33 @@ pub(crate) fn run(
     let Run::Write(handler) = command.run else {
         unreachable!("only write commands are propagated")
     };
-    let strategy = Strategy::of(command, &args);
+    let strategy = Strategy::for_command(command, &args);
     if matches!(strategy, Strategy::ScriptEffects) {
         cx.effects.replication.begin_transaction();
-        let outcome = handler(cx, args, reply);
+        let result = handler(cx, args, reply);
         end_transaction(cx);
-        return outcome;
+        return result;
     }
     if strategy.needs_expired_deleted() {
         delete_expired(cx, command, &args);
     }
-    let (before, mark) = (cx.effects.changes, reply.mark());
+    let (changes_before, mark) = (cx.effects.changes, reply.mark());
     let notes = &mut cx.effects.notes;
     notes.touched.clear();
     notes.wants_touched = matches!(strategy, Strategy::Values | Strategy::Rewritten(_));
     notes.pending.clear();
     notes.trimmed.clear();
     notes.propagated = 0;
-    let outcome = handler(cx, args, reply);
-    if matches!(strategy, Strategy::Functions) && outcome.is_ok() {
+    let result = handler(cx, args, reply);
+    if matches!(strategy, Strategy::Functions) && result.is_ok() {
         values::functions(cx);
     }
-    if cx.effects.changes == before + cx.effects.notes.propagated {
-        return outcome;
+    if cx.effects.changes == changes_before + cx.effects.notes.propagated {
+        return result;
     }
     match strategy {
         Strategy::Skip | Strategy::Functions | Strategy::ScriptEffects => {}
-        _ if outcome.is_err() => values::propagate_modified(cx, command, &args),
+        _ if result.is_err() => values::propagate_modified(cx, command, &args),
         Strategy::Verbatim | Strategy::BlindWrite => {
             cx.effects.replication.propagate_verbatim(cx.db, &args)
         }
@@ -107,7 +107,7 @@ pub(crate) fn run(
     if !cx.effects.replication.is_in_transaction() {
         flush_deferred(cx);
     }
-    outcome
+    result
 }
 
 pub(crate) fn end_transaction(cx: &mut WriteCx<'_>) {
@@ -141,13 +141,14 @@ fn propagate_field_ttls(cx: &mut WriteCx<'_>) {
 /// Propagates a `DEL` for each expired key that the command names.
 fn delete_expired(cx: &mut WriteCx<'_>, command: &'static Command, args: &Args<'_>) {
     if let [Some(keys), None, None] = &command.spec.key_specs
-        && let (BeginSearch::Index(word), FindKeys::Range { last: 0, .. }) = (keys.begin, keys.find)
+        && let (BeginSearch::Index(index), FindKeys::Range { last: 0, .. }) =
+            (keys.begin, keys.find)
     {
-        let key = cx.key(args, word);
+        let key = cx.key(args, index);
         return delete_if_expired(cx, &key);
     }
-    for word in key_indexes(command, args) {
-        let key = cx.key(args, word);
+    for index in key_indexes(command, args) {
+        let key = cx.key(args, index);
         delete_if_expired(cx, &key);
     }
 }
@@ -163,18 +164,18 @@ fn delete_if_expired(cx: &mut WriteCx<'_>, key: &Key<'_>) {
 
 /// Returns the argument indexes of a request's keys.
 fn key_indexes(command: &'static Command, args: &Args<'_>) -> Vec<usize> {
-    let mut words = Vec::new();
+    let mut indexes = Vec::new();
     for spec in command.spec.key_specs.iter().flatten() {
         // Malformed arguments are left for the handler to reject.
-        let _ = spec.find_in(args.len(), |word| args.get(word), &mut words);
+        let _ = spec.find_in(args.len(), |index| args.get(index), &mut indexes);
     }
-    words
+    indexes
 }
 
 impl WriteCx<'_> {
     /// Appends a command for the selected database to the replication stream.
-    fn propagate(&mut self, words: &[&[u8]]) {
-        self.effects.replication.propagate(self.db, words);
+    fn propagate(&mut self, args: &[&[u8]]) {
+        self.effects.replication.propagate(self.db, args);
     }
 
     /// Records a modified key if the propagation strategy needs it.
@@ -207,9 +208,9 @@ impl WriteCx<'_> {
         command: &[u8],
         elements: &[Vec<u8>],
     ) {
-        let words: Vec<&[u8]> =
+        let args: Vec<&[u8]> =
             [command, key.bytes].into_iter().chain(elements.iter().map(Vec::as_slice)).collect();
-        self.propagate(&words);
+        self.propagate(&args);
         // The expiration is the only change to this key so far, and it is now propagated.
         self.effects.notes.propagated += 1;
         if self.effects.notes.wants_touched {

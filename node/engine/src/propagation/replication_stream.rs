@@ -26,7 +26,7 @@ use alloc::vec::Vec;
 use core::fmt::Write as _;
 
 /// The initial offset. Lower offsets are reserved for the bytes sent after a full resync.
-const ORIGIN: u64 = 1 << 40;
+const INITIAL_OFFSET: u64 = 1 << 40;
 
 /// Number of terms remembered. A Redis replica from an older term needs a full resync.
 const TERMS_MAX: usize = 100;
@@ -43,7 +43,7 @@ pub struct ReplicationStream {
     name: String,
     terms: Vec<Term>,
     /// The current replication offset.
-    pub end: u64,
+    pub end_offset: u64,
     /// The database last selected in the stream.
     pub db: Option<u16>,
 }
@@ -69,17 +69,17 @@ pub enum ResyncStatus {
 
 impl ReplicationStream {
     pub(crate) fn new(name: String, term: u64, seed: u64) -> ReplicationStream {
-        let terms = vec![Term { number: term, nonce: nonce(seed), start: ORIGIN }];
-        ReplicationStream { name, terms, end: ORIGIN, db: None }
+        let terms = vec![Term { number: term, nonce: nonce(seed), start: INITIAL_OFFSET }];
+        ReplicationStream { name, terms, end_offset: INITIAL_OFFSET, db: None }
     }
 
     /// Starts a new term if `term` differs from the last. `seed` is that of the entry's stamp.
-    pub(crate) fn enter(&mut self, term: u64, seed: u64) {
+    pub(crate) fn enter_term(&mut self, term: u64, seed: u64) {
         if self.terms.last().is_none_or(|last| last.number != term) {
             if self.terms.len() == TERMS_MAX {
                 self.terms.remove(0);
             }
-            self.terms.push(Term { number: term, nonce: nonce(seed), start: self.end });
+            self.terms.push(Term { number: term, nonce: nonce(seed), start: self.end_offset });
         }
     }
 
@@ -109,12 +109,13 @@ impl ReplicationStream {
         if number > self.term() {
             return ResyncStatus::Ahead;
         }
-        let known = self.terms.iter().position(|it| it.number == number && it.nonce == nonce);
-        let Some(at) = known else { return ResyncStatus::Diverged };
-        match self.terms.get(at + 1) {
+        let position =
+            self.terms.iter().position(|term| term.number == number && term.nonce == nonce);
+        let Some(index) = position else { return ResyncStatus::Diverged };
+        match self.terms.get(index + 1) {
             Some(next) if offset > next.start => ResyncStatus::Diverged,
             Some(_) => ResyncStatus::Resumable(self.id(offset)),
-            None if offset > self.end => ResyncStatus::Ahead,
+            None if offset > self.end_offset => ResyncStatus::Ahead,
             None => ResyncStatus::Resumable(self.id(since)),
         }
     }
@@ -125,14 +126,15 @@ impl ReplicationStream {
         let (name, rest) = id.split_at_checked(NAME)?;
         let (term, rest) = rest.split_at_checked(TERM)?;
         let (nonce, since) = rest.split_at_checked(NONCE)?;
-        let number = |digits: &str| u64::from_str_radix(digits, 16).ok();
-        let is_ours = self.id(0).starts_with(name) && since.len() == SINCE;
-        is_ours.then_some((number(term)?, number(nonce)?, number(since)?))
+        let parse_hex = |digits: &str| u64::from_str_radix(digits, 16).ok();
+        let is_same_stream = self.id(0).starts_with(name) && since.len() == SINCE;
+        is_same_stream.then_some((parse_hex(term)?, parse_hex(nonce)?, parse_hex(since)?))
     }
 
     /// Serializes the state for a snapshot.
     pub(crate) fn to_text(&self) -> String {
-        let mut text = format!("{} {} {}", self.name, self.end, self.db.map_or(-1, i32::from));
+        let mut text =
+            format!("{} {} {}", self.name, self.end_offset, self.db.map_or(-1, i32::from));
         for Term { number, nonce, start } in &self.terms {
             write!(text, " {number} {nonce} {start}").expect("writing to a String cannot fail");
         }
@@ -142,7 +144,7 @@ impl ReplicationStream {
     /// Parses the output of [`ReplicationStream::to_text`].
     pub(crate) fn from_text(text: &str) -> Option<ReplicationStream> {
         let (name, rest) = text.split_once(' ')?;
-        let numbers: Option<Vec<i64>> = rest.split(' ').map(|word| word.parse().ok()).collect();
+        let numbers: Option<Vec<i64>> = rest.split(' ').map(|token| token.parse().ok()).collect();
         let numbers = numbers?;
         let [end, db, terms @ ..] = numbers.as_slice() else { return None };
         let (terms, []) = terms.as_chunks::<3>() else { return None };
@@ -151,7 +153,7 @@ impl ReplicationStream {
             Term { number, nonce, start }
         });
         let (name, end, db) = (name.to_string(), end.cast_unsigned(), u16::try_from(*db).ok());
-        Some(ReplicationStream { name, terms: terms.collect(), end, db })
+        Some(ReplicationStream { name, terms: terms.collect(), end_offset: end, db })
     }
 }
 
@@ -165,34 +167,37 @@ mod tests {
     use super::ResyncStatus::{Ahead, Diverged, Resumable};
     use super::*;
 
-    fn feed() -> ReplicationStream {
+    fn sample_stream() -> ReplicationStream {
         let mut stream = ReplicationStream::new("0123456789ab".into(), 3, 77);
-        stream.end += 100;
+        stream.end_offset += 100;
         stream
     }
 
     #[test]
     fn replica_resumes_at_its_offset() {
-        let mut stream = feed();
-        let id = stream.id(ORIGIN + 10);
+        let mut stream = sample_stream();
+        let id = stream.id(INITIAL_OFFSET + 10);
         assert_eq!(id.len(), 40);
         let check = |stream: &ReplicationStream, offset| {
-            stream.resync_status(id.as_bytes(), ORIGIN + offset)
+            stream.resync_status(id.as_bytes(), INITIAL_OFFSET + offset)
         };
-        let same = Resumable(id.clone());
-        let expected = [Diverged, same.clone(), same, Ahead];
+        let resumable = Resumable(id.clone());
+        let expected = [Diverged, resumable.clone(), resumable, Ahead];
         assert_eq!([9, 10, 100, 101].map(|at| check(&stream, at)), expected);
-        stream.enter(3, 1);
-        stream.enter(5, 2);
-        stream.end += 50;
+        stream.enter_term(3, 1);
+        stream.enter_term(5, 2);
+        stream.end_offset += 50;
         // Offsets past the end of the old term belong to a different history.
-        let other = Resumable(stream.id(ORIGIN + 100));
-        assert_eq!([100, 101].map(|at| check(&stream, at)), [other, Diverged]);
+        let renamed = Resumable(stream.id(INITIAL_OFFSET + 100));
+        assert_eq!([100, 101].map(|at| check(&stream, at)), [renamed, Diverged]);
         let next = stream.id(0);
         assert_ne!(next, id);
-        assert_eq!(stream.resync_status(next.as_bytes(), ORIGIN + 150), Resumable(next.clone()));
         assert_eq!(
-            self::feed().resync_status(next.as_bytes(), ORIGIN),
+            stream.resync_status(next.as_bytes(), INITIAL_OFFSET + 150),
+            Resumable(next.clone())
+        );
+        assert_eq!(
+            self::sample_stream().resync_status(next.as_bytes(), INITIAL_OFFSET),
             Ahead,
             "this node has not applied the new term yet"
         );
@@ -200,22 +205,27 @@ mod tests {
 
     #[test]
     fn foreign_ids_need_full_resync() {
-        let stream = feed();
-        let (other, again) = (
+        let stream = sample_stream();
+        let (other_name, other_nonce) = (
             ReplicationStream::new("ba9876543210".into(), 3, 77),
             ReplicationStream::new("0123456789ab".into(), 3, 78),
         );
-        for id in
-            [other.id(0), again.id(0), "?".into(), "é".repeat(20), "0".repeat(40), "0".repeat(39)]
-        {
-            assert_eq!(stream.resync_status(id.as_bytes(), ORIGIN), Diverged, "{id}");
+        for id in [
+            other_name.id(0),
+            other_nonce.id(0),
+            "?".into(),
+            "é".repeat(20),
+            "0".repeat(40),
+            "0".repeat(39),
+        ] {
+            assert_eq!(stream.resync_status(id.as_bytes(), INITIAL_OFFSET), Diverged, "{id}");
         }
     }
 
     #[test]
     fn text_format_round_trips() {
-        let mut stream = feed();
-        stream.enter(9, u64::MAX);
+        let mut stream = sample_stream();
+        stream.enter_term(9, u64::MAX);
         stream.db = Some(3);
         assert_eq!(ReplicationStream::from_text(&stream.to_text()), Some(stream));
         assert_eq!(ReplicationStream::from_text("a 1 2 3"), None);

@@ -34,11 +34,11 @@ pub(super) enum Strategy {
 }
 
 impl Strategy {
-    pub(super) fn of(command: &Command, args: &Args<'_>) -> Strategy {
+    pub(super) fn for_command(command: &Command, args: &Args<'_>) -> Strategy {
         match command.spec.group {
-            Group::Stream => of_stream(command.spec.name),
-            Group::Scripting | Group::Server => of_shard(command.spec.name, args),
-            _ => of_data(command.spec.name, args),
+            Group::Stream => for_stream_command(command.spec.name),
+            Group::Scripting | Group::Server => for_server_command(command.spec.name, args),
+            _ => for_data_command(command.spec.name, args),
         }
     }
 
@@ -48,7 +48,7 @@ impl Strategy {
     }
 }
 
-fn of_data(name: &str, args: &Args<'_>) -> Strategy {
+fn for_data_command(name: &str, args: &Args<'_>) -> Strategy {
     match name {
         _ if is(args.get(0), "bless") => Strategy::Deferred,
         "set" if args.len() == 3 => Strategy::BlindWrite,
@@ -82,12 +82,12 @@ fn of_data(name: &str, args: &Args<'_>) -> Strategy {
     }
 }
 
-fn of_stream(name: &str) -> Strategy {
+fn for_stream_command(name: &str) -> Strategy {
     match name {
         "xadd" => Strategy::Rewritten(streams::xadd),
         "xtrim" => Strategy::Rewritten(streams::xtrim),
-        "xreadgroup" | "xclaim" | "xautoclaim" => Strategy::Rewritten(streams::delivered),
-        "xdelex" | "xackdel" => Strategy::Rewritten(streams::removed),
+        "xreadgroup" | "xclaim" | "xautoclaim" => Strategy::Rewritten(streams::deliveries),
+        "xdelex" | "xackdel" => Strategy::Rewritten(streams::deletions),
         // Subcommands of XGROUP.
         "create" | "setid" => Strategy::Rewritten(streams::xgroup_position),
         "createconsumer" | "delconsumer" | "destroy" | "xack" | "xdel" | "xsetid" => {
@@ -99,12 +99,12 @@ fn of_stream(name: &str) -> Strategy {
     }
 }
 
-fn of_shard(name: &str, args: &Args<'_>) -> Strategy {
+fn for_server_command(name: &str, args: &Args<'_>) -> Strategy {
     match name {
         "eval" | "evalsha" | "fcall" => Strategy::ScriptEffects,
         "quoris.functions" => Strategy::Functions,
         _ if is(args.get(0), "function") => Strategy::Functions,
         _ if is(args.get(0), "script") || name.starts_with("quoris.") => Strategy::Skip,
-        _ => of_data(name, args),
+        _ => for_data_command(name, args),
     }
 }

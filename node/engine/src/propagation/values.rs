@@ -14,7 +14,7 @@ pub(super) fn propagate_modified(cx: &mut WriteCx<'_>, command: &'static Command
     let mut keys = core::mem::take(&mut cx.effects.notes.touched);
     if keys.is_empty() {
         let db = cx.db;
-        keys.extend(key_indexes(command, args).into_iter().map(|word| (db, args[word].to_vec())));
+        keys.extend(key_indexes(command, args).into_iter().map(|index| (db, args[index].to_vec())));
     }
     keys.sort_unstable();
     keys.dedup();
@@ -38,14 +38,14 @@ pub(super) fn propagate_key(cx: &mut WriteCx<'_>, key: &Key<'_>) {
     if let ValueRef::String(string) = entry.value() {
         let buffer = &mut cx.effects.replication;
         return string.with_bytes(|bytes| {
-            let words: [&[u8]; 5] = [b"SET", key.bytes, bytes, b"PXAT", at_ms];
-            buffer.propagate(db, if expires { &words } else { &words[..3] });
+            let command: [&[u8]; 5] = [b"SET", key.bytes, bytes, b"PXAT", at_ms];
+            buffer.propagate(db, if expires { &command } else { &command[..3] });
         });
     }
     let mut field_ttls = Vec::new();
     let payload = rdb::dump_compatible(entry, &mut field_ttls);
-    let words: [&[u8]; 6] = [b"RESTORE", key.bytes, at_ms, &payload, b"REPLACE", b"ABSTTL"];
-    cx.effects.replication.propagate(db, &words);
+    let command: [&[u8]; 6] = [b"RESTORE", key.bytes, at_ms, &payload, b"REPLACE", b"ABSTTL"];
+    cx.effects.replication.propagate(db, &command);
     let fields = field_ttls.into_iter().map(|(field, _)| (db, key.bytes.to_vec(), field));
     cx.effects.notes.field_ttls.extend(fields);
 }

@@ -25,13 +25,13 @@ use crate::keyspace::{Entry, StringRef, StringValue, Value, ValueBuilder, ValueR
 use crate::types::{Encoding, Hash, List, Set, SortedSet, Stream};
 
 /// A chunk ends after this many elements or bytes, but has at least one element.
-const ELEMENTS: usize = 256;
-const BYTES: usize = 1 << 15;
-const STRING_BYTES: usize = 1 << 17;
+const CHUNK_ELEMENTS_MAX: usize = 256;
+const CHUNK_BYTES_MAX: usize = 1 << 15;
+const STRING_CHUNK_BYTES: usize = 1 << 17;
 
 /// Returns whether a value is too large to encode in one step and supports chunking.
 pub(crate) fn needs_chunks(value: ValueRef<'_>) -> bool {
-    super::is_big(value)
+    super::is_large(value)
         && match value {
             ValueRef::String(_) | ValueRef::Stream(_) => true,
             ValueRef::List(list) => list.encoding() == Encoding::Quicklist,
@@ -45,40 +45,40 @@ pub(crate) fn needs_chunks(value: ValueRef<'_>) -> bool {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ChunkWriter {
     /// Number of elements or bytes written.
-    from: usize,
+    offset: usize,
     stream: StreamChunkCursor,
 }
 
 impl ChunkWriter {
     /// Whether nothing has been written yet.
     pub(crate) fn is_first(&self) -> bool {
-        self.from == 0 && matches!(self.stream, StreamChunkCursor::Start)
+        self.offset == 0 && matches!(self.stream, StreamChunkCursor::Start)
     }
 
     /// Appends the next chunk. The value must satisfy [`needs_chunks`] and must not change between
     /// calls. Returns the number of elements written and whether this was the last chunk.
     pub(crate) fn write(&mut self, entry: &Entry, out: &mut Vec<u8>) -> (usize, bool) {
-        save_head(entry, out);
-        let (out, from) = (&mut Output::new(out, None), self.from);
+        save_header(entry, out);
+        let (out, from) = (&mut Output::new(out, None), self.offset);
         let (end, len) = match entry.value() {
             ValueRef::String(StringRef::Integer(_)) => unreachable!("integers are never chunked"),
             ValueRef::String(StringRef::Bytes(bytes)) => {
-                let end = bytes.len().min(from + STRING_BYTES);
+                let end = bytes.len().min(from + STRING_CHUNK_BYTES);
                 out.length(bytes.len() as u64);
                 out.plain(&bytes[from..end]);
-                self.from = if end < bytes.len() { end } else { 0 };
+                self.offset = if end < bytes.len() { end } else { 0 };
                 return (1, end == bytes.len());
             }
             ValueRef::List(list) => {
-                let (_, nodes) = list::count_nodes(list, from, BYTES);
+                let (_, nodes) = list::count_nodes(list, from, CHUNK_BYTES_MAX);
                 out.length(nodes);
-                (list::save_nodes(list, from, BYTES, out), list.len())
+                (list::save_nodes(list, from, CHUNK_BYTES_MAX, out), list.len())
             }
             ValueRef::Set(set) => write_elements(set.len(), from, out, |indexes, out| {
                 if set.is_timed() {
                     timed_set::save_members(set, indexes, out);
                 } else {
-                    indexes.for_each(|at| out.element(set.member(at)));
+                    indexes.for_each(|index| out.element(set.member(index)));
                 }
             }),
             ValueRef::Hash(hash) => write_elements(hash.len(), from, out, |indexes, out| {
@@ -92,11 +92,11 @@ impl ChunkWriter {
                 });
             }),
             ValueRef::Stream(stream) => {
-                let count = stream::save_chunk(stream, &mut self.stream, BYTES, out);
+                let count = stream::save_chunk(stream, &mut self.stream, CHUNK_BYTES_MAX, out);
                 return (count, matches!(self.stream, StreamChunkCursor::Start));
             }
         };
-        self.from = if end < len { end } else { 0 };
+        self.offset = if end < len { end } else { 0 };
         (end - from, end >= len)
     }
 }
@@ -114,7 +114,9 @@ fn write_elements(
     let mut elements = Vec::new();
     let mut next = from;
     // In small steps, because elements may be long.
-    while next < len.min(from + ELEMENTS) && (elements.len() < BYTES || next == from) {
+    while next < len.min(from + CHUNK_ELEMENTS_MAX)
+        && (elements.len() < CHUNK_BYTES_MAX || next == from)
+    {
         let end = len.min(next + 8);
         save(next..end, &mut Output::new(&mut elements, None));
         next = end;
@@ -125,7 +127,7 @@ fn write_elements(
 }
 
 /// Appends the chunk header that precedes the element count.
-fn save_head(entry: &Entry, out: &mut Vec<u8>) {
+fn save_header(entry: &Entry, out: &mut Vec<u8>) {
     match entry.value() {
         ValueRef::Set(set) => {
             out.push(u8::from(set.encoding() == Encoding::Intset));
@@ -166,21 +168,21 @@ pub(crate) fn load_first_chunk(
             Ok(Value::String(StringValue::Bytes(string)))
         }
         kind::LIST => {
-            let mut list = builder.list(Encoding::Quicklist);
+            let mut list = builder.new_list(Encoding::Quicklist);
             load_list(&mut list, input)?;
             let len = list.len();
             Ok(Value::List(Box::new(require_non_empty(list, len)?)))
         }
         kind::SET | kind::SET_TTL => {
-            let is_of_integers = input.clone().byte()? == 1;
-            let encoding = if is_of_integers { Encoding::Intset } else { Encoding::Hashtable };
-            let mut set = builder.set(encoding);
+            let is_intset = input.clone().byte()? == 1;
+            let encoding = if is_intset { Encoding::Intset } else { Encoding::Hashtable };
+            let mut set = builder.new_set(encoding);
             load_set(kind, &mut set, input, builder)?;
             let len = set.len();
             Ok(Value::Set(Box::new(require_non_empty(set, len)?)))
         }
         kind::HASH | kind::HASH_TTL => {
-            let mut hash = builder.hash(Encoding::Hashtable);
+            let mut hash = builder.new_hash(Encoding::Hashtable);
             load_hash(kind, &mut hash, input)?;
             let len = hash.len();
             Ok(Value::Hash(Box::new(require_non_empty(hash, len)?)))
@@ -210,26 +212,28 @@ pub(crate) fn load_next_chunk(
     input: &mut Input<'_>,
     builder: &ValueBuilder,
 ) -> Result<(), RdbError> {
-    const OTHER: RdbError = RdbError::Corrupt("chunk order");
+    const MISMATCH: RdbError = RdbError::Corrupt("chunk order");
     match kind {
         kind::LIST => {
-            let list = entry.collection_mut::<List>().ok_or(OTHER)?;
+            let list = entry.collection_mut::<List>().ok_or(MISMATCH)?;
             if list.encoding() != Encoding::Quicklist {
-                return Err(OTHER);
+                return Err(MISMATCH);
             }
             load_list(list, input)
         }
         kind::SET | kind::SET_TTL => {
-            load_set(kind, entry.collection_mut::<Set>().ok_or(OTHER)?, input, builder)
+            load_set(kind, entry.collection_mut::<Set>().ok_or(MISMATCH)?, input, builder)
         }
         kind::HASH | kind::HASH_TTL => {
-            let hash = entry.collection_mut::<Hash>().ok_or(OTHER)?;
-            if hash.is_compact() { Err(OTHER) } else { load_hash(kind, hash, input) }
+            let hash = entry.collection_mut::<Hash>().ok_or(MISMATCH)?;
+            if hash.is_compact() { Err(MISMATCH) } else { load_hash(kind, hash, input) }
         }
         kind::SORTED_SET => {
-            load_sorted_set(entry.collection_mut::<SortedSet>().ok_or(OTHER)?, input, builder)
+            load_sorted_set(entry.collection_mut::<SortedSet>().ok_or(MISMATCH)?, input, builder)
         }
-        kind::STREAM => stream::load_chunk(entry.collection_mut::<Stream>().ok_or(OTHER)?, input),
+        kind::STREAM => {
+            stream::load_chunk(entry.collection_mut::<Stream>().ok_or(MISMATCH)?, input)
+        }
         unknown => Err(RdbError::UnknownType(unknown)),
     }
 }

@@ -9,7 +9,7 @@ use crate::keyspace::ValueBuilder;
 use crate::types::Element;
 
 /// Up to this many elements are compared linearly.
-const FEW: usize = 64;
+const LINEAR_SEARCH_MAX: usize = 64;
 
 /// Remembers fingerprints of the elements seen so far.
 pub(super) struct DuplicateFilter<'a> {
@@ -23,7 +23,7 @@ pub(super) struct DuplicateFilter<'a> {
 )]
 enum Seen {
     /// Fingerprints made of the length and last bytes.
-    Few { fingerprints: [u64; FEW], len: usize },
+    Few { fingerprints: [u64; LINEAR_SEARCH_MAX], len: usize },
     /// Hashes of the elements.
     Many(HashTable<u64>),
 }
@@ -31,7 +31,9 @@ enum Seen {
 impl<'a> DuplicateFilter<'a> {
     pub(super) fn new(expected_len: Option<usize>, builder: &'a ValueBuilder) -> Self {
         let seen = match expected_len {
-            Some(0..=FEW) => Seen::Few { fingerprints: [0; FEW], len: 0 },
+            Some(0..=LINEAR_SEARCH_MAX) => {
+                Seen::Few { fingerprints: [0; LINEAR_SEARCH_MAX], len: 0 }
+            }
             _ => Seen::Many(HashTable::new()),
         };
         DuplicateFilter { builder, seen }

@@ -16,11 +16,11 @@
 use super::input::Input;
 use super::{RdbError, kind};
 
-const REDIS_MAX: u16 = 17;
-const VALKEY_MIN: u16 = 80;
-const VALKEY_MAX: u16 = 82;
+const REDIS_VERSION_MAX: u16 = 17;
+const VALKEY_VERSION_MIN: u16 = 80;
+const VALKEY_VERSION_MAX: u16 = 82;
 /// Earlier files end without a checksum.
-const CHECKSUM_MIN: u16 = 5;
+const CHECKSUM_VERSION_MIN: u16 = 5;
 
 /// A supported RDB version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,9 +38,9 @@ impl Format {
     ///
     /// # Errors
     /// [`RdbError::Version`] if it is unknown.
-    pub(crate) fn of(version: u16) -> Result<Self, RdbError> {
+    pub(crate) fn from_version(version: u16) -> Result<Self, RdbError> {
         match version {
-            0..=REDIS_MAX | VALKEY_MIN..=VALKEY_MAX => Ok(Format(version)),
+            0..=REDIS_VERSION_MAX | VALKEY_VERSION_MIN..=VALKEY_VERSION_MAX => Ok(Format(version)),
             _ => Err(RdbError::Version(version)),
         }
     }
@@ -51,19 +51,19 @@ impl Format {
     /// Fails if the header is truncated or malformed, or the version is unknown.
     pub(crate) fn read(input: &mut Input<'_>) -> Result<Self, RdbError> {
         let header = input.array::<9>()?;
-        let (digits, valkey) = match (header.strip_prefix(b"REDIS"), header.strip_prefix(b"VALKEY"))
-        {
-            (Some(digits), _) => (digits, false),
-            (_, Some(digits)) => (digits, true),
-            _ => return Err(RdbError::Corrupt("magic number")),
-        };
+        let (digits, is_valkey) =
+            match (header.strip_prefix(b"REDIS"), header.strip_prefix(b"VALKEY")) {
+                (Some(digits), _) => (digits, false),
+                (_, Some(digits)) => (digits, true),
+                _ => return Err(RdbError::Corrupt("magic number")),
+            };
         if !digits.iter().all(u8::is_ascii_digit) {
             return Err(RdbError::Corrupt("version"));
         }
         let version =
             digits.iter().fold(0, |version, digit| version * 10 + u16::from(digit - b'0'));
-        match Self::of(version) {
-            Ok(format) if format.is_valkey() == valkey => Ok(format),
+        match Self::from_version(version) {
+            Ok(format) if format.is_valkey() == is_valkey => Ok(format),
             _ => Err(RdbError::Version(version)),
         }
     }
@@ -71,7 +71,7 @@ impl Format {
     /// Returns whether files end with a checksum field. It is zero if the writer had checksums
     /// disabled.
     pub(crate) fn has_checksum(self) -> bool {
-        self.0 >= CHECKSUM_MIN
+        self.0 >= CHECKSUM_VERSION_MIN
     }
 
     pub(crate) fn version(self) -> u16 {
@@ -79,12 +79,12 @@ impl Format {
     }
 
     /// The inverse of [`Format::kind`].
-    pub(crate) fn byte_of(kind: u8) -> u8 {
+    pub(crate) fn type_byte(kind: u8) -> u8 {
         kind & 0x7f
     }
 
     pub(super) fn is_valkey(self) -> bool {
-        self.0 >= VALKEY_MIN
+        self.0 >= VALKEY_VERSION_MIN
     }
 
     /// Maps a type byte to the numbering of [`kind`].
@@ -92,7 +92,7 @@ impl Format {
     /// # Errors
     /// Fails if the type is unknown or unsupported.
     pub(super) fn kind(self, byte: u8) -> Result<u8, RdbError> {
-        let what = match (self.is_valkey(), byte) {
+        let feature = match (self.is_valkey(), byte) {
             (_, 0..=7 | 9..=21) | (false, 22..=27 | 34 | 35) => return Ok(byte),
             (true, 22) => return Ok(kind::VALKEY_HASH_TTL),
             (true, 23) => "a hash of paths",
@@ -103,7 +103,7 @@ impl Format {
             (false, 36) => "a rate limiter",
             _ => return Err(RdbError::UnknownType(byte)),
         };
-        Err(RdbError::Unsupported(what))
+        Err(RdbError::Unsupported(feature))
     }
 }
 

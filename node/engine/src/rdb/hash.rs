@@ -38,18 +38,18 @@ fn writes_ttls(hash: &Hash, out: &Output<'_>) -> bool {
 /// Appends a hash in the format of its type byte.
 pub(super) fn save(hash: &Hash, out: &mut Output<'_>) {
     save_earliest(hash, out);
-    let timed = writes_ttls(hash, out);
+    let with_ttls = writes_ttls(hash, out);
     if hash.is_compact() {
-        if hash.is_timed() && !timed {
+        if hash.is_timed() && !with_ttls {
             hash.records()
                 .for_each(|record| out.record_omitted_ttl(record.field, record.deadline_ms));
         }
         return out.string_with(|bytes| {
-            let mut listpack = Listpack::begin(bytes);
+            let mut listpack = Listpack::new(bytes);
             for record in hash.records() {
                 listpack.push(record.field);
                 listpack.push(record.value);
-                if timed {
+                if with_ttls {
                     listpack.push(Element::Integer(record.deadline_ms.unwrap_or(0) as i64));
                 }
             }
@@ -70,9 +70,9 @@ pub(super) fn save_earliest(hash: &Hash, out: &mut Output<'_>) {
 /// Appends a range of fields of a hashtable-encoded hash.
 pub(super) fn save_records(hash: &Hash, indexes: Range<usize>, out: &mut Output<'_>) {
     let earliest_ms = hash.earliest_ms().unwrap_or(0);
-    let timed = writes_ttls(hash, out);
+    let with_ttls = writes_ttls(hash, out);
     for record in hash.records().between(indexes) {
-        if timed {
+        if with_ttls {
             out.length(record.deadline_ms.map_or(0, |at_ms| at_ms - earliest_ms + 1));
         } else {
             out.record_omitted_ttl(record.field, record.deadline_ms);
@@ -131,12 +131,12 @@ fn load_compact<'a>(
     size: usize,
     builder: &ValueBuilder,
 ) -> Result<Hash, RdbError> {
-    let mut hash = builder.hash(Encoding::Listpack);
+    let mut hash = builder.new_hash(Encoding::Listpack);
     hash.preallocate(len.unwrap_or(0) / 2, size);
-    let mut distinct = DuplicateFilter::new(len.map(|len| len / 2), builder);
+    let mut filter = DuplicateFilter::new(len.map(|len| len / 2), builder);
     for pair in pairs {
         let [field, value] = pair?;
-        require_unique(distinct.is_new(field) || !contains(&hash, field))?;
+        require_unique(filter.is_new(field) || !contains(&hash, field))?;
         hash.append(field, value, None);
     }
     Ok(hash)
@@ -144,15 +144,15 @@ fn load_compact<'a>(
 
 /// Reads a listpack of field, value and expiration time triples.
 fn load_compact_timed(bytes: &[u8], builder: &ValueBuilder) -> Result<Hash, RdbError> {
-    let mut hash = builder.hash(Encoding::TimedListpack);
+    let mut hash = builder.new_hash(Encoding::TimedListpack);
     let elements = listpack::Elements::new(bytes)?;
-    let mut distinct = DuplicateFilter::new(elements.len().map(|len| len / 3), builder);
+    let mut filter = DuplicateFilter::new(elements.len().map(|len| len / 3), builder);
     let mut latest_ms = 0;
     for record in groups(elements) {
         let [field, value, at_ms] = record?;
         let Element::Integer(at_ms) = at_ms else { return Err(BAD_EXPIRY) };
         let at_ms = parse_expiry(u64::try_from(at_ms).map_err(|_| BAD_EXPIRY)?)?;
-        require_unique(distinct.is_new(field) || !contains(&hash, field))?;
+        require_unique(filter.is_new(field) || !contains(&hash, field))?;
         if at_ms.unwrap_or(u64::MAX) >= latest_ms {
             latest_ms = at_ms.unwrap_or(u64::MAX);
             hash.append(field, value, at_ms);
@@ -167,13 +167,13 @@ fn load_compact_timed(bytes: &[u8], builder: &ValueBuilder) -> Result<Hash, RdbE
     Ok(hash)
 }
 
-/// Whether a field is there, expired or not.
+/// Returns whether a field exists, even if it has expired.
 fn contains(hash: &Hash, field: Element<'_>) -> bool {
     hash.records().any(|record| record.field == field)
 }
 
 fn load_table(kind: u8, input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Hash, RdbError> {
-    let mut hash = builder.hash(Encoding::Hashtable);
+    let mut hash = builder.new_hash(Encoding::Hashtable);
     let mut earliest_ms = 1;
     if kind == kind::HASH_TTL {
         earliest_ms = u64::from_le_bytes(input.array()?);

@@ -16,18 +16,18 @@ use crate::types::{Encoding, List};
 /// Values with at most this many allocations are encoded in one step.
 const ALLOCATIONS_MAX: usize = 16;
 /// Bytes of a string copied per step.
-const STRING_BYTES: usize = 1 << 18;
+const STEP_STRING_BYTES: usize = 1 << 18;
 /// A step ends after this many elements or bytes.
-const ELEMENTS: usize = 1000;
-const BYTES: usize = 1 << 16;
+const STEP_ELEMENTS_MAX: usize = 1000;
+const STEP_BYTES_MAX: usize = 1 << 16;
 
 /// Returns whether a value is large enough to need incremental encoding.
-pub(crate) fn is_big(value: ValueRef<'_>) -> bool {
+pub(crate) fn is_large(value: ValueRef<'_>) -> bool {
     match value {
         ValueRef::String(StringRef::Integer(_)) => false,
-        ValueRef::String(StringRef::Bytes(bytes)) => bytes.len() > STRING_BYTES,
+        ValueRef::String(StringRef::Bytes(bytes)) => bytes.len() > STEP_STRING_BYTES,
         ValueRef::List(list) => {
-            list.allocation_count() > ALLOCATIONS_MAX || list.byte_len() > STRING_BYTES
+            list.allocation_count() > ALLOCATIONS_MAX || list.byte_len() > STEP_STRING_BYTES
         }
         ValueRef::Set(set) => set.allocation_count() > ALLOCATIONS_MAX,
         ValueRef::SortedSet(set) => set.allocation_count() > 10 * ALLOCATIONS_MAX,
@@ -49,7 +49,7 @@ enum Stage {
     /// Copying a string, from this offset.
     Bytes(usize),
     /// Counting a list's nodes.
-    Counting(Nodes),
+    Counting(NodeCount),
     /// Writing a list's nodes, from this element.
     Nodes(usize),
     /// Writing a collection, from this element.
@@ -60,7 +60,7 @@ enum Stage {
 
 /// Progress of counting a list's nodes. The count precedes the nodes in the format.
 #[derive(Debug, Default)]
-struct Nodes {
+struct NodeCount {
     next: usize,
     count: u64,
 }
@@ -103,7 +103,7 @@ fn write_string(bytes: &[u8], stage: &Stage, out: &mut Output<'_>) -> Option<Sta
         out.length(bytes.len() as u64);
         0
     };
-    let end = (from + STRING_BYTES).min(bytes.len());
+    let end = (from + STEP_STRING_BYTES).min(bytes.len());
     out.bytes.extend_from_slice(&bytes[from..end]);
     (end < bytes.len()).then_some(Stage::Bytes(end))
 }
@@ -116,12 +116,12 @@ fn write_list(list: &List, stage: Stage, out: &mut Output<'_>) -> Option<Stage> 
             0
         }
         Stage::Counting(nodes) => {
-            let (next, passed) = list::count_nodes(list, nodes.next, 8 * BYTES);
-            return Some(Stage::Counting(Nodes { next, count: nodes.count + passed }));
+            let (next, counted) = list::count_nodes(list, nodes.next, 8 * STEP_BYTES_MAX);
+            return Some(Stage::Counting(NodeCount { next, count: nodes.count + counted }));
         }
-        _ => return Some(Stage::Counting(Nodes::default())),
+        _ => return Some(Stage::Counting(NodeCount::default())),
     };
-    let next = list::save_nodes(list, from, BYTES, out);
+    let next = list::save_nodes(list, from, STEP_BYTES_MAX, out);
     (next < list.len()).then_some(Stage::Nodes(next))
 }
 
@@ -129,7 +129,7 @@ fn write_list(list: &List, stage: Stage, out: &mut Output<'_>) -> Option<Stage> 
 fn begin_elements(value: ValueRef<'_>, entry: &Entry, out: &mut Output<'_>) -> Option<Stage> {
     match (value, type_in(out.dialect, entry)) {
         (ValueRef::Set(set), kind::SET) => set::save_len(set, out),
-        (ValueRef::Set(set), kind::SET_TTL) => timed_set::save_head(set, out),
+        (ValueRef::Set(set), kind::SET_TTL) => timed_set::save_header(set, out),
         (ValueRef::SortedSet(set), kind::SORTED_SET) => out.length(set.len() as u64),
         (ValueRef::Hash(hash), kind::HASH | kind::HASH_TTL) => {
             hash::save_earliest(hash, out);
@@ -144,16 +144,16 @@ fn begin_elements(value: ValueRef<'_>, entry: &Entry, out: &mut Output<'_>) -> O
 }
 
 fn write_elements(value: ValueRef<'_>, from: usize, out: &mut Output<'_>) -> Option<Stage> {
-    let full = out.bytes.len() + BYTES;
+    let byte_limit = out.bytes.len() + STEP_BYTES_MAX;
     let (mut next, len) = (from, len_of(value));
     // In small steps, because elements may be long.
-    while next < len.min(from + ELEMENTS) && out.bytes.len() < full {
+    while next < len.min(from + STEP_ELEMENTS_MAX) && out.bytes.len() < byte_limit {
         let end = len.min(next + 32);
         match value {
             ValueRef::Set(set) if set.is_timed() && out.dialect == Dialect::Newest => {
                 timed_set::save_members(set, next..end, out);
             }
-            ValueRef::Set(set) => (next..end).for_each(|at| out.element(set.member(at))),
+            ValueRef::Set(set) => (next..end).for_each(|index| out.element(set.member(index))),
             ValueRef::Hash(hash) => hash::save_records(hash, next..end, out),
             // Descending order, as in `save_value`.
             ValueRef::SortedSet(set) => set.descend(len - end, len - next, |member, score| {
@@ -186,9 +186,9 @@ fn write_stream(
         out.length(stream.node_count() as u64);
         return Some(Stage::Stream(None));
     };
-    let full = out.bytes.len() + BYTES;
+    let byte_limit = out.bytes.len() + STEP_BYTES_MAX;
     for (master, node) in stream.nodes_after(last) {
-        if out.bytes.len() >= full {
+        if out.bytes.len() >= byte_limit {
             return Some(Stage::Stream(last));
         }
         stream::save_node(master, node, out);
@@ -211,53 +211,55 @@ mod tests {
     use crate::types::{Element, End};
 
     /// Checks that incremental and one-step encoding produce the same bytes.
-    fn compare(value: Value) {
+    fn assert_same_output(value: Value) {
         let entry = Entry::new(b"key", Content::Owned(value), None);
-        assert!(is_big(entry.value()), "the test value must be large");
-        let (mut whole, mut pieces, mut steps) = (Vec::new(), Vec::new(), 1);
+        assert!(is_large(entry.value()), "the test value must be large");
+        let (mut whole, mut incremental, mut steps) = (Vec::new(), Vec::new(), 1);
         save_value(&entry, &mut whole);
         let mut writer = IncrementalWriter::default();
-        while !writer.write(&entry, &mut pieces) {
+        while !writer.write(&entry, &mut incremental) {
             steps += 1;
         }
         assert!(steps > 2, "a large value takes several steps");
-        assert!(whole == pieces, "{:?}", entry.value().kind());
+        assert!(whole == incremental, "{:?}", entry.value().kind());
     }
 
     #[test]
     fn incremental_output_matches_one_step_output() {
         let builder = ValueBuilder::new(&KeyHasher::new([7; 16]));
         let text = |n: usize| format!("element-{n}-{}", "x".repeat(n % 97)).into_bytes();
-        compare(Value::String(crate::keyspace::StringValue::Bytes(alloc::vec![b'x'; 1 << 20])));
-        let mut list = builder.list(Encoding::Quicklist);
-        let mut set = builder.set(Encoding::Hashtable);
-        let mut aging = builder.set(Encoding::Hashtable);
-        let mut plain = builder.hash(Encoding::Hashtable);
-        let mut timed = builder.hash(Encoding::Hashtable);
+        assert_same_output(Value::String(crate::keyspace::StringValue::Bytes(
+            alloc::vec![b'x'; 1 << 20],
+        )));
+        let mut list = builder.new_list(Encoding::Quicklist);
+        let mut set = builder.new_set(Encoding::Hashtable);
+        let mut timed_members = builder.new_set(Encoding::Hashtable);
+        let mut plain = builder.new_hash(Encoding::Hashtable);
+        let mut timed = builder.new_hash(Encoding::Hashtable);
         let mut sorted = crate::types::SortedSet::default();
         for n in 0..20_000 {
             list.push(End::Back, &text(n));
-            builder.add(&mut set, Element::of(&text(n)));
+            builder.add(&mut set, Element::from_bytes(&text(n)));
             builder.set_field(&mut plain, &text(n), &text(n + 1), None);
             let deadline = (n % 3 == 0).then_some(5_000_000 + n as u64);
             builder.set_field(&mut timed, &text(n), &text(n + 1), deadline);
-            builder.add(&mut aging, Element::of(&text(n)));
-            builder.set_member_expiry(&mut aging, &text(n), deadline);
+            builder.add(&mut timed_members, Element::from_bytes(&text(n)));
+            builder.set_member_expiry(&mut timed_members, &text(n), deadline);
             builder.insert_scored(&mut sorted, false, &text(n), (n % 100) as f64);
         }
-        compare(Value::List(Box::new(list)));
-        compare(Value::Set(Box::new(set)));
-        compare(Value::Set(Box::new(aging)));
-        compare(Value::Hash(Box::new(plain)));
-        compare(Value::Hash(Box::new(timed)));
-        compare(Value::SortedSet(Box::new(sorted)));
+        assert_same_output(Value::List(Box::new(list)));
+        assert_same_output(Value::Set(Box::new(set)));
+        assert_same_output(Value::Set(Box::new(timed_members)));
+        assert_same_output(Value::Hash(Box::new(plain)));
+        assert_same_output(Value::Hash(Box::new(timed)));
+        assert_same_output(Value::SortedSet(Box::new(sorted)));
         let (mut stream, limits) = (Stream::default(), StreamLimits::new(&Settings::default()));
         for n in 1..20_000 {
             let id = StreamId { ms: n, seq: 0 };
             let value = text(n as usize);
-            let pairs = [(Element::of(b"field"), Element::of(&value))];
+            let pairs = [(Element::from_bytes(b"field"), Element::from_bytes(&value))];
             stream.push(id, pairs.into_iter(), value.len() as u64 + 5, limits);
         }
-        compare(Value::Stream(Box::new(stream)));
+        assert_same_output(Value::Stream(Box::new(stream)));
     }
 }

@@ -10,7 +10,7 @@ use crate::types::Element;
 pub(crate) struct Input<'a> {
     rest: &'a [u8],
     /// Bytes that compressed strings may still expand to.
-    pub(crate) expansion_left: usize,
+    pub(crate) decompression_budget: usize,
 }
 
 /// How a length was written.
@@ -19,9 +19,9 @@ pub(super) enum LengthForm {
     /// The shortest form, or one that carries no marker.
     Plain,
     /// In the 32-bit form, although a shorter one would do.
-    Wide,
+    Padded32,
     /// In the 64-bit form, although a shorter one would do.
-    Widest,
+    Padded64,
 }
 
 /// A decoded RDB string.
@@ -37,7 +37,7 @@ impl<'a> Text<'a> {
     pub(super) fn element(&self) -> Element<'_> {
         match self {
             Text::Integer(value) => Element::Integer(*value),
-            Text::Bytes(bytes, _) => Element::of(bytes),
+            Text::Bytes(bytes, _) => Element::from_bytes(bytes),
         }
     }
 
@@ -66,16 +66,16 @@ enum Length {
 
 impl<'a> Input<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Input { rest: bytes, expansion_left: usize::MAX }
+        Input { rest: bytes, decompression_budget: usize::MAX }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// Returns the bytes between this cursor and `later`, which must be over the same input.
-    pub(crate) fn up_to(&self, later: &Input<'a>) -> &'a [u8] {
-        &self.rest[..self.rest.len() - later.rest.len()]
+    /// Returns the bytes between this cursor and `end`, which must be over the same input.
+    pub(crate) fn up_to(&self, end: &Input<'a>) -> &'a [u8] {
+        &self.rest[..self.rest.len() - end.rest.len()]
     }
 
     /// How many bytes are left.
@@ -85,16 +85,16 @@ impl<'a> Input<'a> {
 
     #[inline]
     pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], RdbError> {
-        let (taken, rest) = self.rest.split_at_checked(len).ok_or(RdbError::Truncated)?;
+        let (bytes, rest) = self.rest.split_at_checked(len).ok_or(RdbError::Truncated)?;
         self.rest = rest;
-        Ok(taken)
+        Ok(bytes)
     }
 
     #[inline]
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], RdbError> {
-        let (taken, rest) = self.rest.split_first_chunk::<N>().ok_or(RdbError::Truncated)?;
+        let (bytes, rest) = self.rest.split_first_chunk::<N>().ok_or(RdbError::Truncated)?;
         self.rest = rest;
-        Ok(*taken)
+        Ok(*bytes)
     }
 
     #[inline]
@@ -112,12 +112,12 @@ impl<'a> Input<'a> {
             3 => Length::Encoding(first & 0x3f),
             _ if first == 0x80 => {
                 let length = u64::from(u32::from_be_bytes(self.array()?));
-                let form = if length < 1 << 14 { LengthForm::Wide } else { LengthForm::Plain };
+                let form = if length < 1 << 14 { LengthForm::Padded32 } else { LengthForm::Plain };
                 Length::Plain(length, form)
             }
             _ if first == 0x81 => {
                 let length = u64::from_be_bytes(self.array()?);
-                let form = if length < 1 << 32 { LengthForm::Widest } else { LengthForm::Plain };
+                let form = if length < 1 << 32 { LengthForm::Padded64 } else { LengthForm::Plain };
                 Length::Plain(length, form)
             }
             _ => return Err(RdbError::Corrupt("length")),
@@ -168,9 +168,9 @@ impl<'a> Input<'a> {
             Length::Plain(length, _) => length,
             Length::Encoding(width @ 0..=2) => 1 << width,
             Length::Encoding(3) => {
-                let packed = self.length()?;
+                let compressed = self.length()?;
                 self.length()?;
-                packed
+                compressed
             }
             Length::Encoding(_) => return Err(RdbError::Corrupt("string")),
         };
@@ -194,14 +194,15 @@ impl<'a> Input<'a> {
 
     fn compressed(&mut self) -> Result<alloc::vec::Vec<u8>, RdbError> {
         const BAD: RdbError = RdbError::Corrupt("compression");
-        let packed = usize::try_from(self.length()?).map_err(|_| RdbError::Truncated)?;
-        let whole = self.length()?;
-        let packed = self.take(packed)?;
-        let whole = usize::try_from(whole).map_err(|_| BAD)?;
-        if whole > packed.len().saturating_mul(lzf::RATIO_MAX) {
+        let compressed = usize::try_from(self.length()?).map_err(|_| RdbError::Truncated)?;
+        let expanded_len = self.length()?;
+        let compressed = self.take(compressed)?;
+        let expanded_len = usize::try_from(expanded_len).map_err(|_| BAD)?;
+        if expanded_len > compressed.len().saturating_mul(lzf::RATIO_MAX) {
             return Err(BAD);
         }
-        self.expansion_left = self.expansion_left.checked_sub(whole).ok_or(RdbError::TooLarge)?;
-        lzf::expand(packed, whole).ok_or(BAD)
+        self.decompression_budget =
+            self.decompression_budget.checked_sub(expanded_len).ok_or(RdbError::TooLarge)?;
+        lzf::decompress(compressed, expanded_len).ok_or(BAD)
     }
 }

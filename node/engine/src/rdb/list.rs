@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use super::input::{Input, LengthForm, Text};
 use super::listpack::{self, Listpack, push_packed};
 use super::load::require_non_empty;
-use super::output::{Output, save_length_widest};
+use super::output::{Output, save_length_64};
 use super::{RdbError, kind, ziplist};
 use crate::keyspace::ValueBuilder;
 use crate::types::{Element, Encoding, List, packed_size};
@@ -27,7 +27,7 @@ pub(super) fn save(list: &List, out: &mut Output<'_>) {
         out.length(1);
         out.length(node::PACKED);
         return out.string_with(|bytes| {
-            let mut listpack = Listpack::begin(bytes);
+            let mut listpack = Listpack::new(bytes);
             list.packed(0).for_each(|(packed, count)| listpack.extend(packed, count));
             listpack.finish();
         });
@@ -53,42 +53,42 @@ fn split_nodes(
     list: &List,
     from: usize,
     bytes: usize,
-    each: &mut dyn FnMut(NodeItem<'_>),
+    visit: &mut dyn FnMut(NodeItem<'_>),
 ) -> usize {
-    let (mut next, mut passed, mut open) = (from, 0, 0);
+    let (mut next, mut emitted_bytes, mut node_bytes) = (from, 0, 0);
     for (packed, _) in list.packed(from) {
-        let (mut start, mut at, mut count) = (0, 0, 0);
-        while at < packed.len() {
-            let size = packed_size(&packed[at..]);
-            let long = size > NODE_BYTES;
-            if !long {
-                (at, open, count) = (at + size, open + size, count + 1);
+        let (mut start, mut offset, mut count) = (0, 0, 0);
+        while offset < packed.len() {
+            let size = packed_size(&packed[offset..]);
+            let is_long = size > NODE_BYTES;
+            if !is_long {
+                (offset, node_bytes, count) = (offset + size, node_bytes + size, count + 1);
             }
-            if long || open >= NODE_BYTES {
+            if is_long || node_bytes >= NODE_BYTES {
                 if count > 0 {
-                    each(NodeItem::Elements(&packed[start..at], count));
+                    visit(NodeItem::Elements(&packed[start..offset], count));
                 }
-                if open > 0 {
-                    each(NodeItem::End);
+                if node_bytes > 0 {
+                    visit(NodeItem::End);
                 }
-                if long {
-                    each(NodeItem::Long(&packed[at..at + size]));
-                    (at, passed) = (at + size, passed + size);
+                if is_long {
+                    visit(NodeItem::Long(&packed[offset..offset + size]));
+                    (offset, emitted_bytes) = (offset + size, emitted_bytes + size);
                 }
-                passed += open;
-                (start, open, count) = (at, 0, 0);
+                emitted_bytes += node_bytes;
+                (start, node_bytes, count) = (offset, 0, 0);
             }
             next += 1;
-            if open == 0 && passed >= bytes {
+            if node_bytes == 0 && emitted_bytes >= bytes {
                 return next;
             }
         }
         if count > 0 {
-            each(NodeItem::Elements(&packed[start..], count));
+            visit(NodeItem::Elements(&packed[start..], count));
         }
     }
-    if open > 0 {
-        each(NodeItem::End);
+    if node_bytes > 0 {
+        visit(NodeItem::End);
     }
     next
 }
@@ -97,8 +97,8 @@ fn split_nodes(
 /// element, and the count.
 pub(super) fn count_nodes(list: &List, from: usize, bytes: usize) -> (usize, u64) {
     let mut count = 0;
-    let next = split_nodes(list, from, bytes, &mut |part| {
-        count += u64::from(!matches!(part, NodeItem::Elements(..)));
+    let next = split_nodes(list, from, bytes, &mut |item| {
+        count += u64::from(!matches!(item, NodeItem::Elements(..)));
     });
     (next, count)
 }
@@ -106,30 +106,30 @@ pub(super) fn count_nodes(list: &List, from: usize, bytes: usize) -> (usize, u64
 /// Appends about `bytes` of nodes from the node boundary `from`. Returns the index of the next
 /// element.
 pub(super) fn save_nodes(list: &List, from: usize, bytes: usize, out: &mut Output<'_>) -> usize {
-    let (mut open, mut open_len) = (Vec::new(), 0);
-    split_nodes(list, from, bytes, &mut |part| match part {
+    let (mut node_packed, mut node_len) = (Vec::new(), 0);
+    split_nodes(list, from, bytes, &mut |item| match item {
         NodeItem::Elements(packed, count) => {
-            open.extend_from_slice(packed);
-            open_len += count;
+            node_packed.extend_from_slice(packed);
+            node_len += count;
         }
         NodeItem::End => {
             out.length(node::PACKED);
             let pack = |bytes: &mut Vec<u8>| {
-                let mut listpack = Listpack::begin(bytes);
-                listpack.extend(&open, open_len);
+                let mut listpack = Listpack::new(bytes);
+                listpack.extend(&node_packed, node_len);
                 listpack.finish();
             };
-            if open_len == list.len() {
+            if node_len == list.len() {
                 // A single node would load as a listpack, so mark it with the 64-bit length form.
-                let mut only = Vec::new();
-                pack(&mut only);
-                save_length_widest(only.len() as u64, out.bytes);
-                out.bytes.extend_from_slice(&only);
+                let mut single_node = Vec::new();
+                pack(&mut single_node);
+                save_length_64(single_node.len() as u64, out.bytes);
+                out.bytes.extend_from_slice(&single_node);
             } else {
                 out.string_with(pack);
             }
-            open.clear();
-            open_len = 0;
+            node_packed.clear();
+            node_len = 0;
         }
         NodeItem::Long(packed) => {
             // A string of this size has a five-byte header: one tag byte and the length.
@@ -155,7 +155,7 @@ pub(super) fn load(
         return load_nodes(input, builder);
     }
     let mut list =
-        ListBuilder { list: builder.list(Encoding::Listpack), packed: Vec::new(), count: 0 };
+        ListBuilder { list: builder.new_list(Encoding::Listpack), packed: Vec::new(), count: 0 };
     if kind == kind::LIST_ELEMENTS {
         for _ in 0..input.count()? {
             list.push(input.text()?.element());
@@ -179,9 +179,10 @@ fn load_nodes(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<List, Rdb
     for index in 0..nodes {
         let container = input.length()?;
         let text = input.text()?;
-        let long = nodes > 1 || container == node::PLAIN || text.form() == LengthForm::Widest;
-        if index == 0 && long {
-            list = builder.list(Encoding::Quicklist);
+        let is_quicklist =
+            nodes > 1 || container == node::PLAIN || text.form() == LengthForm::Padded64;
+        if index == 0 && is_quicklist {
+            list = builder.new_list(Encoding::Quicklist);
         }
         append_node(&mut list, container, &text)?;
     }
@@ -206,7 +207,7 @@ fn append_node(list: &mut List, container: u64, text: &Text<'_>) -> Result<(), R
 
 fn append(list: &mut List, text: &Text<'_>) -> Result<(), RdbError> {
     let Text::Bytes(bytes, _) = text else { return Err(RdbError::Corrupt("listpack")) };
-    if let Some((packed, count)) = listpack::packed(bytes)? {
+    if let Some((packed, count)) = listpack::canonical_elements(bytes)? {
         list.append_packed(packed, count);
     } else {
         for element in listpack::Elements::new(bytes)? {
@@ -243,7 +244,7 @@ impl ListBuilder {
             return;
         }
         if self.list.byte_len() + self.packed.len() > LISTPACK_BYTES_MAX {
-            self.list.make_chain();
+            self.list.convert_to_quicklist();
         }
         self.list.append_packed(&self.packed, self.count);
         self.packed.clear();

@@ -14,8 +14,8 @@ use super::RdbError;
 use super::input::Input;
 use crate::types::{Element, Encoded, trailer_len};
 
-const BAD: RdbError = RdbError::Corrupt("listpack");
-const HEADER: usize = 6;
+const CORRUPT: RdbError = RdbError::Corrupt("listpack");
+const HEADER_BYTES: usize = 6;
 const END: u8 = 0xff;
 
 /// A listpack that is being written at the end of a buffer.
@@ -26,9 +26,9 @@ pub(super) struct Listpack<'a> {
 }
 
 impl<'a> Listpack<'a> {
-    pub(super) fn begin(out: &'a mut Vec<u8>) -> Self {
+    pub(super) fn new(out: &'a mut Vec<u8>) -> Self {
         let start = out.len();
-        out.extend_from_slice(&[0; HEADER]);
+        out.extend_from_slice(&[0; HEADER_BYTES]);
         Listpack { out, start, len: 0 }
     }
 
@@ -39,7 +39,7 @@ impl<'a> Listpack<'a> {
     }
 
     pub(super) fn push_text(&mut self, text: &[u8]) {
-        self.push(Element::of(text));
+        self.push(Element::from_bytes(text));
     }
 
     /// Appends `count` elements that are already listpack-encoded, including their trailing sizes.
@@ -50,17 +50,17 @@ impl<'a> Listpack<'a> {
 
     pub(super) fn finish(self) {
         self.out.push(END);
-        let whole = &mut self.out[self.start..];
-        let total = u32::try_from(whole.len()).expect("a listpack holds less than 4 GiB");
-        whole[..4].copy_from_slice(&total.to_le_bytes());
+        let listpack = &mut self.out[self.start..];
+        let total = u32::try_from(listpack.len()).expect("a listpack holds less than 4 GiB");
+        listpack[..4].copy_from_slice(&total.to_le_bytes());
         let len = u16::try_from(self.len).unwrap_or(u16::MAX);
-        whole[4..HEADER].copy_from_slice(&len.to_le_bytes());
+        listpack[4..HEADER_BYTES].copy_from_slice(&len.to_le_bytes());
     }
 }
 
 /// Validates a listpack and returns its encoded elements and their count, or `None` if an element
 /// is not in canonical encoding.
-pub(super) fn packed(bytes: &[u8]) -> Result<Option<(&[u8], usize)>, RdbError> {
+pub(super) fn canonical_elements(bytes: &[u8]) -> Result<Option<(&[u8], usize)>, RdbError> {
     let mut elements = Elements::new(bytes)?;
     let (mut count, mut is_canonical) = (0, true);
     let mut before = elements.byte_len();
@@ -71,7 +71,7 @@ pub(super) fn packed(bytes: &[u8]) -> Result<Option<(&[u8], usize)>, RdbError> {
         before = after;
         count += 1;
     }
-    Ok(is_canonical.then(|| (&bytes[HEADER..bytes.len() - 1], count)))
+    Ok(is_canonical.then(|| (&bytes[HEADER_BYTES..bytes.len() - 1], count)))
 }
 
 /// Appends one listpack-encoded element.
@@ -98,25 +98,25 @@ fn push_size(out: &mut Vec<u8>, size: usize) {
 pub(super) struct Elements<'a> {
     input: Input<'a>,
     /// How many elements are still to come, if that is known.
-    left: Option<usize>,
+    remaining: Option<usize>,
 }
 
 impl<'a> Elements<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Result<Self, RdbError> {
-        let Some(([a, b, c, d, low, high], _)) = bytes.split_first_chunk::<HEADER>() else {
-            return Err(BAD);
+        let Some(([a, b, c, d, low, high], _)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
+            return Err(CORRUPT);
         };
         if u32::from_le_bytes([*a, *b, *c, *d]) as usize != bytes.len() {
-            return Err(BAD);
+            return Err(CORRUPT);
         }
         let count = u16::from_le_bytes([*low, *high]);
-        let input = Input::new(&bytes[HEADER..]);
-        Ok(Elements { input, left: (count < u16::MAX).then_some(count.into()) })
+        let input = Input::new(&bytes[HEADER_BYTES..]);
+        Ok(Elements { input, remaining: (count < u16::MAX).then_some(count.into()) })
     }
 
     /// How many elements there are, if that is known.
     pub(super) fn len(&self) -> Option<usize> {
-        self.left
+        self.remaining
     }
 
     /// How many bytes are left, the sizes of the elements and the end included.
@@ -127,26 +127,26 @@ impl<'a> Elements<'a> {
     #[inline]
     fn read(&mut self) -> Result<Option<Element<'a>>, RdbError> {
         let before = self.input.len();
-        let head = self.input.byte()?;
-        if head == END {
-            let whole = self.input.is_empty() && self.left.unwrap_or(0) == 0;
-            return if whole { Ok(None) } else { Err(BAD) };
+        let tag = self.input.byte()?;
+        if tag == END {
+            let is_complete = self.input.is_empty() && self.remaining.unwrap_or(0) == 0;
+            return if is_complete { Ok(None) } else { Err(CORRUPT) };
         }
-        let element = element(head, &mut self.input)?;
+        let element = read_element(tag, &mut self.input)?;
         let size = before - self.input.len();
         if size < 0x80 {
             if usize::from(self.input.byte()?) != size {
-                return Err(BAD);
+                return Err(CORRUPT);
             }
         } else {
             let mut expected = Vec::with_capacity(5);
             push_size(&mut expected, size);
             if self.input.take(expected.len())? != expected {
-                return Err(BAD);
+                return Err(CORRUPT);
             }
         }
-        if let Some(left) = &mut self.left {
-            *left = left.checked_sub(1).ok_or(BAD)?;
+        if let Some(remaining) = &mut self.remaining {
+            *remaining = remaining.checked_sub(1).ok_or(CORRUPT)?;
         }
         Ok(Some(element))
     }
@@ -158,33 +158,33 @@ impl<'a> Iterator for Elements<'a> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         // The enclosing string is complete, so truncation here means corruption.
-        self.read().map_err(|_| BAD).transpose()
+        self.read().map_err(|_| CORRUPT).transpose()
     }
 }
 
 #[inline]
-fn element<'a>(head: u8, input: &mut Input<'a>) -> Result<Element<'a>, RdbError> {
-    let low = |bits: u8| usize::from(head & ((1 << bits) - 1));
-    Ok(match head {
-        0..0x80 => Element::Integer(head.into()),
-        0x80..0xc0 => Element::of(input.take(low(6))?),
+fn read_element<'a>(tag: u8, input: &mut Input<'a>) -> Result<Element<'a>, RdbError> {
+    let low = |bits: u8| usize::from(tag & ((1 << bits) - 1));
+    Ok(match tag {
+        0..0x80 => Element::Integer(tag.into()),
+        0x80..0xc0 => Element::from_bytes(input.take(low(6))?),
         0xc0..0xe0 => {
             let value = (low(5) << 8) as i64 | i64::from(input.byte()?);
             Element::Integer(if value < 1 << 12 { value } else { value - (1 << 13) })
         }
         0xe0..0xf0 => {
             let len = low(4) << 8 | usize::from(input.byte()?);
-            Element::of(input.take(len)?)
+            Element::from_bytes(input.take(len)?)
         }
         0xf0 => {
             let len = u32::from_le_bytes(input.array()?);
-            Element::of(input.take(len as usize)?)
+            Element::from_bytes(input.take(len as usize)?)
         }
         0xf1 => Element::Integer(i16::from_le_bytes(input.array()?).into()),
         0xf2 => Element::Integer(i24(input.array()?)),
         0xf3 => Element::Integer(i32::from_le_bytes(input.array()?).into()),
         0xf4 => Element::Integer(i64::from_le_bytes(input.array()?)),
-        _ => return Err(BAD),
+        _ => return Err(CORRUPT),
     })
 }
 

@@ -78,7 +78,7 @@ fn load_content(
         | kind::STREAM_8_6
         | kind::STREAM_8_8 => Value::Stream(Box::new(stream::load(kind, input)?)),
         kind::MODULE_PRE_GA | kind::MODULE => {
-            return Err(RdbError::Module(ModuleName::of(input.length()?)));
+            return Err(RdbError::Module(ModuleName::from_type_id(input.length()?)));
         }
         unknown => return Err(RdbError::UnknownType(unknown)),
     };
@@ -99,8 +99,8 @@ fn load_string(input: &mut Input<'_>) -> Result<(Content<'static>, bool), RdbErr
 fn string_of<'a>(text: &'a Text<'_>) -> (StringRef<'a>, bool) {
     match text {
         Text::Integer(value) => (StringRef::Integer(*value), false),
-        Text::Bytes(bytes, LengthForm::Plain) => (StringRef::of(bytes), false),
-        Text::Bytes(bytes, form) => (StringRef::Bytes(bytes), *form == LengthForm::Wide),
+        Text::Bytes(bytes, LengthForm::Plain) => (StringRef::from_bytes(bytes), false),
+        Text::Bytes(bytes, form) => (StringRef::Bytes(bytes), *form == LengthForm::Padded32),
     }
 }
 
@@ -108,7 +108,8 @@ fn string_of<'a>(text: &'a Text<'_>) -> (StringRef<'a>, bool) {
 /// Redis writes them in order.
 pub(super) const UNSORTED_LEN_MAX: usize = 4096;
 
-/// Refuses an empty collection. Call it after the whole value was read, so that a file can continue.
+/// Rejects an empty collection. Call it after the whole value was read, so that a file can
+/// continue.
 pub(super) fn require_non_empty<T>(collection: T, len: usize) -> Result<T, RdbError> {
     if len == 0 { Err(RdbError::Empty) } else { Ok(collection) }
 }
@@ -123,15 +124,15 @@ pub(super) fn require_unique(is_new: bool) -> Result<(), RdbError> {
 pub(super) fn groups<'a, const LEN: usize>(
     mut elements: impl Iterator<Item = Result<Element<'a>, RdbError>> + Clone,
 ) -> impl Iterator<Item = Result<[Element<'a>; LEN], RdbError>> + Clone {
-    const ODD: RdbError = RdbError::Corrupt("number of elements");
+    const INCOMPLETE_GROUP: RdbError = RdbError::Corrupt("number of elements");
     core::iter::from_fn(move || {
         let mut group = [Element::Integer(0); LEN];
-        for (nth, slot) in group.iter_mut().enumerate() {
+        for (index, slot) in group.iter_mut().enumerate() {
             match elements.next() {
                 Some(Ok(element)) => *slot = element,
                 Some(Err(error)) => return Some(Err(error)),
-                None if nth == 0 => return None,
-                None => return Some(Err(ODD)),
+                None if index == 0 => return None,
+                None => return Some(Err(INCOMPLETE_GROUP)),
             }
         }
         Some(Ok(group))

@@ -19,7 +19,7 @@ const DISTANCE_MAX: usize = 8192;
 
 /// Decompresses `packed`. Returns `None` unless it is valid and yields exactly `expanded_len`
 /// bytes.
-pub(super) fn expand(packed: &[u8], expanded_len: usize) -> Option<Vec<u8>> {
+pub(super) fn decompress(packed: &[u8], expanded_len: usize) -> Option<Vec<u8>> {
     // Three input bytes yield at most 264, so never allocate more than that.
     if expanded_len > packed.len().checked_mul(RATIO_MAX)? {
         return None;
@@ -47,7 +47,7 @@ pub(super) fn expand(packed: &[u8], expanded_len: usize) -> Option<Vec<u8>> {
             if out.len() + len > expanded_len {
                 return None;
             }
-            repeat(&mut out, distance, len)?;
+            copy_match(&mut out, distance, len)?;
             rest = tail;
         }
     }
@@ -55,14 +55,14 @@ pub(super) fn expand(packed: &[u8], expanded_len: usize) -> Option<Vec<u8>> {
 }
 
 /// Copies `len` bytes from `distance` bytes back. The source may overlap the output.
-fn repeat(out: &mut Vec<u8>, distance: usize, len: usize) -> Option<()> {
+fn copy_match(out: &mut Vec<u8>, distance: usize, len: usize) -> Option<()> {
     let from = out.len().checked_sub(distance)?;
-    let mut left = len;
-    while left > 0 {
+    let mut remaining = len;
+    while remaining > 0 {
         // The data has period `distance`, so each round can copy everything written since `from`.
-        let part = left.min(out.len() - from);
+        let part = remaining.min(out.len() - from);
         out.extend_from_within(from..from + part);
-        left -= part;
+        remaining -= part;
     }
     Some(())
 }
@@ -78,7 +78,7 @@ pub(crate) struct Compressor {
     /// Position of the current input. Smaller table entries are from earlier inputs and are
     /// ignored.
     base: u32,
-    packed: Vec<u8>,
+    output: Vec<u8>,
 }
 
 impl Default for Compressor {
@@ -86,7 +86,7 @@ impl Default for Compressor {
         let positions = alloc::vec![0; 1 << TABLE_BITS]
             .try_into()
             .expect("the vector has the length of the array");
-        Compressor { positions, base: 1, packed: Vec::new() }
+        Compressor { positions, base: 1, output: Vec::new() }
     }
 }
 
@@ -97,70 +97,70 @@ impl Compressor {
         let max_len = text.len().checked_sub(4)?;
         let len = u32::try_from(text.len()).ok().filter(|len| *len < 1 << 30)?;
         if self.base.checked_add(len).is_none() {
-            *self = Compressor { packed: core::mem::take(&mut self.packed), ..Self::default() };
+            *self = Compressor { output: core::mem::take(&mut self.output), ..Self::default() };
         }
         let base = self.base;
         self.base += len;
-        self.packed.clear();
-        let (mut at, mut written, mut misses) = (0, 0, 0);
-        while let Some(four) = text.get(at..).and_then(<[u8]>::first_chunk::<4>) {
-            let three = u32::from_le_bytes(*four) << 8;
+        self.output.clear();
+        let (mut offset, mut written, mut misses) = (0, 0, 0);
+        while let Some(window) = text.get(offset..).and_then(<[u8]>::first_chunk::<4>) {
+            let trigram = u32::from_le_bytes(*window) << 8;
             let position = &mut self.positions
-                [(three.wrapping_mul(0x9e37_79b1) >> (32 - TABLE_BITS)) as usize];
-            let before = core::mem::replace(position, base + at as u32).checked_sub(base);
-            let found = before.map(|before| before as usize).filter(|before| {
-                at - before <= DISTANCE_MAX && text[*before..*before + 3] == four[..3]
+                [(trigram.wrapping_mul(0x9e37_79b1) >> (32 - TABLE_BITS)) as usize];
+            let earlier = core::mem::replace(position, base + offset as u32).checked_sub(base);
+            let found = earlier.map(|earlier| earlier as usize).filter(|earlier| {
+                offset - earlier <= DISTANCE_MAX && text[*earlier..*earlier + 3] == window[..3]
             });
-            let Some(before) = found else {
+            let Some(earlier) = found else {
                 // Skip ahead faster in incompressible data.
                 misses += 1;
-                at += 1 + misses / 32;
+                offset += 1 + misses / 32;
                 continue;
             };
             misses = 0;
-            let repeated = common_prefix_len(&text[before..], &text[at..]).min(MATCH_MAX);
-            self.push_literal(&text[written..at]);
-            self.push_match(at - before, repeated);
-            if self.packed.len() > max_len {
+            let match_len = common_prefix_len(&text[earlier..], &text[offset..]).min(MATCH_MAX);
+            self.push_literal(&text[written..offset]);
+            self.push_match(offset - earlier, match_len);
+            if self.output.len() > max_len {
                 return None;
             }
-            at += repeated;
-            written = at;
+            offset += match_len;
+            written = offset;
         }
-        if self.packed.len() + (text.len() - written) > max_len {
+        if self.output.len() + (text.len() - written) > max_len {
             return None;
         }
         self.push_literal(&text[written..]);
-        (self.packed.len() <= max_len).then_some(&self.packed)
+        (self.output.len() <= max_len).then_some(&self.output)
     }
 
     fn push_literal(&mut self, bytes: &[u8]) {
         for part in bytes.chunks(LITERAL_MAX) {
-            self.packed.push((part.len() - 1) as u8);
-            self.packed.extend_from_slice(part);
+            self.output.push((part.len() - 1) as u8);
+            self.output.extend_from_slice(part);
         }
     }
 
     fn push_match(&mut self, distance: usize, len: usize) {
         let [.., high, low] = (distance - 1).to_be_bytes();
         match len - 2 {
-            len @ 0..7 => self.packed.extend_from_slice(&[(len as u8) << 5 | high, low]),
-            len => self.packed.extend_from_slice(&[7 << 5 | high, (len - 7) as u8, low]),
+            len @ 0..7 => self.output.extend_from_slice(&[(len as u8) << 5 | high, low]),
+            len => self.output.extend_from_slice(&[7 << 5 | high, (len - 7) as u8, low]),
         }
     }
 }
 
 /// Returns the length of the common prefix.
-fn common_prefix_len(one: &[u8], other: &[u8]) -> usize {
-    let (words, _) = other.as_chunks::<8>();
-    for (nth, (a, b)) in one.as_chunks::<8>().0.iter().zip(words).enumerate() {
+fn common_prefix_len(left: &[u8], right: &[u8]) -> usize {
+    let (words, _) = right.as_chunks::<8>();
+    for (index, (a, b)) in left.as_chunks::<8>().0.iter().zip(words).enumerate() {
         let differing = u64::from_le_bytes(*a) ^ u64::from_le_bytes(*b);
         if differing != 0 {
-            return 8 * nth + differing.trailing_zeros() as usize / 8;
+            return 8 * index + differing.trailing_zeros() as usize / 8;
         }
     }
-    let start = one.len().min(other.len()) / 8 * 8;
-    let rest = one[start..].iter().zip(&other[start..]);
+    let start = left.len().min(right.len()) / 8 * 8;
+    let rest = left[start..].iter().zip(&right[start..]);
     start + rest.take_while(|(a, b)| a == b).count()
 }
 
@@ -172,9 +172,9 @@ mod tests {
 
     #[test]
     fn literals_and_repetitions() {
-        assert_eq!(expand(&[2, b'a', b'b', b'c'], 3).expect("literal"), b"abc");
-        assert_eq!(expand(&[0, b'a', 0xe0, 1, 0], 11).expect("a run"), [b'a'; 11]);
-        assert_eq!(expand(&[1, b'a', b'b', 0x20, 1], 5).expect("overlapping"), b"ababa");
+        assert_eq!(decompress(&[2, b'a', b'b', b'c'], 3).expect("literal"), b"abc");
+        assert_eq!(decompress(&[0, b'a', 0xe0, 1, 0], 11).expect("a run decompresses"), [b'a'; 11]);
+        assert_eq!(decompress(&[1, b'a', b'b', 0x20, 1], 5).expect("overlapping"), b"ababa");
     }
 
     #[test]
@@ -187,19 +187,19 @@ mod tests {
             (&[1, b'a', b'b'], 1),
             (&[], 1 << 40),
         ] {
-            assert_eq!(expand(packed, expanded_len), None, "{packed:?}");
+            assert_eq!(decompress(packed, expanded_len), None, "{packed:?}");
         }
     }
 
     #[test]
     fn output_is_independent_of_earlier_inputs() {
-        let mut used = Compressor::default();
+        let mut compressor = Compressor::default();
         let text = b"one text and one text and one text";
-        let first = used.compress(text).expect("the text is compressible").to_vec();
-        assert_eq!(used.compress(b"and one text that is another"), None);
-        assert_eq!(used.compress(text), Some(&*first));
-        used.base = u32::MAX - 3;
-        assert_eq!(used.compress(text), Some(&*first));
+        let first = compressor.compress(text).expect("the text is compressible").to_vec();
+        assert_eq!(compressor.compress(b"and one text that is another"), None);
+        assert_eq!(compressor.compress(text), Some(&*first));
+        compressor.base = u32::MAX - 3;
+        assert_eq!(compressor.compress(text), Some(&*first));
     }
 
     proptest! {
@@ -215,7 +215,7 @@ mod tests {
             for text in [&text[..], &text[text.len() / 2..]] {
                 if let Some(packed) = compressor.compress(text) {
                     prop_assert!(packed.len() + 4 <= text.len());
-                    prop_assert_eq!(&expand(packed, text.len()).expect("our own"), text);
+                    prop_assert_eq!(&decompress(packed, text.len()).expect("the output decompresses"), text);
                 }
             }
         }

@@ -71,7 +71,7 @@ pub(crate) use chunks::{
 };
 pub use downgrade::{Downgraded, downgrade};
 pub(crate) use format::Format;
-pub(crate) use incremental::{IncrementalWriter, is_big};
+pub(crate) use incremental::{IncrementalWriter, is_large};
 pub(crate) use input::Input;
 pub(crate) use load::{load_entry, load_value};
 pub(crate) use lzf::Compressor;
@@ -89,7 +89,7 @@ use core::fmt;
 use crate::keyspace::{Entry, ValueBuilder, ValueRef};
 
 /// The RDB version that introduced function libraries (Redis 7.0).
-const VERSION_OF_FUNCTIONS: u16 = 10;
+const FUNCTIONS_RDB_VERSION: u16 = 10;
 /// Opcode of a function library.
 pub(crate) const FUNCTION: u8 = 0xf5;
 /// Opcode of a function in Redis 7.0 release candidates, which has a different layout.
@@ -151,7 +151,8 @@ pub enum RdbError {
     Truncated,
     /// The input is malformed. Names the item being read.
     Corrupt(&'static str),
-    /// A collection without elements, which some Redis releases have saved. The input is past its end.
+    /// A collection without elements, which some Redis releases have saved. The input is past its
+    /// end.
     Empty,
     /// An unknown value type.
     UnknownType(u8),
@@ -206,8 +207,8 @@ pub(crate) fn dump_compatible(entry: &Entry, field_ttls: &mut Vec<(Vec<u8>, u64)
     let mut out = Vec::new();
     out.push(type_in(Dialect::Redis7, entry));
     let field_ttls = Some(field_ttls);
-    let style = SaveOptions { dialect: Dialect::Redis7, compressor: None, field_ttls };
-    save_value_with(entry, style, &mut out);
+    let options = SaveOptions { dialect: Dialect::Redis7, compressor: None, field_ttls };
+    save_value_with(entry, options, &mut out);
     append_footer(&mut out, version_of(kind::STREAM_7_0));
     out
 }
@@ -232,7 +233,7 @@ pub(crate) fn dump_functions<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec
         out.push(FUNCTION);
         save_string(source, &mut out);
     }
-    append_footer(&mut out, VERSION_OF_FUNCTIONS);
+    append_footer(&mut out, FUNCTIONS_RDB_VERSION);
     out
 }
 
@@ -255,10 +256,10 @@ pub(crate) fn restore(
 ) -> Result<(Loaded, usize), RdbError> {
     let (format, body) = parse_footer(payload)?;
     let mut input = Input::new(body);
-    input.expansion_left = limit;
+    input.decompression_budget = limit;
     let kind = format.kind(input.byte()?)?;
     let loaded = load_value(kind, &mut input, builder)?;
-    let expanded = limit - input.expansion_left;
+    let expanded = limit - input.decompression_budget;
     if input.is_empty() { Ok((loaded, expanded)) } else { Err(RdbError::Corrupt("end of payload")) }
 }
 
@@ -272,14 +273,14 @@ pub(crate) fn payload_body(payload: &[u8]) -> Result<&[u8], RdbError> {
 
 /// Verifies a payload's footer and returns its format and body.
 fn parse_footer(payload: &[u8]) -> Result<(Format, &[u8]), RdbError> {
-    let Some((signed, checksum)) = payload.split_last_chunk::<8>() else {
+    let Some((checksummed, checksum)) = payload.split_last_chunk::<8>() else {
         return Err(RdbError::Checksum);
     };
-    let Some((body, version)) = signed.split_last_chunk::<2>() else {
+    let Some((body, version)) = checksummed.split_last_chunk::<2>() else {
         return Err(RdbError::Checksum);
     };
-    let format = Format::of(u16::from_le_bytes(*version))?;
-    if u64::from_le_bytes(*checksum) != crc64(0, signed) {
+    let format = Format::from_version(u16::from_le_bytes(*version))?;
+    if u64::from_le_bytes(*checksum) != crc64(0, checksummed) {
         return Err(RdbError::Checksum);
     }
     Ok((format, body))

@@ -11,7 +11,7 @@ use super::RdbError;
 use super::input::Input;
 
 /// The alphabet of module type names.
-const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 /// The name of a module's type, such as `ReJSON-RL`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -19,8 +19,8 @@ pub struct ModuleName([u8; 9]);
 
 impl ModuleName {
     /// Extracts the name from a module type ID.
-    pub(super) fn of(number: u64) -> Self {
-        let letter = |at: usize| LETTERS[(number >> (10 + 6 * (8 - at))) as usize & 63];
+    pub(super) fn from_type_id(type_id: u64) -> Self {
+        let letter = |i: usize| ALPHABET[(type_id >> (10 + 6 * (8 - i))) as usize & 63];
         ModuleName(core::array::from_fn(letter))
     }
 }
@@ -60,6 +60,6 @@ mod tests {
     #[test]
     fn name_is_decoded_from_type_id() {
         // What Redis 8 writes before a value of RedisJSON.
-        assert_eq!(format!("{}", ModuleName::of(0x45e2_5238_df91_2c03)), "ReJSON-RL");
+        assert_eq!(format!("{}", ModuleName::from_type_id(0x45e2_5238_df91_2c03)), "ReJSON-RL");
     }
 }

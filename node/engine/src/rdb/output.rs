@@ -6,7 +6,7 @@ use super::lzf::Compressor;
 use crate::types::Element;
 
 /// Shorter strings are not worth compressing.
-const COMPRESSED_MIN: usize = 21;
+const COMPRESS_LEN_MIN: usize = 21;
 
 /// Appends a length in its shortest form.
 #[inline]
@@ -15,18 +15,18 @@ pub(crate) fn save_length(length: u64, out: &mut Vec<u8>) {
         0..64 => out.push(length as u8),
         64..16384 => out.extend_from_slice(&(0x4000 | length as u16).to_be_bytes()),
         _ => match u32::try_from(length) {
-            Ok(length) => save_length_wide(length, out),
-            Err(_) => save_length_widest(length, out),
+            Ok(length) => save_length_32(length, out),
+            Err(_) => save_length_64(length, out),
         },
     }
 }
 
-pub(super) fn save_length_wide(length: u32, out: &mut Vec<u8>) {
+pub(super) fn save_length_32(length: u32, out: &mut Vec<u8>) {
     out.push(0x80);
     out.extend_from_slice(&length.to_be_bytes());
 }
 
-pub(super) fn save_length_widest(length: u64, out: &mut Vec<u8>) {
+pub(super) fn save_length_64(length: u64, out: &mut Vec<u8>) {
     out.push(0x81);
     out.extend_from_slice(&length.to_be_bytes());
 }
@@ -92,7 +92,7 @@ impl<'a> Output<'a> {
     /// Appends a string, integer-encoded if it is a small number.
     #[inline]
     pub(super) fn string(&mut self, bytes: &[u8]) {
-        self.element(Element::of(bytes));
+        self.element(Element::from_bytes(bytes));
     }
 
     /// Appends the text of an element.
@@ -118,11 +118,11 @@ impl<'a> Output<'a> {
     /// Appends a string that is not the text of a small integer.
     #[inline]
     pub(super) fn plain(&mut self, bytes: &[u8]) {
-        if bytes.len() >= COMPRESSED_MIN
+        if bytes.len() >= COMPRESS_LEN_MIN
             && let Some(compressor) = &mut self.compressor
-            && let Some(packed) = compressor.compress(bytes)
+            && let Some(compressed) = compressor.compress(bytes)
         {
-            return save_compressed(packed, bytes.len(), self.bytes);
+            return save_compressed(compressed, bytes.len(), self.bytes);
         }
         self.length(bytes.len() as u64);
         self.bytes.extend_from_slice(bytes);
@@ -132,38 +132,38 @@ impl<'a> Output<'a> {
     pub(super) fn string_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.bytes.len();
         // Most lengths take two bytes.
-        let text = start + 2;
+        let text_start = start + 2;
         self.bytes.extend_from_slice(&[0; 2]);
         write(self.bytes);
-        let len = self.bytes.len() - text;
-        if len >= COMPRESSED_MIN
+        let len = self.bytes.len() - text_start;
+        if len >= COMPRESS_LEN_MIN
             && let Some(compressor) = &mut self.compressor
-            && let Some(packed) = compressor.compress(&self.bytes[text..])
+            && let Some(compressed) = compressor.compress(&self.bytes[text_start..])
         {
             self.bytes.truncate(start);
-            return save_compressed(packed, len, self.bytes);
+            return save_compressed(compressed, len, self.bytes);
         }
         match len {
             0..64 => {
-                self.bytes.copy_within(text.., start + 1);
+                self.bytes.copy_within(text_start.., start + 1);
                 self.bytes.pop();
                 self.bytes[start] = len as u8;
             }
             64..16384 => {
-                self.bytes[start..text].copy_from_slice(&(0x4000 | len as u16).to_be_bytes());
+                self.bytes[start..text_start].copy_from_slice(&(0x4000 | len as u16).to_be_bytes());
             }
             _ => {
                 let mut length = Vec::with_capacity(9);
                 save_length(len as u64, &mut length);
-                self.bytes.splice(start..text, length);
+                self.bytes.splice(start..text_start, length);
             }
         }
     }
 }
 
-fn save_compressed(packed: &[u8], len: usize, out: &mut Vec<u8>) {
+fn save_compressed(compressed: &[u8], len: usize, out: &mut Vec<u8>) {
     out.push(0xc3);
-    save_length(packed.len() as u64, out);
+    save_length(compressed.len() as u64, out);
     save_length(len as u64, out);
-    out.extend_from_slice(packed);
+    out.extend_from_slice(compressed);
 }

@@ -59,7 +59,7 @@ pub(crate) enum Record<'a> {
     /// A hint of one slot's key count and of how many of its keys have a TTL.
     SlotSizes { slot: u64, keys: u64, expiring: u64 },
     /// An entry. [`load_value`](super::load_value) reads its value, which is next.
-    Entry { head: EntryMetadata, kind: u8, key: Cow<'a, [u8]> },
+    Entry { metadata: EntryMetadata, kind: u8, key: Cow<'a, [u8]> },
     /// The end of the file. A checksum may follow: see [`Format::has_checksum`].
     End,
 }
@@ -83,23 +83,25 @@ impl<'a> Record<'a> {
     /// # Errors
     /// Fails if the record is truncated, malformed or unsupported.
     pub(crate) fn read(format: Format, input: &mut Input<'a>) -> Result<Self, RdbError> {
-        let mut ahead = input.clone();
-        let record = Self::parse(format, &mut ahead)?;
-        *input = ahead;
+        let mut lookahead = input.clone();
+        let record = Self::parse(format, &mut lookahead)?;
+        *input = lookahead;
         Ok(record)
     }
 
     fn parse(format: Format, input: &mut Input<'a>) -> Result<Self, RdbError> {
-        let mut head = EntryMetadata::default();
+        let mut metadata = EntryMetadata::default();
         let mut opcode = input.byte()?;
-        let mut alone = true;
-        while head.read_opcode(format, opcode, input)? {
+        let mut has_no_metadata = true;
+        while metadata.read_opcode(format, opcode, input)? {
             opcode = input.byte()?;
-            alone = false;
+            has_no_metadata = false;
         }
         Ok(match opcode {
-            ..NO_EVICT => Record::Entry { head, kind: format.kind(opcode)?, key: input.string()? },
-            _ if !alone => return Err(RdbError::Corrupt("order of records")),
+            ..NO_EVICT => {
+                Record::Entry { metadata, kind: format.kind(opcode)?, key: input.string()? }
+            }
+            _ if !has_no_metadata => return Err(RdbError::Corrupt("order of records")),
             AUXILIARY => Record::Auxiliary { name: input.string()?, value: input.string()? },
             FUNCTION => Record::Function(input.string()?),
             FUNCTION_PRE_GA => {
@@ -108,10 +110,10 @@ impl<'a> Record<'a> {
                 ));
             }
             MODULE_DATA => {
-                let module = ModuleName::of(input.length()?);
+                let module = ModuleName::from_type_id(input.length()?);
                 // The load phase, encoded as a module unsigned integer (opcode 2).
-                let (two, _) = (input.length()?, input.length()?);
-                if two != 2 {
+                let (when_opcode, _) = (input.length()?, input.length()?);
+                if when_opcode != 2 {
                     return Err(RdbError::Corrupt("module data"));
                 }
                 skip_values(input)?;
@@ -183,20 +185,25 @@ mod tests {
     use super::*;
 
     fn read(format: u16, bytes: &[u8]) -> Result<Record<'_>, RdbError> {
-        let format = Format::of(format).expect("a known version");
+        let format = Format::from_version(format).expect("the version is supported");
         let mut input = Input::new(bytes);
         let record = Record::read(format, &mut input);
         assert_eq!(input.len(), if record.is_ok() { 0 } else { bytes.len() });
         for len in 0..bytes.len() {
-            let cut = Record::read(format, &mut Input::new(&bytes[..len]));
-            assert_eq!(cut, Err(RdbError::Truncated), "{} cut at {len}", bytes.escape_ascii());
+            let truncated = Record::read(format, &mut Input::new(&bytes[..len]));
+            assert_eq!(
+                truncated,
+                Err(RdbError::Truncated),
+                "{} cut at {len}",
+                bytes.escape_ascii()
+            );
         }
         record
     }
 
     fn entry(expire_at_ms: Option<u64>, kind: u8) -> Record<'static> {
-        let head = EntryMetadata { expire_at_ms, ..EntryMetadata::default() };
-        Record::Entry { head, kind, key: Cow::Borrowed(b"k") }
+        let metadata = EntryMetadata { expire_at_ms, ..EntryMetadata::default() };
+        Record::Entry { metadata, kind, key: Cow::Borrowed(b"k") }
     }
 
     #[test]
@@ -212,7 +219,7 @@ mod tests {
                 9,
                 b"\xf8\x41\x00\xf9\x07\x00\xc0\x05",
                 Record::Entry {
-                    head: EntryMetadata { idle_seconds: Some(256), frequency: Some(7), ..EntryMetadata::default() },
+                    metadata: EntryMetadata { idle_seconds: Some(256), frequency: Some(7), ..EntryMetadata::default() },
                     kind: 0,
                     key: text("5"),
                 },
@@ -222,7 +229,7 @@ mod tests {
                 17,
                 b"\xf1\x00\x01k",
                 Record::Entry {
-                    head: EntryMetadata { blessed: true, ..EntryMetadata::default() },
+                    metadata: EntryMetadata { blessed: true, ..EntryMetadata::default() },
                     kind: 0,
                     key: text("k"),
                 },
@@ -237,7 +244,7 @@ mod tests {
             (
                 9,
                 b"\xf7\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x02\x01\x05\x01x\x02\x07\x03abcd\x04abcdefgh\x00",
-                Record::ModuleData(ModuleName::of(0x45e2_5238_df91_2c03)),
+                Record::ModuleData(ModuleName::from_type_id(0x45e2_5238_df91_2c03)),
             ),
             (6, b"\xff", Record::End),
         ];
@@ -248,11 +255,14 @@ mod tests {
 
     #[test]
     fn unsupported_records_are_named_in_the_error() {
-        let refused = |version, bytes: &'static [u8]| {
-            Record::read(Format::of(version).expect("known"), &mut Input::new(bytes))
-                .expect_err("no such record")
+        let read_error = |version, bytes: &'static [u8]| {
+            Record::read(
+                Format::from_version(version).expect("the version is supported"),
+                &mut Input::new(bytes),
+            )
+            .expect_err("the record is rejected")
         };
-        for (version, bytes, what) in [
+        for (version, bytes, feature) in [
             (10, &b"\xf6\x01x"[..], "a function in the pre-release format of Redis 7.0"),
             (15, b"\xf2\x01x", "a hash template"),
             (81, b"\xf2*1\r\n", "a command replicated during the load"),
@@ -261,12 +271,15 @@ mod tests {
             (14, b"\x1c\x01k", "an array"),
             (81, b"\x17\x01k", "a hash of paths"),
         ] {
-            assert_eq!(refused(version, bytes), RdbError::Unsupported(what));
+            assert_eq!(read_error(version, bytes), RdbError::Unsupported(feature));
         }
-        assert_eq!(refused(11, b"\x08\x01k"), RdbError::UnknownType(8));
-        assert_eq!(refused(80, b"\xf1\x00\x01k"), RdbError::UnknownType(0xf1));
-        assert_eq!(refused(11, b"\xf8\x01\xff"), RdbError::Corrupt("order of records"));
-        assert_eq!(refused(11, b"\xfe\x80\x00\x01\x00\x00"), RdbError::Corrupt("database number"));
-        assert_eq!(refused(11, b"\xfe\xc0\x01"), RdbError::Corrupt("length"));
+        assert_eq!(read_error(11, b"\x08\x01k"), RdbError::UnknownType(8));
+        assert_eq!(read_error(80, b"\xf1\x00\x01k"), RdbError::UnknownType(0xf1));
+        assert_eq!(read_error(11, b"\xf8\x01\xff"), RdbError::Corrupt("order of records"));
+        assert_eq!(
+            read_error(11, b"\xfe\x80\x00\x01\x00\x00"),
+            RdbError::Corrupt("database number")
+        );
+        assert_eq!(read_error(11, b"\xfe\xc0\x01"), RdbError::Corrupt("length"));
     }
 }

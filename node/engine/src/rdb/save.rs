@@ -2,12 +2,12 @@
 
 use alloc::vec::Vec;
 
-use super::output::{Dialect, Output, SaveOptions, save_length_wide, save_length_widest};
+use super::output::{Dialect, Output, SaveOptions, save_length_32, save_length_64};
 use super::{hash, kind, list, set, sorted_set, stream, timed_set};
 use crate::keyspace::{Entry, StringRef, ValueRef};
 
 /// Strings beyond this length are `raw` anyway.
-const MARKED_MAX: usize = 44;
+const EMBSTR_LEN_MAX: usize = 44;
 
 /// Returns the type byte of an entry's value in `dialect`.
 pub(crate) fn type_in(dialect: Dialect, entry: &Entry) -> u8 {
@@ -59,11 +59,11 @@ fn save_string_value(string: StringRef<'_>, raw: bool, out: &mut Output<'_>) {
         StringRef::Integer(value) => return out.integer(value),
         StringRef::Bytes(bytes) => bytes,
     };
-    if raw && bytes.len() <= MARKED_MAX {
-        save_length_wide(bytes.len() as u32, out.bytes);
+    if raw && bytes.len() <= EMBSTR_LEN_MAX {
+        save_length_32(bytes.len() as u32, out.bytes);
         out.bytes.extend_from_slice(bytes);
     } else if quoris_resp::parse_i64(bytes).is_some() {
-        save_length_widest(bytes.len() as u64, out.bytes);
+        save_length_64(bytes.len() as u64, out.bytes);
         out.bytes.extend_from_slice(bytes);
     } else {
         out.plain(bytes);

@@ -3,21 +3,21 @@
 use super::distinct::DuplicateFilter;
 use super::input::{Input, LengthForm};
 use super::load::{require_non_empty, require_unique};
-use super::output::{Output, save_length_wide, save_length_widest};
+use super::output::{Output, save_length_32, save_length_64};
 use super::{RdbError, kind, listpack};
 use crate::keyspace::ValueBuilder;
 use crate::types::{Element, Encoding, Set};
 
 /// Larger counts need the 32-bit form anyway, so it cannot mark the encoding.
-const MARKED_MAX: usize = (1 << 14) - 1;
+const MARKABLE_LEN_MAX: usize = (1 << 14) - 1;
 
 /// The type byte of a set.
 pub(super) fn type_of(set: &Set) -> u8 {
     if set.is_timed() {
         return kind::SET_TTL;
     }
-    let long = set.encoding() == Encoding::Listpack && set.len() > MARKED_MAX;
-    if long { kind::SET_LISTPACK } else { kind::SET }
+    let is_long = set.encoding() == Encoding::Listpack && set.len() > MARKABLE_LEN_MAX;
+    if is_long { kind::SET_LISTPACK } else { kind::SET }
 }
 
 /// Appends a set with type byte `kind`.
@@ -27,7 +27,7 @@ pub(super) fn save(set: &Set, kind: u8, out: &mut Output<'_>) {
         return set.iter().for_each(|member| out.element(member));
     }
     out.string_with(|bytes| {
-        let mut listpack = listpack::Listpack::begin(bytes);
+        let mut listpack = listpack::Listpack::new(bytes);
         set.iter().for_each(|member| listpack.push(member));
         listpack.finish();
     });
@@ -36,8 +36,8 @@ pub(super) fn save(set: &Set, kind: u8, out: &mut Output<'_>) {
 /// Appends the member count, in the length form that marks the set's encoding.
 pub(super) fn save_len(set: &Set, out: &mut Output<'_>) {
     match set.encoding() {
-        Encoding::Listpack => save_length_wide(set.len() as u32, out.bytes),
-        Encoding::Intset => save_length_widest(set.len() as u64, out.bytes),
+        Encoding::Listpack => save_length_32(set.len() as u32, out.bytes),
+        Encoding::Intset => save_length_64(set.len() as u64, out.bytes),
         _ => out.length(set.len() as u64),
     }
 }
@@ -64,25 +64,25 @@ fn load_members(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Set, Rd
     let (count, form) = input.count_with_form()?;
     let encoding = match form {
         LengthForm::Plain => Encoding::Hashtable,
-        LengthForm::Wide => Encoding::Listpack,
-        LengthForm::Widest => Encoding::Intset,
+        LengthForm::Padded32 => Encoding::Listpack,
+        LengthForm::Padded64 => Encoding::Intset,
     };
-    let mut set = builder.set(encoding);
-    let size = if encoding == Encoding::Listpack { size_of(count, input)? } else { 0 };
+    let mut set = builder.new_set(encoding);
+    let size = if encoding == Encoding::Listpack { encoded_size(count, input)? } else { 0 };
     set.reserve(input.capacity_hint(count), size);
-    let mut distinct = DuplicateFilter::new(Some(count), builder);
+    let mut filter = DuplicateFilter::new(Some(count), builder);
     for _ in 0..count {
         let text = input.text()?;
-        add(&mut set, text.element(), &mut distinct, builder)?;
+        add(&mut set, text.element(), &mut filter, builder)?;
     }
     Ok(set)
 }
 
 /// Returns the encoded size of the next `count` strings, as an estimate of their size in memory.
-fn size_of(count: usize, input: &Input<'_>) -> Result<usize, RdbError> {
-    let mut ahead = input.clone();
-    (0..count).try_for_each(|_| ahead.skip_string())?;
-    Ok(input.len() - ahead.len())
+fn encoded_size(count: usize, input: &Input<'_>) -> Result<usize, RdbError> {
+    let mut lookahead = input.clone();
+    (0..count).try_for_each(|_| lookahead.skip_string())?;
+    Ok(input.len() - lookahead.len())
 }
 
 /// Reads a member count and that many members into a large set.
@@ -92,32 +92,32 @@ pub(super) fn load_plain_members(
     builder: &ValueBuilder,
 ) -> Result<(), RdbError> {
     let count = input.count()?;
-    let mut distinct = DuplicateFilter::new(Some(count), builder);
-    (0..count).try_for_each(|_| add(set, input.text()?.element(), &mut distinct, builder))
+    let mut filter = DuplicateFilter::new(Some(count), builder);
+    (0..count).try_for_each(|_| add(set, input.text()?.element(), &mut filter, builder))
 }
 
 fn load_listpack(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Set, RdbError> {
     let text = input.text()?;
     // Earlier Quoris builds marked intsets this way.
-    let integers = text.form() == LengthForm::Widest;
-    let mut set = builder.set(if integers { Encoding::Intset } else { Encoding::Listpack });
+    let is_intset = text.form() == LengthForm::Padded64;
+    let mut set = builder.new_set(if is_intset { Encoding::Intset } else { Encoding::Listpack });
     let bytes = text.into_bytes();
     let members = listpack::Elements::new(&bytes)?;
-    let mut distinct = DuplicateFilter::new(members.len(), builder);
-    members.into_iter().try_for_each(|member| add(&mut set, member?, &mut distinct, builder))?;
+    let mut filter = DuplicateFilter::new(members.len(), builder);
+    members.into_iter().try_for_each(|member| add(&mut set, member?, &mut filter, builder))?;
     Ok(set)
 }
 
-/// Adds a member that must not be there yet.
+/// Adds a member. Fails if it is a duplicate.
 #[inline]
 fn add(
     set: &mut Set,
     member: Element<'_>,
-    distinct: &mut DuplicateFilter<'_>,
+    filter: &mut DuplicateFilter<'_>,
     builder: &ValueBuilder,
 ) -> Result<(), RdbError> {
     let is_new = match set.encoding() {
-        Encoding::Listpack if distinct.is_new(member) => builder.append(set, member),
+        Encoding::Listpack if filter.is_new(member) => builder.append(set, member),
         Encoding::Intset if matches!(member, Element::Bytes(_)) => {
             return Err(RdbError::Corrupt("set of integers"));
         }
@@ -129,21 +129,21 @@ fn add(
 /// Reads Redis's intset format: width, count, and the integers in ascending order.
 fn load_integers(bytes: &[u8], builder: &ValueBuilder) -> Result<Set, RdbError> {
     const BAD: RdbError = RdbError::Corrupt("set of integers");
-    let Some(([a, b, c, d, count @ ..], integers)) = bytes.split_first_chunk::<8>() else {
+    let Some(([a, b, c, d, count @ ..], encoded)) = bytes.split_first_chunk::<8>() else {
         return Err(BAD);
     };
     let width = u32::from_le_bytes([*a, *b, *c, *d]) as usize;
     let count = u32::from_le_bytes(*count) as usize;
-    if !matches!(width, 2 | 4 | 8) || count.checked_mul(width) != Some(integers.len()) {
+    if !matches!(width, 2 | 4 | 8) || count.checked_mul(width) != Some(encoded.len()) {
         return Err(BAD);
     }
-    let mut set = builder.set(Encoding::Intset);
+    let mut set = builder.new_set(Encoding::Intset);
     let mut last = None;
-    for digits in integers.chunks_exact(width) {
-        let value = match *digits {
+    for bytes_le in encoded.chunks_exact(width) {
+        let value = match *bytes_le {
             [a, b] => i16::from_le_bytes([a, b]).into(),
             [a, b, c, d] => i32::from_le_bytes([a, b, c, d]).into(),
-            _ => i64::from_le_bytes(digits.try_into().map_err(|_| BAD)?),
+            _ => i64::from_le_bytes(bytes_le.try_into().map_err(|_| BAD)?),
         };
         if last.is_some_and(|last| last >= value) {
             return Err(BAD);

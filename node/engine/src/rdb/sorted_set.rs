@@ -11,7 +11,7 @@ use crate::types::{Element, SortedSet};
 
 const BAD_SCORE: RdbError = RdbError::Corrupt("score");
 /// 2^53. A double represents every smaller integer exactly.
-const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_992.0;
 
 /// The type byte of a sorted set.
 pub(super) fn type_of(set: &SortedSet) -> u8 {
@@ -22,7 +22,7 @@ pub(super) fn type_of(set: &SortedSet) -> u8 {
 pub(super) fn save(set: &SortedSet, out: &mut Output<'_>) {
     if set.is_compact() {
         return out.string_with(|bytes| {
-            let mut listpack = Listpack::begin(bytes);
+            let mut listpack = Listpack::new(bytes);
             set.ascend(0, set.len(), |member, score| {
                 listpack.push_text(member);
                 push_score(score, &mut listpack);
@@ -43,7 +43,7 @@ fn push_score(score: f64, listpack: &mut Listpack<'_>) {
     let integer = score as i64;
     if score == 0.0 && score.is_sign_negative() {
         listpack.push_text(b"-0");
-    } else if score.abs() < EXACT_MAX && integer as f64 == score {
+    } else if score.abs() < EXACT_INTEGER_MAX && integer as f64 == score {
         listpack.push(Element::Integer(integer));
     } else {
         listpack.push_text(quoris_resp::format_double(score).as_bytes());
@@ -72,7 +72,7 @@ pub(super) fn load(
             let len = elements.len();
             load_compact(groups(elements), len, builder)?
         }
-        _ => load_big(kind, input, builder)?,
+        _ => load_skiplist(kind, input, builder)?,
     };
     let len = set.len();
     require_non_empty(set, len)
@@ -87,12 +87,12 @@ fn load_compact<'a>(
     let sizes = pairs.clone().map_while(Result::ok).map(|[member, _]| member.len());
     let (members, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
     set.reserve(members, bytes);
-    let mut distinct = DuplicateFilter::new(len.map(|len| len / 2), builder);
+    let mut filter = DuplicateFilter::new(len.map(|len| len / 2), builder);
     let mut last: Option<(f64, Element<'_>)> = None;
     for pair in pairs {
         let [member, score] = pair?;
         let score = score_of(score)?;
-        let is_new = distinct.is_new(member);
+        let is_new = filter.is_new(member);
         require_unique(member.with_bytes(|bytes| {
             if is_new && last.is_none_or(|last| precedes(last, (score, member))) {
                 last = Some((score, member));
@@ -107,11 +107,11 @@ fn load_compact<'a>(
     Ok(set)
 }
 
-fn precedes((one_score, one): (f64, Element<'_>), (score, member): (f64, Element<'_>)) -> bool {
-    if one_score == score {
-        return one.with_bytes(|one| member.with_bytes(|member| one < member));
+fn precedes((first_score, first): (f64, Element<'_>), (score, member): (f64, Element<'_>)) -> bool {
+    if first_score == score {
+        return first.with_bytes(|first| member.with_bytes(|member| first < member));
     }
-    one_score < score
+    first_score < score
 }
 
 fn score_of(element: Element<'_>) -> Result<f64, RdbError> {
@@ -126,7 +126,7 @@ fn parse_score(text: &[u8]) -> Result<f64, RdbError> {
     score.filter(|score| !score.is_nan()).ok_or(BAD_SCORE)
 }
 
-fn load_big(
+fn load_skiplist(
     kind: u8,
     input: &mut Input<'_>,
     builder: &ValueBuilder,

@@ -12,7 +12,7 @@ use crate::keyspace::{Content, KeyHasher, StringRef, StringValue, Value};
 use crate::types::stream::StreamId;
 use crate::types::{Element, Encoding, SortedSet};
 
-fn rebuild() -> ValueBuilder {
+fn builder() -> ValueBuilder {
     ValueBuilder::new(&KeyHasher::new([3; 16]))
 }
 
@@ -23,87 +23,94 @@ fn entry(value: Value) -> Entry {
 /// Dumps, restores and dumps again: everything that a dump holds has to survive.
 fn round_trip(entry: &Entry) -> Entry {
     let payload = dump(entry);
-    let (loaded, _) = restore(&payload, &rebuild(), usize::MAX).expect("our own payload");
-    let mut back = Entry::new(b"k", Content::Owned(loaded.value), None);
-    back.set_raw(loaded.raw);
-    assert_eq!(dump(&back), payload);
+    let (loaded, _) = restore(&payload, &builder(), usize::MAX).expect("a dumped payload restores");
+    let mut restored = Entry::new(b"k", Content::Owned(loaded.value), None);
+    restored.set_raw(loaded.raw);
+    assert_eq!(dump(&restored), payload);
     let mut compressed = Vec::new();
-    let style =
+    let options =
         SaveOptions { compressor: Some(&mut Compressor::default()), ..SaveOptions::default() };
-    save_value_with(entry, style, &mut compressed);
+    save_value_with(entry, options, &mut compressed);
     let mut input = Input::new(&compressed);
     let kind = type_of(entry);
-    let again = load_entry(b"k", None, kind, &mut input, &rebuild()).expect("our own value");
-    assert_eq!((dump(&again), input.len()), (payload, 0));
+    let reloaded =
+        load_entry(b"k", None, kind, &mut input, &builder()).expect("a saved value loads");
+    assert_eq!((dump(&reloaded), input.len()), (payload, 0));
     if compressed.len() < 1000 {
         assert_prefixes_truncated(kind, &compressed);
     }
-    assert_eq!(back.encoding(), entry.encoding());
-    back
+    assert_eq!(restored.encoding(), entry.encoding());
+    restored
 }
 
 #[test]
 fn strings_keep_their_encoding() {
     let long = vec![b'x'; 20_000];
     for text in [&b""[..], b"a", b"007", b"12", b"-129", b"70000", b"9999999999", &long] {
-        let plain = Entry::new(b"k", Content::String(StringRef::of(text)), None);
-        let kept = Entry::new(b"k", Content::String(StringRef::Bytes(text)), None);
+        let plain = Entry::new(b"k", Content::String(StringRef::from_bytes(text)), None);
+        let unencoded = Entry::new(b"k", Content::String(StringRef::Bytes(text)), None);
         let mut raw = Entry::new(b"k", Content::String(StringRef::Bytes(text)), None);
         raw.set_raw(true);
-        for original in [plain, kept, raw] {
-            let back = round_trip(&original);
-            assert_eq!(format!("{:?}", back.value()), format!("{:?}", original.value()));
+        for original in [plain, unencoded, raw] {
+            let restored = round_trip(&original);
+            assert_eq!(format!("{:?}", restored.value()), format!("{:?}", original.value()));
         }
     }
 }
 
 #[test]
 fn collections_keep_their_order_and_encoding() {
-    let rebuild = rebuild();
+    let builder = builder();
     let texts = [&b"zebra"[..], b"1", b"-5000", b"", b"70000", b"9223372036854775807", b"ant"];
     for encoding in [Encoding::Listpack, Encoding::Quicklist] {
         for count in [1, texts.len(), 5000] {
-            let mut list = rebuild.list(encoding);
-            (0..count).for_each(|n| rebuild.push(&mut list, texts[n % texts.len()]));
-            let back = round_trip(&entry(Value::List(Box::new(list))));
-            let crate::keyspace::ValueRef::List(list) = back.value() else { panic!("a list") };
-            let found = list.iter().map(Element::to_vec).collect::<Vec<_>>();
+            let mut list = builder.new_list(encoding);
+            (0..count).for_each(|n| builder.push(&mut list, texts[n % texts.len()]));
+            let restored = round_trip(&entry(Value::List(Box::new(list))));
+            let crate::keyspace::ValueRef::List(list) = restored.value() else {
+                panic!("expected a list")
+            };
+            let actual = list.iter().map(Element::to_vec).collect::<Vec<_>>();
             let expected = (0..count).map(|n| texts[n % texts.len()].to_vec());
-            assert_eq!(found, expected.collect::<Vec<_>>());
+            assert_eq!(actual, expected.collect::<Vec<_>>());
         }
     }
     for encoding in [Encoding::Intset, Encoding::Listpack, Encoding::Hashtable] {
-        let mut set = rebuild.set(encoding);
+        let mut set = builder.new_set(encoding);
         for member in [b"30".as_slice(), b"-1", b"70000", b"2"] {
-            rebuild.add(&mut set, Element::of(member));
+            builder.add(&mut set, Element::from_bytes(member));
         }
-        let back = round_trip(&entry(Value::Set(Box::new(set))));
-        let crate::keyspace::ValueRef::Set(set) = back.value() else { panic!("a set") };
-        let found = set.iter().map(Element::to_vec).collect::<Vec<_>>();
-        assert_eq!(found, [b"30".as_slice(), b"-1", b"70000", b"2"]);
+        let restored = round_trip(&entry(Value::Set(Box::new(set))));
+        let crate::keyspace::ValueRef::Set(set) = restored.value() else {
+            panic!("expected a set")
+        };
+        let actual = set.iter().map(Element::to_vec).collect::<Vec<_>>();
+        assert_eq!(actual, [b"30".as_slice(), b"-1", b"70000", b"2"]);
     }
     for deadlines in [[Some(5), None, Some(3)], [None, Some(1 << 45), Some(2)]] {
-        let mut set = rebuild.set(Encoding::Listpack);
-        for (at, member) in texts.iter().enumerate() {
-            rebuild.add(&mut set, Element::of(member));
-            rebuild.set_member_expiry(&mut set, member, deadlines[at % 3]);
+        let mut set = builder.new_set(Encoding::Listpack);
+        for (index, member) in texts.iter().enumerate() {
+            builder.add(&mut set, Element::from_bytes(member));
+            builder.set_member_expiry(&mut set, member, deadlines[index % 3]);
         }
-        let back = round_trip(&entry(Value::Set(Box::new(set.clone()))));
-        let crate::keyspace::ValueRef::Set(back) = back.value() else { panic!("a set") };
-        assert!(back.records().eq(set.records()));
+        let restored = round_trip(&entry(Value::Set(Box::new(set.clone()))));
+        let crate::keyspace::ValueRef::Set(restored) = restored.value() else {
+            panic!("expected a set")
+        };
+        assert!(restored.records().eq(set.records()));
     }
     for encoding in [Encoding::Listpack, Encoding::Hashtable] {
-        let mut hash = rebuild.hash(encoding);
+        let mut hash = builder.new_hash(encoding);
         for field in texts {
-            rebuild.set_field(&mut hash, field, b"value", None);
+            builder.set_field(&mut hash, field, b"value", None);
         }
         round_trip(&entry(Value::Hash(Box::new(hash))));
     }
     for encoding in [Encoding::TimedListpack, Encoding::Hashtable] {
         for deadlines in [[Some(5), None, Some(3)], [None, Some(1 << 45), Some(2)], [None; 3]] {
-            let mut hash = rebuild.hash(encoding);
-            for (at, field) in texts.iter().enumerate() {
-                rebuild.set_field(&mut hash, field, b"value", deadlines[at % 3]);
+            let mut hash = builder.new_hash(encoding);
+            for (index, field) in texts.iter().enumerate() {
+                builder.set_field(&mut hash, field, b"value", deadlines[index % 3]);
             }
             round_trip(&entry(Value::Hash(Box::new(hash))));
         }
@@ -112,47 +119,47 @@ fn collections_keep_their_order_and_encoding() {
         let mut set = SortedSet::default();
         let scores = [f64::NEG_INFINITY, -1.5, -0.0, 0.1, 3.0, 1e300, f64::INFINITY];
         for (member, score) in texts.iter().zip(scores) {
-            rebuild.insert_scored(&mut set, compact, member, score);
+            builder.insert_scored(&mut set, compact, member, score);
         }
         round_trip(&entry(Value::SortedSet(Box::new(set))));
     }
 }
 
 /// Formats a value for comparison.
-fn show(value: &Value) -> String {
+fn describe(value: &Value) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let mut words = Vec::new();
-    let head = match value {
+    let mut tokens = Vec::new();
+    let prefix = match value {
         Value::String(StringValue::Integer(value)) => return format!("string: {value}"),
         Value::String(StringValue::Bytes(bytes)) => return format!("string: {}", text(bytes)),
         Value::List(list) => {
-            list.iter().for_each(|element| words.push(element.with_bytes(text)));
+            list.iter().for_each(|element| tokens.push(element.with_bytes(text)));
             format!("list {}:", list.encoding().name())
         }
         Value::Set(set) => {
-            set.iter().for_each(|member| words.push(member.with_bytes(text)));
+            set.iter().for_each(|member| tokens.push(member.with_bytes(text)));
             format!("set {}:", set.encoding().name())
         }
         Value::Hash(hash) => {
             for record in hash.records() {
-                words.extend([record.field.with_bytes(text), record.value.with_bytes(text)]);
-                words.extend(record.deadline_ms.map(|at_ms| format!("until {at_ms}")));
+                tokens.extend([record.field.with_bytes(text), record.value.with_bytes(text)]);
+                tokens.extend(record.deadline_ms.map(|at_ms| format!("until {at_ms}")));
             }
             format!("hash {}:", hash.encoding().name())
         }
         Value::Stream(stream) => {
             let ids = stream.range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id);
-            words.extend(ids.map(|id| id.with_text(text)));
+            tokens.extend(ids.map(|id| id.with_text(text)));
             String::from("stream:")
         }
         Value::SortedSet(set) => {
             set.ascend(0, set.len(), |member, score| {
-                words.push(format!("{}={score}", text(member)));
+                tokens.push(format!("{}={score}", text(member)));
             });
             format!("zset {}:", set.encoding())
         }
     };
-    format!("{head} {}", words.join(" "))
+    format!("{prefix} {}", tokens.join(" "))
 }
 
 /// The payloads are `DUMP` replies from Redis 7.0.15.
@@ -171,8 +178,9 @@ fn loads_payloads_from_redis() {
         (b"\x13\x00\x00\x03\x00\x00\x00\x03\x00\x01\x00\x0a\x00G#\x17\x8f\x9aO\x82$", "stream: "),
     ];
     for (payload, expected) in table {
-        let (loaded, _) = restore(payload, &rebuild(), usize::MAX).expect("a payload of Redis");
-        assert_eq!(&show(&loaded.value), expected);
+        let (loaded, _) =
+            restore(payload, &builder(), usize::MAX).expect("a payload from Redis restores");
+        assert_eq!(&describe(&loaded.value), expected);
     }
 }
 
@@ -198,8 +206,8 @@ fn loads_every_value_format() {
     ];
     for (kind, bytes, expected) in table {
         let mut input = Input::new(bytes);
-        let loaded = load_value(*kind, &mut input, &rebuild()).expect(expected);
-        assert_eq!((&*show(&loaded.value), input.len()), (*expected, 0), "type {kind}");
+        let loaded = load_value(*kind, &mut input, &builder()).expect(expected);
+        assert_eq!((&*describe(&loaded.value), input.len()), (*expected, 0), "type {kind}");
         assert_prefixes_truncated(*kind, bytes);
     }
 }
@@ -207,14 +215,14 @@ fn loads_every_value_format() {
 /// Asserts that every proper prefix is reported as truncated, not as corrupt.
 fn assert_prefixes_truncated(kind: u8, bytes: &[u8]) {
     for len in 0..bytes.len() {
-        let loaded = load_value(kind, &mut Input::new(&bytes[..len]), &rebuild());
+        let loaded = load_value(kind, &mut Input::new(&bytes[..len]), &builder());
         assert_eq!(loaded.err(), Some(RdbError::Truncated), "type {kind} cut at {len}");
     }
 }
 
 #[test]
 fn corruption_is_not_reported_as_truncation() {
-    let module = ModuleName::of(0x45e2_5238_df91_2c03);
+    let module = ModuleName::from_type_id(0x45e2_5238_df91_2c03);
     let table: &[(u8, &[u8], RdbError)] = &[
         (0, b"\xc3\x02\x05\x01ab", RdbError::Corrupt("compression")),
         (0, b"\xc4", RdbError::Corrupt("string")),
@@ -227,28 +235,29 @@ fn corruption_is_not_reported_as_truncation() {
         (3, b"\x01\x01a\xfd", RdbError::Corrupt("score")),
         (7, b"\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03", RdbError::Module(module)),
         (11, b"\x0c\x02\0\0\0\x02\0\0\0\x05\0\x01\0", RdbError::Corrupt("set of integers")),
-        // A listpack that ends too early is damaged, because the string around it did not.
+        // A listpack that ends early is corrupt, not truncated, because its enclosing string is
+        // complete.
         (16, b"\x09\x09\0\0\0\x02\0\x85fg", RdbError::Corrupt("listpack")),
         (16, b"\x0a\x0a\0\0\0\x01\0\x81f\x02\xff", RdbError::Corrupt("number of elements")),
         (18, b"\x01\x03\x01a", RdbError::Corrupt("list")),
         (28, b"", RdbError::UnknownType(28)),
     ];
     for (kind, bytes, expected) in table {
-        let loaded = load_value(*kind, &mut Input::new(bytes), &rebuild());
+        let loaded = load_value(*kind, &mut Input::new(bytes), &builder());
         assert_eq!(loaded.err(), Some(*expected), "type {kind}: {}", bytes.escape_ascii());
     }
 }
 
 #[test]
 fn large_compact_collections_load_in_linear_time() {
-    const MANY: usize = 50_000;
-    let rebuild = rebuild();
-    let mut hash = rebuild.hash(Encoding::Listpack);
+    const LEN: usize = 50_000;
+    let builder = builder();
+    let mut hash = builder.new_hash(Encoding::Listpack);
     let mut sorted = SortedSet::default();
-    for n in 0..MANY {
+    for n in 0..LEN {
         let name = format!("{n:08}");
         hash.append(Element::Bytes(name.as_bytes()), Element::Integer(1), None);
-        rebuild.append_scored(&mut sorted, name.as_bytes(), 0.0);
+        builder.append_scored(&mut sorted, name.as_bytes(), 0.0);
     }
     round_trip(&entry(Value::Hash(Box::new(hash))));
     round_trip(&entry(Value::SortedSet(Box::new(sorted))));
@@ -261,38 +270,38 @@ proptest! {
         bytes in proptest::collection::vec(any::<u8>(), 0..200),
     ) {
         let mut input = Input::new(&bytes);
-        let _ = load_value(kind, &mut input, &rebuild());
-        let _ = restore(&bytes, &rebuild(), usize::MAX);
+        let _ = load_value(kind, &mut input, &builder());
+        let _ = restore(&bytes, &builder(), usize::MAX);
         let _ = crate::Engine::restore(&bytes);
     }
 
     #[test]
-    fn bit_flip_is_detected(at in 0..60_usize, bit in 0..8_u8) {
+    fn bit_flip_is_detected(index in 0..60_usize, bit in 0..8_u8) {
         let value = Value::String(StringValue::Bytes(vec![b'v'; 60]));
         let mut payload = dump(&entry(value));
-        payload[at] ^= 1 << bit;
-        prop_assert!(restore(&payload, &rebuild(), usize::MAX).is_err());
+        payload[index] ^= 1 << bit;
+        prop_assert!(restore(&payload, &builder(), usize::MAX).is_err());
     }
 
     #[test]
     fn corrupt_value_does_not_panic(
-        at in 0..200_usize,
+        index in 0..200_usize,
         byte in any::<u8>(),
         compact in any::<bool>(),
         timed in any::<bool>(),
     ) {
-        let rebuild = rebuild();
+        let builder = builder();
         let mut hash =
-            rebuild.hash(if compact { Encoding::Listpack } else { Encoding::Hashtable });
+            builder.new_hash(if compact { Encoding::Listpack } else { Encoding::Hashtable });
         let deadline = |n: i64| (timed && n % 3 > 0).then_some(1000 + n as u64);
         for n in 0..10_000_i64 / 700 {
-            rebuild.set_field(&mut hash, format!("f{n}").as_bytes(), format!("{}", n * 97).as_bytes(), deadline(n));
+            builder.set_field(&mut hash, format!("f{n}").as_bytes(), format!("{}", n * 97).as_bytes(), deadline(n));
         }
         let mut out = Vec::new();
         let entry = entry(Value::Hash(Box::new(hash)));
         save_value(&entry, &mut out);
-        let at = at % out.len();
-        out[at] = byte;
-        let _ = load_value(type_of(&entry), &mut Input::new(&out), &rebuild);
+        let index = index % out.len();
+        out[index] = byte;
+        let _ = load_value(type_of(&entry), &mut Input::new(&out), &builder);
     }
 }

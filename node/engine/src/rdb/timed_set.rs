@@ -11,12 +11,12 @@ use crate::keyspace::ValueBuilder;
 use crate::types::{Element, Encoding, Set};
 
 pub(super) fn save(set: &Set, out: &mut Output<'_>) {
-    save_head(set, out);
+    save_header(set, out);
     save_members(set, 0..set.len(), out);
 }
 
 /// Appends the earliest expiration time and the member count.
-pub(super) fn save_head(set: &Set, out: &mut Output<'_>) {
+pub(super) fn save_header(set: &Set, out: &mut Output<'_>) {
     out.bytes.extend_from_slice(&set.earliest_ms().unwrap_or(0).to_le_bytes());
     out.length(set.len() as u64);
 }
@@ -24,8 +24,8 @@ pub(super) fn save_head(set: &Set, out: &mut Output<'_>) {
 /// Appends a range of members. Each is preceded by `expiration - earliest + 1`, or 0 for no TTL.
 pub(super) fn save_members(set: &Set, indexes: Range<usize>, out: &mut Output<'_>) {
     let earliest_ms = set.earliest_ms().unwrap_or(0);
-    for at in indexes {
-        let (member, deadline_ms) = set.record(at);
+    for index in indexes {
+        let (member, deadline_ms) = set.record(index);
         out.length(deadline_ms.map_or(0, |at_ms| at_ms - earliest_ms + 1));
         out.element(member);
     }
@@ -42,7 +42,7 @@ pub(super) fn load(
 ) -> Result<Set, RdbError> {
     let is_packed = kind == kind::SET_LISTPACK_TTL;
     let encoding = if is_packed { Encoding::Listpack } else { Encoding::Hashtable };
-    let mut set = builder.set(encoding);
+    let mut set = builder.new_set(encoding);
     if is_packed {
         input.array::<8>()?;
         let bytes = input.string()?;

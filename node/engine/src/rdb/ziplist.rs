@@ -16,8 +16,8 @@ use super::input::Input;
 use super::{RdbError, listpack::i24};
 use crate::types::Element;
 
-const BAD: RdbError = RdbError::Corrupt("ziplist");
-const HEADER: usize = 10;
+const CORRUPT: RdbError = RdbError::Corrupt("ziplist");
+const HEADER_BYTES: usize = 10;
 const END: u8 = 0xff;
 
 /// Reads the elements of a ziplist, checking everything that is read.
@@ -28,51 +28,57 @@ pub(super) struct Elements<'a> {
     /// Offset of the last element, according to the header.
     tail: usize,
     /// How many elements are still to come, if that is known.
-    left: Option<usize>,
+    remaining: Option<usize>,
     /// Where the previous element began, and its size.
     previous: (usize, usize),
 }
 
 impl<'a> Elements<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Result<Self, RdbError> {
-        let Some((header, _)) = bytes.split_first_chunk::<HEADER>() else { return Err(BAD) };
+        let Some((header, _)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
+            return Err(CORRUPT);
+        };
         let [a, b, c, d, tail @ .., low, high] = *header;
         let count = u16::from_le_bytes([low, high]);
         if u32::from_le_bytes([a, b, c, d]) as usize != bytes.len() {
-            return Err(BAD);
+            return Err(CORRUPT);
         }
         let mut input = Input::new(bytes);
-        input.take(HEADER)?;
+        input.take(HEADER_BYTES)?;
         Ok(Elements {
             input,
             total: bytes.len(),
             tail: u32::from_le_bytes(tail) as usize,
-            left: (count < u16::MAX).then_some(usize::from(count)),
-            previous: (HEADER, 0),
+            remaining: (count < u16::MAX).then_some(usize::from(count)),
+            previous: (HEADER_BYTES, 0),
         })
     }
 
     /// How many elements there are, if that is known.
     pub(super) fn len(&self) -> Option<usize> {
-        self.left
+        self.remaining
     }
 
     fn read(&mut self) -> Result<Option<Element<'a>>, RdbError> {
-        let at = self.total - self.input.len();
-        let size_before = match self.input.byte()? {
+        let offset = self.total - self.input.len();
+        let previous_size = match self.input.byte()? {
             END => {
-                let whole = self.input.is_empty() && self.left.unwrap_or(0) == 0;
-                return if whole && self.previous.0 == self.tail { Ok(None) } else { Err(BAD) };
+                let is_complete = self.input.is_empty() && self.remaining.unwrap_or(0) == 0;
+                return if is_complete && self.previous.0 == self.tail {
+                    Ok(None)
+                } else {
+                    Err(CORRUPT)
+                };
             }
             0xfe => u32::from_le_bytes(self.input.array()?) as usize,
             size => size.into(),
         };
-        if size_before != self.previous.1 || self.left == Some(0) {
-            return Err(BAD);
+        if previous_size != self.previous.1 || self.remaining == Some(0) {
+            return Err(CORRUPT);
         }
-        let element = element(&mut self.input)?;
-        self.previous = (at, self.total - self.input.len() - at);
-        self.left = self.left.map(|left| left - 1);
+        let element = read_element(&mut self.input)?;
+        self.previous = (offset, self.total - self.input.len() - offset);
+        self.remaining = self.remaining.map(|remaining| remaining - 1);
         Ok(Some(element))
     }
 }
@@ -82,30 +88,30 @@ impl<'a> Iterator for Elements<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         // The enclosing string is complete, so truncation here means corruption.
-        self.read().map_err(|_| BAD).transpose()
+        self.read().map_err(|_| CORRUPT).transpose()
     }
 }
 
-fn element<'a>(input: &mut Input<'a>) -> Result<Element<'a>, RdbError> {
-    let head = input.byte()?;
-    let low = usize::from(head & 0x3f);
-    Ok(match head {
-        0..0x40 => Element::of(input.take(low)?),
+fn read_element<'a>(input: &mut Input<'a>) -> Result<Element<'a>, RdbError> {
+    let tag = input.byte()?;
+    let low = usize::from(tag & 0x3f);
+    Ok(match tag {
+        0..0x40 => Element::from_bytes(input.take(low)?),
         0x40..0x80 => {
             let len = low << 8 | usize::from(input.byte()?);
-            Element::of(input.take(len)?)
+            Element::from_bytes(input.take(len)?)
         }
         0x80 => {
             let len = u32::from_be_bytes(input.array()?);
-            Element::of(input.take(len as usize)?)
+            Element::from_bytes(input.take(len as usize)?)
         }
         0xc0 => Element::Integer(i16::from_le_bytes(input.array()?).into()),
         0xd0 => Element::Integer(i32::from_le_bytes(input.array()?).into()),
         0xe0 => Element::Integer(i64::from_le_bytes(input.array()?)),
         0xf0 => Element::Integer(i24(input.array()?)),
-        0xf1..=0xfd => Element::Integer(i64::from(head) - 0xf1),
+        0xf1..=0xfd => Element::Integer(i64::from(tag) - 0xf1),
         0xfe => Element::Integer(i8::from_le_bytes(input.array()?).into()),
-        _ => return Err(BAD),
+        _ => return Err(CORRUPT),
     })
 }
 
@@ -120,26 +126,26 @@ mod tests {
     }
 
     /// An element of every kind, as Redis 6 packed them.
-    const GOOD: &[u8] = b"\x41\0\0\0\x36\0\0\0\x0a\0\
+    const SAMPLE: &[u8] = b"\x41\0\0\0\x36\0\0\0\x0a\0\
         \0\x05hello\x07\xf1\x02\xfd\x02\xfe\xff\x03\xc0\x00\x01\x04\xf0\x00\x00\x80\x05\xd0\x00\x00\x00\x01\
         \x06\xe0\0\0\0\0\x01\0\0\0\x0a\x40\x02ab\xfe\x05\0\0\0\x80\0\0\0\x00\xff";
 
     #[test]
     fn decodes_every_element_encoding() {
-        let found = read(GOOD).expect("a ziplist");
+        let actual = read(SAMPLE).expect("the sample is a valid ziplist");
         let integers = [0, 12, -1, 256, -(1 << 23), 1 << 24, 1 << 32].map(Element::Integer);
         let mut expected = Vec::from([Element::Bytes(b"hello")]);
         expected.extend(integers);
         expected.extend([Element::Bytes(b"ab"), Element::Bytes(b"")]);
-        assert_eq!(found, expected);
+        assert_eq!(actual, expected);
     }
 
     #[test]
     fn malformed_ziplists_are_rejected() {
-        for at in 0..GOOD.len() {
-            assert_eq!(read(&GOOD[..at]), Err(BAD), "cut at {at}");
+        for offset in 0..SAMPLE.len() {
+            assert_eq!(read(&SAMPLE[..offset]), Err(CORRUPT), "cut at {offset}");
         }
-        for (what, at, byte) in [
+        for (field, offset, byte) in [
             ("total", 0, 0x40),
             ("tail", 4, 0x35),
             ("count", 8, 9),
@@ -149,9 +155,9 @@ mod tests {
             ("kind", 18, 0xff),
             ("end", 64, 0),
         ] {
-            let mut bad = GOOD.to_vec();
-            bad[at] = byte;
-            assert_eq!(read(&bad), Err(BAD), "{what}");
+            let mut corrupted = SAMPLE.to_vec();
+            corrupted[offset] = byte;
+            assert_eq!(read(&corrupted), Err(CORRUPT), "{field}");
         }
     }
 }

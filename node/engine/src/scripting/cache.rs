@@ -11,9 +11,9 @@ use super::{Script, ScriptFlags, Sha};
 use indexmap::IndexMap;
 
 /// Maximum number of cached `EVAL` scripts.
-const EVALUATED_MAX: usize = 500;
+const EVAL_SCRIPTS_MAX: usize = 500;
 /// Maximum total size of the cached `EVAL` scripts in bytes, not counting the newest one.
-const EVALUATED_BYTES_MAX: usize = 8 << 20;
+const EVAL_BYTES_MAX: usize = 8 << 20;
 
 /// The keys are SHA-1 digests, which need no further hashing and are expensive to make collide. The
 /// map iterates in insertion order regardless of the hasher.
@@ -40,16 +40,16 @@ impl core::hash::Hasher for IdentityHasher {
 pub(crate) struct CachedScript {
     pub script: Rc<Script>,
     /// Sequence number of the last use, or 0 if added by `SCRIPT LOAD` and never evicted.
-    pub used: u64,
+    pub last_use: u64,
 }
 
 /// Scripts by SHA-1, in insertion order.
 #[derive(Debug, Default)]
 pub(crate) struct ScriptCache {
     scripts: IndexMap<Sha, CachedScript, ShaBuildHasher>,
-    evaluated: usize,
+    eval_count: usize,
     /// The last sequence number assigned.
-    uses: u64,
+    use_counter: u64,
     /// Whether a `no-writes` script was ever added.
     may_have_read_only: bool,
 }
@@ -67,15 +67,15 @@ impl ScriptCache {
 
     /// Returns whether the script was added by `SCRIPT LOAD` rather than `EVAL`.
     pub(crate) fn is_loaded(&self, sha: &Sha) -> bool {
-        self.scripts.get(sha).is_some_and(|cached| cached.used == 0)
+        self.scripts.get(sha).is_some_and(|cached| cached.last_use == 0)
     }
 
     /// Looks up a script and marks it as recently used.
     pub(crate) fn touch(&mut self, sha: &Sha) -> Option<Rc<Script>> {
         let cached = self.scripts.get_mut(sha)?;
-        if cached.used > 0 {
-            self.uses += 1;
-            cached.used = self.uses;
+        if cached.last_use > 0 {
+            self.use_counter += 1;
+            cached.last_use = self.use_counter;
         }
         Some(cached.script.clone())
     }
@@ -84,44 +84,45 @@ impl ScriptCache {
     pub(crate) fn load(&mut self, script: Rc<Script>) {
         let sha = script.sha;
         self.may_have_read_only |= script.flags.has(ScriptFlags::NO_WRITES);
-        if let Some(before) = self.scripts.insert(sha, CachedScript { script, used: 0 }) {
-            self.evaluated -= usize::from(before.used > 0);
+        if let Some(replaced) = self.scripts.insert(sha, CachedScript { script, last_use: 0 }) {
+            self.eval_count -= usize::from(replaced.last_use > 0);
         }
     }
 
     /// Adds a new `EVAL` script, evicting the least recently used one if there are too many.
     pub(crate) fn insert_evaluated(&mut self, script: Rc<Script>) {
-        self.uses += 1;
-        self.restore(script, self.uses);
-        if self.evaluated > EVALUATED_MAX {
+        self.use_counter += 1;
+        self.restore(script, self.use_counter);
+        if self.eval_count > EVAL_SCRIPTS_MAX {
             self.evict_oldest();
         }
     }
 
     /// Evicts `EVAL` scripts until their sources fit the size limit. Call it before an insertion.
     pub(crate) fn enforce_size_limit(&mut self) {
-        let evaluated = self.scripts.values().filter(|cached| cached.used > 0);
+        let evaluated = self.scripts.values().filter(|cached| cached.last_use > 0);
         let mut bytes: usize = evaluated.map(|cached| cached.script.source.len()).sum();
-        while bytes > EVALUATED_BYTES_MAX {
+        while bytes > EVAL_BYTES_MAX {
             bytes -= self.evict_oldest();
         }
     }
 
     /// Evicts the least recently used `EVAL` script and returns the length of its source.
     fn evict_oldest(&mut self) -> usize {
-        let evaluated = self.scripts.values().enumerate().filter(|(_, cached)| cached.used > 0);
-        let (oldest, cached) =
-            evaluated.min_by_key(|(_, cached)| cached.used).expect("the cache is over its limit");
+        let evaluated = self.scripts.values().enumerate().filter(|(_, cached)| cached.last_use > 0);
+        let (oldest, cached) = evaluated
+            .min_by_key(|(_, cached)| cached.last_use)
+            .expect("the cache is over its limit");
         let len = cached.script.source.len();
         self.scripts.shift_remove_index(oldest);
-        self.evaluated -= 1;
+        self.eval_count -= 1;
         len
     }
 
     /// `SCRIPT LOAD` into a node's local cache. Beyond the size limit, the script can be evicted.
     pub(crate) fn load_local(&mut self, script: Rc<Script>) {
         let bytes: usize = self.iter().map(|cached| cached.script.source.len()).sum();
-        if bytes > EVALUATED_BYTES_MAX { self.insert_local(script) } else { self.load(script) }
+        if bytes > EVAL_BYTES_MAX { self.insert_local(script) } else { self.load(script) }
     }
 
     /// Adds an evictable script to a node's local cache.
@@ -133,11 +134,11 @@ impl ScriptCache {
     }
 
     /// Adds a script from a snapshot.
-    pub(crate) fn restore(&mut self, script: Rc<Script>, used: u64) {
-        self.uses = self.uses.max(used);
+    pub(crate) fn restore(&mut self, script: Rc<Script>, last_use: u64) {
+        self.use_counter = self.use_counter.max(last_use);
         self.may_have_read_only |= script.flags.has(ScriptFlags::NO_WRITES);
-        self.evaluated += usize::from(used > 0);
-        self.scripts.insert(script.sha, CachedScript { script, used });
+        self.eval_count += usize::from(last_use > 0);
+        self.scripts.insert(script.sha, CachedScript { script, last_use });
     }
 
     /// All scripts, in order.
@@ -151,18 +152,18 @@ mod tests {
     use alloc::format;
     use alloc::rc::Rc;
 
-    use super::{EVALUATED_MAX, ScriptCache};
+    use super::{EVAL_SCRIPTS_MAX, ScriptCache};
     use crate::scripting::Script;
 
     fn script(number: usize) -> Rc<Script> {
-        Rc::new(Script::new(format!("return {number}").as_bytes()).expect("no flags"))
+        Rc::new(Script::new(format!("return {number}").as_bytes()).expect("the script is valid"))
     }
 
     #[test]
     fn evicts_least_recently_used_eval_script() {
         let mut cache = ScriptCache::default();
         cache.load(script(0));
-        for number in 1..=EVALUATED_MAX {
+        for number in 1..=EVAL_SCRIPTS_MAX {
             cache.insert_evaluated(script(number));
         }
         assert!(cache.touch(&script(1).sha).is_some());
@@ -175,7 +176,7 @@ mod tests {
         cache.insert_evaluated(script(1001));
         assert_eq!(
             cache.iter().len(),
-            EVALUATED_MAX + 2,
+            EVAL_SCRIPTS_MAX + 2,
             "a loaded script does not count toward the limit"
         );
     }

@@ -13,7 +13,7 @@ use crate::command::Args;
 use crate::error::{CommandError, Result};
 
 /// Prefix of the error for a command that the script's caller may not run.
-pub const DENIED: &str = "ERR ACL failure in script: ";
+pub const ACL_DENIED_PREFIX: &str = "ERR ACL failure in script: ";
 
 /// An ACL user with restricted permissions.
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ impl Caller {
         let entry = &catalog.entries()[usize::from(number)];
         let request = (number, entry.command);
         self.permissions.check(request, args).map_err(|denial| {
-            CommandError::text(format!("{DENIED}{}", denial.explain(&self.name, entry)))
+            CommandError::text(format!("{ACL_DENIED_PREFIX}{}", denial.explain(&self.name, entry)))
         })?;
         self.permissions.check_pattern_options(request, args)
     }
@@ -72,8 +72,8 @@ impl CallerState {
         args: impl Iterator<Item = &'a [u8]> + Clone,
         catalog: &CommandCatalog,
     ) {
-        let known = self.last.as_ref().filter(|(last, _)| args.clone().eq(last.iter()));
-        if let Some((_, caller)) = known {
+        let cached = self.last.as_ref().filter(|(last, _)| args.clone().eq(last.iter()));
+        if let Some((_, caller)) = cached {
             self.current = Some(caller.clone());
             return;
         }

@@ -9,9 +9,9 @@ use quoris_resp::{Protocol, Writer};
 
 use super::emulated::{self, EmulatedCommand};
 use super::rules::rejections::NOT_ALLOWED;
-use super::rules::{self, FOLLOWER, NO_WRITES, NODE_LOCAL_COMMAND, SlotRestriction};
+use super::rules::{self, NO_WRITES, NODE_LOCAL_COMMAND, READ_ONLY_REPLICA, SlotRestriction};
 use super::{
-    Caller, Parameters, ReadOnlyReason, ScriptContext, ScriptFlags, ScriptHooks, Scripting,
+    Caller, ReadOnlyReason, ScriptContext, ScriptFlags, ScriptHooks, ScriptParams, Scripting,
 };
 use crate::command::{Args, Command, CommandTable, Run};
 use crate::context::{LookupStats, ReadCx, WriteCx};
@@ -47,7 +47,7 @@ pub(crate) type ReadDispatcher<'c, 'e> = Dispatcher<&'c ReadCx<'e>>;
 /// Where a script runs: in a log entry or as a read.
 pub(crate) trait Backend {
     /// Whether the script runs in a log entry.
-    const IS_ENTRY: bool;
+    const IN_LOG_ENTRY: bool;
 
     /// Returns a read-only view of the engine.
     fn view(&self) -> EngineView<'_>;
@@ -118,18 +118,18 @@ pub(crate) struct WriteBackend<'c, 'e> {
 impl<'c, 'e> WriteDispatcher<'c, 'e> {
     pub(crate) fn new(
         cx: &'c mut WriteCx<'e>,
-        parameters: &Parameters<'_>,
+        parameters: &ScriptParams<'_>,
         flags: ScriptFlags,
     ) -> Self {
         let (db, changes_before) = (cx.db, cx.effects.changes + cx.effects.expired);
         let lookups = LookupStats::default();
-        let entry = WriteBackend { cx, lookups, flags, changes_before, has_published: false };
-        Dispatcher::with_backend(entry, db, parameters)
+        let backend = WriteBackend { cx, lookups, flags, changes_before, has_published: false };
+        Dispatcher::with_backend(backend, db, parameters)
     }
 }
 
 impl<'c, 'e> ReadDispatcher<'c, 'e> {
-    pub(crate) fn new(cx: &'c ReadCx<'e>, parameters: &Parameters<'_>) -> Self {
+    pub(crate) fn new(cx: &'c ReadCx<'e>, parameters: &ScriptParams<'_>) -> Self {
         Dispatcher::with_backend(cx, cx.db, parameters)
     }
 }
@@ -145,7 +145,7 @@ enum CallTarget {
 }
 
 impl<W: Backend> Dispatcher<W> {
-    fn with_backend(mut backend: W, db: u16, parameters: &Parameters<'_>) -> Self {
+    fn with_backend(mut backend: W, db: u16, parameters: &ScriptParams<'_>) -> Self {
         let (seed, caller) = (backend.next_random(), backend.caller());
         let EngineView { settings, scripting, .. } = backend.view();
         let slots = SlotRestriction::new(settings, parameters.keys());
@@ -154,8 +154,8 @@ impl<W: Backend> Dispatcher<W> {
     }
 
     fn run(&mut self, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-        let called = match self.find(&args) {
-            Ok(called) => called,
+        let target = match self.find(&args) {
+            Ok(target) => target,
             Err(error) => {
                 if let Some(hooks) = &self.hooks {
                     hooks.on_rejected(&args, &error);
@@ -167,7 +167,7 @@ impl<W: Backend> Dispatcher<W> {
         if let Some(hooks) = &self.hooks {
             hooks.before_command(&args, db);
         }
-        let result = match called {
+        let result = match target {
             CallTarget::Command(command) => self.run_command(command, args, reply),
             CallTarget::Emulated(emulated) => self.run_emulated(emulated, &args, reply),
             CallTarget::Node => self.backend.call_node(db, args, reply),
@@ -182,7 +182,7 @@ impl<W: Backend> Dispatcher<W> {
         if self.backend.is_aborted() {
             return Err(NODE_LOCAL_COMMAND);
         }
-        if W::IS_ENTRY && emulated::is_memory_usage(args) {
+        if W::IN_LOG_ENTRY && emulated::is_memory_usage(args) {
             self.check_permissions(args)?;
             return Ok(CallTarget::Emulated(EmulatedCommand::MemoryUsage));
         }
@@ -196,10 +196,10 @@ impl<W: Backend> Dispatcher<W> {
             };
         }
         let view = self.backend.view();
-        let found = rules::find(view.table, view.settings, args, W::IS_ENTRY)?;
+        let found = rules::find(view.table, view.settings, args, W::IN_LOG_ENTRY)?;
         self.check_permissions(args)?;
         let Some(command) = found else { return Ok(CallTarget::Node) };
-        if command.writes()
+        if command.is_write()
             && let Some(rejection) = self.backend.write_rejection()
         {
             return Err(rejection);
@@ -280,20 +280,20 @@ impl<W: Backend> Dispatcher<W> {
                 reply.ok();
             }
             EmulatedCommand::Publish { sharded } => {
-                let (channel, message) = emulated::published(args);
+                let (channel, message) = emulated::publish_args(args);
                 self.backend.publish(Effect::Publish { channel, message, sharded });
                 // The number of subscribers is not known while the entry is applied.
                 reply.integer(0);
             }
             EmulatedCommand::Wait => emulated::wait(args, reply)?,
             EmulatedCommand::WaitAof => emulated::wait_aof(args, reply)?,
-            EmulatedCommand::Route => reply.ok(),
+            EmulatedCommand::RoutingHint => reply.ok(),
             EmulatedCommand::MemoryUsage => {
                 let EngineView { keyspace, expiry_ms, .. } = self.backend.view();
                 let entry = keyspace.database(self.db).get(&keyspace.key(args.get(2)));
-                let is_live = |at: u64| at > expiry_ms;
+                let is_live = |expire_at_ms: u64| expire_at_ms > expiry_ms;
                 let entry = entry.filter(|entry| entry.expire_at_ms().is_none_or(is_live));
-                emulated::usage(entry, reply);
+                emulated::memory_usage(entry, reply);
             }
         }
         Ok(())
@@ -314,7 +314,7 @@ impl<W: Backend> ScriptContext for Dispatcher<W> {
     }
 
     fn writes(&self) -> bool {
-        W::IS_ENTRY
+        W::IN_LOG_ENTRY
     }
 
     fn permits(&self, args: &Args<'_>) -> Option<bool> {
@@ -355,7 +355,7 @@ impl WriteBackend<'_, '_> {
 }
 
 impl Backend for WriteBackend<'_, '_> {
-    const IS_ENTRY: bool = true;
+    const IN_LOG_ENTRY: bool = true;
 
     fn view(&self) -> EngineView<'_> {
         EngineView {
@@ -393,7 +393,7 @@ impl Backend for WriteBackend<'_, '_> {
     fn track_read(&mut self, command: &'static Command, args: &Args<'_>) {
         if self.cx.interests.script_reads {
             let keys =
-                rules::key_indexes(command, args).into_iter().map(|word| args[word].to_vec());
+                rules::key_indexes(command, args).into_iter().map(|index| args[index].to_vec());
             self.cx.effects.script_reads.extend(keys);
         }
     }
@@ -426,7 +426,7 @@ impl Backend for WriteBackend<'_, '_> {
 }
 
 impl Backend for &ReadCx<'_> {
-    const IS_ENTRY: bool = false;
+    const IN_LOG_ENTRY: bool = false;
 
     fn view(&self) -> EngineView<'_> {
         EngineView {
@@ -453,7 +453,7 @@ impl Backend for &ReadCx<'_> {
     fn write_rejection(&self) -> Option<CommandError> {
         Some(match self.scripting.reads.reason() {
             ReadOnlyReason::Declared => NO_WRITES,
-            ReadOnlyReason::NotLeader => FOLLOWER,
+            ReadOnlyReason::NotLeader => READ_ONLY_REPLICA,
             ReadOnlyReason::NeedsNodeState => NODE_LOCAL_COMMAND,
         })
     }
@@ -497,14 +497,14 @@ pub(crate) struct ReadScriptState {
 }
 
 impl ReadScriptState {
-    /// Resets the state for a new script. Keys are recorded only if `is_wanted`.
+    /// Resets the state for a new script. Keys are recorded only if `track_keys` is set.
     pub(crate) fn begin(
         &self,
-        is_wanted: bool,
+        track_keys: bool,
         reason: ReadOnlyReason,
         caller: Option<Rc<Caller>>,
     ) {
-        self.tracks_keys.set(is_wanted);
+        self.tracks_keys.set(track_keys);
         self.reason.set(reason);
         *self.caller.borrow_mut() = caller;
         self.keys.take();
@@ -528,9 +528,9 @@ impl ReadScriptState {
             return;
         }
         let mut keys = self.keys.borrow_mut();
-        for word in rules::key_indexes(command, args) {
-            if !keys.contains(&args[word]) {
-                keys.insert(args[word].to_vec());
+        for index in rules::key_indexes(command, args) {
+            if !keys.contains(&args[index]) {
+                keys.insert(args[index].to_vec());
             }
         }
     }

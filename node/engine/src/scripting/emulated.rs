@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::rules::rejections::ARITY;
+use super::rules::rejections::WRONG_ARITY;
 use crate::command::Args;
 use crate::error::{
     DB_OUT_OF_RANGE, MUST_BE_POSITIVE, NOT_INTEGER, OUT_OF_RANGE, Result, TIMEOUT_NEGATIVE,
@@ -32,7 +32,7 @@ pub(super) enum EmulatedCommand {
     MemoryUsage,
     /// `READONLY`, `READWRITE` and `ASKING`. They do nothing, because a script's commands are not
     /// redirected.
-    Route,
+    RoutingHint,
 }
 
 impl EmulatedCommand {
@@ -47,21 +47,21 @@ impl EmulatedCommand {
             ("time", EmulatedCommand::Time, 1..=1),
             ("wait", EmulatedCommand::Wait, 3..=3),
             ("waitaof", EmulatedCommand::WaitAof, 4..=4),
-            ("readonly", EmulatedCommand::Route, 1..=1),
-            ("readwrite", EmulatedCommand::Route, 1..=1),
-            ("asking", EmulatedCommand::Route, 1..=1),
+            ("readonly", EmulatedCommand::RoutingHint, 1..=1),
+            ("readwrite", EmulatedCommand::RoutingHint, 1..=1),
+            ("asking", EmulatedCommand::RoutingHint, 1..=1),
         ];
         let found =
             ALL.into_iter().find(|(name, ..)| args[0].eq_ignore_ascii_case(name.as_bytes()));
         let Some((_, command, arity)) = found else { return Ok(None) };
-        if arity.contains(&args.len()) { Ok(Some(command)) } else { Err(ARITY) }
+        if arity.contains(&args.len()) { Ok(Some(command)) } else { Err(WRONG_ARITY) }
     }
 }
 
 /// Writes the reply to `PING` or `ECHO`.
 pub(super) fn echo(args: &Args<'_>, reply: &mut Writer<'_>) {
     match args.try_get(1) {
-        Some(word) => reply.bulk(word),
+        Some(arg) => reply.bulk(arg),
         None => reply.simple("PONG"),
     }
 }
@@ -80,21 +80,21 @@ pub(super) fn select(args: &Args<'_>, databases: u16) -> Result<u16> {
 }
 
 /// Channel and message of a `PUBLISH`.
-pub(super) fn published(args: &Args<'_>) -> (Vec<u8>, Vec<u8>) {
+pub(super) fn publish_args(args: &Args<'_>) -> (Vec<u8>, Vec<u8>) {
     (args[1].to_vec(), args[2].to_vec())
 }
 
 /// Whether a request is `MEMORY USAGE key`, with or without options.
 pub(super) fn is_memory_usage(args: &Args<'_>) -> bool {
-    let is = |at: usize, name: &[u8]| {
-        args.try_get(at).is_some_and(|word| word.eq_ignore_ascii_case(name))
+    let is = |index: usize, name: &[u8]| {
+        args.try_get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(name))
     };
     is(0, b"memory") && is(1, b"usage") && args.len() > 2
 }
 
 /// Writes the reply to `MEMORY USAGE`, based on the serialized size, which is equal on all
 /// replicas.
-pub(super) fn usage(entry: Option<&Entry>, reply: &mut Writer<'_>) {
+pub(super) fn memory_usage(entry: Option<&Entry>, reply: &mut Writer<'_>) {
     let Some(entry) = entry else { return reply.null() };
     let mut bytes = Vec::new();
     save_value(entry, &mut bytes);
@@ -111,7 +111,7 @@ pub(super) fn wait(args: &Args<'_>, reply: &mut Writer<'_>) -> Result {
 
 /// Writes the reply to `WAITAOF`. A script cannot block, so both counts are 0.
 pub(super) fn wait_aof(args: &Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let number = |word: &[u8]| quoris_resp::parse_i64(word);
+    let number = |arg: &[u8]| quoris_resp::parse_i64(arg);
     number(&args[1]).filter(|count| (0..=1).contains(count)).ok_or(OUT_OF_RANGE)?;
     number(&args[2]).filter(|count| *count >= 0).ok_or(MUST_BE_POSITIVE)?;
     check_timeout(&args[3])?;
@@ -121,7 +121,7 @@ pub(super) fn wait_aof(args: &Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-fn check_timeout(word: &[u8]) -> Result {
-    let millis = quoris_resp::parse_i64(word).ok_or(TIMEOUT_NOT_INTEGER)?;
+fn check_timeout(arg: &[u8]) -> Result {
+    let millis = quoris_resp::parse_i64(arg).ok_or(TIMEOUT_NOT_INTEGER)?;
     if millis < 0 { Err(TIMEOUT_NEGATIVE) } else { Ok(()) }
 }

@@ -35,10 +35,10 @@ use quoris_resp::{Protocol, Writer};
 
 pub(crate) use cache::ScriptCache;
 pub(crate) use caller::CallerState;
-pub use caller::{Caller, DENIED};
+pub use caller::{ACL_DENIED_PREFIX, Caller};
 pub(crate) use calls::{ReadDispatcher, ReadScriptState, WriteDispatcher};
 pub use hooks::{ReadOnlyReason, ScriptHooks};
-pub(crate) use rules::FOLLOWER;
+pub(crate) use rules::READ_ONLY_REPLICA;
 pub use rules::rejections;
 pub use sha::Sha;
 pub use shebang::ScriptFlags;
@@ -58,7 +58,7 @@ pub struct Script {
     /// The source as the client sent it. For a function, the source of its library.
     pub source: Rc<[u8]>,
     /// Offset of the code after the `#!lua` line. The line break is kept to preserve line numbers.
-    pub begin: usize,
+    pub body_offset: usize,
     /// The declared flags. A script without a shebang keeps the behavior from before flags existed.
     pub flags: ScriptFlags,
     pub kind: ScriptKind,
@@ -81,18 +81,18 @@ impl Script {
     /// # Errors
     /// Returns Redis's error for an invalid shebang line.
     pub fn new(source: &[u8]) -> Result<Script> {
-        let (flags, begin) = shebang::parse(source)?;
+        let (flags, body_offset) = shebang::parse(source)?;
         Ok(Script {
-            sha: Sha::of(source),
+            sha: Sha::digest(source),
             source: source.into(),
-            begin,
+            body_offset,
             flags,
             kind: ScriptKind::Eval,
         })
     }
 
     /// Returns the name used in error messages: the function name or the SHA-1.
-    pub fn title(&self) -> String {
+    pub fn display_name(&self) -> String {
         match &self.kind {
             ScriptKind::Function(name) => name.to_string(),
             ScriptKind::Eval | ScriptKind::Library => self.sha.to_string(),
@@ -100,48 +100,48 @@ impl Script {
     }
 
     /// Returns the source without its shebang line.
-    pub fn program(&self) -> &[u8] {
-        &self.source[self.begin..]
+    pub fn body(&self) -> &[u8] {
+        &self.source[self.body_offset..]
     }
 }
 
 /// The `KEYS` and `ARGV` of a script invocation.
 #[derive(Clone, Copy)]
-pub struct Parameters<'a> {
+pub struct ScriptParams<'a> {
     args: Args<'a>,
-    first: usize,
-    keys: usize,
+    first_key_index: usize,
+    key_count: usize,
 }
 
-impl<'a> Parameters<'a> {
+impl<'a> ScriptParams<'a> {
     pub fn keys(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
-        self.args.from(self.first).take(self.keys)
+        self.args.from(self.first_key_index).take(self.key_count)
     }
 
     /// Returns the arguments after the keys (`ARGV`).
-    pub fn values(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
-        self.args.from(self.first + self.keys)
+    pub fn argv(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
+        self.args.from(self.first_key_index + self.key_count)
     }
 
     /// Parses `numkeys` at argument 2, followed by the keys and arguments.
     ///
     /// # Errors
     /// Returns Redis's error if `numkeys` is not an integer, is negative or is too large.
-    pub(crate) fn of(args: Args<'a>) -> Result<Self> {
-        Self::counted(args, crate::error::NOT_INTEGER)
+    pub(crate) fn parse(args: Args<'a>) -> Result<Self> {
+        Self::parse_with_error(args, crate::error::NOT_INTEGER)
     }
 
-    /// Like [`Parameters::of`], but reports a non-integer `numkeys` as `invalid_count`.
+    /// Like [`ScriptParams::parse`], but reports a non-integer `numkeys` as `invalid_count`.
     ///
     /// # Errors
-    /// See [`Parameters::of`].
-    pub(crate) fn counted(args: Args<'a>, invalid_count: CommandError) -> Result<Self> {
+    /// See [`ScriptParams::parse`].
+    pub(crate) fn parse_with_error(args: Args<'a>, invalid_count: CommandError) -> Result<Self> {
         let count = quoris_resp::parse_i64(&args[2]).ok_or(invalid_count)?;
         if count > args.len() as i64 - 3 {
             return Err(TOO_MANY_KEYS);
         }
-        let keys = usize::try_from(count).map_err(|_| NEGATIVE_KEYS)?;
-        Ok(Parameters { args, first: 3, keys })
+        let key_count = usize::try_from(count).map_err(|_| NEGATIVE_KEYS)?;
+        Ok(ScriptParams { args, first_key_index: 3, key_count })
     }
 }
 
@@ -165,8 +165,8 @@ pub fn memory_limit(headroom: u64) -> usize {
 
 /// Runs scripts: one per engine.
 pub trait ScriptHost {
-    /// Sets the [`memory_limit`] for the calls that follow. In an entry it comes from the log, so it is
-    /// the same on every replica.
+    /// Sets the [`memory_limit`] for the calls that follow. In an entry it comes from the log, so
+    /// it is the same on every replica.
     fn set_memory_limit(&mut self, bytes: usize);
 
     /// Compiles a script without running it.
@@ -190,8 +190,8 @@ pub trait ScriptHost {
     fn run(
         &mut self,
         script: &Rc<Script>,
-        parameters: Parameters<'_>,
-        calls: &mut dyn ScriptContext,
+        parameters: ScriptParams<'_>,
+        context: &mut dyn ScriptContext,
         reply: &mut Writer<'_>,
     ) -> Result;
 
@@ -279,12 +279,14 @@ impl Scripting {
 
     /// Returns the command catalog, which defaults to the engine's own commands.
     pub(crate) fn catalog(&self) -> Rc<CommandCatalog> {
-        let own = || CommandCatalog::new(FAMILIES.iter().copied().flatten().map(|it| (it, false)));
-        self.catalog.get_or_init(|| Rc::new(own())).clone()
+        let engine_catalog = || {
+            CommandCatalog::new(FAMILIES.iter().copied().flatten().map(|command| (command, false)))
+        };
+        self.catalog.get_or_init(|| Rc::new(engine_catalog())).clone()
     }
 
     /// Removes the host so that another engine can use it.
-    pub(crate) fn take_host(&mut self) -> Option<Box<dyn ScriptHost>> {
+    pub(crate) fn uninstall_host(&mut self) -> Option<Box<dyn ScriptHost>> {
         self.host.get_mut().take()
     }
 
@@ -292,18 +294,18 @@ impl Scripting {
     /// nest.
     pub(crate) fn borrow_host(&self) -> Result<HostGuard<'_>> {
         let mut host = self.host.borrow_mut().take().ok_or(NO_HOST)?;
-        let node = self.hooks.as_ref();
-        host.set_memory_limit(node.map_or(MEMORY_LIMIT_MAX, |node| node.script_memory_limit()));
-        Ok(HostGuard { home: &self.host, host: Some(host) })
+        let hooks = self.hooks.as_ref();
+        host.set_memory_limit(hooks.map_or(MEMORY_LIMIT_MAX, |hooks| hooks.script_memory_limit()));
+        Ok(HostGuard { cell: &self.host, host: Some(host) })
     }
 
     /// Takes the host for a write, which needs mutable access to the rest of the state. The caller
-    /// must call [`Scripting::return_host`].
-    pub(crate) fn lend_host(&mut self) -> Result<Box<dyn ScriptHost>> {
+    /// must call [`Scripting::check_in_host`].
+    pub(crate) fn check_out_host(&mut self) -> Result<Box<dyn ScriptHost>> {
         self.host.get_mut().take().ok_or(NO_HOST)
     }
 
-    pub(crate) fn return_host(&mut self, host: Box<dyn ScriptHost>) {
+    pub(crate) fn check_in_host(&mut self, host: Box<dyn ScriptHost>) {
         *self.host.get_mut() = Some(host);
     }
 
@@ -341,7 +343,7 @@ impl Scripting {
 
 /// A borrowed script host, which is put back on drop.
 pub(crate) struct HostGuard<'s> {
-    home: &'s RefCell<Option<Box<dyn ScriptHost>>>,
+    cell: &'s RefCell<Option<Box<dyn ScriptHost>>>,
     host: Option<Box<dyn ScriptHost>>,
 }
 
@@ -353,6 +355,6 @@ impl HostGuard<'_> {
 
 impl Drop for HostGuard<'_> {
     fn drop(&mut self) {
-        *self.home.borrow_mut() = self.host.take();
+        *self.cell.borrow_mut() = self.host.take();
     }
 }

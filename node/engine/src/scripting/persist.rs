@@ -17,15 +17,15 @@ const EVALUATED: &str = "quoris-script-evaluated";
 
 impl Scripting {
     /// Emits the auxiliary fields for scripts and functions.
-    pub(crate) fn save(&self, field: &mut dyn FnMut(&str, &[u8])) {
+    pub(crate) fn save(&self, emit: &mut dyn FnMut(&str, &[u8])) {
         for cached in self.cache.iter() {
             let source = &cached.script.source;
-            match cached.used {
-                0 => field(LOADED, source),
-                used => field(EVALUATED, &[&used.to_le_bytes(), &source[..]].concat()),
+            match cached.last_use {
+                0 => emit(LOADED, source),
+                last_use => emit(EVALUATED, &[&last_use.to_le_bytes(), &source[..]].concat()),
             }
         }
-        self.functions.save_fields(field);
+        self.functions.save_fields(emit);
     }
 
     /// Loads an auxiliary field. Returns false if it is not about scripts or functions.
@@ -34,16 +34,16 @@ impl Scripting {
     /// Fails if the value is not in the format that [`Scripting::save`] writes.
     pub(crate) fn load(&mut self, name: &str, value: &[u8]) -> Result<bool, RdbError> {
         const BAD: RdbError = RdbError::Corrupt("script");
-        let (used, source) = match name {
+        let (last_use, source) = match name {
             LOADED => (0, value),
             EVALUATED => {
-                let (used, source) = value.split_first_chunk::<8>().ok_or(BAD)?;
-                (u64::from_le_bytes(*used), source)
+                let (last_use, source) = value.split_first_chunk::<8>().ok_or(BAD)?;
+                (u64::from_le_bytes(*last_use), source)
             }
             _ => return self.functions.load_field(name, value),
         };
         let script = Script::new(source).map_err(|_| BAD)?;
-        self.cache.restore(Rc::new(script), used);
+        self.cache.restore(Rc::new(script), last_use);
         Ok(true)
     }
 }

@@ -9,15 +9,15 @@ use crate::error::{CommandError, Result};
 use crate::settings::Settings;
 use crate::spec::Flags;
 
-use self::rejections::{ARITY, NOT_ALLOWED, UNKNOWN};
+use self::rejections::{NOT_ALLOWED, UNKNOWN_COMMAND, WRONG_ARITY};
 
 /// Redis's errors for commands that a script cannot call.
 pub mod rejections {
     use crate::error::CommandError;
 
-    pub const UNKNOWN: CommandError =
+    pub const UNKNOWN_COMMAND: CommandError =
         CommandError::fixed("ERR Unknown Redis command called from script");
-    pub const ARITY: CommandError =
+    pub const WRONG_ARITY: CommandError =
         CommandError::fixed("ERR Wrong number of args calling Redis command from script");
     pub const NOT_ALLOWED: CommandError =
         CommandError::fixed("ERR This Redis command is not allowed from script");
@@ -35,7 +35,7 @@ pub(super) const NODE_LOCAL_COMMAND: CommandError = CommandError::fixed(
      it",
 );
 /// A script tried to write on a node that is not the leader.
-pub(crate) const FOLLOWER: CommandError =
+pub(crate) const READ_ONLY_REPLICA: CommandError =
     CommandError::fixed("READONLY You can't write against a read only replica.");
 
 /// Node commands that scripts may call.
@@ -88,43 +88,47 @@ pub(super) fn find(
     table: &CommandTable,
     settings: &Settings,
     args: &Args<'_>,
-    is_entry: bool,
+    in_log_entry: bool,
 ) -> Result<Option<&'static Command>> {
     let Some((_, command)) = table.find(&args[0]) else { return find_node_command(settings, args) };
     let (container, command) = match command.run {
         Run::Container(subcommands) => {
-            let word = args.try_get(1).ok_or(ARITY)?;
-            (command.spec.name, find_subcommand(subcommands, word).ok_or(UNKNOWN)?)
+            let arg = args.try_get(1).ok_or(WRONG_ARITY)?;
+            (command.spec.name, find_subcommand(subcommands, arg).ok_or(UNKNOWN_COMMAND)?)
         }
         _ => ("", command),
     };
     let flags = command.spec.flags;
     if flags.has(Flags::INTERNAL) {
-        return Err(UNKNOWN);
+        return Err(UNKNOWN_COMMAND);
     }
     if !command.spec.accepts(args.len()) {
-        return Err(ARITY);
+        return Err(WRONG_ARITY);
     }
-    if flags.has(Flags::NOSCRIPT) && !settings.scripts_call_all
+    if flags.has(Flags::NOSCRIPT) && !settings.allow_denied_script_commands
         || matches!(command.run, Run::Node | Run::Container(_))
     {
         return Err(NOT_ALLOWED);
     }
     let reads_access_metadata =
         container == "object" && matches!(command.spec.name, "idletime" | "freq");
-    Ok((!is_entry || !reads_access_metadata).then_some(command))
+    Ok((!in_log_entry || !reads_access_metadata).then_some(command))
 }
 
 fn find_node_command(settings: &Settings, args: &Args<'_>) -> Result<Option<&'static Command>> {
     let is_in =
         |names: &[&str]| names.iter().any(|name| args[0].eq_ignore_ascii_case(name.as_bytes()));
-    let asks_for_help = || args.try_get(1).is_some_and(|word| word.eq_ignore_ascii_case(b"help"));
+    let asks_for_help = || args.try_get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(b"help"));
     if is_in(ALLOWED_NODE_COMMANDS) {
         Ok(None)
     } else if is_in(DENIED_NODE_COMMANDS) {
-        if settings.scripts_call_all || asks_for_help() { Ok(None) } else { Err(NOT_ALLOWED) }
+        if settings.allow_denied_script_commands || asks_for_help() {
+            Ok(None)
+        } else {
+            Err(NOT_ALLOWED)
+        }
     } else {
-        Err(UNKNOWN)
+        Err(UNKNOWN_COMMAND)
     }
 }
 
@@ -139,7 +143,7 @@ pub(super) fn key_indexes(command: &'static Command, args: &Args<'_>) -> Vec<usi
     let mut indexes = Vec::new();
     for spec in command.spec.key_specs.iter().flatten() {
         // Malformed arguments are left for the handler to reject with its own error.
-        let _ = spec.find_in(args.len(), |word| args.get(word), &mut indexes);
+        let _ = spec.find_in(args.len(), |index| args.get(index), &mut indexes);
     }
     indexes
 }
@@ -158,7 +162,7 @@ pub(super) struct SlotRestriction {
 
 impl SlotRestriction {
     pub(super) fn new<'a>(settings: &Settings, mut keys: impl Iterator<Item = &'a [u8]>) -> Self {
-        let first = if settings.several_shards { keys.next() } else { None };
+        let first = if settings.multi_shard { keys.next() } else { None };
         SlotRestriction { declared: first.map(Slot::of_key) }
     }
 
@@ -170,13 +174,13 @@ impl SlotRestriction {
         command: &'static Command,
         args: &Args<'_>,
     ) -> Result {
-        if !settings.several_shards {
+        if !settings.multi_shard {
             return Ok(());
         }
-        for word in key_indexes(command, args) {
+        for index in key_indexes(command, args) {
             match self.declared {
                 None => return Err(NOT_LOCAL),
-                Some(slot) if slot != Slot::of_key(args.get(word)) => return Err(OTHER_SLOT),
+                Some(slot) if slot != Slot::of_key(args.get(index)) => return Err(OTHER_SLOT),
                 Some(_) => {}
             }
         }

@@ -11,7 +11,7 @@ use sha1::{Digest as _, Sha1};
 pub struct Sha([u8; 20]);
 
 impl Sha {
-    pub fn of(source: &[u8]) -> Sha {
+    pub fn digest(source: &[u8]) -> Sha {
         Sha(Sha1::digest(source).into())
     }
 
@@ -56,12 +56,12 @@ mod tests {
 
     #[test]
     fn hex_round_trips() {
-        let sha = Sha::of(b"return 1");
+        let sha = Sha::digest(b"return 1");
         assert_eq!(sha.to_string(), "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
         assert_eq!(Sha::parse(&sha.hex()), Some(sha));
         assert_eq!(Sha::parse(&sha.hex().to_ascii_uppercase()), Some(sha));
-        for wrong in [&b""[..], b"e0e1", &[b'g'; 40], &[b'0'; 41], &[b'0'; 42]] {
-            assert_eq!(Sha::parse(wrong), None);
+        for invalid in [&b""[..], b"e0e1", &[b'g'; 40], &[b'0'; 41], &[b'0'; 42]] {
+            assert_eq!(Sha::parse(invalid), None);
         }
     }
 }

@@ -45,7 +45,7 @@ impl ScriptFlags {
     }
 
     pub fn by_name(name: &[u8]) -> Option<ScriptFlags> {
-        let found = Self::NAMES.iter().find(|(known, _)| known.as_bytes() == name);
+        let found = Self::NAMES.iter().find(|(flag_name, _)| flag_name.as_bytes() == name);
         found.map(|(_, flag)| *flag)
     }
 
@@ -65,16 +65,16 @@ pub(super) fn parse(source: &[u8]) -> Result<(ScriptFlags, usize)> {
     }
     let end =
         memchr::memchr(b'\n', source).ok_or(CommandError::fixed("ERR Invalid script shebang"))?;
-    let mut words = source[..end].split(u8::is_ascii_whitespace).filter(|w| !w.is_empty());
-    let engine = words.next().unwrap_or_default();
+    let mut tokens = source[..end].split(u8::is_ascii_whitespace).filter(|w| !w.is_empty());
+    let engine = tokens.next().unwrap_or_default();
     if engine != b"#!lua" {
         return Err(shebang_error("Unexpected engine in script shebang", engine));
     }
     let mut flags = ScriptFlags::NONE;
-    for word in words {
-        let names = word
+    for token in tokens {
+        let names = token
             .strip_prefix(b"flags=")
-            .ok_or_else(|| shebang_error("Unknown lua shebang option", word))?;
+            .ok_or_else(|| shebang_error("Unknown lua shebang option", token))?;
         for name in names.split(|byte| *byte == b',').filter(|name| !name.is_empty()) {
             let flag = ScriptFlags::by_name(name)
                 .ok_or_else(|| shebang_error("Unexpected flag in script shebang", name))?;
@@ -84,6 +84,6 @@ pub(super) fn parse(source: &[u8]) -> Result<(ScriptFlags, usize)> {
     Ok((flags, end))
 }
 
-fn shebang_error(what: &str, word: &[u8]) -> CommandError {
-    CommandError::text(format!("ERR {what}: {}", String::from_utf8_lossy(word)))
+fn shebang_error(reason: &str, token: &[u8]) -> CommandError {
+    CommandError::text(format!("ERR {reason}: {}", String::from_utf8_lossy(token)))
 }

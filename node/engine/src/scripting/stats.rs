@@ -30,7 +30,7 @@ impl Engine {
             script_bytes: scripting.cache.iter().map(script_bytes).sum(),
             libraries: scripting.functions.libraries().len(),
             functions: scripting.functions.function_count(),
-            function_bytes: scripting.functions.bytes(),
+            function_bytes: scripting.functions.memory_bytes(),
             interpreter_bytes: scripting
                 .borrow_host()
                 .map_or(0, |mut host| host.get().memory_bytes()),

@@ -54,26 +54,26 @@ impl<'p> ChunkBuilder<'p> {
 
     /// Appends a record that discards everything sent before.
     pub(super) fn push_reset(&mut self) {
-        self.open();
+        self.write_header();
         self.bytes.push(RESET);
     }
 
     /// Appends a deletion and returns its size in bytes.
     pub(super) fn push_delete(&mut self, db: u16, key: &[u8]) -> usize {
         self.select(db);
-        let before = self.bytes.len();
+        let start = self.bytes.len();
         self.bytes.push(DELETE);
         save_string(key, self.bytes);
-        self.bytes.len() - before
+        self.bytes.len() - start
     }
 
     /// Appends a key with its value and returns the size in bytes.
     pub(super) fn push_entry(&mut self, db: u16, entry: &Entry) -> usize {
         self.select(db);
-        let before = self.bytes.len();
+        let start = self.bytes.len();
         self.push_access_metadata(entry);
         save_entry(entry, self.bytes);
-        self.bytes.len() - before
+        self.bytes.len() - start
     }
 
     /// Appends the next part of a large value. Returns its element count and whether it was the
@@ -114,14 +114,14 @@ impl<'p> ChunkBuilder<'p> {
         }
     }
 
-    fn open(&mut self) {
+    fn write_header(&mut self) {
         if self.bytes.is_empty() {
             self.bytes.push(VERSION);
         }
     }
 
     fn select(&mut self, db: u16) {
-        self.open();
+        self.write_header();
         if self.db.replace(db) != Some(db) {
             self.bytes.push(DATABASE);
             save_length(db.into(), self.bytes);

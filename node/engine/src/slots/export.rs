@@ -25,7 +25,7 @@ use crate::work::WorkBudget;
 /// How often sending a large value may start before it is held back.
 const STARTS_MAX: u32 = 3;
 /// Number of empty slots skipped per work unit.
-const EMPTY_PER_UNIT: u16 = 16;
+const EMPTY_SLOTS_PER_UNIT: u16 = 16;
 /// A held-back value is retried after it has been unmodified for this long.
 const QUIET_MS: u64 = 1000;
 
@@ -70,10 +70,10 @@ pub(crate) struct Export {
     /// How often sending each large value has started.
     starts: BTreeMap<DbKey, u32>,
     /// Held-back values, with the time they were held back and their estimated size.
-    held: BTreeMap<DbKey, (u64, u64)>,
+    held_back: BTreeMap<DbKey, (u64, u64)>,
     sent: ExportProgress,
     /// Count and total size of the keys sent in one piece, for estimating the average.
-    whole: (u64, u64),
+    whole_key_totals: (u64, u64),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -108,9 +108,9 @@ impl Engine {
             track_frequency: self.settings.track_frequency,
         };
         let export = self.exports.get_mut(&job)?;
-        let before = chunk.len();
+        let len_before = chunk.len();
         export.step(&mut self.keyspace, &mut ChunkBuilder::new(chunk, clock), work);
-        export.sent.bytes_sent += (chunk.len() - before) as u64;
+        export.sent.bytes_sent += (chunk.len() - len_before) as u64;
         Some(export.progress(&self.keyspace))
     }
 
@@ -135,14 +135,14 @@ impl Export {
             flush_epoch: keyspace.flush_epoch(),
             cursor: ExportCursor::default(),
             keys_walked: 0,
-            keys_total: keyspace.len_of(&slots),
+            keys_total: keyspace.key_count_in(&slots),
             dirty: (0, BTreeSet::new()),
             current: None,
             waiting: VecDeque::new(),
             starts: BTreeMap::new(),
-            held: BTreeMap::new(),
+            held_back: BTreeMap::new(),
             sent: ExportProgress::default(),
-            whole: (0, 0),
+            whole_key_totals: (0, 0),
             slots,
         }
     }
@@ -167,7 +167,7 @@ impl Export {
                 self.send(keyspace, self.dirty.0, &key, chunk, work);
             } else if let Some(changed) = keyspace.take_dirty(&self.slots) {
                 self.dirty = changed;
-            } else if !self.release(keyspace, chunk.now_ms()) {
+            } else if !self.requeue_held_back(keyspace, chunk.now_ms()) {
                 return;
             }
         }
@@ -178,8 +178,8 @@ impl Export {
         keyspace.untrack_dirty_slots(&self.slots);
         chunk.push_reset();
         let slots = core::mem::take(&mut self.slots);
-        let (sent, whole) = (self.sent, self.whole);
-        *self = Export { sent, whole, ..Export::new(slots, keyspace) };
+        let (sent, whole_key_totals) = (self.sent, self.whole_key_totals);
+        *self = Export { sent, whole_key_totals, ..Export::new(slots, keyspace) };
     }
 
     /// Advances the initial pass within one slot. Large values are queued.
@@ -204,7 +204,7 @@ impl Export {
         }
         if database.slot_len_with_staged(slot) == 0 {
             self.cursor = ExportCursor { db, slot: slot.number() + 1, from: 0 };
-            work.charge(usize::from(slot.number().is_multiple_of(EMPTY_PER_UNIT)));
+            work.charge(usize::from(slot.number().is_multiple_of(EMPTY_SLOTS_PER_UNIT)));
             return;
         }
         work.charge(1);
@@ -222,7 +222,7 @@ impl Export {
             } else {
                 let bytes = chunk.push_entry(db, entry);
                 work.charge_bytes(bytes);
-                self.count(bytes);
+                self.record_sent(bytes);
             }
             work.charge(1);
             ControlFlow::Continue(())
@@ -246,30 +246,30 @@ impl Export {
         let db_key = (db, key.into());
         let key = Key::new(key, hasher);
         database.clear_dirty(&key);
-        self.held.remove(&db_key);
+        self.held_back.remove(&db_key);
         work.charge(1);
         let bytes = match database.get(&key) {
             None => chunk.push_delete(db, key.bytes),
             Some(entry) if needs_chunks(entry.value()) => {
-                let bytes = bytes_of(entry);
+                let bytes = estimated_bytes(entry);
                 let is_sealed = keyspace.slots().state(key.slot) == SlotState::Sealed;
                 return self.start_large_value(db_key, bytes, is_sealed, chunk.now_ms());
             }
             Some(entry) => chunk.push_entry(db, entry),
         };
         work.charge_bytes(bytes);
-        self.count(bytes);
+        self.record_sent(bytes);
     }
 
     /// Starts sending a large value, or holds it back if it has restarted too often and is not
     /// sealed.
     fn start_large_value(&mut self, db_key: DbKey, bytes: u64, is_sealed: bool, now_ms: u64) {
-        let begun = self.starts.entry(db_key.clone()).or_default();
-        if *begun < STARTS_MAX || is_sealed {
-            *begun += 1;
+        let starts = self.starts.entry(db_key.clone()).or_default();
+        if *starts < STARTS_MAX || is_sealed {
+            *starts += 1;
             self.current = Some((db_key, ChunkWriter::default()));
         } else {
-            self.held.insert(db_key, (now_ms, bytes));
+            self.held_back.insert(db_key, (now_ms, bytes));
         }
     }
 
@@ -288,10 +288,10 @@ impl Export {
         let Some(entry) = database.get(&key).filter(|_| !database.is_dirty(&key)) else {
             return;
         };
-        let before = chunk.bytes.len();
+        let len_before = chunk.bytes.len();
         let (elements, is_last) = chunk.push_part(db_key.0, entry, &mut writer);
         work.charge(1 + elements);
-        work.charge_bytes(chunk.bytes.len() - before);
+        work.charge_bytes(chunk.bytes.len() - len_before);
         if is_last {
             self.sent.keys_sent += 1;
         } else {
@@ -301,40 +301,43 @@ impl Export {
 
     /// Requeues one held-back value that is sealed or has been quiet. Returns whether there was
     /// one.
-    fn release(&mut self, keyspace: &Keyspace, now_ms: u64) -> bool {
+    fn requeue_held_back(&mut self, keyspace: &Keyspace, now_ms: u64) -> bool {
         let is_sealed =
             |key: &[u8]| keyspace.slots().state(keyspace.key(key).slot) == SlotState::Sealed;
-        let mut held = self.held.iter();
-        let found =
-            held.find(|((_, key), (since_ms, _))| since_ms + QUIET_MS <= now_ms || is_sealed(key));
+        let mut held_back = self.held_back.iter();
+        let found = held_back
+            .find(|((_, key), (since_ms, _))| since_ms + QUIET_MS <= now_ms || is_sealed(key));
         let Some(db_key) = found.map(|(db_key, _)| db_key.clone()) else { return false };
-        self.held.remove(&db_key);
+        self.held_back.remove(&db_key);
         self.starts.remove(&db_key);
         self.waiting.push_back(db_key);
         true
     }
 
-    fn count(&mut self, bytes: usize) {
+    fn record_sent(&mut self, bytes: usize) {
         self.sent.keys_sent += 1;
-        self.whole = (self.whole.0 + 1, self.whole.1 + bytes as u64);
+        self.whole_key_totals =
+            (self.whole_key_totals.0 + 1, self.whole_key_totals.1 + bytes as u64);
     }
 
     fn progress(&self, keyspace: &Keyspace) -> ExportProgress {
         let is_walked = self.cursor.db >= keyspace.database_count();
         // Keys added during the pass can exceed the initial total, so report at least one until it
         // ends.
-        let unseen = self.keys_total.saturating_sub(self.keys_walked).max(1);
-        let unseen = if is_walked { 0 } else { unseen };
-        let small = unseen + self.dirty.1.len() as u64 + keyspace.dirty_len(&self.slots);
-        let begun = self.waiting.iter().chain(self.current.iter().map(|(db_key, _)| db_key));
-        let (big, big_bytes) = begun.fold((0, 0), |(count, bytes), (db, key)| {
+        let unvisited = self.keys_total.saturating_sub(self.keys_walked).max(1);
+        let unvisited = if is_walked { 0 } else { unvisited };
+        let small_keys = unvisited + self.dirty.1.len() as u64 + keyspace.dirty_len(&self.slots);
+        let in_progress = self.waiting.iter().chain(self.current.iter().map(|(db_key, _)| db_key));
+        let (large_keys, large_bytes) = in_progress.fold((0, 0), |(count, bytes), (db, key)| {
             let entry = keyspace.database(*db).get(&keyspace.key(key));
-            (count + 1, bytes + entry.map_or(0, bytes_of))
+            (count + 1, bytes + entry.map_or(0, estimated_bytes))
         });
-        let bytes_held = self.held.values().map(|(_, bytes)| bytes).sum::<u64>();
+        let bytes_held = self.held_back.values().map(|(_, bytes)| bytes).sum::<u64>();
         ExportProgress {
-            keys_left: small + big + self.held.len() as u64,
-            bytes_left: small * self.whole.1 / self.whole.0.max(1) + big_bytes + bytes_held,
+            keys_left: small_keys + large_keys + self.held_back.len() as u64,
+            bytes_left: small_keys * self.whole_key_totals.1 / self.whole_key_totals.0.max(1)
+                + large_bytes
+                + bytes_held,
             bytes_held,
             is_first_pass_done: is_walked,
             ..self.sent
@@ -343,7 +346,7 @@ impl Export {
 }
 
 /// Estimates the encoded size of a large value.
-fn bytes_of(entry: &Entry) -> u64 {
+fn estimated_bytes(entry: &Entry) -> u64 {
     let bytes = match entry.value() {
         ValueRef::String(StringRef::Integer(_)) => 8,
         ValueRef::String(StringRef::Bytes(bytes)) => bytes.len(),

@@ -13,7 +13,7 @@ use crate::rdb::{
 };
 use crate::settings::Settings;
 
-const OTHER_VERSION: CommandError = CommandError::fixed(
+const UNSUPPORTED_VERSION: CommandError = CommandError::fixed(
     "ERR unsupported migration chunk version: upgrade both shards to the same release",
 );
 const NOT_STAGED: CommandError = CommandError::fixed("ERR no slot is staged for this attempt");
@@ -41,7 +41,7 @@ pub(crate) fn import(
         Importer { keyspace, databases, string_bytes_max, clock, attempt, builder, db: 0 };
     let mut input = Input::new(chunk);
     if input.byte().map_err(malformed)? != VERSION {
-        return Err(OTHER_VERSION);
+        return Err(UNSUPPORTED_VERSION);
     }
     let mut count = 0;
     while !input.is_empty() {
@@ -67,21 +67,21 @@ struct Importer<'i> {
 
 impl Importer<'_> {
     fn apply_next(&mut self, input: &mut Input<'_>) -> Result {
-        let mut ahead = input.clone();
-        match ahead.byte().map_err(malformed)? {
+        let mut lookahead = input.clone();
+        match lookahead.byte().map_err(malformed)? {
             RESET => {
-                *input = ahead;
-                self.empty()
+                *input = lookahead;
+                self.reset()
             }
             DELETE => {
-                *input = ahead;
+                *input = lookahead;
                 let key = input.string().map_err(malformed)?;
                 let key = self.staged_key(&key)?;
                 self.keyspace.delete(self.db, &key);
                 Ok(())
             }
             opcode @ (FIRST_PART | NEXT_PART) => {
-                *input = ahead;
+                *input = lookahead;
                 self.apply_part(opcode == FIRST_PART, input)
             }
             _ => self.apply_record(input),
@@ -90,7 +90,7 @@ impl Importer<'_> {
 
     fn apply_part(&mut self, is_first: bool, input: &mut Input<'_>) -> Result {
         let record = Record::read(Format::NATIVE, input).map_err(malformed)?;
-        let Record::Entry { head, kind, key } = record else { return Err(BAD_ORDER) };
+        let Record::Entry { metadata: head, kind, key } = record else { return Err(BAD_ORDER) };
         let key = self.staged_key(&key)?;
         if is_first {
             let max_len = self.string_bytes_max;
@@ -103,10 +103,10 @@ impl Importer<'_> {
         if kind == kind::STRING {
             let bytes = load_string_chunk(input).map_err(malformed)?;
             let string = database.get(&key).map(Entry::value);
-            let Some(ValueRef::String(StringRef::Bytes(before))) = string else {
+            let Some(ValueRef::String(StringRef::Bytes(existing))) = string else {
                 return Err(BAD_ORDER);
             };
-            let from = before.len();
+            let from = existing.len();
             let string = database.grow_string(&key, from + bytes.len()).ok_or(BAD_ORDER)?;
             string[from..].copy_from_slice(&bytes);
             return Ok(());
@@ -118,16 +118,16 @@ impl Importer<'_> {
     }
 
     /// Inserts an entry, replacing any existing one.
-    fn put(&mut self, key: &Key<'_>, mut entry: Entry, head: &EntryMetadata) {
-        entry.set_blessed(head.blessed);
-        let last_use = self.clock.encode(head.idle_seconds, head.frequency);
-        entry.set_access(last_use.unwrap_or_else(|| self.clock.fresh()));
+    fn put(&mut self, key: &Key<'_>, mut entry: Entry, metadata: &EntryMetadata) {
+        entry.set_blessed(metadata.blessed);
+        let access = self.clock.encode(metadata.idle_seconds, metadata.frequency);
+        entry.set_access(access.unwrap_or_else(|| self.clock.initial()));
         self.keyspace.delete(self.db, key);
         self.keyspace.insert(self.db, key, entry);
     }
 
     /// Deletes everything imported by this attempt so far.
-    fn empty(&mut self) -> Result {
+    fn reset(&mut self) -> Result {
         let slots = self.keyspace.slots().slots_of(SlotState::Staged, self.attempt);
         if slots.is_empty() {
             return Err(NOT_STAGED);
@@ -140,7 +140,7 @@ impl Importer<'_> {
         match Record::read(Format::NATIVE, input).map_err(malformed)? {
             Record::Database(number) if number < self.databases => self.db = number,
             Record::Database(_) => return Err(NO_DATABASE),
-            Record::Entry { head, kind, key } => {
+            Record::Entry { metadata: head, kind, key } => {
                 let key = self.staged_key(&key)?;
                 let loaded = load_entry(key.bytes, head.expire_at_ms, kind, input, &self.builder);
                 self.put(&key, loaded.map_err(malformed)?, &head);

@@ -85,14 +85,14 @@ pub enum SlotChange {
 
 impl SlotChange {
     /// Parses a transition name, ignoring case.
-    pub fn parse(word: &[u8]) -> Option<SlotChange> {
+    pub fn parse(text: &[u8]) -> Option<SlotChange> {
         const ALL: [(&str, SlotChange); 4] = [
             ("stage", SlotChange::Stage),
             ("seal", SlotChange::Seal),
             ("serve", SlotChange::Serve),
             ("drop", SlotChange::Drop),
         ];
-        let found = ALL.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
+        let found = ALL.iter().find(|(name, _)| text.eq_ignore_ascii_case(name.as_bytes()));
         found.map(|(_, change)| *change)
     }
 
@@ -105,23 +105,23 @@ impl SlotChange {
         holds_keys: bool,
     ) -> Result<Option<SlotState>, ()> {
         use SlotState::{Dropped, Sealed, Served, Staged};
-        let is_same = slot.attempt == Some(attempt);
-        let is_next = slot.attempt.is_none_or(|last| attempt.supersedes(&last));
+        let is_same_attempt = slot.attempt == Some(attempt);
+        let is_newer_attempt = slot.attempt.is_none_or(|last| attempt.supersedes(&last));
         match (self, slot.state) {
             (Self::Stage, Staged)
             | (Self::Seal, Sealed)
             | (Self::Serve, Served)
             | (Self::Drop, Dropped)
-                if is_same =>
+                if is_same_attempt =>
             {
                 Ok(None)
             }
             // Never stage over visible keys, so that a faulty request cannot destroy data.
-            (Self::Stage, Served) if is_next && !holds_keys => Ok(Some(Staged)),
-            (Self::Stage, Staged | Dropped) if is_next => Ok(Some(Staged)),
-            (Self::Seal, Served) if is_next => Ok(Some(Sealed)),
-            (Self::Serve, Staged | Sealed) if is_same => Ok(Some(Served)),
-            (Self::Drop, Staged | Sealed) if is_same => Ok(Some(Dropped)),
+            (Self::Stage, Served) if is_newer_attempt && !holds_keys => Ok(Some(Staged)),
+            (Self::Stage, Staged | Dropped) if is_newer_attempt => Ok(Some(Staged)),
+            (Self::Seal, Served) if is_newer_attempt => Ok(Some(Sealed)),
+            (Self::Serve, Staged | Sealed) if is_same_attempt => Ok(Some(Served)),
+            (Self::Drop, Staged | Sealed) if is_same_attempt => Ok(Some(Dropped)),
             _ => Err(()),
         }
     }
@@ -168,7 +168,7 @@ impl SlotStates {
     fn record(&self, slot: Slot) -> SlotRecord {
         self.indexes
             .get(slot.index())
-            .map_or_else(SlotRecord::default, |at| self.records[*at as usize])
+            .map_or_else(SlotRecord::default, |index| self.records[*index as usize])
     }
 
     /// Returns whether commands may access a slot.
@@ -178,14 +178,14 @@ impl SlotStates {
     }
 
     /// The slots that are in a state.
-    pub fn all_in(&self, state: SlotState) -> SlotSet {
+    pub fn slots_in_state(&self, state: SlotState) -> SlotSet {
         Slot::all().filter(|slot| self.state(*slot) == state).collect()
     }
 
     /// The slots that are in a state because of an attempt.
     pub fn slots_of(&self, state: SlotState, attempt: MigrationAttempt) -> SlotSet {
-        let wanted = SlotRecord { state, attempt: Some(attempt) };
-        Slot::all().filter(|slot| self.record(*slot) == wanted).collect()
+        let target = SlotRecord { state, attempt: Some(attempt) };
+        Slot::all().filter(|slot| self.record(*slot) == target).collect()
     }
 
     /// Groups the slots that a migration has touched by state and attempt.
@@ -226,23 +226,24 @@ impl SlotStates {
             }
         }
         if !changed.is_empty() {
-            *self = SlotStates::of(&records);
+            *self = SlotStates::from_records(&records);
         }
         Ok(changed)
     }
 
-    fn of(of_slots: &[SlotRecord]) -> SlotStates {
+    fn from_records(per_slot: &[SlotRecord]) -> SlotStates {
         let (mut indexes, mut records) = (vec![0; SLOT_COUNT], Vec::<SlotRecord>::new());
         let mut unserved = UnservedSlots::default();
-        for (slot, record) in Slot::all().zip(of_slots) {
+        for (slot, record) in Slot::all().zip(per_slot) {
             // Adjacent slots usually have the same record.
-            let last = usize::from(slot.index().checked_sub(1).map_or(0, |before| indexes[before]));
-            let known = if records.get(last) == Some(record) {
+            let last =
+                usize::from(slot.index().checked_sub(1).map_or(0, |previous| indexes[previous]));
+            let existing = if records.get(last) == Some(record) {
                 Some(last)
             } else {
-                records.iter().position(|known| known == record)
+                records.iter().position(|candidate| candidate == record)
             };
-            indexes[slot.index()] = known.unwrap_or_else(|| {
+            indexes[slot.index()] = existing.unwrap_or_else(|| {
                 records.push(*record);
                 records.len() - 1
             }) as u16;
@@ -275,17 +276,17 @@ impl SlotStates {
     pub(crate) fn from_text(text: &str) -> Option<SlotStates> {
         let mut records = vec![SlotRecord::default(); SLOT_COUNT];
         for line in text.lines() {
-            let mut words = line.split(' ');
-            let name = words.next()?;
+            let mut tokens = line.split(' ');
+            let name = tokens.next()?;
             let state = SlotState::ALL.into_iter().find(|state| state.name() == name)?;
             let attempt =
-                MigrationAttempt::parse(words.next()?.as_bytes(), words.next()?.as_bytes())?;
+                MigrationAttempt::parse(tokens.next()?.as_bytes(), tokens.next()?.as_bytes())?;
             let mut slots = SlotSet::default();
-            words.try_for_each(|word| slots.add_range(word))?;
+            tokens.try_for_each(|range| slots.add_range(range))?;
             let record = SlotRecord { state, attempt: Some(attempt) };
             slots.iter().for_each(|slot| records[slot.index()] = record);
         }
-        Some(SlotStates::of(&records))
+        Some(SlotStates::from_records(&records))
     }
 
     /// Rejects a command with a key in an unserved slot. Internal commands are exempt and check
@@ -315,16 +316,16 @@ impl UnservedSlots {
         if let (BeginSearch::Index(at), FindKeys::Range { last: 0, .. }) = (spec.begin, spec.find) {
             return args.try_get(at).is_none_or(|_| self.serves_key(at, args));
         }
-        let mut words = Vec::new();
+        let mut indexes = Vec::new();
         // Malformed arguments are left for the handler to reject with its own error.
-        let _ = spec.find_in(args.len(), |word| args.get(word), &mut words);
-        words.into_iter().all(|word| self.serves_key(word, args))
+        let _ = spec.find_in(args.len(), |index| args.get(index), &mut indexes);
+        indexes.into_iter().all(|index| self.serves_key(index, args))
     }
 
     #[inline]
-    fn serves_key(&self, word: usize, args: &Args<'_>) -> bool {
-        let ready = args.prepared_key().filter(|ready| ready.arg_index as usize == word);
-        let slot = ready.map_or_else(|| Slot::of_key(args.get(word)), |ready| ready.slot);
+    fn serves_key(&self, index: usize, args: &Args<'_>) -> bool {
+        let prepared = args.prepared_key().filter(|prepared| prepared.arg_index as usize == index);
+        let slot = prepared.map_or_else(|| Slot::of_key(args.get(index)), |prepared| prepared.slot);
         !self.all.contains(slot)
     }
 }
@@ -337,9 +338,9 @@ mod tests {
         MigrationAttempt { job: [job; 20], number }
     }
 
-    fn some(words: &[&str]) -> SlotSet {
+    fn slot_set(ranges: &[&str]) -> SlotSet {
         let mut slots = SlotSet::default();
-        words.iter().for_each(|word| slots.add_range(word).expect("a range"));
+        ranges.iter().for_each(|range| slots.add_range(range).expect("the range is valid"));
         slots
     }
 
@@ -373,34 +374,38 @@ mod tests {
             (&[(Seal, 1), (Drop, 1), (Seal, 2)], Err(())),
             (&[(Seal, 1), (Drop, 1), (Serve, 1)], Err(())),
         ];
-        let slot = Slot::new(5).expect("a slot");
+        let slot = Slot::new(5).expect("the slot number is in range");
         for (changes, expected) in table {
             let mut states = SlotStates::default();
             let mut change = |(change, number): &(SlotChange, u64)| {
-                let slots = some(&["3-7"]);
+                let slots = slot_set(&["3-7"]);
                 states.change(*change, attempt(1, *number), &slots, |_| false).map(drop)
             };
-            let outcome = changes.iter().try_for_each(&mut change).map_err(|_| ());
-            assert_eq!(outcome.map(|()| states.state(slot)), *expected, "{changes:?}");
+            let result = changes.iter().try_for_each(&mut change).map_err(|_| ());
+            assert_eq!(result.map(|()| states.state(slot)), *expected, "{changes:?}");
         }
     }
 
     #[test]
     fn transitions_are_atomic() {
         let mut states = SlotStates::default();
-        let none = |_| false;
-        states.change(SlotChange::Seal, attempt(1, 1), &some(&["9"]), none).expect("served");
-        let before = states.clone();
-        let error = states.change(SlotChange::Stage, attempt(2, 1), &some(&["0-20"]), none);
+        let no_keys = |_| false;
+        states
+            .change(SlotChange::Seal, attempt(1, 1), &slot_set(&["9"]), no_keys)
+            .expect("a served slot can be sealed");
+        let previous = states.clone();
+        let error = states.change(SlotChange::Stage, attempt(2, 1), &slot_set(&["0-20"]), no_keys);
         assert_eq!(
-            error.expect_err("one is sealed").as_str(),
+            error.expect_err("slot 9 is sealed").as_str(),
             "ERR slot 9 is sealed by 0101010101010101010101010101010101010101 1"
         );
-        let full = |slot: Slot| slot.number() == 3;
-        states.change(SlotChange::Stage, attempt(2, 1), &some(&["0-8"]), full).expect_err("keys");
-        assert_eq!(states, before);
-        let changed = states.change(SlotChange::Seal, attempt(1, 1), &some(&["8-9"]), none);
-        assert_eq!(changed, Ok(some(&["8"])));
+        let has_keys = |slot: Slot| slot.number() == 3;
+        states
+            .change(SlotChange::Stage, attempt(2, 1), &slot_set(&["0-8"]), has_keys)
+            .expect_err("slot 3 holds keys");
+        assert_eq!(states, previous);
+        let changed = states.change(SlotChange::Seal, attempt(1, 1), &slot_set(&["8-9"]), no_keys);
+        assert_eq!(changed, Ok(slot_set(&["8"])));
     }
 
     #[test]
@@ -415,7 +420,7 @@ mod tests {
             (SlotChange::Stage, 3, "150-300"),
             (SlotChange::Seal, 4, "16383"),
         ] {
-            let slots = some(&[slots]);
+            let slots = slot_set(&[slots]);
             let _ = states.change(change, attempt(job, 7), &slots, |_| false);
             assert_eq!(SlotStates::from_text(&states.to_text()).as_ref(), Some(&states));
         }

@@ -6,8 +6,8 @@ use super::Loader;
 use crate::keyspace::{KeyHasher, ValueBuilder};
 use crate::rdb::{END, Format, Input, RdbError, Record, load_value};
 
-/// Runs the decoders of [`Loader`] on the output of [`crate::Engine::write_snapshot`] and drops each
-/// value at once, so that it needs memory for one value only.
+/// Runs the decoders of [`Loader`] on the output of [`crate::Engine::write_snapshot`] and drops
+/// each value at once, so that it needs memory for one value only.
 #[derive(Debug)]
 pub struct Checker {
     /// The chunks since the last record boundary.
@@ -50,19 +50,23 @@ impl Checker {
         } else {
             self.partial.extend_from_slice(chunk);
             if !is_inside_record {
-                let whole = core::mem::take(&mut self.partial);
-                self.decode(&whole, false)?;
+                let records = core::mem::take(&mut self.partial);
+                self.decode(&records, false)?;
             }
         }
         Ok(())
     }
 
     /// Decodes the complete records in `bytes` and returns the incomplete last one.
-    fn decode<'b>(&mut self, bytes: &'b [u8], may_be_cut: bool) -> Result<&'b [u8], RdbError> {
+    fn decode<'b>(
+        &mut self,
+        bytes: &'b [u8],
+        may_be_truncated: bool,
+    ) -> Result<&'b [u8], RdbError> {
         let mut rest = bytes;
         while !rest.is_empty() {
             let mut input = Input::new(rest);
-            let is_state =
+            let is_auxiliary =
                 Record::read(Format::NATIVE, &mut input).and_then(|record| match record {
                     Record::Entry { kind, .. } => {
                         load_value(kind, &mut input, &self.builder).map(|_| false)
@@ -70,10 +74,10 @@ impl Checker {
                     other => Ok(matches!(other, Record::Auxiliary { .. })),
                 });
             let (record, tail) = rest.split_at(rest.len() - input.len());
-            match is_state {
+            match is_auxiliary {
                 Ok(true) => self.state.push(record)?,
                 Ok(false) => {}
-                Err(RdbError::Truncated) if may_be_cut => break,
+                Err(RdbError::Truncated) if may_be_truncated => break,
                 Err(error) => return Err(error),
             }
             rest = tail;

@@ -21,10 +21,10 @@ use crate::slots::SlotStates;
 #[derive(Debug)]
 pub struct Loader {
     /// Buffered bytes of an incomplete record.
-    rest: Vec<u8>,
+    buffer: Vec<u8>,
     /// Buffer length at which parsing is retried. A large value is parsed from its start each time,
     /// so doubling keeps the total work linear.
-    retry_at: usize,
+    retry_len: usize,
     /// Total size of the records parsed.
     position: u64,
     checksum: u64,
@@ -33,7 +33,7 @@ pub struct Loader {
     /// Fallback seeds, present when loading a foreign RDB file.
     seeds: Option<Seeds>,
     stage: Stage,
-    state: Metadata,
+    metadata: Metadata,
     keys: Option<KeyLoader>,
     skipped: Skipped,
 }
@@ -71,15 +71,15 @@ struct KeyLoader {
 impl Default for Loader {
     fn default() -> Self {
         Loader {
-            rest: Vec::new(),
-            retry_at: 0,
+            buffer: Vec::new(),
+            retry_len: 0,
             position: 0,
             checksum: 0,
             has_checksum: true,
             format: Format::NATIVE,
             seeds: None,
             stage: Stage::Header,
-            state: Metadata::default(),
+            metadata: Metadata::default(),
             keys: None,
             skipped: Skipped::default(),
         }
@@ -104,17 +104,17 @@ impl Loader {
     /// # Errors
     /// Fails if the data is malformed, unsupported or from a newer version.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RdbError> {
-        if self.rest.is_empty() {
-            let read = self.read(bytes)?;
-            self.rest.extend_from_slice(&bytes[read..]);
+        if self.buffer.is_empty() {
+            let consumed = self.read(bytes)?;
+            self.buffer.extend_from_slice(&bytes[consumed..]);
         } else {
-            self.rest.extend_from_slice(bytes);
-            if self.rest.len() < self.retry_at {
+            self.buffer.extend_from_slice(bytes);
+            if self.buffer.len() < self.retry_len {
                 return Ok(());
             }
             self.parse_buffered()?;
         }
-        self.retry_at = 2 * self.rest.len();
+        self.retry_len = 2 * self.buffer.len();
         Ok(())
     }
 
@@ -124,10 +124,10 @@ impl Loader {
     /// # Errors
     /// See [`Loader::push`].
     pub fn parse_buffered(&mut self) -> Result<(), RdbError> {
-        let mut rest = core::mem::take(&mut self.rest);
-        let read = self.read(&rest)?;
-        rest.drain(..read);
-        self.rest = rest;
+        let mut rest = core::mem::take(&mut self.buffer);
+        let consumed = self.read(&rest)?;
+        rest.drain(..consumed);
+        self.buffer = rest;
         Ok(())
     }
 
@@ -140,25 +140,25 @@ impl Loader {
         if self.stage != Stage::Complete {
             return Err(RdbError::Truncated);
         }
-        if !self.rest.is_empty() {
+        if !self.buffer.is_empty() {
             return Err(RdbError::Corrupt("end of snapshot"));
         }
         if self.seeds.is_some() {
             // A replication stream cannot be continued by a different shard.
-            self.state.replication_stream = None;
+            self.metadata.replication_stream = None;
         }
         let keys = match self.keys {
             Some(keys) => keys,
-            None => self.state.keys(self.seeds)?,
+            None => self.metadata.new_key_loader(self.seeds)?,
         };
-        self.state.into_engine(keys.keyspace)
+        self.metadata.into_engine(keys.keyspace)
     }
 
     /// Returns whether the end of the file was reached, and if so discards any trailing bytes.
     pub fn has_ended(&mut self) -> bool {
         let has_ended = self.stage == Stage::Complete;
         if has_ended {
-            self.rest.clear();
+            self.buffer.clear();
         }
         has_ended
     }
@@ -183,26 +183,26 @@ impl Loader {
 
     /// Reads all records that are complete, and returns how many bytes they have.
     fn read(&mut self, bytes: &[u8]) -> Result<usize, RdbError> {
-        let (mut read, mut summed) = (0, 0);
+        let (mut consumed, mut checksummed) = (0, 0);
         while self.stage != Stage::Complete {
-            let mut input = Input::new(&bytes[read..]);
+            let mut input = Input::new(&bytes[consumed..]);
             match self.read_next(&mut input) {
                 Ok(()) => {}
                 Err(RdbError::Truncated) => break,
                 Err(error) => return Err(error),
             }
             let end = bytes.len() - input.len();
-            self.position += (end - read) as u64;
-            read = end;
+            self.position += (end - consumed) as u64;
+            consumed = end;
             if self.stage == Stage::Checksum {
-                self.checksum = crc64(self.checksum, &bytes[summed..read]);
-                summed = read;
+                self.checksum = crc64(self.checksum, &bytes[checksummed..consumed]);
+                checksummed = consumed;
             }
         }
         if self.stage == Stage::Records {
-            self.checksum = crc64(self.checksum, &bytes[summed..read]);
+            self.checksum = crc64(self.checksum, &bytes[checksummed..consumed]);
         }
-        Ok(read)
+        Ok(consumed)
     }
 
     fn read_next(&mut self, input: &mut Input<'_>) -> Result<(), RdbError> {
@@ -213,8 +213,8 @@ impl Loader {
             }
             Stage::Records => self.read_record(input)?,
             Stage::Checksum => {
-                let found = u64::from_le_bytes(input.array()?);
-                if found != self.checksum && found != 0 {
+                let stored = u64::from_le_bytes(input.array()?);
+                if stored != self.checksum && stored != 0 {
                     return Err(RdbError::Checksum);
                 }
                 self.stage = Stage::Complete;
@@ -227,19 +227,19 @@ impl Loader {
     fn read_record(&mut self, input: &mut Input<'_>) -> Result<(), RdbError> {
         match Record::read(self.format, input)? {
             Record::Auxiliary { name, value } => {
-                self.skipped.auxiliary(&name);
-                self.state.read(&name, value)?;
+                self.skipped.record_auxiliary(&name);
+                self.metadata.read(&name, value)?;
             }
-            Record::Function(source) => self.state.libraries.push(source.into_owned()),
-            Record::ModuleData(name) => self.skipped.module_data(name),
+            Record::Function(source) => self.metadata.libraries.push(source.into_owned()),
+            Record::ModuleData(name) => self.skipped.record_module_data(name),
             Record::Sizes { .. } | Record::SlotSizes { .. } => {}
-            Record::Database(number) => self.keys()?.select(number),
-            Record::Entry { head, kind, key } => {
+            Record::Database(number) => self.key_loader()?.select(number),
+            Record::Entry { metadata: head, kind, key } => {
                 // An incomplete entry is parsed again once more bytes arrive.
-                match self.keys()?.read_entry(&head, kind, &key, input) {
+                match self.key_loader()?.read_entry(&head, kind, &key, input) {
                     // Empty collections are tolerated only in foreign files.
-                    Err(RdbError::Empty) if self.seeds.is_some() => self.skipped.empty_key(),
-                    outcome => outcome?,
+                    Err(RdbError::Empty) if self.seeds.is_some() => self.skipped.record_empty_key(),
+                    result => result?,
                 }
             }
             Record::End if self.has_checksum && self.format.has_checksum() => {
@@ -250,10 +250,10 @@ impl Loader {
         Ok(())
     }
 
-    fn keys(&mut self) -> Result<&mut KeyLoader, RdbError> {
+    fn key_loader(&mut self) -> Result<&mut KeyLoader, RdbError> {
         Ok(match &mut self.keys {
             Some(keys) => keys,
-            none => none.insert(self.state.keys(self.seeds)?),
+            vacant => vacant.insert(self.metadata.new_key_loader(self.seeds)?),
         })
     }
 }
@@ -278,14 +278,14 @@ impl KeyLoader {
 
     fn read_entry(
         &mut self,
-        head: &EntryMetadata,
+        metadata: &EntryMetadata,
         kind: u8,
         key: &[u8],
         input: &mut Input<'_>,
     ) -> Result<(), RdbError> {
         let key = self.keyspace.key(key);
-        let mut entry = load_entry(key.bytes, head.expire_at_ms, kind, input, &self.builder)?;
-        entry.set_blessed(head.blessed);
+        let mut entry = load_entry(key.bytes, metadata.expire_at_ms, kind, input, &self.builder)?;
+        entry.set_blessed(metadata.blessed);
         if self.keyspace.database(self.db).get(&key).is_some() {
             return Err(RdbError::Corrupt("file with a repeated key"));
         }
@@ -333,7 +333,7 @@ impl Metadata {
     }
 
     /// Creates an empty keyspace from the metadata read before the first key.
-    fn keys(&self, seeds: Option<Seeds>) -> Result<KeyLoader, RdbError> {
+    fn new_key_loader(&self, seeds: Option<Seeds>) -> Result<KeyLoader, RdbError> {
         let seed = self.hash_seed.or(seeds.map(|seeds| seeds.hash));
         let seed = seed.ok_or(RdbError::Corrupt("snapshot without a hash seed"))?;
         let hasher = KeyHasher::new(seed);

@@ -18,16 +18,16 @@ pub struct Skipped {
 }
 
 impl Skipped {
-    pub(super) fn empty_key(&mut self) {
+    pub(super) fn record_empty_key(&mut self) {
         self.empty_keys += 1;
     }
 
     /// Redis before 7.0 saves its script cache in auxiliary fields named `lua`.
-    pub(super) fn auxiliary(&mut self, name: &[u8]) {
+    pub(super) fn record_auxiliary(&mut self, name: &[u8]) {
         self.scripts += u64::from(name == b"lua");
     }
 
-    pub(super) fn module_data(&mut self, module: ModuleName) {
+    pub(super) fn record_module_data(&mut self, module: ModuleName) {
         if self.modules.len() < MODULES_MAX && !self.modules.contains(&module) {
             self.modules.push(module);
         }
@@ -38,7 +38,7 @@ impl Skipped {
         let counts = [(self.empty_keys, "empty keys"), (self.scripts, "cached Lua scripts")];
         let counts = counts.into_iter().filter(|(count, _)| *count > 0);
         let mut parts: Vec<String> =
-            counts.map(|(count, what)| format!("{count} {what}")).collect();
+            counts.map(|(count, label)| format!("{count} {label}")).collect();
         parts.extend(self.modules.iter().map(|name| format!("auxiliary data of module {name}")));
         (!parts.is_empty()).then(|| parts.join(", "))
     }

@@ -16,9 +16,9 @@ use crate::slots::{SlotSet, SlotState, SlotStates};
 #[derive(Debug)]
 pub struct RdbToCommands {
     /// Buffered bytes of an incomplete record.
-    rest: Vec<u8>,
+    buffer: Vec<u8>,
     /// Buffer length at which parsing is retried.
-    retry_at: usize,
+    retry_len: usize,
     format: Option<Format>,
     builder: ValueBuilder,
     /// Slots that were still being imported when the file was written. They are skipped, because
@@ -44,8 +44,8 @@ impl Default for RdbToCommands {
         let builder = ValueBuilder::new(&KeyHasher::new([0; 16]));
         let (rest, retry_at, position, staged) = (Vec::new(), 0, 0, SlotSet::default());
         RdbToCommands {
-            rest,
-            retry_at,
+            buffer: rest,
+            retry_len: retry_at,
             format: None,
             builder,
             staged,
@@ -62,7 +62,8 @@ impl Default for RdbToCommands {
 }
 
 impl RdbToCommands {
-    /// Makes later calls fail with [`RdbError::TooLarge`] if they would decompress more than `bytes`.
+    /// Makes later calls fail with [`RdbError::TooLarge`] if they would decompress more than
+    /// `bytes`.
     pub fn limit_expansion(&mut self, bytes: usize) {
         self.expansion_max = bytes;
     }
@@ -73,11 +74,11 @@ impl RdbToCommands {
     /// # Errors
     /// Fails if the data is malformed or unsupported.
     pub fn push(&mut self, bytes: &[u8], requests: &mut Vec<u8>) -> Result<usize, RdbError> {
-        self.rest.extend_from_slice(bytes);
-        if self.rest.len() < self.retry_at {
+        self.buffer.extend_from_slice(bytes);
+        if self.buffer.len() < self.retry_len {
             return Ok(0);
         }
-        self.unpack(requests)
+        self.convert_buffered(requests)
     }
 
     /// Converts the remaining input at the end of the file.
@@ -85,7 +86,7 @@ impl RdbToCommands {
     /// # Errors
     /// Fails like [`RdbToCommands::push`], or if the file is incomplete.
     pub fn finish(&mut self, requests: &mut Vec<u8>) -> Result<usize, RdbError> {
-        let count = self.unpack(requests)?;
+        let count = self.convert_buffered(requests)?;
         if self.is_complete { Ok(count) } else { Err(RdbError::Truncated) }
     }
 
@@ -99,32 +100,35 @@ impl RdbToCommands {
         &self.skipped
     }
 
-    /// The database that is selected where the replication stream continues after the file. A replica
-    /// relays its master's stream unchanged, so it cannot insert a `SELECT` for its own replicas.
+    /// The database that is selected where the replication stream continues after the file. A
+    /// replica relays its master's stream unchanged, so it cannot insert a `SELECT` for its own
+    /// replicas.
     pub fn stream_db(&self) -> u16 {
         self.stream_db
     }
 
-    fn unpack(&mut self, requests: &mut Vec<u8>) -> Result<usize, RdbError> {
-        let rest = core::mem::take(&mut self.rest);
-        let (mut read, mut count, mut expansion_left) = (0, 0, self.expansion_max);
+    fn convert_buffered(&mut self, requests: &mut Vec<u8>) -> Result<usize, RdbError> {
+        let rest = core::mem::take(&mut self.buffer);
+        let (mut consumed, mut count, mut decompression_budget) = (0, 0, self.expansion_max);
         while !self.is_complete {
-            let mut input = Input::new(&rest[read..]);
-            input.expansion_left = expansion_left;
+            let mut input = Input::new(&rest[consumed..]);
+            input.decompression_budget = decompression_budget;
             match self.convert_record(&mut input, requests) {
-                Ok(made) => count += usize::from(made) + core::mem::take(&mut self.extra_requests),
+                Ok(has_command) => {
+                    count += usize::from(has_command) + core::mem::take(&mut self.extra_requests)
+                }
                 Err(RdbError::Truncated) => break,
                 Err(error) => return Err(error),
             }
             let end = rest.len() - input.len();
-            self.position += (end - read) as u64;
-            self.checksum = crc64(self.checksum, &rest[read..end]);
-            (read, expansion_left) = (end, input.expansion_left);
+            self.position += (end - consumed) as u64;
+            self.checksum = crc64(self.checksum, &rest[consumed..end]);
+            (consumed, decompression_budget) = (end, input.decompression_budget);
         }
         if !self.is_complete {
-            self.rest.extend_from_slice(&rest[read..]);
+            self.buffer.extend_from_slice(&rest[consumed..]);
         }
-        self.retry_at = 2 * self.rest.len();
+        self.retry_len = 2 * self.buffer.len();
         Ok(count)
     }
 
@@ -152,41 +156,41 @@ impl RdbToCommands {
                 encode_command(requests, [&b"SELECT"[..], &number].into_iter());
             }
             Record::Function(source) => {
-                let words = [&b"FUNCTION"[..], b"LOAD", b"REPLACE", &source];
-                encode_command(requests, words.into_iter());
+                let command = [&b"FUNCTION"[..], b"LOAD", b"REPLACE", &source];
+                encode_command(requests, command.into_iter());
             }
-            Record::Entry { head, kind, key } => {
-                let (before, mut after) = (input.clone(), input.clone());
-                let is_empty = match load_value(kind, &mut after, &self.builder) {
+            Record::Entry { metadata: head, kind, key } => {
+                let (value_start, mut value_end) = (input.clone(), input.clone());
+                let is_empty = match load_value(kind, &mut value_end, &self.builder) {
                     Err(RdbError::Empty) => true,
                     loaded => loaded.map(|_| false)?,
                 };
                 if is_empty {
-                    self.skipped.empty_key();
+                    self.skipped.record_empty_key();
                 }
                 if is_empty || self.staged.contains(Slot::of_key(&key)) {
-                    *input = after;
+                    *input = value_end;
                     return Ok(false);
                 }
-                let value = before.up_to(&after);
+                let value = value_start.up_to(&value_end);
                 let mut payload = Vec::with_capacity(value.len() + 11);
-                payload.push(Format::byte_of(kind));
+                payload.push(Format::type_byte(kind));
                 payload.extend_from_slice(value);
                 append_footer(&mut payload, format.version());
                 // Zero would mean that it never expires.
                 let at_ms = head.expire_at_ms.map_or(0, |at_ms| at_ms.max(1));
                 let at_ms = itoa::Buffer::new().format(at_ms).as_bytes().to_vec();
-                let words = [&b"RESTORE"[..], &key, &at_ms, &payload, b"REPLACE", b"ABSTTL"];
-                encode_command(requests, words.into_iter());
+                let command = [&b"RESTORE"[..], &key, &at_ms, &payload, b"REPLACE", b"ABSTTL"];
+                encode_command(requests, command.into_iter());
                 if head.blessed {
-                    let words = [&b"BLESS"[..], b"SET", &key, b"NO-EVICT"];
-                    encode_command(requests, words.into_iter());
+                    let command = [&b"BLESS"[..], b"SET", &key, b"NO-EVICT"];
+                    encode_command(requests, command.into_iter());
                     self.extra_requests = 1;
                 }
-                *input = after;
+                *input = value_end;
             }
             Record::ModuleData(name) => {
-                self.skipped.module_data(name);
+                self.skipped.record_module_data(name);
                 return Ok(false);
             }
             Record::End => {
@@ -196,11 +200,11 @@ impl RdbToCommands {
             Record::Auxiliary { name, value } if *name == *SLOTS.as_bytes() => {
                 let states = core::str::from_utf8(&value).ok().and_then(SlotStates::from_text);
                 let states = states.ok_or(RdbError::Corrupt("auxiliary field"))?;
-                self.staged = states.all_in(SlotState::Staged);
+                self.staged = states.slots_in_state(SlotState::Staged);
                 return Ok(false);
             }
             Record::Auxiliary { name, value } => {
-                self.skipped.auxiliary(&name);
+                self.skipped.record_auxiliary(&name);
                 if *name == *b"repl-stream-db" {
                     let db = quoris_resp::parse_i64(&value).and_then(|db| db.try_into().ok());
                     self.stream_db = db.unwrap_or(0);

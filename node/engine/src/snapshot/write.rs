@@ -15,7 +15,7 @@ use crate::keyspace::{Database, Entry, Keyspace};
 use crate::propagation::ReplicationBuffer;
 use crate::rdb::{
     AUXILIARY, Compressor, DATABASE, Dialect, END, EXPIRY_MS, Format, IncrementalWriter, NO_EVICT,
-    SIZES, SaveOptions, crc64, is_big, save_length, save_string, save_value, save_value_with,
+    SIZES, SaveOptions, crc64, is_large, save_length, save_string, save_value, save_value_with,
     type_in,
 };
 use crate::slots::{SlotSet, SlotState};
@@ -28,13 +28,13 @@ const STEP_ENTRIES: usize = 150;
 #[derive(Debug)]
 pub(crate) struct SnapshotWriter {
     /// Encoded metadata that precedes the keys.
-    state: Vec<u8>,
+    metadata: Vec<u8>,
     sink: RecordSink,
     /// Pre-images of large entries that are waiting to be written.
     waiting: VecDeque<(u16, Entry)>,
     current: Option<LargeEntry>,
     /// Keys started so far, and the total.
-    keys: (u64, u64),
+    key_progress: (u64, u64),
 }
 
 /// Where the records go.
@@ -81,9 +81,9 @@ impl Engine {
     /// # Panics
     /// Panics if a snapshot or digest is in progress.
     pub fn begin_snapshot(&mut self, compress: bool) {
-        let mut state = Vec::new();
-        self.save_state(&mut state);
-        self.begin_saving(state, compress, None);
+        let mut metadata = Vec::new();
+        self.save_state(&mut metadata);
+        self.begin_saving(metadata, compress, None);
     }
 
     /// Starts a snapshot for the full resync of a Redis replica, in a format that Redis 7.0 can
@@ -92,7 +92,7 @@ impl Engine {
     /// # Panics
     /// Panics if a snapshot or digest is in progress.
     pub fn begin_full_resync(&mut self, compress: bool) {
-        let served = self.keyspace.slots().all_in(SlotState::Served);
+        let served = self.keyspace.slots().slots_in_state(SlotState::Served);
         let served = (served.len() < SLOT_COUNT).then_some(served);
         let full_resync = FullResync { served, ..FullResync::default() };
         self.begin_saving(Vec::new(), compress, Some(full_resync));
@@ -100,29 +100,35 @@ impl Engine {
 
     fn begin_saving(
         &mut self,
-        mut state: Vec<u8>,
+        mut metadata: Vec<u8>,
         compress: bool,
         full_resync: Option<FullResync>,
     ) {
-        self.scripting.functions.save(&mut state);
+        self.scripting.functions.save(&mut metadata);
         for db in 0..self.keyspace.database_count() {
             let database = self.keyspace.database(db);
             if database.len_with_staged() > 0 {
-                select(db, &mut None, &mut state);
-                state.push(SIZES);
-                save_length(database.len_with_staged() as u64, &mut state);
-                save_length(database.expiring_len() as u64, &mut state);
+                select(db, &mut None, &mut metadata);
+                metadata.push(SIZES);
+                save_length(database.len_with_staged() as u64, &mut metadata);
+                save_length(database.expiring_len() as u64, &mut metadata);
             }
         }
         let compressor = compress.then(Compressor::default);
-        self.begin_walk(state, RecordSink::Snapshot { selected: None, compressor, full_resync });
+        self.begin_walk(metadata, RecordSink::Snapshot { selected: None, compressor, full_resync });
     }
 
-    fn begin_walk(&mut self, state: Vec<u8>, sink: RecordSink) {
+    fn begin_walk(&mut self, metadata: Vec<u8>, sink: RecordSink) {
         self.keyspace.begin_saving();
         let databases = (0..self.keyspace.database_count()).map(|db| self.keyspace.database(db));
         let keys = (0, databases.map(|database| database.len_with_staged() as u64).sum());
-        let writer = SnapshotWriter { state, sink, waiting: VecDeque::new(), current: None, keys };
+        let writer = SnapshotWriter {
+            metadata,
+            sink,
+            waiting: VecDeque::new(),
+            current: None,
+            key_progress: keys,
+        };
         assert!(
             self.snapshot_writer.replace(writer).is_none(),
             "only one snapshot or digest can be in progress"
@@ -175,15 +181,15 @@ impl Engine {
 
     /// Returns the number of keys written and the total, for the snapshot in progress.
     pub fn snapshot_progress(&self) -> Option<(u64, u64)> {
-        self.snapshot_writer.as_ref().map(|writer| writer.keys)
+        self.snapshot_writer.as_ref().map(|writer| writer.key_progress)
     }
 
     /// Returns the memory held by pre-images that a snapshot or digest has not processed yet.
     pub fn pre_image_bytes(&self) -> usize {
         let Some(writer) = &self.snapshot_writer else { return 0 };
         let databases = (0..self.keyspace.database_count()).map(|db| self.keyspace.database(db));
-        let big = writer.waiting.iter().map(|(_, entry)| entry.unshared_bytes());
-        databases.map(Database::pre_image_bytes).chain(big).sum()
+        let large_bytes = writer.waiting.iter().map(|(_, entry)| entry.unshared_bytes());
+        databases.map(Database::pre_image_bytes).chain(large_bytes).sum()
     }
 
     /// Appends the next chunk of the snapshot, excluding the file header and checksum. Returns
@@ -263,23 +269,23 @@ impl Engine {
 impl SnapshotWriter {
     /// Runs one step. Returns false once everything has been written.
     fn step(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) -> bool {
-        out.append(&mut self.state);
+        out.append(&mut self.metadata);
         if self.current.is_some() {
             self.write_current(keyspace, out);
             return true;
         }
         if let Some((db, entry)) = self.waiting.pop_front() {
-            let current = begin(db, &entry, &mut self.sink, out);
-            self.keys.0 += 1;
+            let current = begin_large_entry(db, &entry, &mut self.sink, out);
+            self.key_progress.0 += 1;
             self.current = Some(LargeEntry { pre_image: Some(entry), ..current });
             return true;
         }
-        let full = out.len() + STEP_BYTES;
+        let byte_limit = out.len() + STEP_BYTES;
         self.write_pre_images(keyspace, out);
-        let mut seen = 0;
-        while out.len() < full && seen < STEP_ENTRIES && self.current.is_none() {
+        let mut visited = 0;
+        while out.len() < byte_limit && visited < STEP_ENTRIES && self.current.is_none() {
             match self.write_part(keyspace, out) {
-                Some(entries) => seen += entries,
+                Some(entries) => visited += entries,
                 // The pass is complete. Only queued large pre-images remain.
                 None => return !self.waiting.is_empty(),
             }
@@ -290,17 +296,17 @@ impl SnapshotWriter {
     /// Writes a batch of pre-images and queues the large ones.
     fn write_pre_images(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) {
         let mut pre_images = Vec::new();
-        for database in keyspace.being_saved().0 {
+        for database in keyspace.unsaved_databases().0 {
             let db = database.saved_as().expect("the database is being saved");
             database.take_pre_images(|entry| pre_images.push((db, entry)));
         }
         for (db, entry) in pre_images {
             if !self.sink.includes(&entry) {
                 keyspace.discard(entry);
-            } else if is_big(entry.value()) {
+            } else if is_large(entry.value()) {
                 self.waiting.push_back((db, entry));
             } else {
-                self.keys.0 += 1;
+                self.key_progress.0 += 1;
                 self.sink.write(db, &entry, out);
             }
         }
@@ -308,50 +314,50 @@ impl SnapshotWriter {
 
     /// Writes one table part. Returns the number of entries visited, or `None` if no parts remain.
     fn write_part(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) -> Option<usize> {
-        let SnapshotWriter { sink: records, current, keys, .. } = self;
-        let (mut databases, _) = keyspace.being_saved();
-        let seen = databases.find_map(|database| {
+        let SnapshotWriter { sink: records, current, key_progress: keys, .. } = self;
+        let (mut databases, _) = keyspace.unsaved_databases();
+        let visited = databases.find_map(|database| {
             let db = database.saved_as().expect("the database is being saved");
-            let seen = database.save_part(&mut |entry| {
+            let visited = database.save_part(&mut |entry| {
                 keys.0 += 1;
                 if !records.includes(entry) {
                     return ControlFlow::Continue(());
                 }
-                if is_big(entry.value()) {
-                    *current = Some(begin(db, entry, records, out));
+                if is_large(entry.value()) {
+                    *current = Some(begin_large_entry(db, entry, records, out));
                     return ControlFlow::Break(());
                 }
                 records.write(db, entry, out);
                 ControlFlow::Continue(())
             });
-            if seen.is_none() {
+            if visited.is_none() {
                 if database.has_pre_images() {
                     // End this step. The next one starts with the pre-images.
                     return Some(STEP_ENTRIES);
                 }
                 database.end_saving();
             }
-            seen
+            visited
         });
         drop(databases);
-        if seen.is_none() {
+        if visited.is_none() {
             keyspace.release_cleared();
         }
-        seen
+        visited
     }
 
     /// Continues writing the current large entry.
     fn write_current(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) {
         let Some(current) = &mut self.current else { return };
-        let (mut databases, hasher) = keyspace.being_saved();
+        let (mut databases, hasher) = keyspace.unsaved_databases();
         let database = databases.find(|database| database.saved_as() == Some(current.db));
-        let mut ended = false;
+        let mut is_complete = false;
         if current.pre_image.is_none()
             && let Some(database) = database
         {
             if let Some(entry) = database.unsaved(&current.key, hasher) {
-                ended = current.encoder.write_with(entry, self.sink.options(), out);
-                if ended {
+                is_complete = current.encoder.write_with(entry, self.sink.options(), out);
+                if is_complete {
                     database.mark_saved(&current.key, hasher);
                 }
             } else {
@@ -364,13 +370,13 @@ impl SnapshotWriter {
         }
         drop(databases);
         if let Some(entry) = &current.pre_image {
-            ended = current.encoder.write_with(entry, self.sink.options(), out);
+            is_complete = current.encoder.write_with(entry, self.sink.options(), out);
         }
         self.sink.flush_field_ttls(current.db, &current.key);
-        if !ended {
+        if !is_complete {
             return;
         }
-        self.sink.close(out);
+        self.sink.end_record(out);
         if let Some(LargeEntry { pre_image: Some(entry), .. }) = self.current.take() {
             keyspace.discard(entry);
         }
@@ -380,11 +386,11 @@ impl SnapshotWriter {
 impl RecordSink {
     /// Writes a whole record.
     fn write(&mut self, db: u16, entry: &Entry, out: &mut Vec<u8>) {
-        self.open(db, out);
-        save_head(entry, self.dialect(), out);
+        self.begin_record(db, out);
+        save_entry_header(entry, self.dialect(), out);
         save_value_with(entry, self.options(), out);
         self.flush_field_ttls(db, entry.key());
-        self.close(out);
+        self.end_record(out);
     }
 
     /// Returns whether an entry belongs in the output.
@@ -410,7 +416,7 @@ impl RecordSink {
     }
 
     /// Starts the record of an entry in database `db`.
-    fn open(&mut self, db: u16, out: &mut Vec<u8>) {
+    fn begin_record(&mut self, db: u16, out: &mut Vec<u8>) {
         match self {
             Self::Snapshot { selected, .. } => select(db, selected, out),
             Self::Digest(accumulator) => accumulator.begin_record(db, out),
@@ -418,7 +424,7 @@ impl RecordSink {
     }
 
     /// Ends the current record.
-    fn close(&mut self, out: &[u8]) {
+    fn end_record(&mut self, out: &[u8]) {
         if let Self::Digest(accumulator) = self {
             accumulator.end_record(out);
         }
@@ -434,8 +440,8 @@ impl RecordSink {
     fn options(&mut self) -> SaveOptions<'_> {
         let dialect = self.dialect();
         match self {
-            Self::Snapshot { compressor, full_resync: copied, .. } => {
-                let field_ttls = copied.as_mut().map(|full_resync| &mut full_resync.field_ttls);
+            Self::Snapshot { compressor, full_resync: resync, .. } => {
+                let field_ttls = resync.as_mut().map(|full_resync| &mut full_resync.field_ttls);
                 SaveOptions { compressor: compressor.as_mut(), dialect, field_ttls }
             }
             Self::Digest(_) => SaveOptions::default(),
@@ -443,10 +449,15 @@ impl RecordSink {
     }
 }
 
-/// Writes what comes before the value of a big entry.
-fn begin(db: u16, entry: &Entry, sink: &mut RecordSink, out: &mut Vec<u8>) -> LargeEntry {
-    sink.open(db, out);
-    save_head(entry, sink.dialect(), out);
+/// Writes what precedes the value of a large entry.
+fn begin_large_entry(
+    db: u16,
+    entry: &Entry,
+    sink: &mut RecordSink,
+    out: &mut Vec<u8>,
+) -> LargeEntry {
+    sink.begin_record(db, out);
+    save_entry_header(entry, sink.dialect(), out);
     LargeEntry {
         db,
         key: entry.key().to_vec(),
@@ -465,11 +476,11 @@ fn select(db: u16, selected: &mut Option<u16>, out: &mut Vec<u8>) {
 
 /// Appends an entry: expiry, type, key and value.
 pub(crate) fn save_entry(entry: &Entry, out: &mut Vec<u8>) {
-    save_head(entry, Dialect::Newest, out);
+    save_entry_header(entry, Dialect::Newest, out);
     save_value(entry, out);
 }
 
-fn save_head(entry: &Entry, dialect: Dialect, out: &mut Vec<u8>) {
+fn save_entry_header(entry: &Entry, dialect: Dialect, out: &mut Vec<u8>) {
     if let Some(at_ms) = entry.expire_at_ms() {
         out.push(EXPIRY_MS);
         out.extend_from_slice(&at_ms.to_le_bytes());

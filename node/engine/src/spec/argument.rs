@@ -87,24 +87,24 @@ pub const fn pattern(name: &'static str) -> Arg {
 }
 
 /// A keyword without a value.
-pub const fn token(name: &'static str, word: &'static str) -> Arg {
-    let mut made = arg(name, ArgKind::Token);
-    made.token = Some(word);
-    made
+pub const fn token(name: &'static str, keyword: &'static str) -> Arg {
+    let mut result = arg(name, ArgKind::Token);
+    result.token = Some(keyword);
+    result
 }
 
 /// Exactly one of `children`.
 pub const fn one_of(name: &'static str, children: &'static [Arg]) -> Arg {
-    let mut made = arg(name, ArgKind::OneOf);
-    made.children = children;
-    made
+    let mut result = arg(name, ArgKind::OneOf);
+    result.children = children;
+    result
 }
 
 /// All of `children`, in order.
 pub const fn block(name: &'static str, children: &'static [Arg]) -> Arg {
-    let mut made = arg(name, ArgKind::Block);
-    made.children = children;
-    made
+    let mut result = arg(name, ArgKind::Block);
+    result.children = children;
+    result
 }
 
 impl Arg {
@@ -122,18 +122,18 @@ impl Arg {
         self
     }
 
-    /// May be repeated, each time preceded by the keyword `word`.
+    /// May be repeated, each time preceded by `keyword`.
     #[must_use]
-    pub const fn multiple_after(self, word: &'static str) -> Arg {
-        let mut made = self.after(word).multiple();
-        made.repeats_token = true;
-        made
+    pub const fn multiple_after(self, keyword: &'static str) -> Arg {
+        let mut result = self.after(keyword).multiple();
+        result.repeats_token = true;
+        result
     }
 
-    /// Follows the literal `word`.
+    /// Is preceded by `keyword`.
     #[must_use]
-    pub const fn after(mut self, word: &'static str) -> Arg {
-        self.token = Some(word);
+    pub const fn after(mut self, keyword: &'static str) -> Arg {
+        self.token = Some(keyword);
         self
     }
 
@@ -146,34 +146,34 @@ impl Arg {
 
     /// Returns the minimum number of request arguments that one occurrence takes.
     pub(super) const fn min_len(&self) -> i32 {
-        let own = match self.kind {
+        let value_len = match self.kind {
             ArgKind::Token => return 1,
             ArgKind::Block => {
                 let mut sum = 0;
-                let mut at = 0;
-                while at < self.children.len() {
-                    if !self.children[at].optional {
-                        sum += self.children[at].min_len();
+                let mut i = 0;
+                while i < self.children.len() {
+                    if !self.children[i].optional {
+                        sum += self.children[i].min_len();
                     }
-                    at += 1;
+                    i += 1;
                 }
                 sum
             }
             ArgKind::OneOf => {
-                let mut least = i32::MAX;
-                let mut at = 0;
-                while at < self.children.len() {
-                    let words = self.children[at].min_len();
-                    if words < least {
-                        least = words;
+                let mut shortest = i32::MAX;
+                let mut i = 0;
+                while i < self.children.len() {
+                    let len = self.children[i].min_len();
+                    if len < shortest {
+                        shortest = len;
                     }
-                    at += 1;
+                    i += 1;
                 }
-                least
+                shortest
             }
             _ => 1,
         };
-        if self.token.is_some() { own + 1 } else { own }
+        if self.token.is_some() { value_len + 1 } else { value_len }
     }
 
     /// Returns whether the number of request arguments can vary.
@@ -181,34 +181,34 @@ impl Arg {
         if self.optional || self.multiple {
             return true;
         }
-        let mut at = 0;
-        while at < self.children.len() {
-            if self.children[at].varies() {
+        let mut i = 0;
+        while i < self.children.len() {
+            if self.children[i].varies() {
                 return true;
             }
             if matches!(self.kind, ArgKind::OneOf)
-                && self.children[at].min_len() != self.children[0].min_len()
+                && self.children[i].min_len() != self.children[0].min_len()
             {
                 return true;
             }
-            at += 1;
+            i += 1;
         }
         false
     }
 }
 
-/// Computes the arity of a command whose name takes `name_words` arguments. Negative means a
+/// Computes the arity of a command whose name takes `name_len` arguments. Negative means a
 /// minimum.
-pub(super) const fn arity(args: &[Arg], name_words: i32) -> i32 {
-    let mut words = name_words;
+pub(super) const fn arity(args: &[Arg], name_len: i32) -> i32 {
+    let mut count = name_len;
     let mut varies = false;
-    let mut at = 0;
-    while at < args.len() {
-        if !args[at].optional {
-            words += args[at].min_len();
+    let mut i = 0;
+    while i < args.len() {
+        if !args[i].optional {
+            count += args[i].min_len();
         }
-        varies = varies || args[at].varies();
-        at += 1;
+        varies = varies || args[i].varies();
+        i += 1;
     }
-    if varies { -words } else { words }
+    if varies { -count } else { count }
 }

@@ -93,7 +93,7 @@ pub enum BeginSearch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeywordOption {
     /// The option's keyword.
-    pub word: &'static str,
+    pub keyword: &'static str,
     /// Index of the first argument that can be an option.
     pub from: usize,
     /// Index of the first argument that can be this option, as `COMMAND INFO` reports it.
@@ -105,34 +105,35 @@ pub struct KeywordOption {
 impl KeywordOption {
     /// An option that may come first.
     pub const fn new(
-        word: &'static str,
+        keyword: &'static str,
         from: usize,
         others: &'static [(&'static str, usize)],
     ) -> Self {
-        KeywordOption { word, from, earliest: from, others }
+        KeywordOption { keyword, from, earliest: from, others }
     }
 
-    /// Returns the index after the option. The last occurrence wins, unless the option `ends` the
+    /// Returns the index after the option. The last occurrence wins, unless `is_final` says that it
+    /// ends the
     /// option list.
     fn find<'a>(
         &self,
         arg_count: usize,
-        word: impl Fn(usize) -> &'a [u8],
-        ends: bool,
+        arg_at: impl Fn(usize) -> &'a [u8],
+        is_final: bool,
     ) -> Option<usize> {
-        let (mut found, mut at) = (None, self.from);
-        while at < arg_count {
-            let is = |name: &str| word(at).eq_ignore_ascii_case(name.as_bytes());
-            if is(self.word) {
-                found = Some(at + 1);
-                if ends {
+        let (mut found, mut i) = (None, self.from);
+        while i < arg_count {
+            let is = |name: &str| arg_at(i).eq_ignore_ascii_case(name.as_bytes());
+            if is(self.keyword) {
+                found = Some(i + 1);
+                if is_final {
                     break;
                 }
-                at += 1;
-            } else if let Some((_, taken)) = self.others.iter().find(|(name, _)| is(name)) {
-                at += taken;
+                i += 1;
+            } else if let Some((_, value_count)) = self.others.iter().find(|(name, _)| is(name)) {
+                i += value_count;
             }
-            at += 1;
+            i += 1;
         }
         found
     }
@@ -222,7 +223,7 @@ impl KeySpec {
         self
     }
 
-    /// Appends the argument indexes of this specification's keys to `found`. `word` returns the
+    /// Appends the argument indexes of this specification's keys to `found`. `arg_at` returns the
     /// argument at an index.
     ///
     /// # Errors
@@ -230,10 +231,10 @@ impl KeySpec {
     pub fn find_in<'a>(
         &self,
         arg_count: usize,
-        word: impl Fn(usize) -> &'a [u8],
+        arg_at: impl Fn(usize) -> &'a [u8],
         found: &mut Vec<usize>,
     ) -> Result<(), KeysError> {
-        found.extend(self.locate(arg_count, word)?);
+        found.extend(self.locate(arg_count, arg_at)?);
         Ok(())
     }
 
@@ -244,16 +245,20 @@ impl KeySpec {
     pub(crate) fn locate<'a>(
         &self,
         arg_count: usize,
-        word: impl Fn(usize) -> &'a [u8],
+        arg_at: impl Fn(usize) -> &'a [u8],
     ) -> Result<KeyIndexes, KeysError> {
         let start = match self.begin {
-            BeginSearch::IndexUnlessEmpty(index) if index < arg_count && word(index).is_empty() => {
+            BeginSearch::IndexUnlessEmpty(index)
+                if index < arg_count && arg_at(index).is_empty() =>
+            {
                 None
             }
             BeginSearch::Index(index) | BeginSearch::IndexUnlessEmpty(index) => Some(index),
-            BeginSearch::Keyword(option) | BeginSearch::Option(option) => {
-                option.find(arg_count, &word, matches!(self.find, FindKeys::Range { last: -1, .. }))
-            }
+            BeginSearch::Keyword(option) | BeginSearch::Option(option) => option.find(
+                arg_count,
+                &arg_at,
+                matches!(self.find, FindKeys::Range { last: -1, .. }),
+            ),
             BeginSearch::Unknown => None,
         };
         let Some(start) = start.filter(|start| *start < arg_count) else {
@@ -269,7 +274,7 @@ impl KeySpec {
                 Ok(KeyIndexes { next: start, end: arg_count.min(last + 1), step })
             }
             FindKeys::Count { first, step } => {
-                let count = quoris_resp::parse_i64(word(start)).ok_or(KeysError)?;
+                let count = quoris_resp::parse_i64(arg_at(start)).ok_or(KeysError)?;
                 let count = usize::try_from(count).map_err(|_| KeysError)?;
                 let end = count.checked_mul(step).and_then(|n| n.checked_add(start + first));
                 let end = end.filter(|end| *end <= arg_count).ok_or(KeysError)?;
@@ -287,8 +292,8 @@ pub(crate) struct KeyIndexes {
 }
 
 impl KeyIndexes {
-    pub(crate) fn contains(&self, word: usize) -> bool {
-        (self.next..self.end).contains(&word) && (word - self.next).is_multiple_of(self.step)
+    pub(crate) fn contains(&self, index: usize) -> bool {
+        (self.next..self.end).contains(&index) && (index - self.next).is_multiple_of(self.step)
     }
 }
 
@@ -296,9 +301,9 @@ impl Iterator for KeyIndexes {
     type Item = usize;
 
     fn next(&mut self) -> Option<usize> {
-        let word = self.next;
+        let index = self.next;
         self.next += self.step;
-        (word < self.end).then_some(word)
+        (index < self.end).then_some(index)
     }
 }
 
@@ -316,18 +321,18 @@ pub(super) const fn derive(args: &[Arg]) -> [Option<KeySpec>; 3] {
 pub(super) const fn derive_from(args: &[Arg], mut position: usize) -> [Option<KeySpec>; 3] {
     let mut specs = [None; 3];
     let mut next = 0;
-    let mut at = 0;
-    while at < args.len() {
-        let arg = &args[at];
-        let counts = at > 0 && matches!(args[at - 1].kind, ArgKind::Integer);
+    let mut i = 0;
+    while i < args.len() {
+        let arg = &args[i];
+        let follows_count = i > 0 && matches!(args[i - 1].kind, ArgKind::Integer);
         if matches!(arg.kind, ArgKind::Key) && arg.token.is_none() {
             let mut spec = KeySpec::single(position).access(arg.access);
-            if arg.multiple && counts {
+            if arg.multiple && follows_count {
                 spec.begin = BeginSearch::Index(position - 1);
                 spec.find = FindKeys::Count { first: 1, step: 1 };
             } else if arg.multiple {
                 // Arguments after the repeated one are counted from the end (BLPOP's timeout).
-                let trailing = required_len(args, at + 1);
+                let trailing = required_len(args, i + 1);
                 spec.find = FindKeys::Range { last: -1 - trailing, step: 1, limit: 0 };
             }
             specs[next] = Some(spec);
@@ -345,19 +350,19 @@ pub(super) const fn derive_from(args: &[Arg], mut position: usize) -> [Option<Ke
             break;
         }
         position += arg.min_len() as usize;
-        at += 1;
+        i += 1;
     }
     specs
 }
 
 const fn required_len(args: &[Arg], from: usize) -> i32 {
     let mut arg_count = 0;
-    let mut at = from;
-    while at < args.len() {
-        if !args[at].optional {
-            arg_count += args[at].min_len();
+    let mut i = from;
+    while i < args.len() {
+        if !args[i].optional {
+            arg_count += args[i].min_len();
         }
-        at += 1;
+        i += 1;
     }
     arg_count
 }

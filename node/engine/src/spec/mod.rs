@@ -49,7 +49,7 @@ pub struct Spec {
     /// earlier, because a replica stops on an unknown command. See [`crate::version`].
     pub min_engine_version: u32,
     /// One sentence on how the command differs from Redis, or empty.
-    pub differs: &'static str,
+    pub redis_difference: &'static str,
     /// How much memory a write can allocate.
     pub growth: Growth,
 }
@@ -79,7 +79,7 @@ impl Spec {
             arity: 1,
             tips: &[],
             min_engine_version: 0,
-            differs: "",
+            redis_difference: "",
             growth: Growth::Proportional,
         }
     }
@@ -165,8 +165,8 @@ impl Spec {
 
     /// Documents a difference from Redis.
     #[must_use]
-    pub const fn differs(mut self, note: &'static str) -> Spec {
-        self.differs = note;
+    pub const fn redis_difference(mut self, note: &'static str) -> Spec {
+        self.redis_difference = note;
         self
     }
 

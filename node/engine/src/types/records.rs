@@ -6,7 +6,8 @@
 //! ```
 //!
 //! A chunk is one buffer, so records need no allocation of their own and a lookup by index costs
-//! two cache misses. A record longer than [`PACKED_MAX`] would make its neighbors expensive to
+//! two cache misses. A record longer than [`INLINE_BYTES_MAX`] would make its neighbors expensive
+//! to
 //! move, so it is allocated separately and the chunk stores its number.
 //!
 //! Clones are copy-on-write ([`Segments`]).
@@ -24,11 +25,11 @@ use crate::keyspace::prefetch;
 /// Records per chunk.
 const CHUNK_RECORDS: usize = 32;
 /// Size of a chunk's header of end offsets.
-const ENDS_BYTES: usize = 2 * CHUNK_RECORDS;
+const HEADER_BYTES: usize = 2 * CHUNK_RECORDS;
 /// Maximum size in bytes of a record stored inline.
-const PACKED_MAX: usize = 256;
+const INLINE_BYTES_MAX: usize = 256;
 /// Flag in the end offset of an external record. Offsets never reach it: 64 + 32 * 256 bytes.
-const EXTERNAL: u16 = 1 << 15;
+const EXTERNAL_FLAG: u16 = 1 << 15;
 
 /// Variable-length byte records, addressed by index.
 #[derive(Clone, Debug, Default)]
@@ -45,20 +46,20 @@ impl Records {
         self.len
     }
 
-    /// Record number `at`.
+    /// Returns the record at `index`.
     #[inline]
-    pub fn get(&self, at: usize) -> &[u8] {
-        let chunk = self.chunks.get(at / CHUNK_RECORDS);
-        match chunk.get(at % CHUNK_RECORDS) {
+    pub fn get(&self, index: usize) -> &[u8] {
+        let chunk = self.chunks.get(index / CHUNK_RECORDS);
+        match chunk.get(index % CHUNK_RECORDS) {
             RecordLocation::Inline(range) => &chunk.bytes[range],
             RecordLocation::External(number) => self.long().get(number),
         }
     }
 
-    /// Returns the first `LEN` bytes of record `at` for modification.
-    pub fn start_mut<const LEN: usize>(&mut self, at: usize) -> &mut [u8; LEN] {
-        let number = at / CHUNK_RECORDS;
-        let record = match self.chunks.get(number).get(at % CHUNK_RECORDS) {
+    /// Returns the first `LEN` bytes of record `index` for modification.
+    pub fn prefix_mut<const LEN: usize>(&mut self, index: usize) -> &mut [u8; LEN] {
+        let number = index / CHUNK_RECORDS;
+        let record = match self.chunks.get(number).get(index % CHUNK_RECORDS) {
             RecordLocation::Inline(range) => &mut self.chunks.get_mut(number).bytes[range],
             RecordLocation::External(number) => self.long_mut().get_mut(number),
         };
@@ -73,62 +74,62 @@ impl Records {
             self.begin_chunk();
         }
         self.len += 1;
-        if size <= PACKED_MAX {
+        if size <= INLINE_BYTES_MAX {
             let chunk = self.chunks.get_mut(number);
             buffer::reserve(&mut chunk.bytes, size);
             write(&mut chunk.bytes);
             chunk.set_end(offset, chunk.bytes.len() as u16);
         } else {
-            let mut own = Vec::with_capacity(size);
-            write(&mut own);
-            let long = self.long_mut().add(own.into()).to_le_bytes();
+            let mut record = Vec::with_capacity(size);
+            write(&mut record);
+            let long = self.long_mut().add(record.into()).to_le_bytes();
             let chunk = self.chunks.get_mut(number);
             chunk.bytes.extend_from_slice(&long);
-            chunk.set_end(offset, chunk.bytes.len() as u16 | EXTERNAL);
+            chunk.set_end(offset, chunk.bytes.len() as u16 | EXTERNAL_FLAG);
         }
     }
 
-    /// Empties record `at` until [`Records::fill`] replaces it.
-    pub fn vacate(&mut self, at: usize) {
-        drop(self.take(at));
+    /// Empties record `index` until [`Records::fill`] replaces it.
+    pub fn vacate(&mut self, index: usize) {
+        drop(self.take(index));
     }
 
     /// Stores a record at a vacated index.
-    pub fn fill(&mut self, at: usize, record: Vec<u8>) {
-        self.store(at, OwnedRecord::of(record));
+    pub fn fill(&mut self, index: usize, record: Vec<u8>) {
+        self.store(index, OwnedRecord::new(record));
     }
 
     /// Shrinks the full last chunk and starts a new one with the same capacity.
     fn begin_chunk(&mut self) {
-        let mut capacity = ENDS_BYTES;
+        let mut capacity = HEADER_BYTES;
         if let Some(last) = self.chunks.len().checked_sub(1) {
             let full = &mut self.chunks.get_mut(last).bytes;
             full.shrink_to_fit();
             capacity = full.len();
         }
         let mut bytes = Vec::with_capacity(capacity);
-        bytes.resize(ENDS_BYTES, 0);
+        bytes.resize(HEADER_BYTES, 0);
         self.chunks.push(Chunk { bytes });
     }
 
-    /// Replaces all but the first `kept` bytes of record `at`.
-    pub fn replace_tail(&mut self, at: usize, kept: usize, tail: &Encoded<'_>) {
-        let offset = at % CHUNK_RECORDS;
-        let chunk = self.chunks.get_mut(at / CHUNK_RECORDS);
-        let size = kept + tail.len();
-        if size <= PACKED_MAX && matches!(chunk.get(offset), RecordLocation::Inline(_)) {
-            tail.write(&mut chunk.resize(offset, size)[kept..]);
+    /// Replaces all but the first `prefix_len` bytes of record `index`.
+    pub fn replace_tail(&mut self, index: usize, prefix_len: usize, tail: &Encoded<'_>) {
+        let offset = index % CHUNK_RECORDS;
+        let chunk = self.chunks.get_mut(index / CHUNK_RECORDS);
+        let size = prefix_len + tail.len();
+        if size <= INLINE_BYTES_MAX && matches!(chunk.get(offset), RecordLocation::Inline(_)) {
+            tail.write(&mut chunk.resize(offset, size)[prefix_len..]);
         } else {
-            let mut own = Vec::with_capacity(size);
-            own.extend_from_slice(&self.get(at)[..kept]);
-            tail.append(&mut own);
-            self.vacate(at);
-            self.fill(at, own);
+            let mut record = Vec::with_capacity(size);
+            record.extend_from_slice(&self.get(index)[..prefix_len]);
+            tail.append(&mut record);
+            self.vacate(index);
+            self.fill(index, record);
         }
     }
 
-    /// Removes record `at`; the last one takes its place.
-    pub fn swap_remove(&mut self, at: usize) {
+    /// Removes record `index` and replaces it with the last one.
+    pub fn swap_remove(&mut self, index: usize) {
         let last = self.len - 1;
         let record = self.take(last);
         self.len = last;
@@ -137,9 +138,9 @@ impl Records {
         } else {
             buffer::shrink(&mut self.chunks.get_mut(last / CHUNK_RECORDS).bytes);
         }
-        if at < last {
-            self.vacate(at);
-            self.store(at, record);
+        if index < last {
+            self.vacate(index);
+            self.store(index, record);
         }
     }
 
@@ -149,36 +150,36 @@ impl Records {
         self.chunks.prefetch();
     }
 
-    /// Prefetches the pointer to the segment of record `at`.
+    /// Prefetches the pointer to the segment of record `index`.
     #[inline]
-    pub fn prefetch_segment(&self, at: usize) {
-        self.chunks.prefetch_segment(at / CHUNK_RECORDS);
+    pub fn prefetch_segment(&self, index: usize) {
+        self.chunks.prefetch_segment(index / CHUNK_RECORDS);
     }
 
     /// Prefetches the header of the record's chunk.
     #[inline]
-    pub fn prefetch_chunk(&self, at: usize) {
-        self.chunks.prefetch_item(at / CHUNK_RECORDS);
+    pub fn prefetch_chunk(&self, index: usize) {
+        self.chunks.prefetch_item(index / CHUNK_RECORDS);
     }
 
-    /// Prefetches record `at`, or the place where it would be appended.
+    /// Prefetches record `index`, or the address where it would be appended.
     #[inline]
-    pub fn prefetch_record(&self, at: usize) {
-        let (number, offset) = (at / CHUNK_RECORDS, at % CHUNK_RECORDS);
+    pub fn prefetch_record(&self, index: usize) {
+        let (number, offset) = (index / CHUNK_RECORDS, index % CHUNK_RECORDS);
         if number >= self.chunks.len() {
             return;
         }
         let bytes = &self.chunks.get(number).bytes;
         prefetch(bytes.as_ptr());
         // The exact offset is in the first cache line, which has not arrived yet, so estimate it.
-        let last = if at < self.len { CHUNK_RECORDS } else { offset.max(1) };
-        let about = ENDS_BYTES + bytes.len().saturating_sub(ENDS_BYTES) * offset / last;
-        prefetch(bytes.as_ptr().wrapping_add(about));
+        let last = if index < self.len { CHUNK_RECORDS } else { offset.max(1) };
+        let estimate = HEADER_BYTES + bytes.len().saturating_sub(HEADER_BYTES) * offset / last;
+        prefetch(bytes.as_ptr().wrapping_add(estimate));
     }
 
     /// All records in order.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        (0..self.len).map(|at| self.get(at))
+        (0..self.len).map(|index| self.get(index))
     }
 
     /// Returns the heap memory used, in bytes.
@@ -195,8 +196,8 @@ impl Records {
     }
 
     /// Removes a record and leaves its index vacant.
-    fn take(&mut self, at: usize) -> OwnedRecord {
-        let (chunk, offset) = (self.chunks.get_mut(at / CHUNK_RECORDS), at % CHUNK_RECORDS);
+    fn take(&mut self, index: usize) -> OwnedRecord {
+        let (chunk, offset) = (self.chunks.get_mut(index / CHUNK_RECORDS), index % CHUNK_RECORDS);
         match chunk.get(offset) {
             RecordLocation::Inline(range) => {
                 let record = chunk.bytes[range].to_vec();
@@ -216,8 +217,8 @@ impl Records {
     }
 
     /// Stores a record at a vacant index.
-    fn store(&mut self, at: usize, record: OwnedRecord) {
-        let (number, offset) = (at / CHUNK_RECORDS, at % CHUNK_RECORDS);
+    fn store(&mut self, index: usize, record: OwnedRecord) {
+        let (number, offset) = (index / CHUNK_RECORDS, index % CHUNK_RECORDS);
         match record {
             OwnedRecord::Packed(record) => {
                 let chunk = self.chunks.get_mut(number);
@@ -227,7 +228,7 @@ impl Records {
                 let long = self.long_mut().add(record).to_le_bytes();
                 let chunk = self.chunks.get_mut(number);
                 chunk.resize(offset, long.len()).copy_from_slice(&long);
-                chunk.set_end(offset, chunk.end(offset) as u16 | EXTERNAL);
+                chunk.set_end(offset, chunk.end(offset) as u16 | EXTERNAL_FLAG);
             }
         }
     }
@@ -250,8 +251,8 @@ enum OwnedRecord {
 }
 
 impl OwnedRecord {
-    fn of(record: Vec<u8>) -> OwnedRecord {
-        if record.len() <= PACKED_MAX {
+    fn new(record: Vec<u8>) -> OwnedRecord {
+        if record.len() <= INLINE_BYTES_MAX {
             OwnedRecord::Packed(record)
         } else {
             OwnedRecord::Long(record.into())
@@ -281,7 +282,7 @@ impl Chunk {
 
     #[inline]
     fn end(&self, offset: usize) -> usize {
-        usize::from(self.raw_end(offset) & !EXTERNAL)
+        usize::from(self.raw_end(offset) & !EXTERNAL_FLAG)
     }
 
     fn set_end(&mut self, offset: usize, end: u16) {
@@ -290,14 +291,14 @@ impl Chunk {
 
     #[inline]
     fn range(&self, offset: usize) -> Range<usize> {
-        let start = if offset == 0 { ENDS_BYTES } else { self.end(offset - 1) };
+        let start = if offset == 0 { HEADER_BYTES } else { self.end(offset - 1) };
         start..self.end(offset)
     }
 
     #[inline]
     fn get(&self, offset: usize) -> RecordLocation {
         let range = self.range(offset);
-        if self.raw_end(offset) & EXTERNAL == 0 {
+        if self.raw_end(offset) & EXTERNAL_FLAG == 0 {
             return RecordLocation::Inline(range);
         }
         let number = self.bytes[range].try_into().expect("a number has four bytes");
@@ -308,11 +309,11 @@ impl Chunk {
     fn resize(&mut self, offset: usize, size: usize) -> &mut [u8] {
         let range = self.range(offset);
         self.set_end(offset, (range.start + size) as u16);
-        let change = (size as u16).wrapping_sub(range.len() as u16);
-        if change != 0 {
+        let delta = (size as u16).wrapping_sub(range.len() as u16);
+        if delta != 0 {
             // The end offsets of unused records change too, but they are rewritten before use.
-            for end in self.bytes[2 * offset + 2..ENDS_BYTES].chunks_exact_mut(2) {
-                let moved = u16::from_le_bytes([end[0], end[1]]).wrapping_add(change);
+            for end in self.bytes[2 * offset + 2..HEADER_BYTES].chunks_exact_mut(2) {
+                let moved = u16::from_le_bytes([end[0], end[1]]).wrapping_add(delta);
                 end.copy_from_slice(&moved.to_le_bytes());
             }
         }
@@ -362,8 +363,8 @@ impl LongRecords {
 
     /// Examines only the first records. With more, their count alone is large enough.
     fn allocation_count(&self) -> usize {
-        let looked_at = self.records.iter().flatten().take(1024);
-        self.records.len() + looked_at.map(|record| record.len() >> 16).sum::<usize>()
+        let examined = self.records.iter().flatten().take(1024);
+        self.records.len() + examined.map(|record| record.len() >> 16).sum::<usize>()
     }
 
     fn heap_bytes(&self) -> usize {

@@ -17,12 +17,12 @@ use triomphe::Arc;
 use crate::keyspace::prefetch;
 
 /// Items per segment.
-const SEGMENT: usize = 64;
+const SEGMENT_LEN: usize = 64;
 
 /// A vector that supports indexing, `push` and `pop`.
 #[derive(Clone, Debug)]
 pub(super) struct Segments<T> {
-    full: Vec<Arc<[T; SEGMENT]>>,
+    full: Vec<Arc<[T; SEGMENT_LEN]>>,
     /// The last items. Empty only if the whole vector is.
     tail: Vec<T>,
 }
@@ -36,36 +36,36 @@ impl<T> Default for Segments<T> {
 impl<T: Clone> Segments<T> {
     #[inline]
     pub fn len(&self) -> usize {
-        self.full.len() * SEGMENT + self.tail.len()
+        self.full.len() * SEGMENT_LEN + self.tail.len()
     }
 
     #[inline]
-    pub fn get(&self, at: usize) -> &T {
-        match self.full.get(at / SEGMENT) {
-            Some(segment) => &segment[at % SEGMENT],
-            None => &self.tail[at - self.full.len() * SEGMENT],
+    pub fn get(&self, index: usize) -> &T {
+        match self.full.get(index / SEGMENT_LEN) {
+            Some(segment) => &segment[index % SEGMENT_LEN],
+            None => &self.tail[index - self.full.len() * SEGMENT_LEN],
         }
     }
 
     #[inline]
-    pub fn get_mut(&mut self, at: usize) -> &mut T {
-        let tail = self.full.len() * SEGMENT;
-        match self.full.get_mut(at / SEGMENT) {
-            Some(segment) => &mut Arc::make_mut(segment)[at % SEGMENT],
-            None => &mut self.tail[at - tail],
+    pub fn get_mut(&mut self, index: usize) -> &mut T {
+        let tail_start = self.full.len() * SEGMENT_LEN;
+        match self.full.get_mut(index / SEGMENT_LEN) {
+            Some(segment) => &mut Arc::make_mut(segment)[index % SEGMENT_LEN],
+            None => &mut self.tail[index - tail_start],
         }
     }
 
     /// Appends an item.
     pub fn push(&mut self, item: T) {
         let len = self.tail.len();
-        if len == SEGMENT {
-            let tail = core::mem::replace(&mut self.tail, Vec::with_capacity(SEGMENT));
-            let segment = <[T; SEGMENT]>::try_from(tail).ok();
+        if len == SEGMENT_LEN {
+            let tail = core::mem::replace(&mut self.tail, Vec::with_capacity(SEGMENT_LEN));
+            let segment = <[T; SEGMENT_LEN]>::try_from(tail).ok();
             self.full.push(Arc::new(segment.expect("the tail is exactly one segment long")));
         } else if len == self.tail.capacity() {
-            let more = if len == 0 { 1 } else { len / 2 + 4 };
-            self.tail.reserve_exact(more.min(SEGMENT - len));
+            let additional = if len == 0 { 1 } else { len / 2 + 4 };
+            self.tail.reserve_exact(additional.min(SEGMENT_LEN - len));
         }
         self.tail.push(item);
     }
@@ -91,20 +91,20 @@ impl<T: Clone> Segments<T> {
         prefetch(self.full.as_ptr());
     }
 
-    /// Prefetches the pointer to the segment of item `at`.
+    /// Prefetches the pointer to the segment of item `index`.
     #[inline]
-    pub fn prefetch_segment(&self, at: usize) {
-        prefetch(self.full.as_ptr().wrapping_add(at / SEGMENT));
+    pub fn prefetch_segment(&self, index: usize) {
+        prefetch(self.full.as_ptr().wrapping_add(index / SEGMENT_LEN));
     }
 
-    /// Prefetches item `at`, or the place where it would be.
+    /// Prefetches item `index`, or the address where it would be.
     #[inline]
-    pub fn prefetch_item(&self, at: usize) {
-        let items = match self.full.get(at / SEGMENT) {
+    pub fn prefetch_item(&self, index: usize) {
+        let items = match self.full.get(index / SEGMENT_LEN) {
             Some(segment) => (**segment).as_ptr(),
             None => self.tail.as_ptr(),
         };
-        prefetch(items.wrapping_add(at % SEGMENT));
+        prefetch(items.wrapping_add(index % SEGMENT_LEN));
     }
 
     /// All items in order.
@@ -114,7 +114,7 @@ impl<T: Clone> Segments<T> {
 
     /// Returns the heap memory used, excluding what the items own.
     pub fn heap_bytes(&self) -> usize {
-        let full = self.full.len() * (size_of::<[T; SEGMENT]>() + size_of::<usize>());
+        let full = self.full.len() * (size_of::<[T; SEGMENT_LEN]>() + size_of::<usize>());
         self.full.capacity() * size_of::<usize>() + full + self.tail.capacity() * size_of::<T>()
     }
 }
@@ -131,18 +131,18 @@ mod tests {
     fn push_moves_at_most_one_segment() {
         let mut segments = Segments::default();
         let mut before = Vec::new();
-        for n in 0..5 * SEGMENT + 7 {
+        for n in 0..5 * SEGMENT_LEN + 7 {
             segments.push(n);
             assert_eq!((segments.len(), *segments.get(n)), (n + 1, n));
             let after = addresses(&segments);
             let moved = before.iter().zip(&after).filter(|(old, new)| old != new).count();
-            assert!(moved <= SEGMENT, "{moved} moved for number {n}");
+            assert!(moved <= SEGMENT_LEN, "{moved} moved for number {n}");
             before = after;
         }
         assert!(segments.iter().copied().eq(0..segments.len()));
-        *segments.get_mut(SEGMENT) = 9;
+        *segments.get_mut(SEGMENT_LEN) = 9;
         for n in (0..segments.len()).rev() {
-            assert_eq!(segments.pop(), Some(if n == SEGMENT { 9 } else { n }));
+            assert_eq!(segments.pop(), Some(if n == SEGMENT_LEN { 9 } else { n }));
         }
         assert_eq!((segments.pop(), segments.len()), (None, 0));
         assert!(segments.heap_bytes() < 1024, "memory is released");
@@ -151,18 +151,21 @@ mod tests {
     #[test]
     fn clone_is_copy_on_write() {
         let mut segments = Segments::default();
-        (0..10 * SEGMENT).for_each(|n| segments.push(n));
+        (0..10 * SEGMENT_LEN).for_each(|n| segments.push(n));
         let copy = segments.clone();
         let shared = |segments: &Segments<usize>| {
-            let places = addresses(&copy).into_iter().zip(addresses(segments));
-            places.filter(|(one, other)| one == other).count()
+            let pairs = addresses(&copy).into_iter().zip(addresses(segments));
+            pairs.filter(|(original, current)| original == current).count()
         };
-        assert_eq!(shared(&segments), 9 * SEGMENT, "all but the tail");
-        *segments.get_mut(3 * SEGMENT + 1) = 0;
-        assert_eq!(shared(&segments), 8 * SEGMENT, "one segment was copied");
+        assert_eq!(shared(&segments), 9 * SEGMENT_LEN, "all but the tail");
+        *segments.get_mut(3 * SEGMENT_LEN + 1) = 0;
+        assert_eq!(shared(&segments), 8 * SEGMENT_LEN, "one segment was copied");
         while segments.pop().is_some() {}
-        (0..20 * SEGMENT).for_each(|_| segments.push(7));
-        assert!(copy.iter().copied().eq(0..10 * SEGMENT));
-        assert_eq!((copy.len(), *copy.get(3 * SEGMENT + 1)), (10 * SEGMENT, 3 * SEGMENT + 1));
+        (0..20 * SEGMENT_LEN).for_each(|_| segments.push(7));
+        assert!(copy.iter().copied().eq(0..10 * SEGMENT_LEN));
+        assert_eq!(
+            (copy.len(), *copy.get(3 * SEGMENT_LEN + 1)),
+            (10 * SEGMENT_LEN, 3 * SEGMENT_LEN + 1)
+        );
     }
 }

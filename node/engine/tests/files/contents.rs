@@ -10,12 +10,12 @@ use crate::support::reply::{Reply, quote};
 pub type Client<'a> = &'a mut dyn FnMut(&[&[u8]]) -> Reply;
 
 /// An expiration time far in the future, in Unix milliseconds.
-const FAR_MS: u64 = 9_000_000_000_000;
+const FAR_FUTURE_MS: u64 = 9_000_000_000_000;
 /// Upper bounds on collection sizes, chosen to fall on both sides of the encoding thresholds.
 const SIZES: [usize; 6] = [1, 2, 9, 70, 200, 700];
 
 /// Generates a random string: an integer of any width, or short, long, repetitive or binary data.
-fn text(rng: &mut Rng) -> Vec<u8> {
+fn random_string(rng: &mut Rng) -> Vec<u8> {
     let integer = |rng: &mut Rng| rng.next_u64() as i64 >> rng.below(64);
     let random = |rng: &mut Rng, len: usize| (0..len).map(|_| rng.next_u64() as u8).collect();
     match rng.below(12) {
@@ -35,10 +35,10 @@ fn text(rng: &mut Rng) -> Vec<u8> {
     }
 }
 
-fn run_ok(client: Client<'_>, words: &[&[u8]]) {
-    let reply = client(words);
-    let shown: Vec<String> = words.iter().take(3).map(|word| quote(word)).collect();
-    assert!(!matches!(reply, Reply::Error(_)), "{}: {reply:?}", shown.join(" "));
+fn run_ok(client: Client<'_>, args: &[&[u8]]) {
+    let reply = client(args);
+    let excerpt: Vec<String> = args.iter().take(3).map(|arg| quote(arg)).collect();
+    assert!(!matches!(reply, Reply::Error(_)), "{}: {reply:?}", excerpt.join(" "));
 }
 
 /// Fills two databases. Hash fields get a TTL only with `fields_expire`.
@@ -48,16 +48,16 @@ pub fn fill(rng: &mut Rng, fields_expire: bool, client: Client<'_>) {
         for size in SIZES {
             for kind in ["string", "list", "set", "integers", "hash", "zset", "stream"] {
                 let key = format!("{kind}:{size}").into_bytes();
-                collection(kind, &key, 1 + rng.below(size), rng, client);
+                fill_key(kind, &key, 1 + rng.below(size), rng, client);
                 if rng.below(3) == 0 {
-                    let at_ms = (FAR_MS + rng.below(1000) as u64).to_string();
+                    let at_ms = (FAR_FUTURE_MS + rng.below(1000) as u64).to_string();
                     run_ok(client, &[b"PEXPIREAT", &key, at_ms.as_bytes()]);
                 }
                 if fields_expire && kind == "hash" && rng.below(2) == 0 {
                     let Reply::Array(fields) = client(&[b"HKEYS", &key]) else { panic!("fields") };
                     for field in fields.iter().step_by(3) {
                         let Reply::Bulk(field) = field else { panic!("a field") };
-                        let at_ms = (FAR_MS + rng.below(1000) as u64).to_string();
+                        let at_ms = (FAR_FUTURE_MS + rng.below(1000) as u64).to_string();
                         let at_ms = at_ms.as_bytes();
                         run_ok(client, &[b"HPEXPIREAT", &key, at_ms, b"FIELDS", b"1", field]);
                     }
@@ -68,32 +68,39 @@ pub fn fill(rng: &mut Rng, fields_expire: bool, client: Client<'_>) {
     run_ok(client, &[b"SELECT", b"0"]);
 }
 
-fn collection(kind: &str, key: &[u8], size: usize, rng: &mut Rng, client: Client<'_>) {
+fn fill_key(kind: &str, key: &[u8], size: usize, rng: &mut Rng, client: Client<'_>) {
     for n in 0..size {
-        let (one, other) = (text(rng), text(rng));
+        let (first, second) = (random_string(rng), random_string(rng));
         let score = format!("{}", rng.below(1000) as f64 / 8.0 - 20.0);
         match kind {
-            "string" if rng.below(3) == 0 => run_ok(client, &[b"APPEND", key, &one]),
-            "string" => run_ok(client, &[b"SET", key, &one]),
-            "list" => run_ok(client, &[b"RPUSH", key, &one]),
-            "set" => run_ok(client, &[b"SADD", key, &one]),
+            "string" if rng.below(3) == 0 => run_ok(client, &[b"APPEND", key, &first]),
+            "string" => run_ok(client, &[b"SET", key, &first]),
+            "list" => run_ok(client, &[b"RPUSH", key, &first]),
+            "set" => run_ok(client, &[b"SADD", key, &first]),
             "integers" => {
-                let wide = if n < size / 2 { 8 } else { 1 << 40 };
-                run_ok(client, &[b"SADD", key, rng.below(100 * wide).to_string().as_bytes()]);
+                let scale = if n < size / 2 { 8 } else { 1 << 40 };
+                run_ok(client, &[b"SADD", key, rng.below(100 * scale).to_string().as_bytes()]);
             }
-            "hash" => run_ok(client, &[b"HSET", key, &one, &other]),
-            "zset" => run_ok(client, &[b"ZADD", key, score.as_bytes(), &one]),
-            _ => stream(key, n, &one, &other, rng, client),
+            "hash" => run_ok(client, &[b"HSET", key, &first, &second]),
+            "zset" => run_ok(client, &[b"ZADD", key, score.as_bytes(), &first]),
+            _ => add_stream_entry(key, n, &first, &second, rng, client),
         }
     }
 }
 
-fn stream(key: &[u8], n: usize, one: &[u8], other: &[u8], rng: &mut Rng, client: Client<'_>) {
+fn add_stream_entry(
+    key: &[u8],
+    n: usize,
+    first: &[u8],
+    second: &[u8],
+    rng: &mut Rng,
+    client: Client<'_>,
+) {
     let id = format!("{}-{}", 1000 + n, rng.below(3));
     match rng.below(3) {
-        0 => run_ok(client, &[b"XADD", key, id.as_bytes(), b"field", one]),
-        1 => run_ok(client, &[b"XADD", key, id.as_bytes(), b"field", one, b"other", other]),
-        _ => run_ok(client, &[b"XADD", key, id.as_bytes(), other, one]),
+        0 => run_ok(client, &[b"XADD", key, id.as_bytes(), b"field", first]),
+        1 => run_ok(client, &[b"XADD", key, id.as_bytes(), b"field", first, b"other", second]),
+        _ => run_ok(client, &[b"XADD", key, id.as_bytes(), second, first]),
     }
     if n == 3 {
         run_ok(client, &[b"XGROUP", b"CREATE", key, b"readers", b"0"]);
@@ -112,18 +119,18 @@ fn stream(key: &[u8], n: usize, one: &[u8], other: &[u8], rng: &mut Rng, client:
 
 /// Returns the type, expiration time and contents of every key in both databases.
 pub fn describe(fields_expire: bool, client: Client<'_>) -> BTreeMap<String, Vec<String>> {
-    let mut found = BTreeMap::new();
+    let mut contents = BTreeMap::new();
     for db in ["0", "3"] {
         run_ok(client, &[b"SELECT", db.as_bytes()]);
         let Reply::Array(keys) = client(&[b"KEYS", b"*"]) else { panic!("KEYS returns an array") };
         for key in keys {
             let Reply::Bulk(key) = key else { panic!("a key is a string") };
             let values = describe_key(&key, fields_expire, client);
-            found.insert(format!("{db} {}", quote(&key)), values);
+            contents.insert(format!("{db} {}", quote(&key)), values);
         }
     }
     run_ok(client, &[b"SELECT", b"0"]);
-    found
+    contents
 }
 
 fn describe_key(key: &[u8], fields_expire: bool, client: Client<'_>) -> Vec<String> {

@@ -51,13 +51,13 @@ const SETTINGS: [&[&str]; 3] = [
 ];
 
 fn assert_same(
-    what: &str,
+    context: &str,
     expected: &BTreeMap<String, Vec<String>>,
-    found: &BTreeMap<String, Vec<String>>,
+    actual: &BTreeMap<String, Vec<String>>,
 ) {
-    assert!(expected.keys().eq(found.keys()), "{what}: the keys");
+    assert!(expected.keys().eq(actual.keys()), "{context}: the keys");
     for (key, expected) in expected {
-        assert_eq!(expected, &found[key], "{what}: {key}");
+        assert_eq!(expected, &actual[key], "{context}: {key}");
     }
 }
 
@@ -67,45 +67,49 @@ fn load(file: &[u8]) -> Result<Engine, RdbError> {
     loader.finish()
 }
 
-fn exchange(product: Product, fields_expire: bool) {
-    for (nth, settings) in SETTINGS.iter().enumerate() {
-        let mut rng = Rng::new(nth as u64 + 1);
+fn check_round_trip(product: Product, fields_expire: bool) {
+    for (index, settings) in SETTINGS.iter().enumerate() {
+        let mut rng = Rng::new(index as u64 + 1);
         let Some(mut server) = Server::start(product, settings, None) else { return };
-        fill(&mut rng, fields_expire, &mut |words| server.call(words));
-        let expected = describe(fields_expire, &mut |words| server.call(words));
+        fill(&mut rng, fields_expire, &mut |args| server.call(args));
+        let expected = describe(fields_expire, &mut |args| server.call(args));
         let mut session = Session::new(1);
         session.engine = load(&server.save()).expect("a file of a real server");
         drop(server);
-        let found = describe(fields_expire, &mut |words| session.call(words));
-        assert_same(&format!("loaded from {product:?}, settings {nth}"), &expected, &found);
+        let actual = describe(fields_expire, &mut |args| session.call(args));
+        assert_same(&format!("loaded from {product:?}, settings {index}"), &expected, &actual);
         let file = session.engine.snapshot();
         for reader in Product::ALL {
             if fields_expire && reader != product {
                 continue;
             }
             let Some(mut server) = Server::start(reader, settings, Some(&file)) else { continue };
-            let found = describe(fields_expire, &mut |words| server.call(words));
-            assert_same(&format!("{product:?} to {reader:?}, settings {nth}"), &expected, &found);
+            let actual = describe(fields_expire, &mut |args| server.call(args));
+            assert_same(
+                &format!("{product:?} to {reader:?}, settings {index}"),
+                &expected,
+                &actual,
+            );
         }
     }
 }
 
 #[test]
 fn rdb_round_trips_with_redis_7_0() {
-    exchange(Product::Redis7, false);
+    check_round_trip(Product::Redis7, false);
 }
 
 #[test]
 fn rdb_round_trips_with_redis_8() {
-    exchange(Product::Redis8, false);
+    check_round_trip(Product::Redis8, false);
 }
 
 #[test]
 fn rdb_round_trips_with_valkey_9() {
-    exchange(Product::Valkey9, false);
+    check_round_trip(Product::Valkey9, false);
 }
 
 #[test]
 fn rdb_round_trips_with_field_expiration() {
-    exchange(Product::Redis8, true);
+    check_round_trip(Product::Redis8, true);
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use super::grammar::Request;
 use super::pair::Pair;
-use super::scripted::unscripted;
+use super::scripted::unwrap_script;
 use super::streams;
 use crate::support::reply::Reply;
 use crate::support::server::Product;
@@ -21,7 +21,7 @@ enum Comparison {
     Unordered,
     /// Only that both are bulk strings, because Redis may compress. Payloads are cross-loaded at
     /// the end.
-    Dumped,
+    DumpPayload,
     /// The elements at every nesting level, in any order.
     Nested,
     /// Pairs of elements, in any order.
@@ -39,7 +39,7 @@ enum Comparison {
     /// An idle time, within the duration of the sequence.
     Idle,
     /// `EXPIRE … GT`, whose result depends on the real server's advancing clock.
-    Later,
+    ExpireGt,
     /// An encoding name, allowing for differences between versions.
     Encoding,
     /// Everything except the idle times of pending entries.
@@ -53,23 +53,26 @@ enum Comparison {
 }
 
 fn comparison_for(request: &Request) -> Comparison {
-    let has = |word: &str| request.iter().skip(1).any(|one| is(one, word));
+    let has_option =
+        |option: &str| request.iter().skip(1).any(|candidate| eq_ignore_case(candidate, option));
     match String::from_utf8_lossy(&request[0]).to_ascii_lowercase().as_str() {
         "smembers" | "sinter" | "sunion" | "sdiff" | "hkeys" | "hvals" | "keys" => {
             Comparison::Unordered
         }
-        "function" if has("dump") => Comparison::Dumped,
-        "function" if has("list") => Comparison::Nested,
+        "function" if has_option("dump") => Comparison::DumpPayload,
+        "function" if has_option("list") => Comparison::Nested,
         "hgetall" => Comparison::Pairs,
         "srandmember" | "hrandfield" | "zrandmember" | "randomkey" => Comparison::Random,
         "spop" => Comparison::Pop,
         "scan" | "hscan" | "sscan" | "zscan" => Comparison::Scan,
         "ttl" | "pttl" | "expiretime" | "pexpiretime" | "httl" | "hpttl" | "hexpiretime"
         | "hpexpiretime" => Comparison::Clock,
-        "expire" | "pexpire" if has("gt") => Comparison::Later,
+        "expire" | "pexpire" if has_option("gt") => Comparison::ExpireGt,
         // A `BY` pattern without `*` disables sorting.
         "sort" | "sort_ro"
-            if request.windows(2).any(|two| is(&two[0], "by") && !two[1].contains(&b'*')) =>
+            if request.windows(2).any(|pair_args| {
+                eq_ignore_case(&pair_args[0], "by") && !pair_args[1].contains(&b'*')
+            }) =>
         {
             Comparison::Count
         }
@@ -77,14 +80,14 @@ fn comparison_for(request: &Request) -> Comparison {
         "xinfo" => Comparison::StreamInfo,
         "xadd" => Comparison::GeneratedId,
         "xclaim" | "xautoclaim" | "xreadgroup" => Comparison::CreatesConsumer,
-        "object" if has("encoding") => Comparison::Encoding,
-        "object" if has("idletime") => Comparison::Idle,
+        "object" if has_option("encoding") => Comparison::Encoding,
+        "object" if has_option("idletime") => Comparison::Idle,
         "geosearch"
         | "georadius"
         | "georadiusbymember"
         | "georadius_ro"
         | "georadiusbymember_ro" => {
-            if has("count") {
+            if has_option("count") {
                 Comparison::Count
             } else {
                 Comparison::Unordered
@@ -95,8 +98,8 @@ fn comparison_for(request: &Request) -> Comparison {
 }
 
 /// Case-insensitive comparison of an argument.
-pub fn is(word: &[u8], name: &str) -> bool {
-    word.eq_ignore_ascii_case(name.as_bytes())
+pub fn eq_ignore_case(arg: &[u8], name: &str) -> bool {
+    arg.eq_ignore_ascii_case(name.as_bytes())
 }
 
 /// Returns whether the request may be sent through a script. Excludes requests that need special
@@ -106,15 +109,15 @@ pub fn may_be_scripted(request: &Request) -> bool {
         comparison_for(request),
         Comparison::Exact | Comparison::Unordered | Comparison::Pairs
     );
-    let others =
+    let excluded =
         ["eval", "eval_ro", "evalsha", "evalsha_ro", "script", "function", "fcall", "object"];
-    is_plain && !others.iter().any(|name| is(&request[0], name))
+    is_plain && !excluded.iter().any(|name| eq_ignore_case(&request[0], name))
 }
 
 /// Returns whether the comparison sends follow-up requests to the real server.
 pub fn needs_follow_up(product: Product, request: &Request) -> bool {
     match comparison_for(request) {
-        Comparison::Scan | Comparison::Pop | Comparison::Later => true,
+        Comparison::Scan | Comparison::Pop | Comparison::ExpireGt => true,
         Comparison::CreatesConsumer => product == Product::Redis7,
         _ => false,
     }
@@ -122,72 +125,81 @@ pub fn needs_follow_up(product: Product, request: &Request) -> bool {
 
 /// Sends a request to both sides and returns the normalized replies.
 pub fn run_both(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
-    let inner = unscripted(request);
-    let view = comparison_for(&inner);
-    if view == Comparison::Pop {
-        return pop(pair, request);
+    let inner = unwrap_script(request);
+    let comparison = comparison_for(&inner);
+    if comparison == Comparison::Pop {
+        return compare_spop(pair, request);
     }
-    let theirs = pair.theirs(request);
-    if view == Comparison::GeneratedId {
-        streams::sync_clock(pair, &theirs);
+    let expected = pair.call_server(request);
+    if comparison == Comparison::GeneratedId {
+        streams::sync_clock(pair, &expected);
     }
-    let ours = pair.ours(request);
+    let actual = pair.call_engine(request);
     let name = inner[0].to_ascii_lowercase();
-    let scores = [&b"z"[..], b"bz", b"geo"].iter().any(|start| name.starts_with(start));
-    let (ours, theirs) =
-        if scores { (normalize_scores(ours), normalize_scores(theirs)) } else { (ours, theirs) };
-    if matches!((&ours, &theirs), (Reply::Error(_), _) | (_, Reply::Error(_))) {
+    let has_scores = [&b"z"[..], b"bz", b"geo"].iter().any(|start| name.starts_with(start));
+    let (actual, expected) = if has_scores {
+        (normalize_scores(actual), normalize_scores(expected))
+    } else {
+        (actual, expected)
+    };
+    if matches!((&actual, &expected), (Reply::Error(_), _) | (_, Reply::Error(_))) {
         let is_error = |reply: &Reply| matches!(reply, Reply::Error(_));
-        if pair.product == Product::Valkey9 && is_error(&ours) && is_error(&theirs) {
+        if pair.product == Product::Valkey9 && is_error(&actual) && is_error(&expected) {
             // Valkey words many errors differently.
-            return (theirs.clone(), theirs);
+            return (expected.clone(), expected);
         }
-        return (truncate_error(ours), truncate_error(theirs));
+        return (truncate_error(actual), truncate_error(expected));
     }
-    match view {
+    match comparison {
         Comparison::Exact | Comparison::Pop | Comparison::GeneratedId => {
-            (mask_hll_cache(ours), mask_hll_cache(theirs))
+            (mask_hll_cache(actual), mask_hll_cache(expected))
         }
-        Comparison::Dumped if matches!((&ours, &theirs), (Reply::Bulk(_), Reply::Bulk(_))) => {
-            (theirs.clone(), theirs)
+        Comparison::DumpPayload
+            if matches!((&actual, &expected), (Reply::Bulk(_), Reply::Bulk(_))) =>
+        {
+            (expected.clone(), expected)
         }
-        Comparison::Dumped => (ours, theirs),
-        Comparison::Unordered => (ours.sorted(), theirs.sorted()),
-        Comparison::Nested => (unordered(ours), unordered(theirs)),
-        Comparison::Pairs => (paired(ours), paired(theirs)),
+        Comparison::DumpPayload => (actual, expected),
+        Comparison::Unordered => (actual.sorted(), expected.sorted()),
+        Comparison::Nested => (sort_recursively(actual), sort_recursively(expected)),
+        Comparison::Pairs => (sort_pairs(actual), sort_pairs(expected)),
         Comparison::Random => {
-            let ours = verify_random(pair, request, &ours);
-            (ours, summarize_random(&theirs, request))
+            let actual = verify_random(pair, request, &actual);
+            (actual, summarize_random(&expected, request))
         }
         Comparison::Scan => {
-            let ours = complete_scan(request, ours, |next| pair.ours(next));
-            (ours, complete_scan(request, theirs, |next| pair.theirs(next)))
+            let actual = complete_scan(request, actual, |next| pair.call_engine(next));
+            (actual, complete_scan(request, expected, |next| pair.call_server(next)))
         }
-        Comparison::Count => (counted(&ours), counted(&theirs)),
-        Comparison::Clock => near(pair, ours, theirs),
-        Comparison::Idle => match (&ours, &theirs) {
-            (Reply::Integer(our), Reply::Integer(their)) if pair.is_close(*our, *their) => {
-                (theirs.clone(), theirs)
+        Comparison::Count => (element_count(&actual), element_count(&expected)),
+        Comparison::Clock => equate_close_times(pair, actual, expected),
+        Comparison::Idle => match (&actual, &expected) {
+            (Reply::Integer(actual_item), Reply::Integer(expected_item))
+                if pair.is_close(*actual_item, *expected_item) =>
+            {
+                (expected.clone(), expected)
             }
-            _ => (ours, theirs),
+            _ => (actual, expected),
         },
-        Comparison::Later => later(pair, &inner[1], ours, theirs),
-        Comparison::Pending => (streams::idle(ours), streams::idle(theirs)),
+        Comparison::ExpireGt => equate_expire_gt(pair, &inner[1], actual, expected),
+        Comparison::Pending => {
+            (streams::mask_idle_times(actual), streams::mask_idle_times(expected))
+        }
         Comparison::StreamInfo => {
-            let described = |reply| streams::normalize_info(pair.product, reply);
-            (described(ours), described(theirs))
+            let normalize = |reply| streams::normalize_info(pair.product, reply);
+            (normalize(actual), normalize(expected))
         }
         Comparison::CreatesConsumer => {
             if pair.product == Product::Redis7 {
                 streams::ensure_consumer(pair, request);
             }
-            if request.iter().any(|word| is(word, "claim")) {
-                (streams::claimed(ours), streams::claimed(theirs))
+            if request.iter().any(|arg| eq_ignore_case(arg, "claim")) {
+                (streams::normalize_claimed(actual), streams::normalize_claimed(expected))
             } else {
-                (ours, theirs)
+                (actual, expected)
             }
         }
-        Comparison::Encoding => encodings(pair.product, ours, theirs),
+        Comparison::Encoding => equate_encodings(pair.product, actual, expected),
     }
 }
 
@@ -240,7 +252,7 @@ fn format_score(number: f64) -> String {
 }
 
 /// Sorts the pairs of a map or flat array.
-pub fn paired(reply: Reply) -> Reply {
+pub fn sort_pairs(reply: Reply) -> Reply {
     match reply {
         Reply::Array(elements) if elements.len().is_multiple_of(2) => {
             let (pairs, _) = elements.as_chunks::<2>();
@@ -252,20 +264,20 @@ pub fn paired(reply: Reply) -> Reply {
 }
 
 /// Sorts all aggregates recursively.
-pub fn unordered(reply: Reply) -> Reply {
-    let all = |elements: Vec<Reply>| elements.into_iter().map(unordered).collect();
+pub fn sort_recursively(reply: Reply) -> Reply {
+    let sort_all = |elements: Vec<Reply>| elements.into_iter().map(sort_recursively).collect();
     let reply = match reply {
-        Reply::Array(elements) => Reply::Array(all(elements)),
-        Reply::Set(elements) => Reply::Set(all(elements)),
-        Reply::Map(pairs) => {
-            Reply::Map(pairs.into_iter().map(|(name, value)| (name, unordered(value))).collect())
-        }
+        Reply::Array(elements) => Reply::Array(sort_all(elements)),
+        Reply::Set(elements) => Reply::Set(sort_all(elements)),
+        Reply::Map(pairs) => Reply::Map(
+            pairs.into_iter().map(|(name, value)| (name, sort_recursively(value))).collect(),
+        ),
         other => other,
     };
     reply.sorted()
 }
 
-fn counted(reply: &Reply) -> Reply {
+fn element_count(reply: &Reply) -> Reply {
     match reply {
         Reply::Array(elements) => Reply::Integer(elements.len() as i64),
         other => other.clone(),
@@ -273,58 +285,65 @@ fn counted(reply: &Reply) -> Reply {
 }
 
 /// Makes two times, or arrays of times, equal if they are close.
-fn near(pair: &Pair, ours: Reply, theirs: Reply) -> (Reply, Reply) {
-    match (&ours, &theirs) {
-        (Reply::Integer(our), Reply::Integer(their))
-            if *our > 0 && *their > 0 && pair.is_close(*our, *their) =>
+fn equate_close_times(pair: &Pair, actual: Reply, expected: Reply) -> (Reply, Reply) {
+    match (&actual, &expected) {
+        (Reply::Integer(actual_item), Reply::Integer(expected_item))
+            if *actual_item > 0
+                && *expected_item > 0
+                && pair.is_close(*actual_item, *expected_item) =>
         {
-            (theirs.clone(), theirs)
+            (expected.clone(), expected)
         }
-        (Reply::Array(our), Reply::Array(their)) if our.len() == their.len() => {
-            let both = our.iter().zip(their);
-            let pairs = both.map(|(our, their)| near(pair, our.clone(), their.clone()));
-            let (ours, theirs) = pairs.unzip();
-            (Reply::Array(ours), Reply::Array(theirs))
+        (Reply::Array(actual_item), Reply::Array(expected_item))
+            if actual_item.len() == expected_item.len() =>
+        {
+            let zipped = actual_item.iter().zip(expected_item);
+            let pairs = zipped.map(|(actual_item, expected_item)| {
+                equate_close_times(pair, actual_item.clone(), expected_item.clone())
+            });
+            let (actual, expected) = pairs.unzip();
+            (Reply::Array(actual), Reply::Array(expected))
         }
-        _ => (ours, theirs),
+        _ => (actual, expected),
     }
 }
 
 /// Accepts a `GT` update that only the real server applied because its clock advanced while the
 /// engine's is stopped.
-fn later(pair: &mut Pair, key: &[u8], ours: Reply, theirs: Reply) -> (Reply, Reply) {
-    if (&ours, &theirs) != (&Reply::Integer(0), &Reply::Integer(1)) {
-        return (ours, theirs);
+fn equate_expire_gt(pair: &mut Pair, key: &[u8], actual: Reply, expected: Reply) -> (Reply, Reply) {
+    if (&actual, &expected) != (&Reply::Integer(0), &Reply::Integer(1)) {
+        return (actual, expected);
     }
     let expiry = vec![b"PEXPIRETIME".to_vec(), key.to_vec()];
-    let (ours_at, theirs_at) = (pair.ours(&expiry), pair.theirs(&expiry));
-    let (ours_at, theirs_at) = near(pair, ours_at, theirs_at);
-    if ours_at == theirs_at { (theirs.clone(), theirs) } else { (ours, theirs) }
+    let (actual_expiry, expected_expiry) = (pair.call_engine(&expiry), pair.call_server(&expiry));
+    let (actual_expiry, expected_expiry) = equate_close_times(pair, actual_expiry, expected_expiry);
+    if actual_expiry == expected_expiry { (expected.clone(), expected) } else { (actual, expected) }
 }
 
 /// Makes two encoding names equal if the difference is expected. Redis 7.0 has no listpack lists or
 /// sets. Redis 8 embeds a short string with its key and expiration time, and reports `raw` if they
 /// are too long together.
-pub fn encodings(product: Product, ours: Reply, theirs: Reply) -> (Reply, Reply) {
+pub fn equate_encodings(product: Product, actual: Reply, expected: Reply) -> (Reply, Reply) {
     let is = |reply: &Reply, name: &str| *reply == Reply::Bulk(name.into());
-    let differs = match product {
+    let is_known_difference = match product {
         // In Redis, `LINSERT` converts the list before it searches for the pivot.
-        _ if is(&ours, "listpack") && is(&theirs, "quicklist") => true,
-        Product::Redis7 => is(&ours, "listpack") && is(&theirs, "hashtable"),
+        _ if is(&actual, "listpack") && is(&expected, "quicklist") => true,
+        Product::Redis7 => is(&actual, "listpack") && is(&expected, "hashtable"),
         // A listpack that once had field TTLs stays `listpackex`.
-        Product::Redis8 if is(&ours, "listpack") => is(&theirs, "listpackex"),
-        Product::Redis8 => is(&ours, "embstr") && is(&theirs, "raw"),
+        Product::Redis8 if is(&actual, "listpack") => is(&expected, "listpackex"),
+        Product::Redis8 => is(&actual, "embstr") && is(&expected, "raw"),
         // Valkey has other embedding limits, converts in advance for elements that it then does not
         // add, and does not convert for fields that are already expired.
         Product::Valkey9 => {
-            let is_compact = is(&ours, "listpack") || is(&ours, "listpackex");
-            (is(&ours, "raw") || is(&ours, "int")) && is(&theirs, "embstr")
-                || is(&ours, "embstr") && is(&theirs, "raw")
-                || is_compact && (is(&theirs, "skiplist") || is(&theirs, "hashtable"))
-                || (is(&ours, "listpackex") || is(&ours, "hashtable")) && is(&theirs, "listpack")
+            let is_compact = is(&actual, "listpack") || is(&actual, "listpackex");
+            (is(&actual, "raw") || is(&actual, "int")) && is(&expected, "embstr")
+                || is(&actual, "embstr") && is(&expected, "raw")
+                || is_compact && (is(&expected, "skiplist") || is(&expected, "hashtable"))
+                || (is(&actual, "listpackex") || is(&actual, "hashtable"))
+                    && is(&expected, "listpack")
         }
     };
-    if differs { (theirs.clone(), theirs) } else { (ours, theirs) }
+    if is_known_difference { (expected.clone(), expected) } else { (actual, expected) }
 }
 
 /// Reduces a random reply to its guarantees: the count, and no duplicates for a positive count.
@@ -347,7 +366,8 @@ fn summarize_random(reply: &Reply, request: &Request) -> Reply {
 /// Checks that the engine's random picks exist in the collection, and then summarizes them.
 fn verify_random(pair: &mut Pair, request: &Request, reply: &Reply) -> Reply {
     let key = request.get(1).cloned().unwrap_or_default();
-    let all: Request = match String::from_utf8_lossy(&request[0]).to_ascii_lowercase().as_str() {
+    let read_all: Request = match String::from_utf8_lossy(&request[0]).to_ascii_lowercase().as_str()
+    {
         "srandmember" => vec![b"SMEMBERS".to_vec(), key],
         "hrandfield" => vec![b"HGETALL".to_vec(), key],
         "zrandmember" => {
@@ -355,8 +375,8 @@ fn verify_random(pair: &mut Pair, request: &Request, reply: &Reply) -> Reply {
         }
         _ => vec![b"KEYS".to_vec(), b"*".to_vec()],
     };
-    let known = leaves(&pair.ours(&all));
-    let known = if is(&request[0], "zrandmember") {
+    let known = leaves(&pair.call_engine(&read_all));
+    let known = if eq_ignore_case(&request[0], "zrandmember") {
         known.into_iter().map(normalize_scores).collect()
     } else {
         known
@@ -387,71 +407,76 @@ fn complete_scan(
     first: Reply,
     mut call: impl FnMut(&Request) -> Reply,
 ) -> Reply {
-    let cursor_at = if is(&request[0], "scan") { 1 } else { 2 };
-    if request[cursor_at] != b"0" {
+    let cursor_index = if eq_ignore_case(&request[0], "scan") { 1 } else { 2 };
+    if request[cursor_index] != b"0" {
         // Cursors are not portable between servers.
         return Reply::Simple("something".into());
     }
-    let is_plain = |word: &Vec<u8>| is(word, "novalues") || is(word, "noscores");
-    let has_pairs = is(&request[0], "hscan") || is(&request[0], "zscan");
+    let is_plain =
+        |arg: &Vec<u8>| eq_ignore_case(arg, "novalues") || eq_ignore_case(arg, "noscores");
+    let has_pairs = eq_ignore_case(&request[0], "hscan") || eq_ignore_case(&request[0], "zscan");
     let width = if has_pairs && !request.iter().any(is_plain) { 2 } else { 1 };
     let mut request = request.clone();
-    let (mut found, mut reply) = (BTreeSet::new(), first);
+    let (mut seen, mut reply) = (BTreeSet::new(), first);
     loop {
         let Reply::Array(parts) = &reply else { return reply };
         let [Reply::Bulk(next), Reply::Array(elements)] = &parts[..] else { return reply };
         let elements = Reply::Array(elements.clone());
-        let elements = if is(&request[0], "zscan") { normalize_scores(elements) } else { elements };
+        let elements = if eq_ignore_case(&request[0], "zscan") {
+            normalize_scores(elements)
+        } else {
+            elements
+        };
         let Reply::Array(elements) = elements else { unreachable!("the reply is an array") };
-        found.extend(elements.chunks(width).map(|chunk| Reply::Array(chunk.to_vec())));
+        seen.extend(elements.chunks(width).map(|chunk| Reply::Array(chunk.to_vec())));
         if next == b"0" {
-            return Reply::Array(found.into_iter().collect());
+            return Reply::Array(seen.into_iter().collect());
         }
-        request[cursor_at].clone_from(next);
+        request[cursor_index].clone_from(next);
         reply = call(&request);
     }
 }
 
 /// Runs `SPOP` on the real server and removes the same members from the engine. The engine's own
 /// `SPOP` is checked on a copy.
-fn pop(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
-    let theirs = pair.theirs(request);
-    let gone = leaves(&theirs);
-    let taken = gone.iter().filter_map(|leaf| match leaf {
+fn compare_spop(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
+    let expected = pair.call_server(request);
+    let popped_by_server = leaves(&expected);
+    let members = popped_by_server.iter().filter_map(|leaf| match leaf {
         Reply::Bulk(member) => Some(member.clone()),
         _ => None,
     });
-    let taken: Vec<Vec<u8>> = taken.collect();
-    if taken.is_empty() {
-        return (pair.ours(request), theirs);
+    let members: Vec<Vec<u8>> = members.collect();
+    if members.is_empty() {
+        return (pair.call_engine(request), expected);
     }
     let (key, copy) = (request[1].clone(), b"a copy to pop from".to_vec());
-    pair.ours(&vec![b"COPY".to_vec(), key.clone(), copy.clone()]);
-    let mut ask = request.clone();
-    ask[1].clone_from(&copy);
-    let popped = pair.ours(&ask);
-    let left = leaves(&pair.ours(&vec![b"SMEMBERS".to_vec(), copy.clone()]));
-    let before = leaves(&pair.ours(&vec![b"SMEMBERS".to_vec(), key.clone()]));
-    let removed: BTreeSet<Reply> = before.difference(&left).cloned().collect();
-    pair.ours(&[vec![b"SREM".to_vec(), key.clone()], taken].concat());
-    if !left.is_empty() && 5 * left.len() <= gone.len() {
-        let (ours, theirs) = encodings_after_rebuild(pair, &copy, &key);
+    pair.call_engine(&vec![b"COPY".to_vec(), key.clone(), copy.clone()]);
+    let mut copy_request = request.clone();
+    copy_request[1].clone_from(&copy);
+    let popped = pair.call_engine(&copy_request);
+    let remaining = leaves(&pair.call_engine(&vec![b"SMEMBERS".to_vec(), copy.clone()]));
+    let before = leaves(&pair.call_engine(&vec![b"SMEMBERS".to_vec(), key.clone()]));
+    let removed: BTreeSet<Reply> = before.difference(&remaining).cloned().collect();
+    pair.call_engine(&[vec![b"SREM".to_vec(), key.clone()], members].concat());
+    if !remaining.is_empty() && 5 * remaining.len() <= popped_by_server.len() {
+        let (actual, expected) = encodings_after_rebuild(pair, &copy, &key);
         // The encoding depends on which members remain: one long member forces a hash table.
-        let stays_same = before.difference(&gone).eq(&left);
-        if stays_same && ours != theirs {
-            return (ours, theirs);
+        let is_same_remainder = before.difference(&popped_by_server).eq(&remaining);
+        if is_same_remainder && actual != expected {
+            return (actual, expected);
         }
     }
-    pair.ours(&vec![b"DEL".to_vec(), copy]);
-    if leaves(&popped) != removed || removed.len() != gone.len() {
-        return (popped, theirs);
+    pair.call_engine(&vec![b"DEL".to_vec(), copy]);
+    if leaves(&popped) != removed || removed.len() != popped_by_server.len() {
+        return (popped, expected);
     }
     let kind = |reply: &Reply| Reply::Simple(reply.render().chars().take(1).collect());
     let nested = |reply: &Reply| matches!(reply, Reply::Array(_) | Reply::Set(_));
-    if nested(&popped) == nested(&theirs) {
-        (kind(&theirs), kind(&theirs))
+    if nested(&popped) == nested(&expected) {
+        (kind(&expected), kind(&expected))
     } else {
-        (popped, theirs)
+        (popped, expected)
     }
 }
 
@@ -459,13 +484,13 @@ fn pop(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
 /// members. Redis rebuilds the set in that case, so this rebuilds it on both sides.
 fn encodings_after_rebuild(pair: &mut Pair, copy: &[u8], key: &[u8]) -> (Reply, Reply) {
     let encoding = |key: &[u8]| vec![b"OBJECT".to_vec(), b"ENCODING".to_vec(), key.to_vec()];
-    let (ours, theirs) = (pair.ours(&encoding(copy)), pair.theirs(&encoding(key)));
+    let (actual, expected) = (pair.call_engine(&encoding(copy)), pair.call_server(&encoding(key)));
     let rebuild = vec![b"SUNIONSTORE".to_vec(), key.to_vec(), key.to_vec()];
-    pair.ours(&rebuild);
-    pair.theirs(&rebuild);
+    pair.call_engine(&rebuild);
+    pair.call_server(&rebuild);
     match pair.product {
         // Redis 7.0 checks only whether the first member is an integer.
-        Product::Redis7 => (theirs.clone(), theirs),
-        product => encodings(product, ours, theirs),
+        Product::Redis7 => (expected.clone(), expected),
+        product => equate_encodings(product, actual, expected),
     }
 }

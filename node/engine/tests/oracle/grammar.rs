@@ -21,7 +21,7 @@ use quoris_engine::Rng;
 pub type Request = Vec<Vec<u8>>;
 
 /// Replacement arguments for mutations. None of them can act as a short TTL.
-const JUNK: [&[u8]; 16] = [
+const MUTATION_ARGS: [&[u8]; 16] = [
     b"",
     b"x",
     b"0",
@@ -42,7 +42,7 @@ const JUNK: [&[u8]; 16] = [
 
 /// A part of an argument.
 #[derive(Debug)]
-enum Piece {
+enum Segment {
     Text(Vec<u8>),
     Rule(String),
 }
@@ -50,13 +50,13 @@ enum Piece {
 /// An argument, or an operator of the grammar notation.
 #[derive(Debug)]
 enum Token {
-    Word(Vec<Piece>),
+    Word(Vec<Segment>),
     Operator(String),
 }
 
 #[derive(Debug)]
 enum Node {
-    Word(Vec<Piece>),
+    Word(Vec<Segment>),
     Rule(String),
     Sequence(Vec<Node>),
     Choice(Vec<(usize, Node)>),
@@ -95,15 +95,15 @@ impl Grammar {
 
     /// Generates a request from a rule, and occasionally mutates it.
     pub fn request(&self, rule: &str, rng: &mut Rng) -> Request {
-        let mut words = Vec::new();
-        self.expand(&self.0[rule], rng, &mut words);
-        if rng.below(25) == 0 && !self.is_exempt_from_mutation(&words[0]) {
-            mutate(&mut words, rng);
+        let mut args = Vec::new();
+        self.expand(&self.0[rule], rng, &mut args);
+        if rng.below(25) == 0 && !self.is_exempt_from_mutation(&args[0]) {
+            mutate(&mut args, rng);
         }
         if rng.below(12) == 0 {
-            words[0].make_ascii_lowercase();
+            args[0].make_ascii_lowercase();
         }
-        words
+        args
     }
 
     /// Returns whether the command is listed in the rule `unspoilt`.
@@ -114,7 +114,7 @@ impl Grammar {
 
     fn expand(&self, node: &Node, rng: &mut Rng, out: &mut Request) {
         match node {
-            Node::Word(pieces) => out.push(self.word(pieces, rng)),
+            Node::Word(segments) => out.push(self.expand_arg(segments, rng)),
             Node::Rule(name) => {
                 let rule = self.0.get(name).unwrap_or_else(|| panic!("no rule <{name}>"));
                 self.expand(rule, rng, out);
@@ -134,27 +134,27 @@ impl Grammar {
         }
     }
 
-    fn word(&self, pieces: &[Piece], rng: &mut Rng) -> Vec<u8> {
-        let mut word = Vec::new();
-        for piece in pieces {
-            match piece {
-                Piece::Text(text) => word.extend_from_slice(text),
-                Piece::Rule(name) => {
-                    let mut words = Vec::new();
-                    self.expand(&Node::Rule(name.clone()), rng, &mut words);
-                    word.extend(words.concat());
+    fn expand_arg(&self, segments: &[Segment], rng: &mut Rng) -> Vec<u8> {
+        let mut arg = Vec::new();
+        for segment in segments {
+            match segment {
+                Segment::Text(text) => arg.extend_from_slice(text),
+                Segment::Rule(name) => {
+                    let mut args = Vec::new();
+                    self.expand(&Node::Rule(name.clone()), rng, &mut args);
+                    arg.extend(args.concat());
                 }
             }
         }
-        word
+        arg
     }
 }
 
 /// Returns whether `name` is one of the literals in `node`.
 fn contains_literal(node: &Node, name: &[u8]) -> bool {
     match node {
-        Node::Word(pieces) => {
-            matches!(&pieces[..], [Piece::Text(text)] if text.eq_ignore_ascii_case(name))
+        Node::Word(segments) => {
+            matches!(&segments[..], [Segment::Text(text)] if text.eq_ignore_ascii_case(name))
         }
         Node::Sequence(nodes) => nodes.iter().any(|node| contains_literal(node, name)),
         Node::Choice(choices) => choices.iter().any(|(_, node)| contains_literal(node, name)),
@@ -163,10 +163,10 @@ fn contains_literal(node: &Node, name: &[u8]) -> bool {
 }
 
 fn choose<'n>(choices: &'n [(usize, Node)], rng: &mut Rng) -> &'n Node {
-    let mut at = rng.below(choices.iter().map(|(weight, _)| weight).sum());
+    let mut remaining = rng.below(choices.iter().map(|(weight, _)| weight).sum());
     for (weight, node) in choices {
-        match at.checked_sub(*weight) {
-            Some(rest) => at = rest,
+        match remaining.checked_sub(*weight) {
+            Some(rest) => remaining = rest,
             None => return node,
         }
     }
@@ -174,17 +174,17 @@ fn choose<'n>(choices: &'n [(usize, Node)], rng: &mut Rng) -> &'n Node {
 }
 
 /// Drops, duplicates, replaces or appends an argument. Requests with `BLOCK` are left unchanged.
-fn mutate(words: &mut Request, rng: &mut Rng) {
-    let at = rng.below(words.len());
-    if words.iter().any(|word| word.eq_ignore_ascii_case(b"block")) {
+fn mutate(args: &mut Request, rng: &mut Rng) {
+    let index = rng.below(args.len());
+    if args.iter().any(|arg| arg.eq_ignore_ascii_case(b"block")) {
         return;
     }
-    let junk = JUNK[rng.below(JUNK.len())].to_vec();
+    let replacement = MUTATION_ARGS[rng.below(MUTATION_ARGS.len())].to_vec();
     match rng.below(4) {
-        0 if at > 0 => drop(words.remove(at)),
-        1 if at > 0 => words.insert(at, words[at].clone()),
-        2 if at > 0 => words[at] = junk,
-        _ => words.push(junk),
+        0 if index > 0 => drop(args.remove(index)),
+        1 if index > 0 => args.insert(index, args[index].clone()),
+        2 if index > 0 => args[index] = replacement,
+        _ => args.push(replacement),
     }
 }
 
@@ -205,8 +205,8 @@ impl Parser {
     }
 
     fn weight(&mut self) -> usize {
-        let Some(Token::Word(pieces)) = self.tokens.last() else { return 1 };
-        let [Piece::Text(text)] = &pieces[..] else { return 1 };
+        let Some(Token::Word(segments)) = self.tokens.last() else { return 1 };
+        let [Segment::Text(text)] = &segments[..] else { return 1 };
         let text = String::from_utf8_lossy(text);
         let Some(Ok(weight)) = text.strip_suffix('*').map(str::parse) else { return 1 };
         self.tokens.pop();
@@ -215,7 +215,7 @@ impl Parser {
 
     fn choice(&mut self) -> Node {
         let mut choices = vec![(1, self.sequence())];
-        while self.skip("|") {
+        while self.consume("|") {
             choices.push((1, self.sequence()));
         }
         Node::Choice(choices)
@@ -225,21 +225,24 @@ impl Parser {
         let mut nodes = Vec::new();
         loop {
             match self.tokens.pop() {
-                Some(Token::Word(mut pieces)) => match (pieces.pop(), pieces.is_empty()) {
-                    (Some(Piece::Rule(name)), true) => nodes.push(Node::Rule(name)),
+                Some(Token::Word(mut segments)) => match (segments.pop(), segments.is_empty()) {
+                    (Some(Segment::Rule(name)), true) => nodes.push(Node::Rule(name)),
                     (Some(last), _) => {
-                        pieces.push(last);
-                        nodes.push(Node::Word(pieces));
+                        segments.push(last);
+                        nodes.push(Node::Word(segments));
                     }
-                    (None, _) => nodes.push(Node::Word(pieces)),
+                    (None, _) => nodes.push(Node::Word(segments)),
                 },
-                Some(Token::Operator(mark)) if mark == "(" || mark == "[" => {
+                Some(Token::Operator(operator)) if operator == "(" || operator == "[" => {
                     let inner = self.choice();
-                    assert!(self.skip(if mark == "(" { ")" } else { "]" }), "unclosed {mark}");
-                    let optional = mark == "[";
+                    assert!(
+                        self.consume(if operator == "(" { ")" } else { "]" }),
+                        "unclosed {operator}"
+                    );
+                    let optional = operator == "[";
                     nodes.push(if optional { Node::Optional(inner.into()) } else { inner });
                 }
-                Some(Token::Operator(mark)) if mark == "..." => {
+                Some(Token::Operator(operator)) if operator == "..." => {
                     let node = nodes.pop().expect("something to repeat");
                     nodes.push(Node::Repeated(node.into()));
                 }
@@ -252,8 +255,9 @@ impl Parser {
         }
     }
 
-    fn skip(&mut self, wanted: &str) -> bool {
-        let found = matches!(self.tokens.last(), Some(Token::Operator(mark)) if mark == wanted);
+    fn consume(&mut self, expected: &str) -> bool {
+        let found =
+            matches!(self.tokens.last(), Some(Token::Operator(operator)) if operator == expected);
         if found {
             self.tokens.pop();
         }
@@ -266,12 +270,12 @@ fn tokens(line: &str) -> Vec<Token> {
     let mut rest = line.trim();
     while !rest.is_empty() {
         let end = word_end(rest);
-        let (word, behind) = rest.split_at(end);
-        rest = behind.trim_start();
-        tokens.push(if ["(", ")", "[", "]", "|", "..."].contains(&word) {
-            Token::Operator(word.into())
+        let (arg, tail) = rest.split_at(end);
+        rest = tail.trim_start();
+        tokens.push(if ["(", ")", "[", "]", "|", "..."].contains(&arg) {
+            Token::Operator(arg.into())
         } else {
-            Token::Word(pieces(word))
+            Token::Word(parse_segments(arg))
         });
     }
     tokens
@@ -280,35 +284,35 @@ fn tokens(line: &str) -> Vec<Token> {
 /// Returns the offset of the first space outside quotes.
 fn word_end(text: &str) -> usize {
     let (mut quoted, mut escaped) = (false, false);
-    for (at, char) in text.char_indices() {
+    for (index, char) in text.char_indices() {
         match char {
             _ if escaped => escaped = false,
             '\\' if quoted => escaped = true,
             '"' => quoted = !quoted,
-            ' ' if !quoted => return at,
+            ' ' if !quoted => return index,
             _ => {}
         }
     }
     text.len()
 }
 
-fn pieces(word: &str) -> Vec<Piece> {
-    let (mut spans, mut words) = (Vec::new(), Vec::new());
-    quoris_resp::split_words(word.as_bytes(), &mut spans, &mut words).expect("balanced quotes");
-    let mut pieces = Vec::new();
-    let mut rest = &words[..];
+fn parse_segments(arg: &str) -> Vec<Segment> {
+    let (mut spans, mut bytes) = (Vec::new(), Vec::new());
+    quoris_resp::split_words(arg.as_bytes(), &mut spans, &mut bytes).expect("balanced quotes");
+    let mut segments = Vec::new();
+    let mut rest = &bytes[..];
     while !rest.is_empty() {
         let open = rest.iter().position(|&byte| byte == b'<');
         let text = &rest[..open.unwrap_or(rest.len())];
         if !text.is_empty() {
-            pieces.push(Piece::Text(text.to_vec()));
+            segments.push(Segment::Text(text.to_vec()));
         }
         rest = &rest[text.len()..];
         if let Some(close) = rest.iter().position(|&byte| byte == b'>') {
             let name = String::from_utf8(rest[1..close].to_vec()).expect("a readable name");
-            pieces.push(Piece::Rule(name));
+            segments.push(Segment::Rule(name));
             rest = &rest[close + 1..];
         }
     }
-    pieces
+    segments
 }

@@ -40,7 +40,7 @@ use std::collections::BTreeSet;
 use grammar::{Grammar, Request};
 use pair::{Pair, Profile};
 use quoris_engine::Rng;
-use scripted::scripted;
+use scripted::wrap_in_script;
 use support::server::{Product, Server};
 
 /// Number of requests per sequence.
@@ -67,9 +67,9 @@ const FAMILIES: [&str; 12] = [
     "strings",
 ];
 /// Maximum number of failures to shrink and print.
-const SHOWN_MAX: usize = 30;
+const REPORTED_FAILURES_MAX: usize = 30;
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
@@ -86,16 +86,18 @@ fn grammar(product: Product, family: &str) -> Grammar {
         Product::Redis8 => &["newer", "redis_8"],
         Product::Valkey9 => &["newer", "valkey_9"],
     };
-    let some = folders.iter().filter_map(|folder| rules(&format!("{folder}/{family}")));
-    let all = ["common", family].map(|name| rules(name).expect("every family has its grammar"));
-    let texts: Vec<String> = all.into_iter().chain(some).collect();
+    let server_rules = folders.iter().filter_map(|folder| rules(&format!("{folder}/{family}")));
+    let shared_rules =
+        ["common", family].map(|name| rules(name).expect("every family has its grammar"));
+    let texts: Vec<String> = shared_rules.into_iter().chain(server_rules).collect();
     Grammar::parse(&texts.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
 /// Runs all seeds against the servers whose names contain the value of `SERVER`.
 fn check(family: &str) {
-    let wanted = std::env::var("SERVER").unwrap_or_else(|_| "Redis7".into());
-    let products = Product::ALL.iter().filter(|product| format!("{product:?}").contains(&wanted));
+    let server_filter = std::env::var("SERVER").unwrap_or_else(|_| "Redis7".into());
+    let products =
+        Product::ALL.iter().filter(|product| format!("{product:?}").contains(&server_filter));
     let failed: Vec<String> =
         products.filter_map(|product| check_with(*product, family).err()).collect();
     assert!(failed.is_empty(), "{family}: {}", failed.join("; "));
@@ -108,16 +110,16 @@ fn check_with(product: Product, family: &str) -> Result<(), String> {
     let Some(server) = Server::start(product, &settings, None) else { return Ok(()) };
     let mut pair = Pair::new(product, server);
     let grammar = grammar(product, family);
-    let first = number("FROM").unwrap_or(1);
-    let (mut shown, mut failed) = (BTreeSet::new(), Vec::new());
-    for seed in first..first + number("SEEDS").unwrap_or(SEEDS) {
-        let (profile, mut rng) = (Profile::of(seed), Rng::new(seed));
+    let first = env_number("FROM").unwrap_or(1);
+    let (mut reported, mut failed) = (BTreeSet::new(), Vec::new());
+    for seed in first..first + env_number("SEEDS").unwrap_or(SEEDS) {
+        let (profile, mut rng) = (Profile::from_seed(seed), Rng::new(seed));
         let requests: Vec<Request> = (0..REQUESTS)
             .map(|_| {
                 let request = grammar.request("command", &mut rng);
                 let is_scripted = rng.below(SCRIPTED_ONE_IN) == 0;
                 if is_scripted && compare::may_be_scripted(&request) {
-                    scripted(request)
+                    wrap_in_script(request)
                 } else {
                     request
                 }
@@ -125,15 +127,15 @@ fn check_with(product: Product, family: &str) -> Result<(), String> {
             .collect();
         let Err(failure) = sequence::run(&mut pair, profile, &requests) else { continue };
         failed.push(seed);
-        if shown.len() == SHOWN_MAX {
+        if reported.len() == REPORTED_FAILURES_MAX {
             continue;
         }
-        let (short, failure) = sequence::shrink(&mut pair, profile, requests, failure);
-        let last = short.last().expect("a failing sequence has a request")[0].to_ascii_lowercase();
-        if shown.insert((last, failure.text.clone())) {
-            let typed = sequence::format_requests(&short);
+        let (shrunk, failure) = sequence::shrink(&mut pair, profile, requests, failure);
+        let last = shrunk.last().expect("a failing sequence has a request")[0].to_ascii_lowercase();
+        if reported.insert((last, failure.text.clone())) {
+            let transcript = sequence::format_requests(&shrunk);
             eprintln!(
-                "=== {family}, {product:?}, seed {seed}, {profile:?}\n{typed}{}",
+                "=== {family}, {product:?}, seed {seed}, {profile:?}\n{transcript}{}",
                 failure.text
             );
         }
@@ -219,14 +221,14 @@ fn replicate(
     requests: Vec<Request>,
     propagated: &mut BTreeSet<String>,
 ) -> Option<String> {
-    let profile = Profile::of(seed);
+    let profile = Profile::from_seed(seed);
     let failure = replication::run(pair, profile, &requests, propagated).err()?;
-    let mut again =
-        |pair: &mut Pair, fewer: &[Request]| replication::run(pair, profile, fewer, propagated);
-    let (short, failure) = sequence::shrink_with(pair, requests, failure, &mut again);
+    let mut rerun =
+        |pair: &mut Pair, subset: &[Request]| replication::run(pair, profile, subset, propagated);
+    let (shrunk, failure) = sequence::shrink_with(pair, requests, failure, &mut rerun);
     Some(format!(
         "=== {name}, seed {seed}, {profile:?}\n{}{}",
-        sequence::format_requests(&short),
+        sequence::format_requests(&shrunk),
         failure.text
     ))
 }
@@ -238,8 +240,8 @@ fn check_replication(product: Product) {
     let Some(server) = Server::start(product, &settings, None) else { return };
     let mut pair = Pair::new(product, server);
     let (mut propagated, mut failed) = (BTreeSet::new(), Vec::new());
-    let first = number("FROM").unwrap_or(1);
-    let seeds = first..first + number("SEEDS").unwrap_or(REPLICATION_SEEDS);
+    let first = env_number("FROM").unwrap_or(1);
+    let seeds = first..first + env_number("SEEDS").unwrap_or(REPLICATION_SEEDS);
     for seed in seeds.clone() {
         for family in FAMILIES {
             let (grammar, mut rng) = (grammar(product, family), Rng::new(seed));
@@ -247,18 +249,18 @@ fn check_replication(product: Product) {
             failed.extend(replicate(&mut pair, family, seed, requests, &mut propagated));
         }
     }
-    let mut all = BTreeSet::new();
+    let mut all_commands = BTreeSet::new();
     for seed in seeds {
         let (requests, names) =
             replication::requests_for_all(&pair, 10 * REQUESTS, &mut Rng::new(seed));
-        all = names;
+        all_commands = names;
         failed.extend(replicate(&mut pair, "all commands", seed, requests, &mut propagated));
     }
-    failed.truncate(SHOWN_MAX);
+    failed.truncate(REPORTED_FAILURES_MAX);
     assert!(failed.is_empty(), "{product:?}: {} fail\n{}", failed.len(), failed.join("\n"));
     // A small number of sequences does not cover every command.
-    let never_propagated: Vec<&String> = all.difference(&propagated).collect();
-    let is_thorough = number("SEEDS").unwrap_or(REPLICATION_SEEDS) >= 20;
+    let never_propagated: Vec<&String> = all_commands.difference(&propagated).collect();
+    let is_thorough = env_number("SEEDS").unwrap_or(REPLICATION_SEEDS) >= 20;
     assert!(
         never_propagated.is_empty() || !is_thorough,
         "these commands were never propagated: {never_propagated:?}"

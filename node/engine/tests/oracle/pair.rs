@@ -1,5 +1,4 @@
-//! The engine and a real server, kept in the same state. "Ours" is the engine and "theirs" is the
-//! real server.
+//! The engine and a real server, kept in the same state.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,7 +9,7 @@ use quoris_resp::Protocol;
 use quoris_script::LuaHost;
 
 use super::grammar::Request;
-use super::scripted::unscripted;
+use super::scripted::unwrap_script;
 use crate::support::reply::Reply;
 use crate::support::server::{Product, Server};
 use crate::support::session::Session;
@@ -24,19 +23,23 @@ pub struct Profile {
     /// Whether clients speak RESP3.
     pub resp3: bool,
     /// Whether the compact encoding thresholds are very small.
-    pub tight: bool,
+    pub small_thresholds: bool,
     /// Whether sets use only the two encodings of Redis 7.0.
-    pub old_sets: bool,
+    pub redis_7_sets: bool,
 }
 
 impl Profile {
-    pub fn of(seed: u64) -> Profile {
-        Profile { resp3: seed & 1 == 1, tight: seed & 2 == 2, old_sets: seed & 4 == 4 }
+    pub fn from_seed(seed: u64) -> Profile {
+        Profile {
+            resp3: seed & 1 == 1,
+            small_thresholds: seed & 2 == 2,
+            redis_7_sets: seed & 4 == 4,
+        }
     }
 
     /// Returns the directives to set on both sides.
     fn directives(self) -> [(&'static str, &'static str); 11] {
-        let pick = |loose, tight| if self.tight { tight } else { loose };
+        let pick = |default, small| if self.small_thresholds { small } else { default };
         [
             ("hash-max-listpack-entries", pick("128", "4")),
             ("hash-max-listpack-value", pick("64", "16")),
@@ -45,7 +48,7 @@ impl Profile {
             ("set-max-intset-entries", pick("512", "4")),
             ("list-max-listpack-size", pick("-2", "3")),
             ("hll-sparse-max-bytes", pick("3000", "60")),
-            ("set-max-listpack-entries", if self.old_sets { "0" } else { pick("128", "4") }),
+            ("set-max-listpack-entries", if self.redis_7_sets { "0" } else { pick("128", "4") }),
             ("set-max-listpack-value", pick("64", "16")),
             ("stream-node-max-entries", pick("100", "3")),
             ("stream-node-max-bytes", pick("4096", "200")),
@@ -66,9 +69,9 @@ pub struct Pair {
     /// The engine's replies by database and request, cached during read-only comparisons.
     reply_cache: Option<BTreeMap<(u16, Request), Reply>>,
     /// When the engine's clock was set from the real server's. It has not advanced since.
-    stopped: Instant,
+    clock_stopped_at: Instant,
     /// Whether `SORT` has run, which makes Redis convert a small sorted set to a skip list.
-    pub sorted: bool,
+    pub has_run_sort: bool,
 }
 
 impl Pair {
@@ -76,36 +79,45 @@ impl Pair {
         let session = Session::new(7);
         let (pipelined, stopped) = (VecDeque::new(), Instant::now());
         let (recorded, reply_cache, sorted) = (None, None, false);
-        Pair { session, product, server, pipelined, recorded, reply_cache, stopped, sorted }
+        Pair {
+            session,
+            product,
+            server,
+            pipelined,
+            recorded,
+            reply_cache,
+            clock_stopped_at: stopped,
+            has_run_sort: sorted,
+        }
     }
 
     /// Flushes both sides and applies `profile`.
     pub fn reset(&mut self, profile: Profile) {
         let mut settings = Settings { string_bytes_max: 1024 * 1024, ..Settings::default() };
-        let mut asked = vec![vec!["HELLO", if profile.resp3 { "3" } else { "2" }]];
+        let mut setup = vec![vec!["HELLO", if profile.resp3 { "3" } else { "2" }]];
         for (name, value) in profile.directives() {
             assert!(settings.set(name, value), "{name}");
             // Redis 7.0 does not know all of them.
-            asked.push(vec!["CONFIG", "SET", name, value]);
+            setup.push(vec!["CONFIG", "SET", name, value]);
         }
-        asked.push(vec!["SELECT", "0"]);
-        asked.extend(FLUSH_COMMANDS.map(<[&str]>::to_vec));
-        self.server.pipeline::<&str>(&asked);
+        setup.push(vec!["SELECT", "0"]);
+        setup.extend(FLUSH_COMMANDS.map(<[&str]>::to_vec));
+        self.server.pipeline::<&str>(&setup);
         self.pipelined.clear();
-        self.sorted = false;
+        self.has_run_sort = false;
         self.session = Session::new(7);
         self.session.engine = Engine::new(settings, Seeds { hash: [7; 16] });
         self.session.engine.set_script_host(Box::new(LuaHost::new()));
         self.session.protocol = if profile.resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-        self.stopped = Instant::now();
+        self.clock_stopped_at = Instant::now();
         self.session.now_ms = self.time_ms();
     }
 
     /// Returns whether two times differ by no more than the time elapsed on the real server.
-    pub fn is_close(&self, ours_ms: i64, theirs_ms: i64) -> bool {
+    pub fn is_close(&self, engine_ms: i64, server_ms: i64) -> bool {
         // The engine's clock was truncated to whole seconds.
-        let passed = self.stopped.elapsed().as_millis() as u64 + 1000;
-        ours_ms.abs_diff(theirs_ms) <= passed
+        let elapsed_ms = self.clock_stopped_at.elapsed().as_millis() as u64 + 1000;
+        engine_ms.abs_diff(server_ms) <= elapsed_ms
     }
 
     /// Returns the real server's time, truncated to whole seconds.
@@ -119,34 +131,34 @@ impl Pair {
     }
 
     /// Returns the engine's reply. A panic is converted to an error reply.
-    pub fn ours(&mut self, request: &Request) -> Reply {
+    pub fn call_engine(&mut self, request: &Request) -> Reply {
         if self.reply_cache.is_none() {
-            return self.ours_uncached(request);
+            return self.call_engine_uncached(request);
         }
-        let asked = (self.session.db, request.clone());
-        if let Some(reply) = self.reply_cache.as_ref().and_then(|known| known.get(&asked)) {
+        let cache_key = (self.session.db, request.clone());
+        if let Some(reply) = self.reply_cache.as_ref().and_then(|cache| cache.get(&cache_key)) {
             return reply.clone();
         }
-        let reply = self.ours_uncached(request);
-        self.reply_cache.get_or_insert_default().insert(asked, reply.clone());
+        let reply = self.call_engine_uncached(request);
+        self.reply_cache.get_or_insert_default().insert(cache_key, reply.clone());
         reply
     }
 
-    fn ours_uncached(&mut self, request: &Request) -> Reply {
-        let words: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
-        catch_unwind(AssertUnwindSafe(|| self.session.call(&words)))
-            .unwrap_or_else(|_| Reply::Error("it panicked".into()))
+    fn call_engine_uncached(&mut self, request: &Request) -> Reply {
+        let args: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
+        catch_unwind(AssertUnwindSafe(|| self.session.call(&args)))
+            .unwrap_or_else(|_| Reply::Error("the engine panicked".into()))
     }
 
     /// Returns the real server's reply.
-    pub fn theirs(&mut self, request: &Request) -> Reply {
+    pub fn call_server(&mut self, request: &Request) -> Reply {
         if let Some(recorded) = &mut self.recorded {
             recorded.push(request.clone());
-            return self.ours(request);
+            return self.call_engine(request);
         }
-        self.sorted |= unscripted(request)[0].to_ascii_lowercase().starts_with(b"sort");
+        self.has_run_sort |= unwrap_script(request)[0].to_ascii_lowercase().starts_with(b"sort");
         match self.pipelined.pop_front() {
-            Some((asked, reply)) if asked == *request => reply,
+            Some((pipelined_request, reply)) if pipelined_request == *request => reply,
             _ => {
                 self.pipelined.clear();
                 self.server.call(request)
@@ -165,38 +177,38 @@ impl Pair {
         !self.pipelined.is_empty()
     }
 
-    /// Runs `ask` twice: a dry run against the engine records the requests, which are then
+    /// Runs `check` twice: a dry run against the engine records the requests, which are then
     /// pipelined to the real server for the second run.
-    pub fn with_pipelining<T>(&mut self, ask: impl Fn(&mut Pair) -> T) -> T {
+    pub fn with_pipelining<T>(&mut self, check: impl Fn(&mut Pair) -> T) -> T {
         self.recorded = Some(Vec::new());
-        ask(self);
-        let requests = self.recorded.take().expect("it was just set");
+        check(self);
+        let requests = self.recorded.take().expect("recording was started above");
         self.pipeline(&requests);
-        ask(self)
+        check(self)
     }
 
     /// Like [`Self::with_pipelining`] for read-only requests. The engine's replies are cached
     /// between the two runs.
-    pub fn read_with_pipelining<T>(&mut self, look: impl Fn(&mut Pair) -> T) -> T {
+    pub fn read_with_pipelining<T>(&mut self, check: impl Fn(&mut Pair) -> T) -> T {
         self.reply_cache = Some(BTreeMap::new());
-        let outcome = self.with_pipelining(look);
+        let result = self.with_pipelining(check);
         self.reply_cache = None;
-        outcome
+        result
     }
 
     /// Flushes both sides after they may have diverged.
-    pub fn empty(&mut self) {
+    pub fn flush(&mut self) {
         self.pipelined.clear();
-        for words in FLUSH_COMMANDS {
-            let request = words.iter().map(|word| word.as_bytes().to_vec()).collect();
-            self.ours(&request);
-            self.theirs(&request);
+        for args in FLUSH_COMMANDS {
+            let request = args.iter().map(|arg| arg.as_bytes().to_vec()).collect();
+            self.call_engine(&request);
+            self.call_server(&request);
         }
     }
 
     /// Selects a database on both sides.
     pub fn select(&mut self, db: u16) {
-        self.theirs(&vec![b"SELECT".to_vec(), db.to_string().into_bytes()]);
+        self.call_server(&vec![b"SELECT".to_vec(), db.to_string().into_bytes()]);
         self.session.db = db;
     }
 }

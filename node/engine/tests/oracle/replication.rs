@@ -19,10 +19,10 @@ use crate::support::payload::with_footer;
 use crate::support::reply::Reply;
 use crate::support::server::Product;
 
-const YEARS_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
+const CLOCK_OFFSET_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
 
 /// Number of requests between full state comparisons.
-const STATE_EVERY: usize = 20;
+const STATE_CHECK_INTERVAL: usize = 20;
 
 /// Propagated commands that only some servers support.
 const NEWER_COMMANDS: [&str; 4] = ["hpexpireat", "hpersist", "xcfgset", "xidmprecord"];
@@ -43,11 +43,11 @@ pub fn run(
     seen: &mut BTreeSet<String>,
 ) -> Result<(), Failure> {
     pair.reset(profile);
-    pair.session.now_ms += YEARS_MS;
-    pair.ours(&vec![b"quoris.feed".to_vec(), b"oracle".to_vec()]);
-    for (at, request) in requests.iter().enumerate() {
-        let sent = at + 1;
-        let failed = |text| Failure { sent, text };
+    pair.session.now_ms += CLOCK_OFFSET_MS;
+    pair.call_engine(&vec![b"quoris.feed".to_vec(), b"oracle".to_vec()]);
+    for (index, request) in requests.iter().enumerate() {
+        let sent = index + 1;
+        let to_failure = |text| Failure { sent, text };
         // Derive the time step from the request so that it is unchanged when the sequence is
         // shrunk.
         let sum =
@@ -56,13 +56,13 @@ pub fn run(
         if name_of(request) == SKIPPED {
             continue;
         }
-        pair.ours(request);
+        pair.call_engine(request);
         if !pair.session.propagated.is_empty() {
             seen.insert(name_of(request));
         }
-        replay(pair).map_err(failed)?;
-        if sent % STATE_EVERY == 0 || sent == requests.len() {
-            compare(pair).map_err(failed)?;
+        replay(pair).map_err(to_failure)?;
+        if sent % STATE_CHECK_INTERVAL == 0 || sent == requests.len() {
+            compare(pair).map_err(to_failure)?;
         }
     }
     Ok(())
@@ -73,43 +73,45 @@ fn compare(pair: &mut Pair) -> Result<(), String> {
     let selected = pair.session.db;
     for db in state::DATABASES {
         pair.select(db);
-        let all = pair.theirs(&vec![b"KEYS".to_vec(), b"*".to_vec()]);
-        let Reply::Array(keys) = all else { panic!("KEYS answers an array") };
+        let keys_reply = pair.call_server(&vec![b"KEYS".to_vec(), b"*".to_vec()]);
+        let Reply::Array(keys) = keys_reply else { panic!("KEYS returns an array") };
         let stream = select_stream_db(pair);
-        pair.theirs(&stream);
+        pair.call_server(&stream);
         for key in keys {
             let Reply::Bulk(key) = key else { panic!("a key is a string") };
-            pair.ours(&vec![b"quoris.expire".to_vec(), key]);
+            pair.call_engine(&vec![b"quoris.expire".to_vec(), key]);
             replay(pair)?;
         }
     }
     let stream = select_stream_db(pair);
     let outcome = state::compare_values(pair);
     pair.session.db = selected;
-    pair.theirs(&stream);
+    pair.call_server(&stream);
     outcome
 }
 
 /// Returns a `SELECT` for the replication stream's current database.
 fn select_stream_db(pair: &Pair) -> Request {
-    let db = pair.session.engine.replication_stream().and_then(|feed| feed.db).unwrap_or(0);
+    let db = pair.session.engine.replication_stream().and_then(|stream| stream.db).unwrap_or(0);
     vec![b"SELECT".to_vec(), db.to_string().into_bytes()]
 }
 
 fn replay(pair: &mut Pair) -> Result<(), String> {
     let stream = std::mem::take(&mut pair.session.propagated);
     let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
-    let (mut at, mut spans, mut words) = (0, Vec::new(), Vec::new());
-    while at < stream.len() {
+    let (mut offset, mut spans, mut inline_args) = (0, Vec::new(), Vec::new());
+    while offset < stream.len() {
         spans.clear();
-        let parsed = RequestParser::default().next(&stream[at..], &limits, &mut spans, &mut words);
+        let parsed =
+            RequestParser::default().next(&stream[offset..], &limits, &mut spans, &mut inline_args);
         let Ok(Parsed::Command { consumed }) = parsed else {
             panic!("invalid replication stream: {parsed:?}")
         };
-        let word = |span: &Span| stream[at + span.start as usize..][..span.len as usize].to_vec();
-        let request: Request = spans.iter().map(word).collect();
-        at += consumed;
-        let reply = pair.theirs(&request);
+        let arg =
+            |span: &Span| stream[offset + span.start as usize..][..span.len as usize].to_vec();
+        let request: Request = spans.iter().map(arg).collect();
+        offset += consumed;
+        let reply = pair.call_server(&request);
         let name = name_of(&request);
         // An entry may have been trimmed before its `XIDMPRECORD` is propagated.
         let may_fail = MAY_FAIL.contains(&name.as_str())
@@ -131,12 +133,12 @@ fn has_error(reply: &Reply) -> bool {
 }
 
 fn name_of(request: &Request) -> String {
-    let word = |at: usize| {
-        let word = request.get(at).map(Vec::as_slice).unwrap_or_default();
-        String::from_utf8_lossy(word).to_ascii_lowercase()
+    let arg = |index: usize| {
+        let arg = request.get(index).map(Vec::as_slice).unwrap_or_default();
+        String::from_utf8_lossy(arg).to_ascii_lowercase()
     };
-    let name = word(0);
-    if ["bless", "xgroup"].contains(&&*name) { format!("{name} {}", word(1)) } else { name }
+    let name = arg(0);
+    if ["bless", "xgroup"].contains(&&*name) { format!("{name} {}", arg(1)) } else { name }
 }
 
 /// Generates requests for all data write commands from their specs. Also returns the command names.
@@ -145,8 +147,8 @@ pub fn requests_for_all(
     count: usize,
     rng: &mut Rng,
 ) -> (Vec<Request>, BTreeSet<String>) {
-    let mut all = generate::commands(&pair.session.engine);
-    all.retain(|(_, command)| {
+    let mut commands = generate::commands(&pair.session.engine);
+    commands.retain(|(_, command)| {
         let is_data_command = !matches!(command.spec.group, Group::Scripting | Group::Server);
         let is_internal = command.spec.flags.has(Flags::INTERNAL);
         let is_propagated = !is_internal && command.spec.name != SKIPPED;
@@ -154,9 +156,9 @@ pub fn requests_for_all(
     });
     let mut requests = Vec::new();
     for _ in 0..count {
-        let (container, command) = all[rng.below(all.len())];
-        let words = generate::request(command, container, rng);
-        let mut request: Request = words.into_iter().map(String::into_bytes).collect();
+        let (container, command) = commands[rng.below(commands.len())];
+        let args = generate::request(command, container, rng);
+        let mut request: Request = args.into_iter().map(String::into_bytes).collect();
         if request[0] == b"restore" && request.len() > 3 {
             // Random bytes are never a valid payload, so use one for the string "x".
             request[3] = with_footer(vec![0, 1, b'x'], 9);
@@ -167,5 +169,5 @@ pub fn requests_for_all(
         let container = container.map(|name| format!("{name} ")).unwrap_or_default();
         format!("{container}{}", command.spec.name)
     };
-    (requests, all.iter().map(name).collect())
+    (requests, commands.iter().map(name).collect())
 }

@@ -7,14 +7,14 @@ const SCRIPT: &[u8] = b"return redis.pcall(unpack(ARGV))";
 const PREFIX_ARGS: usize = 3;
 
 /// Wraps a request in an `EVAL`.
-pub fn scripted(request: Request) -> Request {
-    let mut words = vec![b"EVAL".to_vec(), SCRIPT.to_vec(), b"0".to_vec()];
-    words.extend(request);
-    words
+pub fn wrap_in_script(request: Request) -> Request {
+    let mut args = vec![b"EVAL".to_vec(), SCRIPT.to_vec(), b"0".to_vec()];
+    args.extend(request);
+    args
 }
 
 /// Removes the `EVAL` wrapper, if there is one.
-pub fn unscripted(request: &Request) -> Request {
+pub fn unwrap_script(request: &Request) -> Request {
     let is_wrapped = request.len() > PREFIX_ARGS && request[1] == SCRIPT;
     request[if is_wrapped { PREFIX_ARGS } else { 0 }..].to_vec()
 }

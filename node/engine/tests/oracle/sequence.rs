@@ -8,7 +8,7 @@ use super::{compare, state, tolerances};
 use crate::support::reply::quote;
 
 /// Number of requests between full state comparisons.
-const STATE_EVERY: usize = 20;
+const STATE_CHECK_INTERVAL: usize = 20;
 /// Maximum number of runs spent on shrinking.
 const ATTEMPTS_MAX: usize = 400;
 
@@ -23,34 +23,35 @@ pub struct Failure {
 /// Runs `requests`, starting from an empty state.
 pub fn run(pair: &mut Pair, profile: Profile, requests: &[Request]) -> Result<(), Failure> {
     pair.reset(profile);
-    for (at, request) in requests.iter().enumerate() {
-        let sent = at + 1;
-        let failed = |text| Failure { sent, text };
+    for (index, request) in requests.iter().enumerate() {
+        let sent = index + 1;
+        let to_failure = |text| Failure { sent, text };
         if !pair.has_pipelined_replies() {
-            pair.pipeline(&requests[at..batch_end(pair, requests, at)]);
+            pair.pipeline(&requests[index..batch_end(pair, requests, index)]);
         }
-        let (ours, theirs) = compare::run_both(pair, request);
-        if ours != theirs {
-            if !tolerances::tolerated(pair.product, request, &ours, &theirs) {
-                let (ours, theirs) = (ours.render(), theirs.render());
-                return Err(failed(format!("--- ours\n{ours}--- theirs\n{theirs}")));
+        let (actual, expected) = compare::run_both(pair, request);
+        if actual != expected {
+            if !tolerances::is_tolerated(pair.product, request, &actual, &expected) {
+                let (actual, expected) = (actual.render(), expected.render());
+                return Err(to_failure(format!("--- engine\n{actual}--- server\n{expected}")));
             }
-            pair.empty();
+            pair.flush();
         }
-        if sent % STATE_EVERY == 0 || sent == requests.len() {
-            pair.read_with_pipelining(state::compare).map_err(failed)?;
+        if sent % STATE_CHECK_INTERVAL == 0 || sent == requests.len() {
+            pair.read_with_pipelining(state::compare).map_err(to_failure)?;
         }
     }
-    pair.with_pipelining(state::exchange).map_err(|text| Failure { sent: requests.len(), text })
+    pair.with_pipelining(state::check_dump_restore)
+        .map_err(|text| Failure { sent: requests.len(), text })
 }
 
 /// Returns the end of the batch that can be pipelined: the next state comparison or request with
 /// follow-ups.
-fn batch_end(pair: &Pair, requests: &[Request], at: usize) -> usize {
-    let state_at = (at / STATE_EVERY + 1) * STATE_EVERY;
-    let end = state_at.min(requests.len());
+fn batch_end(pair: &Pair, requests: &[Request], index: usize) -> usize {
+    let next_check = (index / STATE_CHECK_INTERVAL + 1) * STATE_CHECK_INTERVAL;
+    let end = next_check.min(requests.len());
     let needs_follow_up = |request: &Request| compare::needs_follow_up(pair.product, request);
-    requests[at..end].iter().position(needs_follow_up).map_or(end, |offset| at + offset + 1)
+    requests[index..end].iter().position(needs_follow_up).map_or(end, |offset| index + offset + 1)
 }
 
 /// Shrinks a failing sequence by removing requests. Returns the result and its failure.
@@ -60,7 +61,7 @@ pub fn shrink(
     requests: Vec<Request>,
     failure: Failure,
 ) -> (Vec<Request>, Failure) {
-    shrink_with(pair, requests, failure, &mut |pair, fewer| run(pair, profile, fewer))
+    shrink_with(pair, requests, failure, &mut |pair, candidate| run(pair, profile, candidate))
 }
 
 /// Runs a candidate sequence.
@@ -77,18 +78,18 @@ pub fn shrink_with(
     let mut attempts = 0;
     let mut step = requests.len().div_ceil(2);
     while step > 0 {
-        let mut at = 0;
-        while at < requests.len() && attempts < ATTEMPTS_MAX {
-            let end = (at + step).min(requests.len());
-            let fewer = [&requests[..at], &requests[end..]].concat();
+        let mut index = 0;
+        while index < requests.len() && attempts < ATTEMPTS_MAX {
+            let end = (index + step).min(requests.len());
+            let candidate = [&requests[..index], &requests[end..]].concat();
             attempts += 1;
-            match run(pair, &fewer) {
-                Err(shorter) if !fewer.is_empty() => {
-                    requests = fewer;
-                    requests.truncate(shorter.sent);
-                    failure = shorter;
+            match run(pair, &candidate) {
+                Err(new_failure) if !candidate.is_empty() => {
+                    requests = candidate;
+                    requests.truncate(new_failure.sent);
+                    failure = new_failure;
                 }
-                _ => at = end,
+                _ => index = end,
             }
         }
         step /= 2;
@@ -100,13 +101,13 @@ pub fn shrink_with(
 pub fn format_requests(requests: &[Request]) -> String {
     let mut out = String::new();
     for request in requests {
-        let words: Vec<String> = request.iter().map(|word| format_arg(word)).collect();
-        writeln!(out, "> {}", words.join(" ")).expect("writing to a String cannot fail");
+        let args: Vec<String> = request.iter().map(|arg| format_arg(arg)).collect();
+        writeln!(out, "> {}", args.join(" ")).expect("writing to a String cannot fail");
     }
     out
 }
 
-fn format_arg(word: &[u8]) -> String {
-    let plain = !word.is_empty() && word.iter().all(|&b| b.is_ascii_graphic() && b != b'"');
-    if plain { String::from_utf8_lossy(word).into_owned() } else { quote(word) }
+fn format_arg(arg: &[u8]) -> String {
+    let plain = !arg.is_empty() && arg.iter().all(|&b| b.is_ascii_graphic() && b != b'"');
+    if plain { String::from_utf8_lossy(arg).into_owned() } else { quote(arg) }
 }

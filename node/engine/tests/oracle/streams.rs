@@ -4,14 +4,14 @@
 //! same time. Idle times are removed from all replies. Where a request depends on an idle time, the
 //! grammar makes it either near zero or very long.
 
-use super::compare::is;
+use super::compare::eq_ignore_case;
 use super::grammar::Request;
 use super::pair::Pair;
 use crate::support::reply::Reply;
 use crate::support::server::Product;
 
 /// Maximum lead of the real server's clock, in milliseconds.
-const AHEAD_MS_MAX: u64 = 600_000;
+const CLOCK_LEAD_MS_MAX: u64 = 600_000;
 /// Fields that hold a time, were added in 7.2, or describe Redis's internal layout.
 const IGNORED_FIELDS: [&[u8]; 5] =
     [b"idle", b"inactive", b"seen-time", b"active-time", b"radix-tree-nodes"];
@@ -28,17 +28,17 @@ const REDIS_8_FIELDS: [&[u8]; 7] = [
     b"nacked-count",
 ];
 /// Redis 8.8 increments this field before it detects that the stream has run out of IDs.
-const PRODUCERS: &[u8] = b"pids-tracked";
+const PRODUCER_COUNT_FIELD: &[u8] = b"pids-tracked";
 /// Counters that only 7.2 and later maintain after entries are deleted.
 const COUNTERS: [&[u8]; 2] = [b"entries-read", b"lag"];
 
 /// Sets the engine's clock to the timestamp of the ID that Redis generated.
-pub fn sync_clock(pair: &mut Pair, theirs: &Reply) {
-    let Reply::Bulk(id) = theirs else { return };
+pub fn sync_clock(pair: &mut Pair, server_reply: &Reply) {
+    let Reply::Bulk(id) = server_reply else { return };
     let id = String::from_utf8_lossy(id);
     let ms: u64 = id.split('-').next().and_then(|ms| ms.parse().ok()).expect("an id has a time");
     let now_ms = pair.session.now_ms;
-    if (now_ms..now_ms + AHEAD_MS_MAX).contains(&ms) {
+    if (now_ms..now_ms + CLOCK_LEAD_MS_MAX).contains(&ms) {
         pair.session.now_ms = ms;
     }
 }
@@ -46,40 +46,40 @@ pub fn sync_clock(pair: &mut Pair, theirs: &Reply) {
 /// Creates the request's consumer on the real server. Redis 7.0 creates it only when it receives an
 /// entry, whereas 7.2 and Quoris always do.
 pub fn ensure_consumer(pair: &mut Pair, request: &Request) {
-    let group = request.iter().position(|word| is(word, "group"));
-    let streams = request.iter().position(|word| is(word, "streams"));
+    let group = request.iter().position(|arg| eq_ignore_case(arg, "group"));
+    let streams = request.iter().position(|arg| eq_ignore_case(arg, "streams"));
     let (keys, names) = match (group, streams) {
-        (Some(group), Some(streams)) if is(&request[0], "xreadgroup") => {
-            let words = &request[streams + 1..];
-            (&words[..words.len() / 2], &request[group + 1..])
+        (Some(group), Some(streams)) if eq_ignore_case(&request[0], "xreadgroup") => {
+            let args = &request[streams + 1..];
+            (&args[..args.len() / 2], &request[group + 1..])
         }
         _ => (&request[1..2], &request[2..]),
     };
     let [group, consumer, ..] = names else { return };
     for key in keys {
-        let words: [&[u8]; 5] = [b"XGROUP", b"CREATECONSUMER", key, group, consumer];
-        pair.theirs(&words.map(<[u8]>::to_vec).to_vec());
+        let args: [&[u8]; 5] = [b"XGROUP", b"CREATECONSUMER", key, group, consumer];
+        pair.call_server(&args.map(<[u8]>::to_vec).to_vec());
     }
 }
 
 /// Removes the idle times from an `XPENDING` reply.
-pub fn idle(reply: Reply) -> Reply {
+pub fn mask_idle_times(reply: Reply) -> Reply {
     let Reply::Array(entries) = reply else { return reply };
     Reply::Array(entries.into_iter().map(|entry| mask_time(entry, 2)).collect())
 }
 
 /// Sorts an `XREADGROUP … CLAIM` reply by ID and removes idle times, because the engine delivered
 /// all entries at the same time.
-pub fn claimed(reply: Reply) -> Reply {
+pub fn normalize_claimed(reply: Reply) -> Reply {
     let entries = |entries: Reply| match entries {
-        Reply::Array(all) => {
-            Reply::Array(all.into_iter().map(|entry| mask_time(entry, 2)).collect()).sorted()
+        Reply::Array(items) => {
+            Reply::Array(items.into_iter().map(|entry| mask_time(entry, 2)).collect()).sorted()
         }
         other => other,
     };
     match reply {
         Reply::Map(keys) => {
-            Reply::Map(keys.into_iter().map(|(key, all)| (key, entries(all))).collect())
+            Reply::Map(keys.into_iter().map(|(key, items)| (key, entries(items))).collect())
         }
         Reply::Array(keys) => Reply::Array(
             keys.into_iter()
@@ -105,10 +105,12 @@ pub fn normalize_info(product: Product, reply: Reply) -> Reply {
 
 /// Returns a field of a map, which is a flat array in RESP2.
 fn field<'r>(reply: &'r Reply, name: &[u8]) -> Option<&'r Reply> {
-    let is_it = |found: &Reply| matches!(found, Reply::Bulk(found) if found == name);
+    let is_name = |found: &Reply| matches!(found, Reply::Bulk(found) if found == name);
     match reply {
-        Reply::Map(pairs) => pairs.iter().find(|(found, _)| is_it(found)).map(|(_, value)| value),
-        Reply::Array(all) => all.iter().position(is_it).and_then(|at| all.get(at + 1)),
+        Reply::Map(pairs) => pairs.iter().find(|(found, _)| is_name(found)).map(|(_, value)| value),
+        Reply::Array(items) => {
+            items.iter().position(is_name).and_then(|index| items.get(index + 1))
+        }
         _ => None,
     }
 }
@@ -135,19 +137,20 @@ impl InfoFilter {
                     .collect(),
             ),
             Reply::Array(elements) => {
-                let mut found = Vec::new();
+                let mut filtered = Vec::new();
                 let mut elements = elements.into_iter();
                 while let Some(element) = elements.next() {
                     if self.is_ignored(&element) {
                         elements.next();
-                    } else if matches!(found.last(), Some(Reply::Bulk(_))) {
-                        let value = self.value(found.last().expect("it was just seen"), element);
-                        found.push(value);
+                    } else if matches!(filtered.last(), Some(Reply::Bulk(_))) {
+                        let value =
+                            self.value(filtered.last().expect("the list is not empty"), element);
+                        filtered.push(value);
                     } else {
-                        found.push(self.filter(element));
+                        filtered.push(self.filter(element));
                     }
                 }
-                Reply::Array(found)
+                Reply::Array(filtered)
             }
             other => other,
         }
@@ -157,7 +160,7 @@ impl InfoFilter {
         let Reply::Bulk(name) = name else { return false };
         IGNORED_FIELDS.contains(&name.as_slice())
             || (self.product != Product::Redis8 && REDIS_8_FIELDS.contains(&name.as_slice()))
-            || (self.exhausted && name == PRODUCERS)
+            || (self.exhausted && name == PRODUCER_COUNT_FIELD)
             || (!self.counters && COUNTERS.contains(&name.as_slice()))
     }
 
@@ -166,12 +169,15 @@ impl InfoFilter {
         let is_pending = *name == Reply::Bulk(b"pending".to_vec());
         match value {
             Reply::Array(entries) if is_pending => {
-                let with_time = |entry: Reply| {
-                    let index =
-                        if matches!(&entry, Reply::Array(all) if all.len() == 4) { 2 } else { 1 };
+                let mask_delivery_time = |entry: Reply| {
+                    let index = if matches!(&entry, Reply::Array(items) if items.len() == 4) {
+                        2
+                    } else {
+                        1
+                    };
                     mask_time(entry, index)
                 };
-                Reply::Array(entries.into_iter().map(with_time).collect())
+                Reply::Array(entries.into_iter().map(mask_delivery_time).collect())
             }
             other => self.filter(other),
         }

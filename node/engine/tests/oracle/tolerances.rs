@@ -6,9 +6,9 @@
 //!
 //! [`Spec::differs`]: quoris_engine::spec::Spec::differs
 
-use super::compare::is;
+use super::compare::eq_ignore_case;
 use super::grammar::Request;
-use super::scripted::unscripted;
+use super::scripted::unwrap_script;
 use crate::support::reply::Reply;
 use crate::support::server::Product;
 
@@ -16,7 +16,7 @@ use crate::support::server::Product;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// Redis 7.2 or later behaves like Quoris, but 7.0 does not.
-    Since72,
+    FixedAfterRedis7,
     /// Specific to Quoris and declared in the command's spec.
     Declared,
     /// Valkey differs from Redis, and Quoris follows Redis.
@@ -30,7 +30,7 @@ pub enum Cause {
 impl Cause {
     fn applies_to(self, product: Product) -> bool {
         match self {
-            Cause::Since72 => product == Product::Redis7,
+            Cause::FixedAfterRedis7 => product == Product::Redis7,
             Cause::Declared | Cause::Unspecified => true,
             Cause::Valkey => product == Product::Valkey9,
             Cause::UpstreamBug => product != Product::Redis7,
@@ -68,44 +68,44 @@ pub const ALL: &[Tolerance] = &[
     // 7.2 parses all arguments before it looks up the key.
     Tolerance {
         commands: &["bitcount", "bitpos"],
-        cause: Cause::Since72,
-        explains: |_, ours, theirs| {
-            is_error(ours) && (matches!(theirs, Reply::Integer(-1..=0)) || is_error(theirs))
+        cause: Cause::FixedAfterRedis7,
+        explains: |_, actual, expected| {
+            is_error(actual) && (matches!(expected, Reply::Integer(-1..=0)) || is_error(expected))
         },
     },
     // 7.2 rejects a rank of `i64::MIN`, and Redis 8 such a count.
     Tolerance {
         commands: &["lpos", "lrem"],
-        cause: Cause::Since72,
-        explains: |request, ours, _| {
-            is_error(ours) && request.iter().any(|word| word == b"-9223372036854775808")
+        cause: Cause::FixedAfterRedis7,
+        explains: |request, actual, _| {
+            is_error(actual) && request.iter().any(|arg| arg == b"-9223372036854775808")
         },
     },
     // 7.0 reports an overflowing timeout as negative.
     Tolerance {
         commands: BLOCKING,
-        cause: Cause::Since72,
-        explains: |_, ours, theirs| {
-            is_reworded(ours, theirs, ["timeout is negative", "timeout is out of range"])
+        cause: Cause::FixedAfterRedis7,
+        explains: |_, actual, expected| {
+            is_reworded(actual, expected, ["timeout is negative", "timeout is out of range"])
         },
     },
     // 7.2 allows blocking commands in scripts, where they do not block.
     Tolerance {
         commands: BLOCKING,
-        cause: Cause::Since72,
-        explains: |_, _, theirs| matches!(theirs, Reply::Error(text) if text == "ERR This Redis command is not allowed from script"),
+        cause: Cause::FixedAfterRedis7,
+        explains: |_, _, expected| matches!(expected, Reply::Error(text) if text == "ERR This Redis command is not allowed from script"),
     },
     Tolerance {
         commands: &["xread", "xreadgroup"],
-        cause: Cause::Since72,
-        explains: |_, _, theirs| matches!(theirs, Reply::Error(text) if text.ends_with("with BLOCK option from scripts")),
+        cause: Cause::FixedAfterRedis7,
+        explains: |_, _, expected| matches!(expected, Reply::Error(text) if text.ends_with("with BLOCK option from scripts")),
     },
     // 7.2 prints the command name in lowercase.
     Tolerance {
         commands: &["xread", "xreadgroup"],
-        cause: Cause::Since72,
-        explains: |_, ours, theirs| {
-            [ours, theirs].iter().all(
+        cause: Cause::FixedAfterRedis7,
+        explains: |_, actual, expected| {
+            [actual, expected].iter().all(
                 |reply| matches!(reply, Reply::Error(text) if text.starts_with("ERR Unbalanced")),
             )
         },
@@ -113,43 +113,43 @@ pub const ALL: &[Tolerance] = &[
     // 7.0 reads a stale `errno`.
     Tolerance {
         commands: &["xadd"],
-        cause: Cause::Since72,
-        explains: |_, ours, theirs| {
-            let says = |reply: &Reply, what: &str| matches!(reply, Reply::Error(text) if text.contains(what));
-            says(ours, "equal or smaller") && says(theirs, "too large to be stored")
+        cause: Cause::FixedAfterRedis7,
+        explains: |_, actual, expected| {
+            let has_text = |reply: &Reply, needle: &str| matches!(reply, Reply::Error(text) if text.contains(needle));
+            has_text(actual, "equal or smaller") && has_text(expected, "too large to be stored")
         },
     },
     // 7.2 rejects a last ID below that of a deleted entry.
     Tolerance {
         commands: &["xsetid"],
-        cause: Cause::Since72,
-        explains: |_, ours, _| matches!(ours, Reply::Error(text) if text.ends_with("than current max_deleted_entry_id")),
+        cause: Cause::FixedAfterRedis7,
+        explains: |_, actual, _| matches!(actual, Reply::Error(text) if text.ends_with("than current max_deleted_entry_id")),
     },
     // 7.2 added `WITHSCORE`.
     Tolerance {
         commands: &["zrank", "zrevrank"],
-        cause: Cause::Since72,
-        explains: |request, _, theirs| request.len() > 3 && is_error(theirs),
+        cause: Cause::FixedAfterRedis7,
+        explains: |request, _, expected| request.len() > 3 && is_error(expected),
     },
     // Redis 8 is stricter about cursors, weights and a count of `i64::MIN`.
     Tolerance {
         commands: &["scan", "sscan", "hscan", "zscan", "sort", "sort_ro", "lrem"],
-        cause: Cause::Since72,
-        explains: |_, ours, theirs| is_error(ours) != is_error(theirs),
+        cause: Cause::FixedAfterRedis7,
+        explains: |_, actual, expected| is_error(actual) != is_error(expected),
     },
     // Redis 8 does not match expired keys with `TYPE none`.
     Tolerance {
         commands: &["scan"],
-        cause: Cause::Since72,
-        explains: |request, _, _| request.iter().any(|word| is(word, "none")),
+        cause: Cause::FixedAfterRedis7,
+        explains: |request, _, _| request.iter().any(|arg| eq_ignore_case(arg, "none")),
     },
     // Redis 8 validates options, cursor and key in a different order.
     Tolerance {
         commands: &["scan", "sscan", "hscan", "zscan"],
-        cause: Cause::Since72,
-        explains: |_, ours, theirs| {
-            is_error(ours)
-                && [ours, theirs].into_iter().any(
+        cause: Cause::FixedAfterRedis7,
+        explains: |_, actual, expected| {
+            is_error(actual)
+                && [actual, expected].into_iter().any(
                     |reply| matches!(reply, Reply::Error(text) if text == "ERR invalid cursor"),
                 )
         },
@@ -157,26 +157,29 @@ pub const ALL: &[Tolerance] = &[
     // Two messages were reworded.
     Tolerance {
         commands: &["xinfo", "xgroup", "object", "script", "function"],
-        cause: Cause::Since72,
-        explains: |_, ours, theirs| is_reworded(ours, theirs, ["Prints this", "Print this"]),
+        cause: Cause::FixedAfterRedis7,
+        explains: |_, actual, expected| {
+            is_reworded(actual, expected, ["Prints this", "Print this"])
+        },
     },
     Tolerance {
         commands: &["eval", "eval_ro", "evalsha", "evalsha_ro"],
-        cause: Cause::Since72,
-        explains: |_, ours, theirs| is_reworded(ours, theirs, ["debug level", "log level"]),
+        cause: Cause::FixedAfterRedis7,
+        explains: |_, actual, expected| is_reworded(actual, expected, ["debug level", "log level"]),
     },
     Tolerance {
         commands: &["bitcount"],
         cause: Cause::Declared,
-        explains: |request, _, theirs| request.len() == 3 && is_error(theirs),
+        explains: |request, _, expected| request.len() == 3 && is_error(expected),
     },
     // The maximum string length is small in these tests, so the repetition limit is reached.
     Tolerance {
         commands: &["mget", "hmget"],
         cause: Cause::Declared,
-        explains: |request, ours, _| {
+        explains: |request, actual, _| {
             let is_repeated = (1..request.len()).any(|at| request[..at].contains(&request[at]));
-            is_repeated && matches!(ours, Reply::Error(text) if text == "ERR value is out of range")
+            is_repeated
+                && matches!(actual, Reply::Error(text) if text == "ERR value is out of range")
         },
     },
     // Redis truncates an index into a short list to 32 bits, and negates `i64::MIN`.
@@ -184,7 +187,7 @@ pub const ALL: &[Tolerance] = &[
         commands: &["lset", "lindex", "linsert"],
         cause: Cause::UpstreamBug,
         explains: |request, _, _| {
-            let index = |word: &Vec<u8>| quoris_resp::parse_i64(word);
+            let index = |arg: &Vec<u8>| quoris_resp::parse_i64(arg);
             request.iter().filter_map(index).any(|index| i32::try_from(index).is_err())
         },
     },
@@ -192,8 +195,8 @@ pub const ALL: &[Tolerance] = &[
     Tolerance {
         commands: &["function"],
         cause: Cause::Unspecified,
-        explains: |_, ours, theirs| {
-            [ours, theirs].iter().all(|reply| {
+        explains: |_, actual, expected| {
+            [actual, expected].iter().all(|reply| {
                 matches!(reply, Reply::Error(text)
                     if text.starts_with("ERR Function ") && text.ends_with(" already exists"))
             })
@@ -204,26 +207,26 @@ pub const ALL: &[Tolerance] = &[
     Tolerance {
         commands: &["zlexcount"],
         cause: Cause::Unspecified,
-        explains: |_, _, theirs| *theirs == Reply::Integer(0),
+        explains: |_, _, expected| *expected == Reply::Integer(0),
     },
     // The sign of the NaN from the logarithm of a negative number depends on the compiler.
     Tolerance {
         commands: &["eval", "eval_ro"],
         cause: Cause::Unspecified,
-        explains: |_, ours, theirs| {
-            ours.render().replace("-nan", "nan") == theirs.render().replace("-nan", "nan")
+        explains: |_, actual, expected| {
+            actual.render().replace("-nan", "nan") == expected.render().replace("-nan", "nan")
         },
     },
     // Valkey's errors do not mention Redis, and it words the unknown subcommand error differently.
     Tolerance {
         commands: &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "function"],
         cause: Cause::Valkey,
-        explains: |_, ours, theirs| {
-            let says = VALKEY_WORDING
+        explains: |_, actual, expected| {
+            let reworded = VALKEY_WORDING
                 .iter()
-                .fold(ours.render(), |text, [redis, valkey]| text.replace(redis, valkey));
+                .fold(actual.render(), |text, [redis, valkey]| text.replace(redis, valkey));
             let [unknown, valkey] = UNKNOWN_SUBCOMMAND;
-            says == theirs.render().replace(unknown, valkey)
+            reworded == expected.render().replace(unknown, valkey)
         },
     },
     // Valkey accepts other keywords in place of `FIELDS`, any time value, and repeated options.
@@ -243,7 +246,7 @@ pub const ALL: &[Tolerance] = &[
             "hsetex",
         ],
         cause: Cause::Valkey,
-        explains: |_, ours, _| is_error(ours),
+        explains: |_, actual, _| is_error(actual),
     },
     // Valkey treats a negative `LIMIT` offset as zero, and returns other members for a
     // lexicographic range if scores differ.
@@ -258,33 +261,33 @@ pub const ALL: &[Tolerance] = &[
         ],
         cause: Cause::Valkey,
         explains: |request, _, _| {
-            let at = request.iter().position(|word| is(word, "limit"));
-            at.and_then(|at| request.get(at + 1)).is_some_and(|word| word.starts_with(b"-"))
-                || request.iter().any(|word| is(word, "bylex"))
+            let at = request.iter().position(|arg| eq_ignore_case(arg, "limit"));
+            at.and_then(|at| request.get(at + 1)).is_some_and(|arg| arg.starts_with(b"-"))
+                || request.iter().any(|arg| eq_ignore_case(arg, "bylex"))
         },
     },
     Tolerance {
         commands: &["increx"],
         cause: Cause::Declared,
         // The argument or stored value fits only in a `long double`.
-        explains: |request, ours, theirs| {
-            let is_rejected = matches!(ours, Reply::Error(text) if text.ends_with("a valid float"));
-            let stored =
-                matches!(theirs, Reply::Array(all) if all.first().is_some_and(is_too_great));
-            is_rejected && (stored || request.iter().any(|word| is_beyond_double(word)))
+        explains: |request, actual, expected| {
+            let is_rejected =
+                matches!(actual, Reply::Error(text) if text.ends_with("a valid float"));
+            let stored = matches!(expected, Reply::Array(items) if items.first().is_some_and(overflows_double));
+            is_rejected && (stored || request.iter().any(|arg| is_beyond_double(arg)))
         },
     },
     Tolerance {
         commands: &["increx"],
         cause: Cause::Declared,
-        explains: |_, ours, theirs| match (ours, theirs) {
-            (Reply::Array(ours), Reply::Array(theirs)) => {
+        explains: |_, actual, expected| match (actual, expected) {
+            (Reply::Array(actual), Reply::Array(expected)) => {
                 // The applied increment has the same absolute error as the sum.
-                let sum = ours.first().and_then(number_in).unwrap_or_default().abs();
-                ours.iter().zip(theirs).all(|(ours, theirs)| {
-                    match (number_in(ours), number_in(theirs)) {
-                        (Some(one), Some(other)) => (one - other).abs() <= sum * 1e-15,
-                        _ => ours == theirs,
+                let sum = actual.first().and_then(parse_number).unwrap_or_default().abs();
+                actual.iter().zip(expected).all(|(actual, expected)| {
+                    match (parse_number(actual), parse_number(expected)) {
+                        (Some(left), Some(right)) => (left - right).abs() <= sum * 1e-15,
+                        _ => actual == expected,
                     }
                 })
             }
@@ -294,13 +297,13 @@ pub const ALL: &[Tolerance] = &[
     Tolerance {
         commands: &["incrbyfloat", "hincrbyfloat"],
         cause: Cause::Declared,
-        explains: |request, ours, theirs| match (ours, theirs) {
-            (Reply::Bulk(ours), Reply::Bulk(theirs)) => are_near(ours, theirs),
-            (ours, Reply::Bulk(theirs)) => is_error(ours) && theirs.len() > 300,
+        explains: |request, actual, expected| match (actual, expected) {
+            (Reply::Bulk(actual), Reply::Bulk(expected)) => are_near(actual, expected),
+            (actual, Reply::Bulk(expected)) => is_error(actual) && expected.len() > 300,
             // The increment fits only in a `long double`, and the stored value is not a number.
-            (ours, theirs) => {
-                let addend = request.last().expect("a request has words");
-                is_error(ours) && is_error(theirs) && is_beyond_double(addend)
+            (actual, expected) => {
+                let addend = request.last().expect("a request is not empty");
+                is_error(actual) && is_error(expected) && is_beyond_double(addend)
             }
         },
     },
@@ -311,17 +314,17 @@ fn is_error(reply: &Reply) -> bool {
 }
 
 /// Returns whether the replies are equal after replacing `old` with `new` in the real server's.
-fn is_reworded(ours: &Reply, theirs: &Reply, [old, new]: [&str; 2]) -> bool {
-    ours.render() == theirs.render().replace(old, new)
+fn is_reworded(actual: &Reply, expected: &Reply, [old, new]: [&str; 2]) -> bool {
+    actual.render() == expected.render().replace(old, new)
 }
 
 /// Returns whether the text is a finite number that overflows a double.
-fn is_beyond_double(word: &[u8]) -> bool {
-    let number = std::str::from_utf8(word).ok().and_then(|word| word.parse::<f64>().ok());
-    number.is_some_and(f64::is_infinite) && word.iter().any(u8::is_ascii_digit)
+fn is_beyond_double(arg: &[u8]) -> bool {
+    let number = std::str::from_utf8(arg).ok().and_then(|arg| arg.parse::<f64>().ok());
+    number.is_some_and(f64::is_infinite) && arg.iter().any(u8::is_ascii_digit)
 }
 
-fn is_too_great(reply: &Reply) -> bool {
+fn overflows_double(reply: &Reply) -> bool {
     match reply {
         Reply::Bulk(text) => is_beyond_double(text),
         Reply::Double(text) => is_beyond_double(text.as_bytes()),
@@ -330,7 +333,7 @@ fn is_too_great(reply: &Reply) -> bool {
 }
 
 /// Parses a bulk string or double reply as a number.
-fn number_in(reply: &Reply) -> Option<f64> {
+fn parse_number(reply: &Reply) -> Option<f64> {
     match reply {
         Reply::Bulk(text) => std::str::from_utf8(text).ok()?.parse().ok(),
         Reply::Double(text) => text.parse().ok(),
@@ -339,26 +342,26 @@ fn number_in(reply: &Reply) -> Option<f64> {
 }
 
 /// Returns whether both are numbers that agree within double precision.
-fn are_near(ours: &[u8], theirs: &[u8]) -> bool {
+fn are_near(actual: &[u8], expected: &[u8]) -> bool {
     let number = |text: &[u8]| -> Option<f64> { std::str::from_utf8(text).ok()?.parse().ok() };
-    match (number(ours), number(theirs)) {
-        (Some(ours), Some(theirs)) => (ours - theirs).abs() <= ours.abs() * 1e-15,
+    match (number(actual), number(expected)) {
+        (Some(actual), Some(expected)) => (actual - expected).abs() <= actual.abs() * 1e-15,
         _ => false,
     }
 }
 
 /// Returns whether a difference is expected.
-pub fn tolerated(product: Product, request: &Request, ours: &Reply, theirs: &Reply) -> bool {
+pub fn is_tolerated(product: Product, request: &Request, actual: &Reply, expected: &Reply) -> bool {
     // Quoris follows Redis in accepting requests that Valkey rejects.
-    if product == Product::Valkey9 && is_error(theirs) {
+    if product == Product::Valkey9 && is_error(expected) {
         return true;
     }
     // A scripted request gets the tolerances of both `EVAL` and the wrapped command.
-    [request, &unscripted(request)].into_iter().any(|request| {
+    [request, &unwrap_script(request)].into_iter().any(|request| {
         ALL.iter().any(|rule| {
             rule.cause.applies_to(product)
-                && rule.commands.iter().any(|name| is(&request[0], name))
-                && (rule.explains)(request, ours, theirs)
+                && rule.commands.iter().any(|name| eq_ignore_case(&request[0], name))
+                && (rule.explains)(request, actual, expected)
         })
     })
 }
@@ -370,7 +373,7 @@ fn quoris_differences_are_declared_in_specs() {
         for name in rule.commands {
             let (_, command) = session.engine.table().find(name.as_bytes()).expect("a command");
             assert!(
-                !command.spec.differs.is_empty(),
+                !command.spec.redis_difference.is_empty(),
                 "{name} does not declare its difference from Redis"
             );
         }

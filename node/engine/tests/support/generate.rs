@@ -28,46 +28,48 @@ const DOUBLES: [&str; 6] = ["0", "1", "-1.5", "2.25", "1e10", "(3"];
 
 /// Generates the arguments of a request for `command`. Most requests are valid.
 pub fn request(command: &Command, subcommand_of: Option<&str>, rng: &mut Rng) -> Vec<String> {
-    let mut words: Vec<String> = subcommand_of.into_iter().map(String::from).collect();
-    words.push(command.spec.name.into());
-    append_all(command.spec.args, rng, &mut words);
-    words
+    let mut argv: Vec<String> = subcommand_of.into_iter().map(String::from).collect();
+    argv.push(command.spec.name.into());
+    append_all(command.spec.args, rng, &mut argv);
+    argv
 }
 
-fn append_all(args: &[Arg], rng: &mut Rng, words: &mut Vec<String>) {
-    let mut counted = false;
-    for arg in args {
-        append(arg, counted, rng, words);
-        counted = arg.name.starts_with("num");
+fn append_all(declared: &[Arg], rng: &mut Rng, argv: &mut Vec<String>) {
+    let mut has_count = false;
+    for arg in declared {
+        append(arg, has_count, rng, argv);
+        has_count = arg.name.starts_with("num");
     }
 }
 
-fn append(arg: &Arg, counted: bool, rng: &mut Rng, words: &mut Vec<String>) {
+fn append(arg: &Arg, has_count: bool, rng: &mut Rng, argv: &mut Vec<String>) {
     if arg.optional && rng.below(3) > 0 {
         return;
     }
-    let times = if arg.multiple { 1 + rng.below(3) } else { 1 };
+    let repetitions = if arg.multiple { 1 + rng.below(3) } else { 1 };
     // Make a preceding `num*` argument match the number of repetitions.
-    if arg.multiple && counted {
-        *words.last_mut().expect("the count") = times.to_string();
+    if arg.multiple && has_count {
+        *argv.last_mut().expect("the count") = repetitions.to_string();
     }
-    for _ in 0..times {
+    for _ in 0..repetitions {
         if let (Some(token), true) = (arg.token, arg.kind != ArgKind::Token) {
-            words.push(token.into());
+            argv.push(token.into());
         }
-        let pick = |from: &[&str], rng: &mut Rng| from[rng.below(from.len())].to_string();
+        let pick = |candidates: &[&str], rng: &mut Rng| {
+            candidates[rng.below(candidates.len())].to_string()
+        };
         match arg.kind {
-            ArgKind::Key => words.push(pick(&KEYS, rng)),
-            ArgKind::String => words.push(pick(texts(arg.name), rng)),
-            ArgKind::Integer => words.push(pick(&INTEGERS, rng)),
-            ArgKind::Double => words.push(pick(&DOUBLES, rng)),
-            ArgKind::UnixTime => words.push((1_700_000_000_000 + rng.below(100_000)).to_string()),
-            ArgKind::Pattern => words.push(pick(&PATTERNS, rng)),
-            ArgKind::Token => words.push(arg.token.expect("a token has its word").into()),
+            ArgKind::Key => argv.push(pick(&KEYS, rng)),
+            ArgKind::String => argv.push(pick(texts(arg.name), rng)),
+            ArgKind::Integer => argv.push(pick(&INTEGERS, rng)),
+            ArgKind::Double => argv.push(pick(&DOUBLES, rng)),
+            ArgKind::UnixTime => argv.push((1_700_000_000_000 + rng.below(100_000)).to_string()),
+            ArgKind::Pattern => argv.push(pick(&PATTERNS, rng)),
+            ArgKind::Token => argv.push(arg.token.expect("a token argument has a token").into()),
             ArgKind::OneOf => {
-                append(&arg.children[rng.below(arg.children.len())], false, rng, words)
+                append(&arg.children[rng.below(arg.children.len())], false, rng, argv)
             }
-            ArgKind::Block => append_all(arg.children, rng, words),
+            ArgKind::Block => append_all(arg.children, rng, argv),
         }
     }
 }
@@ -85,17 +87,17 @@ fn texts(name: &str) -> &'static [&'static str] {
 /// Returns all engine commands, with the container name for subcommands. Excludes those that flush
 /// the keyspace or reset the replication stream.
 pub fn commands(engine: &quoris_engine::Engine) -> Vec<(Option<&'static str>, &'static Command)> {
-    let mut found = Vec::new();
+    let mut commands = Vec::new();
     for command in engine.table().iter() {
         match command.run {
-            Run::Read(_) | Run::Write(_) => found.push((None, command)),
+            Run::Read(_) | Run::Write(_) => commands.push((None, command)),
             Run::Container(subcommands) => {
-                found.extend(subcommands.iter().map(|sub| (Some(command.spec.name), sub)));
+                commands.extend(subcommands.iter().map(|sub| (Some(command.spec.name), sub)));
             }
             Run::Node => {}
         }
     }
     let excluded = ["flushall", "flushdb", "quoris.feed"];
-    found.retain(|(_, command)| !excluded.contains(&command.spec.name));
-    found
+    commands.retain(|(_, command)| !excluded.contains(&command.spec.name));
+    commands
 }

@@ -6,35 +6,36 @@ use quoris_engine::spec::{Arg, ArgKind, Flags, Group};
 use quoris_engine::{Command, Run};
 
 /// A command or subcommand with its full name.
-pub struct Named {
+pub struct NamedCommand {
     pub name: String,
     pub command: &'static Command,
 }
 
 /// Returns all commands and subcommands that clients can call, sorted by name.
-pub fn named(commands: impl Iterator<Item = &'static Command>) -> Vec<Named> {
-    let mut all = Vec::new();
+pub fn named_commands(commands: impl Iterator<Item = &'static Command>) -> Vec<NamedCommand> {
+    let mut entries = Vec::new();
     for command in commands {
         let name = command.spec.name;
         if let Run::Container(subs) = command.run {
-            let sub = |sub: &'static Command| Named {
+            let sub = |sub: &'static Command| NamedCommand {
                 name: format!("{name} {}", sub.spec.name),
                 command: sub,
             };
-            all.extend(subs.iter().map(sub));
+            entries.extend(subs.iter().map(sub));
         } else if !command.spec.flags.has(Flags::INTERNAL) {
-            all.push(Named { name: name.into(), command });
+            entries.push(NamedCommand { name: name.into(), command });
         }
     }
-    all.sort_by(|one, other| one.name.cmp(&other.name));
-    all
+    entries.sort_by(|left, right| left.name.cmp(&right.name));
+    entries
 }
 
 /// Renders the introduction and one table per non-empty group.
-pub fn markdown(introduction: &str, groups: &[(Group, &str)], all: &[Named]) -> String {
+pub fn markdown(introduction: &str, groups: &[(Group, &str)], entries: &[NamedCommand]) -> String {
     let mut page = String::from(introduction);
     for (group, title) in groups {
-        let mut members = all.iter().filter(|one| one.command.spec.group == *group).peekable();
+        let mut members =
+            entries.iter().filter(|entry| entry.command.spec.group == *group).peekable();
         if members.peek().is_none() {
             continue;
         }
@@ -52,36 +53,37 @@ pub fn check(path: &str, page: &str) {
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         std::fs::write(path, page).expect("write the page");
     }
-    let kept = std::fs::read_to_string(path).expect("the page exists");
-    assert!(kept == page, "{path} is out of date: set UPDATE_GOLDENFILES=1");
+    let checked_in = std::fs::read_to_string(path).expect("the page exists");
+    assert!(checked_in == page, "{path} is out of date: set UPDATE_GOLDENFILES=1");
 }
 
-fn row(named: &Named) -> String {
+fn row(named: &NamedCommand) -> String {
     let spec = &named.command.spec;
-    let mut form = named.name.to_ascii_uppercase();
+    let mut syntax = named.name.to_ascii_uppercase();
     for argument in spec.args {
-        form.push(' ');
-        form.push_str(&grammar(argument));
+        syntax.push(' ');
+        syntax.push_str(&format_syntax(argument));
     }
     let cells = [
-        format!("`{}`", form.replace('|', "\\|")),
+        format!("`{}`", syntax.replace('|', "\\|")),
         spec.since.into(),
         spec.complexity.replace('|', "\\|"),
         spec.summary.replace('|', "\\|"),
-        spec.differs.replace('|', "\\|"),
+        spec.redis_difference.replace('|', "\\|"),
     ];
     format!("| {} |\n", cells.join(" | "))
 }
 
 /// Shows an empty token as `""`.
-fn display_token(word: &str) -> &str {
-    if word.is_empty() { "\"\"" } else { word }
+fn display_token(token: &str) -> &str {
+    if token.is_empty() { "\"\"" } else { token }
 }
 
 /// Formats an argument in the syntax of the Redis documentation: `[EX seconds | PX milliseconds]`.
-fn grammar(argument: &Arg) -> String {
-    let inner =
-        |separator: &str| argument.children.iter().map(grammar).collect::<Vec<_>>().join(separator);
+fn format_syntax(argument: &Arg) -> String {
+    let inner = |separator: &str| {
+        argument.children.iter().map(format_syntax).collect::<Vec<_>>().join(separator)
+    };
     let mut text = match argument.kind {
         ArgKind::Token => display_token(argument.token.unwrap_or(argument.name)).to_owned(),
         ArgKind::OneOf => inner(" | "),

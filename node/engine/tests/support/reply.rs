@@ -111,7 +111,7 @@ fn elements(count: i64, mut rest: &[u8], make: fn(Vec<Reply>) -> Reply) -> (Repl
     (make(elements), rest)
 }
 
-fn list(out: &mut String, indent: &str, elements: &[Reply], mark: char, empty: &str) {
+fn list(out: &mut String, indent: &str, elements: &[Reply], marker: char, empty: &str) {
     if elements.is_empty() {
         out.push_str(empty);
         out.push('\n');
@@ -119,9 +119,10 @@ fn list(out: &mut String, indent: &str, elements: &[Reply], mark: char, empty: &
     }
     let width = elements.len().to_string().len();
     let inner = format!("{indent}{}", " ".repeat(width + 2));
-    for (at, element) in elements.iter().enumerate() {
-        let lead = if at == 0 { "" } else { indent };
-        write!(out, "{lead}{:>width$}{mark} ", at + 1).expect("writing to a String cannot fail");
+    for (index, element) in elements.iter().enumerate() {
+        let prefix = if index == 0 { "" } else { indent };
+        write!(out, "{prefix}{:>width$}{marker} ", index + 1)
+            .expect("writing to a String cannot fail");
         element.render_into(out, &inner);
     }
 }
@@ -133,10 +134,10 @@ fn map(out: &mut String, indent: &str, pairs: &[(Reply, Reply)]) {
     }
     let width = pairs.len().to_string().len();
     let inner = format!("{indent}{}", " ".repeat(width + 2));
-    for (at, (name, value)) in pairs.iter().enumerate() {
-        let lead = if at == 0 { "" } else { indent };
+    for (index, (name, value)) in pairs.iter().enumerate() {
+        let prefix = if index == 0 { "" } else { indent };
         let name = name.render();
-        write!(out, "{lead}{:>width$}# {} => ", at + 1, name.trim_end())
+        write!(out, "{prefix}{:>width$}# {} => ", index + 1, name.trim_end())
             .expect("writing to a String cannot fail");
         value.render_into(out, &inner);
     }

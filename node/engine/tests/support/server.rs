@@ -11,7 +11,7 @@ use quoris_resp::encode_command;
 use super::reply::{Reply, quote};
 
 /// Where `make tools` puts the newer servers.
-const FETCHED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/oracles");
+const ORACLES_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/oracles");
 
 /// A server product and version to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,8 +30,8 @@ impl Product {
     fn program(self) -> PathBuf {
         match self {
             Product::Redis7 => "redis-server".into(),
-            Product::Redis8 => Path::new(FETCHED).join("redis-server"),
-            Product::Valkey9 => Path::new(FETCHED).join("valkey-server"),
+            Product::Redis8 => Path::new(ORACLES_DIR).join("redis-server"),
+            Product::Valkey9 => Path::new(ORACLES_DIR).join("valkey-server"),
         }
     }
 
@@ -54,12 +54,12 @@ impl Server {
     /// Starts a server, loading `file` as its RDB file if given. Prints a notice and returns `None`
     /// if the server is not installed.
     pub fn start(product: Product, settings: &[&str], file: Option<&[u8]>) -> Option<Server> {
-        let dir = tempfile(product);
-        std::fs::create_dir_all(&dir).expect("a temporary folder can be made");
+        let dir = unique_temp_dir(product);
+        std::fs::create_dir_all(&dir).expect("failed to create a temporary directory");
         if let Some(file) = file {
-            std::fs::write(dir.join("dump.rdb"), file).expect("a file can be written");
+            std::fs::write(dir.join("dump.rdb"), file).expect("failed to write the RDB file");
         }
-        let started = Command::new(product.program())
+        let spawn_result = Command::new(product.program())
             .args(["--port", "0", "--unixsocket", "server.sock", "--save", "", "--daemonize", "no"])
             .args(settings)
             // SORT ALPHA follows the locale.
@@ -67,35 +67,36 @@ impl Server {
             .current_dir(&dir)
             .stdout(Stdio::piped())
             .spawn();
-        let mut process = match started {
+        let mut process = match spawn_result {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 assert!(!product.is_required(), "{product:?} is not installed: run make tools");
                 eprintln!("{product:?} is not installed: nothing was compared (run make tools)");
                 return None;
             }
-            started => started.expect("a server can be started"),
+            spawn_result => spawn_result.expect("failed to start the server"),
         };
-        let mut log = BufReader::new(process.stdout.take().expect("its output is piped"));
+        let mut log = BufReader::new(process.stdout.take().expect("stdout is piped"));
         let mut output = String::new();
         while !output.contains("eady to accept connections") {
             let read = log.read_line(&mut output).expect("the server's log is readable");
             assert!(read > 0, "{product:?} ended before it was ready: {output}");
         }
-        let stream = UnixStream::connect(dir.join("server.sock")).expect("it is ready");
+        let stream =
+            UnixStream::connect(dir.join("server.sock")).expect("the server accepts connections");
         let connection = BlockingConnection::new(stream, NO_LIMIT);
         Some(Server { process, _log: log, dir, connection })
     }
 
     /// Sends one command and returns its reply.
-    pub fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Reply {
-        self.pipeline(&[words]).pop().expect("one reply for each command")
+    pub fn call(&mut self, args: &[impl AsRef<[u8]>]) -> Reply {
+        self.pipeline(&[args]).pop().expect("one reply for each command")
     }
 
     /// Pipelines several commands and returns their replies.
     pub fn pipeline<W: AsRef<[u8]>>(&mut self, commands: &[impl AsRef<[W]>]) -> Vec<Reply> {
         let mut request = Vec::new();
-        for words in commands {
-            encode_command(&mut request, words.as_ref().iter().map(AsRef::as_ref));
+        for args in commands {
+            encode_command(&mut request, args.as_ref().iter().map(AsRef::as_ref));
         }
         self.connection.send_raw(&request).expect("the server listens");
         let receive = |_| match self.connection.receive_raw() {
@@ -108,20 +109,19 @@ impl Server {
     /// Runs `SAVE` and returns the RDB file.
     pub fn save(&mut self) -> Vec<u8> {
         assert_eq!(self.call(&["SAVE"]), Reply::Simple("OK".into()));
-        std::fs::read(self.dir.join("dump.rdb")).expect("SAVE writes it")
+        std::fs::read(self.dir.join("dump.rdb")).expect("failed to read the RDB file")
     }
 }
 
 /// Formats the commands for the failure message when the server closes the connection.
 fn format_commands<W: AsRef<[u8]>>(commands: &[impl AsRef<[W]>]) -> String {
-    let line = |words: &[W]| {
-        words.iter().map(|word| quote(word.as_ref())).collect::<Vec<String>>().join(" ")
-    };
-    commands.iter().map(|words| line(words.as_ref())).collect::<Vec<String>>().join("\n")
+    let line =
+        |args: &[W]| args.iter().map(|arg| quote(arg.as_ref())).collect::<Vec<String>>().join(" ");
+    commands.iter().map(|args| line(args.as_ref())).collect::<Vec<String>>().join("\n")
 }
 
 /// Returns a unique temporary directory path.
-fn tempfile(product: Product) -> PathBuf {
+fn unique_temp_dir(product: Product) -> PathBuf {
     use std::sync::atomic::{AtomicUsize, Ordering};
     static STARTED: AtomicUsize = AtomicUsize::new(0);
     let number = STARTED.fetch_add(1, Ordering::Relaxed);
@@ -130,8 +130,8 @@ fn tempfile(product: Product) -> PathBuf {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.process.kill().expect("it is our child");
-        self.process.wait().expect("it is our child");
+        self.process.kill().expect("failed to kill the server");
+        self.process.wait().expect("failed to wait for the server");
         let _ = std::fs::remove_dir_all(&self.dir);
     }
 }

@@ -8,7 +8,7 @@ use quoris_script::LuaHost;
 use super::reply::{Reply, quote};
 
 /// The script step budget: enough for every test script, but quickly exhausted by an infinite loop.
-const STEPS: u32 = 100_000_000;
+const STEP_BUDGET: u32 = 100_000_000;
 
 /// The time at which every session begins, in milliseconds since the Unix epoch.
 pub const START_MS: u64 = 1_700_000_000_000;
@@ -41,7 +41,7 @@ impl Session {
     /// A client of a new, empty engine.
     pub fn new(hash_seed: u8) -> Self {
         let mut engine = Engine::new(Settings::default(), Seeds { hash: [hash_seed; 16] });
-        engine.set_script_host(Box::new(LuaHost::new().with_budget(STEPS)));
+        engine.set_script_host(Box::new(LuaHost::new().with_budget(STEP_BUDGET)));
         Session {
             engine,
             db: 0,
@@ -63,7 +63,7 @@ impl Session {
         let snapshot = self.engine.snapshot();
         let digest = self.engine.digest();
         let mut restored = Engine::restore(&snapshot).expect("an engine's own snapshot");
-        restored.set_script_host(Box::new(LuaHost::new().with_budget(STEPS)));
+        restored.set_script_host(Box::new(LuaHost::new().with_budget(STEP_BUDGET)));
         self.engine = restored;
         assert_eq!(self.engine.digest(), digest, "the restored engine has the same digest");
         assert_eq!(
@@ -76,10 +76,10 @@ impl Session {
     /// Runs a command line or `@` directive and returns the rendered reply. `sorted` sorts the
     /// reply's elements.
     pub fn line(&mut self, line: &str, sorted: bool) -> String {
-        let (mut spans, mut words) = (Vec::new(), Vec::new());
-        split_words(line.as_bytes(), &mut spans, &mut words).expect("balanced quotes");
-        let args = Args::new(&words, &spans);
-        if words.starts_with(b"@") {
+        let (mut spans, mut bytes) = (Vec::new(), Vec::new());
+        split_words(line.as_bytes(), &mut spans, &mut bytes).expect("balanced quotes");
+        let args = Args::new(&bytes, &spans);
+        if bytes.starts_with(b"@") {
             self.directive(line);
             return String::new();
         }
@@ -95,10 +95,10 @@ impl Session {
     /// Runs a command given as a list of arguments.
     pub fn call(&mut self, command: &[&[u8]]) -> Reply {
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
-        for word in command {
+        for arg in command {
             let start = bytes.len() as u32;
-            spans.push(quoris_resp::Span { start, len: word.len() as u32 });
-            bytes.extend_from_slice(word);
+            spans.push(quoris_resp::Span { start, len: arg.len() as u32 });
+            bytes.extend_from_slice(arg);
         }
         self.run(Args::new(&bytes, &spans)).0
     }
@@ -119,19 +119,19 @@ impl Session {
                 Run::Read(_) => {
                     let mut writer = writer.with_limit(self.limit.unwrap_or(usize::MAX));
                     let Session { db, now_ms, seed, .. } = *self;
-                    let at = ReadParams { db, now_ms, expiry_ms: now_ms, seed, touches: true };
+                    let params = ReadParams { db, now_ms, expiry_ms: now_ms, seed, touches: true };
                     // The error has already been written as the reply.
-                    let _ = self.engine.read(at, command, args, &mut writer);
+                    let _ = self.engine.read(params, command, args, &mut writer);
                 }
                 Run::Write(_) => {
                     let Session { now_ms, seed, version: engine_version, .. } = *self;
                     let stamp = Stamp { now_ms, seed, engine_version };
                     let total = self.limit.map(|limit| self.engine.charged_bytes() + limit as u64);
-                    let mut applying = self.engine.begin(stamp, self.interests);
+                    let mut applying = self.engine.begin_entry(stamp, self.interests);
                     if let Some(total) = total.map(|total| total.to_string()) {
                         let mut payload = Vec::new();
-                        let words = [b"quoris.budget", total.as_bytes()];
-                        quoris_resp::encode_command(&mut payload, words.into_iter());
+                        let budget_args = [b"quoris.budget", total.as_bytes()];
+                        quoris_resp::encode_command(&mut payload, budget_args.into_iter());
                         assert_eq!(applying.run_payload(&payload), Ok(0));
                     }
                     // The error has already been written as the reply.
@@ -151,9 +151,9 @@ impl Session {
     }
 
     fn directive(&mut self, line: &str) {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let number = |at: usize| words[at].parse::<u64>().expect("a number");
-        match words[..] {
+        let args: Vec<&str> = line.split_whitespace().collect();
+        let number = |index: usize| args[index].parse::<u64>().expect("a number");
+        match args[..] {
             ["@now", text] if text.starts_with('+') => self.now_ms += number(1),
             ["@now", _] => self.now_ms = number(1),
             ["@seed", _] => self.seed = number(1),

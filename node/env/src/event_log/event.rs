@@ -64,7 +64,8 @@ pub enum Event {
         to: Option<ShardId>,
     },
     /// A slot migration has started.
-    MigrationBegun {
+    #[serde(rename = "migration-begun")]
+    MigrationStarted {
         job: JobId,
         /// Slot ranges, such as `0-99 200`.
         slots: String,
@@ -95,18 +96,22 @@ pub enum Event {
         index: u64,
         /// The duration, if the snapshot was requested by a command.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        took_ms: Option<u64>,
+        #[serde(rename = "took_ms")]
+        duration_ms: Option<u64>,
     },
     /// A requested snapshot has failed.
     SnapshotFailed,
     /// Verification found that replicas of this node's shard have diverged.
-    ReplicasDiffer {
+    #[serde(rename = "replicas-differ")]
+    ReplicaDivergence {
         /// The log index at which the states were compared.
         index: u64,
         /// The replicas that differ from the majority.
-        wrong: Vec<EventNode>,
+        #[serde(rename = "wrong")]
+        diverged: Vec<EventNode>,
         /// The replicas that differ from each other if no majority agrees.
-        at_odds: Vec<EventNode>,
+        #[serde(rename = "at_odds")]
+        undecided: Vec<EventNode>,
     },
     /// A cluster expects a member at the address of this standalone node, which stopped serving.
     NodeClaimed {
@@ -149,7 +154,7 @@ pub struct EventNode {
 }
 
 impl EventNode {
-    pub fn of(node: &Node) -> Self {
+    pub fn from_node(node: &Node) -> Self {
         EventNode { id: node.id.to_string(), address: format!("{}:{}", node.host, node.port) }
     }
 }
@@ -171,10 +176,10 @@ impl Event {
             | Event::NodeLeft { .. }
             | Event::NodeMoved { .. }
             | Event::SlotsMoved { .. }
-            | Event::MigrationBegun { .. }
+            | Event::MigrationStarted { .. }
             | Event::MigrationRepeated { .. }
             | Event::MigrationCancelled { .. }
-            | Event::ReplicasDiffer { .. } => true,
+            | Event::ReplicaDivergence { .. } => true,
             Event::Started { .. }
             | Event::Stopped { .. }
             | Event::LeaderElected { .. }
@@ -204,11 +209,12 @@ impl fmt::Display for Event {
             Event::Started { version } => write!(f, "started, release {version}"),
             Event::Stopped { reason } => write!(f, "stopped: {reason}"),
             Event::LeaderElected { node, shard, term, leaderless_ms } => {
-                // A node outside any cluster does not know its host. Viewers name the reporting node.
+                // A node outside any cluster does not know its host. Viewers name the reporting
+                // node.
                 if !node.address.starts_with(':') || node.address.starts_with("::") {
                     write!(f, "{node} ")?;
                 }
-                write!(f, "leads shard {} in term {term}", short(*shard))?;
+                write!(f, "leads shard {} in term {term}", short_id(*shard))?;
                 let after = |ms| write!(f, ", after {ms} ms without a leader");
                 leaderless_ms.map_or(Ok(()), after)
             }
@@ -220,15 +226,17 @@ impl fmt::Display for Event {
             Event::ClusterFormed { nodes, shards } => {
                 write!(f, "the cluster was formed: {nodes} nodes, {shards} shards")
             }
-            Event::NodeJoined { node, shard } => write!(f, "{node} joined shard {}", short(*shard)),
+            Event::NodeJoined { node, shard } => {
+                write!(f, "{node} joined shard {}", short_id(*shard))
+            }
             Event::NodeLeft { node } => write!(f, "{node} left the cluster"),
             Event::NodeMoved { node, from } => write!(f, "{from} changed its address to {node}"),
             Event::SlotsMoved { slots, to: Some(to) } => {
-                write!(f, "slots {slots} belong to shard {} now", short(*to))
+                write!(f, "slots {slots} belong to shard {} now", short_id(*to))
             }
             Event::SlotsMoved { slots, to: None } => write!(f, "slots {slots} have no owner now"),
-            Event::MigrationBegun { job, slots, from, to } => {
-                let (from, to) = (short(*from), short(*to));
+            Event::MigrationStarted { job, slots, from, to } => {
+                let (from, to) = (short_id(*from), short_id(*to));
                 write!(
                     f,
                     "migration of slots {slots} from shard {from} to {to} started as job {job}"
@@ -242,18 +250,22 @@ impl fmt::Display for Event {
                 write!(f, "migration of slots {slots} was canceled (job {job})")
             }
             Event::ConfigChanged { directive, value } => write!(f, "{directive} set to '{value}'"),
-            Event::SnapshotTaken { index, took_ms } => {
+            Event::SnapshotTaken { index, duration_ms } => {
                 write!(f, "snapshot taken at index {index}")?;
-                took_ms.map_or(Ok(()), |ms| write!(f, " in {ms} ms"))
+                duration_ms.map_or(Ok(()), |ms| write!(f, " in {ms} ms"))
             }
-            Event::ReplicasDiffer { index, wrong, at_odds } => {
-                let (nodes, how) = if wrong.is_empty() {
-                    (at_odds, "from each other")
+            Event::ReplicaDivergence { index, diverged, undecided } => {
+                let (nodes, relative_to) = if diverged.is_empty() {
+                    (undecided, "from each other")
                 } else {
-                    (wrong, "from its shard")
+                    (diverged, "from its shard")
                 };
                 let nodes: Vec<_> = nodes.iter().map(ToString::to_string).collect();
-                write!(f, "as of entry {index}, the state of {} differs {how}", nodes.join(", "))
+                write!(
+                    f,
+                    "as of entry {index}, the state of {} differs {relative_to}",
+                    nodes.join(", ")
+                )
             }
             Event::SnapshotFailed => f.write_str("a snapshot failed; see the node's log"),
             Event::NodeClaimed { cluster } => {
@@ -278,7 +290,7 @@ impl fmt::Display for Event {
 }
 
 /// The first eight digits of a shard id.
-fn short(shard: ShardId) -> String {
+fn short_id(shard: ShardId) -> String {
     shard.to_string().chars().take(8).collect()
 }
 
@@ -295,25 +307,29 @@ mod tests {
         let shard = ShardId::new([0xab; 20]);
         let elected =
             |leaderless_ms| Event::LeaderElected { node: node(), shard, term: 3, leaderless_ms };
-        let (id, ab) = ("0a".repeat(20), "ab".repeat(20));
+        let (id, shard_hex) = ("0a".repeat(20), "ab".repeat(20));
         let node_json = format!(r#"{{"id":"{id}","address":"10.0.0.1:6379"}}"#);
         let table = [
             (
                 elected(Some(412)),
                 "10.0.0.1:6379 leads shard abababab in term 3, after 412 ms without a leader",
                 format!(
-                    r#"{{"event":"leader-elected","node":{node_json},"shard":"{ab}","term":3,"leaderless_ms":412}}"#
+                    r#"{{"event":"leader-elected","node":{node_json},"shard":"{shard_hex}","term":3,"leaderless_ms":412}}"#
                 ),
             ),
             (
                 elected(None),
                 "10.0.0.1:6379 leads shard abababab in term 3",
                 format!(
-                    r#"{{"event":"leader-elected","node":{node_json},"shard":"{ab}","term":3}}"#
+                    r#"{{"event":"leader-elected","node":{node_json},"shard":"{shard_hex}","term":3}}"#
                 ),
             ),
             (
-                Event::ReplicasDiffer { index: 7, wrong: vec![node()], at_odds: Vec::new() },
+                Event::ReplicaDivergence {
+                    index: 7,
+                    diverged: vec![node()],
+                    undecided: Vec::new(),
+                },
                 "as of entry 7, the state of 10.0.0.1:6379 differs from its shard",
                 format!(
                     r#"{{"event":"replicas-differ","index":7,"wrong":[{node_json}],"at_odds":[]}}"#

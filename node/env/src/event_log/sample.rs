@@ -10,18 +10,18 @@ pub const PERIOD: Duration = Duration::from_secs(10);
 
 /// The resolutions, from finest to coarsest.
 pub(super) const RESOLUTIONS: [Resolution; 3] = [
-    Resolution { name: "samples-10s", factor: 1, kept: 360 },
-    Resolution { name: "samples-1m", factor: 6, kept: 24 * 60 },
-    Resolution { name: "samples-10m", factor: 10, kept: 7 * 24 * 6 },
+    Resolution { name: "samples-10s", factor: 1, retention: 360 },
+    Resolution { name: "samples-1m", factor: 6, retention: 24 * 60 },
+    Resolution { name: "samples-10m", factor: 10, retention: 7 * 24 * 6 },
 ];
 
-/// A series of samples. Each is the mean of `factor` samples of the previous resolution, and `kept`
-/// are retained.
+/// A series of samples. Each is the mean of `factor` samples of the previous resolution, and the
+/// newest `retention` samples are kept.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Resolution {
     pub(super) name: &'static str,
     pub(super) factor: u32,
-    pub(super) kept: usize,
+    pub(super) retention: usize,
 }
 
 macro_rules! sample {
@@ -65,8 +65,8 @@ sample! {
     hits_per_second,
     /// Keyspace misses per second.
     misses_per_second,
-    /// Median time from the arrival of a command to its reply, in nanoseconds. For writes this includes
-    /// the wait for the commit.
+    /// Median time from the arrival of a command to its reply, in nanoseconds. For writes this
+    /// includes the wait for the commit.
     latency_p50_ns,
     /// The 99th percentile of the same latency.
     latency_p99_ns,

@@ -41,9 +41,9 @@ pub struct EventLogWriter {
     /// The receiving end of the queue, until the thread takes it.
     messages: Cell<Option<Receiver<Message>>>,
     /// Disconnected when the thread has ended.
-    ended: Cell<Option<Receiver<()>>>,
+    thread_exited: Cell<Option<Receiver<()>>>,
     /// Number of dropped events that have not been reported yet.
-    lost: Cell<u64>,
+    dropped: Cell<u64>,
 }
 
 enum Message {
@@ -61,8 +61,8 @@ impl EventLogWriter {
             clock,
             queue: Some(queue),
             messages: Cell::new(Some(messages)),
-            ended: Cell::default(),
-            lost: Cell::new(0),
+            thread_exited: Cell::default(),
+            dropped: Cell::new(0),
         }
     }
 
@@ -76,15 +76,15 @@ impl EventLogWriter {
 impl EventLog for EventLogWriter {
     fn record(&self, event: Event) {
         let now_ms = self.clock.unix_ms();
-        let mut lost = self.lost.get();
-        let missing = Event::EventsLost { count: lost };
-        if lost > 0 && self.send(Message::Event(now_ms, missing)) {
-            lost = 0;
+        let mut dropped = self.dropped.get();
+        let drop_report = Event::EventsLost { count: dropped };
+        if dropped > 0 && self.send(Message::Event(now_ms, drop_report)) {
+            dropped = 0;
         }
-        if lost > 0 || !self.send(Message::Event(now_ms, event)) {
-            lost += 1;
+        if dropped > 0 || !self.send(Message::Event(now_ms, event)) {
+            dropped += 1;
         }
-        self.lost.set(lost);
+        self.dropped.set(dropped);
     }
 
     fn record_sample(&self, sample: Sample) {
@@ -99,15 +99,15 @@ impl EventLog for EventLogWriter {
     #[expect(clippy::disallowed_methods, reason = "the event log thread is spawned here")]
     fn open(&self) {
         let Some(messages) = self.messages.take() else { return };
-        let (alive, ended) = sync_channel(0);
-        let (dir, node) = (self.dir.clone(), tracing::Span::current());
+        let (alive, thread_exited) = sync_channel(0);
+        let (dir, node_span) = (self.dir.clone(), tracing::Span::current());
         let thread = std::thread::Builder::new().name("quoris-journal".to_owned());
-        let started = thread.spawn(move || {
-            node.in_scope(|| run_writer(&dir, messages));
+        let spawned = thread.spawn(move || {
+            node_span.in_scope(|| run_writer(&dir, messages));
             drop::<SyncSender<()>>(alive);
         });
-        match started {
-            Ok(_) => self.ended.set(Some(ended)),
+        match spawned {
+            Ok(_) => self.thread_exited.set(Some(thread_exited)),
             Err(error) => tracing::warn!(%error, "event log disabled: failed to start its thread"),
         }
     }
@@ -116,13 +116,13 @@ impl EventLog for EventLogWriter {
         &self,
         query: Query,
     ) -> LocalBoxFuture<'static, Result<Vec<Record>, EventLogUnavailable>> {
-        let (answer, answered) = oneshot::channel();
-        if !self.send(Message::Read(query, answer)) {
+        let (response_tx, response_rx) = oneshot::channel();
+        if !self.send(Message::Read(query, response_tx)) {
             return Box::pin(std::future::ready(Err(EventLogUnavailable)));
         }
         Box::pin(async move {
-            let answer = tokio::time::timeout(READ_TIMEOUT, answered).await;
-            answer.map_err(|_| EventLogUnavailable)?.map_err(|_| EventLogUnavailable)
+            let response = tokio::time::timeout(READ_TIMEOUT, response_rx).await;
+            response.map_err(|_| EventLogUnavailable)?.map_err(|_| EventLogUnavailable)
         })
     }
 }
@@ -130,8 +130,8 @@ impl EventLog for EventLogWriter {
 impl Drop for EventLogWriter {
     fn drop(&mut self) {
         self.queue = None;
-        if let Some(ended) = self.ended.take()
-            && ended.recv_timeout(SHUTDOWN_TIMEOUT) == Err(RecvTimeoutError::Timeout)
+        if let Some(thread_exited) = self.thread_exited.take()
+            && thread_exited.recv_timeout(SHUTDOWN_TIMEOUT) == Err(RecvTimeoutError::Timeout)
         {
             tracing::warn!(dir = %self.dir.display(), "timed out writing the last events");
         }
@@ -143,8 +143,8 @@ fn run_writer(dir: &Path, messages: Receiver<Message>) {
     // Shared, because a thread that panics never releases what it owns.
     let messages = Arc::new(Mutex::new(messages));
     for _ in 0..OPEN_ATTEMPTS_MAX {
-        let (place, queue) = (dir.to_owned(), Arc::clone(&messages));
-        let problem = match contained("quoris-journal-db", move || serve(&place, &queue)) {
+        let (db_dir, queue) = (dir.to_owned(), Arc::clone(&messages));
+        let reason = match contained("quoris-journal-db", move || serve(&db_dir, &queue)) {
             Ok(Ok(())) => return,
             Ok(Err(EventStoreError::Database { source, .. })) => source.to_string(),
             Ok(Err(error @ EventStoreError::Io { .. })) => {
@@ -153,9 +153,9 @@ fn run_writer(dir: &Path, messages: Receiver<Message>) {
             }
             Err(panic) => panic.to_string(),
         };
-        match storage::EventStore::set_aside(dir) {
+        match storage::EventStore::quarantine(dir) {
             Ok(old) => {
-                tracing::warn!(path = %old.display(), error = %problem, "the event log is unreadable and was set aside; starting a new one")
+                tracing::warn!(path = %old.display(), error = %reason, "the event log is unreadable and was set aside; starting a new one")
             }
             Err(error) => {
                 tracing::warn!(%error, "event log disabled");
@@ -176,26 +176,26 @@ struct Database {
 }
 
 fn serve(dir: &Path, messages: &Mutex<Receiver<Message>>) -> Result<(), EventStoreError> {
-    let mut records = Database::open(dir)?;
+    let mut database = Database::open(dir)?;
     loop {
         // The lock is held only during `recv`, which cannot panic.
         let next = messages.lock().unwrap_or_else(PoisonError::into_inner).recv();
         match next {
             Ok(Message::Event(at_ms, event)) => {
-                records.events.push(at_ms, &json(&event))?;
-                records.store.flush()?;
+                database.events.push(at_ms, &to_json(&event))?;
+                database.store.flush()?;
             }
-            Ok(Message::Sample(at_ms, sample)) => records.add_sample(at_ms, sample)?,
-            Ok(Message::Read(query, answer)) => {
+            Ok(Message::Sample(at_ms, sample)) => database.add_sample(at_ms, sample)?,
+            Ok(Message::Read(query, response_tx)) => {
                 // The reader may have timed out.
-                let _ = answer.send(records.query(query)?);
+                let _ = response_tx.send(database.query(query)?);
             }
-            Err(_) => return records.store.flush(),
+            Err(_) => return database.store.flush(),
         }
     }
 }
 
-fn json(value: &impl Serialize) -> Vec<u8> {
+fn to_json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("all map keys are strings")
 }
 
@@ -203,20 +203,21 @@ impl Database {
     fn open(dir: &Path) -> Result<Self, EventStoreError> {
         let store = storage::EventStore::open(dir)?;
         let events = store.series("events", EVENTS_MAX)?;
-        let [a, b, c] = RESOLUTIONS.map(|span| store.series(span.name, span.kept));
+        let [a, b, c] =
+            RESOLUTIONS.map(|resolution| store.series(resolution.name, resolution.retention));
         Ok(Database { events, samples: [a?, b?, c?], store, pending: Default::default() })
     }
 
     fn add_sample(&mut self, at_ms: u64, mut sample: Sample) -> Result<(), EventStoreError> {
-        for (at, span) in RESOLUTIONS.iter().enumerate() {
-            let pending = &mut self.pending[at];
+        for (level, resolution) in RESOLUTIONS.iter().enumerate() {
+            let pending = &mut self.pending[level];
             pending.push(sample);
-            if pending.len() < span.factor as usize {
+            if pending.len() < resolution.factor as usize {
                 break;
             }
             sample = Sample::mean(pending);
             pending.clear();
-            self.samples[at].push(at_ms, &json(&sample))?;
+            self.samples[level].push(at_ms, &to_json(&sample))?;
         }
         Ok(())
     }

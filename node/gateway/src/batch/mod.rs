@@ -26,7 +26,7 @@ use quoris_resp::{Limits, Parsed, RequestParser, Span, Writer, encode_command};
 use tokio::time::Instant;
 
 pub(crate) use self::pending::{Failure, Pending};
-use crate::observe::traces::Times;
+use crate::observe::traces::BatchTimes;
 use crate::session::Session;
 use crate::transactions::Transaction;
 use crate::users::SCRIPT_USER_COMMAND;
@@ -108,21 +108,21 @@ pub(crate) struct Batch {
     pub(crate) items: Vec<Item>,
     pub(crate) client_ranges: Vec<ClientRange>,
     /// Timestamps for tracing, if it is enabled.
-    pub(crate) times: Option<Times>,
+    pub(crate) times: Option<BatchTimes>,
     /// The end of the event loop iteration that received its first command.
-    pub(crate) received: Option<Instant>,
+    pub(crate) received_at: Option<Instant>,
     /// The payload once it has been proposed.
     proposed: Bytes,
     /// The database that the payload has selected so far.
     db: u16,
     /// The sum of the upper estimates of what its writes allocate, in bytes.
-    pub(crate) reserved: u64,
+    pub(crate) reserved_bytes: u64,
     /// The argument of its last `quoris.budget`.
     pub(crate) budget: Option<u64>,
     /// Internal commands of the payload, each with the index of the item that it precedes.
     pub(crate) internal: Vec<(u32, Item)>,
     /// The last command that set the script caller; empty for an unrestricted one.
-    caller: Vec<u8>,
+    script_caller: Vec<u8>,
 }
 
 impl Batch {
@@ -141,16 +141,16 @@ impl Batch {
 
     /// Whether scripts currently run as a restricted user.
     pub(crate) fn has_restricted_caller(&self) -> bool {
-        !self.caller.is_empty()
+        !self.script_caller.is_empty()
     }
 
     /// Sets the user for the scripts that join from here on. `caller` is the encoded internal
     /// command with registry index `number`, or `None` for an unrestricted user.
     pub(crate) fn set_caller(&mut self, caller: Option<&[u8]>, number: u16) {
-        if self.caller == caller.unwrap_or_default() {
+        if self.script_caller == caller.unwrap_or_default() {
             return;
         }
-        self.caller = caller.unwrap_or_default().to_vec();
+        self.script_caller = caller.unwrap_or_default().to_vec();
         self.add_internal(number, |payload| match caller {
             Some(caller) => payload.extend_from_slice(caller),
             None => encode_command(payload, std::iter::once(SCRIPT_USER_COMMAND)),
@@ -161,9 +161,9 @@ impl Batch {
     pub(crate) fn add_internal(&mut self, number: u16, encode: impl FnOnce(&mut Vec<u8>)) {
         let (start, first_span) = (self.payload.len(), self.spans.len());
         encode(&mut self.payload);
-        self.spans.extend(spans_of(&self.payload[start..]));
+        self.spans.extend(parse_spans(&self.payload[start..]));
         self.push(ItemKind::Write, (number, 0), None, (start, first_span));
-        let item = self.items.pop().expect("it was just pushed");
+        let item = self.items.pop().expect("an item was just pushed");
         self.internal.push((self.items.len() as u32, item));
     }
 
@@ -220,8 +220,13 @@ impl Batch {
         let (start, first_span) = (self.pipelined_reads.len(), self.spans.len());
         self.pipelined_reads.extend_from_slice(name);
         self.spans.push(Span { start: 0, len: name.len() as u32 });
-        let head = (exec, session.db.get());
-        self.push(ItemKind::Exec(transaction.len() as u32), head, None, (start, first_span));
+        let command_and_db = (exec, session.db.get());
+        self.push(
+            ItemKind::Exec(transaction.len() as u32),
+            command_and_db,
+            None,
+            (start, first_span),
+        );
         if transaction.writes() {
             encode_command(&mut self.payload, std::iter::once(&b"MULTI"[..]));
         }
@@ -239,8 +244,8 @@ impl Batch {
 
     fn add(&mut self, request: &Request<'_>, kind: ItemKind) {
         if kind.is_logged() && request.db != self.db {
-            let number = request.db.to_string();
-            encode_command(&mut self.payload, [b"SELECT" as &[u8], number.as_bytes()].into_iter());
+            let db = request.db.to_string();
+            encode_command(&mut self.payload, [b"SELECT" as &[u8], db.as_bytes()].into_iter());
             self.db = request.db;
         }
         let out = if kind.is_logged() { &mut self.payload } else { &mut self.pipelined_reads };
@@ -250,10 +255,10 @@ impl Batch {
             self.spans.extend_from_slice(spans);
         } else {
             encode_command(out, request.args.from(0));
-            self.spans.extend(spans_of(&out[start..]));
+            self.spans.extend(parse_spans(&out[start..]));
         }
-        let head = (request.number, request.db);
-        self.push(kind, head, request.prepared, (start, first_span));
+        let command_and_db = (request.number, request.db);
+        self.push(kind, command_and_db, request.prepared, (start, first_span));
     }
 
     fn push(
@@ -314,21 +319,21 @@ impl Batch {
         self.items.clear();
         self.client_ranges.clear();
         self.internal.clear();
-        self.caller.clear();
-        (self.reserved, self.budget) = (0, None);
+        self.script_caller.clear();
+        (self.reserved_bytes, self.budget) = (0, None);
         self.proposed = Bytes::new();
         self.times = None;
-        self.received = None;
+        self.received_at = None;
         self.db = 0;
         self
     }
 }
 
 /// Returns the argument offsets of an encoded command.
-pub(crate) fn spans_of(encoded: &[u8]) -> Vec<Span> {
-    let (mut spans, mut words) = (Vec::new(), Vec::new());
+pub(crate) fn parse_spans(encoded: &[u8]) -> Vec<Span> {
+    let (mut spans, mut unescaped) = (Vec::new(), Vec::new());
     let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
-    let parsed = RequestParser::default().next(encoded, &limits, &mut spans, &mut words);
+    let parsed = RequestParser::default().next(encoded, &limits, &mut spans, &mut unescaped);
     assert!(matches!(parsed, Ok(Parsed::Command { .. })), "an encoded command can be parsed");
     spans
 }
@@ -343,16 +348,17 @@ pub(crate) mod tests {
         Rc::new(Session::new(id, Box::new(socket), address, address, 0))
     }
 
-    pub(super) fn join(
+    pub(super) fn push_command(
         batch: &mut Batch,
         session: &Rc<Session>,
         db: u16,
         line: &str,
         writes: bool,
     ) {
-        let (mut spans, mut words) = (Vec::new(), Vec::new());
-        quoris_resp::split_words(line.as_bytes(), &mut spans, &mut words).expect("words");
-        let args = Args::new(&words, &spans);
+        let (mut spans, mut unescaped) = (Vec::new(), Vec::new());
+        quoris_resp::split_words(line.as_bytes(), &mut spans, &mut unescaped)
+            .expect("the line splits into arguments");
+        let args = Args::new(&unescaped, &spans);
         let request = Request { args, encoded: None, number: 0, db, prepared: None };
         if writes {
             batch.push_write(session, &request);
@@ -361,19 +367,19 @@ pub(crate) mod tests {
         }
     }
 
-    pub(super) fn mixed() -> Batch {
-        let (one, other) = (session(1), session(2));
+    pub(super) fn mixed_batch() -> Batch {
+        let (first, second) = (session(1), session(2));
         let mut batch = Batch::default();
-        join(&mut batch, &one, 0, "SET a 1", true);
-        join(&mut batch, &one, 0, "GET a", false);
-        join(&mut batch, &other, 3, "INCR b", true);
-        join(&mut batch, &other, 0, "INCR c", true);
+        push_command(&mut batch, &first, 0, "SET a 1", true);
+        push_command(&mut batch, &first, 0, "GET a", false);
+        push_command(&mut batch, &second, 3, "INCR b", true);
+        push_command(&mut batch, &second, 0, "INCR c", true);
         batch
     }
 
     #[test]
     fn payload_selects_databases_and_omits_reads() {
-        let mut batch = mixed();
+        let mut batch = mixed_batch();
         let payload = batch.close();
         let expected = "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n\
              *2\r\n$6\r\nSELECT\r\n$1\r\n3\r\n*2\r\n$4\r\nINCR\r\n$1\r\nb\r\n\
@@ -383,11 +389,11 @@ pub(crate) mod tests {
 
     #[test]
     fn items_keep_their_arguments_and_sessions() {
-        let mut batch = mixed();
+        let mut batch = mixed_batch();
         batch.close();
         let line = |item| {
-            let words: Vec<_> = batch.args(item).from(0).map(String::from_utf8_lossy).collect();
-            words.join(" ")
+            let args: Vec<_> = batch.args(item).from(0).map(String::from_utf8_lossy).collect();
+            args.join(" ")
         };
         let lines: Vec<_> = batch.items.iter().map(line).collect();
         assert_eq!(lines, ["SET a 1", "GET a", "INCR b", "INCR c"]);

@@ -30,8 +30,8 @@ impl Pending {
         if self.batches.front().is_some_and(|(front, _)| *front == tag) {
             return self.batches.pop_front().map(|(_, batch)| batch);
         }
-        let at = self.batches.binary_search_by_key(&tag, |(tag, _)| *tag).ok()?;
-        self.batches.remove(at).map(|(_, batch)| batch)
+        let index = self.batches.binary_search_by_key(&tag, |(tag, _)| *tag).ok()?;
+        self.batches.remove(index).map(|(_, batch)| batch)
     }
 
     /// Returns the batches in flight, in proposal order.
@@ -55,12 +55,12 @@ impl Pending {
     }
 
     /// The tag of the batch that was proposed last.
-    pub(crate) fn newest(&self) -> u64 {
+    pub(crate) fn newest_tag(&self) -> u64 {
         self.next_tag
     }
 
     /// Returns the tags of the batches in flight, up to and including `newest`.
-    pub(crate) fn up_to(&self, newest: u64) -> Vec<u64> {
+    pub(crate) fn tags_up_to(&self, newest: u64) -> Vec<u64> {
         let tags = self.batches.iter().map(|(tag, _)| *tag);
         tags.take_while(|tag| *tag <= newest).collect()
     }
@@ -71,7 +71,7 @@ impl Pending {
     }
 
     /// Returns an empty batch, reusing a finished one if possible.
-    pub(crate) fn fresh(&mut self) -> Batch {
+    pub(crate) fn empty_batch(&mut self) -> Batch {
         self.spare.pop().unwrap_or_default()
     }
 
@@ -112,7 +112,7 @@ impl Failure {
             // The command had no effect, so it is safe to retry.
             (Failure::Unknown, _) | (_, None) => crate::node_error::TRY_AGAIN,
             (Failure::NotAppended(_), Some((host, port))) => {
-                match key.and_then(|word| args.try_get(word)) {
+                match key.and_then(|index| args.try_get(index)) {
                     Some(key) => {
                         let slot = quoris_engine::Slot::of_key(key).number();
                         crate::node_error::moved(slot, host, *port)
@@ -128,13 +128,13 @@ impl Failure {
 mod tests {
     use quoris_engine::Slot;
 
-    use super::super::tests::mixed;
+    use super::super::tests::mixed_batch;
     use super::*;
     use crate::node_error;
 
     #[test]
     fn a_failed_batch_never_claims_more_than_is_known() {
-        let mut batch = mixed();
+        let mut batch = mixed_batch();
         batch.close();
         let (write, read) = (&batch.items[0], &batch.items[1]);
         let leader = ("10.0.0.2".to_owned(), 7);

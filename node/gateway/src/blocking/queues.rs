@@ -38,10 +38,10 @@ impl BlockedClients {
 
     /// Whether any blocked client can only be served by the shard's leader.
     pub(crate) fn need_leader(&self) -> bool {
-        let needs = |session: &Rc<Session>| {
+        let needs_leader = |session: &Rc<Session>| {
             session.block_state.borrow().waiter().is_some_and(|waiter| !waiter.is_readonly)
         };
-        self.first_attempt_count.get() > 0 || self.sessions().iter().any(needs)
+        self.first_attempt_count.get() > 0 || self.sessions().iter().any(needs_leader)
     }
 
     /// Returns the number of blocked sessions that have a timeout.
@@ -52,16 +52,16 @@ impl BlockedClients {
     /// Returns the number of keys with waiters. With `consumers_only`, counts only keys that
     /// `XREADGROUP` clients wait on; those clients are unblocked when the key is deleted.
     pub(crate) fn key_count(&self, consumers_only: bool) -> usize {
-        let is_of_group = |session: &Session| {
-            let wait = session.block_state.borrow();
-            wait.waiter().is_some_and(|waiter| waiter.consumer_group.is_some())
+        let is_group_consumer = |session: &Session| {
+            let state = session.block_state.borrow();
+            state.waiter().is_some_and(|waiter| waiter.consumer_group.is_some())
         };
         let by_key = self.by_key.borrow();
         let mut count = 0;
         for queue in by_key.values() {
-            let wanted =
-                queue.iter().filter(|(_, session)| !consumers_only || is_of_group(session));
-            let mut databases: Vec<u16> = wanted.map(|((db, _), _)| *db).collect();
+            let matching =
+                queue.iter().filter(|(_, session)| !consumers_only || is_group_consumer(session));
+            let mut databases: Vec<u16> = matching.map(|((db, _), _)| *db).collect();
             databases.dedup();
             count += databases.len();
         }
@@ -96,8 +96,8 @@ impl BlockedClients {
         let by_key = self.by_key.borrow();
         let Some(queue) = by_key.get(key) else { return };
         for session in queue.range((db, 0)..=(db, u64::MAX)).map(|(_, session)| session) {
-            let wait = session.block_state.borrow();
-            let waiter = wait.waiter().filter(|waiter| may_be_served(session, waiter));
+            let state = session.block_state.borrow();
+            let waiter = state.waiter().filter(|waiter| may_be_served(session, waiter));
             if waiter.is_some_and(|waiter| !visit(session, waiter)) {
                 return;
             }
@@ -192,8 +192,8 @@ impl Gateway {
     /// Ends the first attempt. Returns the reason if the client was unblocked while it was in
     /// flight.
     pub(crate) fn finish_first_attempt(&self, session: &Session) -> Option<UnblockReason> {
-        let end = match &mut *session.block_state.borrow_mut() {
-            BlockState::FirstAttempt(end) => end.take(),
+        let reason = match &mut *session.block_state.borrow_mut() {
+            BlockState::FirstAttempt(pending) => pending.take(),
             BlockState::None | BlockState::Blocked(_) => return None,
         };
         session.block_state.take();
@@ -201,16 +201,16 @@ impl Gateway {
             .first_attempt_count
             .set(self.blocked_clients.first_attempt_count.get() - 1);
         self.update_blocked_interest();
-        end
+        reason
     }
 
-    /// Blocks a client whose first attempt found nothing. If `early_end` is set, unblocks it again
-    /// immediately.
+    /// Blocks a client whose first attempt found nothing. If `early_unblock` is set, unblocks it
+    /// again immediately.
     pub(crate) fn block_client(
         &self,
         session: &Rc<Session>,
         mut waiter: Waiter,
-        early_end: Option<UnblockReason>,
+        early_unblock: Option<UnblockReason>,
     ) {
         let sequence = self.blocked_clients.last_sequence.get() + 1;
         self.blocked_clients.last_sequence.set(sequence);
@@ -220,8 +220,8 @@ impl Gateway {
         *session.block_state.borrow_mut() = BlockState::Blocked(Box::new(waiter));
         self.update_blocked_interest();
         session.park_reason.set(ParkReason::Blocked);
-        if let Some(end) = early_end {
-            self.unblock_client(session, end);
+        if let Some(reason) = early_unblock {
+            self.unblock_client(session, reason);
         }
         session.resume();
     }
@@ -236,29 +236,29 @@ impl Gateway {
 
     /// Unblocks a client without serving it. If an attempt is in flight, this takes effect only if
     /// the attempt finds nothing. Returns `false` if the client is not blocked.
-    pub(crate) fn unblock_client(&self, session: &Rc<Session>, end: UnblockReason) -> bool {
+    pub(crate) fn unblock_client(&self, session: &Rc<Session>, reason: UnblockReason) -> bool {
         match &mut *session.block_state.borrow_mut() {
             BlockState::Blocked(waiter) if waiter.attempt_in_flight => {
-                waiter.pending_unblock.get_or_insert(end);
+                waiter.pending_unblock.get_or_insert(reason);
                 return true;
             }
             BlockState::Blocked(_) => {}
-            BlockState::FirstAttempt(early_end) => {
-                early_end.get_or_insert(end);
+            BlockState::FirstAttempt(early_unblock) => {
+                early_unblock.get_or_insert(reason);
                 return true;
             }
             BlockState::None => return false,
         }
-        self.reply(session, |reply| match &end {
+        self.reply(session, |reply| match &reason {
             UnblockReason::Timeout => reply.null_array(),
             UnblockReason::Error(error) | UnblockReason::ErrorAndClose(error) => {
                 reply.error(error.as_str())
             }
         });
-        if let UnblockReason::Error(error) | UnblockReason::ErrorAndClose(error) = &end {
+        if let UnblockReason::Error(error) | UnblockReason::ErrorAndClose(error) = &reason {
             self.count_error(error);
         }
-        if matches!(end, UnblockReason::ErrorAndClose(_)) {
+        if matches!(reason, UnblockReason::ErrorAndClose(_)) {
             session.close_after_reply();
         }
         self.resume_blocked_client(session);
@@ -277,13 +277,19 @@ impl Gateway {
         self.flusher.mark_dirty(session);
     }
 
-    /// Unblocks every client for which `end` returns a reason.
-    pub(crate) fn unblock_clients(&self, end: impl Fn(&Session, &Waiter) -> Option<UnblockReason>) {
+    /// Unblocks every client for which `reason_for` returns a reason.
+    pub(crate) fn unblock_clients(
+        &self,
+        reason_for: impl Fn(&Session, &Waiter) -> Option<UnblockReason>,
+    ) {
         for session in self.blocked_clients.sessions() {
-            let end =
-                session.block_state.borrow().waiter().and_then(|waiter| end(&session, waiter));
-            if let Some(end) = end {
-                self.unblock_client(&session, end);
+            let reason = session
+                .block_state
+                .borrow()
+                .waiter()
+                .and_then(|waiter| reason_for(&session, waiter));
+            if let Some(reason) = reason {
+                self.unblock_client(&session, reason);
             }
         }
     }

@@ -8,7 +8,7 @@ use quoris_engine::{Args, CommandError, Slot};
 use quoris_resp::encode_command;
 
 use super::UnblockReason;
-use crate::batch::{Batch, ItemKind, Request, spans_of};
+use crate::batch::{Batch, ItemKind, Request, parse_spans};
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::registry::CommandEntry;
@@ -26,38 +26,38 @@ impl Gateway {
         for item in open_batch.items[first..].iter().filter(|item| item.kind == ItemKind::Write) {
             let entry = self.registry.entry(item.number);
             let group = pushed_group(entry);
-            served_keys(entry, &open_batch.args(item), |key, limit| {
+            for_each_pushed_key(entry, &open_batch.args(item), |key, limit| {
                 keys.push((item.db, key.to_vec(), (group, limit)));
             });
         }
         drop(open_batch);
-        for (db, key, limit) in keys {
-            if limit.0 == Some(Group::Stream) {
+        for (db, key, filter) in keys {
+            if filter.0 == Some(Group::Stream) {
                 self.enqueue_stream_waiters(db, &key);
             } else {
-                self.enqueue_first_waiters(db, &key, limit);
+                self.enqueue_first_waiters(db, &key, filter);
             }
         }
     }
 
     /// Adds attempts for the first waiters on `key`, limited by command group and count. Returns
     /// `true` if it added any.
-    fn enqueue_first_waiters(&self, db: u16, key: &[u8], limit: (Option<Group>, usize)) -> bool {
-        let waiting = self.blocked_clients.first_waiters(db, key, limit);
-        waiting.iter().for_each(|session| self.enqueue_attempt(session, key));
-        !waiting.is_empty()
+    fn enqueue_first_waiters(&self, db: u16, key: &[u8], filter: (Option<Group>, usize)) -> bool {
+        let waiters = self.blocked_clients.first_waiters(db, key, filter);
+        waiters.iter().for_each(|session| self.enqueue_attempt(session, key));
+        !waiters.is_empty()
     }
 
     /// Adds an attempt for one waiter on `key` to the open batch. For `XREAD` it is a read and is
     /// not logged.
     pub(super) fn enqueue_attempt(&self, session: &Rc<Session>, key: &[u8]) {
-        let mut wait = session.block_state.borrow_mut();
-        let Some(waiter) = wait.waiter_mut() else { return };
+        let mut state = session.block_state.borrow_mut();
+        let Some(waiter) = state.waiter_mut() else { return };
         waiter.attempt_in_flight = true;
-        let words = waiter.attempt_args(self.registry.entry(waiter.number), key);
+        let retry_args = waiter.attempt_args(self.registry.entry(waiter.number), key);
         let mut bytes = Vec::new();
-        encode_command(&mut bytes, words.iter().map(Vec::as_slice));
-        let spans = spans_of(&bytes);
+        encode_command(&mut bytes, retry_args.iter().map(Vec::as_slice));
+        let spans = parse_spans(&bytes);
         let request = Request {
             args: Args::new(&bytes, &spans),
             encoded: Some((&bytes, &spans)),
@@ -68,14 +68,14 @@ impl Gateway {
         if self.registry.entry(waiter.number).needs_budget {
             self.add_budget();
         }
-        let join =
+        let push =
             if waiter.is_reader { Batch::push_blocked_read } else { Batch::push_blocked_write };
-        join(&mut self.open_batch.borrow_mut(), session, &request);
+        push(&mut self.open_batch.borrow_mut(), session, &request);
     }
 
     /// Handles an attempt that found nothing or did not run. The waiter keeps its queue position.
     pub(crate) fn on_attempt_failed(&self, session: &Rc<Session>) {
-        let end = match session.block_state.borrow_mut().waiter_mut() {
+        let reason = match session.block_state.borrow_mut().waiter_mut() {
             None => return,
             Some(waiter) => {
                 waiter.attempt_in_flight = false;
@@ -85,8 +85,8 @@ impl Gateway {
                 waiter.pending_unblock.take()
             }
         };
-        if let Some(end) = end {
-            self.unblock_client(session, end);
+        if let Some(reason) = reason {
+            self.unblock_client(session, reason);
         }
     }
 
@@ -118,8 +118,8 @@ impl Gateway {
                 continue;
             }
             has_enqueued |= self.enqueue_consumers(db, &key);
-            let found = self.shard.engine.borrow().elements_to_pop(db, &key);
-            let Some((group, limit)) = found else { continue };
+            let available = self.shard.engine.borrow().elements_to_pop(db, &key);
+            let Some((group, limit)) = available else { continue };
             has_enqueued |= self.enqueue_first_waiters(db, &key, (Some(group), limit));
         }
         if has_enqueued {
@@ -158,25 +158,29 @@ fn pushed_group(entry: &CommandEntry) -> Option<Group> {
 }
 
 /// Calls `visit` with each key that the command may add to and the number of waiters it may serve.
-fn served_keys<'a>(entry: &CommandEntry, args: &Args<'a>, mut visit: impl FnMut(&'a [u8], usize)) {
+fn for_each_pushed_key<'a>(
+    entry: &CommandEntry,
+    args: &Args<'a>,
+    mut visit: impl FnMut(&'a [u8], usize),
+) {
     let pushes = pushed_group(entry).is_some();
     // Other stream commands are handled through their effects after they are applied.
     if entry.command.spec.group == Group::Stream && entry.command.spec.name != "xadd" {
         return;
     }
-    let mut words = Vec::new();
+    let mut key_indexes = Vec::new();
     for spec in entry.command.spec.key_specs.iter().flatten() {
         if !spec.access.or_default(true).may_add() {
             continue;
         }
-        words.clear();
+        key_indexes.clear();
         // A malformed command fails in its handler and adds nothing.
-        if spec.find_in(args.len(), |word| args.get(word), &mut words).is_err() {
+        if spec.find_in(args.len(), |index| args.get(index), &mut key_indexes).is_err() {
             continue;
         }
-        for word in &words {
-            let trailing_args = if pushes { args.len() - word - 1 } else { 1 };
-            visit(args.get(*word), trailing_args.max(1));
+        for index in &key_indexes {
+            let trailing_args = if pushes { args.len() - index - 1 } else { 1 };
+            visit(args.get(*index), trailing_args.max(1));
         }
     }
 }

@@ -32,10 +32,10 @@ impl Gateway {
     /// Adds attempts for the waiters that one new stream entry may serve: all `XREAD` clients and
     /// the first consumer of each group.
     pub(super) fn enqueue_stream_waiters(&self, db: u16, key: &[u8]) {
-        let mut chosen = self.readers(db, key);
+        let mut waiters = self.readers(db, key);
         let consumers = self.consumers(db, key);
-        chosen.extend(consumers.into_values().filter_map(|sessions| sessions.into_iter().next()));
-        chosen.iter().for_each(|session| self.enqueue_attempt(session, key));
+        waiters.extend(consumers.into_values().filter_map(|sessions| sessions.into_iter().next()));
+        waiters.iter().for_each(|session| self.enqueue_attempt(session, key));
     }
 
     /// Adds attempts for the consumers that can be answered from `key`. Returns `true` if it added
@@ -75,15 +75,15 @@ impl Gateway {
         let (now_ms, mut timer) = (self.shard.ms_at(now), CommandTimer::new(self, now));
         let mut reply = Vec::new();
         let mut writer = Writer::new(&mut reply, session.protocol.get());
-        let at = self.read_at(session, entry, waiter.db, now_ms);
-        let result = self.shard.engine.borrow().read(at, entry.command, args, &mut writer);
+        let params = self.read_params(session, entry, waiter.db, now_ms);
+        let result = self.shard.engine.borrow().read(params, entry.command, args, &mut writer);
         if result.is_err() || is_null_reply(&reply) {
             return None;
         }
         let time = Some(timer.after_retry(entry));
-        let ran = ExecutedCommand { session, entry, args, db: waiter.db, time };
-        self.after_blocked_command(&ran);
-        self.record_reply_size(reply.len(), &ran);
+        let executed = ExecutedCommand { session, entry, args, db: waiter.db, time };
+        self.after_blocked_command(&executed);
+        self.record_reply_size(reply.len(), &executed);
         Some(reply)
     }
 

@@ -7,7 +7,7 @@ use quoris_engine::{Args, CommandError, Engine, Run};
 use quoris_resp::{Span, encode_command};
 use tokio::time::{Duration, Instant};
 
-use crate::batch::spans_of;
+use crate::batch::parse_spans;
 use crate::registry::CommandEntry;
 
 /// Approximate size of a key's queue with one waiter, without the key's name.
@@ -117,7 +117,7 @@ impl Waiter {
         };
         // A deadline that overflows the clock means no timeout.
         waiter.deadline = millis.and_then(|millis| now.checked_add(Duration::from_millis(millis)));
-        waiter.spans = spans_of(&waiter.bytes);
+        waiter.spans = parse_spans(&waiter.bytes);
         waiter
     }
 
@@ -127,43 +127,43 @@ impl Waiter {
         encode_command(&mut self.bytes, args.from(0));
         if let Some(spec) = &entry.command.spec.key_specs[0] {
             // The command has run once, so its arguments are valid.
-            let _ = spec.find_in(args.len(), |word| args.get(word), &mut self.keys);
+            let _ = spec.find_in(args.len(), |index| args.get(index), &mut self.keys);
         }
         self.elements_min = blocking::min_elements(&entry.command.spec, args);
-        let word = blocking::timeout_index(&entry.command.spec, args);
-        blocking::timeout(args.get(word), 0).ok().flatten()
+        let timeout_index = blocking::timeout_index(&entry.command.spec, args);
+        blocking::timeout(args.get(timeout_index), 0).ok().flatten()
     }
 
     /// Initializes the waiter for a stream command. Returns its timeout in milliseconds.
     fn init_stream_read(
         &mut self,
         args: &Args<'_>,
-        waiting: Option<blocking_reads::BlockedStreamRead>,
+        blocked_read: Option<blocking_reads::BlockedStreamRead>,
     ) -> Option<u64> {
-        let waiting = waiting.expect("the command ran once and has a BLOCK option");
-        encode_command(&mut self.bytes, waiting.retry_args.iter().map(Vec::as_slice));
-        if !args.from(0).eq(waiting.retry_args.iter().map(Vec::as_slice)) {
+        let blocked_read = blocked_read.expect("the command ran once and has a BLOCK option");
+        encode_command(&mut self.bytes, blocked_read.retry_args.iter().map(Vec::as_slice));
+        if !args.from(0).eq(blocked_read.retry_args.iter().map(Vec::as_slice)) {
             encode_command(&mut self.original, args.from(0));
         }
-        self.keys = waiting.keys.collect();
-        self.consumer_group = waiting.group;
-        Some(waiting.block_ms).filter(|millis| *millis > 0)
+        self.keys = blocked_read.keys.collect();
+        self.consumer_group = blocked_read.group;
+        Some(blocked_read.block_ms).filter(|millis| *millis > 0)
     }
 
     pub(crate) fn args(&self) -> Args<'_> {
         Args::new(&self.bytes, &self.spans)
     }
 
-    /// Calls `show` with the arguments as the client sent them.
-    pub(crate) fn with_original_args<R>(&self, show: impl FnOnce(Args<'_>) -> R) -> R {
+    /// Calls `f` with the arguments as the client sent them.
+    pub(crate) fn with_original_args<R>(&self, f: impl FnOnce(Args<'_>) -> R) -> R {
         if self.original.is_empty() {
-            return show(self.args());
+            return f(self.args());
         }
-        show(Args::new(&self.original, &spans_of(&self.original)))
+        f(Args::new(&self.original, &parse_spans(&self.original)))
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.keys.iter().map(move |word| self.args().get(*word))
+        self.keys.iter().map(move |index| self.args().get(*index))
     }
 
     /// Returns the command rewritten to name only `key`. Stream commands keep all of their keys.
@@ -172,18 +172,18 @@ impl Waiter {
         if self.group == Group::Stream {
             return args.from(0).map(<[u8]>::to_vec).collect();
         }
-        let is_counted = entry.command.spec.key_specs[0].is_some_and(|spec| {
+        let has_numkeys = entry.command.spec.key_specs[0].is_some_and(|spec| {
             matches!((spec.begin, spec.find), (BeginSearch::Index(_), FindKeys::Count { .. }))
         });
         let first = self.keys.first().copied().unwrap_or(args.len());
         let after_keys = self.keys.last().map_or(first, |last| last + 1);
-        let mut words: Vec<Vec<u8>> = args.from(0).take(first).map(<[u8]>::to_vec).collect();
-        if is_counted && let Some(count) = words.last_mut() {
+        let mut rewritten: Vec<Vec<u8>> = args.from(0).take(first).map(<[u8]>::to_vec).collect();
+        if has_numkeys && let Some(count) = rewritten.last_mut() {
             *count = b"1".to_vec();
         }
-        words.push(key.to_vec());
-        words.extend(args.from(after_keys).map(<[u8]>::to_vec));
-        words
+        rewritten.push(key.to_vec());
+        rewritten.extend(args.from(after_keys).map(<[u8]>::to_vec));
+        rewritten
     }
 }
 
@@ -202,9 +202,10 @@ mod tests {
     use quoris_shard::empty_engine;
 
     fn waiter(registry: &Registry, line: &str) -> Waiter {
-        let (mut spans, mut words) = (Vec::new(), Vec::new());
-        quoris_resp::split_words(line.as_bytes(), &mut spans, &mut words).expect("words");
-        let args = Args::new(&words, &spans);
+        let (mut spans, mut buffer) = (Vec::new(), Vec::new());
+        quoris_resp::split_words(line.as_bytes(), &mut spans, &mut buffer)
+            .expect("the line splits into arguments");
+        let args = Args::new(&buffer, &spans);
         let entry = registry.find(&args).expect("a command");
         Waiter::new(entry, &args, 0, (&empty_engine([0; 16]), Instant::now(), 1))
     }
@@ -230,9 +231,9 @@ mod tests {
         ];
         for (line, key, expected) in table {
             let waiter = waiter(&registry, line);
-            let words = waiter.attempt_args(registry.entry(waiter.number), key.as_bytes());
-            let words: Vec<_> = words.iter().map(|word| String::from_utf8_lossy(word)).collect();
-            assert_eq!(words.join(" "), expected);
+            let args = waiter.attempt_args(registry.entry(waiter.number), key.as_bytes());
+            let args: Vec<_> = args.iter().map(|arg| String::from_utf8_lossy(arg)).collect();
+            assert_eq!(args.join(" "), expected);
         }
     }
 

@@ -6,11 +6,11 @@ use quoris_resp::Writer;
 
 use crate::node_error;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::users::{Context, DEFAULT, Reason};
+use crate::users::{Context, DEFAULT_USER, Reason};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[AUTH];
 
-/// AUTH [username] password
+/// `AUTH [username] password`
 const AUTH: NodeCommand = NodeCommand::new(
     Spec::new("auth", Group::Connection, "1.0.0", "Authenticates the connection.")
         .args(&[string("username").optional(), string("password")])
@@ -28,7 +28,7 @@ const AUTH: NodeCommand = NodeCommand::new(
 fn auth(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let (user, password) = match args.len() {
         2 if cx.gateway.users.default().nopass => return Err(node_error::NO_PASSWORD_SET),
-        2 => (DEFAULT, &args[1]),
+        2 => (DEFAULT_USER, &args[1]),
         3 => (&args[1], &args[2]),
         _ => return Err(error::SYNTAX),
     };
@@ -40,7 +40,8 @@ fn auth(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
 /// Authenticates the connection. `command` is the command name as sent, for the ACL log.
 ///
 /// # Errors
-/// `WRONGPASS`, or the `maxclients` error if other clients have taken the last slots since the accept.
+/// `WRONGPASS`, or the `maxclients` error if other clients have taken the last slots since the
+/// accept.
 pub(super) fn authenticate(
     cx: &NodeCx<'_>,
     name: &[u8],
@@ -50,11 +51,11 @@ pub(super) fn authenticate(
     let (gateway, session) = (cx.gateway, cx.session);
     let Some(user) = gateway.users.get(name).filter(|user| user.accepts_password(password)) else {
         let context = if session.in_exec.get() { Context::Multi } else { Context::TopLevel };
-        let what = (command.to_vec(), name.to_vec());
-        gateway.log_denial(session, Reason::Auth, context, what);
+        let object_and_user = (command.to_vec(), name.to_vec());
+        gateway.log_denial(session, Reason::Auth, context, object_and_user);
         return Err(node_error::WRONG_PASSWORD);
     };
-    if session.ticket.borrow().is_some() && gateway.free_client_slots() == 0 {
+    if session.auth_guard.borrow().is_some() && gateway.free_client_slots() == 0 {
         session.close_after_reply();
         return Err(node_error::MAX_CLIENTS);
     }

@@ -88,18 +88,21 @@ const BAD_TYPE: CommandError = CommandError::fixed(
 );
 
 /// Returns the log of the named type. `slow` is the same log that `SLOWLOG` shows.
-fn log<'a>(observe: &'a Instruments, word: &[u8]) -> Result<&'a RefCell<CommandLog>> {
-    match word.to_ascii_lowercase().as_slice() {
-        b"slow" => Ok(&observe.slowlog),
-        b"large-request" => Ok(&observe.large_requests.log),
-        b"large-reply" => Ok(&observe.large_replies.log),
+fn select_log<'a>(
+    instruments: &'a Instruments,
+    log_type: &[u8],
+) -> Result<&'a RefCell<CommandLog>> {
+    match log_type.to_ascii_lowercase().as_slice() {
+        b"slow" => Ok(&instruments.slowlog),
+        b"large-request" => Ok(&instruments.large_requests.log),
+        b"large-reply" => Ok(&instruments.large_replies.log),
         _ => Err(BAD_TYPE),
     }
 }
 
 fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let count = parse_i64(&args[2]).filter(|count| *count >= -1).ok_or(COUNT_TOO_LOW)?;
-    write_entries(&log(&cx.gateway.instruments, &args[3])?.borrow(), count, reply);
+    write_entries(&select_log(&cx.gateway.instruments, &args[3])?.borrow(), count, reply);
     Ok(Outcome::Done)
 }
 
@@ -109,12 +112,12 @@ fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<
 }
 
 fn len(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.count(log(&cx.gateway.instruments, &args[2])?.borrow().len());
+    reply.count(select_log(&cx.gateway.instruments, &args[2])?.borrow().len());
     Ok(Outcome::Done)
 }
 
 fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    log(&cx.gateway.instruments, &args[2])?.borrow_mut().clear();
+    select_log(&cx.gateway.instruments, &args[2])?.borrow_mut().clear();
     reply.ok();
     Ok(Outcome::Done)
 }

@@ -20,7 +20,7 @@ use crate::gateway::Gateway;
 use crate::node_error;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::settings::{
-    addresses_of, cluster_options_of, durability_of, encryption_of, log_sizes_of,
+    bind_addresses, bus_encryption, cluster_options, compaction_limits, durability,
 };
 use crate::subcommands;
 use crate::users::{self, Edit};
@@ -40,7 +40,7 @@ const CONFIG: NodeCommand = NodeCommand::container(
 
 subcommands!(SUBCOMMANDS: 5 = [GET, HELP, RESETSTAT, REWRITE, SET]);
 
-/// CONFIG GET parameter [parameter ...]
+/// `CONFIG GET parameter [parameter ...]`
 const GET: NodeCommand = NodeCommand::new(
     Spec::new("get", Group::Server, "2.0.0", "Returns directives by name or pattern.")
         .sub_args(&[string("parameter").multiple()])
@@ -80,7 +80,7 @@ const REWRITE: NodeCommand = NodeCommand::new(
     rewrite,
 );
 
-/// CONFIG SET parameter value [parameter value ...]
+/// `CONFIG SET parameter value [parameter value ...]`
 const SET: NodeCommand = NodeCommand::new(
     Spec::new("set", Group::Server, "2.0.0", "Changes directives.")
         .sub_args(&[block("data", &[string("parameter"), string("value")]).multiple()])
@@ -96,7 +96,7 @@ pub(crate) const SETTING_COMMAND: &str = "quoris.setting";
 /// Directives that require the listeners to be rebound.
 const LISTENER_DIRECTIVES: [&str; 3] = ["port", "tls-port", "bind"];
 /// The default user's password, which is cluster-wide.
-const PASSWORD: &str = "requirepass";
+const PASSWORD_DIRECTIVE: &str = "requirepass";
 const LISTEN_FAILED: &str = "Unable to listen on this port. Check server logs.";
 const BIND_FAILED: &str = "Failed to bind to specified addresses.";
 
@@ -139,8 +139,8 @@ fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<
 fn resetstat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cx.gateway.stats.reset();
     cx.gateway.instruments.slots.reset();
-    cx.gateway.defrag.moved.set(0);
-    cx.gateway.shard.counts.reset();
+    cx.gateway.defrag.keys_moved.set(0);
+    cx.gateway.shard.stats.reset();
     cx.gateway.shard.reclaim.reset_stats();
     cx.gateway.shard.budget.reset();
     cx.gateway.shard.engine.borrow().lookups().reset();
@@ -150,8 +150,8 @@ fn resetstat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result
 
 fn rewrite(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     store_users_in_config(cx.gateway);
-    let written = cx.gateway.config.borrow().rewrite();
-    if let Err(error) = written {
+    let result = cx.gateway.config.borrow().rewrite();
+    if let Err(error) = result {
         tracing::warn!(%error, "CONFIG REWRITE failed");
         return Err(CommandError::text(error.to_string()));
     }
@@ -167,10 +167,10 @@ fn store_users_in_config(gateway: &Gateway) {
         return;
     }
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let roster = gateway.users.acl_table();
+    let table = gateway.users.acl_table();
     let configured =
-        roster.describe(RuleFormat::Exact).map(|((holder, name), rules)| ConfiguredUser {
-            principal_kind: holder,
+        table.describe(RuleFormat::Exact).map(|((kind, name), rules)| ConfiguredUser {
+            principal_kind: kind,
             name: text(name),
             rules: text(&rules).split(' ').map(str::to_owned).collect(),
         });
@@ -182,15 +182,15 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         // The shard's replicated settings are not known yet.
         return Err(node_error::LOADING);
     }
-    let words: Vec<&[u8]> = args.from(2).collect();
-    let (pairs, []) = words.as_chunks::<2>() else {
+    let values: Vec<&[u8]> = args.from(2).collect();
+    let (pairs, []) = values.as_chunks::<2>() else {
         return Err(CommandError::arity("config|set"));
     };
     let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|[name, value]| (*name, *value)).collect();
     let in_exec = cx.session.in_exec.get();
     let is_local = cx.session.peer.ip().is_loopback();
-    let changed = cx.gateway.config.borrow_mut().set(&pairs, is_local);
-    let change = changed.map_err(to_command_error)?;
+    let result = cx.gateway.config.borrow_mut().set(&pairs, is_local);
+    let change = result.map_err(to_command_error)?;
     change.notices.iter().for_each(|notice| tracing::warn!("CONFIG SET: {notice}"));
     let is_leader = cx.gateway.shard.group().is_leader();
     let request = setting_command(&change, &cx.gateway.config.borrow());
@@ -199,14 +199,17 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         return Err(to_command_error(error));
     }
     let listener_directive = LISTENER_DIRECTIVES.into_iter().find(|name| change.includes(name));
-    let is_entry = request.len() > 1 && is_leader;
+    let is_replicated_change = request.len() > 1 && is_leader;
     // Check the arguments, not the change: the cluster's password may differ from this node's
     // configuration.
-    let is_password = pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(PASSWORD.as_bytes()));
+    let is_password =
+        pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(PASSWORD_DIRECTIVE.as_bytes()));
     // Each of these is asynchronous and can fail, so at most one is allowed per call.
-    let slow =
-        [listener_directive.is_some(), is_entry, is_password].into_iter().filter(|is| *is).count();
-    if slow > 0 && in_exec || slow > 1 {
+    let async_steps = [listener_directive.is_some(), is_replicated_change, is_password]
+        .into_iter()
+        .filter(|is_needed| *is_needed)
+        .count();
+    if async_steps > 0 && in_exec || async_steps > 1 {
         cx.gateway.config.borrow_mut().undo(change);
         return Err(if in_exec {
             node_error::NOT_IN_EXEC
@@ -214,8 +217,8 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
             node_error::CONFIG_NOT_COMBINABLE
         });
     }
-    let names_tls = pairs.iter().any(|(name, _)| name.to_ascii_lowercase().starts_with(b"tls-"));
-    if let Err(error) = apply(cx.gateway, &change, names_tls) {
+    let reload_tls = pairs.iter().any(|(name, _)| name.to_ascii_lowercase().starts_with(b"tls-"));
+    if let Err(error) = apply(cx.gateway, &change, reload_tls) {
         roll_back(cx.gateway, &change);
         return Err(to_command_error(error));
     }
@@ -240,7 +243,7 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         })));
     }
     commit(cx.gateway, &change);
-    if is_entry {
+    if is_replicated_change {
         return Ok(Outcome::Write(request));
     }
     reply.ok();
@@ -251,16 +254,16 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
 /// run it in order with its other writes. `None` if a value is invalid or a directive is not fully
 /// replicated; the command then runs, or fails, like any other node command.
 pub(crate) fn as_replicated_write(config: &Config, args: &Args<'_>) -> Option<Vec<Vec<u8>>> {
-    let words: Vec<&[u8]> = args.from(2).collect();
-    let (pairs, []) = words.as_chunks::<2>() else { return None };
+    let values: Vec<&[u8]> = args.from(2).collect();
+    let (pairs, []) = values.as_chunks::<2>() else { return None };
     let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|[name, value]| (*name, *value)).collect();
-    let mut changed = config.clone();
-    changed.set(&pairs, false).ok()?;
+    let mut updated = config.clone();
+    updated.set(&pairs, false).ok()?;
     let mut command = vec![SETTING_COMMAND.as_bytes().to_vec()];
     for (name, _) in pairs {
         let name = quoris_config::table::lookup(str::from_utf8(name).ok()?)?.name;
         Settings::default().get(name)?;
-        command.extend([name.into(), changed.print(name)?.into_bytes()]);
+        command.extend([name.into(), updated.print(name)?.into_bytes()]);
     }
     Some(command)
 }
@@ -271,12 +274,13 @@ fn set_password(cx: &NodeCx<'_>, change: Change) -> Outcome {
     let password =
         gateway.config.borrow().requirepass().map(|word| [b">", word.as_bytes()].concat());
     Outcome::Async(Box::pin(async move {
-        let committed = users::change(&gateway, |gateway| {
+        let committed = users::commit_change(&gateway, |gateway| {
             let rules = [b"resetpass", password.as_deref().unwrap_or(b"nopass")];
             let before = gateway.users.default();
-            let user = before.with(rules, gateway.rule_context()).expect("every password is valid");
+            let user =
+                before.with_rules(rules, gateway.rule_context()).expect("every password is valid");
             // Propose nothing if the password is unchanged.
-            let set = users::AclTable::of(
+            let set = users::AclTable::from_entries(
                 Some(user).filter(|user| !user.has_same_rules(&before)),
                 Vec::new(),
             );
@@ -299,7 +303,7 @@ fn commit(gateway: &Gateway, change: &Change) {
     gateway.shard.group().set_stall_timeout(config.engine_stall_timeout());
     if change.changed.iter().any(|changed| changed.directive.name.starts_with("cluster-")) {
         let cluster = gateway.cluster();
-        let mut options = cluster_options_of(&config, gateway.ports.get());
+        let mut options = cluster_options(&config, gateway.ports.get());
         if !change.includes("cluster-announce-bus-port") {
             // The bus does not follow a change of `port`.
             options.address.bus_port = cluster.options().address.bus_port;
@@ -326,9 +330,9 @@ fn ports_after(change: &Change, config: &Config, before: Ports) -> Ports {
 /// Returns `None` on failure.
 async fn rebind_listeners(gateway: &Rc<Gateway>, ports: Ports) -> Option<()> {
     let config = gateway.config.borrow().clone();
-    let binds = addresses_of(&config).ok()?;
+    let addresses = bind_addresses(&config).ok()?;
     gateway.listeners.close().await;
-    let opened = gateway.listeners.open(&binds, ports).await;
+    let opened = gateway.listeners.bind(&addresses, ports).await;
     let opened =
         opened.inspect_err(|error| tracing::warn!(%error, "CONFIG SET failed to bind a listener"));
     let (opened, ports) = opened.ok()?;
@@ -337,7 +341,7 @@ async fn rebind_listeners(gateway: &Rc<Gateway>, ports: Ports) -> Option<()> {
     let cluster = gateway.cluster();
     // The bus port does not change.
     let bus_port = cluster.options().address.bus_port;
-    let mut options = cluster_options_of(&config, ports);
+    let mut options = cluster_options(&config, ports);
     options.address.bus_port = bus_port;
     cluster.configure(options);
     Some(())
@@ -379,35 +383,35 @@ fn roll_back(gateway: &Gateway, change: &Change) {
 
 fn apply_bus_encryption(gateway: &Gateway, config: &Config) {
     let cluster = gateway.cluster();
-    cluster.set_bus_encryption(encryption_of(config, cluster.formation().is_bus_encrypted()));
+    cluster.set_bus_encryption(bus_encryption(config, cluster.formation().is_bus_encrypted()));
 }
 
-/// Applies the directives that components cache instead of reading them on use. If `names_tls` is
+/// Applies the directives that components cache instead of reading them on use. If `reload_tls` is
 /// set, the command named a TLS directive, and the certificate files are reloaded even if no value
 /// changed.
-fn apply(gateway: &Gateway, change: &Change, names_tls: bool) -> Result<(), SetError> {
+fn apply(gateway: &Gateway, change: &Change, reload_tls: bool) -> Result<(), SetError> {
     let config = gateway.config.borrow();
     if change.includes("appendfsync") {
-        let applied = gateway.shard.group().set_durability(durability_of(&config));
-        applied.map_err(|error| SetError::failed("appendfsync", error.to_string()))?;
+        let result = gateway.shard.group().set_durability(durability(&config));
+        result.map_err(|error| SetError::failed("appendfsync", error.to_string()))?;
     }
-    if names_tls {
+    if reload_tls {
         let configured = gateway.tls.configure(&config);
         configured.map_err(|error| SetError::failed(error.directive, error.reason()))?;
         apply_bus_encryption(gateway, &config);
     }
     if change.includes("maxclients") {
-        let wanted = config.maxclients();
-        let possible = gateway.instruments.process().reserve_clients(wanted);
-        if possible < wanted {
+        let requested = config.maxclients();
+        let allowed = gateway.instruments.process().reserve_clients(requested);
+        if allowed < requested {
             let reason = format!(
                 "The operating system is not able to handle the specified number of clients, try with \
-                 {possible}"
+                 {allowed}"
             );
             return Err(SetError::failed("maxclients", reason));
         }
     }
-    gateway.shard.group().set_compaction_limits(log_sizes_of(&config));
+    gateway.shard.group().set_compaction_limits(compaction_limits(&config));
     gateway.resize_backlog();
     if change.includes("loglevel") {
         gateway.instruments.process().set_log_level(config.loglevel());
@@ -417,7 +421,7 @@ fn apply(gateway: &Gateway, change: &Change, names_tls: bool) -> Result<(), SetE
         gateway.limits.set(quoris_resp::Limits { bulk_bytes_max, ..gateway.limits.get() });
     }
     if change.includes("tracking-table-max-keys") {
-        gateway.trim_tracked();
+        gateway.trim_tracking_table();
     }
     if change.includes("maxmemory-clients") || change.includes("maxmemory") {
         gateway.evict_clients();
@@ -435,12 +439,12 @@ fn apply(gateway: &Gateway, change: &Change, names_tls: bool) -> Result<(), SetE
 /// Builds the log command for the replicated settings in `change`. It has no arguments if there are
 /// none.
 fn setting_command(change: &Change, config: &Config) -> Vec<Vec<u8>> {
-    let mut words = vec![SETTING_COMMAND.as_bytes().to_vec()];
+    let mut command = vec![SETTING_COMMAND.as_bytes().to_vec()];
     for name in Settings::NAMES.into_iter().filter(|name| change.includes(name)) {
         let value = config.print(name).expect("a replicated setting is a directive");
-        words.extend([name.as_bytes().to_vec(), value.into_bytes()]);
+        command.extend([name.as_bytes().to_vec(), value.into_bytes()]);
     }
-    words
+    command
 }
 
 #[cfg(test)]
@@ -465,9 +469,9 @@ mod tests {
             (b"proto-max-bulk-len", b"2mb"),
         ];
         let change = config.set(&pairs, true).expect("valid values");
-        let words = setting_command(&change, &config);
+        let command = setting_command(&change, &config);
         let expected =
             ["quoris.setting", "hash-max-listpack-entries", "5", "proto-max-bulk-len", "2097152"];
-        assert_eq!(words, expected.map(|word| word.as_bytes().to_vec()));
+        assert_eq!(command, expected.map(|arg| arg.as_bytes().to_vec()));
     }
 }

@@ -11,7 +11,7 @@ pub(super) const COMMANDS: &[NodeCommand] =
 
 const FAST: Flags = Flags::FAST.or(Flags::LOADING).or(Flags::STALE);
 
-/// PING [message]
+/// `PING [message]`
 const PING: NodeCommand = NodeCommand::new(
     Spec::new("ping", Group::Connection, "1.0.0", "Returns the server's liveness response.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
@@ -55,7 +55,7 @@ const QUIT: NodeCommand = NodeCommand::new(
 const READONLY: NodeCommand = NodeCommand::new(
     Spec::new("readonly", Group::Cluster, "3.0.0", "Lets this connection read from followers.")
         .categories(Categories::CONNECTION)
-        .differs("Also accepted with `cluster-enabled no`.")
+        .redis_difference("Also accepted with `cluster-enabled no`.")
         .flags(FAST),
     readonly,
 );
@@ -64,7 +64,7 @@ const READONLY: NodeCommand = NodeCommand::new(
 const READWRITE: NodeCommand = NodeCommand::new(
     Spec::new("readwrite", Group::Cluster, "3.0.0", "Reverts READONLY.")
         .categories(Categories::CONNECTION)
-        .differs("Also accepted with `cluster-enabled no`.")
+        .redis_difference("Also accepted with `cluster-enabled no`.")
         .flags(FAST),
     readwrite,
 );
@@ -78,7 +78,7 @@ const ASKING: NodeCommand = NodeCommand::new(
         "Signals that the client is following an -ASK redirect.",
     )
     .categories(Categories::CONNECTION)
-    .differs(
+    .redis_difference(
         "Accepted but has no effect: slots migrate atomically, so no node replies with \
          `-ASK`.",
     )
@@ -108,11 +108,11 @@ fn echo(_: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
 }
 
 fn select(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let number = parse_i64(&args[1]).ok_or(error::NOT_INTEGER)?;
-    let number = i32::try_from(number).map_err(|_| error::NOT_INT32)?;
-    let count = cx.gateway.config.borrow().databases() as u16;
-    let number = u16::try_from(number).ok().filter(|number| *number < count);
-    cx.session.db.set(number.ok_or(error::DB_OUT_OF_RANGE)?);
+    let db = parse_i64(&args[1]).ok_or(error::NOT_INTEGER)?;
+    let db = i32::try_from(db).map_err(|_| error::NOT_INT32)?;
+    let db_count = cx.gateway.config.borrow().databases() as u16;
+    let db = u16::try_from(db).ok().filter(|db| *db < db_count);
+    cx.session.db.set(db.ok_or(error::DB_OUT_OF_RANGE)?);
     reply.ok();
     Ok(Outcome::Done)
 }
@@ -124,7 +124,7 @@ fn reset(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
     cx.gateway.instruments.remove_monitor(cx.session);
     cx.gateway.pubsub.unsubscribe_all(cx.session);
     cx.gateway.stop_tracking(cx.session);
-    cx.gateway.trace_for(cx.session, None);
+    cx.gateway.set_trace_parent(cx.session, None);
     // The writer still uses the previous protocol, but simple strings are the same in both.
     reply.simple("RESET");
     Ok(Outcome::Done)

@@ -10,7 +10,7 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[HELLO];
 
-/// HELLO [protover [AUTH username password] [SETNAME clientname]]
+/// `HELLO [protover [AUTH username password] [SETNAME clientname]]`
 const HELLO: NodeCommand = NodeCommand::new(
     Spec::new("hello", Group::Connection, "6.0.0", "Negotiates the protocol version.")
         .args(&[block(
@@ -41,7 +41,7 @@ fn hello(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         Some(Some(3)) => Some(Protocol::Resp3),
         Some(Some(_)) => return Err(node_error::UNSUPPORTED_PROTOCOL),
     };
-    let Options { credentials, name } = options(args)?;
+    let Options { credentials, name } = parse_options(args)?;
     if let Some((user, password)) = credentials {
         authenticate(cx, user, password, &args[0])?;
     }
@@ -66,18 +66,18 @@ struct Options<'a> {
     name: Option<&'a [u8]>,
 }
 
-fn options(args: Args<'_>) -> Result<Options<'_>> {
-    let (mut at, mut found) = (2, Options::default());
-    while let Some(option) = args.try_get(at) {
-        match (args.try_get(at + 1), args.try_get(at + 2)) {
+fn parse_options(args: Args<'_>) -> Result<Options<'_>> {
+    let (mut index, mut options) = (2, Options::default());
+    while let Some(option) = args.try_get(index) {
+        match (args.try_get(index + 1), args.try_get(index + 2)) {
             (Some(user), Some(password)) if option.eq_ignore_ascii_case(b"auth") => {
-                found.credentials = Some((user, password));
-                at += 3;
+                options.credentials = Some((user, password));
+                index += 3;
             }
-            (Some(word), _) if option.eq_ignore_ascii_case(b"setname") => {
-                check_name(word)?;
-                found.name = Some(word);
-                at += 2;
+            (Some(name), _) if option.eq_ignore_ascii_case(b"setname") => {
+                check_name(name)?;
+                options.name = Some(name);
+                index += 2;
             }
             _ => {
                 let option = String::from_utf8_lossy(option);
@@ -86,7 +86,7 @@ fn options(args: Args<'_>) -> Result<Options<'_>> {
             }
         }
     }
-    Ok(found)
+    Ok(options)
 }
 
 /// Validates a client name.

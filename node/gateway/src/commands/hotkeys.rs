@@ -19,7 +19,7 @@ use crate::subcommands;
 pub(super) const COMMANDS: &[NodeCommand] = &[HOTKEYS];
 
 const FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT);
-const EACH_NODE: &str = "request_policy:special";
+const SPECIAL_REQUEST_POLICY: &str = "request_policy:special";
 
 /// HOTKEYS subcommand
 const HOTKEYS: NodeCommand = NodeCommand::container(
@@ -36,7 +36,7 @@ const GET: NodeCommand = NodeCommand::new(
         .sub_args(&[])
         .flags(FLAGS)
         .complexity("O(K) where K is the number of keys returned")
-        .tips(&["nondeterministic_output", EACH_NODE, "response_policy:special"]),
+        .tips(&["nondeterministic_output", SPECIAL_REQUEST_POLICY, "response_policy:special"]),
     get,
 );
 
@@ -53,12 +53,12 @@ const RESET: NodeCommand = NodeCommand::new(
     Spec::new("reset", Group::Server, "8.6.0", "Discards the tracking results.")
         .sub_args(&[])
         .flags(FLAGS)
-        .tips(&[EACH_NODE]),
+        .tips(&[SPECIAL_REQUEST_POLICY]),
     reset,
 );
 
-/// HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio]
-/// [SLOTS count slot …]
+/// `HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS
+/// count slot …]`
 const START: NodeCommand = NodeCommand::new(
     Spec::new("start", Group::Server, "8.6.0", "Starts tracking hot keys.")
         .sub_args(&[
@@ -76,7 +76,7 @@ const START: NodeCommand = NodeCommand::new(
         ])
         .arity(-2)
         .flags(FLAGS)
-        .tips(&[EACH_NODE]),
+        .tips(&[SPECIAL_REQUEST_POLICY]),
     start,
 );
 
@@ -85,7 +85,7 @@ const STOP: NodeCommand = NodeCommand::new(
     Spec::new("stop", Group::Server, "8.6.0", "Stops tracking hot keys and keeps the results.")
         .sub_args(&[])
         .flags(FLAGS)
-        .tips(&[EACH_NODE]),
+        .tips(&[SPECIAL_REQUEST_POLICY]),
     stop,
 );
 
@@ -129,19 +129,19 @@ const BAD_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range 
 const NO_CLUSTER: CommandError =
     CommandError::fixed("ERR SLOTS parameter cannot be used in non-cluster mode");
 
-fn number(text: &[u8], max: i64, error: CommandError) -> Result<i64> {
+fn parse_bounded(text: &[u8], max: i64, error: CommandError) -> Result<i64> {
     parse_i64(text).filter(|number| (1..=max).contains(number)).ok_or(error)
 }
 
 /// Parses the arguments of `HOTKEYS START`.
 fn parse(args: &Args<'_>) -> Result<HotKeysOptions> {
-    let is = |at: usize, word: &str| {
-        args.try_get(at).is_some_and(|found| found.eq_ignore_ascii_case(word.as_bytes()))
+    let is_keyword = |index: usize, keyword: &str| {
+        args.try_get(index).is_some_and(|found| found.eq_ignore_ascii_case(keyword.as_bytes()))
     };
-    if !is(2, "metrics") || args.len() < 4 {
+    if !is_keyword(2, "metrics") || args.len() < 4 {
         return Err(NO_METRICS);
     }
-    let metrics = number(args.get(3), 2, METRICS_COUNT)? as usize;
+    let metrics = parse_bounded(args.get(3), 2, METRICS_COUNT)? as usize;
     let mut options = HotKeysOptions {
         by_time: false,
         by_traffic: false,
@@ -150,51 +150,51 @@ fn parse(args: &Args<'_>) -> Result<HotKeysOptions> {
         ratio: 1,
         slots: None,
     };
-    let mut at = 4;
+    let mut index = 4;
     for _ in 0..metrics {
-        let (metric, twice) = match () {
-            () if is(at, "cpu") => (&mut options.by_time, CPU_TWICE),
-            () if is(at, "net") => (&mut options.by_traffic, NET_TWICE),
-            () if at == args.len() => return Err(METRICS_MISSING),
+        let (metric, duplicate_error) = match () {
+            () if is_keyword(index, "cpu") => (&mut options.by_time, CPU_TWICE),
+            () if is_keyword(index, "net") => (&mut options.by_traffic, NET_TWICE),
+            () if index == args.len() => return Err(METRICS_MISSING),
             () => return Err(METRICS_UNKNOWN),
         };
         if std::mem::replace(metric, true) {
-            return Err(twice);
+            return Err(duplicate_error);
         }
-        at += 1;
+        index += 1;
     }
-    while at < args.len() {
-        let value = args.try_get(at + 1).ok_or(SYNTAX)?;
-        if is(at, "count") {
-            options.count = number(value, 64, BAD_COUNT)? as usize;
-        } else if is(at, "duration") {
-            let seconds = number(value, 1_000_000, BAD_DURATION)?.unsigned_abs();
+    while index < args.len() {
+        let value = args.try_get(index + 1).ok_or(SYNTAX)?;
+        if is_keyword(index, "count") {
+            options.count = parse_bounded(value, 64, BAD_COUNT)? as usize;
+        } else if is_keyword(index, "duration") {
+            let seconds = parse_bounded(value, 1_000_000, BAD_DURATION)?.unsigned_abs();
             options.duration = Some(Duration::from_secs(seconds));
-        } else if is(at, "sample") {
-            options.ratio = number(value, i32::MAX.into(), BAD_RATIO)?.unsigned_abs();
-        } else if is(at, "slots") {
+        } else if is_keyword(index, "sample") {
+            options.ratio = parse_bounded(value, i32::MAX.into(), BAD_RATIO)?.unsigned_abs();
+        } else if is_keyword(index, "slots") {
             if options.slots.is_some() {
                 return Err(SLOTS_TWICE);
             }
-            let slots = slots(args, at + 1)?;
-            at += slots.len();
+            let slots = parse_slots(args, index + 1)?;
+            index += slots.len();
             options.slots = Some(slots);
         } else {
             return Err(SYNTAX);
         }
-        at += 2;
+        index += 2;
     }
     Ok(options)
 }
 
-/// Parses the slot count at argument `at` and the slots that follow it.
-fn slots(args: &Args<'_>, at: usize) -> Result<BTreeSet<u16>> {
-    let count = number(args.get(at), SLOT_COUNT as i64, SLOTS_COUNT)? as usize;
-    if args.len() - at - 1 < count {
+/// Parses the slot count at argument `index` and the slots that follow it.
+fn parse_slots(args: &Args<'_>, index: usize) -> Result<BTreeSet<u16>> {
+    let count = parse_bounded(args.get(index), SLOT_COUNT as i64, SLOTS_COUNT)? as usize;
+    if args.len() - index - 1 < count {
         return Err(SLOTS_MISSING);
     }
     let mut slots = BTreeSet::new();
-    for text in args.from(at + 1).take(count) {
+    for text in args.from(index + 1).take(count) {
         let slot = parse_i64(text).and_then(|number| u16::try_from(number).ok());
         let slot = slot.filter(|slot| usize::from(*slot) < SLOT_COUNT).ok_or(BAD_SLOT)?;
         if !slots.insert(slot) {
@@ -215,8 +215,8 @@ fn start(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         return Err(NO_CLUSTER);
     }
     let cpu = gateway.instruments.process().cpu();
-    let search = HotKeysTracker::new(options, Instant::now(), gateway.clock.unix_ms(), cpu);
-    gateway.instruments.start_hotkeys(search);
+    let tracker = HotKeysTracker::new(options, Instant::now(), gateway.clock.unix_ms(), cpu);
+    gateway.instruments.start_hotkeys(tracker);
     reply.ok();
     Ok(Outcome::Done)
 }
@@ -248,35 +248,35 @@ fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<
 
 fn get(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cx.gateway.stop_hotkeys_if_due();
-    let search = cx.gateway.instruments.hotkeys.tracker.borrow();
-    let Some(search) = &*search else {
+    let tracker = cx.gateway.instruments.hotkeys.tracker.borrow();
+    let Some(tracker) = &*tracker else {
         reply.null();
         return Ok(Outcome::Done);
     };
-    let passed = || {
-        let elapsed = Instant::now().saturating_duration_since(search.since);
+    let measure_now = || {
+        let elapsed = Instant::now().saturating_duration_since(tracker.started_at);
         (elapsed, cx.gateway.instruments.process().cpu())
     };
-    let (elapsed, cpu) = search.ended.unwrap_or_else(passed);
-    let fields = numeric_fields(search, elapsed, cpu);
+    let (elapsed, cpu) = tracker.ended.unwrap_or_else(measure_now);
+    let fields = numeric_fields(tracker, elapsed, cpu);
     let lists = [
         (
-            search.options.by_time,
+            tracker.options.by_time,
             "by-cpu-time-us",
             ResourceUsage::micros as fn(&ResourceUsage) -> u64,
         ),
-        (search.options.by_traffic, "by-net-bytes", ResourceUsage::bytes),
+        (tracker.options.by_traffic, "by-net-bytes", ResourceUsage::bytes),
     ];
-    let lists = lists.into_iter().filter(|(is_wanted, _, _)| *is_wanted);
+    let lists = lists.into_iter().filter(|(is_enabled, _, _)| *is_enabled);
     reply.array(1);
     reply.map(3 + fields.len() + lists.clone().count());
-    write_number(reply, "tracking-active", u64::from(search.ended.is_none()));
-    write_number(reply, "sample-ratio", search.options.ratio);
+    write_number(reply, "tracking-active", u64::from(tracker.ended.is_none()));
+    write_number(reply, "sample-ratio", tracker.options.ratio);
     reply.bulk(b"selected-slots");
-    write_slots(reply, search.options.slots.as_ref());
+    write_slots(reply, tracker.options.slots.as_ref());
     fields.iter().for_each(|(name, number)| write_number(reply, name, *number));
     for (_, name, measure) in lists {
-        let top = search.top(measure);
+        let top = tracker.top(measure);
         reply.bulk(name.as_bytes());
         reply.array(2 * top.len());
         for (key, cost) in top {
@@ -289,14 +289,14 @@ fn get(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outco
 
 /// Returns the numeric fields of the `HOTKEYS GET` reply.
 fn numeric_fields(
-    search: &HotKeysTracker,
+    tracker: &HotKeysTracker,
     elapsed: Duration,
     cpu: CpuUse,
 ) -> Vec<(&'static str, u64)> {
-    let options = &search.options;
+    let options = &tracker.options;
     let (is_selected, is_sampled) = (options.slots.is_some(), options.ratio > 1);
     let millis = |now: Duration, before: Duration| now.saturating_sub(before).as_millis() as u64;
-    let (all, selected, sampled) = (search.all, search.selected, search.sampled);
+    let (all, selected, sampled) = (tracker.all, tracker.selected, tracker.sampled);
     let fields = [
         (
             options.by_time && is_selected && is_sampled,
@@ -316,10 +316,10 @@ fn numeric_fields(
             selected.bytes(),
         ),
         (true, "net-bytes-all-commands-all-slots", all.bytes()),
-        (true, "collection-start-time-unix-ms", search.since_ms),
+        (true, "collection-start-time-unix-ms", tracker.started_ms),
         (true, "collection-duration-ms", elapsed.as_millis() as u64),
-        (options.by_time, "total-cpu-time-user-ms", millis(cpu.user, search.cpu.user)),
-        (options.by_time, "total-cpu-time-sys-ms", millis(cpu.system, search.cpu.system)),
+        (options.by_time, "total-cpu-time-user-ms", millis(cpu.user, tracker.cpu_at_start.user)),
+        (options.by_time, "total-cpu-time-sys-ms", millis(cpu.system, tracker.cpu_at_start.system)),
         (options.by_traffic, "total-net-bytes", sampled.bytes()),
     ];
     let included = fields.into_iter().filter(|(is_included, _, _)| *is_included);
@@ -347,9 +347,9 @@ fn write_slots(reply: &mut Writer<'_>, slots: Option<&BTreeSet<u16>>) {
     }
     reply.array(ranges.len());
     for (first, last) in ranges {
-        let ends = [first, last];
-        let ends = if first == last { &ends[..1] } else { &ends[..] };
-        reply.array(ends.len());
-        ends.iter().for_each(|slot| reply.integer((*slot).into()));
+        let bounds = [first, last];
+        let bounds = if first == last { &bounds[..1] } else { &bounds[..] };
+        reply.array(bounds.len());
+        bounds.iter().for_each(|slot| reply.integer((*slot).into()));
     }
 }

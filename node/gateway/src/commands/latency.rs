@@ -12,11 +12,11 @@ use crate::subcommands;
 pub(super) const COMMANDS: &[NodeCommand] = &[LATENCY];
 
 const FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE);
-const SPECIAL: &[&str] =
+const SPECIAL_TIPS: &[&str] =
     &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"];
 
 const fn sub(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
-    Spec::new(name, Group::Server, since, summary).sub_args(&[]).flags(FLAGS).tips(SPECIAL)
+    Spec::new(name, Group::Server, since, summary).sub_args(&[]).flags(FLAGS).tips(SPECIAL_TIPS)
 }
 
 /// LATENCY subcommand
@@ -47,7 +47,7 @@ const HELP: NodeCommand = NodeCommand::new(
     show_help,
 );
 
-/// LATENCY HISTOGRAM [command ...]
+/// `LATENCY HISTOGRAM [command ...]`
 const HISTOGRAM: NodeCommand = NodeCommand::new(
     sub("histogram", "7.0.0", "Returns the latency distribution of commands.")
         .sub_args(&[string("command").optional().multiple()])
@@ -67,7 +67,7 @@ const HISTORY: NodeCommand = NodeCommand::new(
 const LATEST: NodeCommand =
     NodeCommand::new(sub("latest", "2.8.13", "Returns the newest sample of every event."), latest);
 
-/// LATENCY RESET [event ...]
+/// `LATENCY RESET [event ...]`
 const RESET: NodeCommand = NodeCommand::new(
     sub("reset", "2.8.13", "Resets the latency samples.")
         .sub_args(&[string("event").optional().multiple()])
@@ -156,28 +156,28 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
 
 fn histogram(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let registry = &cx.gateway.registry;
-    let wanted = |entry: &CommandEntry| {
-        let names = |word: &[u8]| {
+    let is_selected = |entry: &CommandEntry| {
+        let names_command = |arg: &[u8]| {
             let container = entry.container.unwrap_or_default();
-            word.eq_ignore_ascii_case(entry.full_name().as_bytes())
-                || word.eq_ignore_ascii_case(container.as_bytes())
+            arg.eq_ignore_ascii_case(entry.full_name().as_bytes())
+                || arg.eq_ignore_ascii_case(container.as_bytes())
         };
-        args.len() == 2 || args.from(2).any(names)
+        args.len() == 2 || args.from(2).any(names_command)
     };
-    let (begun, mut pairs) = (reply.open(), 0);
-    cx.gateway.stats.each_command(|number, stats| {
+    let (map_start, mut pairs) = (reply.open(), 0);
+    cx.gateway.stats.for_each_command(|number, stats| {
         let entry = registry.entry(number);
-        if stats.latency.is_some() && wanted(entry) {
+        if stats.latency.is_some() && is_selected(entry) {
             reply.bulk(entry.full_name().as_bytes());
-            show_histogram(stats, reply);
+            write_histogram(stats, reply);
             pairs += 1;
         }
     });
-    reply.close_map(begun, pairs);
+    reply.close_map(map_start, pairs);
     Ok(Outcome::Done)
 }
 
-fn show_histogram(stats: &CommandStats, reply: &mut Writer<'_>) {
+fn write_histogram(stats: &CommandStats, reply: &mut Writer<'_>) {
     let buckets = buckets(stats.latency.iter().flat_map(Histogram::cumulative));
     reply.map(2);
     reply.bulk(b"calls");
@@ -193,17 +193,17 @@ fn show_histogram(stats: &CommandStats, reply: &mut Writer<'_>) {
 /// Merges buckets, given as upper bounds in nanoseconds with cumulative counts, into Redis's: one
 /// per power of two, labeled with its upper bound in microseconds.
 fn buckets(cumulative: impl Iterator<Item = (u64, u64)>) -> Vec<(u64, u64)> {
-    let mut joined: Vec<(u64, u64)> = Vec::new();
+    let mut merged: Vec<(u64, u64)> = Vec::new();
     for (nanos, count) in cumulative {
         // Redis's label also includes the width of its finest bucket at that boundary.
         let octave = nanos.next_power_of_two().max(1024);
         let micros = (octave + octave / 128 - 1) / 1000;
-        match joined.last_mut() {
+        match merged.last_mut() {
             Some(last) if last.0 == micros => last.1 = count,
-            _ => joined.push((micros, count)),
+            _ => merged.push((micros, count)),
         }
     }
-    joined
+    merged
 }
 
 #[cfg(test)]

@@ -10,11 +10,11 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[LOLWUT];
 
-/// LOLWUT [VERSION version]
+/// `LOLWUT [VERSION version]`
 const LOLWUT: NodeCommand = NodeCommand::new(
     Spec::new("lolwut", Group::Server, "5.0.0", "Shows a picture and the version.")
         .categories(Categories::READ)
-        .differs("One picture, whatever the version.")
+        .redis_difference("One picture, whatever the version.")
         .args(&[integer("version").after("VERSION").optional()])
         .arity(-1)
         .flags(Flags::FAST),
@@ -38,18 +38,19 @@ fn picture(seed: u64) -> String {
     const VOTERS: [(char, char); 3] = [('A', '.'), ('B', ':'), ('C', ' ')];
     let (columns, rows) = SIZE;
     let mut rng = Rng::new(seed);
-    let places: Vec<(usize, usize)> =
+    let positions: Vec<(usize, usize)> =
         VOTERS.iter().map(|_| (rng.below(columns), rng.below(rows))).collect();
     let mut text = String::new();
     for row in 0..rows {
         for column in 0..columns {
             // A row is twice as high as a column is wide.
-            let distance = |place: &(usize, usize)| {
-                place.0.abs_diff(column).pow(2) + (2 * place.1.abs_diff(row)).pow(2)
+            let distance = |position: &(usize, usize)| {
+                position.0.abs_diff(column).pow(2) + (2 * position.1.abs_diff(row)).pow(2)
             };
-            let nearest = (0..places.len()).min_by_key(|&at| distance(&places[at])).unwrap_or(0);
-            let (name, ground) = VOTERS[nearest];
-            text.push(if distance(&places[nearest]) == 0 { name } else { ground });
+            let nearest =
+                (0..positions.len()).min_by_key(|&index| distance(&positions[index])).unwrap_or(0);
+            let (name, fill) = VOTERS[nearest];
+            text.push(if distance(&positions[nearest]) == 0 { name } else { fill });
         }
         text.push('\n');
     }

@@ -11,7 +11,7 @@ use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[MEMORY];
 
-const SPECIAL: &[&str] =
+const SPECIAL_TIPS: &[&str] =
     &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"];
 
 /// MEMORY subcommand
@@ -30,7 +30,7 @@ const fn sub(name: &'static str, summary: &'static str) -> Spec {
 
 /// MEMORY DOCTOR
 const DOCTOR: NodeCommand = NodeCommand::new(
-    sub("doctor", "Returns a human-readable memory report.").tips(SPECIAL),
+    sub("doctor", "Returns a human-readable memory report.").tips(SPECIAL_TIPS),
     doctor,
 );
 
@@ -43,9 +43,9 @@ const HELP: NodeCommand = NodeCommand::new(
 /// MEMORY MALLOC-STATS
 const MALLOC_STATS: NodeCommand = NodeCommand::new(
     sub("malloc-stats", "Returns the allocator's statistics.")
-        .differs("Returns a short summary instead of jemalloc's full report.")
+        .redis_difference("Returns a short summary instead of jemalloc's full report.")
         .complexity("Depends on how much memory is allocated, could be slow")
-        .tips(SPECIAL),
+        .tips(SPECIAL_TIPS),
     malloc_stats,
 );
 
@@ -59,12 +59,12 @@ const PURGE: NodeCommand = NodeCommand::new(
 
 /// MEMORY STATS
 const STATS: NodeCommand =
-    NodeCommand::new(sub("stats", "Returns details about memory usage.").tips(SPECIAL), stats);
+    NodeCommand::new(sub("stats", "Returns details about memory usage.").tips(SPECIAL_TIPS), stats);
 
-/// MEMORY USAGE key [SAMPLES count]
+/// `MEMORY USAGE key [SAMPLES count]`
 const USAGE: NodeCommand = NodeCommand::reading(
     sub("usage", "Returns the memory usage of a key and its value.")
-        .differs(
+        .redis_difference(
             "Exact regardless of `SAMPLES`, because collections track their size. In a script \
          that may write, it is an estimate that is identical on every replica.",
         )
@@ -92,14 +92,14 @@ const HELP_LINES: &[&str] = &[
 
 /// `SAMPLES` is validated and ignored, because collections track their own size.
 fn usage(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let mut at = 3;
-    while let Some(option) = args.try_get(at) {
-        let count = args.try_get(at + 1).filter(|_| option.eq_ignore_ascii_case(b"samples"));
+    let mut index = 3;
+    while let Some(option) = args.try_get(index) {
+        let count = args.try_get(index + 1).filter(|_| option.eq_ignore_ascii_case(b"samples"));
         let count = parse_i64(count.ok_or(error::SYNTAX)?).ok_or(error::NOT_INTEGER)?;
         if count < 0 {
             return Err(error::SYNTAX);
         }
-        at += 2;
+        index += 2;
     }
     // `ReadCx::key` checks against the engine's command table, which does not contain `MEMORY`.
     match cx.peek(&cx.keyspace().key(args.get(2))) {
@@ -110,7 +110,7 @@ fn usage(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 fn doctor(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let memory = cx.gateway.instruments.memory_now(cx.gateway.clock.unix_ms());
+    let memory = cx.gateway.instruments.measure_memory(cx.gateway.clock.unix_ms());
     let peak = cx.gateway.instruments.memory_peak.get();
     let mut text = String::new();
     if memory.allocated < 5 << 20 {
@@ -153,17 +153,17 @@ fn purge(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
 }
 
 fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let observe = &cx.gateway.instruments;
-    let memory = observe.memory_now(cx.gateway.clock.unix_ms());
-    let (start, peak) = (observe.memory_start.get(), observe.memory_peak.get());
+    let instruments = &cx.gateway.instruments;
+    let memory = instruments.measure_memory(cx.gateway.clock.unix_ms());
+    let (start, peak) = (instruments.memory_baseline.get(), instruments.memory_peak.get());
     let engine = cx.gateway.shard.engine.borrow();
     let keyspace = engine.keyspace();
     let databases = (0..keyspace.database_count()).map(|number| keyspace.database(number));
     let keys: usize = databases.map(quoris_engine::keyspace::Database::len).sum();
     let dataset = memory.allocated.saturating_sub(start);
     let scripting = engine.scripting_stats();
-    let difference = |of: u64, from: u64| StatValue::Bytes(of as i64 - from as i64);
-    let ratio = |of, by| StatValue::Ratio(ratio_of(of, by));
+    let difference = |of: u64, base: u64| StatValue::Bytes(of as i64 - base as i64);
+    let ratio = |numerator, denominator| StatValue::Ratio(ratio_or_zero(numerator, denominator));
     let bytes = |bytes: u64| StatValue::Bytes(bytes as i64);
     let fields = [
         ("peak.allocated", bytes(peak)),
@@ -185,8 +185,8 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
         ("keys.count", bytes(keys as u64)),
         ("keys.bytes-per-key", bytes(if keys == 0 { 0 } else { dataset / keys as u64 })),
         ("dataset.bytes", bytes(dataset)),
-        ("dataset.percentage", StatValue::Ratio(ratio_of(dataset, memory.allocated) * 100.0)),
-        ("peak.percentage", StatValue::Ratio(ratio_of(memory.allocated, peak) * 100.0)),
+        ("dataset.percentage", StatValue::Ratio(ratio_or_zero(dataset, memory.allocated) * 100.0)),
+        ("peak.percentage", StatValue::Ratio(ratio_or_zero(memory.allocated, peak) * 100.0)),
         ("allocator.allocated", bytes(memory.allocated)),
         ("allocator.active", bytes(memory.active)),
         ("allocator.resident", bytes(memory.resident)),
@@ -206,7 +206,7 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
         reply.bulk(name.as_bytes());
         match value {
             StatValue::Bytes(bytes) => reply.integer(bytes),
-            StatValue::Ratio(share) => reply.double(share),
+            StatValue::Ratio(ratio_value) => reply.double(ratio_value),
         }
     }
     Ok(Outcome::Done)
@@ -218,6 +218,6 @@ enum StatValue {
     Ratio(f64),
 }
 
-fn ratio_of(of: u64, all: u64) -> f64 {
-    if all == 0 { 0.0 } else { of as f64 / all as f64 }
+fn ratio_or_zero(numerator: u64, denominator: u64) -> f64 {
+    if denominator == 0 { 0.0 } else { numerator as f64 / denominator as f64 }
 }

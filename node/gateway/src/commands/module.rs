@@ -39,21 +39,21 @@ const LIST: NodeCommand = NodeCommand::new(
     sub("list", "4.0.0", "Lists the loaded modules.")
         .complexity("O(N) where N is the number of loaded modules.")
         .tips(&["nondeterministic_output_order"])
-        .differs("Always empty.")
+        .redis_difference("Always empty.")
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT)),
     list,
 );
 
-/// MODULE LOAD path [arg …]
+/// `MODULE LOAD path [arg …]`
 const LOAD: NodeCommand = NodeCommand::new(
     sub("load", "4.0.0", "Loads a module.")
         .sub_args(&[string("path"), string("arg").optional().multiple()])
-        .differs(UNSUPPORTED_NOTE)
+        .redis_difference(UNSUPPORTED_NOTE)
         .flags(LOAD_FLAGS),
     refuse,
 );
 
-/// MODULE LOADEX path [CONFIG name value …] [ARGS arg …]
+/// `MODULE LOADEX path [CONFIG name value …] [ARGS arg …]`
 const LOADEX: NodeCommand = NodeCommand::new(
     sub("loadex", "7.0.0", "Loads a module with configuration parameters.")
         .sub_args(&[
@@ -63,7 +63,7 @@ const LOADEX: NodeCommand = NodeCommand::new(
                 .optional(),
             string("args").after("ARGS").optional().multiple(),
         ])
-        .differs(UNSUPPORTED_NOTE)
+        .redis_difference(UNSUPPORTED_NOTE)
         .flags(LOAD_FLAGS),
     refuse,
 );
@@ -72,7 +72,7 @@ const LOADEX: NodeCommand = NodeCommand::new(
 const UNLOAD: NodeCommand = NodeCommand::new(
     sub("unload", "4.0.0", "Unloads a module.")
         .sub_args(&[string("name")])
-        .differs("Always rejected: no modules can be loaded.")
+        .redis_difference("Always rejected: no modules can be loaded.")
         .flags(LOAD_FLAGS),
     refuse,
 );

@@ -13,22 +13,24 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 pub(super) const COMMANDS: &[NodeCommand] = &[SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF];
 
 const FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING);
-const PER_KEY: &str = "O(N) where N is the total number of keys";
+const KEYSPACE_COMPLEXITY: &str = "O(N) where N is the total number of keys";
 
 /// SAVE
 const SAVE: NodeCommand = NodeCommand::new(
     Spec::new("save", Group::Server, "1.0.0", "Takes a snapshot and replies when it is complete.")
-        .complexity(PER_KEY)
-        .differs("Other clients are served meanwhile; the log before the snapshot is deleted.")
+        .complexity(KEYSPACE_COMPLEXITY)
+        .redis_difference(
+            "Other clients are served meanwhile; the log before the snapshot is deleted.",
+        )
         .flags(FLAGS.or(Flags::NO_MULTI)),
     save,
 );
 
-/// BGSAVE [SCHEDULE]
+/// `BGSAVE [SCHEDULE]`
 const BGSAVE: NodeCommand = NodeCommand::new(
     Spec::new("bgsave", Group::Server, "1.0.0", "Takes a snapshot in the background.")
         .args(&[token("schedule", "SCHEDULE").optional()])
-        .differs("The process does not fork; the log before the snapshot is deleted.")
+        .redis_difference("The process does not fork; the log before the snapshot is deleted.")
         .flags(FLAGS),
     bgsave,
 );
@@ -45,7 +47,7 @@ const LASTSAVE: NodeCommand = NodeCommand::new(
 /// BGREWRITEAOF
 const BGREWRITEAOF: NodeCommand = NodeCommand::new(
     Spec::new("bgrewriteaof", Group::Server, "1.0.0", "Compacts the log by taking a snapshot.")
-        .differs("A snapshot replaces the log before it; the log is not rewritten.")
+        .redis_difference("A snapshot replaces the log before it; the log is not rewritten.")
         .flags(FLAGS),
     bgrewriteaof,
 );
@@ -53,9 +55,9 @@ const BGREWRITEAOF: NodeCommand = NodeCommand::new(
 fn save(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let saves = &cx.gateway.shard.saves;
     if saves.job().is_some() {
-        return Err(node_error::SAVING);
+        return Err(node_error::SAVE_IN_PROGRESS);
     }
-    let mut ended = saves.ended();
+    let mut ended = saves.subscribe_finished();
     saves.begin(SaveKind::Save);
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
@@ -85,14 +87,14 @@ fn bgsave(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
             saves.schedule(SaveKind::Save);
             reply.simple("Background saving scheduled");
         }
-        Some(SaveKind::Rewrite) => return Err(node_error::REWRITING_NOW),
-        Some(SaveKind::Save) => return Err(node_error::SAVING),
+        Some(SaveKind::Rewrite) => return Err(node_error::SAVE_DURING_REWRITE),
+        Some(SaveKind::Save) => return Err(node_error::SAVE_IN_PROGRESS),
     }
     Ok(Outcome::Done)
 }
 
 fn lastsave(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.integer((cx.gateway.shard.saves.saved_ms() / 1000) as i64);
+    reply.integer((cx.gateway.shard.saves.last_save_ms() / 1000) as i64);
     Ok(Outcome::Done)
 }
 
@@ -107,7 +109,7 @@ fn bgrewriteaof(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Res
             saves.schedule(SaveKind::Rewrite);
             reply.simple("Background append only file rewriting scheduled");
         }
-        Some(SaveKind::Rewrite) => return Err(node_error::REWRITING),
+        Some(SaveKind::Rewrite) => return Err(node_error::REWRITE_IN_PROGRESS),
     }
     Ok(Outcome::Done)
 }

@@ -14,8 +14,8 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[REPLICAOF, SLAVEOF, FAILOVER];
 
-const INTERNAL: Flags = Flags::ADMIN.or(Flags::NOSCRIPT);
-const LEADER: &[Arg] = &[one_of(
+const ADMIN_FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT);
+const MASTER_ARGS: &[Arg] = &[one_of(
     "args",
     &[
         block("host-port", &[string("host"), integer("port")]),
@@ -31,13 +31,13 @@ const fn replicaof_command(name: &'static str, since: &'static str) -> NodeComma
             since,
             "Makes the node a replica of a Redis or Valkey server.",
         )
-        .args(LEADER)
+        .args(MASTER_ARGS)
         .arity(3)
-        .differs(
+        .redis_difference(
             "Only for an empty standalone node, and only until it stops. Within a shard, use \
              `CLUSTER FAILOVER`.",
         )
-        .flags(INTERNAL.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING)),
+        .flags(ADMIN_FLAGS.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING)),
         replicaof,
     )
 }
@@ -47,7 +47,7 @@ const REPLICAOF: NodeCommand = replicaof_command("replicaof", "5.0.0");
 /// SLAVEOF host port | NO ONE
 const SLAVEOF: NodeCommand = replicaof_command("slaveof", "1.0.0");
 
-/// FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]
+/// `FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`
 const FAILOVER: NodeCommand = NodeCommand::new(
     Spec::new("failover", Group::Server, "6.2.0", "Makes a replica the leader.")
         .args(&[
@@ -57,16 +57,16 @@ const FAILOVER: NodeCommand = NodeCommand::new(
             token("abort", "ABORT").optional(),
             integer("milliseconds").after("TIMEOUT").optional(),
         ])
-        .differs("Always rejected: use `CLUSTER FAILOVER`.")
-        .flags(INTERNAL.or(Flags::STALE)),
+        .redis_difference("Always rejected: use `CLUSTER FAILOVER`.")
+        .flags(ADMIN_FLAGS.or(Flags::STALE)),
     failover,
 );
 
 fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     let is_no_one = args[1].eq_ignore_ascii_case(b"no") && args[2].eq_ignore_ascii_case(b"one");
-    let is_following = gateway.upstream.is_on();
-    if is_no_one && is_following {
+    let is_replica = gateway.upstream.is_on();
+    if is_no_one && is_replica {
         return Ok(Outcome::Async(Box::pin(async move {
             gateway.set_master(None);
             // The client's next command may be a write.
@@ -95,7 +95,7 @@ fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
         {
             return Err(node_error::LOADING);
         }
-        if !is_following && !is_empty(&gateway) {
+        if !is_replica && !is_empty(&gateway) {
             return Err(node_error::REPLICAOF_NOT_EMPTY);
         }
         gateway.set_master(master);
@@ -116,7 +116,7 @@ fn failover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
     }
     Err(match args.try_get(1) {
         None => CommandError::fixed("ERR FAILOVER requires connected replicas."),
-        Some(word) if word.eq_ignore_ascii_case(b"abort") && args.len() == 2 => {
+        Some(arg) if arg.eq_ignore_ascii_case(b"abort") && args.len() == 2 => {
             CommandError::fixed("ERR No failover in progress.")
         }
         Some(_) => error::SYNTAX,

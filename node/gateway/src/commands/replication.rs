@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const WAIT: NodeCommand = NodeCommand::new(
     Spec::new("wait", Group::Generic, "3.0.0", "Waits until followers have this client's writes.")
         .categories(Categories::CONNECTION)
-        .differs(
+        .redis_difference(
             "A write is already on a quorum when it is acknowledged. Counts all followers that \
          have it; in a script, none.",
         )
@@ -41,7 +41,7 @@ const WAIT: NodeCommand = NodeCommand::new(
 const WAITAOF: NodeCommand = NodeCommand::new(
     Spec::new("waitaof", Group::Generic, "7.2.0", "Waits until this client's writes are synced.")
         .categories(Categories::CONNECTION)
-        .differs(
+        .redis_difference(
             "Followers count only with `appendfsync always`, which syncs every entry that \
              they acknowledge.",
         )
@@ -59,34 +59,34 @@ const ROLE: NodeCommand = NodeCommand::new(
         "Returns the node's replication role and its followers or leader.",
     )
     .categories(Categories::ADMIN.or(Categories::DANGEROUS))
-    .differs("Offsets are indexes of the shard's log.")
+    .redis_difference("Offsets are indexes of the shard's log.")
     .flags(Flags::FAST.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE)),
     role,
 );
 
 fn wait(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let wanted = parse_i64(&args[1]).ok_or(error::NOT_INTEGER)?;
-    let deadline = deadline_of(&args[2])?;
-    if cx.session.in_exec.get() || caught_up_followers(cx.gateway, cx.session) >= wanted {
+    let numreplicas = parse_i64(&args[1]).ok_or(error::NOT_INTEGER)?;
+    let deadline = parse_deadline(&args[2])?;
+    if cx.session.in_exec.get() || caught_up_followers(cx.gateway, cx.session) >= numreplicas {
         reply.integer(caught_up_followers(cx.gateway, cx.session));
         return Ok(Outcome::Done);
     }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
-        unless_unblocked(&session, wait_for_followers(&gateway, &session, wanted, deadline))
+        unless_unblocked(&session, wait_for_followers(&gateway, &session, numreplicas, deadline))
             .await?;
-        let reached = caught_up_followers(&gateway, &session);
-        gateway.reply(&session, |reply| reply.integer(reached));
+        let acked = caught_up_followers(&gateway, &session);
+        gateway.reply(&session, |reply| reply.integer(acked));
         Ok(())
     })))
 }
 
 fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let local = parse_i64(&args[1]).filter(|count| (0..=1).contains(count));
-    let local = local.ok_or(error::OUT_OF_RANGE)?;
-    let wanted = parse_i64(&args[2]).filter(|count| *count >= 0);
-    let wanted = wanted.ok_or(error::MUST_BE_POSITIVE)?;
-    let deadline = deadline_of(&args[3])?;
+    let numlocal = parse_i64(&args[1]).filter(|count| (0..=1).contains(count));
+    let numlocal = numlocal.ok_or(error::OUT_OF_RANGE)?;
+    let numreplicas = parse_i64(&args[2]).filter(|count| *count >= 0);
+    let numreplicas = numreplicas.ok_or(error::MUST_BE_POSITIVE)?;
+    let deadline = parse_deadline(&args[3])?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     if session.in_exec.get() {
         let is_synced = gateway.config.borrow().appendfsync() == AppendFsync::Always;
@@ -98,14 +98,14 @@ fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     Ok(Outcome::Async(Box::pin(async move {
         // Only with `always` does a replicated entry imply a synced one. Otherwise the followers'
         // sync progress is unknown.
-        let always = gateway.config.borrow().appendfsync() == AppendFsync::Always;
-        let is_synced = Cell::new(always);
+        let fsync_always = gateway.config.borrow().appendfsync() == AppendFsync::Always;
+        let is_synced = Cell::new(fsync_always);
         let wait = async {
-            if always {
-                return wait_for_followers(&gateway, &session, wanted, deadline).await;
+            if fsync_always {
+                return wait_for_followers(&gateway, &session, numreplicas, deadline).await;
             }
-            is_synced.set(local > 0 && sync_before(&gateway, deadline).await);
-            if wanted > 0 || local > 0 && !is_synced.get() {
+            is_synced.set(numlocal > 0 && sync_before(&gateway, deadline).await);
+            if numreplicas > 0 || numlocal > 0 && !is_synced.get() {
                 sleep_until_deadline(deadline).await;
             }
         };
@@ -113,15 +113,15 @@ fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         gateway.reply(&session, |reply| {
             reply.array(2);
             reply.integer(i64::from(is_synced.get()));
-            reply.integer(if always { caught_up_followers(&gateway, &session) } else { 0 });
+            reply.integer(if fsync_always { caught_up_followers(&gateway, &session) } else { 0 });
         });
         Ok(())
     })))
 }
 
 /// Parses a timeout in milliseconds into a deadline. Zero means none.
-fn deadline_of(word: &[u8]) -> Result<Option<Instant>> {
-    let millis = parse_i64(word).ok_or(node_error::BAD_TIMEOUT)?;
+fn parse_deadline(arg: &[u8]) -> Result<Option<Instant>> {
+    let millis = parse_i64(arg).ok_or(node_error::BAD_TIMEOUT)?;
     let millis = u64::try_from(millis).map_err(|_| node_error::NEGATIVE_TIMEOUT)?;
     Ok((millis > 0).then(|| Instant::now() + Duration::from_millis(millis.min(u64::MAX >> 12))))
 }
@@ -143,14 +143,14 @@ async fn sleep_until_deadline(deadline: Option<Instant>) {
     }
 }
 
-/// Waits until `wanted` followers have the client's last write, or the deadline.
+/// Waits until `numreplicas` followers have the client's last write, or the deadline.
 async fn wait_for_followers(
     gateway: &Gateway,
     session: &Session,
-    wanted: i64,
+    numreplicas: i64,
     deadline: Option<Instant>,
 ) {
-    while caught_up_followers(gateway, session) < wanted
+    while caught_up_followers(gateway, session) < numreplicas
         && deadline.is_none_or(|deadline| Instant::now() < deadline)
     {
         sleep(POLL_INTERVAL).await;
@@ -173,8 +173,8 @@ async fn unless_unblocked(session: &Session, wait: impl Future<Output = ()>) -> 
 fn caught_up_followers(gateway: &Gateway, session: &Session) -> i64 {
     let replicated = gateway.shard.group().status().replicated;
     let index = session.last_write.get().unwrap_or(0);
-    let reached = |position: &LogPosition| position.index >= index;
-    replicated.values().flatten().filter(|position| reached(position)).count() as i64
+    let has_write = |position: &LogPosition| position.index >= index;
+    replicated.values().flatten().filter(|position| has_write(position)).count() as i64
 }
 
 fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {

@@ -19,10 +19,10 @@ const TIME: NodeCommand = NodeCommand::new(
     time,
 );
 
-/// SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]
+/// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`
 const SHUTDOWN: NodeCommand = NodeCommand::new(
     Spec::new("shutdown", Group::Server, "1.0.0", "Transfers leadership and stops the node.")
-        .differs(
+        .redis_difference(
             "`SAVE`, `NOSAVE` and `FORCE` have no effect: every acknowledged write is already \
              in the log.",
         )
@@ -53,23 +53,23 @@ fn time(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
 
 /// Every acknowledged write is already in the log, so there is nothing to save.
 fn shutdown(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let (mut save, mut other, mut abort) = (0, 0, 0);
-    for word in args.from(1) {
-        match word.to_ascii_lowercase().as_slice() {
+    let (mut save, mut modifiers, mut abort) = (0, 0, 0);
+    for arg in args.from(1) {
+        match arg.to_ascii_lowercase().as_slice() {
             b"nosave" | b"save" => save += 1,
-            b"now" | b"force" => other += 1,
+            b"now" | b"force" => modifiers += 1,
             b"abort" => abort += 1,
             _ => return Err(error::SYNTAX),
         }
     }
-    if save > 1 || abort > 0 && save + other > 0 {
+    if save > 1 || abort > 0 && save + modifiers > 0 {
         return Err(error::SYNTAX);
     }
     if abort > 0 {
         return Err(node_error::NO_SHUTDOWN);
     }
-    let saves = !args.from(1).any(|word| word.eq_ignore_ascii_case(b"nosave"));
-    if let Some(error) = cx.gateway.busy(Instant::now()).filter(|_| saves) {
+    let wants_save = !args.from(1).any(|arg| arg.eq_ignore_ascii_case(b"nosave"));
+    if let Some(error) = cx.gateway.busy_error(Instant::now()).filter(|_| wants_save) {
         return Err(error);
     }
     cx.gateway.stop(Exit::Shutdown);

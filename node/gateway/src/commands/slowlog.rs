@@ -25,7 +25,7 @@ const SLOWLOG: NodeCommand = NodeCommand::container(
 
 subcommands!(SUBCOMMANDS: 4 = [GET, HELP, LEN, RESET]);
 
-/// SLOWLOG GET [count]
+/// `SLOWLOG GET [count]`
 const GET: NodeCommand = NodeCommand::new(
     Spec::new("get", Group::Server, "2.2.12", "Returns the slow log's entries, newest first.")
         .sub_args(&[integer("count").optional()])
@@ -80,7 +80,7 @@ pub(super) const COUNT_TOO_LOW: CommandError =
 fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let count = match (args.try_get(2), args.len()) {
         (None, _) => 10,
-        (Some(word), 3) => parse_i64(word).filter(|count| *count >= -1).ok_or(COUNT_TOO_LOW)?,
+        (Some(arg), 3) => parse_i64(arg).filter(|count| *count >= -1).ok_or(COUNT_TOO_LOW)?,
         _ => return Err(CommandError::bad_subcommand("SLOWLOG", &args[1])),
     };
     write_entries(&cx.gateway.instruments.slowlog.borrow(), count, reply);
@@ -97,7 +97,7 @@ pub(super) fn write_entries(log: &CommandLog, count: i64, reply: &mut Writer<'_>
         reply.integer(entry.at_s as i64);
         reply.integer(entry.amount as i64);
         reply.array(entry.args.len());
-        entry.args.iter().for_each(|word| reply.bulk(word));
+        entry.args.iter().for_each(|arg| reply.bulk(arg));
         reply.bulk(entry.peer.as_bytes());
         reply.bulk(&entry.name);
     }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::serve;
 use super::socket::{Socket, descriptor, keep_alive, local_address, port_of};
-use super::unauthenticated::{Owner, Ticket};
+use super::unauthenticated::{CloseHandle, UnauthenticatedGuard};
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::session::Session;
@@ -37,9 +37,9 @@ struct ConnectionInfo {
     descriptor: i32,
     is_encrypted: bool,
     /// The common name in the client's TLS certificate.
-    name: Option<Vec<u8>>,
+    common_name: Option<Vec<u8>>,
     /// Issued for the TLS handshake, if there was one.
-    ticket: Option<Ticket>,
+    guard: Option<UnauthenticatedGuard>,
 }
 
 /// Binds an address. Port 0 selects a free port.
@@ -102,28 +102,28 @@ impl<T: Transport> Acceptor<T> {
             local: local_address(&stream).unwrap_or(self.address),
             descriptor: descriptor(&stream),
             is_encrypted: self.is_encrypted,
-            name: None,
-            ticket: None,
+            common_name: None,
+            guard: None,
         };
         if !self.is_encrypted {
             return start_session(gateway, stream, info);
         }
         let gateway = Rc::clone(gateway);
         let (abort, registration) = AbortHandle::new_pair();
-        let mut ticket = gateway.unauthenticated.register(peer.ip(), Owner::Handshake(abort));
+        let mut guard = gateway.unauthenticated.register(peer.ip(), CloseHandle::Handshake(abort));
         handshakes.spawn_local(async move {
-            let charge = |bytes| gateway.charge_unauthenticated(&ticket, bytes);
+            let charge = |bytes| gateway.charge_unauthenticated(&guard, bytes);
             let handshake = Abortable::new(gateway.tls.admit(stream, peer, charge), registration);
             let Ok(Some((name, stream))) = handshake.await else { return };
             // Other clients may have taken the last slots during the handshake.
             if gateway.free_client_slots() == 0 {
                 reject(&gateway, stream, node_error::MAX_CLIENTS);
             } else {
-                ticket.tls_received = Some(stream.received());
+                guard.tls_received = Some(stream.received());
                 start_session(
                     &gateway,
                     stream,
-                    ConnectionInfo { name, ticket: Some(ticket), ..info },
+                    ConnectionInfo { common_name: name, guard: Some(guard), ..info },
                 );
             }
         });
@@ -146,8 +146,8 @@ impl Gateway {
                 local,
                 descriptor: -1,
                 is_encrypted: false,
-                name: None,
-                ticket: None,
+                common_name: None,
+                guard: None,
             },
         );
         self.evict_unauthenticated();
@@ -174,15 +174,15 @@ fn start_session(gateway: &Rc<Gateway>, stream: impl Socket + 'static, info: Con
     session.is_encrypted.set(info.is_encrypted);
     let session = Rc::new(session);
     gateway.assign_default_user(&session);
-    if let Some(name) = info.name.filter(|_| config.tls_auth_clients_user()) {
+    if let Some(name) = info.common_name.filter(|_| config.tls_auth_clients_user()) {
         gateway.authenticate_by_certificate(&session, name);
     }
     gateway.sessions.insert(&session);
     if !session.authenticated.get() {
-        let owner = Owner::Session(Rc::downgrade(&session));
-        session.ticket.replace(Some(match info.ticket {
-            Some(ticket) => ticket.transfer(&session),
-            None => gateway.unauthenticated.register(info.peer.ip(), owner),
+        let close_handle = CloseHandle::Session(Rc::downgrade(&session));
+        session.auth_guard.replace(Some(match info.guard {
+            Some(guard) => guard.transfer(&session),
+            None => gateway.unauthenticated.register(info.peer.ip(), close_handle),
         }));
     }
     tokio::task::spawn_local(serve(Rc::clone(gateway), session));

@@ -35,7 +35,7 @@ pub struct Ports {
 
 impl Ports {
     /// Returns the configured ports.
-    pub fn of(config: &Config) -> Self {
+    pub fn from_config(config: &Config) -> Self {
         Ports { plain: config.port(), tls: config.tls_port() }
     }
 
@@ -52,24 +52,24 @@ pub struct Listener {
     accept: Box<dyn FnOnce(Rc<Gateway>) -> LocalBoxFuture<'static, ()>>,
 }
 
-type Opened = Result<(Vec<Listener>, Ports), ListenError>;
+type BindResult = Result<(Vec<Listener>, Ports), ListenError>;
 /// Binds addresses at the given ports. Boxed to erase the transport type.
-type Open = dyn Fn(Vec<(IpAddr, bool)>, Ports) -> LocalBoxFuture<'static, Opened>;
+type BindFn = dyn Fn(Vec<(IpAddr, bool)>, Ports) -> LocalBoxFuture<'static, BindResult>;
 
 /// Binds client addresses and owns their accept tasks.
 pub struct Listeners {
-    open: Box<Open>,
-    accepting: RefCell<JoinSet<()>>,
+    bind_fn: Box<BindFn>,
+    accept_tasks: RefCell<JoinSet<()>>,
 }
 
 impl Listeners {
     /// Creates an empty set that will bind on `transport`.
     pub fn new<T: Transport>(transport: &T) -> Self {
         let transport = transport.clone();
-        let open = move |binds, ports| -> LocalBoxFuture<'static, Opened> {
-            Box::pin(open_all(transport.clone(), binds, ports))
+        let bind_fn = move |addresses, ports| -> LocalBoxFuture<'static, BindResult> {
+            Box::pin(bind_ports(transport.clone(), addresses, ports))
         };
-        Listeners { open: Box::new(open), accepting: RefCell::default() }
+        Listeners { bind_fn: Box::new(bind_fn), accept_tasks: RefCell::default() }
     }
 
     /// Binds the addresses, each paired with whether it is optional, and returns the listeners and
@@ -77,68 +77,68 @@ impl Listeners {
     ///
     /// # Errors
     /// Fails if a required address cannot be bound.
-    pub async fn open(
+    pub async fn bind(
         &self,
-        binds: &[(IpAddr, bool)],
+        addresses: &[(IpAddr, bool)],
         ports: Ports,
     ) -> Result<(Vec<Listener>, Ports), ListenError> {
-        (self.open)(binds.to_vec(), ports).await
+        (self.bind_fn)(addresses.to_vec(), ports).await
     }
 
     /// Starts accepting connections on `listeners`.
     pub(crate) fn accept(&self, gateway: &Rc<Gateway>, listeners: Vec<Listener>) {
-        let mut accepting = self.accepting.borrow_mut();
+        let mut accept_tasks = self.accept_tasks.borrow_mut();
         for listener in listeners {
-            accepting.spawn_local((listener.accept)(Rc::clone(gateway)));
+            accept_tasks.spawn_local((listener.accept)(Rc::clone(gateway)));
         }
     }
 
     /// Stops accepting and closes all listeners.
     pub(crate) async fn close(&self) {
-        let mut accepting = self.accepting.take();
-        accepting.shutdown().await;
+        let mut accept_tasks = self.accept_tasks.take();
+        accept_tasks.shutdown().await;
     }
 }
 
 /// Aborts the accept tasks when dropped. This breaks the reference cycle between them and the
 /// gateway.
 pub(crate) async fn close_listeners_on_drop(gateway: Rc<Gateway>) {
-    struct Closing(Rc<Gateway>);
+    struct CloseGuard(Rc<Gateway>);
 
-    impl Drop for Closing {
+    impl Drop for CloseGuard {
         fn drop(&mut self) {
-            drop(self.0.listeners.accepting.take());
+            drop(self.0.listeners.accept_tasks.take());
         }
     }
 
-    let _closing = Closing(gateway);
+    let _guard = CloseGuard(gateway);
     std::future::pending().await
 }
 
-async fn open_all<T: Transport>(
+async fn bind_ports<T: Transport>(
     transport: T,
-    binds: Vec<(IpAddr, bool)>,
+    addresses: Vec<(IpAddr, bool)>,
     mut ports: Ports,
-) -> Opened {
+) -> BindResult {
     let mut listeners = Vec::new();
     if ports.plain != 0 || ports.tls == 0 {
-        listeners = open(&transport, &binds, ports.plain, false).await?;
+        listeners = bind_port(&transport, &addresses, ports.plain, false).await?;
         ports.plain = listeners.first().map_or(ports.plain, |listener| listener.address.port());
     }
     if ports.tls != 0 {
-        listeners.extend(open(&transport, &binds, ports.tls, true).await?);
+        listeners.extend(bind_port(&transport, &addresses, ports.tls, true).await?);
     }
     Ok((listeners, ports))
 }
 
-async fn open<T: Transport>(
+async fn bind_port<T: Transport>(
     transport: &T,
-    binds: &[(IpAddr, bool)],
+    addresses: &[(IpAddr, bool)],
     port: u16,
     is_encrypted: bool,
 ) -> Result<Vec<Listener>, ListenError> {
     let mut listeners = Vec::new();
-    for (address, is_optional) in binds.iter().copied() {
+    for (address, is_optional) in addresses.iter().copied() {
         match listen(transport, address, port, is_encrypted).await {
             Ok(listener) => listeners.push(Listener {
                 address: listener.address,

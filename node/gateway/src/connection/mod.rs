@@ -25,9 +25,11 @@ pub(crate) use self::listeners::close_listeners_on_drop;
 pub use self::listeners::{ListenError, Listener, Listeners, Ports};
 pub(crate) use self::socket::Socket;
 pub use self::tls::{Tls, TlsError};
-pub(crate) use self::unauthenticated::{Ticket, Unauthenticated, enforce_authentication_timeout};
+pub(crate) use self::unauthenticated::{
+    Unauthenticated, UnauthenticatedGuard, enforce_authentication_timeout,
+};
 use crate::dispatch::process;
-use crate::gateway::{Gateway, READ_BYTES};
+use crate::gateway::{Gateway, READ_BUFFER_BYTES};
 use crate::session::{CloseState, ParkReason, Session};
 
 /// Limit on input buffered while a command is blocked or running asynchronously.
@@ -36,13 +38,13 @@ const READ_AHEAD_BYTES: usize = 1 << 20;
 /// Serves a connection until it ends.
 pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
     let connection = Connection { gateway: &gateway, session: &session };
-    let polls = poll_fn(|cx| {
-        let polled = connection.poll(cx);
+    let task = poll_fn(|cx| {
+        let poll = connection.poll(cx);
         gateway.update_client_memory(&session);
-        polled
+        poll
     });
-    let end = polls.await;
-    if let Err(error) = end {
+    let result = task.await;
+    if let Err(error) = result {
         tracing::debug!(client = session.id, %error, "closing the connection after an I/O error");
     }
     session.kill();
@@ -53,7 +55,7 @@ pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
     gateway.discard_transaction(&session);
     gateway.leave_queues(&session);
     gateway.remove_replica(&session);
-    session.ticket.take();
+    session.auth_guard.take();
     gateway.sessions.remove(session.id);
 }
 
@@ -120,14 +122,14 @@ impl Connection<'_> {
                 }
                 continue;
             }
-            let is_full = ready!(self.poll_receive(cx))?;
+            let filled_buffer = ready!(self.poll_receive(cx))?;
             let keeps_reading =
                 matches!(session.park_reason(), ParkReason::AsyncCommand | ParkReason::Blocked);
             if session.close_state() != CloseState::Open || keeps_reading {
                 continue;
             }
             let busy = session.park_reason() != ParkReason::NotParked || session.dirty.get();
-            if is_full || session.has_pending_commands.get() {
+            if filled_buffer || session.has_pending_commands.get() {
                 if busy {
                     session.stall();
                 } else {
@@ -159,12 +161,12 @@ impl Connection<'_> {
         let progress = process(self.gateway, self.session, received, now);
         let rest = &received[progress.consumed..];
         if !rest.is_empty() {
-            let mut kept = self.gateway.take_buffer();
-            kept.extend_from_slice(rest);
-            self.session.input.borrow_mut().bytes = kept;
-            self.session.has_pending_commands.set(!progress.wants_more);
+            let mut input = self.gateway.take_buffer();
+            input.extend_from_slice(rest);
+            self.session.input.borrow_mut().bytes = input;
+            self.session.has_pending_commands.set(!progress.needs_input);
         }
-        Poll::Ready(Ok(received.len() == READ_BYTES))
+        Poll::Ready(Ok(received.len() == READ_BUFFER_BYTES))
     }
 
     /// Like `poll_receive`, when the session already holds part of a command.
@@ -182,7 +184,7 @@ impl Connection<'_> {
             return Poll::Ready(Ok(false));
         }
         self.run_input();
-        Poll::Ready(Ok(count >= READ_BYTES))
+        Poll::Ready(Ok(count >= READ_BUFFER_BYTES))
     }
 
     /// Executes the commands in the session's own input buffer.
@@ -197,7 +199,7 @@ impl Connection<'_> {
         }
         bytes.drain(..progress.consumed);
         session.input.borrow_mut().bytes = bytes;
-        session.has_pending_commands.set(!progress.wants_more);
+        session.has_pending_commands.set(!progress.needs_input);
     }
 
     /// Registers for read readiness while output or a batch is pending. Input that is already

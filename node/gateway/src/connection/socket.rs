@@ -35,8 +35,8 @@ pub(super) fn descriptor(stream: &dyn Any) -> i32 {
 pub(super) fn keep_alive(stream: &dyn Any, idle: Option<Duration>) {
     let Some(stream) = stream.downcast_ref::<TcpStream>() else { return };
     let Some(idle) = idle else { return };
-    let pause = (idle / 3).max(Duration::from_secs(1));
-    let probes = TcpKeepalive::new().with_time(idle).with_interval(pause).with_retries(3);
+    let interval = (idle / 3).max(Duration::from_secs(1));
+    let probes = TcpKeepalive::new().with_time(idle).with_interval(interval).with_retries(3);
     // The connection still works without keepalive.
     let _ = SockRef::from(stream).set_tcp_keepalive(&probes);
 }

@@ -43,23 +43,24 @@ struct Table {
     /// Bytes beyond [`FREE_BYTES`] by connection ID; no entry for zero.
     charges: BTreeMap<u64, usize>,
     charged_bytes: usize,
-    /// Sessions that hold a [`Ticket`]. Includes evicted sessions until their tasks have ended.
+    /// Sessions that hold an [`UnauthenticatedGuard`]. Includes evicted sessions until their tasks
+    /// have ended.
     sessions: usize,
 }
 
 struct Entry {
-    accepted: Instant,
-    owner: Owner,
+    accepted_at: Instant,
+    close_handle: CloseHandle,
 }
 
 /// The means to close a connection.
-pub(super) enum Owner {
+pub(super) enum CloseHandle {
     Handshake(AbortHandle),
     Session(Weak<Session>),
 }
 
 /// Subjects a connection to the limits until it is dropped.
-pub(crate) struct Ticket {
+pub(crate) struct UnauthenticatedGuard {
     table: Rc<RefCell<Table>>,
     id: u64,
     is_session: bool,
@@ -83,12 +84,12 @@ impl Table {
 }
 
 impl Unauthenticated {
-    pub(super) fn register(&self, peer: IpAddr, owner: Owner) -> Ticket {
-        let is_session = matches!(owner, Owner::Session(_));
+    pub(super) fn register(&self, peer: IpAddr, close_handle: CloseHandle) -> UnauthenticatedGuard {
+        let is_session = matches!(close_handle, CloseHandle::Session(_));
         let mut table = self.table.borrow_mut();
         table.sessions += usize::from(is_session);
-        let id = table.queue.insert(peer, Entry { accepted: Instant::now(), owner });
-        Ticket { table: Rc::clone(&self.table), id, is_session, tls_received: None }
+        let id = table.queue.insert(peer, Entry { accepted_at: Instant::now(), close_handle });
+        UnauthenticatedGuard { table: Rc::clone(&self.table), id, is_session, tls_received: None }
     }
 
     /// Rate limit for warnings that any peer can trigger. True at most once a minute.
@@ -101,12 +102,12 @@ impl Unauthenticated {
     }
 }
 
-impl Ticket {
-    /// Passes the ticket of a finished handshake to its session, which inherits the deadline.
+impl UnauthenticatedGuard {
+    /// Passes the guard of a finished handshake to its session, which inherits the deadline.
     pub(super) fn transfer(mut self, session: &Rc<Session>) -> Self {
         let mut table = self.table.borrow_mut();
         match table.queue.get_mut(self.id) {
-            Some(entry) => entry.owner = Owner::Session(Rc::downgrade(session)),
+            Some(entry) => entry.close_handle = CloseHandle::Session(Rc::downgrade(session)),
             None => session.kill(),
         }
         table.sessions += 1;
@@ -116,7 +117,7 @@ impl Ticket {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for UnauthenticatedGuard {
     fn drop(&mut self) {
         let mut table = self.table.borrow_mut();
         table.sessions -= usize::from(self.is_session);
@@ -131,15 +132,16 @@ impl Gateway {
         self.config.borrow().maxclients().saturating_sub(authenticated)
     }
 
-    /// Evicts unauthenticated connections that exceed the free slots. Returns whether there were any.
+    /// Evicts unauthenticated connections that exceed the free slots. Returns whether there were
+    /// any.
     pub(super) fn evict_unauthenticated(&self) -> bool {
         let limit = self.free_client_slots() + self.instruments.process().unauthenticated_reserve();
         self.close_unauthenticated("too many connections", |table| table.queue.victim(limit))
     }
 
     /// Records that a connection buffers `bytes` of input, and enforces [`SHARED_BYTES`].
-    pub(super) fn charge_unauthenticated(&self, ticket: &Ticket, bytes: usize) {
-        ticket.table.borrow_mut().set_charge(ticket.id, bytes.saturating_sub(FREE_BYTES));
+    pub(super) fn charge_unauthenticated(&self, guard: &UnauthenticatedGuard, bytes: usize) {
+        guard.table.borrow_mut().set_charge(guard.id, bytes.saturating_sub(FREE_BYTES));
         self.close_unauthenticated("too much buffered input", |table| {
             let (oldest, _) = table.charges.first_key_value()?;
             (table.charged_bytes > SHARED_BYTES).then_some(*oldest)
@@ -149,13 +151,13 @@ impl Gateway {
     /// Enforces the input and output limits if `session` has never authenticated.
     #[cold]
     pub(crate) fn limit_unauthenticated(&self, session: &Session) {
-        let Some(ticket) = &*session.ticket.borrow() else { return };
+        let Some(guard) = &*session.auth_guard.borrow() else { return };
         if session.is_write_blocked() {
-            let is_open = |table: &mut Table| table.queue.get_mut(ticket.id).map(|_| ticket.id);
+            let is_open = |table: &mut Table| table.queue.get_mut(guard.id).map(|_| guard.id);
             self.close_unauthenticated("replies are not read", is_open);
         } else {
-            let encrypted = ticket.tls_received.as_deref().map_or(0, Cell::get);
-            self.charge_unauthenticated(ticket, session.input_capacity().max(encrypted));
+            let encrypted = guard.tls_received.as_deref().map_or(0, Cell::get);
+            self.charge_unauthenticated(guard, session.input_capacity().max(encrypted));
         }
     }
 
@@ -175,9 +177,9 @@ impl Gateway {
         while let Some(entry) = next() {
             tracing::debug!(reason, "closed an unauthenticated connection");
             rejected.set(rejected.get() + 1);
-            match entry.owner {
-                Owner::Handshake(handshake) => handshake.abort(),
-                Owner::Session(session) => session.upgrade().iter().for_each(|it| it.kill()),
+            match entry.close_handle {
+                CloseHandle::Handshake(handshake) => handshake.abort(),
+                CloseHandle::Session(session) => session.upgrade().iter().for_each(|it| it.kill()),
             }
         }
         rejected.get() > before
@@ -191,7 +193,7 @@ pub(crate) async fn enforce_authentication_timeout(gateway: Rc<Gateway>) {
         let Some(timeout) = gateway.config.borrow().authentication_timeout() else { continue };
         gateway.close_unauthenticated("authentication timeout", |table| {
             let (id, oldest) = table.queue.oldest()?;
-            (oldest.accepted.elapsed() >= timeout).then_some(id)
+            (oldest.accepted_at.elapsed() >= timeout).then_some(id)
         });
     }
 }

@@ -30,8 +30,8 @@ impl Runner<'_> {
                 // Options are checked when the transaction runs.
                 return None;
             }
-            let refused = session.check_options(entry, args).err();
-            return refused.map(|error| self.reject(entry, &error, output));
+            let rejection = session.check_options(entry, args).err();
+            return rejection.map(|error| self.reject(entry, &error, output));
         };
         if self.has_batch && !is_in_multi {
             // Wait for the batch, so that the denial is sent in order and logged only once.
@@ -51,8 +51,7 @@ impl Runner<'_> {
         }
         let number = self.gateway.registry.number_of(SCRIPT_USER_COMMAND);
         let number = number.expect("the engine declares this command");
-        let catalogue = self.gateway.registry.catalogue();
-        open_batch
-            .set_caller(user.as_ref().map(|user| user.script_user_command(catalogue)), number);
+        let catalog = self.gateway.registry.catalog();
+        open_batch.set_caller(user.as_ref().map(|user| user.script_user_command(catalog)), number);
     }
 }

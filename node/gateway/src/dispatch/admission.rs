@@ -17,11 +17,11 @@ use crate::session::ParkReason;
 use crate::transactions::Transaction;
 
 /// A request or transaction of more bytes than this is admitted by its size.
-pub(super) const LARGE_REQUEST: usize = 1 << 20;
+pub(super) const LARGE_REQUEST_BYTES: usize = 1 << 20;
 
-const BUDGET: &[u8] = b"quoris.budget";
-/// A batch gets another budget only if the room has grown by more bytes than this.
-const BUDGET_STEP: u64 = 1 << 20;
+const BUDGET_COMMAND: &[u8] = b"quoris.budget";
+/// A batch gets another budget only if the available memory has grown by more bytes than this.
+const BUDGET_STEP_BYTES: u64 = 1 << 20;
 
 impl Runner<'_> {
     /// Decides whether a write may join the batch, and reserves its memory if so.
@@ -44,8 +44,11 @@ impl Runner<'_> {
     /// Decides about the session's transaction, which is admitted or rejected as a whole.
     pub(super) fn admit_transaction(&self) -> RouteDecision {
         match &*self.session.transaction.borrow() {
-            Some(it) if it.needs_budget || it.is_denyoom && it.bytes() > LARGE_REQUEST => {
-                self.admit(self.estimate(it), it.needs_budget)
+            Some(transaction)
+                if transaction.needs_budget
+                    || transaction.is_denyoom && transaction.bytes() > LARGE_REQUEST_BYTES =>
+            {
+                self.admit(self.estimate(transaction), transaction.needs_budget)
             }
             _ => RouteDecision::Execute,
         }
@@ -62,9 +65,9 @@ impl Runner<'_> {
             let Estimate { min, max } = engine.estimate(request.db, command, &args);
             total.max = total.max.saturating_add(max);
             if min > 0
-                && let Some(word) = command.find_key(&args, |_, access| access.writes())
+                && let Some(index) = command.find_key(&args, |_, access| access.writes())
             {
-                let largest = by_key.entry((request.db, args.get(word))).or_default();
+                let largest = by_key.entry((request.db, args.get(index))).or_default();
                 *largest = min.max(*largest);
             }
         }
@@ -77,12 +80,13 @@ impl Runner<'_> {
 
     fn admit(&self, estimate: Estimate, needs_budget: bool) -> RouteDecision {
         let gateway = self.gateway;
-        let proposed: u64 = gateway.pending.borrow().batches().map(|batch| batch.reserved).sum();
-        let reserved = proposed + gateway.open_batch.borrow().reserved;
+        let proposed: u64 =
+            gateway.pending.borrow().batches().map(|batch| batch.reserved_bytes).sum();
+        let reserved = proposed + gateway.open_batch.borrow().reserved_bytes;
         match gateway.shard.admit(estimate, reserved) {
             Admission::Reject => return RouteDecision::Reject(error::OUT_OF_MEMORY),
             Admission::Wait if self.has_batch => return RouteDecision::Wait(ParkReason::Batch),
-            Admission::Wait if !self.has_waited_too_long() => {
+            Admission::Wait if !self.wait_timed_out() => {
                 return RouteDecision::Wait(ParkReason::InFlight);
             }
             // Other clients keep the memory reserved. The budget still bounds this write.
@@ -91,14 +95,15 @@ impl Runner<'_> {
         if needs_budget {
             gateway.add_budget();
         }
-        gateway.open_batch.borrow_mut().reserved += estimate.max.min(gateway.shard.room());
+        gateway.open_batch.borrow_mut().reserved_bytes +=
+            estimate.max.min(gateway.shard.writable_bytes());
         RouteDecision::Execute
     }
 }
 
 /// Adds the size of a large request. A short one is left to the check for a full shard.
 fn include_request(estimate: &mut Estimate, bytes: usize) {
-    if bytes > LARGE_REQUEST {
+    if bytes > LARGE_REQUEST_BYTES {
         estimate.min = estimate.min.max(bytes as u64);
         estimate.max = estimate.max.max(bytes as u64);
     }
@@ -111,16 +116,19 @@ impl Gateway {
             return;
         }
         let charged = self.shard.engine.borrow().charged_bytes();
-        let total = charged.saturating_add(self.shard.room()).min(i64::MAX as u64);
+        let total = charged.saturating_add(self.shard.writable_bytes()).min(i64::MAX as u64);
         let mut open_batch = self.open_batch.borrow_mut();
-        if open_batch.budget.is_some_and(|budget| total <= budget + BUDGET_STEP) {
+        if open_batch.budget.is_some_and(|budget| total <= budget + BUDGET_STEP_BYTES) {
             return;
         }
         open_batch.budget = Some(total);
-        let (number, total) = (self.registry.number_of(BUDGET), total.to_string());
+        let (number, total) = (self.registry.number_of(BUDGET_COMMAND), total.to_string());
         let limit = self.shard.script_memory_limit().to_string();
         open_batch.add_internal(number.expect("the engine declares this command"), |payload| {
-            encode_command(payload, [BUDGET, total.as_bytes(), limit.as_bytes()].into_iter());
+            encode_command(
+                payload,
+                [BUDGET_COMMAND, total.as_bytes(), limit.as_bytes()].into_iter(),
+            );
         });
     }
 }

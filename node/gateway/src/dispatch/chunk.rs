@@ -39,15 +39,15 @@ impl ParsedCommand {
     /// name was disabled or renamed away.
     #[inline(never)]
     fn restore_name(&mut self, renamed: &Renamed, input: &[u8]) -> bool {
-        let meaning = renamed.resolve(&self.args(input)[0]);
-        if let ResolvedName::Command(name) = meaning {
+        let resolved = renamed.resolve(&self.args(input)[0]);
+        if let ResolvedName::Command(name) = resolved {
             if !std::mem::replace(&mut self.is_inline, true) {
                 self.inline_args = input[self.start..self.end].to_vec();
             }
             self.spans[0] = Span { start: self.inline_args.len() as u32, len: name.len() as u32 };
             self.inline_args.extend_from_slice(name.as_bytes());
         }
-        meaning != ResolvedName::Removed
+        resolved != ResolvedName::Removed
     }
 }
 
@@ -75,17 +75,17 @@ impl Chunk {
         &self.commands[..self.len]
     }
 
-    /// Parses up to `limit` commands, starting at offset `from`.
+    /// Parses up to `limit` commands, starting at `offset`.
     pub(super) fn parse(
         &mut self,
         state: &mut Input,
         limits: &Limits,
         registry: &Registry,
-        (bytes, from): (&[u8], usize),
+        (bytes, offset): (&[u8], usize),
         limit: usize,
     ) -> Tail {
         self.len = 0;
-        self.end = from;
+        self.end = offset;
         while self.len < limit {
             let command = &mut self.commands[self.len];
             let is_partial = state.parser.is_inside_request();
@@ -132,10 +132,10 @@ impl Chunk {
         for parsed_command in &mut self.commands[..self.len] {
             let Some(number) = parsed_command.number else { continue };
             let entry = registry.entry(number);
-            let Some(word) = entry.keys.first() else { continue };
-            let Some(key) = parsed_command.args(input).try_get(word) else { continue };
-            parsed_command.prepared = Some(engine.prepare(word, key));
-            if is_pipeline && !entry.command.writes() {
+            let Some(key_index) = entry.keys.first() else { continue };
+            let Some(key) = parsed_command.args(input).try_get(key_index) else { continue };
+            parsed_command.prepared = Some(engine.prepare(key_index, key));
+            if is_pipeline && !entry.command.is_write() {
                 let group = entry.command.spec.group;
                 upcoming[reads] = PrefetchTarget::new(db, group, &parsed_command.args(input));
                 reads += 1;

@@ -1,11 +1,11 @@
 //! Makes a leader's reads see the expiries that are due.
 //!
-//! A read hides only what has expired at the last applied timestamp. Hiding a key by the local clock
-//! would not be linearizable: an entry that is still replicating, or the next leader with a slower
-//! clock, could extend the key's lifetime afterwards. So when the clock has passed a deadline that a
-//! read can observe, the connection waits ([`ParkReason::Expiry`]) until an entry with the current
-//! time has
-//! been applied. Followers never wait: they see an expiry when it reaches them through the log.
+//! A read hides only what has expired at the last applied timestamp. Hiding a key by the local
+//! clock would not be linearizable: an entry that is still replicating, or the next leader with a
+//! slower clock, could extend the key's lifetime afterwards. So when the clock has passed a
+//! deadline that a read can observe, the connection waits ([`ParkReason::Expiry`]) until an entry
+//! with the current time has been applied. Followers never wait: they see an expiry when it reaches
+//! them through the log.
 
 use quoris_engine::commands::reads_by_pattern;
 use quoris_engine::spec::Group;
@@ -20,7 +20,7 @@ impl Runner<'_> {
     /// Decides whether a read that may otherwise run here must wait for an expiry.
     #[inline]
     pub(super) fn check_expiry(&mut self, entry: &CommandEntry, args: &Args<'_>) -> RouteDecision {
-        let needs_check = self.leader_state().has_pending_expiry || entry.as_read.is_some();
+        let needs_check = self.leader_state().has_pending_expiry || entry.read_variant.is_some();
         if needs_check && self.sees_pending_expiry(entry, args, self.session.db.get()) {
             return self.wait(ParkReason::Expiry);
         }
@@ -29,11 +29,11 @@ impl Runner<'_> {
 
     /// Decides whether a transaction without writes must wait for an expiry.
     pub(super) fn check_transaction_expiry(&mut self, transaction: &Transaction) -> RouteDecision {
-        let sees_one = transaction.requests().any(|(_, request)| {
+        let must_wait = transaction.requests().any(|(_, request)| {
             let entry = self.gateway.registry.entry(request.number);
             entry.handler.is_none() && self.sees_pending_expiry(entry, &request.args, request.db)
         });
-        if sees_one { self.wait(ParkReason::Expiry) } else { RouteDecision::Execute }
+        if must_wait { self.wait(ParkReason::Expiry) } else { RouteDecision::Execute }
     }
 
     /// Whether this node decides when keys expire.
@@ -58,10 +58,10 @@ fn may_observe(
     db: u16,
     now_ms: u64,
 ) -> bool {
-    let is_pending = |word: usize| engine.key_has_pending_expiry(db, args.get(word), now_ms);
+    let is_pending = |index: usize| engine.key_has_pending_expiry(db, args.get(index), now_ms);
     match entry.keys {
         // A script can read undeclared keys of any database.
-        _ if entry.as_read.is_some() => {
+        _ if entry.read_variant.is_some() => {
             (0..engine.keyspace().database_count()).any(|db| engine.has_pending_expiry(db, now_ms))
         }
         // DBSIZE counts expired keys until they are removed.
@@ -70,7 +70,7 @@ fn may_observe(
         _ if reads_by_pattern(entry.command, args).is_some() => {
             engine.has_pending_expiry(db, now_ms)
         }
-        Keys::One(word) => is_pending(word.into()),
-        Keys::Several(_) => entry.each_key(args, is_pending),
+        Keys::One(index) => is_pending(index.into()),
+        Keys::Several(_) => entry.any_key(args, is_pending),
     }
 }

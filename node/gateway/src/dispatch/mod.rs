@@ -31,7 +31,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::chunk::Chunk;
 use self::chunk::{ParsedCommand, Tail};
-pub(crate) use self::route::slot_of;
+pub(crate) use self::route::common_slot;
 use self::run::{Runner, StepResult};
 use crate::gateway::Gateway;
 use crate::observe::ExecutedCommand;
@@ -50,7 +50,7 @@ const UNAUTHENTICATED_OUTPUT_PAUSE: usize = 4 << 10;
 pub(crate) struct Progress {
     pub(crate) consumed: usize,
     /// The remaining input is an incomplete command.
-    pub(crate) wants_more: bool,
+    pub(crate) needs_input: bool,
 }
 
 /// Dispatches as much of `input` as possible. All of it was received before `now`.
@@ -95,14 +95,14 @@ fn dispatch_commands(
     output: &mut Vec<u8>,
 ) -> (Progress, ParkReason) {
     let mut chunk = gateway.chunk.borrow_mut();
-    let mut at = 0;
+    let mut offset = 0;
     loop {
         // Before a client has authenticated, every command can change what is allowed next.
         let authenticated = session.authenticated.get();
         let commands_max = if authenticated { PREFETCH_BATCH } else { 1 };
         let limits = quoris_resp::Limits { authenticated, ..gateway.limits.get() };
         let state = &mut *session.input.borrow_mut();
-        let tail = chunk.parse(state, &limits, &gateway.registry, (input, at), commands_max);
+        let tail = chunk.parse(state, &limits, &gateway.registry, (input, offset), commands_max);
         chunk.prepare(&gateway.shard.engine.borrow(), &gateway.registry, input, session.db.get());
         for parsed in chunk.parsed() {
             let reply_start = output.len();
@@ -121,36 +121,36 @@ fn dispatch_commands(
                     gateway.shard.note_allocation(output.len());
                     state.parser = RequestParser::default();
                     return (
-                        Progress { consumed: parsed.end, wants_more: false },
+                        Progress { consumed: parsed.end, needs_input: false },
                         ParkReason::NotParked,
                     );
                 }
                 StepResult::Next => {}
                 StepResult::ParkAndRetry(park_reason) => {
                     state.parser = RequestParser::default();
-                    return (Progress { consumed: parsed.start, wants_more: false }, park_reason);
+                    return (Progress { consumed: parsed.start, needs_input: false }, park_reason);
                 }
                 StepResult::ParkAfter(park_reason) => {
                     state.parser = RequestParser::default();
-                    return (Progress { consumed: parsed.end, wants_more: false }, park_reason);
+                    return (Progress { consumed: parsed.end, needs_input: false }, park_reason);
                 }
                 StepResult::Close => {
                     session.close_after_reply();
                     return (
-                        Progress { consumed: input.len(), wants_more: true },
+                        Progress { consumed: input.len(), needs_input: true },
                         ParkReason::NotParked,
                     );
                 }
             }
         }
-        at = chunk.end;
+        offset = chunk.end;
         match tail {
             Tail::Incomplete => {
-                return (Progress { consumed: at, wants_more: true }, ParkReason::NotParked);
+                return (Progress { consumed: offset, needs_input: true }, ParkReason::NotParked);
             }
             Tail::Invalid(_) if runner.has_batch() => {
                 state.parser = RequestParser::default();
-                return (Progress { consumed: at, wants_more: false }, ParkReason::Batch);
+                return (Progress { consumed: offset, needs_input: false }, ParkReason::Batch);
             }
             Tail::Invalid(error) => {
                 let text = format!("ERR {error}");
@@ -158,12 +158,12 @@ fn dispatch_commands(
                 gateway.stats.record_error("ERR");
                 session.close_after_reply();
                 return (
-                    Progress { consumed: input.len(), wants_more: true },
+                    Progress { consumed: input.len(), needs_input: true },
                     ParkReason::NotParked,
                 );
             }
             Tail::More if !authenticated && output.len() > UNAUTHENTICATED_OUTPUT_PAUSE => {
-                return (Progress { consumed: at, wants_more: false }, ParkReason::NotParked);
+                return (Progress { consumed: offset, needs_input: false }, ParkReason::NotParked);
             }
             Tail::More => {}
         }
@@ -190,12 +190,13 @@ fn record_sizes(
     }
     let logs = [(&instruments.large_requests, request), (&instruments.large_replies, reply)];
     for (log, bytes) in logs {
-        if log.wants(bytes)
+        if log.reaches_threshold(bytes)
             && let Some(number) = parsed.number
         {
             let (entry, args) = (gateway.registry.entry(number), parsed.args(input));
-            let ran = ExecutedCommand { session, entry, args, db: session.db.get(), time: None };
-            gateway.log_large_command(log, bytes, &ran);
+            let executed =
+                ExecutedCommand { session, entry, args, db: session.db.get(), time: None };
+            gateway.log_large_command(log, bytes, &executed);
         }
     }
 }

@@ -12,17 +12,17 @@ use crate::session::ParkReason;
 use crate::transactions::Transaction;
 
 impl Runner<'_> {
-    /// Routes an engine command. `first` is the slot of its first key, if known.
+    /// Routes an engine command. `first_slot` is the slot of its first key, if known.
     #[inline]
     pub(super) fn route_command(
         &mut self,
         entry: &CommandEntry,
         args: &Args<'_>,
-        first: Option<Slot>,
+        first_slot: Option<Slot>,
         writes: bool,
     ) -> RouteDecision {
         let leader_state = self.leader_state();
-        let decision = self.route_with_state(leader_state, entry, args, first, writes);
+        let decision = self.route_with_state(leader_state, entry, args, first_slot, writes);
         let decision = self.check_engine_version(decision, entry);
         self.check_memory(decision, entry, writes)
     }
@@ -34,10 +34,10 @@ impl Runner<'_> {
         &mut self,
         entry: &CommandEntry,
         args: &Args<'_>,
-        first: Option<Slot>,
+        first_slot: Option<Slot>,
         writes: bool,
     ) -> RouteDecision {
-        match self.route_command(entry, args, first, writes) {
+        match self.route_command(entry, args, first_slot, writes) {
             RouteDecision::Execute if !writes => self.check_expiry(entry, args),
             decision => decision,
         }
@@ -48,11 +48,11 @@ impl Runner<'_> {
         &mut self,
         entry: &CommandEntry,
         args: &Args<'_>,
-        first: Option<Slot>,
+        first_slot: Option<Slot>,
         writes: bool,
     ) -> RouteDecision {
         let leader_state = LeaderState { has_lease: true, ..self.leader_state() };
-        let decision = self.route_with_state(leader_state, entry, args, first, writes);
+        let decision = self.route_with_state(leader_state, entry, args, first_slot, writes);
         let decision = self.check_engine_version(decision, entry);
         // Queuing any command takes memory.
         match decision {
@@ -69,7 +69,8 @@ impl Runner<'_> {
     fn check_engine_version(&self, decision: RouteDecision, entry: &CommandEntry) -> RouteDecision {
         match decision {
             RouteDecision::Execute
-                if entry.revision > 0 && self.gateway.shard.engine_version() < entry.revision =>
+                if entry.min_engine_version > 0
+                    && self.gateway.shard.engine_version() < entry.min_engine_version =>
             {
                 RouteDecision::Reject(version::UPGRADE_PENDING)
             }
@@ -85,9 +86,9 @@ impl Runner<'_> {
         entry: &CommandEntry,
         writes: bool,
     ) -> RouteDecision {
-        let needs_room = writes && entry.has(Flags::DENYOOM);
+        let is_denyoom = writes && entry.has(Flags::DENYOOM);
         match decision {
-            RouteDecision::Execute if needs_room && self.gateway.shard.is_out_of_memory() => {
+            RouteDecision::Execute if is_denyoom && self.gateway.shard.is_out_of_memory() => {
                 RouteDecision::Reject(error::OUT_OF_MEMORY)
             }
             decision => decision,
@@ -101,14 +102,14 @@ impl Runner<'_> {
         leader_state: LeaderState,
         entry: &CommandEntry,
         args: &Args<'_>,
-        first: Option<Slot>,
+        first_slot: Option<Slot>,
         writes: bool,
     ) -> RouteDecision {
         if let Some(error) = self.gateway.upstream.rejection(writes) {
             return RouteDecision::Reject(error);
         }
         let is_owned = self.gateway.is_single_shard.get()
-            || match (entry.keys, first) {
+            || match (entry.keys, first_slot) {
                 (Keys::None, _) => true,
                 (Keys::One(_), Some(slot)) => self.gateway.owned_slots.borrow().contains(slot),
                 _ => false,
@@ -123,7 +124,7 @@ impl Runner<'_> {
             }
             return self.wait(ParkReason::Lease);
         }
-        self.route_slow_path(entry, args, first, writes, leader_state)
+        self.route_slow_path(entry, args, first_slot, writes, leader_state)
     }
 
     #[cold]
@@ -131,11 +132,11 @@ impl Runner<'_> {
         &mut self,
         entry: &CommandEntry,
         args: &Args<'_>,
-        first: Option<Slot>,
+        first_slot: Option<Slot>,
         writes: bool,
         leader_state: LeaderState,
     ) -> RouteDecision {
-        let slot = match slot_of(entry, args, first, self.gateway.is_single_shard.get()) {
+        let slot = match common_slot(entry, args, first_slot, self.gateway.is_single_shard.get()) {
             Ok(Some(slot)) => slot,
             Ok(None) => return self.route_keyless(writes, leader_state),
             Err(error) => return RouteDecision::Reject(error),
@@ -143,12 +144,12 @@ impl Runner<'_> {
         self.route_by_slot(slot, writes, !writes, leader_state)
     }
 
-    /// Routes by slot. `wants_lease` is set if the result depends on the applied state.
+    /// Routes by slot. `needs_lease` is set if the result depends on the applied state.
     pub(super) fn route_by_slot(
         &mut self,
         slot: Slot,
         writes: bool,
-        wants_lease: bool,
+        needs_lease: bool,
         leader_state: LeaderState,
     ) -> RouteDecision {
         // A learner has only part of the data, and a diverged replica has the wrong data.
@@ -167,7 +168,7 @@ impl Runner<'_> {
         }
         match route {
             Route::Local if !leader_state.is_leader => RouteDecision::Execute,
-            Route::Local if !wants_lease || leader_state.has_lease => RouteDecision::Execute,
+            Route::Local if !needs_lease || leader_state.has_lease => RouteDecision::Execute,
             Route::Local if self.has_batch() || self.session.read_index_confirmed.get() => {
                 RouteDecision::Execute
             }
@@ -187,8 +188,8 @@ impl Runner<'_> {
         if self.gateway.shard.verifier.has_diverged() {
             return RouteDecision::Reject(node_error::DIVERGED);
         }
-        if let Err(refusal) = self.gateway.check_membership() {
-            return RouteDecision::Reject(refusal);
+        if let Err(error) = self.gateway.check_membership() {
+            return RouteDecision::Reject(error);
         }
         if leader_state.is_leader {
             return RouteDecision::Execute;
@@ -215,7 +216,7 @@ impl Runner<'_> {
         entry: &CommandEntry,
         args: &Args<'_>,
     ) -> RouteDecision {
-        let slot = match slot_of(entry, args, None, self.gateway.is_single_shard.get()) {
+        let slot = match common_slot(entry, args, None, self.gateway.is_single_shard.get()) {
             Ok(Some(slot)) => slot,
             // Without a channel argument it applies to the client's own subscriptions.
             Ok(None) => return RouteDecision::Execute,
@@ -249,10 +250,10 @@ impl Runner<'_> {
         if let Some(error) = self.gateway.upstream.rejection(writes) {
             return RouteDecision::Reject(error);
         }
-        let wants_lease = watches || !writes;
-        let lacks_lease = leader_state.is_leader && wants_lease && !leader_state.has_lease;
+        let needs_lease = watches || !writes;
+        let lacks_lease = leader_state.is_leader && needs_lease && !leader_state.has_lease;
         match transaction.slot() {
-            Some(slot) => self.route_by_slot(slot, writes, wants_lease, leader_state),
+            Some(slot) => self.route_by_slot(slot, writes, needs_lease, leader_state),
             None if lacks_lease
                 && !self.has_batch()
                 && !self.session.read_index_confirmed.get() =>
@@ -269,7 +270,7 @@ impl Runner<'_> {
         if self.has_batch() {
             return RouteDecision::Wait(ParkReason::Batch);
         }
-        if self.has_waited_too_long() {
+        if self.wait_timed_out() {
             return RouteDecision::Reject(node_error::CLUSTER_DOWN);
         }
         RouteDecision::Wait(park_reason)
@@ -277,37 +278,37 @@ impl Runner<'_> {
 
     /// Whether the connection's next command has waited longer than the leaderless timeout. The
     /// first call starts the timer.
-    pub(super) fn has_waited_too_long(&self) -> bool {
+    pub(super) fn wait_timed_out(&self) -> bool {
         let since = self.session.leaderless_since.get().unwrap_or(self.now);
         self.session.leaderless_since.set(Some(since));
         let limit = self.gateway.cluster().timing().leaderless_timeout();
-        let is_too_long = self.now.saturating_duration_since(since) > limit;
-        if is_too_long {
+        let timed_out = self.now.saturating_duration_since(since) > limit;
+        if timed_out {
             self.session.leaderless_since.set(None);
         }
-        is_too_long
+        timed_out
     }
 }
 
 /// Returns the common slot of a command's keys, or `None` if it has no keys.
-pub(crate) fn slot_of(
+pub(crate) fn common_slot(
     entry: &CommandEntry,
     args: &Args<'_>,
-    first: Option<Slot>,
+    first_slot: Option<Slot>,
     is_single_shard: bool,
 ) -> Result<Option<Slot>, CommandError> {
-    match (entry.keys, first) {
+    match (entry.keys, first_slot) {
         (Keys::None, _) => return Ok(None),
-        (Keys::One(_), Some(_)) => return Ok(first),
+        (Keys::One(_), Some(_)) => return Ok(first_slot),
         _ => {}
     }
     let mut key_indexes = Vec::new();
     for spec in entry.command.spec.key_specs.iter().flatten() {
         // A malformed command fails in its handler, with the handler's error message.
-        let _ = spec.find_in(args.len(), |word| args.get(word), &mut key_indexes);
+        let _ = spec.find_in(args.len(), |index| args.get(index), &mut key_indexes);
     }
-    let mut slots = key_indexes.iter().map(|word| Slot::of_key(args.get(*word)));
-    let Some(slot) = slots.next() else { return Ok(first) };
+    let mut slots = key_indexes.iter().map(|index| Slot::of_key(args.get(*index)));
+    let Some(slot) = slots.next() else { return Ok(first_slot) };
     if !is_single_shard {
         if slots.any(|other| other != slot) {
             return Err(node_error::CROSS_SLOT);

@@ -9,11 +9,11 @@ use quoris_engine::{Args, Command, CommandError, Run, error};
 use quoris_resp::{Writer, encode_command};
 use tokio::time::Instant;
 
-use super::admission::LARGE_REQUEST;
+use super::admission::LARGE_REQUEST_BYTES;
 use super::apply_reply_mode;
 use super::chunk::ParsedCommand;
-use super::route::slot_of;
-use crate::batch::{Batch, Request, spans_of};
+use super::route::common_slot;
+use crate::batch::{Batch, Request, parse_spans};
 use crate::blocking::{Waiter, is_null_reply, may_block};
 use crate::command_timer::CommandTimer;
 use crate::commands;
@@ -96,7 +96,7 @@ impl<'a> Runner<'a> {
             session.last_command.set(self.last_command);
         }
         if self.has_batch {
-            self.gateway.instruments.traces.joined(self.now);
+            self.gateway.instruments.traces.on_batch_joined(self.now);
             self.gateway.flusher.wake();
         }
         self.has_batch
@@ -129,7 +129,7 @@ impl<'a> Runner<'a> {
         }
         if self.gateway.scripts.is_running()
             && !entry.has(Flags::ALLOW_BUSY)
-            && let Some(step) = self.while_script_runs(parsed, entry, args, output)
+            && let Some(step) = self.dispatch_during_script(parsed, entry, args, output)
         {
             return step;
         }
@@ -142,24 +142,24 @@ impl<'a> Runner<'a> {
                 MultiRole::SessionOnly | MultiRole::NotQueued | MultiRole::Watch => {}
             }
         }
-        let as_read = self.as_read(entry, &args);
+        let variant = self.read_only_variant(entry, &args);
         let writes = match entry.command.run {
             Run::Read(_) if entry.handler.is_none() => false,
             Run::Write(_) if self.gateway.is_cluster_wide(entry) => {
                 return self.node_command(entry, args, output);
             }
-            Run::Write(_) => as_read.is_none(),
+            Run::Write(_) => variant.is_none(),
             _ => return self.node_command(entry, args, output),
         };
-        match self.route_to_run(entry, &args, parsed.prepared.map(|ready| ready.slot), writes) {
+        match self.route_to_run(entry, &args, parsed.prepared.map(|key| key.slot), writes) {
             RouteDecision::Execute => {}
             RouteDecision::Reject(error) => return self.reject(entry, &error, output),
             RouteDecision::Wait(park_reason) => return StepResult::ParkAndRetry(park_reason),
         }
-        if self.gateway.is_paused(writes, entry.pauses_as_write && as_read.is_none()) {
+        if self.gateway.is_paused(writes, entry.pauses_as_write && variant.is_none()) {
             return StepResult::ParkAndRetry(ParkReason::Paused);
         }
-        if self.has_batch && as_read.is_some() {
+        if self.has_batch && variant.is_some() {
             // Run the script after the batch: it can yield there, but not inside an entry.
             return StepResult::ParkAndRetry(ParkReason::Batch);
         }
@@ -170,7 +170,7 @@ impl<'a> Runner<'a> {
             flush::propose_batch(self.gateway);
         }
         let request_bytes = parsed.end - parsed.start;
-        if writes && (entry.needs_budget || request_bytes > LARGE_REQUEST) {
+        if writes && (entry.needs_budget || request_bytes > LARGE_REQUEST_BYTES) {
             match self.admit_command(entry, &args, request_bytes) {
                 RouteDecision::Execute => {}
                 RouteDecision::Reject(error) => return self.reject(entry, &error, output),
@@ -179,8 +179,8 @@ impl<'a> Runner<'a> {
         }
         self.command_count += 1;
         self.last_command = Some(number);
-        if let Some(as_read) = as_read {
-            return self.script(entry, as_read, args, output);
+        if let Some(variant) = variant {
+            return self.run_script(entry, variant, args, output);
         }
         if !writes && !self.has_batch {
             return self.read(entry, args, output);
@@ -192,17 +192,17 @@ impl<'a> Runner<'a> {
             db: self.session.db.get(),
             prepared: parsed.prepared,
         };
-        if writes && entry.as_read.is_some() {
+        if writes && entry.read_variant.is_some() {
             self.set_script_caller();
         }
         let mut open_batch = self.gateway.open_batch.borrow_mut();
-        let join = if writes { Batch::push_write } else { Batch::push_read };
-        let first = open_batch.items.len();
-        join(&mut open_batch, self.session, &request);
+        let push = if writes { Batch::push_write } else { Batch::push_read };
+        let first_item = open_batch.items.len();
+        push(&mut open_batch, self.session, &request);
         drop(open_batch);
         self.has_batch = true;
         if writes {
-            self.gateway.enqueue_wakeups(first);
+            self.gateway.enqueue_wakeups(first_item);
         }
         if may_block(entry, &args) {
             self.gateway.mark_first_attempt(self.session);
@@ -215,9 +215,13 @@ impl<'a> Runner<'a> {
     /// script is declared or called read-only, or if this node is a follower or a replica of an
     /// upstream master.
     #[inline]
-    pub(super) fn as_read(&self, entry: &CommandEntry, args: &Args<'_>) -> Option<ReadOnlyVariant> {
-        let command = entry.as_read?;
-        let is_declared = !entry.command.writes()
+    pub(super) fn read_only_variant(
+        &self,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+    ) -> Option<ReadOnlyVariant> {
+        let command = entry.read_variant?;
+        let is_declared = !entry.command.is_write()
             || self.gateway.shard.engine.borrow().is_read_only_script(entry.command, args);
         if is_declared {
             return Some(ReadOnlyVariant { command, reason: ReadOnlyReason::Declared });
@@ -231,7 +235,7 @@ impl<'a> Runner<'a> {
     /// the connection is `READONLY`.
     #[cold]
     fn may_run_on_follower(&self, entry: &CommandEntry, args: &Args<'_>) -> bool {
-        let has_keys = || !matches!(slot_of(entry, args, None, true), Ok(None));
+        let has_keys = || !matches!(common_slot(entry, args, None, true), Ok(None));
         self.gateway.shard.group().leader().is_some()
             && (self.session.readonly.get() || !has_keys())
     }
@@ -292,7 +296,7 @@ impl<'a> Runner<'a> {
         StepResult::ParkAfter(ParkReason::Blocked)
     }
 
-    pub(super) fn read_in(
+    pub(super) fn read_in_db(
         &mut self,
         db: u16,
         entry: &CommandEntry,
@@ -318,14 +322,15 @@ impl<'a> Runner<'a> {
         args: Args<'_>,
         output: &mut Vec<u8>,
     ) -> Option<Duration> {
-        if let Some(command) = entry.as_read {
+        if let Some(command) = entry.read_variant {
             return self.read_script(db, entry, command, args, output);
         }
         let limit = self.gateway.shard.output_bytes_max();
         let mut reply = Writer::new(output, self.session.protocol.get()).with_limit(limit);
-        let at = self.gateway.read_at(self.session, entry, db, self.now_ms);
+        let params = self.gateway.read_params(self.session, entry, db, self.now_ms);
         self.timer.before(entry);
-        let result = self.gateway.shard.engine.borrow().read(at, entry.command, args, &mut reply);
+        let result =
+            self.gateway.shard.engine.borrow().read(params, entry.command, args, &mut reply);
         let time = self.timer.after(entry);
         if let Err(error) = result {
             self.gateway.stats.record_failed(entry.number);
@@ -344,14 +349,16 @@ impl<'a> Runner<'a> {
         output: &mut Vec<u8>,
     ) -> Option<Duration> {
         // Leadership may have changed since the script was queued.
-        let reason = self.as_read(entry, &args).map_or(ReadOnlyReason::NotLeader, |it| it.reason);
+        let reason = self
+            .read_only_variant(entry, &args)
+            .map_or(ReadOnlyReason::NotLeader, |script| script.reason);
         self.timer.before(entry);
         self.gateway.monitor_script(self.session, entry, args, db);
-        let at = self.gateway.read_at(self.session, entry, db, self.now_ms);
+        let params = self.gateway.read_params(self.session, entry, db, self.now_ms);
         self.gateway.read_script(
             self.session,
             (entry, ReadOnlyVariant { command, reason }),
-            at,
+            params,
             args,
             output,
         );
@@ -374,12 +381,12 @@ impl<'a> Runner<'a> {
                 _ => StepResult::ParkAndRetry(ParkReason::Batch),
             };
         }
-        let takes_keys = entry.deletes_keys();
+        let deletes_keys = entry.deletes_keys();
         let decision = match entry.role {
             _ if entry.keys == Keys::None => RouteDecision::Execute,
             MultiRole::Watch if self.session.is_in_multi() => RouteDecision::Execute,
             MultiRole::Watch => self.route_to_run(entry, &args, None, false),
-            _ if takes_keys => self.route_command(entry, &args, None, true),
+            _ if deletes_keys => self.route_command(entry, &args, None, true),
             _ => self.route_shard_channel(entry, &args),
         };
         match decision {
@@ -387,7 +394,7 @@ impl<'a> Runner<'a> {
             RouteDecision::Reject(error) => return self.reject(entry, &error, output),
             RouteDecision::Wait(park_reason) => return StepResult::ParkAndRetry(park_reason),
         }
-        if self.gateway.is_paused(takes_keys, entry.pauses_as_write) {
+        if self.gateway.is_paused(deletes_keys, entry.pauses_as_write) {
             return StepResult::ParkAndRetry(ParkReason::Paused);
         }
         self.command_count += 1;
@@ -431,8 +438,8 @@ impl<'a> Runner<'a> {
                 *self.session.async_command.borrow_mut() = Some(future);
                 StepResult::ParkAfter(ParkReason::AsyncCommand)
             }
-            Ok(Outcome::Write(words)) => {
-                self.write_internal(&words);
+            Ok(Outcome::Write(command)) => {
+                self.write_internal(&command);
                 StepResult::Next
             }
             Err(error) => {
@@ -447,12 +454,12 @@ impl<'a> Runner<'a> {
     }
 
     /// Adds an internal write to the open batch on the client's behalf.
-    fn write_internal(&mut self, words: &[Vec<u8>]) {
-        let number = self.gateway.registry.number_of(&words[0]);
+    fn write_internal(&mut self, command: &[Vec<u8>]) {
+        let number = self.gateway.registry.number_of(&command[0]);
         let number = number.expect("handlers only name registered commands");
         let mut bytes = Vec::new();
-        encode_command(&mut bytes, words.iter().map(Vec::as_slice));
-        let spans = spans_of(&bytes);
+        encode_command(&mut bytes, command.iter().map(Vec::as_slice));
+        let spans = parse_spans(&bytes);
         let request = Request {
             args: Args::new(&bytes, &spans),
             encoded: Some((&bytes, &spans)),

@@ -13,22 +13,22 @@ use crate::session::ParkReason;
 
 impl Runner<'_> {
     /// Runs a read-only script. Parks the connection if the script needs more than one time slice.
-    pub(super) fn script(
+    pub(super) fn run_script(
         &mut self,
         entry: &CommandEntry,
-        as_read: ReadOnlyVariant,
+        variant: ReadOnlyVariant,
         args: Args<'_>,
         output: &mut Vec<u8>,
     ) -> StepResult {
         let db = self.session.db.get();
-        let at = self.gateway.read_at(self.session, entry, db, self.now_ms);
+        let params = self.gateway.read_params(self.session, entry, db, self.now_ms);
         self.timer.before(entry);
-        let call = ScriptCall::new(&args, entry, as_read, at);
+        let call = ScriptCall::new(&args, entry, variant, params);
         self.gateway.monitor_script(self.session, entry, args, db);
         match self.gateway.start_script(self.session, call, Instant::now()) {
-            FirstSlice::Finished(ScriptOutput { reply, result, reply_info: told, keys }) => {
+            FirstSlice::Finished(ScriptOutput { reply, result, reply_info, keys }) => {
                 let time = self.timer.after(entry);
-                self.gateway.count_script(entry.number, &result, told);
+                self.gateway.count_script(entry.number, &result, reply_info);
                 self.gateway.track_script_reads(self.session, &keys);
                 self.gateway.after_command(&ExecutedCommand {
                     session: self.session,
@@ -52,7 +52,7 @@ impl Runner<'_> {
     /// Handles a command while a script is running. Routing errors are returned immediately;
     /// otherwise the command waits, or gets `BUSY` after the threshold.
     #[cold]
-    pub(super) fn while_script_runs(
+    pub(super) fn dispatch_during_script(
         &mut self,
         parsed: &ParsedCommand,
         entry: &CommandEntry,
@@ -65,8 +65,8 @@ impl Runner<'_> {
         if let Run::Read(_) | Run::Write(_) = entry.command.run
             && !self.session.is_in_multi()
         {
-            let first = parsed.prepared.map(|ready| ready.slot);
-            match self.route_command(entry, &args, first, entry.command.writes()) {
+            let first_slot = parsed.prepared.map(|key| key.slot);
+            match self.route_command(entry, &args, first_slot, entry.command.is_write()) {
                 RouteDecision::Reject(error) => return Some(self.reject(entry, &error, output)),
                 RouteDecision::Wait(ParkReason::Leader) => {
                     return Some(StepResult::ParkAndRetry(ParkReason::Leader));
@@ -75,7 +75,7 @@ impl Runner<'_> {
                 RouteDecision::Execute | RouteDecision::Wait(_) => {}
             }
         }
-        Some(match self.gateway.busy(self.now) {
+        Some(match self.gateway.busy_error(self.now) {
             Some(error) => self.reject(entry, &error, output),
             None => StepResult::ParkAndRetry(ParkReason::Script),
         })

@@ -6,10 +6,10 @@ use quoris_engine::{Args, CommandError, Run, Slot, error};
 use quoris_resp::{Writer, encode_command, parse_i64};
 
 use super::chunk::ParsedCommand;
-use super::route::slot_of;
+use super::route::common_slot;
 use super::run::{RouteDecision, Runner, StepResult};
 use super::{OUTPUT_PAUSE_BYTES, apply_reply_mode};
-use crate::batch::{ItemKind, Request, spans_of};
+use crate::batch::{ItemKind, Request, parse_spans};
 use crate::commands::config::{SETTING_COMMAND, as_replicated_write};
 use crate::flush;
 use crate::node_error;
@@ -30,8 +30,8 @@ enum WatchCheck {
 
 /// Whether a command that is read-only when queued is still read-only at `EXEC`. A function may be
 /// replaced by one that writes in the meantime.
-fn stays_read_only(entry: &CommandEntry, as_read: ReadOnlyVariant) -> bool {
-    as_read.reason == ReadOnlyReason::NotLeader || entry.command.spec.name != "fcall"
+fn stays_read_only(entry: &CommandEntry, variant: ReadOnlyVariant) -> bool {
+    variant.reason == ReadOnlyReason::NotLeader || entry.command.spec.name != "fcall"
 }
 
 impl Runner<'_> {
@@ -50,27 +50,29 @@ impl Runner<'_> {
             return self.reject_in_multi(Some(entry), &node_error::NOT_IN_EXEC, output);
         }
         let args = parsed.args(input);
-        let first = parsed.prepared.map(|ready| ready.slot);
-        let as_read = self.as_read(entry, &args);
+        let first_slot = parsed.prepared.map(|key| key.slot);
+        let variant = self.read_only_variant(entry, &args);
         let kind = match entry.command.run {
             Run::Read(_) => ItemKind::Read,
-            Run::Write(_) if as_read.is_some_and(|it| stays_read_only(entry, it)) => ItemKind::Read,
+            Run::Write(_) if variant.is_some_and(|script| stays_read_only(entry, script)) => {
+                ItemKind::Read
+            }
             Run::Write(_) => ItemKind::Write,
             Run::Node | Run::Container(_) => ItemKind::Node,
         };
         let decision = match kind {
             ItemKind::Node if entry.keys == Keys::None => RouteDecision::Execute,
             ItemKind::Node => self.route_shard_channel(entry, &args),
-            _ => self.route_to_queue(entry, &args, first, kind == ItemKind::Write),
+            _ => self.route_to_queue(entry, &args, first_slot, kind == ItemKind::Write),
         };
         match decision {
             RouteDecision::Execute => {}
             RouteDecision::Reject(error) => {
                 return self.reject_in_multi(Some(entry), &error, output);
             }
-            RouteDecision::Wait(hold) => return StepResult::ParkAndRetry(hold),
+            RouteDecision::Wait(reason) => return StepResult::ParkAndRetry(reason),
         }
-        let pauses_as_write = entry.pauses_as_write && as_read.is_none();
+        let pauses_as_write = entry.pauses_as_write && variant.is_none();
         if self.gateway.is_paused(kind == ItemKind::Write, pauses_as_write) {
             return StepResult::ParkAndRetry(ParkReason::Paused);
         }
@@ -80,7 +82,7 @@ impl Runner<'_> {
         // All keys of a command share a slot, except with a single shard, where it does not matter.
         let slot = match kind {
             ItemKind::Node => None,
-            _ => first.or_else(|| slot_of(entry, &args, None, true).ok().flatten()),
+            _ => first_slot.or_else(|| common_slot(entry, &args, None, true).ok().flatten()),
         };
         if self.push(parsed, entry, input, (kind, slot), pauses_as_write) {
             self.gateway.close_on_query_buffer_limit(self.session);
@@ -108,13 +110,13 @@ impl Runner<'_> {
         let request = Request { args, encoded, number, db, prepared };
         let config = self.gateway.config.borrow();
         if entry.role == MultiRole::ConfigSet
-            && let Some(words) = as_replicated_write(&config, &args)
+            && let Some(command) = as_replicated_write(&config, &args)
         {
             let mut bytes = Vec::new();
-            encode_command(&mut bytes, words.iter().map(Vec::as_slice));
-            let spans = spans_of(&bytes);
+            encode_command(&mut bytes, command.iter().map(Vec::as_slice));
+            let spans = parse_spans(&bytes);
             let number =
-                self.gateway.registry.number_of(&words[0]).expect("the command is registered");
+                self.gateway.registry.number_of(&command[0]).expect("the command is registered");
             let args = Args::new(&bytes, &spans);
             let request = Request { args, encoded: None, number, db, prepared: None };
             transaction.push(&request, ItemKind::Write, None);
@@ -210,7 +212,7 @@ impl Runner<'_> {
             drop(queued);
             self.gateway.monitor_exec(self.session, entry, *args);
             // This `EXEC` counts as a failed call, not as a rejected one.
-            self.count(entry);
+            self.count_call(entry);
             self.gateway.stats.record_failed(entry.number);
             return self.abort(None, &node_error::EXEC_ABORT, output);
         }
@@ -224,8 +226,8 @@ impl Runner<'_> {
                 return self.abort_exec(entry, &error, output);
             }
         };
-        let decision = match self.route_transaction(transaction, watches || !conditions.is_empty())
-        {
+        let has_checks = watches || !conditions.is_empty();
+        let decision = match self.route_transaction(transaction, has_checks) {
             RouteDecision::Execute => self.route_conditions(&conditions, slot, writes),
             other => other,
         };
@@ -243,7 +245,7 @@ impl Runner<'_> {
                 return self.abort_exec(entry, &error, output);
             }
             RouteDecision::Reject(error) => return self.abort(Some(entry), &error, output),
-            RouteDecision::Wait(hold) => return StepResult::ParkAndRetry(hold),
+            RouteDecision::Wait(reason) => return StepResult::ParkAndRetry(reason),
         }
         if is_paused {
             return StepResult::ParkAndRetry(ParkReason::Paused);
@@ -261,28 +263,28 @@ impl Runner<'_> {
                 WatchCheck::Unchanged => {}
                 WatchCheck::Changed => {
                     self.gateway.monitor_exec(self.session, entry, *args);
-                    return self.exec_changed(entry, output);
+                    return self.reply_exec_null(entry, output);
                 }
-                WatchCheck::Wait(hold) => return StepResult::ParkAndRetry(hold),
+                WatchCheck::Wait(reason) => return StepResult::ParkAndRetry(reason),
             }
             ends_batch = writes && self.watches_key_with_ttl();
         }
         if !conditions.is_empty() {
             match self.check_conditions(&conditions, writes, now_ms) {
-                Ok((WatchCheck::Unchanged, expire)) => ends_batch |= writes && expire,
-                Ok((WatchCheck::Changed, _)) => return self.exec_changed(entry, output),
-                Ok((WatchCheck::Wait(hold), _)) => return StepResult::ParkAndRetry(hold),
+                Ok((WatchCheck::Unchanged, has_ttl)) => ends_batch |= writes && has_ttl,
+                Ok((WatchCheck::Changed, _)) => return self.reply_exec_null(entry, output),
+                Ok((WatchCheck::Wait(reason), _)) => return StepResult::ParkAndRetry(reason),
                 Err(error) => return self.abort_exec(entry, &error, output),
             }
         }
         match self.admit_transaction() {
             RouteDecision::Execute => {}
             RouteDecision::Reject(error) => return self.abort_exec(entry, &error, output),
-            RouteDecision::Wait(hold) => return StepResult::ParkAndRetry(hold),
+            RouteDecision::Wait(reason) => return StepResult::ParkAndRetry(reason),
         }
         let transaction = self.session.transaction.take().expect("the transaction is still queued");
         self.gateway.unwatch(self.session);
-        self.count(entry);
+        self.count_call(entry);
         if !writes && !self.has_batch {
             self.exec_read_only(&transaction, output);
             self.gateway.monitor_exec(self.session, entry, *args);
@@ -290,12 +292,12 @@ impl Runner<'_> {
         }
         self.set_script_caller();
         let mut open_batch = self.gateway.open_batch.borrow_mut();
-        let first = open_batch.items.len();
-        let refused = |request: &Request<'_>| self.recheck_permissions(request);
-        open_batch.push_transaction(self.session, &transaction, (entry.number, &args[0]), refused);
+        let first_item = open_batch.items.len();
+        let recheck = |request: &Request<'_>| self.recheck_permissions(request);
+        open_batch.push_transaction(self.session, &transaction, (entry.number, &args[0]), recheck);
         drop(open_batch);
         self.has_batch = true;
-        self.gateway.enqueue_wakeups(first);
+        self.gateway.enqueue_wakeups(first_item);
         if ends_batch {
             // Stamp the entry with the time of the check, so that no watched key expires in
             // between.
@@ -325,7 +327,7 @@ impl Runner<'_> {
             return WatchCheck::Unchanged;
         }
         // Writes that might touch the key could keep arriving forever. Aborting is always safe.
-        if self.has_waited_too_long() {
+        if self.wait_timed_out() {
             WatchCheck::Changed
         } else {
             WatchCheck::Wait(ParkReason::InFlight)
@@ -380,16 +382,17 @@ impl Runner<'_> {
             (decides_expiry && conditions.has_pending_expiry(&engine, now_ms))
                 .then_some(ParkReason::Expiry)
         };
-        if let Some(hold) = wait {
+        if let Some(reason) = wait {
             // As with watched keys, aborting the transaction is always safe.
-            let too_long = self.has_waited_too_long();
+            let timed_out = self.wait_timed_out();
             return Ok((
-                if too_long { WatchCheck::Changed } else { WatchCheck::Wait(hold) },
+                if timed_out { WatchCheck::Changed } else { WatchCheck::Wait(reason) },
                 false,
             ));
         }
-        let (hold, expire) = conditions.evaluate(&engine, self.gateway.expiry_ms(now_ms))?;
-        Ok((if hold { WatchCheck::Unchanged } else { WatchCheck::Changed }, expire))
+        let (satisfied, depends_on_ttl) =
+            conditions.evaluate(&engine, self.gateway.expiry_ms(now_ms))?;
+        Ok((if satisfied { WatchCheck::Unchanged } else { WatchCheck::Changed }, depends_on_ttl))
     }
 
     /// Answers EXEC with null, because a watched key has changed or a condition does not hold.
@@ -397,9 +400,9 @@ impl Runner<'_> {
         clippy::redundant_closure_for_method_calls,
         reason = "the method is not generic over the writer's lifetime"
     )]
-    fn exec_changed(&mut self, entry: &CommandEntry, output: &mut Vec<u8>) -> StepResult {
+    fn reply_exec_null(&mut self, entry: &CommandEntry, output: &mut Vec<u8>) -> StepResult {
         self.gateway.discard_transaction(self.session);
-        self.count(entry);
+        self.count_call(entry);
         self.reply_in_order(output, |reply| reply.null_array());
         StepResult::Next
     }
@@ -416,7 +419,7 @@ impl Runner<'_> {
                 self.gateway.count_error(&error);
                 Writer::new(output, self.session.protocol.get()).error(error.as_str());
             } else if kind == ItemKind::Read {
-                self.read_in(request.db, entry, request.args, output);
+                self.read_in_db(request.db, entry, request.args, output);
             } else {
                 self.timer.before(entry);
                 run_node(self.gateway, self.session, entry, request.args, output);
@@ -444,7 +447,7 @@ impl Runner<'_> {
         self.gateway.denial_in_exec(self.session, entry, &request.args)
     }
 
-    fn count(&mut self, entry: &CommandEntry) {
+    fn count_call(&mut self, entry: &CommandEntry) {
         self.command_count += 1;
         self.last_command = Some(entry.number);
         self.timer.before(entry);
@@ -462,16 +465,16 @@ impl Runner<'_> {
         if self.gateway.open_batch.borrow().is_full() {
             return StepResult::ParkAndRetry(ParkReason::Batch);
         }
-        self.count(entry);
-        let mut text = Vec::new();
-        let mut reply = Writer::new(&mut text, self.session.protocol.get());
+        self.count_call(entry);
+        let mut encoded = Vec::new();
+        let mut reply = Writer::new(&mut encoded, self.session.protocol.get());
         let mut cx = NodeCx { gateway: self.gateway, session: self.session };
         if let Err(error) = handler(&mut cx, args, &mut reply) {
             reply.error(error.as_str());
             self.gateway.stats.record_failed(entry.number);
             self.gateway.count_error(&error);
         }
-        self.gateway.open_batch.borrow_mut().push_reply(self.session, |reply| reply.raw(&text));
+        self.gateway.open_batch.borrow_mut().push_reply(self.session, |reply| reply.raw(&encoded));
         StepResult::Next
     }
 

@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long to wait for entries to be committed and applied.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
-const TAKEN: KeyAccess = KeyAccess::TAKE;
+const KEY_ACCESS: KeyAccess = KeyAccess::TAKE;
 
 const KEYS_OPTION: KeywordOption = KeywordOption::new("KEYS", 6, &[("AUTH", 1), ("AUTH2", 2)]);
 
@@ -57,19 +57,19 @@ const ARGS: &[Arg] = &[
     key("keys").after("KEYS").multiple().optional(),
 ];
 
-/// MIGRATE host port key | "" destination-db timeout [COPY] [REPLACE]
-/// [AUTH password | AUTH2 username password] [KEYS key [key …]]
+/// `MIGRATE host port key | "" destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2
+/// username password] [KEYS key [key …]]`
 const MIGRATE: NodeCommand = NodeCommand::new(
     Spec::new("migrate", Group::Generic, "2.6.0", "Moves keys to another server.")
         .args(ARGS)
         .keys([
-            Some(KeySpec::single_unless_empty(3).access(TAKEN)),
-            Some(KeySpec::all_after_option(KEYS_OPTION).access(TAKEN)),
+            Some(KeySpec::single_unless_empty(3).access(KEY_ACCESS)),
+            Some(KeySpec::all_after_option(KEYS_OPTION).access(KEY_ACCESS)),
             None,
         ])
         .arity(-6)
         .categories(Categories::WRITE.or(Categories::DANGEROUS))
-        .differs(
+        .redis_difference(
             "Reads continue during the transfer. Not allowed in transactions or scripts. The \
          target must be Redis 7.2 or newer.",
         )
@@ -113,7 +113,7 @@ type Transferred<'a> = (&'a [u8], u128);
 
 impl Job {
     async fn run(self) -> Result<&'static str> {
-        let _held = self.gateway.pause_writes();
+        let _pause = self.gateway.pause_writes();
         self.drain_writes().await?;
         let keys: Vec<&[u8]> = self.request.keys.iter().map(Vec::as_slice).collect();
         let shard = &self.gateway.shard;
@@ -128,7 +128,7 @@ impl Job {
         }
         let mut target = Target::open(&self.gateway.dial, &self.request).await?;
         let (transferred, error) = self.transfer(&keys, &mut target).await;
-        if !self.request.copies && !transferred.is_empty() {
+        if !self.request.copy && !transferred.is_empty() {
             self.remove(&transferred).await?;
         }
         error.map_or(Ok("OK"), Err)
@@ -137,9 +137,9 @@ impl Job {
     /// Waits until all accepted writes are applied, then confirms leadership.
     async fn drain_writes(&self) -> Result {
         let gateway = &self.gateway;
-        let end = Instant::now() + COMMIT_TIMEOUT;
+        let deadline = Instant::now() + COMMIT_TIMEOUT;
         while !gateway.open_batch.borrow().is_empty() || gateway.pending.borrow().len() > 0 {
-            if Instant::now() > end {
+            if Instant::now() > deadline {
                 return Err(node_error::TRY_AGAIN);
             }
             sleep(POLL_INTERVAL).await;
@@ -147,7 +147,7 @@ impl Job {
         gateway.shard.group().renew_lease().await.map_err(|_| node_error::TRY_AGAIN)
     }
 
-    fn departing(&self, key: &[u8]) -> Option<quoris_engine::MigratingKey> {
+    fn dump_key(&self, key: &[u8]) -> Option<quoris_engine::MigratingKey> {
         self.gateway.shard.engine.borrow().dump_for_migrate(self.db, key, 0)
     }
 
@@ -159,36 +159,38 @@ impl Job {
     ) -> (Vec<Transferred<'a>>, Option<CommandError>) {
         let mut sent = Vec::new();
         for key in keys {
-            let Some(departing) = self.departing(key) else { continue };
+            let Some(dump) = self.dump_key(key) else { continue };
             let now_ms = self.gateway.shard.now_ms();
-            let ttl_ms = departing.expire_at_ms.map_or(0, |at| at.saturating_sub(now_ms).max(1));
-            if let Err(error) = target.restore(&self.request, key, ttl_ms, &departing).await {
+            let ttl_ms = dump
+                .expire_at_ms
+                .map_or(0, |expire_at_ms| expire_at_ms.saturating_sub(now_ms).max(1));
+            if let Err(error) = target.restore(&self.request, key, ttl_ms, &dump).await {
                 // Earlier keys may have arrived, but none is acknowledged, so keep them all.
                 return (Vec::new(), Some(error));
             }
-            sent.push((*key, departing.digest));
+            sent.push((*key, dump.digest));
         }
-        let (mut transferred, mut problem) = (Vec::new(), None);
-        for one in sent {
+        let (mut transferred, mut first_error) = (Vec::new(), None);
+        for sent_key in sent {
             match target.read_status().await {
-                Ok(Ok(())) => transferred.push(one),
-                Ok(Err(rejection)) => problem = problem.or(Some(rejection)),
+                Ok(Ok(())) => transferred.push(sent_key),
+                Ok(Err(rejection)) => first_error = first_error.or(Some(rejection)),
                 Err(io_error) => return (transferred, Some(io_error)),
             }
         }
-        (transferred, problem)
+        (transferred, first_error)
     }
 
     /// Deletes the transferred keys and waits until that is applied.
     async fn remove(&self, transferred: &[Transferred<'_>]) -> Result {
         let gateway = &self.gateway;
         gateway.shard.propose(MIGRATED_KEYS, payload(self.db, transferred));
-        let end = Instant::now() + COMMIT_TIMEOUT;
+        let deadline = Instant::now() + COMMIT_TIMEOUT;
         let exists = |(key, digest): &Transferred<'_>| {
             gateway.shard.engine.borrow().is_unchanged(self.db, key, *digest, 0)
         };
         while transferred.iter().any(exists) {
-            if !gateway.shard.group().is_leader() || Instant::now() > end {
+            if !gateway.shard.group().is_leader() || Instant::now() > deadline {
                 return Err(node_error::OUTCOME_UNKNOWN);
             }
             sleep(POLL_INTERVAL).await;
@@ -200,10 +202,10 @@ impl Job {
 fn payload(db: u16, transferred: &[Transferred<'_>]) -> Bytes {
     let mut out = Vec::new();
     encode_command(&mut out, [b"SELECT" as &[u8], db.to_string().as_bytes()].into_iter());
-    let mut words = vec![b"quoris.departed".to_vec()];
+    let mut command = vec![b"quoris.departed".to_vec()];
     for (key, digest) in transferred {
-        words.extend([key.to_vec(), format!("{digest:032x}").into_bytes()]);
+        command.extend([key.to_vec(), format!("{digest:032x}").into_bytes()]);
     }
-    encode_command(&mut out, words.iter().map(Vec::as_slice));
+    encode_command(&mut out, command.iter().map(Vec::as_slice));
     out.into()
 }

@@ -21,11 +21,11 @@ pub(super) struct MigrateArgs {
     /// Timeout for each network operation.
     pub(super) timeout: Duration,
     /// `COPY`: keep the keys on this node.
-    pub(super) copies: bool,
+    pub(super) copy: bool,
     /// `REPLACE`: overwrite existing keys on the target.
-    pub(super) replaces: bool,
+    pub(super) replace: bool,
     /// The arguments of `AUTH`; empty for none.
-    pub(super) login: Vec<Vec<u8>>,
+    pub(super) auth_args: Vec<Vec<u8>>,
     pub(super) keys: Vec<Vec<u8>>,
 }
 
@@ -37,32 +37,33 @@ impl MigrateArgs {
             address: address(&args[1], &args[2]),
             db: 0,
             timeout: DEFAULT_TIMEOUT,
-            copies: false,
-            replaces: false,
-            login: Vec::new(),
+            copy: false,
+            replace: false,
+            auth_args: Vec::new(),
             // An empty argument is not a key: it is exempt from the ACL and slot checks.
             keys: args.range(3..4).filter(|key| !key.is_empty()).map(<[u8]>::to_vec).collect(),
         };
-        let mut at = 6;
-        while let Some(word) = args.try_get(at) {
-            let is = |option: &str| word.eq_ignore_ascii_case(option.as_bytes());
-            at += 1;
-            if is("copy") {
-                request.copies = true;
-            } else if is("replace") {
-                request.replaces = true;
-            } else if is("auth") || is("auth2") {
-                let count = if is("auth") { 1 } else { 2 };
-                if at + count > args.len() {
+        let mut index = 6;
+        while let Some(arg) = args.try_get(index) {
+            let is_option = |option: &str| arg.eq_ignore_ascii_case(option.as_bytes());
+            index += 1;
+            if is_option("copy") {
+                request.copy = true;
+            } else if is_option("replace") {
+                request.replace = true;
+            } else if is_option("auth") || is_option("auth2") {
+                let count = if is_option("auth") { 1 } else { 2 };
+                if index + count > args.len() {
                     return Err(error::SYNTAX);
                 }
-                request.login = (at..at + count).map(|at| args[at].to_vec()).collect();
-                at += count;
-            } else if is("keys") {
+                request.auth_args =
+                    (index..index + count).map(|index| args[index].to_vec()).collect();
+                index += count;
+            } else if is_option("keys") {
                 if !args[3].is_empty() {
                     return Err(KEY_AND_KEYS);
                 }
-                request.keys = args.from(at).map(<[u8]>::to_vec).collect();
+                request.keys = args.from(index).map(<[u8]>::to_vec).collect();
                 break;
             } else {
                 return Err(error::SYNTAX);
@@ -89,9 +90,9 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> Result<MigrateArgs> {
-        let (mut spans, mut words) = (Vec::new(), Vec::new());
-        split_words(line.as_bytes(), &mut spans, &mut words).expect("balanced quotes");
-        MigrateArgs::parse(&Args::new(&words, &spans))
+        let (mut spans, mut buffer) = (Vec::new(), Vec::new());
+        split_words(line.as_bytes(), &mut spans, &mut buffer).expect("balanced quotes");
+        MigrateArgs::parse(&Args::new(&buffer, &spans))
     }
 
     #[test]
@@ -100,8 +101,8 @@ mod tests {
         let request = parse(line).expect("a valid request");
         assert_eq!(request.address, "[::1]:7");
         assert_eq!((request.db, request.timeout), (3, DEFAULT_TIMEOUT));
-        assert!(request.copies && request.replaces);
-        assert_eq!(request.login, [b"me".to_vec(), b"secret".to_vec()]);
+        assert!(request.copy && request.replace);
+        assert_eq!(request.auth_args, [b"me".to_vec(), b"secret".to_vec()]);
         assert_eq!(request.keys, [b"copy".to_vec(), b"keys".to_vec()]);
     }
 

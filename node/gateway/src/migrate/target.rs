@@ -51,14 +51,14 @@ impl Target {
     /// # Errors
     /// `IOERR …`, or the server's error reply to `AUTH` or `SELECT`.
     pub(super) async fn open(dial: &Dial, request: &MigrateArgs) -> Result<Target> {
-        let MigrateArgs { address, login, timeout, .. } = request;
+        let MigrateArgs { address, auth_args: login, timeout, .. } = request;
         let mut target = Target::connect(dial, address.clone(), *timeout, login).await?;
         target.send(&[b"SELECT", request.db.to_string().as_bytes()]).await?;
         target.read_status().await??;
         Ok(target)
     }
 
-    /// Connects and authenticates. `login` holds the arguments of `AUTH`, or is empty.
+    /// Connects and authenticates. `auth_args` holds the arguments of `AUTH`, or is empty.
     ///
     /// # Errors
     /// `IOERR …`, or the server's error reply to `AUTH`.
@@ -66,7 +66,7 @@ impl Target {
         dial: &Dial,
         address: String,
         io_timeout: Duration,
-        login: &[Vec<u8>],
+        auth_args: &[Vec<u8>],
     ) -> Result<Target> {
         let connected = timeout(io_timeout, dial(address)).await;
         let connected = connected.map_err(|_| CONNECT_FAILED)?;
@@ -77,9 +77,9 @@ impl Target {
         })?;
         let connection = Connection::new(socket, REPLY_BYTES_MAX);
         let mut target = Target { connection, timeout: io_timeout };
-        if !login.is_empty() {
-            let words = std::iter::once(&b"AUTH"[..]).chain(login.iter().map(Vec::as_slice));
-            target.send(&words.collect::<Vec<_>>()).await?;
+        if !auth_args.is_empty() {
+            let args = std::iter::once(&b"AUTH"[..]).chain(auth_args.iter().map(Vec::as_slice));
+            target.send(&args.collect::<Vec<_>>()).await?;
             target.read_status().await??;
         }
         Ok(target)
@@ -89,8 +89,8 @@ impl Target {
     ///
     /// # Errors
     /// `IOERR …`.
-    pub(crate) async fn call(&mut self, words: &[&[u8]]) -> Result<Reply> {
-        self.send(words).await?;
+    pub(crate) async fn call(&mut self, args: &[&[u8]]) -> Result<Reply> {
+        self.send(args).await?;
         self.read_reply().await
     }
 
@@ -104,15 +104,15 @@ impl Target {
         request: &MigrateArgs,
         key: &[u8],
         ttl_ms: u64,
-        departing: &MigratingKey,
+        dump: &MigratingKey,
     ) -> Result {
         let ttl = ttl_ms.to_string();
         // A Redis node that is importing the slot accepts only this form.
-        let mut words = vec![b"RESTORE-ASKING", key, ttl.as_bytes(), &departing.payload];
-        if request.replaces {
-            words.push(b"REPLACE");
+        let mut args = vec![b"RESTORE-ASKING", key, ttl.as_bytes(), &dump.payload];
+        if request.replace {
+            args.push(b"REPLACE");
         }
-        self.send(&words).await
+        self.send(&args).await
     }
 
     /// Reads the next reply and returns whether the command succeeded.
@@ -129,8 +129,8 @@ impl Target {
         })
     }
 
-    async fn send(&mut self, words: &[&[u8]]) -> Result {
-        let sent = timeout(self.timeout, self.connection.send(words)).await;
+    async fn send(&mut self, args: &[&[u8]]) -> Result {
+        let sent = timeout(self.timeout, self.connection.send(args)).await;
         sent.ok().and_then(io::Result::ok).ok_or(WRITE_FAILED)
     }
 

@@ -40,11 +40,11 @@ pub struct HotKeysOptions {
 pub struct HotKeysTracker {
     pub options: HotKeysOptions,
     /// Start time.
-    pub since: Instant,
+    pub started_at: Instant,
     /// Start time in Unix milliseconds.
-    pub since_ms: u64,
+    pub started_ms: u64,
     /// CPU time of the process at the start.
-    pub cpu: CpuUse,
+    pub cpu_at_start: CpuUse,
     /// The duration, and the CPU time of the process at the end, once tracking has stopped.
     pub ended: Option<(Duration, CpuUse)>,
     /// Total cost of all commands with keys.
@@ -60,14 +60,25 @@ pub struct HotKeysTracker {
 impl HotKeysTracker {
     pub fn new(
         options: HotKeysOptions,
-        since: Instant,
-        since_ms: u64,
+        started_at: Instant,
+        started_ms: u64,
         cpu: CpuUse,
     ) -> HotKeysTracker {
-        let none = ResourceUsage::default();
-        let (all, selected, sampled) = (none, none, none);
+        let zero = ResourceUsage::default();
+        let (all, selected, sampled) = (zero, zero, zero);
         let (ended, seen, keys) = (None, 0, BTreeMap::new());
-        HotKeysTracker { options, since, since_ms, cpu, ended, all, selected, sampled, seen, keys }
+        HotKeysTracker {
+            options,
+            started_at,
+            started_ms,
+            cpu_at_start: cpu,
+            ended,
+            all,
+            selected,
+            sampled,
+            seen,
+            keys,
+        }
     }
 
     /// Returns the most expensive keys by `measure`, with their costs, in descending order.
@@ -106,12 +117,12 @@ impl HotKeysTracker {
 
     /// Keeps the keys that are most expensive by CPU time or by traffic.
     fn prune(&mut self) {
-        let bound = |measure: fn(&ResourceUsage) -> u64| {
+        let cutoff = |measure: fn(&ResourceUsage) -> u64| {
             let mut costs: Vec<u64> = self.keys.values().map(measure).collect();
-            let at = costs.len() - KEYS_RETAINED / 2;
-            *costs.select_nth_unstable(at).1
+            let index = costs.len() - KEYS_RETAINED / 2;
+            *costs.select_nth_unstable(index).1
         };
-        let (time, traffic) = (bound(ResourceUsage::nanos), bound(ResourceUsage::bytes));
+        let (time, traffic) = (cutoff(ResourceUsage::nanos), cutoff(ResourceUsage::bytes));
         self.keys.retain(|_, usage| usage.nanos() > time || usage.bytes() > traffic);
     }
 }
@@ -130,17 +141,17 @@ impl HotKeys {
     }
 
     /// Starts a session and discards the previous results.
-    pub(super) fn begin(&self, tracker: HotKeysTracker) {
+    pub(super) fn start(&self, tracker: HotKeysTracker) {
         *self.tracker.borrow_mut() = Some(tracker);
         self.is_on.set(true);
     }
 
     /// Stops the session. Returns `false` if none was running.
-    pub(super) fn end(&self, now: Instant, cpu: CpuUse) -> bool {
+    pub(super) fn stop(&self, now: Instant, cpu: CpuUse) -> bool {
         if let Some(tracker) = &mut *self.tracker.borrow_mut()
             && self.is_on.get()
         {
-            let elapsed = now.saturating_duration_since(tracker.since);
+            let elapsed = now.saturating_duration_since(tracker.started_at);
             tracker.ended = Some((tracker.options.duration.unwrap_or(elapsed).min(elapsed), cpu));
         }
         self.is_on.replace(false)
@@ -149,20 +160,22 @@ impl HotKeys {
     /// Whether the running session has reached its duration.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         let tracker = self.tracker.borrow();
-        let duration =
-            tracker.as_ref().and_then(|tracker| Some((tracker.since, tracker.options.duration?)));
-        self.is_on.get() && duration.is_some_and(|(since, duration)| now >= since + duration)
+        let duration = tracker
+            .as_ref()
+            .and_then(|tracker| Some((tracker.started_at, tracker.options.duration?)));
+        self.is_on.get()
+            && duration.is_some_and(|(started_at, duration)| now >= started_at + duration)
     }
 
     /// Records a command's cost.
     #[cold]
     pub(super) fn add(&self, entry: &CommandEntry, args: &Args<'_>, usage: ResourceUsage) {
-        let mut words = Vec::new();
+        let mut key_indexes = Vec::new();
         for spec in entry.command.spec.key_specs.iter().flatten() {
             // A malformed command counts as having no keys.
-            let _ = spec.find_in(args.len(), |word| args.get(word), &mut words);
+            let _ = spec.find_in(args.len(), |index| args.get(index), &mut key_indexes);
         }
-        let keys: Vec<&[u8]> = words.iter().map(|word| args.get(*word)).collect();
+        let keys: Vec<&[u8]> = key_indexes.iter().map(|index| args.get(*index)).collect();
         if let Some(tracker) = &mut *self.tracker.borrow_mut() {
             tracker.add(&keys, usage);
         }

@@ -26,7 +26,7 @@ impl LargeLog {
 
     /// Whether `bytes` reaches the threshold.
     #[inline]
-    pub(crate) fn wants(&self, bytes: usize) -> bool {
+    pub(crate) fn reaches_threshold(&self, bytes: usize) -> bool {
         bytes as u64 >= self.threshold.get()
     }
 }
@@ -57,7 +57,7 @@ impl Gateway {
             let usage = ResourceUsage { bytes_out: bytes as u64, ..ResourceUsage::default() };
             self.instruments.record_key_usage(executed.entry, &executed.args, usage);
         }
-        if self.instruments.large_replies.wants(bytes) {
+        if self.instruments.large_replies.reaches_threshold(bytes) {
             self.log_large_command(&self.instruments.large_replies, bytes, executed);
         }
     }

@@ -52,7 +52,7 @@ impl Series {
     /// Renders the `LATENCY GRAPH` output. Sample ages are relative to the Unix time `now_s`.
     pub fn graph(&self, event: &str, now_s: u64) -> String {
         let skipped = self.samples.len().saturating_sub(GRAPH_COLUMNS);
-        let shown: Vec<Sample> = self.samples().skip(skipped).collect();
+        let visible: Vec<Sample> = self.samples().skip(skipped).collect();
         let all = || self.samples().map(|sample| sample.millis);
         let (low, high) = (all().min().unwrap_or(0), all().max().unwrap_or(0));
         let mut text = format!(
@@ -60,7 +60,7 @@ impl Series {
             self.millis_max,
             "-".repeat(GRAPH_COLUMNS)
         );
-        for row in columns_as_rows(&shown, now_s) {
+        for row in columns_as_rows(&visible, now_s) {
             text.push_str(&row);
             text.push('\n');
         }
@@ -93,8 +93,8 @@ fn columns_as_rows(samples: &[Sample], now_s: u64) -> Vec<String> {
     let columns: Vec<(usize, Vec<char>)> = samples
         .iter()
         .map(|sample| {
-            let share = f64::from(sample.millis - low) / f64::from((high - low).max(1));
-            let step = ((share * steps as f64) as usize).min(steps - 1);
+            let fraction = f64::from(sample.millis - low) / f64::from((high - low).max(1));
+            let step = ((fraction * steps as f64) as usize).min(steps - 1);
             (step, age(now_s.saturating_sub(sample.at_s)).chars().collect())
         })
         .collect();
@@ -116,7 +116,7 @@ fn columns_as_rows(samples: &[Sample], now_s: u64) -> Vec<String> {
 fn mark(step: usize, row: usize) -> char {
     match step.checked_sub(row) {
         None => ' ',
-        Some(within) => MARKS.get(within).copied().unwrap_or('|'),
+        Some(offset) => MARKS.get(offset).copied().unwrap_or('|'),
     }
 }
 
@@ -217,8 +217,8 @@ mod tests {
         latency.add("command", 1905, 1000);
         let graph = latency.get(b"command").unwrap().1.graph("command", 1000);
         let dashes = "-".repeat(80);
-        let head = "command - high 1905 ms, low 1905 ms (all time high 1905 ms)";
-        assert_eq!(graph, format!("{head}\n{dashes}\n \n \n \n_\n \n0\ns\n"));
+        let header = "command - high 1905 ms, low 1905 ms (all time high 1905 ms)";
+        assert_eq!(graph, format!("{header}\n{dashes}\n \n \n \n_\n \n0\ns\n"));
     }
 
     #[test]

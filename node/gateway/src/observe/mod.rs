@@ -1,8 +1,8 @@
 //! Command instrumentation: slow log, latency monitor, `MONITOR`, hot keys, slot statistics and
 //! traces.
 //!
-//! The hot path makes one cheap check per command, [`Instruments::wants`]. Everything behind it is
-//! rare.
+//! The hot path makes one cheap check per command, [`Instruments::should_record`]. Everything
+//! behind it is rare.
 
 pub mod hotkeys;
 pub mod large;
@@ -63,7 +63,7 @@ pub struct Instruments {
     /// Time of the peak, in Unix milliseconds.
     pub memory_peak_ms: Cell<u64>,
     /// Memory allocated before the first client connected, in bytes.
-    pub memory_start: Cell<u64>,
+    pub memory_baseline: Cell<u64>,
     process: RefCell<Rc<dyn Process>>,
     monitors: RefCell<Vec<Rc<Session>>>,
     is_monitored: Cell<bool>,
@@ -71,11 +71,11 @@ pub struct Instruments {
     slow_threshold: Cell<Duration>,
     slowlog_threshold: Cell<Duration>,
     latency_threshold: Cell<Duration>,
-    times_each: Cell<bool>,
+    times_individually: Cell<bool>,
     /// Whether command costs are attributed to slots or keys.
     tracks_key_usage: Cell<bool>,
     /// Whether every command must be reported, regardless of its duration.
-    wants_all: Cell<bool>,
+    records_all: Cell<bool>,
 }
 
 impl Instruments {
@@ -92,16 +92,16 @@ impl Instruments {
             cron_paused: Cell::new(false),
             memory_peak: Cell::new(0),
             memory_peak_ms: Cell::new(0),
-            memory_start: Cell::new(0),
+            memory_baseline: Cell::new(0),
             process: RefCell::new(Rc::new(NoProcess)),
             monitors: RefCell::default(),
             is_monitored: Cell::new(false),
             slow_threshold: Cell::new(Duration::MAX),
             slowlog_threshold: Cell::new(Duration::MAX),
             latency_threshold: Cell::new(Duration::MAX),
-            times_each: Cell::new(false),
+            times_individually: Cell::new(false),
             tracks_key_usage: Cell::new(false),
-            wants_all: Cell::new(false),
+            records_all: Cell::new(false),
         };
         instruments.configure(config);
         instruments
@@ -135,10 +135,10 @@ impl Instruments {
     /// Recomputes the flags that the hot path checks.
     fn refresh_flags(&self) {
         self.tracks_key_usage.set(self.slots.is_on() || self.hotkeys.is_on());
-        self.wants_all.set(self.tracks_key_usage.get() || self.traces.has_parents());
+        self.records_all.set(self.tracks_key_usage.get() || self.traces.has_parents());
         let is_fine =
             self.slowlog_threshold.get() < Duration::from_micros(FINE_TIMING_THRESHOLD_US);
-        self.times_each.set(is_fine || self.wants_all.get());
+        self.times_individually.set(is_fine || self.records_all.get());
     }
 
     #[inline]
@@ -163,29 +163,29 @@ impl Instruments {
     }
 
     pub(crate) fn start_hotkeys(&self, tracker: HotKeysTracker) {
-        self.hotkeys.begin(tracker);
+        self.hotkeys.start(tracker);
         self.refresh_flags();
     }
 
     /// Stops hot key tracking. Returns `false` if it was not running.
     pub(crate) fn stop_hotkeys(&self, now: Instant) -> bool {
-        let was_on = self.hotkeys.end(now, self.process().cpu());
+        let was_on = self.hotkeys.stop(now, self.process().cpu());
         self.refresh_flags();
         was_on
     }
 
     /// Whether even cheap commands must be timed individually.
     #[inline]
-    pub(crate) fn times_each(&self) -> bool {
-        self.times_each.get()
+    pub(crate) fn times_individually(&self) -> bool {
+        self.times_individually.get()
     }
 
     /// Whether a command with this duration must be reported. `time` is `None` if it was not timed
     /// individually.
     #[inline]
-    pub(crate) fn wants(&self, time: Option<Duration>) -> bool {
+    pub(crate) fn should_record(&self, time: Option<Duration>) -> bool {
         self.is_monitored.get()
-            || self.wants_all.get()
+            || self.records_all.get()
             || time.is_some_and(|time| time >= self.slow_threshold.get())
     }
 
@@ -196,7 +196,7 @@ impl Instruments {
     /// Sets the hosting process and records the baseline memory usage.
     pub fn set_process(&self, process: Rc<dyn Process>) {
         let allocated = process.allocated();
-        self.memory_start.set(allocated);
+        self.memory_baseline.set(allocated);
         self.memory_peak.set(allocated);
         *self.process.borrow_mut() = process;
     }
@@ -209,7 +209,8 @@ impl Instruments {
 
     /// Whether this client is in `MONITOR` mode.
     pub fn is_monitor(&self, session: &Session) -> bool {
-        self.is_monitored.get() && self.monitors.borrow().iter().any(|one| one.id == session.id)
+        self.is_monitored.get()
+            && self.monitors.borrow().iter().any(|monitor| monitor.id == session.id)
     }
 
     /// `MONITOR`.
@@ -222,12 +223,12 @@ impl Instruments {
 
     /// `RESET`.
     pub fn remove_monitor(&self, session: &Session) {
-        self.keep_monitors(|one| one.id != session.id);
+        self.retain_monitors(|monitor| monitor.id != session.id);
     }
 
-    fn keep_monitors(&self, keep: impl Fn(&Session) -> bool) {
+    fn retain_monitors(&self, keep: impl Fn(&Session) -> bool) {
         let mut monitors = self.monitors.borrow_mut();
-        monitors.retain(|one| keep(one));
+        monitors.retain(|monitor| keep(monitor));
         self.is_monitored.set(!monitors.is_empty());
     }
 }
@@ -257,7 +258,7 @@ impl Gateway {
     /// notifications.
     #[inline]
     pub(crate) fn after_command(&self, executed: &ExecutedCommand<'_>) {
-        if self.instruments.wants(executed.time) {
+        if self.instruments.should_record(executed.time) {
             self.record_command(executed, Source::Client);
         }
         if !self.shard.expiry.is_enabled.get() && self.tracking.is_on() {
@@ -322,8 +323,8 @@ impl Gateway {
 
     /// Reports a blocked command that was just served. Monitors already saw it when it blocked.
     pub(crate) fn after_blocked_command(&self, executed: &ExecutedCommand<'_>) {
-        let wait = executed.session.block_state.borrow();
-        if let (Some(waiter), Some(time)) = (wait.waiter(), executed.time)
+        let state = executed.session.block_state.borrow();
+        if let (Some(waiter), Some(time)) = (state.waiter(), executed.time)
             && time >= self.instruments.slow_threshold.get()
         {
             waiter.with_original_args(|args| {
@@ -364,7 +365,7 @@ impl Gateway {
 
     fn show_to_monitors(&self, executed: &ExecutedCommand<'_>, source: Source) {
         let instruments = &self.instruments;
-        instruments.keep_monitors(|one| one.close_state() == CloseState::Open);
+        instruments.retain_monitors(|one| one.close_state() == CloseState::Open);
         let line = monitor::line(executed, source, self.clock.unix_us());
         for session in &*instruments.monitors.borrow() {
             self.reply(session, |reply| reply.simple(&line));
@@ -396,7 +397,7 @@ impl Gateway {
 
 impl Instruments {
     /// Returns the current memory usage and updates the peak. `now_ms` is Unix time.
-    pub fn memory_now(&self, now_ms: u64) -> crate::process::MemoryUse {
+    pub fn measure_memory(&self, now_ms: u64) -> crate::process::MemoryUse {
         let memory = self.process.borrow().memory();
         if memory.allocated > self.memory_peak.get() || self.memory_peak_ms.get() == 0 {
             self.memory_peak.set(self.memory_peak.get().max(memory.allocated));

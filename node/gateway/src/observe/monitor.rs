@@ -15,9 +15,9 @@ pub(crate) fn line(executed: &ExecutedCommand<'_>, source: Source, now_us: u64) 
         Source::Client => write!(line, "{}]", executed.session.peer),
         Source::Script => write!(line, "lua]"),
     };
-    for word in redacted(&executed.args) {
+    for arg in redacted(&executed.args) {
         line.push(' ');
-        quote(word, &mut line);
+        quote(arg, &mut line);
     }
     line
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Size of the averaging window.
-const SAMPLES: usize = 16;
+const WINDOW_SAMPLES: usize = 16;
 /// Minimum time between samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -27,35 +27,35 @@ pub enum Counter {
 #[derive(Debug, Default)]
 pub struct Rates {
     last: Option<(Instant, [u64; COUNTERS])>,
-    per_second: [[u64; SAMPLES]; COUNTERS],
+    per_second: [[u64; WINDOW_SAMPLES]; COUNTERS],
     next: usize,
 }
 
 impl Rates {
     /// Takes a sample if the previous one is old enough. Returns whether it did.
     pub(crate) fn sample(&mut self, now: Instant, counts: [u64; COUNTERS]) -> bool {
-        let Some((at, before)) = self.last else {
+        let Some((sampled_at, before)) = self.last else {
             self.last = Some((now, counts));
             return true;
         };
-        let passed = now.saturating_duration_since(at);
-        if passed < SAMPLE_INTERVAL {
+        let elapsed = now.saturating_duration_since(sampled_at);
+        if elapsed < SAMPLE_INTERVAL {
             return false;
         }
-        let micros = passed.as_micros() as u64;
+        let micros = elapsed.as_micros() as u64;
         for (rates, (count, before)) in self.per_second.iter_mut().zip(counts.iter().zip(before)) {
             // A counter reset yields a rate of zero.
-            let grown = count.saturating_sub(before);
-            rates[self.next] = grown.saturating_mul(1_000_000) / micros;
+            let delta = count.saturating_sub(before);
+            rates[self.next] = delta.saturating_mul(1_000_000) / micros;
         }
-        self.next = (self.next + 1) % SAMPLES;
+        self.next = (self.next + 1) % WINDOW_SAMPLES;
         self.last = Some((now, counts));
         true
     }
 
     /// The average growth of a counter per second.
     pub fn per_second(&self, counter: Counter) -> u64 {
-        self.per_second[counter as usize].iter().sum::<u64>() / SAMPLES as u64
+        self.per_second[counter as usize].iter().sum::<u64>() / WINDOW_SAMPLES as u64
     }
 }
 

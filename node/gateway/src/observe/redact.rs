@@ -7,39 +7,42 @@ pub const REDACTED: &[u8] = b"(redacted)";
 
 /// Returns a command's arguments with secrets replaced, for `MONITOR` and the command logs.
 pub fn redacted<'a>(args: &Args<'a>) -> Vec<&'a [u8]> {
-    let mut words: Vec<&[u8]> = args.from(0).collect();
-    for at in secrets(&words) {
-        words[at] = REDACTED;
+    let mut shown_args: Vec<&[u8]> = args.from(0).collect();
+    for index in secret_indexes(&shown_args) {
+        shown_args[index] = REDACTED;
     }
-    words
+    shown_args
 }
 
-fn secrets(words: &[&[u8]]) -> Vec<usize> {
-    let is = |at: usize, name: &str| {
-        words.get(at).is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
+fn secret_indexes(args: &[&[u8]]) -> Vec<usize> {
+    let is_keyword = |index: usize, name: &str| {
+        args.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(name.as_bytes()))
     };
-    if is(0, "auth") {
-        return (1..words.len()).collect();
+    if is_keyword(0, "auth") {
+        return (1..args.len()).collect();
     }
-    if is(0, "hello") {
-        let options = (2..words.len().saturating_sub(2)).find(|at| is(*at, "auth"));
-        return options.map_or_else(Vec::new, |at| vec![at + 1, at + 2]);
+    if is_keyword(0, "hello") {
+        let options = (2..args.len().saturating_sub(2)).find(|index| is_keyword(*index, "auth"));
+        return options.map_or_else(Vec::new, |index| vec![index + 1, index + 2]);
     }
-    if is(0, "migrate") {
+    if is_keyword(0, "migrate") {
         // Everything after `KEYS` is a key, even if it looks like an option.
-        let end = (6..words.len()).find(|at| is(*at, "keys")).unwrap_or(words.len());
-        let given = |name: &str, secrets: usize| {
-            let option = (6..end).find(|at| is(*at, name)).map_or(end, |at| at + 1);
+        let end = (6..args.len()).find(|index| is_keyword(*index, "keys")).unwrap_or(args.len());
+        let values_after = |name: &str, secrets: usize| {
+            let option =
+                (6..end).find(|index| is_keyword(*index, name)).map_or(end, |index| index + 1);
             option..(option + secrets).min(end)
         };
-        return given("auth", 1).chain(given("auth2", 2)).collect();
+        return values_after("auth", 1).chain(values_after("auth2", 2)).collect();
     }
-    if is(0, "acl") && ["setuser", "getuser", "deluser"].iter().any(|name| is(1, name)) {
-        return (2..words.len()).collect();
+    if is_keyword(0, "acl")
+        && ["setuser", "getuser", "deluser"].iter().any(|name| is_keyword(1, name))
+    {
+        return (2..args.len()).collect();
     }
-    if is(0, "config") && is(1, "set") {
-        let values = (3..words.len()).step_by(2);
-        return values.filter(|at| is_sensitive(words[at - 1])).collect();
+    if is_keyword(0, "config") && is_keyword(1, "set") {
+        let values = (3..args.len()).step_by(2);
+        return values.filter(|index| is_sensitive(args[index - 1])).collect();
     }
     Vec::new()
 }
@@ -51,7 +54,7 @@ fn is_sensitive(name: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::secrets;
+    use super::secret_indexes;
 
     #[test]
     fn finds_password_arguments() {
@@ -72,8 +75,8 @@ mod tests {
             ("set auth secret", &[]),
         ];
         for (request, expected) in table {
-            let words: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
-            assert_eq!(secrets(&words), *expected, "{request}");
+            let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
+            assert_eq!(secret_indexes(&args), *expected, "{request}");
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quoris_engine::{Args, SLOT_COUNT, Slot};
 
-use crate::dispatch::slot_of;
+use crate::dispatch::common_slot;
 use crate::registry::CommandEntry;
 
 /// Resource usage attributed to a slot or key.
@@ -39,23 +39,23 @@ impl ResourceUsage {
         self.bytes_in + self.bytes_out
     }
 
-    /// Returns one of `among` equal shares.
+    /// Returns one of `parts` equal shares.
     #[must_use]
-    pub fn divided(self, among: usize) -> ResourceUsage {
-        let share = among as u64;
+    pub fn divided(self, parts: usize) -> ResourceUsage {
+        let divisor = parts as u64;
         ResourceUsage {
-            time: self.time / among as u32,
-            bytes_in: self.bytes_in / share,
-            bytes_out: self.bytes_out / share,
+            time: self.time / parts as u32,
+            bytes_in: self.bytes_in / divisor,
+            bytes_out: self.bytes_out / divisor,
         }
     }
 }
 
 impl AddAssign for ResourceUsage {
-    fn add_assign(&mut self, more: Self) {
-        self.time += more.time;
-        self.bytes_in += more.bytes_in;
-        self.bytes_out += more.bytes_out;
+    fn add_assign(&mut self, other: Self) {
+        self.time += other.time;
+        self.bytes_in += other.bytes_in;
+        self.bytes_out += other.bytes_out;
     }
 }
 
@@ -64,7 +64,7 @@ impl AddAssign for ResourceUsage {
 pub struct SlotStats {
     is_on: Cell<bool>,
     /// Indexed by slot; empty while disabled.
-    uses: RefCell<Vec<ResourceUsage>>,
+    by_slot: RefCell<Vec<ResourceUsage>>,
 }
 
 impl SlotStats {
@@ -72,7 +72,7 @@ impl SlotStats {
     pub(super) fn configure(&self, is_on: bool) {
         if self.is_on.replace(is_on) != is_on {
             let len = if is_on { SLOT_COUNT } else { 0 };
-            *self.uses.borrow_mut() = vec![ResourceUsage::default(); len];
+            *self.by_slot.borrow_mut() = vec![ResourceUsage::default(); len];
         }
     }
 
@@ -82,21 +82,21 @@ impl SlotStats {
     }
 
     /// Returns the usage of one slot.
-    pub fn of(&self, slot: Slot) -> ResourceUsage {
-        self.uses.borrow().get(slot.index()).copied().unwrap_or_default()
+    pub fn get(&self, slot: Slot) -> ResourceUsage {
+        self.by_slot.borrow().get(slot.index()).copied().unwrap_or_default()
     }
 
     /// `CONFIG RESETSTAT`.
     pub fn reset(&self) {
-        self.uses.borrow_mut().fill(ResourceUsage::default());
+        self.by_slot.borrow_mut().fill(ResourceUsage::default());
     }
 
     /// Attributes a command's cost to the slot of its first key, if it has one.
     pub(super) fn add(&self, entry: &CommandEntry, args: &Args<'_>, usage: ResourceUsage) {
-        if let Ok(Some(slot)) = slot_of(entry, args, None, true)
-            && let Some(account) = self.uses.borrow_mut().get_mut(slot.index())
+        if let Ok(Some(slot)) = common_slot(entry, args, None, true)
+            && let Some(total) = self.by_slot.borrow_mut().get_mut(slot.index())
         {
-            *account += usage;
+            *total += usage;
         }
     }
 }

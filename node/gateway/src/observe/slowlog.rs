@@ -85,21 +85,21 @@ impl CommandLog {
 }
 
 fn truncate_args(args: &[&[u8]]) -> Vec<Vec<u8>> {
-    let all = args.len() <= ARGS_MAX;
-    let kept = if all { args.len() } else { ARGS_MAX - 1 };
-    let mut short: Vec<Vec<u8>> = args[..kept].iter().map(|arg| truncate_arg(arg)).collect();
-    if !all {
-        short.push(format!("... ({} more arguments)", args.len() - kept).into_bytes());
+    let keeps_all = args.len() <= ARGS_MAX;
+    let kept = if keeps_all { args.len() } else { ARGS_MAX - 1 };
+    let mut truncated: Vec<Vec<u8>> = args[..kept].iter().map(|arg| truncate_arg(arg)).collect();
+    if !keeps_all {
+        truncated.push(format!("... ({} more arguments)", args.len() - kept).into_bytes());
     }
-    short
+    truncated
 }
 
 fn truncate_arg(arg: &[u8]) -> Vec<u8> {
     if arg.len() <= ARG_BYTES_MAX {
         return arg.to_vec();
     }
-    let more = format!("... ({} more bytes)", arg.len() - ARG_BYTES_MAX);
-    [&arg[..ARG_BYTES_MAX], more.as_bytes()].concat()
+    let suffix = format!("... ({} more bytes)", arg.len() - ARG_BYTES_MAX);
+    [&arg[..ARG_BYTES_MAX], suffix.as_bytes()].concat()
 }
 
 #[cfg(test)]
@@ -112,16 +112,16 @@ mod tests {
         assert_eq!(truncate_args(&args).len(), 32);
         assert_eq!(truncate_args(&args)[31], b"w");
         let args: Vec<&[u8]> = vec![b"w"; 40];
-        let short = truncate_args(&args);
-        assert_eq!(short.len(), 32);
-        assert_eq!(short[30], b"w");
-        assert_eq!(short[31], b"... (9 more arguments)");
+        let truncated = truncate_args(&args);
+        assert_eq!(truncated.len(), 32);
+        assert_eq!(truncated[30], b"w");
+        assert_eq!(truncated[31], b"... (9 more arguments)");
     }
 
     #[test]
     fn at_most_128_bytes_per_argument_are_kept() {
         assert_eq!(truncate_arg(&[b'x'; 128]), [b'x'; 128]);
-        let short = truncate_arg(&[b'x'; 131]);
-        assert_eq!(&short[128..], b"... (3 more bytes)");
+        let truncated = truncate_arg(&[b'x'; 131]);
+        assert_eq!(&truncated[128..], b"... (3 more bytes)");
     }
 }

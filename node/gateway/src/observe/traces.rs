@@ -79,14 +79,14 @@ pub struct Traces {
     /// At least one client may have set a trace parent.
     has_parents: Cell<bool>,
     /// When the first command of the open batch was read.
-    begun: Cell<Option<Instant>>,
+    batch_started_at: Cell<Option<Instant>>,
     /// A batch is being applied. Its commands are traced as a batch, not individually.
     is_applying: Cell<bool>,
     next_slow_trace_at: Cell<Option<Instant>>,
 }
 
 /// When a batch received its first command, and when it was proposed.
-pub(crate) type Times = (Instant, Instant);
+pub(crate) type BatchTimes = (Instant, Instant);
 
 impl Traces {
     /// `otlp-trace-one-in`.
@@ -102,55 +102,56 @@ impl Traces {
 
     /// Records that commands read at `now` have joined the open batch.
     #[inline]
-    pub(crate) fn joined(&self, now: Instant) {
-        if self.is_on.get() && self.begun.get().is_none() {
-            self.begun.set(Some(now));
+    pub(crate) fn on_batch_joined(&self, now: Instant) {
+        if self.is_on.get() && self.batch_started_at.get().is_none() {
+            self.batch_started_at.set(Some(now));
         }
     }
 
     /// Returns the timestamps of the batch being proposed, if tracing is on.
     #[inline]
-    pub(crate) fn proposed(&self) -> Option<Times> {
+    pub(crate) fn on_batch_proposed(&self) -> Option<BatchTimes> {
         self.is_on.get().then(|| {
             let now = Instant::now();
-            (self.begun.take().unwrap_or(now), now)
+            (self.batch_started_at.take().unwrap_or(now), now)
         })
     }
 
     /// Returns which of the next `count` commands is sampled, if any.
     fn sample(&self, count: usize) -> Option<usize> {
-        let (one_in, left, count) = (self.one_in.get(), self.until_next_sample.get(), count as u64);
-        if one_in == 0 || count <= left {
-            self.until_next_sample.set(left.saturating_sub(count));
+        let (one_in, remaining, count) =
+            (self.one_in.get(), self.until_next_sample.get(), count as u64);
+        if one_in == 0 || count <= remaining {
+            self.until_next_sample.set(remaining.saturating_sub(count));
             return None;
         }
-        self.until_next_sample.set((one_in - 1).saturating_sub(count - left - 1));
-        Some(left as usize)
+        self.until_next_sample.set((one_in - 1).saturating_sub(count - remaining - 1));
+        Some(remaining as usize)
     }
 
     /// Rate limit for traces of slow commands.
     fn may_trace_slow(&self, now: Instant) -> bool {
-        let may = self.next_slow_trace_at.get().is_none_or(|end| now >= end);
-        if may {
+        let is_allowed = self.next_slow_trace_at.get().is_none_or(|end| now >= end);
+        if is_allowed {
             self.next_slow_trace_at.set(Some(now + SLOW_TRACE_INTERVAL));
         }
-        may
+        is_allowed
     }
 }
 
 impl Gateway {
     /// Enables tracing if the process has a trace exporter.
-    pub fn trace_if_wanted(&self) {
-        let is_wanted = self.instruments.process().exports_traces();
-        self.instruments.traces.is_on.set(is_wanted);
-        if is_wanted && let Some(group) = self.shard.try_group() {
+    pub fn init_tracing(&self) {
+        let is_enabled = self.instruments.process().exports_traces();
+        self.instruments.traces.is_on.set(is_enabled);
+        if is_enabled && let Some(group) = self.shard.try_group() {
             group.timeline().enable();
         }
     }
 
     /// `CLIENT SETINFO TRACEPARENT`.
-    pub(crate) fn trace_for(&self, session: &Session, parent: Option<Parent>) {
-        session.parent.set(parent);
+    pub(crate) fn set_trace_parent(&self, session: &Session, parent: Option<Parent>) {
+        session.trace_parent.set(parent);
         if parent.is_some() && self.instruments.traces.is_on.get() {
             self.instruments.traces.has_parents.set(true);
             self.instruments.refresh_flags();
@@ -162,7 +163,9 @@ impl Gateway {
         let traces = &self.instruments.traces;
         if traces.has_parents.get() {
             let sessions = self.sessions.list();
-            traces.has_parents.set(sessions.iter().any(|session| session.parent.get().is_some()));
+            traces
+                .has_parents
+                .set(sessions.iter().any(|session| session.trace_parent.get().is_some()));
             self.instruments.refresh_flags();
         }
     }
@@ -177,7 +180,7 @@ impl Gateway {
     ) -> T {
         let Some(times) = batch.times else { return run() };
         let traces = &self.instruments.traces;
-        let begun = Instant::now();
+        let apply_start = Instant::now();
         traces.is_applying.set(true);
         let result = run();
         traces.is_applying.set(false);
@@ -185,7 +188,7 @@ impl Gateway {
         let sampled = traces.sample(batch.items.len());
         let is_slow = now - times.0 >= self.instruments.slowlog_threshold.get();
         if sampled.is_some() || is_slow || traces.has_parents.get() {
-            self.trace_batch(batch, sampled, is_slow, (times, begun, now), position.index);
+            self.trace_batch(batch, sampled, is_slow, (times, apply_start, now), position.index);
         }
         result
     }
@@ -196,33 +199,33 @@ impl Gateway {
         batch: &Batch,
         sampled: Option<usize>,
         is_slow: bool,
-        (times, begun, now): (Times, Instant, Instant),
+        (times, apply_start, now): (BatchTimes, Instant, Instant),
         index: u64,
     ) {
-        let mut chosen: Vec<(&Item, Option<Parent>)> = Vec::new();
+        let mut selected: Vec<(&Item, Option<Parent>)> = Vec::new();
         let mut first = 0;
         for range in &batch.client_ranges {
             let items = &batch.items[first..range.end as usize];
             first = range.end as usize;
-            let parent = range.session.parent.get();
+            let parent = range.session.trace_parent.get();
             if parent.is_some() {
-                chosen.extend(items.iter().map(|item| (item, parent)));
+                selected.extend(items.iter().map(|item| (item, parent)));
             }
         }
-        let others = sampled.or_else(|| {
-            (is_slow && chosen.is_empty() && self.instruments.traces.may_trace_slow(now))
+        let extra = sampled.or_else(|| {
+            (is_slow && selected.is_empty() && self.instruments.traces.may_trace_slow(now))
                 .then_some(0)
         });
-        chosen.extend(others.map(|at| (&batch.items[at], None)));
+        selected.extend(extra.map(|item_index| (&batch.items[item_index], None)));
         // A precomputed reply has no command to trace.
-        chosen.retain(|(item, _)| item.kind != ItemKind::ReadyReply);
-        if chosen.is_empty() {
+        selected.retain(|(item, _)| item.kind != ItemKind::ReadyReply);
+        if selected.is_empty() {
             return;
         }
-        let steps = self.steps(times, (begun, now), index);
-        for (item, parent) in chosen {
+        let steps = self.steps(times, (apply_start, now), index);
+        for (item, parent) in selected {
             let entry = self.registry.entry(item.number);
-            let mut trace = self.trace_of(entry, (times.0, now), parent);
+            let mut trace = self.new_trace(entry, (times.0, now), parent);
             trace.db = item.db;
             trace.entry = Some((index, batch.items.len()));
             trace.steps.clone_from(&steps);
@@ -233,7 +236,7 @@ impl Gateway {
     /// Returns the stages of the log entry at `index`.
     fn steps(
         &self,
-        (first, proposed): Times,
+        (first, proposed): BatchTimes,
         applied: (Instant, Instant),
         index: u64,
     ) -> Vec<TraceStep> {
@@ -245,10 +248,10 @@ impl Gateway {
         let stages = stages.unwrap_or_default();
         let written = stages.get(&Stage::Written).copied().unwrap_or(proposed);
         let mut steps = vec![step("gather", None, (first, proposed))];
-        steps.extend(stages.into_iter().map(|(stage, at)| match stage {
-            Stage::Written => step("write", None, (proposed, at)),
-            Stage::Durable => step("sync", None, (written, at)),
-            Stage::Replicated(node) => step("follow", self.address_of(node), (written, at)),
+        steps.extend(stages.into_iter().map(|(stage, reached_at)| match stage {
+            Stage::Written => step("write", None, (proposed, reached_at)),
+            Stage::Durable => step("sync", None, (written, reached_at)),
+            Stage::Replicated(node) => step("follow", self.address_of(node), (written, reached_at)),
         }));
         steps.push(step("apply", None, applied));
         steps
@@ -266,16 +269,16 @@ impl Gateway {
         if !traces.is_on.get() || traces.is_applying.get() || source != Source::Client {
             return;
         }
-        let (now, parent) = (Instant::now(), executed.session.parent.get());
+        let (now, parent) = (Instant::now(), executed.session.trace_parent.get());
         let is_slow = time >= self.instruments.slowlog_threshold.get();
         if parent.is_some() || is_slow && traces.may_trace_slow(now) {
-            let began = now.checked_sub(time).unwrap_or(now);
-            let trace = self.trace_of(executed.entry, (began, now), parent);
+            let started_at = now.checked_sub(time).unwrap_or(now);
+            let trace = self.new_trace(executed.entry, (started_at, now), parent);
             self.instruments.process().export_trace(Trace { db: executed.db, ..trace });
         }
     }
 
-    fn trace_of(
+    fn new_trace(
         &self,
         entry: &CommandEntry,
         time: (Instant, Instant),
@@ -296,11 +299,11 @@ impl Gateway {
 
 /// Converts two instants to Unix nanoseconds, given that the wall clock showed `unix_us` at `now`.
 fn span((now, unix_us): (Instant, u64), from: Instant, to: Instant) -> (u64, u64) {
-    let at = |moment| {
-        let ago = now.saturating_duration_since(moment).as_nanos() as u64;
+    let to_unix_ns = |instant| {
+        let ago = now.saturating_duration_since(instant).as_nanos() as u64;
         (unix_us * 1000).saturating_sub(ago)
     };
-    (at(from), at(to))
+    (to_unix_ns(from), to_unix_ns(to))
 }
 
 impl Parent {
@@ -311,8 +314,8 @@ impl Parent {
     pub(crate) fn parse(text: &[u8]) -> Result<Option<Parent>, ()> {
         let parts: Vec<&[u8]> = text.split(|byte| *byte == b'-').collect();
         let [version, trace, span, flags, ..] = parts[..] else { return Err(()) };
-        let ([version], [flags]) = (bytes(version)?, bytes(flags)?);
-        let parent = Parent { trace: bytes(trace)?, span: bytes(span)? };
+        let ([version], [flags]) = (decode_hex(version)?, decode_hex(flags)?);
+        let parent = Parent { trace: decode_hex(trace)?, span: decode_hex(span)? };
         let is_longer = parts.len() > 4;
         if version == 0xff || version == 0 && is_longer || parent.has_zero_id() {
             return Err(());
@@ -326,7 +329,7 @@ impl Parent {
 }
 
 /// Decodes exactly `N` bytes from lowercase hexadecimal.
-fn bytes<const N: usize>(text: &[u8]) -> Result<[u8; N], ()> {
+fn decode_hex<const N: usize>(text: &[u8]) -> Result<[u8; N], ()> {
     if text.iter().any(u8::is_ascii_uppercase) {
         return Err(());
     }
@@ -347,7 +350,7 @@ mod tests {
             let mut first = 0;
             let mut sampled = Vec::new();
             for count in batches {
-                sampled.extend(traces.sample(*count).map(|at| first + at));
+                sampled.extend(traces.sample(*count).map(|index| first + index));
                 first += count;
             }
             // At most one command per batch is sampled.
@@ -362,11 +365,12 @@ mod tests {
     fn parses_w3c_traceparent() {
         let read = |text: &str| Parent::parse(text.as_bytes());
         let (trace, span) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
-        let parent = read(&format!("00-{trace}-{span}-01")).expect("it is valid").expect("sampled");
+        let parent =
+            read(&format!("00-{trace}-{span}-01")).expect("valid traceparent").expect("sampled");
         assert_eq!((parent.trace[0], parent.span[7]), (0x4b, 0xb7));
         assert_eq!(read(&format!("00-{trace}-{span}-00")), Ok(None));
         assert_eq!(read(&format!("01-{trace}-{span}-01-later")), Ok(Some(parent)));
-        let wrong = [
+        let malformed = [
             String::new(),
             format!("00-{trace}-{span}"),
             format!("00-{trace}-{span}-01-more"),
@@ -376,7 +380,7 @@ mod tests {
             format!("00-{trace}-{}-01", "0".repeat(16)),
             format!("00-{trace}-{span}0-01"),
         ];
-        for text in wrong {
+        for text in malformed {
             assert_eq!(read(&text), Err(()), "{text}");
         }
     }

@@ -18,7 +18,7 @@ const PSYNC: NodeCommand = NodeCommand::new(
     Spec::new("psync", Group::Server, "2.8.0", "Starts or resumes replication.")
         .args(&[string("replicationid"), integer("offset")])
         .arity(-3)
-        .differs(
+        .redis_difference(
             "For Redis replicas. The nodes of a shard replicate with Raft over the cluster bus.",
         )
         .flags(FLAGS.or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI)),
@@ -33,7 +33,9 @@ const SYNC: NodeCommand = NodeCommand::new(
         "1.0.0",
         "Starts replication with the protocol of Redis before 2.8.",
     )
-    .differs("For Redis replicas. The nodes of a shard replicate with Raft over the cluster bus.")
+    .redis_difference(
+        "For Redis replicas. The nodes of a shard replicate with Raft over the cluster bus.",
+    )
     .flags(FLAGS.or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI)),
     sync,
 );

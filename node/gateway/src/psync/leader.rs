@@ -27,7 +27,7 @@ const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// The leader's state for maintaining the replication stream.
 pub(super) struct StreamLeader {
     /// When this node became leader, or when it started.
-    since: Cell<Instant>,
+    leader_since: Cell<Instant>,
     /// When the start of the stream was last proposed.
     start_proposed_at: Cell<Option<Instant>>,
     pinged_at: Cell<Option<Instant>>,
@@ -40,7 +40,7 @@ pub(super) struct StreamLeader {
 impl Default for StreamLeader {
     fn default() -> Self {
         StreamLeader {
-            since: Cell::new(Instant::now()),
+            leader_since: Cell::new(Instant::now()),
             start_proposed_at: Cell::default(),
             pinged_at: Cell::default(),
             receives_all: Cell::default(),
@@ -59,7 +59,7 @@ impl Gateway {
         self.update_message_forwarding();
         let (leader, now) = (&self.psync.leader, Instant::now());
         if !self.shard.is_leader() {
-            return leader.since.set(now);
+            return leader.leader_since.set(now);
         }
         let (ttl, period) = {
             let config = self.config.borrow();
@@ -74,7 +74,7 @@ impl Gateway {
                 let name = format!("{:012x}", self.entropy.next_u64() >> 16);
                 self.propose_stream_command(&[b"quoris.feed", name.as_bytes()]);
             }
-        } else if !ttl.is_zero() && now - last_report.unwrap_or(leader.since.get()) >= ttl {
+        } else if !ttl.is_zero() && now - last_report.unwrap_or(leader.leader_since.get()) >= ttl {
             self.propose_stream_command(&[b"quoris.feed"]);
         } else if has_replicas && is_due(leader.pinged_at.get(), period) {
             leader.pinged_at.set(Some(now));
@@ -82,9 +82,9 @@ impl Gateway {
         }
     }
 
-    fn propose_stream_command(&self, words: &[&[u8]]) {
+    fn propose_stream_command(&self, args: &[&[u8]]) {
         let mut payload = Vec::new();
-        encode_command(&mut payload, words.iter().copied());
+        encode_command(&mut payload, args.iter().copied());
         self.shard.propose(tags::PROPAGATION, Bytes::from(payload));
     }
 

@@ -49,15 +49,15 @@ impl ReplicaLink {
     /// Buffers stream bytes during a full resync and returns the buffer's size. Returns 0 if the
     /// replica is online.
     pub(super) fn buffer_if_syncing(&mut self, bytes: &[u8]) -> usize {
-        let ReplicaState::FullSync { buffered: held } = &mut self.state else { return 0 };
-        held.extend_from_slice(bytes);
-        held.len()
+        let ReplicaState::FullSync { buffered } = &mut self.state else { return 0 };
+        buffered.extend_from_slice(bytes);
+        buffered.len()
     }
 
     /// Applies `REPLCONF` options. Others, such as capabilities, are ignored.
     pub(super) fn configure(&mut self, args: &Args<'_>) {
-        for at in (1..args.len() - 1).step_by(2) {
-            let (option, value) = (args[at].to_ascii_lowercase(), &args[at + 1]);
+        for index in (1..args.len() - 1).step_by(2) {
+            let (option, value) = (args[index].to_ascii_lowercase(), &args[index + 1]);
             match option.as_slice() {
                 b"listening-port" => {
                     let port = parse_i64(value).and_then(|port| u16::try_from(port).ok());

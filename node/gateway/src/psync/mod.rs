@@ -98,9 +98,10 @@ impl Gateway {
         }
     }
 
-    /// Makes replicas reconnect after a leader change, so that they learn the new replication ID before
-    /// they read the new leader's writes, as Redis does. Under the old ID, a later offset could also refer
-    /// to a lost log suffix, and the replica's next `PSYNC` would need a full resync.
+    /// Makes replicas reconnect after a leader change, so that they learn the new replication ID
+    /// before they read the new leader's writes, as Redis does. Under the old ID, a later offset
+    /// could also refer to a lost log suffix, and the replica's next `PSYNC` would need a full
+    /// resync.
     #[cold]
     fn disconnect_online_replicas(&self) {
         self.psync.replicas.borrow_mut().retain(|session| {
@@ -121,7 +122,7 @@ impl Gateway {
             tracing::info!(client = session.id, "replica needs a full resync");
             session.kill();
         }
-        let end = self.shard.engine.borrow().replication_stream().map(|feed| feed.end);
+        let end = self.shard.engine.borrow().replication_stream().map(|stream| stream.end_offset);
         *psync.backlog.borrow_mut() =
             end.map_or_else(Backlog::default, |end| Backlog::new(self.backlog_bytes(), end));
         psync.checkpoints.take();
@@ -149,7 +150,7 @@ impl Gateway {
     }
 
     /// Converts a replica's acknowledged offset to the log index that it has fully received.
-    pub(crate) fn index_at_replica(&self, link: &ReplicaLink) -> u64 {
+    pub(crate) fn replica_log_index(&self, link: &ReplicaLink) -> u64 {
         if link.acknowledged >= self.psync.backlog.borrow().end() {
             return self.applied_index();
         }

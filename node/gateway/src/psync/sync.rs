@@ -21,9 +21,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Interval of the keepalive newlines while a replica waits for its snapshot. Also how long a
 /// resync waits for this node to catch up with a replica that is ahead.
-const SYNC_WAIT: Duration = Duration::from_secs(1);
+const SYNC_WAIT_INTERVAL: Duration = Duration::from_secs(1);
 
-const FAILED: CommandError =
+const SNAPSHOT_FAILED: CommandError =
     CommandError::fixed("ERR Failed to create the snapshot for a full resync, see the node's log");
 
 /// Makes the replica retry.
@@ -48,7 +48,7 @@ impl PendingSync {
 /// A finished snapshot and the stream position at which it started.
 #[derive(Clone)]
 struct SyncSnapshot {
-    copied: Rc<ResyncSnapshot>,
+    rdb: Rc<ResyncSnapshot>,
     /// `None` if there is no stream, which an `rdb-only` client does not need.
     stream: Option<ReplicationStream>,
 }
@@ -94,11 +94,11 @@ pub(super) async fn resync(
                 return Ok(());
             }
             // This node has not yet applied entries that the replica got from another node.
-            Some(ResyncStatus::Ahead) if started.elapsed() < SYNC_WAIT => {
+            Some(ResyncStatus::Ahead) if started.elapsed() < SYNC_WAIT_INTERVAL => {
                 sleep(POLL_INTERVAL).await
             }
             Some(ResyncStatus::Ahead)
-                if gateway.shard.try_group().is_none_or(|it| it.leader().is_none()) =>
+                if gateway.shard.try_group().is_none_or(|group| group.leader().is_none()) =>
             {
                 return Err(NO_LEADER);
             }
@@ -124,36 +124,37 @@ pub(super) async fn full_resync(gateway: Rc<Gateway>, session: Rc<Session>) -> R
         tokio::task::spawn_local(take_snapshots(Rc::clone(&gateway)));
     }
     let snapshot = loop {
-        match timeout(SYNC_WAIT, &mut receiver).await {
-            Ok(snapshot) => break snapshot.map_err(|_| FAILED)?,
+        match timeout(SYNC_WAIT_INTERVAL, &mut receiver).await {
+            Ok(snapshot) => break snapshot.map_err(|_| SNAPSHOT_FAILED)?,
             Err(_) => gateway.reply(&session, |reply| reply.raw(b"\n")),
         }
     };
-    let SyncSnapshot { copied, stream: feed } = snapshot;
-    let uses_psync = session.replica_link.borrow().as_ref().ok_or(FAILED)?.uses_psync;
+    let SyncSnapshot { rdb: copied, stream: replication_stream } = snapshot;
+    let uses_psync = session.replica_link.borrow().as_ref().ok_or(SNAPSHOT_FAILED)?.uses_psync;
     if uses_psync {
         // The commands that follow the snapshot count toward the offset, so start that much
         // earlier.
-        let since = feed.as_ref().map_or(0, |stream| stream.end);
-        let id = feed.map_or_else(|| "0".repeat(40), |stream| stream.id(since));
-        let offset = since.saturating_sub(copied.trailing_commands.len() as u64);
+        let snapshot_offset = replication_stream.as_ref().map_or(0, |stream| stream.end_offset);
+        let id =
+            replication_stream.map_or_else(|| "0".repeat(40), |stream| stream.id(snapshot_offset));
+        let offset = snapshot_offset.saturating_sub(copied.trailing_commands.len() as u64);
         gateway.reply(&session, |reply| reply.simple(&format!("FULLRESYNC {id} {offset}")));
     }
     gateway.stats.full_resyncs.update(|count| count + 1);
-    send(&gateway, &session, &copied).await?;
+    send_rdb(&gateway, &session, &copied).await?;
     if rdb_only {
         session.close_after_reply();
         return Ok(());
     }
     let buffered = {
         let mut link = session.replica_link.borrow_mut();
-        let link = link.as_mut().ok_or(FAILED)?;
-        let ReplicaState::FullSync { buffered: held } =
+        let link = link.as_mut().ok_or(SNAPSHOT_FAILED)?;
+        let ReplicaState::FullSync { buffered: bytes } =
             std::mem::replace(&mut link.state, ReplicaState::Online)
         else {
-            return Err(FAILED);
+            return Err(SNAPSHOT_FAILED);
         };
-        held
+        bytes
     };
     tracing::info!(
         client = session.id,
@@ -168,16 +169,16 @@ pub(super) async fn full_resync(gateway: Rc<Gateway>, session: Rc<Session>) -> R
 }
 
 /// Sends the RDB file, at the pace at which the replica reads it.
-async fn send(gateway: &Gateway, session: &Rc<Session>, copied: &ResyncSnapshot) -> Result {
-    let (group, len) = (gateway.shard.group(), copied.file.file_bytes());
+async fn send_rdb(gateway: &Gateway, session: &Rc<Session>, rdb: &ResyncSnapshot) -> Result {
+    let (group, len) = (gateway.shard.group(), rdb.file.file_bytes());
     gateway.reply(session, |reply| reply.raw(format!("${len}\r\n").as_bytes()));
     let mut position = 0;
     while position < len {
-        let chunk = group.read_snapshot(copied.file.clone(), position, CHUNK_BYTES).await;
+        let chunk = group.read_snapshot(rdb.file.clone(), position, CHUNK_BYTES).await;
         let chunk = chunk.map_err(|error| {
             tracing::error!(%error, "failed to read the snapshot for a full resync");
             session.kill();
-            FAILED
+            SNAPSHOT_FAILED
         })?;
         position += chunk.len() as u64;
         gateway.reply(session, |reply| reply.raw(&chunk));
@@ -194,7 +195,7 @@ async fn send(gateway: &Gateway, session: &Rc<Session>, copied: &ResyncSnapshot)
 /// share it.
 async fn take_snapshots(gateway: Rc<Gateway>) {
     loop {
-        gateway.psync.waiting.borrow_mut().retain(|one| !one.snapshot.is_closed());
+        gateway.psync.waiting.borrow_mut().retain(|pending| !pending.snapshot.is_closed());
         if gateway.psync.waiting.borrow().is_empty() {
             break;
         }
@@ -214,25 +215,27 @@ async fn take_snapshots(gateway: Rc<Gateway>) {
         let stream = gateway.replication_stream();
         let mut waiting = gateway.psync.waiting.take();
         if stream.is_none() {
-            let (files, others) = waiting.into_iter().partition(PendingSync::is_rdb_only);
-            waiting = files;
+            let (rdb_only, others) = waiting.into_iter().partition(PendingSync::is_rdb_only);
+            waiting = rdb_only;
             gateway.psync.waiting.borrow_mut().extend::<Vec<_>>(others);
         }
-        for one in waiting.iter().filter(|one| !one.is_rdb_only()) {
-            if let Some(session) = one.session.upgrade() {
+        for pending in waiting.iter().filter(|pending| !pending.is_rdb_only()) {
+            if let Some(session) = pending.session.upgrade() {
                 gateway.register_replica(&session, ReplicaState::default());
             }
         }
         match gateway.shard.write_full_resync().await {
-            Ok(mut copied) => {
+            Ok(mut rdb) => {
                 // The stream continues in the database that it had selected.
                 if let Some(db) = stream.as_ref().and_then(|stream| stream.db) {
                     let number = db.to_string();
-                    let words = [&b"SELECT"[..], number.as_bytes()];
-                    encode_command(&mut copied.trailing_commands, words.into_iter());
+                    let select = [&b"SELECT"[..], number.as_bytes()];
+                    encode_command(&mut rdb.trailing_commands, select.into_iter());
                 }
-                let snapshot = SyncSnapshot { copied: Rc::new(copied), stream };
-                waiting.into_iter().for_each(|one| drop(one.snapshot.send(snapshot.clone())));
+                let snapshot = SyncSnapshot { rdb: Rc::new(rdb), stream };
+                waiting
+                    .into_iter()
+                    .for_each(|pending| drop(pending.snapshot.send(snapshot.clone())));
             }
             Err(error) => {
                 tracing::error!(%error, "failed to create the snapshot for a full resync")

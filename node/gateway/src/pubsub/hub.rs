@@ -24,7 +24,7 @@ pub(crate) struct Hub {
 #[derive(Default)]
 pub(super) struct Subscribers {
     /// Sequence number of the interest update that announced it to other nodes.
-    pub(super) number: u64,
+    pub(super) sequence: u64,
     /// Number of subscriptions awaiting confirmation.
     pending: u32,
     clients: BTreeMap<u64, Rc<Session>>,
@@ -41,13 +41,13 @@ pub(crate) struct Announcement {
     gateway: Rc<Gateway>,
     kind: Kind,
     names: Vec<Rc<[u8]>>,
-    number: u64,
+    sequence: u64,
 }
 
 impl Announcement {
     /// Waits until all nodes with a stream to this one have acknowledged it, or the timeout.
     pub(crate) async fn acknowledged(&self) {
-        self.gateway.pubsub.interest.wait_for_acks(self.number).await;
+        self.gateway.pubsub.interest.wait_for_acks(self.sequence).await;
     }
 
     pub(crate) fn names(&self) -> &[Rc<[u8]>] {
@@ -65,10 +65,10 @@ impl Hub {
     /// Whether `permissions` allow all of the client's subscriptions.
     pub(crate) fn allows_subscriptions(session: &Session, permissions: &Permissions) -> bool {
         let subscriptions = session.subscriptions.borrow();
-        let Some(own) = &*subscriptions else { return true };
+        let Some(subscribed) = &*subscriptions else { return true };
         [Kind::Channel, Kind::Pattern, Kind::Shard].into_iter().all(|kind| {
             let is_pattern = kind == Kind::Pattern;
-            own.names(kind).iter().all(|name| permissions.allow_channel(name, is_pattern))
+            subscribed.names(kind).iter().all(|name| permissions.allows_channel(name, is_pattern))
         })
     }
 
@@ -87,33 +87,33 @@ impl Hub {
         let is_new = |name: &&Rc<[u8]>| !table.contains_key(*name);
         let new_names: Vec<Rc<[u8]>> = names.iter().filter(is_new).cloned().collect();
         let known = names.iter().filter_map(|name| table.get(name));
-        let mut number = known.map(|subscribers| subscribers.number).max().unwrap_or(0);
-        if new_names.is_empty() && self.interest.is_acknowledged(number) {
+        let mut sequence = known.map(|subscribers| subscribers.sequence).max().unwrap_or(0);
+        if new_names.is_empty() && self.interest.is_acknowledged(sequence) {
             return None;
         }
         let announced = self.interest.broadcast(kind, &new_names, true);
         for name in names {
             let subscribers = table.entry(Rc::clone(name)).or_default();
-            subscribers.number =
-                if subscribers.number == 0 { announced } else { subscribers.number };
-            number = number.max(subscribers.number);
+            subscribers.sequence =
+                if subscribers.sequence == 0 { announced } else { subscribers.sequence };
+            sequence = sequence.max(subscribers.sequence);
             subscribers.pending += 1;
         }
-        Some(Announcement { gateway: Rc::clone(gateway), kind, names: names.to_vec(), number })
+        Some(Announcement { gateway: Rc::clone(gateway), kind, names: names.to_vec(), sequence })
     }
 
     /// Sets whether the other nodes forward every cluster-wide message, regardless of local
     /// subscribers.
     pub(crate) fn set_receive_all(&self, is_on: bool) {
-        let all: [Rc<[u8]>; 1] = [Rc::from(&b"*"[..])];
+        let wildcard: [Rc<[u8]>; 1] = [Rc::from(&b"*"[..])];
         if !is_on {
-            return self.withdraw(Kind::Pattern, &all);
+            return self.withdraw(Kind::Pattern, &wildcard);
         }
-        let number = self.interest.broadcast(Kind::Pattern, &all, true);
+        let sequence = self.interest.broadcast(Kind::Pattern, &wildcard, true);
         let mut table = self.tables[Kind::Pattern as usize].borrow_mut();
-        let [name] = all;
+        let [name] = wildcard;
         let subscribers = table.entry(name).or_default();
-        (subscribers.number, subscribers.pending) = (number, subscribers.pending + 1);
+        (subscribers.sequence, subscribers.pending) = (sequence, subscribers.pending + 1);
     }
 
     fn withdraw(&self, kind: Kind, names: &[Rc<[u8]>]) {
@@ -144,7 +144,7 @@ impl Hub {
             return;
         }
         let mut subscriptions = session.subscriptions.borrow_mut();
-        let own = subscriptions.get_or_insert_default();
+        let subscribed = subscriptions.get_or_insert_default();
         let mut table = self.tables[kind as usize].borrow_mut();
         let mut new_names = Vec::new();
         for name in names {
@@ -155,16 +155,20 @@ impl Hub {
                 table.insert(Rc::clone(name), Subscribers::default());
                 Rc::clone(name)
             });
-            if own.add(kind, &name) {
+            if subscribed.add(kind, &name) {
                 let subscribers = table.get_mut(&name).expect("inserted if missing");
                 subscribers.clients.insert(session.id, Rc::clone(session));
             }
-            Confirmation { kind, is_subscribe: true }.write(Some(&name), own.count(kind), reply);
+            Confirmation { kind, is_subscribe: true }.write(
+                Some(&name),
+                subscribed.count(kind),
+                reply,
+            );
         }
         session.is_subscriber.set(true);
-        let number = self.interest.broadcast(kind, &new_names, true);
+        let sequence = self.interest.broadcast(kind, &new_names, true);
         for name in new_names {
-            table.get_mut(&name).expect("inserted above").number = number;
+            table.get_mut(&name).expect("inserted above").sequence = sequence;
         }
     }
 
@@ -177,17 +181,23 @@ impl Hub {
         names: Option<&[&[u8]]>,
         reply: &mut Writer<'_>,
     ) {
-        let end = Confirmation { kind, is_subscribe: false };
-        let all: Vec<Rc<[u8]>> = match (names, &*session.subscriptions.borrow()) {
+        let confirmation = Confirmation { kind, is_subscribe: false };
+        let targets: Vec<Rc<[u8]>> = match (names, &*session.subscriptions.borrow()) {
             (Some(names), _) => names.iter().map(|name| Rc::from(*name)).collect(),
-            (None, Some(own)) => own.names(kind),
+            (None, Some(subscribed)) => subscribed.names(kind),
             (None, None) => Vec::new(),
         };
-        if all.is_empty() {
-            let count = session.subscriptions.borrow().as_ref().map_or(0, |own| own.count(kind));
-            end.write(None, count, reply);
+        if targets.is_empty() {
+            let count = session
+                .subscriptions
+                .borrow()
+                .as_ref()
+                .map_or(0, |subscribed| subscribed.count(kind));
+            confirmation.write(None, count, reply);
         }
-        self.remove(session, kind, &all, |name, count| end.write(Some(name), count, reply));
+        self.remove(session, kind, &targets, |name, count| {
+            confirmation.write(Some(name), count, reply)
+        });
     }
 
     /// Removes all of a client's subscriptions without confirmations.
@@ -196,7 +206,8 @@ impl Hub {
             return;
         }
         for kind in Kind::ALL {
-            let names = session.subscriptions.borrow().as_ref().map(|own| own.names(kind));
+            let names =
+                session.subscriptions.borrow().as_ref().map(|subscribed| subscribed.names(kind));
             self.remove(session, kind, &names.unwrap_or_default(), |_, _| {});
         }
     }
@@ -213,8 +224,8 @@ impl Hub {
         let mut removed = Vec::new();
         for name in names {
             let mut count = 0;
-            if let Some(own) = &mut *subscriptions {
-                if own.remove(kind, name)
+            if let Some(subscribed) = &mut *subscriptions {
+                if subscribed.remove(kind, name)
                     && let Some(subscribers) = table.get_mut(name)
                 {
                     subscribers.clients.remove(&session.id);
@@ -223,11 +234,11 @@ impl Hub {
                         removed.push(Rc::clone(name));
                     }
                 }
-                count = own.count(kind);
+                count = subscribed.count(kind);
             }
             on_removed(name, count);
         }
-        if subscriptions.as_ref().is_some_and(|own| own.is_empty()) {
+        if subscriptions.as_ref().is_some_and(|subscribed| subscribed.is_empty()) {
             *subscriptions = None;
             session.is_subscriber.set(false);
         }
@@ -241,17 +252,17 @@ impl Hub {
         gateway: &Gateway,
         kind: Kind,
         (channel, payload): (&[u8], &[u8]),
-        mut own: Option<Publisher<'_>>,
+        mut publisher: Option<Publisher<'_>>,
     ) -> usize {
-        let word: &[u8] = if kind == Kind::Shard { b"smessage" } else { b"message" };
+        let message_type: &[u8] = if kind == Kind::Shard { b"smessage" } else { b"message" };
         let mut sent = 0;
-        let mut send_to = |subscribers: &Subscribers, words: &[&[u8]]| {
-            let mut message = Message::new(words);
+        let mut send_to = |subscribers: &Subscribers, elements: &[&[u8]]| {
+            let mut message = Message::new(elements);
             let clients = subscribers.clients.values();
-            sent += clients.filter(|client| message.send(gateway, client, &mut own)).count();
+            sent += clients.filter(|client| message.send(gateway, client, &mut publisher)).count();
         };
         if let Some(subscribers) = self.tables[kind as usize].borrow().get(channel) {
-            send_to(subscribers, &[word, channel, payload]);
+            send_to(subscribers, &[message_type, channel, payload]);
         }
         if kind == Kind::Channel {
             for (pattern, subscribers) in &*self.tables[Kind::Pattern as usize].borrow() {
@@ -267,9 +278,9 @@ impl Hub {
     pub(crate) fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Rc<[u8]>> {
         let table = self.tables[kind as usize].borrow();
         let subscribed = table.iter().filter(|(_, subscribers)| !subscribers.clients.is_empty());
-        let wanted = subscribed
+        let matching = subscribed
             .filter(|(name, _)| pattern.is_none_or(|pattern| pattern_matches(pattern, name)));
-        wanted.map(|(name, _)| Rc::clone(name)).collect()
+        matching.map(|(name, _)| Rc::clone(name)).collect()
     }
 
     /// Returns the number of names that have subscribers.
@@ -294,7 +305,7 @@ impl Hub {
 
     /// Unsubscribes clients from shard channels whose slots have migrated. The confirmation prompts
     /// them to find the new owner.
-    pub(crate) fn drop_moved(&self, gateway: &Gateway) {
+    pub(crate) fn unsubscribe_migrated(&self, gateway: &Gateway) {
         let names = self.names(Kind::Shard, None);
         let routes = (!names.is_empty()).then(|| gateway.routes());
         for name in names {
@@ -316,7 +327,7 @@ impl Hub {
     }
 
     /// Visits every name that has a current or pending subscriber.
-    pub(super) fn each_wanted(&self, mut visit: impl FnMut(Kind, &Rc<[u8]>)) {
+    pub(super) fn for_each_name(&self, mut visit: impl FnMut(Kind, &Rc<[u8]>)) {
         for kind in Kind::ALL {
             self.tables[kind as usize].borrow().keys().for_each(|name| visit(kind, name));
         }

@@ -21,7 +21,7 @@ const LAG_MAX: usize = 4096;
 /// The sequence number of the latest interest update, and the streams that receive updates.
 #[derive(Default)]
 pub(super) struct Interest {
-    number: Cell<u64>,
+    sequence: Cell<u64>,
     streams: RefCell<Vec<Rc<PeerStream>>>,
     acks_changed: Notify,
 }
@@ -40,10 +40,10 @@ pub(super) struct StreamRegistration {
 }
 
 impl StreamRegistration {
-    /// Records the peer's acknowledgment of update `number`.
-    pub(super) fn record_ack(&self, number: u64) {
-        if number > self.stream.acked.get() {
-            self.stream.acked.set(number);
+    /// Records the peer's acknowledgment of update `sequence`.
+    pub(super) fn record_ack(&self, sequence: u64) {
+        if sequence > self.stream.acked.get() {
+            self.stream.acked.set(sequence);
             if let Some(gateway) = self.gateway.upgrade() {
                 gateway.pubsub.interest.acks_changed.notify_waiters();
             }
@@ -68,11 +68,11 @@ impl Hub {
         gateway: &Rc<Gateway>,
     ) -> (StreamRegistration, ReceiverStream<wire::Interest>) {
         let mut subscribed = Vec::new();
-        self.each_wanted(|kind, name| subscribed.push(change(kind, name, true)));
-        let number = self.interest.number.get();
+        self.for_each_name(|kind, name| subscribed.push(change(kind, name, true)));
+        let sequence = self.interest.sequence.get();
         let parts = subscribed.chunks(NAMES_MAX).map(<[wire::Change]>::to_vec);
         let parts = parts.map(|changes| wire::Interest { number: 0, complete: false, changes });
-        let last = wire::Interest { number, complete: true, changes: Vec::new() };
+        let last = wire::Interest { number: sequence, complete: true, changes: Vec::new() };
         let parts: Vec<_> = parts.chain([last]).collect();
         let (outbound, inbound) = mpsc::channel(parts.len() + LAG_MAX);
         for part in parts {
@@ -103,37 +103,37 @@ impl Interest {
     /// update's sequence number.
     pub(super) fn broadcast(&self, kind: Kind, names: &[Rc<[u8]>], subscribed: bool) -> u64 {
         for names in names.chunks(NAMES_MAX) {
-            self.number.set(self.number.get() + 1);
+            self.sequence.set(self.sequence.get() + 1);
             let change = |name: &Rc<[u8]>| change(kind, name, subscribed);
             let mut streams = self.streams.borrow_mut();
             if streams.is_empty() {
                 continue;
             }
             let changes = names.iter().map(change).collect();
-            let news = wire::Interest { number: self.number.get(), complete: true, changes };
-            streams.retain(|stream| stream.outbound.try_send(news.clone()).is_ok());
+            let update = wire::Interest { number: self.sequence.get(), complete: true, changes };
+            streams.retain(|stream| stream.outbound.try_send(update.clone()).is_ok());
         }
-        self.number.get()
+        self.sequence.get()
     }
 
-    /// Whether all peers have acknowledged update `number`.
-    pub(super) fn is_acknowledged(&self, number: u64) -> bool {
-        self.streams.borrow().iter().all(|stream| stream.acked.get() >= number)
+    /// Whether all peers have acknowledged update `sequence`.
+    pub(super) fn is_acknowledged(&self, sequence: u64) -> bool {
+        self.streams.borrow().iter().all(|stream| stream.acked.get() >= sequence)
     }
 
-    /// Waits until all peers have acknowledged update `number`, or for [`ACK_TIMEOUT`].
-    pub(super) async fn wait_for_acks(&self, number: u64) {
-        let all = async {
+    /// Waits until all peers have acknowledged update `sequence`, or for [`ACK_TIMEOUT`].
+    pub(super) async fn wait_for_acks(&self, sequence: u64) {
+        let all_acked = async {
             loop {
-                let news = self.acks_changed.notified();
-                if self.is_acknowledged(number) {
+                let ack_changed = self.acks_changed.notified();
+                if self.is_acknowledged(sequence) {
                     return;
                 }
-                news.await;
+                ack_changed.await;
             }
         };
         // A peer that does not respond is about to lose its stream.
-        let _ = timeout(ACK_TIMEOUT, all).await;
+        let _ = timeout(ACK_TIMEOUT, all_acked).await;
     }
 }
 

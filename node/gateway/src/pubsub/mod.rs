@@ -33,7 +33,7 @@ use std::time::Duration;
 
 pub(crate) use self::hub::Hub;
 pub(crate) use self::message::{Message, Publisher};
-pub(crate) use self::relay::{NodeMessages, Relay, run};
+pub(crate) use self::relay::{InboundStreams, Relay, run};
 pub(crate) use self::subscriptions::{Confirmation, Subscriptions};
 
 /// How long a subscription waits for other nodes to acknowledge it. A node that misses this

@@ -15,7 +15,7 @@ const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// A batch is sent once it reaches this size.
 const BATCH_BYTES: usize = 64 << 10;
 /// Bytes charged per message in addition to its channel and payload.
-const OVERHEAD: usize = 128;
+const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
 pub(super) struct Peer {
     pub(super) id: RaftId,
@@ -36,12 +36,12 @@ struct PeerInterest {
 
 #[derive(Default)]
 struct Queue {
-    waiting: VecDeque<wire::Publication>,
+    messages: VecDeque<wire::Publication>,
     bytes: usize,
     /// The latest interest update received, which is yet to be acknowledged.
     pending_ack: Option<u64>,
     /// Generation of the stream that may take from the queue.
-    stream: u64,
+    generation: u64,
     dropped: u64,
     waker: Option<Waker>,
 }
@@ -54,32 +54,32 @@ impl Queue {
     }
 
     fn take_first(&mut self) -> Option<wire::Publication> {
-        let first = self.waiting.pop_front()?;
+        let first = self.messages.pop_front()?;
         self.bytes -= cost(&first);
         Some(first)
     }
 }
 
 fn cost(publication: &wire::Publication) -> usize {
-    publication.channel.len() + publication.payload.len() + OVERHEAD
+    publication.channel.len() + publication.payload.len() + MESSAGE_OVERHEAD_BYTES
 }
 
 impl Peer {
     pub(super) fn new(id: RaftId) -> Self {
-        let (wants, queue) = (RefCell::default(), RefCell::default());
-        Peer { id, is_same_shard: Cell::new(false), interest: wants, queue }
+        let (known_interest, queue) = (RefCell::default(), RefCell::default());
+        Peer { id, is_same_shard: Cell::new(false), interest: known_interest, queue }
     }
 
     /// Whether to forward a message to this node. Always true while its interest is unknown.
-    pub(super) fn wants(&self, kind: Kind, channel: &[u8]) -> bool {
+    pub(super) fn is_interested(&self, kind: Kind, channel: &[u8]) -> bool {
         if kind == Kind::Shard && !self.is_same_shard.get() {
             return false;
         }
-        let wants = self.interest.borrow();
-        if !wants.is_complete || wants.names[kind as usize].contains(channel) {
+        let known_interest = self.interest.borrow();
+        if !known_interest.is_complete || known_interest.names[kind as usize].contains(channel) {
             return true;
         }
-        let mut patterns = wants.names[Kind::Pattern as usize].iter();
+        let mut patterns = known_interest.names[Kind::Pattern as usize].iter();
         kind == Kind::Channel && patterns.any(|pattern| pattern_matches(pattern, channel))
     }
 
@@ -87,8 +87,8 @@ impl Peer {
     pub(super) fn push(&self, publication: wire::Publication) {
         let queue = &mut *self.queue.borrow_mut();
         queue.bytes += cost(&publication);
-        queue.waiting.push_back(publication);
-        while queue.bytes > QUEUE_BYTES_MAX && queue.waiting.len() > 1 {
+        queue.messages.push_back(publication);
+        while queue.bytes > QUEUE_BYTES_MAX && queue.messages.len() > 1 {
             queue.take_first();
             if queue.dropped == 0 {
                 let peer = self.id;
@@ -101,7 +101,7 @@ impl Peer {
 
     /// Applies an interest update and schedules its acknowledgment.
     pub(super) fn apply_interest(&self, interest: wire::Interest) {
-        let mut wants = self.interest.borrow_mut();
+        let mut known_interest = self.interest.borrow_mut();
         for change in interest.changes {
             let kind = match WireKind::try_from(change.kind) {
                 Ok(WireKind::Channel) => Kind::Channel,
@@ -110,14 +110,14 @@ impl Peer {
                 // A subscription kind from a newer release, which this node never publishes to.
                 Err(_) => continue,
             };
-            let names = &mut wants.names[kind as usize];
+            let names = &mut known_interest.names[kind as usize];
             if change.subscribed {
                 names.insert(change.name[..].into());
             } else {
                 names.remove(&change.name[..]);
             }
         }
-        wants.is_complete |= interest.complete;
+        known_interest.is_complete |= interest.complete;
         if interest.complete {
             let queue = &mut *self.queue.borrow_mut();
             queue.pending_ack = Some(interest.number);
@@ -129,17 +129,17 @@ impl Peer {
     pub(super) fn begin_stream(&self) -> u64 {
         *self.interest.borrow_mut() = PeerInterest::default();
         let queue = &mut *self.queue.borrow_mut();
-        queue.stream += 1;
+        queue.generation += 1;
         queue.pending_ack = None;
         queue.wake();
-        queue.stream
+        queue.generation
     }
 
     /// Discards the queue and the known interest after the stream to the node has ended.
     pub(super) fn on_disconnect(&self) {
         *self.interest.borrow_mut() = PeerInterest::default();
         let queue = &mut *self.queue.borrow_mut();
-        queue.waiting.clear();
+        queue.messages.clear();
         queue.bytes = 0;
     }
 
@@ -150,7 +150,7 @@ impl Peer {
         cx: &mut Context<'_>,
     ) -> Poll<Option<wire::PublishBatch>> {
         let queue = &mut *self.queue.borrow_mut();
-        if queue.stream != stream {
+        if queue.generation != stream {
             return Poll::Ready(None);
         }
         let mut batch = wire::PublishBatch::default();
@@ -166,7 +166,7 @@ impl Peer {
             queue.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        if queue.waiting.is_empty() && queue.dropped > 0 {
+        if queue.messages.is_empty() && queue.dropped > 0 {
             let (peer, dropped) = (self.id, std::mem::take(&mut queue.dropped));
             tracing::warn!(peer = %format_args!("{peer:016x}"), dropped, "dropped pub/sub messages for a slow node");
         }
@@ -198,24 +198,24 @@ mod tests {
     #[test]
     fn peer_receives_everything_until_its_interest_is_known() {
         let peer = Peer::new(7);
-        let wants = |kind, channel: &str| peer.wants(kind, channel.as_bytes());
-        assert!(wants(Kind::Channel, "news"));
-        assert!(!wants(Kind::Shard, "news"), "it is in another shard");
+        let is_interested = |kind, channel: &str| peer.is_interested(kind, channel.as_bytes());
+        assert!(is_interested(Kind::Channel, "news"));
+        assert!(!is_interested(Kind::Shard, "news"), "it is in another shard");
         let first = vec![change(WireKind::Channel, "a", true)];
         peer.apply_interest(wire::Interest { number: 0, complete: false, changes: first });
-        assert!(wants(Kind::Channel, "news"));
+        assert!(is_interested(Kind::Channel, "news"));
         let rest =
             vec![change(WireKind::Pattern, "b*", true), change(WireKind::ShardChannel, "s", true)];
         peer.apply_interest(wire::Interest { number: 3, complete: true, changes: rest });
-        assert!(wants(Kind::Channel, "a") && wants(Kind::Channel, "bee"));
-        assert!(!wants(Kind::Channel, "news") && !wants(Kind::Channel, "s"));
+        assert!(is_interested(Kind::Channel, "a") && is_interested(Kind::Channel, "bee"));
+        assert!(!is_interested(Kind::Channel, "news") && !is_interested(Kind::Channel, "s"));
         peer.is_same_shard.set(true);
-        assert!(wants(Kind::Shard, "s") && !wants(Kind::Shard, "bee"));
-        let gone = vec![change(WireKind::Channel, "a", false)];
-        peer.apply_interest(wire::Interest { number: 4, complete: true, changes: gone });
-        assert!(!wants(Kind::Channel, "a"));
+        assert!(is_interested(Kind::Shard, "s") && !is_interested(Kind::Shard, "bee"));
+        let unsubscribed = vec![change(WireKind::Channel, "a", false)];
+        peer.apply_interest(wire::Interest { number: 4, complete: true, changes: unsubscribed });
+        assert!(!is_interested(Kind::Channel, "a"));
         peer.begin_stream();
-        assert!(wants(Kind::Channel, "news"), "a new stream starts without known interest");
+        assert!(is_interested(Kind::Channel, "news"), "a new stream starts without known interest");
     }
 
     #[test]

@@ -40,9 +40,9 @@ impl Default for Relay {
 impl Relay {
     /// Queues a message for every node that is interested in it.
     pub(crate) fn publish(&self, kind: Kind, channel: &[u8], payload: &[u8]) {
-        let mut copied = None;
-        for peer in self.peers.borrow().values().filter(|peer| peer.wants(kind, channel)) {
-            let publication = copied.get_or_insert_with(|| wire::Publication {
+        let mut cached = None;
+        for peer in self.peers.borrow().values().filter(|peer| peer.is_interested(kind, channel)) {
+            let publication = cached.get_or_insert_with(|| wire::Publication {
                 channel: Bytes::copy_from_slice(channel),
                 payload: Bytes::copy_from_slice(payload),
                 sharded: kind == Kind::Shard,
@@ -78,17 +78,17 @@ fn reconcile_peers(
     streams: &mut JoinSet<()>,
     outgoing: &mut BTreeMap<RaftId, AbortHandle>,
 ) {
-    let others = gateway.cluster().pubsub_peers();
+    let members = gateway.cluster().pubsub_peers();
     let mut peers = gateway.relay.peers.borrow_mut();
-    peers.retain(|id, _| others.contains_key(id));
+    peers.retain(|id, _| members.contains_key(id));
     outgoing.retain(|id, stream| {
-        let is_member = others.contains_key(id);
+        let is_member = members.contains_key(id);
         if !is_member {
             stream.abort();
         }
         is_member
     });
-    for (id, is_same_shard) in others {
+    for (id, is_same_shard) in members {
         let peer = peers.entry(id).or_insert_with(|| Rc::new(Peer::new(id)));
         peer.is_same_shard.set(is_same_shard);
         outgoing.entry(id).or_insert_with(|| {
@@ -150,18 +150,18 @@ async fn receive(
 }
 
 /// The handler for inbound pub/sub streams on the cluster bus.
-pub(crate) struct NodeMessages {
+pub(crate) struct InboundStreams {
     cluster: Rc<Cluster>,
     gateway: Weak<Gateway>,
 }
 
-impl NodeMessages {
+impl InboundStreams {
     pub(crate) fn new(gateway: &Rc<Gateway>) -> Self {
-        NodeMessages { cluster: gateway.cluster(), gateway: Rc::downgrade(gateway) }
+        InboundStreams { cluster: gateway.cluster(), gateway: Rc::downgrade(gateway) }
     }
 }
 
-impl PubSubHandler for NodeMessages {
+impl PubSubHandler for InboundStreams {
     fn cluster_id(&self) -> String {
         self.cluster.formation().cluster_id()
     }

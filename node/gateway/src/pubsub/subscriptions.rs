@@ -54,7 +54,7 @@ pub(crate) struct Confirmation {
 }
 
 impl Confirmation {
-    const fn word(self) -> &'static [u8] {
+    const fn message_type(self) -> &'static [u8] {
         match (self.kind, self.is_subscribe) {
             (Kind::Channel, true) => b"subscribe",
             (Kind::Channel, false) => b"unsubscribe",
@@ -69,7 +69,7 @@ impl Confirmation {
     /// subscriptions.
     pub(crate) fn write(self, name: Option<&[u8]>, count: usize, reply: &mut Writer<'_>) {
         reply.push(3);
-        reply.bulk(self.word());
+        reply.bulk(self.message_type());
         reply.bulk_or_null(name);
         reply.count(count);
     }

@@ -51,7 +51,7 @@ pub(super) enum Handlers {
     /// The engine runs it.
     Engine,
     /// The subcommands, and the handler for a call without a subcommand.
-    Each(&'static [NodeCommand], Option<Handler>),
+    Container(&'static [NodeCommand], Option<Handler>),
 }
 
 impl NodeCommand {
@@ -64,7 +64,7 @@ impl NodeCommand {
     pub const fn container(spec: Spec, subs: Subcommands) -> Self {
         NodeCommand {
             command: Command { spec, run: Run::Container(subs.commands) },
-            handlers: Handlers::Each(subs.nodes, None),
+            handlers: Handlers::Container(subs.nodes, None),
         }
     }
 
@@ -76,8 +76,8 @@ impl NodeCommand {
     /// Sets the handler for a container that is called without a subcommand.
     #[must_use]
     pub const fn with_default_handler(mut self, run: Handler) -> Self {
-        if let Handlers::Each(_, alone) = &mut self.handlers {
-            *alone = Some(run);
+        if let Handlers::Container(_, default_handler) = &mut self.handlers {
+            *default_handler = Some(run);
         }
         self
     }
@@ -95,10 +95,10 @@ pub struct Subcommands {
 /// Extracts the engine-level declarations from node commands.
 pub const fn declarations<const N: usize>(nodes: &[NodeCommand; N]) -> [Command; N] {
     let mut commands = [nodes[0].command; N];
-    let mut at = 0;
-    while at < N {
-        commands[at] = nodes[at].command;
-        at += 1;
+    let mut index = 0;
+    while index < N {
+        commands[index] = nodes[index].command;
+        index += 1;
     }
     commands
 }

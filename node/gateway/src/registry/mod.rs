@@ -32,7 +32,7 @@ impl Keys {
     #[inline]
     pub fn first(self) -> Option<usize> {
         match self {
-            Keys::One(word) | Keys::Several(Some(word)) => Some(word as usize),
+            Keys::One(index) | Keys::Several(Some(index)) => Some(index as usize),
             Keys::None | Keys::Several(None) => None,
         }
     }
@@ -58,7 +58,7 @@ pub(crate) enum MultiRole {
 }
 
 impl MultiRole {
-    fn of(command: &Command, container: Option<&str>) -> MultiRole {
+    fn for_command(command: &Command, container: Option<&str>) -> MultiRole {
         match (command.spec.name, container) {
             ("multi" | "discard", None) => MultiRole::SessionOnly,
             ("exec", None) => MultiRole::Exec,
@@ -80,11 +80,11 @@ pub struct CommandEntry {
     pub container: Option<&'static str>,
     pub keys: Keys,
     /// The read-only variant of a scripting command, used for read-only scripts and on followers.
-    pub(crate) as_read: Option<&'static Command>,
+    pub(crate) read_variant: Option<&'static Command>,
     /// `CLIENT PAUSE WRITE` applies to it.
     pub(crate) pauses_as_write: bool,
     /// The minimum engine version of the shard; 0 for any.
-    pub(crate) revision: u32,
+    pub(crate) min_engine_version: u32,
     /// It can allocate much more than the size of its request, so its entry needs a budget.
     pub(crate) needs_budget: bool,
     /// It runs in short, constant time, so it need not be timed individually.
@@ -108,11 +108,11 @@ impl CommandEntry {
 
     /// Calls `visit` with the argument index of each key until it returns `true`. Returns whether
     /// it did.
-    pub(crate) fn each_key(&self, args: &Args<'_>, visit: impl FnMut(usize) -> bool) -> bool {
+    pub(crate) fn any_key(&self, args: &Args<'_>, visit: impl FnMut(usize) -> bool) -> bool {
         let mut key_indexes = Vec::new();
         for spec in self.command.spec.key_specs.iter().flatten() {
             // A malformed command fails in its handler, with the handler's error message.
-            let _ = spec.find_in(args.len(), |word| args.get(word), &mut key_indexes);
+            let _ = spec.find_in(args.len(), |index| args.get(index), &mut key_indexes);
         }
         key_indexes.into_iter().any(visit)
     }
@@ -137,11 +137,11 @@ impl CommandEntry {
 
 /// The command table.
 pub struct Registry {
-    catalogue: Rc<CommandCatalog>,
+    catalog: Rc<CommandCatalog>,
     /// Indexed by the command's number in the catalog.
     entries: Vec<CommandEntry>,
     /// Caches the last name looked up, packed, with its index. Pipelines often repeat a command.
-    last: Cell<(u64, u16)>,
+    lookup_cache: Cell<(u64, u16)>,
     pub(crate) renamed: Renamed,
 }
 
@@ -153,17 +153,17 @@ impl Registry {
         let node = node.map(|node| (&node.command, Some(&node.handlers)));
         let all: Vec<_> = engine.chain(node).collect();
         let commands = all.iter().map(|(command, handlers)| {
-            (*command, matches!(handlers, Some(Handlers::Each(_, Some(_)))))
+            (*command, matches!(handlers, Some(Handlers::Container(_, Some(_)))))
         });
         let mut entries = Vec::new();
         all.iter().for_each(|(command, handlers)| add(&mut entries, command, *handlers));
-        let catalogue = Rc::new(CommandCatalog::new(commands));
+        let catalog = Rc::new(CommandCatalog::new(commands));
         assert_eq!(
-            catalogue.len(),
+            catalog.len(),
             entries.len(),
             "the catalog and the registry number commands alike"
         );
-        Registry { catalogue, entries, last: Cell::new((0, 0)), renamed: Renamed::default() }
+        Registry { catalog, entries, lookup_cache: Cell::new((0, 0)), renamed: Renamed::default() }
     }
 
     /// Looks up a request's command. Returns `None` if it is unknown or internal, or has the wrong
@@ -172,20 +172,20 @@ impl Registry {
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     pub fn find(&self, args: &Args<'_>) -> Option<&CommandEntry> {
         let packed = pack(&args[0]);
-        let (last, number) = self.last.get();
+        let (last, number) = self.lookup_cache.get();
         let entry = if packed == last && packed != 0 {
             &self.entries[number as usize]
         } else {
-            self.look_up(args, packed)?
+            self.lookup_uncached(args, packed)?
         };
         let spec = &entry.command.spec;
         (spec.accepts(args.len()) && !spec.flags.has(Flags::INTERNAL)).then_some(entry)
     }
 
-    fn look_up(&self, args: &Args<'_>, packed: u64) -> Option<&CommandEntry> {
-        let (number, is_alone) = self.catalogue.find(args)?;
-        if is_alone {
-            self.last.set((packed, number));
+    fn lookup_uncached(&self, args: &Args<'_>, packed: u64) -> Option<&CommandEntry> {
+        let (number, is_top_level) = self.catalog.find(args)?;
+        if is_top_level {
+            self.lookup_cache.set((packed, number));
         }
         Some(&self.entries[number as usize])
     }
@@ -197,21 +197,23 @@ impl Registry {
         args: &Args<'_>,
     ) -> (quoris_engine::CommandError, Option<u16>) {
         match self.table().check(args) {
-            _ if self.renamed.resolve(&args[0]) == ResolvedName::Removed => (unknown(args), None),
-            Err(error) => (error, self.catalogue.number_of(&args[0])),
+            _ if self.renamed.resolve(&args[0]) == ResolvedName::Removed => {
+                (unknown_command_error(args), None)
+            }
+            Err(error) => (error, self.catalog.number_of(&args[0])),
             // Internal commands are hidden from clients.
-            Ok(_) => (unknown(args), None),
+            Ok(_) => (unknown_command_error(args), None),
         }
     }
 
     /// Returns the index of a command without subcommands, including internal ones.
     pub(crate) fn number_of(&self, name: &[u8]) -> Option<u16> {
-        self.catalogue.number_of(name)
+        self.catalog.number_of(name)
     }
 
     /// Returns the command catalog that ACL rules refer to.
-    pub(crate) fn catalogue(&self) -> &Rc<CommandCatalog> {
-        &self.catalogue
+    pub(crate) fn catalog(&self) -> &Rc<CommandCatalog> {
+        &self.catalog
     }
 
     #[inline]
@@ -226,7 +228,7 @@ impl Registry {
 
     /// Returns the top-level commands by name, including containers.
     pub fn table(&self) -> &CommandTable {
-        self.catalogue.table()
+        self.catalog.table()
     }
 }
 
@@ -246,15 +248,15 @@ fn add(
         });
         return push(command, None, handler);
     };
-    if let Some(Handlers::Each(_, alone @ Some(_))) = handlers {
-        push(command, None, *alone);
+    if let Some(Handlers::Container(_, default_handler @ Some(_))) = handlers {
+        push(command, None, *default_handler);
     }
-    for (at, sub) in subs.iter().enumerate() {
+    for (index, sub) in subs.iter().enumerate() {
         let handler = match handlers {
-            Some(Handlers::Each(nodes, _)) => match nodes[at].handlers {
+            Some(Handlers::Container(nodes, _)) => match nodes[index].handlers {
                 Handlers::One(handler) => Some(handler),
                 Handlers::Engine => None,
-                Handlers::Each(..) => unreachable!("subcommands have no subcommands"),
+                Handlers::Container(..) => unreachable!("subcommands have no subcommands"),
             },
             Some(_) => unreachable!("a container has a handler per subcommand"),
             None => node_handler_for(command, sub),
@@ -265,9 +267,10 @@ fn add(
 
 /// Returns the node's handler for a subcommand of an engine container, if it has one.
 fn node_handler_for(container: &Command, sub: &Command) -> Option<Handler> {
-    let named =
-        |(of, name, _): &&NodeSubcommand| *of == container.spec.name && *name == sub.spec.name;
-    NODE_SUBCOMMANDS.iter().find(named).map(|(.., handler)| *handler)
+    let is_match = |(parent, name, _): &&NodeSubcommand| {
+        *parent == container.spec.name && *name == sub.spec.name
+    };
+    NODE_SUBCOMMANDS.iter().find(is_match).map(|(.., handler)| *handler)
 }
 
 /// Packs a name of up to seven bytes and its length into an integer. Returns 0 for longer names.
@@ -279,7 +282,7 @@ fn pack(name: &[u8]) -> u64 {
     name.iter().fold(name.len() as u64, |packed, byte| packed << 8 | u64::from(*byte))
 }
 
-fn unknown(args: &Args<'_>) -> quoris_engine::CommandError {
+fn unknown_command_error(args: &Args<'_>) -> quoris_engine::CommandError {
     let empty = CommandTable::from_commands([]);
     empty.check(args).err().expect("an empty table knows no command")
 }
@@ -293,10 +296,10 @@ fn entry(
     let spec = &command.spec;
     let is_data_command = matches!(command.run, Run::Read(_) | Run::Write(_));
     let is_cheap = spec.flags.has(Flags::FAST) || is_data_command && spec.complexity == "O(1)";
-    let role = MultiRole::of(command, container);
+    let role = MultiRole::for_command(command, container);
     let handler = handler.or_else(|| crate::functions::handler(container, spec.name));
-    let (keys, as_read) = (keys_of(spec), read_only_variant(container, spec.name));
-    let (pauses_as_write, revision) =
+    let (keys, read_variant) = (key_positions(spec), read_only_variant(container, spec.name));
+    let (pauses_as_write, min_engine_version) =
         (is_paused_as_write(command, container), spec.min_engine_version);
     let needs_budget = !matches!(spec.growth, Growth::Proportional);
     CommandEntry {
@@ -304,9 +307,9 @@ fn entry(
         command,
         container,
         keys,
-        as_read,
+        read_variant,
         pauses_as_write,
-        revision,
+        min_engine_version,
         needs_budget,
         is_cheap,
         role,
@@ -317,24 +320,28 @@ fn entry(
 /// Whether `CLIENT PAUSE WRITE` applies, following Redis: `SCRIPT` subcommands are local there,
 /// while `PUBLISH` and the cardinality cached by `PFCOUNT` are replicated.
 fn is_paused_as_write(command: &Command, container: Option<&str>) -> bool {
-    let takes_keys = || {
+    let deletes_keys = || {
         let specs = command.spec.key_specs.iter().flatten();
         specs.clone().any(|keys| keys.access == KeyAccess::TAKE)
     };
     match command.run {
         Run::Write(_) => container != Some("script"),
-        Run::Node => matches!(command.spec.name, "publish" | "spublish") || takes_keys(),
+        Run::Node => matches!(command.spec.name, "publish" | "spublish") || deletes_keys(),
         _ => command.spec.name == "pfcount",
     }
 }
 
-fn keys_of(spec: &Spec) -> Keys {
+fn key_positions(spec: &Spec) -> Keys {
     let [first, second, _] = &spec.key_specs;
     match (first, second) {
         (None, _) => Keys::None,
         (Some(first), second) => match (first.begin, first.find, second) {
-            (BeginSearch::Index(at), FindKeys::Range { last: 0, .. }, None) => Keys::One(at as u8),
-            (BeginSearch::Index(at), FindKeys::Range { .. }, _) => Keys::Several(Some(at as u8)),
+            (BeginSearch::Index(index), FindKeys::Range { last: 0, .. }, None) => {
+                Keys::One(index as u8)
+            }
+            (BeginSearch::Index(index), FindKeys::Range { .. }, _) => {
+                Keys::Several(Some(index as u8))
+            }
             _ => Keys::Several(None),
         },
     }
@@ -347,10 +354,10 @@ mod tests {
     use super::*;
     use crate::commands;
 
-    fn found(registry: &Registry, line: &str) -> Option<String> {
-        let (mut spans, mut key_indexes) = (Vec::new(), Vec::new());
-        split_words(line.as_bytes(), &mut spans, &mut key_indexes).expect("balanced quotes");
-        registry.find(&Args::new(&key_indexes, &spans)).map(CommandEntry::full_name)
+    fn find_name(registry: &Registry, line: &str) -> Option<String> {
+        let (mut spans, mut buffer) = (Vec::new(), Vec::new());
+        split_words(line.as_bytes(), &mut spans, &mut buffer).expect("balanced quotes");
+        registry.find(&Args::new(&buffer, &spans)).map(CommandEntry::full_name)
     }
 
     #[test]
@@ -371,15 +378,15 @@ mod tests {
             ("quoris.expire a", None),
         ];
         for (line, expected) in table {
-            assert_eq!(found(&registry, line).as_deref(), expected, "{line}");
+            assert_eq!(find_name(&registry, line).as_deref(), expected, "{line}");
         }
     }
 
     #[test]
     fn numbers_are_indexes() {
         let registry = Registry::new(commands::FAMILIES);
-        for (at, entry) in registry.entries().iter().enumerate() {
-            assert_eq!(entry.number as usize, at, "{}", entry.full_name());
+        for (index, entry) in registry.entries().iter().enumerate() {
+            assert_eq!(entry.number as usize, index, "{}", entry.full_name());
         }
     }
 }

@@ -55,11 +55,12 @@ impl Renamed {
         self.0.iter().map(|(original, _)| *original)
     }
 
-    pub(crate) fn resolve(&self, word: &[u8]) -> ResolvedName {
-        let is = |name: &str| !name.is_empty() && word.eq_ignore_ascii_case(name.as_bytes());
-        match self.0.iter().find(|(_, new)| is(new)) {
+    pub(crate) fn resolve(&self, sent_name: &[u8]) -> ResolvedName {
+        let is_match =
+            |name: &str| !name.is_empty() && sent_name.eq_ignore_ascii_case(name.as_bytes());
+        match self.0.iter().find(|(_, new)| is_match(new)) {
             Some((original, _)) => ResolvedName::Command(original),
-            None if self.commands().any(is) => ResolvedName::Removed,
+            None if self.commands().any(is_match) => ResolvedName::Removed,
             None => ResolvedName::Unchanged,
         }
     }

@@ -28,7 +28,7 @@ const GROUP_SIZE: usize = 16;
 pub(crate) struct NodeScriptHooks {
     /// Dangling for an engine outside a node.
     shard: Weak<Shard>,
-    script: RefCell<Option<Script>>,
+    script: RefCell<Option<ActiveScript>>,
     reply_info: Cell<ScriptReplyInfo>,
 }
 
@@ -48,24 +48,28 @@ pub(crate) struct ScriptReplyInfo {
 }
 
 /// The running script's client and call timing.
-struct Script {
+struct ActiveScript {
     gateway: Rc<Gateway>,
     session: Rc<Session>,
     /// Registry index of the command being called.
     number: Option<u16>,
     /// Start of that call, if it is timed.
-    since: Option<Instant>,
+    call_started_at: Option<Instant>,
     /// The measured duration that is attributed to each cheap call.
-    each: Duration,
-    cheap: [u16; GROUP_SIZE],
+    cheap_call_time: Duration,
+    cheap_calls: [u16; GROUP_SIZE],
     len: usize,
 }
 
-impl Script {
+impl ActiveScript {
     /// Records the accumulated cheap calls in the statistics.
     fn flush(&mut self) {
-        for run in self.cheap[..self.len].chunk_by(|one, next| one == next) {
-            self.gateway.stats.record_calls(run[0], run.len() as u64, self.each * run.len() as u32);
+        for run in self.cheap_calls[..self.len].chunk_by(|previous, next| previous == next) {
+            self.gateway.stats.record_calls(
+                run[0],
+                run.len() as u64,
+                self.cheap_call_time * run.len() as u32,
+            );
         }
         self.len = 0;
     }
@@ -76,13 +80,13 @@ impl Gateway {
     pub(crate) fn enter_script(self: &Rc<Self>, session: &Rc<Session>) {
         let hooks = &self.scripts.hooks;
         hooks.reply_info.take();
-        *hooks.script.borrow_mut() = Some(Script {
+        *hooks.script.borrow_mut() = Some(ActiveScript {
             gateway: Rc::clone(self),
             session: Rc::clone(session),
             number: None,
-            since: None,
-            each: Duration::ZERO,
-            cheap: [0; GROUP_SIZE],
+            call_started_at: None,
+            cheap_call_time: Duration::ZERO,
+            cheap_calls: [0; GROUP_SIZE],
             len: 0,
         });
     }
@@ -124,8 +128,8 @@ impl ScriptHooks for NodeScriptHooks {
         script.number = entry.map(|entry| entry.number);
         let reuses_timing = script.len > 0
             && entry.is_some_and(|entry| entry.is_cheap)
-            && !script.gateway.instruments.times_each();
-        script.since = (!reuses_timing).then(Instant::now);
+            && !script.gateway.instruments.times_individually();
+        script.call_started_at = (!reuses_timing).then(Instant::now);
     }
 
     fn after_command(&self, args: &Args<'_>, db: u16, result: &Result) {
@@ -139,10 +143,10 @@ impl ScriptHooks for NodeScriptHooks {
         };
         let gateway = Rc::clone(&script.gateway);
         let entry = gateway.registry.entry(number);
-        let time = script.since.map(|since| since.elapsed());
-        if entry.is_cheap && !gateway.instruments.times_each() {
-            script.each = time.unwrap_or(script.each);
-            script.cheap[script.len] = number;
+        let time = script.call_started_at.map(|started_at| started_at.elapsed());
+        if entry.is_cheap && !gateway.instruments.times_individually() {
+            script.cheap_call_time = time.unwrap_or(script.cheap_call_time);
+            script.cheap_calls[script.len] = number;
             script.len += 1;
             if script.len == GROUP_SIZE {
                 script.flush();
@@ -154,7 +158,7 @@ impl ScriptHooks for NodeScriptHooks {
             gateway.stats.record_failed(number);
             gateway.count_error(error);
         }
-        if gateway.instruments.wants(time) {
+        if gateway.instruments.should_record(time) {
             let session = Rc::clone(&script.session);
             drop(guard);
             let executed = ExecutedCommand { session: &session, entry, args: *args, db, time };
@@ -193,18 +197,24 @@ impl ScriptHooks for NodeScriptHooks {
         let Some(entry) = gateway.registry.find(&args) else {
             let (error, _) = gateway.registry.lookup_error(&args);
             let is_arity = error.as_str().contains("wrong number of arguments");
-            return Err(if is_arity { rejections::ARITY } else { rejections::UNKNOWN });
+            return Err(if is_arity {
+                rejections::WRONG_ARITY
+            } else {
+                rejections::UNKNOWN_COMMAND
+            });
         };
         let engine = gateway.shard.engine.borrow();
         // These would change how the client's replies are delivered.
         let changes_client =
             entry.has(Flags::PUBSUB) || matches!(entry.command.spec.name, "monitor" | "multi");
-        if entry.has(Flags::NOSCRIPT) && (changes_client || !engine.settings().scripts_call_all) {
+        if entry.has(Flags::NOSCRIPT)
+            && (changes_client || !engine.settings().allow_denied_script_commands)
+        {
             return Err(rejections::NOT_ALLOWED);
         }
         if let (Run::Read(_), None) = (entry.command.run, entry.handler) {
-            let at = gateway.read_at(&session, entry, db, gateway.shard.now_ms());
-            return engine.read(at, entry.command, args, reply);
+            let params = gateway.read_params(&session, entry, db, gateway.shard.now_ms());
+            return engine.read(params, entry.command, args, reply);
         }
         drop(engine);
         let handler = entry.handler.ok_or(rejections::NOT_ALLOWED)?;

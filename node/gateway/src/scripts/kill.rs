@@ -29,13 +29,13 @@ fn kill_function(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Re
 
 /// Only read-only scripts can be killed. Writing scripts never yield, so they finish before this
 /// runs.
-fn kill(cx: &NodeCx<'_>, reply: &mut Writer<'_>, functions: bool) -> Result<Outcome> {
+fn kill(cx: &NodeCx<'_>, reply: &mut Writer<'_>, is_function: bool) -> Result<Outcome> {
     let scripts = &cx.gateway.scripts;
     let running = scripts.running.get().ok_or(NOT_BUSY)?;
-    if running.is_function != functions {
+    if running.is_function != is_function {
         return Err(node_error::busy(running.is_function));
     }
-    scripts.pauses.kill();
+    scripts.fiber_control.kill();
     reply.ok();
     Ok(Outcome::Done)
 }
@@ -49,15 +49,15 @@ fn function_stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> R
     reply.map(2);
     reply.bulk(b"running_script");
     if let Some(running) = running {
-        let words = scripts.args.borrow();
+        let args = scripts.args.borrow();
         reply.map(3);
         reply.bulk(b"name");
-        reply.bulk(&words[1]);
+        reply.bulk(&args[1]);
         reply.bulk(b"command");
-        reply.array(words.len());
-        words.iter().for_each(|word| reply.bulk(word));
+        reply.array(args.len());
+        args.iter().for_each(|arg| reply.bulk(arg));
         reply.bulk(b"duration_ms");
-        reply.integer(running.began.elapsed().as_millis() as i64);
+        reply.integer(running.started_at.elapsed().as_millis() as i64);
     } else {
         reply.null();
     }

@@ -41,16 +41,16 @@ use crate::node_error;
 use crate::registry::Registry;
 
 /// How long a script runs before it yields.
-const SLICE: Duration = Duration::from_millis(5);
+const TIME_SLICE: Duration = Duration::from_millis(5);
 /// The slice limit in instructions, for the simulation, where time stands still while the node
 /// runs.
-const SLICE_STEPS: u64 = 1_000_000;
+const TIME_SLICE_STEPS: u64 = 1_000_000;
 
 /// The state of the long-running script, if there is one.
 pub(crate) struct Scripts {
-    pauses: Rc<FiberControl>,
-    slice_began: Rc<Cell<Instant>>,
-    running: Cell<Option<Running>>,
+    fiber_control: Rc<FiberControl>,
+    slice_started_at: Rc<Cell<Instant>>,
+    running: Cell<Option<RunningScript>>,
     /// The command that started it.
     args: RefCell<Vec<Vec<u8>>>,
     /// Waker of the task that is waiting to apply entries.
@@ -62,13 +62,13 @@ pub(crate) struct Scripts {
 /// Equips a standalone engine, outside any node, to run scripts.
 pub fn host_scripts(engine: &mut Engine) {
     let registry = Registry::new(crate::commands::FAMILIES);
-    Scripts::new(Weak::new()).attach(engine, registry.catalogue());
+    Scripts::new(Weak::new()).attach(engine, registry.catalog());
 }
 
 /// A script that has yielded.
 #[derive(Clone, Copy)]
-struct Running {
-    began: Instant,
+struct RunningScript {
+    started_at: Instant,
     is_function: bool,
     /// It was aborted because of a leadership change.
     is_aborted: bool,
@@ -76,13 +76,14 @@ struct Running {
 
 impl Scripts {
     pub(crate) fn new(shard: Weak<Shard>) -> Self {
-        let slice_began = Rc::new(Cell::new(Instant::now()));
-        let began = Rc::clone(&slice_began);
-        let pauses =
-            FiberControl::new(move |steps| steps >= SLICE_STEPS || began.get().elapsed() >= SLICE);
+        let slice_started_at = Rc::new(Cell::new(Instant::now()));
+        let started_at = Rc::clone(&slice_started_at);
+        let fiber_control = FiberControl::new(move |steps| {
+            steps >= TIME_SLICE_STEPS || started_at.get().elapsed() >= TIME_SLICE
+        });
         Scripts {
-            pauses,
-            slice_began,
+            fiber_control,
+            slice_started_at,
             running: Cell::new(None),
             args: RefCell::default(),
             applier: RefCell::default(),
@@ -91,9 +92,9 @@ impl Scripts {
     }
 
     /// Installs the Lua host, the command catalog and the hooks in an engine.
-    pub(crate) fn attach(&self, engine: &mut Engine, catalogue: &Rc<CommandCatalog>) {
-        engine.set_catalog(Rc::clone(catalogue));
-        engine.set_script_host(Box::new(LuaHost::with_fibers(&self.pauses)));
+    pub(crate) fn attach(&self, engine: &mut Engine, catalog: &Rc<CommandCatalog>) {
+        engine.set_catalog(Rc::clone(catalog));
+        engine.set_script_host(Box::new(LuaHost::with_fibers(&self.fiber_control)));
         engine.set_script_hooks(self.hooks.clone());
     }
 
@@ -104,7 +105,7 @@ impl Scripts {
     }
 
     /// Completes when entries may be applied.
-    pub(crate) fn poll_free(&self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_idle(&self, cx: &mut Context<'_>) -> Poll<()> {
         if !self.is_running() {
             return Poll::Ready(());
         }
@@ -115,19 +116,19 @@ impl Scripts {
     /// Aborts the running script, if any, because this node gained or lost leadership.
     pub(crate) fn abort_for_leadership_change(&self) {
         if let Some(running) = self.running.get() {
-            self.running.set(Some(Running { is_aborted: true, ..running }));
-            self.pauses.kill();
+            self.running.set(Some(RunningScript { is_aborted: true, ..running }));
+            self.fiber_control.kill();
         }
     }
 
-    fn begin(&self, began: Instant, is_function: bool, words: Vec<Vec<u8>>) {
-        *self.args.borrow_mut() = words;
-        self.running.set(Some(Running { began, is_function, is_aborted: false }));
+    fn mark_running(&self, started_at: Instant, is_function: bool, args: Vec<Vec<u8>>) {
+        *self.args.borrow_mut() = args;
+        self.running.set(Some(RunningScript { started_at, is_function, is_aborted: false }));
     }
 
     /// Marks the script as finished. Returns `true` if it was aborted, so that its reply must be
     /// discarded.
-    fn end(&self) -> bool {
+    fn mark_finished(&self) -> bool {
         if let Some(applier) = self.applier.take() {
             applier.wake();
         }
@@ -137,18 +138,18 @@ impl Scripts {
 
 impl Gateway {
     /// Returns the `BUSY` error if a script has been running for longer than the threshold.
-    pub(crate) fn busy(&self, now: Instant) -> Option<CommandError> {
+    pub(crate) fn busy_error(&self, now: Instant) -> Option<CommandError> {
         let running = self.scripts.running.get()?;
         let threshold = self.busy_threshold()?;
-        let is_long = now.saturating_duration_since(running.began) >= threshold;
-        is_long.then(|| node_error::busy(running.is_function))
+        let is_busy = now.saturating_duration_since(running.started_at) >= threshold;
+        is_busy.then(|| node_error::busy(running.is_function))
     }
 
-    /// Like `busy`, but also returns the error once `deadline` has passed.
+    /// Like `busy_error`, but also returns the error once `deadline` has passed.
     pub(crate) fn busy_or_timed_out(&self, deadline: Instant) -> Option<CommandError> {
         let (now, running) = (Instant::now(), self.scripts.running.get()?);
-        let is_over = now >= deadline;
-        self.busy(now).or_else(|| is_over.then(|| node_error::busy(running.is_function)))
+        let timed_out = now >= deadline;
+        self.busy_error(now).or_else(|| timed_out.then(|| node_error::busy(running.is_function)))
     }
 
     /// Returns `busy-reply-threshold`, or `None` if it is 0.

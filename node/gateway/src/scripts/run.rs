@@ -28,24 +28,24 @@ pub(crate) struct ReadOnlyVariant {
 pub(crate) struct ScriptCall {
     bytes: Vec<u8>,
     spans: Vec<Span>,
-    at: ReadParams,
+    params: ReadParams,
     number: u16,
-    as_read: ReadOnlyVariant,
+    variant: ReadOnlyVariant,
 }
 
 impl ScriptCall {
     pub(crate) fn new(
         args: &Args<'_>,
         entry: &CommandEntry,
-        as_read: ReadOnlyVariant,
-        at: ReadParams,
+        variant: ReadOnlyVariant,
+        params: ReadParams,
     ) -> Self {
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
-        for word in args.from(0) {
-            spans.push(Span { start: bytes.len() as u32, len: word.len() as u32 });
-            bytes.extend_from_slice(word);
+        for arg in args.from(0) {
+            spans.push(Span { start: bytes.len() as u32, len: arg.len() as u32 });
+            bytes.extend_from_slice(arg);
         }
-        ScriptCall { bytes, spans, at, number: entry.number, as_read }
+        ScriptCall { bytes, spans, params, number: entry.number, variant }
     }
 
     fn args(&self) -> Args<'_> {
@@ -75,17 +75,17 @@ impl Gateway {
     pub(crate) fn read_script(
         self: &Rc<Self>,
         session: &Rc<Session>,
-        (entry, as_read): (&CommandEntry, ReadOnlyVariant),
-        at: ReadParams,
+        (entry, variant): (&CommandEntry, ReadOnlyVariant),
+        params: ReadParams,
         args: Args<'_>,
         output: &mut Vec<u8>,
     ) {
         let mut reply = Writer::new(output, session.protocol.get());
         let engine = self.shard.engine.borrow();
         let tracks_reads = session.tracks_reads.get();
-        engine.begin_script_reads(tracks_reads, as_read.reason, session.caller());
+        engine.begin_script_reads(tracks_reads, variant.reason, session.script_caller());
         self.enter_script(session);
-        let result = engine.read(at, as_read.command, args, &mut reply);
+        let result = engine.read(params, variant.command, args, &mut reply);
         let (reply_info, keys) = (self.exit_script(), engine.end_script_reads());
         drop(engine);
         self.count_script(entry.number, &result, reply_info);
@@ -101,8 +101,8 @@ impl Gateway {
         now: Instant,
     ) -> FirstSlice {
         let call = Rc::new(call);
-        let work = fiber_body(self, session, &call);
-        let mut fiber = match Fiber::start(&self.scripts.pauses, work) {
+        let body = fiber_body(self, session, &call);
+        let mut fiber = match Fiber::start(&self.scripts.fiber_control, body) {
             Ok(fiber) => fiber,
             Err(error) => {
                 let text = format!("ERR failed to allocate the script's stack: {error}");
@@ -112,24 +112,24 @@ impl Gateway {
                 return FirstSlice::Finished(ScriptOutput { reply, result, reply_info, keys });
             }
         };
-        self.scripts.slice_began.set(now);
+        self.scripts.slice_started_at.set(now);
         if let Some(script_output) = fiber.resume() {
             return FirstSlice::Finished(script_output);
         }
         let is_function = self.registry.entry(call.number).command.spec.name.starts_with("fcall");
-        let words = call.args().from(0).map(<[u8]>::to_vec).collect();
-        self.scripts.begin(now, is_function, words);
-        self.release_when_busy(now);
+        let args = call.args().from(0).map(<[u8]>::to_vec).collect();
+        self.scripts.mark_running(now, is_function, args);
+        self.unpark_at_busy_threshold(now);
         let running = LongScript { gateway: Rc::clone(self), fiber: Some(fiber) };
         FirstSlice::Yielded(Box::pin(finish(running, Rc::clone(session), call, now)))
     }
 
     /// Unparks the waiting clients at the busy threshold, so that they get `BUSY`.
-    fn release_when_busy(self: &Rc<Self>, began: Instant) {
+    fn unpark_at_busy_threshold(self: &Rc<Self>, started_at: Instant) {
         let Some(threshold) = self.busy_threshold() else { return };
         let gateway = Rc::downgrade(self);
         tokio::task::spawn_local(async move {
-            tokio::time::sleep_until(began + threshold).await;
+            tokio::time::sleep_until(started_at + threshold).await;
             if let Some(gateway) = gateway.upgrade() {
                 gateway.parked.resume_after_script();
             }
@@ -148,10 +148,10 @@ fn fiber_body(
         let mut reply = Vec::new();
         let mut writer = Writer::new(&mut reply, session.protocol.get());
         let engine = gateway.shard.engine.borrow();
-        let ReadOnlyVariant { command, reason: because } = call.as_read;
-        engine.begin_script_reads(session.tracks_reads.get(), because, session.caller());
+        let ReadOnlyVariant { command, reason: because } = call.variant;
+        engine.begin_script_reads(session.tracks_reads.get(), because, session.script_caller());
         gateway.enter_script(&session);
-        let result = engine.read(call.at, command, call.args(), &mut writer);
+        let result = engine.read(call.params, command, call.args(), &mut writer);
         let (reply_info, keys) = (gateway.exit_script(), engine.end_script_reads());
         ScriptOutput { reply, result, reply_info, keys }
     }
@@ -164,11 +164,11 @@ struct LongScript {
 }
 
 impl LongScript {
-    async fn outcome(&mut self) -> ScriptOutput {
+    async fn run_to_end(&mut self) -> ScriptOutput {
         let fiber = self.fiber.as_mut().expect("the fiber exists until the script ends");
         loop {
             tokio::task::yield_now().await;
-            self.gateway.scripts.slice_began.set(Instant::now());
+            self.gateway.scripts.slice_started_at.set(Instant::now());
             if let Some(script_output) = fiber.resume() {
                 return script_output;
             }
@@ -178,7 +178,7 @@ impl LongScript {
     fn end(&mut self) -> bool {
         // Drop the fiber first, because it borrows the engine.
         self.fiber = None;
-        let is_aborted = self.gateway.scripts.end();
+        let is_aborted = self.gateway.scripts.mark_finished();
         self.gateway.parked.resume_after_script();
         is_aborted
     }
@@ -197,24 +197,24 @@ async fn finish(
     mut script: LongScript,
     session: Rc<Session>,
     call: Rc<ScriptCall>,
-    began: Instant,
+    started_at: Instant,
 ) -> Result {
-    let ScriptOutput { mut reply, mut result, reply_info: mut told, keys } = script.outcome().await;
+    let ScriptOutput { mut reply, mut result, mut reply_info, keys } = script.run_to_end().await;
     let gateway = Rc::clone(&script.gateway);
     if script.end() {
         reply.clear();
         Writer::new(&mut reply, session.protocol.get()).error(node_error::SCRIPT_ABORTED.as_str());
-        (result, told) = (Err(node_error::SCRIPT_ABORTED), ScriptReplyInfo::default());
+        (result, reply_info) = (Err(node_error::SCRIPT_ABORTED), ScriptReplyInfo::default());
     }
     gateway.track_script_reads(&session, &keys);
-    let (entry, time) = (gateway.registry.entry(call.number), began.elapsed());
+    let (entry, time) = (gateway.registry.entry(call.number), started_at.elapsed());
     gateway.stats.record_calls(call.number, 1, time);
-    gateway.count_script(call.number, &result, told);
+    gateway.count_script(call.number, &result, reply_info);
     let executed = ExecutedCommand {
         session: &session,
         entry,
         args: call.args(),
-        db: call.at.db,
+        db: call.params.db,
         time: Some(time),
     };
     gateway.after_command(&executed);

@@ -34,7 +34,7 @@ pub(crate) struct ClientTracking {
 
 impl ClientTracking {
     /// Whether the keys read by the current command are tracked.
-    pub(crate) fn caches(&self) -> bool {
+    pub(crate) fn tracks_current_command(&self) -> bool {
         match self.mode {
             Mode::All => true,
             Mode::OptIn => self.has_caching_override,

@@ -99,28 +99,28 @@ impl Gateway {
             return;
         }
         let tracking = &self.tracking;
-        let mut slot = session.tracking.borrow_mut();
-        if slot.is_none() {
+        let mut guard = session.tracking.borrow_mut();
+        if guard.is_none() {
             tracking.clients.set(tracking.clients.get() + 1);
         }
-        let track = slot.get_or_insert_default();
+        let state = guard.get_or_insert_default();
         for prefix in options.prefixes {
             tracking.prefixes.borrow_mut().add(&prefix, session.id);
-            track.prefixes.insert(prefix);
+            state.prefixes.insert(prefix);
         }
-        track.mode = options.mode;
-        track.noloop = options.noloop;
-        track.redirect = options.redirect;
-        track.is_redirect_broken = false;
-        session.tracks_reads.set(track.mode != Mode::Broadcast);
+        state.mode = options.mode;
+        state.noloop = options.noloop;
+        state.redirect = options.redirect;
+        state.is_redirect_broken = false;
+        session.tracks_reads.set(state.mode != Mode::Broadcast);
         self.set_key_event_interest(KeyEventConsumer::Tracking, true);
     }
 
     pub(crate) fn stop_tracking(&self, session: &Session) {
-        let Some(track) = session.tracking.take() else { return };
+        let Some(state) = session.tracking.take() else { return };
         session.tracks_reads.set(false);
         let tracking = &self.tracking;
-        for prefix in &track.prefixes {
+        for prefix in &state.prefixes {
             tracking.prefixes.borrow_mut().remove(prefix, session.id);
         }
         tracking.clients.set(tracking.clients.get() - 1);
@@ -138,20 +138,20 @@ impl Gateway {
             // `CLIENT CACHING` applies to the next command, so it must not reset the flag itself.
             return;
         }
-        let mut slot = executed.session.tracking.borrow_mut();
-        let Some(track) = &mut *slot else { return };
-        let caches = track.caches();
+        let mut guard = executed.session.tracking.borrow_mut();
+        let Some(state) = &mut *guard else { return };
+        let caches = state.tracks_current_command();
         // `CLIENT CACHING` before `MULTI` applies to the whole transaction.
-        track.has_caching_override &=
+        state.has_caching_override &=
             executed.session.is_in_multi() || executed.session.in_exec.get();
-        drop(slot);
+        drop(guard);
         // For scripts, the keys actually read are tracked instead of the declared ones.
-        let names_keys = executed.entry.as_read.is_none();
-        if !caches || !names_keys || !matches!(executed.entry.command.run, Run::Read(_)) {
+        let uses_declared_keys = executed.entry.read_variant.is_none();
+        if !caches || !uses_declared_keys || !matches!(executed.entry.command.run, Run::Read(_)) {
             return;
         }
-        executed.entry.each_key(&executed.args, |word| {
-            self.track_key(executed.args.get(word), executed.session.id);
+        executed.entry.any_key(&executed.args, |index| {
+            self.track_key(executed.args.get(index), executed.session.id);
             false
         });
     }
@@ -160,22 +160,22 @@ impl Gateway {
     /// [`Gateway::after_command`], which resets `CLIENT CACHING`.
     #[cold]
     pub(crate) fn track_script_reads(&self, session: &Session, keys: &[Vec<u8>]) {
-        if session.tracking.borrow().as_ref().is_some_and(|track| track.caches()) {
+        if session.tracking.borrow().as_ref().is_some_and(|state| state.tracks_current_command()) {
             keys.iter().for_each(|key| self.track_key(key, session.id));
         }
     }
 
     fn track_key(&self, key: &[u8], client: u64) {
-        if let Some(at) = self.tracking.effect_position.get() {
-            self.tracking.entry_reads.borrow_mut().push_back((at, key.to_vec(), client));
+        if let Some(position) = self.tracking.effect_position.get() {
+            self.tracking.entry_reads.borrow_mut().push_back((position, key.to_vec(), client));
             return;
         }
         self.tracking.table.borrow_mut().add_reader(key, client);
-        self.trim_tracked();
+        self.trim_tracking_table();
     }
 
     /// Evicts and invalidates keys until the table fits `tracking-table-max-keys`.
-    pub(crate) fn trim_tracked(&self) {
+    pub(crate) fn trim_tracking_table(&self) {
         let mut keys_max = match self.config.borrow().tracking_table_max_keys() {
             0 => usize::MAX,
             keys => keys,
@@ -185,8 +185,8 @@ impl Gateway {
             keys_max = keys_max.min(self.tracking.keys().saturating_sub(2));
         }
         while self.tracking.keys() > keys_max {
-            let taken = self.tracking.table.borrow_mut().evict_one();
-            let Some((key, clients)) = taken else { return };
+            let evicted = self.tracking.table.borrow_mut().evict_one();
+            let Some((key, clients)) = evicted else { return };
             self.invalidate_key(&key, &clients, None);
         }
     }
@@ -196,8 +196,8 @@ impl Gateway {
     #[cold]
     pub(crate) fn invalidate_expired(&self, executed: &ExecutedCommand<'_>) {
         let now_ms = self.shard.now_ms();
-        executed.entry.each_key(&executed.args, |word| {
-            let key = executed.args.get(word);
+        executed.entry.any_key(&executed.args, |index| {
+            let key = executed.args.get(index);
             // The engine is borrowed while an entry is applied, so the key cannot be checked.
             let state = self
                 .shard
@@ -215,9 +215,9 @@ impl Gateway {
     /// Sends the invalidations for an entry's effects.
     pub(crate) fn invalidate(&self, effects: &[Effect], writers: &Writers) {
         let mut writers = writers.iter().peekable();
-        for (at, effect) in effects.iter().enumerate() {
-            self.track_entry_reads(at);
-            while writers.next_if(|(end, _)| *end <= at).is_some() {}
+        for (position, effect) in effects.iter().enumerate() {
+            self.track_entry_reads(position);
+            while writers.next_if(|(end, _)| *end <= position).is_some() {}
             match effect {
                 Effect::Touched { key, .. } => {
                     let writer = writers.peek().map(|(_, client)| *client);
@@ -236,8 +236,11 @@ impl Gateway {
     /// Tracks the reads that the entry made before its effect number `effect`.
     fn track_entry_reads(&self, effect: usize) {
         loop {
-            let next =
-                self.tracking.entry_reads.borrow_mut().pop_front_if(|(at, ..)| *at <= effect);
+            let next = self
+                .tracking
+                .entry_reads
+                .borrow_mut()
+                .pop_front_if(|(position, ..)| *position <= effect);
             let Some((_, key, client)) = next else { return };
             self.track_key(&key, client);
         }
@@ -260,9 +263,9 @@ impl Gateway {
     fn invalidate_key(&self, key: &[u8], clients: &[u64], writer: Option<u64>) {
         for client in clients {
             let Some(session) = self.sessions.get(*client) else { continue };
-            let should_notify = session.tracking.borrow().as_ref().is_some_and(|track| {
-                let is_own = track.noloop && writer == Some(session.id);
-                track.mode != Mode::Broadcast && !is_own
+            let should_notify = session.tracking.borrow().as_ref().is_some_and(|state| {
+                let is_own = state.noloop && writer == Some(session.id);
+                state.mode != Mode::Broadcast && !is_own
             });
             if should_notify {
                 send::invalidate(self, &session, &Invalidation::Keys(&[key]));
@@ -276,7 +279,7 @@ impl Gateway {
             for client in clients {
                 let Some(session) = self.sessions.get(client) else { continue };
                 let skips_own =
-                    session.tracking.borrow().as_ref().is_some_and(|track| track.noloop);
+                    session.tracking.borrow().as_ref().is_some_and(|state| state.noloop);
                 let others =
                     keys.iter().filter(|(_, writer)| !skips_own || **writer != Some(client));
                 let keys: Vec<&[u8]> = others.map(|(key, _)| &key[..]).collect();

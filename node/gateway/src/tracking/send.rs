@@ -34,7 +34,7 @@ pub(super) fn invalidate(
     session: &Rc<Session>,
     invalidation: &Invalidation<'_>,
 ) {
-    let redirect = session.tracking.borrow().as_ref().map_or(0, |track| track.redirect);
+    let redirect = session.tracking.borrow().as_ref().map_or(0, |state| state.redirect);
     if redirect == 0 {
         // RESP2 has no push messages, so it needs a redirect.
         if session.protocol.get() == Protocol::Resp3 {
@@ -42,14 +42,14 @@ pub(super) fn invalidate(
         }
         return;
     }
-    let other =
-        gateway.sessions.get(redirect).filter(|other| other.close_state() != CloseState::Now);
-    match other {
+    let target =
+        gateway.sessions.get(redirect).filter(|target| target.close_state() != CloseState::Now);
+    match target {
         None => report_broken_redirect(gateway, session, redirect),
-        Some(other) if other.protocol.get() == Protocol::Resp3 => {
-            push(gateway, &other, invalidation)
+        Some(target) if target.protocol.get() == Protocol::Resp3 => {
+            push(gateway, &target, invalidation)
         }
-        Some(other) if other.is_subscriber.get() => gateway.reply(&other, |reply| {
+        Some(target) if target.is_subscriber.get() => gateway.reply(&target, |reply| {
             reply.push(3);
             reply.bulk(b"message");
             reply.bulk(CHANNEL);
@@ -69,8 +69,8 @@ fn push(gateway: &Gateway, session: &Rc<Session>, invalidation: &Invalidation<'_
 
 /// Reports that the redirect target has disconnected, so the client can no longer trust its cache.
 fn report_broken_redirect(gateway: &Gateway, session: &Rc<Session>, redirect: u64) {
-    if let Some(track) = &mut *session.tracking.borrow_mut() {
-        track.is_redirect_broken = true;
+    if let Some(state) = &mut *session.tracking.borrow_mut() {
+        state.is_redirect_broken = true;
     }
     if session.protocol.get() == Protocol::Resp3 {
         gateway.reply(session, |reply| {

@@ -24,8 +24,8 @@ impl Table {
 
     pub(super) fn add_reader(&mut self, key: &[u8], client: u64) {
         if let Some(readers) = self.readers.get_mut(key) {
-            if let Err(at) = readers.binary_search(&client) {
-                readers.insert(at, client);
+            if let Err(index) = readers.binary_search(&client) {
+                readers.insert(index, client);
                 self.items += 1;
             }
             return;
@@ -43,8 +43,8 @@ impl Table {
 
     /// Removes the next key in round-robin order and returns it with its readers.
     pub(super) fn evict_one(&mut self) -> Option<(Vec<u8>, Vec<u64>)> {
-        let behind = (Bound::Excluded(&self.eviction_cursor[..]), Bound::Unbounded);
-        let mut rest = self.readers.range::<[u8], _>(behind);
+        let after_cursor = (Bound::Excluded(&self.eviction_cursor[..]), Bound::Unbounded);
+        let mut rest = self.readers.range::<[u8], _>(after_cursor);
         let key = rest.next().or_else(|| self.readers.first_key_value())?.0.to_vec();
         self.eviction_cursor.clone_from(&key);
         let readers = self.take(&key)?;
@@ -72,8 +72,8 @@ mod tests {
     fn eviction_is_round_robin() {
         let mut table = Table::default();
         ["b", "d", "f"].iter().for_each(|key| table.add_reader(key.as_bytes(), 1));
-        let mut taken = || table.evict_one().map(|(key, _)| key);
-        assert_eq!([taken(), taken()], [Some(b"b".to_vec()), Some(b"d".to_vec())]);
+        let mut evict = || table.evict_one().map(|(key, _)| key);
+        assert_eq!([evict(), evict()], [Some(b"b".to_vec()), Some(b"d".to_vec())]);
         ["a", "b", "g"].iter().for_each(|key| table.add_reader(key.as_bytes(), 1));
         let mut order = Vec::new();
         while let Some((key, _)) = table.evict_one() {

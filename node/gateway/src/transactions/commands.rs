@@ -11,8 +11,8 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 pub(crate) const COMMANDS: &[NodeCommand] = &[DISCARD, EXEC, MULTI, UNWATCH, WATCH];
 
-const ALWAYS: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
-const FAST: Flags = ALWAYS.or(Flags::FAST).or(Flags::ALLOW_BUSY);
+const BASE_FLAGS: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
+const FAST: Flags = BASE_FLAGS.or(Flags::FAST).or(Flags::ALLOW_BUSY);
 
 /// DISCARD
 const DISCARD: NodeCommand = NodeCommand::new(
@@ -22,12 +22,12 @@ const DISCARD: NodeCommand = NodeCommand::new(
     discard,
 );
 
-/// EXEC [IFEQ key value | IFNE key value | NX key | XX key …]
+/// `EXEC [IFEQ key value | IFNE key value | NX key | XX key …]`
 const EXEC: NodeCommand = NodeCommand::new(
     Spec::new("exec", Group::Transactions, "1.2.0", "Runs the queued commands, all or none.")
         .args(&[CONDITIONS])
         .complexity("Depends on commands in the transaction")
-        .flags(ALWAYS.or(Flags::SKIP_SLOWLOG)),
+        .flags(BASE_FLAGS.or(Flags::SKIP_SLOWLOG)),
     exec,
 );
 
@@ -43,7 +43,7 @@ const UNWATCH: NodeCommand = NodeCommand::new(
     unwatch,
 );
 
-/// WATCH key [key ...]
+/// `WATCH key [key ...]`
 const WATCH: NodeCommand = NodeCommand::new(
     Spec::new(
         "watch",

@@ -47,11 +47,11 @@ impl Conditions {
     /// Fails on invalid syntax.
     pub(crate) fn parse(args: &Args<'_>, db: u16) -> Result<Conditions> {
         let mut conditions = Conditions::default();
-        let mut words = args.from(1);
-        while let Some(word) = words.next() {
-            let key = words.next().ok_or(BAD_SYNTAX)?;
-            let mut value = || words.next().map(<[u8]>::to_vec).ok_or(BAD_SYNTAX);
-            let predicate = match word.to_ascii_lowercase().as_slice() {
+        let mut rest = args.from(1);
+        while let Some(keyword) = rest.next() {
+            let key = rest.next().ok_or(BAD_SYNTAX)?;
+            let mut value = || rest.next().map(<[u8]>::to_vec).ok_or(BAD_SYNTAX);
+            let predicate = match keyword.to_ascii_lowercase().as_slice() {
                 b"ifeq" => Predicate::Equal(value()?),
                 b"ifne" => Predicate::Different(value()?),
                 b"nx" => Predicate::Missing,
@@ -93,10 +93,10 @@ impl Conditions {
             let state = engine.key_state(watched.db, &watched.key, now_ms);
             has_ttl |= matches!(state, KeyState::Live { expire_at_ms: Some(_) });
             let exists = matches!(state, KeyState::Live { .. });
-            let is = |value| engine.holds_string(watched.db, &watched.key, value);
+            let holds = |value| engine.holds_string(watched.db, &watched.key, value);
             all_hold &= match predicate {
-                Predicate::Equal(value) => exists && is(value)?,
-                Predicate::Different(value) => !exists || !is(value)?,
+                Predicate::Equal(value) => exists && holds(value)?,
+                Predicate::Different(value) => !exists || !holds(value)?,
                 Predicate::Missing => !exists,
                 Predicate::Present => exists,
             };

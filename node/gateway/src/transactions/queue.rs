@@ -3,7 +3,7 @@
 use quoris_engine::{Args, PreparedKey, Slot};
 use quoris_resp::{Span, encode_command};
 
-use crate::batch::{ItemKind, Request, spans_of};
+use crate::batch::{ItemKind, Request, parse_spans};
 
 /// The commands between `MULTI` and `EXEC`.
 #[derive(Default)]
@@ -49,15 +49,15 @@ impl Transaction {
             self.spans.extend_from_slice(spans);
         } else {
             encode_command(&mut self.bytes, request.args.from(0));
-            self.spans.extend(spans_of(&self.bytes[start..]));
+            self.spans.extend(parse_spans(&self.bytes[start..]));
         }
         let Request { number, db, prepared, .. } = *request;
         self.queued.push(Queued { number, db, kind, prepared, start, first_span });
         self.writes |= kind == ItemKind::Write;
         self.reads |= kind == ItemKind::Read;
         self.has_node_command |= kind == ItemKind::Node;
-        let other = |slot: Slot| self.slot.is_some_and(|first| first != slot);
-        self.is_cross_slot |= slot.is_some_and(other);
+        let is_other_slot = |slot: Slot| self.slot.is_some_and(|first| first != slot);
+        self.is_cross_slot |= slot.is_some_and(is_other_slot);
         self.slot = self.slot.or(slot);
     }
 
@@ -108,8 +108,8 @@ impl Transaction {
 
     /// The commands in the order in which they were queued.
     pub(crate) fn requests(&self) -> impl Iterator<Item = (ItemKind, Request<'_>)> {
-        self.queued.iter().enumerate().map(|(at, queued)| {
-            let next = self.queued.get(at + 1);
+        self.queued.iter().enumerate().map(|(index, queued)| {
+            let next = self.queued.get(index + 1);
             let end = next.map_or(self.bytes.len(), |next| next.start);
             let last_span = next.map_or(self.spans.len(), |next| next.first_span);
             let bytes = &self.bytes[queued.start..end];
@@ -131,9 +131,10 @@ mod tests {
     use super::*;
 
     fn push(transaction: &mut Transaction, line: &str, kind: ItemKind, slot: u16) {
-        let (mut spans, mut words) = (Vec::new(), Vec::new());
-        quoris_resp::split_words(line.as_bytes(), &mut spans, &mut words).expect("words");
-        let args = Args::new(&words, &spans);
+        let (mut spans, mut buffer) = (Vec::new(), Vec::new());
+        quoris_resp::split_words(line.as_bytes(), &mut spans, &mut buffer)
+            .expect("the line splits into arguments");
+        let args = Args::new(&buffer, &spans);
         let request = Request { args, encoded: None, number: 0, db: 0, prepared: None };
         transaction.push(&request, kind, Slot::new(slot));
     }
@@ -148,8 +149,8 @@ mod tests {
         assert!(transaction.is_cross_slot());
         assert_eq!(transaction.slot(), Slot::new(5));
         let line = |(_, request): (ItemKind, Request<'_>)| {
-            let words: Vec<_> = request.args.from(0).map(String::from_utf8_lossy).collect();
-            words.join(" ")
+            let args: Vec<_> = request.args.from(0).map(String::from_utf8_lossy).collect();
+            args.join(" ")
         };
         let lines: Vec<_> = transaction.requests().map(line).collect();
         assert_eq!(lines, ["SET a 1", "GET a", "GET other"]);

@@ -97,18 +97,18 @@ pub(crate) fn may_touch(batch: &Batch, registry: &Registry, keys: &[WatchedKey])
             return true;
         }
         let args = batch.args(item);
-        if let (Keys::One(word), Some(ready)) = (entry.keys, item.prepared) {
+        if let (Keys::One(index), Some(prepared)) = (entry.keys, item.prepared) {
             let is_match = |watched: &WatchedKey| {
-                watched.slot == ready.slot && *watched.key == args[word as usize]
+                watched.slot == prepared.slot && *watched.key == args[index as usize]
             };
             return keys.iter().any(is_match);
         }
-        entry.each_key(&args, |word| keys.iter().any(|watched| *watched.key == args[word]))
+        entry.any_key(&args, |index| keys.iter().any(|watched| *watched.key == args[index]))
     })
 }
 
 impl Gateway {
-    /// `WATCH`: from now on, what happens to the key counts.
+    /// `WATCH`: records the key's current state. A later change makes `EXEC` fail.
     pub(crate) fn watch_key(&self, session: &Rc<Session>, key: &[u8]) {
         let db = session.db.get();
         let mut watching = session.watching.borrow_mut();
@@ -133,7 +133,7 @@ impl Gateway {
     /// `UNWATCH`.
     pub(crate) fn unwatch(&self, session: &Session) {
         let Some(watching) = session.watching.take() else { return };
-        self.forget_watched(session, &watching.keys);
+        self.remove_watcher(session, &watching.keys);
     }
 
     /// Discards the transaction and unwatches all keys.
@@ -142,11 +142,11 @@ impl Gateway {
         self.unwatch(session);
     }
 
-    fn forget_watched(&self, session: &Session, keys: &[WatchedKey]) {
+    fn remove_watcher(&self, session: &Session, keys: &[WatchedKey]) {
         let mut by_key = self.watches.by_key.borrow_mut();
         for watched in keys {
             let Some(watchers) = by_key.get_mut(&watched.key) else { continue };
-            watchers.retain(|one| one.session.id != session.id);
+            watchers.retain(|watcher| watcher.session.id != session.id);
             if watchers.is_empty() {
                 by_key.remove(&watched.key);
             }
@@ -155,7 +155,7 @@ impl Gateway {
     }
 
     /// Marks the watchers of a key that an entry has changed.
-    pub(crate) fn watched_key_touched(&self, db: u16, key: &[u8]) {
+    pub(crate) fn mark_watchers_of_key(&self, db: u16, key: &[u8]) {
         let mut changed = Vec::new();
         if let Some(watchers) = self.watches.by_key.borrow().get(key) {
             for watcher in watchers.iter().filter(|watcher| watcher.db == db) {
@@ -174,24 +174,24 @@ impl Gateway {
     }
 
     /// Marks the watchers affected by a flush or swap of `db`, or of all databases if it is `None`.
-    pub(crate) fn watched_databases_flushed(&self, db: Option<u16>) {
+    pub(crate) fn mark_watchers_of_db(&self, db: Option<u16>) {
         let engine = self.shard.engine.borrow();
         let changed = self.watchers(|session| {
             let watching = session.watching.borrow();
             watching.iter().flat_map(|watching| &watching.keys).any(|watched| {
-                let is_there = || {
+                let exists = || {
                     let state = engine.key_state(watched.db, &watched.key, 0);
                     matches!(state, KeyState::Live { .. })
                 };
-                let was_there = matches!(watched.state, KeyState::Live { .. });
-                db.is_none_or(|db| db == watched.db) && (was_there || is_there())
+                let existed = matches!(watched.state, KeyState::Live { .. });
+                db.is_none_or(|db| db == watched.db) && (existed || exists())
             })
         });
         changed.iter().for_each(|session| self.mark_changed(session));
     }
 
     /// Marks the watchers of keys in slots that have migrated away.
-    pub(crate) fn watched_slots_left(&self, slots: &quoris_engine::SlotSet) {
+    pub(crate) fn mark_watchers_of_slots(&self, slots: &quoris_engine::SlotSet) {
         let changed = self.watchers(|session| {
             let watching = session.watching.borrow();
             let mut keys = watching.iter().flat_map(|watching| &watching.keys);
@@ -222,6 +222,6 @@ impl Gateway {
             }
             None => return,
         };
-        self.forget_watched(session, &keys);
+        self.remove_watcher(session, &keys);
     }
 }

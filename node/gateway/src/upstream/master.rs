@@ -54,11 +54,11 @@ struct SyncState {
 pub(super) async fn follow(gateway: &Gateway, host: &str, port: u16) {
     let address =
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-    let (upstream, mut replica) = (&gateway.upstream, None);
+    let (upstream, mut sync_state) = (&gateway.upstream, None);
     let mut backoff = Backoff::new(ACK_INTERVAL / 4, ACK_INTERVAL, gateway.entropy.next_u64());
     loop {
         let started = Instant::now();
-        let Err(failure) = replicate(gateway, &address, &mut replica).await;
+        let Err(failure) = replicate(gateway, &address, &mut sync_state).await;
         if started.elapsed() > ACK_INTERVAL {
             backoff.reset();
         }
@@ -81,31 +81,31 @@ pub(super) async fn follow(gateway: &Gateway, host: &str, port: u16) {
 async fn replicate(
     gateway: &Gateway,
     address: &str,
-    replica: &mut Option<SyncState>,
+    sync_state: &mut Option<SyncState>,
 ) -> Result<Infallible, ReplicationError> {
     let mut master = Master::handshake(gateway, address).await?;
-    let (replid, next) = replica.as_ref().map_or(("?", "-1".to_owned()), |known| {
-        let received = known.importer.applied() + known.importer.waiting_bytes() as u64;
-        (&known.replid, (received + 1).to_string())
+    let (replid, next) = sync_state.as_ref().map_or(("?", "-1".to_owned()), |state| {
+        let received = state.importer.applied_offset() + state.importer.buffered_bytes() as u64;
+        (&state.replid, (received + 1).to_string())
     });
     let reply = master.call(&["PSYNC", replid, &next]).await?;
     let unexpected =
         || ReplicationError::Transient(format!("unexpected reply to PSYNC: {reply:?}"));
-    match (&reply.split(' ').collect::<Vec<_>>()[..], replica.as_mut()) {
+    match (&reply.split(' ').collect::<Vec<_>>()[..], sync_state.as_mut()) {
         (["+FULLRESYNC", replid, offset], _) => {
             let offset = offset.parse::<i64>().ok().and_then(|it| it.try_into().ok());
-            *replica = None;
-            let importer = master.receive_file(offset.ok_or_else(unexpected)?).await?;
-            *replica = Some(SyncState { replid: (*replid).to_owned(), importer });
+            *sync_state = None;
+            let importer = master.receive_rdb(offset.ok_or_else(unexpected)?).await?;
+            *sync_state = Some(SyncState { replid: (*replid).to_owned(), importer });
             tracing::info!(master = %address, keys = gateway.shard.key_count(), "full resync finished");
         }
-        (["+CONTINUE", replid], Some(known)) => (*replid).clone_into(&mut known.replid),
+        (["+CONTINUE", replid], Some(state)) => (*replid).clone_into(&mut state.replid),
         (["+CONTINUE"], Some(_)) => {}
         _ => return Err(unexpected()),
     }
     gateway.upstream.link.set(Some(MasterLink::Up));
     gateway.upstream.last_error.take();
-    master.receive_writes(&mut replica.as_mut().expect("a resync has succeeded").importer).await
+    master.receive_writes(&mut sync_state.as_mut().expect("a resync has succeeded").importer).await
 }
 
 /// A connection to the master.
@@ -135,15 +135,15 @@ impl<'a> Master<'a> {
         Ok(master)
     }
 
-    async fn send(&mut self, words: &[&str]) -> io::Result<()> {
-        timeout(self.repl_timeout, self.connection.send(words)).await?
+    async fn send(&mut self, args: &[&str]) -> io::Result<()> {
+        timeout(self.repl_timeout, self.connection.send(args)).await?
     }
 
-    async fn call(&mut self, words: &[&str]) -> io::Result<String> {
-        self.send(words).await?;
+    async fn call(&mut self, args: &[&str]) -> io::Result<String> {
+        self.send(args).await?;
         let reply = self.read_line().await?;
         match reply.strip_prefix('-') {
-            Some(error) => Err(io::Error::other(format!("{}: {error}", words[0]))),
+            Some(error) => Err(io::Error::other(format!("{}: {error}", args[0]))),
             None => Ok(reply),
         }
     }
@@ -159,12 +159,12 @@ impl<'a> Master<'a> {
     }
 
     /// Replaces all data with the master's RDB file, which was taken at `offset`.
-    async fn receive_file(&mut self, offset: u64) -> Result<ReplicationImporter, ReplicationError> {
-        let head = self.read_line().await?;
-        let len = head.strip_prefix('$').and_then(|len| len.parse::<usize>().ok());
+    async fn receive_rdb(&mut self, offset: u64) -> Result<ReplicationImporter, ReplicationError> {
+        let header = self.read_line().await?;
+        let len = header.strip_prefix('$').and_then(|len| len.parse::<usize>().ok());
         let mut left =
             len.and_then(|len| len.checked_sub(PRE_7_0_MAGIC.len())).ok_or_else(|| {
-                ReplicationError::Transient(format!("expected an RDB file, got {head:?}"))
+                ReplicationError::Transient(format!("expected an RDB file, got {header:?}"))
             })?;
         let read = timeout(self.repl_timeout, self.connection.receive_exact(PRE_7_0_MAGIC.len()));
         let magic = read.await.map_err(io::Error::from)??;
@@ -196,11 +196,11 @@ impl<'a> Master<'a> {
     ) -> Result<Infallible, ReplicationError> {
         let mut last_input = Instant::now();
         while last_input.elapsed() < self.repl_timeout {
-            self.gateway.upstream.offset.set(importer.applied());
-            self.send(&["REPLCONF", "ACK", &importer.applied().to_string()]).await?;
+            self.gateway.upstream.offset.set(importer.applied_offset());
+            self.send(&["REPLCONF", "ACK", &importer.applied_offset().to_string()]).await?;
             // An incomplete transaction is parsed again from its start, so grow the read size with
             // it.
-            let read = self.connection.receive_up_to(CHUNK_BYTES.max(importer.waiting_bytes()));
+            let read = self.connection.receive_up_to(CHUNK_BYTES.max(importer.buffered_bytes()));
             if let Ok(chunk) = timeout(ACK_INTERVAL, read).await {
                 let chunk = chunk?;
                 check_standalone(self.gateway)?;

@@ -88,7 +88,7 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
         upstream.link.set(master.as_ref().map(|_| MasterLink::Down));
         upstream.offset.set(0);
         upstream.last_error.take();
-        let following = async {
+        let replication = async {
             if let Some((host, port)) = master {
                 master::follow(&gateway, &host, port).await;
             }
@@ -97,7 +97,7 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
         tokio::select! {
             biased;
             _ = master_address.changed() => {}
-            () = following => {}
+            () = replication => {}
         }
     }
 }

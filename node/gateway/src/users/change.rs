@@ -42,7 +42,7 @@ enum ProposalResult {
 /// # Errors
 /// Returns the error of `edit`, or an error if the topology group does not commit the change in
 /// time.
-pub(crate) async fn change(
+pub(crate) async fn commit_change(
     gateway: &Rc<Gateway>,
     edit: impl Fn(&Gateway) -> Result<Edit>,
 ) -> Result<Edit> {
@@ -56,7 +56,7 @@ pub(crate) async fn change(
             gateway.check_membership()?;
         }
         let result = propose(gateway, &proposal, deadline).await?;
-        wait_for(gateway, version, deadline).await?;
+        wait_for_version(gateway, version, deadline).await?;
         if matches!(result, ProposalResult::Committed) {
             cluster.wait_for_user_version(version, Instant::now() + timing.rpc_timeout()).await;
             return Ok(edit);
@@ -77,9 +77,9 @@ fn diff_record(gateway: &Gateway, version: u64, edit: &Edit) -> Option<Change> {
     };
     let set: Vec<(ByteString, ByteString)> = set.filter(is_new).collect();
     let removed: Vec<ByteString> =
-        edit.removed.iter().map(|(holder, name)| record_key((*holder, name))).collect();
-    let is_any = !(set.is_empty() && removed.is_empty());
-    is_any.then_some(Change::SetUsers(UserChange { version, set, removed }))
+        edit.removed.iter().map(|(kind, name)| record_key((*kind, name))).collect();
+    let has_changes = !(set.is_empty() && removed.is_empty());
+    has_changes.then_some(Change::SetUsers(UserChange { version, set, removed }))
 }
 
 async fn propose(gateway: &Gateway, change: &Change, deadline: Instant) -> Result<ProposalResult> {
@@ -106,7 +106,8 @@ async fn propose(gateway: &Gateway, change: &Change, deadline: Instant) -> Resul
                 let is_superseded = |gateway: &Gateway| has_version(gateway, *version);
                 // The rejection may arrive before the conflicting change has been applied locally.
                 let applied =
-                    timeout_at(Instant::now() + CONFLICT_WAIT, until(gateway, is_superseded)).await;
+                    timeout_at(Instant::now() + CONFLICT_WAIT, wait_until(gateway, is_superseded))
+                        .await;
                 let reason = String::from_utf8_lossy(&reason);
                 if applied.is_ok() || reason.starts_with("ACL version conflict") {
                     return Ok(ProposalResult::Conflict);
@@ -128,9 +129,9 @@ async fn propose(gateway: &Gateway, change: &Change, deadline: Instant) -> Resul
 }
 
 /// Waits until this node has applied `version` of the user record.
-async fn wait_for(gateway: &Gateway, version: u64, deadline: Instant) -> Result {
+async fn wait_for_version(gateway: &Gateway, version: u64, deadline: Instant) -> Result {
     let applied =
-        timeout_at(deadline, until(gateway, |gateway| has_version(gateway, version))).await;
+        timeout_at(deadline, wait_until(gateway, |gateway| has_version(gateway, version))).await;
     applied.map_err(|_| node_error::ACL_OUTCOME_UNKNOWN)
 }
 
@@ -138,7 +139,7 @@ fn has_version(gateway: &Gateway, version: u64) -> bool {
     gateway.cluster().topology().user_version() >= version
 }
 
-async fn until(gateway: &Gateway, condition: impl Fn(&Gateway) -> bool) {
+async fn wait_until(gateway: &Gateway, condition: impl Fn(&Gateway) -> bool) {
     let mut changes = gateway.cluster().changes();
     while !condition(gateway) {
         if changes.changed().await.is_err() {

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use quoris_engine::acl::Denial;
-use quoris_engine::scripting::{Caller, DENIED};
+use quoris_engine::scripting::{ACL_DENIED_PREFIX, Caller};
 use quoris_engine::{Args, CommandError};
 
 use super::log::{Context, Reason, Record};
@@ -14,7 +14,7 @@ use crate::registry::CommandEntry;
 use crate::session::Session;
 
 /// The error prefix for a queued command that is no longer allowed at `EXEC`.
-const SINCE_QUEUED: &str = "NOPERM ACLs rules changed between the moment the transaction was \
+const DENIED_AT_EXEC_PREFIX: &str = "NOPERM ACLs rules changed between the moment the transaction was \
                             accumulated and the EXEC call. This command is no longer allowed for \
                             the following reason: ";
 
@@ -39,7 +39,7 @@ impl Session {
     }
 
     /// Returns the user that this client's scripts run as, or `None` if it is unrestricted.
-    pub(crate) fn caller(&self) -> Option<Rc<Caller>> {
+    pub(crate) fn script_caller(&self) -> Option<Rc<Caller>> {
         let user = self.user().filter(|user| !user.script_permissions.is_unlimited())?;
         Some(Rc::new(Caller {
             name: user.name.clone(),
@@ -60,10 +60,10 @@ impl Gateway {
         args: &Args<'_>,
     ) -> Result<(), AclError> {
         let Some(user) = session.user() else { return Ok(()) };
-        let checked = user.permissions.check((entry.number, entry.command), args);
-        checked.map_err(|denial| {
-            let listed = &self.registry.catalogue().entries()[usize::from(entry.number)];
-            let text = format!("NOPERM {}", denial.explain(&user.name, listed));
+        let result = user.permissions.check((entry.number, entry.command), args);
+        result.map_err(|denial| {
+            let catalog_entry = &self.registry.catalog().entries()[usize::from(entry.number)];
+            let text = format!("NOPERM {}", denial.explain(&user.name, catalog_entry));
             AclError { denial, error: CommandError::text(text) }
         })
     }
@@ -90,7 +90,7 @@ impl Gateway {
                 "no permission to access one of the channels used as arguments to the command"
             }
         };
-        Some(CommandError::text(format!("{SINCE_QUEUED}{reason}")))
+        Some(CommandError::text(format!("{DENIED_AT_EXEC_PREFIX}{reason}")))
     }
 
     /// Logs a denied command.
@@ -104,8 +104,8 @@ impl Gateway {
     ) {
         let (reason, object) = match acl_error.denial {
             Denial::Command => (Reason::Command, entry.full_name().into_bytes()),
-            Denial::Key(at) => (Reason::Key, args[at].to_vec()),
-            Denial::Channel(at) => (Reason::Channel, args[at].to_vec()),
+            Denial::Key(index) => (Reason::Key, args[index].to_vec()),
+            Denial::Channel(index) => (Reason::Channel, args[index].to_vec()),
         };
         self.log_denial(session, reason, context, (object, session.user_name()));
     }
@@ -117,7 +117,7 @@ impl Gateway {
         args: &Args<'_>,
         error: &CommandError,
     ) {
-        if !error.as_str().starts_with(DENIED) {
+        if !error.as_str().starts_with(ACL_DENIED_PREFIX) {
             return;
         }
         let Some(entry) = self.registry.find(args) else { return };
@@ -155,8 +155,8 @@ impl Gateway {
                 return None;
             }
             let entry = self.registry.entry(waiter.number);
-            let checked = self.check_permissions(session, entry, &waiter.args());
-            let acl_error = checked.err()?;
+            let result = self.check_permissions(session, entry, &waiter.args());
+            let acl_error = result.err()?;
             self.log_denied_command(session, entry, &waiter.args(), &acl_error, Context::TopLevel);
             Some(UnblockReason::Error(acl_error.error))
         });

@@ -8,7 +8,7 @@ use quoris_config::{Config, ConfiguredUser, PrincipalKind};
 use quoris_engine::acl::{CommandCatalog, has_whitespace};
 
 use super::table::AclTable;
-use super::user::{DEFAULT, RuleContext, RuleError, User};
+use super::user::{DEFAULT_USER, RuleContext, RuleError, User};
 
 /// Invalid users, roles or `rename-command` directives, which prevent the node from starting.
 #[derive(Debug, thiserror::Error)]
@@ -16,15 +16,12 @@ use super::user::{DEFAULT, RuleContext, RuleError, User};
 pub struct AclConfigError(pub(crate) String);
 
 /// Appended to the list of errors in an ACL file.
-const UNCHANGED: &str =
+const NO_CHANGE_WARNING: &str =
     "WARNING: ACL errors detected, no change to the previously active ACL rules was performed";
 
 /// Returns the configured users and roles, always including the default user.
-pub(super) fn read(
-    config: &Config,
-    catalogue: &CommandCatalog,
-) -> Result<AclTable, AclConfigError> {
-    let context = RuleContext::new(catalogue, config.acl_pubsub_default());
+pub(super) fn read(config: &Config, catalog: &CommandCatalog) -> Result<AclTable, AclConfigError> {
+    let context = RuleContext::new(catalog, config.acl_pubsub_default());
     let mut table = match config.aclfile() {
         None => AclTable::default(),
         Some(path) if config.users().is_empty() => {
@@ -38,17 +35,17 @@ pub(super) fn read(
             ));
         }
     };
-    for ConfiguredUser { principal_kind: holder, name, rules } in config.users() {
+    for ConfiguredUser { principal_kind: kind, name, rules } in config.users() {
         let rules = rules.iter().map(String::as_bytes);
-        table.add((*holder, name.as_bytes()), rules, context).map_err(|rule_error| {
-            AclConfigError(format!("{} {name}: {}", holder.keyword(), rule_error.explain(*holder)))
+        table.add((*kind, name.as_bytes()), rules, context).map_err(|rule_error| {
+            AclConfigError(format!("{} {name}: {}", kind.keyword(), rule_error.explain(*kind)))
         })?;
     }
     table.check_roles().map_err(AclConfigError)?;
     let password = config.requirepass().map(|password| [b">", password.as_bytes()].concat());
-    let default = User::initial_default(context).with(password.as_deref(), context);
+    let default = User::initial_default(context).with_rules(password.as_deref(), context);
     let default = default.expect("every password is valid");
-    table.users.entry(DEFAULT.to_vec()).or_insert(Rc::new(default));
+    table.users.entry(DEFAULT_USER.to_vec()).or_insert(Rc::new(default));
     Ok(table)
 }
 
@@ -65,8 +62,8 @@ pub(crate) fn read_file(path: &Path, context: RuleContext<'_>) -> Result<AclTabl
     let mut errors: String = lines
         .filter_map(|(line, number)| read_line(&mut table, line, (path, number), context).err())
         .collect();
-    errors.extend(table.check_roles().err().map(|problem| format!("{file}: {problem}. ")));
-    if errors.is_empty() { Ok(table) } else { Err(errors + UNCHANGED) }
+    errors.extend(table.check_roles().err().map(|error| format!("{file}: {error}. ")));
+    if errors.is_empty() { Ok(table) } else { Err(errors + NO_CHANGE_WARNING) }
 }
 
 fn read_line(
@@ -76,24 +73,27 @@ fn read_line(
     context: RuleContext<'_>,
 ) -> Result<(), String> {
     let location = format!("{}:{number}", path.display());
-    let mut words = line.trim_ascii().split(|byte| *byte == b' ').filter(|word| !word.is_empty());
-    let Some(first) = words.next() else { return Ok(()) };
-    let (Some(holder), Some(name)) = (PrincipalKind::from_keyword(first), words.next()) else {
+    let mut tokens =
+        line.trim_ascii().split(|byte| *byte == b' ').filter(|token| !token.is_empty());
+    let Some(first) = tokens.next() else { return Ok(()) };
+    let (Some(kind), Some(name)) = (PrincipalKind::from_keyword(first), tokens.next()) else {
         return Err(format!(
             "{location} should start with user keyword followed by the username. "
         ));
     };
-    let shown = String::from_utf8_lossy(name);
+    let display_name = String::from_utf8_lossy(name);
     if has_whitespace(name) {
-        return Err(format!("'{location}: username '{shown}' contains invalid characters. "));
-    }
-    if table.has((holder, name)) {
         return Err(format!(
-            "WARNING: Duplicate {} '{shown}' found on line {number}. ",
-            holder.keyword()
+            "'{location}: username '{display_name}' contains invalid characters. "
         ));
     }
-    table.add((holder, name), words, context).map_err(|rule_error| match rule_error {
+    if table.has((kind, name)) {
+        return Err(format!(
+            "WARNING: Duplicate {} '{display_name}' found on line {number}. ",
+            kind.keyword()
+        ));
+    }
+    table.add((kind, name), tokens, context).map_err(|rule_error| match rule_error {
         RuleError::Unmatched(_) => {
             format!("{location}: Unmatched parenthesis in selector definition.")
         }

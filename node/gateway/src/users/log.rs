@@ -73,17 +73,17 @@ impl Log {
     /// Adds a denial, assigning its ID, and keeps at most `limit` records.
     pub(crate) fn add(&self, record: Record, limit: usize) {
         let mut records = self.records.borrow_mut();
-        let is_alike = |known: &Record| {
-            let (one, other) = (known, &record);
-            (one.reason, one.context, &one.object, &one.user)
-                == (other.reason, other.context, &other.object, &other.user)
-                && other.updated_ms.abs_diff(one.updated_ms) <= MERGE_WINDOW_MS
+        let is_mergeable = |existing: &Record| {
+            let (left, right) = (existing, &record);
+            (left.reason, left.context, &left.object, &left.user)
+                == (right.reason, right.context, &right.object, &right.user)
+                && right.updated_ms.abs_diff(left.updated_ms) <= MERGE_WINDOW_MS
         };
-        let alike = records.iter().take(MERGE_CANDIDATES).position(is_alike);
-        if let Some(mut known) = alike.and_then(|at| records.remove(at)) {
-            known.count += 1;
-            (known.client, known.updated_ms) = (record.client, record.updated_ms);
-            records.push_front(known);
+        let mergeable = records.iter().take(MERGE_CANDIDATES).position(is_mergeable);
+        if let Some(mut existing) = mergeable.and_then(|index| records.remove(index)) {
+            existing.count += 1;
+            (existing.client, existing.updated_ms) = (record.client, record.updated_ms);
+            records.push_front(existing);
         } else if limit > 0 {
             let id = self.next_id.get();
             self.next_id.set(id + 1);
@@ -126,14 +126,14 @@ mod tests {
         for (object, at_ms) in [("a", 0), ("b", 1), ("a", 2), ("a", 70_000)] {
             log.add(record(object, at_ms), 9);
         }
-        let seen: Vec<_> = log
+        let actual: Vec<_> = log
             .latest(9)
             .into_iter()
             .map(|one| (one.id, one.object, one.count, one.client, one.created_ms))
             .collect();
         let expected = [(2, b"a", 1, "70000", 70_000), (0, b"a", 2, "2", 0), (1, b"b", 1, "1", 1)];
         assert_eq!(
-            seen,
+            actual,
             expected.map(|(id, object, count, client, at)| {
                 (id, object.to_vec(), count, client.to_owned(), at)
             })

@@ -34,14 +34,14 @@ use std::sync::Arc;
 
 use quoris_config::Config;
 
-pub(crate) use self::change::{Edit, change};
+pub(crate) use self::change::{Edit, commit_change};
 pub use self::local::AclConfigError;
 pub(crate) use self::local::read_file;
 pub(crate) use self::log::{Context, Log, Reason};
 pub(crate) use self::role::Role;
 pub(crate) use self::table::AclTable;
 use self::table::parse_record_key;
-pub(crate) use self::user::{DEFAULT, RuleContext, RuleError, SCRIPT_USER_COMMAND, User};
+pub(crate) use self::user::{DEFAULT_USER, RuleContext, RuleError, SCRIPT_USER_COMMAND, User};
 use crate::gateway::Gateway;
 use crate::pubsub::Hub;
 use crate::registry::Registry;
@@ -67,7 +67,7 @@ impl Users {
     pub(crate) fn new(config: &Config, registry: &Registry) -> Result<Self, AclConfigError> {
         let users = Users {
             effective: RefCell::default(),
-            local: local::read(config, registry.catalogue())?,
+            local: local::read(config, registry.catalog())?,
             replicated: RefCell::default(),
             record: RefCell::default(),
             log: Log::default(),
@@ -82,7 +82,7 @@ impl Users {
 
     /// Returns the `default` user, which new connections start as.
     pub(crate) fn default(&self) -> Rc<User> {
-        self.get(DEFAULT).expect("the default user cannot be removed")
+        self.get(DEFAULT_USER).expect("the default user cannot be removed")
     }
 
     /// Returns the effective users and roles.
@@ -110,30 +110,32 @@ impl Users {
         let changed =
             record.rules.iter().filter(|(name, rules)| before.rules.get(name) != Some(rules));
         for (name, rules) in changed {
-            let (holder, name) = parse_record_key(name);
-            if let Err(wrong) =
-                replicated.add((holder, name), rules.0.split(|byte| *byte == b' '), context)
+            let (kind, name) = parse_record_key(name);
+            if let Err(error) =
+                replicated.add((kind, name), rules.0.split(|byte| *byte == b' '), context)
             {
-                let (shown, wrong) = (name.escape_ascii(), wrong.explain(holder));
-                tracing::error!(name = %shown, error = %wrong, "invalid ACL rules; denying all access");
+                let (display_name, error) = (name.escape_ascii(), error.explain(kind));
+                tracing::error!(name = %display_name, error = %error, "invalid ACL rules; denying all access");
                 // This fails too if the name itself is invalid, and then it stays undefined.
-                let _ = replicated.add((holder, name), [], context);
+                let _ = replicated.add((kind, name), [], context);
             }
         }
     }
 
     /// Recomputes the effective table: the replicated entries override the local ones.
     fn rebuild_effective(&self, registry: &Registry) {
-        let (mut all, replicated) = (self.local.clone(), self.replicated.borrow().clone());
-        for removed in self.record.borrow().removed.iter().filter(|removed| removed.0 != DEFAULT) {
-            all.remove(parse_record_key(removed));
+        let (mut table, replicated) = (self.local.clone(), self.replicated.borrow().clone());
+        for removed in
+            self.record.borrow().removed.iter().filter(|removed| removed.0 != DEFAULT_USER)
+        {
+            table.remove(parse_record_key(removed));
         }
-        all.roles.extend(replicated.roles);
-        all.users.extend(replicated.users);
-        for user in all.users.values_mut() {
-            *user = Rc::new(user.resolve(&all.roles, registry));
+        table.roles.extend(replicated.roles);
+        table.users.extend(replicated.users);
+        for user in table.users.values_mut() {
+            *user = Rc::new(user.resolve(&table.roles, registry));
         }
-        self.effective.replace(all);
+        self.effective.replace(table);
     }
 }
 
@@ -141,7 +143,7 @@ impl Gateway {
     /// Returns the context for parsing ACL rules on this node.
     pub(crate) fn rule_context(&self) -> RuleContext<'_> {
         let all_channels = self.config.borrow().acl_pubsub_default();
-        RuleContext::new(self.registry.catalogue(), all_channels)
+        RuleContext::new(self.registry.catalog(), all_channels)
     }
 
     /// Whether protected mode refuses `peer`: it is remote and the default user has no password.
@@ -168,8 +170,9 @@ impl Gateway {
     /// Applies the topology's user record if it has changed.
     pub(crate) fn sync_users(&self) {
         let topology = self.cluster().topology();
-        let known = self.users.record.borrow().version;
-        let Some(record) = topology.users().filter(|record| record.version != known) else {
+        let applied_version = self.users.record.borrow().version;
+        let Some(record) = topology.users().filter(|record| record.version != applied_version)
+        else {
             return;
         };
         self.users.apply_record(record, self.rule_context());
@@ -182,7 +185,8 @@ impl Gateway {
         for session in self.sessions.list() {
             let name = session.user_name();
             match self.users.get(&name) {
-                Some(user) if session.user().is_some_and(|known| known.is_same(&user)) => {}
+                Some(user)
+                    if session.user().is_some_and(|current| current.shares_permissions(&user)) => {}
                 // Removing the password must not let in remote clients that were waiting for it.
                 Some(_)
                     if !session.authenticated.get()

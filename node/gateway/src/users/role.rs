@@ -42,15 +42,15 @@ impl Role {
     ///
     /// # Errors
     /// Returns the first invalid rule.
-    pub(crate) fn with<'a>(
+    pub(crate) fn with_rules<'a>(
         mut self,
         rules: impl IntoIterator<Item = &'a [u8]>,
         context: RuleContext<'_>,
     ) -> Result<Self, RuleError> {
         let permissions = Rc::make_mut(&mut self.permissions);
         for rule in join_selectors(rules)?.into_iter().filter(|rule| !rule.is_empty()) {
-            let applied = permissions.apply(&rule, context.catalogue, context.all_channels);
-            applied.or_else(|error| context.check_error(rule, error))?;
+            let result = permissions.apply(&rule, context.catalog, context.all_channels);
+            result.or_else(|error| context.check_error(rule, error))?;
         }
         Ok(self)
     }

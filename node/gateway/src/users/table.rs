@@ -12,7 +12,7 @@ use super::role::{Role, Roles};
 use super::user::{RuleContext, RuleError, User};
 
 /// Prefix that distinguishes roles from users in the user record. User names cannot contain spaces.
-const ROLE_IN_RECORD: &[u8] = b"role ";
+const ROLE_KEY_PREFIX: &[u8] = b"role ";
 
 /// The kind and name of a user or role.
 pub(crate) type Name<'a> = (PrincipalKind, &'a [u8]);
@@ -26,15 +26,15 @@ pub(crate) struct AclTable {
 
 impl AclTable {
     /// Creates a table with only these entries.
-    pub(crate) fn of(user: Option<User>, roles: Vec<Role>) -> Self {
+    pub(crate) fn from_entries(user: Option<User>, roles: Vec<Role>) -> Self {
         AclTable {
             users: user.into_iter().map(|user| (user.name.clone(), Rc::new(user))).collect(),
             roles: roles.into_iter().map(|role| (role.name.clone(), role)).collect(),
         }
     }
 
-    pub(crate) fn has(&self, (holder, name): Name<'_>) -> bool {
-        match holder {
+    pub(crate) fn has(&self, (kind, name): Name<'_>) -> bool {
+        match kind {
             PrincipalKind::User => self.users.contains_key(name),
             PrincipalKind::Role => self.roles.contains_key(name),
         }
@@ -43,47 +43,46 @@ impl AclTable {
     /// Creates or replaces a user or role from `rules`.
     pub(super) fn add<'a>(
         &mut self,
-        (holder, name): Name<'_>,
+        (kind, name): Name<'_>,
         rules: impl IntoIterator<Item = &'a [u8]>,
         context: RuleContext<'_>,
     ) -> Result<(), RuleError> {
-        if holder == PrincipalKind::User {
-            self.users
-                .insert(name.to_vec(), Rc::new(User::new(name, context).with(rules, context)?));
+        if kind == PrincipalKind::User {
+            self.users.insert(
+                name.to_vec(),
+                Rc::new(User::new(name, context).with_rules(rules, context)?),
+            );
         } else {
-            self.roles.insert(name.to_vec(), Role::new(name, context)?.with(rules, context)?);
+            self.roles.insert(name.to_vec(), Role::new(name, context)?.with_rules(rules, context)?);
         }
         Ok(())
     }
 
-    pub(super) fn remove(&mut self, (holder, name): Name<'_>) {
-        match holder {
+    pub(super) fn remove(&mut self, (kind, name): Name<'_>) {
+        match kind {
             PrincipalKind::User => drop(self.users.remove(name)),
             PrincipalKind::Role => drop(self.roles.remove(name)),
         }
     }
 
     /// Returns every entry with its rules, roles first.
-    pub(crate) fn describe(
-        &self,
-        wording: RuleFormat,
-    ) -> impl Iterator<Item = (Name<'_>, Vec<u8>)> {
+    pub(crate) fn describe(&self, format: RuleFormat) -> impl Iterator<Item = (Name<'_>, Vec<u8>)> {
         let (roles, users) = (self.roles.values(), self.users.values());
         roles
             .map(move |role| {
-                ((PrincipalKind::Role, &role.name[..]), role.permissions.describe(wording))
+                ((PrincipalKind::Role, &role.name[..]), role.permissions.describe(format))
             })
             .chain(
                 users.map(move |user| {
-                    ((PrincipalKind::User, &user.name[..]), user.describe(wording))
+                    ((PrincipalKind::User, &user.name[..]), user.describe(format))
                 }),
             )
     }
 
     /// Returns every entry as a line of an ACL file.
-    pub(crate) fn lines(&self, wording: RuleFormat) -> Vec<Vec<u8>> {
-        let all = self.describe(wording);
-        all.map(|((holder, name), rules)| [holder.keyword().as_bytes(), name, &rules].join(&b' '))
+    pub(crate) fn lines(&self, format: RuleFormat) -> Vec<Vec<u8>> {
+        let all = self.describe(format);
+        all.map(|((kind, name), rules)| [kind.keyword().as_bytes(), name, &rules].join(&b' '))
             .collect()
     }
 
@@ -96,7 +95,7 @@ impl AclTable {
     /// Fails if a user has a role that is not in the table.
     pub(super) fn check_roles(&self) -> Result<(), String> {
         self.users.values().try_for_each(|user| {
-            user.roles_among(&self.roles).map(drop).map_err(|error| {
+            user.lookup_roles(&self.roles).map(drop).map_err(|error| {
                 format!("user {}: {}", user.name.escape_ascii(), error.explain(PrincipalKind::User))
             })
         })
@@ -104,13 +103,13 @@ impl AclTable {
 }
 
 /// Returns an entry's key in the user record.
-pub(super) fn record_key((holder, name): Name<'_>) -> ByteString {
-    ByteString([if holder == PrincipalKind::Role { ROLE_IN_RECORD } else { b"" }, name].concat())
+pub(super) fn record_key((kind, name): Name<'_>) -> ByteString {
+    ByteString([if kind == PrincipalKind::Role { ROLE_KEY_PREFIX } else { b"" }, name].concat())
 }
 
 /// The inverse of [`record_key`].
 pub(super) fn parse_record_key(text: &ByteString) -> Name<'_> {
     text.0
-        .strip_prefix(ROLE_IN_RECORD)
+        .strip_prefix(ROLE_KEY_PREFIX)
         .map_or((PrincipalKind::User, &text.0), |name| (PrincipalKind::Role, name))
 }

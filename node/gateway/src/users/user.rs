@@ -14,12 +14,12 @@ use super::role::{Role, Roles};
 use crate::registry::Registry;
 
 /// The name of the user that connections start as.
-pub(crate) const DEFAULT: &[u8] = b"default";
+pub(crate) const DEFAULT_USER: &[u8] = b"default";
 /// The internal command that precedes scripts in a log entry and sets their user. Without arguments
 /// it means unrestricted.
 pub(crate) const SCRIPT_USER_COMMAND: &[u8] = b"quoris.user";
 /// Prefix of the rule that assigns roles.
-const ROLES: &[u8] = b"role=";
+const ROLES_PREFIX: &[u8] = b"role=";
 /// Length of a password's SHA-256 digest in hex digits.
 const DIGEST_LEN: usize = 64;
 
@@ -49,7 +49,7 @@ pub(crate) struct User {
 /// The context for parsing ACL rules.
 #[derive(Clone, Copy)]
 pub(crate) struct RuleContext<'a> {
-    pub(crate) catalogue: &'a CommandCatalog,
+    pub(crate) catalog: &'a CommandCatalog,
     /// `acl-pubsub-default`
     pub(super) all_channels: bool,
     /// Ignore rules about unknown commands, which a newer release may have written.
@@ -57,14 +57,14 @@ pub(crate) struct RuleContext<'a> {
 }
 
 impl<'a> RuleContext<'a> {
-    pub(super) fn new(catalogue: &'a CommandCatalog, all_channels: bool) -> Self {
-        RuleContext { catalogue, all_channels, skips_unknown: false }
+    pub(super) fn new(catalog: &'a CommandCatalog, all_channels: bool) -> Self {
+        RuleContext { catalog, all_channels, skips_unknown: false }
     }
 
     /// Turns a parse error into a [`RuleError`], unless it is an unknown command that should be
     /// ignored.
     pub(super) fn check_error(self, rule: Vec<u8>, cause: AclParseError) -> Result<(), RuleError> {
-        let is_skipped = self.skips_unknown && cause == AclParseError::Unknown;
+        let is_skipped = self.skips_unknown && cause == AclParseError::UnknownName;
         if is_skipped { Ok(()) } else { Err(RuleError::Rule(rule, cause)) }
     }
 }
@@ -82,16 +82,16 @@ pub(crate) enum RuleError {
 
 impl RuleError {
     /// Formats the error as `ACL SETUSER` or `ACL SETROLE` reports it.
-    pub(crate) fn explain(&self, holder: PrincipalKind) -> String {
-        let shown = |rule: &[u8]| String::from_utf8_lossy(rule).into_owned();
+    pub(crate) fn explain(&self, kind: PrincipalKind) -> String {
+        let lossy = |rule: &[u8]| String::from_utf8_lossy(rule).into_owned();
         match self {
             Self::Rule(rule, cause) => {
-                let holder = holder.keyword().to_ascii_uppercase();
-                format!("Error in ACL SET{holder} modifier '{}': {cause}", shown(rule))
+                let kind = kind.keyword().to_ascii_uppercase();
+                format!("Error in ACL SET{kind} modifier '{}': {cause}", lossy(rule))
             }
             Self::Name(error) => (*error).to_owned(),
             Self::Unmatched(rule) => {
-                format!("Unmatched parenthesis in acl selector starting at '{}'.", shown(rule))
+                format!("Unmatched parenthesis in acl selector starting at '{}'.", lossy(rule))
             }
         }
     }
@@ -118,7 +118,7 @@ impl User {
     /// Returns the default user's initial state: enabled, without a password, and unrestricted.
     pub(crate) fn initial_default(context: RuleContext<'_>) -> Self {
         let rules: [&[u8]; 5] = [b"+@all", b"~*", b"&*", b"on", b"nopass"];
-        let user = User::new(DEFAULT, context).with(rules, context);
+        let user = User::new(DEFAULT_USER, context).with_rules(rules, context);
         user.expect("the built-in rules are valid")
     }
 
@@ -126,7 +126,7 @@ impl User {
     ///
     /// # Errors
     /// Returns the first invalid rule.
-    pub(crate) fn with<'a>(
+    pub(crate) fn with_rules<'a>(
         &self,
         rules: impl IntoIterator<Item = &'a [u8]>,
         context: RuleContext<'_>,
@@ -149,7 +149,7 @@ impl User {
         }
         let mut script_permissions = Rc::clone(&permissions);
         for command in registry.renamed.commands() {
-            Rc::make_mut(&mut script_permissions).forbid(command, registry.catalogue());
+            Rc::make_mut(&mut script_permissions).forbid(command, registry.catalog());
         }
         User {
             permissions,
@@ -163,24 +163,24 @@ impl User {
     ///
     /// # Errors
     /// Fails if one does not exist.
-    pub(crate) fn roles_among(&self, roles: &Roles) -> Result<Vec<Role>, RuleError> {
+    pub(crate) fn lookup_roles(&self, roles: &Roles) -> Result<Vec<Role>, RuleError> {
         let found = self.roles.iter().map(|name| roles.get(name).cloned());
-        let missing = || RuleError::Rule(self.rule_of_roles(), AclParseError::NoSuchRole);
+        let missing = || RuleError::Rule(self.roles_rule(), AclParseError::NoSuchRole);
         found.collect::<Option<_>>().ok_or_else(missing)
     }
 
-    fn rule_of_roles(&self) -> Vec<u8> {
-        [ROLES, &self.roles.join(&b',')].concat()
+    fn roles_rule(&self) -> Vec<u8> {
+        [ROLES_PREFIX, &self.roles.join(&b',')].concat()
     }
 
     /// Returns the encoded internal command that gives every replica the permissions for this
     /// user's scripts.
-    pub(crate) fn script_user_command(&self, catalogue: &CommandCatalog) -> &[u8] {
+    pub(crate) fn script_user_command(&self, catalog: &CommandCatalog) -> &[u8] {
         self.script_user_command.get_or_init(|| {
-            let (mut bytes, selectors) = (Vec::new(), self.script_permissions.encode(catalogue));
-            let words = [SCRIPT_USER_COMMAND, &self.name].into_iter();
-            let words = words.chain(selectors.iter().map(Vec::as_slice)).collect::<Vec<_>>();
-            encode_command(&mut bytes, words.into_iter());
+            let (mut bytes, selectors) = (Vec::new(), self.script_permissions.encode(catalog));
+            let args = [SCRIPT_USER_COMMAND, &self.name].into_iter();
+            let args = args.chain(selectors.iter().map(Vec::as_slice)).collect::<Vec<_>>();
+            encode_command(&mut bytes, args.into_iter());
             bytes
         })
     }
@@ -200,30 +200,32 @@ impl User {
             b"nopass" => (self.nopass, self.passwords) = (true, Vec::new()),
             b"resetpass" => (self.nopass, self.passwords) = (false, Vec::new()),
             b"resetroles" => self.roles.clear(),
-            lower if lower.starts_with(ROLES) => self.roles = names_in(&rule[ROLES.len()..])?,
+            lower if lower.starts_with(ROLES_PREFIX) => {
+                self.roles = parse_role_names(&rule[ROLES_PREFIX.len()..])?
+            }
             b"reset" => {
                 *self = User::new(&self.name, context);
                 *permissions = Permissions::new(context.all_channels);
             }
             [b'>' | b'#', ..] => {
-                let digest = digest_in(rule)?;
+                let digest = password_digest(rule)?;
                 if !self.passwords.contains(&digest) {
                     self.passwords.push(digest);
                 }
                 self.nopass = false;
             }
             [b'<' | b'!', ..] => {
-                let digest = digest_in(rule)?;
-                let at = self.passwords.iter().position(|known| *known == digest);
-                self.passwords.remove(at.ok_or(AclParseError::NoSuchPassword)?);
+                let digest = password_digest(rule)?;
+                let index = self.passwords.iter().position(|stored| *stored == digest);
+                self.passwords.remove(index.ok_or(AclParseError::NoSuchPassword)?);
             }
-            _ => permissions.apply(rule, context.catalogue, context.all_channels)?,
+            _ => permissions.apply(rule, context.catalog, context.all_channels)?,
         }
         Ok(())
     }
 
     /// Whether both share the same resolved permissions, so nothing can have changed between them.
-    pub(super) fn is_same(&self, other: &User) -> bool {
+    pub(super) fn shares_permissions(&self, other: &User) -> bool {
         Rc::ptr_eq(&self.permissions, &other.permissions)
     }
 
@@ -236,8 +238,8 @@ impl User {
     pub(crate) fn accepts_password(&self, password: &[u8]) -> bool {
         // Compare digests in constant time, so that timing reveals nothing, not even a password's
         // length.
-        let given = digest(password);
-        let is_known = |known: &String| bool::from(known.as_bytes().ct_eq(given.as_bytes()));
+        let candidate = digest(password);
+        let is_known = |stored: &String| bool::from(stored.as_bytes().ct_eq(candidate.as_bytes()));
         self.is_enabled && (self.nopass || self.passwords.iter().any(is_known))
     }
 
@@ -259,11 +261,11 @@ impl User {
         std::iter::once(state).chain(nopass).chain(std::iter::once(payload))
     }
 
-    /// For each password, 64 hex digits that prove knowledge of it for `context` without revealing it.
-    /// Empty if the user is disabled.
+    /// For each password, 64 hex digits that prove knowledge of it for `context` without revealing
+    /// it. Empty if the user is disabled.
     pub(crate) fn password_proofs(&self, context: &[u8]) -> Vec<String> {
         let passwords = self.passwords.iter().filter(|_| self.is_enabled);
-        passwords.map(|known| digest(&[context, known.as_bytes()].concat())).collect()
+        passwords.map(|stored| digest(&[context, stored.as_bytes()].concat())).collect()
     }
 
     /// The digests of its passwords.
@@ -272,17 +274,17 @@ impl User {
     }
 
     /// Returns the rules that recreate this user.
-    pub(crate) fn describe(&self, wording: RuleFormat) -> Vec<u8> {
+    pub(crate) fn describe(&self, format: RuleFormat) -> Vec<u8> {
         let mut text = self.flags().collect::<Vec<_>>().join(" ").into_bytes();
         for digest in &self.passwords {
             text.extend_from_slice(b" #");
             text.extend_from_slice(digest.as_bytes());
         }
         text.push(b' ');
-        text.extend(self.own_permissions.describe(wording));
+        text.extend(self.own_permissions.describe(format));
         if !self.roles.is_empty() {
             text.push(b' ');
-            text.extend(self.rule_of_roles());
+            text.extend(self.roles_rule());
         }
         text
     }
@@ -292,28 +294,28 @@ impl User {
 pub(super) fn join_selectors<'a>(
     rules: impl IntoIterator<Item = &'a [u8]>,
 ) -> Result<Vec<Vec<u8>>, RuleError> {
-    let mut whole = Vec::new();
+    let mut joined = Vec::new();
     let mut open: Option<(Vec<u8>, Vec<u8>)> = None;
     for rule in rules {
         match &mut open {
             None if rule.starts_with(b"(") && !rule.ends_with(b")") => {
                 open = Some((rule.to_vec(), rule.to_vec()));
             }
-            None => whole.push(rule.to_vec()),
+            None => joined.push(rule.to_vec()),
             Some((_, text)) => {
                 text.push(b' ');
                 text.extend_from_slice(rule);
                 if rule.ends_with(b")") {
-                    whole.extend(open.take().map(|(_, text)| text));
+                    joined.extend(open.take().map(|(_, text)| text));
                 }
             }
         }
     }
-    open.map_or(Ok(whole), |(begin, _)| Err(RuleError::Unmatched(begin)))
+    open.map_or(Ok(joined), |(opening, _)| Err(RuleError::Unmatched(opening)))
 }
 
 /// Parses a comma-separated list of names, sorted and without duplicates.
-fn names_in(list: &[u8]) -> Result<Vec<Vec<u8>>, AclParseError> {
+fn parse_role_names(list: &[u8]) -> Result<Vec<Vec<u8>>, AclParseError> {
     let names: BTreeSet<&[u8]> = list.split(|byte| *byte == b',').collect();
     if names.contains(&b""[..]) {
         return Err(AclParseError::Syntax);
@@ -322,14 +324,15 @@ fn names_in(list: &[u8]) -> Result<Vec<Vec<u8>>, AclParseError> {
 }
 
 /// Returns the digest in a `#` or `!` rule, or the digest of the password in a `>` or `<` rule.
-fn digest_in(rule: &[u8]) -> Result<String, AclParseError> {
-    let (sign, text) = (rule[0], &rule[1..]);
-    if matches!(sign, b'>' | b'<') {
+fn password_digest(rule: &[u8]) -> Result<String, AclParseError> {
+    let (prefix, text) = (rule[0], &rule[1..]);
+    if matches!(prefix, b'>' | b'<') {
         return Ok(digest(text));
     }
     let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    let fits = text.len() == DIGEST_LEN && text.iter().all(is_digit);
-    fits.then(|| String::from_utf8_lossy(text).into_owned())
+    let is_valid = text.len() == DIGEST_LEN && text.iter().all(is_digit);
+    is_valid
+        .then(|| String::from_utf8_lossy(text).into_owned())
         .ok_or(AclParseError::InvalidPasswordHash)
 }
 
@@ -342,7 +345,7 @@ mod tests {
     use super::*;
     use crate::commands;
 
-    fn words(rules: &str) -> impl Iterator<Item = &[u8]> {
+    fn split_rules(rules: &str) -> impl Iterator<Item = &[u8]> {
         rules.split(' ').map(str::as_bytes)
     }
 
@@ -350,7 +353,7 @@ mod tests {
     fn described_rules_round_trip() {
         let registry = Registry::new(commands::FAMILIES);
         for all_channels in [false, true] {
-            let context = RuleContext::new(registry.catalogue(), all_channels);
+            let context = RuleContext::new(registry.catalog(), all_channels);
             for rules in [
                 "",
                 "on nopass",
@@ -362,17 +365,18 @@ mod tests {
                 "on reset +get",
                 "role=b,a,b +get",
             ] {
-                let user =
-                    User::new(b"al", context).with(words(rules), context).expect("good rules");
+                let user = User::new(b"al", context)
+                    .with_rules(split_rules(rules), context)
+                    .expect("valid rules");
                 let written = user.describe(RuleFormat::Exact);
                 let other = RuleContext { all_channels: !all_channels, ..context };
                 let read = written.split(|byte| *byte == b' ');
-                let read = User::new(b"al", other).with(read, other).expect("good rules");
+                let read = User::new(b"al", other).with_rules(read, other).expect("valid rules");
                 assert!(read.has_same_rules(&user), "{rules}");
-                let catalogue = registry.catalogue();
+                let catalog = registry.catalog();
                 assert_eq!(
-                    read.own_permissions.encode(catalogue),
-                    user.own_permissions.encode(catalogue)
+                    read.own_permissions.encode(catalog),
+                    user.own_permissions.encode(catalog)
                 );
             }
         }
@@ -381,7 +385,7 @@ mod tests {
     #[test]
     fn password_check_follows_the_rules() {
         let registry = Registry::new(commands::FAMILIES);
-        let context = RuleContext::new(registry.catalogue(), false);
+        let context = RuleContext::new(registry.catalog(), false);
         for (rules, password, expected) in [
             ("on", "", false),
             ("on >pw", "pw", true),
@@ -394,7 +398,9 @@ mod tests {
             ("on nopass >pw", "anything", false),
             ("on >pw resetpass", "pw", false),
         ] {
-            let user = User::new(b"al", context).with(words(rules), context).expect("good rules");
+            let user = User::new(b"al", context)
+                .with_rules(split_rules(rules), context)
+                .expect("valid rules");
             assert_eq!(user.accepts_password(password.as_bytes()), expected, "{rules}: {password}");
         }
     }
@@ -402,22 +408,23 @@ mod tests {
     #[test]
     fn invalid_rules_are_rejected() {
         let registry = Registry::new(commands::FAMILIES);
-        let context = RuleContext::new(registry.catalogue(), false);
+        let context = RuleContext::new(registry.catalog(), false);
         let digest = "a".repeat(DIGEST_LEN);
         let removed = format!("!{digest}");
-        let (long, capital) = (format!("#{digest}a"), format!("#A{}", &digest[1..]));
+        let (long, uppercase) = (format!("#{digest}a"), format!("#A{}", &digest[1..]));
         for (rules, rule, cause) in [
             ("<pw", "<pw", AclParseError::NoSuchPassword),
             (&removed, &removed, AclParseError::NoSuchPassword),
             ("#", "#", AclParseError::InvalidPasswordHash),
             ("!", "!", AclParseError::InvalidPasswordHash),
             (&long, &long, AclParseError::InvalidPasswordHash),
-            (&capital, &capital, AclParseError::InvalidPasswordHash),
+            (&uppercase, &uppercase, AclParseError::InvalidPasswordHash),
             ("on ( +get", "( +get", AclParseError::Syntax),
             ("( +get foo )", "( +get foo )", AclParseError::Syntax),
         ] {
-            let rule_error =
-                User::new(b"al", context).with(words(rules), context).expect_err("a wrong rule");
+            let rule_error = User::new(b"al", context)
+                .with_rules(split_rules(rules), context)
+                .expect_err("the rule is invalid");
             let expected = match rules {
                 "on ( +get" => RuleError::Unmatched(b"(".to_vec()),
                 _ => RuleError::Rule(rule.as_bytes().to_vec(), cause),

@@ -36,9 +36,9 @@ struct Alert {
     description: &'static str,
 }
 
-/// The expansion of `OURS` in an expression. It restricts `redis_*` series to Quoris nodes, because
-/// a Redis server monitored by the same Prometheus has series with the same names.
-const OURS: &str = "on (job, instance, port) quoris_voters";
+/// The expansion of `QUORIS_NODES` in an expression. It restricts `redis_*` series to Quoris nodes,
+/// because a Redis server monitored by the same Prometheus has series with the same names.
+const QUORIS_NODES: &str = "on (job, instance, port) quoris_voters";
 
 const ALERTS: &[Alert] = &[
     Alert {
@@ -68,7 +68,7 @@ const ALERTS: &[Alert] = &[
     Alert {
         name: "QuorisSlotsNotServed",
         severity: Critical,
-        expr: "min by (job) (redis_cluster_slots_fail and OURS) > 0",
+        expr: "min by (job) (redis_cluster_slots_fail and QUORIS_NODES) > 0",
         for_duration: "15s",
         summary: "{{ $value }} slots of {{ $labels.job }} are not served",
         description: "A shard has no leader, or all of its nodes are down. cluster-cli check identifies the shard.",
@@ -100,7 +100,7 @@ const ALERTS: &[Alert] = &[
     Alert {
         name: "QuorisOutOfMemory",
         severity: Critical,
-        expr: "increase(redis_errors_total{err=\"OOM\"}[5m]) > 0 and OURS",
+        expr: "increase(redis_errors_total{err=\"OOM\"}[5m]) > 0 and QUORIS_NODES",
         for_duration: "",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, is out of memory and rejects writes",
         description: "The node has reached maxmemory and cannot evict keys. Raise the limit, add a shard, or set a maxmemory-policy.",
@@ -124,7 +124,7 @@ const ALERTS: &[Alert] = &[
     Alert {
         name: "QuorisLogWriteFailure",
         severity: Critical,
-        expr: "redis_aof_last_write_status == 0 and OURS",
+        expr: "redis_aof_last_write_status == 0 and QUORIS_NODES",
         for_duration: "",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, cannot write its log",
         description: "The node has stepped down and acknowledges no writes. Its server log has the I/O error.",
@@ -132,7 +132,7 @@ const ALERTS: &[Alert] = &[
     Alert {
         name: "QuorisSnapshotFailure",
         severity: Warning,
-        expr: "redis_rdb_last_bgsave_status == 0 and OURS",
+        expr: "redis_rdb_last_bgsave_status == 0 and QUORIS_NODES",
         for_duration: "10m",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, cannot write snapshots",
         description: "The log cannot be compacted, so it grows and the next start takes longer. The usual cause is a full disk.",
@@ -164,7 +164,7 @@ const ALERTS: &[Alert] = &[
     Alert {
         name: "QuorisConnectionsRejected",
         severity: Warning,
-        expr: "increase(redis_rejected_connections_total[5m]) > 0 and OURS",
+        expr: "increase(redis_rejected_connections_total[5m]) > 0 and QUORIS_NODES",
         for_duration: "5m",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, rejects connections",
         description: "The node has probably reached maxclients. Raise the limit, or look for clients that leak connections.",
@@ -182,8 +182,10 @@ const ALERTS: &[Alert] = &[
 /// Renders the rules file.
 pub fn rules() -> String {
     let mut text = INTRODUCTION.to_owned();
-    for Alert { name, severity, expr: when, for_duration: lasts, summary, description } in ALERTS {
-        let expr = when.replace("OURS", OURS);
+    for Alert { name, severity, expr: template, for_duration: lasts, summary, description } in
+        ALERTS
+    {
+        let expr = template.replace("QUORIS_NODES", QUORIS_NODES);
         assert!(
             expr.starts_with("up ") || !query::metrics_in(&expr).is_empty(),
             "{name} has no metric"

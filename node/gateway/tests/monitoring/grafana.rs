@@ -21,7 +21,7 @@ pub fn dashboard() -> String {
             panels.row(row.title, false);
         }
         let (width, height) = if number == 0 { (WIDTH / 8, 4) } else { (WIDTH / 2, 8) };
-        row.panels.iter().for_each(|panel| panels.add(curated(panel), width, height));
+        row.panels.iter().for_each(|panel| panels.add(curated_panel(panel), width, height));
     }
     panels.row("Other metrics", true);
     let mut rest = Layout { y: panels.y, ..Layout::default() };
@@ -92,20 +92,20 @@ impl Layout {
 
 /// Returns the dashboard's template variables.
 fn variables() -> Value {
-    let of_labels = |name: &str, label: &str, query: &str| {
+    let label_variable = |name: &str, label: &str, query: &str| {
         json!({
             "type": "query",
             "name": name,
             "label": label,
-            "datasource": source(),
+            "datasource": datasource(),
             "query": { "query": query, "refId": name },
             "refresh": 2,
             "sort": 1,
         })
     };
-    let job = of_labels("job", "Cluster", "label_values(quoris_voters, job)");
-    let machines = "label_values(quoris_voters{job=\"$job\"}, instance)";
-    let mut instance = of_labels("instance", "Host", machines);
+    let job = label_variable("job", "Cluster", "label_values(quoris_voters, job)");
+    let hosts_query = "label_values(quoris_voters{job=\"$job\"}, instance)";
+    let mut instance = label_variable("instance", "Host", hosts_query);
     instance["multi"] = true.into();
     instance["includeAll"] = true.into();
     instance["allValue"] = ".*".into();
@@ -114,41 +114,46 @@ fn variables() -> Value {
     json!([source, job, instance])
 }
 
-fn source() -> Value {
+fn datasource() -> Value {
     json!({ "type": "prometheus", "uid": "${source}" })
 }
 
-fn curated(panel: &Panel) -> Value {
-    let (kind, own, custom, options) = match panel.style {
-        Style::Number(from, danger) => {
-            let steps = [("green", None), ("yellow", Some(from)), ("red", Some(danger))];
+fn curated_panel(panel: &Panel) -> Value {
+    let (kind, field_config, custom, options) = match panel.style {
+        Style::Number(warning, critical) => {
+            let steps = [("green", None), ("yellow", Some(warning)), ("red", Some(critical))];
             // The later of two equal steps counts.
             ("stat", json!({ "thresholds": thresholds(&steps) }), json!({}), stat())
         }
         Style::Status(good, bad) => {
             let steps = [("red", None), ("green", Some(1.0))];
-            let own =
+            let field_config =
                 json!({ "thresholds": thresholds(&steps), "mappings": value_mappings(good, bad) });
-            ("stat", own, json!({}), stat())
+            ("stat", field_config, json!({}), stat())
         }
         Style::Plain => {
             ("stat", json!({ "thresholds": thresholds(&[("blue", None)]) }), json!({}), stat())
         }
         Style::TimeSeries => {
-            let own = json!({ "min": 0, "color": { "mode": "palette-classic" } });
-            ("timeseries", own, json!({ "fillOpacity": 10, "showPoints": "never" }), legend())
+            let field_config = json!({ "min": 0, "color": { "mode": "palette-classic" } });
+            (
+                "timeseries",
+                field_config,
+                json!({ "fillOpacity": 10, "showPoints": "never" }),
+                legend(),
+            )
         }
-        Style::Timeline(word) => {
+        Style::Timeline(label) => {
             let steps = [("transparent", None), ("green", Some(1.0))];
-            let own =
-                json!({ "thresholds": thresholds(&steps), "mappings": value_mappings(word, " ") });
+            let field_config =
+                json!({ "thresholds": thresholds(&steps), "mappings": value_mappings(label, " ") });
             let mut options =
                 json!({ "mergeValues": true, "showValue": "never", "rowHeight": 0.8 });
-            options["legend"] = place_legend(false);
-            ("state-timeline", own, json!({ "fillOpacity": 80, "lineWidth": 0 }), options)
+            options["legend"] = legend_placement(false);
+            ("state-timeline", field_config, json!({ "fillOpacity": 80, "lineWidth": 0 }), options)
         }
     };
-    let mut defaults = own;
+    let mut defaults = field_config;
     defaults["unit"] = panel.unit.into();
     defaults["custom"] = custom;
     if defaults.get("color").is_none() {
@@ -158,7 +163,7 @@ fn curated(panel: &Panel) -> Value {
         "type": kind,
         "title": panel.title,
         "description": panel.help,
-        "datasource": source(),
+        "datasource": datasource(),
         "targets": targets(panel.queries.iter().map(|(query, name)| ((*query).to_owned(), *name))),
         "fieldConfig": { "defaults": defaults, "overrides": [] },
         "options": options,
@@ -182,7 +187,7 @@ fn generic_panel(metric: &Metric) -> Value {
         "type": "timeseries",
         "title": metric.name,
         "description": metric.help,
-        "datasource": source(),
+        "datasource": datasource(),
         "targets": targets([(query, "__auto")]),
         "fieldConfig": { "defaults": { "unit": unit }, "overrides": [] },
         "options": legend(),
@@ -204,7 +209,7 @@ fn targets<'a>(queries: impl IntoIterator<Item = (String, &'a str)>) -> Value {
     let target = |(letter, (text, name)): (char, (String, &str))| {
         json!({
             "refId": letter,
-            "datasource": source(),
+            "datasource": datasource(),
             "expr": query::with_labels(&text, VARIABLE_MATCHERS),
             "legendFormat": name,
         })
@@ -232,11 +237,11 @@ fn stat() -> Value {
 
 fn legend() -> Value {
     json!({
-        "legend": place_legend(true),
+        "legend": legend_placement(true),
         "tooltip": { "mode": "multi", "sort": "desc" },
     })
 }
 
-fn place_legend(is_shown: bool) -> Value {
+fn legend_placement(is_shown: bool) -> Value {
     json!({ "showLegend": is_shown, "displayMode": "list", "placement": "bottom", "calcs": [] })
 }

@@ -31,7 +31,12 @@ pub struct Row {
 
 const NODE: &str = "{{instance}} {{port}}";
 
-const fn number(title: &'static str, style: Style, unit: &'static str, queries: Queries) -> Panel {
+const fn stat_panel(
+    title: &'static str,
+    style: Style,
+    unit: &'static str,
+    queries: Queries,
+) -> Panel {
     Panel { title, help: "", style, unit, queries }
 }
 
@@ -52,52 +57,52 @@ pub const ROWS: &[Row] = &[
     Row {
         title: "Overview",
         panels: &[
-            number(
+            stat_panel(
                 "Cluster",
                 Status("serving", "down"),
                 "none",
                 &[("min(redis_cluster_state)", "")],
             ),
-            number(
+            stat_panel(
                 "Alerts",
                 Number(1.0, 1.0),
                 "none",
                 &[("count(ALERTS{job=\"$job\", alertname=~\"Quoris.*\", alertstate=\"firing\"}) or vector(0)", "")],
             )
             .help("Firing alerts from alerts.yaml."),
-            number(
+            stat_panel(
                 "Nodes down",
                 Number(1.0, 1.0),
                 "none",
                 &[("max(redis_cluster_known_nodes) - sum(redis_up)", "")],
             )
             .help("Cluster members that report no metrics."),
-            number(
+            stat_panel(
                 "Unavailable slots",
                 Number(1.0, 1.0),
                 "none",
                 &[("max(redis_cluster_slots_fail)", "")],
             ),
-            number(
+            stat_panel(
                 "Commands per second",
                 Plain,
                 "short",
                 &[("sum(rate(redis_commands_processed_total[$__rate_interval]))", "")],
             ),
-            number(
+            stat_panel(
                 "p99 latency",
                 Number(10_000.0, 100_000.0),
                 "µs",
                 &[("histogram_quantile(0.99, sum by (le) (rate(redis_commands_latencies_usec_bucket[$__rate_interval])))", "")],
             ),
-            number(
+            stat_panel(
                 "Highest memory usage",
                 Number(0.8, 0.9),
                 "percentunit",
                 &[("max(redis_memory_used_bytes / (redis_memory_max_bytes > 0))", "")],
             )
             .help("Relative to maxmemory. Empty if no limit is set."),
-            number(
+            stat_panel(
                 "Highest disk usage",
                 Number(0.8, 0.9),
                 "percentunit",

@@ -16,7 +16,7 @@ fn parse(input: &[u8], step: usize) -> Outcome {
             Err(error) => return (commands, Some(error)),
             Ok(Parsed::Incomplete) if end == input.len() => return (commands, None),
             Ok(Parsed::Incomplete) => end = (end + step).min(input.len()),
-            Ok(Parsed::Nothing { consumed }) => start += consumed,
+            Ok(Parsed::Empty { consumed }) => start += consumed,
             Ok(Parsed::Command { consumed }) => {
                 commands.push(spans.iter().map(|span| span.of(buffer).to_vec()).collect());
                 start += consumed;

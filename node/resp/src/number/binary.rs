@@ -30,8 +30,8 @@ impl Binary {
         let kept = self.mantissa.checked_shr(shift as u32).unwrap_or(0);
         let half = 1_u128 << (shift - 1);
         let rest = self.mantissa & (half | (half - 1));
-        let up = rest > half || (rest == half && (self.inexact || kept & 1 == 1));
-        let rounded = kept + u128::from(up);
+        let round_up = rest > half || (rest == half && (self.inexact || kept & 1 == 1));
+        let rounded = kept + u128::from(round_up);
         if rounded >> precision == 0 {
             (rounded as u64, unit)
         } else {

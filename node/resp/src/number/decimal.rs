@@ -14,7 +14,7 @@ pub(super) struct Natural {
 }
 
 impl Natural {
-    /// The number that decimal digits spell.
+    /// Parses decimal digits.
     pub fn from_digits<'a>(digits: impl Iterator<Item = &'a u8>) -> Self {
         let mut number = Natural::default();
         let (mut chunk, mut scale) = (0_u64, 1_u64);

@@ -143,13 +143,14 @@ fn shortest(value: f64, buffer: &mut [u8; 17]) -> (&[u8], i32) {
     let mut printed = ryu::Buffer::new();
     let printed = printed.format_finite(value).as_bytes();
     let (number, exponent) = match printed.iter().position(|&byte| byte == b'e') {
-        Some(at) => {
-            let exponent = super::parse_i64(&printed[at + 1..]).expect("ryu prints an exponent");
-            (&printed[..at], exponent as i32)
+        Some(index) => {
+            let exponent = super::parse_i64(&printed[index + 1..]).expect("ryu prints an exponent");
+            (&printed[..index], exponent as i32)
         }
         None => (printed, 0),
     };
-    let fraction = number.iter().position(|&b| b == b'.').map_or(0, |at| number.len() - at - 1);
+    let fraction =
+        number.iter().position(|&b| b == b'.').map_or(0, |index| number.len() - index - 1);
     let mut power = exponent - fraction as i32;
     let mut len = 0;
     for &byte in number.iter().filter(|&&byte| byte != b'.') {

@@ -1,9 +1,9 @@
 //! The long doubles of `INCRBYFLOAT` and `HINCRBYFLOAT`.
 //!
-//! Redis computes these two commands in `long double`, on x86-64 an 80-bit format with a mantissa of
-//! 64 bits, and prints 17 decimals. Doubles would show other digits (`0.1 + 0.2` is `0.3` there and
-//! `0.30000000000000004` with 53 bits), and the result is what the client stores. So the format is
-//! computed here in integers: the same digits as Redis, and the same bits on every machine.
+//! Redis computes these two commands in `long double`, on x86-64 an 80-bit format with a mantissa
+//! of 64 bits, and prints 17 decimals. Doubles would show other digits (`0.1 + 0.2` is `0.3` there
+//! and `0.30000000000000004` with 53 bits), and the result is what the client stores. So the format
+//! is computed here in integers: the same digits as Redis, and the same bits on every machine.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -18,7 +18,8 @@ const UNIT_MIN: i64 = -16445;
 const RANGE_END: i64 = 16384;
 /// Maximum length of a number's text in bytes, set by the size of Redis's buffer.
 const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
-const DECIMALS: u128 = 100_000_000_000_000_000;
+/// 10^17: the scale of 17 decimal places.
+const DECIMAL_SCALE: u128 = 100_000_000_000_000_000;
 
 /// A number in the x87 extended format.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -118,9 +119,9 @@ impl Add for LongDouble {
             (_, ExtendedMagnitude::Infinite) => return other,
         };
         let exact = sum(high, low, large.negative != small.negative);
-        let cancelled = exact.mantissa == 0 && large.negative != small.negative;
+        let cancels_out = exact.mantissa == 0 && large.negative != small.negative;
         LongDouble {
-            negative: large.negative && !cancelled,
+            negative: large.negative && !cancels_out,
             magnitude: ExtendedMagnitude::round(exact),
         }
     }
@@ -144,9 +145,9 @@ impl ExtendedMagnitude {
 /// Adds or subtracts two magnitudes, the first not smaller than the second.
 fn sum(high: (u64, i64), low: (u64, i64), subtract: bool) -> Binary {
     // With 62 guard bits, discarded bits can only affect a tie.
-    const SPARE: u32 = 62;
-    let a = u128::from(high.0) << SPARE;
-    let b = u128::from(low.0) << SPARE;
+    const GUARD_BITS: u32 = 62;
+    let a = u128::from(high.0) << GUARD_BITS;
+    let b = u128::from(low.0) << GUARD_BITS;
     let distance = u32::try_from(high.1 - low.1).unwrap_or(u32::MAX);
     let shifted = b.checked_shr(distance).unwrap_or(0);
     let inexact = shifted.checked_shl(distance).unwrap_or(0) != b;
@@ -156,10 +157,10 @@ fn sum(high: (u64, i64), low: (u64, i64), subtract: bool) -> Binary {
         // The discarded bits belong to the subtrahend, so borrow one.
         (true, true) => a - shifted - 1,
     };
-    Binary { mantissa, exponent: high.1 - i64::from(SPARE), inexact }
+    Binary { mantissa, exponent: high.1 - i64::from(GUARD_BITS), inexact }
 }
 
-/// Turns decimal digits into binary ones; `None` if they are out of range anyway.
+/// Converts a decimal number to binary. Returns `None` if it is far out of range.
 fn from_decimal(decimal: &Decimal<'_>) -> Option<Binary> {
     let digits = decimal.whole.iter().chain(decimal.fraction).skip_while(|&&digit| digit == b'0');
     let count = digits.clone().count() as i64;
@@ -171,24 +172,28 @@ fn from_decimal(decimal: &Decimal<'_>) -> Option<Binary> {
         return None;
     }
     let mut number = Natural::from_digits(digits);
-    let mut lowered = 0;
+    let mut shift_limbs = 0;
     let mut inexact = false;
     if power >= 0 {
         number.multiply_power_of_ten(power as usize);
     } else {
-        // Limbs enough that the quotient keeps more than 128 bits: 10^19 is less than one limb.
-        lowered = (-power) as usize / 19 + 4;
-        number.shift_limbs(lowered);
+        // Shift by enough limbs that the quotient keeps more than 128 bits. 10^19 fits in one limb.
+        shift_limbs = (-power) as usize / 19 + 4;
+        number.shift_limbs(shift_limbs);
         inexact = number.divide_power_of_ten((-power) as usize);
     }
-    let (mantissa, exponent, cut) = number.top_bits();
-    Some(Binary { mantissa, exponent: exponent - 64 * lowered as i64, inexact: inexact | cut })
+    let (mantissa, exponent, is_truncated) = number.top_bits();
+    Some(Binary {
+        mantissa,
+        exponent: exponent - 64 * shift_limbs as i64,
+        inexact: inexact | is_truncated,
+    })
 }
 
 /// Appends `mantissa * 2^unit`, `unit` negative, rounded to 17 decimals, ties to even.
 fn write_fixed(mantissa: u64, unit: i64, out: &mut Vec<u8>) {
     // 64 bits times 10^17 stays below 2^121.
-    let scaled = u128::from(mantissa) * DECIMALS;
+    let scaled = u128::from(mantissa) * DECIMAL_SCALE;
     let shift = u32::try_from(-unit).expect("called for negative units");
     let mut rounded = scaled.checked_shr(shift).unwrap_or(0);
     if shift <= 127 {
@@ -197,9 +202,9 @@ fn write_fixed(mantissa: u64, unit: i64, out: &mut Vec<u8>) {
         rounded += u128::from(rest > half || (rest == half && rounded & 1 == 1));
     }
     let mut buffer = itoa::Buffer::new();
-    out.extend_from_slice(buffer.format(rounded / DECIMALS).as_bytes());
+    out.extend_from_slice(buffer.format(rounded / DECIMAL_SCALE).as_bytes());
     // A leading digit preserves the zeros after the point.
-    let fraction = buffer.format(rounded % DECIMALS + DECIMALS).as_bytes();
+    let fraction = buffer.format(rounded % DECIMAL_SCALE + DECIMAL_SCALE).as_bytes();
     let fraction = &fraction[1..];
     let kept = fraction.iter().rposition(|&digit| digit != b'0').map_or(0, |last| last + 1);
     if kept > 0 {

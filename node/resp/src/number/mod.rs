@@ -77,7 +77,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn every_integer_is_read_back(value: i64) {
+        fn integers_round_trip(value: i64) {
             proptest::prop_assert_eq!(parse_i64(value.to_string().as_bytes()), Some(value));
         }
     }

@@ -43,8 +43,9 @@ pub(super) fn scan(text: &[u8]) -> Option<(bool, Magnitude<'_>)> {
     let magnitude = match body {
         [b'0', b'x' | b'X', digits @ ..] => hex(digits)?,
         [b'i' | b'I', ..] => {
-            let known = body.eq_ignore_ascii_case(b"inf") || body.eq_ignore_ascii_case(b"infinity");
-            known.then_some(Magnitude::Infinity)?
+            let is_infinity =
+                body.eq_ignore_ascii_case(b"inf") || body.eq_ignore_ascii_case(b"infinity");
+            is_infinity.then_some(Magnitude::Infinity)?
         }
         _ => Magnitude::Decimal(decimal(body)?),
     };
@@ -52,19 +53,19 @@ pub(super) fn scan(text: &[u8]) -> Option<(bool, Magnitude<'_>)> {
 }
 
 fn decimal(body: &[u8]) -> Option<Decimal<'_>> {
-    let (whole, fraction, rest) = point_number(body, u8::is_ascii_digit)?;
+    let (whole, fraction, rest) = split_at_point(body, u8::is_ascii_digit)?;
     let exponent = exponent(rest, b'e')?;
     Some(Decimal { whole, fraction, exponent })
 }
 
 fn hex(body: &[u8]) -> Option<Magnitude<'_>> {
-    let (whole, fraction, rest) = point_number(body, u8::is_ascii_hexdigit)?;
+    let (whole, fraction, rest) = split_at_point(body, u8::is_ascii_hexdigit)?;
     let mut exponent = exponent(rest, b'p')?;
     let mut mantissa: u128 = 0;
     let mut inexact = false;
     for (index, &digit) in whole.iter().chain(fraction).enumerate() {
         let digit = u128::from(hex_digit(digit));
-        // Beyond 31 digits only whether anything is there can matter to the rounding.
+        // Digits beyond the first 31 only set the sticky bit.
         if mantissa >> 120 == 0 {
             mantissa = mantissa << 4 | digit;
             exponent -= if index >= whole.len() { 4 } else { 0 };
@@ -78,7 +79,7 @@ fn hex(body: &[u8]) -> Option<Magnitude<'_>> {
 
 /// Splits `12.5rest` into the digits before and after the point, at least one in total, and the
 /// rest.
-fn point_number(body: &[u8], is_digit: fn(&u8) -> bool) -> Option<(&[u8], &[u8], &[u8])> {
+fn split_at_point(body: &[u8], is_digit: fn(&u8) -> bool) -> Option<(&[u8], &[u8], &[u8])> {
     let (whole, rest) = body.split_at(body.iter().take_while(|b| is_digit(b)).count());
     let (fraction, rest) = match rest {
         [b'.', rest @ ..] => rest.split_at(rest.iter().take_while(|b| is_digit(b)).count()),

@@ -74,11 +74,11 @@ fn model_reply(arguments: &Arguments, authenticated: bool) -> Reply {
         }
         (b"ping", 1) => Reply::Simple("PONG".into()),
         (b"ping" | b"echo", 2) => Reply::Bulk(arguments[1].clone()),
-        _ => refused(),
+        _ => rejected_reply(),
     }
 }
 
-fn refused() -> Reply {
+fn rejected_reply() -> Reply {
     Reply::Error("refused".into())
 }
 
@@ -87,10 +87,10 @@ fn refused() -> Reply {
 pub fn parse_replies(mut bytes: &[u8]) -> Vec<Reply> {
     let mut replies = Vec::new();
     while let Some((reply, length)) = Reply::parse(bytes).expect("the server sends valid RESP") {
-        let is_refusal = reply.as_error().is_some_and(|text| {
+        let is_rejection = reply.as_error().is_some_and(|text| {
             text.starts_with("ERR unknown command") || text.starts_with("ERR wrong number")
         });
-        replies.push(if is_refusal { refused() } else { reply });
+        replies.push(if is_rejection { rejected_reply() } else { reply });
         bytes = &bytes[length..];
     }
     assert!(bytes.is_empty(), "the output ends with an incomplete reply");
@@ -109,13 +109,13 @@ impl Redis {
     pub fn start(name: &str, arguments: &[&str]) -> Option<Redis> {
         let directory = std::env::temp_dir().join(format!("resp-{name}-{}", std::process::id()));
         std::fs::create_dir_all(&directory).expect("create a directory");
-        let started = Command::new("redis-server")
+        let spawn_result = Command::new("redis-server")
             .args(["--port", "0", "--save", "", "--unixsocket", "redis.sock"])
             .args(arguments)
             .current_dir(&directory)
             .stdout(Stdio::piped())
             .spawn();
-        let Ok(mut child) = started else {
+        let Ok(mut child) = spawn_result else {
             eprintln!("redis-server is not installed: skipping the comparison");
             return None;
         };

@@ -210,15 +210,15 @@ fn long_double_addition_matches_real_redis() {
     let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(2000) };
     proptest!(config, |(value in number(), increment in number())| {
         let set: &[&str] = &["SET", "k", &value];
-        let theirs = run_commands(&redis, &[set, &["INCRBYFLOAT", "k", &increment]]).pop();
-        let theirs = theirs.expect("two replies");
+        let expected = run_commands(&redis, &[set, &["INCRBYFLOAT", "k", &increment]]).pop();
+        let expected = expected.expect("two replies");
         let numbers = [&value, &increment].map(|text| LongDouble::parse(text.as_bytes()));
-        let ours = match numbers {
+        let actual = match numbers {
             [Some(a), Some(b)] if (a + b).is_finite() => Reply::Bulk((a + b).to_human().into()),
             [Some(_), Some(_)] => Reply::Error("ERR increment would produce NaN or Infinity".into()),
             _ => Reply::Error("ERR value is not a valid float".into()),
         };
-        prop_assert_eq!(ours, theirs);
+        prop_assert_eq!(actual, expected);
     });
 }
 
@@ -229,16 +229,16 @@ proptest! {
     fn formatted_double_round_trips(bits: u64) {
         let value = f64::from_bits(bits);
         prop_assume!(!value.is_nan());
-        let read = parse_double(format_double(value).as_bytes());
-        prop_assert_eq!(read.map(f64::to_bits), Some(bits));
+        let parsed = parse_double(format_double(value).as_bytes());
+        prop_assert_eq!(parsed.map(f64::to_bits), Some(bits));
     }
 
     #[test]
     fn hexadecimal_floats_parse_exactly(mantissa in 0_u64..1 << 53, exponent in -1074_i32..=971, negative: bool) {
         let value = mantissa as f64 * 2_f64.powi(exponent / 2) * 2_f64.powi(exponent - exponent / 2);
         let sign = if negative { "-" } else { "" };
-        let read = parse_double(format!("{sign}0x{mantissa:x}p{exponent}").as_bytes());
-        prop_assert_eq!(read, Some(if negative { -value } else { value }));
+        let parsed = parse_double(format!("{sign}0x{mantissa:x}p{exponent}").as_bytes());
+        prop_assert_eq!(parsed, Some(if negative { -value } else { value }));
     }
 
     #[test]

@@ -166,9 +166,9 @@ proptest! {
     fn resp2_writer_emits_only_resp2_types(reply in reply()) {
         let mut bytes = Vec::new();
         write(&mut Writer::new(&mut bytes, Protocol::Resp2), &reply);
-        let (read, length) = Reply::parse(&bytes).expect("valid reply").expect("complete reply");
+        let (parsed, length) = Reply::parse(&bytes).expect("valid reply").expect("complete reply");
         prop_assert_eq!(length, bytes.len());
-        prop_assert!(only_resp2(&read), "{:?}", read);
+        prop_assert!(only_resp2(&parsed), "{:?}", parsed);
     }
 
     #[test]

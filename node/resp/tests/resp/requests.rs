@@ -162,8 +162,8 @@ fn unauthenticated_limits_match_redis() {
         let name = row[..row.len().min(40)].escape_ascii();
         assert_eq!(connection.error.map(|error| error.to_string()).as_deref(), error, "{name}");
         if let Some(redis) = &redis {
-            let theirs = parse_replies(&redis.exchange(&input));
-            assert_eq!(connection.replies(false), theirs, "{name}");
+            let expected = parse_replies(&redis.exchange(&input));
+            assert_eq!(connection.replies(false), expected, "{name}");
         }
     }
 }
@@ -201,15 +201,15 @@ fn request() -> impl Strategy<Value = Vec<u8>> {
 
 /// Generates a pipeline in which one byte may be replaced, removed or inserted.
 fn pipeline() -> impl Strategy<Value = Vec<u8>> {
-    let damage =
+    let mutation =
         prop::option::of((any::<prop::sample::Index>(), prop::option::of(byte()), 0..2_usize));
-    (vec(request(), 0..6), damage).prop_map(|(requests, damage)| {
+    (vec(request(), 0..6), mutation).prop_map(|(requests, mutation)| {
         let mut bytes = requests.concat();
-        if let Some((at, byte, removed)) = damage
+        if let Some((index, byte, removed)) = mutation
             && !bytes.is_empty()
         {
-            let at = at.index(bytes.len());
-            bytes.splice(at..at + removed, byte);
+            let index = index.index(bytes.len());
+            bytes.splice(index..index + removed, byte);
         }
         bytes
     })
@@ -223,8 +223,8 @@ fn config() -> ProptestConfig {
 fn redis_and_the_parser_agree_on_random_pipelines() {
     let Some(redis) = Redis::start("random", &[]) else { return };
     proptest!(config(), |(input in pipeline())| {
-        let theirs = parse_replies(&redis.exchange(&input));
-        prop_assert_eq!(parse_input(&input, &Limits::default()).replies(true), theirs);
+        let expected = parse_replies(&redis.exchange(&input));
+        prop_assert_eq!(parse_input(&input, &Limits::default()).replies(true), expected);
     });
 }
 

@@ -4,7 +4,7 @@
 
 use mlua::{Lua, MultiValue, Value};
 
-use super::{NativeFn, NativeResult, one, one_string};
+use super::{NativeFn, NativeResult, single, single_string};
 use crate::api::number;
 use crate::meter::Meter;
 
@@ -26,25 +26,25 @@ pub(super) const FUNCTIONS: &[(&str, NativeFn)] = &[
 /// 2^52 + 2^51. Adding it leaves a number's rounded integer value in the lowest bits of the sum.
 const TOBIT_BIAS: f64 = 6_755_399_441_055_744.0;
 
-fn bits(args: &MultiValue, at: usize, function: &str) -> NativeResult<u32> {
-    Ok((number(args, at, function)? + TOBIT_BIAS).to_bits() as u32)
+fn bits(args: &MultiValue, index: usize, function: &str) -> NativeResult<u32> {
+    Ok((number(args, index, function)? + TOBIT_BIAS).to_bits() as u32)
 }
 
 fn signed(bits: u32) -> MultiValue {
-    one(Value::Number(f64::from(bits as i32)))
+    single(Value::Number(f64::from(bits as i32)))
 }
 
 fn fold(args: &MultiValue, function: &str, combine: fn(u32, u32) -> u32) -> NativeResult {
     let mut result = bits(args, 0, function)?;
-    for at in 1..args.len() {
-        result = combine(result, bits(args, at, function)?);
+    for index in 1..args.len() {
+        result = combine(result, bits(args, index, function)?);
     }
     Ok(signed(result))
 }
 
-fn shift(args: &MultiValue, function: &str, by: fn(u32, u32) -> u32) -> NativeResult {
+fn shift(args: &MultiValue, function: &str, op: fn(u32, u32) -> u32) -> NativeResult {
     let (x, n) = (bits(args, 0, function)?, bits(args, 1, function)?);
-    Ok(signed(by(x, n & 31)))
+    Ok(signed(op(x, n & 31)))
 }
 
 /// `bit.tohex`. The second argument is the number of digits, and a negative number selects
@@ -54,5 +54,5 @@ fn tohex(lua: &Lua, _: &Meter, args: &MultiValue) -> NativeResult {
     let digits = if args.len() < 2 { 8 } else { bits(args, 1, "tohex")? as i32 };
     let len = digits.unsigned_abs().min(8) as usize;
     let text = if digits < 0 { format!("{x:08X}") } else { format!("{x:08x}") };
-    one_string(lua, &text.as_bytes()[8 - len..])
+    single_string(lua, &text.as_bytes()[8 - len..])
 }

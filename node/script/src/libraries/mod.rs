@@ -50,7 +50,7 @@ pub(crate) type NativeResult<T = MultiValue> = core::result::Result<T, NativeErr
 pub(crate) type NativeFn = fn(&Lua, &Meter, &MultiValue) -> NativeResult;
 
 /// Returns a table of all libraries, keyed by name.
-pub(crate) fn all(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
+pub(crate) fn create_all(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("bit", library(lua, meter, bits::FUNCTIONS)?)?;
     table.raw_set("cmsgpack", msgpack::constants(library(lua, meter, msgpack::FUNCTIONS)?)?)?;
@@ -87,13 +87,13 @@ pub(crate) fn library(
 }
 
 /// Wraps a single return value.
-pub(super) fn one(value: Value) -> MultiValue {
+pub(super) fn single(value: Value) -> MultiValue {
     MultiValue::from_iter([value])
 }
 
 /// Wraps a single string return value.
-pub(super) fn one_string(lua: &Lua, bytes: &[u8]) -> NativeResult {
-    Ok(one(Value::String(lua.create_string(bytes)?)))
+pub(super) fn single_string(lua: &Lua, bytes: &[u8]) -> NativeResult {
+    Ok(single(Value::String(lua.create_string(bytes)?)))
 }
 
 /// Returns `value` as an `f64` if it is a number. Strings are not converted.

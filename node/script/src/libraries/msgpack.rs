@@ -4,7 +4,7 @@
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::{NativeError, NativeFn, NativeResult, as_number, one, with_stack_space};
+use super::{NativeError, NativeFn, NativeResult, as_number, single, with_stack_space};
 use crate::api::{integer, text};
 use crate::buffer::Buffer;
 use crate::meter::Meter;
@@ -40,7 +40,7 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
         encode(meter, value, 0, &mut out)?;
     }
     meter.charge_bytes(out.len());
-    Ok(one(out.into_value(lua)?))
+    Ok(single(out.into_value(lua)?))
 }
 
 fn encode(meter: &Meter, value: &Value, level: usize, out: &mut Buffer) -> NativeResult<()> {
@@ -63,28 +63,28 @@ fn encode(meter: &Meter, value: &Value, level: usize, out: &mut Buffer) -> Nativ
 }
 
 /// Appends the shortest header for `len`. The length goes into the type byte (`fix`), or into one
-/// byte (`byte`), two bytes (`word`) or four bytes (`word + 1`) after it.
+/// byte (`tag8`), two bytes (`tag16`) or four bytes (`tag16 + 1`) after it.
 fn header(
     out: &mut Buffer,
     len: usize,
     fix: Option<(u8, usize)>,
-    byte: Option<u8>,
-    word: u8,
+    tag8: Option<u8>,
+    tag16: u8,
 ) -> NativeResult<()> {
-    match (fix, byte) {
+    match (fix, tag8) {
         (Some((base, max)), _) if len <= max => out.append(&[base | len as u8]),
         (_, Some(kind)) if len <= 0xff => out.append(&[kind, len as u8]),
-        _ if len <= 0xffff => tagged(out, word, &(len as u16).to_be_bytes()),
-        _ => tagged(out, word + 1, &(len as u32).to_be_bytes()),
+        _ if len <= 0xffff => tagged(out, tag16, &(len as u16).to_be_bytes()),
+        _ => tagged(out, tag16 + 1, &(len as u32).to_be_bytes()),
     }
 }
 
 fn encode_number(number: f64, out: &mut Buffer) -> NativeResult<()> {
     let integer = number as i64;
     if integer as f64 != number || integer == i64::MAX {
-        let short = number as f32;
-        return if f64::from(short) == number {
-            tagged(out, 0xca, &short.to_be_bytes())
+        let single = number as f32;
+        return if f64::from(single) == number {
+            tagged(out, 0xca, &single.to_be_bytes())
         } else {
             tagged(out, 0xcb, &number.to_be_bytes())
         };
@@ -123,8 +123,8 @@ fn encode_table(meter: &Meter, table: &Table, level: usize, out: &mut Buffer) ->
     }
     if is_array && largest == len as f64 {
         header(out, len, Some((0x90, 15)), None, 0xdc)?;
-        for at in 1..=len {
-            encode(meter, &table.raw_get(at)?, level + 1, out)?;
+        for index in 1..=len {
+            encode(meter, &table.raw_get(index)?, level + 1, out)?;
         }
         return Ok(());
     }
@@ -148,9 +148,9 @@ fn unpack_limit(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     unpack(lua, meter, &text(args, 0, "unpack_limit")?, limit, offset)
 }
 
-fn optional(args: &MultiValue, at: usize, function: &str) -> NativeResult<i64> {
-    let is_given = args.get(at).is_some_and(|value| !value.is_nil());
-    Ok(if is_given { integer(args, at, function)? } else { 0 })
+fn optional(args: &MultiValue, index: usize, function: &str) -> NativeResult<i64> {
+    let is_present = args.get(index).is_some_and(|value| !value.is_nil());
+    Ok(if is_present { integer(args, index, function)? } else { 0 })
 }
 
 /// Decodes up to `limit` values starting at `offset`, preceded by the next offset (-1 at the end of
@@ -162,11 +162,11 @@ fn unpack(lua: &Lua, meter: &Meter, bytes: &[u8], limit: i64, offset: i64) -> Na
         let text = format!("Invalid request to unpack with offset of {offset} and limit of {len}.");
         return Err(text.into());
     }
-    let all = limit == 0 && offset == 0;
+    let decodes_all = limit == 0 && offset == 0;
     let Some(mut rest) = bytes.get(offset as usize..) else {
         return Err(format!("Start offset {offset} greater than input length {len}.").into());
     };
-    let limit = if all { usize::MAX } else { limit as usize };
+    let limit = if decodes_all { usize::MAX } else { limit as usize };
     let mut values: Vec<Value> = Vec::new();
     while !rest.is_empty() && values.len() < limit {
         if values.len() == RESULTS_MAX {
@@ -175,7 +175,7 @@ fn unpack(lua: &Lua, meter: &Meter, bytes: &[u8], limit: i64, offset: i64) -> Na
         values.push(decode(lua, &mut rest, 0)?);
     }
     let mut results: MultiValue = values.into_iter().collect();
-    if !all {
+    if !decodes_all {
         let next = if rest.is_empty() { -1.0 } else { (len - rest.len()) as f64 };
         results.push_front(Value::Number(next));
     }
@@ -186,9 +186,9 @@ const MISSING_BYTES: &str = "Missing bytes in input.";
 const BAD_FORMAT: &str = "Bad data format in input.";
 
 fn take<'a>(rest: &mut &'a [u8], len: usize) -> NativeResult<&'a [u8]> {
-    let (taken, tail) = rest.split_at_checked(len).ok_or(MISSING_BYTES)?;
+    let (bytes, tail) = rest.split_at_checked(len).ok_or(MISSING_BYTES)?;
     *rest = tail;
-    Ok(taken)
+    Ok(bytes)
 }
 
 fn array<const N: usize>(rest: &mut &[u8]) -> NativeResult<[u8; N]> {
@@ -197,12 +197,12 @@ fn array<const N: usize>(rest: &mut &[u8]) -> NativeResult<[u8; N]> {
 
 fn decode(lua: &Lua, rest: &mut &[u8], depth: usize) -> NativeResult<Value> {
     let [kind] = array(rest)?;
-    let short = usize::from(kind);
+    let tag = usize::from(kind);
     Ok(match kind {
         0x00..=0x7f => Value::Number(kind.into()),
-        0x80..=0x8f => decode_map(lua, rest, short & 15, depth)?,
-        0x90..=0x9f => decode_array(lua, rest, short & 15, depth)?,
-        0xa0..=0xbf => decode_string(lua, rest, short & 31)?,
+        0x80..=0x8f => decode_map(lua, rest, tag & 15, depth)?,
+        0x90..=0x9f => decode_array(lua, rest, tag & 15, depth)?,
+        0xa0..=0xbf => decode_string(lua, rest, tag & 31)?,
         0xc0 => Value::Nil,
         0xc2 => Value::Boolean(false),
         0xc3 => Value::Boolean(true),
@@ -262,8 +262,8 @@ fn decode_array(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> Native
 
 fn fill_array(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> NativeResult<Value> {
     let table = lua.create_table()?;
-    for at in 1..=len {
-        table.raw_seti(at, decode(lua, rest, depth + 1)?)?;
+    for index in 1..=len {
+        table.raw_seti(index, decode(lua, rest, depth + 1)?)?;
     }
     Ok(Value::Table(table))
 }

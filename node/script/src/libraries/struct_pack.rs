@@ -4,7 +4,7 @@
 
 use mlua::{Lua, MultiValue, Value};
 
-use super::{NativeError, NativeFn, NativeResult, one};
+use super::{NativeError, NativeFn, NativeResult, single};
 use crate::api::{bad_argument, integer, number, text};
 use crate::buffer::Buffer;
 use crate::meter::Meter;
@@ -15,7 +15,7 @@ pub(super) const FUNCTIONS: &[(&str, NativeFn)] =
 /// The maximum size of an integer in bytes. Bytes after the eighth are padding.
 const INTEGER_BYTES_MAX: usize = 32;
 /// The alignment of `!` without a number.
-const ALIGNMENT: usize = 8;
+const DEFAULT_ALIGNMENT: usize = 8;
 /// The maximum number of values that one call returns.
 const RESULTS_MAX: usize = 4000;
 
@@ -83,7 +83,7 @@ impl<'f> Format<'f> {
             b'>' => self.big_endian = true,
             b'<' => self.big_endian = false,
             b'!' => {
-                let align = self.count(ALIGNMENT)?;
+                let align = self.count(DEFAULT_ALIGNMENT)?;
                 if !align.is_power_of_two() {
                     return Err(format!("alignment {align} is not a power of 2").into());
                 }
@@ -97,7 +97,7 @@ impl<'f> Format<'f> {
         Ok(())
     }
 
-    fn ordered(&self, mut little_endian: Vec<u8>) -> Vec<u8> {
+    fn apply_byte_order(&self, mut little_endian: Vec<u8>) -> Vec<u8> {
         if self.big_endian {
             little_endian.reverse();
         }
@@ -127,18 +127,18 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
                 let value = if value < 0.0 { value as i64 as u64 } else { value as u64 };
                 let mut bytes = value.to_le_bytes().to_vec();
                 bytes.resize(size, 0);
-                out.append(&format.ordered(bytes))?;
+                out.append(&format.apply_byte_order(bytes))?;
                 arg += 1;
             }
             b'x' => out.append(&[0])?,
             b'f' => {
                 let value = number(args, arg, "pack")? as f32;
-                out.append(&format.ordered(value.to_le_bytes().to_vec()))?;
+                out.append(&format.apply_byte_order(value.to_le_bytes().to_vec()))?;
                 arg += 1;
             }
             b'd' => {
                 let value = number(args, arg, "pack")?;
-                out.append(&format.ordered(value.to_le_bytes().to_vec()))?;
+                out.append(&format.apply_byte_order(value.to_le_bytes().to_vec()))?;
                 arg += 1;
             }
             b'c' | b's' => {
@@ -159,7 +159,7 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
         position += size;
     }
     meter.charge_bytes(out.len());
-    Ok(one(out.into_value(lua)?))
+    Ok(single(out.into_value(lua)?))
 }
 
 fn unpack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
@@ -182,17 +182,20 @@ fn unpack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
         }
         match option {
             _ if is_integer(option) => {
-                let value = integer_of(&format.ordered(item.to_vec()), option.is_ascii_lowercase());
+                let value = integer_of(
+                    &format.apply_byte_order(item.to_vec()),
+                    option.is_ascii_lowercase(),
+                );
                 results.push(Value::Number(value));
             }
             b'x' => {}
             b'f' => {
-                let bytes = format.ordered(item.to_vec());
+                let bytes = format.apply_byte_order(item.to_vec());
                 let value = f32::from_le_bytes(bytes.try_into().expect("a float has four bytes"));
                 results.push(Value::Number(value.into()));
             }
             b'd' => {
-                let bytes = format.ordered(item.to_vec());
+                let bytes = format.apply_byte_order(item.to_vec());
                 let value = f64::from_le_bytes(bytes.try_into().expect("a double has eight bytes"));
                 results.push(Value::Number(value));
             }
@@ -247,5 +250,5 @@ fn size(_: &Lua, _: &Meter, args: &MultiValue) -> NativeResult {
         }
         position += size;
     }
-    Ok(one(Value::Number(position as f64)))
+    Ok(single(Value::Number(position as f64)))
 }

@@ -30,7 +30,7 @@ const STACK_BYTES: usize = 8 << 20;
 pub(super) struct Supervisor {
     nodes: Vec<SupervisedNode>,
     logging: Logging,
-    board: NodeRegistry,
+    registry: NodeRegistry,
     descriptors: DescriptorBudget,
     event_sender: UnboundedSender<(usize, NodeEvent)>,
     events: UnboundedReceiver<(usize, NodeEvent)>,
@@ -68,11 +68,11 @@ impl Supervisor {
     pub(super) fn run(
         configs: Vec<Config>,
         logging: &Logging,
-        board: &NodeRegistry,
+        registry: &NodeRegistry,
         descriptors: DescriptorBudget,
     ) -> anyhow::Result<Exit> {
         let (reporter, reports) = unbounded_channel();
-        let seats = configs.into_iter().map(|config| SupervisedNode {
+        let supervised = configs.into_iter().map(|config| SupervisedNode {
             config,
             arena: Arena::create(),
             restart_backoff: Backoff::new(
@@ -83,17 +83,18 @@ impl Supervisor {
             stop: watch::Sender::new(false),
             state: NodeState::Stopped,
         });
-        let (seats, logging, board) = (seats.collect(), logging.clone(), board.clone());
-        let nodes = Supervisor {
-            nodes: seats,
+        let (supervised, logging, registry) =
+            (supervised.collect(), logging.clone(), registry.clone());
+        let supervisor = Supervisor {
+            nodes: supervised,
             logging,
-            board,
+            registry,
             descriptors,
             event_sender: reporter,
             events: reports,
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.context("start the runtime")?.block_on(nodes.supervise())
+        runtime.context("start the runtime")?.block_on(supervisor.supervise())
     }
 
     async fn supervise(mut self) -> anyhow::Result<Exit> {
@@ -145,7 +146,7 @@ impl Supervisor {
         node.state = NodeState::Starting;
         let (config, arena) = (node.config.clone(), node.arena);
         let (stop, logging) = (node.stop.subscribe(), self.logging.clone());
-        let (reporter, board) = (self.event_sender.clone(), self.board.clone());
+        let (event_sender, registry) = (self.event_sender.clone(), self.registry.clone());
         let thread = std::thread::Builder::new().name(format!("node-{}", config.port()));
         let run = move || {
             let _span = tracing::error_span!("node", port = config.port()).entered();
@@ -154,13 +155,14 @@ impl Supervisor {
                 let mut stop = stop.clone();
                 async move {
                     // A dropped sender means that the process is exiting.
-                    let _ = stop.wait_for(|is_asked| *is_asked).await;
+                    let _ = stop.wait_for(|is_requested| *is_requested).await;
                 }
             };
             // The receiver is gone while the process exits.
-            let event = |event| drop(reporter.send((index, event)));
-            let outcome = run_node(&config, (process, &board), stopped, || event(NodeEvent::Ready));
-            event(NodeEvent::Exited(outcome));
+            let send_event = |event| drop(event_sender.send((index, event)));
+            let outcome =
+                run_node(&config, (process, &registry), stopped, || send_event(NodeEvent::Ready));
+            send_event(NodeEvent::Exited(outcome));
         };
         if let Err(error) = thread.stack_size(STACK_BYTES).spawn(run) {
             let error = anyhow::Error::new(error).context("failed to spawn a node thread");
@@ -188,10 +190,10 @@ impl Supervisor {
                 let delay = self.nodes[index].restart_backoff.next_delay();
                 let seconds = delay.as_secs();
                 tracing::error!(port, %reason, retry_in_seconds = seconds, "node is down");
-                let reporter = self.event_sender.clone();
+                let event_sender = self.event_sender.clone();
                 tokio::spawn(async move {
                     sleep(delay).await;
-                    drop(reporter.send((index, NodeEvent::RestartDue)));
+                    drop(event_sender.send((index, NodeEvent::RestartDue)));
                 });
                 NodeState::Failed(outcome)
             }
@@ -205,6 +207,6 @@ impl Supervisor {
     }
 }
 
-async fn next_event(reports: &mut UnboundedReceiver<(usize, NodeEvent)>) -> (usize, NodeEvent) {
-    reports.recv().await.expect("the supervisor holds a sender")
+async fn next_event(events: &mut UnboundedReceiver<(usize, NodeEvent)>) -> (usize, NodeEvent) {
+    events.recv().await.expect("the supervisor holds a sender")
 }

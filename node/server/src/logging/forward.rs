@@ -14,12 +14,12 @@ use tracing_subscriber::registry::LookupSpan;
 use crate::SystemClock;
 
 pub(super) struct ForwardLayer {
-    feed: ExportQueue,
+    queue: ExportQueue,
 }
 
 impl ForwardLayer {
-    pub(super) fn new(feed: ExportQueue) -> Self {
-        ForwardLayer { feed }
+    pub(super) fn new(queue: ExportQueue) -> Self {
+        ForwardLayer { queue }
     }
 }
 
@@ -44,7 +44,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for ForwardLayer {
         event.record(&mut visitor);
         fields.extend(visitor.fields);
         let metadata = event.metadata();
-        self.feed.push_log(LogRecord {
+        self.queue.push_log(LogRecord {
             time_ns: SystemClock.unix_us() * 1000,
             level: metadata.level().as_str(),
             target: metadata.target(),

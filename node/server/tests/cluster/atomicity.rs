@@ -15,9 +15,9 @@ fn change_leader(cluster: &TestCluster, from: usize) -> usize {
     })
 }
 
-fn wait_until_blocked(cluster: &TestCluster, at: usize) {
-    until("the client waits", || {
-        let info = cluster.try_query(at, &["INFO", "clients"])?;
+fn wait_until_blocked(cluster: &TestCluster, index: usize) {
+    until("the client is blocked", || {
+        let info = cluster.try_query(index, &["INFO", "clients"])?;
         info.contains("blocked_clients:1\r\n").then_some(())
     });
 }
@@ -26,11 +26,11 @@ fn wait_until_blocked(cluster: &TestCluster, at: usize) {
 fn blocking_pop_is_replicated() {
     let cluster = TestCluster::bootstrapped(3, 2);
     let leader = cluster.wait_for_leader(0);
-    let mut waiting = cluster.machines[leader].connect();
-    waiting.send(&["BLPOP", "l", "0"]);
+    let mut blocked = cluster.machines[leader].connect();
+    blocked.send(&["BLPOP", "l", "0"]);
     wait_until_blocked(&cluster, leader);
     assert_eq!(cluster.query_with_retries(leader, &["RPUSH", "l", "a", "b"]), "2");
-    assert_eq!(waiting.next(), "[l a]");
+    assert_eq!(blocked.next(), "[l a]");
     change_leader(&cluster, leader);
     assert_eq!(cluster.query_with_retries(leader, &["LRANGE", "l", "0", "-1"]), "[b]");
 }
@@ -39,13 +39,13 @@ fn blocking_pop_is_replicated() {
 fn blocked_clients_are_redirected_to_new_leader() {
     let cluster = TestCluster::bootstrapped(3, 2);
     let leader = cluster.wait_for_leader(0);
-    let mut waiting = cluster.machines[leader].connect();
-    waiting.send(&["BLPOP", "l", "0"]);
+    let mut blocked = cluster.machines[leader].connect();
+    blocked.send(&["BLPOP", "l", "0"]);
     wait_until_blocked(&cluster, leader);
     let successor = change_leader(&cluster, leader);
     let address = format!("127.0.0.1:{}", cluster.machines[successor].port);
-    assert_eq!(waiting.next(), format!("-MOVED 11562 {address}"));
-    assert_eq!(waiting.query(&["PING"]), "PONG", "the connection stays usable");
+    assert_eq!(blocked.next(), format!("-MOVED 11562 {address}"));
+    assert_eq!(blocked.query(&["PING"]), "PONG", "the connection stays usable");
     assert_eq!(cluster.query_with_retries(leader, &["RPUSH", "l", "a"]), "1");
     assert_eq!(cluster.query_with_retries(leader, &["LRANGE", "l", "0", "-1"]), "[a]");
 }
@@ -81,14 +81,14 @@ fn read_only_script_keeps_leadership_and_aborts_on_transfer() {
     });
     // The polling takes long enough that missing heartbeats would cause several elections.
     let mut polls = 0;
-    until("the followers have looked for a leader often", || {
+    until("the follower has been polled 200 times", || {
         let role = cluster.try_query(follower, &["ROLE"])?;
         assert!(role.starts_with("[slave ") && role.contains(" connected "), "{role}");
         polls += 1;
         (polls == 200).then_some(())
     });
     change_leader(&cluster, leader);
-    let reported = client.next();
-    assert!(reported.starts_with("-TRYAGAIN"), "{reported}");
+    let reply = client.next();
+    assert!(reply.starts_with("-TRYAGAIN"), "{reply}");
     assert_eq!(cluster.query_with_retries(leader, &["SET", "a", "1"]), "OK");
 }

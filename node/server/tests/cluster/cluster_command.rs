@@ -106,12 +106,12 @@ fn cluster_commands_fail_when_cluster_is_disabled() {
 #[test]
 fn non_empty_node_rejects_plan_and_keeps_keys() {
     let cluster = TestCluster::standalone(3, 2);
-    let full = &cluster.machines[1];
-    let mut client = full.connect();
+    let non_empty = &cluster.machines[1];
+    let mut client = non_empty.connect();
     assert_eq!(client.query(&["SET", "a", "1"]), "OK");
-    let refused = client.query(&["CLUSTER", "FORM", &cluster.plan.to_json()]);
+    let reply = client.query(&["CLUSTER", "FORM", &cluster.plan.to_json()]);
     assert_eq!(
-        refused,
+        reply,
         "-ERR this node holds 1 keys, but only an empty node can accept a plan: empty it with FLUSHALL"
     );
     // The node still serves requests and has lost nothing.
@@ -133,7 +133,7 @@ fn plan_without_node_or_valid_secret_is_rejected() {
     assert_eq!(form(&other), expected);
     let expected = "-ERR the plan needs a secret of visible ASCII characters";
     assert_eq!(form(&cluster.plan.without_secret()), expected);
-    let mut strange = cluster.plan.clone();
-    strange.secret = Some(quoris_topology::Secret("a b".into()));
-    assert_eq!(form(&strange), expected);
+    let mut invalid_plan = cluster.plan.clone();
+    invalid_plan.secret = Some(quoris_topology::Secret("a b".into()));
+    assert_eq!(form(&invalid_plan), expected);
 }

@@ -4,18 +4,18 @@ use crate::connection::Connection;
 use crate::{POLL_INTERVAL, TestCluster, until};
 
 /// Reads a key from one replica with `READONLY`.
-fn replica_value(cluster: &TestCluster, at: usize, key: &str) -> Option<String> {
-    let mut reader = Connection::connect(cluster.machines[at].port).ok()?;
+fn replica_value(cluster: &TestCluster, node: usize, key: &str) -> Option<String> {
+    let mut reader = Connection::connect(cluster.machines[node].port).ok()?;
     reader.try_query(&["READONLY"]).ok()?;
     reader.try_query(&["GET", key]).ok()
 }
 
-fn corrupt_replica(cluster: &TestCluster, at: usize) {
+fn corrupt_replica(cluster: &TestCluster, node: usize) {
     // Otherwise replication could overwrite the corrupt value.
-    until("the state is up to date", || (replica_value(cluster, at, "k7")? == "7").then_some(()));
-    cluster.machines[at].corrupt_state(&["SET", "k7", "wrong"]);
+    until("the state is up to date", || (replica_value(cluster, node, "k7")? == "7").then_some(()));
+    cluster.machines[node].corrupt_state(&["SET", "k7", "wrong"]);
     until("the replica is corrupt", || {
-        (replica_value(cluster, at, "k7")? == "wrong").then_some(())
+        (replica_value(cluster, node, "k7")? == "wrong").then_some(())
     });
 }
 
@@ -23,7 +23,7 @@ fn corrupt_replica(cluster: &TestCluster, at: usize) {
 /// of equal replicas, the IDs of diverged ones, and the IDs of those that differ without a quorum
 /// to decide.
 fn verify_replicas(cluster: &TestCluster) -> Vec<String> {
-    until("all have compared", || {
+    until("all replicas have a verification result", || {
         let leader = cluster.leader(0)?;
         let before = cluster.try_query(leader, &["INFO", "replication"])?;
         let before: u64 = field(&before, "quoris_applied_index").parse().expect("a number");
@@ -37,17 +37,18 @@ fn verify_replicas(cluster: &TestCluster) -> Vec<String> {
 #[expect(clippy::disallowed_methods, reason = "the test polls nodes on other threads in real time")]
 fn outcomes(cluster: &TestCluster, before: u64) -> Option<Vec<String>> {
     std::thread::sleep(POLL_INTERVAL);
-    let infos = (0..cluster.machines.len()).map(|at| cluster.try_query(at, &["CLUSTER", "INFO"]));
+    let infos =
+        (0..cluster.machines.len()).map(|node| cluster.try_query(node, &["CLUSTER", "INFO"]));
     let infos = infos.collect::<Option<Vec<_>>>()?;
     let index = field(&infos[0], "cluster_verified_index");
     let outcome = |info: &String| {
         let names = ["cluster_nodes_equal", "cluster_nodes_wrong", "cluster_nodes_at_odds"];
-        let [equal, wrong, at_odds] = names.map(|name| field(info, name));
-        let differ = [&wrong, &at_odds].into_iter().flat_map(|ids| ids.split(','));
-        let differ = differ.filter(|id| !id.is_empty()).count();
-        let knows_all = equal.parse::<usize>().ok()? + differ == cluster.machines.len();
+        let [equal, diverged, undecided] = names.map(|name| field(info, name));
+        let differing = [&diverged, &undecided].into_iter().flat_map(|ids| ids.split(','));
+        let differing = differing.filter(|id| !id.is_empty()).count();
+        let is_complete = equal.parse::<usize>().ok()? + differing == cluster.machines.len();
         let is_same = field(info, "cluster_verified_index") == index;
-        (knows_all && is_same).then(|| format!("{equal}/{wrong}/{at_odds}"))
+        (is_complete && is_same).then(|| format!("{equal}/{diverged}/{undecided}"))
     };
     let is_new = index.parse::<u64>().ok()? > before;
     infos.iter().map(outcome).collect::<Option<Vec<_>>>().filter(|_| is_new)
@@ -64,24 +65,24 @@ fn diverged_replica_is_detected_and_repaired() {
     for n in 0..50 {
         assert_eq!(cluster.query_with_retries(0, &["SET", &format!("k{n}"), &n.to_string()]), "OK");
     }
-    assert_eq!(verify_replicas(&cluster), ["3//"; 3], "nothing is wrong yet");
-    for leads in [false, true] {
+    assert_eq!(verify_replicas(&cluster), ["3//"; 3], "no replica has diverged yet");
+    for is_leader in [false, true] {
         let leader = cluster.wait_for_leader(0);
-        let wrong = if leads { leader } else { (leader + 1) % 3 };
-        corrupt_replica(&cluster, wrong);
+        let diverged = if is_leader { leader } else { (leader + 1) % 3 };
+        corrupt_replica(&cluster, diverged);
         // Persist the corruption, so that a plain restart cannot repair it.
-        assert_eq!(cluster.machines[wrong].query(&["SAVE"]), "OK");
+        assert_eq!(cluster.machines[diverged].query(&["SAVE"]), "OK");
         assert_eq!(cluster.query_with_retries(leader, &["CLUSTER", "VERIFY"]), "OK");
-        until("the state is right again", || {
-            (replica_value(&cluster, wrong, "k7")? == "7").then_some(())
+        until("the replica is repaired", || {
+            (replica_value(&cluster, diverged, "k7")? == "7").then_some(())
         });
         // The repaired replica keeps applying writes.
         assert_eq!(
-            cluster.query_with_retries(wrong, &["INCR", "k8"]),
-            if leads { "10" } else { "9" }
+            cluster.query_with_retries(diverged, &["INCR", "k8"]),
+            if is_leader { "10" } else { "9" }
         );
         cluster.wait_until_healthy(&[0, 1, 2]);
-        until("all are equal", || (verify_replicas(&cluster) == ["3//"; 3]).then_some(()));
+        until("all replicas match", || (verify_replicas(&cluster) == ["3//"; 3]).then_some(()));
     }
 }
 
@@ -92,8 +93,12 @@ fn two_replicas_report_divergence_and_keep_serving() {
     let leader = cluster.wait_for_leader(0);
     corrupt_replica(&cluster, 1 - leader);
     for output in verify_replicas(&cluster) {
-        let both = output.strip_prefix("0//").expect("two replicas have no quorum to decide");
-        assert!(cluster.machines.iter().all(|machine| both.contains(&machine.id())), "{both}");
+        let undecided_ids =
+            output.strip_prefix("0//").expect("two replicas have no quorum to decide");
+        assert!(
+            cluster.machines.iter().all(|machine| undecided_ids.contains(&machine.id())),
+            "{undecided_ids}"
+        );
     }
     assert_eq!(cluster.query_with_retries(0, &["GET", "k7"]), "7");
 }

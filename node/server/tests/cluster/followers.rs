@@ -8,7 +8,7 @@ const SHA: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
 fn follower_runs_keyless_scripts_locally() {
     let cluster = TestCluster::bootstrapped(3, 2);
     let leader = cluster.wait_for_leader(0);
-    let follower = (0..3).find(|at| *at != leader).expect("there are three");
+    let follower = (0..3).find(|index| *index != leader).expect("the shard has a follower");
     let mut client = cluster.machines[follower].connect();
     for (args, expected) in [
         (&["SCRIPT", "EXISTS", SHA][..], "[0]"),
@@ -30,10 +30,10 @@ fn follower_runs_keyless_scripts_locally() {
     ] {
         assert_eq!(client.query(args), expected, "{args:?}");
     }
-    let refused = client.query(&["EVAL", "return redis.call('set', 'a', 'b')", "0"]);
+    let error = client.query(&["EVAL", "return redis.call('set', 'a', 'b')", "0"]);
     assert!(
-        refused.starts_with("-READONLY You can't write against a read only replica. script: "),
-        "{refused}"
+        error.starts_with("-READONLY You can't write against a read only replica. script: "),
+        "{error}"
     );
     // The leader is unaffected.
     until("the leader answers", || {

@@ -44,12 +44,12 @@ fn library_propagates_to_all_shards() {
 
     // Cluster clients send FUNCTION LOAD to every shard, so a shard that received the library by
     // propagation accepts it once more.
-    let again = query_all(&cluster, &["FUNCTION", "LOAD", ONE]);
+    let replies = query_all(&cluster, &["FUNCTION", "LOAD", ONE]);
     let exists = "-ERR Library 'one' already exists";
-    assert_eq!(again.map(|reply| reply == "one"), [false, true, true]);
+    assert_eq!(replies.map(|reply| reply == "one"), [false, true, true]);
     until("the acceptance is recorded", || {
-        let again = query_all(&cluster, &["FUNCTION", "LOAD", ONE]);
-        again.iter().all(|reply| reply == exists).then_some(())
+        let replies = query_all(&cluster, &["FUNCTION", "LOAD", ONE]);
+        replies.iter().all(|reply| reply == exists).then_some(())
     });
     let other = ONE.replace("first", "other");
     assert_eq!(query_all(&cluster, &["FUNCTION", "LOAD", &other]), [exists; 3]);
@@ -58,24 +58,25 @@ fn library_propagates_to_all_shards() {
     assert_eq!(query_all(&cluster, &["FUNCTION", "LOAD", "REPLACE", ONE]), ["one"; 3]);
 
     // The library survives a failover and reaches a restarted node.
-    let dead = cluster.wait_for_leader(1);
-    cluster.machines[dead].crash();
+    let crashed_leader = cluster.wait_for_leader(1);
+    cluster.machines[crashed_leader].crash();
     await_all(&cluster, &SHARDS, &["FCALL", "one", "0"], "first");
     assert_eq!(query_leader(&cluster, 1, &["FUNCTION", "LOAD", TWO]), "two");
     await_all(&cluster, &SHARDS, &["FCALL", "two", "0"], "second");
-    cluster.machines[dead].power_on();
+    cluster.machines[crashed_leader].power_on();
     until("the node has caught up", || {
-        (cluster.try_query(dead, &["FCALL_RO", "one", "0"])?.contains("write flag")).then_some(())
+        (cluster.try_query(crashed_leader, &["FCALL_RO", "one", "0"])?.contains("write flag"))
+            .then_some(())
     });
-    until("all replicas have the same", || {
-        let dump = |at: usize| cluster.try_query(at, &["FUNCTION", "DUMP"]);
-        (1..9).all(|at| dump(at) == dump(0)).then_some(())
+    until("all replicas have the same libraries", || {
+        let dump = |index: usize| cluster.try_query(index, &["FUNCTION", "DUMP"]);
+        (1..9).all(|index| dump(index) == dump(0)).then_some(())
     });
     // FUNCTION DELETE likewise succeeds once per shard.
     assert_eq!(query_all(&cluster, &["FUNCTION", "DELETE", "two"]), ["OK"; 3]);
     until("the acceptance is recorded", || {
-        let again = query_all(&cluster, &["FUNCTION", "DELETE", "two"]);
-        again.iter().all(|reply| reply == "-ERR Library not found").then_some(())
+        let replies = query_all(&cluster, &["FUNCTION", "DELETE", "two"]);
+        replies.iter().all(|reply| reply == "-ERR Library not found").then_some(())
     });
     await_all(&cluster, &SHARDS, &["FCALL", "two", "0"], "-ERR Function not found");
     assert_eq!(query_all(&cluster, &["FUNCTION", "FLUSH"]), ["OK"; 3]);
@@ -85,14 +86,14 @@ fn library_propagates_to_all_shards() {
 #[test]
 fn unavailable_shard_catches_up_on_libraries() {
     let mut cluster = TestCluster::bootstrapped(9, 2);
-    let away: Vec<usize> = cluster.members(2).take(2).collect();
-    for at in &away {
-        cluster.machines[*at].crash();
+    let crashed: Vec<usize> = cluster.members(2).take(2).collect();
+    for index in &crashed {
+        cluster.machines[*index].crash();
     }
     assert_eq!(query_leader(&cluster, 0, &["FUNCTION", "LOAD", ONE]), "one");
     await_all(&cluster, &[0, 1], &["FCALL", "one", "0"], "first");
-    for at in &away {
-        cluster.machines[*at].power_on();
+    for index in &crashed {
+        cluster.machines[*index].power_on();
     }
     await_all(&cluster, &SHARDS, &["FCALL", "one", "0"], "first");
 }
@@ -104,7 +105,7 @@ fn concurrent_library_changes_converge() {
         let name = format!("of_{shard}_{round}");
         format!("#!lua name={name}\nredis.register_function('{name}', function() return 1 end)")
     };
-    let mut conns = leaders(&cluster).map(|at| cluster.machines[at].connect());
+    let mut conns = leaders(&cluster).map(|index| cluster.machines[index].connect());
     for round in 0..5 {
         for (shard, conn) in conns.iter_mut().enumerate() {
             conn.send(&["FUNCTION", "LOAD", &library(shard, round)]);
@@ -113,26 +114,26 @@ fn concurrent_library_changes_converge() {
             assert_eq!(conn.next(), format!("of_{shard}_{round}"));
         }
     }
-    until("all shards have the same", || {
+    until("all shards have the same libraries", || {
         let dumps = query_all(&cluster, &["FUNCTION", "DUMP"]);
-        let is_whole = dumps[0].matches("#!lua").count() == 15;
-        (is_whole && dumps.iter().all(|dump| *dump == dumps[0])).then_some(())
+        let is_complete = dumps[0].matches("#!lua").count() == 15;
+        (is_complete && dumps.iter().all(|dump| *dump == dumps[0])).then_some(())
     });
 
     // Only one of two libraries can register the same function name.
-    let rival = |name: &str| {
+    let conflicting_library = |name: &str| {
         format!("#!lua name={name}\nredis.register_function('rival', function() return 1 end)")
     };
-    conns[0].send(&["FUNCTION", "LOAD", &rival("this")]);
-    conns[1].send(&["FUNCTION", "LOAD", &rival("that")]);
+    conns[0].send(&["FUNCTION", "LOAD", &conflicting_library("this")]);
+    conns[1].send(&["FUNCTION", "LOAD", &conflicting_library("that")]);
     let replies = [conns[0].next(), conns[1].next()];
-    let refused = replies.iter().filter(|reply| *reply == "-ERR Function rival already exists");
-    assert_eq!(refused.count(), 1, "{replies:?}");
+    let rejections = replies.iter().filter(|reply| *reply == "-ERR Function rival already exists");
+    assert_eq!(rejections.count(), 1, "{replies:?}");
     await_all(&cluster, &SHARDS, &["FCALL", "rival", "0"], "1");
 
     // A cluster-wide change cannot be part of a single-shard transaction.
     assert_eq!(conns[2].query(&["MULTI"]), "OK");
-    let refused = "-ERR This command cannot be part of a transaction";
-    assert_eq!(conns[2].query(&["FUNCTION", "LOAD", &rival("third")]), refused);
+    let error = "-ERR This command cannot be part of a transaction";
+    assert_eq!(conns[2].query(&["FUNCTION", "LOAD", &conflicting_library("third")]), error);
     assert!(conns[2].query(&["EXEC"]).starts_with("-EXECABORT"));
 }

@@ -6,148 +6,149 @@ use crate::{TestCluster, plan, until};
 
 #[test]
 fn bootstrapped_cluster_serves_through_any_node() {
-    let fleet = TestCluster::bootstrapped(6, 2);
+    let cluster = TestCluster::bootstrapped(6, 2);
     // `a` and `b` belong to different shards.
-    for at in 0..6 {
-        let value = format!("by {at}");
+    for index in 0..6 {
+        let value = format!("by {index}");
         for key in ["a", "b"] {
-            assert_eq!(fleet.query_with_retries(at, &["SET", key, &value]), "OK");
-            assert_eq!(fleet.query_with_retries(5 - at, &["GET", key]), value);
+            assert_eq!(cluster.query_with_retries(index, &["SET", key, &value]), "OK");
+            assert_eq!(cluster.query_with_retries(5 - index, &["GET", key]), value);
         }
     }
-    let across = "-CROSSSLOT Keys in request don't hash to the same slot";
-    for machine in &fleet.machines {
-        assert_eq!(machine.query(&["MGET", "a", "b"]), across);
+    let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot";
+    for machine in &cluster.machines {
+        assert_eq!(machine.query(&["MGET", "a", "b"]), cross_slot);
     }
 }
 
 #[test]
 fn failover_loses_no_acknowledged_write() {
-    let mut fleet = TestCluster::bootstrapped(3, 2);
-    let written = |fleet: &TestCluster, from: u32, to: u32, via: usize| {
+    let mut cluster = TestCluster::bootstrapped(3, 2);
+    let write_range = |cluster: &TestCluster, from: u32, to: u32, via: usize| {
         for n in from..to {
             assert_eq!(
-                fleet.query_with_retries(via, &["SET", &format!("k{n}"), &n.to_string()]),
+                cluster.query_with_retries(via, &["SET", &format!("k{n}"), &n.to_string()]),
                 "OK"
             );
         }
     };
-    written(&fleet, 0, 20, 0);
-    let dead = fleet.wait_for_leader(0);
-    fleet.machines[dead].crash();
-    let other = (dead + 1) % 3;
-    written(&fleet, 20, 40, other);
+    write_range(&cluster, 0, 20, 0);
+    let crashed_leader = cluster.wait_for_leader(0);
+    cluster.machines[crashed_leader].crash();
+    let other = (crashed_leader + 1) % 3;
+    write_range(&cluster, 20, 40, other);
     for n in 0..40 {
-        assert_eq!(fleet.query_with_retries(other, &["GET", &format!("k{n}")]), n.to_string());
+        assert_eq!(cluster.query_with_retries(other, &["GET", &format!("k{n}")]), n.to_string());
     }
     // The old leader rejoins and catches up.
-    fleet.machines[dead].power_on();
-    fleet.wait_until_healthy(&[0, 1, 2]);
-    let mut reader = fleet.machines[dead].connect();
+    cluster.machines[crashed_leader].power_on();
+    cluster.wait_until_healthy(&[0, 1, 2]);
+    let mut reader = cluster.machines[crashed_leader].connect();
     assert_eq!(reader.query(&["READONLY"]), "OK");
     until("the node has caught up", || (reader.query(&["GET", "k39"]) == "39").then_some(()));
     // Without READONLY, a follower redirects.
-    let reply = fleet.machines[dead].query(&["GET", "k39"]);
-    assert!(reply.starts_with("-MOVED ") || fleet.leader(0) == Some(dead), "{reply}");
+    let reply = cluster.machines[crashed_leader].query(&["GET", "k39"]);
+    assert!(reply.starts_with("-MOVED ") || cluster.leader(0) == Some(crashed_leader), "{reply}");
 }
 
 #[test]
 fn large_value_replicates_and_survives_failover() {
-    let mut fleet = TestCluster::bootstrapped(3, 2);
+    let mut cluster = TestCluster::bootstrapped(3, 2);
     // About 30 replication chunks.
     let value = "0123456789abcdef".repeat(1 << 20);
-    assert_eq!(fleet.query_with_retries(0, &["SET", "large", &value]), "OK");
-    assert_eq!(fleet.query_with_retries(0, &["SET", "small", "behind it"]), "OK");
-    let leader = fleet.wait_for_leader(0);
-    for at in (0..3).filter(|at| *at != leader) {
-        let mut reader = fleet.machines[at].connect();
+    assert_eq!(cluster.query_with_retries(0, &["SET", "large", &value]), "OK");
+    assert_eq!(cluster.query_with_retries(0, &["SET", "small", "behind it"]), "OK");
+    let leader = cluster.wait_for_leader(0);
+    for index in (0..3).filter(|index| *index != leader) {
+        let mut reader = cluster.machines[index].connect();
         assert_eq!(reader.query(&["READONLY"]), "OK");
         let has_both = || (reader.query(&["GET", "small"]) == "behind it").then_some(());
-        until("the follower has both", has_both);
+        until("the follower has both keys", has_both);
         assert_eq!(reader.query(&["STRLEN", "large"]), value.len().to_string());
     }
-    fleet.machines[leader].crash();
-    assert!(fleet.query_with_retries((leader + 1) % 3, &["GET", "large"]) == value);
+    cluster.machines[leader].crash();
+    assert!(cluster.query_with_retries((leader + 1) % 3, &["GET", "large"]) == value);
 }
 
 #[test]
 fn scripts_are_limited_to_declared_slot_with_multiple_shards() {
-    let fleet = TestCluster::bootstrapped(2, 0);
+    let cluster = TestCluster::bootstrapped(2, 0);
     let declared = ["EVAL", "return redis.call('SET', KEYS[1], 'v')", "1", "a"];
-    assert_eq!(fleet.query_with_retries(0, &declared), "OK");
+    assert_eq!(cluster.query_with_retries(0, &declared), "OK");
     // `a` and `b` belong to different shards.
     let foreign = ["EVAL", "return redis.call('SET', 'b', 'v')", "1", "a"];
-    let replies = [0, 1].map(|at| fleet.machines[at].query(&foreign));
-    let refused = |reply: &String| reply.contains("keys that do not hash to the same slot");
-    assert_eq!(replies.iter().filter(|reply| refused(reply)).count(), 1, "{replies:?}");
-    assert!(fleet.query_with_retries(0, &["EXISTS", "b"]).ends_with('0'));
+    let replies = [0, 1].map(|index| cluster.machines[index].query(&foreign));
+    let is_rejected = |reply: &String| reply.contains("keys that do not hash to the same slot");
+    assert_eq!(replies.iter().filter(|reply| is_rejected(reply)).count(), 1, "{replies:?}");
+    assert!(cluster.query_with_retries(0, &["EXISTS", "b"]).ends_with('0'));
 }
 
 #[test]
 fn leader_without_quorum_reports_unknown_outcome() {
-    let mut fleet = TestCluster::bootstrapped(3, 2);
-    let leader = fleet.wait_for_leader(0);
-    for at in (0..3).filter(|at| *at != leader) {
-        fleet.machines[at].crash();
+    let mut cluster = TestCluster::bootstrapped(3, 2);
+    let leader = cluster.wait_for_leader(0);
+    for index in (0..3).filter(|index| *index != leader) {
+        cluster.machines[index].crash();
     }
-    let reply = fleet.machines[leader].query(&["SET", "a", "1"]);
+    let reply = cluster.machines[leader].query(&["SET", "a", "1"]);
     assert!(reply.starts_with("-ERR outcome unknown"), "{reply}");
-    let reply = fleet.machines[leader].query(&["GET", "a"]);
+    let reply = cluster.machines[leader].query(&["GET", "a"]);
     assert!(reply.starts_with("-CLUSTERDOWN"), "{reply}");
-    for at in (0..3).filter(|at| *at != leader) {
-        fleet.machines[at].power_on();
+    for index in (0..3).filter(|index| *index != leader) {
+        cluster.machines[index].power_on();
     }
-    assert_eq!(fleet.query_with_retries(leader, &["SET", "a", "2"]), "OK");
-    assert_eq!(fleet.query_with_retries(leader, &["GET", "a"]), "2");
+    assert_eq!(cluster.query_with_retries(leader, &["SET", "a", "2"]), "OK");
+    assert_eq!(cluster.query_with_retries(leader, &["GET", "a"]), "2");
 }
 
 #[test]
 fn cluster_survives_total_power_loss() {
-    let mut fleet = TestCluster::bootstrapped(3, 2);
-    assert_eq!(fleet.query_with_retries(0, &["SET", "a", "1"]), "OK");
-    for machine in &mut fleet.machines {
+    let mut cluster = TestCluster::bootstrapped(3, 2);
+    assert_eq!(cluster.query_with_retries(0, &["SET", "a", "1"]), "OK");
+    for machine in &mut cluster.machines {
         machine.crash();
     }
-    for machine in &mut fleet.machines {
+    for machine in &mut cluster.machines {
         machine.power_on();
     }
-    fleet.wait_until_healthy(&[0, 1, 2]);
-    assert_eq!(fleet.query_with_retries(1, &["GET", "a"]), "1");
+    cluster.wait_until_healthy(&[0, 1, 2]);
+    assert_eq!(cluster.query_with_retries(1, &["GET", "a"]), "1");
 }
 
 #[test]
 fn bootstrap_survives_power_loss() {
     for crashed in [0b001, 0b110, 0b111] {
-        let mut fleet = TestCluster::standalone(3, 2);
-        let plan = fleet.plan.to_json();
-        for (at, machine) in fleet.machines.iter_mut().enumerate() {
+        let mut cluster = TestCluster::standalone(3, 2);
+        let plan = cluster.plan.to_json();
+        for (index, machine) in cluster.machines.iter_mut().enumerate() {
             assert_eq!(machine.query(&["CLUSTER", "FORM", &plan]), "OK");
-            if crashed & (1 << at) != 0 {
+            if crashed & (1 << index) != 0 {
                 machine.crash();
                 machine.power_on();
             }
         }
-        fleet.wait_until_healthy(&[0, 1, 2]);
-        assert_eq!(fleet.query_with_retries(2, &["SET", "a", "1"]), "OK");
+        cluster.wait_until_healthy(&[0, 1, 2]);
+        assert_eq!(cluster.query_with_retries(2, &["SET", "a", "1"]), "OK");
     }
 }
 
 #[test]
 fn bootstrap_tolerates_late_and_duplicate_plans() {
     let fleet = TestCluster::standalone(3, 2);
-    let form = |at: usize| fleet.machines[at].query(&["CLUSTER", "FORM", &fleet.plan.to_json()]);
+    let form =
+        |index: usize| fleet.machines[index].query(&["CLUSTER", "FORM", &fleet.plan.to_json()]);
     // Node 0, which bootstraps the Raft groups, receives the plan last.
-    for at in [2, 2, 1, 2, 0, 1] {
-        assert_eq!(retry_on_panic(|| form(at)), "OK");
+    for index in [2, 2, 1, 2, 0, 1] {
+        assert_eq!(retry_on_panic(|| form(index)), "OK");
     }
     fleet.wait_until_healthy(&[0, 1, 2]);
     assert_eq!(form(1), "OK");
     let other = plan(&fleet.machines, 2, 9).to_json();
-    let refused = fleet.machines[1].query(&["CLUSTER", "FORM", &other]);
-    let cluster = fleet.plan.cluster_id;
+    let error = fleet.machines[1].query(&["CLUSTER", "FORM", &other]);
+    let cluster_id = fleet.plan.cluster_id;
     assert!(
-        refused.starts_with(&format!("-ERR this node already belongs to cluster {cluster}")),
-        "{refused}"
+        error.starts_with(&format!("-ERR this node already belongs to cluster {cluster_id}")),
+        "{error}"
     );
 }
 
@@ -159,46 +160,46 @@ fn retry_on_panic(mut form: impl FnMut() -> String) -> String {
 
 #[test]
 fn address_changes_survive_full_restart() {
-    let mut fleet = TestCluster::bootstrapped(3, 2);
-    assert_eq!(fleet.query_with_retries(0, &["SET", "a", "1"]), "OK");
-    for at in 0..3 {
-        fleet.machines[at].crash();
-        fleet.machines[at].relocate();
-        fleet.machines[at].power_on();
-        let own = fleet.machines[at].port;
-        for seen_by in 0..3 {
+    let mut cluster = TestCluster::bootstrapped(3, 2);
+    assert_eq!(cluster.query_with_retries(0, &["SET", "a", "1"]), "OK");
+    for index in 0..3 {
+        cluster.machines[index].crash();
+        cluster.machines[index].relocate();
+        cluster.machines[index].power_on();
+        let port = cluster.machines[index].port;
+        for observer in 0..3 {
             until("all nodes know the new address", || {
-                let nodes = fleet.try_query(seen_by, &["CLUSTER", "NODES"])?;
-                nodes.contains(&format!("127.0.0.1:{own}@")).then_some(())
+                let nodes = cluster.try_query(observer, &["CLUSTER", "NODES"])?;
+                nodes.contains(&format!("127.0.0.1:{port}@")).then_some(())
             });
         }
     }
     // Every address in the bootstrap plan is now stale.
-    for machine in &mut fleet.machines {
+    for machine in &mut cluster.machines {
         machine.crash();
     }
-    for machine in &mut fleet.machines {
+    for machine in &mut cluster.machines {
         machine.power_on();
     }
-    fleet.wait_until_healthy(&[0, 1, 2]);
-    assert_eq!(fleet.query_with_retries(2, &["GET", "a"]), "1");
+    cluster.wait_until_healthy(&[0, 1, 2]);
+    assert_eq!(cluster.query_with_retries(2, &["GET", "a"]), "1");
 }
 
 #[test]
 fn cluster_failover_promotes_follower() {
-    let fleet = TestCluster::bootstrapped(3, 2);
+    let cluster = TestCluster::bootstrapped(3, 2);
     for option in [&[][..], &["FORCE"], &["takeover"]] {
-        let leader = fleet.wait_for_leader(0);
+        let leader = cluster.wait_for_leader(0);
         let failover = [&["CLUSTER", "FAILOVER"], option].concat();
-        let refused = "-ERR You should send CLUSTER FAILOVER to a replica";
-        assert_eq!(fleet.machines[leader].query(&failover), refused);
+        let error = "-ERR You should send CLUSTER FAILOVER to a replica";
+        assert_eq!(cluster.machines[leader].query(&failover), error);
         let follower = (leader + 1) % 3;
-        assert_eq!(fleet.machines[follower].query(&failover), "OK");
-        until("the follower leads", || (fleet.leader(0) == Some(follower)).then_some(()));
-        for seen_by in 0..3 {
+        assert_eq!(cluster.machines[follower].query(&failover), "OK");
+        until("the follower leads", || (cluster.leader(0) == Some(follower)).then_some(()));
+        for observer in 0..3 {
             until("all nodes report the new leader", || {
-                let slots = fleet.try_query(seen_by, &["CLUSTER", "SLOTS"])?;
-                let port = fleet.machines[follower].port;
+                let slots = cluster.try_query(observer, &["CLUSTER", "SLOTS"])?;
+                let port = cluster.machines[follower].port;
                 slots.starts_with(&format!("[[0 16383 [127.0.0.1 {port} ")).then_some(())
             });
         }
@@ -207,26 +208,26 @@ fn cluster_failover_promotes_follower() {
 
 #[test]
 fn minority_acknowledges_no_writes_and_stops_reads() {
-    let mut fleet = TestCluster::bootstrapped(3, 2);
-    assert_eq!(fleet.query_with_retries(0, &["SET", "a", "1"]), "OK");
-    let leader = fleet.wait_for_leader(0);
+    let mut cluster = TestCluster::bootstrapped(3, 2);
+    assert_eq!(cluster.query_with_retries(0, &["SET", "a", "1"]), "OK");
+    let leader = cluster.wait_for_leader(0);
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    for at in others {
-        fleet.machines[at].crash();
+    for index in others {
+        cluster.machines[index].crash();
     }
-    let mut writer = fleet.machines[leader].connect();
+    let mut writer = cluster.machines[leader].connect();
     writer.set_read_timeout(Duration::from_millis(500));
     // The write may block until a quorum returns, but it must not be acknowledged.
-    let written = writer.try_query(&["SET", "a", "2"]);
-    assert!(!matches!(written.as_deref(), Ok("OK")), "a write was acknowledged by one of three");
+    let result = writer.try_query(&["SET", "a", "2"]);
+    assert!(!matches!(result.as_deref(), Ok("OK")), "a write was acknowledged by one of three");
     until("the lease has run out", || {
-        let reply = fleet.machines[leader].query(&["GET", "a"]);
+        let reply = cluster.machines[leader].query(&["GET", "a"]);
         assert!(reply == "1" || reply.starts_with('-'), "{reply}");
         reply.starts_with('-').then_some(())
     });
-    for at in others {
-        fleet.machines[at].power_on();
+    for index in others {
+        cluster.machines[index].power_on();
     }
-    fleet.wait_until_healthy(&[0, 1, 2]);
-    assert!(["1", "2"].contains(&fleet.query_with_retries(0, &["GET", "a"]).as_str()));
+    cluster.wait_until_healthy(&[0, 1, 2]);
+    assert!(["1", "2"].contains(&cluster.query_with_retries(0, &["GET", "a"]).as_str()));
 }

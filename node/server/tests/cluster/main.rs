@@ -32,7 +32,7 @@ pub struct TestCluster {
 impl TestCluster {
     /// Starts standalone nodes and builds a plan for them, without sending it.
     pub fn standalone(nodes: usize, replicas_per_shard: usize) -> TestCluster {
-        let machines: Vec<_> = (1..=nodes).map(|at| Machine::start(at as u64, &[])).collect();
+        let machines: Vec<_> = (1..=nodes).map(|index| Machine::start(index as u64, &[])).collect();
         let plan = plan(&machines, replicas_per_shard, 1);
         TestCluster { machines, plan }
     }
@@ -51,9 +51,9 @@ impl TestCluster {
     /// Waits until the `running` nodes report a healthy cluster with all members, and every shard
     /// has a leader.
     pub fn wait_until_healthy(&self, running: &[usize]) {
-        for at in running {
+        for index in running {
             until("the node sees the whole cluster", || {
-                let info = self.try_query(*at, &["CLUSTER", "INFO"])?;
+                let info = self.try_query(*index, &["CLUSTER", "INFO"])?;
                 let count = format!("cluster_known_nodes:{}\r\n", self.machines.len());
                 (info.contains("cluster_state:ok") && info.contains(&count)).then_some(())
             });
@@ -65,8 +65,8 @@ impl TestCluster {
 
     /// Returns the member of `shard` that reports itself as leader.
     pub fn leader(&self, shard: usize) -> Option<usize> {
-        self.members(shard).find(|at| {
-            let role = self.try_query(*at, &["ROLE"]);
+        self.members(shard).find(|index| {
+            let role = self.try_query(*index, &["ROLE"]);
             role.is_some_and(|role| role.starts_with("[master "))
         })
     }
@@ -78,19 +78,19 @@ impl TestCluster {
     /// Returns the machine indexes of a shard.
     pub fn members(&self, shard: usize) -> impl Iterator<Item = usize> + '_ {
         let shard = self.plan.shards[shard].id;
-        (0..self.machines.len()).filter(move |at| self.plan.nodes[*at].shard == shard)
+        (0..self.machines.len()).filter(move |index| self.plan.nodes[*index].shard == shard)
     }
 
     /// Sends a command to a node, or returns `None` if it is unreachable.
-    pub fn try_query(&self, at: usize, args: &[&str]) -> Option<String> {
-        Connection::connect(self.machines[at].port).ok()?.try_query(args).ok()
+    pub fn try_query(&self, index: usize, args: &[&str]) -> Option<String> {
+        Connection::connect(self.machines[index].port).ok()?.try_query(args).ok()
     }
 
-    /// Sends a command to node `at`, following redirects and retrying until the reply is not an
+    /// Sends a command to node `index`, following redirects and retrying until the reply is not an
     /// error.
-    pub fn query_with_retries(&self, at: usize, args: &[&str]) -> String {
+    pub fn query_with_retries(&self, index: usize, args: &[&str]) -> String {
         until("the command succeeds", || {
-            let mut port = self.machines[at].port;
+            let mut port = self.machines[index].port;
             for _ in 0..3 {
                 let reply = Connection::connect(port).ok()?.try_query(args).ok()?;
                 let Some(moved) = reply.strip_prefix("-MOVED ") else {
@@ -113,7 +113,7 @@ pub fn plan(machines: &[Machine], replicas_per_shard: usize, number: u8) -> Plan
         cluster_id: ClusterId::new([number; 20]),
         secret: Some(Secret("correct-horse-battery-staple".into())),
         replicas_per_shard,
-        shard_id: &mut || {
+        new_shard_id: &mut || {
             shard += 1;
             ShardId::new([shard; 20])
         },
@@ -129,13 +129,13 @@ pub fn plan(machines: &[Machine], replicas_per_shard: usize, number: u8) -> Plan
 
 /// Polls until `poll` returns `Some`. Panics on timeout.
 #[expect(clippy::disallowed_methods, reason = "the test polls nodes on other threads in real time")]
-pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+pub fn until<T>(condition: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let start = std::time::Instant::now();
     loop {
-        if let Some(seen) = poll() {
-            return seen;
+        if let Some(value) = poll() {
+            return value;
         }
-        assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting until {what}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting until {condition}");
         std::thread::sleep(POLL_INTERVAL);
     }
 }

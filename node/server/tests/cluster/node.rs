@@ -100,7 +100,7 @@ impl Machine {
     /// Applies a command to this replica only, bypassing the log, to make it diverge.
     pub fn corrupt_state(&self, args: &[&str]) {
         let mut payload = Vec::new();
-        encode_command(&mut payload, args.iter().map(|word| word.as_bytes()));
+        encode_command(&mut payload, args.iter().map(|arg| arg.as_bytes()));
         let process = self.process.as_ref().expect("the node runs");
         process.corruptions.send(payload).expect("the node runs");
     }
@@ -174,7 +174,7 @@ async fn run_node(
         let gateway = Rc::clone(node.gateway());
         let exit = tokio::select! {
             exit = node.run() => exit,
-            () = apply_corruptions(&gateway, injected) => unreachable!("it has no end"),
+            () = apply_corruptions(&gateway, injected) => unreachable!("apply_corruptions never returns"),
         };
         match exit {
             Exit::Restart => {}
@@ -189,9 +189,9 @@ async fn apply_corruptions(gateway: &Gateway, injected: &mut mpsc::UnboundedRece
     while let Some(payload) = injected.recv().await {
         let mut engine = gateway.shard.engine.borrow_mut();
         let stamp = engine.last_stamp();
-        let mut applying = engine.begin(stamp, Interests::default());
-        assert!(applying.run_payload(&payload).is_ok(), "the engine knows the command");
-        drop(applying.finish());
+        let mut applier = engine.begin_entry(stamp, Interests::default());
+        assert!(applier.run_payload(&payload).is_ok(), "the engine knows the command");
+        drop(applier.finish());
     }
     std::future::pending().await
 }

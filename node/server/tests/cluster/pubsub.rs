@@ -5,12 +5,12 @@ use quoris_engine::Slot;
 use crate::connection::Connection;
 use crate::{TestCluster, until};
 
-/// Connects to node `at`, sends a subscribe command and checks the confirmation.
-fn subscriber(cluster: &TestCluster, at: usize, args: &[&str]) -> Connection {
-    let mut conn = cluster.machines[at].connect();
+/// Connects to node `index`, sends a subscribe command and checks the confirmation.
+fn subscriber(cluster: &TestCluster, index: usize, args: &[&str]) -> Connection {
+    let mut conn = cluster.machines[index].connect();
     let confirmed = conn.query(args);
     let expected = format!("[{} {} 1]", args[0].to_lowercase(), args[1]);
-    assert_eq!(confirmed, expected, "on node {at}");
+    assert_eq!(confirmed, expected, "on node {index}");
     conn
 }
 
@@ -18,25 +18,28 @@ fn subscriber(cluster: &TestCluster, at: usize, args: &[&str]) -> Connection {
 fn publish_reaches_subscribers_on_all_nodes() {
     let cluster = TestCluster::bootstrapped(6, 1);
     let mut listeners: Vec<_> =
-        (0..6).map(|at| subscriber(&cluster, at, &["SUBSCRIBE", "news"])).collect();
+        (0..6).map(|index| subscriber(&cluster, index, &["SUBSCRIBE", "news"])).collect();
     let mut patterns = subscriber(&cluster, 4, &["PSUBSCRIBE", "n*"]);
-    let mut deaf = subscriber(&cluster, 2, &["SUBSCRIBE", "other"]);
-    for at in 0..6 {
-        let mut publisher = cluster.machines[at].connect();
+    let mut other_subscriber = subscriber(&cluster, 2, &["SUBSCRIBE", "other"]);
+    for index in 0..6 {
+        let mut publisher = cluster.machines[index].connect();
         // As in Redis Cluster, the reply counts only subscribers on the publisher's node.
-        let here = if at == 4 { "2" } else { "1" };
+        let local_receivers = if index == 4 { "2" } else { "1" };
         for n in 0..20 {
-            assert_eq!(publisher.query(&["PUBLISH", "news", &format!("{at}.{n}")]), here);
+            assert_eq!(
+                publisher.query(&["PUBLISH", "news", &format!("{index}.{n}")]),
+                local_receivers
+            );
         }
         for n in 0..20 {
             for listener in &mut listeners {
-                assert_eq!(listener.next(), format!("[message news {at}.{n}]"));
+                assert_eq!(listener.next(), format!("[message news {index}.{n}]"));
             }
-            assert_eq!(patterns.next(), format!("[pmessage n* news {at}.{n}]"));
+            assert_eq!(patterns.next(), format!("[pmessage n* news {index}.{n}]"));
         }
     }
     assert_eq!(cluster.machines[3].query(&["PUBLISH", "other", "x"]), "0");
-    assert_eq!(deaf.next(), "[message other x]");
+    assert_eq!(other_subscriber.next(), "[message other x]");
 }
 
 #[test]
@@ -44,20 +47,20 @@ fn confirmed_subscription_is_visible_to_all_nodes() {
     let cluster = TestCluster::bootstrapped(3, 2);
     // Wait until the pub/sub streams between the nodes are established.
     let mut first = subscriber(&cluster, 0, &["SUBSCRIBE", "ready"]);
-    for at in 1..3 {
-        until("the nodes have met", || {
-            cluster.machines[at].query(&["PUBLISH", "ready", "x"]);
+    for index in 1..3 {
+        until("the pub/sub streams are established", || {
+            cluster.machines[index].query(&["PUBLISH", "ready", "x"]);
             first.set_read_timeout(std::time::Duration::from_millis(100));
             first.try_next().ok()
         });
     }
-    let mut publishers: Vec<_> = (1..3).map(|at| cluster.machines[at].connect()).collect();
+    let mut publishers: Vec<_> = (1..3).map(|index| cluster.machines[index].connect()).collect();
     for n in 0..50 {
         let channel = format!("c{n}");
         let mut conn = subscriber(&cluster, 0, &["SUBSCRIBE", &channel]);
-        for (at, publisher) in publishers.iter_mut().enumerate() {
-            assert_eq!(publisher.query(&["PUBLISH", &channel, &at.to_string()]), "0");
-            assert_eq!(conn.next(), format!("[message {channel} {at}]"));
+        for (index, publisher) in publishers.iter_mut().enumerate() {
+            assert_eq!(publisher.query(&["PUBLISH", &channel, &index.to_string()]), "0");
+            assert_eq!(conn.next(), format!("[message {channel} {index}]"));
         }
     }
 }
@@ -69,26 +72,27 @@ fn shard_channels_stay_within_their_shard() {
         let slot = Slot::of_key(channel.as_bytes()).number();
         let slots = cluster.query_with_retries(0, &["CLUSTER", "SLOTS"]);
         let ends = slots.trim_matches(['[', ']']).split("] [").next().map(str::to_owned);
-        let end: u16 = ends.and_then(|it| it.split(' ').nth(1)?.parse().ok()).expect("a range");
+        let end: u16 =
+            ends.and_then(|range| range.split(' ').nth(1)?.parse().ok()).expect("a range");
         usize::from(slot > end)
     };
-    let (here, there): (Vec<_>, Vec<_>) =
-        (0..6).partition(|at| cluster.members(shard_of("a")).any(|member| member == *at));
+    let (same_shard, other_shard): (Vec<_>, Vec<_>) =
+        (0..6).partition(|index| cluster.members(shard_of("a")).any(|member| member == *index));
     let leader = cluster.wait_for_leader(shard_of("a"));
     // Followers also accept SSUBSCRIBE and SPUBLISH.
     let mut listeners: Vec<_> =
-        here.iter().map(|at| subscriber(&cluster, *at, &["SSUBSCRIBE", "a"])).collect();
-    for at in &here {
-        let publisher = &cluster.machines[*at];
-        assert_eq!(publisher.query(&["SPUBLISH", "a", &at.to_string()]), "1");
+        same_shard.iter().map(|index| subscriber(&cluster, *index, &["SSUBSCRIBE", "a"])).collect();
+    for index in &same_shard {
+        let publisher = &cluster.machines[*index];
+        assert_eq!(publisher.query(&["SPUBLISH", "a", &index.to_string()]), "1");
         for listener in &mut listeners {
-            assert_eq!(listener.next(), format!("[smessage a {at}]"));
+            assert_eq!(listener.next(), format!("[smessage a {index}]"));
         }
     }
     let moved = format!("-MOVED 15495 127.0.0.1:{}", cluster.machines[leader].port);
-    for at in there {
-        assert_eq!(cluster.machines[at].query(&["SSUBSCRIBE", "a"]), moved);
-        assert_eq!(cluster.machines[at].query(&["SPUBLISH", "a", "x"]), moved);
+    for index in other_shard {
+        assert_eq!(cluster.machines[index].query(&["SSUBSCRIBE", "a"]), moved);
+        assert_eq!(cluster.machines[index].query(&["SPUBLISH", "a", "x"]), moved);
     }
 }
 
@@ -97,23 +101,23 @@ fn restarted_node_resynchronizes_subscriptions() {
     let mut cluster = TestCluster::bootstrapped(3, 2);
     let mut listener = subscriber(&cluster, 0, &["SUBSCRIBE", "news"]);
     let leader = cluster.wait_for_leader(0);
-    let dead = if leader == 0 { 1 } else { leader };
-    cluster.machines[dead].crash();
-    let alive = 3 - dead;
+    let crashed = if leader == 0 { 1 } else { leader };
+    cluster.machines[crashed].crash();
+    let alive = 3 - crashed;
     assert_eq!(cluster.machines[alive].query(&["PUBLISH", "news", "without it"]), "0");
     assert_eq!(listener.next(), "[message news without it]");
-    cluster.machines[dead].power_on();
+    cluster.machines[crashed].power_on();
     cluster.wait_until_healthy(&[0, 1, 2]);
     listener.set_read_timeout(std::time::Duration::from_millis(200));
     let mut count = 0;
-    until("a message of the node that was away arrives", || {
+    until("a message from the restarted node arrives", || {
         count += 1;
-        cluster.machines[dead].query(&["PUBLISH", "news", &count.to_string()]);
+        cluster.machines[crashed].query(&["PUBLISH", "news", &count.to_string()]);
         listener.try_next().ok()
     });
-    let mut other = subscriber(&cluster, dead, &["SUBSCRIBE", "back"]);
+    let mut other = subscriber(&cluster, crashed, &["SUBSCRIBE", "back"]);
     other.set_read_timeout(std::time::Duration::from_millis(200));
-    until("a message to the node that was away arrives", || {
+    until("a message to the restarted node arrives", || {
         cluster.machines[0].query(&["PUBLISH", "back", "x"]);
         other.try_next().ok()
     });

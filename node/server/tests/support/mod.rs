@@ -30,7 +30,7 @@ impl Entropy for CounterEntropy {
     }
 }
 
-pub struct Running {
+pub struct RunningNode {
     pub gateway: Rc<Gateway>,
     pub task: JoinHandle<Exit>,
 }
@@ -63,12 +63,12 @@ pub fn test_env_on(memory: &MemoryDisk) -> Env<Tcp> {
 }
 
 /// Starts a node on a free port.
-pub async fn start(env: &Env<Tcp>, flags: &[&str]) -> Running {
-    let always = ["--port", "0", "--bind", "127.0.0.1", "--dir", "/node"];
-    let config = Config::from_flags(&[&always[..], flags].concat()).expect("valid flags");
+pub async fn start(env: &Env<Tcp>, flags: &[&str]) -> RunningNode {
+    let base_flags = ["--port", "0", "--bind", "127.0.0.1", "--dir", "/node"];
+    let config = Config::from_flags(&[&base_flags[..], flags].concat()).expect("valid flags");
     let node = Node::start(config, env).await.expect("the node starts");
     let gateway = Rc::clone(node.gateway());
-    Running { gateway, task: tokio::task::spawn_local(node.run()) }
+    RunningNode { gateway, task: tokio::task::spawn_local(node.run()) }
 }
 
 /// Runs a test against one node.
@@ -98,13 +98,13 @@ pub fn free_port() -> u16 {
 
 /// Waits until exactly `count` clients are blocked on keys.
 pub async fn until_blocked(gateway: &Gateway, count: usize) {
-    until_held(gateway, ParkReason::Blocked, count).await;
+    until_parked(gateway, ParkReason::Blocked, count).await;
 }
 
-/// Waits until exactly `count` clients are suspended for the given reason.
-pub async fn until_held(gateway: &Gateway, hold: ParkReason, count: usize) {
-    let is_held = |session: &Rc<Session>| session.park_reason() == hold;
-    while gateway.sessions.list().iter().filter(|session| is_held(session)).count() != count {
+/// Waits until exactly `count` clients are parked for the given reason.
+pub async fn until_parked(gateway: &Gateway, reason: ParkReason, count: usize) {
+    let is_parked = |session: &Rc<Session>| session.park_reason() == reason;
+    while gateway.sessions.list().iter().filter(|session| is_parked(session)).count() != count {
         tokio::task::yield_now().await;
     }
 }
@@ -205,7 +205,7 @@ impl Client {
     pub async fn read_line(&mut self) -> String {
         loop {
             let buffer = self.0.buffer();
-            if let Some(end) = buffer.unread().windows(2).position(|two| two == b"\r\n") {
+            if let Some(end) = buffer.unread().windows(2).position(|window| window == b"\r\n") {
                 return String::from_utf8_lossy(&buffer.take(end + 2)[..end]).into_owned();
             }
             assert!(self.0.fill().await.is_ok(), "closed after {:?}", self.unread());

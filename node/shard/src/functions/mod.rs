@@ -20,7 +20,7 @@ mod sync;
 use tokio::sync::watch;
 
 pub use self::propose::change_functions;
-pub(crate) use self::sync::{applied, run};
+pub(crate) use self::sync::{on_entry_applied, run};
 
 /// Signals that this shard has installed another version of the function libraries.
 pub(crate) struct FunctionChanges(watch::Sender<()>);

@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::Shard;
 use crate::tags::FUNCTIONS;
 
-const NO_AGREEMENT: CommandError =
+const TOPOLOGY_UNAVAILABLE: CommandError =
     CommandError::fixed("CLUSTERDOWN the topology group cannot commit a change of functions now");
-const UNKNOWN: CommandError =
+const OUTCOME_UNKNOWN: CommandError =
     CommandError::fixed("ERR the outcome of the change of functions is unknown");
 
 /// Executes the `FUNCTION` command in `args` across the cluster. `wait_for_scripts` completes when
@@ -34,9 +34,9 @@ pub async fn change_functions(
     let timing = shard.cluster().timing();
     let deadline = Instant::now() + timing.quorum_timeout();
     loop {
-        let caught_up = wait_until(shard, deadline, has_newest);
+        let caught_up = wait_until(shard, deadline, has_latest_version);
         if !caught_up.await {
-            return Err(NO_AGREEMENT);
+            return Err(TOPOLOGY_UNAVAILABLE);
         }
         wait_for_scripts(deadline).await?;
         let mut plan = shard.engine.borrow().plan_functions(args)?;
@@ -47,7 +47,7 @@ pub async fn change_functions(
         let version = shard.cluster().topology().function_version() + 1;
         if propose_libraries(shard, version, sources, deadline).await? {
             wait_until(shard, Instant::now() + timing.rpc_timeout(), |shard| {
-                is_everywhere(shard, version)
+                is_installed_on_all_shards(shard, version)
             })
             .await;
             return Ok(plan);
@@ -96,7 +96,7 @@ pub(super) async fn propose_libraries(
             Err(ProposeError::Unknown) => is_in_doubt = true,
         }
         if Instant::now() >= deadline {
-            return Err(if is_in_doubt { UNKNOWN } else { NO_AGREEMENT });
+            return Err(if is_in_doubt { OUTCOME_UNKNOWN } else { TOPOLOGY_UNAVAILABLE });
         }
         sleep(backoff.next_delay()).await;
     }
@@ -112,20 +112,20 @@ async fn record_requested(shard: &Shard, names: &[Vec<u8>]) {
     let argv = std::iter::once(&b"quoris.asked"[..]).chain(names.iter().map(Vec::as_slice));
     encode_command(&mut payload, argv.collect::<Vec<_>>().into_iter());
     shard.propose(FUNCTIONS, Bytes::from(payload));
-    let is_noted = |shard: &Shard| shard.engine.borrow().are_function_requests_recorded(names);
-    wait_until(shard, Instant::now() + shard.cluster().timing().rpc_timeout(), is_noted).await;
+    let is_recorded = |shard: &Shard| shard.engine.borrow().are_function_requests_recorded(names);
+    wait_until(shard, Instant::now() + shard.cluster().timing().rpc_timeout(), is_recorded).await;
 }
 
 /// Whether this shard has the latest version of the libraries known to this node.
-fn has_newest(shard: &Shard) -> bool {
+fn has_latest_version(shard: &Shard) -> bool {
     shard.engine.borrow().function_version() == shard.cluster().topology().function_version()
 }
 
 /// Whether every shard has installed at least this version.
-fn is_everywhere(shard: &Shard, version: u64) -> bool {
+fn is_installed_on_all_shards(shard: &Shard, version: u64) -> bool {
     let topology = shard.cluster().topology();
-    let has = |shard: &quoris_topology::Shard| shard.function_version >= version;
-    topology.shards().iter().all(|shard| has(shard) || shard.members.is_empty())
+    let has_version = |shard: &quoris_topology::Shard| shard.function_version >= version;
+    topology.shards().iter().all(|shard| has_version(shard) || shard.members.is_empty())
         && shard.engine.borrow().function_version() >= version
 }
 
@@ -137,8 +137,8 @@ async fn wait_until(shard: &Shard, deadline: Instant, condition: impl Fn(&Shard)
     let wait = async {
         while !condition(shard) {
             tokio::select! {
-                () = changed(&mut topology_changes) => {}
-                () = changed(&mut function_changes) => {}
+                () = wait_for_change(&mut topology_changes) => {}
+                () = wait_for_change(&mut function_changes) => {}
             }
         }
     };
@@ -146,8 +146,8 @@ async fn wait_until(shard: &Shard, deadline: Instant, condition: impl Fn(&Shard)
 }
 
 /// Waits for a change. Never completes if the sender is dropped.
-pub(super) async fn changed(what: &mut watch::Receiver<()>) {
-    if what.changed().await.is_err() {
+pub(super) async fn wait_for_change(receiver: &mut watch::Receiver<()>) {
+    if receiver.changed().await.is_err() {
         pending::<()>().await;
     }
 }

@@ -9,7 +9,7 @@ use quoris_resp::encode_command;
 use quoris_topology::{Change, Functions};
 use tokio::time::{Instant, sleep};
 
-use super::propose::{changed, propose_libraries};
+use super::propose::{propose_libraries, wait_for_change};
 use crate::Shard;
 use crate::tags::FUNCTIONS;
 
@@ -45,9 +45,9 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         }
         let delay = if action == SyncAction::None { RETRY_INTERVAL } else { backoff.next_delay() };
         tokio::select! {
-            gone = raft_state.changed() => if gone.is_err() { return },
-            () = changed(&mut topology_changes) => {}
-            () = changed(&mut function_changes) => {}
+            result = raft_state.changed() => if result.is_err() { return },
+            () = wait_for_change(&mut topology_changes) => {}
+            () = wait_for_change(&mut function_changes) => {}
             () = sleep(delay), if action != SyncAction::None => {}
         }
     }
@@ -58,17 +58,19 @@ fn next_action(shard: &Shard) -> SyncAction {
         return SyncAction::None;
     }
     let engine = shard.engine.borrow();
-    let (cluster, here) = (shard.cluster(), engine.function_version());
+    let (cluster, installed) = (shard.cluster(), engine.function_version());
     let topology = cluster.topology();
     let newest = topology.function_version();
-    if newest > here {
+    if newest > installed {
         return SyncAction::Install;
     }
     let reported =
         topology.shard(cluster.formation().shard().id).map(|shard| shard.function_version);
     match reported {
         // The shard's log can be ahead of this node's copy of the topology.
-        Some(reported) if reported < here.min(newest) => SyncAction::Report(here.min(newest)),
+        Some(reported) if reported < installed.min(newest) => {
+            SyncAction::Report(installed.min(newest))
+        }
         Some(_) if newest == 0 && !cluster.is_single_shard() => {
             if engine.function_sources().is_empty() {
                 SyncAction::None
@@ -91,14 +93,14 @@ async fn install(shard: &Shard) {
     if functions.version <= shard.engine.borrow().function_version() {
         return;
     }
-    let is_ours = functions.origin == shard.cluster().formation().shard().id;
-    shard.propose(FUNCTIONS, entry(functions, is_ours));
+    let is_origin = functions.origin == shard.cluster().formation().shard().id;
+    shard.propose(FUNCTIONS, install_entry(functions, is_origin));
 }
 
 /// Builds the entry that installs `functions` in a shard.
-fn entry(functions: &Functions, is_ours: bool) -> Bytes {
+fn install_entry(functions: &Functions, is_origin: bool) -> Bytes {
     let version = functions.version.to_string();
-    let origin: &[u8] = if is_ours { b"ours" } else { b"theirs" };
+    let origin: &[u8] = if is_origin { b"ours" } else { b"theirs" };
     let mut args = vec![&b"quoris.functions"[..], version.as_bytes(), origin];
     args.extend(functions.libraries.iter().map(|source| source.0.as_slice()));
     let mut payload = Vec::new();
@@ -128,7 +130,7 @@ async fn publish(shard: &Shard) {
 }
 
 /// Logs an error if an install entry was applied without bringing the shard up to date.
-pub(crate) fn applied(shard: &Shard, tag: Option<u64>) {
+pub(crate) fn on_entry_applied(shard: &Shard, tag: Option<u64>) {
     let newest = shard.cluster().topology().function_version();
     if tag == Some(FUNCTIONS) && shard.engine.borrow().function_version() < newest {
         tracing::error!(version = newest, "failed to load the cluster's function libraries");
@@ -146,6 +148,6 @@ mod tests {
         let libraries = vec![ByteString(b"#!lua name=a\n\xff".to_vec())];
         let functions = Functions { version: 7, origin: ShardId::new([1; 20]), libraries };
         let expected = b"*4\r\n$16\r\nquoris.functions\r\n$1\r\n7\r\n$6\r\ntheirs\r\n$14\r\n#!lua name=a\n\xff\r\n";
-        assert_eq!(entry(&functions, false), &expected[..]);
+        assert_eq!(install_entry(&functions, false), &expected[..]);
     }
 }

@@ -14,7 +14,7 @@ use quoris_engine::{Args, Engine, REPLAY, Run, SLOT_COUNT};
 use quoris_resp::{Limits, Parsed, RequestParser, encode_command, parse_i64, split_words};
 
 /// Commands that a master propagates although they change no data.
-const NO_EFFECT: [&[u8]; 4] = [b"ping", b"replconf", b"publish", b"spublish"];
+const NO_EFFECT_COMMANDS: [&[u8]; 4] = [b"ping", b"replconf", b"publish", b"spublish"];
 
 /// The parts of a multi-part AOF.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -30,14 +30,14 @@ impl AofParts {
         let Some(lines) = text.strip_suffix(b"\n") else {
             return Err("the manifest is truncated: its last line is incomplete".into());
         };
-        let (mut files, mut last) = (AofParts::default(), 0);
+        let (mut files, mut last_seq) = (AofParts::default(), 0);
         for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"#")) {
-            let invalid = |what: &str| format!("{what}: {}", line.escape_ascii());
+            let invalid = |reason: &str| format!("{reason}: {}", line.escape_ascii());
             let (mut spans, mut bytes) = (Vec::new(), Vec::new());
             split_words(line, &mut spans, &mut bytes).map_err(|error| error.to_string())?;
-            let inline: Vec<&[u8]> = spans.iter().map(|span| span.of(&bytes)).collect();
+            let fields: Vec<&[u8]> = spans.iter().map(|span| span.of(&bytes)).collect();
             // Since Redis 8.0, replication offsets may follow.
-            let [b"file", name, b"seq", number, b"type", kind, ..] = inline[..] else {
+            let [b"file", name, b"seq", number, b"type", kind, ..] = fields[..] else {
                 return Err(invalid("invalid manifest line"));
             };
             if name.contains(&b'/') {
@@ -48,8 +48,8 @@ impl AofParts {
                 b"b" if files.base.is_some() => return Err(invalid("a second base file")),
                 b"b" => files.base = Some(path),
                 b"i" => {
-                    let number = parse_i64(number).filter(|number| *number > last);
-                    last = number.ok_or_else(|| invalid("incremental file out of sequence"))?;
+                    let number = parse_i64(number).filter(|number| *number > last_seq);
+                    last_seq = number.ok_or_else(|| invalid("incremental file out of sequence"))?;
                     files.incremental.push(path);
                 }
                 // History files, which Redis was about to delete.
@@ -72,14 +72,14 @@ pub(super) struct CommandSplitter {
     /// The highest database selected so far.
     pub(super) db_max: u16,
     /// Bytes of an incomplete command or transaction.
-    pub(super) rest: Vec<u8>,
-    /// Offset of `rest` in the file or stream.
+    pub(super) buffered: Vec<u8>,
+    /// Offset of `buffered` in the file or stream.
     pub(super) position: u64,
 }
 
 impl CommandSplitter {
-    /// For the rest of a file or stream from `position` on, where `db` is selected.
-    pub(super) fn at(position: u64, db: u16) -> CommandSplitter {
+    /// Creates a splitter that resumes a file or stream at `position`, with `db` selected.
+    pub(super) fn starting_at(position: u64, db: u16) -> CommandSplitter {
         CommandSplitter { position, db, db_max: db, ..CommandSplitter::default() }
     }
 
@@ -87,19 +87,20 @@ impl CommandSplitter {
     /// Commands that `engine` does not know are rejected, because they would stop every replica
     /// that applies the entry.
     pub(super) fn feed(&mut self, bytes: &[u8], engine: &Engine) -> Result<Vec<u8>, String> {
-        self.rest.extend_from_slice(bytes);
+        self.buffered.extend_from_slice(bytes);
         let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
         let mut payload = Vec::new();
         encode_command(&mut payload, [REPLAY].into_iter());
         let number = self.db.to_string();
         encode_command(&mut payload, [&b"SELECT"[..], number.as_bytes()].into_iter());
-        let (mut at, mut db, mut in_transaction) = (0, self.db, false);
+        let (mut offset, mut db, mut in_transaction) = (0, self.db, false);
         // Lengths of the input and of the payload up to the last complete command or transaction.
-        let (mut ended, mut complete_len) = (0, payload.len());
+        let (mut complete_input_len, mut complete_len) = (0, payload.len());
         let (mut spans, mut inline) = (Vec::new(), Vec::new());
         loop {
-            let rest = &self.rest[at..];
-            let invalid = |what: &str| format!("byte {}: {what}", self.position + at as u64);
+            let rest = &self.buffered[offset..];
+            let invalid =
+                |reason: &str| format!("byte {}: {reason}", self.position + offset as u64);
             let consumed = match rest.first() {
                 None => break,
                 // A timestamp annotation.
@@ -142,20 +143,20 @@ impl CommandSplitter {
                 }
                 Some(_) => return Err(invalid("expected a command")),
             };
-            at += consumed;
+            offset += consumed;
             if !in_transaction {
-                (ended, complete_len, self.db) = (at, payload.len(), db);
+                (complete_input_len, complete_len, self.db) = (offset, payload.len(), db);
             }
         }
         payload.truncate(complete_len);
-        self.rest.drain(..ended);
-        self.position += ended as u64;
+        self.buffered.drain(..complete_input_len);
+        self.position += complete_input_len as u64;
         Ok(payload)
     }
 }
 
-/// Appends the engine's commands that have the effect of a propagated command, whose name is given in
-/// lower case. Returns `None` if its effect cannot be reproduced.
+/// Appends the engine's commands that have the effect of a propagated command, whose name is given
+/// in lower case. Returns `None` if its effect cannot be reproduced.
 fn translate(
     name: &[u8],
     args: &Args<'_>,
@@ -164,8 +165,8 @@ fn translate(
     payload: &mut Vec<u8>,
 ) -> Option<()> {
     let is_subcommand =
-        |name: &[u8]| args.try_get(1).is_some_and(|it| it.eq_ignore_ascii_case(name));
-    let slot_at = |at| number_at(args, at).filter(|slot| usize::from(*slot) < SLOT_COUNT);
+        |name: &[u8]| args.try_get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(name));
+    let slot_at = |index| number_at(args, index).filter(|slot| usize::from(*slot) < SLOT_COUNT);
     let mut flush_slot = |slot: u16| {
         encode_command(
             payload,
@@ -173,15 +174,15 @@ fn translate(
         );
     };
     match name {
-        _ if NO_EFFECT.contains(&name) => {}
+        _ if NO_EFFECT_COMMANDS.contains(&name) => {}
         // The progress of an atomic slot migration. Its keys arrive as ordinary writes.
         b"cluster" if is_subcommand(b"syncslots") => {}
         b"cluster" if is_subcommand(b"flushslot") => flush_slot(slot_at(2)?),
         // TRIMSLOTS RANGES count first last [first last ...]
         b"trimslots" if is_subcommand(b"ranges") => {
             let mut slots = BTreeSet::new();
-            for at in (3..args.len()).step_by(2) {
-                slots.extend(slot_at(at)?..=slot_at(at + 1)?);
+            for index in (3..args.len()).step_by(2) {
+                slots.extend(slot_at(index)?..=slot_at(index + 1)?);
             }
             slots.into_iter().for_each(flush_slot);
         }
@@ -202,8 +203,8 @@ fn translate(
     Some(())
 }
 
-fn number_at(args: &Args<'_>, at: usize) -> Option<u16> {
-    u16::try_from(parse_i64(args.try_get(at)?)?).ok()
+fn number_at(args: &Args<'_>, index: usize) -> Option<u16> {
+    u16::try_from(parse_i64(args.try_get(index)?)?).ok()
 }
 
 #[cfg(test)]
@@ -214,9 +215,9 @@ mod tests {
         crate::empty_engine([0; 16])
     }
 
-    fn command(inline: &[&str]) -> Vec<u8> {
+    fn command(args: &[&str]) -> Vec<u8> {
         let mut bytes = Vec::new();
-        encode_command(&mut bytes, inline.iter().map(|word| word.as_bytes()));
+        encode_command(&mut bytes, args.iter().map(|word| word.as_bytes()));
         bytes
     }
 
@@ -258,23 +259,23 @@ mod tests {
             &["SET", "c", "1"],
         ];
         let mut file = b"#TS:1700000000\r\n".to_vec();
-        parts.iter().for_each(|inline| file.extend(command(inline)));
+        parts.iter().for_each(|args| file.extend(command(args)));
         let end = file.len();
         file.extend(command(&["MULTI"]));
         file.extend(command(&["SET", "never", "1"]));
         for size in [1, 7, 40, 1000] {
             let mut splitter = CommandSplitter::default();
-            let mut applied = Vec::new();
+            let mut payloads = Vec::new();
             for chunk in file.chunks(size) {
                 let payload = splitter.feed(chunk, &engine()).unwrap();
                 let text = String::from_utf8(payload).unwrap();
                 assert_eq!(text.matches("MULTI").count(), text.matches("EXEC").count());
-                applied.push(text);
+                payloads.push(text);
             }
             assert_eq!(splitter.position, end as u64);
-            let all = applied.concat();
+            let all = payloads.concat();
             assert!(all.contains("INCR") && !all.contains("never"), "{all}");
-            let last = applied.iter().rfind(|text| text.contains("\r\nc\r\n")).unwrap();
+            let last = payloads.iter().rfind(|text| text.contains("\r\nc\r\n")).unwrap();
             let selected = last.rfind("SELECT").unwrap();
             assert!(last[selected..].starts_with("SELECT\r\n$1\r\n1"), "{last}");
         }
@@ -291,14 +292,14 @@ mod tests {
         );
         let bad = command(&["SELECT", "x"]);
         assert!(CommandSplitter::default().feed(&bad, &engine()).unwrap_err().contains("database"));
-        for inline in [
+        for args in [
             &["SET", "a"][..],
             &["TRIMSLOTS", "RANGES", "1", "0", "16384"],
             &["quoris.verify"],
             &["JSON.SET", "a"],
         ] {
-            let error = CommandSplitter::default().feed(&command(inline), &engine()).unwrap_err();
-            assert_eq!(error, format!("byte 0: an unknown command, {:?}", inline[0]));
+            let error = CommandSplitter::default().feed(&command(args), &engine()).unwrap_err();
+            assert_eq!(error, format!("byte 0: an unknown command, {:?}", args[0]));
         }
     }
 }

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use quoris_storage::{Disk, OpenMode};
 
 use super::{ImportError, import_error};
-use crate::loading::sizes;
+use crate::loading::file_sizes;
 
 /// The directives that say where Redis keeps its data, and how it loads it.
 #[derive(Clone, Debug)]
@@ -52,13 +52,13 @@ impl DataSet {
 
 /// The data sets in a directory.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct DataSets {
     pub(super) aof: Option<DataSet>,
     pub(super) rdb: Option<DataSet>,
 }
 
 impl RedisFiles {
-    pub(super) fn find(&self, disk: &dyn Disk) -> Result<Found, ImportError> {
+    pub(super) fn find(&self, disk: &dyn Disk) -> Result<DataSets, ImportError> {
         let existing = |name: &str| {
             let path = self.dir.join(name);
             let exists =
@@ -76,17 +76,20 @@ impl RedisFiles {
         } else {
             existing(&self.aof_name)?.map(DataSet::Aof)
         };
-        Ok(Found { aof, rdb: existing(&self.rdb_name)?.map(DataSet::Rdb) })
+        Ok(DataSets { aof, rdb: existing(&self.rdb_name)?.map(DataSet::Rdb) })
     }
 
     /// The data set to load, if there is any.
-    pub(super) fn choose<'a>(&self, found: &'a Found) -> Result<Option<&'a DataSet>, ImportError> {
-        let ignored = |set: &DataSet, now: &str, needed: &str| {
+    pub(super) fn choose<'a>(
+        &self,
+        found: &'a DataSets,
+    ) -> Result<Option<&'a DataSet>, ImportError> {
+        let ignored = |data_set: &DataSet, current: &str, required: &str| {
             let error = format!(
-                "with appendonly {now}, Redis would ignore it and start empty; set appendonly {needed} \
+                "with appendonly {current}, Redis would ignore it and start empty; set appendonly {required} \
                  to load it"
             );
-            Err(import_error(set.path(), error))
+            Err(import_error(data_set.path(), error))
         };
         match (self.appendonly, &found.aof, &found.rdb) {
             (Some(true), None, Some(rdb)) => ignored(rdb, "yes", "no"),
@@ -101,10 +104,10 @@ impl RedisFiles {
         let Ok(found) = self.find(disk) else { return 0 };
         match self.choose(&found) {
             Ok(Some(DataSet::Manifest(_))) => {
-                sizes(disk, &self.dir.join(&self.aof_dir_name), "").iter().sum()
+                file_sizes(disk, &self.dir.join(&self.aof_dir_name), "").iter().sum()
             }
-            Ok(Some(set)) => {
-                disk.open(set.path(), OpenMode::Read).and_then(|file| file.len()).unwrap_or(0)
+            Ok(Some(data_set)) => {
+                disk.open(data_set.path(), OpenMode::Read).and_then(|file| file.len()).unwrap_or(0)
             }
             Ok(None) | Err(_) => 0,
         }

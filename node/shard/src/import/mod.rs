@@ -57,18 +57,18 @@ pub async fn import_rdb(
     disk: &Arc<dyn Disk>,
 ) -> Result<(), ImportError> {
     let found = files.find(&**disk)?;
-    let Some(any) = found.aof.as_ref().or(found.rdb.as_ref()) else { return Ok(()) };
-    let path = any.path();
-    let failed = |error: std::io::Error| import_error(path, error.to_string());
+    let Some(data_set) = found.aof.as_ref().or(found.rdb.as_ref()) else { return Ok(()) };
+    let path = data_set.path();
+    let to_import_error = |error: std::io::Error| import_error(path, error.to_string());
     if !shard.cluster().formation().is_standalone()
-        || options.has_stored_state(&**disk).map_err(failed)?
+        || options.has_stored_state(&**disk).map_err(to_import_error)?
     {
         tracing::info!(path = %path.display(), "ignoring Redis data: only a new standalone node imports it");
         return Ok(());
     }
     let Some(chosen) = files.choose(&found)? else { return Ok(()) };
-    let (path, since) = (chosen.path(), Instant::now());
-    let failed = |error: std::io::Error| import_error(path, error.to_string());
+    let (path, started_at) = (chosen.path(), Instant::now());
+    let to_import_error = |error: std::io::Error| import_error(path, error.to_string());
     tracing::info!(path = %path.display(), "importing Redis data");
     for other in [&found.aof, &found.rdb].into_iter().flatten().filter(|other| *other != chosen) {
         let ignored = other.path().display();
@@ -85,14 +85,14 @@ pub async fn import_rdb(
             load_aof(shard, (parts, seeds), files.load_truncated, &**disk).await?
         }
     };
-    configure(shard, &mut engine).map_err(|problem| import_error(path, problem))?;
+    configure(shard, &mut engine).map_err(|reason| import_error(path, reason))?;
     // Set the engine's time. Otherwise all keys would appear idle since 1970.
-    engine.begin(stamp(shard), Interests::default()).finish();
+    engine.begin_entry(stamp(shard), Interests::default()).finish();
     engine.leave_cluster();
-    write_initial_snapshot(&mut engine, options, disk).await.map_err(failed)?;
+    write_initial_snapshot(&mut engine, options, disk).await.map_err(to_import_error)?;
     let keyspace = engine.keyspace();
     let keys: usize = (0..keyspace.database_count()).map(|db| keyspace.database(db).len()).sum();
-    tracing::info!(keys, path = %path.display(), elapsed = ?since.elapsed(), "imported Redis data");
+    tracing::info!(keys, path = %path.display(), elapsed = ?started_at.elapsed(), "imported Redis data");
     // The snapshot is loaded next, and there may not be enough memory for two copies.
     shard.reclaim.free(vec![engine.into_garbage()]);
     while shard.reclaim.pending() > 0 {
@@ -106,17 +106,19 @@ fn stamp(shard: &Shard) -> Stamp {
     Stamp { now_ms: shard.now_ms(), seed: 0, engine_version: ENGINE_VERSION }
 }
 
-/// Applies the node's replicated settings, and checks that clients can select every database with keys.
+/// Applies the node's replicated settings, and checks that clients can select every database with
+/// keys.
 fn configure(shard: &Shard, engine: &mut Engine) -> Result<(), String> {
-    let mut failed = 0;
+    let mut failed_commands = 0;
     if let Some(payload) = shard.pending_settings.payload_for(engine.settings()) {
-        let mut applying = engine.begin(stamp(shard), Interests::default());
-        failed = applying.run_payload(&payload).expect("the engine knows its settings");
-        drop(applying.finish());
+        let mut entry_cx = engine.begin_entry(stamp(shard), Interests::default());
+        failed_commands =
+            entry_cx.run_payload(&payload).expect("the payload contains only known commands");
+        drop(entry_cx.finish());
     }
     let keyspace = engine.keyspace();
     match (0..keyspace.database_count()).rfind(|db| !keyspace.database(*db).is_empty()) {
-        Some(db) if failed > 0 || db >= engine.settings().databases => {
+        Some(db) if failed_commands > 0 || db >= engine.settings().databases => {
             Err(format!("it has keys in database {db}; set databases to {} or more", db + 1))
         }
         _ => Ok(()),
@@ -133,8 +135,10 @@ async fn load_rdb(
     match byte_at(path, end, disk)? {
         None => {}
         Some(byte) if AOF_FIRST_BYTES.contains(&byte) => {
-            let error =
-                format!("byte {end}: commands follow; give an AOF its name, appendfilename");
+            let error = format!(
+                "byte {end}: commands follow the RDB data; to import an AOF, set \
+                 appendfilename to its name"
+            );
             return Err(import_error(path, error));
         }
         Some(_) => tracing::warn!(path = %path.display(), end, "skipped bytes after an RDB file"),
@@ -153,91 +157,91 @@ async fn load(
     while !loader.has_ended()
         && let Some(chunk) = source.read(CHUNK_BYTES)?
     {
-        let taken = loader.push(&chunk);
-        taken.map_err(|error| import_error(path, at_byte(loader.position(), error)))?;
+        let push_result = loader.push(&chunk);
+        push_result.map_err(|error| import_error(path, error_at_byte(loader.position(), error)))?;
         tokio::task::yield_now().await;
     }
-    let caught_up = loader.parse_buffered();
+    let parse_result = loader.parse_buffered();
     let end = loader.position();
-    caught_up.map_err(|error| import_error(path, at_byte(end, error)))?;
+    parse_result.map_err(|error| import_error(path, error_at_byte(end, error)))?;
     loader.has_ended();
     if let Some(skipped) = loader.skipped().summary() {
         tracing::warn!(path = %path.display(), skipped, "skipped parts of an RDB file");
     }
-    let engine = loader.finish().map_err(|error| import_error(path, at_byte(end, error)))?;
-    let loads = shard.engine.borrow().check_functions_of(&engine);
-    loads.map_err(|error| import_error(path, format!("invalid function library: {error}")))?;
+    let engine = loader.finish().map_err(|error| import_error(path, error_at_byte(end, error)))?;
+    let functions_check = shard.engine.borrow().check_functions_of(&engine);
+    functions_check
+        .map_err(|error| import_error(path, format!("invalid function library: {error}")))?;
     Ok((engine, end))
 }
 
 fn read_manifest(manifest: &Path, disk: &dyn Disk) -> Result<AofParts, ImportError> {
-    let dir = manifest.parent().expect("it is in a directory");
+    let dir = manifest.parent().expect("the manifest has a parent directory");
     let text = read_file(disk, manifest).map_err(|error| {
         let name = manifest.file_name().unwrap_or_default().display();
         import_error(dir, format!("{name}: {error}"))
     })?;
-    AofParts::parse(&text, dir).map_err(|problem| import_error(manifest, problem))
+    AofParts::parse(&text, dir).map_err(|reason| import_error(manifest, reason))
 }
 
 /// Loads the parts of an AOF. With `load_truncated`, the last one may end in the middle of a write.
 async fn load_aof(
     shard: &Shard,
-    (AofParts { base, incremental: writes }, seeds): (AofParts, Seeds),
+    (AofParts { base, incremental: incremental_files }, seeds): (AofParts, Seeds),
     load_truncated: bool,
     disk: &dyn Disk,
 ) -> Result<Engine, ImportError> {
-    let (mut engine, mut keys_end) = (Engine::new(Settings::default(), seeds), 0);
+    let (mut engine, mut rdb_end) = (Engine::new(Settings::default(), seeds), 0);
     // The base file may be a plain AOF, an RDB file, or an RDB preamble followed by commands.
     if let Some(base) = &base
         && let Some(first) = byte_at(base, 0, disk)?
         && !AOF_FIRST_BYTES.contains(&first)
     {
-        (engine, keys_end) = load(shard, (base, seeds), disk).await?;
+        (engine, rdb_end) = load(shard, (base, seeds), disk).await?;
     }
     // The writes may depend on `databases` and `proto-max-bulk-len`. The caller reports a conflict.
     drop(configure(shard, &mut engine));
     // Functions are compiled when they are loaded.
     engine.inherit_script_host(&mut shard.engine.borrow_mut());
-    let mut applied = Ok(());
-    let files = base.iter().map(|path| (path, keys_end));
-    let mut files = files.chain(writes.iter().map(|path| (path, 0))).peekable();
-    while let Some((path, from)) = files.next() {
+    let mut result = Ok(());
+    let files = base.iter().map(|path| (path, rdb_end));
+    let mut files = files.chain(incremental_files.iter().map(|path| (path, 0))).peekable();
+    while let Some((path, start_offset)) = files.next() {
         let may_be_truncated = load_truncated && files.peek().is_none();
-        applied = replay_aof(shard, &mut engine, (path, from, may_be_truncated), disk).await;
-        if applied.is_err() {
+        result = replay_aof(shard, &mut engine, (path, start_offset, may_be_truncated), disk).await;
+        if result.is_err() {
             break;
         }
     }
     shard.engine.borrow_mut().inherit_script_host(&mut engine);
-    applied.map(|()| engine)
+    result.map(|()| engine)
 }
 
-/// Replays the commands of an AOF file from offset `from`.
+/// Replays the commands of an AOF file from `start_offset`.
 async fn replay_aof(
     shard: &Shard,
     engine: &mut Engine,
-    (path, from, may_be_truncated): (&Path, u64, bool),
+    (path, start_offset, may_be_truncated): (&Path, u64, bool),
     disk: &dyn Disk,
 ) -> Result<(), ImportError> {
     let mut source = FileReader::open(shard, path, disk)?;
-    source.offset = from;
-    let mut splitter = CommandSplitter::at(from, 0);
+    source.offset = start_offset;
+    let mut splitter = CommandSplitter::starting_at(start_offset, 0);
     // Read at least as much as is pending, so that reparsing an incomplete command takes linear
     // time.
-    while let Some(chunk) = source.read(CHUNK_BYTES.max(splitter.rest.len()))? {
-        let payload =
-            splitter.feed(&chunk, engine).map_err(|problem| import_error(path, problem))?;
-        let mut applying = engine.begin(stamp(shard), Interests::default());
-        applying.run_payload(&payload).expect("the splitter passes only known commands");
-        if let Some(error) = applying.finish().replay_error {
+    while let Some(chunk) = source.read(CHUNK_BYTES.max(splitter.buffered.len()))? {
+        let payload = splitter.feed(&chunk, engine).map_err(|reason| import_error(path, reason))?;
+        let mut entry_cx = engine.begin_entry(stamp(shard), Interests::default());
+        entry_cx.run_payload(&payload).expect("the splitter passes only known commands");
+        if let Some(error) = entry_cx.finish().replay_error {
             return Err(import_error(path, format!("before byte {}: {error}", splitter.position)));
         }
         tokio::task::yield_now().await;
     }
-    match splitter.rest.len() {
+    match splitter.buffered.len() {
         0 => Ok(()),
-        left if may_be_truncated => {
-            tracing::warn!(path = %path.display(), bytes = left, "ignored a truncated write at the end of the AOF");
+        trailing_bytes if may_be_truncated => {
+            tracing::warn!(path = %path.display(), bytes = trailing_bytes, "ignored a truncated write at the end of the AOF");
             Ok(())
         }
         _ => Err(import_error(
@@ -248,7 +252,7 @@ async fn replay_aof(
 }
 
 fn byte_at(path: &Path, offset: u64, disk: &dyn Disk) -> Result<Option<u8>, ImportError> {
-    let read = disk.open(path, OpenMode::Read).and_then(|file| {
+    let read_result = disk.open(path, OpenMode::Read).and_then(|file| {
         if offset >= file.len()? {
             return Ok(None);
         }
@@ -256,7 +260,7 @@ fn byte_at(path: &Path, offset: u64, disk: &dyn Disk) -> Result<Option<u8>, Impo
         file.read_exact_at(&mut byte, offset)?;
         Ok(Some(byte[0]))
     });
-    read.map_err(|error| import_error(path, error.to_string()))
+    read_result.map_err(|error| import_error(path, error.to_string()))
 }
 
 /// Reads a file sequentially.
@@ -274,17 +278,17 @@ impl FileReader<'_> {
         path: &'a Path,
         disk: &dyn Disk,
     ) -> Result<FileReader<'a>, ImportError> {
-        let failed = |error: std::io::Error| import_error(path, error.to_string());
-        let file = disk.open(path, OpenMode::Read).map_err(failed)?;
-        let len = file.len().map_err(failed)?;
+        let to_import_error = |error: std::io::Error| import_error(path, error.to_string());
+        let file = disk.open(path, OpenMode::Read).map_err(to_import_error)?;
+        let len = file.len().map_err(to_import_error)?;
         Ok(FileReader { path, file, offset: 0, len, progress: &shard.loading.progress })
     }
 
     /// Returns up to `bytes_max` bytes, or `None` at the end of the file.
     fn read(&mut self, bytes_max: usize) -> Result<Option<Vec<u8>>, ImportError> {
         let mut chunk = vec![0; (self.len - self.offset).min(bytes_max as u64) as usize];
-        let read = self.file.read_exact_at(&mut chunk, self.offset);
-        read.map_err(|error| import_error(self.path, error.to_string()))?;
+        let read_result = self.file.read_exact_at(&mut chunk, self.offset);
+        read_result.map_err(|error| import_error(self.path, error.to_string()))?;
         self.offset += chunk.len() as u64;
         self.progress.advance(chunk.len());
         Ok(Some(chunk).filter(|chunk| !chunk.is_empty()))
@@ -312,7 +316,7 @@ async fn write_initial_snapshot(
     Ok(())
 }
 
-fn at_byte(position: u64, error: quoris_engine::RdbError) -> String {
+fn error_at_byte(position: u64, error: quoris_engine::RdbError) -> String {
     format!("byte {position}: {error}")
 }
 

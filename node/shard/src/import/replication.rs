@@ -1,7 +1,7 @@
 //! Converts the replication stream of an upstream master into entries of the shard's log.
 //!
-//! Each entry is a [replay](quoris_engine::REPLAY), so only the master's deletions remove a key or a field.
-//! Reads use the clock and do not see an expired key, as on a Redis replica.
+//! Each entry is a [replay](quoris_engine::REPLAY), so only the master's deletions remove a key or
+//! a field. Reads use the clock and do not see an expired key, as on a Redis replica.
 
 use std::rc::Rc;
 
@@ -14,7 +14,7 @@ use crate::Shard;
 use crate::migration::ProposalOutcome;
 
 /// Requests that remove all keys and functions, and set [`Settings::sync_incomplete`].
-pub(crate) fn clear(sync_incomplete: bool) -> Vec<u8> {
+pub(crate) fn clear_requests(sync_incomplete: bool) -> Vec<u8> {
     let mut requests = Vec::new();
     encode_command(&mut requests, [&b"FLUSHALL"[..], b"ASYNC"].into_iter());
     encode_command(&mut requests, [&b"FUNCTION"[..], b"FLUSH"].into_iter());
@@ -23,9 +23,9 @@ pub(crate) fn clear(sync_incomplete: bool) -> Vec<u8> {
 }
 
 fn set_incomplete(requests: &mut Vec<u8>, is_incomplete: bool) {
-    let words =
+    let args =
         ["quoris.setting", Settings::SYNC_INCOMPLETE, if is_incomplete { "yes" } else { "no" }];
-    encode_command(requests, words.map(str::as_bytes).into_iter());
+    encode_command(requests, args.map(str::as_bytes).into_iter());
 }
 
 /// Maximum size of a write or transaction, half the maximum size of an entry.
@@ -37,17 +37,17 @@ const WRITE_BYTES_MAX: usize = 1 << 30;
 pub struct ReplicationImporter {
     shard: Rc<Shard>,
     /// `Some` until the RDB file has ended.
-    file: Option<RdbToCommands>,
+    rdb_converter: Option<RdbToCommands>,
     splitter: CommandSplitter,
 }
 
 impl ReplicationImporter {
     /// Empties the shard and starts a full resync. Must be called on the leader.
     pub fn begin(shard: &Rc<Shard>) -> ReplicationImporter {
-        shard.propose_with_callback(clear(true).into(), drop);
+        shard.propose_with_callback(clear_requests(true).into(), drop);
         ReplicationImporter {
             shard: Rc::clone(shard),
-            file: Some(RdbToCommands::default()),
+            rdb_converter: Some(RdbToCommands::default()),
             splitter: CommandSplitter::default(),
         }
     }
@@ -59,10 +59,11 @@ impl ReplicationImporter {
     /// Returns a message if the stream is invalid, a write cannot be applied or this node has lost
     /// leadership.
     pub async fn feed(&mut self, bytes: &[u8]) -> Result<(), String> {
-        let Some(file) = &mut self.file else { return self.write(bytes).await };
+        let Some(file) = &mut self.rdb_converter else { return self.apply_requests(bytes).await };
         let mut requests = Vec::new();
-        file.push(bytes, &mut requests).map_err(|error| super::at_byte(file.position(), error))?;
-        self.write(&requests).await
+        file.push(bytes, &mut requests)
+            .map_err(|error| super::error_at_byte(file.position(), error))?;
+        self.apply_requests(&requests).await
     }
 
     /// Ends the RDB file. The following bytes start at `offset` in the master's replication stream.
@@ -70,36 +71,36 @@ impl ReplicationImporter {
     /// # Errors
     /// As for [`ReplicationImporter::feed`].
     pub async fn end_file(&mut self, offset: u64) -> Result<(), String> {
-        let Some(file) = &mut self.file else { return Ok(()) };
+        let Some(file) = &mut self.rdb_converter else { return Ok(()) };
         let mut requests = Vec::new();
-        file.finish(&mut requests).map_err(|error| super::at_byte(file.position(), error))?;
+        file.finish(&mut requests).map_err(|error| super::error_at_byte(file.position(), error))?;
         if let Some(skipped) = file.skipped().summary() {
             tracing::warn!(skipped, "skipped parts of the master's RDB file");
         }
         let db = file.stream_db();
-        self.write(&requests).await?;
+        self.apply_requests(&requests).await?;
         requests.clear();
         set_incomplete(&mut requests, false);
-        self.put(requests).await?;
-        (self.file, self.splitter) = (None, CommandSplitter::at(offset, db));
+        self.commit(requests).await?;
+        (self.rdb_converter, self.splitter) = (None, CommandSplitter::starting_at(offset, db));
         Ok(())
     }
 
     /// The replication offset up to which the stream has been applied.
-    pub fn applied(&self) -> u64 {
+    pub fn applied_offset(&self) -> u64 {
         self.splitter.position
     }
 
     /// Bytes received after that offset, which belong to an incomplete write or transaction.
-    pub fn waiting_bytes(&self) -> usize {
-        self.splitter.rest.len()
+    pub fn buffered_bytes(&self) -> usize {
+        self.splitter.buffered.len()
     }
 
-    async fn write(&mut self, requests: &[u8]) -> Result<(), String> {
-        if self.waiting_bytes() + requests.len() > WRITE_BYTES_MAX {
+    async fn apply_requests(&mut self, requests: &[u8]) -> Result<(), String> {
+        if self.buffered_bytes() + requests.len() > WRITE_BYTES_MAX {
             return Err(format!("a write of more than {WRITE_BYTES_MAX} bytes"));
         }
-        let before = self.applied();
+        let start_offset = self.applied_offset();
         let payload = self.splitter.feed(requests, &self.shard.engine.borrow())?;
         if self.splitter.db_max >= self.shard.engine.borrow().settings().databases {
             return Err(format!(
@@ -107,13 +108,13 @@ impl ReplicationImporter {
                 self.splitter.db_max
             ));
         }
-        if self.applied() == before {
+        if self.applied_offset() == start_offset {
             return Ok(());
         }
-        self.put(payload).await
+        self.commit(payload).await
     }
 
-    async fn put(&self, payload: Vec<u8>) -> Result<(), String> {
+    async fn commit(&self, payload: Vec<u8>) -> Result<(), String> {
         match self.shard.propose_and_wait(payload.into()).await {
             ProposalOutcome::Applied => Ok(()),
             ProposalOutcome::Rejected => Err(self.shard.replay_error.take().unwrap_or_default()),
@@ -126,8 +127,8 @@ impl ReplicationImporter {
 
 impl Drop for ReplicationImporter {
     fn drop(&mut self) {
-        if self.file.is_some() {
-            self.shard.propose_with_callback(clear(false).into(), drop);
+        if self.rdb_converter.is_some() {
+            self.shard.propose_with_callback(clear_requests(false).into(), drop);
         }
     }
 }

@@ -29,14 +29,14 @@ type Callback = Box<dyn FnOnce(ProposalOutcome)>;
 #[derive(Default)]
 pub(crate) struct PendingProposals {
     last_tag: Cell<u64>,
-    waiting: RefCell<BTreeMap<u64, Callback>>,
+    callbacks: RefCell<BTreeMap<u64, Callback>>,
 }
 
 impl PendingProposals {
     /// Runs the callback for `tag`. Returns whether there was one.
     fn complete(&self, tag: Option<u64>, outcome: ProposalOutcome) -> bool {
         let Some(tag) = tag.filter(|tag| MIGRATION.contains(tag)) else { return false };
-        let waiting = self.waiting.borrow_mut().remove(&tag);
+        let waiting = self.callbacks.borrow_mut().remove(&tag);
         let is_known = waiting.is_some();
         waiting.into_iter().for_each(|callback| callback(outcome));
         is_known
@@ -73,17 +73,17 @@ fn transition_entry(
     let mut args =
         vec![&b"quoris.slots"[..], transition.keyword(), job.as_bytes(), attempt.as_bytes()];
     args.extend(slots.split(' ').map(str::as_bytes));
-    encoded(args.into_iter())
+    encode_payload(args.into_iter())
 }
 
 /// Builds the entry that imports one chunk.
 pub(super) fn import_entry((job, attempt): (JobId, u32), records: &[u8]) -> Bytes {
     let (job, attempt) = (job.to_string(), attempt.to_string());
     let args = [b"quoris.import", job.as_bytes(), attempt.as_bytes(), records];
-    encoded(args.into_iter())
+    encode_payload(args.into_iter())
 }
 
-fn encoded<'a>(args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) -> Bytes {
+fn encode_payload<'a>(args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) -> Bytes {
     let mut payload = Vec::with_capacity(args.clone().map(|arg| arg.len() + 16).sum());
     encode_command(&mut payload, args);
     payload.into()
@@ -100,7 +100,7 @@ impl Shard {
         let proposals = &self.migration.proposals;
         let tag = proposals.last_tag.get().max(MIGRATION.start) + 1;
         proposals.last_tag.set(tag);
-        proposals.waiting.borrow_mut().insert(tag, Box::new(callback));
+        proposals.callbacks.borrow_mut().insert(tag, Box::new(callback));
         self.propose(tag, payload);
     }
 
@@ -114,11 +114,11 @@ impl Shard {
         self.propose_and_wait(transition_entry(transition, attempt, slots)).await
     }
 
-    /// Records the users and settings of the cluster in the log, for point-in-time recovery. Returns
-    /// whether the entry is known to be committed.
+    /// Records the users and settings of the cluster in the log, for point-in-time recovery.
+    /// Returns whether the entry is known to be committed.
     pub async fn log_cluster_config(&self, text: &[u8]) -> bool {
         self.engine_version() >= quoris_engine::version::BACKUP_COMMANDS
-            && self.propose_and_wait(encoded([b"quoris.config", text].into_iter())).await
+            && self.propose_and_wait(encode_payload([b"quoris.config", text].into_iter())).await
                 == ProposalOutcome::Applied
     }
 
@@ -132,16 +132,17 @@ impl Shard {
     }
 }
 
-/// Completes the proposal with `tag`, which was applied with `failed` failing commands.
-pub(crate) fn applied(shard: &Shard, tag: Option<u64>, failed: usize) {
-    let outcome = if failed == 0 { ProposalOutcome::Applied } else { ProposalOutcome::Rejected };
+/// Completes the proposal with `tag`, whose entry was applied with `failed_commands` errors.
+pub(crate) fn on_entry_applied(shard: &Shard, tag: Option<u64>, failed_commands: usize) {
+    let outcome =
+        if failed_commands == 0 { ProposalOutcome::Applied } else { ProposalOutcome::Rejected };
     if shard.migration.proposals.complete(tag, outcome) {
         shard.migration.notify();
     }
 }
 
 /// Completes the proposal with `tag`, which was rejected or whose outcome is unknown.
-pub(crate) fn lost(shard: &Shard, tag: u64) {
+pub(crate) fn on_proposal_lost(shard: &Shard, tag: u64) {
     if shard.migration.proposals.complete(Some(tag), ProposalOutcome::Unknown) {
         shard.migration.notify();
     }
@@ -154,7 +155,7 @@ mod tests {
     #[test]
     fn transition_entry_encodes_job_attempt_and_slots() {
         let mut slots = SlotSet::default();
-        ["0-9", "12"].iter().for_each(|arg| slots.add_range(arg).expect("a range"));
+        ["0-9", "12"].iter().for_each(|arg| slots.add_range(arg).expect("the range is valid"));
         let entry = transition_entry(SlotTransition::Seal, (JobId::new([7; 20]), 3), &slots);
         let expected = format!(
             "*6\r\n$12\r\nquoris.slots\r\n$4\r\nseal\r\n$40\r\n{}\r\n$1\r\n3\r\n$3\r\n0-9\r\n$2\r\n12\r\n",

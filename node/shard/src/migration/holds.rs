@@ -19,22 +19,24 @@ impl Shard {
     }
 
     /// Whether a command for `slot`, which the topology routes to `route`, must wait.
-    pub fn must_hold(&self, slot: Slot, leads: bool, route: &Route) -> bool {
+    pub fn must_hold(&self, slot: Slot, is_leader: bool, route: &Route) -> bool {
         if self.migration.sealing.borrow().contains(slot) {
             return true;
         }
         let engine = self.engine.borrow();
         let slots = engine.keyspace().slots();
-        let is_here = matches!(route, Route::Local);
+        let is_local = matches!(route, Route::Local);
         match slots.state(slot) {
             // A redirect before the release would be bounced back by the target.
-            SlotState::Sealed if leads => !self.migration.released.borrow().contains(slot),
+            SlotState::Sealed if is_leader => !self.migration.released.borrow().contains(slot),
             SlotState::Served => {
-                !is_here
-                    && leads
-                    && slots.attempt(slot).is_some_and(|last| self.is_topology_behind(last.job))
+                !is_local
+                    && is_leader
+                    && slots
+                        .attempt(slot)
+                        .is_some_and(|attempt| self.is_topology_behind(attempt.job))
             }
-            SlotState::Sealed | SlotState::Staged | SlotState::Dropped => is_here,
+            SlotState::Sealed | SlotState::Staged | SlotState::Dropped => is_local,
         }
     }
 
@@ -42,9 +44,9 @@ impl Shard {
     /// node's copy of the topology.
     fn is_topology_behind(&self, job: [u8; 20]) -> bool {
         let topology = self.cluster.topology();
-        let home = self.cluster.formation().shard().id;
+        let own_shard = self.cluster.formation().shard().id;
         let job = topology.migration(JobId::new(job));
-        job.is_some_and(|job| job.to == home && !job.is_decided())
+        job.is_some_and(|job| job.to == own_shard && !job.is_decided())
     }
 
     /// Holds all commands for `slots` while their seal entry is in flight.

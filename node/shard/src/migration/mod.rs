@@ -48,7 +48,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use self::entries::PendingProposals;
-pub(crate) use self::entries::{ProposalOutcome, applied, lost};
+pub(crate) use self::entries::{ProposalOutcome, on_entry_applied, on_proposal_lost};
 use self::receiver::ImportProgress;
 pub use self::receiver::ShardMigrationHandler;
 use crate::Shard;
@@ -72,8 +72,8 @@ pub(crate) struct MigrationState {
     signal: watch::Sender<()>,
     /// Whether dropped slots may have keys left to free.
     has_garbage: Cell<bool>,
-    accepted: mpsc::UnboundedSender<receiver::IncomingStream>,
-    inbox: RefCell<Option<mpsc::UnboundedReceiver<receiver::IncomingStream>>>,
+    stream_sender: mpsc::UnboundedSender<receiver::IncomingStream>,
+    stream_receiver: RefCell<Option<mpsc::UnboundedReceiver<receiver::IncomingStream>>>,
 }
 
 impl Default for MigrationState {
@@ -86,8 +86,8 @@ impl Default for MigrationState {
             imports: RefCell::default(),
             signal: watch::channel(()).0,
             has_garbage: Cell::new(false),
-            accepted,
-            inbox: RefCell::new(Some(inbox)),
+            stream_sender: accepted,
+            stream_receiver: RefCell::new(Some(inbox)),
         }
     }
 }
@@ -128,7 +128,7 @@ enum TaskId {
 /// Spawns a task for each job side that this node leads and for each incoming stream. Runs until
 /// dropped.
 pub(crate) async fn run(shard: Rc<Shard>) {
-    let Some(mut inbox) = shard.migration.inbox.take() else { return };
+    let Some(mut inbox) = shard.migration.stream_receiver.take() else { return };
     let (mut raft_state, mut topology) = (shard.group().watch(), shard.cluster().changes());
     let mut tasks: JoinSet<TaskId> = JoinSet::new();
     let mut running = BTreeSet::new();
@@ -142,8 +142,8 @@ pub(crate) async fn run(shard: Rc<Shard>) {
             }
         }
         tokio::select! {
-            gone = raft_state.changed() => if gone.is_err() { return },
-            gone = topology.changed() => if gone.is_err() { return },
+            result = raft_state.changed() => if result.is_err() { return },
+            result = topology.changed() => if result.is_err() { return },
             accepted = inbox.recv() => {
                 let Some(accepted) = accepted else { return };
                 let shard = Rc::downgrade(&shard);
@@ -152,7 +152,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
                     TaskId::Stream
                 });
             }
-            Some(ended) = tasks.join_next(), if !tasks.is_empty() => match ended {
+            Some(result) = tasks.join_next(), if !tasks.is_empty() => match result {
                 Ok(task) => { running.remove(&task); }
                 Err(error) => tracing::error!(%error, "migration task failed"),
             },
@@ -215,28 +215,28 @@ impl LeaderJobContext {
     /// term.
     fn job(&self) -> Option<Migration> {
         let group = self.shard.group();
-        let leads = group.is_leader() && group.term() == self.term;
-        leads.then(|| self.shard.cluster().topology().migration(self.id).cloned()).flatten()
+        let is_leader = group.is_leader() && group.term() == self.term;
+        is_leader.then(|| self.shard.cluster().topology().migration(self.id).cloned()).flatten()
     }
 
     /// Returns the job's state according to this shard's log, and the slots that are in that state.
-    fn mark(&self, job: &Migration) -> (LocalSlotState, SlotSet) {
+    fn local_slot_state(&self, job: &Migration) -> (LocalSlotState, SlotSet) {
         let engine = self.shard.engine.borrow();
         let slots = engine.keyspace().slots();
-        let mut mark = LocalSlotState::None;
-        let marked = job.slots().filter_map(|slot| {
+        let mut local_state = LocalSlotState::None;
+        let job_slots = job.slots().filter_map(|slot| {
             let state = slots.state(slot);
             let attempt =
                 slots.attempt(slot).filter(|attempt| attempt.job == *self.id.as_bytes())?;
-            mark = match state {
+            local_state = match state {
                 SlotState::Sealed => LocalSlotState::Sealed(attempt.number as u32),
                 SlotState::Staged => LocalSlotState::Staged(attempt.number as u32),
                 SlotState::Served | SlotState::Dropped => return None,
             };
             Some(slot)
         });
-        let marked = marked.collect();
-        (mark, marked)
+        let job_slots = job_slots.collect();
+        (local_state, job_slots)
     }
 }
 

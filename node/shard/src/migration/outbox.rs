@@ -114,7 +114,9 @@ impl Outbox {
 mod tests {
     use super::*;
 
-    fn taken(outbox: &Outbox, stream: u64) -> Option<u64> {
+    /// Polls for a chunk and returns its number: `Some(0)` if pending, `None` if the stream has
+    /// ended.
+    fn next_chunk_number(outbox: &Outbox, stream: u64) -> Option<u64> {
         match outbox.poll_chunk(stream, &mut Context::from_waker(Waker::noop())) {
             Poll::Ready(chunk) => chunk.map(|chunk| chunk.number),
             Poll::Pending => Some(0),
@@ -126,14 +128,20 @@ mod tests {
         let outbox = Outbox::default();
         (0..4).for_each(|_| outbox.push(vec![0; 10]));
         let old = outbox.begin_stream();
-        assert_eq!([taken(&outbox, old), taken(&outbox, old)], [Some(1), Some(2)]);
+        assert_eq!(
+            [next_chunk_number(&outbox, old), next_chunk_number(&outbox, old)],
+            [Some(1), Some(2)]
+        );
         assert!(outbox.ack(1) && outbox.ack(1) && !outbox.ack(0) && !outbox.ack(5));
-        assert_eq!((outbox.bytes(), taken(&outbox, old)), (30, Some(3)));
+        assert_eq!((outbox.bytes(), next_chunk_number(&outbox, old)), (30, Some(3)));
         let new = outbox.begin_stream();
-        assert_eq!((taken(&outbox, old), taken(&outbox, new)), (None, Some(2)));
+        assert_eq!(
+            (next_chunk_number(&outbox, old), next_chunk_number(&outbox, new)),
+            (None, Some(2))
+        );
         assert!(outbox.ack(4));
-        assert_eq!((outbox.bytes(), taken(&outbox, new)), (0, Some(0)));
+        assert_eq!((outbox.bytes(), next_chunk_number(&outbox, new)), (0, Some(0)));
         outbox.push(vec![0; WINDOW_BYTES]);
-        assert_eq!((outbox.has_room(), taken(&outbox, new)), (false, Some(5)));
+        assert_eq!((outbox.has_room(), next_chunk_number(&outbox, new)), (false, Some(5)));
     }
 }

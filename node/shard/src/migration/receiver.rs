@@ -97,7 +97,7 @@ impl MigrationHandler for ShardMigrationHandler {
         let (acks, pending) = tokio::sync::mpsc::unbounded_channel();
         if let Some(shard) = self.0.upgrade() {
             // The send fails only if the node is stopping.
-            let _ = shard.migration.accepted.send(IncomingStream { header, chunks, acks });
+            let _ = shard.migration.stream_sender.send(IncomingStream { header, chunks, acks });
         }
         let pending = stream::unfold(pending, |mut pending| async move {
             pending.recv().await.map(|ack| (ack, pending))
@@ -111,8 +111,8 @@ fn new_ack(status: Status, number: u64, reason: &str) -> ChunkAck {
 }
 
 /// Serves a stream until it ends.
-pub(super) async fn receive(shard: Weak<Shard>, accepted: IncomingStream) {
-    let IncomingStream { header, mut chunks, acks } = accepted;
+pub(super) async fn receive(shard: Weak<Shard>, incoming: IncomingStream) {
+    let IncomingStream { header, mut chunks, acks } = incoming;
     let Some(shard) = shard.upgrade() else { return };
     let (Ok(id), Ok(attempt)) = (header.job[..].try_into(), u32::try_from(header.attempt)) else {
         return;
@@ -121,8 +121,8 @@ pub(super) async fn receive(shard: Weak<Shard>, accepted: IncomingStream) {
     let ctx = LeaderJobContext::new(shard, id);
     let progress = match admit(&ctx, attempt).await {
         Ok(progress) => progress,
-        Err(refusal) => {
-            let _ = acks.send(refusal);
+        Err(rejection) => {
+            let _ = acks.send(rejection);
             return;
         }
     };
@@ -159,21 +159,22 @@ pub(super) async fn receive(shard: Weak<Shard>, accepted: IncomingStream) {
 /// Builds the acknowledgment for the current state.
 fn current_ack(ctx: &LeaderJobContext, job: &Migration, progress: &ImportProgress) -> ChunkAck {
     let number = progress.applied.get();
-    let is_over = job.attempt != progress.attempt || job.phase == Phase::Cancelled;
-    if is_over || progress.is_broken.get() {
+    let has_ended = job.attempt != progress.attempt || job.phase == Phase::Cancelled;
+    if has_ended || progress.is_broken.get() {
         return new_ack(Status::Lost, number, "the target failed to import all chunks");
     }
-    let is_served = job.phase == Phase::Moved && ctx.mark(job).0 == LocalSlotState::None;
+    let is_served =
+        job.phase == Phase::Moved && ctx.local_slot_state(job).0 == LocalSlotState::None;
     new_ack(if is_served { Status::Serving } else { Status::Accepting }, number, "")
 }
 
 /// Returns the progress of an attempt. For a new attempt, stages the slots first. The error is the
 /// rejection to send to the source.
 async fn admit(ctx: &LeaderJobContext, attempt: u32) -> Result<Rc<ImportProgress>, ChunkAck> {
-    let not_yet = |reason: &str| new_ack(Status::NotReady, 0, reason);
-    let lost = |reason: &str| new_ack(Status::Lost, 0, reason);
+    let not_ready_ack = |reason: &str| new_ack(Status::NotReady, 0, reason);
+    let lost_ack = |reason: &str| new_ack(Status::Lost, 0, reason);
     if ctx.shard.group().renew_lease().await.is_err() {
-        return Err(not_yet("the target has another leader"));
+        return Err(not_ready_ack("the target has another leader"));
     }
     let deadline = Instant::now() + ATTEMPT_TIMEOUT;
     let mut signal = ChangeSignal::subscribe(&ctx.shard);
@@ -182,26 +183,28 @@ async fn admit(ctx: &LeaderJobContext, attempt: u32) -> Result<Rc<ImportProgress
         match ctx.job() {
             Some(job) if job.attempt >= attempt => break job,
             _ if timeout_at(deadline, signal.wait()).await.is_err() => {
-                return Err(not_yet("the attempt is not in the target's topology yet"));
+                return Err(not_ready_ack("the attempt is not in the target's topology yet"));
             }
             _ => {}
         }
     };
     if job.attempt > attempt || job.phase == Phase::Cancelled {
-        return Err(lost("the attempt has ended"));
+        return Err(lost_ack("the attempt has ended"));
     }
-    let known = ctx.shard.migration.imports.borrow().get(&ctx.id).cloned();
-    let is_same =
+    let existing = ctx.shard.migration.imports.borrow().get(&ctx.id).cloned();
+    let is_same_attempt =
         |progress: &Rc<ImportProgress>| (progress.attempt, progress.term) == (attempt, ctx.term);
-    if let Some(progress) = known.filter(is_same) {
+    if let Some(progress) = existing.filter(is_same_attempt) {
         return Ok(progress);
     }
-    match ctx.mark(&job).0 {
+    match ctx.local_slot_state(&job).0 {
         LocalSlotState::None if job.phase == Phase::Moved => {
             return Ok(ImportProgress::new(attempt, ctx.term));
         }
         LocalSlotState::Staged(staged) if staged == attempt => {
-            return Err(lost("the target has a new leader and lost track of the received chunks"));
+            return Err(lost_ack(
+                "the target has a new leader and lost track of the received chunks",
+            ));
         }
         _ => {}
     }
@@ -219,8 +222,8 @@ async fn admit(ctx: &LeaderJobContext, attempt: u32) -> Result<Rc<ImportProgress
             Ok(progress)
         }
         ProposalOutcome::Rejected => {
-            Err(not_yet("the target has keys in the slots, or they are part of another job"))
+            Err(not_ready_ack("the target has keys in the slots, or they are part of another job"))
         }
-        ProposalOutcome::Unknown => Err(not_yet("the target has no quorum")),
+        ProposalOutcome::Unknown => Err(not_ready_ack("the target has no quorum")),
     }
 }

@@ -47,7 +47,8 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(500);
 /// State of the attempt that this leader is running.
 struct ActiveAttempt {
     attempt: u32,
-    carrier: u64,
+    /// Random token that identifies this leader as the one that began the attempt.
+    leader_token: u64,
     channel: Rc<TransferChannel>,
     /// The task that maintains the stream to the target. Aborted on drop.
     _streams: JoinSet<()>,
@@ -67,7 +68,7 @@ struct ActiveAttempt {
 struct TransferChannel {
     outbox: Outbox,
     /// Why the attempt must be restarted, if it must.
-    lost: RefCell<Option<String>>,
+    restart_reason: RefCell<Option<String>>,
     /// The target has staged the slots for this attempt.
     is_staged: Cell<bool>,
     /// The target serves the slots.
@@ -84,9 +85,11 @@ pub(super) async fn run(ctx: &LeaderJobContext) {
     loop {
         signal.mark_seen();
         let Some(job) = ctx.job() else { break };
-        let (mark, slots) = ctx.mark(&job);
-        let is_ours = |it: &ActiveAttempt| (it.attempt, it.carrier) == (job.attempt, job.carrier);
-        match job.source_action(mark, active.as_ref().is_some_and(is_ours)) {
+        let (local_state, slots) = ctx.local_slot_state(&job);
+        let is_current = |candidate: &ActiveAttempt| {
+            (candidate.attempt, candidate.leader_token) == (job.attempt, job.leader_token)
+        };
+        match job.source_action(local_state, active.as_ref().is_some_and(is_current)) {
             SourceAction::Wait => signal.wait().await,
             SourceAction::Begin if job.is_paused => {
                 signal.wait().await;
@@ -97,13 +100,15 @@ pub(super) async fn run(ctx: &LeaderJobContext) {
             }
             SourceAction::Continue => {
                 let current = active.as_mut().expect("this leader runs the attempt");
-                if let Err(error) = ctx.advance_attempt(&job, mark, current, &mut signal).await {
+                if let Err(error) =
+                    ctx.advance_attempt(&job, local_state, current, &mut signal).await
+                {
                     tracing::warn!(job = %job.id, attempt = job.attempt, %error, "migration attempt failed");
                     (active, reason) = (None, error);
                 }
             }
             SourceAction::Unseal => {
-                let LocalSlotState::Sealed(attempt) = mark else { continue };
+                let LocalSlotState::Sealed(attempt) = local_state else { continue };
                 if ctx
                     .shard
                     .transition_slots(SlotTransition::Serve, (job.id, attempt), &slots)
@@ -114,7 +119,7 @@ pub(super) async fn run(ctx: &LeaderJobContext) {
                 }
             }
             SourceAction::Drop => {
-                let LocalSlotState::Sealed(attempt) = mark else { continue };
+                let LocalSlotState::Sealed(attempt) = local_state else { continue };
                 ctx.wait_for_target(active.as_ref(), &mut signal).await;
                 ctx.shard.release_slots(&slots);
                 if ctx.shard.transition_slots(SlotTransition::Drop, (job.id, attempt), &slots).await
@@ -141,19 +146,19 @@ impl LeaderJobContext {
     /// or the outcome is unknown.
     async fn begin_attempt(&self, job: &Migration, reason: String) -> Option<ActiveAttempt> {
         let shard = &self.shard;
-        let (attempt, carrier) = (job.attempt + 1, shard.rng.borrow_mut().next_u64());
-        self.propose_step(Step::Begin { attempt, carrier, reason }).await;
+        let (attempt, leader_token) = (job.attempt + 1, shard.rng.borrow_mut().next_u64());
+        self.propose_step(Step::Begin { attempt, leader_token, reason }).await;
         let mut signal = ChangeSignal::subscribe(shard);
-        let until = Instant::now() + CONFIRM_TIMEOUT;
+        let deadline = Instant::now() + CONFIRM_TIMEOUT;
         let job = loop {
             signal.mark_seen();
             let job = self.job()?;
-            if job.attempt >= attempt || job.is_decided() || Instant::now() >= until {
+            if job.attempt >= attempt || job.is_decided() || Instant::now() >= deadline {
                 break job;
             }
             signal.wait().await;
         };
-        if (job.attempt, job.carrier) != (attempt, carrier) || job.is_decided() {
+        if (job.attempt, job.leader_token) != (attempt, leader_token) || job.is_decided() {
             return None;
         }
         // Wait while a paused script borrows the engine.
@@ -170,14 +175,14 @@ impl LeaderJobContext {
         let delay = (1..attempt.min(4)).map(|_| backoff.next_delay()).last().unwrap_or_default();
         Some(ActiveAttempt {
             attempt,
-            carrier,
+            leader_token,
             channel,
             _streams: streams,
             exported: ExportProgress::default(),
             scanned_at: None,
             sealed_at: None,
             has_sent_time: false,
-            rate_limiter: RateLimiter { from: Instant::now() + delay, bytes: 0 },
+            rate_limiter: RateLimiter { last_sent_at: Instant::now() + delay, last_chunk_bytes: 0 },
             meter: ProgressMeter::default(),
         })
     }
@@ -187,14 +192,14 @@ impl LeaderJobContext {
     async fn advance_attempt(
         &self,
         job: &Migration,
-        mark: LocalSlotState,
+        local_state: LocalSlotState,
         active: &mut ActiveAttempt,
         signal: &mut ChangeSignal,
     ) -> Result<(), String> {
-        if let Some(error) = active.channel.lost.take() {
+        if let Some(error) = active.channel.restart_reason.take() {
             return Err(error);
         }
-        let is_sealed = matches!(mark, LocalSlotState::Sealed(_));
+        let is_sealed = matches!(local_state, LocalSlotState::Sealed(_));
         self.report_progress(is_sealed, active);
         if is_sealed && active.sealed_at.get_or_insert_with(Instant::now).elapsed() > SEAL_TIMEOUT {
             return Err(
@@ -209,15 +214,15 @@ impl LeaderJobContext {
             signal.wait().await;
             return Ok(());
         }
-        if !is_sealed && !active.rate_limiter.allows(&self.shard, signal).await {
+        if !is_sealed && !active.rate_limiter.wait_for_capacity(&self.shard, signal).await {
             return Ok(());
         }
-        let Some(left) = self.export(active)? else {
+        let Some(progress) = self.export(active)? else {
             // A paused script borrows the engine.
             sleep(PAUSE).await;
             return Ok(());
         };
-        if is_sealed && left.keys_left == 0 {
+        if is_sealed && progress.keys_left == 0 {
             if !std::mem::replace(&mut active.has_sent_time, true) {
                 // Keys that were sent earlier may have expired here since.
                 active.channel.outbox.push(Vec::new());
@@ -226,7 +231,7 @@ impl LeaderJobContext {
                 signal.wait().await;
                 return Ok(());
             }
-            let (keys, bytes) = (left.keys_sent, left.bytes_sent);
+            let (keys, bytes) = (progress.keys_sent, progress.bytes_sent);
             self.propose_step(Step::Move { attempt: active.attempt, keys, bytes }).await;
             signal.wait().await;
             return Ok(());
@@ -247,11 +252,11 @@ impl LeaderJobContext {
             let Ok(mut engine) = shard.engine.try_borrow_mut() else { return Some(None) };
             engine.export(*self.id.as_bytes(), &mut chunk, work).map(Some)
         });
-        let gone = || "the state of the source was replaced".to_owned();
-        let Some(exported) = exported.ok_or_else(gone)? else { return Ok(None) };
+        let replaced_error = || "the state of the source was replaced".to_owned();
+        let Some(exported) = exported.ok_or_else(replaced_error)? else { return Ok(None) };
         active.exported = exported;
         if !chunk.is_empty() {
-            active.rate_limiter.count(chunk.len(), shard);
+            active.rate_limiter.record_chunk(chunk.len(), shard);
             active.channel.outbox.push(chunk);
         }
         if active.exported.is_first_pass_done && active.scanned_at.is_none() {
@@ -294,12 +299,12 @@ impl LeaderJobContext {
 
     /// Waits until the target serves the slots. Clients redirected earlier would be bounced back.
     async fn wait_for_target(&self, active: Option<&ActiveAttempt>, signal: &mut ChangeSignal) {
-        let until = Instant::now() + CONFIRM_TIMEOUT;
+        let deadline = Instant::now() + CONFIRM_TIMEOUT;
         loop {
             signal.mark_seen();
             let is_serving = active.is_some_and(|active| active.channel.is_served.get());
             let is_settled = self.job().is_none_or(|job| job.target_settled);
-            if is_serving || is_settled || Instant::now() >= until {
+            if is_serving || is_settled || Instant::now() >= deadline {
                 return;
             }
             signal.wait().await;
@@ -319,7 +324,7 @@ impl LeaderJobContext {
             keys_sent,
             bytes_sent,
             bytes_per_second: active.meter.rate,
-            problem: active.channel.last_error.borrow().clone(),
+            last_error: active.channel.last_error.borrow().clone(),
         };
         self.shard.cluster().set_progress(self.id, progress);
     }
@@ -330,9 +335,10 @@ impl ActiveAttempt {
     fn is_ready_to_seal(&self) -> bool {
         let Some(scanned_at) = self.scanned_at else { return false };
         let ExportProgress { bytes_left, bytes_held, .. } = self.exported;
-        let left = bytes_left.saturating_sub(bytes_held) + self.channel.outbox.bytes() as u64;
+        let remaining_bytes =
+            bytes_left.saturating_sub(bytes_held) + self.channel.outbox.bytes() as u64;
         let doublings = scanned_at.elapsed().as_millis() / TAIL_DOUBLING_INTERVAL.as_millis();
-        left <= TAIL_BYTES << doublings.min(16)
+        remaining_bytes <= TAIL_BYTES << doublings.min(16)
     }
 }
 
@@ -349,7 +355,7 @@ struct ProgressMeter {
 impl ProgressMeter {
     /// Returns whether a report is due: once per second, and when the slots are sealed.
     fn update(&mut self, is_sealed: bool, bytes: u64) -> bool {
-        let elapsed = self.reported_at.map(|at| at.elapsed());
+        let elapsed = self.reported_at.map(|reported_at| reported_at.elapsed());
         let is_due = elapsed.is_none_or(|elapsed| elapsed >= Duration::from_secs(1));
         if !is_due && is_sealed == self.is_sealed {
             return false;
@@ -365,8 +371,8 @@ impl ProgressMeter {
 /// Enforces the current value of `migration-max-bytes-per-sec`.
 struct RateLimiter {
     /// When the last chunk was sent, or was due to be.
-    from: Instant,
-    bytes: usize,
+    last_sent_at: Instant,
+    last_chunk_bytes: usize,
 }
 
 impl RateLimiter {
@@ -376,19 +382,21 @@ impl RateLimiter {
     /// The earliest time for the next chunk.
     fn next_send_time(&self, shard: &Shard) -> Instant {
         let rate = shard.frontend().options().migration_bytes_per_sec;
-        let wait = rate.map(|rate| Duration::from_secs_f64(self.bytes as f64 / rate as f64));
-        self.from + wait.unwrap_or_default()
+        let wait =
+            rate.map(|rate| Duration::from_secs_f64(self.last_chunk_bytes as f64 / rate as f64));
+        self.last_sent_at + wait.unwrap_or_default()
     }
 
-    fn count(&mut self, bytes: usize, shard: &Shard) {
+    fn record_chunk(&mut self, bytes: usize, shard: &Shard) {
         let now = Instant::now();
-        self.from = self.next_send_time(shard).max(now.checked_sub(Self::SLACK).unwrap_or(now));
-        self.bytes = bytes;
+        self.last_sent_at =
+            self.next_send_time(shard).max(now.checked_sub(Self::SLACK).unwrap_or(now));
+        self.last_chunk_bytes = bytes;
     }
 
     /// Returns true if a chunk may be sent now. Otherwise waits until then or for a signal, and
     /// returns false.
-    async fn allows(&self, shard: &Shard, signal: &mut ChangeSignal) -> bool {
+    async fn wait_for_capacity(&self, shard: &Shard, signal: &mut ChangeSignal) -> bool {
         let next = self.next_send_time(shard);
         if next <= Instant::now() {
             return true;
@@ -425,16 +433,16 @@ async fn maintain_stream(
 /// Sends chunks on one stream until it ends.
 async fn run_stream(
     shard: &Rc<Shard>,
-    (id, attempt, to): (JobId, u32, ShardId),
+    (id, attempt, target_shard): (JobId, u32, ShardId),
     channel: &Rc<TransferChannel>,
 ) -> Result<(), String> {
     let cluster = shard.cluster();
-    let leader = cluster.leader_of(to).ok_or("the target has no leader")?;
-    let (number, source) = (channel.outbox.begin_stream(), Rc::clone(channel));
-    let chunks = stream::poll_fn(move |cx| source.outbox.poll_chunk(number, cx));
-    let clock = Rc::downgrade(shard);
+    let leader = cluster.leader_of(target_shard).ok_or("the target has no leader")?;
+    let (stream_id, shared_channel) = (channel.outbox.begin_stream(), Rc::clone(channel));
+    let chunks = stream::poll_fn(move |cx| shared_channel.outbox.poll_chunk(stream_id, cx));
+    let weak_shard = Rc::downgrade(shard);
     let chunks = chunks.map(move |mut chunk| {
-        chunk.now_ms = clock.upgrade().map_or(0, |shard| shard.now_ms());
+        chunk.now_ms = weak_shard.upgrade().map_or(0, |shard| shard.now_ms());
         chunk
     });
     let acks = cluster.open_migration_stream(leader, (id, attempt), SendWrapper::new(chunks)).await;
@@ -453,10 +461,10 @@ impl TransferChannel {
     /// Returns the target's reason if it is not ready to receive.
     fn on_ack(&self, ack: ChunkAck) -> Result<(), String> {
         let status = ack.status();
-        let has_lost =
+        let must_restart =
             status == Status::Lost || status == Status::Accepting && !self.outbox.ack(ack.number);
-        if has_lost {
-            *self.lost.borrow_mut() = Some(ack.reason);
+        if must_restart {
+            *self.restart_reason.borrow_mut() = Some(ack.reason);
             return Ok(());
         }
         if status == Status::NotReady {

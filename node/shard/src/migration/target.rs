@@ -11,12 +11,12 @@ pub(super) async fn run(ctx: &LeaderJobContext) {
     loop {
         signal.mark_seen();
         let Some(job) = ctx.job() else { return };
-        let (mark, slots) = ctx.mark(&job);
-        let attempt = match mark {
+        let (local_state, slots) = ctx.local_slot_state(&job);
+        let attempt = match local_state {
             LocalSlotState::Staged(attempt) | LocalSlotState::Sealed(attempt) => attempt,
             LocalSlotState::None => 0,
         };
-        let transition = match job.target_action(mark) {
+        let transition = match job.target_action(local_state) {
             TargetAction::Receive if ctx.shard.is_out_of_memory() => {
                 let reason = "the target has reached its maxmemory".to_owned();
                 ctx.propose_step(Step::Cancel { reason }).await;

@@ -90,8 +90,8 @@ impl MemoryDisk {
     }
 
     /// The next `count` creations, renames, removals and directory syncs fail.
-    pub fn fail_names(&self, fault: Fault, count: u32) {
-        self.state().faults.names.set(fault, count);
+    pub fn fail_directory_ops(&self, fault: Fault, count: u32) {
+        self.state().faults.directory_ops.set(fault, count);
     }
 
     /// While the disk is full, files can be overwritten but not created or extended.
@@ -111,7 +111,7 @@ impl MemoryDisk {
 
     /// Number of injected errors returned so far.
     pub fn fault_count(&self) -> u64 {
-        self.state().faults.returned
+        self.state().faults.injected_count
     }
 
     /// Allows `changes` more changes (writes, syncs, creations, renames, removals). All later ones
@@ -137,10 +137,10 @@ impl MemoryDisk {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn live(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn checked_state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state();
         if let Some(generation) = self.mounted {
-            state.check(generation)?;
+            state.check_generation(generation)?;
         }
         Ok(state)
     }
@@ -148,42 +148,42 @@ impl MemoryDisk {
 
 impl Disk for MemoryDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.live()?.create_dir_all(dir)
+        self.checked_state()?.create_dir_all(dir)
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
-        let mut state = self.live()?;
+        let mut state = self.checked_state()?;
         let inode = state.open(path, mode)?;
         let generation = state.generation;
         Ok(Box::new(MemoryFile { state: self.state.clone(), generation, inode }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.live()?.list(dir)
+        self.checked_state()?.list(dir)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        Ok(self.live()?.exists(path))
+        Ok(self.checked_state()?.exists(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.live()?.rename(from, to)
+        self.checked_state()?.rename(from, to)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.live()?.remove(path)
+        self.checked_state()?.remove(path)
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        self.live()?.remove_dir(dir)
+        self.checked_state()?.remove_dir(dir)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.live()?.sync_dir(dir)
+        self.checked_state()?.sync_dir(dir)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
-        let mut state = self.live()?;
+        let mut state = self.checked_state()?;
         if !state.locks.insert(path.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -201,20 +201,20 @@ struct MemoryFile {
 }
 
 impl MemoryFile {
-    fn live(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn checked_state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.check(self.generation)?;
+        state.check_generation(self.generation)?;
         Ok(state)
     }
 }
 
 impl DiskFile for MemoryFile {
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.live()?.write(self.inode, bytes, offset)
+        self.checked_state()?.write(self.inode, bytes, offset)
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let state = self.live()?;
+        let state = self.checked_state()?;
         let content = state.inode(self.inode).content();
         let range = offset as usize..offset as usize + buffer.len();
         let bytes = content.get(range).ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -223,19 +223,19 @@ impl DiskFile for MemoryFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.live()?.inode(self.inode).content().len() as u64)
+        Ok(self.checked_state()?.inode(self.inode).content().len() as u64)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.live()?.set_len(self.inode, len)
+        self.checked_state()?.set_len(self.inode, len)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.live()?.sync(self.inode)
+        self.checked_state()?.sync(self.inode)
     }
 
     fn io_pressure(&self) -> IoPressure {
-        match self.live() {
+        match self.checked_state() {
             Ok(state) if state.faults.is_slow => IoPressure::Slow,
             _ => IoPressure::None,
         }

@@ -18,23 +18,23 @@ use super::{Disk, DiskFile, DiskLock, IoPressure, OpenMode, parent};
 const SLOW_WRITE_THRESHOLD: Duration = Duration::from_millis(3);
 /// How long the disk counts as slow after that: the kernel is writing back or committing the file
 /// system journal.
-const SLOW_FOR: Duration = Duration::from_secs(1);
+const SLOW_PERIOD: Duration = Duration::from_secs(1);
 
 /// I/O pressure across all files of this process, which usually share a disk.
-static PRESSURE: LazyLock<Shared> = LazyLock::new(|| Shared {
+static PRESSURE: LazyLock<PressureState> = LazyLock::new(|| PressureState {
     base: Instant::now(),
     syncing: AtomicUsize::new(0),
     slow_until: AtomicU64::new(0),
 });
 
-struct Shared {
+struct PressureState {
     base: Instant,
     syncing: AtomicUsize,
     /// In nanoseconds since `base`.
     slow_until: AtomicU64,
 }
 
-impl Shared {
+impl PressureState {
     fn now(&self) -> u64 {
         self.base.elapsed().as_nanos() as u64
     }
@@ -49,9 +49,9 @@ impl Disk for RealDisk {
         if dir.is_dir() {
             return Ok(());
         }
-        let above = parent(dir);
-        if above != dir {
-            self.create_dir_all(above)?;
+        let parent_dir = parent(dir);
+        if parent_dir != dir {
+            self.create_dir_all(parent_dir)?;
         }
         match fs::create_dir(dir) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !dir.is_dir() => {
@@ -59,7 +59,7 @@ impl Disk for RealDisk {
             }
             _ => {}
         }
-        self.sync_dir(above)
+        self.sync_dir(parent_dir)
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
@@ -120,14 +120,14 @@ struct RealFile(File);
 
 impl DiskFile for RealFile {
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let begun = Instant::now();
-        let written = self.0.write_all_at(bytes, offset);
+        let started_at = Instant::now();
+        let result = self.0.write_all_at(bytes, offset);
         // A large write is slow even without blocking.
-        if begun.elapsed() >= SLOW_WRITE_THRESHOLD && bytes.len() <= 1 << 20 {
-            let until = PRESSURE.now() + SLOW_FOR.as_nanos() as u64;
+        if started_at.elapsed() >= SLOW_WRITE_THRESHOLD && bytes.len() <= 1 << 20 {
+            let until = PRESSURE.now() + SLOW_PERIOD.as_nanos() as u64;
             PRESSURE.slow_until.store(until, Ordering::Relaxed);
         }
-        written
+        result
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
@@ -144,9 +144,9 @@ impl DiskFile for RealFile {
 
     fn sync_data(&self) -> io::Result<()> {
         PRESSURE.syncing.fetch_add(1, Ordering::Relaxed);
-        let synced = self.0.sync_data();
+        let result = self.0.sync_data();
         PRESSURE.syncing.fetch_sub(1, Ordering::Relaxed);
-        synced
+        result
     }
 
     fn io_pressure(&self) -> IoPressure {

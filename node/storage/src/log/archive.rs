@@ -24,8 +24,8 @@ use std::sync::Arc;
 
 use super::error::LogError;
 use super::range::LogRange;
-use super::record::{self, Head, Record, RecordKind};
-use super::segment::{HEADER_BYTES, Header, Name, name, parse_name};
+use super::record::{self, Record, RecordHeader, RecordKind};
+use super::segment::{HEADER_BYTES, Header, Name, parse_name, segment_name};
 use super::tail::{LogItem, LogTail};
 use super::watermark::Watermarks;
 use crate::disk::{Disk, DiskFile, OpenMode, replace_file};
@@ -35,19 +35,19 @@ use crate::{read_file, utc};
 /// Size of one write.
 const CHUNK_BYTES: usize = 1 << 20;
 
-const MANIFEST: &str = "manifest.txt";
+const MANIFEST_FILE: &str = "manifest.txt";
 const WATERMARK_PREFIX: &str = "watermark-";
 
-const TITLE: &str = "\
+const MANIFEST_HEADER: &str = "\
 # Archived log of one shard. `cluster-cli restore --until` needs the segments, not this page.
 #        first         last  from                      until                            bytes
 ";
 
 /// Whether `name` is one of the non-segment files of an archive.
 pub(super) fn is_auxiliary_file(name: &str) -> bool {
-    name == MANIFEST
+    name == MANIFEST_FILE
         || name.starts_with(WATERMARK_PREFIX)
-        || Path::new(name).extension().is_some_and(|it| it == "tmp")
+        || Path::new(name).extension().is_some_and(|item| item == "tmp")
 }
 
 /// A segment in an archive.
@@ -118,7 +118,7 @@ impl Archive {
             let _ = self.disk.remove_file(&path);
         }
         copied?;
-        let name = name(range.first, range.last);
+        let name = segment_name(range.first, range.last);
         let line = writer.manifest_line();
         let publish = || {
             self.disk.rename(&path, &self.dir.join(&name))?;
@@ -166,13 +166,14 @@ impl Archive {
             removed.map_err(LogError::io("remove the segment", &segment.path))?;
         }
         if !segments.is_empty() {
-            let is_left = |line: &str| {
+            let is_retained = |line: &str| {
                 let last = line.split_ascii_whitespace().nth(1).and_then(|last| last.parse().ok());
                 last.is_none_or(|last: u64| last > index)
             };
             let text = String::from_utf8_lossy(&self.manifest()).into_owned();
-            let left: String = text.split_inclusive('\n').filter(|line| is_left(line)).collect();
-            self.write_manifest(left.as_bytes())?;
+            let retained: String =
+                text.split_inclusive('\n').filter(|line| is_retained(line)).collect();
+            self.write_manifest(retained.as_bytes())?;
         }
         Ok(segments.len())
     }
@@ -180,13 +181,13 @@ impl Archive {
     /// Removes segments that another one contains.
     fn remove_duplicates(&self) -> Result<(), LogError> {
         let segments = self.segments()?;
-        for one in &segments {
+        for segment in &segments {
             let contains = |other: &ArchivedSegment| {
-                other != one && other.first <= one.first && one.last <= other.last
+                other != segment && other.first <= segment.first && segment.last <= other.last
             };
             if segments.iter().any(contains) {
-                let removed = self.disk.remove_file(&one.path);
-                removed.map_err(LogError::io("remove the segment", &one.path))?;
+                let removed = self.disk.remove_file(&segment.path);
+                removed.map_err(LogError::io("remove the segment", &segment.path))?;
             }
         }
         Ok(())
@@ -195,7 +196,7 @@ impl Archive {
     fn append_to_manifest(&self, line: &str) -> Result<(), LogError> {
         let mut text = self.manifest();
         if text.is_empty() {
-            text.extend_from_slice(TITLE.as_bytes());
+            text.extend_from_slice(MANIFEST_HEADER.as_bytes());
         }
         text.extend_from_slice(line.as_bytes());
         self.write_manifest(&text)
@@ -203,11 +204,11 @@ impl Archive {
 
     /// Reads the manifest, which is only informational. Empty on any error.
     fn manifest(&self) -> Vec<u8> {
-        read_file(&*self.disk, &self.dir.join(MANIFEST)).unwrap_or_default()
+        read_file(&*self.disk, &self.dir.join(MANIFEST_FILE)).unwrap_or_default()
     }
 
     fn write_manifest(&self, text: &[u8]) -> Result<(), LogError> {
-        let path = self.dir.join(MANIFEST);
+        let path = self.dir.join(MANIFEST_FILE);
         replace_file(&*self.disk, &path, text).map_err(LogError::io("write the manifest", &path))
     }
 }
@@ -221,9 +222,9 @@ struct Writer<'a> {
     /// Bytes in the file.
     written: u64,
     /// Index of the next entry.
-    next: u64,
+    next_index: u64,
     /// Times of the first and the last batch.
-    times: Option<(u64, u64)>,
+    time_range_ms: Option<(u64, u64)>,
 }
 
 impl<'a> Writer<'a> {
@@ -233,12 +234,13 @@ impl<'a> Writer<'a> {
         range: &'a LogRange,
         before: Option<&ArchivedSegment>,
     ) -> Result<Writer<'a>, LogError> {
-        let follows = before.filter(|before| before.last + 1 == range.first);
-        let len = follows.and_then(|it| disk.open(&it.path, OpenMode::Read).ok()?.len().ok());
+        let predecessor = before.filter(|before| before.last + 1 == range.first);
+        let len =
+            predecessor.and_then(|item| disk.open(&item.path, OpenMode::Read).ok()?.len().ok());
         let header = Header {
             first: range.first,
             sequence: range.last,
-            previous: Some(follows.zip(len).map_or((0, 0), |(before, len)| (before.last, len))),
+            previous: Some(predecessor.zip(len).map_or((0, 0), |(before, len)| (before.last, len))),
             relaxed: false,
             recycled: false,
         };
@@ -246,26 +248,26 @@ impl<'a> Writer<'a> {
         let file = file.map_err(LogError::io("create the segment", path))?;
         let (buffer, next) = (header.encode().to_vec(), range.first);
         assert_eq!(buffer.len(), HEADER_BYTES);
-        Ok(Writer { range, path, file, buffer, written: 0, next, times: None })
+        Ok(Writer { range, path, file, buffer, written: 0, next_index: next, time_range_ms: None })
     }
 
     /// Copies the entries from `log` and syncs the file.
     fn copy(&mut self, mut log: LogTail) -> Result<(), LogError> {
         let (mut outcome, last) = (Ok(()), self.range.last);
-        let read = log.read_while(|item| {
+        let result = log.read_while(|item| {
             if let LogItem::Record(record) = item
-                && record.index == self.next
+                && record.index == self.next_index
                 && self.range.term_of(record.index) == Some(record.term)
             {
                 outcome = self.append(&record);
             }
-            outcome.is_ok() && self.next <= last
+            outcome.is_ok() && self.next_index <= last
         });
         outcome?;
-        if self.next <= last {
+        if self.next_index <= last {
             // Prefer a read error, which explains why entries are missing.
-            read?;
-            let (path, expected) = (self.path.to_owned(), self.next);
+            result?;
+            let (path, expected) = (self.path.to_owned(), self.next_index);
             return Err(LogError::OutOfOrder { path, expected, got: last });
         }
         self.flush()?;
@@ -275,11 +277,18 @@ impl<'a> Writer<'a> {
     fn append(&mut self, record: &Record) -> Result<(), LogError> {
         let offset = self.written + self.buffer.len() as u64;
         let position = FramePosition { file: self.range.last, offset };
-        record::encode(&mut self.buffer, &Head::of(record), &record.payload, position, 0);
-        self.next += 1;
+        record::encode(
+            &mut self.buffer,
+            &RecordHeader::from_record(record),
+            &record.payload,
+            position,
+            0,
+        );
+        self.next_index += 1;
         if record.kind == RecordKind::Batch {
             let now_ms = record.stamp.now_ms;
-            self.times = Some((self.times.map_or(now_ms, |(first, _)| first), now_ms));
+            self.time_range_ms =
+                Some((self.time_range_ms.map_or(now_ms, |(first, _)| first), now_ms));
         }
         if self.buffer.len() < CHUNK_BYTES { Ok(()) } else { self.flush() }
     }
@@ -295,7 +304,7 @@ impl<'a> Writer<'a> {
     /// Formats this segment's line in the manifest.
     fn manifest_line(&self) -> String {
         let LogRange { first, last, .. } = self.range;
-        let [from, until] = match self.times {
+        let [from, until] = match self.time_range_ms {
             Some((from, until)) => [from, until].map(utc::format),
             None => ["-", "-"].map(str::to_owned),
         };

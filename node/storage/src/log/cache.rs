@@ -17,26 +17,26 @@ impl Cache {
         Cache { records: VecDeque::new(), bytes: 0, bytes_max }
     }
 
-    /// The lowest index held.
+    /// The lowest cached index.
     pub fn first_index(&self) -> Option<u64> {
         self.records.front().map(|record| record.index)
     }
 
     /// Adds a record, and evicts the oldest records while the rest still fill the cache. Records
-    /// from index `written` on are not in their files yet and are never evicted.
-    pub fn push(&mut self, record: Record, written: u64) {
-        self.bytes += weight(&record);
+    /// from index `written_below` on are not in their files yet and are never evicted.
+    pub fn push(&mut self, record: Record, written_below: u64) {
+        self.bytes += memory_bytes(&record);
         self.records.push_back(record);
         while let Some(oldest) = self.records.front()
-            && oldest.index < written
+            && oldest.index < written_below
             && self.bytes > self.bytes_max
-            && self.bytes - weight(oldest) >= self.bytes_max
+            && self.bytes - memory_bytes(oldest) >= self.bytes_max
         {
             self.pop_front();
         }
     }
 
-    /// Bytes of the records held.
+    /// Bytes of the cached records.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -48,8 +48,8 @@ impl Cache {
         }
     }
 
-    /// The records from `index` on, none if it is not held.
-    pub fn from(&self, index: u64) -> impl Iterator<Item = &Record> {
+    /// Iterates over the records from `index` on. Empty if `index` is not cached.
+    pub fn iter_from(&self, index: u64) -> impl Iterator<Item = &Record> {
         let skipped = match self.first_index() {
             Some(first) if first <= index => (index - first) as usize,
             _ => self.records.len(),
@@ -60,7 +60,7 @@ impl Cache {
     /// Forgets `index` and everything after it.
     pub fn truncate(&mut self, index: u64) {
         while let Some(record) = self.records.pop_back_if(|record| record.index >= index) {
-            self.bytes -= weight(&record);
+            self.bytes -= memory_bytes(&record);
         }
     }
 
@@ -72,11 +72,11 @@ impl Cache {
     }
 
     fn pop_front(&mut self) {
-        let record = self.records.pop_front().expect("bytes are counted for held records only");
-        self.bytes -= weight(&record);
+        let record = self.records.pop_front().expect("the cache is not empty");
+        self.bytes -= memory_bytes(&record);
     }
 }
 
-fn weight(record: &Record) -> usize {
+fn memory_bytes(record: &Record) -> usize {
     size_of::<Record>() + record.payload.len()
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Log;
-use super::record::{self, Head, Record};
+use super::record::{self, Record, RecordHeader};
 use super::segment::SegmentFile;
 use crate::disk::IoPressure;
 use crate::frame::{FrameChecksum, FramePosition};
@@ -31,7 +31,7 @@ pub(crate) struct DeferredWrite {
     pub file: Arc<SegmentFile>,
     pub position: FramePosition,
     /// The bytes before the payload, without the checksum.
-    head: [u8; record::OVERHEAD_BYTES],
+    header: [u8; record::OVERHEAD_BYTES],
     payload: Bytes,
 }
 
@@ -44,11 +44,13 @@ impl DeferredWrite {
         end: u64,
     ) -> DeferredWrite {
         let payload = record.payload.clone();
-        let head = record::encode_head(&Head::of(record), payload.len(), unsynced);
-        DeferredWrite { end, index: record.index, file, position, head, payload }
+        let header =
+            record::encode_header(&RecordHeader::from_record(record), payload.len(), unsynced);
+        DeferredWrite { end, index: record.index, file, position, header, payload }
     }
 
-    /// Writes the record. The head is written last, so the record is invalid until it is complete.
+    /// Writes the record. The header is written last, so the record is invalid until it is
+    /// complete.
     pub fn write(&self) -> io::Result<()> {
         self.write_chunks().map_err(|error| {
             io::Error::new(error.kind(), format!("{}: {error}", self.file.path.display()))
@@ -56,16 +58,16 @@ impl DeferredWrite {
     }
 
     fn write_chunks(&self) -> io::Result<()> {
-        let (file, mut at) = (&self.file.file, self.position.offset + self.head.len() as u64);
-        let mut sum = FrameChecksum::begin(self.position, &self.head);
+        let (file, mut offset) = (&self.file.file, self.position.offset + self.header.len() as u64);
+        let mut checksum = FrameChecksum::begin(self.position, &self.header);
         for chunk in self.payload.chunks(CHUNK_BYTES) {
-            sum.add(chunk);
-            file.write_all_at(chunk, at)?;
-            at += chunk.len() as u64;
+            checksum.add(chunk);
+            file.write_all_at(chunk, offset)?;
+            offset += chunk.len() as u64;
         }
-        let mut head = self.head;
-        sum.finish(&mut head);
-        file.write_all_at(&head, self.position.offset)
+        let mut header = self.header;
+        checksum.finish(&mut header);
+        file.write_all_at(&header, self.position.offset)
     }
 }
 

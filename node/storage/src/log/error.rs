@@ -57,13 +57,14 @@ pub enum LogError {
         detail: String,
     },
     /// Records must follow each other without a gap, above what is purged.
-    #[error("{path}: a change of the log at index {got} was asked for where {expected} is next; this is a defect, please report it", path = path.display())]
+    #[error("{path}: log index {got} is out of order, expected {expected}; this is a bug, please \
+     report it", path = path.display())]
     OutOfOrder {
         /// The directory of the log.
         path: PathBuf,
         /// The index that would have been accepted, or the lowest such.
         expected: u64,
-        /// The index that was asked for.
+        /// The index that was requested.
         got: u64,
     },
     /// A record's payload exceeds what the format can hold.

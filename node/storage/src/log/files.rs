@@ -16,7 +16,7 @@ const ROLL_UNSYNCED_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A roll is no longer postponed once the segment is this many times its target size. The disk
 /// cannot keep up, and the sync applies backpressure.
-const ROLL_OVERDUE: u64 = 8;
+const ROLL_OVERDUE_FACTOR: u64 = 8;
 
 /// Purged files that are not recycled. Removal takes time proportional to their size, so it belongs
 /// off the node thread.
@@ -52,7 +52,8 @@ impl Log {
         if newest.len < self.options.segment_bytes && !mode_changed || next < newest.first {
             return Ok(());
         }
-        let may_postpone = newest.len < ROLL_OVERDUE * self.options.segment_bytes.max(self.largest);
+        let may_postpone = newest.len
+            < ROLL_OVERDUE_FACTOR * self.options.segment_bytes.max(self.largest_record_bytes);
         if !self.relaxed && may_postpone && self.unsynced_bytes() > ROLL_UNSYNCED_BYTES_MAX {
             return Ok(());
         }
@@ -88,26 +89,26 @@ impl Log {
         // The header counts as unsynced bytes, so that the first record does not claim that it was
         // synced.
         self.written += segment.len;
-        self.largest = 0;
+        self.largest_record_bytes = 0;
         self.segments.push(segment);
         Ok(())
     }
 
-    /// Removes the segments after `keeper`, whose truncate record discards them.
-    pub(super) fn remove_after(&mut self, keeper: usize) -> Result<(), LogError> {
-        if keeper + 1 == self.segments.len() {
+    /// Removes the segments after `last_kept`, whose truncate record discards them.
+    pub(super) fn remove_after(&mut self, last_kept: usize) -> Result<(), LogError> {
+        if last_kept + 1 == self.segments.len() {
             return Ok(());
         }
-        for removed in &self.segments[keeper + 1..] {
+        for removed in &self.segments[last_kept + 1..] {
             self.sync.forget_file(&removed.file);
         }
         let ticket = SyncTicket::new(
-            Some(self.segments[keeper].file.clone()),
+            Some(self.segments[last_kept].file.clone()),
             self.written,
             self.sync.clone(),
         );
-        ticket.run().map_err(|error| self.fail("sync the segment", keeper, error))?;
-        recover::remove_newest(&mut self.segments, keeper + 1)
+        ticket.run().map_err(|error| self.fail("sync the segment", last_kept, error))?;
+        recover::remove_newest(&mut self.segments, last_kept + 1)
             .inspect_err(|error| self.sync.fail(&error.to_string()))
     }
 
@@ -126,8 +127,8 @@ impl Log {
         }
         let mut bytes: u64 = self.spares.iter().map(|spare| spare.bytes).sum();
         for (spare, file) in purged.files {
-            let is_free = self.sync.forget_file(&file);
-            if !is_free || bytes + spare.bytes > self.options.spare_bytes {
+            let is_idle = self.sync.forget_file(&file);
+            if !is_idle || bytes + spare.bytes > self.options.spare_bytes {
                 self.obsolete.0.push((spare.path, file));
                 continue;
             }

@@ -20,8 +20,8 @@ pub(super) struct Run {
     pub segment: u64,
     /// Offset of its first record in the segment.
     pub offset: u64,
-    /// Offset of its first record from the start of the oldest segment that was
-    /// there when the log was opened.
+    /// Offset of its first record from the start of the segment that was oldest when the log was
+    /// opened.
     pub position: u64,
 }
 
@@ -35,12 +35,12 @@ pub(super) struct Index {
 impl Index {
     /// Adds an appended record, given as the run that it would start.
     pub fn push(&mut self, run: Run) {
-        let joins = self.runs.back().is_some_and(|last| {
+        let extends_last_run = self.runs.back().is_some_and(|last| {
             !self.is_truncated
                 && (last.term, last.segment) == (run.term, run.segment)
                 && run.offset - last.offset < RUN_BYTES
         });
-        if !joins {
+        if !extends_last_run {
             self.runs.push_back(run);
             self.is_truncated = false;
         }

@@ -24,11 +24,11 @@ use super::error::LogError;
 use crate::disk::{Disk, DiskFile, OpenMode, parent, redirty};
 
 /// The name of the file.
-pub(super) const NAME: &str = "purged";
+pub(super) const FILE_NAME: &str = "purged";
 
 const MAGIC: [u8; 8] = *b"QUORPRG\n";
 const SLOT_BYTES: usize = 40;
-const SLOT_DISTANCE: u64 = 4096;
+const SLOT_STRIDE_BYTES: u64 = 4096;
 
 /// The start of the log after a purge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +49,7 @@ pub(super) struct MarkFile(Arc<Mutex<MarkWriter>>);
 pub(super) struct MarkWriter {
     path: PathBuf,
     file: Option<Box<dyn DiskFile>>,
-    count: u64,
+    sequence: u64,
     newest: Option<PurgeMark>,
     is_closed: bool,
 }
@@ -60,21 +60,22 @@ impl MarkFile {
         disk: &Arc<dyn Disk>,
         dir: &Path,
     ) -> Result<(MarkFile, Option<PurgeMark>), LogError> {
-        let path = dir.join(NAME);
-        let mut marker = MarkWriter { path, file: None, count: 0, newest: None, is_closed: false };
-        let path = &marker.path;
+        let path = dir.join(FILE_NAME);
+        let mut writer =
+            MarkWriter { path, file: None, sequence: 0, newest: None, is_closed: false };
+        let path = &writer.path;
         if disk.exists(path).map_err(LogError::io("look for the purge mark", path))? {
-            let read = marker.read(disk);
-            read.map_err(LogError::io("read the purge mark", &marker.path))?;
+            let result = writer.read(disk);
+            result.map_err(LogError::io("read the purge mark", &writer.path))?;
         }
-        let newest = marker.newest;
-        Ok((MarkFile(Arc::new(Mutex::new(marker))), newest))
+        let newest = writer.newest;
+        Ok((MarkFile(Arc::new(Mutex::new(writer))), newest))
     }
 
     /// Locks the writer. Returns `None` once the log is closed.
     pub fn lock(&self) -> Option<MutexGuard<'_, MarkWriter>> {
-        let marker = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        (!marker.is_closed).then_some(marker)
+        let writer = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        (!writer.is_closed).then_some(writer)
     }
 
     /// Prevents further writes, so that the directory can be reopened.
@@ -88,18 +89,18 @@ impl MarkWriter {
         let file = disk.open(&self.path, OpenMode::ReadWrite)?;
         let len = file.len()?;
         let mut marks = Vec::new();
-        for at in [0, SLOT_DISTANCE] {
+        for offset in [0, SLOT_STRIDE_BYTES] {
             let mut slot = [0; SLOT_BYTES];
-            if at + SLOT_BYTES as u64 <= len {
-                file.read_exact_at(&mut slot, at)?;
+            if offset + SLOT_BYTES as u64 <= len {
+                file.read_exact_at(&mut slot, offset)?;
                 marks.extend(decode(&slot));
             }
         }
         redirty(file.as_ref(), 0..len)?;
         file.sync_data()?;
         self.file = Some(file);
-        if let Some((count, newest)) = marks.into_iter().max() {
-            (self.count, self.newest) = (count, Some(newest));
+        if let Some((sequence, newest)) = marks.into_iter().max() {
+            (self.sequence, self.newest) = (sequence, Some(newest));
         }
         Ok(())
     }
@@ -116,22 +117,22 @@ impl MarkWriter {
     }
 
     fn write(&mut self, disk: &Arc<dyn Disk>, mark: PurgeMark) -> io::Result<()> {
-        let is_new = self.count == 0;
+        let is_new = self.sequence == 0;
         let file = match &self.file {
             Some(file) => file,
             None => self.file.insert(disk.open(&self.path, OpenMode::CreateNew)?),
         };
-        self.count += 1;
-        file.write_all_at(&encode(self.count, mark), self.count % 2 * SLOT_DISTANCE)?;
+        self.sequence += 1;
+        file.write_all_at(&encode(self.sequence, mark), self.sequence % 2 * SLOT_STRIDE_BYTES)?;
         file.sync_data()?;
         if is_new { disk.sync_dir(parent(&self.path)) } else { Ok(()) }
     }
 }
 
-fn encode(count: u64, mark: PurgeMark) -> [u8; SLOT_BYTES] {
+fn encode(sequence: u64, mark: PurgeMark) -> [u8; SLOT_BYTES] {
     let mut slot = [0; SLOT_BYTES];
     slot[..8].copy_from_slice(&MAGIC);
-    slot[8..16].copy_from_slice(&count.to_le_bytes());
+    slot[8..16].copy_from_slice(&sequence.to_le_bytes());
     slot[16..24].copy_from_slice(&mark.purged.0.to_le_bytes());
     slot[24..32].copy_from_slice(&mark.purged.1.to_le_bytes());
     slot[32..36].copy_from_slice(&u32::from(mark.relaxed).to_le_bytes());
@@ -142,10 +143,17 @@ fn encode(count: u64, mark: PurgeMark) -> [u8; SLOT_BYTES] {
 
 /// The number and the mark in a slot, `None` for one that was never written or is torn.
 fn decode(slot: &[u8; SLOT_BYTES]) -> Option<(u64, PurgeMark)> {
-    let long = |at: usize| u64::from_le_bytes(slot[at..at + 8].try_into().expect("eight bytes"));
+    let read_u64 = |offset: usize| {
+        u64::from_le_bytes(slot[offset..offset + 8].try_into().expect("eight bytes"))
+    };
     let checksum = u32::from_le_bytes(slot[36..].try_into().expect("four bytes"));
-    let whole = slot[..8] == MAGIC && checksum == crc32c::crc32c(&slot[..36]);
-    whole.then(|| (long(8), PurgeMark { purged: (long(16), long(24)), relaxed: slot[32] & 1 == 1 }))
+    let is_valid = slot[..8] == MAGIC && checksum == crc32c::crc32c(&slot[..36]);
+    is_valid.then(|| {
+        (
+            read_u64(8),
+            PurgeMark { purged: (read_u64(16), read_u64(24)), relaxed: slot[32] & 1 == 1 },
+        )
+    })
 }
 
 #[cfg(test)]
@@ -164,8 +172,8 @@ mod tests {
             let memory = MemoryDisk::new();
             let disk: Arc<dyn Disk> = Arc::new(memory.clone());
             disk.create_dir_all(dir).unwrap();
-            let (mark, none) = MarkFile::open(&disk, dir).unwrap();
-            assert_eq!(none, None);
+            let (mark, initial) = MarkFile::open(&disk, dir).unwrap();
+            assert_eq!(initial, None);
             mark.lock().unwrap().set(&disk, mark_at(7, 1)).unwrap();
             mark.lock().unwrap().set(&disk, mark_at(8, 2)).unwrap();
             memory.ignore_syncs(true);
@@ -184,9 +192,9 @@ mod tests {
         let slot = encode(3, mark_at(4, 5));
         assert_eq!(decode(&slot), Some((3, mark_at(4, 5))));
         for bit in 0..SLOT_BYTES * 8 {
-            let mut bad = slot;
-            bad[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(decode(&bad), None, "bit {bit}");
+            let mut corrupted = slot;
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(decode(&corrupted), None, "bit {bit}");
         }
     }
 }

@@ -46,12 +46,12 @@ impl Purge {
     /// [`LogError::Io`].
     pub fn run(self) -> Result<Purged, LogError> {
         let Purge { disk, dir, file, mark, segments, emptied_at: all_of } = self;
-        let Some(mut marker) = file.lock() else { return Ok(Purged::default()) };
-        marker.set(&disk, mark)?;
+        let Some(mut writer) = file.lock() else { return Ok(Purged::default()) };
+        writer.set(&disk, mark)?;
         let mut files = Vec::new();
         for segment in segments {
-            let measured = segment.file.file.len();
-            let bytes = measured.map_err(LogError::io("measure the segment", segment.path()))?;
+            let len = segment.file.file.len();
+            let bytes = len.map_err(LogError::io("measure the segment", segment.path()))?;
             let path = dir.join(spare_name(segment.first, segment.sequence));
             disk.rename(segment.path(), &path)
                 .map_err(LogError::io("rename the segment", segment.path()))?;

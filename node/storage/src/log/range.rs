@@ -32,9 +32,11 @@ impl Log {
             return None;
         }
         let mut range = LogRange { first, last, terms: Vec::new() };
-        let mut begin = None;
+        let mut start_position = None;
         for run in self.index.runs_from(first).take_while(|run| run.index <= last) {
-            if run.position - *begin.get_or_insert(run.position) >= bytes && run.index > first {
+            if run.position - *start_position.get_or_insert(run.position) >= bytes
+                && run.index > first
+            {
                 range.last = run.index - 1;
                 break;
             }

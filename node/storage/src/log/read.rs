@@ -28,9 +28,11 @@ impl Log {
         if from >= to {
             return Ok(batch.records);
         }
-        let cached = self.cache.first_index().unwrap_or(u64::MAX);
-        self.read_segments(from, to.min(cached), &mut batch)?;
-        for record in self.cache.from(from.max(cached)).take_while(|record| record.index < to) {
+        let first_cached = self.cache.first_index().unwrap_or(u64::MAX);
+        self.read_segments(from, to.min(first_cached), &mut batch)?;
+        for record in
+            self.cache.iter_from(from.max(first_cached)).take_while(|record| record.index < to)
+        {
             if !batch.try_push(record) {
                 break;
             }
@@ -39,19 +41,24 @@ impl Log {
     }
 
     fn read_segments(&self, from: u64, to: u64, batch: &mut ReadBatch) -> Result<(), LogError> {
-        let mut open: Option<(u64, Reader<'_>)> = None;
+        let mut current: Option<(u64, Reader<'_>)> = None;
         let mut next = from;
         while next < to && !batch.full {
             let (run, end) = self.index.find(next).expect("from is at least the first index");
             let end = end.map_or(to, |end| end.min(to));
             let segment = self.segment_of(run);
-            let reader = match &mut open {
-                Some((of, reader)) if *of == run.segment && reader.offset() == run.offset => reader,
-                open => {
+            let reader = match &mut current {
+                Some((sequence, reader))
+                    if *sequence == run.segment && reader.offset() == run.offset =>
+                {
+                    reader
+                }
+                current => {
                     let file = segment.file.file.as_ref();
-                    let written = self.sync.written_from(run.segment, run.offset, segment.len);
-                    let reader = Reader::new(file, run.segment, run.offset, written);
-                    &mut open.insert((run.segment, reader)).1
+                    let readable_end =
+                        self.sync.readable_until(run.segment, run.offset, segment.len);
+                    let reader = Reader::new(file, run.segment, run.offset, readable_end);
+                    &mut current.insert((run.segment, reader)).1
                 }
             };
             next = read_run(reader, segment, next, end, batch)?;
@@ -60,8 +67,8 @@ impl Log {
     }
 
     fn segment_of(&self, run: Run) -> &Segment {
-        let at = self.segments.binary_search_by_key(&run.segment, |segment| segment.sequence);
-        &self.segments[at.expect("a run is forgotten before its segment is removed")]
+        let position = self.segments.binary_search_by_key(&run.segment, |segment| segment.sequence);
+        &self.segments[position.expect("a run is forgotten before its segment is removed")]
     }
 }
 
@@ -76,23 +83,23 @@ fn read_run(
 ) -> Result<u64, LogError> {
     while next < end && !batch.full {
         let offset = reader.offset();
-        let damage = |detail: &str| LogError::corrupt(segment.path(), offset, detail);
+        let corruption = |detail: &str| LogError::corrupt(segment.path(), offset, detail);
         let step = reader.next().map_err(LogError::io("read the segment", segment.path()))?;
         let body = match step {
             Step::Frame { body, .. } => body,
-            Step::End => return Err(damage("the segment ends early")),
-            Step::Invalid(detail) => return Err(damage(detail)),
+            Step::End => return Err(corruption("the segment ends early")),
+            Step::Invalid(detail) => return Err(corruption(detail)),
         };
-        let (head, payload) = record::decode(body).map_err(damage)?;
-        if head.kind.entry().is_none() || head.index < next {
+        let (header, payload) = record::decode(body).map_err(corruption)?;
+        if header.kind.entry_kind().is_none() || header.index < next {
             continue;
         }
-        match head.record(payload) {
+        match header.into_record(payload) {
             Some(record) if record.index == next => {
                 batch.try_push(&record);
                 next += 1;
             }
-            _ => return Err(damage("another record was expected")),
+            _ => return Err(corruption("another record was expected")),
         }
     }
     Ok(next)

@@ -5,13 +5,13 @@ use bytes::Bytes;
 use crate::frame::{self, FramePosition};
 
 /// Bytes of a record's body before its payload.
-pub(super) const BODY_BYTES: usize = 41;
+pub(super) const FIXED_BODY_BYTES: usize = 41;
 
 /// Bytes that a record takes on disk beside its payload.
-pub(super) const OVERHEAD_BYTES: usize = frame::HEAD_BYTES + BODY_BYTES;
+pub(super) const OVERHEAD_BYTES: usize = frame::HEADER_BYTES + FIXED_BODY_BYTES;
 
 /// The largest payload that the length field can express.
-pub(super) const PAYLOAD_BYTES_MAX: usize = u32::MAX as usize - BODY_BYTES;
+pub(super) const PAYLOAD_BYTES_MAX: usize = u32::MAX as usize - FIXED_BODY_BYTES;
 
 /// The time, seed and engine version that the leader chose for an entry. All replicas apply the
 /// entry with them.
@@ -89,7 +89,7 @@ impl Kind {
     }
 
     /// Returns the entry kind, or `None` for a truncate record.
-    pub fn entry(self) -> Option<RecordKind> {
+    pub fn entry_kind(self) -> Option<RecordKind> {
         match self {
             Kind::Blank => Some(RecordKind::Blank),
             Kind::Batch => Some(RecordKind::Batch),
@@ -99,32 +99,32 @@ impl Kind {
     }
 }
 
-/// Everything of a record but its payload.
+/// All fields of a record except its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct RecordHeader {
     pub kind: Kind,
     pub term: u64,
     pub index: u64,
     pub stamp: Stamp,
 }
 
-impl Head {
-    /// The head of a control record, which has neither stamp nor payload.
-    pub fn mark(kind: Kind, index: u64, term: u64) -> Head {
-        Head { kind, term, index, stamp: Stamp::default() }
+impl RecordHeader {
+    /// The header of a control record, which has neither stamp nor payload.
+    pub fn control(kind: Kind, index: u64, term: u64) -> RecordHeader {
+        RecordHeader { kind, term, index, stamp: Stamp::default() }
     }
 
-    /// The head of an entry.
-    pub fn of(record: &Record) -> Head {
+    /// The header of an entry.
+    pub fn from_record(record: &Record) -> RecordHeader {
         let Record { index, term, kind, stamp, .. } = *record;
-        Head { kind: kind.into(), term, index, stamp }
+        RecordHeader { kind: kind.into(), term, index, stamp }
     }
 
-    /// Builds the entry with this head. Returns `None` for a truncate record.
-    pub fn record(self, payload: &[u8]) -> Option<Record> {
-        let Head { kind, term, index, stamp } = self;
+    /// Builds the entry with this header. Returns `None` for a truncate record.
+    pub fn into_record(self, payload: &[u8]) -> Option<Record> {
+        let RecordHeader { kind, term, index, stamp } = self;
         let payload = Bytes::copy_from_slice(payload);
-        Some(Record { index, term, kind: kind.entry()?, stamp, payload })
+        Some(Record { index, term, kind: kind.entry_kind()?, stamp, payload })
     }
 }
 
@@ -132,33 +132,33 @@ impl Head {
 /// is the number of bytes before it that no completed sync covers.
 pub(super) fn encode(
     buffer: &mut Vec<u8>,
-    head: &Head,
+    header: &RecordHeader,
     payload: &[u8],
     position: FramePosition,
     unsynced: u64,
 ) {
     let start = buffer.len();
-    buffer.extend_from_slice(&encode_head(head, payload.len(), unsynced));
+    buffer.extend_from_slice(&encode_header(header, payload.len(), unsynced));
     buffer.extend_from_slice(payload);
     frame::finish(buffer, start, position);
 }
 
 /// Encodes the part of a frame before the payload, without the checksum.
-pub(super) fn encode_head(
-    head: &Head,
+pub(super) fn encode_header(
+    header: &RecordHeader,
     payload_bytes: usize,
     unsynced: u64,
 ) -> [u8; OVERHEAD_BYTES] {
-    assert!(payload_bytes <= PAYLOAD_BYTES_MAX, "checked before anything was encoded");
+    assert!(payload_bytes <= PAYLOAD_BYTES_MAX, "the payload size is checked before encoding");
     let mut bytes = [0; OVERHEAD_BYTES];
-    bytes[..4].copy_from_slice(&frame::length(BODY_BYTES + payload_bytes));
-    let body = &mut bytes[frame::HEAD_BYTES..];
-    body[0] = head.kind as u8;
-    body[1..9].copy_from_slice(&head.term.to_le_bytes());
-    body[9..17].copy_from_slice(&head.index.to_le_bytes());
-    body[17..25].copy_from_slice(&head.stamp.now_ms.to_le_bytes());
-    body[25..33].copy_from_slice(&head.stamp.seed.to_le_bytes());
-    body[33..37].copy_from_slice(&head.stamp.engine_version.to_le_bytes());
+    bytes[..4].copy_from_slice(&frame::encode_length(FIXED_BODY_BYTES + payload_bytes));
+    let body = &mut bytes[frame::HEADER_BYTES..];
+    body[0] = header.kind as u8;
+    body[1..9].copy_from_slice(&header.term.to_le_bytes());
+    body[9..17].copy_from_slice(&header.index.to_le_bytes());
+    body[17..25].copy_from_slice(&header.stamp.now_ms.to_le_bytes());
+    body[25..33].copy_from_slice(&header.stamp.seed.to_le_bytes());
+    body[33..37].copy_from_slice(&header.stamp.engine_version.to_le_bytes());
     let unsynced = u32::try_from(unsynced).unwrap_or(u32::MAX);
     body[37..41].copy_from_slice(&unsynced.to_le_bytes());
     bytes
@@ -174,14 +174,16 @@ pub(super) fn synced_before(body: &[u8], offset: u64) -> u64 {
 }
 
 /// Decodes the body of a frame. The error describes the defect.
-pub(super) fn decode(body: &[u8]) -> Result<(Head, &[u8]), &'static str> {
+pub(super) fn decode(body: &[u8]) -> Result<(RecordHeader, &[u8]), &'static str> {
     let (fixed, payload) =
-        body.split_at_checked(BODY_BYTES).ok_or("it is too short for a record")?;
-    let long = |at: usize| u64::from_le_bytes(fixed[at..at + 8].try_into().expect("eight bytes"));
+        body.split_at_checked(FIXED_BODY_BYTES).ok_or("it is too short for a record")?;
+    let read_u64 = |offset: usize| {
+        u64::from_le_bytes(fixed[offset..offset + 8].try_into().expect("eight bytes"))
+    };
     let kind = Kind::from_byte(fixed[0]).ok_or("its kind is unknown to this version")?;
     let engine_version = u32::from_le_bytes(fixed[33..37].try_into().expect("four bytes"));
-    let stamp = Stamp { now_ms: long(17), seed: long(25), engine_version };
-    Ok((Head { kind, term: long(1), index: long(9), stamp }, payload))
+    let stamp = Stamp { now_ms: read_u64(17), seed: read_u64(25), engine_version };
+    Ok((RecordHeader { kind, term: read_u64(1), index: read_u64(9), stamp }, payload))
 }
 
 #[cfg(test)]
@@ -220,7 +222,7 @@ mod tests {
         let mut bytes = Vec::new();
         for record in records {
             let position = FramePosition { file, offset: bytes.len() as u64 };
-            encode(&mut bytes, &Head::of(record), &record.payload, position, 6);
+            encode(&mut bytes, &RecordHeader::from_record(record), &record.payload, position, 6);
         }
         bytes
     }
@@ -237,8 +239,8 @@ mod tests {
         loop {
             match reader.next().unwrap() {
                 Step::Frame { body, .. } => {
-                    let (head, payload) = decode(body).unwrap();
-                    records.push(head.record(payload).unwrap());
+                    let (header, payload) = decode(body).unwrap();
+                    records.push(header.into_record(payload).unwrap());
                 }
                 Step::End => return (records, false),
                 Step::Invalid(_) => return (records, true),
@@ -258,23 +260,23 @@ mod tests {
         #[test]
         fn corruption_or_truncation_is_detected_at_its_record(
             records in records(),
-            at in any::<prop::sample::Index>(),
+            offset in any::<prop::sample::Index>(),
             bit in 0..8u32,
         ) {
             let bytes = encode_all(&records, 3);
             prop_assume!(!bytes.is_empty());
-            let at = at.index(bytes.len());
+            let offset = offset.index(bytes.len());
             let mut end = 0;
-            let before = records.iter().take_while(|record| {
+            let intact = records.iter().take_while(|record| {
                 end += record.disk_bytes() as usize;
-                end <= at
+                end <= offset
             });
-            let before: Vec<Record> = before.cloned().collect();
-            let on_border = before.iter().map(Record::disk_bytes).sum::<u64>() == at as u64;
-            prop_assert_eq!(decode_all(&bytes[..at], 3), (before.clone(), !on_border));
+            let intact: Vec<Record> = intact.cloned().collect();
+            let on_boundary = intact.iter().map(Record::disk_bytes).sum::<u64>() == offset as u64;
+            prop_assert_eq!(decode_all(&bytes[..offset], 3), (intact.clone(), !on_boundary));
             let mut changed = bytes;
-            changed[at] ^= 1 << bit;
-            prop_assert_eq!(decode_all(&changed, 3), (before, true));
+            changed[offset] ^= 1 << bit;
+            prop_assert_eq!(decode_all(&changed, 3), (intact, true));
         }
 
         #[test]

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use super::error::LogError;
 use super::index::{Index, Run};
 use super::mark::{self, MarkFile};
-use super::record::{self, Head, Kind};
+use super::record::{self, Kind, RecordHeader};
 use super::segment::{HEADER_BYTES, Header, Name, OTHER_VERSION, Segment, parse_name};
 use crate::disk::{Disk, OpenMode, parent, redirty};
 use crate::frame::{self, Reader, Step};
@@ -62,10 +62,10 @@ pub(super) fn recover(disk: &Arc<dyn Disk>, dir: &Path) -> Result<RecoveredLog, 
     let (mark_file, mark) = MarkFile::open(disk, dir)?;
     let purged = mark.map(|mark| mark.purged);
     let mut segments = files.open(disk, dir)?;
-    let covered = purged.map_or(0, |(index, _)| covered(&segments, index));
+    let covered = purged.map_or(0, |(index, _)| covered_count(&segments, index));
     let mut removable: Vec<Segment> = segments.drain(..covered).collect();
     let mut headers = read_headers(&mut segments, mark.is_some_and(|mark| mark.relaxed))?;
-    let leftovers = unchained(&headers);
+    let leftovers = unchained_count(&headers);
     headers.drain(..leftovers);
     removable.extend(segments.drain(..leftovers));
     let next_sequence = files.max_sequence + 1;
@@ -77,7 +77,7 @@ pub(super) fn recover(disk: &Arc<dyn Disk>, dir: &Path) -> Result<RecoveredLog, 
     if purged.is_some() && log.last == purged {
         removable.append(&mut log.segments);
     }
-    remove_rest(disk, dir, &removable, &files.spares)?;
+    remove_purged_and_spares(disk, dir, &removable, &files.spares)?;
     if let Some(newest) = log.segments.last().filter(|newest| !newest.relaxed) {
         let maybe_unsynced = log.synced.min(newest.len)..newest.len;
         redirty(newest.file.file.as_ref(), maybe_unsynced)
@@ -101,8 +101,8 @@ pub(super) fn list_files(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Files, LogE
                 files.spares.push(name);
                 life
             }
-            Some(Name::Old) => return Err(LogError::segment(&dir.join(name), OTHER_VERSION)),
-            None if name == mark::NAME => continue,
+            Some(Name::Legacy) => return Err(LogError::segment(&dir.join(name), OTHER_VERSION)),
+            None if name == mark::FILE_NAME => continue,
             None => return Err(LogError::Foreign { path: dir.join(name) }),
         };
         files.max_sequence = files.max_sequence.max(sequence);
@@ -122,15 +122,15 @@ impl Files {
 }
 
 /// How many of the oldest segments hold nothing after `index`.
-pub(super) fn covered(segments: &[Segment], index: u64) -> usize {
-    segments.partition_point(|it| it.first <= index.saturating_add(1)).saturating_sub(1)
+pub(super) fn covered_count(segments: &[Segment], index: u64) -> usize {
+    segments.partition_point(|item| item.first <= index.saturating_add(1)).saturating_sub(1)
 }
 
 /// Removes the segments from `keep` on, newest first and each durably, so that a crash leaves a
 /// prefix of the log.
 pub(super) fn remove_newest(segments: &mut Vec<Segment>, keep: usize) -> Result<(), LogError> {
     while segments.len() > keep {
-        let newest = segments.pop().expect("there are more than are kept");
+        let newest = segments.pop().expect("the length was checked above");
         newest.remove()?;
         let dir = parent(newest.path());
         newest.file.disk.sync_dir(dir).map_err(LogError::io("sync the directory", dir))?;
@@ -140,7 +140,7 @@ pub(super) fn remove_newest(segments: &mut Vec<Segment>, keep: usize) -> Result<
 
 /// Removes purged segments, oldest first, and spare files. Files found at startup are not recycled,
 /// because they may hold records with a sequence number that is no longer known.
-fn remove_rest(
+fn remove_purged_and_spares(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     segments: &[Segment],
@@ -161,8 +161,8 @@ fn remove_rest(
 /// tells whether the purge mark records the first segment as relaxed.
 fn read_headers(segments: &mut Vec<Segment>, relaxed: bool) -> Result<Vec<Header>, LogError> {
     let mut headers = Vec::new();
-    let mut bad = None;
-    for (at, segment) in segments.iter_mut().enumerate() {
+    let mut first_invalid = None;
+    for (position, segment) in segments.iter_mut().enumerate() {
         match segment.header()? {
             Ok(header) => {
                 segment.relaxed = header.relaxed;
@@ -170,28 +170,30 @@ fn read_headers(segments: &mut Vec<Segment>, relaxed: bool) -> Result<Vec<Header
             }
             Err(OTHER_VERSION) => return Err(LogError::segment(segment.path(), OTHER_VERSION)),
             Err(detail) => {
-                bad.get_or_insert((at, detail));
+                first_invalid.get_or_insert((position, detail));
             }
         }
     }
-    let Some((at, detail)) = bad else { return Ok(headers) };
-    let segment = &segments[at];
-    let is_incomplete = at + 1 == segments.len() && !is_proven_synced(segment, 0, segment.first)?;
-    let relaxed =
-        (at > 0 || relaxed) && headers[at.saturating_sub(1)..].iter().all(|header| header.relaxed);
+    let Some((position, detail)) = first_invalid else { return Ok(headers) };
+    let segment = &segments[position];
+    let is_incomplete =
+        position + 1 == segments.len() && !is_proven_synced(segment, 0, segment.first)?;
+    let relaxed = (position > 0 || relaxed)
+        && headers[position.saturating_sub(1)..].iter().all(|header| header.relaxed);
     if !is_incomplete && !relaxed {
         return Err(LogError::segment(segment.path(), detail));
     }
     tracing::warn!(segment = %segment.path().display(), "removing a segment that was being created");
-    remove_newest(segments, at)?;
-    headers.truncate(at);
+    remove_newest(segments, position)?;
+    headers.truncate(position);
     Ok(headers)
 }
 
 /// Counts the oldest segments that the header chain does not reach from the newest.
-fn unchained(headers: &[Header]) -> usize {
-    let linked = |pair: &[Header]| pair[1].previous.is_some_and(|it| it.0 == pair[0].sequence);
-    headers.windows(2).rposition(|pair| !linked(pair)).map_or(0, |at| at + 1)
+fn unchained_count(headers: &[Header]) -> usize {
+    let is_linked =
+        |pair: &[Header]| pair[1].previous.is_some_and(|item| item.0 == pair[0].sequence);
+    headers.windows(2).rposition(|pair| !is_linked(pair)).map_or(0, |position| position + 1)
 }
 
 impl RecoveredLog {
@@ -214,13 +216,13 @@ impl RecoveredLog {
 
     fn replay(&mut self, segments: Vec<Segment>, headers: &[Header]) -> Result<(), LogError> {
         let mut rest = segments.into_iter();
-        for (at, header) in headers.iter().enumerate() {
+        for (position, header) in headers.iter().enumerate() {
             let Some(mut segment) = rest.next() else { break };
             segment.base = self.segments.last().map_or(0, Segment::end);
-            let next = headers.get(at + 1).and_then(|header| header.previous);
+            let next = headers.get(position + 1).and_then(|header| header.previous);
             let expected = Expected {
                 recorded_len: next.map(|(_, len)| len),
-                relaxed: headers[at..].iter().all(|header| header.relaxed),
+                relaxed: headers[position..].iter().all(|header| header.relaxed),
                 recycled: header.recycled,
             };
             let is_last = self.replay_segment(&mut segment, expected)?;
@@ -247,40 +249,46 @@ impl RecoveredLog {
             Reader::new(file.file.as_ref(), segment.sequence, HEADER_BYTES as u64, segment.len);
         let mut truncated = false;
         self.synced = 0;
-        let damage = loop {
+        let invalid_reason = loop {
             match reader.next().map_err(LogError::io("read the segment", segment.path()))? {
                 Step::Frame { offset, body } => {
-                    let damage = |detail: &str| LogError::corrupt(segment.path(), offset, detail);
-                    let (head, _) = record::decode(body).map_err(damage)?;
-                    self.apply(&head, segment, offset).map_err(damage)?;
+                    let corruption =
+                        |detail: &str| LogError::corrupt(segment.path(), offset, detail);
+                    let (header, _) = record::decode(body).map_err(corruption)?;
+                    self.apply(&header, segment, offset).map_err(corruption)?;
                     self.synced = record::synced_before(body, offset);
-                    truncated |= head.kind == Kind::Truncate
+                    truncated |= header.kind == Kind::Truncate
                         && recorded_len.is_some_and(|len| len <= offset);
                 }
                 Step::End => break None,
                 Step::Invalid(detail) => break Some(detail),
             }
         };
-        let reached = reader.offset();
-        let whole = if truncated { None } else { recorded_len };
-        let lost = whole.is_some_and(|len| reached < len);
+        let valid_end = reader.offset();
+        let required_len = if truncated { None } else { recorded_len };
+        let is_short = required_len.is_some_and(|len| valid_end < len);
         let next_index = self.last.map_or(0, |(last, _)| last + 1);
-        let is_damaged = match damage {
-            _ if lost && !expected.relaxed => true,
-            Some(_) if lost || whole.is_none() => is_proven_synced(segment, reached, next_index)?,
+        let is_damaged = match invalid_reason {
+            _ if is_short && !expected.relaxed => true,
+            Some(_) if is_short || required_len.is_none() => {
+                is_proven_synced(segment, valid_end, next_index)?
+            }
             _ => false,
         };
         if is_damaged {
-            let detail = damage.unwrap_or("the segment ends early");
-            return Err(LogError::corrupt(segment.path(), reached, detail));
+            let detail = invalid_reason.unwrap_or("the segment ends early");
+            return Err(LogError::corrupt(segment.path(), valid_end, detail));
         }
-        let (len, recycled) =
-            if lost { (reached, false) } else { (whole.unwrap_or(reached), expected.recycled) };
-        self.was_torn = damage.is_some()
+        let (len, recycled) = if is_short {
+            (valid_end, false)
+        } else {
+            (required_len.unwrap_or(valid_end), expected.recycled)
+        };
+        self.was_torn = invalid_reason.is_some()
             && recorded_len.is_none()
-            && (!recycled || starts_record(segment, reached, next_index)?);
-        cut(segment, len, recycled)?;
-        Ok(truncated || lost)
+            && (!recycled || starts_record(segment, valid_end, next_index)?);
+        truncate_segment(segment, len, recycled)?;
+        Ok(truncated || is_short)
     }
 }
 
@@ -304,10 +312,10 @@ fn starts_record(segment: &Segment, offset: u64, index: u64) -> Result<bool, Log
     }
     let read = segment.file.file.read_exact_at(&mut bytes, offset);
     read.map_err(LogError::io("read the segment", segment.path()))?;
-    Ok(record::decode(&bytes[frame::HEAD_BYTES..]).is_ok_and(|(head, _)| head.index == index))
+    Ok(record::decode(&bytes[frame::HEADER_BYTES..]).is_ok_and(|(header, _)| header.index == index))
 }
 
-fn cut(segment: &mut Segment, len: u64, recycled: bool) -> Result<(), LogError> {
+fn truncate_segment(segment: &mut Segment, len: u64, recycled: bool) -> Result<(), LogError> {
     let excess = segment.len - len;
     if excess == 0 {
         return Ok(());
@@ -315,35 +323,41 @@ fn cut(segment: &mut Segment, len: u64, recycled: bool) -> Result<(), LogError> 
     if !recycled {
         tracing::warn!(segment = %segment.path().display(), offset = len, bytes = excess, "cutting the torn end");
     }
-    segment.cut(len)?;
+    segment.truncate(len)?;
     segment.file.sync().map_err(LogError::io("sync the segment", segment.path()))
 }
 
-/// Whether a valid record after offset `bad` proves that this offset had been synced. If so,
+/// Whether a valid record after `invalid_offset` proves that this offset had been synced. If so,
 /// invalid bytes there are corruption rather than a torn write.
 pub(super) fn is_proven_synced(
     segment: &Segment,
-    bad: u64,
+    invalid_offset: u64,
     next_index: u64,
 ) -> Result<bool, LogError> {
     let index_max = next_index.max(segment.first).saturating_add(segment.len);
     let plausible = |offset: u64, body: &[u8]| {
-        record::synced_before(body, offset) > bad
-            && record::decode(body).is_ok_and(|(head, _)| head.index <= index_max)
+        record::synced_before(body, offset) > invalid_offset
+            && record::decode(body).is_ok_and(|(header, _)| header.index <= index_max)
     };
     let file = segment.file.file.as_ref();
-    frame::any_valid(file, segment.sequence, bad.min(segment.len), segment.len, plausible)
-        .map_err(LogError::io("read the segment", segment.path()))
+    frame::any_valid(
+        file,
+        segment.sequence,
+        invalid_offset.min(segment.len),
+        segment.len,
+        plausible,
+    )
+    .map_err(LogError::io("read the segment", segment.path()))
 }
 
 /// Removes an empty newest segment whose name does not match the next index, which happens when the
 /// records before it were lost. It would receive the next record and break the order of names.
 fn drop_empty_newest(log: &mut RecoveredLog) -> Result<(), LogError> {
     let next_index = log.last.map_or(0, |(last, _)| last + 1);
-    let misplaced =
+    let is_misplaced =
         |newest: &Segment| newest.len == HEADER_BYTES as u64 && newest.first != next_index;
     match log.segments.last() {
-        Some(newest) if misplaced(newest) => {
+        Some(newest) if is_misplaced(newest) => {
             let keep = log.segments.len() - 1;
             remove_newest(&mut log.segments, keep)
         }
@@ -358,25 +372,30 @@ fn check_start(
     leftovers: bool,
 ) -> Result<(), LogError> {
     let (Some(header), Some(oldest)) = (header, log.segments.first()) else { return Ok(()) };
-    let first_ever = header.previous.is_none() && !leftovers;
-    let whole = match log.purged {
+    let is_first_segment = header.previous.is_none() && !leftovers;
+    let is_complete = match log.purged {
         Some((purged, _)) => log.index.first_index().is_none_or(|first| first <= purged + 1),
-        None => first_ever,
+        None => is_first_segment,
     };
-    if whole {
+    if is_complete {
         return Ok(());
     }
     Err(LogError::segment(oldest.path(), "the segment before it is missing"))
 }
 
 impl RecoveredLog {
-    fn apply(&mut self, head: &Head, segment: &Segment, offset: u64) -> Result<(), &'static str> {
-        if head.kind == Kind::Truncate {
+    fn apply(
+        &mut self,
+        header: &RecordHeader,
+        segment: &Segment,
+        offset: u64,
+    ) -> Result<(), &'static str> {
+        if header.kind == Kind::Truncate {
             self.truncated |= segment.relaxed;
-            self.truncate(head.index);
+            self.truncate(header.index);
             return Ok(());
         }
-        let Head { index, term, .. } = *head;
+        let RecordHeader { index, term, .. } = *header;
         if self.next_index.is_some_and(|next| index != next) {
             return Err("its index does not follow");
         }

@@ -22,8 +22,8 @@ const MAGIC: [u8; 8] = *b"QUORAOF\n";
 const VERSION: u32 = 2;
 const NO_PREVIOUS: u64 = u64::MAX;
 
-const RELAXED: u32 = 1;
-const RECYCLED: u32 = 2;
+const FLAG_RELAXED: u32 = 1;
+const FLAG_RECYCLED: u32 = 2;
 
 /// An open segment file and the state needed to sync it.
 #[derive(Debug)]
@@ -89,7 +89,7 @@ impl Segment {
         spare: Option<&Spare>,
     ) -> Result<Segment, LogError> {
         let Header { first, sequence: life, relaxed, .. } = header;
-        let path = dir.join(name(first, life));
+        let path = dir.join(segment_name(first, life));
         let mode = match spare {
             Some(spare) => {
                 disk.rename(&spare.path, &path)
@@ -120,7 +120,7 @@ impl Segment {
         (first, sequence): (u64, u64),
         mode: OpenMode,
     ) -> Result<Segment, LogError> {
-        let path = dir.join(name(first, sequence));
+        let path = dir.join(segment_name(first, sequence));
         let file = disk.open(&path, mode).map_err(LogError::io("open the segment", &path))?;
         let len = file.len().map_err(LogError::io("measure the segment", &path))?;
         let file =
@@ -140,13 +140,13 @@ impl Segment {
             .map_err(LogError::io("read the header of the segment", self.path()))?;
         let header = Header::decode(&bytes);
         Ok(header.and_then(|header| {
-            let same = (header.first, header.sequence) == (self.first, self.sequence);
-            if same { Ok(header) } else { Err("its header is of another segment") }
+            let matches_name = (header.first, header.sequence) == (self.first, self.sequence);
+            if matches_name { Ok(header) } else { Err("its header is of another segment") }
         }))
     }
 
-    /// Cuts the file to `len` bytes; durable after the next sync.
-    pub fn cut(&mut self, len: u64) -> Result<(), LogError> {
+    /// Truncates the file to `len` bytes; durable after the next sync.
+    pub fn truncate(&mut self, len: u64) -> Result<(), LogError> {
         self.file
             .file
             .set_len(len)
@@ -181,7 +181,8 @@ pub(super) struct Header {
 impl Header {
     pub fn encode(self) -> [u8; HEADER_BYTES] {
         let (previous_sequence, previous_len) = self.previous.unwrap_or((NO_PREVIOUS, 0));
-        let flags = RELAXED * u32::from(self.relaxed) + RECYCLED * u32::from(self.recycled);
+        let flags =
+            FLAG_RELAXED * u32::from(self.relaxed) + FLAG_RECYCLED * u32::from(self.recycled);
         let mut bytes = [0; HEADER_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
         bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
@@ -196,25 +197,30 @@ impl Header {
     }
 
     fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, &'static str> {
-        let word = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four"));
-        let long = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight"));
+        let read_u32 = |offset: usize| {
+            u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
+        };
+        let read_u64 = |offset: usize| {
+            u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("eight bytes"))
+        };
         if bytes[..8] != MAGIC {
             return Err("it does not begin like a segment");
         }
-        if word(48) != crc32c::crc32c(&bytes[..48]) {
+        if read_u32(48) != crc32c::crc32c(&bytes[..48]) {
             return Err("the checksum of its header does not match");
         }
-        if word(8) != VERSION {
+        if read_u32(8) != VERSION {
             return Err(OTHER_VERSION);
         }
-        let previous = (long(28) != NO_PREVIOUS).then(|| (long(28), long(36)));
-        let (relaxed, recycled) = (word(44) & RELAXED != 0, word(44) & RECYCLED != 0);
-        Ok(Header { first: long(12), sequence: long(20), previous, relaxed, recycled })
+        let previous = (read_u64(28) != NO_PREVIOUS).then(|| (read_u64(28), read_u64(36)));
+        let (relaxed, recycled) =
+            (read_u32(44) & FLAG_RELAXED != 0, read_u32(44) & FLAG_RECYCLED != 0);
+        Ok(Header { first: read_u64(12), sequence: read_u64(20), previous, relaxed, recycled })
     }
 }
 
 /// The name of a segment: padded, so that names sort.
-pub(super) fn name(first: u64, sequence: u64) -> String {
+pub(super) fn segment_name(first: u64, sequence: u64) -> String {
     format!("{first:020}-{sequence:010}.aof")
 }
 
@@ -234,18 +240,18 @@ pub(super) enum Name {
         sequence: u64,
     },
     /// A segment name of format 1, without a sequence number.
-    Old,
+    Legacy,
 }
 
 /// Parses a file name. Returns `None` if it does not belong to a log.
 pub(super) fn parse_name(file_name: &str) -> Option<Name> {
     let (stem, extension) = file_name.rsplit_once('.')?;
-    if extension == "aof" && stem.len() == 20 && stem.bytes().all(|it| it.is_ascii_digit()) {
-        return Some(Name::Old);
+    if extension == "aof" && stem.len() == 20 && stem.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Some(Name::Legacy);
     }
     let (first, sequence) = stem.split_once('-')?;
     let (first, sequence) = (first.parse().ok()?, sequence.parse().ok()?);
-    if name(first, sequence) == file_name {
+    if segment_name(first, sequence) == file_name {
         return Some(Name::Segment { first, sequence });
     }
     (spare_name(first, sequence) == file_name).then_some(Name::Spare { sequence })
@@ -258,12 +264,18 @@ mod tests {
     #[test]
     fn names_sort_like_their_indexes_and_parse_back() {
         for (first, sequence) in [(0, 1), (u64::MAX, 2), (7, u64::MAX)] {
-            assert_eq!(parse_name(&name(first, sequence)), Some(Name::Segment { first, sequence }));
+            assert_eq!(
+                parse_name(&segment_name(first, sequence)),
+                Some(Name::Segment { first, sequence })
+            );
             assert_eq!(parse_name(&spare_name(first, sequence)), Some(Name::Spare { sequence }));
         }
-        assert!(name(9, 2) < name(10, 1) && name(99, 1) < name(u64::MAX, 1));
-        assert!(name(9, 9) < name(9, 10));
-        assert_eq!(parse_name("00000000000000000007.aof"), Some(Name::Old));
+        assert!(
+            segment_name(9, 2) < segment_name(10, 1)
+                && segment_name(99, 1) < segment_name(u64::MAX, 1)
+        );
+        assert!(segment_name(9, 9) < segment_name(9, 10));
+        assert_eq!(parse_name("00000000000000000007.aof"), Some(Name::Legacy));
         let padded = "00000000000000000001";
         for foreign in ["1.aof", "+0000000000000000001.aof", "", &format!("{padded}.rdb")] {
             assert_eq!(parse_name(foreign), None, "{foreign}");
@@ -281,9 +293,9 @@ mod tests {
                 let bytes = header.encode();
                 assert_eq!(Header::decode(&bytes), Ok(header));
                 for bit in 0..HEADER_BYTES * 8 {
-                    let mut bad = bytes;
-                    bad[bit / 8] ^= 1 << (bit % 8);
-                    assert!(Header::decode(&bad).is_err(), "bit {bit}");
+                    let mut corrupted = bytes;
+                    corrupted[bit / 8] ^= 1 << (bit % 8);
+                    assert!(Header::decode(&corrupted).is_err(), "bit {bit}");
                 }
             }
         }

@@ -79,11 +79,11 @@ impl LogTail {
                 Err(_) if next.is_none() => break,
                 Err(detail) => return Err(LogError::segment(segment.path(), detail)),
             };
-            let begin = match self.cursor {
+            let start_offset = match self.cursor {
                 Some((sequence, offset)) if sequence == segment.sequence => offset,
                 _ => HEADER_BYTES as u64,
             };
-            let (end, reason) = read_segment(&segment, begin, &mut visit)?;
+            let (end, reason) = read_segment(&segment, start_offset, &mut visit)?;
             self.cursor = Some((segment.sequence, end));
             let detail = match reason {
                 StopReason::Visitor => return Ok(()),
@@ -106,18 +106,20 @@ impl LogTail {
             match parse_name(&name) {
                 Some(Name::Segment { first, sequence: life }) => names.push((first, life)),
                 Some(Name::Spare { .. }) => {}
-                Some(Name::Old) => {
+                Some(Name::Legacy) => {
                     return Err(LogError::segment(&self.dir.join(name), OTHER_VERSION));
                 }
-                None if name == mark::NAME || archive::is_auxiliary_file(&name) => {}
+                None if name == mark::FILE_NAME || archive::is_auxiliary_file(&name) => {}
                 None => return Err(LogError::Foreign { path: self.dir.join(name) }),
             }
         }
         names.sort_unstable();
-        let begun =
-            self.cursor.and_then(|(at, _)| names.iter().position(|(_, sequence)| *sequence == at));
-        let before = names.partition_point(|(first, _)| *first <= self.from).saturating_sub(1);
-        names.drain(..begun.unwrap_or(before));
+        let cursor_position = self.cursor.and_then(|(cursor_sequence, _)| {
+            names.iter().position(|(_, sequence)| *sequence == cursor_sequence)
+        });
+        let first_needed =
+            names.partition_point(|(first, _)| *first <= self.from).saturating_sub(1);
+        names.drain(..cursor_position.unwrap_or(first_needed));
         Ok(names)
     }
 }
@@ -140,22 +142,22 @@ enum StopReason {
     Invalid(&'static str),
 }
 
-/// Visits records from offset `begin`. Returns the offset at which it stopped, and why.
+/// Visits records from `start_offset`. Returns the offset at which it stopped, and why.
 fn read_segment(
     segment: &Segment,
-    begin: u64,
+    start_offset: u64,
     visit: &mut impl FnMut(LogItem) -> bool,
 ) -> Result<(u64, StopReason), LogError> {
-    let end = segment.len.max(begin);
-    let mut reader = Reader::new(&*segment.file.file, segment.sequence, begin, end);
+    let end = segment.len.max(start_offset);
+    let mut reader = Reader::new(&*segment.file.file, segment.sequence, start_offset, end);
     loop {
         let item = match reader.next().map_err(LogError::io("read the segment", segment.path()))? {
             Step::Frame { offset, body } => match record::decode(body) {
-                Ok((head, _)) if head.kind == Kind::Truncate => {
-                    LogItem::Truncated { from: head.index }
+                Ok((header, _)) if header.kind == Kind::Truncate => {
+                    LogItem::Truncated { from: header.index }
                 }
-                Ok((head, payload)) => LogItem::Record(
-                    head.record(payload).expect("every record but a truncation is an entry"),
+                Ok((header, payload)) => LogItem::Record(
+                    header.into_record(payload).expect("every record but a truncation is an entry"),
                 ),
                 Err(detail) => return Ok((offset, StopReason::Invalid(detail))),
             },

@@ -1,7 +1,7 @@
 //! Watermarks prove that an archive is complete up to a time at which the shard was idle.
 //!
-//! Without them, the archive of an idle shard looks the same as one whose last segments are missing.
-//! The leader of a shard rewrites a small text file next to the segments:
+//! Without them, the archive of an idle shard looks the same as one whose last segments are
+//! missing. The leader of a shard rewrites a small text file next to the segments:
 //!
 //! ```text
 //! cluster <id>
@@ -65,11 +65,11 @@ mod tests {
         let watermarks = Watermarks { cluster: "c".to_owned(), marks };
         let bytes = watermarks.encode().into_bytes();
         assert_eq!(Watermarks::decode(&bytes), Some(watermarks));
-        for at in 0..bytes.len() {
+        for offset in 0..bytes.len() {
             let mut modified = bytes.clone();
-            modified[at] ^= 1;
+            modified[offset] ^= 1;
             assert_eq!(Watermarks::decode(&modified), None);
-            assert_eq!(Watermarks::decode(&bytes[..at]), None);
+            assert_eq!(Watermarks::decode(&bytes[..offset]), None);
         }
     }
 }

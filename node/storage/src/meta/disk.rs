@@ -67,12 +67,12 @@ struct State {
     /// Bytes that the live pairs take in a compact file.
     live_bytes: u64,
     /// How many changes were made, and how many of them are durable.
-    changed: u64,
-    synced: u64,
+    change_count: u64,
+    synced_count: u64,
     /// Minimum file length for a compaction.
-    compact_from: u64,
+    compact_min_len: u64,
     /// During a compaction, the changes that the new file does not have yet.
-    missed: Option<Vec<Change>>,
+    pending: Option<Vec<Change>>,
     failure: Option<String>,
 }
 
@@ -117,16 +117,16 @@ impl DiskMeta {
     }
 
     fn append(&self, op: u8, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
-        let mut state = self.inner.usable()?;
+        let mut state = self.inner.checked_state()?;
         let mut frame = Vec::new();
         encode(&mut frame, op, key, value, state.len);
         let written = state.file.write_all_at(&frame, state.len);
         self.inner.record_failure(&mut state, "append to the file", written)?;
         state.len += frame.len() as u64;
-        state.changed += 1;
+        state.change_count += 1;
         state.apply(op, key, value);
-        if let Some(missed) = &mut state.missed {
-            missed.push(Change { op, key: key.to_vec(), value: value.to_vec() });
+        if let Some(pending) = &mut state.pending {
+            pending.push(Change { op, key: key.to_vec(), value: value.to_vec() });
         }
         let is_due = compact::is_due(&state);
         drop(state);
@@ -142,7 +142,7 @@ impl Inner {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn usable(&self) -> Result<MutexGuard<'_, State>, MetaError> {
+    fn checked_state(&self) -> Result<MutexGuard<'_, State>, MetaError> {
         let state = self.state();
         match &state.failure {
             Some(detail) => {
@@ -154,9 +154,9 @@ impl Inner {
 
     fn flush(&self) -> Result<(), MetaError> {
         let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
-        let state = self.usable()?;
-        let changed = state.changed;
-        if state.synced == changed {
+        let state = self.checked_state()?;
+        let change_count = state.change_count;
+        if state.synced_count == change_count {
             return Ok(());
         }
         let file = Arc::clone(&state.file);
@@ -164,7 +164,7 @@ impl Inner {
         let synced = file.sync_data();
         let mut state = self.state();
         self.record_failure(&mut state, "sync the file", synced)?;
-        state.synced = changed;
+        state.synced_count = change_count;
         Ok(())
     }
 
@@ -211,14 +211,14 @@ impl Meta for DiskMeta {
 
 impl State {
     fn apply(&mut self, op: u8, key: &[u8], value: &[u8]) {
-        let weight = |value: &[u8]| (frame::HEAD_BYTES + 5 + key.len() + value.len()) as u64;
+        let frame_bytes = |value: &[u8]| (frame::HEADER_BYTES + 5 + key.len() + value.len()) as u64;
         let old = if op == PUT {
-            self.live_bytes += weight(value);
+            self.live_bytes += frame_bytes(value);
             self.pairs.insert(key.to_vec(), value.to_vec())
         } else {
             self.pairs.remove(key)
         };
-        self.live_bytes -= old.map_or(0, |old| weight(&old));
+        self.live_bytes -= old.map_or(0, |old| frame_bytes(&old));
     }
 }
 
@@ -234,10 +234,10 @@ fn open_state(disk: &dyn Disk, path: &Path) -> io::Result<Result<State, MetaErro
         len,
         pairs: BTreeMap::new(),
         live_bytes: MAGIC.len() as u64,
-        changed: 0,
-        synced: 0,
-        compact_from: compact::BYTES_MIN,
-        missed: None,
+        change_count: 0,
+        synced_count: 0,
+        compact_min_len: compact::BYTES_MIN,
+        pending: None,
         failure: None,
     };
     if let Err(detail) = replay(&mut state)? {
@@ -269,21 +269,23 @@ fn replay(state: &mut State) -> io::Result<Result<(), String>> {
             },
             Step::End => break,
             Step::Invalid(detail) => {
-                let at = reader.offset();
+                let invalid_offset = reader.offset();
                 let plausible = |_, body: &[u8]| decode(body).is_some();
                 let file = state.file.as_ref();
-                if frame::any_valid(file, FILE_NUMBER, at + 1, state.len, plausible)? {
-                    return Ok(Err(format!("the record at byte {at} is damaged: {detail}")));
+                if frame::any_valid(file, FILE_NUMBER, invalid_offset + 1, state.len, plausible)? {
+                    return Ok(Err(format!(
+                        "the record at byte {invalid_offset} is damaged: {detail}"
+                    )));
                 }
                 break;
             }
         }
     }
-    let valid = reader.offset();
-    if valid < state.len {
-        tracing::warn!(offset = valid, "cutting the torn end of the metadata");
-        state.file.set_len(valid)?;
-        state.len = valid;
+    let valid_len = reader.offset();
+    if valid_len < state.len {
+        tracing::warn!(offset = valid_len, "cutting the torn end of the metadata");
+        state.file.set_len(valid_len)?;
+        state.len = valid_len;
     }
     for (op, key, value) in changes {
         state.apply(op, &key, &value);
@@ -292,7 +294,7 @@ fn replay(state: &mut State) -> io::Result<Result<(), String>> {
 }
 
 /// Encodes a complete file that holds these pairs.
-fn compacted(pairs: &BTreeMap<Vec<u8>, Vec<u8>>) -> Vec<u8> {
+fn encode_pairs(pairs: &BTreeMap<Vec<u8>, Vec<u8>>) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     for (key, value) in pairs {
         let offset = bytes.len() as u64;
@@ -314,8 +316,8 @@ fn decode(body: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (fixed, rest) = body.split_at_checked(5)?;
     let key_len = u32::from_le_bytes(fixed[1..].try_into().expect("four bytes"));
     let (key, value) = rest.split_at_checked(key_len as usize)?;
-    let known = fixed[0] == PUT || (fixed[0] == DELETE && value.is_empty());
-    known.then_some((fixed[0], key, value))
+    let is_valid = fixed[0] == PUT || (fixed[0] == DELETE && value.is_empty());
+    is_valid.then_some((fixed[0], key, value))
 }
 
 fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> MetaError {

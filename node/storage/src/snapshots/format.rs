@@ -12,7 +12,7 @@ pub(super) const CHECKSUM_BYTES: u64 = 8;
 
 /// The RDB magic and the start of the `quoris-snapshot` auxiliary field, up to the length of its
 /// value.
-const START: &[u8; 27] = b"REDIS0010\xfa\x0fquoris-snapshot\x80";
+const HEADER_PREFIX: &[u8; 27] = b"REDIS0010\xfa\x0fquoris-snapshot\x80";
 const VERSION: u32 = 1;
 const FIXED_BYTES: usize = 20;
 
@@ -21,9 +21,9 @@ const FIELD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 pub(super) fn encode_header(meta: &SnapshotMeta) -> Vec<u8> {
     let len = FIXED_BYTES + 8 + meta.group.len() + meta.membership.len();
-    assert!(len <= FIELD_BYTES_MAX, "a membership is a handful of nodes");
-    let mut header = Vec::with_capacity(START.len() + 4 + len);
-    header.extend_from_slice(START);
+    assert!(len <= FIELD_BYTES_MAX, "the snapshot header exceeds its size limit");
+    let mut header = Vec::with_capacity(HEADER_PREFIX.len() + 4 + len);
+    header.extend_from_slice(HEADER_PREFIX);
     header.extend_from_slice(&(len as u32).to_be_bytes());
     header.extend_from_slice(&VERSION.to_le_bytes());
     header.extend_from_slice(&meta.index.to_le_bytes());
@@ -46,27 +46,27 @@ pub(super) struct Layout {
 /// Reads the header of a file. The inner error describes the defect.
 pub(super) fn read_header(file: &dyn DiskFile) -> io::Result<Result<Layout, &'static str>> {
     let len = file.len()?;
-    let mut start = [0; START.len() + 4];
-    let field_at = start.len() as u64;
-    if len < field_at + CHECKSUM_BYTES {
+    let mut start = [0; HEADER_PREFIX.len() + 4];
+    let field_offset = start.len() as u64;
+    if len < field_offset + CHECKSUM_BYTES {
         return Ok(Err("it is too short"));
     }
     file.read_exact_at(&mut start, 0)?;
-    let (begins, field_len) = start.split_at(START.len());
-    if begins != START {
+    let (prefix, field_len) = start.split_at(HEADER_PREFIX.len());
+    if prefix != HEADER_PREFIX {
         return Ok(Err("it does not begin like a snapshot of this program"));
     }
     let field_len = u32::from_be_bytes(field_len.try_into().expect("four bytes")) as usize;
-    if field_len > FIELD_BYTES_MAX || field_at + field_len as u64 + CHECKSUM_BYTES > len {
+    if field_len > FIELD_BYTES_MAX || field_offset + field_len as u64 + CHECKSUM_BYTES > len {
         return Ok(Err("its lengths do not add up"));
     }
     let mut field = vec![0; field_len];
-    file.read_exact_at(&mut field, field_at)?;
+    file.read_exact_at(&mut field, field_offset)?;
     if field.get(..4) != Some(&VERSION.to_le_bytes()) {
         return Ok(Err("its format belongs to another version of this program"));
     }
     let meta = decode_meta(&field).ok_or("its header is invalid");
-    Ok(meta.map(|meta| Layout { meta, state_offset: field_at + field_len as u64, len }))
+    Ok(meta.map(|meta| Layout { meta, state_offset: field_offset + field_len as u64, len }))
 }
 
 /// Decodes the value of the auxiliary field, starting at the version.
@@ -76,7 +76,9 @@ fn decode_meta(field: &[u8]) -> Option<SnapshotMeta> {
     let (membership, rest) = take_part(rest)?;
     let group = String::from_utf8(group.to_vec()).ok()?;
     let membership = Bytes::copy_from_slice(membership);
-    let u64_at = |at: usize| u64::from_le_bytes(fixed[at..at + 8].try_into().expect("eight"));
+    let u64_at = |offset: usize| {
+        u64::from_le_bytes(fixed[offset..offset + 8].try_into().expect("eight bytes"))
+    };
     let (index, term) = (u64_at(4), u64_at(12));
     rest.is_empty().then_some(SnapshotMeta { group, index, term, membership })
 }

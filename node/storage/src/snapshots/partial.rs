@@ -60,17 +60,17 @@ impl PartialSnapshot {
     }
 
     fn update_checksum(&mut self, chunk: &[u8]) {
-        let kept = CHECKSUM_BYTES as usize;
-        let (summed, last) = chunk.split_at(chunk.len().saturating_sub(kept));
-        if !summed.is_empty() {
+        let checksum_len = CHECKSUM_BYTES as usize;
+        let (body, tail) = chunk.split_at(chunk.len().saturating_sub(checksum_len));
+        if !body.is_empty() {
             self.digest.update(&self.tail);
-            self.digest.update(summed);
+            self.digest.update(body);
             self.tail.clear();
         }
-        self.tail.extend_from_slice(last);
-        let surplus = self.tail.len().saturating_sub(kept);
-        self.digest.update(&self.tail[..surplus]);
-        self.tail.drain(..surplus);
+        self.tail.extend_from_slice(tail);
+        let excess = self.tail.len().saturating_sub(checksum_len);
+        self.digest.update(&self.tail[..excess]);
+        self.tail.drain(..excess);
     }
 
     /// Verifies the file against its stored checksum and the one that the sender announced, and
@@ -81,10 +81,10 @@ impl PartialSnapshot {
     /// transfer must then be restarted.
     pub fn finish(self, announced: u64) -> Result<SnapshotFile, SnapshotError> {
         let PartialSnapshot { snapshots, path, file, digest, tail: last, .. } = self;
-        let found = <[u8; 8]>::try_from(&last[..]).map_or(0, u64::from_le_bytes);
-        let detail = if digest.finalize() != found {
+        let stored = <[u8; 8]>::try_from(&last[..]).map_or(0, u64::from_le_bytes);
+        let detail = if digest.finalize() != stored {
             "its checksum does not match"
-        } else if found != announced {
+        } else if stored != announced {
             "it is not the file that the sender announced"
         } else {
             return snapshots.install(Arc::from(file), &path);

@@ -1,7 +1,7 @@
 //! The records of a shard snapshot that precede its first key.
 //!
-//! Backup tools need a few of them and must not depend on the engine, which writes them. They are RDB
-//! records with uncompressed strings: auxiliary fields, function libraries and database sizes.
+//! Backup tools need a few of them and must not depend on the engine, which writes them. They are
+//! RDB records with uncompressed strings: auxiliary fields, function libraries and database sizes.
 
 use super::{SnapshotError, SnapshotFile, corrupt};
 
@@ -29,7 +29,7 @@ impl SnapshotFile {
     /// # Errors
     /// [`SnapshotError::Io`], [`SnapshotError::Corrupt`].
     pub fn preamble(&self) -> Result<Preamble, SnapshotError> {
-        let mut input = Cursor { file: self, at: self.state_offset };
+        let mut input = Cursor { file: self, offset: self.state_offset };
         let (mut preamble, mut db) = (Preamble::default(), 0);
         loop {
             match input.array::<1>()?[0] {
@@ -66,21 +66,21 @@ impl Preamble {
 
 struct Cursor<'a> {
     file: &'a SnapshotFile,
-    at: u64,
+    offset: u64,
 }
 
 impl Cursor<'_> {
     fn malformed(&self) -> SnapshotError {
-        corrupt(&self.file.path, &format!("malformed record before byte {}", self.at))
+        corrupt(&self.file.path, &format!("malformed record before byte {}", self.offset))
     }
 
     fn bytes(&mut self, len: u64) -> Result<Vec<u8>, SnapshotError> {
-        if len > self.file.len.saturating_sub(self.at) {
+        if len > self.file.len.saturating_sub(self.offset) {
             return Err(self.malformed());
         }
         let mut bytes = vec![0; len as usize];
-        self.file.read(&mut bytes, self.at)?;
-        self.at += len;
+        self.file.read(&mut bytes, self.offset)?;
+        self.offset += len;
         Ok(bytes)
     }
 

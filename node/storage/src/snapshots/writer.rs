@@ -30,7 +30,7 @@ impl SnapshotWriter {
         snapshots: Snapshots,
         meta: &SnapshotMeta,
     ) -> Result<SnapshotWriter, SnapshotError> {
-        let path = snapshots.dir.join(super::name_of(meta)).with_extension("tmp");
+        let path = snapshots.dir.join(super::file_name(meta)).with_extension("tmp");
         let file = snapshots.disk.open(&path, OpenMode::Truncate);
         let file = file.map_err(io_error("create the snapshot", &path))?;
         let mut writer = SnapshotWriter { snapshots, path, file, len: 0, digest: CRC64.digest() };

@@ -44,8 +44,8 @@ impl View<'_> {
     /// Formats the reply to `CLUSTER INFO`.
     pub fn info(&self, inputs: &InfoInputs<'_>) -> String {
         let mut text = String::new();
-        let done = self.write_info(&mut text, inputs);
-        done.expect("writing to a String cannot fail");
+        let result = self.write_info(&mut text, inputs);
+        result.expect("writing to a String cannot fail");
         text
     }
 
@@ -59,19 +59,19 @@ impl View<'_> {
         let coverage = self.coverage();
         let is_ok = coverage.is_ok(inputs.require_full_coverage) && !inputs.is_removed;
         let state = if is_ok { "ok" } else { "fail" };
-        let my_epoch = self.topology.shard_of_node(self.myself).map(|home| home.config_epoch);
+        let my_epoch = self.topology.shard_of_node(self.myself).map(|shard| shard.config_epoch);
         write!(text, "cluster_state:{state}\r\n")?;
         let mut line = |name: &str, value: u64| write!(text, "{name}:{value}\r\n");
         line("cluster_slots_assigned", coverage.assigned.into())?;
-        line("cluster_slots_ok", coverage.served().into())?;
+        line("cluster_slots_ok", coverage.ok_count().into())?;
         line("cluster_slots_pfail", coverage.suspected.into())?;
         line("cluster_slots_fail", coverage.failed.into())?;
         line("cluster_known_nodes", self.topology.nodes().len() as u64)?;
         line("cluster_size", self.serving_shard_count())?;
         line("cluster_current_epoch", self.topology.epoch().0)?;
         line("cluster_my_epoch", my_epoch.unwrap_or_default().0)?;
-        push_counts(text, "sent", inputs.messages, |count| count.sent)?;
-        push_counts(text, "received", inputs.messages, |count| count.received)?;
+        write_message_counts(text, "sent", inputs.messages, |count| count.sent)?;
+        write_message_counts(text, "received", inputs.messages, |count| count.received)?;
         write!(text, "total_cluster_links_buffer_limit_exceeded:{}\r\n", inputs.links_over_limit)
     }
 
@@ -105,7 +105,7 @@ impl View<'_> {
 }
 
 impl Coverage {
-    fn served(&self) -> u16 {
+    fn ok_count(&self) -> u16 {
         self.assigned - self.suspected - self.failed
     }
 
@@ -118,7 +118,7 @@ impl Coverage {
     }
 }
 
-fn push_counts(
+fn write_message_counts(
     text: &mut String,
     direction: &str,
     messages: &[MessageCount],

@@ -20,7 +20,7 @@ use alloc::string::String;
 
 pub use info::{InfoInputs, MessageCount};
 pub use links::{Direction, Link};
-pub use nodes::NotAMaster;
+pub use nodes::ReplicasError;
 pub use shards::{ShardEntry, ShardNode};
 pub use slots::{SlotsEntry, SlotsNode};
 

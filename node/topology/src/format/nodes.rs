@@ -19,14 +19,14 @@ use crate::node::Node;
 
 /// An error from `CLUSTER REPLICAS`. Displays as the text after `ERR `.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum NotAMaster {
+pub enum ReplicasError {
     /// The argument is not the ID of a known node.
     Unknown(String),
     /// The node is a replica itself.
     Replica,
 }
 
-impl fmt::Display for NotAMaster {
+impl fmt::Display for ReplicasError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unknown(argument) => write!(f, "Unknown node {argument}"),
@@ -35,7 +35,7 @@ impl fmt::Display for NotAMaster {
     }
 }
 
-impl core::error::Error for NotAMaster {}
+impl core::error::Error for ReplicasError {}
 
 impl View<'_> {
     /// Formats the reply to `CLUSTER NODES`: one `\n`-terminated line per node.
@@ -57,13 +57,13 @@ impl View<'_> {
     ///
     /// # Errors
     /// Returns an error if the argument is not the ID of a master.
-    pub fn replicas(&self, argument: &str) -> Result<Vec<String>, NotAMaster> {
+    pub fn replicas(&self, argument: &str) -> Result<Vec<String>, ReplicasError> {
         let id: Option<NodeId> = argument.parse().ok();
         let node = id
             .and_then(|id| self.topology.node(id))
-            .ok_or_else(|| NotAMaster::Unknown(argument.into()))?;
+            .ok_or_else(|| ReplicasError::Unknown(argument.into()))?;
         let shard = self.topology.shard(node.shard).filter(|_| self.is_master(node));
-        let shard = shard.ok_or(NotAMaster::Replica)?;
+        let shard = shard.ok_or(ReplicasError::Replica)?;
         let lines = self.replicas_of(shard).map(|replica| {
             let mut line = String::new();
             self.write_line(&mut line, replica, &[]);
@@ -73,8 +73,8 @@ impl View<'_> {
     }
 
     fn write_line(&self, text: &mut String, node: &Node, slots: &[SlotRange]) {
-        let done = self.try_write_line(text, node, slots);
-        done.expect("writing to a String cannot fail");
+        let result = self.try_write_line(text, node, slots);
+        result.expect("writing to a String cannot fail");
     }
 
     fn try_write_line(&self, text: &mut String, node: &Node, slots: &[SlotRange]) -> fmt::Result {
@@ -92,8 +92,8 @@ impl View<'_> {
             None => text.push_str(" -"),
         }
         let epoch = shard.map(|shard| shard.config_epoch).unwrap_or_default();
-        let is_linked = node.id == self.myself || health.is_connected;
-        let link = if is_linked { "connected" } else { "disconnected" };
+        let is_connected = node.id == self.myself || health.is_connected;
+        let link = if is_connected { "connected" } else { "disconnected" };
         write!(text, " {} {} {epoch} {link}", health.ping_sent_ms, health.pong_received_ms)?;
         slots.iter().try_for_each(|range| write!(text, " {range}"))
     }

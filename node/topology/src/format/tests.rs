@@ -37,7 +37,7 @@ fn cluster() -> Topology {
             r#"{{"id":"{id}","host":"127.0.0.1",{hostname}"port":{port},"bus_port":{bus},"shard":"{shard}"}}"#
         )
     };
-    let planned = |number: u8, slots: &str, members: &str| {
+    let shard_json = |number: u8, slots: &str, members: &str| {
         format!(r#"{{"id":"{}","slots":[[{slots}]],"members":[{members}]}}"#, shard(number))
     };
     let nodes = [
@@ -47,9 +47,9 @@ fn cluster() -> Topology {
         node(A2, 27434, "", 1),
     ];
     let shards = [
-        planned(1, "0,5460", &format!(r#""{A}","{A2}""#)),
-        planned(2, "5461,10922", &format!(r#""{B}""#)),
-        planned(3, "10923,16383", &format!(r#""{C}""#)),
+        shard_json(1, "0,5460", &format!(r#""{A}","{A2}""#)),
+        shard_json(2, "5461,10922", &format!(r#""{B}""#)),
+        shard_json(3, "10923,16383", &format!(r#""{C}""#)),
     ];
     let json = format!(
         r#"{{"cluster_id":"{A}","nodes":[{}],"shards":[{}],"topology_voters":["{A}"]}}"#,
@@ -198,8 +198,8 @@ fn slots_uses_preferred_endpoint_and_lists_others_as_metadata() {
         ),
     ];
     for (preferred, expected) in table {
-        let shown = with_view(&cluster(), preferred, &healthy, show_slots);
-        assert_eq!(shown, expected, "{preferred:?}");
+        let actual = with_view(&cluster(), preferred, &healthy, show_slots);
+        assert_eq!(actual, expected, "{preferred:?}");
     }
 }
 
@@ -209,8 +209,8 @@ fn slots_omits_failed_and_empty_replicas() {
     let empty = |node| PeerHealth { offset: 0, ..healthy(node) };
     let health: [&dyn Fn(NodeId) -> PeerHealth; 2] = [&failed, &empty];
     for health in health {
-        let shown = with_view(&cluster(), EndpointType::Ip, health, show_slots);
-        assert_eq!(shown[0], "0-5460 [127.0.0.1 27431 77fa hostname=h1.example]");
+        let actual = with_view(&cluster(), EndpointType::Ip, health, show_slots);
+        assert_eq!(actual[0], "0-5460 [127.0.0.1 27431 77fa hostname=h1.example]");
     }
 }
 
@@ -240,7 +240,7 @@ fn shards_list_every_node_with_its_health() {
         node if node == id(B) => PeerHealth { liveness: Liveness::Failed, ..healthy(node) },
         node => healthy(node),
     };
-    let shown = with_view(&topology, EndpointType::Hostname, &health, show_shards);
+    let actual = with_view(&topology, EndpointType::Hostname, &health, show_shards);
     let expected: [(&str, &[&str]); 3] = [
         (
             "0-5460",
@@ -262,11 +262,11 @@ fn shards_list_every_node_with_its_health() {
             ],
         ),
     ];
-    for ((slots, nodes), (expected_slots, expected_nodes)) in shown.iter().zip(expected) {
+    for ((slots, nodes), (expected_slots, expected_nodes)) in actual.iter().zip(expected) {
         assert_eq!(slots, expected_slots);
         assert_eq!(nodes, expected_nodes);
     }
-    assert_eq!(shown.len(), 3);
+    assert_eq!(actual.len(), 3);
     let unknown = with_view(&topology, EndpointType::UnknownEndpoint, &health, show_shards);
     assert!(unknown[0].1[0].contains(" endpoint= hostname=h1.example "));
 }
@@ -278,9 +278,9 @@ fn info_matches_redis() {
         MessageCount { kind: "pong", sent: 16, received: 11 },
         MessageCount { kind: "meet", sent: 0, received: 3 },
     ];
-    let facts =
+    let inputs =
         InfoInputs { require_full_coverage: true, messages: &messages, ..InfoInputs::default() };
-    let text = with_view(&cluster(), EndpointType::Ip, &healthy, |view| view.info(&facts));
+    let text = with_view(&cluster(), EndpointType::Ip, &healthy, |view| view.info(&inputs));
     let expected = "cluster_state:ok\r\n\
          cluster_slots_assigned:16384\r\n\
          cluster_slots_ok:16384\r\n\
@@ -307,8 +307,8 @@ type InfoCase<'a> = (&'a str, Topology, &'a dyn Fn(NodeId) -> PeerHealth, [&'a s
 
 #[test]
 fn cluster_state_reflects_slot_coverage() {
-    let one = Vec::from([SlotRange::new(0, 0).expect("a slot")]);
-    let release = Change::ReleaseSlots { shard: shard(1), slots: one };
+    let first_slot = Vec::from([SlotRange::new(0, 0).expect("a slot")]);
+    let release = Change::ReleaseSlots { shard: shard(1), slots: first_slot };
     let mut gap = cluster();
     gap.apply(release);
     let mut leaderless = cluster();
@@ -324,8 +324,8 @@ fn cluster_state_reflects_slot_coverage() {
         ("dead leader", cluster(), &failed, ["fail", "16384", "5461", "5461", "5462"]),
     ];
     for (name, topology, health, expected) in table {
-        let facts = InfoInputs { require_full_coverage: true, ..InfoInputs::default() };
-        let text = with_view(&topology, EndpointType::Ip, health, |view| view.info(&facts));
+        let inputs = InfoInputs { require_full_coverage: true, ..InfoInputs::default() };
+        let text = with_view(&topology, EndpointType::Ip, health, |view| view.info(&inputs));
         let values: Vec<&str> =
             text.lines().take(5).filter_map(|line| Some(line.split_once(':')?.1)).collect();
         assert_eq!(values, expected, "{name}");

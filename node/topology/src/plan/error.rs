@@ -52,14 +52,14 @@ impl fmt::Display for PlanError {
             Self::NoNodes => f.write_str("the plan has no nodes"),
             Self::NoShards => f.write_str("the plan has no shards"),
             Self::DuplicateNode(node) => write!(f, "node {node} is listed twice"),
-            Self::RaftIdCollision(one, other) => write!(
+            Self::RaftIdCollision(first_id, second_id) => write!(
                 f,
-                "the IDs of nodes {one} and {other} start with the same 16 digits, so their \
+                "the IDs of nodes {first_id} and {second_id} start with the same 16 digits, so their \
                  Raft IDs collide; give one of them a new data directory"
             ),
             Self::InvalidAddress(node, error) => write!(f, "node {node}: {error}"),
-            Self::DuplicateAddress { address, nodes: [one, other] } => {
-                write!(f, "nodes {one} and {other} both have the address {address}")
+            Self::DuplicateAddress { address, nodes: [first_id, second_id] } => {
+                write!(f, "nodes {first_id} and {second_id} both have the address {address}")
             }
             Self::DuplicateShard(shard) => write!(f, "shard {shard} is listed twice"),
             Self::EmptyShard(shard) => write!(f, "shard {shard} has no members"),
@@ -78,8 +78,8 @@ impl fmt::Display for PlanError {
             Self::NodeWithoutShard(node) => {
                 write!(f, "node {node} is not a member of the shard that it names")
             }
-            Self::DuplicateSlot { slot, shards: [one, other] } => {
-                write!(f, "slot {slot} is assigned to both shard {one} and shard {other}")
+            Self::DuplicateSlot { slot, shards: [first_id, second_id] } => {
+                write!(f, "slot {slot} is assigned to both shard {first_id} and shard {second_id}")
             }
             Self::UncoveredSlots { first, count } => {
                 write!(f, "{count} slots are not assigned to any shard, starting with slot {first}")

@@ -19,7 +19,8 @@ use crate::topology::{Shard, Topology};
 pub struct Invitee {
     pub node: NodeId,
     /// Whether the node must bootstrap its shard's Raft group.
-    pub founds_shard: bool,
+    #[serde(rename = "founds_shard")]
+    pub bootstraps_shard: bool,
     /// The cluster-wide seed for hashing keys, as 32 hex digits.
     pub hash_seed: Secret,
 }
@@ -41,8 +42,8 @@ impl Plan {
         hash_seed: [u8; 16],
     ) -> Option<Self> {
         let cluster_id = topology.cluster_id()?;
-        let home = topology.shard_of_node(node)?;
-        let planned = |shard: &Shard| PlannedShard {
+        let own_shard = topology.shard_of_node(node)?;
+        let to_planned = |shard: &Shard| PlannedShard {
             id: shard.id,
             slots: topology.slots_of(shard.id),
             members: shard.members.clone(),
@@ -53,11 +54,11 @@ impl Plan {
             secret: Some(secret),
             is_encrypted,
             nodes: topology.nodes().cloned().collect(),
-            shards: topology.shards().iter().map(planned).collect::<Vec<_>>(),
+            shards: topology.shards().iter().map(to_planned).collect::<Vec<_>>(),
             topology_voters: topology.voters().into(),
-            guest: Some(Invitee {
+            invitee: Some(Invitee {
                 node,
-                founds_shard: home.members == [node] && !home.is_bootstrapped(),
+                bootstraps_shard: own_shard.members == [node] && !own_shard.is_bootstrapped(),
                 hash_seed: Secret(hash_seed),
             }),
         })

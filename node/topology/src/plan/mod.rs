@@ -65,8 +65,8 @@ pub struct Plan {
     /// The nodes that vote in the topology group; the others are learners.
     pub topology_voters: Vec<NodeId>,
     /// Set if the plan is an invitation to join a running cluster.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub guest: Option<Invitee>,
+    #[serde(rename = "guest", default, skip_serializing_if = "Option::is_none")]
+    pub invitee: Option<Invitee>,
 }
 
 /// One shard of a [`Plan`].
@@ -151,17 +151,18 @@ impl Plan {
                 Some(other) => return Err(PlanError::RaftIdCollision(other, node.id)),
                 None => {}
             }
-            let alone = self.nodes.len() == 1;
+            let is_single_node = self.nodes.len() == 1;
             let address = node.address();
-            let checked = if alone { address.check_allowing_empty_host() } else { address.check() };
-            checked.map_err(|error| PlanError::InvalidAddress(node.id, error))?;
+            let result =
+                if is_single_node { address.check_allowing_empty_host() } else { address.check() };
+            result.map_err(|error| PlanError::InvalidAddress(node.id, error))?;
             // In a running cluster, a node may reuse the address of a former node.
-            if self.guest.is_some() {
+            if self.invitee.is_some() {
                 continue;
             }
             for port in [node.port, node.tls_port, node.bus_port] {
-                let taken = addresses.insert((&node.host, port), node.id);
-                if let Some(other) = taken.filter(|other| port != 0 && *other != node.id) {
+                let previous = addresses.insert((&node.host, port), node.id);
+                if let Some(other) = previous.filter(|other| port != 0 && *other != node.id) {
                     let address = format!("{}:{port}", node.host);
                     return Err(PlanError::DuplicateAddress { address, nodes: [other, node.id] });
                 }
@@ -206,7 +207,7 @@ impl Plan {
             }
         }
         let mut uncovered = SlotRange::ALL.slots().filter(|slot| map.owner(*slot).is_none());
-        match uncovered.next().filter(|_| self.guest.is_none()) {
+        match uncovered.next().filter(|_| self.invitee.is_none()) {
             Some(first) => {
                 Err(PlanError::UncoveredSlots { first, count: 1 + uncovered.count() as u16 })
             }
@@ -217,18 +218,18 @@ impl Plan {
     fn check_voters(&self) -> Result<(), PlanError> {
         check_voters(&self.topology_voters, |node| self.node(node).is_some())?;
         let first = self.nodes[0].id;
-        if self.guest.is_none() && !self.topology_voters.contains(&first) {
+        if self.invitee.is_none() && !self.topology_voters.contains(&first) {
             return Err(PlanError::FirstNodeMustVote(first));
         }
         Ok(())
     }
 
     fn check_invitee(&self) -> Result<(), PlanError> {
-        let Some(guest) = &self.guest else { return Ok(()) };
-        if self.node(guest.node).is_none() {
-            return Err(PlanError::UnknownInvitee(guest.node));
+        let Some(invitee) = &self.invitee else { return Ok(()) };
+        if self.node(invitee.node).is_none() {
+            return Err(PlanError::UnknownInvitee(invitee.node));
         }
-        guest.seed().map(drop).ok_or(PlanError::InvalidSeed)
+        invitee.seed().map(drop).ok_or(PlanError::InvalidSeed)
     }
 
     fn warnings_of(&self, shard: &PlannedShard) -> Vec<PlanWarning> {
@@ -241,9 +242,9 @@ impl Plan {
         for node in shard.members.iter().filter_map(|id| self.node(*id)) {
             *per_host.entry(&node.host).or_default() += 1;
         }
-        let crowded =
+        let critical_host =
             per_host.into_iter().find(|(_, count)| members > 1 && members - count <= members / 2);
-        if let Some((host, _)) = crowded {
+        if let Some((host, _)) = critical_host {
             warnings.push(PlanWarning::HostHoldsMajority { shard: shard.id, host: host.into() });
         }
         warnings
@@ -265,7 +266,7 @@ fn check_members_of(
     for &node in &planned.members {
         match shard_by_node.get(&node) {
             None => return Err(PlanError::UnknownMember { shard, node }),
-            Some(home) if *home != shard => {
+            Some(node_shard) if *node_shard != shard => {
                 return Err(PlanError::MemberOfOtherShard { shard, node });
             }
             Some(_) if !seen_members.insert(node) => {

@@ -22,7 +22,7 @@ pub struct PlanOptions<'a> {
     /// Followers per shard; 2 makes shards of three.
     pub replicas_per_shard: usize,
     /// Generates a random ID for each shard; this crate has no source of randomness.
-    pub shard_id: &'a mut dyn FnMut() -> ShardId,
+    pub new_shard_id: &'a mut dyn FnMut() -> ShardId,
 }
 
 impl Plan {
@@ -36,7 +36,7 @@ impl Plan {
         let per_shard = 1 + options.replicas_per_shard;
         let shard_count = shard_count(nodes.len(), per_shard)?;
         let assignment = assign_to_shards(&nodes, shard_count);
-        let shard_ids: Vec<ShardId> = (0..shard_count).map(|_| (options.shard_id)()).collect();
+        let shard_ids: Vec<ShardId> = (0..shard_count).map(|_| (options.new_shard_id)()).collect();
         let shards = shard_ids.iter().zip(even_slots(shard_count)).zip(&assignment);
         let shards = shards
             .map(|((id, slots), indexes)| PlannedShard {
@@ -45,9 +45,10 @@ impl Plan {
                 members: indexes.iter().map(|index| nodes[*index].0).collect(),
             })
             .collect();
-        let home = |index| assignment.iter().position(|indexes| indexes.contains(&index));
+        let shard_index_of = |index| assignment.iter().position(|indexes| indexes.contains(&index));
         let nodes = nodes.into_iter().enumerate().map(|(index, (id, address))| {
-            let shard = shard_ids[home(index).expect("every node was assigned to a shard")];
+            let shard =
+                shard_ids[shard_index_of(index).expect("every node was assigned to a shard")];
             Node::new(id, shard, address)
         });
         let mut plan = Self {
@@ -57,7 +58,7 @@ impl Plan {
             nodes: nodes.collect(),
             shards,
             topology_voters: Vec::new(),
-            guest: None,
+            invitee: None,
         };
         plan.topology_voters = choose_voters(&plan.nodes);
         plan.validate()?;
@@ -87,7 +88,7 @@ impl Plan {
             }]
             .into(),
             topology_voters: [node].into(),
-            guest: None,
+            invitee: None,
         };
         plan.validate()?;
         Ok(plan)
@@ -142,17 +143,17 @@ fn assign_to_shards(nodes: &[(NodeId, Address)], shard_count: usize) -> Vec<Vec<
         }
     }
     let mut assignment = alloc::vec![Vec::new(); shard_count];
-    for (turn, index) in hosts.into_iter().flat_map(|(_, indexes)| indexes).enumerate() {
-        assignment[turn % shard_count].push(index);
+    for (position, index) in hosts.into_iter().flat_map(|(_, indexes)| indexes).enumerate() {
+        assignment[position % shard_count].push(index);
     }
-    let mut leaders_on: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut leaders_per_host: BTreeMap<&str, usize> = BTreeMap::new();
     for indexes in &mut assignment {
         let host = |index: usize| nodes[index].1.host.as_str();
-        let load = |index: usize| leaders_on.get(host(index)).copied().unwrap_or(0);
+        let leader_count = |index: usize| leaders_per_host.get(host(index)).copied().unwrap_or(0);
         let best = (0..indexes.len())
-            .min_by_key(|seat| load(indexes[*seat]))
+            .min_by_key(|candidate| leader_count(indexes[*candidate]))
             .expect("every shard was assigned a node");
-        *leaders_on.entry(host(indexes[best])).or_default() += 1;
+        *leaders_per_host.entry(host(indexes[best])).or_default() += 1;
         indexes[..=best].rotate_right(1);
     }
     assignment

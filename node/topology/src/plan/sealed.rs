@@ -24,8 +24,8 @@ impl PlanKey {
         Self(random.into())
     }
 
-    /// Returns the Base64-encoded public key, for [`Plan::sealed`].
-    pub fn public(&self) -> String {
+    /// Returns the Base64-encoded public key, for [`Plan::seal_for`].
+    pub fn public_key(&self) -> String {
         BASE64_STANDARD.encode(self.0.public_key().as_bytes())
     }
 
@@ -33,7 +33,7 @@ impl PlanKey {
     ///
     /// # Errors
     /// Returns an error if decryption fails or the plan is invalid.
-    pub fn read(&self, text: &[u8]) -> Result<Plan, PlanError> {
+    pub fn decode_plan(&self, text: &[u8]) -> Result<Plan, PlanError> {
         if text.starts_with(b"{") {
             return Plan::from_json(text);
         }
@@ -45,7 +45,7 @@ impl PlanKey {
 impl Plan {
     /// Encrypts the plan for `public_key` and encodes it as Base64. Returns `None` if the key is
     /// malformed. `random` must never be reused.
-    pub fn sealed(&self, public_key: &str, random: [u8; 32]) -> Option<String> {
+    pub fn seal_for(&self, public_key: &str, random: [u8; 32]) -> Option<String> {
         let key = BASE64_STANDARD.decode(public_key).ok()?;
         let key = PublicKey::from_slice(&key).ok()?;
         let sealed = key.seal(&mut ChaCha20Rng::from_seed(random), self.to_json().as_bytes());

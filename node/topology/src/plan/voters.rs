@@ -34,17 +34,17 @@ pub fn revise_voters<'a>(
     let find = |id: &NodeId| nodes.iter().find(|node| node.id == *id).copied();
     let mut chosen: Vec<&Node> = current.iter().filter_map(find).collect();
     while chosen.len() > desired_voter_count(nodes.len()) {
-        let without = |index: usize| {
+        let risk_without = |index: usize| {
             let mut rest = chosen.clone();
             rest.remove(index);
             failure_risk(&rest, &is_alive)
         };
-        let spare = (0..chosen.len()).min_by_key(|index| without(*index));
-        chosen.remove(spare.expect("there is a surplus voter"));
+        let removed_index = (0..chosen.len()).min_by_key(|index| risk_without(*index));
+        chosen.remove(removed_index.expect("there is a surplus voter"));
     }
     add_missing_voters(&mut chosen, &nodes, &is_alive);
-    while let Some((index, better)) = best_swap(&chosen, &nodes, &is_alive) {
-        chosen[index] = better;
+    while let Some((index, replacement)) = best_swap(&chosen, &nodes, &is_alive) {
+        chosen[index] = replacement;
     }
     chosen.into_iter().map(|node| node.id).collect()
 }
@@ -65,19 +65,19 @@ fn add_missing_voters<'a>(
 ) {
     while chosen.len() < desired_voter_count(nodes.len()) {
         let cost = |node: &Node| {
-            let alike = |same: fn(&Node, &Node) -> bool| {
-                chosen.iter().filter(|voter| same(voter, node)).count()
+            let count_sharing = |is_same: fn(&Node, &Node) -> bool| {
+                chosen.iter().filter(|voter| is_same(voter, node)).count()
             };
             (
                 !is_alive(node.id),
-                alike(|one, other| one.zone == other.zone),
-                alike(|one, other| one.shard == other.shard),
-                alike(|one, other| one.host == other.host),
+                count_sharing(|one, b| one.zone == b.zone),
+                count_sharing(|one, b| one.shard == b.shard),
+                count_sharing(|one, b| one.host == b.host),
             )
         };
-        let free = nodes.iter().filter(|node| is_non_voter(chosen, node));
+        let candidates = nodes.iter().filter(|node| is_non_voter(chosen, node));
         // Duplicate IDs exhaust the candidates early; validation then rejects the plan.
-        let Some(next) = free.min_by_key(|node| cost(node)) else { return };
+        let Some(next) = candidates.min_by_key(|node| cost(node)) else { return };
         chosen.push(next);
     }
 }
@@ -92,16 +92,16 @@ fn best_swap<'a>(
     nodes: &[&'a Node],
     is_alive: &impl Fn(NodeId) -> bool,
 ) -> Option<(usize, &'a Node)> {
-    let now = failure_risk(chosen, is_alive);
-    let free = nodes.iter().copied().filter(|node| is_non_voter(chosen, node));
-    let exchanges = free.flat_map(|node| (0..chosen.len()).map(move |index| (index, node)));
-    let scored = exchanges.map(|(index, node)| {
-        let mut then = chosen.to_vec();
-        then[index] = node;
-        (failure_risk(&then, is_alive), (index, node))
+    let current_risk = failure_risk(chosen, is_alive);
+    let candidates = nodes.iter().copied().filter(|node| is_non_voter(chosen, node));
+    let swaps = candidates.flat_map(|node| (0..chosen.len()).map(move |index| (index, node)));
+    let scored = swaps.map(|(index, node)| {
+        let mut swapped = chosen.to_vec();
+        swapped[index] = node;
+        (failure_risk(&swapped, is_alive), (index, node))
     });
-    let (best, exchange) = scored.min_by_key(|(then, _)| *then)?;
-    (best < now).then_some(exchange)
+    let (best_risk, swap) = scored.min_by_key(|(risk, _)| *risk)?;
+    (best_risk < current_risk).then_some(swap)
 }
 
 /// Scores a voter set's exposure to correlated failures; lower is better. Compared
@@ -114,9 +114,9 @@ fn failure_risk(voters: &[&Node], is_alive: &impl Fn(NodeId) -> bool) -> [usize;
     [dead, zones, hosts, sum_of_squared_counts(voters.iter().map(|voter| voter.shard))]
 }
 
-fn sum_of_squared_counts<K: Ord>(shared: impl Iterator<Item = K>) -> usize {
+fn sum_of_squared_counts<K: Ord>(keys: impl Iterator<Item = K>) -> usize {
     let mut counts: BTreeMap<K, usize> = BTreeMap::new();
-    shared.for_each(|key| *counts.entry(key).or_default() += 1);
+    keys.for_each(|key| *counts.entry(key).or_default() += 1);
     counts.values().map(|count| count * count).sum()
 }
 
@@ -153,13 +153,13 @@ mod tests {
     }
 
     /// Three shards of three, each with a member in each of three zones.
-    fn nine() -> Vec<Node> {
+    fn nine_nodes() -> Vec<Node> {
         (0..9).map(|n| node(n + 1, n / 3, n / 3, n % 3)).collect()
     }
 
     #[test]
     fn voter_is_replaced_only_by_a_better_node() {
-        let nodes = nine();
+        let nodes = nine_nodes();
         let chosen = choose_voters(&nodes);
         assert_eq!(numbers(&chosen), [1, 5, 9, 2, 4]);
         let revised = |current: &[u8], dead: &[u8]| {
@@ -167,12 +167,16 @@ mod tests {
             numbers(&revise_voters(&nodes, &ids(current), is_alive))
         };
         assert_eq!(revised(&[1, 5, 9, 2, 4], &[]), [1, 5, 9, 2, 4]);
-        assert_eq!(revised(&[6, 7, 2, 3, 8], &[]), [6, 7, 2, 3, 8], "as good as any");
-        assert_eq!(revised(&[1, 5, 9, 2, 4], &[8]), [1, 5, 9, 2, 4], "not a voter");
-        let without = revised(&[1, 5, 9, 2, 4], &[9]);
-        assert!(!without.contains(&9) && without.len() == 5, "{without:?}");
-        let crowded = revised(&[1, 2, 3, 4, 5], &[]);
-        assert!(crowded.iter().any(|number| *number > 6), "a zone had no voter: {crowded:?}");
+        assert_eq!(revised(&[6, 7, 2, 3, 8], &[]), [6, 7, 2, 3, 8], "an optimal voter set is kept");
+        assert_eq!(
+            revised(&[1, 5, 9, 2, 4], &[8]),
+            [1, 5, 9, 2, 4],
+            "the failed node is not a voter"
+        );
+        let without_failed = revised(&[1, 5, 9, 2, 4], &[9]);
+        assert!(!without_failed.contains(&9) && without_failed.len() == 5, "{without_failed:?}");
+        let rebalanced = revised(&[1, 2, 3, 4, 5], &[]);
+        assert!(rebalanced.iter().any(|number| *number > 6), "a zone had no voter: {rebalanced:?}");
         assert_eq!(revised(&[1, 200], &[]).len(), 5, "removed nodes are dropped");
         assert_eq!(numbers(&revise_voters(&nodes[..2], &ids(&[1, 2, 3]), |_| true)).len(), 1);
         assert!(revise_voters(&[], &ids(&[1]), |_| true).is_empty());
@@ -182,21 +186,21 @@ mod tests {
         /// The result has the desired size, prefers live nodes, and is a fixed point.
         #[test]
         fn revise_voters_converges(
-            places in prop::collection::vec((0_u8..4, 0_u8..5, 0_u8..4, any::<bool>()), 1..12),
+            placements in prop::collection::vec((0_u8..4, 0_u8..5, 0_u8..4, any::<bool>()), 1..12),
             current in prop::collection::vec(1_u8..14, 0..6),
         ) {
-            let nodes: Vec<Node> = (1..).zip(&places)
+            let nodes: Vec<Node> = (1..).zip(&placements)
                 .map(|(number, (zone, host, shard, _))| node(number, *zone, *host, *shard))
                 .collect();
-            let is_alive = |id: NodeId| places[usize::from(id.as_bytes()[0]) - 1].3;
+            let is_alive = |id: NodeId| placements[usize::from(id.as_bytes()[0]) - 1].3;
             let mut current = ids(&current);
             current.sort_unstable();
             current.dedup();
             let voters = revise_voters(&nodes, &current, is_alive);
             prop_assert_eq!(voters.len(), desired_voter_count(nodes.len()));
             let alive = nodes.iter().filter(|node| is_alive(node.id)).count();
-            let voting = voters.iter().filter(|voter| is_alive(**voter)).count();
-            prop_assert_eq!(voting, alive.min(voters.len()));
+            let live_voters = voters.iter().filter(|voter| is_alive(**voter)).count();
+            prop_assert_eq!(live_voters, alive.min(voters.len()));
             prop_assert_eq!(revise_voters(&nodes, &voters, is_alive), voters);
         }
     }

@@ -17,27 +17,27 @@ fn owner(topology: &Topology, number: u16) -> Option<ShardId> {
     topology.shard_of(Slot::new(number).expect("a slot")).map(|shard| shard.id)
 }
 
-fn order(number: u8, slots: &[SlotRange], from: u8, to: u8) -> MigrationSpec {
+fn spec(number: u8, slots: &[SlotRange], from: u8, to: u8) -> MigrationSpec {
     MigrationSpec { id: job(number), slots: slots.to_vec(), from: shard(from), to: shard(to) }
 }
 
 fn start(number: u8, slots: &[SlotRange], from: u8, to: u8) -> Change {
-    Change::StartMigrations { orders: vec![order(number, slots, from, to)], at_ms: 1 }
+    Change::StartMigrations { specs: vec![spec(number, slots, from, to)], at_ms: 1 }
 }
 
 fn advance(number: u8, step: Step) -> Change {
     Change::AdvanceMigration { id: job(number), step, at_ms: 2 }
 }
 
-fn begin(attempt: u32) -> Step {
-    Step::Begin { attempt, carrier: 7, reason: String::new() }
+fn begin_step(attempt: u32) -> Step {
+    Step::Begin { attempt, leader_token: 7, reason: String::new() }
 }
 
-fn moved(attempt: u32) -> Step {
+fn move_step(attempt: u32) -> Step {
     Step::Move { attempt, keys: 3, bytes: 4 }
 }
 
-fn cancel() -> Step {
+fn cancel_step() -> Step {
     Step::Cancel { reason: String::new() }
 }
 
@@ -45,20 +45,20 @@ fn settle(number: u8, side: Side) -> Change {
     Change::SettleMigration { id: job(number), side }
 }
 
-fn lead(number: u8, leader: u8, term: u64) -> Change {
+fn set_leader(number: u8, leader: u8, term: u64) -> Change {
     Change::SetLeader { shard: shard(number), node: node(leader), term: Term(term) }
 }
 
 #[test]
 fn form_applies_plan_once() {
     let mut topology = Topology::unformed();
-    assert_eq!(describe(&topology.apply(lead(1, 1, 1))), "the cluster is not formed yet");
+    assert_eq!(describe(&topology.apply(set_leader(1, 1, 1))), "the cluster is not formed yet");
     let plan = nine_nodes();
     let outcome = topology.apply(Change::form(&plan));
     assert_eq!(outcome, ChangeOutcome::Applied { epoch: Epoch(3) });
     assert_eq!(topology.cluster_id(), Some(plan.cluster_id));
     assert_eq!(topology.slots_of(shard(2)), [range(5461, 10922)]);
-    assert_eq!(topology.shard_of_node(node(5)).map(|home| home.id), Some(shard(2)));
+    assert_eq!(topology.shard_of_node(node(5)).map(|owner| owner.id), Some(shard(2)));
     assert_eq!(topology.node_by_raft_id(node(5).raft_id()).map(|found| found.id), Some(node(5)));
     assert_eq!(topology.node_by_raft_id(5), None);
     assert_eq!(topology.apply(Change::form(&plan)), ChangeOutcome::Unchanged);
@@ -77,43 +77,55 @@ fn only_a_newer_term_changes_the_leader() {
         ChangeOutcome::Applied { epoch } => Some(epoch.0),
         _ => None,
     };
-    assert_eq!(epoch(topology.apply(lead(1, 4, 2))), Some(4));
-    assert_eq!(topology.apply(lead(1, 4, 2)), ChangeOutcome::Unchanged);
-    assert_eq!(topology.apply(lead(1, 1, 1)), ChangeOutcome::Unchanged);
+    assert_eq!(epoch(topology.apply(set_leader(1, 4, 2))), Some(4));
+    assert_eq!(topology.apply(set_leader(1, 4, 2)), ChangeOutcome::Unchanged);
+    assert_eq!(topology.apply(set_leader(1, 1, 1)), ChangeOutcome::Unchanged);
     assert_eq!(
-        describe(&topology.apply(lead(1, 1, 2))),
+        describe(&topology.apply(set_leader(1, 1, 2))),
         format!("node {} is already the leader of shard {} in term 2", node(4), shard(1))
     );
-    assert_eq!(epoch(topology.apply(lead(1, 4, 3))), Some(4), "nothing a client could see");
-    assert_eq!(epoch(topology.apply(lead(1, 7, 4))), Some(5));
-    let led = topology.shard(shard(1)).expect("the shard exists");
-    assert_eq!((led.leader, led.term, led.config_epoch), (Some(node(7)), Term(4), Epoch(5)));
     assert_eq!(
-        describe(&topology.apply(lead(1, 2, 9))),
+        epoch(topology.apply(set_leader(1, 4, 3))),
+        Some(4),
+        "reelection does not advance the epoch"
+    );
+    assert_eq!(epoch(topology.apply(set_leader(1, 7, 4))), Some(5));
+    let recorded = topology.shard(shard(1)).expect("the shard exists");
+    assert_eq!(
+        (recorded.leader, recorded.term, recorded.config_epoch),
+        (Some(node(7)), Term(4), Epoch(5))
+    );
+    assert_eq!(
+        describe(&topology.apply(set_leader(1, 2, 9))),
         format!("node {} is not a member of shard {}", node(2), shard(1))
     );
     topology.apply(Change::RemoveNode { node: node(7) });
-    let led = topology.shard(shard(1)).expect("the shard exists");
-    assert_eq!((led.leader, led.term), (None, Term(4)));
+    let recorded = topology.shard(shard(1)).expect("the shard exists");
+    assert_eq!((recorded.leader, recorded.term), (None, Term(4)));
 }
 
 #[test]
 fn nodes_and_shards_are_added_updated_and_removed() {
     let mut topology = nine_node_topology();
-    topology.apply(lead(1, 1, 1));
-    let new = |number, home| Node::new(node(number), shard(home), address("10.0.0.9", 7050));
-    let mut twin = *node(1).as_bytes();
-    twin[19] = 1;
-    let twin = crate::NodeId::new(twin);
-    let refused: [(Change, String); 8] = [
-        (Change::AddNode(new(50, 4)), format!("unknown shard {}", shard(4))),
-        (Change::AddNode(new(1, 1)), format!("node {} is already in the cluster", node(1))),
+    topology.apply(set_leader(1, 1, 1));
+    let new_node = |number, shard_number| {
+        Node::new(node(number), shard(shard_number), address("10.0.0.9", 7050))
+    };
+    let mut colliding_id = *node(1).as_bytes();
+    colliding_id[19] = 1;
+    let colliding_id = crate::NodeId::new(colliding_id);
+    let rejected: [(Change, String); 8] = [
+        (Change::AddNode(new_node(50, 4)), format!("unknown shard {}", shard(4))),
+        (Change::AddNode(new_node(1, 1)), format!("node {} is already in the cluster", node(1))),
         (
-            Change::AddNode(new(50, 2)),
+            Change::AddNode(new_node(50, 2)),
             format!("shard {} has not elected its first leader", shard(2)),
         ),
-        (Change::AddShard(new(50, 1)), format!("shard {} is already in the cluster", shard(1))),
-        (Change::AddShard(new(1, 4)), format!("node {} is already in the cluster", node(1))),
+        (
+            Change::AddShard(new_node(50, 1)),
+            format!("shard {} is already in the cluster", shard(1)),
+        ),
+        (Change::AddShard(new_node(1, 4)), format!("node {} is already in the cluster", node(1))),
         (
             Change::SetAddress { node: node(50), address: address("h", 1) },
             format!("unknown node {}", node(50)),
@@ -123,21 +135,24 @@ fn nodes_and_shards_are_added_updated_and_removed() {
             format!("the topology voter {} is not a node of the plan", node(50)),
         ),
         (
-            Change::AddNode(Node::new(twin, shard(1), address("h", 1))),
-            format!("the IDs of nodes {} and {twin} start with the same 16 digits", node(1)),
+            Change::AddNode(Node::new(colliding_id, shard(1), address("h", 1))),
+            format!(
+                "the IDs of nodes {} and {colliding_id} start with the same 16 digits",
+                node(1)
+            ),
         ),
     ];
-    for (change, expected) in refused {
+    for (change, expected) in rejected {
         let before = topology.clone();
         let message = describe(&topology.apply(change));
         assert!(message.starts_with(&expected), "{message}");
         assert_eq!(topology, before);
     }
     let accepted = [
-        Change::AddNode(new(50, 1)),
-        Change::AddShard(new(60, 4)),
-        lead(4, 60, 1),
-        Change::AddNode(new(61, 4)),
+        Change::AddNode(new_node(50, 1)),
+        Change::AddShard(new_node(60, 4)),
+        set_leader(4, 60, 1),
+        Change::AddNode(new_node(61, 4)),
         Change::SetAddress { node: node(50), address: address("10.0.0.10", 7051) },
         Change::SetVoters { voters: vec![node(50)] },
         Change::RemoveNode { node: node(50) },
@@ -150,13 +165,13 @@ fn nodes_and_shards_are_added_updated_and_removed() {
             "{change:?}"
         );
     }
-    assert!(!topology.voters().is_empty(), "others were chosen");
+    assert!(!topology.voters().is_empty(), "new voters are chosen");
     assert_eq!(topology.shard(shard(4)), None, "the shard is removed with its last node");
-    let leave = Change::RemoveNode { node: node(50) };
-    assert_eq!(topology.apply(leave), ChangeOutcome::Unchanged);
+    let remove = Change::RemoveNode { node: node(50) };
+    assert_eq!(topology.apply(remove), ChangeOutcome::Unchanged);
     assert!(topology.was_removed(node(50).raft_id()) && !topology.was_removed(node(1).raft_id()));
-    let back = topology.apply(Change::AddNode(new(50, 1)));
-    assert!(describe(&back).contains("was permanently removed from the cluster"));
+    let outcome = topology.apply(Change::AddNode(new_node(50, 1)));
+    assert!(describe(&outcome).contains("was permanently removed from the cluster"));
 }
 
 #[test]
@@ -165,14 +180,14 @@ fn last_member_of_shard_with_slots_cannot_be_removed() {
     for number in [1, 4] {
         topology.apply(Change::RemoveNode { node: node(number) });
     }
-    let leave = Change::RemoveNode { node: node(7) };
-    let message = describe(&topology.apply(leave.clone()));
+    let remove = Change::RemoveNode { node: node(7) };
+    let message = describe(&topology.apply(remove.clone()));
     let expected = format!("node {} is the last member of shard {}, which owns", node(7), shard(1));
     assert!(message.starts_with(&expected), "{message}");
     topology.apply(Change::ReleaseSlots { shard: shard(1), slots: vec![range(0, 5460)] });
-    assert!(matches!(topology.apply(leave), ChangeOutcome::Applied { .. }));
+    assert!(matches!(topology.apply(remove), ChangeOutcome::Applied { .. }));
     assert_eq!(topology.shards().len(), 2);
-    assert_eq!(topology.slots_of(shard(3)), [range(10923, 16383)], "the others keep theirs");
+    assert_eq!(topology.slots_of(shard(3)), [range(10923, 16383)], "other shards keep their slots");
     assert_eq!(topology.assigned_slot_count(), 16384 - 5461);
     for number in [2, 5, 3, 6] {
         topology.apply(Change::RemoveNode { node: node(number) });
@@ -196,13 +211,13 @@ fn only_unowned_slots_can_be_assigned() {
         describe(&topology.apply(assign(2, &all_twice))),
         "a slot is specified more than once"
     );
-    let taken = format!("slot 5 is owned by shard {}", shard(1));
-    assert_eq!(describe(&topology.apply(assign(2, &[range(5, 6)]))), taken);
+    let already_owned = format!("slot 5 is owned by shard {}", shard(1));
+    assert_eq!(describe(&topology.apply(assign(2, &[range(5, 6)]))), already_owned);
     assert_eq!(topology.apply(assign(1, &[range(5, 6)])), ChangeOutcome::Unchanged);
     let release =
         |number| Change::ReleaseSlots { shard: shard(number), slots: [range(5, 6)].into() };
-    let foreign = format!("slot 5 is not owned by shard {}", shard(2));
-    assert_eq!(describe(&topology.apply(release(2))), foreign);
+    let not_owned = format!("slot 5 is not owned by shard {}", shard(2));
+    assert_eq!(describe(&topology.apply(release(2))), not_owned);
     topology.apply(release(1));
     assert_eq!((owner(&topology, 5), owner(&topology, 7)), (None, Some(shard(1))));
     topology.apply(assign(2, &[range(5, 6)]));
@@ -216,24 +231,24 @@ fn migration_transfers_ownership_atomically() {
     let mut topology = nine_node_topology();
     let slots = [range(100, 199), range(50, 50), range(200, 299)];
     topology.apply(start(1, &slots, 1, 2));
-    let moving = topology.migrations()[0].slots.clone();
-    assert_eq!(moving, [range(50, 50), range(100, 299)], "sorted and merged");
+    let job_slots = topology.migrations()[0].slots.clone();
+    assert_eq!(job_slots, [range(50, 50), range(100, 299)], "sorted and merged");
     assert_eq!(topology.apply(start(1, &slots, 1, 2)), ChangeOutcome::Unchanged, "a retry");
     let script = [
-        (advance(1, moved(1)), "is in attempt 0"),
-        (advance(1, begin(1)), "Applied"),
-        (advance(1, begin(1)), "Unchanged"),
+        (advance(1, move_step(1)), "is in attempt 0"),
+        (advance(1, begin_step(1)), "Applied"),
+        (advance(1, begin_step(1)), "Unchanged"),
         (settle(1, Side::Source), "has no outcome yet"),
-        (advance(1, begin(2)), "Applied"),
-        (advance(1, moved(1)), "is in attempt 2"),
-        (advance(1, moved(2)), "Applied"),
-        (advance(1, cancel()), "is already moved"),
+        (advance(1, begin_step(2)), "Applied"),
+        (advance(1, move_step(1)), "is in attempt 2"),
+        (advance(1, move_step(2)), "Applied"),
+        (advance(1, cancel_step()), "is already moved"),
         (start(2, &[range(100, 100)], 2, 1), "slot 100 is part of migration"),
         (settle(1, Side::Target), "Applied"),
         (settle(1, Side::Target), "Unchanged"),
         (settle(1, Side::Source), "Applied"),
         (settle(1, Side::Source), "Unchanged"),
-        (advance(1, moved(2)), "Unchanged"),
+        (advance(1, move_step(2)), "Unchanged"),
         (start(1, &slots, 1, 2), "Unchanged"),
         (start(1, &slots, 2, 1), "a different migration with ID"),
         (start(2, &[range(100, 100)], 2, 1), "Applied"),
@@ -245,7 +260,7 @@ fn migration_transfers_ownership_atomically() {
         let is_moved = owner(&topology, 100) == Some(shard(2));
         assert_eq!(
             is_moved != was_moved,
-            change == advance(1, moved(2)) && message.contains("Applied")
+            change == advance(1, move_step(2)) && message.contains("Applied")
         );
     }
     assert_eq!(topology.slots_of(shard(2)), [range(50, 50), range(100, 299), range(5461, 10922)]);
@@ -259,11 +274,11 @@ fn cancelled_migration_keeps_ownership() {
         let mut topology = nine_node_topology();
         topology.apply(start(1, &[range(0, 9)], 1, 2));
         (1..=attempts).for_each(|attempt| {
-            topology.apply(advance(1, begin(attempt)));
+            topology.apply(advance(1, begin_step(attempt)));
         });
-        topology.apply(advance(1, cancel()));
-        let refused = topology.apply(advance(1, moved(attempts)));
-        assert!(describe(&refused).contains("is already cancelled"));
+        topology.apply(advance(1, cancel_step()));
+        let outcome = topology.apply(advance(1, move_step(attempts)));
+        assert!(describe(&outcome).contains("is already cancelled"));
         assert_eq!(owner(&topology, 0), Some(shard(1)));
         assert_eq!(topology.epoch(), Epoch(3));
         assert_eq!(topology.migrations()[0].phase, Phase::Cancelled);
@@ -274,12 +289,14 @@ fn cancelled_migration_keeps_ownership() {
 #[test]
 fn failed_target_does_not_lock_slots_of_cancelled_migration() {
     let mut topology = nine_node_topology();
-    let elsewhere = start(2, &[range(9, 9)], 1, 3);
+    let to_other_target = start(2, &[range(9, 9)], 1, 3);
     topology.apply(start(1, &[range(0, 9)], 1, 2));
-    topology.apply(advance(1, cancel()));
-    assert!(describe(&topology.apply(elsewhere.clone())).contains("slot 9 is part of migration"));
+    topology.apply(advance(1, cancel_step()));
+    assert!(
+        describe(&topology.apply(to_other_target.clone())).contains("slot 9 is part of migration")
+    );
     topology.apply(settle(1, Side::Source));
-    assert!(describe(&topology.apply(elsewhere)).contains("Applied"));
+    assert!(describe(&topology.apply(to_other_target)).contains("Applied"));
     assert_eq!(topology.migrations().len(), 2);
     assert_eq!(Topology::restore(&topology.snapshot()), Ok(topology));
 }
@@ -288,12 +305,12 @@ fn failed_target_does_not_lock_slots_of_cancelled_migration() {
 fn migrations_start_atomically() {
     let mut topology = nine_node_topology();
     let before = topology.clone();
-    let mut orders = vec![order(1, &[range(0, 9)], 1, 2), order(2, &[range(9, 20)], 1, 3)];
-    let refused = topology.apply(Change::StartMigrations { orders: orders.clone(), at_ms: 1 });
-    assert!(describe(&refused).contains("slot 9 is part of migration"));
+    let mut specs = vec![spec(1, &[range(0, 9)], 1, 2), spec(2, &[range(9, 20)], 1, 3)];
+    let outcome = topology.apply(Change::StartMigrations { specs: specs.clone(), at_ms: 1 });
+    assert!(describe(&outcome).contains("slot 9 is part of migration"));
     assert_eq!(topology, before);
-    orders[1].slots = vec![range(10, 20)];
-    topology.apply(Change::StartMigrations { orders, at_ms: 1 });
+    specs[1].slots = vec![range(10, 20)];
+    topology.apply(Change::StartMigrations { specs, at_ms: 1 });
     assert_eq!(topology.migrations().len(), 2);
 }
 
@@ -307,8 +324,8 @@ fn invalid_migrations_are_rejected() {
         (start(2, &[range(20, 20)], 2, 1), "slot 20 is not owned by shard"),
         (start(2, &[range(9, 20)], 1, 3), "slot 9 is part of migration"),
         (start(2, &[], 1, 3), "no slots specified"),
-        (advance(2, begin(1)), "unknown migration"),
-        (Change::StartMigrations { orders: vec![], at_ms: 1 }, "no slots specified"),
+        (advance(2, begin_step(1)), "unknown migration"),
+        (Change::StartMigrations { specs: vec![], at_ms: 1 }, "no slots specified"),
         (settle(2, Side::Source), "unknown migration"),
         (
             Change::ReleaseSlots { shard: shard(1), slots: vec![range(9, 9)] },
@@ -328,7 +345,7 @@ fn finished_job_history_is_bounded() {
     let mut topology = nine_node_topology();
     for number in 0..=FINISHED_JOBS_MAX as u8 {
         topology.apply(start(number, &[range(0, 0)], 1, 2));
-        topology.apply(advance(number, cancel()));
+        topology.apply(advance(number, cancel_step()));
         topology.apply(settle(number, Side::Source));
         topology.apply(settle(number, Side::Target));
     }
@@ -343,13 +360,14 @@ fn set_functions_is_compare_and_swap() {
         let libraries = vec![ByteString(text.as_bytes().into())];
         Change::SetFunctions(Functions { version, origin: shard(origin), libraries })
     };
-    let follow = |number, version| Change::FollowFunctions { shard: shard(number), version };
+    let record_version =
+        |number, version| Change::FollowFunctions { shard: shard(number), version };
     assert_eq!(
         describe(&topology.apply(set(2, 1, "a"))),
         "function version conflict: the current version is 0"
     );
     assert_eq!(
-        describe(&topology.apply(follow(1, 1))),
+        describe(&topology.apply(record_version(1, 1))),
         "function version conflict: the current version is 0"
     );
     assert!(describe(&topology.apply(set(1, 9, "a"))).contains("unknown shard"));
@@ -364,15 +382,15 @@ fn set_functions_is_compare_and_swap() {
         describe(&topology.apply(set(1, 1, "b"))),
         "function version conflict: the current version is 1"
     );
-    assert_eq!(topology.apply(follow(2, 1)), ChangeOutcome::Applied { epoch: Epoch(3) });
-    assert_eq!(topology.apply(follow(2, 1)), ChangeOutcome::Unchanged);
+    assert_eq!(topology.apply(record_version(2, 1)), ChangeOutcome::Applied { epoch: Epoch(3) });
+    assert_eq!(topology.apply(record_version(2, 1)), ChangeOutcome::Unchanged);
     assert_eq!(topology.apply(set(2, 2, "b")), ChangeOutcome::Applied { epoch: Epoch(3) });
-    assert_eq!(topology.apply(follow(2, 1)), ChangeOutcome::Unchanged);
+    assert_eq!(topology.apply(record_version(2, 1)), ChangeOutcome::Unchanged);
     let versions: Vec<u64> = topology.shards().iter().map(|shard| shard.function_version).collect();
     assert_eq!((topology.function_version(), versions), (2, vec![0, 1, 0]));
 }
 
-fn users(version: u64, set: &[(&str, &str)], removed: &[&str]) -> Change {
+fn set_users(version: u64, set: &[(&str, &str)], removed: &[&str]) -> Change {
     let text = |text: &str| ByteString(text.into());
     let set = set.iter().map(|(name, rules)| (text(name), text(rules))).collect();
     let removed = removed.iter().map(|name| text(name)).collect();
@@ -383,40 +401,40 @@ fn users(version: u64, set: &[(&str, &str)], removed: &[&str]) -> Change {
 fn set_users_is_compare_and_swap() {
     let mut topology = nine_node_topology();
     assert_eq!(
-        describe(&topology.apply(users(2, &[("al", "on")], &[]))),
+        describe(&topology.apply(set_users(2, &[("al", "on")], &[]))),
         "ACL version conflict: the current version is 0"
     );
     assert_eq!(
-        topology.apply(users(1, &[("al", "on")], &[])),
+        topology.apply(set_users(1, &[("al", "on")], &[])),
         ChangeOutcome::Applied { epoch: Epoch(3) }
     );
     // An identical retry succeeds; any other change with the same version conflicts.
-    assert_eq!(topology.apply(users(1, &[("al", "on")], &[])), ChangeOutcome::Unchanged);
+    assert_eq!(topology.apply(set_users(1, &[("al", "on")], &[])), ChangeOutcome::Unchanged);
     assert_eq!(
-        describe(&topology.apply(users(1, &[("al", "off")], &[]))),
+        describe(&topology.apply(set_users(1, &[("al", "off")], &[]))),
         "ACL version conflict: the current version is 1"
     );
-    topology.apply(users(2, &[("bo", "on")], &["al", "cy"]));
-    let known = topology.users().expect("there are some");
-    assert_eq!(known.rules, [(ByteString(b"bo".into()), ByteString(b"on".into()))].into());
-    assert_eq!(known.removed, [ByteString(b"al".into()), ByteString(b"cy".into())]);
-    topology.apply(users(3, &[("al", "on")], &[]));
-    assert_eq!(topology.users().expect("there are some").removed, [ByteString(b"cy".into())]);
+    topology.apply(set_users(2, &[("bo", "on")], &["al", "cy"]));
+    let stored = topology.users().expect("users were set");
+    assert_eq!(stored.rules, [(ByteString(b"bo".into()), ByteString(b"on".into()))].into());
+    assert_eq!(stored.removed, [ByteString(b"al".into()), ByteString(b"cy".into())]);
+    topology.apply(set_users(3, &[("al", "on")], &[]));
+    assert_eq!(topology.users().expect("users were set").removed, [ByteString(b"cy".into())]);
 }
 
 #[test]
 fn user_size_and_tombstones_are_bounded() {
     let mut topology = nine_node_topology();
     let half = "x".repeat(USERS_BYTES_MAX / 2);
-    topology.apply(users(1, &[("al", &half)], &[]));
+    topology.apply(set_users(1, &[("al", &half)], &[]));
     let before = topology.clone();
     assert!(
-        describe(&topology.apply(users(2, &[("bo", &half)], &[]))).contains("exceed the limit")
+        describe(&topology.apply(set_users(2, &[("bo", &half)], &[]))).contains("exceed the limit")
     );
     assert_eq!(topology, before);
     let names: Vec<String> = (0..=REMOVED_USERS_MAX).map(|number| format!("{number}")).collect();
-    topology.apply(users(2, &[], &names.iter().map(String::as_str).collect::<Vec<_>>()));
-    let removed = &topology.users().expect("there are some").removed;
+    topology.apply(set_users(2, &[], &names.iter().map(String::as_str).collect::<Vec<_>>()));
+    let removed = &topology.users().expect("users were set").removed;
     assert_eq!((removed.len(), &removed[0]), (REMOVED_USERS_MAX, &ByteString(b"1".into())));
 }
 
@@ -427,13 +445,13 @@ pub(super) fn any_change() -> impl Strategy<Value = Change> {
     let jobs = || (1_u8..=4).prop_map(job);
     let slots = || {
         let range = (0_u16..16, 0_u16..16, prop::sample::select(&[0_u16, 5455, 16300][..]))
-            .prop_map(|(one, other, base)| range(base + one.min(other), base + one.max(other)));
+            .prop_map(|(a, b, base)| range(base + a.min(b), base + a.max(b)));
         prop::collection::vec(range, 0..3)
     };
     let steps = (0_u8..5, 0_u32..3).prop_map(|(kind, attempt)| match kind {
-        0 => begin(attempt),
-        1 => moved(attempt),
-        2 => cancel(),
+        0 => begin_step(attempt),
+        1 => move_step(attempt),
+        2 => cancel_step(),
         3 => Step::Pause,
         _ => Step::Resume,
     });
@@ -455,9 +473,9 @@ pub(super) fn any_change() -> impl Strategy<Value = Change> {
         (shards(), slots()).prop_map(|(shard, slots)| Change::AssignSlots { shard, slots }),
         (shards(), slots()).prop_map(|(shard, slots)| Change::ReleaseSlots { shard, slots }),
         prop::collection::vec(nodes(), 0..4).prop_map(|voters| Change::SetVoters { voters }),
-        prop::collection::vec((jobs(), slots(), shards(), shards()), 0..3).prop_map(|orders| {
-            let order = |(id, slots, from, to)| MigrationSpec { id, slots, from, to };
-            Change::StartMigrations { orders: orders.into_iter().map(order).collect(), at_ms: 1 }
+        prop::collection::vec((jobs(), slots(), shards(), shards()), 0..3).prop_map(|specs| {
+            let to_spec = |(id, slots, from, to)| MigrationSpec { id, slots, from, to };
+            Change::StartMigrations { specs: specs.into_iter().map(to_spec).collect(), at_ms: 1 }
         }),
         (jobs(), steps).prop_map(|(id, step)| Change::AdvanceMigration { id, step, at_ms: 2 }),
         (jobs(), sides).prop_map(|(id, side)| Change::SettleMigration { id, side }),
@@ -469,10 +487,10 @@ pub(super) fn any_change() -> impl Strategy<Value = Change> {
         ),
         (shards(), 0_u64..4)
             .prop_map(|(shard, version)| Change::FollowFunctions { shard, version }),
-        (0_u64..4, "[ab]", "[ab]", "[ab]").prop_map(|(version, name, rules, gone)| users(
+        (0_u64..4, "[ab]", "[ab]", "[ab]").prop_map(|(version, name, rules, deleted)| set_users(
             version,
             &[(&name, &rules)],
-            &[&gone]
+            &[&deleted]
         )),
     ]
 }
@@ -484,18 +502,18 @@ proptest! {
     #[test]
     fn any_history_preserves_invariants(
         changes in prop::collection::vec(any_change(), 0..60),
-        joins_at in 0_usize..60,
+        snapshot_at in 0_usize..60,
     ) {
         let mut topology = nine_node_topology();
-        let mut late = None;
+        let mut restored_replica = None;
         for (index, change) in changes.into_iter().enumerate() {
-            if index == joins_at {
-                late = Some(Topology::restore(&topology.snapshot()).expect("a consistent record"));
+            if index == snapshot_at {
+                restored_replica = Some(Topology::restore(&topology.snapshot()).expect("the snapshot is valid"));
             }
             let before = topology.clone();
             let outcome = topology.apply(change.clone());
-            if let Some(late) = &mut late {
-                prop_assert_eq!(late.apply(change), outcome.clone());
+            if let Some(restored_replica) = &mut restored_replica {
+                prop_assert_eq!(restored_replica.apply(change), outcome.clone());
             }
             if let ChangeOutcome::Applied { epoch } = outcome {
                 prop_assert!(epoch == topology.epoch() && before != topology);
@@ -504,7 +522,7 @@ proptest! {
             }
             prop_assert!(topology.epoch() >= before.epoch());
             for shard in before.shards() {
-                let term = topology.shard(shard.id).map_or(shard.term, |now| now.term);
+                let term = topology.shard(shard.id).map_or(shard.term, |current| current.term);
                 prop_assert!(term >= shard.term);
             }
         }
@@ -514,8 +532,8 @@ proptest! {
         prop_assert_eq!(epochs.len(), topology.shards().len());
         let restored = Topology::restore(&topology.snapshot());
         prop_assert_eq!(restored.as_ref(), Ok(&topology));
-        if let Some(late) = late {
-            prop_assert_eq!(late.snapshot(), topology.snapshot());
+        if let Some(restored_replica) = restored_replica {
+            prop_assert_eq!(restored_replica.snapshot(), topology.snapshot());
         }
     }
 }

@@ -36,8 +36,8 @@ fn encoder_uses_oldest_sufficient_format() {
     let mut topology = nine_node_topology();
     assert_eq!(topology.snapshot()[0], 1);
     let (from, to, slots) = (shard(1), shard(2), vec![range(0, 0)]);
-    let orders = vec![MigrationSpec { id: job(1), slots, from, to }];
-    let start = Change::StartMigrations { orders, at_ms: 1 };
+    let specs = vec![MigrationSpec { id: job(1), slots, from, to }];
+    let start = Change::StartMigrations { specs, at_ms: 1 };
     assert_eq!(start.encode()[0], 2);
     topology.apply(start);
     assert_eq!(topology.snapshot()[0], 2);
@@ -66,8 +66,8 @@ fn library_encoding_is_readable_and_binary_safe() {
         shard(1)
     );
     assert!(Change::decode(&versioned(&json)).is_ok());
-    let strange = json.replace("lua", "l\u{151}a");
-    assert!(matches!(Change::decode(&versioned(&strange)), Err(DecodeError::Json(_))));
+    let non_latin1 = json.replace("lua", "l\u{151}a");
+    assert!(matches!(Change::decode(&versioned(&non_latin1)), Err(DecodeError::Json(_))));
 }
 
 #[test]
@@ -136,8 +136,8 @@ fn inconsistent_snapshot_is_rejected() {
     for (good, bad, expected) in table {
         let corrupted = json.replacen(&good, &bad, 1);
         assert_ne!(corrupted, json, "{good} is not in {json}");
-        let refused = Topology::restore(&versioned(&corrupted));
-        assert_eq!(refused, Err(DecodeError::Inconsistent(expected)));
+        let result = Topology::restore(&versioned(&corrupted));
+        assert_eq!(result, Err(DecodeError::Inconsistent(expected)));
     }
 }
 

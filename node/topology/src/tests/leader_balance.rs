@@ -16,19 +16,19 @@ fn topology_on(machines: usize, nodes_per_machine: usize) -> Topology {
         hosts.flat_map(|host| core::iter::repeat_n(host, nodes_per_machine)).collect();
     let plan = with_options(machines - 1, |options| Plan::new(nodes(&hosts), options));
     let mut topology = Topology::unformed();
-    topology.apply(Change::form(&plan.expect("they make whole shards")));
+    topology.apply(Change::form(&plan.expect("the nodes form whole shards")));
     topology
 }
 
 fn machine(topology: &Topology, node: NodeId) -> String {
-    topology.node(node).expect("it is a member").host.clone()
+    topology.node(node).expect("the node exists").host.clone()
 }
 
 /// Counts the leaders on each machine.
-fn counts(topology: &Topology, leaders: &[NodeId]) -> BTreeMap<String, usize> {
+fn leader_counts(topology: &Topology, leaders: &[NodeId]) -> BTreeMap<String, usize> {
     let mut counts: BTreeMap<_, _> = topology.nodes().map(|node| (node.host.clone(), 0)).collect();
     for leader in leaders {
-        *counts.get_mut(&machine(topology, *leader)).expect("it is one of them") += 1;
+        *counts.get_mut(&machine(topology, *leader)).expect("the machine exists") += 1;
     }
     counts
 }
@@ -36,14 +36,14 @@ fn counts(topology: &Topology, leaders: &[NodeId]) -> BTreeMap<String, usize> {
 #[test]
 fn no_transfer_while_a_shard_has_no_leader() {
     let topology = topology_on(3, 4);
-    let first = |shard: &crate::Shard| {
-        shard.members.iter().copied().find(|it| machine(&topology, *it) == "a")
+    let leader_on_a = |shard: &crate::Shard| {
+        shard.members.iter().copied().find(|member| machine(&topology, *member) == "a")
     };
-    assert!(next_leader_transfer(&topology, first, |_| true).is_some());
-    assert_eq!(next_leader_transfer(&topology, first, |_| false), None);
-    let last = topology.shards().last().expect("there are four").id;
-    let missing = |shard: &crate::Shard| first(shard).filter(|_| shard.id != last);
-    assert_eq!(next_leader_transfer(&topology, missing, |_| true), None);
+    assert!(next_leader_transfer(&topology, leader_on_a, |_| true).is_some());
+    assert_eq!(next_leader_transfer(&topology, leader_on_a, |_| false), None);
+    let last = topology.shards().last().expect("the topology has shards").id;
+    let one_leaderless = |shard: &crate::Shard| leader_on_a(shard).filter(|_| shard.id != last);
+    assert_eq!(next_leader_transfer(&topology, one_leaderless, |_| true), None);
 }
 
 proptest! {
@@ -53,30 +53,30 @@ proptest! {
     fn leader_balancing_converges(
         machines in 2_usize..6,
         nodes_per_machine in 1_usize..6,
-        places in prop::collection::vec(any::<prop::sample::Index>(), 5),
+        leader_indexes in prop::collection::vec(any::<prop::sample::Index>(), 5),
         is_one_down: bool,
     ) {
         let topology = topology_on(machines, nodes_per_machine);
         let may_lead = |node| !is_one_down || machine(&topology, node) != "a";
-        let shards = topology.shards().iter().zip(&places);
+        let shards = topology.shards().iter().zip(&leader_indexes);
         let mut leaders: Vec<NodeId> =
             shards.map(|(shard, index)| *index.get(&shard.members)).collect();
-        let at = |id| topology.shards().iter().position(|shard| shard.id == id).expect("it is there");
+        let shard_index = |id| topology.shards().iter().position(|shard| shard.id == id).expect("the shard exists");
         for _ in 0..100 {
-            let step = next_leader_transfer(&topology, |shard| Some(leaders[at(shard.id)]), may_lead);
-            let Some((shard, successor)) = step else { break };
-            let (before, old) = (counts(&topology, &leaders), leaders[at(shard)]);
+            let transfer = next_leader_transfer(&topology, |shard| Some(leaders[shard_index(shard.id)]), may_lead);
+            let Some((shard, successor)) = transfer else { break };
+            let (before, old) = (leader_counts(&topology, &leaders), leaders[shard_index(shard)]);
             prop_assert!(may_lead(successor));
             prop_assert!(before[&machine(&topology, old)] >= before[&machine(&topology, successor)] + 2);
-            leaders[at(shard)] = successor;
+            leaders[shard_index(shard)] = successor;
         }
-        let mut counts = counts(&topology, &leaders);
+        let mut counts = leader_counts(&topology, &leaders);
         if is_one_down {
             // The unavailable machine gains no leaders and has at most one more than any other.
-            let away = counts.remove("a").expect("it is a machine");
-            prop_assert!(away <= counts.values().min().expect("there are more") + 1);
+            let down_count = counts.remove("a").expect("the machine exists");
+            prop_assert!(down_count <= counts.values().min().expect("other machines exist") + 1);
         }
-        let (least, most) = (counts.values().min(), counts.values().max());
-        prop_assert!(most.expect("some") - least.expect("some") <= 1, "{counts:?}");
+        let (min, max) = (counts.values().min(), counts.values().max());
+        prop_assert!(max.expect("machines exist") - min.expect("machines exist") <= 1, "{counts:?}");
     }
 }

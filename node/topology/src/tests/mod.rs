@@ -44,14 +44,14 @@ fn nodes(hosts: &[&str]) -> Vec<(NodeId, Address)> {
 }
 
 /// The options for shards 1, 2, 3…
-fn with_options<T>(replicas_per_shard: usize, make: impl FnOnce(PlanOptions<'_>) -> T) -> T {
+fn with_options<T>(replicas_per_shard: usize, build: impl FnOnce(PlanOptions<'_>) -> T) -> T {
     let mut last = 0;
     let mut shard_id = || {
         last += 1;
         shard(last)
     };
     let cluster_id = ClusterId::new([9; 20]);
-    make(PlanOptions { cluster_id, secret: None, replicas_per_shard, shard_id: &mut shard_id })
+    build(PlanOptions { cluster_id, secret: None, replicas_per_shard, new_shard_id: &mut shard_id })
 }
 
 /// Three shards of three nodes on one host: shard 1 has the nodes 1, 4 and 7.
@@ -70,7 +70,7 @@ fn nine_node_topology() -> Topology {
 /// Returns the error message of a rejected change, or the debug form of any other outcome.
 fn describe(outcome: &ChangeOutcome) -> alloc::string::String {
     match outcome {
-        ChangeOutcome::Rejected(refusal) => format!("{refusal}"),
+        ChangeOutcome::Rejected(error) => format!("{error}"),
         other => format!("{other:?}"),
     }
 }

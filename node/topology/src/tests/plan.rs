@@ -147,7 +147,7 @@ fn single_node_plan_allows_empty_host() {
 #[test]
 fn plan_round_trips_through_json() {
     let plan = Plan::single_node(ClusterId::new([0xab; 20]), node(1), shard(2), address("h", 7000));
-    let mut plan = plan.expect("a good address");
+    let mut plan = plan.expect("the address is valid");
     plan.secret = Some(Secret("c0ffee".into()));
     let (ab, n, s) = ("ab".repeat(20), node(1), shard(2));
     let json = format!(
@@ -159,69 +159,74 @@ fn plan_round_trips_through_json() {
     assert_eq!(plan.without_secret().secret, None);
 
     let unknown = json.replace("bus_port", "busport");
-    let error = Plan::from_json(unknown.as_bytes()).expect_err("a field is misspelt").to_string();
+    let error = Plan::from_json(unknown.as_bytes()).expect_err("a field is misspelled").to_string();
     assert!(error.contains("unknown field `busport`"), "{error}");
     let backwards = json.replace("[0,16383]", "[16383,0]");
-    let error = Plan::from_json(backwards.as_bytes()).expect_err("it ends before it starts");
+    let error = Plan::from_json(backwards.as_bytes()).expect_err("the slot range is reversed");
     assert!(error.to_string().contains("a range must not end before it starts"), "{error}");
 }
 
 #[test]
 fn invitation_describes_current_cluster() {
     let mut topology = super::nine_node_topology();
-    let lead = |number, leader| crate::Change::SetLeader {
+    let set_leader = |number, leader| crate::Change::SetLeader {
         shard: shard(number),
         node: node(leader),
         term: crate::Term(1),
     };
-    let new = |number, home| crate::Node::new(node(number), shard(home), address("10.0.0.1", 7001));
-    topology.apply(lead(1, 1));
-    topology.apply(crate::Change::AddNode(new(50, 1)));
-    topology.apply(crate::Change::AddShard(new(60, 4)));
+    let new_node = |number, shard_number| {
+        crate::Node::new(node(number), shard(shard_number), address("10.0.0.1", 7001))
+    };
+    topology.apply(set_leader(1, 1));
+    topology.apply(crate::Change::AddNode(new_node(50, 1)));
+    topology.apply(crate::Change::AddShard(new_node(60, 4)));
     let invite = |topology: &crate::Topology, number| {
         let secret = Secret("c0ffee".into());
         crate::Plan::invitation(topology, node(number), (secret, true), [0xab; 16])
     };
     assert_eq!(invite(&topology, 99), None);
-    let founds = |topology: &crate::Topology, number| {
-        let plan = invite(topology, number).expect("it is recorded");
+    let must_bootstrap = |topology: &crate::Topology, number| {
+        let plan = invite(topology, number).expect("the node is in the topology");
         assert_eq!(Plan::from_json(plan.to_json().as_bytes()), Ok(plan.clone()));
-        let guest = plan.guest.expect("it is an invitation");
-        assert_eq!((guest.node, guest.seed()), (node(number), Some([0xab; 16])));
-        guest.founds_shard
+        let invitee = plan.invitee.expect("the plan is an invitation");
+        assert_eq!((invitee.node, invitee.seed()), (node(number), Some([0xab; 16])));
+        invitee.bootstraps_shard
     };
-    assert_eq!((founds(&topology, 50), founds(&topology, 60)), (false, true));
-    topology.apply(lead(4, 60));
-    assert!(!founds(&topology, 60), "an existing shard is not bootstrapped again");
+    assert_eq!((must_bootstrap(&topology, 50), must_bootstrap(&topology, 60)), (false, true));
+    topology.apply(set_leader(4, 60));
+    assert!(!must_bootstrap(&topology, 60), "an existing shard is not bootstrapped again");
 
-    let mut plan = invite(&topology, 60).expect("it is recorded");
-    let mut refused = |corrupt: fn(&mut crate::Invitee)| {
-        plan.guest.as_mut().map(corrupt);
+    let mut plan = invite(&topology, 60).expect("the node is in the topology");
+    let mut error_after = |corrupt: fn(&mut crate::Invitee)| {
+        plan.invitee.as_mut().map(corrupt);
         plan.validate().expect_err("the invitation is invalid").to_string()
     };
-    let odd = refused(|guest| guest.hash_seed = Secret("abc".into()));
-    assert_eq!(odd, "the hash seed of an invitation must be 32 hexadecimal digits");
-    assert!(refused(|guest| guest.node = node(99)).contains("which is not among its nodes"));
+    let message = error_after(|invitee| invitee.hash_seed = Secret("abc".into()));
+    assert_eq!(message, "the hash seed of an invitation must be 32 hexadecimal digits");
+    assert!(
+        error_after(|invitee| invitee.node = node(99)).contains("which is not among its nodes")
+    );
 }
 
 #[test]
 fn only_recipient_can_open_sealed_plan() {
     let plan = nine_nodes();
-    let [mine, other] = [1, 2].map(|number| PlanKey::new([number; 32]));
-    let sealed = plan.sealed(&mine.public(), [3; 32]).expect("it is a key");
-    assert_eq!(mine.read(sealed.as_bytes()), Ok(plan.clone()));
+    let [recipient_key, other_key] = [1, 2].map(|number| PlanKey::new([number; 32]));
+    let sealed =
+        plan.seal_for(&recipient_key.public_key(), [3; 32]).expect("the public key is valid");
+    assert_eq!(recipient_key.decode_plan(sealed.as_bytes()), Ok(plan.clone()));
     assert_eq!(
-        mine.read(plan.to_json().as_bytes()),
+        recipient_key.decode_plan(plan.to_json().as_bytes()),
         Ok(plan.clone()),
         "plain JSON is accepted too"
     );
-    assert_eq!(other.read(sealed.as_bytes()), Err(PlanError::DecryptionFailed));
+    assert_eq!(other_key.decode_plan(sealed.as_bytes()), Err(PlanError::DecryptionFailed));
     let mut damaged = sealed.into_bytes();
     damaged[60] ^= 1;
     for text in [&damaged[..], b"", b"AAAA", b"no base64!"] {
-        assert_eq!(mine.read(text), Err(PlanError::DecryptionFailed));
+        assert_eq!(recipient_key.decode_plan(text), Err(PlanError::DecryptionFailed));
     }
     for key in ["", "AAAA", "no base64!"] {
-        assert_eq!(plan.sealed(key, [3; 32]), None);
+        assert_eq!(plan.seal_for(key, [3; 32]), None);
     }
 }

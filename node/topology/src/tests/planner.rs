@@ -19,10 +19,10 @@ fn members(plan: &Plan) -> Vec<Vec<NodeId>> {
 
 #[test]
 fn slots_are_split_like_redis_cli() {
-    let shown = |count| even_slots(count).iter().map(ToString::to_string).collect::<Vec<_>>();
-    assert_eq!(shown(1), ["0-16383"]);
-    assert_eq!(shown(3), ["0-5460", "5461-10922", "10923-16383"]);
-    assert_eq!(shown(5), ["0-3276", "3277-6553", "6554-9829", "9830-13106", "13107-16383"]);
+    let ranges = |count| even_slots(count).iter().map(ToString::to_string).collect::<Vec<_>>();
+    assert_eq!(ranges(1), ["0-16383"]);
+    assert_eq!(ranges(3), ["0-5460", "5461-10922", "10923-16383"]);
+    assert_eq!(ranges(5), ["0-3276", "3277-6553", "6554-9829", "9830-13106", "13107-16383"]);
     assert_eq!(even_slots(16384).len(), 16384);
 }
 
@@ -47,7 +47,7 @@ fn on_three_hosts_each_has_one_member_and_one_leader_per_shard() {
 #[test]
 fn node_count_must_form_whole_shards() {
     let error_for = |count, replicas| {
-        plan(&["h"; 16][..count], replicas).expect_err("a bad number").to_string()
+        plan(&["h"; 16][..count], replicas).expect_err("the node count is invalid").to_string()
     };
     assert_eq!(error_for(0, 2), "the plan has no nodes");
     assert_eq!(error_for(2, 2), "2 nodes are too few for one shard of 3");
@@ -59,8 +59,8 @@ fn node_count_must_form_whole_shards() {
 fn duplicate_nodes_are_rejected() {
     let mut duplicated = nodes(&["h"; 3]);
     duplicated[2].0 = duplicated[0].0;
-    let refused = with_options(2, |options| Plan::new(duplicated, options));
-    assert_eq!(refused, Err(PlanError::DuplicateNode(node(1))));
+    let result = with_options(2, |options| Plan::new(duplicated, options));
+    assert_eq!(result, Err(PlanError::DuplicateNode(node(1))));
 }
 
 proptest! {
@@ -76,17 +76,17 @@ proptest! {
         let hosts: Vec<String> = hosts[..count].iter().map(|host| alloc::format!("h{host}")).collect();
         let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
         let plan = plan(&hosts, replicas).expect("the nodes make whole shards");
-        let mut on_host: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut nodes_per_host: BTreeMap<&str, usize> = BTreeMap::new();
         for host in &hosts {
-            *on_host.entry(host).or_default() += 1;
+            *nodes_per_host.entry(host).or_default() += 1;
         }
         for shard in &plan.shards {
-            for (host, total) in &on_host {
-                let lives_there = |member: &&NodeId| {
+            for (host, total) in &nodes_per_host {
+                let is_on_host = |member: &&NodeId| {
                     plan.node(**member).is_some_and(|node| node.host == *host)
                 };
-                let here = shard.members.iter().filter(lives_there).count();
-                prop_assert!(here <= total.div_ceil(shard_count), "{here} of {total} on {host}");
+                let member_count = shard.members.iter().filter(is_on_host).count();
+                prop_assert!(member_count <= total.div_ceil(shard_count), "{member_count} of {total} on {host}");
             }
         }
         let voters = plan.topology_voters.len();

@@ -30,21 +30,21 @@ fn topology_with_leaders() -> Topology {
     topology
 }
 
-fn decide(
+fn route_on_node(
     topology: &Topology,
     hints: &LeaderHints,
     myself: u8,
     number: u16,
-    leads: bool,
+    is_leader: bool,
     readonly: bool,
 ) -> String {
     let routing = Routing::new(topology, hints, node(myself), EndpointType::Ip, false);
-    show(routing.route(slot(number), leads, readonly))
+    show(routing.route(slot(number), is_leader, readonly))
 }
 
 #[test]
 fn routes_by_role_and_readonly_mode() {
-    let (topology, none) = (topology_with_leaders(), LeaderHints::default());
+    let (topology, no_hints) = (topology_with_leaders(), LeaderHints::default());
     let table = [
         ("leader, own slot", 1, 0, true, false, "local"),
         ("leader, other slot", 1, 12182, true, false, "MOVED 12182 10.0.0.1:7003"),
@@ -54,8 +54,12 @@ fn routes_by_role_and_readonly_mode() {
         ("deposed leader, own slot", 1, 0, false, false, "unknown"),
         ("non-member", 200, 0, true, true, "MOVED 0 10.0.0.1:7001"),
     ];
-    for (name, myself, number, leads, readonly, expected) in table {
-        assert_eq!(decide(&topology, &none, myself, number, leads, readonly), expected, "{name}");
+    for (name, myself, number, is_leader, readonly, expected) in table {
+        assert_eq!(
+            route_on_node(&topology, &no_hints, myself, number, is_leader, readonly),
+            expected,
+            "{name}"
+        );
     }
 }
 
@@ -63,10 +67,14 @@ fn routes_by_role_and_readonly_mode() {
 fn unowned_slot_returns_clusterdown() {
     let mut topology = topology_with_leaders();
     topology.apply(Change::ReleaseSlots { shard: shard(1), slots: [range(7, 7)].into() });
-    let none = LeaderHints::default();
-    assert_eq!(decide(&topology, &none, 1, 7, true, false), "CLUSTERDOWN Hash slot not served");
-    assert_eq!(decide(&topology, &none, 1, 8, true, false), "local");
-    let routing = Routing::new(&topology, &none, node(1), EndpointType::Ip, false).down_if(true);
+    let no_hints = LeaderHints::default();
+    assert_eq!(
+        route_on_node(&topology, &no_hints, 1, 7, true, false),
+        "CLUSTERDOWN Hash slot not served"
+    );
+    assert_eq!(route_on_node(&topology, &no_hints, 1, 8, true, false), "local");
+    let routing =
+        Routing::new(&topology, &no_hints, node(1), EndpointType::Ip, false).down_if(true);
     assert_eq!(show(routing.route(slot(8), true, false)), "CLUSTERDOWN The cluster is down");
     assert_eq!(show(routing.route(slot(7), true, false)), "CLUSTERDOWN Hash slot not served");
 }
@@ -75,18 +83,20 @@ fn unowned_slot_returns_clusterdown() {
 fn leader_with_highest_term_wins() {
     let mut topology = topology_with_leaders();
     let mut hints = LeaderHints::default();
-    let ask = |topology: &Topology, hints: &LeaderHints| decide(topology, hints, 2, 0, true, false);
+    let route_slot_0 = |topology: &Topology, hints: &LeaderHints| {
+        route_on_node(topology, hints, 2, 0, true, false)
+    };
     assert!(hints.record_leader(shard(1), node(4), Term(4)), "the first hint is accepted");
-    assert_eq!(ask(&topology, &hints), "MOVED 0 10.0.0.1:7001", "the record is newer");
+    assert_eq!(route_slot_0(&topology, &hints), "MOVED 0 10.0.0.1:7001", "the record is newer");
     assert!(hints.record_leader(shard(1), node(4), Term(6)));
-    assert_eq!(ask(&topology, &hints), "MOVED 0 10.0.0.1:7004");
+    assert_eq!(route_slot_0(&topology, &hints), "MOVED 0 10.0.0.1:7004");
     assert!(!hints.record_leader(shard(1), node(7), Term(5)), "the hint is stale");
     assert!(hints.record_no_leader(shard(1), Term(6)));
-    assert_eq!(ask(&topology, &hints), "unknown");
+    assert_eq!(route_slot_0(&topology, &hints), "unknown");
     topology.apply(Change::SetLeader { shard: shard(1), node: node(7), term: Term(7) });
-    assert_eq!(ask(&topology, &hints), "MOVED 0 10.0.0.1:7007");
+    assert_eq!(route_slot_0(&topology, &hints), "MOVED 0 10.0.0.1:7007");
     hints.record_leader(shard(1), node(3), Term(8));
-    assert_eq!(ask(&topology, &hints), "unknown", "node 3 is no member");
+    assert_eq!(route_slot_0(&topology, &hints), "unknown", "node 3 is not a member");
     topology.apply(Change::AddShard(Node::new(node(90), shard(9), address("10.0.0.2", 7090))));
     hints.record_leader(shard(9), node(1), Term(1));
     topology.apply(Change::RemoveNode { node: node(90) });
@@ -101,20 +111,20 @@ fn leader_with_highest_term_wins() {
 fn peer_at_own_address_is_not_a_redirect_target() {
     let mut topology = topology_with_leaders();
     topology.apply(Change::SetAddress { node: node(4), address: address("10.0.0.1", 7001) });
-    let none = LeaderHints::default();
-    assert_eq!(decide(&topology, &none, 4, 0, false, false), "unknown");
+    let no_hints = LeaderHints::default();
+    assert_eq!(route_on_node(&topology, &no_hints, 4, 0, false, false), "unknown");
 }
 
 #[test]
 fn redirect_uses_preferred_endpoint() {
     let mut topology = topology_with_leaders();
-    let named = crate::Address {
+    let with_hostname = crate::Address {
         hostname: Some("h1.example".into()),
         tls_port: 7101,
         ..address("10.0.0.1", 7001)
     };
-    topology.apply(Change::SetAddress { node: node(1), address: named });
-    let none = LeaderHints::default();
+    topology.apply(Change::SetAddress { node: node(1), address: with_hostname });
+    let no_hints = LeaderHints::default();
     let table = [
         (EndpointType::Ip, false, "MOVED 0 10.0.0.1:7001"),
         (EndpointType::Ip, true, "MOVED 0 10.0.0.1:7101"),
@@ -122,10 +132,10 @@ fn redirect_uses_preferred_endpoint() {
         (EndpointType::UnknownEndpoint, false, "MOVED 0 :7001"),
     ];
     for (preferred, tls, expected) in table {
-        let routing = Routing::new(&topology, &none, node(2), preferred, tls);
+        let routing = Routing::new(&topology, &no_hints, node(2), preferred, tls);
         assert_eq!(show(routing.route(slot(0), true, false)), expected);
     }
-    let routing = Routing::new(&topology, &none, node(1), EndpointType::Hostname, false);
+    let routing = Routing::new(&topology, &no_hints, node(1), EndpointType::Hostname, false);
     assert_eq!(show(routing.route(slot(12182), true, false)), "MOVED 12182 ?:7003");
 }
 
@@ -134,10 +144,10 @@ proptest! {
     #[test]
     fn node_never_redirects_to_itself(
         recorded in prop::collection::vec((1_u8..=3, 1_u8..=9, 0_u64..9), 0..12),
-        heard in prop::collection::vec((1_u8..=3, prop::option::of(1_u8..=9), 0_u64..9), 0..12),
+        hinted in prop::collection::vec((1_u8..=3, prop::option::of(1_u8..=9), 0_u64..9), 0..12),
         myself in 1_u8..=9,
         number in 0_u16..16384,
-        leads: bool,
+        is_leader: bool,
         readonly: bool,
     ) {
         let mut topology = nine_node_topology();
@@ -145,14 +155,14 @@ proptest! {
             topology.apply(Change::SetLeader { shard: shard(number), node: node(leader), term: Term(term) });
         }
         let mut hints = LeaderHints::default();
-        for (number, leader, term) in heard {
+        for (number, leader, term) in hinted {
             match leader {
                 Some(leader) => hints.record_leader(shard(number), node(leader), Term(term)),
                 None => hints.record_no_leader(shard(number), Term(term)),
             };
         }
         let routing = Routing::new(&topology, &hints, node(myself), EndpointType::Ip, false);
-        if let Route::Moved(moved) = routing.route(slot(number), leads, readonly) {
+        if let Route::Moved(moved) = routing.route(slot(number), is_leader, readonly) {
             prop_assert_ne!(moved.port, 7000 + u16::from(myself));
         }
     }

@@ -1,4 +1,4 @@
-//! A new node that finds files of Redis in its directory.
+//! Startup of a new node whose directory contains Redis RDB or AOF files.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -7,12 +7,12 @@ use quoris_resp::encode_command;
 use quoris_tests::client::query_text;
 use quoris_tests::node::Node;
 
-use super::servers::{dir_of, items, ok, until_info};
+use super::servers::{dir_of, items, query_ok, wait_for_info};
 use super::writes::UNSUPPORTED;
 
 type File<'a> = (&'a str, &'a [u8]);
 
-pub fn aof(commands: &[&str]) -> Vec<u8> {
+pub fn encode_aof(commands: &[&str]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for command in commands {
         let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
@@ -23,9 +23,9 @@ pub fn aof(commands: &[&str]) -> Vec<u8> {
 
 /// Starts a node on a copy of the AOF of a running server.
 pub fn copy_aof(server: SocketAddr) -> Node {
-    until_info(server, "aof_rewrite_in_progress:0");
+    wait_for_info(server, "aof_rewrite_in_progress:0");
     let mut node = Node::prepare(&[], &[]);
-    let copy = node.data().join("appendonlydir");
+    let copy = node.data_dir().join("appendonlydir");
     fs::create_dir(&copy).unwrap();
     for file in fs::read_dir(dir_of(server).join("appendonlydir")).unwrap() {
         let file = file.unwrap();
@@ -53,7 +53,7 @@ pub fn rdb_with_skipped_parts() -> Vec<u8> {
 fn prepare(files: &[File<'_>], arguments: &[&str]) -> Node {
     let node = Node::prepare(&[], arguments);
     for (name, bytes) in files {
-        let path = node.data().join(name);
+        let path = node.data_dir().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, bytes).unwrap();
     }
@@ -67,15 +67,15 @@ fn start(files: &[File<'_>], arguments: &[&str]) -> Node {
 }
 
 #[track_caller]
-fn assert_refused(files: &[File<'_>], arguments: &[&str], mention: &str) {
+fn assert_startup_fails(files: &[File<'_>], arguments: &[&str], expected_text: &str) {
     let result = prepare(files, arguments).run_until_exit();
     let output = format!("{}{}", result.stdout, result.stderr);
-    assert!(result.code == Some(1) && output.contains(mention), "{result:?}");
+    assert!(result.code == Some(1) && output.contains(expected_text), "{result:?}");
 }
 
 #[test]
 fn appendonly_selects_the_files_that_redis_would_load() {
-    let (in_single, in_part) = (aof(&["SET k single"]), aof(&["SET k part"]));
+    let (in_single, in_part) = (encode_aof(&["SET k single"]), encode_aof(&["SET k part"]));
     let rdb: File<'_> = ("dump.rdb", b"REDIS0009\xfe\0\0\x01k\x03rdb\xff\0\0\0\0\0\0\0\0");
     let single: File<'_> = ("appendonly.aof", &in_single);
     let manifest: File<'_> = ("appendonlydir/appendonly.aof.manifest", b"file 1 seq 1 type i\n");
@@ -93,7 +93,7 @@ fn appendonly_selects_the_files_that_redis_would_load() {
         let settings: [&[&str]; 3] = [&[], &["--appendonly", "yes"], &["--appendonly", "no"]];
         for (arguments, expected) in settings.into_iter().zip(expected) {
             if expected.is_empty() {
-                assert_refused(files, arguments, "Redis would ignore it");
+                assert_startup_fails(files, arguments, "Redis would ignore it");
             } else {
                 assert_eq!(
                     query_text(start(files, arguments).address(), "GET k"),
@@ -120,25 +120,29 @@ fn an_aof_is_replayed_without_expiry_and_with_the_current_time() {
         "SET moved 1",
         "MOVE moved 20",
     ];
-    let file = [&rdb_with_skipped_parts()[..], b"#TS:1\r\n", &aof(&commands)].concat();
+    let file = [&rdb_with_skipped_parts()[..], b"#TS:1\r\n", &encode_aof(&commands)].concat();
     let node = start(&[("appendonly.aof", &file)], &["--databases", "32"]);
     assert_eq!(query_text(node.address(), "EXISTS k extended relative"), "3");
-    let stream = format!("{:?}", items(&ok(node.address(), "XINFO STREAM x FULL")));
+    let stream = format!("{:?}", items(&query_ok(node.address(), "XINFO STREAM x FULL")));
     assert!(stream.contains("1700000000000"), "{stream}");
 }
 
 #[test]
 fn only_a_truncated_tail_is_dropped_and_only_if_allowed() {
-    let whole = aof(&["SET a 1"]);
-    for tail in [&b"*3\r\n$3\r\nSET\r\n$1\r\nb"[..], &aof(&["MULTI", "SET b 1"])] {
-        let files = [("appendonly.aof", &[&whole, tail].concat()[..])];
+    let complete = encode_aof(&["SET a 1"]);
+    for tail in [&b"*3\r\n$3\r\nSET\r\n$1\r\nb"[..], &encode_aof(&["MULTI", "SET b 1"])] {
+        let files = [("appendonly.aof", &[&complete, tail].concat()[..])];
         let node = start(&files, &[]);
         assert_eq!(
             ["EXISTS a", "EXISTS b"].map(|line| query_text(node.address(), line)),
             ["1", "0"]
         );
         assert!(node.log().contains("truncated write"), "{}", node.log());
-        assert_refused(&files, &["--aof-load-truncated", "no"], "ends in the middle of a write");
+        assert_startup_fails(
+            &files,
+            &["--aof-load-truncated", "no"],
+            "ends in the middle of a write",
+        );
     }
 }
 
@@ -146,12 +150,12 @@ fn only_a_truncated_tail_is_dropped_and_only_if_allowed() {
 fn data_that_would_be_lost_prevents_the_start() {
     for command in UNSUPPORTED {
         let name = command.split(' ').next().unwrap();
-        assert_refused(&[("appendonly.aof", &aof(&["SET a 1", command]))], &[], name);
+        assert_startup_fails(&[("appendonly.aof", &encode_aof(&["SET a 1", command]))], &[], name);
     }
     let file = b"REDIS0009\xfe\x14\0\x01k\x01v\xff\0\0\0\0\0\0\0\0";
-    assert_refused(&[("dump.rdb", file)], &[], "set databases to 21");
-    let misnamed = [rdb_with_skipped_parts(), aof(&["SET a 1"])].concat();
-    assert_refused(&[("dump.rdb", &misnamed)], &[], "commands follow");
+    assert_startup_fails(&[("dump.rdb", file)], &[], "set databases to 21");
+    let misnamed = [rdb_with_skipped_parts(), encode_aof(&["SET a 1"])].concat();
+    assert_startup_fails(&[("dump.rdb", &misnamed)], &[], "commands follow");
 }
 
 #[test]

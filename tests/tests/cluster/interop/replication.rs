@@ -8,17 +8,17 @@ use quoris_tests::node::Node;
 use quoris_tests::wait;
 
 use super::files::{copy_aof, rdb_with_skipped_parts};
-use super::servers::{ForeignCluster, Product, assert_same, ok, seeds, until_info};
+use super::servers::{ForeignCluster, Product, assert_same, query_ok, seeds, wait_for_info};
 use super::writes::{Writes, assert_coverage};
 
-fn follow(master: SocketAddr) -> Node {
+fn start_replica_of(master: SocketAddr) -> Node {
     let node = Node::start(&["--appendfsync", "no"]);
-    ok(node.address(), "DBSIZE");
-    ok(node.address(), &format!("REPLICAOF 127.0.0.1 {}", master.port()));
+    query_ok(node.address(), "DBSIZE");
+    query_ok(node.address(), &format!("REPLICAOF 127.0.0.1 {}", master.port()));
     node
 }
 
-fn until_caught_up(node: &Node, master: SocketAddr) {
+fn wait_until_caught_up(node: &Node, master: SocketAddr) {
     let end: u64 = info(master, "master_repl_offset").unwrap();
     wait::until("the node has caught up", || {
         let error = info::<String>(node.address(), "quoris_master_link_problem");
@@ -30,7 +30,7 @@ fn until_caught_up(node: &Node, master: SocketAddr) {
 
 fn every_write_arrives_by_replication_and_by_aof(product: Product) {
     for seed in seeds() {
-        let [preamble, timestamps] = [seed, seed / 2].map(|it| ["no", "yes"][it as usize % 2]);
+        let [preamble, timestamps] = [seed, seed / 2].map(|bits| ["no", "yes"][bits as usize % 2]);
         let master = product.start(&[
             "--enable-debug-command",
             "yes",
@@ -45,25 +45,26 @@ fn every_write_arrives_by_replication_and_by_aof(product: Product) {
         ]);
         let (master, mut writes) = (master.address(), Writes::new(seed));
         writes.round(master, "rdb", false);
-        let mut node = follow(master);
-        until_caught_up(&node, master);
+        let mut node = start_replica_of(master);
+        wait_until_caught_up(&node, master);
         assert_same(&[master], &[node.address()]);
         writes.round(master, "stream", true);
         assert_coverage(master);
-        until_caught_up(&node, master);
+        wait_until_caught_up(&node, master);
         assert_same(&[master], &[node.address()]);
         assert_same(&[master], &[copy_aof(master).address()]);
 
-        ok(master, "BGREWRITEAOF");
-        ok(master, "CLIENT KILL TYPE replica");
+        query_ok(master, "BGREWRITEAOF");
+        query_ok(master, "CLIENT KILL TYPE replica");
         writes.round(master, "resumed", false);
-        until_caught_up(&node, master);
+        wait_until_caught_up(&node, master);
         node.kill();
         node.restart();
         assert_same(&[master], &[node.address()]);
-        // A rewrite without the RDB preamble loses pending IDs of deleted stream entries, in Redis too.
+        // A rewrite without the RDB preamble loses pending IDs of deleted stream entries, in Redis
+        // too.
         let loaded = copy_aof(master);
-        ok(master, "DEBUG LOADAOF");
+        query_ok(master, "DEBUG LOADAOF");
         assert_same(&[master], &[loaded.address()]);
     }
 }
@@ -81,31 +82,34 @@ fn every_write_of_valkey_arrives_by_replication_and_by_aof() {
 #[test]
 fn pfcount_does_not_stop_replication() {
     let master = Product::Redis7.start(&["--appendonly", "yes"]);
-    let (master, node) = (master.address(), follow(master.address()));
-    until_caught_up(&node, master);
+    let (master, node) = (master.address(), start_replica_of(master.address()));
+    wait_until_caught_up(&node, master);
     for line in ["PFADD k a", "PFCOUNT k", "SET after 1"] {
-        ok(master, line);
+        query_ok(master, line);
     }
-    until_caught_up(&node, master);
+    wait_until_caught_up(&node, master);
     assert_same(&[master], &[node.address()]);
     assert_same(&[master], &[copy_aof(master).address()]);
 }
 
-/// A master that has sent `file` and `stream`, whatever it was asked.
+/// Starts a node that replicates from a fake master, which sends `file` and `stream` regardless of
+/// the node's requests.
 fn scripted_master(file: &[u8], stream: &[&str]) -> (Node, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let node = follow(listener.local_addr().unwrap());
+    let node = start_replica_of(listener.local_addr().unwrap());
     let (mut master, _) = listener.accept().unwrap();
     write!(master, "+OK\r\n+OK\r\n+FULLRESYNC a 0\r\n${}\r\n", file.len()).unwrap();
-    master.write_all(&[file, &super::files::aof(stream)].concat()).unwrap();
+    master.write_all(&[file, &super::files::encode_aof(stream)].concat()).unwrap();
     (node, master)
 }
 
-/// The master has extended the deadlines in time, but its file and its stream arrive long after them.
+/// The master has extended the deadlines in time, but its file and its stream arrive long after
+/// them.
 #[test]
 fn keys_and_fields_never_expire_on_the_replicas_clock() {
-    let past = [&b"\xfc"[..], &1_000_000_u64.to_le_bytes()].concat();
-    let file = [&b"REDIS0011\xfe\0"[..], &past, b"\0\x05saved\x01v\xff\0\0\0\0\0\0\0\0"].concat();
+    let past_expiry = [&b"\xfc"[..], &1_000_000_u64.to_le_bytes()].concat();
+    let file =
+        [&b"REDIS0011\xfe\0"[..], &past_expiry, b"\0\x05saved\x01v\xff\0\0\0\0\0\0\0\0"].concat();
     let stream = [
         "PEXPIREAT saved 9999999999999",
         "SET written 1 PXAT 1000000",
@@ -117,12 +121,12 @@ fn keys_and_fields_never_expire_on_the_replicas_clock() {
         "SET last 1",
     ];
     let (mut node, _master) = scripted_master(&file, &stream);
-    wait::until("all has arrived", || {
+    wait::until("the stream is applied", || {
         (query_text(node.address(), "GET last") == "1").then_some(())
     });
     for _ in 0..2 {
-        let values =
-            ["GET saved", "GET written", "HGET hash f"].map(|it| query_text(node.address(), it));
+        let values = ["GET saved", "GET written", "HGET hash f"]
+            .map(|command| query_text(node.address(), command));
         assert_eq!(values, ["v", "2", "2"]);
         node.kill();
         node.restart();
@@ -130,15 +134,15 @@ fn keys_and_fields_never_expire_on_the_replicas_clock() {
 }
 
 #[test]
-fn a_masters_file_may_have_parts_that_are_skipped() {
+fn unsupported_rdb_parts_from_master_are_skipped() {
     let (node, _master) = scripted_master(&rdb_with_skipped_parts(), &[]);
-    until_info(node.address(), "master_link_status:up");
+    wait_for_info(node.address(), "master_link_status:up");
     assert_eq!(["DBSIZE", "GET k"].map(|line| query_text(node.address(), line)), ["1", "v"]);
     assert!(node.log().contains("auxiliary data of module ReJSON-RL"), "{}", node.log());
 }
 
 #[test]
-fn the_link_goes_down_with_the_reason() {
+fn link_goes_down_and_reports_reason() {
     let empty = b"REDIS0011\xff\0\0\0\0\0\0\0\0";
     let cases: [(&[u8], &[&str], &str); 3] = [
         (b"REDIS0011\xfe\0\0\x01k\x01v\xff\x01\0\0\0\0\0\0\0", &[], "checksum"),
@@ -147,8 +151,8 @@ fn the_link_goes_down_with_the_reason() {
     ];
     for (file, stream, reason) in cases {
         let (node, _master) = scripted_master(file, stream);
-        until_info(node.address(), reason);
-        until_info(node.address(), "master_link_status:down");
+        wait_for_info(node.address(), reason);
+        wait_for_info(node.address(), "master_link_status:down");
         assert_eq!(query_text(node.address(), "EXISTS b k"), "0");
     }
 }
@@ -159,42 +163,46 @@ fn a_chained_replica_starts_in_the_selected_database() {
     let master = Product::Redis7.start(&[]);
     let port = master.address().port().to_string();
     let middle = Product::Redis7.start(&["--replicaof", "127.0.0.1", &port]);
-    until_info(middle.address(), "master_link_status:up");
+    wait_for_info(middle.address(), "master_link_status:up");
     let mut client = RespConnection::connect(master.address()).unwrap();
-    for words in [&["SELECT", "2"][..], &["SET", "before", "1"], &["WAIT", "1", "0"]] {
-        client.call(words).unwrap();
+    for args in [&["SELECT", "2"][..], &["SET", "before", "1"], &["WAIT", "1", "0"]] {
+        client.call(args).unwrap();
     }
-    let node = follow(middle.address());
-    until_caught_up(&node, master.address());
+    let node = start_replica_of(middle.address());
+    wait_until_caught_up(&node, master.address());
     client.call(&["SET", "after", "1"]).unwrap();
-    until_caught_up(&node, master.address());
+    wait_until_caught_up(&node, master.address());
     assert_same(&[master.address()], &[node.address()]);
 }
 
 #[test]
-fn a_cluster_master_is_followed_while_slots_come_and_go() {
+fn replicates_cluster_master_during_slot_changes() {
     for product in [Product::Redis8, Product::Valkey9] {
-        let old = ForeignCluster::start(product, 2);
-        let nodes = [0, 1].map(|at| follow(old.at(at)));
-        (0..2).for_each(|at| until_caught_up(&nodes[at], old.at(at)));
+        let foreign = ForeignCluster::start(product, 2);
+        let nodes = [0, 1].map(|index| start_replica_of(foreign.address(index)));
+        (0..2).for_each(|index| wait_until_caught_up(&nodes[index], foreign.address(index)));
         for line in ["SET moved 1", "SET flushed 1", "SET kept 1"] {
-            ok(old.at(0), line);
+            query_ok(foreign.address(0), line);
         }
-        old.migrate_atomically("moved", 0, 1);
-        query_text(old.at(0), &format!("CLUSTER FLUSHSLOT {}", old.slot_of("flushed")));
-        for (at, node) in nodes.iter().enumerate() {
+        foreign.migrate_atomically("moved", 0, 1);
+        query_text(
+            foreign.address(0),
+            &format!("CLUSTER FLUSHSLOT {}", foreign.slot_of("flushed")),
+        );
+        for (index, node) in nodes.iter().enumerate() {
             wait::until("the node has the master's keys", || {
-                until_caught_up(node, old.at(at));
-                (query_text(node.address(), "DBSIZE") == query_text(old.at(at), "DBSIZE"))
-                    .then_some(())
+                wait_until_caught_up(node, foreign.address(index));
+                (query_text(node.address(), "DBSIZE")
+                    == query_text(foreign.address(index), "DBSIZE"))
+                .then_some(())
             });
-            assert_same(&[old.at(at)], &[node.address()]);
+            assert_same(&[foreign.address(index)], &[node.address()]);
         }
     }
 }
 
 #[test]
-fn the_stream_for_redis_replicas_has_the_form_that_redis_sends() {
+fn replication_stream_matches_redis() {
     let (node, redis) = (Node::start(&[]), Product::Redis8.start(&["--repl-diskless-sync", "no"]));
     let streams = [node.address(), redis.address()].map(|server| {
         let mut replica = BufReader::new(TcpStream::connect(server).unwrap());
@@ -208,9 +216,9 @@ fn the_stream_for_redis_replicas_has_the_form_that_redis_sends() {
         for command in commands.split("; ") {
             client.call(&command.split(' ').collect::<Vec<_>>()).unwrap();
         }
-        let words = replica.lines().map(|line| line.unwrap().to_lowercase());
-        let words = words.filter(|word| !word.starts_with(['*', '$']) && word != "ping");
-        words.take_while(|word| word != "end").collect::<Vec<_>>().join(" ")
+        let args = replica.lines().map(|line| line.unwrap().to_lowercase());
+        let args = args.filter(|arg| !arg.starts_with(['*', '$']) && arg != "ping");
+        args.take_while(|arg| arg != "end").collect::<Vec<_>>().join(" ")
     });
     assert_eq!(streams[0], streams[1]);
 }

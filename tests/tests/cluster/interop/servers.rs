@@ -35,25 +35,26 @@ impl Product {
 
 /// The seeds of a generative test: `SEEDS` of them (default 1), starting at `FROM`.
 pub fn seeds() -> impl Iterator<Item = u64> {
-    let number = |name| std::env::var(name).map_or(1, |it| it.parse::<u64>().expect("a number"));
+    let number =
+        |name| std::env::var(name).map_or(1, |text| text.parse::<u64>().expect("a number"));
     (number("FROM")..number("FROM") + number("SEEDS")).inspect(|seed| eprintln!("seed {seed}"))
 }
 
 /// Sends a command that must succeed.
-pub fn ok(server: SocketAddr, line: &str) -> Reply {
+pub fn query_ok(server: SocketAddr, line: &str) -> Reply {
     let reply = query(server, line).unwrap();
     assert_eq!(reply.as_error(), None, "{line}");
     reply
 }
 
-pub fn until_info(server: SocketAddr, part: &str) {
-    let found = wait::try_until(|| query_text(server, "INFO").contains(part).then_some(()));
-    assert!(found.is_some(), "no {part:?} in {}", query_text(server, "INFO"));
+pub fn wait_for_info(server: SocketAddr, part: &str) {
+    let entries = wait::try_until(|| query_text(server, "INFO").contains(part).then_some(()));
+    assert!(entries.is_some(), "no {part:?} in {}", query_text(server, "INFO"));
 }
 
 /// The working directory of a Redis.
 pub fn dir_of(server: SocketAddr) -> PathBuf {
-    text(&items(&ok(server, "CONFIG GET dir"))[1]).into()
+    text(&items(&query_ok(server, "CONFIG GET dir"))[1]).into()
 }
 
 pub fn items(reply: &Reply) -> &[Reply] {
@@ -95,54 +96,57 @@ impl Client {
 
 /// Everything that a client can read from the masters among `servers`, by database and key.
 fn contents(servers: &[SocketAddr]) -> BTreeMap<String, String> {
-    let mut found = BTreeMap::new();
+    let mut entries = BTreeMap::new();
     for server in servers {
-        let is_following = info::<String>(*server, "role").is_some_and(|role| role == "slave");
-        if is_following && servers.len() > 1 {
+        let is_replica = info::<String>(*server, "role").is_some_and(|role| role == "slave");
+        if is_replica && servers.len() > 1 {
             continue;
         }
-        let mut wire = RespConnection::connect(*server).unwrap();
-        let mut call = |args: &[&str]| wire.call(args).unwrap();
+        let mut conn = RespConnection::connect(*server).unwrap();
+        let mut call = |args: &[&str]| conn.call(args).unwrap();
         for library in items(&call(&["FUNCTION", "LIST", "WITHCODE"])) {
             let fields = items(library);
-            found.insert(format!("library {}", text(&fields[1])), text(fields.last().unwrap()));
+            entries.insert(format!("library {}", text(&fields[1])), text(fields.last().unwrap()));
         }
         for db in ["0", "1", "2"] {
             if call(&["SELECT", db]).as_error().is_some() {
                 continue;
             }
             for key in items(&call(&["KEYS", "*"])).iter().map(text) {
-                if let Some(value) = value(&mut call, &key) {
+                if let Some(value) = describe_value(&mut call, &key) {
                     let expiry = text(&call(&["PEXPIRETIME", &key]));
-                    found.insert(format!("{db} {key}"), format!("{value}, expires {expiry}"));
+                    entries.insert(format!("{db} {key}"), format!("{value}, expires {expiry}"));
                 }
             }
         }
     }
-    found
+    entries
 }
 
 /// `None` if the key has expired or belongs to another server.
-fn value(call: &mut impl FnMut(&[&str]) -> Reply, key: &str) -> Option<String> {
+fn describe_value(call: &mut impl FnMut(&[&str]) -> Reply, key: &str) -> Option<String> {
     let mut parts: Vec<String>;
     match text(&call(&["TYPE", key])).as_str() {
         "string" => return Some(call(&["GET", key]).as_bytes()?.escape_ascii().to_string()),
-        "list" => return Some(show(&call(&["LRANGE", key, "0", "-1"]))),
+        "list" => return Some(format_reply(&call(&["LRANGE", key, "0", "-1"]))),
         "set" => parts = call(&["SMEMBERS", key]).as_slice()?.iter().map(text).collect(),
         "zset" => {
             let pairs = call(&["ZRANGE", key, "0", "-1", "WITHSCORES"]);
-            let pair = |it: &[Reply]| format!("{} {:?}", text(&it[0]), text(&it[1]).parse::<f64>());
+            let pair =
+                |item: &[Reply]| format!("{} {:?}", text(&item[0]), text(&item[1]).parse::<f64>());
             parts = pairs.as_slice()?.chunks(2).map(pair).collect();
         }
         "hash" => {
             parts = Vec::new();
             for pair in call(&["HGETALL", key]).as_slice()?.chunks(2) {
                 let expiry = call(&["HPEXPIRETIME", key, "FIELDS", "1", &text(&pair[0])]);
-                let expiry = expiry.as_slice().map_or("-1".to_owned(), |it| text(&it[0]));
+                let expiry = expiry.as_slice().map_or("-1".to_owned(), |item| text(&item[0]));
                 parts.push(format!("{}={} expires {expiry}", text(&pair[0]), text(&pair[1])));
             }
         }
-        "stream" => return Some(stream(&call(&["XINFO", "STREAM", key, "FULL", "COUNT", "0"]))),
+        "stream" => {
+            return Some(describe_stream(&call(&["XINFO", "STREAM", key, "FULL", "COUNT", "0"])));
+        }
         _ => return None,
     }
     parts.sort_unstable();
@@ -150,7 +154,7 @@ fn value(call: &mut impl FnMut(&[&str]) -> Reply, key: &str) -> Option<String> {
 }
 
 /// The fields of `XINFO STREAM FULL` that every release reports and replicates.
-fn stream(info: &Reply) -> String {
+fn describe_stream(info: &Reply) -> String {
     let pick = |map: &Reply, names: &[&str]| {
         let pairs = map.as_slice().unwrap_or_default().chunks(2);
         let pairs = pairs.filter(|pair| names.contains(&text(&pair[0]).as_str()));
@@ -161,14 +165,15 @@ fn stream(info: &Reply) -> String {
     for group in pick(info, &["groups"]).iter().flat_map(items) {
         parts.extend(pick(group, &["name", "last-delivered-id", "pending"]));
         let consumers = pick(group, &["consumers"]);
-        parts.extend(consumers.iter().flat_map(items).flat_map(|it| pick(it, &["name"])));
+        parts.extend(consumers.iter().flat_map(items).flat_map(|item| pick(item, &["name"])));
     }
-    show(&Reply::Array(parts))
+    format_reply(&Reply::Array(parts))
 }
 
-fn show(reply: &Reply) -> String {
-    let list =
-        |items: &[Reply]| format!("[{}]", items.iter().map(show).collect::<Vec<_>>().join(" "));
+fn format_reply(reply: &Reply) -> String {
+    let list = |items: &[Reply]| {
+        format!("[{}]", items.iter().map(format_reply).collect::<Vec<_>>().join(" "))
+    };
     reply.as_slice().map_or_else(|| text(reply), list)
 }
 
@@ -199,10 +204,10 @@ impl BackgroundCli {
     ) -> BackgroundCli {
         let dir = TempDir::new().unwrap();
         let output = File::create(dir.path().join("output")).unwrap();
-        let mut tool = Command::new(binaries::cli());
-        tool.args([command, &from.to_string(), &to.to_string()]).args(options);
-        tool.stdout(output.try_clone().unwrap()).stderr(output);
-        BackgroundCli { process: tool.spawn().unwrap(), dir }
+        let mut cli = Command::new(binaries::cli());
+        cli.args([command, &from.to_string(), &to.to_string()]).args(options);
+        cli.stdout(output.try_clone().unwrap()).stderr(output);
+        BackgroundCli { process: cli.spawn().unwrap(), dir }
     }
 
     fn output(&self) -> String {
@@ -210,14 +215,14 @@ impl BackgroundCli {
     }
 
     /// Waits until the first copy is complete.
-    pub fn until_following(&mut self) {
-        wait::until("the tool follows", || {
+    pub fn wait_until_replicating(&mut self) {
+        wait::until("cluster-cli is replicating", || {
             assert!(self.process.try_wait().unwrap().is_none(), "{}", self.output());
             self.output().contains("replicating").then_some(())
         });
     }
 
-    /// Presses Ctrl-C.
+    /// Sends SIGINT and waits for the exit code and the output.
     pub fn interrupt(self) -> (Option<i32>, String) {
         run("kill", &["-INT", &self.process.id().to_string()], "");
         self.finish()
@@ -227,7 +232,7 @@ impl BackgroundCli {
     pub fn finish(mut self) -> (Option<i32>, String) {
         let status = wait::try_until(|| self.process.try_wait().unwrap());
         (
-            status.unwrap_or_else(|| panic!("it does not end: {}", self.output())).code(),
+            status.unwrap_or_else(|| panic!("cluster-cli did not exit: {}", self.output())).code(),
             self.output(),
         )
     }
@@ -246,11 +251,15 @@ pub fn assert_success((code, output): (Option<i32>, String)) {
 }
 
 #[track_caller]
-pub fn assert_failure((code, output): (Option<i32>, String), mention: &str) {
-    assert!(code.is_some_and(|code| code != 0) && output.contains(mention), "{code:?}: {output}");
+pub fn assert_failure((code, output): (Option<i32>, String), expected_text: &str) {
+    assert!(
+        code.is_some_and(|code| code != 0) && output.contains(expected_text),
+        "{code:?}: {output}"
+    );
 }
 
-/// A Redis or Valkey cluster. At first, node 0 owns all slots and the others are masters without slots.
+/// A Redis or Valkey cluster. At first, node 0 owns all slots and the others are masters without
+/// slots.
 pub struct ForeignCluster {
     product: Product,
     pub nodes: Vec<Redis>,
@@ -262,7 +271,7 @@ impl ForeignCluster {
         for _ in 0..count {
             cluster.add_node();
         }
-        cluster.until_settled();
+        cluster.wait_until_converged();
         cluster
     }
 
@@ -280,15 +289,15 @@ impl ForeignCluster {
         ]);
         let port = node.address().port();
         for other in &self.nodes {
-            ok(other.address(), &format!("CLUSTER MEET 127.0.0.1 {port} {bus_port}"));
+            query_ok(other.address(), &format!("CLUSTER MEET 127.0.0.1 {port} {bus_port}"));
         }
         if self.nodes.is_empty() {
-            ok(node.address(), "CLUSTER ADDSLOTSRANGE 0 16383");
+            query_ok(node.address(), "CLUSTER ADDSLOTSRANGE 0 16383");
         }
         self.nodes.push(node);
     }
 
-    pub fn at(&self, node: usize) -> SocketAddr {
+    pub fn address(&self, node: usize) -> SocketAddr {
         self.nodes[node].address()
     }
 
@@ -297,18 +306,21 @@ impl ForeignCluster {
     }
 
     fn id(&self, node: usize) -> String {
-        query_text(self.at(node), "CLUSTER MYID")
+        query_text(self.address(node), "CLUSTER MYID")
     }
 
     /// Waits until all nodes know each other and agree on the masters.
-    pub fn until_settled(&self) {
+    pub fn wait_until_converged(&self) {
         let ids: Vec<String> = (0..self.nodes.len()).map(|node| self.id(node)).collect();
         let masters = |node| {
-            let ranges = ok(node, "CLUSTER SLOTS");
-            items(&ranges).iter().map(|it| show(&Reply::Array(items(it)[..3].to_vec()))).collect()
+            let ranges = query_ok(node, "CLUSTER SLOTS");
+            items(&ranges)
+                .iter()
+                .map(|item| format_reply(&Reply::Array(items(item)[..3].to_vec())))
+                .collect()
         };
         wait::until("the nodes agree", || {
-            let first: Vec<String> = masters(self.at(0));
+            let first: Vec<String> = masters(self.address(0));
             let agrees = |node: SocketAddr| {
                 let nodes = query_text(node, "CLUSTER NODES");
                 query_text(node, "CLUSTER INFO").contains("cluster_state:ok")
@@ -320,24 +332,29 @@ impl ForeignCluster {
     }
 
     pub fn slot_of(&self, key: &str) -> String {
-        query_text(self.at(0), &format!("CLUSTER KEYSLOT {key}"))
+        query_text(self.address(0), &format!("CLUSTER KEYSLOT {key}"))
     }
 
     /// Moves the keys of a slot with `MIGRATE`, and leaves the slot open.
     pub fn begin_migration(&self, slot: &str, from: usize, to: usize) {
-        ok(self.at(to), &format!("CLUSTER SETSLOT {slot} IMPORTING {}", self.id(from)));
-        ok(self.at(from), &format!("CLUSTER SETSLOT {slot} MIGRATING {}", self.id(to)));
-        let port = self.at(to).port();
-        for key in items(&ok(self.at(from), &format!("CLUSTER GETKEYSINSLOT {slot} 100000"))) {
-            ok(self.at(from), &format!("MIGRATE 127.0.0.1 {port} {} 0 30000", text(key)));
+        query_ok(self.address(to), &format!("CLUSTER SETSLOT {slot} IMPORTING {}", self.id(from)));
+        query_ok(self.address(from), &format!("CLUSTER SETSLOT {slot} MIGRATING {}", self.id(to)));
+        let port = self.address(to).port();
+        for key in
+            items(&query_ok(self.address(from), &format!("CLUSTER GETKEYSINSLOT {slot} 100000")))
+        {
+            query_ok(
+                self.address(from),
+                &format!("MIGRATE 127.0.0.1 {port} {} 0 30000", text(key)),
+            );
         }
     }
 
     pub fn end_migration(&self, slot: &str, from: usize, to: usize) {
         for node in [to, from] {
-            ok(self.at(node), &format!("CLUSTER SETSLOT {slot} NODE {}", self.id(to)));
+            query_ok(self.address(node), &format!("CLUSTER SETSLOT {slot} NODE {}", self.id(to)));
         }
-        self.until_settled();
+        self.wait_until_converged();
     }
 
     /// Moves the slot of `key` with the product's atomic migration.
@@ -345,30 +362,30 @@ impl ForeignCluster {
         let slot = self.slot_of(key);
         if self.product == Product::Valkey9 {
             let target = self.id(to);
-            ok(
-                self.at(from),
+            query_ok(
+                self.address(from),
                 &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}"),
             );
         } else {
-            ok(self.at(to), &format!("CLUSTER MIGRATION IMPORT {slot} {slot}"));
+            query_ok(self.address(to), &format!("CLUSTER MIGRATION IMPORT {slot} {slot}"));
         }
         wait::until("the slot has moved", || {
-            query(self.at(to), &format!("EXISTS {key}")).ok()?.as_integer()
+            query(self.address(to), &format!("EXISTS {key}")).ok()?.as_integer()
         });
-        self.until_settled();
+        self.wait_until_converged();
     }
 
     /// Makes a master without slots the replica of another, and then promotes it.
     pub fn fail_over(&self, master: usize, replica: usize) {
-        ok(self.at(replica), &format!("CLUSTER REPLICATE {}", self.id(master)));
-        until_info(self.at(replica), "master_link_status:up");
+        query_ok(self.address(replica), &format!("CLUSTER REPLICATE {}", self.id(master)));
+        wait_for_info(self.address(replica), "master_link_status:up");
         wait::until("the replica has caught up", || {
             let offsets =
-                [master, replica].map(|it| info::<u64>(self.at(it), "master_repl_offset"));
+                [master, replica].map(|node| info::<u64>(self.address(node), "master_repl_offset"));
             (offsets[0] == offsets[1]).then_some(())
         });
-        ok(self.at(replica), "CLUSTER FAILOVER TAKEOVER");
-        until_info(self.at(master), "role:slave");
-        self.until_settled();
+        query_ok(self.address(replica), "CLUSTER FAILOVER TAKEOVER");
+        wait_for_info(self.address(master), "role:slave");
+        self.wait_until_converged();
     }
 }

@@ -8,7 +8,7 @@ use quoris_resp::{Reply, encode_command};
 use quoris_tests::client::{info, query_text, text};
 use quoris_tests::oracle::Redis;
 
-use super::servers::{Client, Product, items, ok};
+use super::servers::{Client, Product, items, query_ok};
 
 /// Commands on types that Quoris does not have. They must be refused wherever they arrive.
 pub const UNSUPPORTED: [&str; 10] = [
@@ -27,7 +27,8 @@ pub const UNSUPPORTED: [&str; 10] = [
 /// Commands of cluster mode, which the tests with topology changes send or cause.
 const CLUSTER_ONLY: [&str; 2] = ["cluster|flushslot", "trimslots"];
 
-/// They run first, so that they do not hide what the others have done. `~` is a space within a word.
+/// Cases that delete data. They run first, so that they do not erase the results of the others. `~`
+/// is a space within an argument.
 const DESTRUCTIVE: [&str; 4] = [
     "SET $a 1; FLUSHALL",
     "SET $a 1; FLUSHDB ASYNC",
@@ -35,8 +36,9 @@ const DESTRUCTIVE: [&str; 4] = [
     "FUNCTION LOAD REPLACE #!lua~name=gone\nredis.register_function('gone',function()~end); FUNCTION FLUSH",
 ];
 
-/// Commands separated by `;`. `$a` to `$c` are keys of this case, `%` is a random digit from 1 to 9, and
-/// `$list` and the like expand to commands that fill `$a`. A server skips what it does not support.
+/// Commands separated by `;`. `$a` to `$c` are keys of this case, `%` is a random digit from 1 to
+/// 9, and `$list` and the like expand to commands that fill `$a`. A server skips what it does not
+/// support.
 const CASES: &[&str] = &[
     "SET $a %%; SET $b %% EX 9999%; SET $b x KEEPTTL GET; SET $c % NX PXAT 999999999999%",
     "SET $a 1; SET $a 2 IFEQ 1; SET $b 1; SET $b 2 IFNE 3",
@@ -114,21 +116,21 @@ pub struct Writes {
     /// The destination of `MIGRATE`.
     sink: Redis,
     /// Cases that contain one of these are left out.
-    pub without: &'static [&'static str],
+    pub excluded: &'static [&'static str],
 }
 
 impl Writes {
     pub fn new(seed: u64) -> Writes {
         let sink = Product::Valkey9.start(&["--rdb-version-check", "relaxed"]);
-        Writes { rng: Rng::new(seed), rounds: 0, sink, without: &[] }
+        Writes { rng: Rng::new(seed), rounds: 0, sink, excluded: &[] }
     }
 
     /// Sends every case once, on new keys with the hash tag `tag`, to the owner of that tag.
     pub fn round(&mut self, server: SocketAddr, tag: &str, is_destructive: bool) {
         let mut cases = CASES.to_vec();
-        cases.retain(|case| !self.without.iter().any(|word| case.contains(word)));
-        for at in (1..cases.len()).rev() {
-            cases.swap(at, self.rng.below(at + 1));
+        cases.retain(|case| !self.excluded.iter().any(|needle| case.contains(needle)));
+        for index in (1..cases.len()).rev() {
+            cases.swap(index, self.rng.below(index + 1));
         }
         if is_destructive {
             cases.splice(..0, DESTRUCTIVE);
@@ -137,12 +139,15 @@ impl Writes {
         client.call(&["EXISTS", tag]);
         self.rounds += 1;
         for (number, case) in cases.into_iter().enumerate() {
-            let case =
-                SETUPS.iter().fold(case.to_owned(), |case, (name, it)| case.replace(name, it));
+            let case = SETUPS
+                .iter()
+                .fold(case.to_owned(), |case, (name, setup)| case.replace(name, setup));
             let prefix = format!("{{{tag}}}{}:{number}:", self.rounds);
             for command in case.split("; ") {
-                let args: Vec<Vec<u8>> =
-                    command.split(' ').map(|word| self.word(word, &prefix, &mut client)).collect();
+                let args: Vec<Vec<u8>> = command
+                    .split(' ')
+                    .map(|arg| self.expand_arg(arg, &prefix, &mut client))
+                    .collect();
                 let mut request = Vec::new();
                 encode_command(&mut request, args.iter().map(Vec::as_slice));
                 client.send_raw(&request);
@@ -150,23 +155,23 @@ impl Writes {
         }
     }
 
-    fn word(&mut self, word: &str, prefix: &str, client: &mut Client) -> Vec<u8> {
+    fn expand_arg(&mut self, arg: &str, prefix: &str, client: &mut Client) -> Vec<u8> {
         let bytes = |reply: Reply| reply.as_bytes().expect("a payload").to_vec();
-        match word {
+        match arg {
             "$dump" => return bytes(client.call(&["DUMP", &format!("{prefix}a")])),
-            "$functions" => return bytes(ok(client.server(), "FUNCTION DUMP")),
+            "$functions" => return bytes(query_ok(client.server(), "FUNCTION DUMP")),
             "$port" => return self.sink.address().port().to_string().into_bytes(),
             _ => {}
         }
-        let mut expand = |it| match it {
+        let mut expand = |c| match c {
             '%' => char::from(b'1' + self.rng.below(9) as u8),
-            '~' if word.len() > 1 => ' ',
-            it => it,
+            '~' if arg.len() > 1 => ' ',
+            c => c,
         };
-        let word: String = word.chars().map(&mut expand).collect();
-        match word.strip_prefix('$') {
+        let arg: String = arg.chars().map(&mut expand).collect();
+        match arg.strip_prefix('$') {
             Some(name) if !name.is_empty() => format!("{prefix}{name}").into_bytes(),
-            _ => word.into_bytes(),
+            _ => arg.into_bytes(),
         }
     }
 }
@@ -181,13 +186,13 @@ pub fn assert_coverage(server: SocketAddr) {
         items(&fields[9]).iter().for_each(|subcommand| collect(subcommand, names));
     }
     let mut missing = BTreeSet::new();
-    items(&ok(server, "COMMAND")).iter().for_each(|command| collect(command, &mut missing));
+    items(&query_ok(server, "COMMAND")).iter().for_each(|command| collect(command, &mut missing));
     assert!(missing.len() > 100, "{:?}", info::<String>(server, "redis_version"));
     for line in query_text(server, "INFO commandstats").lines() {
         let Some((name, counters)) = line.trim_start_matches("cmdstat_").split_once(':') else {
             continue;
         };
-        let counter = |name| counters.split(',').find_map(|it| it.strip_prefix(name));
+        let counter = |name| counters.split(',').find_map(|item| item.strip_prefix(name));
         if counter("calls=") != counter("failed_calls=") {
             missing.remove(name);
         }

@@ -23,7 +23,7 @@ pub(super) const SETBIT: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::UPDATE), integer("offset"), integer("value")])
     .flags(Flags::DENYOOM)
-    .growth(Growth::Extends(setbit_end)),
+    .growth(Growth::ExtendsString(setbit_required_len)),
     run: Run::Write(setbit),
 };
 
@@ -35,37 +35,38 @@ pub(super) const GETBIT: Command = Command {
     run: Run::Read(getbit),
 };
 
-const BIT: CommandError = CommandError::fixed("ERR bit is not an integer or out of range");
+const INVALID_BIT: CommandError = CommandError::fixed("ERR bit is not an integer or out of range");
 
 fn setbit(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let offset = bit_offset(cx.settings(), args.get(2), None)?;
-    let on = match options::integer_or(args.get(3), BIT)? {
+    let is_set = match options::integer_or(args.get(3), INVALID_BIT)? {
         0 => false,
         1 => true,
-        _ => return Err(BIT),
+        _ => return Err(INVALID_BIT),
     };
     let key = cx.key(&args, 1);
-    let (byte, mask) = byte_and_mask(offset);
-    let grows = cx.string(&key)?.is_none_or(|string| string.len() <= byte);
-    let found = &mut cx.extend_string(&key, byte + 1)?[byte];
-    let was_on = *found & mask != 0;
-    *found = if on { *found | mask } else { *found & !mask };
-    if grows || was_on != on {
-        cx.changed(&key, EventClass::String, "setbit");
+    let (byte_index, mask) = byte_and_mask(offset);
+    let grows = cx.string(&key)?.is_none_or(|string| string.len() <= byte_index);
+    let value = &mut cx.grow_string_charged(&key, byte_index + 1)?[byte_index];
+    let was_set = *value & mask != 0;
+    *value = if is_set { *value | mask } else { *value & !mask };
+    if grows || was_set != is_set {
+        cx.record_change(&key, EventClass::String, "setbit");
     }
-    reply.integer(i64::from(was_on));
+    reply.integer(i64::from(was_set));
     Ok(())
 }
 
-fn setbit_end(settings: &Settings, args: &Args<'_>) -> Option<usize> {
+fn setbit_required_len(settings: &Settings, args: &Args<'_>) -> Option<usize> {
     Some(byte_and_mask(bit_offset(settings, args.get(2), None).ok()?).0 + 1)
 }
 
 fn getbit(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (byte, mask) = byte_and_mask(bit_offset(cx.settings(), args.get(2), None)?);
+    let (byte_index, mask) = byte_and_mask(bit_offset(cx.settings(), args.get(2), None)?);
     let string = cx.string(&cx.key(&args, 1))?.unwrap_or(StringRef::Bytes(b""));
-    let on = string.with_bytes(|bytes| bytes.get(byte).is_some_and(|found| found & mask != 0));
-    reply.integer(i64::from(on));
+    let is_set =
+        string.with_bytes(|bytes| bytes.get(byte_index).is_some_and(|value| value & mask != 0));
+    reply.integer(i64::from(is_set));
     Ok(())
 }
 

@@ -14,7 +14,7 @@ use crate::growth::Growth;
 use crate::keyspace::{StringRef, StringValue, Value};
 use crate::spec::{Flags, Group, KeyAccess, Spec, key, one_of, token};
 
-/// BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key …]
+/// `BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key …]`
 pub(super) const BITOP: Command = Command {
     spec: Spec::new(
         "bitop",
@@ -41,17 +41,17 @@ pub(super) const BITOP: Command = Command {
     ])
     .complexity("O(N)")
     .flags(Flags::DENYOOM)
-    .growth(Growth::Copies),
+    .growth(Growth::CopiesSource),
     run: Run::Write(bitop),
 };
 
-const ONE_SOURCE: CommandError =
+const NOT_NEEDS_ONE_SOURCE: CommandError =
     CommandError::fixed("ERR BITOP NOT must be called with a single source key.");
 
 fn bitop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let operation = parse(&args)?;
     let sources = (3..args.len())
-        .map(|arg| Ok(cx.string(&cx.key(&args, arg))?.unwrap_or(StringRef::Bytes(b""))))
+        .map(|index| Ok(cx.string(&cx.key(&args, index))?.unwrap_or(StringRef::Bytes(b""))))
         .collect::<Result<Vec<_>>>()?;
     let len = sources.iter().map(|source| source.len()).max().unwrap_or(0);
     cx.check_transient(core::iter::once(len))?;
@@ -66,9 +66,9 @@ fn bitop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         // The length is already right. This call gives the result the encoding of a string modified
         // in place.
         cx.grow_string(&destination, len)?;
-        cx.changed(&destination, EventClass::String, "set");
+        cx.record_change(&destination, EventClass::String, "set");
     } else if cx.remove(&destination) {
-        cx.changed(&destination, EventClass::Generic, "del");
+        cx.record_change(&destination, EventClass::Generic, "del");
     }
     reply.count(len);
     Ok(())
@@ -86,24 +86,24 @@ fn parse(args: &Args<'_>) -> Result<Operation> {
         arg if options::is(arg, "one") => Operation::One,
         _ => return Err(SYNTAX),
     };
-    let sources = args.len() - 3;
-    if operation == Operation::Not && sources != 1 {
-        return Err(ONE_SOURCE);
+    let source_count = args.len() - 3;
+    if operation == Operation::Not && source_count != 1 {
+        return Err(NOT_NEEDS_ONE_SOURCE);
     }
-    if sources == 1 {
+    if source_count == 1 {
         return match operation {
-            Operation::Diff => Err(TWO_FOR_DIFF),
-            Operation::Diff1 => Err(TWO_FOR_DIFF1),
-            Operation::AndOr => Err(TWO_FOR_ANDOR),
+            Operation::Diff => Err(DIFF_NEEDS_TWO_SOURCES),
+            Operation::Diff1 => Err(DIFF1_NEEDS_TWO_SOURCES),
+            Operation::AndOr => Err(ANDOR_NEEDS_TWO_SOURCES),
             _ => Ok(operation),
         };
     }
     Ok(operation)
 }
 
-const TWO_FOR_DIFF: CommandError =
+const DIFF_NEEDS_TWO_SOURCES: CommandError =
     CommandError::fixed("ERR BITOP DIFF must be called with at least two source keys.");
-const TWO_FOR_DIFF1: CommandError =
+const DIFF1_NEEDS_TWO_SOURCES: CommandError =
     CommandError::fixed("ERR BITOP DIFF1 must be called with at least two source keys.");
-const TWO_FOR_ANDOR: CommandError =
+const ANDOR_NEEDS_TWO_SOURCES: CommandError =
     CommandError::fixed("ERR BITOP ANDOR must be called with at least two source keys.");

@@ -11,7 +11,7 @@ use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::StringRef;
 use crate::spec::{Group, Spec, block, integer, key, one_of, token};
 
-/// BITCOUNT key [start [end [BYTE | BIT]]]
+/// `BITCOUNT key [start [end [BYTE | BIT]]]`
 ///
 /// As in Valkey 8.1, `end` is optional.
 pub(super) const BITCOUNT: Command = Command {
@@ -35,12 +35,12 @@ pub(super) const BITCOUNT: Command = Command {
             )
             .optional(),
         ])
-        .differs("`end` is optional, as in Valkey 8.1.")
+        .redis_difference("`end` is optional, as in Valkey 8.1.")
         .complexity("O(N)"),
     run: Run::Read(bitcount),
 };
 
-/// BITPOS key bit [start [end [BYTE | BIT]]]
+/// `BITPOS key bit [start [end [BYTE | BIT]]]`
 pub(super) const BITPOS: Command = Command {
     spec: Spec::new(
         "bitpos",
@@ -71,7 +71,7 @@ pub(super) const BITPOS: Command = Command {
     run: Run::Read(bitpos),
 };
 
-const BIT: CommandError = CommandError::fixed("ERR The bit argument must be 1 or 0.");
+const INVALID_BIT: CommandError = CommandError::fixed("ERR The bit argument must be 1 or 0.");
 
 fn bitcount(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (start, end, unit) = match args.len() {
@@ -87,20 +87,20 @@ fn bitcount(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let string = cx.string(&cx.key(&args, 1))?.unwrap_or(StringRef::Bytes(b""));
     // Negative bounds in reverse order give an empty range, even if both are clamped to the first
     // byte.
-    let crossed = start < 0 && end < 0 && start > end;
+    let is_reversed = start < 0 && end < 0 && start > end;
     let count = string.with_bytes(|bytes| {
         let bits = range::bits(start, end, unit, bytes.len());
-        if crossed { 0 } else { words::count_in(bytes, bits) }
+        if is_reversed { 0 } else { words::count_in(bytes, bits) }
     });
     reply.integer(count as i64);
     Ok(())
 }
 
 fn bitpos(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let set = match options::integer(args.get(2))? {
+    let bit_value = match options::integer(args.get(2))? {
         0 => false,
         1 => true,
-        _ => return Err(BIT),
+        _ => return Err(INVALID_BIT),
     };
     if args.len() > 6 {
         return Err(SYNTAX);
@@ -109,15 +109,15 @@ fn bitpos(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let unit = Unit::parse(args.try_get(5))?;
     let end = args.try_get(4).map(options::integer).transpose()?;
     let Some(string) = cx.string(&cx.key(&args, 1))? else {
-        reply.integer(if set { -1 } else { 0 });
+        reply.integer(if bit_value { -1 } else { 0 });
         return Ok(());
     };
-    let found = string.with_bytes(|bytes| {
+    let position = string.with_bytes(|bytes| {
         let bits = range::bits(start, end.unwrap_or(-1), unit, bytes.len());
         // Without an explicit end, the string counts as padded with zeros.
-        let may_pass_end = !set && end.is_none() && !bits.is_empty();
-        words::find_in(bytes, bits.clone(), set).or(may_pass_end.then_some(bits.end))
+        let is_zero_padded = !bit_value && end.is_none() && !bits.is_empty();
+        words::find_in(bytes, bits.clone(), bit_value).or(is_zero_padded.then_some(bits.end))
     });
-    reply.integer(found.map_or(-1, |bit| bit as i64));
+    reply.integer(position.map_or(-1, |bit| bit as i64));
     Ok(())
 }

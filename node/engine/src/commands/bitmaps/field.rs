@@ -36,11 +36,11 @@ impl Field {
     pub fn load(self, bytes: &[u8]) -> i64 {
         let (window, _) = self.window(bytes);
         // Shift the field to the top, then back down to extend its sign.
-        let top = window << (self.offset % 8);
+        let left_aligned = window << (self.offset % 8);
         if self.signed {
-            (top.cast_signed() >> (128 - self.bits)) as i64
+            (left_aligned.cast_signed() >> (128 - self.bits)) as i64
         } else {
-            (top >> (128 - self.bits)) as i64
+            (left_aligned >> (128 - self.bits)) as i64
         }
     }
 
@@ -64,17 +64,17 @@ impl Field {
     }
 
     /// Returns the field's new value, or `None` on overflow in `FAIL` mode.
-    pub fn change(self, old: i64, change: Change, overflow: Overflow) -> Option<i64> {
+    pub fn apply_change(self, old: i64, change: Change, overflow: Overflow) -> Option<i64> {
         let (min, max) = self.limits();
-        let (target, set) = match change {
+        let (target, is_set) = match change {
             // A negative value for an unsigned field is reinterpreted as a large `u64`.
             Change::Set(value) if !self.signed => (i128::from(value as u64), true),
             Change::Set(value) => (i128::from(value), true),
-            Change::Increment(by) => (i128::from(old) + i128::from(by), false),
+            Change::Increment(increment) => (i128::from(old) + i128::from(increment), false),
         };
         // Redis computes the distance to the maximum in 64 bits. When that overflows, a value far
         // below the minimum is treated as too large.
-        let far_below = set && self.bits < 64 && max - target > i128::from(i64::MAX);
+        let far_below = is_set && self.bits < 64 && max - target > i128::from(i64::MAX);
         match overflow {
             _ if (min..=max).contains(&target) => Some(target as i64),
             Overflow::Fail => None,
@@ -86,9 +86,9 @@ impl Field {
 
     /// Truncates a value to the field's width, with sign extension for signed fields.
     fn wrap(self, value: i128) -> i64 {
-        let top = (value as u128) << (128 - self.bits);
+        let left_aligned = (value as u128) << (128 - self.bits);
         let field = Field { offset: 0, ..self };
-        field.load(&top.to_be_bytes())
+        field.load(&left_aligned.to_be_bytes())
     }
 
     fn limits(self) -> (i128, i128) {
@@ -121,7 +121,7 @@ mod tests {
     }
 
     fn bits_of(bytes: &[u8]) -> Vec<bool> {
-        bytes.iter().flat_map(|byte| (0..8).map(move |at| byte & (0x80 >> at) != 0)).collect()
+        bytes.iter().flat_map(|byte| (0..8).map(move |index| byte & (0x80 >> index) != 0)).collect()
     }
 
     proptest! {
@@ -135,8 +135,8 @@ mod tests {
             prop_assert_eq!(field.load(&bytes), wrapped);
             let after = bits_of(&bytes);
             let inside = field.offset as usize..(field.offset + u64::from(field.bits)) as usize;
-            for at in (0..before.len()).filter(|at| !inside.contains(at)) {
-                prop_assert_eq!(before[at], after[at]);
+            for index in (0..before.len()).filter(|index| !inside.contains(index)) {
+                prop_assert_eq!(before[index], after[index]);
             }
             // The bits, read as a number, are the value.
             let number = after[inside].iter().fold(0_u64, |sum, bit| sum << 1 | u64::from(*bit));
@@ -144,11 +144,11 @@ mod tests {
         }
 
         #[test]
-        fn increment_respects_overflow_mode(field in fields(), old: i64, by: i64) {
+        fn increment_respects_overflow_mode(field in fields(), old: i64, increment: i64) {
             let old = field.wrap(i128::from(old));
             let (min, max) = field.limits();
-            let exact = i128::from(old) + i128::from(by);
-            let change = |overflow| field.change(old, Change::Increment(by), overflow);
+            let exact = i128::from(old) + i128::from(increment);
+            let change = |overflow| field.apply_change(old, Change::Increment(increment), overflow);
             let saturated = change(Overflow::Saturate).expect("always changes");
             prop_assert_eq!(i128::from(saturated), exact.clamp(min, max));
             let wrapped = i128::from(change(Overflow::Wrap).expect("always changes"));

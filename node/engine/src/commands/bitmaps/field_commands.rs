@@ -16,8 +16,8 @@ use crate::keyspace::StringRef;
 use crate::settings::Settings;
 use crate::spec::{Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token};
 
-/// BITFIELD key [GET encoding offset | [OVERFLOW WRAP | SAT | FAIL]
-/// SET encoding offset value | INCRBY encoding offset increment …]
+/// `BITFIELD key [GET encoding offset | [OVERFLOW WRAP | SAT | FAIL] SET encoding offset value |
+/// INCRBY encoding offset increment …]`
 pub(super) const BITFIELD: Command = Command {
     spec: Spec::new(
         "bitfield",
@@ -64,7 +64,7 @@ pub(super) const BITFIELD: Command = Command {
     ])
     .complexity("O(1) for each subcommand")
     .flags(Flags::DENYOOM)
-    .growth(Growth::Extends(bitfield_end)),
+    .growth(Growth::ExtendsString(bitfield_required_len)),
     run: Run::Write(bitfield),
 };
 
@@ -87,105 +87,112 @@ pub(super) const BITFIELD_RO: Command = Command {
     run: Run::Read(bitfield_ro),
 };
 
-const TYPE: CommandError = CommandError::fixed(
+const INVALID_TYPE: CommandError = CommandError::fixed(
     "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but \
      i64 is.",
 );
-const OVERFLOW_TYPE: CommandError = CommandError::fixed("ERR Invalid OVERFLOW type specified");
+const INVALID_OVERFLOW_TYPE: CommandError =
+    CommandError::fixed("ERR Invalid OVERFLOW type specified");
 const ONLY_GET: CommandError =
     CommandError::fixed("ERR BITFIELD_RO only supports the GET subcommand");
 
 /// One `GET`, `SET` or `INCRBY` subcommand.
 #[derive(Clone, Copy, Debug)]
-struct Step {
+struct Subcommand {
     field: Field,
     /// `None` for `GET`.
     change: Option<(Change, Overflow)>,
 }
 
 fn bitfield(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let steps = parse(cx.settings(), &args)?;
+    let subcommands = parse(cx.settings(), &args)?;
     let key = cx.key(&args, 1);
     let old = cx.string(&key)?;
-    let Some(end) = written_end(&steps) else {
-        load_all(old, &steps, reply);
+    let Some(end) = required_len(&subcommands) else {
+        load_all(old, &subcommands, reply);
         return Ok(());
     };
     let mut changed = old.is_none_or(|string| string.len() < end);
-    let bytes = cx.extend_string(&key, end)?;
-    reply.array(steps.len());
-    for step in steps {
-        let old = step.field.load(bytes);
-        let Some((change, overflow)) = step.change else {
+    let bytes = cx.grow_string_charged(&key, end)?;
+    reply.array(subcommands.len());
+    for subcommand in subcommands {
+        let old = subcommand.field.load(bytes);
+        let Some((change, overflow)) = subcommand.change else {
             reply.integer(old);
             continue;
         };
-        let Some(new) = step.field.change(old, change, overflow) else {
+        let Some(new) = subcommand.field.apply_change(old, change, overflow) else {
             reply.null();
             continue;
         };
-        step.field.store(bytes, new);
+        subcommand.field.store(bytes, new);
         changed |= new != old;
         reply.integer(if matches!(change, Change::Set(_)) { old } else { new });
     }
     if changed {
-        cx.changed(&key, EventClass::String, "setbit");
+        cx.record_change(&key, EventClass::String, "setbit");
     }
     Ok(())
 }
 
-/// Returns the string length that the writing steps need, or `None` if all steps are reads.
-fn written_end(steps: &[Step]) -> Option<usize> {
-    steps.iter().filter(|step| step.change.is_some()).map(|step| step.field.end_byte()).max()
+/// Returns the string length that the writes need, or `None` if all subcommands are reads.
+fn required_len(subcommands: &[Subcommand]) -> Option<usize> {
+    subcommands
+        .iter()
+        .filter(|subcommand| subcommand.change.is_some())
+        .map(|subcommand| subcommand.field.end_byte())
+        .max()
 }
 
-fn bitfield_end(settings: &Settings, args: &Args<'_>) -> Option<usize> {
-    written_end(&parse(settings, args).ok()?)
+fn bitfield_required_len(settings: &Settings, args: &Args<'_>) -> Option<usize> {
+    required_len(&parse(settings, args).ok()?)
 }
 
 fn bitfield_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let steps = parse(cx.settings(), &args)?;
-    if steps.iter().any(|step| step.change.is_some()) {
+    let subcommands = parse(cx.settings(), &args)?;
+    if subcommands.iter().any(|subcommand| subcommand.change.is_some()) {
         return Err(ONLY_GET);
     }
-    load_all(cx.string(&cx.key(&args, 1))?, &steps, reply);
+    load_all(cx.string(&cx.key(&args, 1))?, &subcommands, reply);
     Ok(())
 }
 
-fn load_all(string: Option<StringRef<'_>>, steps: &[Step], reply: &mut Writer<'_>) {
-    reply.array(steps.len());
+fn load_all(string: Option<StringRef<'_>>, subcommands: &[Subcommand], reply: &mut Writer<'_>) {
+    reply.array(subcommands.len());
     string.unwrap_or(StringRef::Bytes(b"")).with_bytes(|bytes| {
-        steps.iter().for_each(|step| reply.integer(step.field.load(bytes)));
+        subcommands.iter().for_each(|subcommand| reply.integer(subcommand.field.load(bytes)));
     });
 }
 
 /// Parses all subcommands up front, so that a syntax error has no side effects.
-fn parse(settings: &Settings, args: &Args<'_>) -> Result<Vec<Step>> {
-    let mut steps = Vec::new();
+fn parse(settings: &Settings, args: &Args<'_>) -> Result<Vec<Subcommand>> {
+    let mut subcommands = Vec::new();
     let mut overflow = Overflow::Wrap;
-    let mut at = 2;
-    while let Some(arg) = args.try_get(at) {
-        let left = args.len() - at - 1;
-        if options::is(arg, "overflow") && left >= 1 {
-            overflow = parse_overflow(args.get(at + 1))?;
-            at += 2;
+    let mut index = 2;
+    while let Some(arg) = args.try_get(index) {
+        let remaining = args.len() - index - 1;
+        if options::is(arg, "overflow") && remaining >= 1 {
+            overflow = parse_overflow(args.get(index + 1))?;
+            index += 2;
             continue;
         }
-        let make: Option<fn(i64) -> Change> = match () {
-            () if options::is(arg, "get") && left >= 2 => None,
-            () if options::is(arg, "set") && left >= 3 => Some(Change::Set),
-            () if options::is(arg, "incrby") && left >= 3 => Some(Change::Increment),
+        let make_change: Option<fn(i64) -> Change> = match () {
+            () if options::is(arg, "get") && remaining >= 2 => None,
+            () if options::is(arg, "set") && remaining >= 3 => Some(Change::Set),
+            () if options::is(arg, "incrby") && remaining >= 3 => Some(Change::Increment),
             () => return Err(SYNTAX),
         };
-        let field = parse_field(settings, args.get(at + 1), args.get(at + 2))?;
-        let change = match make {
-            Some(make) => Some((make(options::integer(args.get(at + 3))?), overflow)),
+        let field = parse_field(settings, args.get(index + 1), args.get(index + 2))?;
+        let change = match make_change {
+            Some(make_change) => {
+                Some((make_change(options::integer(args.get(index + 3))?), overflow))
+            }
             None => None,
         };
-        at += if change.is_some() { 4 } else { 3 };
-        steps.push(Step { field, change });
+        index += if change.is_some() { 4 } else { 3 };
+        subcommands.push(Subcommand { field, change });
     }
-    Ok(steps)
+    Ok(subcommands)
 }
 
 fn parse_overflow(arg: &[u8]) -> Result<Overflow> {
@@ -193,7 +200,7 @@ fn parse_overflow(arg: &[u8]) -> Result<Overflow> {
         _ if options::is(arg, "wrap") => Ok(Overflow::Wrap),
         _ if options::is(arg, "sat") => Ok(Overflow::Saturate),
         _ if options::is(arg, "fail") => Ok(Overflow::Fail),
-        _ => Err(OVERFLOW_TYPE),
+        _ => Err(INVALID_OVERFLOW_TYPE),
     }
 }
 
@@ -201,9 +208,9 @@ fn parse_field(settings: &Settings, kind: &[u8], offset: &[u8]) -> Result<Field>
     let (signed, digits, max_bits) = match kind {
         [b'i', digits @ ..] => (true, digits, 64),
         [b'u', digits @ ..] => (false, digits, 63),
-        _ => return Err(TYPE),
+        _ => return Err(INVALID_TYPE),
     };
     let bits = quoris_resp::parse_i64(digits).filter(|bits| (1..=max_bits).contains(bits));
-    let bits = bits.ok_or(TYPE)? as u32;
+    let bits = bits.ok_or(INVALID_TYPE)? as u32;
     Ok(Field { signed, bits, offset: bit_offset(settings, offset, Some(bits))? })
 }

@@ -23,7 +23,7 @@ pub(super) const COMMANDS: &[Command] = &[
     field_commands::BITFIELD_RO,
 ];
 
-const BIT_OFFSET: CommandError =
+const INVALID_BIT_OFFSET: CommandError =
     CommandError::fixed("ERR bit offset is not an integer or out of range");
 
 /// Parses a bit offset and checks it against the maximum string length. If `width` is given, `#N`
@@ -37,5 +37,5 @@ fn bit_offset(settings: &Settings, text: &[u8], width: Option<u32>) -> Result<u6
         .and_then(|number| u64::try_from(number).ok())
         .and_then(|number| number.checked_mul(scale))
         .filter(|offset| offset / 8 < settings.string_bytes_max)
-        .ok_or(BIT_OFFSET)
+        .ok_or(INVALID_BIT_OFFSET)
 }

@@ -18,8 +18,8 @@ impl Unit {
     pub fn parse(text: Option<&[u8]>) -> Result<Self> {
         match text {
             None => Ok(Unit::Byte),
-            Some(word) if options::is(word, "byte") => Ok(Unit::Byte),
-            Some(word) if options::is(word, "bit") => Ok(Unit::Bit),
+            Some(arg) if options::is(arg, "byte") => Ok(Unit::Byte),
+            Some(arg) if options::is(arg, "bit") => Ok(Unit::Bit),
             Some(_) => Err(SYNTAX),
         }
     }
@@ -30,7 +30,7 @@ impl Unit {
 pub(super) fn bits(start: i64, end: i64, unit: Unit, len: usize) -> Range<u64> {
     let scale = if unit == Unit::Bit { 1 } else { 8 };
     let total = (len as u64 * 8 / scale) as i64;
-    let from_start = |at: i64| if at < 0 { (total + at).max(0) } else { at };
+    let from_start = |index: i64| if index < 0 { (total + index).max(0) } else { index };
     let (start, end) = (from_start(start), from_start(end).min(total - 1));
     if start > end { 0..0 } else { start as u64 * scale..(end as u64 + 1) * scale }
 }

@@ -23,31 +23,31 @@ fn count(bytes: &[u8]) -> u64 {
     in_words + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()
 }
 
-/// Returns the position of the first bit in the range that equals `set`.
-pub(super) fn find_in(bytes: &[u8], bits: Range<u64>, set: bool) -> Option<u64> {
+/// Returns the position of the first bit in the range that equals `bit_value`.
+pub(super) fn find_in(bytes: &[u8], bits: Range<u64>, bit_value: bool) -> Option<u64> {
     if bits.is_empty() {
         return None;
     }
     // The byte value that contains no matching bit.
-    let blank = if set { 0x00 } else { 0xff };
+    let filler = if bit_value { 0x00 } else { 0xff };
     let first = (bits.start / 8) as usize;
-    let head = (bytes[first] ^ blank) & (0xff >> (bits.start % 8));
+    let head = (bytes[first] ^ filler) & (0xff >> (bits.start % 8));
     let (byte, found) = if head != 0 {
         (first, head)
     } else {
         let last = ((bits.end - 1) / 8) as usize;
-        let at = first + 1 + find_other_than(&bytes[first + 1..=last], blank)?;
-        (at, bytes[at] ^ blank)
+        let index = first + 1 + find_other_than(&bytes[first + 1..=last], filler)?;
+        (index, bytes[index] ^ filler)
     };
     let bit = byte as u64 * 8 + u64::from(found.leading_zeros());
     (bit < bits.end).then_some(bit)
 }
 
-/// Returns the index of the first byte that differs from `blank`.
-fn find_other_than(bytes: &[u8], blank: u8) -> Option<usize> {
+/// Returns the index of the first byte that differs from `filler`.
+fn find_other_than(bytes: &[u8], filler: u8) -> Option<usize> {
     let (words, _) = bytes.as_chunks::<8>();
-    let blanks = words.iter().take_while(|word| **word == [blank; 8]).count() * 8;
-    bytes[blanks..].iter().position(|byte| *byte != blank).map(|at| blanks + at)
+    let skipped = words.iter().take_while(|word| **word == [filler; 8]).count() * 8;
+    bytes[skipped..].iter().position(|byte| *byte != filler).map(|index| skipped + index)
 }
 
 /// A `BITOP` operation. Shorter inputs are padded with zeros.
@@ -76,20 +76,20 @@ pub(super) struct Combination {
     /// Bits set in more than one input. Used only by [`Operation::One`].
     repeated: Vec<u8>,
     /// Index of the next input.
-    next: usize,
+    next_input: usize,
 }
 
 impl Combination {
     /// `len` is the length of the longest input.
     pub fn new(operation: Operation, len: usize) -> Self {
         let repeated = if operation == Operation::One { vec![0; len] } else { Vec::new() };
-        Combination { operation, result: vec![0; len], repeated, next: 0 }
+        Combination { operation, result: vec![0; len], repeated, next_input: 0 }
     }
 
     /// Adds the next input.
     pub fn add(&mut self, bytes: &[u8]) {
-        let is_first = self.next == 0;
-        self.next += 1;
+        let is_first = self.next_input == 0;
+        self.next_input += 1;
         let result = &mut self.result;
         match self.operation {
             Operation::Not => combine_bytes(result, &[], |_, _| 0xff),
@@ -130,10 +130,10 @@ impl Combination {
 /// Combines each byte of `result` with the corresponding byte of `bytes`, or with zero past its
 /// end. The compiler vectorizes these loops.
 #[inline]
-fn combine_bytes(result: &mut [u8], bytes: &[u8], change: impl Fn(u8, u8) -> u8) {
+fn combine_bytes(result: &mut [u8], bytes: &[u8], op: impl Fn(u8, u8) -> u8) {
     let (covered, rest) = result.split_at_mut(bytes.len());
-    covered.iter_mut().zip(bytes).for_each(|(a, b)| *a = change(*a, *b));
-    rest.iter_mut().for_each(|a| *a = change(*a, 0));
+    covered.iter_mut().zip(bytes).for_each(|(a, b)| *a = op(*a, *b));
+    rest.iter_mut().for_each(|a| *a = op(*a, 0));
 }
 
 #[cfg(test)]
@@ -143,8 +143,8 @@ mod tests {
 
     use super::*;
 
-    fn bit(bytes: &[u8], at: u64) -> bool {
-        bytes.get((at / 8) as usize).is_some_and(|byte| byte & (0x80 >> (at % 8)) != 0)
+    fn bit(bytes: &[u8], index: u64) -> bool {
+        bytes.get((index / 8) as usize).is_some_and(|byte| byte & (0x80 >> (index % 8)) != 0)
     }
 
     /// Generates bytes with frequent long runs of equal bits, and a bit range within them.
@@ -159,11 +159,11 @@ mod tests {
     proptest! {
         #[test]
         fn count_and_find_match_naive_loop((bytes, bits) in bytes_and_bits()) {
-            let ones = bits.clone().filter(|at| bit(&bytes, *at)).count() as u64;
+            let ones = bits.clone().filter(|index| bit(&bytes, *index)).count() as u64;
             prop_assert_eq!(count_in(&bytes, bits.clone()), ones);
-            for set in [false, true] {
-                let found = bits.clone().find(|at| bit(&bytes, *at) == set);
-                prop_assert_eq!(find_in(&bytes, bits.clone(), set), found);
+            for bit_value in [false, true] {
+                let found = bits.clone().find(|index| bit(&bytes, *index) == bit_value);
+                prop_assert_eq!(find_in(&bytes, bits.clone(), bit_value), found);
             }
         }
 
@@ -183,9 +183,9 @@ mod tests {
             ] {
                 let result = combine(operation, &strings);
                 prop_assert_eq!(result.len(), len);
-                for at in 0..len as u64 * 8 {
-                    let first = bit(&strings[0], at);
-                    let all = strings.iter().filter(|string| bit(string, at)).count();
+                for index in 0..len as u64 * 8 {
+                    let first = bit(&strings[0], index);
+                    let all = strings.iter().filter(|string| bit(string, index)).count();
                     let others = all - usize::from(first);
                     let expected = match operation {
                         Operation::And => all == strings.len(),
@@ -196,7 +196,7 @@ mod tests {
                         Operation::AndOr => first && others > 0,
                         _ => all == 1,
                     };
-                    prop_assert_eq!(bit(&result, at), expected, "{:?} at {}", operation, at);
+                    prop_assert_eq!(bit(&result, index), expected, "{:?} at {}", operation, index);
                 }
             }
             let inverted: Vec<u8> = strings[0].iter().map(|byte| !byte).collect();

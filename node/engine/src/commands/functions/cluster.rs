@@ -12,8 +12,8 @@ use crate::spec::{Flags, Group, Spec, integer, one_of, string, token};
 
 const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
 
-/// QUORIS.FUNCTIONS version <OURS | THEIRS> [source ...]
-pub(super) const ADOPT: Command = Command {
+/// `QUORIS.FUNCTIONS version <OURS | THEIRS> [source ...]`
+pub(super) const SYNC_LIBRARIES: Command = Command {
     spec: Spec::new(
         "quoris.functions",
         Group::Scripting,
@@ -26,11 +26,11 @@ pub(super) const ADOPT: Command = Command {
         string("source").optional().multiple(),
     ])
     .flags(FLAGS),
-    run: Run::Write(adopt),
+    run: Run::Write(sync_libraries),
 };
 
-/// QUORIS.ASKED name [name ...]
-pub(super) const ASKED: Command = Command {
+/// `QUORIS.ASKED name [name ...]`
+pub(super) const MARK_REQUESTED: Command = Command {
     spec: Spec::new(
         "quoris.asked",
         Group::Scripting,
@@ -39,28 +39,28 @@ pub(super) const ASKED: Command = Command {
     )
     .args(&[string("name").multiple()])
     .flags(FLAGS),
-    run: Run::Write(asked),
+    run: Run::Write(mark_requested),
 };
 
-fn adopt(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+fn sync_libraries(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let version = quoris_resp::parse_i64(&args[1]).and_then(|version| version.try_into().ok());
     let version = version.ok_or(NOT_INTEGER)?;
-    let is_ours = match args[2].to_ascii_lowercase().as_slice() {
+    let is_local_origin = match args[2].to_ascii_lowercase().as_slice() {
         b"ours" => true,
         b"theirs" => false,
         _ => return Err(SYNTAX),
     };
-    let adopted = with_host(cx, |cx, host| {
-        cx.scripting.functions.adopt(version, is_ours, args.from(3), host)
+    let has_changed = with_host(cx, |cx, host| {
+        cx.scripting.functions.sync_to_version(version, is_local_origin, args.from(3), host)
     })?;
-    if adopted {
+    if has_changed {
         cx.effects.list.push(Effect::Functions);
     }
     reply.ok();
     Ok(())
 }
 
-fn asked(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+fn mark_requested(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     cx.scripting.functions.mark_requested(args.from(1));
     cx.effects.list.push(Effect::Functions);
     reply.ok();

@@ -5,12 +5,12 @@ use alloc::rc::Rc;
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
-use crate::commands::scripts::eval::{read, write};
+use crate::commands::scripts::eval::{run_as_read, run_as_write};
 use crate::context::{ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::functions::Functions;
 use crate::growth::Growth;
-use crate::scripting::{Parameters, Script};
+use crate::scripting::{Script, ScriptParams};
 use crate::spec::{Arg, Flags, Group, Spec, integer, key, string};
 
 const FLAGS: Flags = Flags::NOSCRIPT
@@ -29,13 +29,13 @@ const ARGS: &[Arg] = &[
 const STATELESS_NOTE: &str = "A library's local variables do not persist between calls, because its source is executed \
  again for each call.";
 
-/// FCALL function numkeys [key ...] [arg ...]
+/// `FCALL function numkeys [key ...] [arg ...]`
 pub(super) const FCALL: Command = Command {
     spec: Spec::new("fcall", Group::Scripting, "7.0.0", "Calls a function.")
         .args(ARGS)
         .complexity("Depends on the function that is executed.")
         .flags(FLAGS)
-        .differs(STATELESS_NOTE)
+        .redis_difference(STATELESS_NOTE)
         .growth(Growth::Unknown),
     run: Run::Write(fcall),
 };
@@ -46,7 +46,7 @@ pub(in crate::commands) const FCALL_RO: Command = Command {
         .args(ARGS)
         .complexity("Depends on the function that is executed.")
         .flags(FLAGS)
-        .differs(STATELESS_NOTE),
+        .redis_difference(STATELESS_NOTE),
     run: Run::Read(fcall_ro),
 };
 
@@ -55,12 +55,12 @@ const BAD_COUNT: CommandError = CommandError::fixed("ERR Bad number of keys prov
 
 fn fcall(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let function = find(&cx.scripting.functions, &args)?;
-    write(cx, &function, Parameters::counted(args, BAD_COUNT)?, reply)
+    run_as_write(cx, &function, ScriptParams::parse_with_error(args, BAD_COUNT)?, reply)
 }
 
 fn fcall_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let function = find(&cx.scripting.functions, &args)?;
-    read(cx, &function, Parameters::counted(args, BAD_COUNT)?, reply)
+    run_as_read(cx, &function, ScriptParams::parse_with_error(args, BAD_COUNT)?, reply)
 }
 
 fn find(functions: &Functions, args: &Args<'_>) -> Result<Rc<Script>> {

@@ -31,7 +31,7 @@ const DELETE: Command = Command {
         .flags(Flags::NOSCRIPT)
         .categories(Categories::WRITE)
         .tips(ALL_SHARDS),
-    run: Run::Write(change),
+    run: Run::Write(modify_libraries),
 };
 
 /// FUNCTION DUMP
@@ -48,7 +48,7 @@ const DUMP: Command = Command {
     run: Run::Read(dump),
 };
 
-/// FUNCTION FLUSH [ASYNC | SYNC]
+/// `FUNCTION FLUSH [ASYNC | SYNC]`
 const FLUSH: Command = Command {
     spec: Spec::new("flush", Group::Scripting, "7.0.0", "Deletes all libraries.")
         .sub_args(&[
@@ -58,7 +58,7 @@ const FLUSH: Command = Command {
         .flags(Flags::NOSCRIPT)
         .categories(Categories::WRITE)
         .tips(ALL_SHARDS),
-    run: Run::Write(change),
+    run: Run::Write(modify_libraries),
 };
 
 /// FUNCTION HELP
@@ -73,7 +73,7 @@ const KILL: Command = Command {
     run: Run::Read(kill),
 };
 
-/// FUNCTION LIST [LIBRARYNAME library-name-pattern] [WITHCODE]
+/// `FUNCTION LIST [LIBRARYNAME library-name-pattern] [WITHCODE]`
 const LIST: Command = Command {
     spec: Spec::new("list", Group::Scripting, "7.0.0", "Returns information about the libraries.")
         .sub_args(&[
@@ -83,11 +83,11 @@ const LIST: Command = Command {
         .complexity("O(N) where N is the number of functions")
         .flags(Flags::NOSCRIPT)
         .tips(&["nondeterministic_output_order"])
-        .differs("Libraries are sorted by name."),
+        .redis_difference("Libraries are sorted by name."),
     run: Run::Read(list),
 };
 
-/// FUNCTION LOAD [REPLACE] function-code
+/// `FUNCTION LOAD [REPLACE] function-code`
 const LOAD: Command = Command {
     spec: Spec::new("load", Group::Scripting, "7.0.0", "Loads a library.")
         .sub_args(&[token("replace", "REPLACE").optional(), string("function-code")])
@@ -96,11 +96,11 @@ const LOAD: Command = Command {
         .growth(Growth::Unknown)
         .categories(Categories::WRITE)
         .tips(ALL_SHARDS)
-        .differs("A library loaded on one shard is propagated to all shards (ADR 9)."),
-    run: Run::Write(change),
+        .redis_difference("A library loaded on one shard is propagated to all shards (ADR 9)."),
+    run: Run::Write(modify_libraries),
 };
 
-/// FUNCTION RESTORE serialized-value [FLUSH | APPEND | REPLACE]
+/// `FUNCTION RESTORE serialized-value [FLUSH | APPEND | REPLACE]`
 const RESTORE: Command = Command {
     spec: Spec::new("restore", Group::Scripting, "7.0.0", "Restores libraries from a payload.")
         .sub_args(&[
@@ -116,7 +116,7 @@ const RESTORE: Command = Command {
         .growth(Growth::Unknown)
         .categories(Categories::WRITE)
         .tips(ALL_SHARDS),
-    run: Run::Write(change),
+    run: Run::Write(modify_libraries),
 };
 
 /// FUNCTION STATS
@@ -178,13 +178,13 @@ const HELP_TEXT: &[&str] = &[
 const NO_PATTERN: CommandError = CommandError::fixed("ERR library name argument was not given");
 
 /// Handles `LOAD`, `DELETE`, `FLUSH` and `RESTORE`. Each is atomic.
-fn change(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+fn modify_libraries(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let change = Change::parse(&args)?;
-    let mut next = cx.scripting.functions.clone();
-    let answer = with_host(cx, |_, host| next.apply(change, host))?;
-    cx.scripting.functions = next;
-    cx.changed_silently();
-    answer.write(reply);
+    let mut updated = cx.scripting.functions.clone();
+    let outcome = with_host(cx, |_, host| updated.apply(change, host))?;
+    cx.scripting.functions = updated;
+    cx.record_silent_change();
+    outcome.write(reply);
     Ok(())
 }
 
@@ -219,17 +219,17 @@ fn list(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         let name = library.name.as_bytes();
         pattern.is_none_or(|pattern| matches(pattern, name, Case::Insensitive))
     };
-    let begun = reply.open();
+    let array = reply.open();
     let mut count = 0;
     for library in cx.scripting.functions.libraries().filter(is_match) {
-        describe(library, with_code, reply);
+        write_library(library, with_code, reply);
         count += 1;
     }
-    reply.close_array(begun, count);
+    reply.close_array(array, count);
     Ok(())
 }
 
-fn describe(library: &Library, with_code: bool, reply: &mut Writer<'_>) {
+fn write_library(library: &Library, with_code: bool, reply: &mut Writer<'_>) {
     reply.map(if with_code { 4 } else { 3 });
     reply.bulk(b"library_name");
     reply.bulk(library.name.as_bytes());

@@ -9,7 +9,7 @@ use crate::context::WriteCx;
 use crate::error::{Result, SYNTAX};
 use crate::spec::{Flags, Group, KeyAccess, Spec, block, double, key, string};
 
-/// GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]
+/// `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]`
 pub(super) const GEOADD: Command = Command {
     spec: Spec::new(
         "geoadd",
@@ -29,18 +29,18 @@ pub(super) const GEOADD: Command = Command {
 };
 
 fn geoadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (options, first) = AddOptions::read(&args, false);
+    let (options, first) = AddOptions::parse_flags(&args, false);
     let arg_count = args.len() - first;
     if arg_count == 0 || !arg_count.is_multiple_of(3) || options.nx && options.xx {
         return Err(SYNTAX);
     }
     // Validate all coordinates before modifying the key.
-    for at in (first..args.len()).step_by(3) {
-        arguments::point(&args, at)?;
+    for index in (first..args.len()).step_by(3) {
+        arguments::point(&args, index)?;
     }
-    let locations = (first..args.len()).step_by(3).map(|at| {
-        let point = arguments::point(&args, at).expect("coordinates were validated above");
-        (point.score(), args.get(at + 2))
+    let locations = (first..args.len()).step_by(3).map(|index| {
+        let point = arguments::point(&args, index).expect("coordinates were validated above");
+        (point.score(), args.get(index + 2))
     });
     let key = cx.key(&args, 1);
     sorted_sets::add(cx, &key, options, locations, reply)

@@ -30,10 +30,10 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// Writes a longitude and latitude. With `is_exact`, prints up to 17 decimal places, as engine
 /// versions before [`BASELINE`](crate::version::BASELINE) do.
-fn write_point(reply: &mut Writer<'_>, point: Point, is_exact: bool) {
+fn write_point(reply: &mut Writer<'_>, point: Point, is_legacy_format: bool) {
     reply.array(2);
     for degrees in [point.longitude, point.latitude] {
-        if !is_exact {
+        if !is_legacy_format {
             reply.double(degrees);
             continue;
         }

@@ -11,14 +11,14 @@ use crate::types::SortedSet;
 use crate::types::geohash::{Point, distance_m};
 use crate::version::BASELINE;
 
-/// GEODIST key member1 member2 [M | KM | FT | MI]
+/// `GEODIST key member1 member2 [M | KM | FT | MI]`
 pub(super) const GEODIST: Command = Command {
     spec: Spec::new("geodist", Group::Geo, "3.2.0", "Returns the distance between two members.")
         .args(&[key("key"), string("member1"), string("member2"), arguments::UNIT.optional()]),
     run: Run::Read(geodist),
 };
 
-/// GEOHASH key [member …]
+/// `GEOHASH key [member …]`
 pub(super) const GEOHASH: Command = Command {
     spec: Spec::new(
         "geohash",
@@ -31,7 +31,7 @@ pub(super) const GEOHASH: Command = Command {
     run: Run::Read(geohash),
 };
 
-/// GEOPOS key [member …]
+/// `GEOPOS key [member …]`
 pub(super) const GEOPOS: Command = Command {
     spec: Spec::new(
         "geopos",
@@ -46,7 +46,7 @@ pub(super) const GEOPOS: Command = Command {
 
 /// Returns the coordinates of a member.
 pub(super) fn point_of(set: &SortedSet, member: &[u8]) -> Option<Point> {
-    set.score(member).map(Point::of_score)
+    set.score(member).map(Point::from_score)
 }
 
 fn geodist(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -57,7 +57,7 @@ fn geodist(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let set = cx.get::<SortedSet>(&cx.key(&args, 1))?;
     let point_at = |index| set.and_then(|set| point_of(set, args.get(index)));
     match (point_at(2), point_at(3)) {
-        (Some(one), Some(other)) => write_distance(reply, distance_m(one, other) / unit_m),
+        (Some(from), Some(to)) => write_distance(reply, distance_m(from, to) / unit_m),
         _ => reply.null(),
     }
     Ok(())

@@ -16,17 +16,17 @@ use crate::types::SortedSet;
 use crate::types::geohash::{Point, Shape};
 
 const NO_MEMBER: CommandError = CommandError::fixed("ERR could not decode requested zset member");
-const COUNT: CommandError = CommandError::fixed("ERR COUNT must be > 0");
+const INVALID_COUNT: CommandError = CommandError::fixed("ERR COUNT must be > 0");
 const ANY_NEEDS_COUNT: CommandError =
     CommandError::fixed("ERR the ANY argument requires COUNT argument");
 
 /// The leading arguments of a search command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Grammar {
+pub(super) enum SearchSyntax {
     /// `key longitude latitude radius unit`.
-    RadiusOfPoint { stores: bool },
+    RadiusOfPoint { can_store: bool },
     /// `key member radius unit`.
-    RadiusOfMember { stores: bool },
+    RadiusOfMember { can_store: bool },
     /// `key`, with the center and shape given as options.
     Search,
     /// `destination source`, followed by the options of `Search`.
@@ -46,12 +46,12 @@ pub(super) struct Destination {
     /// Argument index of the key.
     pub key_index: usize,
     /// Whether to store distances as scores instead of geohashes.
-    pub distances: bool,
+    pub store_distances: bool,
 }
 
 /// The search area.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Target {
+pub(super) struct SearchArea {
     pub center: Point,
     pub shape: Shape,
     /// Length in meters of the unit in which distances are returned.
@@ -63,7 +63,7 @@ pub(super) struct Target {
 #[allow(clippy::struct_excessive_bools, reason = "each is an option of the command")]
 pub(super) struct Query {
     /// `None` only if the key does not exist.
-    pub target: Option<Target>,
+    pub area: Option<SearchArea>,
     pub order: Option<Order>,
     /// At least 1.
     pub count: Option<usize>,
@@ -80,7 +80,7 @@ struct Parser<'p, 'a> {
     args: &'p Args<'a>,
     /// The sorted set to search.
     set: Option<&'p SortedSet>,
-    grammar: Grammar,
+    syntax: SearchSyntax,
     query: Query,
     center: Center,
     shape: Option<(Shape, f64)>,
@@ -101,19 +101,19 @@ impl Query {
     ///
     /// # Errors
     /// Fails on invalid or conflicting arguments, or if the center member is not in `set`.
-    pub fn parse(args: &Args<'_>, set: Option<&SortedSet>, grammar: Grammar) -> Result<Query> {
+    pub fn parse(args: &Args<'_>, set: Option<&SortedSet>, syntax: SearchSyntax) -> Result<Query> {
         let mut parser = Parser {
             args,
             set,
-            grammar,
+            syntax,
             query: Query::default(),
             center: Center::Unspecified,
             shape: None,
             store_distances: false,
         };
-        let mut at = parser.positional_args()?;
-        while let Some(word) = args.try_get(at) {
-            at += 1 + parser.option(word, at + 1)?;
+        let mut index = parser.positional_args()?;
+        while let Some(arg) = args.try_get(index) {
+            index += 1 + parser.option(arg, index + 1)?;
         }
         parser.finish()
     }
@@ -122,45 +122,49 @@ impl Query {
 impl Parser<'_, '_> {
     /// Parses the positional arguments and returns the index of the first option.
     fn positional_args(&mut self) -> Result<usize> {
-        match self.grammar {
-            Grammar::RadiusOfPoint { .. } => {
+        match self.syntax {
+            SearchSyntax::RadiusOfPoint { .. } => {
                 self.center = Center::Point(arguments::point(self.args, 2)?);
                 self.shape = Some(arguments::circle(self.args, 4)?);
                 Ok(6)
             }
-            Grammar::RadiusOfMember { .. } => {
+            SearchSyntax::RadiusOfMember { .. } => {
                 if self.set.is_some() {
-                    self.center = Center::Member(self.member(2)?);
+                    self.center = Center::Member(self.member_position(2)?);
                     self.shape = Some(arguments::circle(self.args, 3)?);
                 }
                 Ok(5)
             }
-            Grammar::Search => Ok(2),
-            Grammar::SearchStore => Ok(3),
+            SearchSyntax::Search => Ok(2),
+            SearchSyntax::SearchStore => Ok(3),
         }
     }
 
-    /// Parses an option whose values start at index `at`, and returns how many values it consumed.
-    fn option(&mut self, word: &[u8], at: usize) -> Result<usize> {
-        let left = self.args.len() - at;
+    /// Parses an option whose values start at `index`, and returns how many values it consumed.
+    fn option(&mut self, arg: &[u8], index: usize) -> Result<usize> {
+        let remaining = self.args.len() - index;
         let query = &mut self.query;
         match () {
-            () if options::is(word, "withdist") => query.with_distance = true,
-            () if options::is(word, "withhash") => query.with_hash = true,
-            () if options::is(word, "withcoord") => query.with_point = true,
-            () if options::is(word, "any") => query.any = true,
-            () if options::is(word, "asc") => query.order = Some(Order::Nearest),
-            () if options::is(word, "desc") => query.order = Some(Order::Farthest),
-            () if options::is(word, "count") && left >= 1 => {
-                let count = options::integer(self.args.get(at))?;
-                query.count = Some(usize::try_from(count).ok().filter(|n| *n > 0).ok_or(COUNT)?);
+            () if options::is(arg, "withdist") => query.with_distance = true,
+            () if options::is(arg, "withhash") => query.with_hash = true,
+            () if options::is(arg, "withcoord") => query.with_point = true,
+            () if options::is(arg, "any") => query.any = true,
+            () if options::is(arg, "asc") => query.order = Some(Order::Nearest),
+            () if options::is(arg, "desc") => query.order = Some(Order::Farthest),
+            () if options::is(arg, "count") && remaining >= 1 => {
+                let count = options::integer(self.args.get(index))?;
+                query.count =
+                    Some(usize::try_from(count).ok().filter(|n| *n > 0).ok_or(INVALID_COUNT)?);
                 return Ok(1);
             }
             () => {
-                return match self.grammar {
-                    Grammar::Search | Grammar::SearchStore => self.search_option(word, at),
-                    Grammar::RadiusOfPoint { stores } | Grammar::RadiusOfMember { stores } => {
-                        self.store_option(word, at, stores)
+                return match self.syntax {
+                    SearchSyntax::Search | SearchSyntax::SearchStore => {
+                        self.search_option(arg, index)
+                    }
+                    SearchSyntax::RadiusOfPoint { can_store: stores }
+                    | SearchSyntax::RadiusOfMember { can_store: stores } => {
+                        self.store_option(arg, index, stores)
                     }
                 };
             }
@@ -168,41 +172,42 @@ impl Parser<'_, '_> {
         Ok(0)
     }
 
-    fn store_option(&mut self, word: &[u8], at: usize, stores: bool) -> Result<usize> {
-        let distances = options::is(word, "storedist");
-        if stores && (distances || options::is(word, "store")) && at < self.args.len() {
-            self.query.destination = Some(Destination { key_index: at, distances });
+    fn store_option(&mut self, arg: &[u8], index: usize, can_store: bool) -> Result<usize> {
+        let distances = options::is(arg, "storedist");
+        if can_store && (distances || options::is(arg, "store")) && index < self.args.len() {
+            self.query.destination =
+                Some(Destination { key_index: index, store_distances: distances });
             return Ok(1);
         }
         Err(SYNTAX)
     }
 
-    fn search_option(&mut self, word: &[u8], at: usize) -> Result<usize> {
-        let left = self.args.len() - at;
+    fn search_option(&mut self, arg: &[u8], index: usize) -> Result<usize> {
+        let remaining = self.args.len() - index;
         let is_circle = matches!(self.shape, Some((Shape::Circle { .. }, _)));
         let is_rectangle = matches!(self.shape, Some((Shape::Rectangle { .. }, _)));
-        match (word, self.center) {
+        match (arg, self.center) {
             (_, Center::Unspecified | Center::Member(_))
-                if options::is(word, "frommember") && left >= 1 =>
+                if options::is(arg, "frommember") && remaining >= 1 =>
             {
-                self.center = Center::Member(self.member(at)?);
+                self.center = Center::Member(self.member_position(index)?);
                 Ok(1)
             }
             (_, Center::Unspecified | Center::Point(_))
-                if options::is(word, "fromlonlat") && left >= 2 =>
+                if options::is(arg, "fromlonlat") && remaining >= 2 =>
             {
-                self.center = Center::Point(arguments::point(self.args, at)?);
+                self.center = Center::Point(arguments::point(self.args, index)?);
                 Ok(2)
             }
-            _ if options::is(word, "byradius") && left >= 2 && !is_rectangle => {
-                self.shape = Some(arguments::circle(self.args, at)?);
+            _ if options::is(arg, "byradius") && remaining >= 2 && !is_rectangle => {
+                self.shape = Some(arguments::circle(self.args, index)?);
                 Ok(2)
             }
-            _ if options::is(word, "bybox") && left >= 3 && !is_circle => {
-                self.shape = Some(arguments::rectangle(self.args, at)?);
+            _ if options::is(arg, "bybox") && remaining >= 3 && !is_circle => {
+                self.shape = Some(arguments::rectangle(self.args, index)?);
                 Ok(3)
             }
-            _ if options::is(word, "storedist") && self.grammar == Grammar::SearchStore => {
+            _ if options::is(arg, "storedist") && self.syntax == SearchSyntax::SearchStore => {
                 self.store_distances = true;
                 Ok(0)
             }
@@ -210,28 +215,28 @@ impl Parser<'_, '_> {
         }
     }
 
-    fn member(&self, word: usize) -> Result<Option<Point>> {
+    fn member_position(&self, index: usize) -> Result<Option<Point>> {
         let Some(set) = self.set else { return Ok(None) };
-        point_of(set, self.args.get(word)).map(Some).ok_or(NO_MEMBER)
+        point_of(set, self.args.get(index)).map(Some).ok_or(NO_MEMBER)
     }
 
     /// Validates the combination of options.
     fn finish(mut self) -> Result<Query> {
-        if self.grammar == Grammar::SearchStore {
+        if self.syntax == SearchSyntax::SearchStore {
             let distances = self.store_distances;
-            self.query.destination = Some(Destination { key_index: 1, distances });
+            self.query.destination = Some(Destination { key_index: 1, store_distances: distances });
         }
         let query = self.query;
-        let details = query.with_distance || query.with_hash || query.with_point;
-        if query.destination.is_some() && details {
+        let has_details = query.with_distance || query.with_hash || query.with_point;
+        if query.destination.is_some() && has_details {
             return Err(self.store_conflict_error());
         }
-        if matches!(self.grammar, Grammar::Search | Grammar::SearchStore) {
+        if matches!(self.syntax, SearchSyntax::Search | SearchSyntax::SearchStore) {
             if matches!(self.center, Center::Unspecified) {
-                return Err(self.exactly_one("FROMMEMBER or FROMLONLAT"));
+                return Err(self.exactly_one_error("FROMMEMBER or FROMLONLAT"));
             }
             if self.shape.is_none() {
-                return Err(self.exactly_one("BYRADIUS and BYBOX"));
+                return Err(self.exactly_one_error("BYRADIUS and BYBOX"));
             }
         }
         if query.any && query.count.is_none() {
@@ -242,27 +247,27 @@ impl Parser<'_, '_> {
             Center::Member(point) => point,
             Center::Point(point) => Some(point),
         };
-        let target = center.zip(self.shape).map(|(center, (shape, unit_m))| Target {
+        let area = center.zip(self.shape).map(|(center, (shape, unit_m))| SearchArea {
             center,
             shape,
             unit_m,
         });
-        Ok(Query { target, ..query })
+        Ok(Query { area, ..query })
     }
 
     fn store_conflict_error(&self) -> CommandError {
-        let who = match self.grammar {
-            Grammar::SearchStore => "GEOSEARCHSTORE",
+        let subject = match self.syntax {
+            SearchSyntax::SearchStore => "GEOSEARCHSTORE",
             _ => "STORE option in GEORADIUS",
         };
         CommandError::text(format!(
-            "ERR {who} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
+            "ERR {subject} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
         ))
     }
 
     /// Builds the error with the command name as the client spelled it.
-    fn exactly_one(&self, what: &str) -> CommandError {
+    fn exactly_one_error(&self, alternatives: &str) -> CommandError {
         let name = String::from_utf8_lossy(self.args.get(0));
-        CommandError::text(format!("ERR exactly one of {what} can be specified for {name}"))
+        CommandError::text(format!("ERR exactly one of {alternatives} can be specified for {name}"))
     }
 }

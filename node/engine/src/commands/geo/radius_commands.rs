@@ -3,7 +3,7 @@
 use quoris_resp::Writer;
 
 use super::arguments::UNIT;
-use super::query::Grammar;
+use super::query::SearchSyntax;
 use super::search;
 use super::search_commands::{COUNT, ORDER, SEARCH_COST, WITH_DISTANCE, WITH_HASH, WITH_POINT};
 use crate::command::{Args, Command, Run};
@@ -23,23 +23,23 @@ const OPTIONS: [Arg; 5] = [WITH_POINT, WITH_DISTANCE, WITH_HASH, COUNT, ORDER];
 
 /// Builds the argument list: key, center, radius, unit and options, followed by `STORE` if `LEN`
 /// leaves room for it.
-const fn grammar<const LEN: usize>(center: &[Arg]) -> [Arg; LEN] {
-    let mut all = [STORE; LEN];
-    let (mut at, mut next) = (0, 1);
-    all[0] = key("key");
-    while at < center.len() {
-        all[next] = center[at];
-        (at, next) = (at + 1, next + 1);
+const fn arg_specs<const LEN: usize>(center: &[Arg]) -> [Arg; LEN] {
+    let mut specs = [STORE; LEN];
+    let (mut index, mut next) = (0, 1);
+    specs[0] = key("key");
+    while index < center.len() {
+        specs[next] = center[index];
+        (index, next) = (index + 1, next + 1);
     }
-    all[next] = double("radius");
-    all[next + 1] = UNIT;
-    (at, next) = (0, next + 2);
-    while at < OPTIONS.len() {
-        all[next] = OPTIONS[at];
-        (at, next) = (at + 1, next + 1);
+    specs[next] = double("radius");
+    specs[next + 1] = UNIT;
+    (index, next) = (0, next + 2);
+    while index < OPTIONS.len() {
+        specs[next] = OPTIONS[index];
+        (index, next) = (index + 1, next + 1);
     }
     assert!(next == LEN || next + 1 == LEN, "only the destination may follow the options");
-    all
+    specs
 }
 
 const POINT: &[Arg] = &[double("longitude"), double("latitude")];
@@ -50,8 +50,8 @@ const fn spec(name: &'static str, since: &'static str, summary: &'static str) ->
     Spec::new(name, Group::Geo, since, summary).complexity(SEARCH_COST)
 }
 
-/// GEORADIUS key longitude latitude radius M | KM | FT | MI [WITHCOORD] [WITHDIST] [WITHHASH]
-/// [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]
+/// `GEORADIUS key longitude latitude radius M | KM | FT | MI [WITHCOORD] [WITHDIST] [WITHHASH]
+/// [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]`
 pub(super) const GEORADIUS: Command = Command {
     spec: spec(
         "georadius",
@@ -59,15 +59,15 @@ pub(super) const GEORADIUS: Command = Command {
         "Returns or stores the members within a radius of a point. Superseded by GEOSEARCH \
          and GEOSEARCHSTORE.",
     )
-    .args(&grammar::<11>(POINT))
+    .args(&arg_specs::<11>(POINT))
     .keys(key_specs(6))
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
     .growth(Growth::Unknown),
     run: Run::Write(georadius),
 };
 
-/// GEORADIUSBYMEMBER key member radius M | KM | FT | MI [WITHCOORD] [WITHDIST] [WITHHASH]
-/// [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]
+/// `GEORADIUSBYMEMBER key member radius M | KM | FT | MI [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT
+/// count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]`
 pub(super) const GEORADIUSBYMEMBER: Command = Command {
     spec: spec(
         "georadiusbymember",
@@ -75,7 +75,7 @@ pub(super) const GEORADIUSBYMEMBER: Command = Command {
         "Returns or stores the members within a radius of a member. Superseded by GEOSEARCH \
          and GEOSEARCHSTORE.",
     )
-    .args(&grammar::<10>(MEMBER))
+    .args(&arg_specs::<10>(MEMBER))
     .keys(key_specs(5))
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
     .growth(Growth::Unknown),
@@ -90,7 +90,7 @@ pub(super) const GEORADIUS_RO: Command = Command {
         "3.2.10",
         "Returns the members within a radius of a point. Superseded by GEOSEARCH.",
     )
-    .args(&grammar::<10>(POINT)),
+    .args(&arg_specs::<10>(POINT)),
     run: Run::Read(georadius_ro),
 };
 
@@ -102,15 +102,15 @@ pub(super) const GEORADIUSBYMEMBER_RO: Command = Command {
         "3.2.10",
         "Returns the members within a radius of a member. Superseded by GEOSEARCH.",
     )
-    .args(&grammar::<9>(MEMBER)),
+    .args(&arg_specs::<9>(MEMBER)),
     run: Run::Read(georadiusbymember_ro),
 };
 
 /// Returns the key specs for the source and the optional destinations. Options start at index
-/// `from`.
-const fn key_specs(from: usize) -> [Option<KeySpec>; 3] {
-    let store = KeywordOption::new("STORE", from, &[("COUNT", 1), ("STOREDIST", 1)]);
-    let distances = KeywordOption::new("STOREDIST", from, &[("COUNT", 1), ("STORE", 1)]);
+/// `first_option`.
+const fn key_specs(first_option: usize) -> [Option<KeySpec>; 3] {
+    let store = KeywordOption::new("STORE", first_option, &[("COUNT", 1), ("STOREDIST", 1)]);
+    let distances = KeywordOption::new("STOREDIST", first_option, &[("COUNT", 1), ("STORE", 1)]);
     [
         Some(KeySpec::single(1).access(KeyAccess::READ)),
         Some(KeySpec::after_option(store).access(KeyAccess::OVERWRITE)),
@@ -119,17 +119,17 @@ const fn key_specs(from: usize) -> [Option<KeySpec>; 3] {
 }
 
 fn georadius(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::read_or_store(cx, args, reply, Grammar::RadiusOfPoint { stores: true }, 1)
+    search::read_or_store(cx, args, reply, SearchSyntax::RadiusOfPoint { can_store: true }, 1)
 }
 
 fn georadiusbymember(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::read_or_store(cx, args, reply, Grammar::RadiusOfMember { stores: true }, 1)
+    search::read_or_store(cx, args, reply, SearchSyntax::RadiusOfMember { can_store: true }, 1)
 }
 
 fn georadius_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::read(cx, args, reply, Grammar::RadiusOfPoint { stores: false })
+    search::read(cx, args, reply, SearchSyntax::RadiusOfPoint { can_store: false })
 }
 
 fn georadiusbymember_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::read(cx, args, reply, Grammar::RadiusOfMember { stores: false })
+    search::read(cx, args, reply, SearchSyntax::RadiusOfMember { can_store: false })
 }

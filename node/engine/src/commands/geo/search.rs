@@ -6,7 +6,7 @@ use core::cmp::Ordering;
 
 use quoris_resp::Writer;
 
-use super::query::{Destination, Grammar, Order, Query, Target};
+use super::query::{Destination, Order, Query, SearchArea, SearchSyntax};
 use super::{write_distance, write_point};
 use crate::command::Args;
 use crate::context::{Expiry, ReadCx, WriteCx};
@@ -23,12 +23,12 @@ use crate::version::BASELINE;
 struct Results {
     /// All member names, concatenated to avoid an allocation per result.
     names: Vec<u8>,
-    found: Vec<Found>,
+    matches: Vec<Match>,
 }
 
 /// A matching member.
 #[derive(Clone, Copy, Debug)]
-struct Found {
+struct Match {
     name_start: usize,
     name_len: usize,
     score: f64,
@@ -36,40 +36,40 @@ struct Found {
 }
 
 impl Results {
-    fn name(&self, found: &Found) -> &[u8] {
-        &self.names[found.name_start..found.name_start + found.name_len]
+    fn name(&self, matched: &Match) -> &[u8] {
+        &self.names[matched.name_start..matched.name_start + matched.name_len]
     }
 
     fn push(&mut self, name: &[u8], score: f64, distance_m: f64) {
         let name_start = self.names.len();
         self.names.extend_from_slice(name);
-        self.found.push(Found { name_start, name_len: name.len(), score, distance_m });
+        self.matches.push(Match { name_start, name_len: name.len(), score, distance_m });
     }
 
     /// Sorts the results and keeps the first `count`.
     fn sort(&mut self, order: Order, count: usize) {
         let compare = Self::compare(order);
         self.keep_first(order, count);
-        self.found.sort_by(compare);
+        self.matches.sort_by(compare);
     }
 
     /// Keeps the first `count` results in the given order, without sorting them.
     fn keep_first(&mut self, order: Order, count: usize) {
-        if count < self.found.len() {
-            self.found.select_nth_unstable_by(count, Self::compare(order));
-            self.found.truncate(count);
+        if count < self.matches.len() {
+            self.matches.select_nth_unstable_by(count, Self::compare(order));
+            self.matches.truncate(count);
         }
     }
 
-    fn compare(order: Order) -> impl Fn(&Found, &Found) -> Ordering {
+    fn compare(order: Order) -> impl Fn(&Match, &Match) -> Ordering {
         // Ties keep the order in which they were found.
-        move |one, other| {
-            let by_distance = one.distance_m.total_cmp(&other.distance_m);
+        move |left, right| {
+            let by_distance = left.distance_m.total_cmp(&right.distance_m);
             let by_distance = match order {
                 Order::Nearest => by_distance,
                 Order::Farthest => by_distance.reverse(),
             };
-            by_distance.then_with(|| one.name_start.cmp(&other.name_start))
+            by_distance.then_with(|| left.name_start.cmp(&right.name_start))
         }
     }
 }
@@ -79,10 +79,10 @@ pub(super) fn read(
     cx: &ReadCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,
-    grammar: Grammar,
+    syntax: SearchSyntax,
 ) -> Result {
     let set = cx.get::<SortedSet>(&cx.key(&args, 1))?;
-    let query = Query::parse(&args, set, grammar)?;
+    let query = Query::parse(&args, set, syntax)?;
     write_results(set, &query, !cx.supports(BASELINE), reply);
     Ok(())
 }
@@ -92,29 +92,29 @@ pub(super) fn read_or_store(
     cx: &mut WriteCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,
-    grammar: Grammar,
+    syntax: SearchSyntax,
     source: usize,
 ) -> Result {
     let set = cx.get::<SortedSet>(&cx.key(&args, source))?;
-    let query = Query::parse(&args, set, grammar)?;
+    let query = Query::parse(&args, set, syntax)?;
     let Some(destination) = query.destination else {
         write_results(set, &query, !cx.supports(BASELINE), reply);
         return Ok(());
     };
     let tuning = SortedSetTuning::new(cx.settings(), cx.hasher());
     let mut stored = SortedSet::default();
-    if let (Some(set), Some(target)) = (set, query.target) {
-        let results = search(set, &target, &query);
-        let sizes = results.found.iter().map(|found| found.name_len + SORTED_SET_OVERHEAD);
+    if let (Some(set), Some(area)) = (set, query.area) {
+        let results = search(set, &area, &query);
+        let sizes = results.matches.iter().map(|matched| matched.name_len + SORTED_SET_OVERHEAD);
         cx.charge(sizes.sum())?;
-        for found in &results.found {
-            let distance = found.distance_m / target.unit_m;
-            let score = if destination.distances { distance } else { found.score };
-            stored.insert(results.name(found), score, &tuning);
+        for matched in &results.matches {
+            let distance = matched.distance_m / area.unit_m;
+            let score = if destination.store_distances { distance } else { matched.score };
+            stored.insert(results.name(matched), score, &tuning);
         }
     }
     reply.count(stored.len());
-    store(cx, &args, destination, stored, grammar);
+    store(cx, &args, destination, stored, syntax);
     Ok(())
 }
 
@@ -123,45 +123,51 @@ fn store(
     args: &Args<'_>,
     destination: Destination,
     results: SortedSet,
-    grammar: Grammar,
+    syntax: SearchSyntax,
 ) {
     let key = cx.key(args, destination.key_index);
     if !results.is_empty() {
         let event =
-            if grammar == Grammar::SearchStore { "geosearchstore" } else { "georadiusstore" };
+            if syntax == SearchSyntax::SearchStore { "geosearchstore" } else { "georadiusstore" };
         cx.put(&key, Value::SortedSet(Box::new(results)), Expiry::Clear);
-        cx.changed(&key, EventClass::SortedSet, event);
+        cx.record_change(&key, EventClass::SortedSet, event);
     } else if cx.remove(&key) {
-        cx.changed(&key, EventClass::Generic, "del");
+        cx.record_change(&key, EventClass::Generic, "del");
     }
 }
 
-fn write_results(set: Option<&SortedSet>, query: &Query, is_exact: bool, reply: &mut Writer<'_>) {
-    let (Some(set), Some(target)) = (set, query.target) else { return reply.array(0) };
-    let results = search(set, &target, query);
-    let details =
-        [query.with_distance, query.with_hash, query.with_point].into_iter().filter(|w| *w);
-    let details = details.count();
-    reply.array(results.found.len());
-    for found in &results.found {
-        if details > 0 {
-            reply.array(1 + details);
+fn write_results(
+    set: Option<&SortedSet>,
+    query: &Query,
+    is_legacy_format: bool,
+    reply: &mut Writer<'_>,
+) {
+    let (Some(set), Some(area)) = (set, query.area) else { return reply.array(0) };
+    let results = search(set, &area, query);
+    let detail_count = [query.with_distance, query.with_hash, query.with_point]
+        .into_iter()
+        .filter(|enabled| *enabled);
+    let detail_count = detail_count.count();
+    reply.array(results.matches.len());
+    for matched in &results.matches {
+        if detail_count > 0 {
+            reply.array(1 + detail_count);
         }
-        reply.bulk(results.name(found));
+        reply.bulk(results.name(matched));
         if query.with_distance {
-            write_distance(reply, found.distance_m / target.unit_m);
+            write_distance(reply, matched.distance_m / area.unit_m);
         }
         if query.with_hash {
-            reply.integer(found.score as i64);
+            reply.integer(matched.score as i64);
         }
         if query.with_point {
-            write_point(reply, Point::of_score(found.score), is_exact);
+            write_point(reply, Point::from_score(matched.score), is_legacy_format);
         }
     }
 }
 
 /// Returns the matching members, sorted and limited as the query specifies.
-fn search(set: &SortedSet, target: &Target, query: &Query) -> Results {
+fn search(set: &SortedSet, area: &SearchArea, query: &Query) -> Results {
     let count = query.count.unwrap_or(usize::MAX);
     // `COUNT` without `ANY` selects the nearest members.
     let nearest = (query.count.is_some() && !query.any).then_some(Order::Nearest);
@@ -171,7 +177,7 @@ fn search(set: &SortedSet, target: &Target, query: &Query) -> Results {
         Some(Order::Nearest) => CollectLimit::Nearest(count),
         _ => CollectLimit::All,
     };
-    let mut results = Collector::new(target, limit).collect(set);
+    let mut results = Collector::new(area, limit).collect(set);
     if let Some(order) = order {
         results.sort(order, count);
     }
@@ -190,26 +196,26 @@ enum CollectLimit {
 
 /// Collects the members within a shape.
 struct Collector<'t> {
-    target: &'t Target,
+    area: &'t SearchArea,
     limit: CollectLimit,
     /// Prunes points that are outside the shape or too far to be among the nearest.
-    reach: BoundingBox,
+    bounds: BoundingBox,
     results: Results,
 }
 
 impl<'t> Collector<'t> {
-    fn new(target: &'t Target, limit: CollectLimit) -> Self {
-        let reach = match target.shape {
-            Shape::Circle { radius_m } => BoundingBox::of(target.center, radius_m),
-            Shape::Rectangle { .. } => BoundingBox::unbounded(target.center),
+    fn new(area: &'t SearchArea, limit: CollectLimit) -> Self {
+        let bounds = match area.shape {
+            Shape::Circle { radius_m } => BoundingBox::around_circle(area.center, radius_m),
+            Shape::Rectangle { .. } => BoundingBox::unbounded(area.center),
         };
-        Collector { target, limit, reach, results: Results::default() }
+        Collector { area, limit, bounds, results: Results::default() }
     }
 
     fn collect(mut self, set: &SortedSet) -> Results {
         // The first span is the cell around the center, which holds the nearest members.
-        for span in cover(&self.target.shape, self.target.center) {
-            if self.reach.excludes_all(&span) {
+        for span in cover(&self.area.shape, self.area.center) {
+            if self.bounds.excludes_all(&span) {
                 continue;
             }
             let first = set.partition_point(|_, score| score < span.from);
@@ -224,19 +230,19 @@ impl<'t> Collector<'t> {
     }
 
     fn is_done(&self) -> bool {
-        matches!(self.limit, CollectLimit::First(count) if self.results.found.len() >= count)
+        matches!(self.limit, CollectLimit::First(count) if self.results.matches.len() >= count)
     }
 
     fn visit(&mut self, element: &ScoredMember<'_>) {
-        let Target { center: centre, shape, .. } = *self.target;
-        let point = Point::of_score(element.score);
-        if self.reach.excludes(point) {
+        let SearchArea { center: centre, shape, .. } = *self.area;
+        let point = Point::from_score(element.score);
+        if self.bounds.excludes(point) {
             return;
         }
         let Some(distance_m) = shape.distance_within_m(centre, point) else { return };
         self.results.push(element.member(), element.score, distance_m);
         if let CollectLimit::Nearest(count) = self.limit
-            && self.results.found.len() >= count.saturating_mul(2).max(16)
+            && self.results.matches.len() >= count.saturating_mul(2).max(16)
         {
             self.narrow(count);
         }
@@ -245,8 +251,8 @@ impl<'t> Collector<'t> {
     /// Keeps the nearest `count` results and shrinks the search radius to the farthest of them.
     fn narrow(&mut self, count: usize) {
         self.results.keep_first(Order::Nearest, count);
-        let distances = self.results.found.iter().map(|found| found.distance_m);
+        let distances = self.results.matches.iter().map(|matched| matched.distance_m);
         let farthest_m = distances.fold(0.0, f64::max);
-        self.reach = BoundingBox::of(self.target.center, farthest_m);
+        self.bounds = BoundingBox::around_circle(self.area.center, farthest_m);
     }
 }

@@ -3,7 +3,7 @@
 use quoris_resp::Writer;
 
 use super::arguments::UNIT;
-use super::query::Grammar;
+use super::query::SearchSyntax;
 use super::search;
 use crate::command::{Args, Command, Run};
 use crate::context::{ReadCx, WriteCx};
@@ -44,9 +44,8 @@ pub(super) const WITH_HASH: Arg = token("withhash", "WITHHASH").optional();
 pub(super) const SEARCH_COST: &str =
     "O(log N + M) where M is the number of members in the scanned area";
 
-/// GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude
-/// BYRADIUS radius unit | BYBOX width height unit
-/// [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
+/// `GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX
+/// width height unit [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`
 pub(super) const GEOSEARCH: Command = Command {
     spec: Spec::new(
         "geosearch",
@@ -59,9 +58,8 @@ pub(super) const GEOSEARCH: Command = Command {
     run: Run::Read(geosearch),
 };
 
-/// GEOSEARCHSTORE destination source FROMMEMBER member | FROMLONLAT longitude latitude
-/// BYRADIUS radius unit | BYBOX width height unit
-/// [ASC | DESC] [COUNT count [ANY]] [STOREDIST]
+/// `GEOSEARCHSTORE destination source FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS
+/// radius unit | BYBOX width height unit [ASC | DESC] [COUNT count [ANY]] [STOREDIST]`
 pub(super) const GEOSEARCHSTORE: Command = Command {
     spec: Spec::new(
         "geosearchstore",
@@ -80,14 +78,14 @@ pub(super) const GEOSEARCHSTORE: Command = Command {
     ])
     .complexity("O(log N + M log M) where M is the number of members in the scanned area")
     .flags(Flags::DENYOOM)
-    .growth(Growth::Selects),
+    .growth(Growth::SubsetOfSources),
     run: Run::Write(geosearchstore),
 };
 
 fn geosearch(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::read(cx, args, reply, Grammar::Search)
+    search::read(cx, args, reply, SearchSyntax::Search)
 }
 
 fn geosearchstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::read_or_store(cx, args, reply, Grammar::SearchStore, 2)
+    search::read_or_store(cx, args, reply, SearchSyntax::SearchStore, 2)
 }

@@ -11,7 +11,7 @@ const KEY: Arg = key("key").access(KeyAccess::MODIFY);
 const COMPLEXITY: &str = "O(N) where N is the number of specified fields";
 const FLAGS: Flags = Flags::FAST;
 
-/// HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field …]
+/// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
 pub(super) const HEXPIRE: Command = Command {
     spec: Spec::new("hexpire", Group::Hash, "7.4.0", "Sets the TTL of hash fields in seconds.")
         .args(&[KEY, integer("seconds"), CONDITION, FIELDS])
@@ -22,7 +22,7 @@ pub(super) const HEXPIRE: Command = Command {
     }),
 };
 
-/// HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]
+/// `HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
 pub(super) const HPEXPIRE: Command = Command {
     spec: Spec::new(
         "hpexpire",
@@ -38,7 +38,7 @@ pub(super) const HPEXPIRE: Command = Command {
     }),
 };
 
-/// HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field …]
+/// `HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
 pub(super) const HEXPIREAT: Command = Command {
     spec: Spec::new(
         "hexpireat",
@@ -54,7 +54,7 @@ pub(super) const HEXPIREAT: Command = Command {
     }),
 };
 
-/// HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]
+/// `HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
 pub(super) const HPEXPIREAT: Command = Command {
     spec: Spec::new(
         "hpexpireat",
@@ -70,7 +70,7 @@ pub(super) const HPEXPIREAT: Command = Command {
     }),
 };
 
-/// HPERSIST key FIELDS numfields field [field …]
+/// `HPERSIST key FIELDS numfields field [field …]`
 pub(super) const HPERSIST: Command = Command {
     spec: Spec::new("hpersist", Group::Hash, "7.4.0", "Removes the TTL of hash fields.")
         .args(&[KEY, FIELDS])

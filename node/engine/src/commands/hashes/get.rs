@@ -17,11 +17,11 @@ pub(super) const HGET: Command = Command {
     run: Run::Read(hget),
 };
 
-/// HMGET key field [field …]
+/// `HMGET key field [field …]`
 pub(super) const HMGET: Command = Command {
     spec: Spec::new("hmget", Group::Hash, "2.0.0", "Returns the values of several fields.")
         .args(&[key("key"), string("field").multiple()])
-        .differs(REPEAT_NOTE)
+        .redis_difference(REPEAT_NOTE)
         .complexity("O(N) where N is the number of requested fields")
         .flags(Flags::FAST),
     run: Run::Read(hmget),
@@ -60,10 +60,10 @@ fn hget(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 fn hmget(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let fields = cx.fields(&cx.key(&args, 1))?;
     reply.array(args.len() - 2);
-    let mut repeated = RepeatGuard::new(reply, cx.settings());
+    let mut repeat_guard = RepeatGuard::new(reply, cx.settings());
     for field in args.from(2) {
         elements::write_or_null(reply, fields.and_then(|fields| fields.get(field)));
-        repeated.check(reply, args.from(2))?;
+        repeat_guard.check(reply, args.from(2))?;
     }
     Ok(())
 }

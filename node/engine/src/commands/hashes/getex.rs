@@ -7,7 +7,7 @@ use super::{FIELDS, limits};
 use crate::command::{Args, Command, Run};
 use crate::commands::elements;
 use crate::commands::expiry_options::{EXPIRATION_OR_KEEPTTL, EXPIRATION_OR_PERSIST};
-use crate::commands::field_expiry_options::{Grammar, ONE_EXPIRY_OR_KEEPTTL, Options};
+use crate::commands::field_expiry_options::{ONE_EXPIRY_OR_KEEPTTL, OptionSyntax, Options};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
@@ -16,8 +16,8 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, block, integer, key, one_of, st
 use crate::types::Hash;
 use crate::version::BASELINE;
 
-/// HGETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds |
-/// PERSIST] FIELDS numfields field [field …]
+/// `HGETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds
+/// | PERSIST] FIELDS numfields field [field …]`
 pub(super) const HGETEX: Command = Command {
     spec: Spec::new(
         "hgetex",
@@ -32,8 +32,8 @@ pub(super) const HGETEX: Command = Command {
     run: Run::Write(hgetex),
 };
 
-/// HSETEX key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds |
-/// PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value …]
+/// `HSETEX key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT
+/// unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value …]`
 pub(super) const HSETEX: Command = Command {
     spec: Spec::new(
         "hsetex",
@@ -59,23 +59,23 @@ pub(super) const HSETEX: Command = Command {
 fn hgetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (key, now_ms) = (cx.key(&args, 1), cx.now_ms());
     cx.get::<Hash>(&key)?;
-    let options = Options::parse(cx, &args, &HGETEX_GRAMMAR)?;
+    let options = Options::parse(cx, &args, &HGETEX_SYNTAX)?;
     let expiry = options.expiry.unwrap_or(Expiry::Keep);
-    let requested = args.range(options.part_args);
-    if requested.len() > 1
+    let requested_fields = args.range(options.part_args);
+    if requested_fields.len() > 1
         && let Some(hash) = cx.get::<Hash>(&key)?
     {
         cx.check_transient(
-            requested.clone().filter_map(|it| hash.at(now_ms).get(it)).map(text_len),
+            requested_fields.clone().filter_map(|it| hash.at(now_ms).get(it)).map(text_len),
         )?;
     }
-    reply.array(requested.len());
-    let Some(hash) = cx.hash_mut(&key, requested.clone())? else {
-        requested.for_each(|_| reply.null());
+    reply.array(requested_fields.len());
+    let Some(hash) = cx.hash_mut(&key, requested_fields.clone())? else {
+        requested_fields.for_each(|_| reply.null());
         return Ok(());
     };
     let mut event = None;
-    for field in requested {
+    for field in requested_fields {
         let fields = hash.at(now_ms);
         elements::write_or_null(reply, fields.get(field));
         event = match (fields.deadline_ms(field), expiry) {
@@ -95,33 +95,34 @@ fn hgetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         };
     }
     if let Some(event) = event {
-        cx.changed(&key, EventClass::Hash, event);
+        cx.record_change(&key, EventClass::Hash, event);
         cx.remove_if_empty::<Hash>(&key);
         cx.track_element_expiry(&key);
     }
     Ok(())
 }
 
-const REPEATED: CommandError = CommandError::fixed("ERR FIELDS keyword specified multiple times");
+const REPEATED_KEYWORD: CommandError =
+    CommandError::fixed("ERR FIELDS keyword specified multiple times");
 const BAD_COUNT: CommandError = CommandError::fixed("ERR invalid number of fields");
 
-const HGETEX_GRAMMAR: Grammar = Grammar {
+const HGETEX_SYNTAX: OptionSyntax = OptionSyntax {
     command: "hgetex",
     keyword: "fields",
     args_per_part: 1,
     existence: None,
-    untimed: (
+    no_time_option: (
         "persist",
         Expiry::Clear,
         CommandError::fixed(
             "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified",
         ),
     ),
-    repeated: REPEATED,
+    repeated_keyword: REPEATED_KEYWORD,
     bad_count: BAD_COUNT,
 };
 
-const HSETEX_GRAMMAR: Grammar = Grammar {
+const HSETEX_SYNTAX: OptionSyntax = OptionSyntax {
     command: "hsetex",
     keyword: "fields",
     args_per_part: 2,
@@ -129,20 +130,20 @@ const HSETEX_GRAMMAR: Grammar = Grammar {
         ["fxx", "fnx"],
         CommandError::fixed("ERR Only one of FXX or FNX arguments can be specified"),
     )),
-    untimed: ("keepttl", Expiry::Keep, ONE_EXPIRY_OR_KEEPTTL),
-    repeated: REPEATED,
+    no_time_option: ("keepttl", Expiry::Keep, ONE_EXPIRY_OR_KEEPTTL),
+    repeated_keyword: REPEATED_KEYWORD,
     bad_count: BAD_COUNT,
 };
 
 fn hsetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (limits, now_ms) = (limits(cx), cx.now_ms());
-    let options = Options::parse(cx, &args, &HSETEX_GRAMMAR)?;
+    let options = Options::parse(cx, &args, &HSETEX_SYNTAX)?;
     let key = cx.key(&args, 1);
     let names = args.range(options.part_args.clone()).step_by(2);
     let hash = cx.hash_mut(&key, names.clone())?;
     let exists = |field| hash.as_ref().is_some_and(|hash| hash.at(now_ms).contains(field));
     if options
-        .exist
+        .must_exist
         .is_some_and(|must_exist| names.clone().any(|field| exists(field) != must_exist))
     {
         reply.integer(0);
@@ -150,23 +151,23 @@ fn hsetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     }
     let expiry = options.expiry.unwrap_or(Expiry::Clear);
     // An expiration time in the past deletes the fields just set. Both events are published.
-    let removes = matches!(expiry, Expiry::At(at_ms) if at_ms <= now_ms);
+    let is_expired = matches!(expiry, Expiry::At(at_ms) if at_ms <= now_ms);
     // As in Redis 8.8, the fields are inserted before they are deleted, which can change the hash's
     // encoding.
-    let passes_through = cx.supports(BASELINE);
+    let inserts_before_deleting = cx.supports(BASELINE);
     let hash = cx.get_or_new::<Hash>(&key)?;
     hash.prepare_for(names.len(), &limits);
-    for at in options.part_args.step_by(2) {
-        if !removes || passes_through {
-            hash.put(args.get(at), args.get(at + 1), expiry, &limits);
+    for index in options.part_args.step_by(2) {
+        if !is_expired || inserts_before_deleting {
+            hash.put(args.get(index), args.get(index + 1), expiry, &limits);
         }
-        if removes {
-            hash.remove(args.get(at));
+        if is_expired {
+            hash.remove(args.get(index));
         }
     }
-    cx.changed(&key, EventClass::Hash, "hset");
+    cx.record_change(&key, EventClass::Hash, "hset");
     if matches!(expiry, Expiry::At(_)) {
-        cx.notify(EventClass::Hash, if removes { "hdel" } else { "hexpire" }, &key);
+        cx.notify(EventClass::Hash, if is_expired { "hdel" } else { "hexpire" }, &key);
     }
     cx.remove_if_empty::<Hash>(&key);
     cx.track_element_expiry(&key);

@@ -36,7 +36,7 @@ pub(super) const HINCRBYFLOAT: Command = Command {
         "Increments the value of a field by a floating-point number.",
     )
     .args(&[key("key").access(KeyAccess::UPDATE), string("field"), double("increment")])
-    .differs(
+    .redis_difference(
         "Uses exact decimal arithmetic, whereas Redis rounds to `long double`. Values are \
          limited to the range of a double.",
     )
@@ -61,7 +61,7 @@ fn hincrby(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     };
     let new = old.checked_add(increment).ok_or(OVERFLOW)?;
     hash.put(args.get(2), itoa::Buffer::new().format(new).as_bytes(), Expiry::Keep, &limits);
-    cx.changed(&key, EventClass::Hash, "hincrby");
+    cx.record_change(&key, EventClass::Hash, "hincrby");
     reply.integer(new);
     Ok(())
 }
@@ -81,7 +81,7 @@ fn hincrbyfloat(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) ->
     };
     let new = old.add(increment).ok_or(NAN_OR_INFINITY)?.format();
     hash.put(args.get(2), new.as_bytes(), Expiry::Keep, &limits);
-    cx.changed(&key, EventClass::Hash, "hincrbyfloat");
+    cx.record_change(&key, EventClass::Hash, "hincrbyfloat");
     reply.bulk(new.as_bytes());
     Ok(())
 }

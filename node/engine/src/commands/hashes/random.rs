@@ -11,7 +11,7 @@ use crate::error::{OUT_OF_RANGE, REPLY_TOO_LARGE, Result, SYNTAX};
 use crate::spec::{Group, Spec, block, integer, key, token};
 use crate::types::Element;
 
-/// HRANDFIELD key [count [WITHVALUES]]
+/// `HRANDFIELD key [count [WITHVALUES]]`
 pub(super) const HRANDFIELD: Command = Command {
     spec: Spec::new("hrandfield", Group::Hash, "6.2.0", "Returns random fields of a hash.")
         .tips(&["nondeterministic_output"])
@@ -20,7 +20,9 @@ pub(super) const HRANDFIELD: Command = Command {
             block("options", &[integer("count"), token("withvalues", "WITHVALUES").optional()])
                 .optional(),
         ])
-        .differs("A negative count fails if the reply would exceed the maximum string length.")
+        .redis_difference(
+            "A negative count fails if the reply would exceed the maximum string length.",
+        )
         .complexity("O(N) where N is the number of fields returned"),
     run: Run::Read(hrandfield),
 };
@@ -36,7 +38,7 @@ fn hrandfield(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         elements::write_or_null(reply, field.map(|(field, _)| field));
         return Ok(());
     };
-    let count = options::signed(count)?;
+    let count = options::negatable_integer(count)?;
     let with_values = match args.len() {
         3 => false,
         4 if options::is(args.get(3), "withvalues") => true,
@@ -60,8 +62,8 @@ fn hrandfield(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         let indexes = (0..count).map(|_| cx.random_below(fields.len())).collect::<Vec<_>>();
         (indexes, elements::repeated_bytes_max(cx.settings()))
     } else {
-        let below = |bound| cx.random_below(bound);
-        (elements::sample_indexes(fields.len(), count as usize, below), usize::MAX)
+        let random_below = |bound| cx.random_below(bound);
+        (elements::sample_indexes(fields.len(), count as usize, random_below), usize::MAX)
     };
     let count = indexes.len();
     write(reply, fields.at(indexes.into_iter()), count, with_values, max_bytes)
@@ -77,10 +79,10 @@ fn write<'a>(
     max_bytes: usize,
 ) -> Result {
     let start = reply.mark();
-    let paired = with_values && reply.is_resp3();
-    reply.array(if with_values && !paired { count * 2 } else { count });
+    let is_nested = with_values && reply.is_resp3();
+    reply.array(if with_values && !is_nested { count * 2 } else { count });
     for (field, value) in pairs {
-        if paired {
+        if is_nested {
             reply.array(2);
         }
         elements::write(reply, field);

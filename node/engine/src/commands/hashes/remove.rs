@@ -12,7 +12,7 @@ use crate::error::Result;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key, string};
 use crate::types::Hash;
 
-/// HDEL key field [field …]
+/// `HDEL key field [field …]`
 pub(super) const HDEL: Command = Command {
     spec: Spec::new("hdel", Group::Hash, "2.0.0", "Deletes fields and returns the number deleted.")
         .args(&[key("key").access(KeyAccess::DELETE_PART), string("field").multiple()])
@@ -21,7 +21,7 @@ pub(super) const HDEL: Command = Command {
     run: Run::Write(hdel),
 };
 
-/// HGETDEL key FIELDS numfields field [field …]
+/// `HGETDEL key FIELDS numfields field [field …]`
 pub(super) const HGETDEL: Command = Command {
     spec: Spec::new(
         "hgetdel",
@@ -42,7 +42,7 @@ fn hdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         None => 0,
     };
     if removed > 0 {
-        cx.changed(&key, EventClass::Hash, "hdel");
+        cx.record_change(&key, EventClass::Hash, "hdel");
         cx.remove_if_empty::<Hash>(&key);
     }
     reply.count(removed);
@@ -63,7 +63,7 @@ fn hgetdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         removed |= hash.as_deref_mut().is_some_and(|hash| hash.remove(field));
     }
     if removed {
-        cx.changed(&key, EventClass::Hash, "hdel");
+        cx.record_change(&key, EventClass::Hash, "hdel");
         cx.remove_if_empty::<Hash>(&key);
     }
     Ok(())

@@ -9,7 +9,7 @@ use crate::context::ReadCx;
 use crate::error::Result;
 use crate::spec::{Group, token};
 
-/// HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]
+/// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 pub(super) const HSCAN: Command = Command {
     spec: scanning::spec("hscan", Group::Hash, "Iterates over the fields of a hash.").args(&[
         scanning::KEY,
@@ -28,17 +28,18 @@ fn hscan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         return Ok(());
     };
     let mut with_values = true;
-    let scan = ScanOptions::parse_with(&args, 3, |word| {
-        let novalues = options::is(word, "novalues");
+    let scan = ScanOptions::parse_with(&args, 3, |arg| {
+        let novalues = options::is(arg, "novalues");
         with_values &= !novalues;
         novalues
     })?;
     let hash = fields.hash();
-    let (range, next) = elements::scan_range(cursor, scan.count, hash.len(), hash.is_compact());
+    let (range, next_cursor) =
+        elements::scan_range(cursor, scan.count, hash.len(), hash.is_compact());
     let found = fields
         .between(range)
         .filter(|(field, _)| field.with_bytes(|text| scan.matches(text)))
         .map(|(field, value)| (field, with_values.then_some(value)));
-    scanning::write(reply, next, found);
+    scanning::write(reply, next_cursor, found);
     Ok(())
 }

@@ -11,7 +11,7 @@ use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
 use crate::spec::{Flags, Group, KeyAccess, Spec, block, key, string};
 
-/// HSET key field value [field value …]
+/// `HSET key field value [field value …]`
 pub(super) const HSET: Command = Command {
     spec: Spec::new("hset", Group::Hash, "2.0.0", "Sets fields and returns the number added.")
         .args(&[
@@ -23,7 +23,7 @@ pub(super) const HSET: Command = Command {
     run: Run::Write(hset),
 };
 
-/// HMSET key field value [field value …]
+/// `HMSET key field value [field value …]`
 pub(super) const HMSET: Command = Command {
     spec: Spec::new("hmset", Group::Hash, "2.0.0", "Sets fields. Superseded by HSET.")
         .args(&[
@@ -67,9 +67,9 @@ fn set_all(cx: &mut WriteCx<'_>, args: &Args<'_>, name: &str) -> Result<usize> {
     hash.reserve(args.from(2), &limits);
     let added = (2..args.len())
         .step_by(2)
-        .filter(|&at| hash.insert(args.get(at), args.get(at + 1), &limits))
+        .filter(|&index| hash.insert(args.get(index), args.get(index + 1), &limits))
         .count();
-    cx.changed(&key, EventClass::Hash, "hset");
+    cx.record_change(&key, EventClass::Hash, "hset");
     Ok(added)
 }
 
@@ -80,7 +80,7 @@ fn hsetnx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let added = !hash.at(now_ms).contains(args.get(2));
     if added {
         hash.insert(args.get(2), args.get(3), &limits);
-        cx.changed(&key, EventClass::Hash, "hset");
+        cx.record_change(&key, EventClass::Hash, "hset");
     }
     reply.count(usize::from(added));
     Ok(())

@@ -6,7 +6,7 @@ use crate::commands::field_expiry::reply_ttls;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::types::Hash;
 
-/// HTTL key FIELDS numfields field [field …]
+/// `HTTL key FIELDS numfields field [field …]`
 pub(super) const HTTL: Command = Command {
     spec: Spec::new("httl", Group::Hash, "7.4.0", "Returns the TTL of hash fields in seconds.")
         .tips(&["nondeterministic_output"])
@@ -14,11 +14,13 @@ pub(super) const HTTL: Command = Command {
         .complexity(COMPLEXITY)
         .flags(Flags::FAST),
     run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Hash>(cx, args, reply, |at, now| (at - now).div_ceil(1000))
+        reply_ttls::<Hash>(cx, args, reply, |expire_at_ms, now_ms| {
+            (expire_at_ms - now_ms).div_ceil(1000)
+        })
     }),
 };
 
-/// HPTTL key FIELDS numfields field [field …]
+/// `HPTTL key FIELDS numfields field [field …]`
 pub(super) const HPTTL: Command = Command {
     spec: Spec::new(
         "hpttl",
@@ -30,10 +32,12 @@ pub(super) const HPTTL: Command = Command {
     .args(&[key("key").access(KeyAccess::READ), FIELDS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| reply_ttls::<Hash>(cx, args, reply, |at, now| at - now)),
+    run: Run::Read(|cx, args, reply| {
+        reply_ttls::<Hash>(cx, args, reply, |expire_at_ms, now_ms| expire_at_ms - now_ms)
+    }),
 };
 
-/// HEXPIRETIME key FIELDS numfields field [field …]
+/// `HEXPIRETIME key FIELDS numfields field [field …]`
 pub(super) const HEXPIRETIME: Command = Command {
     spec: Spec::new(
         "hexpiretime",
@@ -45,11 +49,11 @@ pub(super) const HEXPIRETIME: Command = Command {
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
     run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Hash>(cx, args, reply, |at, _| at.div_ceil(1000))
+        reply_ttls::<Hash>(cx, args, reply, |expire_at_ms, _| expire_at_ms.div_ceil(1000))
     }),
 };
 
-/// HPEXPIRETIME key FIELDS numfields field [field …]
+/// `HPEXPIRETIME key FIELDS numfields field [field …]`
 pub(super) const HPEXPIRETIME: Command = Command {
     spec: Spec::new(
         "hpexpiretime",
@@ -60,7 +64,9 @@ pub(super) const HPEXPIRETIME: Command = Command {
     .args(&[key("key").access(KeyAccess::READ), FIELDS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| reply_ttls::<Hash>(cx, args, reply, |at, _| at)),
+    run: Run::Read(|cx, args, reply| {
+        reply_ttls::<Hash>(cx, args, reply, |expire_at_ms, _| expire_at_ms)
+    }),
 };
 
 const COMPLEXITY: &str = "O(N) where N is the number of specified fields";

@@ -13,7 +13,7 @@ use crate::keyspace::StringRef;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key, string};
 use crate::types::hyperloglog::{self, HyperLogLog, RegisterEncoding, Union};
 
-/// PFADD key [element …]
+/// `PFADD key [element …]`
 pub(super) const PFADD: Command = Command {
     spec: Spec::new("pfadd", Group::HyperLogLog, "2.8.9", "Adds elements to a HyperLogLog.")
         .args(&[key("key").access(KeyAccess::INSERT), string("element").multiple().optional()])
@@ -22,7 +22,7 @@ pub(super) const PFADD: Command = Command {
     run: Run::Write(pfadd),
 };
 
-/// PFMERGE destkey [sourcekey …]
+/// `PFMERGE destkey [sourcekey …]`
 pub(super) const PFMERGE: Command = Command {
     spec: Spec::new("pfmerge", Group::HyperLogLog, "2.8.9", "Merges HyperLogLogs into one.")
         .args(&[
@@ -31,7 +31,7 @@ pub(super) const PFMERGE: Command = Command {
         ])
         .complexity("O(N) for N sources")
         .flags(Flags::DENYOOM)
-        .growth(Growth::Selects),
+        .growth(Growth::SubsetOfSources),
     run: Run::Write(pfmerge),
 };
 
@@ -55,7 +55,7 @@ fn pfadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         }
     };
     if updated {
-        cx.changed(&key, EventClass::String, "pfadd");
+        cx.record_change(&key, EventClass::String, "pfadd");
     }
     reply.integer(i64::from(updated));
     Ok(())
@@ -94,7 +94,7 @@ fn pfmerge(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     cx.charge(sketch.as_bytes().len().saturating_sub(cx.string(&key)?.map_or(0, StringRef::len)))?;
     store(cx, &key, &sketch)?;
     // As in Redis, a merge publishes the `pfadd` event.
-    cx.changed(&key, EventClass::String, "pfadd");
+    cx.record_change(&key, EventClass::String, "pfadd");
     reply.ok();
     Ok(())
 }

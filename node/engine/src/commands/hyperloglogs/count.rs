@@ -14,7 +14,7 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::types::hyperloglog::{self, Union};
 use crate::version::REDIS_REPLAY;
 
-/// PFCOUNT key [key …]
+/// `PFCOUNT key [key …]`
 pub(super) const PFCOUNT: Command = Command {
     spec: Spec::new(
         "pfcount",
@@ -23,7 +23,9 @@ pub(super) const PFCOUNT: Command = Command {
         "Returns the estimated cardinality of the union of HyperLogLogs.",
     )
     .args(&[key("key").multiple()])
-    .differs("Read-only: the estimate is not cached in the value, so its bytes do not change.")
+    .redis_difference(
+        "Read-only: the estimate is not cached in the value, so its bytes do not change.",
+    )
     .complexity("O(1) for one key, O(N) for N keys"),
     run: Run::Read(pfcount),
 };
@@ -44,7 +46,7 @@ fn cache_count(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> 
     if let Some(string) = cx.string(&key)? {
         let count = read(string)?.count()?;
         hyperloglog::cache_count(cx.grow_string(&key, 0)?, count);
-        cx.changed(&key, EventClass::String, "pfcount");
+        cx.record_change(&key, EventClass::String, "pfcount");
     }
     reply.ok();
     Ok(())

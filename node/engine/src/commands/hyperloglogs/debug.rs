@@ -49,34 +49,36 @@ const NOT_SPARSE: CommandError = CommandError::fixed("ERR HLL encoding is not sp
 
 fn pfdebug(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 2);
-    let found = read(cx.string(&key)?.ok_or(MISSING)?)?;
-    let encoding = found.encoding();
+    let sketch = read(cx.string(&key)?.ok_or(MISSING)?)?;
+    let encoding = sketch.encoding();
     match args.get(1) {
-        word if options::is(word, "getreg") => {
-            let registers = HyperLogLog::copy_of(found);
+        subcommand if options::is(subcommand, "getreg") => {
+            let registers = HyperLogLog::copy_of(sketch);
             let registers = make_dense(cx, &key, registers)?;
             reply.array(REGISTERS);
             hyperloglog::dense_registers(registers.as_bytes())
                 .for_each(|value| reply.integer(i64::from(value)));
         }
-        word if options::is(word, "decode") => {
+        subcommand if options::is(subcommand, "decode") => {
             if encoding != RegisterEncoding::Sparse {
                 return Err(NOT_SPARSE);
             }
-            reply.bulk(decode(found)?.as_bytes());
+            reply.bulk(decode(sketch)?.as_bytes());
         }
-        word if options::is(word, "encoding") => reply.simple(match encoding {
+        subcommand if options::is(subcommand, "encoding") => reply.simple(match encoding {
             RegisterEncoding::Dense => "dense",
             RegisterEncoding::Sparse => "sparse",
         }),
-        word if options::is(word, "todense") => {
-            let registers = HyperLogLog::copy_of(found);
+        subcommand if options::is(subcommand, "todense") => {
+            let registers = HyperLogLog::copy_of(sketch);
             make_dense(cx, &key, registers)?;
             reply.integer(i64::from(encoding == RegisterEncoding::Sparse));
         }
-        word => {
-            let word = String::from_utf8_lossy(word);
-            return Err(CommandError::text(format!("ERR Unknown PFDEBUG subcommand '{word}'")));
+        subcommand => {
+            let subcommand = String::from_utf8_lossy(subcommand);
+            return Err(CommandError::text(format!(
+                "ERR Unknown PFDEBUG subcommand '{subcommand}'"
+            )));
         }
     }
     Ok(())
@@ -88,7 +90,7 @@ fn make_dense(cx: &mut WriteCx<'_>, key: &Key<'_>, mut value: HyperLogLog) -> Re
         value.make_dense()?;
         store(cx, key, &value)?;
         // Replicas must apply the conversion too.
-        cx.changed_silently();
+        cx.record_silent_change();
     }
     Ok(value)
 }
@@ -99,13 +101,13 @@ fn decode(value: HyperLogLogRef<'_>) -> Result<String, Corrupted> {
     let mut text = String::new();
     for run in value.runs() {
         let run = run?;
-        let gap = if text.is_empty() { "" } else { " " };
-        let written = match (run.value, run.bytes) {
-            (0, 1) => write!(text, "{gap}z:{}", run.len),
-            (0, _) => write!(text, "{gap}Z:{}", run.len),
-            (value, _) => write!(text, "{gap}v:{value},{}", run.len),
+        let separator = if text.is_empty() { "" } else { " " };
+        let result = match (run.value, run.bytes) {
+            (0, 1) => write!(text, "{separator}z:{}", run.len),
+            (0, _) => write!(text, "{separator}Z:{}", run.len),
+            (value, _) => write!(text, "{separator}v:{value},{}", run.len),
         };
-        written.expect("writing to a String cannot fail");
+        result.expect("writing to a String cannot fail");
     }
     Ok(text)
 }

@@ -37,8 +37,8 @@ fn read(string: StringRef<'_>) -> Result<HyperLogLogRef<'_>> {
 }
 
 /// Stores a modified `HyperLogLog`, preserving the key's TTL.
-fn store(cx: &mut WriteCx<'_>, key: &Key<'_>, changed: &HyperLogLog) -> Result {
-    let bytes = changed.as_bytes();
+fn store(cx: &mut WriteCx<'_>, key: &Key<'_>, sketch: &HyperLogLog) -> Result {
+    let bytes = sketch.as_bytes();
     cx.put_text(key, bytes, Expiry::Keep);
     // The length is already right. This call makes `OBJECT ENCODING` report a string modified in
     // place.

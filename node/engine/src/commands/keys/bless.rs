@@ -23,19 +23,20 @@ pub(super) const BLESS: Command = Command {
     run: Run::Container(&[CLEAR, GET, SCAN, SET]),
 };
 
-const FLAG: Arg = token("no-evict", "NO-EVICT");
+const NO_EVICT: Arg = token("no-evict", "NO-EVICT");
 
-const CHANGED: &[Arg] = &[key("key").access(KeyAccess::MODIFY), FLAG];
+const SET_OR_CLEAR_ARGS: &[Arg] = &[key("key").access(KeyAccess::MODIFY), NO_EVICT];
 
-const fn change(name: &'static str, summary: &'static str) -> Spec {
+const fn set_or_clear_spec(name: &'static str, summary: &'static str) -> Spec {
     Spec::new(name, Group::Generic, "8.12.0", summary)
-        .sub_args(CHANGED)
+        .sub_args(SET_OR_CLEAR_ARGS)
         .categories(Categories::DANGEROUS)
 }
 
 /// BLESS CLEAR key NO-EVICT
 const CLEAR: Command = Command {
-    spec: change("clear", "Removes a key's protection from eviction.").flags(Flags::FAST),
+    spec: set_or_clear_spec("clear", "Removes a key's protection from eviction.")
+        .flags(Flags::FAST),
     run: Run::Write(|cx, args, reply| bless(cx, &args, reply, false)),
 };
 
@@ -47,11 +48,11 @@ const GET: Command = Command {
     run: Run::Read(get),
 };
 
-/// BLESS SCAN cursor NO-EVICT [COUNT count]
+/// `BLESS SCAN cursor NO-EVICT [COUNT count]`
 const SCAN: Command = Command {
     spec: Spec::new("scan", Group::Generic, "8.12.0", "Iterates over the protected keys.")
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
-        .sub_args(&[integer("cursor"), FLAG, integer("count").after("COUNT").optional()])
+        .sub_args(&[integer("cursor"), NO_EVICT, integer("count").after("COUNT").optional()])
         .complexity(
             "O(1) for every call. O(N) for a complete iteration, where N is the number of keys.",
         ),
@@ -60,9 +61,9 @@ const SCAN: Command = Command {
 
 /// BLESS SET key NO-EVICT
 const SET: Command = Command {
-    spec: change("set", "Protects a key from eviction.")
+    spec: set_or_clear_spec("set", "Protects a key from eviction.")
         .flags(Flags::DENYOOM.or(Flags::FAST))
-        .differs(
+        .redis_difference(
             "If only protected keys remain, writes are rejected at `maxmemory`, whereas Redis \
          allows 25% more.",
         ),
@@ -72,8 +73,8 @@ const SET: Command = Command {
 /// Number of keys that `BLESS SCAN` examines without a `COUNT` option.
 const DEFAULT_SCAN_COUNT: usize = 1024;
 
-fn check_flag(word: &[u8]) -> Result {
-    if is(word, "no-evict") { Ok(()) } else { Err(SYNTAX) }
+fn check_flag(arg: &[u8]) -> Result {
+    if is(arg, "no-evict") { Ok(()) } else { Err(SYNTAX) }
 }
 
 fn bless(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, blessed: bool) -> Result {
@@ -85,7 +86,7 @@ fn bless(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, blessed:
     cx.entry(&key).ok_or(NO_SUCH_KEY)?;
     let has_changed = cx.bless(&key, blessed);
     if has_changed {
-        cx.changed(&key, EventClass::Generic, if blessed { "bless" } else { "unbless" });
+        cx.record_change(&key, EventClass::Generic, if blessed { "bless" } else { "unbless" });
     }
     reply.integer(i64::from(has_changed));
     Ok(())
@@ -101,7 +102,7 @@ fn get(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 fn scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let from = cursor(args.get(2))?;
+    let start_cursor = cursor(args.get(2))?;
     check_flag(args.get(3))?;
     let count = match args.len() {
         4 => DEFAULT_SCAN_COUNT,
@@ -111,14 +112,15 @@ fn scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         }
         _ => return Err(SYNTAX),
     };
-    let (mut found, mut next) = (Vec::new(), 0);
+    let (mut keys, mut next_cursor) = (Vec::new(), 0);
     if cx.database().blessed_len() > 0 {
-        next = cx.database().scan(from, count, cx.keyspace().hasher(), &mut |entry| {
-            if entry.is_blessed() && cx.is_live(entry) {
-                found.push(entry.key());
-            }
-        });
+        next_cursor =
+            cx.database().scan(start_cursor, count, cx.keyspace().hasher(), &mut |entry| {
+                if entry.is_blessed() && cx.is_live(entry) {
+                    keys.push(entry.key());
+                }
+            });
     }
-    write_page(reply, next, &found);
+    write_page(reply, next_cursor, &keys);
     Ok(())
 }

@@ -25,7 +25,7 @@ use crate::context::ReadCx;
 use crate::error::{CommandError, INVALID_CURSOR, Result, SLOT_MIGRATING, SYNTAX};
 use crate::spec::{Categories, Group, KeyAccess, KeySpec, Spec, integer, pattern, string};
 
-/// CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]
+/// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`
 pub(super) const CLUSTERSCAN: Command = Command {
     spec: Spec::new(
         "clusterscan",
@@ -49,7 +49,7 @@ pub(super) const CLUSTERSCAN: Command = Command {
 
 const BAD_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 const SLOT_TWICE: CommandError = CommandError::fixed("ERR SLOT option can only be specified once");
-const OTHER_SLOT: CommandError = CommandError::fixed("ERR Cursor slot mismatch");
+const SLOT_MISMATCH: CommandError = CommandError::fixed("ERR Cursor slot mismatch");
 
 /// A hash tag that maps to slot 0, written as six octal digits.
 const TAG_OF_0: u32 = 0o242_353;
@@ -64,7 +64,7 @@ const TAG_BITS: [u32; 14] = [
 /// Returns a number whose six octal digits form a hash tag for `slot`.
 fn tag(slot: u16) -> u32 {
     let bits = TAG_BITS.iter().enumerate().filter(|(bit, _)| slot >> bit & 1 == 1);
-    bits.fold(TAG_OF_0, |tag, (_, flipped)| tag ^ flipped)
+    bits.fold(TAG_OF_0, |tag, (_, mask)| tag ^ mask)
 }
 
 fn slot_start_cursor(slot: u16) -> String {
@@ -79,46 +79,46 @@ fn parse_cursor(cursor: &[u8]) -> Option<(&str, u64)> {
 }
 
 fn cluster_scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let mut only = None;
-    let filter = Filter::parse(&args, |word, value| {
-        if !is(word, "slot") {
+    let mut slot_option = None;
+    let filter = Filter::parse(&args, |arg, value| {
+        if !is(arg, "slot") {
             return Err(SYNTAX);
         }
-        if only.is_some() {
+        if slot_option.is_some() {
             return Err(SLOT_TWICE);
         }
         let slot = parse_integer(value).ok().and_then(|number| u16::try_from(number).ok());
-        only = Some(slot.and_then(Slot::new).ok_or(BAD_SLOT)?.number());
+        slot_option = Some(slot.and_then(Slot::new).ok_or(BAD_SLOT)?.number());
         Ok(())
     })?;
-    let mut found = Vec::new();
-    let next = step(cx, args.get(1), &filter, only, &mut found)?;
+    let mut keys = Vec::new();
+    let next = scan_step(cx, args.get(1), &filter, slot_option, &mut keys)?;
     reply.array(2);
     reply.bulk(next.as_deref().unwrap_or("0").as_bytes());
-    reply.array(found.len());
-    found.iter().for_each(|key| reply.bulk(key));
+    reply.array(keys.len());
+    keys.iter().for_each(|key| reply.bulk(key));
     Ok(())
 }
 
 /// Collects keys from the cursor's slot. Returns the next cursor, or `None` when the scan is
 /// complete.
-fn step<'e>(
+fn scan_step<'e>(
     cx: &ReadCx<'e>,
     cursor: &[u8],
     filter: &Filter<'_>,
-    only: Option<u16>,
-    found: &mut Vec<&'e [u8]>,
+    slot_option: Option<u16>,
+    keys: &mut Vec<&'e [u8]>,
 ) -> Result<Option<String>> {
-    let matching = filter.pattern.and_then(slot_of_pattern).map(Slot::number);
-    let first = only.max(matching).unwrap_or(0);
-    let last = only.into_iter().chain(matching).min().unwrap_or(SLOT_COUNT as u16 - 1);
+    let pattern_slot = filter.pattern.and_then(slot_of_pattern).map(Slot::number);
+    let first = slot_option.max(pattern_slot).unwrap_or(0);
+    let last = slot_option.into_iter().chain(pattern_slot).min().unwrap_or(SLOT_COUNT as u16 - 1);
     if cursor == b"0" {
         return Ok((first <= last).then(|| slot_start_cursor(first)));
     }
     let (layout, position) = parse_cursor(cursor).ok_or(INVALID_CURSOR)?;
     let slot = Slot::of_key(cursor);
-    if only.is_some_and(|only| only != slot.number()) {
-        return Err(OTHER_SLOT);
+    if slot_option.is_some_and(|slot_option| slot_option != slot.number()) {
+        return Err(SLOT_MISMATCH);
     }
     if !cx.keyspace().slots().serves(slot) {
         return Err(SLOT_MIGRATING);
@@ -132,13 +132,19 @@ fn step<'e>(
     // Positions are key hashes, so they are valid on every node with the same hash seed.
     let hasher = cx.keyspace().hasher();
     let local_layout = format!("{:08x}", hasher.hash(b"clusterscan") >> 32);
-    let from = if layout == local_layout { position } else { 0 };
-    let mut left = filter.count;
-    let next = cx.database().scan_slot(slot.index(), from, &mut left, hasher, &mut |entry| {
-        if filter.matches(entry) && cx.is_live(entry) {
-            found.push(entry.key());
-        }
-    });
+    let start_position = if layout == local_layout { position } else { 0 };
+    let mut remaining = filter.count;
+    let next = cx.database().scan_slot(
+        slot.index(),
+        start_position,
+        &mut remaining,
+        hasher,
+        &mut |entry| {
+            if filter.matches(entry) && cx.is_live(entry) {
+                keys.push(entry.key());
+            }
+        },
+    );
     Ok(match next {
         Some(position) => Some(format!("{local_layout}-{{{:06o}}}-{position}", tag(slot.number()))),
         None if slot.number() == last => None,

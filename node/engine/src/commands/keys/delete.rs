@@ -12,7 +12,7 @@ use crate::prefetch::PREFETCH_BATCH;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::types::{Hash, Set};
 
-/// DEL key [key …]
+/// `DEL key [key …]`
 pub(super) const DEL: Command = Command {
     spec: Spec::new("del", Group::Generic, "1.0.0", "Deletes keys.")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
@@ -21,7 +21,7 @@ pub(super) const DEL: Command = Command {
     run: Run::Write(del),
 };
 
-/// UNLINK key [key …]
+/// `UNLINK key [key …]`
 pub(super) const UNLINK: Command = Command {
     spec: Spec::new("unlink", Group::Generic, "4.0.0", "Deletes keys, like DEL.")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
@@ -32,7 +32,7 @@ pub(super) const UNLINK: Command = Command {
 
 /// Maximum number of hash fields or set members that one `quoris.expire` removes per key. This
 /// bounds the time to apply an entry. The leader proposes another for the rest.
-const PARTS_MAX: usize = 1000;
+const EXPIRED_ELEMENTS_MAX: usize = 1000;
 
 /// quoris.expire key [key …]
 ///
@@ -61,7 +61,7 @@ fn del(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     for index in 1..args.len() {
         let key = cx.key(&args, index);
         if cx.remove(&key) {
-            cx.changed(&key, EventClass::Generic, "del");
+            cx.record_change(&key, EventClass::Generic, "del");
             removed += 1;
         }
     }
@@ -76,11 +76,11 @@ fn expire_now(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
         if !cx.serves(&key) {
             continue;
         }
-        let is_gone = cx.delete_if_expired(&key);
-        let parts = !is_gone
-            && (cx.expire_elements::<Hash>(&key, core::iter::empty(), PARTS_MAX) > 0
-                || cx.expire_elements::<Set>(&key, core::iter::empty(), PARTS_MAX) > 0);
-        removed += usize::from(is_gone || parts);
+        let key_expired = cx.delete_if_expired(&key);
+        let elements_expired = !key_expired
+            && (cx.expire_elements::<Hash>(&key, core::iter::empty(), EXPIRED_ELEMENTS_MAX) > 0
+                || cx.expire_elements::<Set>(&key, core::iter::empty(), EXPIRED_ELEMENTS_MAX) > 0);
+        removed += usize::from(key_expired || elements_expired);
     }
     reply.count(removed);
     Ok(())
@@ -95,7 +95,7 @@ fn evict(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         cx.prefetch(&keys);
         for key in &keys {
             if cx.serves(key) && !cx.is_blessed(key) && cx.remove(key) {
-                cx.changed(key, EventClass::Evicted, "evicted");
+                cx.record_change(key, EventClass::Evicted, "evicted");
                 removed += 1;
             }
         }

@@ -21,12 +21,12 @@ pub(super) const DUMP: Command = Command {
     spec: Spec::new("dump", Group::Generic, "2.6.0", "Serializes a value for RESTORE.")
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ)])
-        .differs("Writes RDB version 11, which Redis 7.2 and later can load.")
+        .redis_difference("Writes RDB version 11, which Redis 7.2 and later can load.")
         .complexity("O(1) to access the key and additional O(N*M) to serialize it, where N is the number of Redis objects composing the value and M their average size."),
     run: Run::Read(dump),
 };
 
-/// RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
+/// `RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
 pub(super) const RESTORE: Command = Command {
     spec: Spec::new("restore", Group::Generic, "2.6.0", "Creates a key from a DUMP payload.")
         .args(&[
@@ -38,7 +38,7 @@ pub(super) const RESTORE: Command = Command {
             integer("seconds").after("IDLETIME").optional(),
             integer("frequency").after("FREQ").optional(),
         ])
-        .differs("`IDLETIME` and `FREQ` initialize access statistics that each node then tracks \
+        .redis_difference("`IDLETIME` and `FREQ` initialize access statistics that each node then tracks \
          independently.")
         .flags(Flags::DENYOOM)
         .categories(Categories::DANGEROUS)
@@ -47,7 +47,7 @@ pub(super) const RESTORE: Command = Command {
     run: Run::Write(restore),
 };
 
-/// RESTORE-ASKING key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
+/// `RESTORE-ASKING key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
 ///
 /// Sent by a Redis source node to the target of a slot migration.
 pub(super) const RESTORE_ASKING: Command = Command {
@@ -65,11 +65,11 @@ pub(super) const RESTORE_ASKING: Command = Command {
     run: Run::Write(restore),
 };
 
-/// RESTORE-CHUNKS key ttl chunks-key [REPLACE] [ABSTTL]
+/// `RESTORE-CHUNKS key ttl chunks-key [REPLACE] [ABSTTL]`
 ///
-/// `RESTORE` for a payload that does not fit into one request. The client first stores the payload in
-/// the hash `chunks-key`, in the fields `0`, `1`, ... The hash is deleted on success. Because it is an
-/// ordinary key of the same slot, an upload survives failover and slot migration.
+/// `RESTORE` for a payload that does not fit into one request. The client first stores the payload
+/// in the hash `chunks-key`, in the fields `0`, `1`, ... The hash is deleted on success. Because it
+/// is an ordinary key of the same slot, an upload survives failover and slot migration.
 pub(super) const RESTORE_CHUNKS: Command = Command {
     spec: Spec::new(
         "restore-chunks",
@@ -84,7 +84,7 @@ pub(super) const RESTORE_CHUNKS: Command = Command {
         token("replace", "REPLACE").optional(),
         token("absttl", "ABSTTL").optional(),
     ])
-    .differs("Not in Redis: `cluster-cli restore` and `import` use it for large values.")
+    .redis_difference("Not in Redis: `cluster-cli restore` and `import` use it for large values.")
     .categories(Categories::DANGEROUS)
     .min_engine_version(BACKUP_COMMANDS)
     .complexity("O(N) where N is the size of the payload.")
@@ -93,7 +93,7 @@ pub(super) const RESTORE_CHUNKS: Command = Command {
 };
 
 const MISSING_CHUNKS: CommandError = CommandError::fixed("ERR chunks of the payload are missing");
-const BUSY: CommandError = CommandError::fixed("BUSYKEY Target key name already exists.");
+const BUSY_KEY: CommandError = CommandError::fixed("BUSYKEY Target key name already exists.");
 const INVALID_TTL: CommandError = CommandError::fixed("ERR Invalid TTL value, must be >= 0");
 const INVALID_IDLETIME: CommandError =
     CommandError::fixed("ERR Invalid IDLETIME value, must be >= 0");
@@ -114,7 +114,7 @@ fn dump(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 #[derive(Default)]
 struct Options {
     replace: bool,
-    absolute: bool,
+    is_absolute_ttl: bool,
     idle_seconds: Option<u64>,
     frequency: Option<u8>,
 }
@@ -122,21 +122,21 @@ struct Options {
 impl Options {
     fn parse(args: &Args<'_>) -> Result<Options> {
         let mut options = Options::default();
-        let mut at = 4;
-        while let Some(word) = args.try_get(at) {
-            at += 1;
-            if is(word, "replace") {
+        let mut index = 4;
+        while let Some(arg) = args.try_get(index) {
+            index += 1;
+            if is(arg, "replace") {
                 options.replace = true;
-            } else if is(word, "absttl") {
-                options.absolute = true;
-            } else if is(word, "idletime") && options.frequency.is_none() && at < args.len() {
-                let seconds = u64::try_from(parse_integer(args.get(at))?);
+            } else if is(arg, "absttl") {
+                options.is_absolute_ttl = true;
+            } else if is(arg, "idletime") && options.frequency.is_none() && index < args.len() {
+                let seconds = u64::try_from(parse_integer(args.get(index))?);
                 options.idle_seconds = Some(seconds.map_err(|_| INVALID_IDLETIME)?);
-                at += 1;
-            } else if is(word, "freq") && options.idle_seconds.is_none() && at < args.len() {
-                let frequency = u8::try_from(parse_integer(args.get(at))?);
+                index += 1;
+            } else if is(arg, "freq") && options.idle_seconds.is_none() && index < args.len() {
+                let frequency = u8::try_from(parse_integer(args.get(index))?);
                 options.frequency = Some(frequency.map_err(|_| INVALID_FREQ)?);
-                at += 1;
+                index += 1;
             } else {
                 return Err(SYNTAX);
             }
@@ -149,7 +149,7 @@ fn restore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     let options = Options::parse(&args)?;
     let key = cx.key(&args, 1);
     if !options.replace && cx.entry(&key).is_some() {
-        return Err(BUSY);
+        return Err(BUSY_KEY);
     }
     let ttl = u64::try_from(parse_integer(args.get(2))?).map_err(|_| INVALID_TTL)?;
     let loaded = decode(cx, args.get(3))?;
@@ -165,7 +165,7 @@ fn restore_chunks(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
     let options = Options::parse(&args)?;
     let (key, chunks_key) = (cx.key(&args, 1), cx.key(&args, 3));
     if !options.replace && cx.entry(&key).is_some() {
-        return Err(BUSY);
+        return Err(BUSY_KEY);
     }
     let ttl = u64::try_from(parse_integer(args.get(2))?).map_err(|_| INVALID_TTL)?;
     let chunks = cx.get::<Hash>(&chunks_key)?.ok_or(MISSING_CHUNKS)?.at(cx.now_ms());
@@ -176,42 +176,42 @@ fn restore_chunks(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
     }
     let loaded = decode(cx, &payload)?;
     cx.remove(&chunks_key);
-    cx.changed(&chunks_key, EventClass::Generic, "del");
+    cx.record_change(&chunks_key, EventClass::Generic, "del");
     store(cx, &key, loaded, ttl, &options);
     reply.ok();
     Ok(())
 }
 
 fn decode(cx: &mut WriteCx<'_>, payload: &[u8]) -> Result<rdb::Loaded> {
-    let rebuild = ValueBuilder::new(cx.hasher());
-    let loaded = rdb::restore(payload, &rebuild, cx.budget());
-    let (loaded, expanded) = loaded.map_err(|error| match error {
+    let builder = ValueBuilder::new(cx.hasher());
+    let loaded = rdb::restore(payload, &builder, cx.budget());
+    let (loaded, expanded_bytes) = loaded.map_err(|error| match error {
         RdbError::TooLarge => OUT_OF_MEMORY,
         RdbError::Version(_) | RdbError::Checksum => BAD_VERSION_OR_CHECKSUM,
         _ => BAD_DATA,
     })?;
-    if matches!(&loaded.value, Value::Stream(stream) if !cx.supports(RESOURCE_LIMITS) && stream.is_irregular())
+    if matches!(&loaded.value, Value::Stream(stream) if !cx.supports(RESOURCE_LIMITS) && stream.needs_lenient_restore())
     {
         return Err(BAD_DATA);
     }
-    cx.charge(expanded)?;
+    cx.charge(expanded_bytes)?;
     Ok(loaded)
 }
 
 fn store(cx: &mut WriteCx<'_>, key: &Key<'_>, loaded: rdb::Loaded, ttl: u64, options: &Options) {
-    let expiry = match (ttl, options.absolute) {
+    let expiry = match (ttl, options.is_absolute_ttl) {
         (0, _) => Expiry::Clear,
         (at_ms, true) => Expiry::At(at_ms),
         (ttl, false) => Expiry::At((cx.stamp_ms() + ttl).min(i64::MAX as u64)),
     };
     if matches!(expiry, Expiry::At(at_ms) if at_ms <= cx.now_ms()) {
         if cx.remove(key) {
-            cx.changed(key, EventClass::Generic, "del");
+            cx.record_change(key, EventClass::Generic, "del");
         }
         return;
     }
     cx.put_as_new(key, loaded.value, expiry);
     cx.mark_raw(key, loaded.raw);
     cx.set_lru_or_lfu(key, options.idle_seconds, options.frequency);
-    cx.changed(key, EventClass::Generic, "restore");
+    cx.record_change(key, EventClass::Generic, "restore");
 }

@@ -7,7 +7,7 @@ use crate::context::ReadCx;
 use crate::error::Result;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 
-/// EXISTS key [key …]
+/// `EXISTS key [key …]`
 pub(super) const EXISTS: Command = Command {
     spec: Spec::new("exists", Group::Generic, "1.0.0", "Counts how many of the keys exist.")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
@@ -17,7 +17,7 @@ pub(super) const EXISTS: Command = Command {
     run: Run::Read(exists),
 };
 
-/// TOUCH key [key …]
+/// `TOUCH key [key …]`
 pub(super) const TOUCH: Command = Command {
     spec: Spec::new(
         "touch",

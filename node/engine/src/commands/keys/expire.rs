@@ -22,7 +22,7 @@ const CONDITION: Arg = one_of(
 
 const KEY: Arg = key("key").access(KeyAccess::MODIFY);
 
-/// EXPIRE key seconds [NX | XX | GT | LT]
+/// `EXPIRE key seconds [NX | XX | GT | LT]`
 pub(super) const EXPIRE: Command = Command {
     spec: Spec::new("expire", Group::Generic, "1.0.0", "Sets the TTL of a key in seconds.")
         .args(&[KEY, integer("seconds"), CONDITION])
@@ -30,7 +30,7 @@ pub(super) const EXPIRE: Command = Command {
     run: Run::Write(|cx, args, reply| expire(cx, args, reply, TimeUnit::Seconds, "expire")),
 };
 
-/// PEXPIRE key milliseconds [NX | XX | GT | LT]
+/// `PEXPIRE key milliseconds [NX | XX | GT | LT]`
 pub(super) const PEXPIRE: Command = Command {
     spec: Spec::new("pexpire", Group::Generic, "2.6.0", "Sets the TTL of a key in milliseconds.")
         .args(&[KEY, integer("milliseconds"), CONDITION])
@@ -38,7 +38,7 @@ pub(super) const PEXPIRE: Command = Command {
     run: Run::Write(|cx, args, reply| expire(cx, args, reply, TimeUnit::Milliseconds, "pexpire")),
 };
 
-/// EXPIREAT key unix-time-seconds [NX | XX | GT | LT]
+/// `EXPIREAT key unix-time-seconds [NX | XX | GT | LT]`
 pub(super) const EXPIREAT: Command = Command {
     spec: Spec::new(
         "expireat",
@@ -51,7 +51,7 @@ pub(super) const EXPIREAT: Command = Command {
     run: Run::Write(|cx, args, reply| expire(cx, args, reply, TimeUnit::UnixSeconds, "expireat")),
 };
 
-/// PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]
+/// `PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]`
 pub(super) const PEXPIREAT: Command = Command {
     spec: Spec::new(
         "pexpireat",
@@ -92,18 +92,18 @@ struct Conditions {
 impl Conditions {
     fn parse(args: &Args<'_>) -> Result<Conditions> {
         let mut conditions = Conditions::default();
-        for word in args.from(3) {
-            if is(word, "nx") {
+        for arg in args.from(3) {
+            if is(arg, "nx") {
                 conditions.nx = true;
-            } else if is(word, "xx") {
+            } else if is(arg, "xx") {
                 conditions.xx = true;
-            } else if is(word, "gt") {
+            } else if is(arg, "gt") {
                 conditions.gt = true;
-            } else if is(word, "lt") {
+            } else if is(arg, "lt") {
                 conditions.lt = true;
             } else {
-                let word = String::from_utf8_lossy(word);
-                return Err(CommandError::text(format!("ERR Unsupported option {word}")));
+                let arg = String::from_utf8_lossy(arg);
+                return Err(CommandError::text(format!("ERR Unsupported option {arg}")));
             }
         }
         if conditions.nx && (conditions.xx || conditions.gt || conditions.lt) {
@@ -113,7 +113,7 @@ impl Conditions {
     }
 
     /// A key without a TTL is treated as expiring later than any other.
-    fn hold(self, old: Option<u64>, new: i64) -> bool {
+    fn are_met(self, old: Option<u64>, new: i64) -> bool {
         !(self.nx && old.is_some()
             || self.xx && old.is_none()
             || self.gt && old.is_none_or(|old| new <= old as i64)
@@ -131,24 +131,25 @@ fn expire(
     let conditions = Conditions::parse(&args)?;
     let value = parse_integer(args.get(2))?;
     let at_ms =
-        unit.at_ms(value, cx.stamp_ms()).ok_or_else(|| CommandError::invalid_expire(name))?;
+        unit.to_unix_ms(value, cx.stamp_ms()).ok_or_else(|| CommandError::invalid_expire(name))?;
     let key = cx.key(&args, 1);
-    let holds = cx.entry(&key).is_some_and(|entry| conditions.hold(entry.expire_at_ms(), at_ms));
-    if holds {
-        set(cx, &key, at_ms);
+    let is_met =
+        cx.entry(&key).is_some_and(|entry| conditions.are_met(entry.expire_at_ms(), at_ms));
+    if is_met {
+        set_expire_time(cx, &key, at_ms);
     }
-    reply.integer(i64::from(holds));
+    reply.integer(i64::from(is_met));
     Ok(())
 }
 
 /// Sets the expiration time of an existing key. A time in the past deletes the key.
-fn set(cx: &mut WriteCx<'_>, key: &Key<'_>, at_ms: i64) {
+fn set_expire_time(cx: &mut WriteCx<'_>, key: &Key<'_>, at_ms: i64) {
     if at_ms <= cx.now_ms() as i64 {
         cx.remove(key);
-        cx.changed(key, EventClass::Generic, "del");
+        cx.record_change(key, EventClass::Generic, "del");
     } else {
         cx.set_expiry(key, Some(at_ms as u64));
-        cx.changed(key, EventClass::Generic, "expire");
+        cx.record_change(key, EventClass::Generic, "expire");
     }
 }
 
@@ -156,7 +157,7 @@ fn persist(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     let key = cx.key(&args, 1);
     let persisted = cx.persist(&key);
     if persisted {
-        cx.changed(&key, EventClass::Generic, "persist");
+        cx.record_change(&key, EventClass::Generic, "persist");
     }
     reply.integer(i64::from(persisted));
     Ok(())

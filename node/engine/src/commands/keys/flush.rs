@@ -19,7 +19,7 @@ pub const MODE: Arg =
 
 const CATEGORIES: Categories = Categories::KEYSPACE.or(Categories::DANGEROUS);
 
-/// FLUSHDB [ASYNC | SYNC]
+/// `FLUSHDB [ASYNC | SYNC]`
 pub(super) const FLUSHDB: Command = Command {
     spec: Spec::new("flushdb", Group::Server, "1.0.0", "Removes all keys of the database.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
@@ -29,7 +29,7 @@ pub(super) const FLUSHDB: Command = Command {
     run: Run::Write(flushdb),
 };
 
-/// FLUSHALL [ASYNC | SYNC]
+/// `FLUSHALL [ASYNC | SYNC]`
 pub(super) const FLUSHALL: Command = Command {
     spec: Spec::new("flushall", Group::Server, "1.0.0", "Removes all keys of all databases.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
@@ -62,7 +62,7 @@ const FIRST_INVALID: CommandError = CommandError::fixed("ERR invalid first DB in
 const SWAP_DURING_MIGRATION: CommandError = CommandError::fixed(
     "ERR databases cannot be swapped while slots are migrating to or from this shard",
 );
-const NO_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
+const INVALID_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 const SECOND_INVALID: CommandError = CommandError::fixed("ERR invalid second DB index");
 
 /// Validates the optional `ASYNC` or `SYNC` argument at `mode_index`. The engine treats both the
@@ -71,8 +71,8 @@ const SECOND_INVALID: CommandError = CommandError::fixed("ERR invalid second DB 
 /// # Errors
 /// Returns a syntax error for any other or additional argument.
 pub fn check_mode(args: &Args<'_>, mode_index: usize) -> Result {
-    let known = args.from(mode_index).all(|arg| is(arg, "async") || is(arg, "sync"));
-    if known && args.len() <= mode_index + 1 { Ok(()) } else { Err(SYNTAX) }
+    let is_valid = args.from(mode_index).all(|arg| is(arg, "async") || is(arg, "sync"));
+    if is_valid && args.len() <= mode_index + 1 { Ok(()) } else { Err(SYNTAX) }
 }
 
 /// Rejects a flush while any slot is sealed. Its keys may already have been sent to the target, so
@@ -86,7 +86,7 @@ fn flushdb(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     check_no_sealed_slots(cx)?;
     let db = cx.db();
     cx.flush(db);
-    cx.flushed(Some(db));
+    cx.record_flush(Some(db));
     reply.ok();
     Ok(())
 }
@@ -95,7 +95,7 @@ fn flushall(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     check_mode(&args, 1)?;
     check_no_sealed_slots(cx)?;
     (0..cx.keyspace_mut().database_count()).for_each(|db| cx.flush(db));
-    cx.flushed(None);
+    cx.record_flush(None);
     reply.ok();
     Ok(())
 }
@@ -105,7 +105,7 @@ fn flush_slot(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
         return Err(UPGRADE_PENDING);
     }
     let number = parse_i64(args.get(1)).and_then(|number| u16::try_from(number).ok());
-    let slot = number.and_then(Slot::new).ok_or(NO_SLOT)?;
+    let slot = number.and_then(Slot::new).ok_or(INVALID_SLOT)?;
     if !cx.keyspace_mut().slots().serves(slot) {
         return Err(SLOT_MIGRATING);
     }
@@ -115,7 +115,7 @@ fn flush_slot(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
         for bytes in keys.collect::<Vec<_>>() {
             let key = cx.keyspace.key(&bytes);
             if cx.remove(&key) {
-                cx.changed(&key, EventClass::Generic, "del");
+                cx.record_change(&key, EventClass::Generic, "del");
             }
         }
     }
@@ -124,20 +124,20 @@ fn flush_slot(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
 }
 
 fn swapdb(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let one = int32(args.get(1)).map_err(|_| FIRST_INVALID)?;
-    let other = int32(args.get(2)).map_err(|_| SECOND_INVALID)?;
-    let number = |given: i32| {
-        let number = u16::try_from(given).ok().filter(|&n| n < cx.settings().databases);
+    let first = int32(args.get(1)).map_err(|_| FIRST_INVALID)?;
+    let second = int32(args.get(2)).map_err(|_| SECOND_INVALID)?;
+    let check_db = |value: i32| {
+        let number = u16::try_from(value).ok().filter(|&n| n < cx.settings().databases);
         number.ok_or(DB_OUT_OF_RANGE)
     };
-    let (one, other) = (number(one)?, number(other)?);
-    if one != other {
+    let (first, second) = (check_db(first)?, check_db(second)?);
+    if first != second {
         if cx.keyspace_mut().is_any_migrating() {
             return Err(SWAP_DURING_MIGRATION);
         }
-        cx.keyspace_mut().swap(one, other);
-        cx.flushed(Some(one));
-        cx.flushed(Some(other));
+        cx.keyspace_mut().swap(first, second);
+        cx.record_flush(Some(first));
+        cx.record_flush(Some(second));
     }
     reply.ok();
     Ok(())

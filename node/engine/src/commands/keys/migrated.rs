@@ -37,7 +37,7 @@ fn delete_migrated(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>)
         let Some(entry) = cx.entry(&key).filter(|_| cx.serves(&key)) else { continue };
         let digest = format!("{:032x}", entry_digest(cx.db(), entry, &mut buffer));
         if digest.as_bytes() == &args[index + 1] && cx.remove(&key) {
-            cx.changed(&key, EventClass::Generic, "del");
+            cx.record_change(&key, EventClass::Generic, "del");
             removed += 1;
         }
     }

@@ -65,7 +65,7 @@ const IDLETIME: Command = Command {
 const REFCOUNT: Command = Command {
     spec: Spec::new("refcount", Group::Generic, "2.2.3", "Returns the reference count of a value.")
         .tips(&["nondeterministic_output"])
-        .differs("Always 1, because values are never shared between keys.")
+        .redis_difference("Always 1, because values are never shared between keys.")
         .sub_args(&[key("key").access(KeyAccess::PEEK)]),
     run: Run::Read(refcount),
 };
@@ -101,15 +101,15 @@ fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
     help::write(reply, HELP_TEXT)
 }
 
-/// Calls `show` with the key's entry, or replies with null if the key does not exist.
+/// Calls `write` with the key's entry, or replies with null if the key does not exist.
 fn with_entry(
     cx: &ReadCx<'_>,
     args: &Args<'_>,
     reply: &mut Writer<'_>,
-    show: impl FnOnce(&Entry, &mut Writer<'_>) -> Result,
+    write: impl FnOnce(&Entry, &mut Writer<'_>) -> Result,
 ) -> Result {
     if let Some(entry) = cx.peek(&cx.key(args, 2)) {
-        return show(entry, reply);
+        return write(entry, reply);
     }
     reply.null();
     Ok(())

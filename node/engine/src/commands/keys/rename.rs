@@ -38,7 +38,7 @@ pub(super) const RENAMENX: Command = Command {
     run: Run::Write(renamenx),
 };
 
-/// COPY source destination [DB destination-db] [REPLACE]
+/// `COPY source destination [DB destination-db] [REPLACE]`
 pub(super) const COPY: Command = Command {
     spec: Spec::new("copy", Group::Generic, "6.2.0", "Copies a value to another key.")
         .args(&[
@@ -49,7 +49,7 @@ pub(super) const COPY: Command = Command {
         ])
         .flags(Flags::DENYOOM)
         .complexity("O(N) worst case for collections, where N is the number of nested items. O(1) for string values.")
-    .growth(Growth::Copies),
+    .growth(Growth::CopiesSource),
     run: Run::Write(copy),
 };
 
@@ -74,11 +74,11 @@ fn rename(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 fn renamenx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (from, to) = (cx.key(&args, 1), cx.key(&args, 2));
     cx.entry(&from).ok_or(NO_SUCH_KEY)?;
-    let free = cx.entry(&to).is_none();
-    if free {
+    let is_writable = cx.entry(&to).is_none();
+    if is_writable {
         rename_key(cx, &from, &to)?;
     }
-    reply.integer(i64::from(free));
+    reply.integer(i64::from(is_writable));
     Ok(())
 }
 
@@ -86,12 +86,12 @@ fn rename_key(cx: &mut WriteCx<'_>, from: &Key<'_>, to: &Key<'_>) -> Result {
     let growth = to.bytes.len().saturating_sub(from.bytes.len());
     cx.charge_retained(usize::from(growth > 0), growth)?;
     let entry = cx.take(from).expect("the caller checked that the key exists");
-    let (expiry, raw, blessed) = (expiry_of(&entry), entry.is_raw(), entry.is_blessed());
+    let (expiry, is_raw, is_blessed) = (expiry_of(&entry), entry.is_raw(), entry.is_blessed());
     cx.put_as_new(to, entry.into_value(), expiry);
-    cx.mark_raw(to, raw);
-    cx.bless(to, blessed);
-    cx.changed(from, EventClass::Generic, "rename_from");
-    cx.changed(to, EventClass::Generic, "rename_to");
+    cx.mark_raw(to, is_raw);
+    cx.bless(to, is_blessed);
+    cx.record_change(from, EventClass::Generic, "rename_from");
+    cx.record_change(to, EventClass::Generic, "rename_to");
     Ok(())
 }
 
@@ -101,16 +101,16 @@ fn expiry_of(entry: &Entry) -> Expiry {
 
 fn copy(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (mut db, mut replace) = (cx.db(), false);
-    let mut at = 3;
-    while let Some(word) = args.try_get(at) {
-        at += 1;
-        if is(word, "replace") {
+    let mut index = 3;
+    while let Some(arg) = args.try_get(index) {
+        index += 1;
+        if is(arg, "replace") {
             replace = true;
-        } else if is(word, "db")
-            && let Some(number) = args.try_get(at)
+        } else if is(arg, "db")
+            && let Some(number) = args.try_get(index)
         {
             db = database_number(cx, number)?;
-            at += 1;
+            index += 1;
         } else {
             return Err(SYNTAX);
         }
@@ -119,21 +119,21 @@ fn copy(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     if db == cx.db() && from.bytes == to.bytes {
         return Err(SAME_OBJECT);
     }
-    let free = replace || cx.in_database(db).entry(&to).is_none();
-    if free {
+    let is_writable = replace || cx.in_database(db).entry(&to).is_none();
+    if is_writable {
         cx.charge(cx.value(&from).map_or(0, logical_bytes))?;
     }
-    let Some((value, expiry)) = free.then(|| cx.copy_of(&from)).flatten() else {
+    let Some((value, expiry)) = is_writable.then(|| cx.copy_of(&from)).flatten() else {
         reply.integer(0);
         return Ok(());
     };
-    let raw = cx.entry(&from).is_some_and(Entry::is_raw);
-    let blessed = cx.entry(&from).is_some_and(Entry::is_blessed);
+    let is_raw = cx.entry(&from).is_some_and(Entry::is_raw);
+    let is_blessed = cx.entry(&from).is_some_and(Entry::is_blessed);
     let mut target = cx.in_database(db);
     target.put_as_new(&to, value, expiry);
-    target.mark_raw(&to, raw);
-    target.bless(&to, blessed);
-    target.changed(&to, EventClass::Generic, "copy_to");
+    target.mark_raw(&to, is_raw);
+    target.bless(&to, is_blessed);
+    target.record_change(&to, EventClass::Generic, "copy_to");
     reply.integer(1);
     Ok(())
 }
@@ -144,18 +144,18 @@ fn move_key(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
         return Err(SAME_OBJECT);
     }
     let key = cx.key(&args, 1);
-    let moves = cx.entry(&key).is_some() && cx.in_database(db).entry(&key).is_none();
-    if moves {
+    let can_move = cx.entry(&key).is_some() && cx.in_database(db).entry(&key).is_none();
+    if can_move {
         let entry = cx.take(&key).expect("the key exists");
-        let (expiry, raw, blessed) = (expiry_of(&entry), entry.is_raw(), entry.is_blessed());
+        let (expiry, is_raw, is_blessed) = (expiry_of(&entry), entry.is_raw(), entry.is_blessed());
         let mut target = cx.in_database(db);
         target.put(&key, entry.into_value(), expiry);
-        target.mark_raw(&key, raw);
-        target.bless(&key, blessed);
-        cx.changed(&key, EventClass::Generic, "move_from");
-        cx.in_database(db).changed(&key, EventClass::Generic, "move_to");
+        target.mark_raw(&key, is_raw);
+        target.bless(&key, is_blessed);
+        cx.record_change(&key, EventClass::Generic, "move_from");
+        cx.in_database(db).record_change(&key, EventClass::Generic, "move_to");
     }
-    reply.integer(i64::from(moves));
+    reply.integer(i64::from(can_move));
     Ok(())
 }
 

@@ -25,7 +25,7 @@ pub(super) const KEYS: Command = Command {
     run: Run::Read(keys),
 };
 
-/// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
+/// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub(super) const SCAN: Command = Command {
     spec: Spec::new("scan", Group::Generic, "2.8.0", "Iterates over the keys of the database.")
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
@@ -65,17 +65,17 @@ const RANDOM_KEYS_EXAMINED_MAX: usize = 4096;
 
 /// A pattern with a fixed `{tag}` before its first wildcard can only match keys of one slot.
 pub(super) fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
-    let special = |byte: &u8| matches!(byte, b'*' | b'?' | b'[' | b'\\');
+    let is_special = |byte: &u8| matches!(byte, b'*' | b'?' | b'[' | b'\\');
     let open = pattern.iter().position(|&byte| byte == b'{')?;
     let len = pattern[open + 1..].iter().position(|&byte| byte == b'}')?;
-    let fixed = &pattern[..open + len + 2];
-    (len > 0 && !fixed.iter().any(special)).then(|| Slot::of_key(fixed))
+    let prefix = &pattern[..open + len + 2];
+    (len > 0 && !prefix.iter().any(is_special)).then(|| Slot::of_key(prefix))
 }
 
 fn keys(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let pattern = args.get(1);
-    let (begun, mut len) = (reply.open(), 0);
-    let mut each = |entry: &Entry| {
+    let (array, mut len) = (reply.open(), 0);
+    let mut visit = |entry: &Entry| {
         if (pattern == b"*" || glob::matches(pattern, entry.key(), Case::Sensitive))
             && cx.is_live(entry)
         {
@@ -86,10 +86,10 @@ fn keys(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     };
     let hasher = cx.keyspace().hasher();
     let _ = match slot_of_pattern(pattern) {
-        Some(slot) => cx.database().walk_slot(slot, hasher, &mut each),
-        None => cx.database().walk(hasher, &mut each),
+        Some(slot) => cx.database().walk_slot(slot, hasher, &mut visit),
+        None => cx.database().walk(hasher, &mut visit),
     };
-    reply.close_array(begun, len);
+    reply.close_array(array, len);
     Ok(())
 }
 
@@ -102,23 +102,23 @@ pub(super) struct Filter<'a> {
 
 impl<'a> Filter<'a> {
     /// Parses the options after the cursor. Options that `SCAN` does not have are passed to
-    /// `other`.
+    /// `parse_extra`.
     pub(super) fn parse(
         args: &Args<'a>,
-        mut other: impl FnMut(&[u8], &[u8]) -> Result,
+        mut parse_extra: impl FnMut(&[u8], &[u8]) -> Result,
     ) -> Result<Filter<'a>> {
         let mut filter = Filter { pattern: None, kind: None, count: 10 };
-        for at in (2..args.len()).step_by(2) {
-            let (word, value) = (args.get(at), args.try_get(at + 1).ok_or(SYNTAX)?);
-            if is(word, "count") {
+        for index in (2..args.len()).step_by(2) {
+            let (arg, value) = (args.get(index), args.try_get(index + 1).ok_or(SYNTAX)?);
+            if is(arg, "count") {
                 let count = usize::try_from(parse_integer(value)?).ok();
                 filter.count = count.filter(|&count| count > 0).ok_or(SYNTAX)?;
-            } else if is(word, "match") {
+            } else if is(arg, "match") {
                 filter.pattern = Some(value).filter(|pattern| *pattern != b"*");
-            } else if is(word, "type") {
+            } else if is(arg, "type") {
                 filter.kind = Some(value);
             } else {
-                other(word, value)?;
+                parse_extra(arg, value)?;
             }
         }
         Ok(filter)
@@ -132,24 +132,25 @@ impl<'a> Filter<'a> {
 }
 
 fn scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let from = cursor(args.get(1))?;
+    let start_cursor = cursor(args.get(1))?;
     let filter = Filter::parse(&args, |_, _| Err(SYNTAX))?;
-    let mut found = Vec::new();
-    let next = cx.database().scan(from, filter.count, cx.keyspace().hasher(), &mut |entry| {
-        if filter.matches(entry) && cx.is_live(entry) {
-            found.push(entry.key());
-        }
-    });
-    write_page(reply, next, &found);
+    let mut keys = Vec::new();
+    let next_cursor =
+        cx.database().scan(start_cursor, filter.count, cx.keyspace().hasher(), &mut |entry| {
+            if filter.matches(entry) && cx.is_live(entry) {
+                keys.push(entry.key());
+            }
+        });
+    write_page(reply, next_cursor, &keys);
     Ok(())
 }
 
 /// Writes a scan reply: the next cursor and the keys.
-pub(super) fn write_page(reply: &mut Writer<'_>, next: u64, found: &[&[u8]]) {
+pub(super) fn write_page(reply: &mut Writer<'_>, next_cursor: u64, keys: &[&[u8]]) {
     reply.array(2);
-    reply.bulk(itoa::Buffer::new().format(next).as_bytes());
-    reply.array(found.len());
-    found.iter().for_each(|key| reply.bulk(key));
+    reply.bulk(itoa::Buffer::new().format(next_cursor).as_bytes());
+    reply.array(keys.len());
+    keys.iter().for_each(|key| reply.bulk(key));
 }
 
 fn randomkey(cx: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -169,8 +170,8 @@ fn random_entry<'e>(cx: &ReadCx<'e>) -> Option<&'e Entry> {
     }
     let (mut attempts, mut examined) = (0, 0);
     while attempts < RANDOM_ATTEMPTS_MAX && examined < RANDOM_KEYS_EXAMINED_MAX {
-        let mut below = |end| cx.random_below(end);
-        let chosen = database.choose(hasher, &mut below, &mut |entry| {
+        let mut random_below = |end| cx.random_below(end);
+        let chosen = database.random_entry(hasher, &mut random_below, &mut |entry| {
             examined += 1;
             cx.is_live(entry)
         });

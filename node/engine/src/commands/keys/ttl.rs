@@ -14,7 +14,9 @@ pub(super) const TTL: Command = Command {
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ)])
         .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, |at, now| (at - now + 500) / 1000)),
+    run: Run::Read(|cx, args, reply| {
+        reply_ttl(cx, args, reply, |expire_at_ms, now_ms| (expire_at_ms - now_ms + 500) / 1000)
+    }),
 };
 
 /// PTTL key
@@ -23,7 +25,9 @@ pub(super) const PTTL: Command = Command {
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ)])
         .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, |at, now| at - now)),
+    run: Run::Read(|cx, args, reply| {
+        reply_ttl(cx, args, reply, |expire_at_ms, now_ms| expire_at_ms - now_ms)
+    }),
 };
 
 /// EXPIRETIME key
@@ -36,7 +40,9 @@ pub(super) const EXPIRETIME: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::READ)])
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, |at, _| (at + 500) / 1000)),
+    run: Run::Read(|cx, args, reply| {
+        reply_ttl(cx, args, reply, |expire_at_ms, _| (expire_at_ms + 500) / 1000)
+    }),
 };
 
 /// PEXPIRETIME key
@@ -49,7 +55,7 @@ pub(super) const PEXPIRETIME: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::READ)])
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, |at, _| at)),
+    run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, |expire_at_ms, _| expire_at_ms)),
 };
 
 /// Replies -2 if the key is missing, -1 if it has no TTL, and otherwise

@@ -3,8 +3,8 @@
 use quoris_resp::Writer;
 
 use super::parse_end;
-use super::pop::{pop_first, take};
-use super::rotate::rotate;
+use super::pop::{pop_elements, pop_first};
+use super::rotate::move_element;
 use crate::command::{Args, Command, Run};
 use crate::commands::blocking;
 use crate::commands::popping::{self, MultiPopArgs};
@@ -16,7 +16,7 @@ use crate::types::{End, List};
 const FLAGS: Flags = Flags::BLOCKING;
 const SIDES: &[Arg] = &[token("left", "LEFT"), token("right", "RIGHT")];
 
-/// BLPOP key [key …] timeout
+/// `BLPOP key [key …] timeout`
 pub(super) const BLPOP: Command = Command {
     spec: Spec::new(
         "blpop",
@@ -30,7 +30,7 @@ pub(super) const BLPOP: Command = Command {
     run: Run::Write(blpop),
 };
 
-/// BRPOP key [key …] timeout
+/// `BRPOP key [key …] timeout`
 pub(super) const BRPOP: Command = Command {
     spec: Spec::new(
         "brpop",
@@ -44,7 +44,7 @@ pub(super) const BRPOP: Command = Command {
     run: Run::Write(brpop),
 };
 
-/// BLMPOP timeout numkeys key [key …] LEFT | RIGHT [COUNT count]
+/// `BLMPOP timeout numkeys key [key …] LEFT | RIGHT [COUNT count]`
 pub(super) const BLMPOP: Command = Command {
     spec: Spec::new(
         "blmpop",
@@ -111,7 +111,7 @@ fn brpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 
 fn pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
     popping::pop_first_or_block(cx, args, reply, |cx, key, reply| {
-        take(cx, key, (end, 1), reply, |reply, _| {
+        pop_elements(cx, key, (end, 1), reply, |reply, _| {
             reply.array(2);
             reply.bulk(key.bytes);
         })
@@ -147,5 +147,5 @@ fn move_one(
     if !matches!(cx.get::<List>(&source), Ok(Some(_))) {
         cx.mark_would_block();
     }
-    rotate(cx, args, reply, from, to)
+    move_element(cx, args, reply, from, to)
 }

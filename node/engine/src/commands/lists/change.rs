@@ -2,7 +2,7 @@
 
 use quoris_resp::Writer;
 
-use super::{finish_removal, resolve, resolve_range};
+use super::{finish_removal, resolve_index, resolve_range};
 use crate::command::{Args, Command, Run};
 use crate::commands::options;
 use crate::context::WriteCx;
@@ -61,19 +61,19 @@ fn lset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     let key = cx.key(&args, 1);
     let list = cx.get_mut::<List>(&key)?.ok_or(NO_SUCH_KEY)?;
     let index = options::integer(args.get(2))?;
-    let index = resolve(index, list.len()).ok_or(INDEX_OUT_OF_RANGE)?;
+    let index = resolve_index(index, list.len()).ok_or(INDEX_OUT_OF_RANGE)?;
     list.prepare_for(args.from(3), limits);
     list.replace(index, args.get(3));
     list.compact_if_small(limits);
-    cx.changed(&key, EventClass::List, "lset");
+    cx.record_change(&key, EventClass::List, "lset");
     reply.ok();
     Ok(())
 }
 
 fn linsert(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let after = match args.get(2) {
-        word if options::is(word, "after") => 1,
-        word if options::is(word, "before") => 0,
+    let offset = match args.get(2) {
+        arg if options::is(arg, "after") => 1,
+        arg if options::is(arg, "before") => 0,
         _ => return Err(SYNTAX),
     };
     let limits = ListLimits::new(cx.settings());
@@ -88,15 +88,15 @@ fn linsert(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         return Ok(());
     };
     list.prepare_for(args.from(4), limits);
-    list.insert(pivot + after, args.get(4));
+    list.insert(pivot + offset, args.get(4));
     reply.count(list.len());
-    cx.changed(&key, EventClass::List, "linsert");
+    cx.record_change(&key, EventClass::List, "linsert");
     Ok(())
 }
 
 fn lrem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let count = match args.get(2) {
-        text if cx.supports(BASELINE) => options::signed(text)?,
+        text if cx.supports(BASELINE) => options::negatable_integer(text)?,
         text => options::integer(text)?,
     };
     let key = cx.key(&args, 1);
@@ -119,9 +119,9 @@ fn ltrim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     let Some(list) = cx.get_mut::<List>(&key)? else { return Ok(()) };
     let (start, count) = resolve_range(start, stop, list.len());
     let end = start + count;
-    let after = list.remove(end, list.len() - end);
-    let before = list.remove(0, if count == 0 { list.len() } else { start });
-    cx.discard(after);
-    cx.discard(before);
+    let removed_tail = list.remove(end, list.len() - end);
+    let removed_head = list.remove(0, if count == 0 { list.len() } else { start });
+    cx.discard(removed_tail);
+    cx.discard(removed_head);
     finish_removal(cx, &key, "ltrim")
 }

@@ -45,10 +45,10 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Parses `LEFT` or `RIGHT`.
-fn parse_end(word: &[u8]) -> Result<End> {
-    if options::is(word, "left") {
+fn parse_end(arg: &[u8]) -> Result<End> {
+    if options::is(arg, "left") {
         Ok(End::Front)
-    } else if options::is(word, "right") {
+    } else if options::is(arg, "right") {
         Ok(End::Back)
     } else {
         Err(SYNTAX)
@@ -57,7 +57,7 @@ fn parse_end(word: &[u8]) -> Result<End> {
 
 /// Converts a possibly negative index to an offset from the head. Returns `None` if it is out of
 /// range.
-fn resolve(index: i64, len: usize) -> Option<usize> {
+fn resolve_index(index: i64, len: usize) -> Option<usize> {
     let index = if index < 0 { index.checked_add(len as i64)? } else { index };
     usize::try_from(index).ok().filter(|&index| index < len)
 }
@@ -96,7 +96,7 @@ fn push<'a>(
     list.prepare_for(elements.clone(), limits);
     elements.for_each(|element| list.push(end, element));
     let len = list.len();
-    cx.changed(key, EventClass::List, push_event(end));
+    cx.record_change(key, EventClass::List, push_event(end));
     Ok(len)
 }
 
@@ -113,7 +113,7 @@ fn finish_removal(cx: &mut WriteCx<'_>, key: &Key<'_>, event: &'static str) -> R
 }
 
 fn notify_removal(cx: &mut WriteCx<'_>, key: &Key<'_>, event: &'static str, emptied: bool) {
-    cx.changed(key, EventClass::List, event);
+    cx.record_change(key, EventClass::List, event);
     if emptied {
         cx.remove_emptied(key);
     }
@@ -135,7 +135,7 @@ mod tests {
             (i64::MIN, None),
             (i64::MAX, None),
         ] {
-            assert_eq!(resolve(index, 5), expected, "{index}");
+            assert_eq!(resolve_index(index, 5), expected, "{index}");
         }
     }
 

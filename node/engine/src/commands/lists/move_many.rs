@@ -15,7 +15,7 @@ use crate::types::{Element, End, List};
 const SIDES: &[Arg] = &[token("left", "LEFT"), token("right", "RIGHT")];
 const SOURCE: Arg = key("source").access(KeyAccess::TAKE);
 const DESTINATION: Arg = key("destination").access(KeyAccess::INSERT);
-const HOW_MANY: Arg = block(
+const COUNT_OPTIONS: Arg = block(
     "how-many",
     &[
         one_of("selector", &[integer("count").after("COUNT"), integer("exactly").after("EXACTLY")]),
@@ -24,7 +24,7 @@ const HOW_MANY: Arg = block(
 )
 .optional();
 
-/// LMOVEM source destination LEFT | RIGHT LEFT | RIGHT [COUNT count | EXACTLY exactly OBO | BULK]
+/// `LMOVEM source destination LEFT | RIGHT LEFT | RIGHT [COUNT count | EXACTLY exactly OBO | BULK]`
 pub(super) const LMOVEM: Command = Command {
     spec: Spec::new("lmovem", Group::List, "8.10.0", "Moves elements from one list to another.")
         .args(&[
@@ -32,15 +32,15 @@ pub(super) const LMOVEM: Command = Command {
             DESTINATION,
             one_of("wherefrom", SIDES),
             one_of("whereto", SIDES),
-            HOW_MANY,
+            COUNT_OPTIONS,
         ])
         .complexity("O(N) where N is the number of elements moved.")
         .flags(Flags::DENYOOM),
     run: Run::Write(lmovem),
 };
 
-/// BLMOVEM source destination LEFT | RIGHT LEFT | RIGHT timeout
-/// [COUNT count | EXACTLY exactly OBO | BULK]
+/// `BLMOVEM source destination LEFT | RIGHT LEFT | RIGHT timeout [COUNT count | EXACTLY exactly OBO
+/// | BULK]`
 pub(super) const BLMOVEM: Command = Command {
     spec: Spec::new(
         "blmovem",
@@ -54,14 +54,14 @@ pub(super) const BLMOVEM: Command = Command {
         one_of("wherefrom", SIDES),
         one_of("whereto", SIDES),
         double("timeout"),
-        HOW_MANY,
+        COUNT_OPTIONS,
     ])
     .complexity("O(N) where N is the number of elements moved.")
     .flags(Flags::BLOCKING.or(Flags::DENYOOM)),
     run: Run::Write(blmovem),
 };
 
-const COUNT: CommandError = CommandError::fixed("ERR count should be greater than 0");
+const INVALID_COUNT: CommandError = CommandError::fixed("ERR count should be greater than 0");
 
 /// The parsed arguments of `LMOVEM` and `BLMOVEM`.
 struct MoveArgs {
@@ -75,26 +75,27 @@ struct MoveArgs {
 }
 
 impl MoveArgs {
-    /// Parses both ends, and the count options starting at index `at`.
-    fn parse(args: &Args<'_>, at: usize) -> Result<MoveArgs> {
+    /// Parses both ends, and the count options starting at `index`.
+    fn parse(args: &Args<'_>, index: usize) -> Result<MoveArgs> {
         let (from, to) = (parse_end(args.get(3))?, parse_end(args.get(4))?);
         let mut request = MoveArgs { from, to, min_count: 1, max_count: 1, one_by_one: true };
-        if args.len() == at {
+        if args.len() == index {
             return Ok(request);
         }
-        if args.len() != at + 3 {
+        if args.len() != index + 3 {
             return Err(SYNTAX);
         }
-        let exactly = options::is(args.get(at), "exactly");
-        if !exactly && !options::is(args.get(at), "count") {
+        let exactly = options::is(args.get(index), "exactly");
+        if !exactly && !options::is(args.get(index), "count") {
             return Err(SYNTAX);
         }
-        request.one_by_one = options::is(args.get(at + 2), "obo");
-        if !request.one_by_one && !options::is(args.get(at + 2), "bulk") {
+        request.one_by_one = options::is(args.get(index + 2), "obo");
+        if !request.one_by_one && !options::is(args.get(index + 2), "bulk") {
             return Err(SYNTAX);
         }
-        let count = options::integer_or(args.get(at + 1), COUNT)?;
-        request.max_count = usize::try_from(count).ok().filter(|count| *count > 0).ok_or(COUNT)?;
+        let count = options::integer_or(args.get(index + 1), INVALID_COUNT)?;
+        request.max_count =
+            usize::try_from(count).ok().filter(|count| *count > 0).ok_or(INVALID_COUNT)?;
         if exactly {
             request.min_count = request.max_count;
         }
@@ -143,10 +144,10 @@ fn move_elements(
         elements.reverse();
     }
     // The source may also be the destination, so an emptied source is deleted only after the push.
-    let texts = elements.iter().map(Vec::as_slice);
+    let values = elements.iter().map(Vec::as_slice);
     match request.to {
-        End::Front => push(cx, &destination, End::Front, texts.rev())?,
-        End::Back => push(cx, &destination, End::Back, texts)?,
+        End::Front => push(cx, &destination, End::Front, values.rev())?,
+        End::Back => push(cx, &destination, End::Back, values)?,
     };
     reply.array(count);
     elements.iter().for_each(|element| reply.bulk(element));

@@ -12,7 +12,7 @@ use crate::keyspace::Key;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, token};
 use crate::types::{End, List, ListLimits};
 
-/// LPOP key [count]
+/// `LPOP key [count]`
 pub(super) const LPOP: Command = Command {
     spec: Spec::new(
         "lpop",
@@ -26,7 +26,7 @@ pub(super) const LPOP: Command = Command {
     run: Run::Write(lpop),
 };
 
-/// RPOP key [count]
+/// `RPOP key [count]`
 pub(super) const RPOP: Command = Command {
     spec: Spec::new(
         "rpop",
@@ -40,7 +40,7 @@ pub(super) const RPOP: Command = Command {
     run: Run::Write(rpop),
 };
 
-/// LMPOP numkeys key [key …] LEFT | RIGHT [COUNT count]
+/// `LMPOP numkeys key [key …] LEFT | RIGHT [COUNT count]`
 pub(super) const LMPOP: Command = Command {
     spec: Spec::new("lmpop", Group::List, "7.0.0", "Pops elements from the first non-empty list.")
         .args(&[
@@ -79,7 +79,7 @@ fn pop(
             reply.array(count.min(len));
         }
     };
-    if take(cx, &key, (end, count.unwrap_or(1)), reply, write_header)? {
+    if pop_elements(cx, &key, (end, count.unwrap_or(1)), reply, write_header)? {
         return Ok(());
     }
     if count.is_some() {
@@ -110,7 +110,7 @@ pub(super) fn pop_first(
             reply.bulk(key.bytes);
             reply.array(request.count.min(len));
         };
-        if take(cx, &key, (request.end, request.count), reply, write_header)? {
+        if pop_elements(cx, &key, (request.end, request.count), reply, write_header)? {
             return Ok(true);
         }
     }
@@ -120,7 +120,7 @@ pub(super) fn pop_first(
 
 /// Pops up to `count` elements and writes them in pop order, after calling `write_header` with the
 /// list's length. Returns `false` if the key does not exist.
-pub(super) fn take(
+pub(super) fn pop_elements(
     cx: &mut WriteCx<'_>,
     key: &Key<'_>,
     (end, count): (End, usize),

@@ -9,7 +9,7 @@ use crate::error::{CommandError, Result, SYNTAX};
 use crate::spec::{Group, Spec, integer, key, string};
 use crate::types::{End, List};
 
-/// LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]
+/// `LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]`
 pub(super) const LPOS: Command = Command {
     spec: Spec::new(
         "lpos",
@@ -36,10 +36,10 @@ const NEGATIVE_COUNT: CommandError = CommandError::fixed("ERR COUNT can't be neg
 const NEGATIVE_MAXLEN: CommandError = CommandError::fixed("ERR MAXLEN can't be negative");
 
 /// The `RANK`, `COUNT` and `MAXLEN` options.
-struct Search {
+struct PositionOptions {
     from: End,
     /// Number of matches to skip.
-    skipped: usize,
+    skip: usize,
     /// Maximum number of matches to return. `None` returns a single index instead of an array.
     count: Option<usize>,
     /// Maximum number of elements to scan.
@@ -49,34 +49,35 @@ struct Search {
 fn lpos(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let search = parse(&args)?;
     let list = cx.get::<List>(&cx.key(&args, 1))?;
-    let found = list
+    let positions = list
         .iter()
         .flat_map(|list| list.positions(args.get(2), search.from, search.max_len))
-        .skip(search.skipped);
-    let Some(wanted) = search.count else {
-        match { found }.next() {
+        .skip(search.skip);
+    let Some(max_matches) = search.count else {
+        match { positions }.next() {
             Some(index) => reply.count(index),
             None => reply.null(),
         }
         return Ok(());
     };
-    let (begun, mut len) = (reply.open(), 0);
-    for index in found.take(wanted) {
+    let (array, mut len) = (reply.open(), 0);
+    for index in positions.take(max_matches) {
         reply.count(index);
         len += 1;
     }
-    reply.close_array(begun, len);
+    reply.close_array(array, len);
     Ok(())
 }
 
-fn parse(args: &Args<'_>) -> Result<Search> {
-    let mut search = Search { from: End::Front, skipped: 0, count: None, max_len: usize::MAX };
-    for at in (3..args.len()).step_by(2) {
-        let (option, value) = (args.get(at), args.try_get(at + 1).ok_or(SYNTAX)?);
+fn parse(args: &Args<'_>) -> Result<PositionOptions> {
+    let mut search =
+        PositionOptions { from: End::Front, skip: 0, count: None, max_len: usize::MAX };
+    for index in (3..args.len()).step_by(2) {
+        let (option, value) = (args.get(index), args.try_get(index + 1).ok_or(SYNTAX)?);
         if options::is(option, "rank") {
-            let rank = options::signed(value)?;
+            let rank = options::negatable_integer(value)?;
             search.from = if rank < 0 { End::Back } else { End::Front };
-            search.skipped = rank.unsigned_abs().checked_sub(1).ok_or(ZERO_RANK)? as usize;
+            search.skip = rank.unsigned_abs().checked_sub(1).ok_or(ZERO_RANK)? as usize;
         } else if options::is(option, "count") {
             search.count = Some(limit(value, NEGATIVE_COUNT)?);
         } else if options::is(option, "maxlen") {

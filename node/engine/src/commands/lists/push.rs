@@ -9,7 +9,7 @@ use crate::error::Result;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key, string};
 use crate::types::{End, List};
 
-/// LPUSH key element [element …]
+/// `LPUSH key element [element …]`
 pub(super) const LPUSH: Command = Command {
     spec: Spec::new("lpush", Group::List, "1.0.0", "Prepends elements to a list.")
         .args(&[key("key").access(KeyAccess::INSERT), string("element").multiple()])
@@ -18,7 +18,7 @@ pub(super) const LPUSH: Command = Command {
     run: Run::Write(lpush),
 };
 
-/// RPUSH key element [element …]
+/// `RPUSH key element [element …]`
 pub(super) const RPUSH: Command = Command {
     spec: Spec::new("rpush", Group::List, "1.0.0", "Appends elements to a list.")
         .args(&[key("key").access(KeyAccess::INSERT), string("element").multiple()])
@@ -27,7 +27,7 @@ pub(super) const RPUSH: Command = Command {
     run: Run::Write(rpush),
 };
 
-/// LPUSHX key element [element …]
+/// `LPUSHX key element [element …]`
 pub(super) const LPUSHX: Command = Command {
     spec: Spec::new(
         "lpushx",
@@ -41,7 +41,7 @@ pub(super) const LPUSHX: Command = Command {
     run: Run::Write(lpushx),
 };
 
-/// RPUSHX key element [element …]
+/// `RPUSHX key element [element …]`
 pub(super) const RPUSHX: Command = Command {
     spec: Spec::new(
         "rpushx",

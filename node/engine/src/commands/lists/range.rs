@@ -2,7 +2,7 @@
 
 use quoris_resp::Writer;
 
-use super::{resolve, resolve_range};
+use super::{resolve_index, resolve_range};
 use crate::command::{Args, Command, Run};
 use crate::commands::{elements, options};
 use crate::context::ReadCx;
@@ -45,7 +45,7 @@ fn lindex(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         reply.null();
         return Ok(());
     };
-    let index = resolve(options::integer(args.get(2))?, list.len());
+    let index = resolve_index(options::integer(args.get(2))?, list.len());
     elements::write_or_null(reply, index.and_then(|index| list.get(index)));
     Ok(())
 }

@@ -39,15 +39,15 @@ pub(super) const RPOPLPUSH: Command = Command {
 
 fn lmove(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (from, to) = (parse_end(args.get(3))?, parse_end(args.get(4))?);
-    rotate(cx, &args, reply, from, to)
+    move_element(cx, &args, reply, from, to)
 }
 
 fn rpoplpush(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    rotate(cx, &args, reply, End::Back, End::Front)
+    move_element(cx, &args, reply, End::Back, End::Front)
 }
 
 /// Moves one element and replies with it, or with null if the source does not exist.
-pub(super) fn rotate(
+pub(super) fn move_element(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
     reply: &mut Writer<'_>,
@@ -61,7 +61,7 @@ pub(super) fn rotate(
     }
     cx.get::<List>(&destination)?;
     let list = cx.get_mut::<List>(&source)?.expect("the source exists");
-    let (element, chunks) = take(list, from);
+    let (element, chunks) = pop_one(list, from);
     cx.discard(chunks);
     // The source may also be the destination, so an emptied source is deleted only after the push.
     push(cx, &destination, to, [element.as_slice()].into_iter())?;
@@ -70,7 +70,7 @@ pub(super) fn rotate(
 }
 
 /// Removes and returns the element at one of the ends.
-fn take(list: &mut List, end: End) -> (Vec<u8>, RemovedChunks) {
+fn pop_one(list: &mut List, end: End) -> (Vec<u8>, RemovedChunks) {
     let index = if end == End::Front { 0 } else { list.len() - 1 };
     let element = list.get(index).map(Element::to_vec).expect("a list is never empty");
     (element, list.remove(index, 1))

@@ -11,8 +11,8 @@ use crate::error::{CommandError, Result};
 use crate::growth::Growth;
 use crate::scripting::MEMORY_LIMIT_MAX;
 use crate::scripting::{
-    FOLLOWER, Parameters, ReadDispatcher, ReadOnlyReason, Script, ScriptFlags, ScriptHost, Sha,
-    WriteDispatcher,
+    READ_ONLY_REPLICA, ReadDispatcher, ReadOnlyReason, Script, ScriptFlags, ScriptHost,
+    ScriptParams, Sha, WriteDispatcher,
 };
 use crate::settings::Settings;
 use crate::spec::{Arg, Flags, Group, Spec, integer, key, string};
@@ -23,20 +23,20 @@ const FLAGS: Flags = Flags::NOSCRIPT
     .or(Flags::NO_MANDATORY_KEYS)
     .or(Flags::MOVABLE_KEYS);
 
-const REST: [Arg; 3] =
+const KEYS_AND_ARGS: [Arg; 3] =
     [integer("numkeys"), key("key").optional().multiple(), string("arg").optional().multiple()];
 
-/// EVAL script numkeys [key ...] [arg ...]
+/// `EVAL script numkeys [key ...] [arg ...]`
 pub(super) const EVAL: Command = Command {
     spec: Spec::new("eval", Group::Scripting, "2.6.0", "Executes a Lua script.")
-        .args(&[string("script"), REST[0], REST[1], REST[2]])
+        .args(&[string("script"), KEYS_AND_ARGS[0], KEYS_AND_ARGS[1], KEYS_AND_ARGS[2]])
         .complexity("Depends on the script that is executed.")
         .flags(FLAGS)
         .growth(Growth::Unknown),
     run: Run::Write(eval),
 };
 
-/// EVALSHA sha1 numkeys [key ...] [arg ...]
+/// `EVALSHA sha1 numkeys [key ...] [arg ...]`
 pub(super) const EVALSHA: Command = Command {
     spec: Spec::new(
         "evalsha",
@@ -44,7 +44,7 @@ pub(super) const EVALSHA: Command = Command {
         "2.6.0",
         "Executes a cached script by its SHA-1 digest.",
     )
-    .args(&[string("sha1"), REST[0], REST[1], REST[2]])
+    .args(&[string("sha1"), KEYS_AND_ARGS[0], KEYS_AND_ARGS[1], KEYS_AND_ARGS[2]])
     .complexity("Depends on the script that is executed.")
     .flags(FLAGS)
     .growth(Growth::Unknown),
@@ -54,9 +54,11 @@ pub(super) const EVALSHA: Command = Command {
 /// `EVAL_RO` script numkeys [key ...] [arg ...]
 pub(super) const EVAL_RO: Command = Command {
     spec: Spec::new("eval_ro", Group::Scripting, "7.0.0", "Executes a read-only Lua script.")
-        .args(&[string("script"), REST[0], REST[1], REST[2]])
+        .args(&[string("script"), KEYS_AND_ARGS[0], KEYS_AND_ARGS[1], KEYS_AND_ARGS[2]])
         .complexity("Depends on the script that is executed.")
-        .differs("Runs as a read, so the script is cached for `EVALSHA_RO` only on this node.")
+        .redis_difference(
+            "Runs as a read, so the script is cached for `EVALSHA_RO` only on this node.",
+        )
         .flags(FLAGS),
     run: Run::Read(eval_ro),
 };
@@ -69,7 +71,7 @@ pub(super) const EVALSHA_RO: Command = Command {
         "7.0.0",
         "Executes a cached read-only script by its SHA-1 digest.",
     )
-    .args(&[string("sha1"), REST[0], REST[1], REST[2]])
+    .args(&[string("sha1"), KEYS_AND_ARGS[0], KEYS_AND_ARGS[1], KEYS_AND_ARGS[2]])
     .complexity("Depends on the script that is executed.")
     .flags(FLAGS),
     run: Run::Read(evalsha_ro),
@@ -89,8 +91,8 @@ const NO_CLUSTER: CommandError =
 const SHA_TEXT_BYTES: usize = 40;
 
 fn eval(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let parameters = Parameters::of(args)?;
-    let sha = Sha::of(&args[1]);
+    let parameters = ScriptParams::parse(args)?;
+    let sha = Sha::digest(&args[1]);
     let script = if let Some(script) = cx.scripting.cache.touch(&sha) {
         script
     } else {
@@ -102,19 +104,19 @@ fn eval(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         cx.scripting.cache.insert_evaluated(script.clone());
         script
     };
-    write(cx, &script, parameters, reply)
+    run_as_write(cx, &script, parameters, reply)
 }
 
 fn evalsha(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (sha, parameters) = parse_evalsha(args)?;
     let sha = sha.ok_or(NO_SCRIPT)?;
     let script = cx.scripting.cache.touch(&sha).ok_or(NO_SCRIPT)?;
-    write(cx, &script, parameters, reply)
+    run_as_write(cx, &script, parameters, reply)
 }
 
 fn eval_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let parameters = Parameters::of(args)?;
-    let script = if let Some(script) = find_for_read(cx, &Sha::of(&args[1])) {
+    let parameters = ScriptParams::parse(args)?;
+    let script = if let Some(script) = find_for_read(cx, &Sha::digest(&args[1])) {
         script
     } else {
         let script = Rc::new(Script::new(&args[1])?);
@@ -122,22 +124,22 @@ fn eval_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         cx.scripting.local_cache.borrow_mut().insert_local(script.clone());
         script
     };
-    read(cx, &script, parameters, reply)
+    run_as_read(cx, &script, parameters, reply)
 }
 
 fn evalsha_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (sha, parameters) = parse_evalsha(args)?;
     let script = sha.and_then(|sha| find_for_read(cx, &sha)).ok_or(NO_SCRIPT)?;
-    read(cx, &script, parameters, reply)
+    run_as_read(cx, &script, parameters, reply)
 }
 
 /// Parses the digest and parameters of `EVALSHA`. A digest of the wrong length fails before the
 /// other arguments are checked.
-fn parse_evalsha(args: Args<'_>) -> Result<(Option<Sha>, Parameters<'_>)> {
+fn parse_evalsha(args: Args<'_>) -> Result<(Option<Sha>, ScriptParams<'_>)> {
     if args[1].len() != SHA_TEXT_BYTES {
         return Err(NO_SCRIPT);
     }
-    Ok((Sha::parse(&args[1]), Parameters::of(args)?))
+    Ok((Sha::parse(&args[1]), ScriptParams::parse(args)?))
 }
 
 /// Looks up a script for a read: first in the replicated cache, then in this node's local cache.
@@ -146,10 +148,10 @@ fn find_for_read(cx: &ReadCx<'_>, sha: &Sha) -> Option<Rc<Script>> {
     cached.or_else(|| cx.scripting.local_cache.borrow_mut().touch(sha))
 }
 
-pub(in crate::commands) fn write(
+pub(in crate::commands) fn run_as_write(
     cx: &mut WriteCx<'_>,
     script: &Rc<Script>,
-    parameters: Parameters<'_>,
+    parameters: ScriptParams<'_>,
     reply: &mut Writer<'_>,
 ) -> Result {
     check_cluster(cx.settings, script.flags)?;
@@ -157,15 +159,15 @@ pub(in crate::commands) fn write(
         return Err(NEEDS_MEMORY);
     }
     with_host(cx, |cx, host| {
-        let mut calls = WriteDispatcher::new(cx, &parameters, script.flags);
-        host.run(script, parameters, &mut calls, reply)
+        let mut dispatcher = WriteDispatcher::new(cx, &parameters, script.flags);
+        host.run(script, parameters, &mut dispatcher, reply)
     })
 }
 
-pub(in crate::commands) fn read(
+pub(in crate::commands) fn run_as_read(
     cx: &ReadCx<'_>,
     script: &Rc<Script>,
-    parameters: Parameters<'_>,
+    parameters: ScriptParams<'_>,
     reply: &mut Writer<'_>,
 ) -> Result {
     check_cluster(cx.settings, script.flags)?;
@@ -173,12 +175,12 @@ pub(in crate::commands) fn read(
     if declares_flags && !script.flags.has(ScriptFlags::NO_WRITES) {
         match cx.scripting.reads.reason() {
             ReadOnlyReason::Declared => return Err(MAY_WRITE),
-            ReadOnlyReason::NotLeader => return Err(FOLLOWER),
+            ReadOnlyReason::NotLeader => return Err(READ_ONLY_REPLICA),
             ReadOnlyReason::NeedsNodeState => {}
         }
     }
-    let mut calls = ReadDispatcher::new(cx, &parameters);
-    cx.scripting.borrow_host()?.get().run(script, parameters, &mut calls, reply)
+    let mut dispatcher = ReadDispatcher::new(cx, &parameters);
+    cx.scripting.borrow_host()?.get().run(script, parameters, &mut dispatcher, reply)
 }
 
 /// Returns whether `maxmemory` prevents a script with declared flags from running.
@@ -188,7 +190,7 @@ fn lacks_memory(settings: &Settings, flags: ScriptFlags) -> bool {
 }
 
 fn check_cluster(settings: &Settings, flags: ScriptFlags) -> Result {
-    let is_rejected = settings.several_shards && flags.has(ScriptFlags::NO_CLUSTER);
+    let is_rejected = settings.multi_shard && flags.has(ScriptFlags::NO_CLUSTER);
     if is_rejected { Err(NO_CLUSTER) } else { Ok(()) }
 }
 
@@ -197,11 +199,11 @@ pub(in crate::commands) fn with_host<T>(
     cx: &mut WriteCx<'_>,
     f: impl FnOnce(&mut WriteCx<'_>, &mut dyn ScriptHost) -> Result<T>,
 ) -> Result<T> {
-    let mut host = cx.scripting.lend_host()?;
+    let mut host = cx.scripting.check_out_host()?;
     host.set_memory_limit(cx.effects.script_memory_limit.unwrap_or(MEMORY_LIMIT_MAX));
-    let outcome = f(cx, &mut *host);
-    cx.scripting.return_host(host);
-    outcome
+    let result = f(cx, &mut *host);
+    cx.scripting.check_in_host(host);
+    result
 }
 
 pub(super) fn compile(host: &mut dyn ScriptHost, script: &Rc<Script>) -> Result {

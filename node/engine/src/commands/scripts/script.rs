@@ -32,7 +32,7 @@ const DEBUG: Command = Command {
     run: Run::Read(debug),
 };
 
-/// SCRIPT EXISTS sha1 [sha1 ...]
+/// `SCRIPT EXISTS sha1 [sha1 ...]`
 const EXISTS: Command = Command {
     spec: Spec::new("exists", Group::Scripting, "2.6.0", "Checks whether scripts exist in the cache.")
         .sub_args(&[string("sha1").multiple()])
@@ -42,14 +42,14 @@ const EXISTS: Command = Command {
     run: Run::Read(exists),
 };
 
-/// SCRIPT FLUSH [ASYNC | SYNC]
+/// `SCRIPT FLUSH [ASYNC | SYNC]`
 pub(super) const FLUSH: Command = Command {
     spec: Spec::new("flush", Group::Scripting, "2.6.0", "Removes all scripts from the cache.")
         .sub_args(&[
             one_of("flush-type", &[token("async", "ASYNC"), token("sync", "SYNC")]).optional()
         ])
         .complexity("O(N) with N being the number of scripts in cache")
-        .differs(
+        .redis_difference(
             "On a node that is not the shard leader, removes only the scripts cached locally \
              on that node.",
         )
@@ -75,7 +75,9 @@ pub(super) const LOAD: Command = Command {
     spec: Spec::new("load", Group::Scripting, "2.6.0", "Loads a script into the cache.")
         .sub_args(&[string("script")])
         .complexity("O(N) with N being the length in bytes of the script body.")
-        .differs("On a node that is not the shard leader, the script is cached only locally.")
+        .redis_difference(
+            "On a node that is not the shard leader, the script is cached only locally.",
+        )
         .flags(Flags::NOSCRIPT.or(Flags::STALE))
         .growth(Growth::Unknown)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
@@ -134,14 +136,14 @@ fn debug(_: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 
 fn exists(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     reply.array(args.len() - 2);
-    for word in args.from(2) {
+    for arg in args.from(2) {
         // Locally cached scripts count if they were loaded explicitly or are declared read-only.
-        let found = Sha::parse(word).is_some_and(|sha| {
+        let is_cached = Sha::parse(arg).is_some_and(|sha| {
             cx.scripting.cache.get(&sha).is_some()
                 || cx.scripting.local_cache.borrow().is_loaded(&sha)
-                || cx.scripting.declares_no_writes("evalsha", word)
+                || cx.scripting.declares_no_writes("evalsha", arg)
         });
-        reply.integer(found.into());
+        reply.integer(is_cached.into());
     }
     Ok(())
 }
@@ -155,8 +157,9 @@ fn flush(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 
 /// Validates the `SYNC` or `ASYNC` option. Both behave the same.
 pub(super) fn check_flush(args: &Args<'_>, error: CommandError) -> Result {
-    let known = |word: &[u8]| [&b"sync"[..], b"async"].iter().any(|w| word.eq_ignore_ascii_case(w));
-    if args.len() > 3 || args.try_get(2).is_some_and(|word| !known(word)) {
+    let is_valid =
+        |arg: &[u8]| [&b"sync"[..], b"async"].iter().any(|mode| arg.eq_ignore_ascii_case(mode));
+    if args.len() > 3 || args.try_get(2).is_some_and(|arg| !is_valid(arg)) {
         return Err(error);
     }
     Ok(())
@@ -173,7 +176,7 @@ fn kill(_: &ReadCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result {
 }
 
 fn load(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let sha = Sha::of(&args[2]);
+    let sha = Sha::digest(&args[2]);
     let script = if let Some(script) = cx.scripting.cache.get(&sha) {
         script
     } else {

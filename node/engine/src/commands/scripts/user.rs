@@ -8,7 +8,7 @@ use crate::context::WriteCx;
 use crate::error::Result;
 use crate::spec::{Flags, Group, Spec, string};
 
-/// QUORIS.USER [name [selector ...]]
+/// `QUORIS.USER [name [selector ...]]`
 pub(super) const USER: Command = Command {
     spec: Spec::new(
         "quoris.user",

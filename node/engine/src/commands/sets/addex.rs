@@ -5,15 +5,15 @@ use quoris_resp::Writer;
 use super::{MEMBERS, limits};
 use crate::command::{Args, Command, Run};
 use crate::commands::expiry_options::EXPIRATION_OR_KEEPTTL;
-use crate::commands::field_expiry_options::{Grammar, ONE_EXPIRY_OR_KEEPTTL, Options};
+use crate::commands::field_expiry_options::{ONE_EXPIRY_OR_KEEPTTL, OptionSyntax, Options};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
 use crate::spec::{Flags, Group, KeyAccess, Spec, key, one_of, token};
 use crate::types::{Element, Set};
 
-/// SADDEX key [MNX | MXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds |
-/// PXAT unix-time-milliseconds | KEEPTTL] MEMBERS nummembers member [member …]
+/// `SADDEX key [MNX | MXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT
+/// unix-time-milliseconds | KEEPTTL] MEMBERS nummembers member [member …]`
 pub(super) const SADDEX: Command = Command {
     spec: Spec::new(
         "saddex",
@@ -32,7 +32,7 @@ pub(super) const SADDEX: Command = Command {
     run: Run::Write(saddex),
 };
 
-const GRAMMAR: Grammar = Grammar {
+const SYNTAX: OptionSyntax = OptionSyntax {
     command: "saddex",
     keyword: "members",
     args_per_part: 1,
@@ -40,19 +40,19 @@ const GRAMMAR: Grammar = Grammar {
         ["mxx", "mnx"],
         CommandError::fixed("ERR Only one of MXX or MNX arguments can be specified"),
     )),
-    untimed: ("keepttl", Expiry::Keep, ONE_EXPIRY_OR_KEEPTTL),
-    repeated: CommandError::fixed("ERR MEMBERS keyword specified multiple times"),
+    no_time_option: ("keepttl", Expiry::Keep, ONE_EXPIRY_OR_KEEPTTL),
+    repeated_keyword: CommandError::fixed("ERR MEMBERS keyword specified multiple times"),
     bad_count: CommandError::fixed("ERR invalid number of members"),
 };
 
 fn saddex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (limits, seed, now_ms) = (limits(cx), cx.hasher().seed(), cx.now_ms());
-    let options = Options::parse(cx, &args, &GRAMMAR)?;
+    let options = Options::parse(cx, &args, &SYNTAX)?;
     let (key, members) = (cx.key(&args, 1), args.range(options.part_args));
     let set = cx.expiring_mut::<Set>(&key, members.clone())?;
     let exists = |member| set.as_ref().is_some_and(|set| set.contains(member));
     if options
-        .exist
+        .must_exist
         .is_some_and(|must_exist| members.clone().any(|member| exists(member) != must_exist))
     {
         reply.integer(0);
@@ -63,7 +63,7 @@ fn saddex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
             // An expiration time in the past removes the members instead of adding them.
             let removed = set.is_some_and(|set| remove(set, members));
             if removed {
-                cx.changed(&key, EventClass::Set, "srem");
+                cx.record_change(&key, EventClass::Set, "srem");
                 cx.remove_if_empty::<Set>(&key);
             }
             reply.integer(i64::from(removed));
@@ -72,24 +72,24 @@ fn saddex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         Some(Expiry::At(at_ms)) => Some(at_ms),
         _ => None,
     };
-    let keeps = options.expiry == Some(Expiry::Keep);
+    let keep_ttl = options.expiry == Some(Expiry::Keep);
     let set = cx.get_or_new::<Set>(&key)?;
     let (mut added, mut changed) = (false, false);
     for member in members {
-        added |= set.insert(Element::of(member), &limits);
-        if !keeps && (expire_at_ms.is_some() || set.at(now_ms).expires(member)) {
+        added |= set.insert(Element::from_bytes(member), &limits);
+        if !keep_ttl && (expire_at_ms.is_some() || set.at(now_ms).expires(member)) {
             set.set_deadline(member, expire_at_ms, seed);
             changed = true;
         }
     }
     let event = if expire_at_ms.is_some() { "sexpire" } else { "spersist" };
     if added {
-        cx.changed(&key, EventClass::Set, "sadd");
+        cx.record_change(&key, EventClass::Set, "sadd");
         if changed {
             cx.notify(EventClass::Set, event, &key);
         }
     } else if changed {
-        cx.changed(&key, EventClass::Set, event);
+        cx.record_change(&key, EventClass::Set, event);
     }
     cx.track_element_expiry(&key);
     reply.integer(i64::from(added || changed));

@@ -5,7 +5,7 @@
 
 use alloc::vec::Vec;
 
-use crate::growth::{Meter, SET_OVERHEAD, text_len};
+use crate::growth::{SET_OVERHEAD, SizeMeter, text_len};
 use crate::types::{Element, Members, Set, SetLimits};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,17 +17,17 @@ pub(super) enum Operation {
 }
 
 impl Operation {
-    /// Calls `each` for every member of the result. A missing set is treated as empty.
+    /// Calls `visit` for every member of the result. A missing set is treated as empty.
     pub fn for_each<'a>(
         self,
         sets: &[Option<Members<'a>>],
         limits: &SetLimits,
-        each: impl FnMut(Element<'a>),
+        visit: impl FnMut(Element<'a>),
     ) {
         match self {
-            Operation::Intersection => intersection(sets).for_each(each),
-            Operation::Union => union(sets, *limits).for_each(each),
-            Operation::Difference => difference(sets, limits).for_each(each),
+            Operation::Intersection => intersection(sets).for_each(visit),
+            Operation::Union => union(sets, *limits).for_each(visit),
+            Operation::Difference => difference(sets, limits).for_each(visit),
         }
     }
 
@@ -49,7 +49,7 @@ impl Operation {
         sets: &[Option<Members<'_>>],
         limits: &SetLimits,
         seed: [u8; 16],
-        meter: &mut Meter,
+        meter: &mut SizeMeter,
     ) -> Set {
         let mut result = Set::default();
         self.for_each(sets, limits, |member| {
@@ -57,17 +57,19 @@ impl Operation {
                 result.insert(member, limits);
             }
         });
-        let timed: Vec<_> = sets.iter().flatten().filter(|set| set.set().is_timed()).collect();
-        if timed.is_empty() {
+        let sets_with_ttls: Vec<_> =
+            sets.iter().flatten().filter(|set| set.set().is_timed()).collect();
+        if sets_with_ttls.is_empty() {
             return result;
         }
         let deadline_ms = |member: Element<'_>| {
-            let known = timed.iter().filter_map(|set| set.deadline_ms(member).flatten());
-            if self == Operation::Intersection { known.min() } else { known.max() }
+            let deadlines =
+                sets_with_ttls.iter().filter_map(|set| set.deadline_ms(member).flatten());
+            if self == Operation::Intersection { deadlines.min() } else { deadlines.max() }
         };
-        let found =
+        let expiring =
             result.iter().filter_map(|member| Some((member.to_vec(), deadline_ms(member)?)));
-        for (member, at_ms) in found.collect::<Vec<_>>() {
+        for (member, at_ms) in expiring.collect::<Vec<_>>() {
             result.set_deadline(&member, Some(at_ms), seed);
         }
         result
@@ -96,12 +98,13 @@ fn union<'a>(sets: &[Option<Members<'a>>], limits: SetLimits) -> impl Iterator<I
     let present: Vec<Members<'_>> = sets.iter().copied().flatten().collect();
     let last = present.len().wrapping_sub(1);
     let all = present.into_iter().enumerate();
-    let all = all.flat_map(move |(nth, set)| set.iter().map(move |member| (nth == last, member)));
+    let all =
+        all.flat_map(move |(index, set)| set.iter().map(move |member| (index == last, member)));
     all.filter_map(move |(is_last, member)| {
         // Members of the last set cannot recur, so they need not be recorded.
-        let new =
+        let is_new =
             if is_last { !seen.contains_element(member) } else { seen.insert(member, &limits) };
-        new.then_some(member)
+        is_new.then_some(member)
     })
 }
 
@@ -110,7 +113,7 @@ fn difference<'a>(
     sets: &[Option<Members<'a>>],
     limits: &SetLimits,
 ) -> impl Iterator<Item = Element<'a>> {
-    let (first, others) = sets.split_first().map_or((None, &[][..]), |(one, all)| (*one, all));
+    let (first, others) = sets.split_first().map_or((None, &[][..]), |(head, tail)| (*head, tail));
     let others: Vec<Members<'_>> = others.iter().copied().flatten().collect();
     let others_len = others.iter().map(|set| set.len()).sum::<usize>();
     let mut removed = Set::default();
@@ -191,7 +194,7 @@ mod tests {
             assert_eq!(operation.count(&all, &limits(), limit), expected, "{operation:?}");
         }
         let collected =
-            Operation::Union.collect(&all, &limits(), [1; 16], &mut Meter::new(usize::MAX));
+            Operation::Union.collect(&all, &limits(), [1; 16], &mut SizeMeter::new(usize::MAX));
         assert_eq!(collected.len(), 7);
     }
 }

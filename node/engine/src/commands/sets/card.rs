@@ -15,7 +15,7 @@ use crate::types::{Members, SetLimits};
 
 const LIMIT: Arg = integer("limit").after("LIMIT").optional();
 
-/// SINTERCARD numkeys key [key …] [LIMIT limit]
+/// `SINTERCARD numkeys key [key …] [LIMIT limit]`
 pub(super) const SINTERCARD: Command = Command {
     spec: Spec::new(
         "sintercard",
@@ -29,7 +29,7 @@ pub(super) const SINTERCARD: Command = Command {
     run: Run::Read(|cx, args, reply| count(cx, &args, reply, Operation::Intersection)),
 };
 
-/// SUNIONCARD numkeys key [key …] [APPROX] [LIMIT limit]
+/// `SUNIONCARD numkeys key [key …] [APPROX] [LIMIT limit]`
 ///
 /// Added in Redis 8.10, as was `SDIFFCARD`.
 pub(super) const SUNIONCARD: Command = Command {
@@ -45,7 +45,7 @@ pub(super) const SUNIONCARD: Command = Command {
     run: Run::Read(|cx, args, reply| count(cx, &args, reply, Operation::Union)),
 };
 
-/// SDIFFCARD numkeys key [key …] [LIMIT limit]
+/// `SDIFFCARD numkeys key [key …] [LIMIT limit]`
 pub(super) const SDIFFCARD: Command = Command {
     spec: Spec::new(
         "sdiffcard",
@@ -59,19 +59,19 @@ pub(super) const SDIFFCARD: Command = Command {
     run: Run::Read(|cx, args, reply| count(cx, &args, reply, Operation::Difference)),
 };
 
-const NUMKEYS: CommandError = CommandError::fixed("ERR numkeys should be greater than 0");
+const INVALID_NUMKEYS: CommandError = CommandError::fixed("ERR numkeys should be greater than 0");
 const TOO_MANY_KEYS: CommandError =
     CommandError::fixed("ERR Number of keys can't be greater than number of args");
 const BAD_LIMIT: CommandError = CommandError::fixed("ERR LIMIT can't be negative");
 
 fn count(cx: &ReadCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, operation: Operation) -> Result {
-    let numkeys = options::integer_or(args.get(1), NUMKEYS)?;
-    let numkeys = usize::try_from(numkeys).ok().filter(|n| *n > 0).ok_or(NUMKEYS)?;
+    let numkeys = options::integer_or(args.get(1), INVALID_NUMKEYS)?;
+    let numkeys = usize::try_from(numkeys).ok().filter(|n| *n > 0).ok_or(INVALID_NUMKEYS)?;
     if numkeys > args.len() - 2 {
         return Err(TOO_MANY_KEYS);
     }
     let options = Options::parse(args, 2 + numkeys, operation == Operation::Union)?;
-    let sets = (2..2 + numkeys).map(|word| cx.members(&cx.key(args, word)));
+    let sets = (2..2 + numkeys).map(|key_index| cx.members(&cx.key(args, key_index)));
     let sets = sets.collect::<Result<Vec<_>>>()?;
     reply.count(if options.is_approximate {
         estimate(&sets)?.min(options.max_count)
@@ -102,15 +102,15 @@ struct Options {
 }
 
 impl Options {
-    fn parse(args: &Args<'_>, mut at: usize, allows_approx: bool) -> Result<Options> {
+    fn parse(args: &Args<'_>, mut index: usize, allows_approx: bool) -> Result<Options> {
         let mut options = Options { max_count: usize::MAX, is_approximate: false };
-        while let Some(word) = args.try_get(at) {
-            at += 1;
-            if allows_approx && options::is(word, "approx") {
+        while let Some(arg) = args.try_get(index) {
+            index += 1;
+            if allows_approx && options::is(arg, "approx") {
                 options.is_approximate = true;
                 continue;
             }
-            let Some(value) = args.try_get(at).filter(|_| options::is(word, "limit")) else {
+            let Some(value) = args.try_get(index).filter(|_| options::is(arg, "limit")) else {
                 return Err(SYNTAX);
             };
             let limit = usize::try_from(options::integer_or(value, BAD_LIMIT)?);
@@ -118,7 +118,7 @@ impl Options {
                 0 => usize::MAX,
                 max_count => max_count,
             };
-            at += 1;
+            index += 1;
         }
         Ok(options)
     }

@@ -11,7 +11,7 @@ use crate::growth::Growth;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key, string};
 use crate::types::{Element, Set};
 
-/// SADD key member [member …]
+/// `SADD key member [member …]`
 pub(super) const SADD: Command = Command {
     spec: Spec::new(
         "sadd",
@@ -25,7 +25,7 @@ pub(super) const SADD: Command = Command {
     run: Run::Write(sadd),
 };
 
-/// SREM key member [member …]
+/// `SREM key member [member …]`
 pub(super) const SREM: Command = Command {
     spec: Spec::new(
         "srem",
@@ -57,9 +57,10 @@ fn sadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     let key = cx.key(&args, 1);
     let set = cx.expiring_or_new::<Set>(&key, args.from(2))?;
     set.prepare_for(args.get(2), args.len() - 2, &limits);
-    let added = args.from(2).filter(|member| set.insert(Element::of(member), &limits)).count();
+    let added =
+        args.from(2).filter(|member| set.insert(Element::from_bytes(member), &limits)).count();
     if added > 0 {
-        cx.changed(&key, EventClass::Set, "sadd");
+        cx.record_change(&key, EventClass::Set, "sadd");
     }
     reply.count(added);
     Ok(())
@@ -72,7 +73,7 @@ fn srem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         None => 0,
     };
     if removed > 0 {
-        cx.changed(&key, EventClass::Set, "srem");
+        cx.record_change(&key, EventClass::Set, "srem");
         cx.remove_if_empty::<Set>(&key);
     }
     reply.count(removed);
@@ -94,13 +95,13 @@ fn smove(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         cx.charge_retained(usize::from(is_new), destination.bytes.len())?;
         let limits = limits(cx);
         cx.get_mut::<Set>(&source)?.expect("the source contains the member").remove(member);
-        cx.changed(&source, EventClass::Set, "srem");
+        cx.record_change(&source, EventClass::Set, "srem");
         cx.remove_if_empty::<Set>(&source);
         if cx
             .expiring_or_new::<Set>(&destination, core::iter::once(member))?
-            .insert(Element::of(member), &limits)
+            .insert(Element::from_bytes(member), &limits)
         {
-            cx.changed(&destination, EventClass::Set, "sadd");
+            cx.record_change(&destination, EventClass::Set, "sadd");
         }
     }
     reply.count(usize::from(moved));

@@ -12,12 +12,12 @@ use crate::commands::elements;
 use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::Result;
-use crate::growth::{Growth, Meter};
+use crate::growth::{Growth, SizeMeter};
 use crate::keyspace::Value;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::types::SetLimits;
 
-/// SINTER key [key …]
+/// `SINTER key [key …]`
 pub(super) const SINTER: Command = Command {
     spec: Spec::new("sinter", Group::Set, "1.0.0", "Returns the intersection of sets.")
         .tips(&["nondeterministic_output_order"])
@@ -26,7 +26,7 @@ pub(super) const SINTER: Command = Command {
     run: Run::Read(sinter),
 };
 
-/// SUNION key [key …]
+/// `SUNION key [key …]`
 pub(super) const SUNION: Command = Command {
     spec: Spec::new("sunion", Group::Set, "1.0.0", "Returns the union of sets.")
         .tips(&["nondeterministic_output_order"])
@@ -35,7 +35,7 @@ pub(super) const SUNION: Command = Command {
     run: Run::Read(sunion),
 };
 
-/// SDIFF key [key …]
+/// `SDIFF key [key …]`
 pub(super) const SDIFF: Command = Command {
     spec: Spec::new(
         "sdiff",
@@ -49,7 +49,7 @@ pub(super) const SDIFF: Command = Command {
     run: Run::Read(sdiff),
 };
 
-/// SINTERSTORE destination key [key …]
+/// `SINTERSTORE destination key [key …]`
 pub(super) const SINTERSTORE: Command = Command {
     spec: Spec::new(
         "sinterstore",
@@ -63,11 +63,11 @@ pub(super) const SINTERSTORE: Command = Command {
     ])
     .complexity("O(N*M) worst case, N being the size of the smallest of M sets")
     .flags(Flags::DENYOOM)
-    .growth(Growth::Selects),
+    .growth(Growth::SubsetOfSources),
     run: Run::Write(sinterstore),
 };
 
-/// SUNIONSTORE destination key [key …]
+/// `SUNIONSTORE destination key [key …]`
 pub(super) const SUNIONSTORE: Command = Command {
     spec: Spec::new("sunionstore", Group::Set, "1.0.0", "Stores the union of sets in a key.")
         .args(&[
@@ -76,11 +76,11 @@ pub(super) const SUNIONSTORE: Command = Command {
         ])
         .complexity("O(N) where N is the number of members of all sets")
         .flags(Flags::DENYOOM)
-        .growth(Growth::Selects),
+        .growth(Growth::SubsetOfSources),
     run: Run::Write(sunionstore),
 };
 
-/// SDIFFSTORE destination key [key …]
+/// `SDIFFSTORE destination key [key …]`
 pub(super) const SDIFFSTORE: Command = Command {
     spec: Spec::new("sdiffstore", Group::Set, "1.0.0", "Stores the difference of sets in a key.")
         .args(&[
@@ -89,7 +89,7 @@ pub(super) const SDIFFSTORE: Command = Command {
         ])
         .complexity("O(N) where N is the number of members of all sets")
         .flags(Flags::DENYOOM)
-        .growth(Growth::Selects),
+        .growth(Growth::SubsetOfSources),
     run: Run::Write(sdiffstore),
 };
 
@@ -114,12 +114,12 @@ fn combine(
     let sets = (1..args.len()).map(|index| cx.members(&cx.key(args, index)));
     let sets = sets.collect::<Result<Vec<_>>>()?;
     let limits = SetLimits::new(cx.settings(), cx.keyspace().hasher());
-    let (begun, mut len) = (reply.open(), 0);
+    let (array, mut len) = (reply.open(), 0);
     operation.for_each(&sets, &limits, |member| {
         elements::write(reply, member);
         len += 1;
     });
-    reply.close_set(begun, len);
+    reply.close_set(array, len);
     Ok(())
 }
 
@@ -144,18 +144,18 @@ fn store(
 ) -> Result {
     let sets = (2..args.len()).map(|index| cx.members(&cx.key(args, index)));
     let sets = sets.collect::<Result<Vec<_>>>()?;
-    let mut meter = Meter::new(cx.budget());
+    let mut meter = SizeMeter::new(cx.budget());
     let result = operation.collect(&sets, &limits(cx), cx.hasher().seed(), &mut meter);
     cx.charge(meter.total()?)?;
     let destination = cx.key(args, 1);
     reply.count(result.len());
     if result.is_empty() {
         if cx.remove(&destination) {
-            cx.changed(&destination, EventClass::Generic, "del");
+            cx.record_change(&destination, EventClass::Generic, "del");
         }
     } else {
         cx.put(&destination, Value::Set(Box::new(result)), Expiry::Clear);
-        cx.changed(&destination, EventClass::Set, event);
+        cx.record_change(&destination, EventClass::Set, event);
     }
     Ok(())
 }

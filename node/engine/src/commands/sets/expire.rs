@@ -10,7 +10,7 @@ use crate::types::Set;
 const KEY: Arg = key("key").access(KeyAccess::MODIFY);
 const COMPLEXITY: &str = "O(N) where N is the number of specified members";
 
-/// SEXPIRE key seconds [NX | XX | GT | LT] MEMBERS nummembers member [member …]
+/// `SEXPIRE key seconds [NX | XX | GT | LT] MEMBERS nummembers member [member …]`
 pub(super) const SEXPIRE: Command = Command {
     spec: Spec::new("sexpire", Group::Set, "8.12.0", "Sets the TTL of set members in seconds.")
         .args(&[KEY, integer("seconds"), CONDITION, MEMBERS])
@@ -19,7 +19,7 @@ pub(super) const SEXPIRE: Command = Command {
     run: Run::Write(|cx, args, reply| expire::<Set>(cx, args, reply, TimeUnit::Seconds, "sexpire")),
 };
 
-/// SPEXPIRE key milliseconds [NX | XX | GT | LT] MEMBERS nummembers member [member …]
+/// `SPEXPIRE key milliseconds [NX | XX | GT | LT] MEMBERS nummembers member [member …]`
 pub(super) const SPEXPIRE: Command = Command {
     spec: Spec::new(
         "spexpire",
@@ -35,7 +35,7 @@ pub(super) const SPEXPIRE: Command = Command {
     }),
 };
 
-/// SEXPIREAT key unix-time-seconds [NX | XX | GT | LT] MEMBERS nummembers member [member …]
+/// `SEXPIREAT key unix-time-seconds [NX | XX | GT | LT] MEMBERS nummembers member [member …]`
 pub(super) const SEXPIREAT: Command = Command {
     spec: Spec::new(
         "sexpireat",
@@ -51,7 +51,7 @@ pub(super) const SEXPIREAT: Command = Command {
     }),
 };
 
-/// SPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] MEMBERS nummembers member [member …]
+/// `SPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] MEMBERS nummembers member [member …]`
 pub(super) const SPEXPIREAT: Command = Command {
     spec: Spec::new(
         "spexpireat",
@@ -67,7 +67,7 @@ pub(super) const SPEXPIREAT: Command = Command {
     }),
 };
 
-/// SPERSIST key MEMBERS nummembers member [member …]
+/// `SPERSIST key MEMBERS nummembers member [member …]`
 pub(super) const SPERSIST: Command = Command {
     spec: Spec::new("spersist", Group::Set, "8.12.0", "Removes the TTL of set members.")
         .args(&[KEY, MEMBERS])

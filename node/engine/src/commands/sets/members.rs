@@ -26,7 +26,7 @@ pub(super) const SISMEMBER: Command = Command {
     run: Run::Read(sismember),
 };
 
-/// SMISMEMBER key member [member …]
+/// `SMISMEMBER key member [member …]`
 pub(super) const SMISMEMBER: Command = Command {
     spec: Spec::new(
         "smismember",

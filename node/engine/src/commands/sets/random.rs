@@ -17,7 +17,7 @@ use crate::version::BASELINE;
 /// which can change its encoding.
 const REBUILD_RATIO: usize = 5;
 
-/// SPOP key [count]
+/// `SPOP key [count]`
 pub(super) const SPOP: Command = Command {
     spec: Spec::new("spop", Group::Set, "1.0.0", "Removes and returns random members of a set.")
         .tips(&["nondeterministic_output"])
@@ -27,12 +27,14 @@ pub(super) const SPOP: Command = Command {
     run: Run::Write(spop),
 };
 
-/// SRANDMEMBER key [count]
+/// `SRANDMEMBER key [count]`
 pub(super) const SRANDMEMBER: Command = Command {
     spec: Spec::new("srandmember", Group::Set, "1.0.0", "Returns random members of a set.")
         .tips(&["nondeterministic_output"])
         .args(&[key("key"), integer("count").optional()])
-        .differs("A negative count fails if the reply would exceed the maximum string length.")
+        .redis_difference(
+            "A negative count fails if the reply would exceed the maximum string length.",
+        )
         .complexity("O(N) where N is the number of members returned"),
     run: Run::Read(srandmember),
 };
@@ -52,23 +54,23 @@ fn spop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     let limits = super::limits(cx);
     let can_reencode = cx.supports(BASELINE);
     let set = cx.get_mut::<Set>(&key)?;
-    let taken = requested.min(set.as_ref().map_or(0, |set| set.len()));
+    let pop_count = requested.min(set.as_ref().map_or(0, |set| set.len()));
     if count.is_some() {
-        reply.set(taken);
-    } else if taken == 0 {
+        reply.set(pop_count);
+    } else if pop_count == 0 {
         reply.null();
     }
-    let Some(set) = set.filter(|_| taken > 0) else { return Ok(()) };
-    for _ in 0..taken {
-        let at = rng.below(set.len());
-        elements::write(reply, set.member(at));
-        set.swap_remove(at);
+    let Some(set) = set.filter(|_| pop_count > 0) else { return Ok(()) };
+    for _ in 0..pop_count {
+        let index = rng.below(set.len());
+        elements::write(reply, set.member(index));
+        set.swap_remove(index);
     }
-    if can_reencode && set.len() * REBUILD_RATIO <= taken {
+    if can_reencode && set.len() * REBUILD_RATIO <= pop_count {
         set.compact_if_small(&limits);
     }
     *cx.rng() = rng;
-    cx.changed(&key, EventClass::Set, "spop");
+    cx.record_change(&key, EventClass::Set, "spop");
     cx.remove_if_empty::<Set>(&key);
     Ok(())
 }
@@ -77,7 +79,7 @@ fn srandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let key = cx.key(&args, 1);
     let count = match args.len() {
         2 => None,
-        3 => Some(options::signed(args.get(2))?),
+        3 => Some(options::negatable_integer(args.get(2))?),
         _ => return Err(SYNTAX),
     };
     let set = cx.members(&key)?.filter(|set| !set.is_empty());

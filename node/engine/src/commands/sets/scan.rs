@@ -10,7 +10,7 @@ use crate::error::Result;
 use crate::spec::Group;
 use crate::types::Encoding;
 
-/// SSCAN key cursor [MATCH pattern] [COUNT count]
+/// `SSCAN key cursor [MATCH pattern] [COUNT count]`
 pub(super) const SSCAN: Command = Command {
     spec: scanning::spec("sscan", Group::Set, "Iterates over the members of a set.").args(&[
         scanning::KEY,
@@ -30,8 +30,8 @@ fn sscan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let scan = ScanOptions::parse(&args, 3)?;
     let set = members.set();
     let is_compact = set.encoding() != Encoding::Hashtable;
-    let (range, next) = elements::scan_range(cursor, scan.count, set.len(), is_compact);
+    let (range, next_cursor) = elements::scan_range(cursor, scan.count, set.len(), is_compact);
     let found = members.between(range).filter(|member| member.with_bytes(|m| scan.matches(m)));
-    scanning::write(reply, next, found.map(|member| (member, None)));
+    scanning::write(reply, next_cursor, found.map(|member| (member, None)));
     Ok(())
 }

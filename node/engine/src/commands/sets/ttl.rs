@@ -9,7 +9,7 @@ use crate::types::Set;
 const KEY: Arg = key("key").access(KeyAccess::READ);
 const COMPLEXITY: &str = "O(N) where N is the number of specified members";
 
-/// STTL key MEMBERS nummembers member [member …]
+/// `STTL key MEMBERS nummembers member [member …]`
 pub(super) const STTL: Command = Command {
     spec: Spec::new("sttl", Group::Set, "8.12.0", "Returns the TTL of set members in seconds.")
         .tips(&["nondeterministic_output"])
@@ -17,11 +17,13 @@ pub(super) const STTL: Command = Command {
         .complexity(COMPLEXITY)
         .flags(Flags::FAST),
     run: Run::Read(|cx, args, reply| {
-        reply_ttls::<Set>(cx, args, reply, |at, now| (at - now).div_ceil(1000))
+        reply_ttls::<Set>(cx, args, reply, |expire_at_ms, now_ms| {
+            (expire_at_ms - now_ms).div_ceil(1000)
+        })
     }),
 };
 
-/// SPTTL key MEMBERS nummembers member [member …]
+/// `SPTTL key MEMBERS nummembers member [member …]`
 pub(super) const SPTTL: Command = Command {
     spec: Spec::new(
         "spttl",
@@ -33,10 +35,12 @@ pub(super) const SPTTL: Command = Command {
     .args(&[KEY, MEMBERS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| reply_ttls::<Set>(cx, args, reply, |at, now| at - now)),
+    run: Run::Read(|cx, args, reply| {
+        reply_ttls::<Set>(cx, args, reply, |expire_at_ms, now_ms| expire_at_ms - now_ms)
+    }),
 };
 
-/// SEXPIRETIME key MEMBERS nummembers member [member …]
+/// `SEXPIRETIME key MEMBERS nummembers member [member …]`
 pub(super) const SEXPIRETIME: Command = Command {
     spec: Spec::new(
         "sexpiretime",
@@ -47,10 +51,12 @@ pub(super) const SEXPIRETIME: Command = Command {
     .args(&[KEY, MEMBERS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| reply_ttls::<Set>(cx, args, reply, |at, _| at.div_ceil(1000))),
+    run: Run::Read(|cx, args, reply| {
+        reply_ttls::<Set>(cx, args, reply, |expire_at_ms, _| expire_at_ms.div_ceil(1000))
+    }),
 };
 
-/// SPEXPIRETIME key MEMBERS nummembers member [member …]
+/// `SPEXPIRETIME key MEMBERS nummembers member [member …]`
 pub(super) const SPEXPIRETIME: Command = Command {
     spec: Spec::new(
         "spexpiretime",
@@ -61,5 +67,7 @@ pub(super) const SPEXPIRETIME: Command = Command {
     .args(&[KEY, MEMBERS])
     .complexity(COMPLEXITY)
     .flags(Flags::FAST),
-    run: Run::Read(|cx, args, reply| reply_ttls::<Set>(cx, args, reply, |at, _| at)),
+    run: Run::Read(|cx, args, reply| {
+        reply_ttls::<Set>(cx, args, reply, |expire_at_ms, _| expire_at_ms)
+    }),
 };

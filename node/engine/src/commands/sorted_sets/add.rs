@@ -19,7 +19,7 @@ pub(in crate::commands) const CONDITION: Arg =
 /// `CH` includes updated members in the returned count.
 pub(in crate::commands) const CHANGE: Arg = token("change", "CH").optional();
 
-/// ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]
+/// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]`
 pub(super) const ZADD: Command = Command {
     spec: Spec::new(
         "zadd",
@@ -77,10 +77,10 @@ pub(in crate::commands) struct Options {
 impl Options {
     /// Parses the options after the key and returns them with the index of the next argument.
     /// `with_scores` allows `GT`, `LT` and `INCR`.
-    pub fn read(args: &Args<'_>, with_scores: bool) -> (Options, usize) {
+    pub fn parse_flags(args: &Args<'_>, with_scores: bool) -> (Options, usize) {
         let mut options = Options::default();
-        let mut at = 2;
-        while let Some(arg) = args.try_get(at) {
+        let mut index = 2;
+        while let Some(arg) = args.try_get(index) {
             match () {
                 () if options::is(arg, "nx") => options.nx = true,
                 () if options::is(arg, "xx") => options.xx = true,
@@ -90,16 +90,16 @@ impl Options {
                 () if with_scores && options::is(arg, "incr") => options.incr = true,
                 () => break,
             }
-            at += 1;
+            index += 1;
         }
-        (options, at)
+        (options, index)
     }
 
     /// Parses and validates the options of `ZADD`, and returns them with the index of the first
     /// score.
     fn parse(args: &Args<'_>) -> Result<(Options, usize)> {
-        let (options, at) = Options::read(args, true);
-        let remaining = args.len() - at;
+        let (options, index) = Options::parse_flags(args, true);
+        let remaining = args.len() - index;
         if remaining == 0 || !remaining.is_multiple_of(2) {
             return Err(SYNTAX);
         }
@@ -112,16 +112,16 @@ impl Options {
         if options.incr && remaining > 2 {
             return Err(ONE_INCREMENT);
         }
-        Ok((options, at))
+        Ok((options, index))
     }
 
     /// Returns the member's new score, or `None` if the options forbid the change.
-    fn new_score(self, old: Option<f64>, given: f64) -> Result<Option<f64>> {
-        let Some(old) = old else { return Ok((!self.xx).then_some(given)) };
+    fn new_score(self, old: Option<f64>, input_score: f64) -> Result<Option<f64>> {
+        let Some(old) = old else { return Ok((!self.xx).then_some(input_score)) };
         if self.nx {
             return Ok(None);
         }
-        let new = if self.incr { old + given } else { given };
+        let new = if self.incr { old + input_score } else { input_score };
         if new.is_nan() {
             return Err(NAN);
         }
@@ -153,8 +153,8 @@ fn add_pairs(
     for score in args.from(first).step_by(2) {
         options::double(score)?;
     }
-    let members = (first..args.len()).step_by(2).map(|at| {
-        (options::double(&args[at]).expect("scores were validated above"), args.get(at + 1))
+    let members = (first..args.len()).step_by(2).map(|index| {
+        (options::double(&args[index]).expect("scores were validated above"), args.get(index + 1))
     });
     let key = cx.key(&args, 1);
     add(cx, &key, options, members, reply)
@@ -182,9 +182,9 @@ pub(in crate::commands) fn add<'a>(
     }
     let set = cx.get_or_new::<SortedSet>(key)?;
     let (mut added, mut updated, mut result) = (0, 0, None);
-    for (given, member) in members {
+    for (input_score, member) in members {
         let old = set.score(member);
-        let Some(new) = options.new_score(old, given)? else { continue };
+        let Some(new) = options.new_score(old, input_score)? else { continue };
         set.insert(member, new, &tuning);
         result = Some(new);
         match old {
@@ -194,7 +194,7 @@ pub(in crate::commands) fn add<'a>(
         }
     }
     if added + updated > 0 {
-        cx.changed(key, EventClass::SortedSet, if options.incr { "zincr" } else { "zadd" });
+        cx.record_change(key, EventClass::SortedSet, if options.incr { "zincr" } else { "zadd" });
     }
     match result {
         _ if !options.incr => reply.integer(if options.ch { added + updated } else { added }),

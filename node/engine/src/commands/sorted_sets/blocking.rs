@@ -2,7 +2,7 @@
 
 use quoris_resp::Writer;
 
-use super::pop::{End, parse_end, pop_first, take};
+use super::pop::{End, parse_end, pop_first, pop_members};
 use crate::command::{Args, Command, Run};
 use crate::commands::popping::{self, MultiPopArgs};
 use crate::context::WriteCx;
@@ -11,7 +11,7 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, one_of, t
 
 const FLAGS: Flags = Flags::BLOCKING.or(Flags::FAST);
 
-/// BZPOPMIN key [key …] timeout
+/// `BZPOPMIN key [key …] timeout`
 pub(super) const BZPOPMIN: Command = Command {
     spec: Spec::new(
         "bzpopmin",
@@ -26,7 +26,7 @@ pub(super) const BZPOPMIN: Command = Command {
     run: Run::Write(bzpopmin),
 };
 
-/// BZPOPMAX key [key …] timeout
+/// `BZPOPMAX key [key …] timeout`
 pub(super) const BZPOPMAX: Command = Command {
     spec: Spec::new(
         "bzpopmax",
@@ -41,7 +41,7 @@ pub(super) const BZPOPMAX: Command = Command {
     run: Run::Write(bzpopmax),
 };
 
-/// BZMPOP timeout numkeys key [key …] MIN | MAX [COUNT count]
+/// `BZMPOP timeout numkeys key [key …] MIN | MAX [COUNT count]`
 pub(super) const BZMPOP: Command = Command {
     spec: Spec::new(
         "bzmpop",
@@ -71,8 +71,8 @@ fn bzpopmax(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
 
 fn pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
     popping::pop_first_or_block(cx, args, reply, |cx, key, reply| {
-        let taken = take(cx, key, 1, end)?;
-        let [(member, score)] = &taken[..] else { return Ok(false) };
+        let popped = pop_members(cx, key, 1, end)?;
+        let [(member, score)] = &popped[..] else { return Ok(false) };
         reply.array(3);
         reply.bulk(key.bytes);
         reply.bulk(member);

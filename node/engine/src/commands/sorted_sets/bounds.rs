@@ -4,8 +4,8 @@ use crate::commands::options;
 use crate::error::{CommandError, Result};
 use crate::types::SortedSet;
 
-const NOT_A_SCORE: CommandError = CommandError::fixed("ERR min or max is not a float");
-const NOT_A_MEMBER: CommandError =
+const INVALID_SCORE_BOUND: CommandError = CommandError::fixed("ERR min or max is not a float");
+const INVALID_LEX_BOUND: CommandError =
     CommandError::fixed("ERR min or max not valid string range item");
 
 /// One end of a range of scores.
@@ -23,7 +23,7 @@ impl ScoreBound {
             [b'(', rest @ ..] => (true, rest),
             _ => (false, text),
         };
-        let score = options::bound(digits).ok_or(NOT_A_SCORE)?;
+        let score = options::bound(digits).ok_or(INVALID_SCORE_BOUND)?;
         Ok(ScoreBound { score, exclusive })
     }
 }
@@ -50,7 +50,7 @@ impl<'a> MemberBound<'a> {
             b"+" => Ok(Self::Max),
             [b'[', member @ ..] => Ok(Self::Inclusive(member)),
             [b'(', member @ ..] => Ok(Self::Exclusive(member)),
-            _ => Err(NOT_A_MEMBER),
+            _ => Err(INVALID_LEX_BOUND),
         }
     }
 }

@@ -11,12 +11,12 @@ use crate::command::Args;
 use crate::commands::options;
 use crate::context::{ReadCx, WriteCx};
 use crate::error::{CommandError, NOT_INTEGER, Result, SYNTAX, WRONG_TYPE};
-use crate::growth::{Meter, SORTED_SET_OVERHEAD};
+use crate::growth::{SORTED_SET_OVERHEAD, SizeMeter};
 use crate::keyspace::{Key, ValueRef};
 use crate::types::{Members, SortedSet};
 use crate::version::{BASELINE, UPGRADE_PENDING};
 
-const WEIGHT: CommandError = CommandError::fixed("ERR weight value is not a float");
+const INVALID_WEIGHT: CommandError = CommandError::fixed("ERR weight value is not a float");
 const NEGATIVE_LIMIT: CommandError = CommandError::fixed("ERR LIMIT can't be negative");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,12 +37,12 @@ enum Aggregate {
 }
 
 impl Aggregate {
-    fn combine(self, one: f64, other: f64) -> f64 {
+    fn combine(self, left: f64, right: f64) -> f64 {
         match self {
             // As in Redis, `inf + -inf` is 0.
-            Aggregate::Sum | Aggregate::Count => zero_if_nan(one + other),
-            Aggregate::Min => one.min(other),
-            Aggregate::Max => one.max(other),
+            Aggregate::Sum | Aggregate::Count => zero_if_nan(left + right),
+            Aggregate::Min => left.min(right),
+            Aggregate::Max => left.max(right),
         }
     }
 
@@ -54,7 +54,7 @@ impl Aggregate {
 
 /// The options that a command accepts.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Grammar {
+pub(super) struct AllowedOptions {
     pub weights: bool,
     pub with_scores: bool,
     pub limit: bool,
@@ -74,16 +74,16 @@ pub(super) struct Request {
 }
 
 /// Keyspace access common to [`ReadCx`] and [`WriteCx`].
-pub(super) trait Sources {
-    fn source_key<'a>(&self, args: &Args<'a>, word: usize) -> Key<'a>;
+pub(super) trait SourceAccess {
+    fn source_key<'a>(&self, args: &Args<'a>, key_index: usize) -> Key<'a>;
     fn source_value(&self, key: &Key<'_>) -> Option<ValueRef<'_>>;
     fn time_ms(&self) -> u64;
     fn supports_version(&self, version: u32) -> bool;
 }
 
-impl Sources for ReadCx<'_> {
-    fn source_key<'a>(&self, args: &Args<'a>, word: usize) -> Key<'a> {
-        self.key(args, word)
+impl SourceAccess for ReadCx<'_> {
+    fn source_key<'a>(&self, args: &Args<'a>, key_index: usize) -> Key<'a> {
+        self.key(args, key_index)
     }
 
     fn source_value(&self, key: &Key<'_>) -> Option<ValueRef<'_>> {
@@ -99,9 +99,9 @@ impl Sources for ReadCx<'_> {
     }
 }
 
-impl Sources for WriteCx<'_> {
-    fn source_key<'a>(&self, args: &Args<'a>, word: usize) -> Key<'a> {
-        self.key(args, word)
+impl SourceAccess for WriteCx<'_> {
+    fn source_key<'a>(&self, args: &Args<'a>, key_index: usize) -> Key<'a> {
+        self.key(args, key_index)
     }
 
     fn source_value(&self, key: &Key<'_>) -> Option<ValueRef<'_>> {
@@ -154,16 +154,16 @@ impl Source<'_> {
 }
 
 impl Request {
-    /// Parses `numkeys key … [options]`, starting at index `at`. Like Redis, checks the types of
-    /// the sources before the options.
+    /// Parses `numkeys key … [options]`, starting at `index`. Like Redis, checks the types of the
+    /// sources before the options.
     pub fn parse(
-        cx: &impl Sources,
+        cx: &impl SourceAccess,
         args: &Args<'_>,
-        at: usize,
+        index: usize,
         operation: Operation,
-        grammar: Grammar,
+        allowed: AllowedOptions,
     ) -> Result<Request> {
-        let numkeys = options::integer_or(&args[at], NOT_INTEGER)?;
+        let numkeys = options::integer_or(&args[index], NOT_INTEGER)?;
         let numkeys =
             usize::try_from(numkeys).ok().filter(|count| *count > 0).ok_or_else(|| {
                 let name = core::str::from_utf8(&args[0]).unwrap_or_default().to_ascii_lowercase();
@@ -171,12 +171,12 @@ impl Request {
                     "ERR at least 1 input key is needed for '{name}' command"
                 ))
             })?;
-        if numkeys > args.len() - at - 1 {
+        if numkeys > args.len() - index - 1 {
             return Err(SYNTAX);
         }
-        let keys = at + 1..at + 1 + numkeys;
-        for word in keys.clone() {
-            source(cx, args, word)?;
+        let keys = index + 1..index + 1 + numkeys;
+        for key_index in keys.clone() {
+            source(cx, args, key_index)?;
         }
         let mut request = Request {
             operation,
@@ -186,41 +186,41 @@ impl Request {
             with_scores: false,
             limit: 0,
         };
-        request.options(args, grammar)?;
+        request.parse_options(args, allowed)?;
         if request.aggregate == Aggregate::Count && !cx.supports_version(BASELINE) {
             return Err(UPGRADE_PENDING);
         }
         Ok(request)
     }
 
-    fn options(&mut self, args: &Args<'_>, grammar: Grammar) -> Result {
-        let mut at = self.keys.end;
-        while let Some(word) = args.try_get(at) {
-            let left = args.len() - at - 1;
-            if grammar.weights && options::is(word, "weights") && left >= self.weights.len() {
-                for (weight, text) in self.weights.iter_mut().zip(args.from(at + 1)) {
-                    *weight = options::double(text).map_err(|_| WEIGHT)?;
+    fn parse_options(&mut self, args: &Args<'_>, allowed: AllowedOptions) -> Result {
+        let mut index = self.keys.end;
+        while let Some(arg) = args.try_get(index) {
+            let remaining = args.len() - index - 1;
+            if allowed.weights && options::is(arg, "weights") && remaining >= self.weights.len() {
+                for (weight, text) in self.weights.iter_mut().zip(args.from(index + 1)) {
+                    *weight = options::double(text).map_err(|_| INVALID_WEIGHT)?;
                 }
-                at += self.weights.len();
-            } else if grammar.weights && options::is(word, "aggregate") && left >= 1 {
-                self.aggregate = match args.get(at + 1) {
-                    how if options::is(how, "sum") => Aggregate::Sum,
-                    how if options::is(how, "min") => Aggregate::Min,
-                    how if options::is(how, "max") => Aggregate::Max,
-                    how if options::is(how, "count") => Aggregate::Count,
+                index += self.weights.len();
+            } else if allowed.weights && options::is(arg, "aggregate") && remaining >= 1 {
+                self.aggregate = match args.get(index + 1) {
+                    mode if options::is(mode, "sum") => Aggregate::Sum,
+                    mode if options::is(mode, "min") => Aggregate::Min,
+                    mode if options::is(mode, "max") => Aggregate::Max,
+                    mode if options::is(mode, "count") => Aggregate::Count,
                     _ => return Err(SYNTAX),
                 };
-                at += 1;
-            } else if grammar.with_scores && options::is(word, "withscores") {
+                index += 1;
+            } else if allowed.with_scores && options::is(arg, "withscores") {
                 self.with_scores = true;
-            } else if grammar.limit && options::is(word, "limit") && left >= 1 {
-                let limit = options::integer_or(&args[at + 1], NEGATIVE_LIMIT)?;
+            } else if allowed.limit && options::is(arg, "limit") && remaining >= 1 {
+                let limit = options::integer_or(&args[index + 1], NEGATIVE_LIMIT)?;
                 self.limit = usize::try_from(limit).map_err(|_| NEGATIVE_LIMIT)?;
-                at += 1;
+                index += 1;
             } else {
                 return Err(SYNTAX);
             }
-            at += 1;
+            index += 1;
         }
         Ok(())
     }
@@ -231,83 +231,84 @@ impl Request {
     /// Returns `-OOM` if the result exceeds the limit of `meter`.
     pub fn evaluate(
         &self,
-        cx: &impl Sources,
+        cx: &impl SourceAccess,
         args: &Args<'_>,
-        meter: &mut Meter,
+        meter: &mut SizeMeter,
     ) -> Result<Vec<(Vec<u8>, f64)>> {
         let mut sources = Vec::with_capacity(self.weights.len());
-        for (word, weight) in self.keys.clone().zip(&self.weights) {
-            sources.push((source(cx, args, word)?, *weight));
+        for (key_index, weight) in self.keys.clone().zip(&self.weights) {
+            sources.push((source(cx, args, key_index)?, *weight));
         }
-        let fits = |member: &[u8]| meter.add(member.len() + SORTED_SET_OVERHEAD);
-        let found = match self.operation {
-            Operation::Union => self.union(&sources, fits),
-            Operation::Intersection => self.intersection(sources, fits),
-            Operation::Difference => difference(&sources, fits),
+        let try_charge = |member: &[u8]| meter.add(member.len() + SORTED_SET_OVERHEAD);
+        let result = match self.operation {
+            Operation::Union => self.union(&sources, try_charge),
+            Operation::Intersection => self.intersection(sources, try_charge),
+            Operation::Difference => difference(&sources, try_charge),
         };
-        meter.total().map(|_| found)
+        meter.total().map(|_| result)
     }
 
     fn union(
         &self,
         sources: &[(Source<'_>, f64)],
-        mut fits: impl FnMut(&[u8]) -> bool,
+        mut try_charge: impl FnMut(&[u8]) -> bool,
     ) -> Vec<(Vec<u8>, f64)> {
-        let mut found = BTreeMap::<Vec<u8>, f64>::new();
+        let mut result = BTreeMap::<Vec<u8>, f64>::new();
         for (source, weight) in sources {
             source.visit(|member, score| {
                 let score = self.aggregate.weighted(score, *weight);
-                match found.get_mut(member) {
+                match result.get_mut(member) {
                     Some(sum) => *sum = self.aggregate.combine(*sum, score),
-                    None if fits(member) => {
-                        found.insert(member.to_vec(), score);
+                    None if try_charge(member) => {
+                        result.insert(member.to_vec(), score);
                     }
                     None => {}
                 }
             });
         }
-        found.into_iter().collect()
+        result.into_iter().collect()
     }
 
     fn intersection(
         &self,
         mut sources: Vec<(Source<'_>, f64)>,
-        mut fits: impl FnMut(&[u8]) -> bool,
+        mut try_charge: impl FnMut(&[u8]) -> bool,
     ) -> Vec<(Vec<u8>, f64)> {
         sources.sort_by_key(|(source, _)| source.len());
         let (smallest, weight) = sources[0];
-        let mut found = Vec::new();
+        let mut result = Vec::new();
         smallest.visit(|member, score| {
-            if self.limit > 0 && found.len() >= self.limit {
+            if self.limit > 0 && result.len() >= self.limit {
                 return;
             }
             let first = self.aggregate.weighted(score, weight);
-            let all = sources[1..].iter().try_fold(first, |sum, (source, weight)| {
+            let total = sources[1..].iter().try_fold(first, |sum, (source, weight)| {
                 let score = self.aggregate.weighted(source.score(member)?, *weight);
                 Some(self.aggregate.combine(sum, score))
             });
-            found.extend(all.filter(|_| fits(member)).map(|score| (member.to_vec(), score)));
+            result
+                .extend(total.filter(|_| try_charge(member)).map(|score| (member.to_vec(), score)));
         });
-        found
+        result
     }
 }
 
 fn difference(
     sources: &[(Source<'_>, f64)],
-    mut fits: impl FnMut(&[u8]) -> bool,
+    mut try_charge: impl FnMut(&[u8]) -> bool,
 ) -> Vec<(Vec<u8>, f64)> {
-    let mut found = Vec::new();
-    let others: Vec<_> = sources[1..].iter().filter(|(other, _)| other.len() > 0).collect();
+    let mut result = Vec::new();
+    let others: Vec<_> = sources[1..].iter().filter(|(source, _)| source.len() > 0).collect();
     sources[0].0.visit(|member, score| {
-        if others.iter().all(|(other, _)| other.score(member).is_none()) && fits(member) {
-            found.push((member.to_vec(), score));
+        if others.iter().all(|(source, _)| source.score(member).is_none()) && try_charge(member) {
+            result.push((member.to_vec(), score));
         }
     });
-    found
+    result
 }
 
-fn source<'c>(cx: &'c impl Sources, args: &Args<'_>, word: usize) -> Result<Source<'c>> {
-    match cx.source_value(&cx.source_key(args, word)) {
+fn source<'c>(cx: &'c impl SourceAccess, args: &Args<'_>, key_index: usize) -> Result<Source<'c>> {
+    match cx.source_value(&cx.source_key(args, key_index)) {
         None => Ok(Source::Missing),
         Some(ValueRef::SortedSet(set)) => Ok(Source::Sorted(set)),
         Some(ValueRef::Set(set)) => Ok(Source::Plain(set.at(cx.time_ms()))),

@@ -5,13 +5,13 @@ use core::cmp::Ordering;
 
 use quoris_resp::Writer;
 
-use super::combine::{Grammar, Operation, Request};
+use super::combine::{AllowedOptions, Operation, Request};
 use super::range_store::store;
 use super::{write_header, write_pair};
 use crate::command::{Args, Command, Run};
 use crate::context::{ReadCx, WriteCx};
 use crate::error::Result;
-use crate::growth::{Growth, Meter};
+use crate::growth::{Growth, SizeMeter};
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, double, integer, key, one_of, token};
 use crate::types::{SortedSet, SortedSetTuning};
 
@@ -30,13 +30,18 @@ const UNION_COST: &str = "O(N log N) where N is the number of members of all sou
 const INTER_COST: &str = "O(N K + M log M) for K sources, N members in the smallest, and M results";
 const DIFF_COST: &str = "O(N K + M log M) for K sources, N members in the first, and M results";
 
-const READ: Grammar = Grammar { weights: true, with_scores: true, limit: false };
-const READ_DIFF: Grammar = Grammar { weights: false, with_scores: true, limit: false };
-const STORE: Grammar = Grammar { weights: true, with_scores: false, limit: false };
-const STORE_DIFF: Grammar = Grammar { weights: false, with_scores: false, limit: false };
-const CARD: Grammar = Grammar { weights: false, with_scores: false, limit: true };
+const READ_OPTIONS: AllowedOptions =
+    AllowedOptions { weights: true, with_scores: true, limit: false };
+const READ_DIFF_OPTIONS: AllowedOptions =
+    AllowedOptions { weights: false, with_scores: true, limit: false };
+const STORE_OPTIONS: AllowedOptions =
+    AllowedOptions { weights: true, with_scores: false, limit: false };
+const STORE_DIFF_OPTIONS: AllowedOptions =
+    AllowedOptions { weights: false, with_scores: false, limit: false };
+const CARD_OPTIONS: AllowedOptions =
+    AllowedOptions { weights: false, with_scores: false, limit: true };
 
-/// ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]
+/// `ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]`
 pub(super) const ZUNION: Command = Command {
     spec: Spec::new("zunion", Group::SortedSet, "6.2.0", "Returns the union of sorted sets.")
         .args(&[NUMKEYS, KEYS, WEIGHTS, AGGREGATE, WITH_SCORES])
@@ -45,7 +50,7 @@ pub(super) const ZUNION: Command = Command {
     run: Run::Read(zunion),
 };
 
-/// ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]
+/// `ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]`
 pub(super) const ZINTER: Command = Command {
     spec: Spec::new(
         "zinter",
@@ -59,7 +64,7 @@ pub(super) const ZINTER: Command = Command {
     run: Run::Read(zinter),
 };
 
-/// ZDIFF numkeys key [key …] [WITHSCORES]
+/// `ZDIFF numkeys key [key …] [WITHSCORES]`
 pub(super) const ZDIFF: Command = Command {
     spec: Spec::new(
         "zdiff",
@@ -73,7 +78,7 @@ pub(super) const ZDIFF: Command = Command {
     run: Run::Read(zdiff),
 };
 
-/// ZINTERCARD numkeys key [key …] [LIMIT limit]
+/// `ZINTERCARD numkeys key [key …] [LIMIT limit]`
 pub(super) const ZINTERCARD: Command = Command {
     spec: Spec::new(
         "zintercard",
@@ -87,17 +92,19 @@ pub(super) const ZINTERCARD: Command = Command {
     run: Run::Read(zintercard),
 };
 
-/// ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT]
+/// `ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX |
+/// COUNT]`
 pub(super) const ZUNIONSTORE: Command = Command {
     spec: Spec::new("zunionstore", Group::SortedSet, "2.0.0", "Stores the union of sorted sets.")
         .args(&[DESTINATION, NUMKEYS, KEYS, WEIGHTS, AGGREGATE])
         .complexity(UNION_COST)
         .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
-        .growth(Growth::Selects),
+        .growth(Growth::SubsetOfSources),
     run: Run::Write(zunionstore),
 };
 
-/// ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT]
+/// `ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX |
+/// COUNT]`
 pub(super) const ZINTERSTORE: Command = Command {
     spec: Spec::new(
         "zinterstore",
@@ -108,11 +115,11 @@ pub(super) const ZINTERSTORE: Command = Command {
     .args(&[DESTINATION, NUMKEYS, KEYS, WEIGHTS, AGGREGATE])
     .complexity(INTER_COST)
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
-    .growth(Growth::Selects),
+    .growth(Growth::SubsetOfSources),
     run: Run::Write(zinterstore),
 };
 
-/// ZDIFFSTORE destination numkeys key [key …]
+/// `ZDIFFSTORE destination numkeys key [key …]`
 pub(super) const ZDIFFSTORE: Command = Command {
     spec: Spec::new(
         "zdiffstore",
@@ -123,20 +130,20 @@ pub(super) const ZDIFFSTORE: Command = Command {
     .args(&[DESTINATION, NUMKEYS, KEYS])
     .complexity(DIFF_COST)
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
-    .growth(Growth::Selects),
+    .growth(Growth::SubsetOfSources),
     run: Run::Write(zdiffstore),
 };
 
 fn zunion(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_reply(cx, args, reply, Operation::Union, READ)
+    combine_and_reply(cx, args, reply, Operation::Union, READ_OPTIONS)
 }
 
 fn zinter(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_reply(cx, args, reply, Operation::Intersection, READ)
+    combine_and_reply(cx, args, reply, Operation::Intersection, READ_OPTIONS)
 }
 
 fn zdiff(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_reply(cx, args, reply, Operation::Difference, READ_DIFF)
+    combine_and_reply(cx, args, reply, Operation::Difference, READ_DIFF_OPTIONS)
 }
 
 fn combine_and_reply(
@@ -144,40 +151,40 @@ fn combine_and_reply(
     args: Args<'_>,
     reply: &mut Writer<'_>,
     operation: Operation,
-    grammar: Grammar,
+    allowed: AllowedOptions,
 ) -> Result {
-    let request = Request::parse(cx, &args, 1, operation, grammar)?;
-    let mut found = request.evaluate(cx, &args, &mut Meter::new(reply.remaining()))?;
-    found.sort_by(by_score);
-    write_header(reply, found.len(), request.with_scores);
-    for (member, score) in &found {
+    let request = Request::parse(cx, &args, 1, operation, allowed)?;
+    let mut members = request.evaluate(cx, &args, &mut SizeMeter::new(reply.remaining()))?;
+    members.sort_by(by_score);
+    write_header(reply, members.len(), request.with_scores);
+    for (member, score) in &members {
         if request.with_scores { write_pair(reply, member, *score) } else { reply.bulk(member) }
     }
     Ok(())
 }
 
-fn by_score(one: &(Vec<u8>, f64), other: &(Vec<u8>, f64)) -> Ordering {
-    let scores = one.1.partial_cmp(&other.1).expect("a score is never NaN");
-    scores.then_with(|| one.0.cmp(&other.0))
+fn by_score(left: &(Vec<u8>, f64), right: &(Vec<u8>, f64)) -> Ordering {
+    let scores = left.1.partial_cmp(&right.1).expect("a score is never NaN");
+    scores.then_with(|| left.0.cmp(&right.0))
 }
 
 fn zintercard(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let request = Request::parse(cx, &args, 1, Operation::Intersection, CARD)?;
-    let found = request.evaluate(cx, &args, &mut Meter::new(reply.remaining()))?;
-    reply.count(found.len());
+    let request = Request::parse(cx, &args, 1, Operation::Intersection, CARD_OPTIONS)?;
+    let members = request.evaluate(cx, &args, &mut SizeMeter::new(reply.remaining()))?;
+    reply.count(members.len());
     Ok(())
 }
 
 fn zunionstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_store(cx, args, reply, Operation::Union, STORE, "zunionstore")
+    combine_and_store(cx, args, reply, Operation::Union, STORE_OPTIONS, "zunionstore")
 }
 
 fn zinterstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_store(cx, args, reply, Operation::Intersection, STORE, "zinterstore")
+    combine_and_store(cx, args, reply, Operation::Intersection, STORE_OPTIONS, "zinterstore")
 }
 
 fn zdiffstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    combine_and_store(cx, args, reply, Operation::Difference, STORE_DIFF, "zdiffstore")
+    combine_and_store(cx, args, reply, Operation::Difference, STORE_DIFF_OPTIONS, "zdiffstore")
 }
 
 fn combine_and_store(
@@ -185,16 +192,16 @@ fn combine_and_store(
     args: Args<'_>,
     reply: &mut Writer<'_>,
     operation: Operation,
-    grammar: Grammar,
+    allowed: AllowedOptions,
     event: &'static str,
 ) -> Result {
-    let request = Request::parse(cx, &args, 2, operation, grammar)?;
+    let request = Request::parse(cx, &args, 2, operation, allowed)?;
     let tuning = SortedSetTuning::new(cx.settings(), cx.hasher());
     let mut result = SortedSet::default();
-    let mut meter = Meter::new(cx.budget());
-    let found = request.evaluate(cx, &args, &mut meter)?;
+    let mut meter = SizeMeter::new(cx.budget());
+    let members = request.evaluate(cx, &args, &mut meter)?;
     cx.charge(meter.total()?)?;
-    for (member, score) in found {
+    for (member, score) in members {
         result.insert(&member, score, &tuning);
     }
     reply.count(result.len());

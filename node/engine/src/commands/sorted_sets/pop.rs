@@ -15,7 +15,7 @@ use crate::keyspace::Key;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, token};
 use crate::types::SortedSet;
 
-/// ZPOPMIN key [count]
+/// `ZPOPMIN key [count]`
 pub(super) const ZPOPMIN: Command = Command {
     spec: Spec::new(
         "zpopmin",
@@ -29,7 +29,7 @@ pub(super) const ZPOPMIN: Command = Command {
     run: Run::Write(zpopmin),
 };
 
-/// ZPOPMAX key [count]
+/// `ZPOPMAX key [count]`
 pub(super) const ZPOPMAX: Command = Command {
     spec: Spec::new(
         "zpopmax",
@@ -43,7 +43,7 @@ pub(super) const ZPOPMAX: Command = Command {
     run: Run::Write(zpopmax),
 };
 
-/// ZMPOP numkeys key [key …] MIN | MAX [COUNT count]
+/// `ZMPOP numkeys key [key …] MIN | MAX [COUNT count]`
 pub(super) const ZMPOP: Command = Command {
     spec: Spec::new(
         "zmpop",
@@ -84,7 +84,7 @@ fn pop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, end: End) -
         return Err(SYNTAX);
     }
     let count = popping::count(&args)?;
-    let popped = take(cx, &cx.key(&args, 1), count.unwrap_or(1), end)?;
+    let popped = pop_members(cx, &cx.key(&args, 1), count.unwrap_or(1), end)?;
     if count.is_some() {
         write_header(reply, popped.len(), true);
         popped.iter().for_each(|(member, score)| write_pair(reply, member, *score));
@@ -103,10 +103,10 @@ fn zmpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     pop_first(cx, &args, &request, reply).map(drop)
 }
 
-pub(super) fn parse_end(word: &[u8]) -> Result<End> {
-    if options::is(word, "min") {
+pub(super) fn parse_end(arg: &[u8]) -> Result<End> {
+    if options::is(arg, "min") {
         Ok(End::Min)
-    } else if options::is(word, "max") {
+    } else if options::is(arg, "max") {
         Ok(End::Max)
     } else {
         Err(SYNTAX)
@@ -121,9 +121,9 @@ pub(super) fn pop_first(
     request: &MultiPopArgs<End>,
     reply: &mut Writer<'_>,
 ) -> Result<bool> {
-    for word in request.keys.clone() {
-        let key = cx.key(args, word);
-        let popped = take(cx, &key, request.count, request.end)?;
+    for index in request.keys.clone() {
+        let key = cx.key(args, index);
+        let popped = pop_members(cx, &key, request.count, request.end)?;
         if !popped.is_empty() {
             reply.array(2);
             reply.bulk(key.bytes);
@@ -140,7 +140,12 @@ pub(super) fn pop_first(
     Ok(false)
 }
 
-pub(super) fn take(cx: &mut WriteCx<'_>, key: &Key<'_>, count: usize, end: End) -> Result<Popped> {
+pub(super) fn pop_members(
+    cx: &mut WriteCx<'_>,
+    key: &Key<'_>,
+    count: usize,
+    end: End,
+) -> Result<Popped> {
     let mut popped = Popped::new();
     let Some(set) = cx.get_mut::<SortedSet>(key)? else { return Ok(popped) };
     let collect = |member: &[u8], score: f64| popped.push((member.to_vec(), score));
@@ -158,7 +163,7 @@ pub(super) fn take(cx: &mut WriteCx<'_>, key: &Key<'_>, count: usize, end: End) 
     if !removed.is_empty() {
         cx.discard(removed);
         let event = if end == End::Min { "zpopmin" } else { "zpopmax" };
-        cx.changed(key, EventClass::SortedSet, event);
+        cx.record_change(key, EventClass::SortedSet, event);
         cx.remove_if_empty::<SortedSet>(key);
     }
     Ok(popped)

@@ -13,7 +13,7 @@ use crate::error::{OUT_OF_RANGE, Result, SYNTAX};
 use crate::spec::{Group, Spec, block, integer, key, token};
 use crate::types::{Element, SortedSet};
 
-/// ZRANDMEMBER key [count [WITHSCORES]]
+/// `ZRANDMEMBER key [count [WITHSCORES]]`
 pub(super) const ZRANDMEMBER: Command = Command {
     spec: Spec::new("zrandmember", Group::SortedSet, "6.2.0", "Returns random members.")
         .tips(&["nondeterministic_output"])
@@ -22,12 +22,14 @@ pub(super) const ZRANDMEMBER: Command = Command {
             block("options", &[integer("count"), token("withscores", "WITHSCORES").optional()])
                 .optional(),
         ])
-        .differs("A negative count fails if the reply would exceed the maximum string length.")
+        .redis_difference(
+            "A negative count fails if the reply would exceed the maximum string length.",
+        )
         .complexity("O(M log N) where M is the number of members returned"),
     run: Run::Read(zrandmember),
 };
 
-/// ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]
+/// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
 ///
 /// `NOSCORES` comes from Valkey 8.0.
 pub(super) const ZSCAN: Command = Command {
@@ -54,7 +56,7 @@ fn zrandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         }
         return Ok(());
     };
-    let count = options::signed(count)?;
+    let count = options::negatable_integer(count)?;
     let with_scores = match args.len() {
         3 => false,
         4 if options::is(&args[3], "withscores") => true,
@@ -117,13 +119,13 @@ fn zscan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         return Ok(());
     };
     let mut with_scores = true;
-    let scan = options::ScanOptions::parse_with(&args, 3, |word| {
-        let noscores = options::is(word, "noscores");
+    let scan = options::ScanOptions::parse_with(&args, 3, |arg| {
+        let noscores = options::is(arg, "noscores");
         with_scores &= !noscores;
         noscores
     })?;
     let mut found = Vec::new();
-    let next = set.scan(cursor, scan.count, cx.keyspace().hasher(), |member, score| {
+    let next_cursor = set.scan(cursor, scan.count, cx.keyspace().hasher(), |member, score| {
         if scan.matches(member) {
             found.push((member.to_vec(), format_double(score)));
         }
@@ -132,6 +134,6 @@ fn zscan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         let score = Element::Bytes(score.as_bytes());
         (Element::Bytes(member), with_scores.then_some(score))
     });
-    scanning::write(reply, next, found);
+    scanning::write(reply, next_cursor, found);
     Ok(())
 }

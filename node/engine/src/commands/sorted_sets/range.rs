@@ -17,7 +17,7 @@ const SCORES_BY_LEX: CommandError =
 
 /// How the bounds of a range are interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum By {
+pub(super) enum RangeBy {
     Rank,
     Score,
     Lex,
@@ -25,13 +25,13 @@ pub(super) enum By {
 
 /// The options that a command implies or accepts.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Grammar {
+pub(super) struct RangeSyntax {
     /// `None` if the client chooses with `BYSCORE` or `BYLEX`.
-    pub by: Option<By>,
+    pub by: Option<RangeBy>,
     /// `None` if the client chooses with `REV`.
     pub reversed: Option<bool>,
     /// Whether `WITHSCORES` is accepted.
-    pub scores: bool,
+    pub allows_with_scores: bool,
 }
 
 /// A parsed range request.
@@ -45,41 +45,43 @@ pub(super) struct Range<'a> {
 }
 
 impl<'a> Range<'a> {
-    /// Parses `min max [options]`, starting at index `at`.
-    pub fn parse(args: &Args<'a>, at: usize, grammar: Grammar) -> Result<Range<'a>> {
-        let mut by = grammar.by;
-        let mut reversed = grammar.reversed;
+    /// Parses `min max [options]`, starting at `min_index`.
+    pub fn parse(args: &Args<'a>, min_index: usize, syntax: RangeSyntax) -> Result<Range<'a>> {
+        let mut by = syntax.by;
+        let mut reversed = syntax.reversed;
         let (mut with_scores, mut limit) = (false, None);
-        let mut next = at + 2;
-        while let Some(word) = args.try_get(next) {
-            let left = args.len() - next - 1;
-            if grammar.scores && options::is(word, "withscores") {
+        let mut index = min_index + 2;
+        while let Some(arg) = args.try_get(index) {
+            let remaining = args.len() - index - 1;
+            if syntax.allows_with_scores && options::is(arg, "withscores") {
                 with_scores = true;
-            } else if options::is(word, "limit") && left >= 2 {
-                limit =
-                    Some((options::integer(&args[next + 1])?, options::integer(&args[next + 2])?));
-                next += 2;
-            } else if reversed.is_none() && options::is(word, "rev") {
+            } else if options::is(arg, "limit") && remaining >= 2 {
+                limit = Some((
+                    options::integer(&args[index + 1])?,
+                    options::integer(&args[index + 2])?,
+                ));
+                index += 2;
+            } else if reversed.is_none() && options::is(arg, "rev") {
                 reversed = Some(true);
-            } else if by.is_none() && options::is(word, "bylex") {
-                by = Some(By::Lex);
-            } else if by.is_none() && options::is(word, "byscore") {
-                by = Some(By::Score);
+            } else if by.is_none() && options::is(arg, "bylex") {
+                by = Some(RangeBy::Lex);
+            } else if by.is_none() && options::is(arg, "byscore") {
+                by = Some(RangeBy::Score);
             } else {
                 return Err(SYNTAX);
             }
-            next += 1;
+            index += 1;
         }
-        let by = by.unwrap_or(By::Rank);
+        let by = by.unwrap_or(RangeBy::Rank);
         let reversed = reversed.unwrap_or(false);
-        if limit.is_some_and(|(_, count)| count != -1) && by == By::Rank {
+        if limit.is_some_and(|(_, count)| count != -1) && by == RangeBy::Rank {
             return Err(LIMIT_NEEDS_BY);
         }
-        if with_scores && by == By::Lex {
+        if with_scores && by == RangeBy::Lex {
             return Err(SCORES_BY_LEX);
         }
-        let (offset, count) = limit.filter(|_| by != By::Rank).unwrap_or((0, -1));
-        let selection = select(by, args.get(at), args.get(at + 1), reversed)?;
+        let (offset, count) = limit.filter(|_| by != RangeBy::Rank).unwrap_or((0, -1));
+        let selection = select(by, args.get(min_index), args.get(min_index + 1), reversed)?;
         Ok(Range { selection, reversed, offset, count, with_scores })
     }
 
@@ -87,8 +89,8 @@ impl<'a> Range<'a> {
     fn ranks(&self, set: &SortedSet) -> (usize, usize) {
         let (first, end) = self.selection.ranks(set, self.reversed);
         let Ok(offset) = usize::try_from(self.offset) else { return (0, 0) };
-        let left = (end - first).saturating_sub(offset);
-        let count = usize::try_from(self.count).map_or(left, |count| count.min(left));
+        let remaining = (end - first).saturating_sub(offset);
+        let count = usize::try_from(self.count).map_or(remaining, |count| count.min(remaining));
         if self.reversed {
             let end = end - (end - first).min(offset);
             (end - count, end)
@@ -114,22 +116,19 @@ impl<'a> Range<'a> {
         let Some(set) = set else { return reply.array(0) };
         let (first, end) = self.ranks(set);
         write_header(reply, end - first, self.with_scores);
-        let scores = self.with_scores;
-        self.visit(
-            set,
-            |member, score| {
-                if scores { write_pair(reply, member, score) } else { reply.bulk(member) }
-            },
-        );
+        let with_scores = self.with_scores;
+        self.visit(set, |member, score| {
+            if with_scores { write_pair(reply, member, score) } else { reply.bulk(member) }
+        });
     }
 }
 
-fn select<'a>(by: By, min: &'a [u8], max: &'a [u8], reversed: bool) -> Result<Selection<'a>> {
+fn select<'a>(by: RangeBy, min: &'a [u8], max: &'a [u8], reversed: bool) -> Result<Selection<'a>> {
     // A reversed score or lexicographic range gives its upper bound first.
-    let (low, high) = if reversed && by != By::Rank { (max, min) } else { (min, max) };
+    let (low, high) = if reversed && by != RangeBy::Rank { (max, min) } else { (min, max) };
     Ok(match by {
-        By::Rank => Selection::Ranks(options::integer(low)?, options::integer(high)?),
-        By::Score => Selection::Scores(ScoreBound::parse(low)?, ScoreBound::parse(high)?),
-        By::Lex => Selection::Members(MemberBound::parse(low)?, MemberBound::parse(high)?),
+        RangeBy::Rank => Selection::Ranks(options::integer(low)?, options::integer(high)?),
+        RangeBy::Score => Selection::Scores(ScoreBound::parse(low)?, ScoreBound::parse(high)?),
+        RangeBy::Lex => Selection::Members(MemberBound::parse(low)?, MemberBound::parse(high)?),
     })
 }

@@ -2,7 +2,7 @@
 
 use quoris_resp::Writer;
 
-use super::range::{By, Grammar, Range};
+use super::range::{Range, RangeBy, RangeSyntax};
 use crate::command::{Args, Command, Run};
 use crate::context::ReadCx;
 use crate::error::Result;
@@ -13,7 +13,7 @@ const LIMIT: Arg = block("limit", &[integer("offset"), integer("count")]).after(
 const WITH_SCORES: Arg = token("withscores", "WITHSCORES").optional();
 const COST: &str = "O(log N + M) where M is the number of members returned";
 
-/// ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
+/// `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
 pub(super) const ZRANGE: Command = Command {
     spec: Spec::new(
         "zrange",
@@ -34,7 +34,7 @@ pub(super) const ZRANGE: Command = Command {
     run: Run::Read(zrange),
 };
 
-/// ZREVRANGE key start stop [WITHSCORES]
+/// `ZREVRANGE key start stop [WITHSCORES]`
 pub(super) const ZREVRANGE: Command = Command {
     spec: Spec::new(
         "zrevrange",
@@ -47,7 +47,7 @@ pub(super) const ZREVRANGE: Command = Command {
     run: Run::Read(zrevrange),
 };
 
-/// ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]
+/// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
 pub(super) const ZRANGEBYSCORE: Command = Command {
     spec: Spec::new(
         "zrangebyscore",
@@ -60,7 +60,7 @@ pub(super) const ZRANGEBYSCORE: Command = Command {
     run: Run::Read(zrangebyscore),
 };
 
-/// ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]
+/// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
 pub(super) const ZREVRANGEBYSCORE: Command = Command {
     spec: Spec::new(
         "zrevrangebyscore",
@@ -73,7 +73,7 @@ pub(super) const ZREVRANGEBYSCORE: Command = Command {
     run: Run::Read(zrevrangebyscore),
 };
 
-/// ZRANGEBYLEX key min max [LIMIT offset count]
+/// `ZRANGEBYLEX key min max [LIMIT offset count]`
 pub(super) const ZRANGEBYLEX: Command = Command {
     spec: Spec::new(
         "zrangebylex",
@@ -86,7 +86,7 @@ pub(super) const ZRANGEBYLEX: Command = Command {
     run: Run::Read(zrangebylex),
 };
 
-/// ZREVRANGEBYLEX key max min [LIMIT offset count]
+/// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
 pub(super) const ZREVRANGEBYLEX: Command = Command {
     spec: Spec::new(
         "zrevrangebylex",
@@ -103,10 +103,10 @@ fn reply_range(
     cx: &ReadCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,
-    by: Option<By>,
+    by: Option<RangeBy>,
     reversed: Option<bool>,
 ) -> Result {
-    let range = Range::parse(&args, 2, Grammar { by, reversed, scores: true })?;
+    let range = Range::parse(&args, 2, RangeSyntax { by, reversed, allows_with_scores: true })?;
     range.write(cx.get::<SortedSet>(&cx.key(&args, 1))?, reply);
     Ok(())
 }
@@ -116,21 +116,21 @@ fn zrange(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 fn zrevrange(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_range(cx, args, reply, Some(By::Rank), Some(true))
+    reply_range(cx, args, reply, Some(RangeBy::Rank), Some(true))
 }
 
 fn zrangebyscore(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_range(cx, args, reply, Some(By::Score), Some(false))
+    reply_range(cx, args, reply, Some(RangeBy::Score), Some(false))
 }
 
 fn zrevrangebyscore(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_range(cx, args, reply, Some(By::Score), Some(true))
+    reply_range(cx, args, reply, Some(RangeBy::Score), Some(true))
 }
 
 fn zrangebylex(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_range(cx, args, reply, Some(By::Lex), Some(false))
+    reply_range(cx, args, reply, Some(RangeBy::Lex), Some(false))
 }
 
 fn zrevrangebylex(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply_range(cx, args, reply, Some(By::Lex), Some(true))
+    reply_range(cx, args, reply, Some(RangeBy::Lex), Some(true))
 }

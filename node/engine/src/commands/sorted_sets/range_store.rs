@@ -4,17 +4,17 @@ use alloc::boxed::Box;
 
 use quoris_resp::Writer;
 
-use super::range::{Grammar, Range};
+use super::range::{Range, RangeSyntax};
 use crate::command::{Args, Command, Run};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::Result;
-use crate::growth::{Growth, Meter, SORTED_SET_OVERHEAD};
+use crate::growth::{Growth, SORTED_SET_OVERHEAD, SizeMeter};
 use crate::keyspace::{Key, Value};
 use crate::spec::{Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token};
 use crate::types::{SortedSet, SortedSetTuning};
 
-/// ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]
+/// `ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
 pub(super) const ZRANGESTORE: Command = Command {
     spec: Spec::new(
         "zrangestore",
@@ -33,15 +33,19 @@ pub(super) const ZRANGESTORE: Command = Command {
     ])
     .complexity("O(log N + M log M) where M is the number of members stored")
     .flags(Flags::DENYOOM)
-    .growth(Growth::Selects),
+    .growth(Growth::SubsetOfSources),
     run: Run::Write(zrangestore),
 };
 
 fn zrangestore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let range = Range::parse(&args, 3, Grammar { by: None, reversed: None, scores: false })?;
+    let range = Range::parse(
+        &args,
+        3,
+        RangeSyntax { by: None, reversed: None, allows_with_scores: false },
+    )?;
     let tuning = SortedSetTuning::new(cx.settings(), cx.hasher());
     let mut stored = SortedSet::default();
-    let mut meter = Meter::new(cx.budget());
+    let mut meter = SizeMeter::new(cx.budget());
     if let Some(source) = cx.get::<SortedSet>(&cx.key(&args, 2))? {
         range.visit(source, |member, score| {
             if meter.add(member.len() + SORTED_SET_OVERHEAD) {
@@ -64,8 +68,8 @@ pub(super) fn store(
 ) {
     if !result.is_empty() {
         cx.put(destination, Value::SortedSet(Box::new(result)), Expiry::Clear);
-        cx.changed(destination, EventClass::SortedSet, event);
+        cx.record_change(destination, EventClass::SortedSet, event);
     } else if cx.remove(destination) {
-        cx.changed(destination, EventClass::Generic, "del");
+        cx.record_change(destination, EventClass::Generic, "del");
     }
 }

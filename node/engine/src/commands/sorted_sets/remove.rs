@@ -13,7 +13,7 @@ use crate::types::SortedSet;
 
 const COST: &str = "O(M log N) where M is the number of members removed";
 
-/// ZREM key member [member …]
+/// `ZREM key member [member …]`
 pub(super) const ZREM: Command = Command {
     spec: Spec::new("zrem", Group::SortedSet, "1.2.0", "Removes members.")
         .args(&[key("key").access(KeyAccess::DELETE_PART), string("member").multiple()])
@@ -68,7 +68,7 @@ fn zrem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         None => 0,
     };
     if removed > 0 {
-        cx.changed(&key, EventClass::SortedSet, "zrem");
+        cx.record_change(&key, EventClass::SortedSet, "zrem");
         cx.remove_if_empty::<SortedSet>(&key);
     }
     reply.count(removed);
@@ -108,7 +108,7 @@ fn remove(
     reply.count(removed.len());
     if !removed.is_empty() {
         cx.discard(removed);
-        cx.changed(&key, EventClass::SortedSet, event);
+        cx.record_change(&key, EventClass::SortedSet, event);
         cx.remove_if_empty::<SortedSet>(&key);
     }
     Ok(())

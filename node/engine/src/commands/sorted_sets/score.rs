@@ -17,7 +17,7 @@ pub(super) const ZSCORE: Command = Command {
     run: Run::Read(zscore),
 };
 
-/// ZMSCORE key member [member …]
+/// `ZMSCORE key member [member …]`
 pub(super) const ZMSCORE: Command = Command {
     spec: Spec::new("zmscore", Group::SortedSet, "6.2.0", "Returns the scores of several members.")
         .args(&[key("key"), string("member").multiple()])
@@ -26,7 +26,7 @@ pub(super) const ZMSCORE: Command = Command {
     run: Run::Read(zmscore),
 };
 
-/// ZRANK key member [WITHSCORE]
+/// `ZRANK key member [WITHSCORE]`
 pub(super) const ZRANK: Command = Command {
     spec: Spec::new(
         "zrank",
@@ -40,7 +40,7 @@ pub(super) const ZRANK: Command = Command {
     run: Run::Read(zrank),
 };
 
-/// ZREVRANK key member [WITHSCORE]
+/// `ZREVRANK key member [WITHSCORE]`
 pub(super) const ZREVRANK: Command = Command {
     spec: Spec::new(
         "zrevrank",

@@ -14,7 +14,7 @@ use crate::spec::{Flags, Group as CommandGroup, KeyAccess, Spec, key, string};
 use crate::types::Stream;
 use crate::types::stream::{References, StreamId};
 
-/// XACK key group id [id …]
+/// `XACK key group id [id …]`
 pub(super) const XACK: Command = Command {
     spec: Spec::new(
         "xack",
@@ -28,7 +28,7 @@ pub(super) const XACK: Command = Command {
     run: Run::Write(xack),
 };
 
-/// XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id …]
+/// `XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id …]`
 pub(super) const XACKDEL: Command = Command {
     spec: Spec::new(
         "xackdel",
@@ -48,28 +48,28 @@ pub(super) const XACKDEL: Command = Command {
 };
 
 fn xack(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (key, name) = (cx.key(&args, 1), args.get(2));
-    if cx.get::<Stream>(&key)?.and_then(|stream| stream.group(name)).is_none() {
+    let (key, group_name) = (cx.key(&args, 1), args.get(2));
+    if cx.get::<Stream>(&key)?.and_then(|stream| stream.group(group_name)).is_none() {
         reply.count(0);
         return Ok(());
     }
     let ids: Vec<StreamId> =
         args.from(3).map(|text| arguments::id(text, 0)).collect::<Result<_>>()?;
-    let group = cx.get_mut::<Stream>(&key)?.and_then(|stream| stream.group_mut(name));
+    let group = cx.get_mut::<Stream>(&key)?.and_then(|stream| stream.group_mut(group_name));
     let group = group.expect("the group exists");
     let acknowledged = ids.into_iter().filter(|&id| group.acknowledge(id)).count();
     if acknowledged > 0 {
-        cx.changed_silently();
+        cx.record_silent_change();
     }
     reply.count(acknowledged);
     Ok(())
 }
 
 fn xackdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (key, name) = (cx.key(&args, 1), args.get(2));
+    let (key, group_name) = (cx.key(&args, 1), args.get(2));
     cx.get::<Stream>(&key)?;
     let (references, id_args) = delete::parse(&args, 3)?;
-    let stream = cx.get_mut::<Stream>(&key)?.filter(|stream| stream.group(name).is_some());
+    let stream = cx.get_mut::<Stream>(&key)?.filter(|stream| stream.group(group_name).is_some());
     let Some(stream) = stream else {
         write_missing(reply, id_args.len());
         return Ok(());
@@ -78,7 +78,7 @@ fn xackdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     reply.array(ids.len());
     let (mut acknowledged, mut deleted) = (false, false);
     for id in ids {
-        let group = stream.group_mut(name).expect("the group exists");
+        let group = stream.group_mut(group_name).expect("the group exists");
         let was_pending = group.acknowledge(id);
         acknowledged |= was_pending;
         if !was_pending {
@@ -96,9 +96,9 @@ fn xackdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
                 as i64);
     }
     if deleted {
-        cx.changed(&key, EventClass::Stream, "xdel");
+        cx.record_change(&key, EventClass::Stream, "xdel");
     } else if acknowledged {
-        cx.changed_silently();
+        cx.record_silent_change();
     }
     Ok(())
 }

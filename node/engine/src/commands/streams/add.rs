@@ -13,7 +13,7 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, block, key, one_of, string, tok
 use crate::types::stream::{ENTRY_BYTES_MAX, StreamId, StreamLimits};
 use crate::types::{Element, Stream};
 
-/// XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED]
+/// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED]`
 ///     [IDMPAUTO producer-id | IDMP producer-id idempotent-id]
 ///     [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value [field value …]
 pub(super) const XADD: Command = Command {
@@ -42,15 +42,16 @@ pub(super) const XADD: Command = Command {
     run: Run::Write(xadd),
 };
 
-const ZERO: CommandError =
+const ZERO_ID: CommandError =
     CommandError::fixed("ERR The ID specified in XADD must be greater than 0-0");
-const EXHAUSTED: CommandError = CommandError::fixed(
+const IDS_EXHAUSTED: CommandError = CommandError::fixed(
     "ERR The stream has exhausted the last possible ID, unable to add more items",
 );
-const TOO_SMALL: CommandError = CommandError::fixed(
+const ID_TOO_SMALL: CommandError = CommandError::fixed(
     "ERR The ID specified in XADD is equal or smaller than the target stream top item",
 );
-const TOO_LARGE: CommandError = CommandError::fixed("ERR Elements are too large to be stored");
+const ENTRY_TOO_LARGE: CommandError =
+    CommandError::fixed("ERR Elements are too large to be stored");
 
 /// The ID argument of `XADD`.
 #[derive(Clone, Copy, Debug)]
@@ -75,39 +76,39 @@ impl IdSpec {
 
     /// Returns the new entry's ID, given the stream's last ID.
     fn resolve(self, last: StreamId, now_ms: u64) -> Result<StreamId> {
-        let next = last.next().ok_or(EXHAUSTED)?;
+        let next = last.next().ok_or(IDS_EXHAUSTED)?;
         let id = match self {
             IdSpec::Auto if now_ms > last.ms => StreamId::new(now_ms, 0),
             IdSpec::Auto => next,
             // An exhausted sequence number does not carry over to the next millisecond.
             IdSpec::AutoSequence(ms) if ms == last.ms => {
-                StreamId::new(ms, last.seq.checked_add(1).ok_or(TOO_SMALL)?)
+                StreamId::new(ms, last.seq.checked_add(1).ok_or(ID_TOO_SMALL)?)
             }
             IdSpec::AutoSequence(ms) => StreamId::new(ms, 0),
             IdSpec::Explicit(id) => id,
         };
-        if id > last { Ok(id) } else { Err(TOO_SMALL) }
+        if id > last { Ok(id) } else { Err(ID_TOO_SMALL) }
     }
 }
 
 fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (mut options, mut at) = Options::parse(&args)?;
+    let (mut options, mut index) = Options::parse(&args)?;
     let mut idempotency = None;
-    while let Some((found, words)) = Idempotency::parse(&args, at)? {
-        idempotency = found.ensure_first(idempotency)?;
-        at = options.parse_from(&args, at + words)?;
+    while let Some((option, consumed)) = Idempotency::parse(&args, index)? {
+        idempotency = option.ensure_first(idempotency)?;
+        index = options.parse_from(&args, index + consumed)?;
     }
-    let id_spec = args.try_get(at).map(IdSpec::parse).transpose()?;
+    let id_spec = args.try_get(index).map(IdSpec::parse).transpose()?;
     // Redis propagates the options together with the ID that it has generated.
     if idempotency.is_some() && !cx.is_replay() {
-        args.try_get(at).map(Idempotency::check_id).transpose()?;
+        args.try_get(index).map(Idempotency::check_id).transpose()?;
     }
     let trim = options.trim(cx)?;
-    let words = args.from(at + 1);
-    let paired = words.len() >= 2 && words.len().is_multiple_of(2);
-    let id_spec = id_spec.filter(|_| paired).ok_or_else(|| CommandError::arity("xadd"))?;
+    let field_args = args.from(index + 1);
+    let has_pairs = field_args.len() >= 2 && field_args.len().is_multiple_of(2);
+    let id_spec = id_spec.filter(|_| has_pairs).ok_or_else(|| CommandError::arity("xadd"))?;
     if matches!(id_spec, IdSpec::Explicit(StreamId::MIN)) {
-        return Err(ZERO);
+        return Err(ZERO_ID);
     }
     let key = cx.key(&args, 1);
     let Some(last) = last_id(cx.get::<Stream>(&key)?, options) else {
@@ -116,35 +117,40 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     };
     let now_ms = cx.stamp_ms();
     let dedup_key = idempotency
-        .map(|idempotency| (idempotency.producer, idempotency.idempotent_id(words.clone())));
+        .map(|idempotency| (idempotency.producer, idempotency.idempotent_id(field_args.clone())));
     // On replay, the upstream master has already appended this entry, so skip deduplication.
     let is_appended = cx.is_replay() && matches!(id_spec, IdSpec::Explicit(id) if id > last);
-    if let Some((producer, name)) = &dedup_key
+    if let Some((producer, idempotent_id)) = &dedup_key
         && !is_appended
         && let Some(stream) = cx.get_mut::<Stream>(&key)?
-        && let Some(id) = stream.producers().and_then(|all| all.find(producer, name, now_ms))
+        && let Some(id) =
+            stream.producers().and_then(|producers| producers.find(producer, idempotent_id, now_ms))
     {
-        stream.with_producers(|all| all.duplicates = all.duplicates.wrapping_add(1));
-        cx.changed_silently();
+        stream.with_producers(|producers| {
+            producers.duplicates = producers.duplicates.wrapping_add(1)
+        });
+        cx.record_silent_change();
         write_id(reply, id);
         return Ok(());
     }
     let id = id_spec.resolve(last, now_ms)?;
-    let bytes = words.clone().map(|word| word.len() as u64).sum();
+    let bytes = field_args.clone().map(|arg| arg.len() as u64).sum();
     if bytes > ENTRY_BYTES_MAX {
-        return Err(TOO_LARGE);
+        return Err(ENTRY_TOO_LARGE);
     }
     let limits = StreamLimits::new(cx.settings());
-    let element = |word: usize| Element::of(args.get(word));
-    let pairs = (at + 1..args.len()).step_by(2).map(|word| (element(word), element(word + 1)));
+    let element = |arg_index: usize| Element::from_bytes(args.get(arg_index));
+    let pairs = (index + 1..args.len())
+        .step_by(2)
+        .map(|arg_index| (element(arg_index), element(arg_index + 1)));
     let stream = cx.get_or_new::<Stream>(&key)?;
     stream.push(id, pairs, bytes, limits);
-    if let Some((producer, name)) = dedup_key {
-        stream.with_producers(|all| all.remember(producer, &name, id, now_ms));
+    if let Some((producer, idempotent_id)) = dedup_key {
+        stream.with_producers(|producers| producers.record(producer, &idempotent_id, id, now_ms));
     }
     let trimmed = trim.map(|trim| stream.trim(trim)).unwrap_or_default();
     write_id(reply, id);
-    cx.changed(&key, EventClass::Stream, "xadd");
+    cx.record_change(&key, EventClass::Stream, "xadd");
     if !trimmed.is_empty() {
         cx.note_trimmed(trimmed.ids());
         cx.discard(trimmed);

@@ -15,20 +15,20 @@ const INVALID_END: CommandError = CommandError::fixed("ERR invalid end ID for th
 /// Maximum length of a stream ID argument.
 const TEXT_BYTES_MAX: usize = 127;
 
-/// Parses `ms-seq`, or `ms` alone with the sequence number `missing`.
+/// Parses `ms-seq`, or `ms` alone with the sequence number `default_seq`.
 ///
 /// # Errors
 /// `ERR Invalid stream ID …`.
-pub(super) fn id(text: &[u8], missing: u64) -> Result<StreamId> {
+pub(super) fn id(text: &[u8], default_seq: u64) -> Result<StreamId> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(INVALID_ID);
     }
     let (ms, seq) = match memchr::memchr(b'-', text) {
-        Some(at) => (&text[..at], Some(&text[at + 1..])),
+        Some(dash) => (&text[..dash], Some(&text[dash + 1..])),
         None => (text, None),
     };
     let ms = number(ms).ok_or(INVALID_ID)?;
-    let seq = seq.map_or(Some(missing), number).ok_or(INVALID_ID)?;
+    let seq = seq.map_or(Some(default_seq), number).ok_or(INVALID_ID)?;
     Ok(StreamId { ms, seq })
 }
 
@@ -54,11 +54,11 @@ fn number(text: &[u8]) -> Option<u64> {
 ///
 /// # Errors
 /// `ERR Invalid stream ID …`.
-pub(super) fn id_or_extreme(text: &[u8], missing: u64) -> Result<StreamId> {
+pub(super) fn id_or_extreme(text: &[u8], default_seq: u64) -> Result<StreamId> {
     match text {
         b"-" => Ok(StreamId::MIN),
         b"+" => Ok(StreamId::MAX),
-        _ => id(text, missing),
+        _ => id(text, default_seq),
     }
 }
 
@@ -120,13 +120,13 @@ fn write_contents(reply: &mut Writer<'_>, entry: &Entry<'_>) {
 
 /// Writes an array of entries.
 pub(super) fn write_entries<'a>(reply: &mut Writer<'_>, entries: impl Iterator<Item = Entry<'a>>) {
-    let begun = reply.open();
+    let array = reply.open();
     let mut count = 0;
     for entry in entries {
         write_entry(reply, &entry);
         count += 1;
     }
-    reply.close_array(begun, count);
+    reply.close_array(array, count);
 }
 
 /// Approximate bytes of the reply that [`write_entry`] writes.

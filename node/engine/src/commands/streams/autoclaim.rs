@@ -16,7 +16,7 @@ use crate::spec::{Flags, Group as CommandGroup, KeyAccess, Spec, integer, key, s
 use crate::types::Stream;
 use crate::types::stream::{Group, StreamId};
 
-/// XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]
+/// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
 pub(super) const XAUTOCLAIM: Command = Command {
     spec: Spec::new(
         "xautoclaim",
@@ -40,9 +40,9 @@ pub(super) const XAUTOCLAIM: Command = Command {
     run: Run::Write(xautoclaim),
 };
 
-const MIN_IDLE: CommandError =
+const INVALID_MIN_IDLE: CommandError =
     CommandError::fixed("ERR Invalid min-idle-time argument for XAUTOCLAIM");
-const COUNT: CommandError = CommandError::fixed("ERR COUNT must be > 0");
+const INVALID_COUNT: CommandError = CommandError::fixed("ERR COUNT must be > 0");
 
 /// At most `COUNT` times this many pending entries are scanned.
 const ATTEMPTS_FACTOR: i64 = 10;
@@ -58,36 +58,37 @@ struct Options {
 
 impl Options {
     fn parse(args: &Args<'_>) -> Result<Options> {
-        let min_idle_ms = options::integer_or(args.get(4), MIN_IDLE)?;
+        let min_idle_ms = options::integer_or(args.get(4), INVALID_MIN_IDLE)?;
         let start = arguments::range_start(args.get(5))?;
-        let mut found = Options { min_idle_ms, start, count: 100, just_id: false };
-        let mut at = 6;
-        while let Some(word) = args.try_get(at) {
-            at += 1;
-            if options::is(word, "justid") {
-                found.just_id = true;
-            } else if let Some(value) = args.try_get(at).filter(|_| options::is(word, "count")) {
-                let count = options::integer_or(value, COUNT)?;
-                found.count = Some(count).filter(|n| (1..=COUNT_MAX).contains(n)).ok_or(COUNT)?;
-                at += 1;
+        let mut parsed = Options { min_idle_ms, start, count: 100, just_id: false };
+        let mut index = 6;
+        while let Some(arg) = args.try_get(index) {
+            index += 1;
+            if options::is(arg, "justid") {
+                parsed.just_id = true;
+            } else if let Some(value) = args.try_get(index).filter(|_| options::is(arg, "count")) {
+                let count = options::integer_or(value, INVALID_COUNT)?;
+                parsed.count =
+                    Some(count).filter(|n| (1..=COUNT_MAX).contains(n)).ok_or(INVALID_COUNT)?;
+                index += 1;
             } else {
                 return Err(SYNTAX);
             }
         }
-        Ok(found)
+        Ok(parsed)
     }
 }
 
 fn xautoclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let options = Options::parse(&args)?;
-    let (key, name, consumer) = (cx.key(&args, 1), args.get(2), args.get(3));
-    if cx.get::<Stream>(&key)?.and_then(|stream| stream.group(name)).is_none() {
-        return Err(no_group(key.bytes, name));
+    let (key, group_name, consumer) = (cx.key(&args, 1), args.get(2), args.get(3));
+    if cx.get::<Stream>(&key)?.and_then(|stream| stream.group(group_name)).is_none() {
+        return Err(no_group(key.bytes, group_name));
     }
-    touch_consumer(cx, &key, name, consumer)?;
+    touch_consumer(cx, &key, group_name, consumer)?;
     let now_ms = cx.stamp_ms() as i64;
     let stream = cx.get_mut::<Stream>(&key)?.expect("the stream exists");
-    let result = claim_idle_entries(stream, name, consumer, options, now_ms);
+    let result = claim_idle_entries(stream, group_name, consumer, options, now_ms);
     reply.array(3);
     write_id(reply, result.next);
     reply.array(result.claimed.len());
@@ -97,9 +98,9 @@ fn xautoclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
     reply.array(result.deleted.len());
     result.deleted.iter().for_each(|&id| write_id(reply, id));
     if !result.claimed.is_empty() || !result.deleted.is_empty() {
-        cx.changed_silently();
+        cx.record_silent_change();
     }
-    cx.note_pending(&key, name, [result.claimed, result.deleted].concat());
+    cx.note_pending(&key, group_name, [result.claimed, result.deleted].concat());
     Ok(())
 }
 
@@ -116,7 +117,7 @@ struct AutoClaimResult {
 
 fn claim_idle_entries(
     stream: &mut Stream,
-    name: &[u8],
+    group_name: &[u8],
     consumer: &[u8],
     options: Options,
     now_ms: i64,
@@ -125,7 +126,7 @@ fn claim_idle_entries(
     let (mut remaining, mut attempts) = (options.count, options.count * ATTEMPTS_FACTOR);
     let mut from = Some(options.start);
     loop {
-        let group = stream.group(name).expect("the group exists");
+        let group = stream.group(group_name).expect("the group exists");
         let next = from.and_then(|from| group.pending().range(from..).next());
         let Some((&id, &pending)) = next else { return result };
         if remaining == 0 || attempts == 0 {
@@ -135,7 +136,7 @@ fn claim_idle_entries(
         from = id.next();
         let exists = stream.contains(id);
         let idle_ms = now_ms.saturating_sub(pending.delivered_at_ms);
-        let group = stream.group_mut(name).expect("the group exists");
+        let group = stream.group_mut(group_name).expect("the group exists");
         if !exists {
             group.acknowledge(id);
             result.deleted.push(id);

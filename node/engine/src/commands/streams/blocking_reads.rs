@@ -111,15 +111,16 @@ mod tests {
     use crate::settings::Settings;
 
     fn with_args<R>(line: &str, f: impl FnOnce(Args<'_>) -> R) -> R {
-        let (mut spans, mut words) = (Vec::new(), Vec::new());
-        quoris_resp::split_words(line.as_bytes(), &mut spans, &mut words).expect("words");
-        f(Args::new(&words, &spans))
+        let (mut spans, mut bytes) = (Vec::new(), Vec::new());
+        quoris_resp::split_words(line.as_bytes(), &mut spans, &mut bytes)
+            .expect("the line has balanced quotes");
+        f(Args::new(&bytes, &spans))
     }
 
     fn engine(lines: &[&str]) -> Engine {
         let mut engine = Engine::new(Settings::default(), Seeds { hash: [1; 16] });
         let stamp = Stamp { now_ms: 1000, seed: 1, engine_version: crate::VERSION };
-        let mut applying = engine.begin(stamp, Interests::default());
+        let mut applying = engine.begin_entry(stamp, Interests::default());
         for line in lines {
             let mut payload = Vec::new();
             with_args(line, |args| quoris_resp::encode_command(&mut payload, args.from(0)));
@@ -129,8 +130,8 @@ mod tests {
         engine
     }
 
-    fn text(words: &[Vec<u8>]) -> String {
-        String::from_utf8(words.join(&b' ')).expect("text")
+    fn text(args: &[Vec<u8>]) -> String {
+        String::from_utf8(args.join(&b' ')).expect("the arguments are UTF-8")
     }
 
     #[test]

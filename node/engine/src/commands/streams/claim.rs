@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use super::arguments::{self, write_entry, write_id};
-use super::{no_group, text};
+use super::{display_name, no_group};
 use crate::command::{Args, Command, Run};
 use crate::commands::options;
 use crate::context::WriteCx;
@@ -20,7 +20,7 @@ use crate::spec::{
 use crate::types::Stream;
 use crate::types::stream::{Group, StreamId};
 
-/// XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-milliseconds]
+/// `XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-milliseconds]`
 ///     [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]
 pub(super) const XCLAIM: Command = Command {
     spec: Spec::new(
@@ -49,10 +49,13 @@ pub(super) const XCLAIM: Command = Command {
     run: Run::Write(xclaim),
 };
 
-const MIN_IDLE: CommandError = CommandError::fixed("ERR Invalid min-idle-time argument for XCLAIM");
-const IDLE: CommandError = CommandError::fixed("ERR Invalid IDLE option argument for XCLAIM");
-const TIME: CommandError = CommandError::fixed("ERR Invalid TIME option argument for XCLAIM");
-const RETRYCOUNT: CommandError =
+const INVALID_MIN_IDLE: CommandError =
+    CommandError::fixed("ERR Invalid min-idle-time argument for XCLAIM");
+const INVALID_IDLE: CommandError =
+    CommandError::fixed("ERR Invalid IDLE option argument for XCLAIM");
+const INVALID_TIME: CommandError =
+    CommandError::fixed("ERR Invalid TIME option argument for XCLAIM");
+const INVALID_RETRYCOUNT: CommandError =
     CommandError::fixed("ERR Invalid RETRYCOUNT option argument for XCLAIM");
 
 #[derive(Debug)]
@@ -68,9 +71,9 @@ struct Options {
 
 impl Options {
     fn parse(args: &Args<'_>, now_ms: i64) -> Result<Options> {
-        let min_idle_ms = options::integer_or(args.get(4), MIN_IDLE)?;
+        let min_idle_ms = options::integer_or(args.get(4), INVALID_MIN_IDLE)?;
         let ids = args.from(5).map_while(|text| arguments::id(text, 0).ok());
-        let mut found = Options {
+        let mut parsed = Options {
             min_idle_ms,
             ids: ids.collect(),
             delivered_at_ms: now_ms,
@@ -79,44 +82,46 @@ impl Options {
             just_id: false,
             last_id: StreamId::MIN,
         };
-        let mut at = 5 + found.ids.len();
-        while let Some(word) = args.try_get(at) {
-            at += 1 + found.parse_option(word, args.try_get(at + 1), now_ms)?;
+        let mut index = 5 + parsed.ids.len();
+        while let Some(arg) = args.try_get(index) {
+            index += 1 + parsed.parse_option(arg, args.try_get(index + 1), now_ms)?;
         }
         // As in Redis, a negative or future delivery time is treated as clock skew and replaced by
         // the current time.
-        if !(0..=now_ms).contains(&found.delivered_at_ms) {
-            found.delivered_at_ms = now_ms;
+        if !(0..=now_ms).contains(&parsed.delivered_at_ms) {
+            parsed.delivered_at_ms = now_ms;
         }
-        Ok(found)
+        Ok(parsed)
     }
 
     /// Parses one option and returns how many values it consumed.
-    fn parse_option(&mut self, word: &[u8], value: Option<&[u8]>, now_ms: i64) -> Result<usize> {
+    fn parse_option(&mut self, arg: &[u8], value: Option<&[u8]>, now_ms: i64) -> Result<usize> {
         match value {
-            _ if options::is(word, "force") => {
+            _ if options::is(arg, "force") => {
                 self.force = true;
                 return Ok(0);
             }
-            _ if options::is(word, "justid") => {
+            _ if options::is(arg, "justid") => {
                 self.just_id = true;
                 return Ok(0);
             }
-            Some(value) if options::is(word, "idle") => {
-                self.delivered_at_ms = now_ms.wrapping_sub(options::integer_or(value, IDLE)?);
+            Some(value) if options::is(arg, "idle") => {
+                self.delivered_at_ms =
+                    now_ms.wrapping_sub(options::integer_or(value, INVALID_IDLE)?);
             }
-            Some(value) if options::is(word, "time") => {
-                self.delivered_at_ms = options::integer_or(value, TIME)?;
+            Some(value) if options::is(arg, "time") => {
+                self.delivered_at_ms = options::integer_or(value, INVALID_TIME)?;
             }
-            Some(value) if options::is(word, "retrycount") => {
-                self.deliveries = u64::try_from(options::integer_or(value, RETRYCOUNT)?).ok();
+            Some(value) if options::is(arg, "retrycount") => {
+                self.deliveries =
+                    u64::try_from(options::integer_or(value, INVALID_RETRYCOUNT)?).ok();
             }
-            Some(value) if options::is(word, "lastid") => {
+            Some(value) if options::is(arg, "lastid") => {
                 self.last_id = arguments::id(value, 0)?;
             }
             _ => {
-                let word = text(word);
-                return Err(CommandError::text(format!("ERR Unrecognized XCLAIM option '{word}'")));
+                let arg = display_name(arg);
+                return Err(CommandError::text(format!("ERR Unrecognized XCLAIM option '{arg}'")));
             }
         }
         Ok(1)
@@ -145,9 +150,9 @@ impl Options {
 }
 
 fn xclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (key, name, consumer) = (cx.key(&args, 1), args.get(2), args.get(3));
-    if cx.get::<Stream>(&key)?.and_then(|stream| stream.group(name)).is_none() {
-        return Err(no_group(key.bytes, name));
+    let (key, group_name, consumer) = (cx.key(&args, 1), args.get(2), args.get(3));
+    if cx.get::<Stream>(&key)?.and_then(|stream| stream.group(group_name)).is_none() {
+        return Err(no_group(key.bytes, group_name));
     }
     let now_ms = cx.stamp_ms() as i64;
     let options = Options::parse(&args, now_ms)?;
@@ -158,22 +163,22 @@ fn xclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         let entries = options.ids.iter().filter_map(|id| stream.get(*id));
         cx.check_transient(entries.map(|entry| arguments::reply_bytes(&entry)))?;
     }
-    touch_consumer(cx, &key, name, consumer)?;
+    touch_consumer(cx, &key, group_name, consumer)?;
     let stream = cx.get_mut::<Stream>(&key)?.expect("the stream exists");
     let mut changed = false;
-    let group = stream.group_mut(name).expect("the group exists");
+    let group = stream.group_mut(group_name).expect("the group exists");
     if options.last_id > group.last_id {
         group.last_id = options.last_id;
         changed = true;
     }
-    let begun = reply.open();
+    let array = reply.open();
     let mut claimed = 0;
     for &id in &options.ids {
         if !stream.contains(id) {
-            changed |= stream.group_mut(name).expect("the group exists").acknowledge(id);
+            changed |= stream.group_mut(group_name).expect("the group exists").acknowledge(id);
             continue;
         }
-        let group = stream.group_mut(name).expect("the group exists");
+        let group = stream.group_mut(group_name).expect("the group exists");
         if !options.can_claim(group, id, now_ms) {
             continue;
         }
@@ -183,10 +188,10 @@ fn xclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         write_claimed(reply, stream, id, options.just_id);
         claimed += 1;
     }
-    reply.close_array(begun, claimed);
-    cx.note_pending(&key, name, options.ids);
+    reply.close_array(array, claimed);
+    cx.note_pending(&key, group_name, options.ids);
     if changed || claimed > 0 {
-        cx.changed_silently();
+        cx.record_silent_change();
     }
     Ok(())
 }
@@ -207,15 +212,16 @@ pub(super) fn touch_consumer(
     group: &[u8],
     consumer: &[u8],
 ) -> Result {
-    let known = cx.get::<Stream>(key)?.and_then(|stream| stream.group(group)?.consumer(consumer));
-    cx.charge_retained(usize::from(known.is_none()), consumer.len())?;
+    let existing =
+        cx.get::<Stream>(key)?.and_then(|stream| stream.group(group)?.consumer(consumer));
+    cx.charge_retained(usize::from(existing.is_none()), consumer.len())?;
     let now_ms = cx.stamp_ms() as i64;
     let group = cx.get_mut::<Stream>(key)?.and_then(|stream| stream.group_mut(group));
     let group = group.expect("the group exists");
     let is_new = group.add_consumer(consumer, now_ms);
     group.consumer_mut(consumer).expect("added if missing").seen_at_ms = now_ms;
     if is_new {
-        cx.changed_silently();
+        cx.record_silent_change();
         cx.notify(EventClass::Stream, "xgroup-createconsumer", key);
     }
     Ok(())

@@ -15,7 +15,7 @@ use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, block, integer, key, strin
 use crate::types::Stream;
 use crate::types::stream::{References, StreamId};
 
-/// XDEL key id [id …]
+/// `XDEL key id [id …]`
 pub(super) const XDEL: Command = Command {
     spec: Spec::new("xdel", Group::Stream, "5.0.0", "Deletes entries of a stream.")
         .args(&[key("key").access(KeyAccess::DELETE_PART), string("id").multiple()])
@@ -24,7 +24,7 @@ pub(super) const XDEL: Command = Command {
     run: Run::Write(xdel),
 };
 
-/// XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id …]
+/// `XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id …]`
 pub(super) const XDELEX: Command = Command {
     spec: Spec::new(
         "xdelex",
@@ -43,8 +43,9 @@ pub(super) const IDS: Arg =
     block("ids", &[integer("numids"), string("id").multiple()]).after("IDS");
 
 const NO_IDS: CommandError = CommandError::fixed("ERR IDS option is required");
-const NO_COUNT: CommandError = CommandError::fixed("ERR Number of IDs must be a positive integer");
-const BAD_COUNT: CommandError =
+const COUNT_NOT_POSITIVE: CommandError =
+    CommandError::fixed("ERR Number of IDs must be a positive integer");
+const COUNT_MISMATCH: CommandError =
     CommandError::fixed("ERR The `numids` parameter must match the number of arguments");
 
 /// The per-entry status code of `XDELEX` and `XACKDEL`.
@@ -67,31 +68,31 @@ fn xdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     let Some(stream) = cx.get_mut::<Stream>(&key)? else { unreachable!("the stream exists") };
     let deleted = ids.into_iter().filter(|&id| stream.remove(id)).count();
     if deleted > 0 {
-        cx.changed(&key, EventClass::Stream, "xdel");
+        cx.record_change(&key, EventClass::Stream, "xdel");
     }
     reply.count(deleted);
     Ok(())
 }
 
-/// Parses the options of `XDELEX` and `XACKDEL`, starting at index `at`. Returns the reference
-/// policy and the argument range of the IDs.
+/// Parses the options of `XDELEX` and `XACKDEL`, starting at `index`. Returns the reference policy
+/// and the argument range of the IDs.
 ///
 /// # Errors
 /// Fails on a syntax error, a missing `IDS` option or an invalid ID count.
-pub(super) fn parse(args: &Args<'_>, mut at: usize) -> Result<(References, Range<usize>)> {
+pub(super) fn parse(args: &Args<'_>, mut index: usize) -> Result<(References, Range<usize>)> {
     let (mut references, mut ids) = (None, None);
-    while let Some(arg) = args.try_get(at) {
-        at += 1;
+    while let Some(arg) = args.try_get(index) {
+        index += 1;
         if let Some(policy) = trimming::references(arg).filter(|_| references.is_none()) {
             references = Some(policy);
-        } else if options::is(arg, "ids") && at < args.len() {
-            let count = options::integer_or(args.get(at), NO_COUNT)?;
-            let count = usize::try_from(count).ok().filter(|&n| n > 0).ok_or(NO_COUNT)?;
-            if count > args.len() - at - 1 {
-                return Err(BAD_COUNT);
+        } else if options::is(arg, "ids") && index < args.len() {
+            let count = options::integer_or(args.get(index), COUNT_NOT_POSITIVE)?;
+            let count = usize::try_from(count).ok().filter(|&n| n > 0).ok_or(COUNT_NOT_POSITIVE)?;
+            if count > args.len() - index - 1 {
+                return Err(COUNT_MISMATCH);
             }
-            ids = Some(at + 1..at + 1 + count);
-            at += 1 + count;
+            ids = Some(index + 1..index + 1 + count);
+            index += 1 + count;
         } else {
             return Err(SYNTAX);
         }
@@ -125,7 +126,7 @@ fn xdelex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         reply.integer(outcome as i64);
     }
     if changed {
-        cx.changed(&key, EventClass::Stream, "xdel");
+        cx.record_change(&key, EventClass::Stream, "xdel");
     }
     Ok(())
 }
@@ -139,7 +140,7 @@ pub(super) fn delete(stream: &mut Stream, id: StreamId, references: References) 
 }
 
 /// Writes the reply for a missing stream or group.
-pub(super) fn write_missing(reply: &mut Writer<'_>, ids: usize) {
-    reply.array(ids);
-    (0..ids).for_each(|_| reply.integer(DeleteOutcome::Missing as i64));
+pub(super) fn write_missing(reply: &mut Writer<'_>, id_count: usize) {
+    reply.array(id_count);
+    (0..id_count).for_each(|_| reply.integer(DeleteOutcome::Missing as i64));
 }

@@ -24,7 +24,7 @@ pub(super) const XGROUP: Command = Command {
     run: Run::Container(&[CREATE, CREATECONSUMER, DELCONSUMER, DESTROY, HELP, SETID]),
 };
 
-/// XGROUP CREATE key group id | $ [MKSTREAM] [ENTRIESREAD entries-read]
+/// `XGROUP CREATE key group id | $ [MKSTREAM] [ENTRIESREAD entries-read]`
 const CREATE: Command = Command {
     spec: Spec::new("create", CommandGroup::Stream, "5.0.0", "Creates a consumer group.")
         .sub_args(&[
@@ -81,7 +81,7 @@ const DESTROY: Command = Command {
 const HELP: Command =
     Command { spec: help::spec(CommandGroup::Stream, "5.0.0"), run: Run::Read(help) };
 
-/// XGROUP SETID key group id | $ [ENTRIESREAD entries-read]
+/// `XGROUP SETID key group id | $ [ENTRIESREAD entries-read]`
 const SETID: Command = Command {
     spec: Spec::new(
         "setid",
@@ -102,8 +102,9 @@ const NO_KEY: CommandError = CommandError::fixed(
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use \
      the MKSTREAM option to create an empty stream automatically.",
 );
-const BUSY: CommandError = CommandError::fixed("BUSYGROUP Consumer Group name already exists");
-const ENTRIES_READ: CommandError =
+const BUSY_GROUP: CommandError =
+    CommandError::fixed("BUSYGROUP Consumer Group name already exists");
+const INVALID_ENTRIES_READ: CommandError =
     CommandError::fixed("ERR value for ENTRIESREAD must be positive or -1");
 
 const HELP_TEXT: &[&str] = &[
@@ -134,34 +135,34 @@ fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
 struct Options {
     make_stream: bool,
     /// Whether an option was repeated.
-    too_many: bool,
+    has_repeats: bool,
     entries_read: Option<i64>,
 }
 
 impl Options {
     /// Parses the options after the ID. Only `CREATE` accepts `MKSTREAM`.
-    fn parse(args: &Args<'_>, creates: bool) -> Result<Options> {
-        let mut found = Options::default();
-        let mut at = 5;
-        while let Some(word) = args.try_get(at) {
-            at += 1;
-            if creates && options::is(word, "mkstream") {
-                found.make_stream = true;
+    fn parse(args: &Args<'_>, is_create: bool) -> Result<Options> {
+        let mut parsed = Options::default();
+        let mut index = 5;
+        while let Some(arg) = args.try_get(index) {
+            index += 1;
+            if is_create && options::is(arg, "mkstream") {
+                parsed.make_stream = true;
             } else if let Some(value) =
-                args.try_get(at).filter(|_| options::is(word, "entriesread"))
+                args.try_get(index).filter(|_| options::is(arg, "entriesread"))
             {
-                found.entries_read = match options::integer(value)? {
+                parsed.entries_read = match options::integer(value)? {
                     -1 => None,
                     read @ 0.. => Some(read),
-                    _ => return Err(ENTRIES_READ),
+                    _ => return Err(INVALID_ENTRIES_READ),
                 };
-                at += 1;
+                index += 1;
             } else {
                 return Err(CommandError::bad_subcommand("XGROUP", args.get(1)));
             }
         }
-        found.too_many = at > if creates { 8 } else { 7 };
-        Ok(found)
+        parsed.has_repeats = index > if is_create { 8 } else { 7 };
+        Ok(parsed)
     }
 
     /// Returns the `ENTRIESREAD` value. With `clamp`, which depends on the engine version, it is
@@ -173,7 +174,7 @@ impl Options {
 
     /// Rejects repeated options. Callers check that the key and group exist first.
     fn check(&self, args: &Args<'_>) -> Result {
-        if self.too_many {
+        if self.has_repeats {
             Err(CommandError::bad_subcommand("XGROUP", args.get(1)))
         } else {
             Ok(())
@@ -196,12 +197,12 @@ fn create(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     };
     let group = Group::new(last_id, options.entries_read_of(stream, cx.supports(BASELINE)));
     if !cx.get_or_new::<Stream>(&key)?.add_group(name, group) {
-        return Err(BUSY);
+        return Err(BUSY_GROUP);
     }
     if is_new {
-        cx.changed(&key, EventClass::Stream, "xgroup-create");
+        cx.record_change(&key, EventClass::Stream, "xgroup-create");
     } else {
-        cx.changed_silently();
+        cx.record_silent_change();
         cx.notify(EventClass::Stream, "xgroup-create", &key);
     }
     reply.ok();
@@ -219,7 +220,7 @@ fn create_consumer(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>)
     let now_ms = cx.stamp_ms() as i64;
     let is_new = group(cx, &key, args.get(3))?.add_consumer(args.get(4), now_ms);
     if is_new {
-        cx.changed_silently();
+        cx.record_silent_change();
         cx.notify(EventClass::Stream, "xgroup-createconsumer", &key);
     }
     reply.integer(i64::from(is_new));
@@ -234,18 +235,18 @@ fn remove_consumer(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>)
     };
     reply.count(consumer.pending().len());
     cx.discard(consumer);
-    cx.changed_silently();
+    cx.record_silent_change();
     cx.notify(EventClass::Stream, "xgroup-delconsumer", &key);
     Ok(())
 }
 
 fn destroy(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 2);
-    let found = cx.get_mut::<Stream>(&key)?.ok_or(NO_KEY)?.remove_group(args.get(3));
-    reply.integer(i64::from(found.is_some()));
-    if let Some(group) = found {
+    let removed = cx.get_mut::<Stream>(&key)?.ok_or(NO_KEY)?.remove_group(args.get(3));
+    reply.integer(i64::from(removed.is_some()));
+    if let Some(group) = removed {
         cx.discard(group);
-        cx.changed_silently();
+        cx.record_silent_change();
         cx.notify(EventClass::Stream, "xgroup-destroy", &key);
         // Wake the group's blocked consumers so that they receive an error.
         cx.signal_ready(&key);
@@ -257,16 +258,16 @@ fn set_id(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let options = Options::parse(&args, false)?;
     let (key, name) = (cx.key(&args, 2), args.get(3));
     let stream = cx.get::<Stream>(&key)?.ok_or(NO_KEY)?;
-    let last_of_stream = stream.last_id();
+    let stream_last_id = stream.last_id();
     let entries_read = options.entries_read_of(Some(stream), cx.supports(BASELINE));
     let group = group(cx, &key, name)?;
     options.check(&args)?;
     group.last_id = match args.get(4) {
-        b"$" => last_of_stream,
+        b"$" => stream_last_id,
         text => arguments::id_or_extreme(text, 0)?,
     };
     group.entries_read = entries_read;
-    cx.changed_silently();
+    cx.record_silent_change();
     cx.notify(EventClass::Stream, "xgroup-setid", &key);
     reply.ok();
     Ok(())

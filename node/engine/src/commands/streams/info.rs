@@ -45,7 +45,7 @@ const GROUPS: Command = Command {
 const HELP: Command =
     Command { spec: help::spec(CommandGroup::Stream, "5.0.0"), run: Run::Read(help) };
 
-/// XINFO STREAM key [FULL [COUNT count]]
+/// `XINFO STREAM key [FULL [COUNT count]]`
 const STREAM: Command = Command {
     spec: Spec::new("stream", CommandGroup::Stream, "5.0.0", "Describes a stream.").sub_args(&[
         key("key").access(KeyAccess::READ),
@@ -72,17 +72,17 @@ fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 /// Writes a map key.
-pub(super) fn field(reply: &mut Writer<'_>, name: &str) {
+pub(super) fn write_field_name(reply: &mut Writer<'_>, name: &str) {
     reply.bulk(name.as_bytes());
 }
 
 pub(super) fn write_count(reply: &mut Writer<'_>, name: &str, count: i64) {
-    field(reply, name);
+    write_field_name(reply, name);
     reply.integer(count);
 }
 
 pub(super) fn write_count_or_null(reply: &mut Writer<'_>, name: &str, count: Option<i64>) {
-    field(reply, name);
+    write_field_name(reply, name);
     match count {
         Some(count) => reply.integer(count),
         None => reply.null(),
@@ -90,7 +90,7 @@ pub(super) fn write_count_or_null(reply: &mut Writer<'_>, name: &str, count: Opt
 }
 
 pub(super) fn write_named_id(reply: &mut Writer<'_>, name: &str, id: StreamId) {
-    field(reply, name);
+    write_field_name(reply, name);
     write_id(reply, id);
 }
 
@@ -108,7 +108,7 @@ fn consumers(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     reply.array(group.consumer_count());
     for consumer in group.consumers() {
         reply.map(4);
-        field(reply, "name");
+        write_field_name(reply, "name");
         reply.bulk(consumer.name());
         write_count(reply, "pending", consumer.pending().len() as i64);
         write_count(reply, "idle", now_ms.saturating_sub(consumer.seen_at_ms).max(0));
@@ -126,7 +126,7 @@ fn groups(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     reply.array(stream.group_count());
     for (name, group) in stream.groups() {
         reply.map(6);
-        field(reply, "name");
+        write_field_name(reply, "name");
         reply.bulk(name);
         write_count(reply, "consumers", group.consumer_count() as i64);
         write_count(reply, "pending", group.pending().len() as i64);
@@ -139,16 +139,16 @@ fn groups(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 /// Parses `FULL [COUNT count]`. Returns the limit per list (0 for unlimited), or `None` without
 /// `FULL`.
 fn full_count(args: &Args<'_>) -> Result<Option<usize>> {
-    let bad = || CommandError::bad_subcommand("XINFO", args.get(1));
+    let syntax_error = || CommandError::bad_subcommand("XINFO", args.get(1));
     match args.len() {
         3 => Ok(None),
-        4 | 6 if !options::is(args.get(3), "full") => Err(bad()),
+        4 | 6 if !options::is(args.get(3), "full") => Err(syntax_error()),
         4 => Ok(Some(10)),
         6 if options::is(args.get(4), "count") => {
             let count = options::integer(args.get(5))?;
             Ok(Some(usize::try_from(count).unwrap_or(10)))
         }
-        _ => Err(bad()),
+        _ => Err(syntax_error()),
     }
 }
 
@@ -156,8 +156,8 @@ fn stream(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let stream = cx.get::<Stream>(&cx.key(&args, 2))?.ok_or(NO_SUCH_KEY)?;
     let full = full_count(&args)?;
     // Older engine versions omit fields that have no data.
-    let (none, include_empty) = (Producers::default(), cx.supports(BASELINE));
-    let producers = stream.producers().or(include_empty.then_some(&none));
+    let (empty_producers, include_empty) = (Producers::default(), cx.supports(BASELINE));
+    let producers = stream.producers().or(include_empty.then_some(&empty_producers));
     let producer_fields = if producers.is_some() { 6 } else { 0 };
     reply.map(producer_fields + if full.is_some() { 9 } else { 10 });
     write_count(reply, "length", stream.len() as i64);
@@ -169,11 +169,11 @@ fn stream(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     write_count(reply, "entries-added", stream.entries_added() as i64);
     write_named_id(reply, "recorded-first-entry-id", stream.first_id());
     if let Some(producers) = producers {
-        let (tracked, names) = producers.counts(cx.now_ms());
+        let (producer_count, id_count) = producers.counts(cx.now_ms());
         write_count(reply, "idmp-duration", producers.duration_s() as i64);
         write_count(reply, "idmp-maxsize", producers.names_max() as i64);
-        write_count(reply, "pids-tracked", tracked as i64);
-        write_count(reply, "iids-tracked", names as i64);
+        write_count(reply, "pids-tracked", producer_count as i64);
+        write_count(reply, "iids-tracked", id_count as i64);
         write_count(reply, "iids-added", producers.added as i64);
         write_count(reply, "iids-duplicates", producers.duplicates as i64);
     }
@@ -189,7 +189,7 @@ fn stream(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         ("last-entry", stream.range_backwards(start, end).next()),
     ];
     for (name, entry) in ends {
-        field(reply, name);
+        write_field_name(reply, name);
         match entry {
             Some(entry) => write_entry(reply, &entry),
             None => reply.null(),

@@ -3,21 +3,21 @@
 use quoris_resp::Writer;
 
 use super::arguments::{write_entries, write_id};
-use super::info::{field, write_count, write_named_id, write_progress};
+use super::info::{write_count, write_field_name, write_named_id, write_progress};
 use crate::types::Stream;
 use crate::types::stream::{Consumer, Group, StreamId};
 
 /// Writes entries and groups, with at most `count` items per list. With `include_empty`,
 /// `nacked-count` is written even if it is zero.
 pub(super) fn write(reply: &mut Writer<'_>, stream: &Stream, count: usize, include_empty: bool) {
-    field(reply, "entries");
+    write_field_name(reply, "entries");
     write_entries(reply, stream.range(StreamId::MIN, StreamId::MAX).take(count));
-    field(reply, "groups");
+    write_field_name(reply, "groups");
     reply.array(stream.group_count());
     for (name, group) in stream.groups() {
         let released = Some(group.released().len()).filter(|count| include_empty || *count > 0);
         reply.map(if released.is_some() { 8 } else { 7 });
-        field(reply, "name");
+        write_field_name(reply, "name");
         reply.bulk(name);
         write_named_id(reply, "last-delivered-id", group.last_id);
         write_progress(reply, stream, group);
@@ -26,7 +26,7 @@ pub(super) fn write(reply: &mut Writer<'_>, stream: &Stream, count: usize, inclu
             write_count(reply, "nacked-count", released as i64);
         }
         write_group_pending(reply, group, count);
-        field(reply, "consumers");
+        write_field_name(reply, "consumers");
         reply.array(group.consumer_count());
         for consumer in group.consumers() {
             write_consumer(reply, group, consumer, count);
@@ -36,7 +36,7 @@ pub(super) fn write(reply: &mut Writer<'_>, stream: &Stream, count: usize, inclu
 
 fn write_group_pending(reply: &mut Writer<'_>, group: &Group, count: usize) {
     let pending = group.pending();
-    field(reply, "pending");
+    write_field_name(reply, "pending");
     reply.array(pending.len().min(count));
     for (id, pending) in pending.iter().take(count) {
         reply.array(4);
@@ -50,12 +50,12 @@ fn write_group_pending(reply: &mut Writer<'_>, group: &Group, count: usize) {
 fn write_consumer(reply: &mut Writer<'_>, group: &Group, consumer: &Consumer, count: usize) {
     let pending = consumer.pending();
     reply.map(5);
-    field(reply, "name");
+    write_field_name(reply, "name");
     reply.bulk(consumer.name());
     write_count(reply, "seen-time", consumer.seen_at_ms);
     write_count(reply, "active-time", consumer.active_at_ms);
     write_count(reply, "pel-count", pending.len() as i64);
-    field(reply, "pending");
+    write_field_name(reply, "pending");
     reply.array(pending.len().min(count));
     for id in pending.iter().take(count) {
         let pending = &group.pending()[id];

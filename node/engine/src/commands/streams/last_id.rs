@@ -12,7 +12,7 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, string};
 use crate::types::Stream;
 use crate::types::stream::StreamId;
 
-/// XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]
+/// `XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]`
 pub(super) const XSETID: Command = Command {
     spec: Spec::new("xsetid", Group::Stream, "5.0.0", "Sets the last ID of a stream.")
         .args(&[
@@ -25,11 +25,12 @@ pub(super) const XSETID: Command = Command {
     run: Run::Write(xsetid),
 };
 
-const NEGATIVE: CommandError = CommandError::fixed("ERR entries_added must be positive");
-const BELOW_GIVEN: CommandError = CommandError::fixed(
+const NEGATIVE_ENTRIES_ADDED: CommandError =
+    CommandError::fixed("ERR entries_added must be positive");
+const BELOW_MAX_DELETED_ARG: CommandError = CommandError::fixed(
     "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
 );
-const BELOW_DELETED: CommandError = CommandError::fixed(
+const BELOW_MAX_DELETED: CommandError = CommandError::fixed(
     "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
 );
 const BELOW_TOP: CommandError = CommandError::fixed(
@@ -48,28 +49,29 @@ struct Options {
 impl Options {
     fn parse(args: &Args<'_>) -> Result<Options> {
         let id = arguments::id(args.get(2), 0)?;
-        let mut found = Options { id, entries_added: None, max_deleted: StreamId::MIN };
-        for at in (3..args.len()).step_by(2) {
-            let (word, value) = (args.get(at), args.try_get(at + 1).ok_or(SYNTAX)?);
-            if options::is(word, "entriesadded") {
+        let mut parsed = Options { id, entries_added: None, max_deleted: StreamId::MIN };
+        for index in (3..args.len()).step_by(2) {
+            let (arg, value) = (args.get(index), args.try_get(index + 1).ok_or(SYNTAX)?);
+            if options::is(arg, "entriesadded") {
                 let count = options::integer(value)?;
-                found.entries_added = Some(u64::try_from(count).map_err(|_| NEGATIVE)?);
-            } else if options::is(word, "maxdeletedid") {
-                found.max_deleted = arguments::id(value, 0)?;
-                if id < found.max_deleted {
-                    return Err(BELOW_GIVEN);
+                parsed.entries_added =
+                    Some(u64::try_from(count).map_err(|_| NEGATIVE_ENTRIES_ADDED)?);
+            } else if options::is(arg, "maxdeletedid") {
+                parsed.max_deleted = arguments::id(value, 0)?;
+                if id < parsed.max_deleted {
+                    return Err(BELOW_MAX_DELETED_ARG);
                 }
             } else {
                 return Err(SYNTAX);
             }
         }
-        Ok(found)
+        Ok(parsed)
     }
 
     /// Rejects values that are inconsistent with the stream's entries.
     fn check(&self, stream: &Stream) -> Result {
         if self.id < stream.max_deleted_id() {
-            return Err(BELOW_DELETED);
+            return Err(BELOW_MAX_DELETED);
         }
         if stream.last_entry_id().is_some_and(|last| self.id < last) {
             return Err(BELOW_TOP);
@@ -91,7 +93,7 @@ fn xsetid(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     if options.max_deleted != StreamId::MIN {
         stream.set_max_deleted_id(options.max_deleted);
     }
-    cx.changed_silently();
+    cx.record_silent_change();
     cx.notify(EventClass::Stream, "xsetid", &key);
     reply.ok();
     Ok(())

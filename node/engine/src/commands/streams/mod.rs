@@ -54,34 +54,35 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Parses a stream ID argument. A missing sequence number is 0.
-pub(crate) fn entry_id(text: &[u8]) -> Option<StreamId> {
+pub(crate) fn parse_entry_id(text: &[u8]) -> Option<StreamId> {
     arguments::id(text, 0).ok()
 }
 
-/// Parses the `IDMP` or `IDMPAUTO` option of an `XADD` at index `at`. Returns the producer ID and
-/// the idempotent ID of the entry with these field-value pairs.
+/// Parses the `IDMP` or `IDMPAUTO` option of an `XADD` at `index`. Returns the producer ID and the
+/// idempotent ID of the entry with these field-value pairs.
 pub(crate) fn producer_of<'a>(
     args: &Args<'a>,
-    at: usize,
+    index: usize,
     pairs: impl Iterator<Item = &'a [u8]>,
 ) -> Option<(&'a [u8], Vec<u8>)> {
-    let (sender, _) = Idempotency::parse(args, at).ok().flatten()?;
-    Some((sender.producer, sender.idempotent_id(pairs)))
+    let (idempotency, _) = Idempotency::parse(args, index).ok().flatten()?;
+    Some((idempotency.producer, idempotency.idempotent_id(pairs)))
 }
 
-fn text(bytes: &[u8]) -> String {
+/// Converts a name for an error reply, stopping at the first NUL.
+fn display_name(bytes: &[u8]) -> String {
     let end = memchr::memchr(0, bytes).unwrap_or(bytes.len());
     String::from_utf8_lossy(&bytes[..end]).into_owned()
 }
 
 /// Returns the `NOGROUP` error of commands that read from a group.
 fn no_group(key: &[u8], group: &[u8]) -> CommandError {
-    let (key, group) = (text(key), text(group));
+    let (key, group) = (display_name(key), display_name(group));
     CommandError::text(format!("NOGROUP No such key '{key}' or consumer group '{group}'"))
 }
 
 /// Returns the `NOGROUP` error of `XGROUP` and `XINFO`.
 fn no_such_group(key: &[u8], group: &[u8]) -> CommandError {
-    let (key, group) = (text(key), text(group));
+    let (key, group) = (display_name(key), display_name(group));
     CommandError::text(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
 }

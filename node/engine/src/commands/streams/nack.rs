@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::{arguments, delete, no_group, text};
+use super::{arguments, delete, display_name, no_group};
 use crate::command::{Args, Command, Run};
 use crate::commands::options::{self, is};
 use crate::context::WriteCx;
@@ -16,7 +16,7 @@ use crate::spec::{
 use crate::types::Stream;
 use crate::types::stream::StreamId;
 
-/// XNACK key group SILENT | FAIL | FATAL IDS numids id [id …] [RETRYCOUNT count] [FORCE]
+/// `XNACK key group SILENT | FAIL | FATAL IDS numids id [id …] [RETRYCOUNT count] [FORCE]`
 pub(super) const XNACK: Command = Command {
     spec: Spec::new(
         "xnack",
@@ -42,14 +42,14 @@ pub(super) const XNACK: Command = Command {
 
 const BAD_MODE: CommandError = CommandError::fixed("ERR mode must be SILENT, FAIL, or FATAL");
 const BAD_COUNT: CommandError = CommandError::fixed("ERR numids must be a positive integer");
-const OTHER_COUNT: CommandError = CommandError::fixed("ERR number of IDs doesn't match numids");
+const COUNT_MISMATCH: CommandError = CommandError::fixed("ERR number of IDs doesn't match numids");
 const BAD_DELIVERIES: CommandError =
     CommandError::fixed("ERR Invalid RETRYCOUNT value, must be >= 0");
 const NO_IDS: CommandError = CommandError::fixed("ERR syntax error, expected IDS keyword");
 
 /// How the delivery count of a released entry changes.
 #[derive(Clone, Copy, Debug)]
-enum Deliveries {
+enum DeliveryCountUpdate {
     /// `SILENT`: the last delivery is not counted.
     Decrement,
     Keep,
@@ -59,27 +59,27 @@ enum Deliveries {
 /// The maximum delivery count, which `FATAL` sets.
 const DELIVERY_COUNT_MAX: u64 = i64::MAX as u64;
 
-impl Deliveries {
-    fn parse(word: &[u8]) -> Result<Deliveries> {
-        match word {
-            _ if is(word, "silent") => Ok(Deliveries::Decrement),
-            _ if is(word, "fail") => Ok(Deliveries::Keep),
-            _ if is(word, "fatal") => Ok(Deliveries::Exactly(DELIVERY_COUNT_MAX)),
+impl DeliveryCountUpdate {
+    fn parse(arg: &[u8]) -> Result<DeliveryCountUpdate> {
+        match arg {
+            _ if is(arg, "silent") => Ok(DeliveryCountUpdate::Decrement),
+            _ if is(arg, "fail") => Ok(DeliveryCountUpdate::Keep),
+            _ if is(arg, "fatal") => Ok(DeliveryCountUpdate::Exactly(DELIVERY_COUNT_MAX)),
             _ => Err(BAD_MODE),
         }
     }
 
-    fn after(self, before: u64) -> u64 {
+    fn apply(self, previous: u64) -> u64 {
         match self {
-            Deliveries::Decrement => before.saturating_sub(1),
-            Deliveries::Keep => before,
-            Deliveries::Exactly(count) => count,
+            DeliveryCountUpdate::Decrement => previous.saturating_sub(1),
+            DeliveryCountUpdate::Keep => previous,
+            DeliveryCountUpdate::Exactly(count) => count,
         }
     }
 }
 
 struct Request {
-    deliveries: Deliveries,
+    deliveries: DeliveryCountUpdate,
     ids: Vec<StreamId>,
     /// `FORCE`: entries that are not pending are added to the pending list.
     force: bool,
@@ -87,34 +87,34 @@ struct Request {
 
 impl Request {
     fn parse(args: &Args<'_>) -> Result<Request> {
-        let mut deliveries = Deliveries::parse(args.get(3))?;
-        let (mut ids, mut force, mut at) = (None, false, 4);
-        while let Some(word) = args.try_get(at) {
-            let value = args.try_get(at + 1);
-            at += 1;
-            if is(word, "force") {
+        let mut deliveries = DeliveryCountUpdate::parse(args.get(3))?;
+        let (mut ids, mut force, mut index) = (None, false, 4);
+        while let Some(arg) = args.try_get(index) {
+            let value = args.try_get(index + 1);
+            index += 1;
+            if is(arg, "force") {
                 force = true;
-            } else if is(word, "retrycount")
+            } else if is(arg, "retrycount")
                 && let Some(value) = value
             {
                 let count = u64::try_from(options::integer(value)?).map_err(|_| BAD_DELIVERIES)?;
-                deliveries = Deliveries::Exactly(count);
-                at += 1;
-            } else if is(word, "ids")
+                deliveries = DeliveryCountUpdate::Exactly(count);
+                index += 1;
+            } else if is(arg, "ids")
                 && ids.is_none()
                 && let Some(value) = value
             {
                 let count = usize::try_from(options::integer_or(value, BAD_COUNT)?);
                 let count = count.ok().filter(|count| *count > 0).ok_or(BAD_COUNT)?;
-                at += 1;
-                if count > args.len() - at {
-                    return Err(OTHER_COUNT);
+                index += 1;
+                if count > args.len() - index {
+                    return Err(COUNT_MISMATCH);
                 }
-                ids = Some(at..at + count);
-                at += count;
+                ids = Some(index..index + count);
+                index += count;
             } else {
-                let word = text(word);
-                return Err(CommandError::text(format!("ERR Unrecognized XNACK option '{word}'")));
+                let arg = display_name(arg);
+                return Err(CommandError::text(format!("ERR Unrecognized XNACK option '{arg}'")));
             }
         }
         let texts = args.range(ids.ok_or(NO_IDS)?);
@@ -124,24 +124,24 @@ impl Request {
 }
 
 fn xnack(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (key, name) = (cx.key(&args, 1), args.get(2));
-    let stream = cx.get_mut::<Stream>(&key)?.filter(|stream| stream.group(name).is_some());
-    let stream = stream.ok_or_else(|| no_group(key.bytes, name))?;
+    let (key, group_name) = (cx.key(&args, 1), args.get(2));
+    let stream = cx.get_mut::<Stream>(&key)?.filter(|stream| stream.group(group_name).is_some());
+    let stream = stream.ok_or_else(|| no_group(key.bytes, group_name))?;
     let Request { deliveries, ids, force } = Request::parse(&args)?;
     let mut released = 0;
     for id in ids {
-        let group = stream.group(name).expect("the group exists");
-        let before = match group.pending().get(&id) {
+        let group = stream.group(group_name).expect("the group exists");
+        let previous = match group.pending().get(&id) {
             Some(pending) => pending.deliveries,
             None if force && stream.contains(id) => 0,
             None => continue,
         };
-        let group = stream.group_mut(name).expect("the group exists");
-        group.release(id, deliveries.after(before));
+        let group = stream.group_mut(group_name).expect("the group exists");
+        group.release(id, deliveries.apply(previous));
         released += 1;
     }
     if released > 0 {
-        cx.changed_silently();
+        cx.record_silent_change();
     }
     reply.count(released);
     Ok(())

@@ -12,7 +12,7 @@ use crate::spec::{Group as CommandGroup, KeyAccess, Spec, block, integer, key, s
 use crate::types::Stream;
 use crate::types::stream::{Consumer, Group, StreamId};
 
-/// XPENDING key group [[IDLE min-idle-time] start end count [consumer]]
+/// `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`
 pub(super) const XPENDING: Command = Command {
     spec: Spec::new(
         "xpending",
@@ -59,29 +59,29 @@ impl<'a> Filter<'a> {
             6..=9 => {}
             _ => return Err(SYNTAX),
         }
-        let (mut at, mut min_idle_ms) = (3, 0);
+        let (mut index, mut min_idle_ms) = (3, 0);
         if options::is(args.get(3), "idle") {
             min_idle_ms = options::integer(args.get(4))?;
-            at = 5;
+            index = 5;
             if args.len() < 8 {
                 return Err(SYNTAX);
             }
         }
-        let count = usize::try_from(options::integer(args.get(at + 2))?).unwrap_or(0);
-        let start = arguments::range_start(args.get(at))?;
-        let end = arguments::range_end(args.get(at + 1))?;
-        Ok(Some(Filter { min_idle_ms, start, end, count, consumer: args.try_get(at + 3) }))
+        let count = usize::try_from(options::integer(args.get(index + 2))?).unwrap_or(0);
+        let start = arguments::range_start(args.get(index))?;
+        let end = arguments::range_end(args.get(index + 1))?;
+        Ok(Some(Filter { min_idle_ms, start, end, count, consumer: args.try_get(index + 3) }))
     }
 }
 
 fn xpending(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let filter = Filter::parse(&args)?;
-    let (key, name) = (cx.key(&args, 1), args.get(2));
-    let group = cx.get::<Stream>(&key)?.and_then(|stream| stream.group(name));
-    let group = group.ok_or_else(|| no_group(key.bytes, name))?;
+    let (key, group_name) = (cx.key(&args, 1), args.get(2));
+    let group = cx.get::<Stream>(&key)?.and_then(|stream| stream.group(group_name));
+    let group = group.ok_or_else(|| no_group(key.bytes, group_name))?;
     match filter {
         None => write_summary(group, reply),
-        Some(filter) => list(group, &filter, cx.now_ms() as i64, reply),
+        Some(filter) => write_pending_entries(group, &filter, cx.now_ms() as i64, reply),
     }
     Ok(())
 }
@@ -109,15 +109,15 @@ fn write_summary(group: &Group, reply: &mut Writer<'_>) {
     }
 }
 
-fn list(group: &Group, filter: &Filter<'_>, now_ms: i64, reply: &mut Writer<'_>) {
-    let consumer = filter.consumer.map(|name| group.consumer(name));
+fn write_pending_entries(group: &Group, filter: &Filter<'_>, now_ms: i64, reply: &mut Writer<'_>) {
+    let consumer = filter.consumer.map(|consumer_name| group.consumer(consumer_name));
     // An empty consumer name selects the entries released with `XNACK`.
     let only_released = matches!((consumer, filter.consumer), (Some(None), Some([])));
     if matches!(consumer, Some(None)) && !only_released || filter.start > filter.end {
         reply.array(0);
         return;
     }
-    let begun = reply.open();
+    let array = reply.open();
     let mut count = 0;
     for (id, pending) in group.pending_in(filter.start..=filter.end, consumer.flatten()) {
         if count == filter.count {
@@ -136,5 +136,5 @@ fn list(group: &Group, filter: &Filter<'_>, now_ms: i64, reply: &mut Writer<'_>)
         reply.integer(pending.deliveries as i64);
         count += 1;
     }
-    reply.close_array(begun, count);
+    reply.close_array(array, count);
 }

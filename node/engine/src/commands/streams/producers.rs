@@ -15,7 +15,7 @@ use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, block, integer, key, one_o
 use crate::types::Stream;
 use crate::types::stream::Producers;
 
-/// XCFGSET key [IDMP-DURATION duration] [IDMP-MAXSIZE maxsize]
+/// `XCFGSET key [IDMP-DURATION duration] [IDMP-MAXSIZE maxsize]`
 pub(super) const XCFGSET: Command = Command {
     spec: Spec::new(
         "xcfgset",
@@ -60,9 +60,9 @@ pub(super) const IDEMPOTENCY: Arg = one_of(
 )
 .optional();
 
-const TWICE: CommandError =
+const REPEATED_OPTION: CommandError =
     CommandError::fixed("ERR syntax error, IDMP/IDMPAUTO specified multiple times");
-const NO_NAME: CommandError =
+const EMPTY_IDMP_ARG: CommandError =
     CommandError::fixed("ERR syntax error, IDMP requires a non-empty idempotent ID");
 const NOT_AUTOMATIC: CommandError =
     CommandError::fixed("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs");
@@ -73,9 +73,10 @@ const BAD_DURATION: CommandError =
 const BAD_SIZE: CommandError =
     CommandError::fixed("ERR IDMP-MAXSIZE must be between 1 and 10000 entries");
 const EMPTY_PRODUCER: CommandError = CommandError::fixed("ERR producer ID must be non-empty");
-const EMPTY_NAME: CommandError = CommandError::fixed("ERR idempotent ID must be non-empty");
+const EMPTY_IDEMPOTENT_ID: CommandError =
+    CommandError::fixed("ERR idempotent ID must be non-empty");
 const NO_ENTRY: CommandError = CommandError::fixed("ERR No such message in stream");
-const OTHER_ENTRY: CommandError =
+const IID_CONFLICT: CommandError =
     CommandError::fixed("ERR IID already exists for this producer with a different stream ID");
 
 /// The `IDMP` or `IDMPAUTO` option of `XADD`.
@@ -88,38 +89,40 @@ pub(super) struct Idempotency<'a> {
 }
 
 impl<'a> Idempotency<'a> {
-    /// Parses the option if it is at index `at`, and returns it with the number of arguments
-    /// consumed.
+    /// Parses the option if it is at `index`, and returns it with the number of arguments consumed.
     ///
     /// # Errors
     /// Fails if the producer ID or idempotent ID is empty.
-    pub fn parse(args: &Args<'a>, at: usize) -> Result<Option<(Idempotency<'a>, usize)>> {
-        let Some(arg) = args.try_get(at) else { return Ok(None) };
+    pub fn parse(args: &Args<'a>, index: usize) -> Result<Option<(Idempotency<'a>, usize)>> {
+        let Some(arg) = args.try_get(index) else { return Ok(None) };
         let is_automatic = is(arg, "idmpauto");
-        let words = if is_automatic { 2 } else { 3 };
-        if !is_automatic && !is(arg, "idmp") || at + words > args.len() {
+        let arg_count = if is_automatic { 2 } else { 3 };
+        if !is_automatic && !is(arg, "idmp") || index + arg_count > args.len() {
             return Ok(None);
         }
-        let producer = args.get(at + 1);
+        let producer = args.get(index + 1);
         if producer.is_empty() {
             let option = if is_automatic { "IDMPAUTO" } else { "IDMP" };
             return Err(CommandError::text(format!(
                 "ERR syntax error, {option} requires a non-empty producer ID"
             )));
         }
-        let name = (!is_automatic).then(|| args.get(at + 2));
-        match name {
-            Some([]) => Err(NO_NAME),
-            _ => Ok(Some((Idempotency { producer, explicit_id: name }, words))),
+        let iid = (!is_automatic).then(|| args.get(index + 2));
+        match iid {
+            Some([]) => Err(EMPTY_IDMP_ARG),
+            _ => Ok(Some((Idempotency { producer, explicit_id: iid }, arg_count))),
         }
     }
 
     /// Checks that this is the request's first idempotency option.
     ///
     /// # Errors
-    /// Fails if `before` is already set.
-    pub fn ensure_first(self, before: Option<Idempotency<'a>>) -> Result<Option<Idempotency<'a>>> {
-        if before.is_some() { Err(TWICE) } else { Ok(Some(self)) }
+    /// Fails if `previous` is already set.
+    pub fn ensure_first(
+        self,
+        previous: Option<Idempotency<'a>>,
+    ) -> Result<Option<Idempotency<'a>>> {
+        if previous.is_some() { Err(REPEATED_OPTION) } else { Ok(Some(self)) }
     }
 
     /// # Errors
@@ -130,12 +133,12 @@ impl<'a> Idempotency<'a> {
 
     /// Returns the idempotent ID: the explicit one, or an order-independent hash of the field-value
     /// pairs.
-    pub fn idempotent_id(&self, words: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
-        if let Some(name) = self.explicit_id {
-            return name.to_vec();
+    pub fn idempotent_id(&self, field_args: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+        if let Some(iid) = self.explicit_id {
+            return iid.to_vec();
         }
-        let words: Vec<&[u8]> = words.collect();
-        let sum = words.as_chunks::<2>().0.iter().fold(0_u128, |sum, [field, value]| {
+        let field_args: Vec<&[u8]> = field_args.collect();
+        let sum = field_args.as_chunks::<2>().0.iter().fold(0_u128, |sum, [field, value]| {
             let pair = [&(field.len() as u64).to_le_bytes(), *field, *value].concat();
             sum.wrapping_add(xxhash_rust::xxh3::xxh3_128(&pair))
         });
@@ -146,56 +149,57 @@ impl<'a> Idempotency<'a> {
 fn xcfgset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
     cx.get::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?;
-    let (mut duration_s, mut names_max) = (None, None);
-    let mut at = 2;
-    while let Some(arg) = args.try_get(at) {
+    let (mut duration_s, mut max_size) = (None, None);
+    let mut index = 2;
+    while let Some(arg) = args.try_get(index) {
         let (target, option, max, error) = if is(arg, "idmp-duration") {
             (&mut duration_s, "IDMP-DURATION", 86_400, BAD_DURATION)
         } else if is(arg, "idmp-maxsize") {
-            (&mut names_max, "IDMP-MAXSIZE", 10_000, BAD_SIZE)
+            (&mut max_size, "IDMP-MAXSIZE", 10_000, BAD_SIZE)
         } else {
             return Err(SYNTAX);
         };
         if target.is_some() {
             return Err(CommandError::text(format!("ERR {option} specified multiple times")));
         }
-        let value = parse_integer(args.try_get(at + 1).ok_or(SYNTAX)?)?;
+        let value = parse_integer(args.try_get(index + 1).ok_or(SYNTAX)?)?;
         *target = Some(u64::try_from(value).ok().filter(|n| (1..=max).contains(n)).ok_or(error)?);
-        at += 2;
+        index += 2;
     }
-    if duration_s.is_none() && names_max.is_none() {
+    if duration_s.is_none() && max_size.is_none() {
         return Err(NOTHING_TO_SET);
     }
     let stream = cx.get_mut::<Stream>(&key)?.expect("the stream exists");
     stream.with_producers(|producers| {
-        let names_max = names_max.map_or(producers.names_max(), |count| count as usize);
-        producers.configure(duration_s.unwrap_or(producers.duration_s()), names_max);
+        let max_size = max_size.map_or(producers.names_max(), |count| count as usize);
+        producers.configure(duration_s.unwrap_or(producers.duration_s()), max_size);
     });
-    cx.changed_silently();
+    cx.record_silent_change();
     reply.ok();
     Ok(())
 }
 
 fn xidmprecord(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (producer, name, id) = (args.get(2), args.get(3), arguments::id(args.get(4), 0)?);
+    let (producer, iid, id) = (args.get(2), args.get(3), arguments::id(args.get(4), 0)?);
     if producer.is_empty() {
         return Err(EMPTY_PRODUCER);
     }
-    if name.is_empty() {
-        return Err(EMPTY_NAME);
+    if iid.is_empty() {
+        return Err(EMPTY_IDEMPOTENT_ID);
     }
     let (key, now_ms) = (cx.key(&args, 1), cx.stamp_ms());
     let stream = cx.get_mut::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?;
     if !stream.contains(id) {
         return Err(NO_ENTRY);
     }
-    let known = stream.producers().and_then(|all: &Producers| all.find(producer, name, now_ms));
-    match known {
-        Some(known) if known != id => return Err(OTHER_ENTRY),
+    let recorded_id =
+        stream.producers().and_then(|all: &Producers| all.find(producer, iid, now_ms));
+    match recorded_id {
+        Some(recorded_id) if recorded_id != id => return Err(IID_CONFLICT),
         Some(_) => {}
         None => {
-            stream.with_producers(|producers| producers.remember(producer, name, id, now_ms));
-            cx.changed_silently();
+            stream.with_producers(|producers| producers.record(producer, iid, id, now_ms));
+            cx.record_silent_change();
         }
     }
     reply.ok();

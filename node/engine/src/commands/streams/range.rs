@@ -18,7 +18,7 @@ pub(super) const XLEN: Command = Command {
     run: Run::Read(xlen),
 };
 
-/// XRANGE key start end [COUNT count]
+/// `XRANGE key start end [COUNT count]`
 pub(super) const XRANGE: Command = Command {
     spec: Spec::new("xrange", Group::Stream, "5.0.0", "Returns the entries in a range of IDs.")
         .args(&[
@@ -31,7 +31,7 @@ pub(super) const XRANGE: Command = Command {
     run: Run::Read(xrange),
 };
 
-/// XREVRANGE key end start [COUNT count]
+/// `XREVRANGE key end start [COUNT count]`
 pub(super) const XREVRANGE: Command = Command {
     spec: Spec::new(
         "xrevrange",
@@ -80,8 +80,8 @@ fn range(cx: &ReadCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, backwards: bo
 /// Parses the `COUNT` option. If it is repeated, the last one wins.
 fn count(args: &Args<'_>) -> Result<usize> {
     let mut count = usize::MAX;
-    for at in (4..args.len()).step_by(2) {
-        let value = args.try_get(at + 1).filter(|_| options::is(args.get(at), "count"));
+    for index in (4..args.len()).step_by(2) {
+        let value = args.try_get(index + 1).filter(|_| options::is(args.get(index), "count"));
         let value = options::integer(value.ok_or(SYNTAX)?)?;
         count = usize::try_from(value).unwrap_or(0);
     }

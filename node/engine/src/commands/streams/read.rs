@@ -17,7 +17,7 @@ use crate::spec::{
 use crate::types::Stream;
 use crate::types::stream::StreamId;
 
-/// XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key …] id [id …]
+/// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key …] id [id …]`
 pub(super) const XREAD: Command = Command {
     spec: Spec::new(
         "xread",
@@ -31,7 +31,7 @@ pub(super) const XREAD: Command = Command {
         block("streams", &[key("key").multiple(), string("id").multiple()]).after("STREAMS"),
     ])
     .keys([Some(streams_from(1).access(KeyAccess::READ)), None, None])
-    .differs(REPEAT_NOTE)
+    .redis_difference(REPEAT_NOTE)
     .complexity(
         "O(log(N)+M) for each stream, where N is the number of entries and M the number \
          returned",
@@ -50,7 +50,12 @@ const NEW_ID_NEEDS_GROUP: CommandError = CommandError::fixed(
 pub(super) const fn streams_from(earliest: usize) -> KeySpec {
     let others = &[("COUNT", 1), ("BLOCK", 1), ("CLAIM", 1), ("GROUP", 2)];
     KeySpec {
-        begin: BeginSearch::Keyword(KeywordOption { word: "STREAMS", from: 1, earliest, others }),
+        begin: BeginSearch::Keyword(KeywordOption {
+            keyword: "STREAMS",
+            from: 1,
+            earliest,
+            others,
+        }),
         find: FindKeys::Range { last: -1, step: 1, limit: 2 },
         access: KeyAccess::DEFAULT,
     }
@@ -58,32 +63,32 @@ pub(super) const fn streams_from(earliest: usize) -> KeySpec {
 
 fn xread(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let request = ReadArgs::parse(&args, Kind::Plain)?;
-    let mut found = Vec::new();
+    let mut ready = Vec::new();
     for index in request.keys() {
         let stream = cx.get::<Stream>(&cx.key(&args, index))?;
-        let after = after(args.get(request.id_index(index)), stream)?;
+        let after = resolve_start_id(args.get(request.id_index(index)), stream)?;
         let Some(stream) = stream else { continue };
         if let Some(start) = after.next().filter(|_| stream.last_entry_id() > Some(after)) {
-            found.push((index, stream, start));
+            ready.push((index, stream, start));
         }
     }
-    if found.is_empty() {
+    if ready.is_empty() {
         reply.null_array();
         return Ok(());
     }
-    let mut repeated = RepeatGuard::new(reply, cx.settings());
-    reply_header(reply, found.len());
-    for (index, stream, start) in found {
+    let mut repeat_guard = RepeatGuard::new(reply, cx.settings());
+    reply_header(reply, ready.len());
+    for (index, stream, start) in ready {
         write_key(reply, args.get(index));
         write_entries(reply, stream.range(start, StreamId::MAX).take(request.count));
-        repeated.check(reply, args.from(request.keys().start).take(request.keys().len()))?;
+        repeat_guard.check(reply, args.from(request.keys().start).take(request.keys().len()))?;
     }
     Ok(())
 }
 
 /// Resolves the ID after which to read. `$` is the stream's last ID, and `+` selects the last
 /// entry.
-pub(super) fn after(text: &[u8], stream: Option<&Stream>) -> Result<StreamId> {
+pub(super) fn resolve_start_id(text: &[u8], stream: Option<&Stream>) -> Result<StreamId> {
     match text {
         b"$" => Ok(stream.map_or(StreamId::MIN, Stream::last_id)),
         b"+" => Ok(stream.map_or(StreamId::MIN, before_last)),

@@ -6,16 +6,16 @@ use crate::command::Args;
 use crate::commands::options;
 use crate::error::{CommandError, Result, SYNTAX};
 
-const NOT_INTEGER: CommandError =
+const TIMEOUT_NOT_INTEGER: CommandError =
     CommandError::fixed("ERR timeout is not an integer or out of range");
-const NEGATIVE: CommandError = CommandError::fixed("ERR timeout is negative");
-const GROUP: CommandError = CommandError::fixed(
+const TIMEOUT_NEGATIVE: CommandError = CommandError::fixed("ERR timeout is negative");
+const GROUP_NOT_ALLOWED: CommandError = CommandError::fixed(
     "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
 );
-const NOACK: CommandError = CommandError::fixed(
+const NOACK_NOT_ALLOWED: CommandError = CommandError::fixed(
     "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
 );
-const CLAIM: CommandError = CommandError::fixed(
+const CLAIM_NOT_ALLOWED: CommandError = CommandError::fixed(
     "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
 );
 const IDLE_NOT_INTEGER: CommandError =
@@ -53,8 +53,8 @@ pub(super) struct ReadArgs<'a> {
     /// `CLAIM`: minimum idle time in milliseconds of the pending entries to claim.
     pub claim_idle_ms: Option<i64>,
     /// Argument index of the first key.
-    first: usize,
-    streams: usize,
+    first_key: usize,
+    stream_count: usize,
 }
 
 impl<'a> ReadArgs<'a> {
@@ -69,14 +69,14 @@ impl<'a> ReadArgs<'a> {
             group: None,
             no_ack: false,
             claim_idle_ms: None,
-            first: 0,
-            streams: 0,
+            first_key: 0,
+            stream_count: 0,
         };
-        let mut at = 1;
-        while at < args.len() && parsed.streams == 0 {
-            at += parsed.parse_option(args, at, kind)?;
+        let mut index = 1;
+        while index < args.len() && parsed.stream_count == 0 {
+            index += parsed.parse_option(args, index, kind)?;
         }
-        if parsed.streams == 0 {
+        if parsed.stream_count == 0 {
             return Err(SYNTAX);
         }
         if kind == Kind::Group && parsed.group.is_none() {
@@ -85,16 +85,16 @@ impl<'a> ReadArgs<'a> {
         Ok(parsed)
     }
 
-    /// Parses the option at index `at` and returns how many arguments it consumed.
-    fn parse_option(&mut self, args: &Args<'a>, at: usize, kind: Kind) -> Result<usize> {
-        let (arg, remaining) = (args.get(at), args.len() - at - 1);
+    /// Parses the option at `index` and returns how many arguments it consumed.
+    fn parse_option(&mut self, args: &Args<'a>, index: usize, kind: Kind) -> Result<usize> {
+        let (arg, remaining) = (args.get(index), args.len() - index - 1);
         if remaining > 0 && options::is(arg, "block") {
-            self.block_ms = Some(timeout(args.get(at + 1))?);
+            self.block_ms = Some(timeout(args.get(index + 1))?);
             return Ok(2);
         }
         if remaining > 0 && options::is(arg, "count") {
             // Zero or a negative count means no limit.
-            let count = options::integer(args.get(at + 1))?;
+            let count = options::integer(args.get(index + 1))?;
             self.count = usize::try_from(count).ok().filter(|&n| n > 0).unwrap_or(usize::MAX);
             return Ok(2);
         }
@@ -102,27 +102,27 @@ impl<'a> ReadArgs<'a> {
             if !remaining.is_multiple_of(2) {
                 return Err(if kind == Kind::Group { UNBALANCED_GROUP } else { UNBALANCED });
             }
-            (self.first, self.streams) = (at + 1, remaining / 2);
+            (self.first_key, self.stream_count) = (index + 1, remaining / 2);
             return Ok(1 + remaining);
         }
         if remaining > 1 && options::is(arg, "group") {
             if kind == Kind::Plain {
-                return Err(GROUP);
+                return Err(GROUP_NOT_ALLOWED);
             }
-            self.group = Some((args.get(at + 1), args.get(at + 2)));
+            self.group = Some((args.get(index + 1), args.get(index + 2)));
             return Ok(3);
         }
         if remaining > 0 && options::is(arg, "claim") {
             if kind == Kind::Plain {
-                return Err(CLAIM);
+                return Err(CLAIM_NOT_ALLOWED);
             }
-            let idle_ms = options::integer_or(args.get(at + 1), IDLE_NOT_INTEGER)?;
+            let idle_ms = options::integer_or(args.get(index + 1), IDLE_NOT_INTEGER)?;
             self.claim_idle_ms = Some(Some(idle_ms).filter(|ms| *ms >= 0).ok_or(IDLE_NEGATIVE)?);
             return Ok(2);
         }
         if options::is(arg, "noack") {
             if kind == Kind::Plain {
-                return Err(NOACK);
+                return Err(NOACK_NOT_ALLOWED);
             }
             self.no_ack = true;
             return Ok(1);
@@ -132,15 +132,15 @@ impl<'a> ReadArgs<'a> {
 
     /// Returns the argument indexes of the keys.
     pub fn keys(&self) -> Range<usize> {
-        self.first..self.first + self.streams
+        self.first_key..self.first_key + self.stream_count
     }
 
     /// Returns the argument index of the ID that belongs to the key at index `key`.
     pub fn id_index(&self, key: usize) -> usize {
-        key + self.streams
+        key + self.stream_count
     }
 }
 
 fn timeout(text: &[u8]) -> Result<u64> {
-    u64::try_from(options::integer_or(text, NOT_INTEGER)?).map_err(|_| NEGATIVE)
+    u64::try_from(options::integer_or(text, TIMEOUT_NOT_INTEGER)?).map_err(|_| TIMEOUT_NEGATIVE)
 }

@@ -7,14 +7,14 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use super::arguments::{self, write_delivered, write_entry, write_id};
+use super::display_name;
 use super::read::{streams_from, write_key};
 use super::read_args::{Kind, ReadArgs};
-use super::text;
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
-use crate::growth::{Growth, Meter, PENDING_BYTES};
+use crate::growth::{Growth, PENDING_BYTES, SizeMeter};
 use crate::keyspace::Key;
 use crate::spec::{
     Flags, Group as CommandGroup, KeyAccess, Spec, block, integer, key, string, token,
@@ -23,8 +23,9 @@ use crate::types::Stream;
 use crate::types::stream::StreamId;
 use crate::version::{BASELINE, UPGRADE_PENDING};
 
-/// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK]
-///     STREAMS key [key …] id [id …]
+/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time]
+/// [NOACK]`
+///     `STREAMS key [key …] id [id …]`
 pub(super) const XREADGROUP: Command = Command {
     spec: Spec::new(
         "xreadgroup",
@@ -49,13 +50,13 @@ pub(super) const XREADGROUP: Command = Command {
     run: Run::Write(xreadgroup),
 };
 
-const LAST_IS_MEANINGLESS: CommandError = CommandError::fixed(
+const PLUS_ID_NOT_ALLOWED: CommandError = CommandError::fixed(
     "ERR The + ID is meaningless in the context of XREADGROUP: you want to read the history of \
      this consumer by specifying a proper ID, or use the > ID to get new messages. The + ID would \
      just return an empty result set.",
 );
 
-const MEANINGLESS: CommandError = CommandError::fixed(
+const DOLLAR_ID_NOT_ALLOWED: CommandError = CommandError::fixed(
     "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of \
      this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would \
      just return an empty result set.",
@@ -73,8 +74,8 @@ enum ReadFrom {
 impl ReadFrom {
     fn parse(text: &[u8]) -> Result<ReadFrom> {
         match text {
-            b"$" => Err(MEANINGLESS),
-            b"+" => Err(LAST_IS_MEANINGLESS),
+            b"$" => Err(DOLLAR_ID_NOT_ALLOWED),
+            b"+" => Err(PLUS_ID_NOT_ALLOWED),
             b">" => Ok(ReadFrom::New),
             // Redis represents `>` internally as the maximum ID.
             _ => Ok(arguments::id(text, 0)?.next().map_or(ReadFrom::New, ReadFrom::History)),
@@ -117,41 +118,41 @@ fn xreadgroup(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
         sources.push((key, ReadFrom::parse(args.get(request.id_index(index)))?));
     }
     reader.charge(cx, &sources)?;
-    let begun = reply.open();
-    let mut answered = 0;
+    let header = reply.open();
+    let mut stream_count = 0;
     for (key, from) in sources {
         let stream = cx.get_mut::<Stream>(&key)?.expect("the stream exists");
         let group = stream.group_mut(group).expect("the group exists");
         let is_new = group.add_consumer(consumer, now_ms);
         group.consumer_mut(consumer).expect("added if missing").seen_at_ms = now_ms;
-        if let Some(write) = reader.plan(stream, from) {
+        if let Some(delivery) = reader.plan(stream, from) {
             write_key(reply, key.bytes);
-            let ids = reader.deliver(stream, write, reply);
+            let ids = reader.deliver(stream, delivery, reply);
             cx.note_pending(&key, reader.group, ids);
-            answered += 1;
-            cx.changed_silently();
+            stream_count += 1;
+            cx.record_silent_change();
         }
         if is_new {
             cx.note_pending(&key, reader.group, Vec::new());
-            cx.changed_silently();
+            cx.record_silent_change();
             cx.notify(EventClass::Stream, "xgroup-createconsumer", &key);
         }
     }
-    if answered == 0 {
+    if stream_count == 0 {
         if request.block_ms.is_some() {
             cx.mark_would_block();
         }
         reply.null_array();
     } else if reply.is_resp3() {
-        reply.close_map(begun, answered);
+        reply.close_map(header, stream_count);
     } else {
-        reply.close_array(begun, answered);
+        reply.close_array(header, stream_count);
     }
     Ok(())
 }
 
 fn no_group(key: &[u8], group: &[u8]) -> CommandError {
-    let (key, group) = (text(key), text(group));
+    let (key, group) = (display_name(key), display_name(group));
     CommandError::text(format!(
         "NOGROUP No such key '{key}' or consumer group '{group}' in XREADGROUP with GROUP option"
     ))
@@ -165,14 +166,15 @@ enum Delivery {
     /// These idle entries claimed from the pending list, followed by new entries.
     Claimed(Vec<StreamId>),
     /// The consumer's pending entries, starting at this ID.
-    Again(StreamId),
+    History(StreamId),
 }
 
 impl Reader<'_> {
     /// Charges the allocation budget for the new pending entries and checks that the reply fits. A
     /// stream that is listed twice may return all of its pending entries again.
     fn charge(&self, cx: &mut WriteCx<'_>, sources: &[(Key<'_>, ReadFrom)]) -> Result {
-        let (mut meter, mut created, mut seen) = (Meter::new(cx.budget()), 0, BTreeSet::new());
+        let (mut meter, mut new_pending, mut seen) =
+            (SizeMeter::new(cx.budget()), 0, BTreeSet::new());
         let mut new_consumers = 0;
         for (key, from) in sources {
             let stream = cx.get::<Stream>(key)?.expect("the stream exists");
@@ -191,20 +193,20 @@ impl Reader<'_> {
                     if is_repeated {
                         meter.add(arguments::reply_bytes(&entry));
                     }
-                    created += usize::from(is_new && !self.no_ack);
+                    new_pending += usize::from(is_new && !self.no_ack);
                 }
             }
             meter.total()?;
         }
         cx.charge_retained(new_consumers, self.consumer.len())?;
-        cx.charge(created * PENDING_BYTES)
+        cx.charge(new_pending * PENDING_BYTES)
     }
 
     /// Decides what to deliver, or returns `None` if there is nothing. A history read always gets a
     /// reply, even an empty one.
     fn plan(&self, stream: &mut Stream, from: ReadFrom) -> Option<Delivery> {
         match (from, self.claim_idle_ms) {
-            (ReadFrom::History(start), _) => Some(Delivery::Again(start)),
+            (ReadFrom::History(start), _) => Some(Delivery::History(start)),
             (ReadFrom::New, Some(idle_ms)) => {
                 let latest_ms = self.now_ms.saturating_sub(idle_ms);
                 let claimed = stream.claimable(self.group, latest_ms, self.count);
@@ -228,13 +230,13 @@ impl Reader<'_> {
     ) -> Vec<StreamId> {
         match delivery {
             Delivery::New(start) => {
-                let begun = reply.open();
+                let header = reply.open();
                 let ids = self.deliver_new(stream, start, self.count, reply);
-                reply.close_array(begun, ids.len());
+                reply.close_array(header, ids.len());
                 ids
             }
             Delivery::Claimed(ids) => self.deliver_claimed(stream, ids, reply),
-            Delivery::Again(start) => self.deliver_again(stream, start, reply),
+            Delivery::History(start) => self.deliver_history(stream, start, reply),
         }
     }
 
@@ -246,7 +248,7 @@ impl Reader<'_> {
         mut ids: Vec<StreamId>,
         reply: &mut Writer<'_>,
     ) -> Vec<StreamId> {
-        let begun = reply.open();
+        let header = reply.open();
         for &id in &ids {
             let pending = stream.group(self.group).expect("the group exists").pending()[&id];
             let entry = stream.get(id).expect("claimed entries exist");
@@ -258,10 +260,10 @@ impl Reader<'_> {
                 self.now_ms;
         }
         let next = stream.group(self.group).expect("the group exists").last_id.next();
-        let left = self.count - ids.len();
-        let new = next.map(|start| self.deliver_new(stream, start, left, reply));
+        let remaining = self.count - ids.len();
+        let new = next.map(|start| self.deliver_new(stream, start, remaining, reply));
         ids.extend(new.into_iter().flatten());
-        reply.close_array(begun, ids.len());
+        reply.close_array(header, ids.len());
         ids
     }
 
@@ -299,7 +301,7 @@ impl Reader<'_> {
         ids
     }
 
-    fn deliver_again(
+    fn deliver_history(
         &self,
         stream: &mut Stream,
         start: StreamId,

@@ -10,7 +10,7 @@ use crate::error::{CommandError, Result, SYNTAX};
 use crate::spec::{Group, KeyAccess, Spec, block, key};
 use crate::types::Stream;
 
-/// XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]
+/// `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`
 pub(super) const XTRIM: Command = Command {
     spec: Spec::new("xtrim", Group::Stream, "5.0.0", "Removes the oldest entries of a stream.")
         .args(&[
@@ -49,7 +49,7 @@ fn xtrim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     if !removed.is_empty() {
         cx.note_trimmed(removed.ids());
         cx.discard(removed);
-        cx.changed(&key, EventClass::Stream, "xtrim");
+        cx.record_change(&key, EventClass::Stream, "xtrim");
     }
     Ok(())
 }

@@ -24,15 +24,15 @@ pub(super) const REFERENCES: Arg = one_of(
 )
 .optional();
 
-const BOTH: CommandError = CommandError::fixed(
+const MAXLEN_AND_MINID: CommandError = CommandError::fixed(
     "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
 );
 const NEGATIVE_LENGTH: CommandError = CommandError::fixed("ERR The MAXLEN argument must be >= 0.");
 const NEGATIVE_LIMIT: CommandError = CommandError::fixed("ERR The LIMIT argument must be >= 0.");
-const LIMIT_ALONE: CommandError = CommandError::fixed(
+const LIMIT_NEEDS_STRATEGY: CommandError = CommandError::fixed(
     "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
 );
-const LIMIT_EXACT: CommandError =
+const LIMIT_NEEDS_APPROXIMATE: CommandError =
     CommandError::fixed("ERR syntax error, LIMIT cannot be used without the special ~ option");
 
 /// The options of `XTRIM`, or those before the ID of `XADD`.
@@ -57,21 +57,23 @@ impl Options {
         Ok((options, end))
     }
 
-    /// Parses further options starting at index `at` and returns the index of the first other
+    /// Parses further options starting at `index` and returns the index of the first other
     /// argument.
     ///
     /// # Errors
     /// Fails if an option has an invalid value or conflicts with another.
-    pub fn parse_from(&mut self, args: &Args<'_>, mut at: usize) -> Result<usize> {
-        while let Some(arg) = args.try_get(at) {
-            let more = at + 1 < args.len();
+    pub fn parse_from(&mut self, args: &Args<'_>, mut index: usize) -> Result<usize> {
+        while let Some(arg) = args.try_get(index) {
+            let has_value = index + 1 < args.len();
             let consumed = match arg.len() {
-                5 if more && options::is(arg, "limit") => {
-                    self.parse_limit(args.get(at + 1))?;
+                5 if has_value && options::is(arg, "limit") => {
+                    self.parse_limit(args.get(index + 1))?;
                     2
                 }
-                5 if more && options::is(arg, "minid") => self.parse_threshold(args, at)?,
-                6 if more && options::is(arg, "maxlen") => self.parse_threshold(args, at)?,
+                5 if has_value && options::is(arg, "minid") => self.parse_threshold(args, index)?,
+                6 if has_value && options::is(arg, "maxlen") => {
+                    self.parse_threshold(args, index)?
+                }
                 10 if options::is(arg, "nomkstream") => {
                     self.no_mkstream = true;
                     1
@@ -81,9 +83,9 @@ impl Options {
             if consumed == 0 {
                 break;
             }
-            at += consumed;
+            index += consumed;
         }
-        Ok(at)
+        Ok(index)
     }
 
     fn parse_limit(&mut self, text: &[u8]) -> Result {
@@ -93,15 +95,15 @@ impl Options {
     }
 
     /// Parses `MAXLEN | MINID [= | ~] threshold` and returns how many arguments it consumed.
-    fn parse_threshold(&mut self, args: &Args<'_>, at: usize) -> Result<usize> {
+    fn parse_threshold(&mut self, args: &Args<'_>, index: usize) -> Result<usize> {
         if self.threshold.is_some() {
-            return Err(BOTH);
+            return Err(MAXLEN_AND_MINID);
         }
-        let operator = at + 2 < args.len() && matches!(args.get(at + 1), b"~" | b"=");
-        self.approximate = operator && args.get(at + 1) == b"~";
-        let arg_count = 2 + usize::from(operator);
-        let text = args.get(at + arg_count - 1);
-        self.threshold = Some(if options::is(args.get(at), "maxlen") {
+        let has_operator = index + 2 < args.len() && matches!(args.get(index + 1), b"~" | b"=");
+        self.approximate = has_operator && args.get(index + 1) == b"~";
+        let arg_count = 2 + usize::from(has_operator);
+        let text = args.get(index + arg_count - 1);
+        self.threshold = Some(if options::is(args.get(index), "maxlen") {
             let max_len = options::integer(text)?;
             Threshold::Length(u64::try_from(max_len).map_err(|_| NEGATIVE_LENGTH)?)
         } else {
@@ -131,12 +133,12 @@ impl Options {
         let Some(threshold) = self.threshold else {
             return match self.limit {
                 None => Ok(None),
-                Some(0) => Err(LIMIT_EXACT),
-                Some(_) => Err(LIMIT_ALONE),
+                Some(0) => Err(LIMIT_NEEDS_APPROXIMATE),
+                Some(_) => Err(LIMIT_NEEDS_STRATEGY),
             };
         };
         let limit = match self.limit {
-            Some(_) if !self.approximate => return Err(LIMIT_EXACT),
+            Some(_) if !self.approximate => return Err(LIMIT_NEEDS_APPROXIMATE),
             Some(limit) => limit,
             None if self.approximate => default_limit(cx.settings()),
             None => 0,

@@ -13,14 +13,14 @@ pub(super) const IFNE: Arg = string("ifne-value").after("IFNE");
 pub(super) const IFDEQ: Arg = string("ifdeq-digest").after("IFDEQ");
 pub(super) const IFDNE: Arg = string("ifdne-digest").after("IFDNE");
 
-const NO_DIGEST: CommandError =
+const INVALID_DIGEST: CommandError =
     CommandError::fixed("ERR must be exactly 16 hexadecimal characters");
 
 /// A condition on a string.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Comparison<'a> {
     /// The value or digest to compare with.
-    other: &'a [u8],
+    operand: &'a [u8],
     by_digest: bool,
     /// `true` for `IFEQ` and `IFDEQ`.
     equal: bool,
@@ -28,15 +28,15 @@ pub(super) struct Comparison<'a> {
 
 impl<'a> Comparison<'a> {
     /// Parses an option name and its operand.
-    pub fn from_option(word: &[u8], other: &'a [u8]) -> Option<Comparison<'a>> {
-        let (by_digest, equal) = match word {
-            _ if is(word, "ifeq") => (false, true),
-            _ if is(word, "ifne") => (false, false),
-            _ if is(word, "ifdeq") => (true, true),
-            _ if is(word, "ifdne") => (true, false),
+    pub fn from_option(option: &[u8], operand: &'a [u8]) -> Option<Comparison<'a>> {
+        let (by_digest, equal) = match option {
+            _ if is(option, "ifeq") => (false, true),
+            _ if is(option, "ifne") => (false, false),
+            _ if is(option, "ifdeq") => (true, true),
+            _ if is(option, "ifdne") => (true, false),
             _ => return None,
         };
-        Some(Comparison { other, by_digest, equal })
+        Some(Comparison { operand, by_digest, equal })
     }
 
     /// Returns whether both conditions use the same option.
@@ -51,13 +51,13 @@ impl<'a> Comparison<'a> {
     pub fn holds(self, string: Option<StringRef<'_>>) -> Result<bool> {
         let Some(string) = string else { return Ok(!self.equal) };
         if !self.by_digest {
-            return Ok(string.with_bytes(|bytes| bytes == self.other) == self.equal);
+            return Ok(string.with_bytes(|bytes| bytes == self.operand) == self.equal);
         }
-        if self.other.len() != DIGEST_LEN {
-            return Err(NO_DIGEST);
+        if self.operand.len() != DIGEST_LEN {
+            return Err(INVALID_DIGEST);
         }
         let digest = string.with_bytes(digest);
-        Ok(digest.eq_ignore_ascii_case(self.other) == self.equal)
+        Ok(digest.eq_ignore_ascii_case(self.operand) == self.equal)
     }
 }
 

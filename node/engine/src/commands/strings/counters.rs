@@ -71,7 +71,7 @@ pub(super) const INCRBYFLOAT: Command = Command {
         "Increments the value of a key by a floating-point number.",
     )
     .args(&[key("key").access(KeyAccess::UPDATE), double("increment")])
-    .differs(
+    .redis_difference(
         "Uses exact decimal arithmetic, whereas Redis rounds to `long double`. Values are \
          limited to the range of a double.",
     )
@@ -108,7 +108,7 @@ fn add(cx: &mut WriteCx<'_>, args: &Args<'_>, increment: i64, reply: &mut Writer
     };
     let new = old.checked_add(increment).ok_or(OVERFLOW)?;
     cx.put_integer(&key, new, Expiry::Keep);
-    cx.changed(&key, EventClass::String, "incrby");
+    cx.record_change(&key, EventClass::String, "incrby");
     reply.integer(new);
     Ok(())
 }
@@ -122,7 +122,7 @@ fn incrbyfloat(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> 
     let increment = Decimal::parse(args.get(2)).ok_or(NOT_FLOAT)?;
     let new = old.add(increment).ok_or(NAN_OR_INFINITY)?.format();
     cx.put_text(&key, new.as_bytes(), Expiry::Keep);
-    cx.changed(&key, EventClass::String, "incrbyfloat");
+    cx.record_change(&key, EventClass::String, "incrbyfloat");
     reply.bulk(new.as_bytes());
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::error::{CommandError, Result};
 use crate::keyspace::{Key, ValueRef};
 use crate::spec::{Flags, Group, KeyAccess, Spec, key, one_of, string};
 
-/// DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]
+/// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`
 ///
 /// The semantics are those of Redis 8.4. Valkey 9.2 has only `IFEQ` and `IFNE`.
 pub(super) const DELEX: Command = Command {
@@ -71,32 +71,33 @@ fn delex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         return Err(CommandError::arity("delex"));
     }
     let key = cx.key(&args, 1);
-    let deletes = match (cx.value(&key), args.try_get(2), args.try_get(3)) {
+    let should_delete = match (cx.value(&key), args.try_get(2), args.try_get(3)) {
         (None, _, _) => false,
-        (Some(ValueRef::String(string)), Some(word), Some(other)) => {
-            Comparison::from_option(word, other).ok_or(BAD_CONDITION)?.holds(Some(string))?
+        (Some(ValueRef::String(string)), Some(option), Some(operand)) => {
+            Comparison::from_option(option, operand).ok_or(BAD_CONDITION)?.holds(Some(string))?
         }
         (Some(_), Some(_), _) => return Err(NOT_A_STRING),
         (Some(_), None, _) => true,
     };
-    delete(cx, &key, deletes, reply);
+    delete(cx, &key, should_delete, reply);
     Ok(())
 }
 
 fn delifeq(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
     let string = cx.string(&key)?;
-    let deletes = string.is_some_and(|string| string.with_bytes(|bytes| bytes == args.get(2)));
-    delete(cx, &key, deletes, reply);
+    let should_delete =
+        string.is_some_and(|string| string.with_bytes(|bytes| bytes == args.get(2)));
+    delete(cx, &key, should_delete, reply);
     Ok(())
 }
 
-fn delete(cx: &mut WriteCx<'_>, key: &Key<'_>, deletes: bool, reply: &mut Writer<'_>) {
-    if deletes {
+fn delete(cx: &mut WriteCx<'_>, key: &Key<'_>, should_delete: bool, reply: &mut Writer<'_>) {
+    if should_delete {
         cx.remove(key);
-        cx.changed(key, EventClass::Generic, "del");
+        cx.record_change(key, EventClass::Generic, "del");
     }
-    reply.integer(i64::from(deletes));
+    reply.integer(i64::from(should_delete));
 }
 
 fn digest(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

@@ -25,12 +25,12 @@ pub(super) const STRLEN: Command = Command {
     run: Run::Read(strlen),
 };
 
-/// MGET key [key …]
+/// `MGET key [key …]`
 pub(super) const MGET: Command = Command {
     spec: Spec::new("mget", Group::String, "1.0.0", "Returns the string values of several keys.")
         .tips(&["request_policy:multi_shard"])
         .args(&[key("key").multiple()])
-        .differs(REPEAT_NOTE)
+        .redis_difference(REPEAT_NOTE)
         .flags(Flags::FAST)
         .complexity("O(N) where N is the number of keys to retrieve."),
     run: Run::Read(mget),
@@ -51,14 +51,14 @@ fn strlen(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 
 /// Keys that are not strings are reported as null.
 fn mget(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let mut repeated = RepeatGuard::new(reply, cx.settings());
+    let mut repeat_guard = RepeatGuard::new(reply, cx.settings());
     reply.array(args.len() - 1);
     for index in 1..args.len() {
         match cx.value(&cx.key(&args, index)) {
             Some(ValueRef::String(string)) => write_string(string, reply),
             _ => reply.null(),
         }
-        repeated.check(reply, args.from(1))?;
+        repeat_guard.check(reply, args.from(1))?;
     }
     Ok(())
 }

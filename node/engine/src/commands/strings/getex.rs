@@ -19,7 +19,7 @@ pub(super) const GETDEL: Command = Command {
     run: Run::Write(getdel),
 };
 
-/// GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]
+/// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
 pub(super) const GETEX: Command = Command {
     spec: Spec::new(
         "getex",
@@ -39,7 +39,7 @@ fn getdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         Some(string) => {
             write_string(string, reply);
             cx.remove(&key);
-            cx.changed(&key, EventClass::Generic, "del");
+            cx.record_change(&key, EventClass::Generic, "del");
         }
     }
     Ok(())
@@ -54,9 +54,9 @@ enum TtlOption<'a> {
 
 fn parse_ttl_option<'a>(args: &Args<'a>) -> Result<TtlOption<'a>> {
     let mut ttl = TtlOption::Unchanged;
-    let mut at = 2;
-    while let Some(arg) = args.try_get(at) {
-        at += 1;
+    let mut index = 2;
+    while let Some(arg) = args.try_get(index) {
+        index += 1;
         if is(arg, "persist") {
             if matches!(ttl, TtlOption::Expire(..)) {
                 return Err(SYNTAX);
@@ -66,11 +66,11 @@ fn parse_ttl_option<'a>(args: &Args<'a>) -> Result<TtlOption<'a>> {
             let unit = TimeUnit::from_option(arg).ok_or(SYNTAX)?;
             match ttl {
                 TtlOption::Unchanged => {}
-                TtlOption::Expire(before, _) if before == unit => {}
+                TtlOption::Expire(previous, _) if previous == unit => {}
                 _ => return Err(SYNTAX),
             }
-            ttl = TtlOption::Expire(unit, args.try_get(at).ok_or(SYNTAX)?);
-            at += 1;
+            ttl = TtlOption::Expire(unit, args.try_get(index).ok_or(SYNTAX)?);
+            index += 1;
         }
     }
     Ok(ttl)
@@ -90,17 +90,17 @@ fn getex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         TtlOption::Unchanged => {}
         TtlOption::Persist => {
             if cx.persist(&key) {
-                cx.changed(&key, EventClass::Generic, "persist");
+                cx.record_change(&key, EventClass::Generic, "persist");
             }
         }
         TtlOption::Expire(unit, text) => {
             let at_ms = positive_time(text, unit, cx.stamp_ms(), "getex")?;
             if at_ms <= cx.now_ms() {
                 cx.remove(&key);
-                cx.changed(&key, EventClass::Generic, "del");
+                cx.record_change(&key, EventClass::Generic, "del");
             } else {
                 cx.set_expiry(&key, Some(at_ms));
-                cx.changed(&key, EventClass::Generic, "expire");
+                cx.record_change(&key, EventClass::Generic, "expire");
             }
         }
     }

@@ -17,8 +17,8 @@ use crate::error::{CommandError, NOT_FLOAT, NOT_INTEGER, Result, SYNTAX};
 use crate::keyspace::{Entry, Key};
 use crate::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, one_of, string, token};
 
-/// INCREX key [BYFLOAT increment | BYINT increment] [SATURATE] [LBOUND lowerbound]
-/// [UBOUND upperbound] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]
+/// `INCREX key [BYFLOAT increment | BYINT increment] [SATURATE] [LBOUND lowerbound] [UBOUND
+/// upperbound] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]`
 pub(super) const INCREX: Command = Command {
     spec: Spec::new(
         "increx",
@@ -36,7 +36,7 @@ pub(super) const INCREX: Command = Command {
         EXPIRATION_OR_PERSIST,
         token("enx", "ENX").optional(),
     ])
-    .differs(
+    .redis_difference(
         "Uses exact decimal arithmetic, like `INCRBYFLOAT`. Values are limited to the range \
          of a double.",
     )
@@ -54,7 +54,8 @@ const LOWER_NOT_FLOAT: CommandError = CommandError::fixed("ERR LBOUND is not a v
 const UPPER_NOT_INTEGER: CommandError =
     CommandError::fixed("ERR UBOUND is not an integer or out of range");
 const UPPER_NOT_FLOAT: CommandError = CommandError::fixed("ERR UBOUND is not a valid float");
-const CROSSED_BOUNDS: CommandError = CommandError::fixed("ERR LBOUND can't be greater than UBOUND");
+const INVERTED_BOUNDS: CommandError =
+    CommandError::fixed("ERR LBOUND can't be greater than UBOUND");
 const NO_EXPIRY: CommandError = CommandError::fixed("ERR ENX flag requires an expiration");
 const VALUE_INFINITE: CommandError = CommandError::fixed("ERR value cannot be Infinity");
 const APPLIED_OVERFLOW: CommandError = CommandError::fixed("ERR applied increment would overflow");
@@ -64,27 +65,27 @@ const APPLIED_INFINITE: CommandError =
 /// The parsed options. Each may be given once.
 #[derive(Default)]
 struct Options<'a> {
-    by: Option<By>,
+    increment: Option<Increment>,
     lower: Option<&'a [u8]>,
     upper: Option<&'a [u8]>,
-    saturates: bool,
+    saturate: bool,
     ttl: Option<TtlOption<'a>>,
     enx: bool,
 }
 
 #[derive(Clone, Copy)]
-enum By {
+enum Increment {
     Integer(i64),
     Float(Decimal),
 }
 
-impl By {
-    fn parse(option: &[u8], text: &[u8]) -> Result<By> {
+impl Increment {
+    fn parse(option: &[u8], text: &[u8]) -> Result<Increment> {
         if is(option, "byint") {
-            return integer_or(text, BY_NOT_INTEGER).map(By::Integer);
+            return integer_or(text, BY_NOT_INTEGER).map(Increment::Integer);
         }
         let by = Decimal::parse(text).ok_or(BY_NOT_FLOAT)?;
-        if by.is_infinite() { Err(BY_INFINITE) } else { Ok(By::Float(by)) }
+        if by.is_infinite() { Err(BY_INFINITE) } else { Ok(Increment::Float(by)) }
     }
 }
 
@@ -97,30 +98,30 @@ enum TtlOption<'a> {
 impl<'a> Options<'a> {
     fn parse(args: &Args<'a>) -> Result<Options<'a>> {
         let mut options = Options::default();
-        let mut at = 2;
-        while let Some(word) = args.try_get(at) {
-            at += 1;
-            let repeated = if is(word, "saturate") {
-                mem::replace(&mut options.saturates, true)
-            } else if is(word, "enx") {
+        let mut index = 2;
+        while let Some(arg) = args.try_get(index) {
+            index += 1;
+            let repeated = if is(arg, "saturate") {
+                mem::replace(&mut options.saturate, true)
+            } else if is(arg, "enx") {
                 mem::replace(&mut options.enx, true)
-            } else if is(word, "persist") {
+            } else if is(arg, "persist") {
                 options.ttl.replace(TtlOption::Persist).is_some()
             } else {
-                let value = args.try_get(at).ok_or(SYNTAX)?;
-                at += 1;
-                if is(word, "byint") || is(word, "byfloat") {
-                    if options.by.is_some() {
+                let value = args.try_get(index).ok_or(SYNTAX)?;
+                index += 1;
+                if is(arg, "byint") || is(arg, "byfloat") {
+                    if options.increment.is_some() {
                         return Err(SYNTAX);
                     }
-                    options.by = Some(By::parse(word, value)?);
+                    options.increment = Some(Increment::parse(arg, value)?);
                     false
-                } else if is(word, "lbound") {
+                } else if is(arg, "lbound") {
                     options.lower.replace(value).is_some()
-                } else if is(word, "ubound") {
+                } else if is(arg, "ubound") {
                     options.upper.replace(value).is_some()
                 } else {
-                    let unit = TimeUnit::from_option(word).ok_or(SYNTAX)?;
+                    let unit = TimeUnit::from_option(arg).ok_or(SYNTAX)?;
                     options.ttl.replace(TtlOption::Expire(unit, value)).is_some()
                 }
             };
@@ -148,70 +149,74 @@ impl<'a> Options<'a> {
 }
 
 /// The increment and the bounds of the result.
-enum Step {
+enum BoundedIncrement {
     Integer { by: i64, lower: i64, upper: i64 },
     Float { by: Decimal, lower: Decimal, upper: Decimal },
 }
 
-impl Step {
-    fn of(options: &Options<'_>) -> Result<Step> {
+impl BoundedIncrement {
+    fn from_options(options: &Options<'_>) -> Result<BoundedIncrement> {
         let (lower, upper) = (options.lower, options.upper);
-        if let Some(By::Float(by)) = options.by {
-            let bound = |text: Option<&[u8]>, none: f64, error: CommandError| match text {
+        if let Some(Increment::Float(by)) = options.increment {
+            let bound = |text: Option<&[u8]>, default: f64, error: CommandError| match text {
                 Some(text) => Decimal::parse(text).ok_or(error),
-                None => Ok(Decimal::Approximate(none)),
+                None => Ok(Decimal::Approximate(default)),
             };
             let lower = bound(lower, f64::MIN, LOWER_NOT_FLOAT)?;
             let upper = bound(upper, f64::MAX, UPPER_NOT_FLOAT)?;
-            let crossed = lower.compare(upper) == Ordering::Greater;
-            return if crossed {
-                Err(CROSSED_BOUNDS)
+            let is_inverted = lower.compare(upper) == Ordering::Greater;
+            return if is_inverted {
+                Err(INVERTED_BOUNDS)
             } else {
-                Ok(Step::Float { by, lower, upper })
+                Ok(BoundedIncrement::Float { by, lower, upper })
             };
         }
-        let by = match options.by {
-            Some(By::Integer(by)) => by,
+        let by = match options.increment {
+            Some(Increment::Integer(by)) => by,
             _ => 1,
         };
         let lower = lower.map_or(Ok(i64::MIN), |text| integer_or(text, LOWER_NOT_INTEGER))?;
         let upper = upper.map_or(Ok(i64::MAX), |text| integer_or(text, UPPER_NOT_INTEGER))?;
-        if lower > upper { Err(CROSSED_BOUNDS) } else { Ok(Step::Integer { by, lower, upper }) }
+        if lower > upper {
+            Err(INVERTED_BOUNDS)
+        } else {
+            Ok(BoundedIncrement::Integer { by, lower, upper })
+        }
     }
 }
 
 fn increx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let options = Options::parse(&args)?;
-    let step = Step::of(&options)?;
+    let increment = BoundedIncrement::from_options(&options)?;
     let mut expiry = options.expiry(cx.stamp_ms())?;
     let key = cx.key(&args, 1);
     let old_expiry = cx.entry(&key).and_then(Entry::expire_at_ms);
     if options.enx && old_expiry.is_some() {
         expiry = Expiry::Keep;
     }
-    match step {
-        Step::Integer { by, lower, upper } => {
+    match increment {
+        BoundedIncrement::Integer { by, lower, upper } => {
             let old = match cx.string(&key)? {
                 None => 0,
                 Some(string) => string.as_integer().ok_or(NOT_INTEGER)?,
             };
             let sum = i128::from(old) + i128::from(by);
-            let within = sum.clamp(lower.into(), upper.into());
+            let clamped = sum.clamp(lower.into(), upper.into());
             reply.array(2);
-            if within != sum && !options.saturates {
+            if clamped != sum && !options.saturate {
                 reply.integer(old);
                 reply.integer(0);
                 return Ok(());
             }
-            let applied = i64::try_from(within - i128::from(old)).map_err(|_| APPLIED_OVERFLOW)?;
+            let applied = i64::try_from(clamped - i128::from(old)).map_err(|_| APPLIED_OVERFLOW)?;
             // The bounds are `i64` values, so the clamped sum fits.
-            let new = within as i64;
+            let new = clamped as i64;
             cx.put_integer(&key, new, Expiry::Keep);
-            cx.changed(&key, EventClass::String, "incrby");
+            cx.record_change(&key, EventClass::String, "incrby");
             reply.integer(new);
             reply.integer(applied);
         }
-        Step::Float { by, lower, upper } => {
+        BoundedIncrement::Float { by, lower, upper } => {
             let old = match cx.string(&key)? {
                 None => Decimal::ZERO,
                 Some(string) => string.with_bytes(Decimal::parse).ok_or(NOT_FLOAT)?,
@@ -220,7 +225,7 @@ fn increx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
                 return Err(VALUE_INFINITE);
             }
             let sum = old.add(by);
-            let within = match sum {
+            let clamped = match sum {
                 Some(sum) if sum.compare(lower) == Ordering::Less => lower,
                 Some(sum) if sum.compare(upper) == Ordering::Greater => upper,
                 Some(sum) => sum,
@@ -229,15 +234,15 @@ fn increx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
                 None => upper,
             };
             reply.array(2);
-            if sum != Some(within) && !options.saturates {
+            if sum != Some(clamped) && !options.saturate {
                 write_float(reply, &old.format());
                 write_float(reply, "0");
                 return Ok(());
             }
-            let applied = within.minus(old).ok_or(APPLIED_INFINITE)?;
-            let new = within.format();
+            let applied = clamped.minus(old).ok_or(APPLIED_INFINITE)?;
+            let new = clamped.format();
             cx.put_text(&key, new.as_bytes(), Expiry::Keep);
-            cx.changed(&key, EventClass::String, "incrbyfloat");
+            cx.record_change(&key, EventClass::String, "incrbyfloat");
             write_float(reply, &new);
             write_float(reply, &applied.format());
         }

@@ -12,7 +12,7 @@ use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::{StringRef, ValueRef};
 use crate::spec::{FindKeys, Group, KeyAccess, KeySpec, Spec, integer, key, token};
 
-/// LCS key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]
+/// `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]`
 pub(super) const LCS: Command = Command {
     spec: Spec::new("lcs", Group::String, "7.0.0", "Finds the longest common subsequence.")
         .args(&[
@@ -23,13 +23,13 @@ pub(super) const LCS: Command = Command {
             integer("min-match-len").after("MINMATCHLEN").optional(),
             token("withmatchlen", "WITHMATCHLEN").optional(),
         ])
-        .keys([Some(BOTH), None, None])
+        .keys([Some(BOTH_KEYS), None, None])
         .complexity("O(N*M) where N and M are the lengths of s1 and s2, respectively"),
     run: Run::Read(lcs),
 };
 
 /// One key spec covers both keys, as in Redis.
-const BOTH: KeySpec = KeySpec {
+const BOTH_KEYS: KeySpec = KeySpec {
     find: FindKeys::Range { last: 1, step: 1, limit: 0 },
     ..KeySpec::single(1).access(KeyAccess::READ)
 };
@@ -56,20 +56,20 @@ struct Options {
 impl Options {
     fn parse(args: &Args<'_>) -> Result<Options> {
         let mut options = Options::default();
-        let mut at = 3;
-        while let Some(word) = args.try_get(at) {
-            at += 1;
-            if is(word, "idx") {
+        let mut index = 3;
+        while let Some(arg) = args.try_get(index) {
+            index += 1;
+            if is(arg, "idx") {
                 options.idx = true;
-            } else if is(word, "len") {
+            } else if is(arg, "len") {
                 options.len = true;
-            } else if is(word, "withmatchlen") {
+            } else if is(arg, "withmatchlen") {
                 options.with_match_len = true;
-            } else if is(word, "minmatchlen")
-                && let Some(text) = args.try_get(at)
+            } else if is(arg, "minmatchlen")
+                && let Some(text) = args.try_get(index)
             {
                 options.match_len_min = parse_integer(text)?.max(0) as usize;
-                at += 1;
+                index += 1;
             } else {
                 return Err(SYNTAX);
             }
@@ -79,29 +79,29 @@ impl Options {
 }
 
 fn lcs(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let one = string_at(cx, &args, 1)?;
-    let two = string_at(cx, &args, 2)?;
+    let left = string_at(cx, &args, 1)?;
+    let right = string_at(cx, &args, 2)?;
     let options = Options::parse(&args)?;
-    let cells = (one.len() as u64 + 1) * (two.len() as u64 + 1);
+    let cells = (left.len() as u64 + 1) * (right.len() as u64 + 1);
     if cells.saturating_mul(4) > cx.settings().string_bytes_max {
         return Err(TOO_LONG);
     }
     if cells * 4 > reply.remaining() as u64 {
         return Err(NO_MEMORY);
     }
-    let found = common(&one, &two);
+    let subsequence = longest_common_subsequence(&left, &right);
     if options.idx {
-        write_matches(&found, &options, reply);
+        write_matches(&subsequence, &options, reply);
     } else if options.len {
-        reply.count(found.text.len());
+        reply.count(subsequence.text.len());
     } else {
-        reply.bulk(&found.text);
+        reply.bulk(&subsequence.text);
     }
     Ok(())
 }
 
-fn string_at(cx: &ReadCx<'_>, args: &Args<'_>, word: usize) -> Result<Vec<u8>> {
-    match cx.value(&cx.key(args, word)) {
+fn string_at(cx: &ReadCx<'_>, args: &Args<'_>, index: usize) -> Result<Vec<u8>> {
+    match cx.value(&cx.key(args, index)) {
         None => Ok(Vec::new()),
         Some(ValueRef::String(string)) => Ok(StringRef::to_vec(string)),
         Some(_) => Err(NOT_STRINGS),
@@ -110,12 +110,12 @@ fn string_at(cx: &ReadCx<'_>, args: &Args<'_>, word: usize) -> Result<Vec<u8>> {
 
 /// A run of equal bytes: its start in each string, and its length.
 struct Match {
-    one: usize,
-    two: usize,
+    left_start: usize,
+    right_start: usize,
     len: usize,
 }
 
-struct Common {
+struct Subsequence {
     text: Vec<u8>,
     /// Ordered from the end of the strings to the start, as Redis reports them.
     matches: Vec<Match>,
@@ -123,20 +123,20 @@ struct Common {
 
 /// Computes the LCS by dynamic programming. Backtracks the same way as Redis, so that ties are
 /// broken identically.
-fn common(one: &[u8], two: &[u8]) -> Common {
-    let lengths = table(one, two);
-    let width = two.len() + 1;
-    let mut found = Common { text: Vec::new(), matches: Vec::new() };
-    let (mut i, mut j) = (one.len(), two.len());
+fn longest_common_subsequence(left: &[u8], right: &[u8]) -> Subsequence {
+    let lengths = length_table(left, right);
+    let width = right.len() + 1;
+    let mut subsequence = Subsequence { text: Vec::new(), matches: Vec::new() };
+    let (mut i, mut j) = (left.len(), right.len());
     while i > 0 && j > 0 {
-        if one[i - 1] == two[j - 1] {
+        if left[i - 1] == right[j - 1] {
             (i, j) = (i - 1, j - 1);
-            found.text.push(one[i]);
-            match found.matches.last_mut() {
-                Some(run) if run.one == i + 1 && run.two == j + 1 => {
-                    *run = Match { one: i, two: j, len: run.len + 1 };
+            subsequence.text.push(left[i]);
+            match subsequence.matches.last_mut() {
+                Some(run) if run.left_start == i + 1 && run.right_start == j + 1 => {
+                    *run = Match { left_start: i, right_start: j, len: run.len + 1 };
                 }
-                _ => found.matches.push(Match { one: i, two: j, len: 1 }),
+                _ => subsequence.matches.push(Match { left_start: i, right_start: j, len: 1 }),
             }
         } else if lengths[(i - 1) * width + j] > lengths[i * width + j - 1] {
             i -= 1;
@@ -144,16 +144,16 @@ fn common(one: &[u8], two: &[u8]) -> Common {
             j -= 1;
         }
     }
-    found.text.reverse();
-    found
+    subsequence.text.reverse();
+    subsequence
 }
 
-fn table(one: &[u8], two: &[u8]) -> Vec<u32> {
-    let width = two.len() + 1;
-    let mut lengths = vec![0u32; (one.len() + 1) * width];
-    for i in 1..=one.len() {
-        for j in 1..=two.len() {
-            lengths[i * width + j] = if one[i - 1] == two[j - 1] {
+fn length_table(left: &[u8], right: &[u8]) -> Vec<u32> {
+    let width = right.len() + 1;
+    let mut lengths = vec![0u32; (left.len() + 1) * width];
+    for i in 1..=left.len() {
+        for j in 1..=right.len() {
+            lengths[i * width + j] = if left[i - 1] == right[j - 1] {
                 lengths[(i - 1) * width + j - 1] + 1
             } else {
                 lengths[(i - 1) * width + j].max(lengths[i * width + j - 1])
@@ -163,14 +163,15 @@ fn table(one: &[u8], two: &[u8]) -> Vec<u32> {
     lengths
 }
 
-fn write_matches(found: &Common, options: &Options, reply: &mut Writer<'_>) {
+fn write_matches(subsequence: &Subsequence, options: &Options, reply: &mut Writer<'_>) {
     reply.map(2);
     reply.bulk(b"matches");
-    let shown = || found.matches.iter().filter(|run| run.len >= options.match_len_min.max(1));
-    reply.array(shown().count());
-    for run in shown() {
+    let reported =
+        || subsequence.matches.iter().filter(|run| run.len >= options.match_len_min.max(1));
+    reply.array(reported().count());
+    for run in reported() {
         reply.array(if options.with_match_len { 3 } else { 2 });
-        for start in [run.one, run.two] {
+        for start in [run.left_start, run.right_start] {
             reply.array(2);
             reply.count(start);
             reply.count(start + run.len - 1);
@@ -180,5 +181,5 @@ fn write_matches(found: &Common, options: &Options, reply: &mut Writer<'_>) {
         }
     }
     reply.bulk(b"len");
-    reply.count(found.text.len());
+    reply.count(subsequence.text.len());
 }

@@ -7,7 +7,7 @@ mod get;
 mod getex;
 mod increx;
 mod lcs;
-mod many;
+mod mset;
 mod range;
 mod set;
 
@@ -31,9 +31,9 @@ pub(super) const COMMANDS: &[Command] = &[
     increx::INCREX,
     lcs::LCS,
     get::MGET,
-    many::MSET,
-    many::MSETEX,
-    many::MSETNX,
+    mset::MSET,
+    mset::MSETEX,
+    mset::MSETNX,
     set::PSETEX,
     set::SET,
     set::SETEX,

@@ -31,7 +31,7 @@ pub(super) const SETRANGE: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::MODIFY), integer("offset"), string("value")])
     .flags(Flags::DENYOOM)
-    .growth(Growth::Extends(setrange_end)),
+    .growth(Growth::ExtendsString(setrange_required_len)),
     run: Run::Write(setrange),
 };
 
@@ -59,16 +59,16 @@ pub(super) const SUBSTR: Command = Command {
 fn append(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
     let tail = args.get(2);
-    let Some(old) = cx.string(&key)?.map(StringRef::len) else {
+    let Some(old_len) = cx.string(&key)?.map(StringRef::len) else {
         cx.put_string(&key, tail, crate::context::Expiry::Clear);
-        cx.changed(&key, EventClass::String, "append");
+        cx.record_change(&key, EventClass::String, "append");
         reply.count(tail.len());
         return Ok(());
     };
-    let len = old + tail.len();
+    let len = old_len + tail.len();
     check_len(cx, len)?;
-    cx.grow_string(&key, len)?[old..].copy_from_slice(tail);
-    cx.changed(&key, EventClass::String, "append");
+    cx.grow_string(&key, len)?[old_len..].copy_from_slice(tail);
+    cx.record_change(&key, EventClass::String, "append");
     reply.count(len);
     Ok(())
 }
@@ -77,20 +77,20 @@ fn setrange(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     let offset = usize::try_from(parse_integer(args.get(2))?).map_err(|_| OFFSET_OUT_OF_RANGE)?;
     let key = cx.key(&args, 1);
     let patch = args.get(3);
-    let old = cx.string(&key)?.map_or(0, StringRef::len);
+    let old_len = cx.string(&key)?.map_or(0, StringRef::len);
     if patch.is_empty() {
-        reply.count(old);
+        reply.count(old_len);
         return Ok(());
     }
     let end = offset.checked_add(patch.len()).ok_or(STRING_TOO_LONG)?;
     check_len(cx, end)?;
-    cx.extend_string(&key, end)?[offset..end].copy_from_slice(patch);
-    cx.changed(&key, EventClass::String, "setrange");
-    reply.count(old.max(end));
+    cx.grow_string_charged(&key, end)?[offset..end].copy_from_slice(patch);
+    cx.record_change(&key, EventClass::String, "setrange");
+    reply.count(old_len.max(end));
     Ok(())
 }
 
-fn setrange_end(settings: &Settings, args: &Args<'_>) -> Option<usize> {
+fn setrange_required_len(settings: &Settings, args: &Args<'_>) -> Option<usize> {
     let offset = usize::try_from(parse_integer(args.get(2)).ok()?).ok()?;
     let end = offset.checked_add(args.get(3).len())?;
     (end > offset && end as u64 <= settings.string_bytes_max).then_some(end)
@@ -113,7 +113,7 @@ fn substring(bytes: &[u8], start: i64, end: i64) -> &[u8] {
         return b"";
     }
     let len = bytes.len() as i64;
-    let resolve = |at: i64| if at < 0 { (len.saturating_add(at)).max(0) } else { at };
+    let resolve = |index: i64| if index < 0 { (len.saturating_add(index)).max(0) } else { index };
     let (start, end) = (resolve(start), resolve(end).min(len - 1));
     if start > end { b"" } else { &bytes[start as usize..=end as usize] }
 }

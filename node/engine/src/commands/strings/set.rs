@@ -14,8 +14,8 @@ use crate::keyspace::Key;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, string, token};
 use crate::version::{BASELINE, UPGRADE_PENDING};
 
-/// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
-/// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
+/// `SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX s |
+/// PX ms | EXAT s | PXAT ms | KEEPTTL]`
 pub(super) const SET: Command = Command {
     spec: Spec::new(
         "set",
@@ -104,44 +104,45 @@ enum TtlOption<'a> {
 #[derive(Default)]
 pub(super) struct Options<'a> {
     /// Whether the key has to exist (`XX`) or must not (`NX`).
-    pub exists: Option<bool>,
+    pub must_exist: Option<bool>,
     /// `IFEQ`, `IFNE`, `IFDEQ` or `IFDNE`. It may be followed by `NX` or `XX`.
     pub comparison: Option<Comparison<'a>>,
     ttl: TtlOption<'a>,
     /// `GET`: reply with the previous value.
     pub get: bool,
     /// Whether a comparison is followed by another condition, which older engine versions reject.
-    combines: bool,
+    has_multiple_conditions: bool,
 }
 
 impl<'a> Options<'a> {
-    /// Parses the options, starting at index `at`.
+    /// Parses the options, starting at `index`.
     ///
     /// # Errors
     /// `ERR syntax error`.
-    pub fn parse(args: &Args<'a>, mut at: usize) -> Result<Options<'a>> {
+    pub fn parse(args: &Args<'a>, mut index: usize) -> Result<Options<'a>> {
         let mut options = Options::default();
-        while let Some(arg) = args.try_get(at) {
-            let value = args.try_get(at + 1);
-            at += 1;
+        while let Some(arg) = args.try_get(index) {
+            let value = args.try_get(index + 1);
+            index += 1;
             if is(arg, "get") {
                 options.get = true;
             } else if is(arg, "nx") || is(arg, "xx") {
                 let exists = is(arg, "xx");
-                if options.exists.replace(exists).is_some_and(|before| before != exists) {
+                if options.must_exist.replace(exists).is_some_and(|previous| previous != exists) {
                     return Err(SYNTAX);
                 }
-                options.combines |= options.comparison.is_some();
-            } else if let Some(given) = value.and_then(|value| Comparison::from_option(arg, value))
+                options.has_multiple_conditions |= options.comparison.is_some();
+            } else if let Some(condition) =
+                value.and_then(|value| Comparison::from_option(arg, value))
             {
-                let before = options.comparison.replace(given);
-                if options.exists.is_some()
-                    || before.is_some_and(|before| !before.is_same_option(given))
+                let previous = options.comparison.replace(condition);
+                if options.must_exist.is_some()
+                    || previous.is_some_and(|previous| !previous.is_same_option(condition))
                 {
                     return Err(SYNTAX);
                 }
-                options.combines |= before.is_some();
-                at += 1;
+                options.has_multiple_conditions |= previous.is_some();
+                index += 1;
             } else if is(arg, "keepttl") {
                 if matches!(options.ttl, TtlOption::Expire(..)) {
                     return Err(SYNTAX);
@@ -151,11 +152,11 @@ impl<'a> Options<'a> {
                 let unit = TimeUnit::from_option(arg).ok_or(SYNTAX)?;
                 match options.ttl {
                     TtlOption::Clear => {}
-                    TtlOption::Expire(before, _) if before == unit => {}
+                    TtlOption::Expire(previous, _) if previous == unit => {}
                     _ => return Err(SYNTAX),
                 }
                 options.ttl = TtlOption::Expire(unit, value.ok_or(SYNTAX)?);
-                at += 1;
+                index += 1;
             }
         }
         Ok(options)
@@ -163,7 +164,7 @@ impl<'a> Options<'a> {
 
     /// Returns whether the key satisfies all conditions.
     fn conditions_hold(&self, cx: &WriteCx<'_>, key: &Key<'_>) -> Result<bool> {
-        if self.exists.is_some_and(|must_exist| cx.entry(key).is_some() != must_exist) {
+        if self.must_exist.is_some_and(|must_exist| cx.entry(key).is_some() != must_exist) {
             return Ok(false);
         }
         self.comparison.map_or(Ok(true), |comparison| comparison.holds(cx.string(key)?))
@@ -191,18 +192,18 @@ fn set(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         return Ok(());
     }
     let options = Options::parse(&args, 3)?;
-    if options.combines && !cx.supports(BASELINE) {
+    if options.has_multiple_conditions && !cx.supports(BASELINE) {
         return Err(UPGRADE_PENDING);
     }
     let expiry = options.expiry(cx.stamp_ms(), "set")?;
     if options.get {
         write_old(cx, &key, reply)?;
     }
-    let stores = options.conditions_hold(cx, &key)?;
-    if stores {
+    let should_set = options.conditions_hold(cx, &key)?;
+    if should_set {
         store(cx, &key, args.get(2), expiry);
     }
-    match (options.get, stores) {
+    match (options.get, should_set) {
         (true, _) => {}
         (false, true) => reply.ok(),
         (false, false) => reply.null(),
@@ -261,7 +262,7 @@ fn write_old(cx: &WriteCx<'_>, key: &Key<'_>, reply: &mut Writer<'_>) -> Result 
 #[inline]
 pub(super) fn store(cx: &mut WriteCx<'_>, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {
     cx.put_string(key, bytes, expiry);
-    cx.changed(key, EventClass::String, "set");
+    cx.record_change(key, EventClass::String, "set");
     if matches!(expiry, Expiry::At(_)) {
         cx.notify(EventClass::Generic, "expire", key);
     }

@@ -29,7 +29,7 @@ const PENDING: u8 = 2;
 const RELEASED: u8 = 3;
 
 /// Maximum number of pending entries per chunk.
-const PENDING_MAX: usize = 256;
+const PENDING_PER_CHUNK_MAX: usize = 256;
 
 const BAD_CHUNK: RdbError = RdbError::Corrupt("stream chunk");
 
@@ -122,11 +122,12 @@ fn save_pending(
 ) -> (usize, StreamChunkCursor) {
     for (name, group) in stream.groups().skip_while(|(name, _)| *name < first_group) {
         let is_first = name == first_group;
-        let begins = |consumer: &&Consumer| is_first && consumer.name() < first_consumer;
-        for consumer in group.consumers().skip_while(begins) {
+        let is_before_cursor = |consumer: &&Consumer| is_first && consumer.name() < first_consumer;
+        for consumer in group.consumers().skip_while(is_before_cursor) {
             let last = last.filter(|_| is_first && consumer.name() == first_consumer);
             let after = last.map_or(Bound::Unbounded, Bound::Excluded);
-            let ids = consumer.pending().range((after, Bound::Unbounded)).take(PENDING_MAX);
+            let ids =
+                consumer.pending().range((after, Bound::Unbounded)).take(PENDING_PER_CHUNK_MAX);
             let Some(last) = ids.clone().last() else { continue };
             out.bytes.push(PENDING);
             out.plain(name);
@@ -154,8 +155,8 @@ fn save_released(
     last: Option<&[u8]>,
     out: &mut Output<'_>,
 ) -> (usize, StreamChunkCursor) {
-    let mut after = stream.groups().skip_while(|(name, _)| last.is_some_and(|last| *name <= last));
-    let found = after.find(|(_, group)| group.released().len() > 0);
+    let mut groups = stream.groups().skip_while(|(name, _)| last.is_some_and(|last| *name <= last));
+    let found = groups.find(|(_, group)| group.released().len() > 0);
     out.bytes.push(RELEASED);
     let Some((name, group)) = found else {
         // An empty chunk ends the stream.

@@ -34,7 +34,7 @@ pub(in crate::rdb) fn load(version: u8, input: &mut Input<'_>) -> Result<Stream,
     for _ in 0..count {
         groups.push((input.string()?, load_group(version, input, &stream)?));
     }
-    if version == kind::STREAM_7_0 && form == LengthForm::Widest {
+    if version == kind::STREAM_7_0 && form == LengthForm::Padded64 {
         load_active_times(input, groups.iter_mut().map(|(_, group)| group))?;
     }
     if !groups.into_iter().all(|(name, group)| stream.add_group(&name, group)) {
@@ -54,7 +54,7 @@ pub(super) fn load_next_node(stream: &mut Stream, input: &mut Input<'_>) -> Resu
     // A decoded element is many times larger than a short encoded one.
     if packed.len() > 1 << 20
         && listpack::Elements::new(&packed)?.map_while(Result::ok).count()
-            > input.expansion_left / size_of::<Element>()
+            > input.decompression_budget / size_of::<Element>()
     {
         return Err(RdbError::TooLarge);
     }
@@ -104,13 +104,13 @@ pub(super) fn load_producers(input: &mut Input<'_>, stream: &mut Stream) -> Resu
     }
     producers.added = input.length()?;
     producers.duplicates = input.length()?;
-    stream.with_producers(|all| *all = producers);
+    stream.with_producers(|existing| *existing = producers);
     Ok(())
 }
 
 /// Reads a group's `entries_read`. It can wrap around, so negative values other than -1 are valid.
 pub(super) fn load_entries_read(input: &mut Input<'_>) -> Result<Option<i64>, RdbError> {
-    Ok(Some(input.length()? as i64).filter(|read| *read != -1))
+    Ok(Some(input.length()? as i64).filter(|count_read| *count_read != -1))
 }
 
 pub(super) fn load_id(input: &mut Input<'_>) -> Result<StreamId, RdbError> {
@@ -137,9 +137,9 @@ impl<'a, 'e> ElementCursor<'a, 'e> {
     }
 
     fn take(&mut self, count: usize) -> Result<&'e [Element<'a>], RdbError> {
-        let (taken, rest) = self.rest.split_at_checked(count).ok_or(BAD_NODE)?;
+        let (elements, rest) = self.rest.split_at_checked(count).ok_or(BAD_NODE)?;
         self.rest = rest;
-        Ok(taken)
+        Ok(elements)
     }
 }
 
@@ -175,15 +175,15 @@ fn load_entry(
     node: &mut Node,
 ) -> Result<StreamId, RdbError> {
     let flags = cursor.integer()?;
-    let (deleted, same) = match flags {
+    let (deleted, has_master_fields) = match flags {
         0..=3 => (flags & 1 != 0, flags & 2 != 0),
         _ => return Err(BAD_NODE),
     };
     let (ms, seq) = (cursor.integer()? as u64, cursor.integer()? as u64);
     let id = StreamId { ms: master.ms.wrapping_add(ms), seq: master.seq.wrapping_add(seq) };
-    let at = node.back();
-    let count = if same { master_fields.len() } else { cursor.count()? };
-    if same {
+    let offset = node.back();
+    let count = if has_master_fields { master_fields.len() } else { cursor.count()? };
+    if has_master_fields {
         let values = cursor.take(count)?;
         let pairs = master_fields.iter().copied().zip(values.iter().copied());
         node.push(master, id, pairs);
@@ -192,9 +192,9 @@ fn load_entry(
         node.push(master, id, pairs.as_chunks::<2>().0.iter().map(|pair| (pair[0], pair[1])));
     }
     if deleted {
-        node.delete(at);
+        node.delete(offset);
     }
-    let elements = listpack_elements(count, same);
+    let elements = listpack_elements(count, has_master_fields);
     if cursor.integer()? == elements as i64 { Ok(id) } else { Err(BAD_NODE) }
 }
 

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use super::ACTIVE_TIMES;
 use crate::rdb::kind;
 use crate::rdb::listpack::Listpack;
-use crate::rdb::output::{Dialect, Output, save_length_widest};
+use crate::rdb::output::{Dialect, Output, save_length_64};
 use crate::rdb::record::AUXILIARY;
 use crate::types::Element;
 use crate::types::stream::{
@@ -26,8 +26,8 @@ pub(in crate::rdb) fn type_of(stream: &Stream) -> u8 {
 
 /// Returns whether any consumer's active time differs from its seen time.
 pub(in crate::rdb) fn has_active_times(stream: &Stream) -> bool {
-    let idle = |consumer: &Consumer| consumer.active_at_ms != consumer.seen_at_ms;
-    stream.groups().any(|(_, group)| group.consumers().any(idle))
+    let has_own_active_time = |consumer: &Consumer| consumer.active_at_ms != consumer.seen_at_ms;
+    stream.groups().any(|(_, group)| group.consumers().any(has_own_active_time))
 }
 
 /// Appends a stream with type byte `version`.
@@ -58,7 +58,7 @@ pub(in crate::rdb) fn save_metadata(stream: &Stream, version: u8, out: &mut Outp
     let is_newest = out.dialect == Dialect::Newest;
     let appends_times = is_newest && version == kind::STREAM_7_0 && has_active_times(stream);
     if appends_times {
-        save_length_widest(stream.group_count() as u64, out.bytes);
+        save_length_64(stream.group_count() as u64, out.bytes);
     } else {
         out.length(stream.group_count() as u64);
     }
@@ -74,7 +74,8 @@ pub(in crate::rdb) fn save_metadata(stream: &Stream, version: u8, out: &mut Outp
     }
     if appends_times {
         let consumers = stream.groups().flat_map(|(_, group)| group.consumers());
-        let times: Vec<u8> = consumers.flat_map(|one| one.active_at_ms.to_le_bytes()).collect();
+        let times: Vec<u8> =
+            consumers.flat_map(|consumer| consumer.active_at_ms.to_le_bytes()).collect();
         out.bytes.push(AUXILIARY);
         out.plain(ACTIVE_TIMES);
         out.plain(&times);
@@ -103,7 +104,7 @@ pub(super) fn save_id(id: StreamId, out: &mut Output<'_>) {
 }
 
 fn pack(master: StreamId, node: &Node, out: &mut Vec<u8>) {
-    let mut packed = Listpack::begin(out);
+    let mut packed = Listpack::new(out);
     let number = |value: u64| Element::Integer(value as i64);
     packed.push(number(node.live()));
     packed.push(number(node.deleted()));
@@ -112,16 +113,16 @@ fn pack(master: StreamId, node: &Node, out: &mut Vec<u8>) {
     fields.for_each(|field| packed.push(field));
     packed.push(number(0));
     for entry in node.entries(master) {
-        let (pairs, same) = (entry.pairs(), entry.has_master_fields());
+        let (pairs, has_master_fields) = (entry.pairs(), entry.has_master_fields());
         packed.push(number(entry.flags().into()));
         packed.push(number(entry.id.ms.wrapping_sub(master.ms)));
         packed.push(number(entry.id.seq.wrapping_sub(master.seq)));
-        let elements = listpack_elements(pairs.len(), same);
-        if !same {
+        let elements = listpack_elements(pairs.len(), has_master_fields);
+        if !has_master_fields {
             packed.push(number(pairs.len() as u64));
         }
         for (field, value) in pairs {
-            if !same {
+            if !has_master_fields {
                 packed.push(field);
             }
             packed.push(value);

@@ -18,7 +18,7 @@ use crate::types::stream::{Group, Stream, StreamId, StreamLimits};
 
 /// A `DUMP` payload from `redis-server` 7.0.15: four entries, one of which was deleted, and two
 /// groups of which one has two consumers.
-const REAL: &[u8] = b"\x13\x01\x10\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01\xc3@X@u\x18u\x00\x00\x00\x1f\x00\x03\x01\x01\x01\x02\x01\x84temp\x05\x84unit\x05\x00 \x0f\x00\x00 \x01\x07\x15\x01\x81C\x02\x05\x01\x03 \x0a\x04\x01\x01\xdf\xfd\x02`\x0d`\x0b\x0c\xff\x02\x01\x01\x85other\x06\x9ex\xe0\x14\x00\x01\x1f\x06 L\x02\x04\x01\x06 \x03\x01\x81F L\x00\xff\x03\x05\x07\x01\x01\x01\x02\x04\x02\x01g\x02\x00\x03\x03\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01\xa2\xbe\x97\xfd\xa1\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x02\xa2\xbe\x97\xfd\xa1\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x00\xa2\xbe\x97\xfd\xa1\x01\x00\x00\x01\x02\x05alice\xa2\xbe\x97\xfd\xa1\x01\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x02\x03bob\xa2\xbe\x97\xfd\xa1\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x00\x01h\x05\x07\x81\xff\xff\xff\xff\xff\xff\xff\xff\x00\x00\x0a\x00S\xdd\x1cu\x117\xea\xb8";
+const REDIS_PAYLOAD: &[u8] = b"\x13\x01\x10\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01\xc3@X@u\x18u\x00\x00\x00\x1f\x00\x03\x01\x01\x01\x02\x01\x84temp\x05\x84unit\x05\x00 \x0f\x00\x00 \x01\x07\x15\x01\x81C\x02\x05\x01\x03 \x0a\x04\x01\x01\xdf\xfd\x02`\x0d`\x0b\x0c\xff\x02\x01\x01\x85other\x06\x9ex\xe0\x14\x00\x01\x1f\x06 L\x02\x04\x01\x06 \x03\x01\x81F L\x00\xff\x03\x05\x07\x01\x01\x01\x02\x04\x02\x01g\x02\x00\x03\x03\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01\xa2\xbe\x97\xfd\xa1\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x02\xa2\xbe\x97\xfd\xa1\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x00\xa2\xbe\x97\xfd\xa1\x01\x00\x00\x01\x02\x05alice\xa2\xbe\x97\xfd\xa1\x01\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x02\x03bob\xa2\xbe\x97\xfd\xa1\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x00\x01h\x05\x07\x81\xff\xff\xff\xff\xff\xff\xff\xff\x00\x00\x0a\x00S\xdd\x1cu\x117\xea\xb8";
 
 /// The time at which its entries were delivered.
 const DELIVERED_MS: i64 = 1_795_255_942_818;
@@ -42,13 +42,13 @@ fn entries(stream: &Stream) -> Vec<String> {
 fn pending(group: &Group) -> Vec<String> {
     let line = |(id, pending): (&StreamId, &crate::types::stream::Pending)| {
         assert_eq!(pending.delivered_at_ms, DELIVERED_MS);
-        let owner = text(group.owner(pending).expect("a consumer").name());
+        let owner = text(group.owner(pending).expect("the entry has an owner").name());
         format!("{} {owner} {}", id.with_text(text), pending.deliveries)
     };
     group.pending().iter().map(line).collect()
 }
 
-/// The version that a dump may have.
+/// The type byte that preserves all of the stream's state.
 fn version_of(stream: &Stream) -> u8 {
     type_of(stream).max(kind::STREAM)
 }
@@ -65,11 +65,11 @@ fn bytes_as(version: u8, stream: &Stream) -> Vec<u8> {
 
 #[test]
 fn loads_stream_from_redis() {
-    let rebuild = ValueBuilder::new(&KeyHasher::new([3; 16]));
+    let builder = ValueBuilder::new(&KeyHasher::new([3; 16]));
     let Ok(Value::Stream(stream)) =
-        restore(REAL, &rebuild, usize::MAX).map(|(loaded, _)| loaded.value)
+        restore(REDIS_PAYLOAD, &builder, usize::MAX).map(|(loaded, _)| loaded.value)
     else {
-        panic!("a stream");
+        panic!("expected a stream");
     };
     let expected =
         ["1-1 temp=21 unit=C", "2-0 other=xxxxxxxxxxxxxxxxxxxxxxxxxxxxxx", "5-7 temp=4 unit=F"];
@@ -81,12 +81,12 @@ fn loads_stream_from_redis() {
     let group = stream.group(b"g").expect("the first group");
     assert_eq!(pending(group), ["1-1 alice 1", "1-2 alice 1", "2-0 bob 1"]);
     assert_eq!((group.entries_read, stream.lag_of(group)), (Some(3), Some(1)));
-    let other = stream.group(b"h").expect("the second group");
-    assert_eq!((other.entries_read, stream.lag_of(other)), (None, Some(0)));
+    let second = stream.group(b"h").expect("the second group");
+    assert_eq!((second.entries_read, stream.lag_of(second)), (None, Some(0)));
     // The nodes match Redis's. Only the tail differs, by the active time that 7.0 lacks.
-    let again = bytes_of(&stream);
-    let back = load(kind::STREAM, &mut Input::new(&again)).expect("our own bytes");
-    assert_eq!(bytes_of(&back), again);
+    let encoded = bytes_of(&stream);
+    let reloaded = load(kind::STREAM, &mut Input::new(&encoded)).expect("a saved stream loads");
+    assert_eq!(bytes_of(&reloaded), encoded);
 }
 
 /// Type 27 as Redis 8.8 writes it, with one released entry and one producer.
@@ -101,22 +101,22 @@ fn loads_redis_8_8_format() {
     group.release(StreamId::new(8, 0), 1);
     stream.add_group(b"g", group);
     stream.with_producers(|producers| {
-        producers.remember(b"p", b"iid", StreamId::new(7, 0), 7);
-        producers.remember(b"p", b"iie", StreamId::new(8, 0), 8);
+        producers.record(b"p", b"iid", StreamId::new(7, 0), 7);
+        producers.record(b"p", b"iie", StreamId::new(8, 0), 8);
     });
     let bytes = bytes_of(&stream);
     assert!(
         bytes.ends_with(b"\x40\x64\x40\x64\x01\x01p\x02\x03iid\x07\x00\x03iie\x08\x00\x02\x00")
     );
     let mut input = Input::new(&bytes);
-    let loaded = load(kind::STREAM_8_8, &mut input).expect("a stream of Redis 8.8");
+    let loaded = load(kind::STREAM_8_8, &mut input).expect("the Redis 8.8 format loads");
     assert!(input.is_empty());
-    let group = loaded.group(b"g").expect("its group");
+    let group = loaded.group(b"g").expect("the group exists");
     assert!(group.released().eq([StreamId::new(8, 0)]));
     assert_eq!(loaded.producers(), stream.producers());
     for len in 0..bytes.len() {
-        let cut = load(kind::STREAM_8_8, &mut Input::new(&bytes[..len]));
-        assert_eq!(cut.err(), Some(RdbError::Truncated), "cut off at {len}");
+        let truncated = load(kind::STREAM_8_8, &mut Input::new(&bytes[..len]));
+        assert_eq!(truncated.err(), Some(RdbError::Truncated), "cut off at {len}");
     }
 }
 
@@ -136,13 +136,13 @@ fn loads_redis_5_format() {
     old.push(1);
     old.extend_from_slice(&StreamId::new(7, 0).to_bytes());
     let mut input = Input::new(&old);
-    let loaded = load(kind::STREAM_5_0, &mut input).expect("an old stream");
+    let loaded = load(kind::STREAM_5_0, &mut input).expect("the Redis 5 format loads");
     assert!(input.is_empty());
     assert_eq!(loaded.entries_added(), 1);
-    let group = loaded.group(b"g").expect("its group");
+    let group = loaded.group(b"g").expect("the group exists");
     assert_eq!(pending(group), ["7-0 c 2"]);
     assert_eq!((group.entries_read, loaded.lag_of(group)), (Some(1), Some(0)));
-    let consumer = group.consumer(b"c").expect("its consumer");
+    let consumer = group.consumer(b"c").expect("the consumer exists");
     assert_eq!((consumer.seen_at_ms, consumer.active_at_ms), (5, 5));
 }
 
@@ -154,7 +154,8 @@ fn push(stream: &mut Stream, id: StreamId, shape: u8) {
         2 => &[(b"a", &long), (b"b", b"")],
         _ => &[(&long, b"9223372036854775807")],
     };
-    let pairs = texts.iter().map(|(field, value)| (Element::of(field), Element::of(value)));
+    let pairs =
+        texts.iter().map(|(field, value)| (Element::from_bytes(field), Element::from_bytes(value)));
     let settings =
         Settings { stream_node_bytes: 300, stream_node_entries: 5, ..Settings::default() };
     let bytes = texts.iter().map(|(field, value)| (field.len() + value.len()) as u64).sum();
@@ -191,7 +192,7 @@ fn streams() -> impl Strategy<Value = Stream> {
         if ids.len() % 3 == 1 {
             stream.with_producers(|producers| {
                 for (number, id) in ids.iter().enumerate() {
-                    producers.remember(&[number as u8 % 4], &[number as u8], *id, id.ms);
+                    producers.record(&[number as u8 % 4], &[number as u8], *id, id.ms);
                 }
             });
         }
@@ -205,7 +206,8 @@ fn exercise(mut stream: Stream) {
     assert_eq!(stream.range(StreamId::MIN, StreamId::MAX).count() as u64, stream.len());
     let ids: Vec<_> = stream.range_backwards(StreamId::MIN, StreamId::MAX).map(|e| e.id).collect();
     for (_, group) in stream.groups() {
-        let owned = |(id, p)| group.owner(p).is_none_or(|owner| owner.pending().contains(id));
+        let owned =
+            |(id, pending)| group.owner(pending).is_none_or(|owner| owner.pending().contains(id));
         assert!(group.pending().iter().all(owned), "group and consumer pending lists agree");
         let _ = stream.lag_of(group);
     }
@@ -221,22 +223,22 @@ proptest! {
     fn streams_round_trip(stream in streams()) {
         let bytes = bytes_of(&stream);
         let mut input = Input::new(&bytes);
-        let back = load(version_of(&stream), &mut input).expect("our own bytes");
+        let reloaded = load(version_of(&stream), &mut input).expect("a saved stream loads");
         prop_assert!(input.is_empty());
-        prop_assert_eq!(back.producers(), stream.producers());
-        prop_assert_eq!(bytes_of(&back), bytes);
+        prop_assert_eq!(reloaded.producers(), stream.producers());
+        prop_assert_eq!(bytes_of(&reloaded), bytes);
         let old = bytes_as(type_of(&stream), &stream);
         let mut input = Input::new(&old);
-        let same = load(type_of(&stream), &mut input).expect("our own bytes");
+        let same = load(type_of(&stream), &mut input).expect("a saved stream loads");
         prop_assert!(input.is_empty());
         prop_assert_eq!(bytes_of(&same), bytes_of(&stream));
         prop_assert_eq!(has_active_times(&same), has_active_times(&stream));
-        prop_assert_eq!(entries(&back), entries(&stream));
-        prop_assert_eq!(back.node_count(), stream.node_count());
-        for (node, other) in back.nodes().zip(stream.nodes()) {
+        prop_assert_eq!(entries(&reloaded), entries(&stream));
+        prop_assert_eq!(reloaded.node_count(), stream.node_count());
+        for (node, other) in reloaded.nodes().zip(stream.nodes()) {
             prop_assert_eq!(node.1.listpack_bytes(), other.1.listpack_bytes());
         }
-        exercise(back);
+        exercise(reloaded);
     }
 
     #[test]
@@ -246,14 +248,14 @@ proptest! {
         other in prop::option::of(prop_oneof![Just(kind::STREAM_7_0), Just(kind::STREAM_5_0)]),
     ) {
         let mut bytes = bytes_of(&stream);
-        for (at, byte) in damage {
-            let at = at.index(bytes.len());
-            bytes[at] = byte;
+        for (offset, byte) in damage {
+            let offset = offset.index(bytes.len());
+            bytes[offset] = byte;
         }
         if let Ok(loaded) = load(other.unwrap_or(version_of(&stream)), &mut Input::new(&bytes)) {
-            let again = bytes_of(&loaded);
-            let back = load(version_of(&loaded), &mut Input::new(&again)).expect("our own bytes");
-            prop_assert_eq!(bytes_of(&back), again);
+            let encoded = bytes_of(&loaded);
+            let reloaded = load(version_of(&loaded), &mut Input::new(&encoded)).expect("a saved stream loads");
+            prop_assert_eq!(bytes_of(&reloaded), encoded);
             exercise(loaded);
         }
     }
@@ -284,33 +286,33 @@ fn inconsistent_streams_are_rejected() {
     group.add_consumer(b"c", 1);
     group.deliver(StreamId::new(1, 0), b"c", 1, 1);
     stream.add_group(b"g", group);
-    let good = bytes_of(&stream);
+    let valid = bytes_of(&stream);
     let listpack = 1 + 17 + 1;
-    let behind = listpack + usize::from(good[listpack - 1]);
-    let mut refused = 0;
-    for (what, at, byte) in [
+    let trailer = listpack + usize::from(valid[listpack - 1]);
+    let mut corrupt_count = 0;
+    for (case, offset, byte) in [
         ("a master ID greater than the last ID", 9, 9),
         ("more entries than there are", listpack + 6, 4),
         ("a deleted entry that is not there", listpack + 8, 1),
         ("no fields", listpack + 10, 0),
         ("a wrong total", listpack, 9),
         ("a wrong number of elements", listpack + 4, 9),
-        ("another length", behind, 4),
-        ("a last id before the last entry", behind + 1, 2),
-        ("more groups than there are", behind + 8, 2),
-        ("more pending entries than there are", behind + 14, 2),
+        ("another length", trailer, 4),
+        ("a last id before the last entry", trailer + 1, 2),
+        ("more groups than there are", trailer + 8, 2),
+        ("more pending entries than there are", trailer + 14, 2),
     ] {
-        let mut bad = good.clone();
-        assert_ne!(bad[at], byte, "{what}");
-        bad[at] = byte;
-        let loaded = load(kind::STREAM, &mut Input::new(&bad));
-        assert!(loaded.is_err(), "{what}");
-        refused += usize::from(matches!(loaded, Err(RdbError::Corrupt(_))));
+        let mut corrupted = valid.clone();
+        assert_ne!(corrupted[offset], byte, "{case}");
+        corrupted[offset] = byte;
+        let loaded = load(kind::STREAM, &mut Input::new(&corrupted));
+        assert!(loaded.is_err(), "{case}");
+        corrupt_count += usize::from(matches!(loaded, Err(RdbError::Corrupt(_))));
     }
-    assert!(refused >= 6, "only {refused} cases were reported as corrupt");
-    let whole: Box<[u8]> = good.into();
+    assert!(corrupt_count >= 6, "only {corrupt_count} cases were reported as corrupt");
+    let whole: Box<[u8]> = valid.into();
     for len in 0..whole.len() {
-        let cut = load(kind::STREAM, &mut Input::new(&whole[..len]));
-        assert_eq!(cut.err(), Some(RdbError::Truncated), "cut off at {len}");
+        let truncated = load(kind::STREAM, &mut Input::new(&whole[..len]));
+        assert_eq!(truncated.err(), Some(RdbError::Truncated), "cut off at {len}");
     }
 }

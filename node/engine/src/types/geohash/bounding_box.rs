@@ -6,8 +6,8 @@ use super::{Area, Point};
 
 /// Relative and absolute padding of the box. It is far larger than any rounding error, and under a
 /// millimeter for a city-sized search.
-const SLACK: f64 = 1e-9;
-const SLACK_RADIANS: f64 = 1e-12;
+const PADDING_FACTOR: f64 = 1e-9;
+const PADDING_RADIANS: f64 = 1e-12;
 
 /// A box of meridians and parallels around a circle.
 ///
@@ -16,39 +16,39 @@ const SLACK_RADIANS: f64 = 1e-12;
 pub struct BoundingBox {
     center: Point,
     /// Half-width and half-height, in degrees.
-    longitude: f64,
-    latitude: f64,
+    half_width: f64,
+    half_height: f64,
 }
 
 impl BoundingBox {
     /// Excludes nothing.
     pub fn unbounded(center: Point) -> BoundingBox {
-        BoundingBox { center, longitude: f64::INFINITY, latitude: f64::INFINITY }
+        BoundingBox { center, half_width: f64::INFINITY, half_height: f64::INFINITY }
     }
 
     /// Creates the box around a circle of `radius_m` meters.
-    pub fn of(center: Point, radius_m: f64) -> BoundingBox {
-        const QUARTER: f64 = core::f64::consts::FRAC_PI_2;
-        let angle = radius_m / EARTH_RADIUS_M * (1.0 + SLACK) + SLACK_RADIANS;
+    pub fn around_circle(center: Point, radius_m: f64) -> BoundingBox {
+        const RIGHT_ANGLE: f64 = core::f64::consts::FRAC_PI_2;
+        let angle = radius_m / EARTH_RADIUS_M * (1.0 + PADDING_FACTOR) + PADDING_RADIANS;
         // Near the opposite side of the earth, distances are not exact enough.
-        if angle >= QUARTER {
+        if angle >= RIGHT_ANGLE {
             return BoundingBox::unbounded(center);
         }
         let latitude = radians(center.latitude);
         // A circle around a pole has all longitudes.
-        let longitude = if latitude.abs() + angle < QUARTER - 1e-6 {
+        let longitude = if latitude.abs() + angle < RIGHT_ANGLE - 1e-6 {
             let widest = libm::asin(libm::sin(angle) / libm::cos(latitude));
-            degrees(widest * (1.0 + SLACK) + SLACK_RADIANS)
+            degrees(widest * (1.0 + PADDING_FACTOR) + PADDING_RADIANS)
         } else {
             f64::INFINITY
         };
-        BoundingBox { center, longitude, latitude: degrees(angle) }
+        BoundingBox { center, half_width: longitude, half_height: degrees(angle) }
     }
 
     #[inline]
     pub fn excludes(&self, point: Point) -> bool {
-        (point.latitude - self.center.latitude).abs() > self.latitude
-            || wrap_longitude(point.longitude - self.center.longitude) > self.longitude
+        (point.latitude - self.center.latitude).abs() > self.half_height
+            || wrap_longitude(point.longitude - self.center.longitude) > self.half_width
     }
 
     /// Returns whether the whole cell of a span is outside the box.
@@ -56,11 +56,11 @@ impl BoundingBox {
         let Area { west, east, south, north } = span.area;
         let Point { longitude, latitude } = self.center;
         let is_between = west <= longitude && longitude <= east;
-        latitude - north > self.latitude
-            || south - latitude > self.latitude
+        latitude - north > self.half_height
+            || south - latitude > self.half_height
             || !is_between
-                && wrap_longitude(west - longitude) > self.longitude
-                && wrap_longitude(east - longitude) > self.longitude
+                && wrap_longitude(west - longitude) > self.half_width
+                && wrap_longitude(east - longitude) > self.half_width
     }
 }
 

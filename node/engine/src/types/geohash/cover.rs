@@ -38,9 +38,9 @@ impl Shape {
                 Some(distance_m(center, point)).filter(|distance| *distance <= radius_m)
             }
             Shape::Rectangle { width_m, height_m } => {
-                let beside = Point { longitude: center.longitude, ..point };
+                let projected = Point { longitude: center.longitude, ..point };
                 let outside = north_south_m(point, center) > height_m / 2.0
-                    || distance_m(point, beside) > width_m / 2.0;
+                    || distance_m(point, projected) > width_m / 2.0;
                 (!outside).then(|| distance_m(center, point))
             }
         }
@@ -105,19 +105,19 @@ pub fn cover(shape: &Shape, center: Point) -> Vec<ScoreSpan> {
                 || east < 0 && area.west < bounds.west
                 || east > 0 && area.east > bounds.east)
     };
-    let mut spans: Vec<ScoreSpan> = Vec::with_capacity(ORDER.len());
-    for (east, north) in ORDER {
-        let beside = cell.neighbor(east, north);
-        let (from, to) = beside.scores();
+    let mut spans: Vec<ScoreSpan> = Vec::with_capacity(NEIGHBOR_ORDER.len());
+    for (east, north) in NEIGHBOR_ORDER {
+        let neighbor = cell.neighbor(east, north);
+        let (from, to) = neighbor.scores();
         if !is_unneeded(east, north) && spans.last().is_none_or(|last| last.from != from) {
-            spans.push(ScoreSpan { from, to, area: beside.area() });
+            spans.push(ScoreSpan { from, to, area: neighbor.area() });
         }
     }
     spans
 }
 
 /// The (east, north) offsets of the cell and its neighbors, in visiting order.
-const ORDER: [(i8, i8); 9] =
+const NEIGHBOR_ORDER: [(i8, i8); 9] =
     [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 
 /// Returns the number of steps that makes cells only slightly larger than the shape.
@@ -132,12 +132,12 @@ fn steps_for(reach_m: f64, latitude: f64) -> u32 {
         halvings += 1;
     }
     // Towards the poles a cell is narrower than its degrees say.
-    let narrow = match latitude.abs() {
+    let polar_correction = match latitude.abs() {
         latitude if latitude > 80.0 => 2,
         latitude if latitude > 66.0 => 1,
         _ => 0,
     };
-    (halvings - 2 - narrow).clamp(1, STEPS as i32).cast_unsigned()
+    (halvings - 2 - polar_correction).clamp(1, STEPS as i32).cast_unsigned()
 }
 
 /// Returns whether a cell and its neighbors fail to cover `bounds`.

@@ -18,20 +18,20 @@ pub(super) fn degrees(radians: f64) -> f64 {
 }
 
 /// Returns the distance between two points in meters, by the haversine formula.
-pub fn distance_m(one: Point, other: Point) -> f64 {
-    let longitudes = radians(other.longitude) - radians(one.longitude);
-    let v = libm::sin(longitudes / 2.0);
+pub fn distance_m(from: Point, to: Point) -> f64 {
+    let longitude_delta = radians(to.longitude) - radians(from.longitude);
+    let v = libm::sin(longitude_delta / 2.0);
     if v == 0.0 {
-        return north_south_m(one, other);
+        return north_south_m(from, to);
     }
-    let (latitude_one, latitude_other) = (radians(one.latitude), radians(other.latitude));
-    let u = libm::sin((latitude_other - latitude_one) / 2.0);
-    let a = u * u + libm::cos(latitude_one) * libm::cos(latitude_other) * v * v;
+    let (from_latitude, to_latitude) = (radians(from.latitude), radians(to.latitude));
+    let u = libm::sin((to_latitude - from_latitude) / 2.0);
+    let a = u * u + libm::cos(from_latitude) * libm::cos(to_latitude) * v * v;
     // Rounding can push antipodal points beyond half the circumference.
     2.0 * EARTH_RADIUS_M * libm::asin(libm::sqrt(a).min(1.0))
 }
 
 /// Returns the north-south distance between two points, in meters.
-pub(super) fn north_south_m(one: Point, other: Point) -> f64 {
-    EARTH_RADIUS_M * (radians(other.latitude) - radians(one.latitude)).abs()
+pub(super) fn north_south_m(from: Point, to: Point) -> f64 {
+    EARTH_RADIUS_M * (radians(to.latitude) - radians(from.latitude)).abs()
 }

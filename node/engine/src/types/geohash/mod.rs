@@ -47,7 +47,7 @@ impl Point {
     }
 
     /// Returns the center of the cell that a score encodes. Every score decodes to a valid point.
-    pub fn of_score(score: f64) -> Point {
+    pub fn from_score(score: f64) -> Point {
         // Negative scores wrap around as they do in Redis on the usual processors.
         let bits = if score < 0.0 { (score as i64).cast_unsigned() } else { score as u64 };
         let area = Cell { bits, steps: STEPS }.area();
@@ -62,8 +62,8 @@ impl Point {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let bits = Cell::containing(self, STEPS, LATITUDE_MAX_STANDARD).bits;
         let mut text = [b'0'; 11];
-        for (place, letter) in text.iter_mut().take(10).enumerate() {
-            *letter = ALPHABET[(bits >> (47 - place * 5) & 31) as usize];
+        for (i, letter) in text.iter_mut().take(10).enumerate() {
+            *letter = ALPHABET[(bits >> (47 - i * 5) & 31) as usize];
         }
         text
     }
@@ -86,17 +86,17 @@ struct Area {
     north: f64,
 }
 
-const LONGITUDE_BITS: u64 = 0xaaaa_aaaa_aaaa_aaaa;
-const LATITUDE_BITS: u64 = 0x5555_5555_5555_5555;
+const LONGITUDE_MASK: u64 = 0xaaaa_aaaa_aaaa_aaaa;
+const LATITUDE_MASK: u64 = 0x5555_5555_5555_5555;
 
 impl Cell {
     /// Returns the cell that contains a point. A point on the eastern or northern edge of the map
     /// falls in a cell beyond it.
     fn containing(point: Point, steps: u32, latitude_max: f64) -> Cell {
         let cells = (1_u64 << steps) as f64;
-        let share = |degrees: f64, max: f64| (degrees - -max) / (max - -max) * cells;
-        let longitude = share(point.longitude, LONGITUDE_MAX) as u32;
-        let latitude = share(point.latitude, latitude_max) as u32;
+        let cell_index = |degrees: f64, max: f64| (degrees - -max) / (max - -max) * cells;
+        let longitude = cell_index(point.longitude, LONGITUDE_MAX) as u32;
+        let latitude = cell_index(point.latitude, latitude_max) as u32;
         Cell { bits: spread(longitude) << 1 | spread(latitude), steps }
     }
 
@@ -121,23 +121,23 @@ impl Cell {
     /// Returns the neighboring cell at the given offsets (-1, 0 or 1). Wraps around at the edges of
     /// the map.
     fn neighbor(self, east: i8, north: i8) -> Cell {
-        let moved = step(self.bits, LONGITUDE_BITS, self.steps, east);
-        Cell { bits: step(moved, LATITUDE_BITS, self.steps, north), ..self }
+        let moved = step(self.bits, LONGITUDE_MASK, self.steps, east);
+        Cell { bits: step(moved, LATITUDE_MASK, self.steps, north), ..self }
     }
 }
 
 /// Adds -1, 0 or 1 to the interleaved number in the bits of `mask`.
-fn step(bits: u64, mask: u64, steps: u32, by: i8) -> u64 {
-    let all = u64::MAX >> (64 - 2 * steps);
+fn step(bits: u64, mask: u64, steps: u32, delta: i8) -> u64 {
+    let used_mask = u64::MAX >> (64 - 2 * steps);
     // With the bits between set, a carry passes through; with them clear, a borrow does.
-    let between = !mask & all;
+    let gap_mask = !mask & used_mask;
     let number = bits & mask;
-    let moved = match by {
+    let moved = match delta {
         0 => return bits,
-        1.. => number.wrapping_add(between + 1),
-        _ => (number | between).wrapping_sub(between + 1),
+        1.. => number.wrapping_add(gap_mask + 1),
+        _ => (number | gap_mask).wrapping_sub(gap_mask + 1),
     };
-    moved & mask & all | bits & !mask
+    moved & mask & used_mask | bits & !mask
 }
 
 /// Spreads the bits of a number to the even bit positions.
@@ -147,12 +147,12 @@ fn spread(number: u32) -> u64 {
     bits = (bits | bits << 8) & 0x00ff_00ff_00ff_00ff;
     bits = (bits | bits << 4) & 0x0f0f_0f0f_0f0f_0f0f;
     bits = (bits | bits << 2) & 0x3333_3333_3333_3333;
-    (bits | bits << 1) & LATITUDE_BITS
+    (bits | bits << 1) & LATITUDE_MASK
 }
 
 /// The inverse of `spread`.
 fn gather(bits: u64) -> u32 {
-    let mut bits = bits & LATITUDE_BITS;
+    let mut bits = bits & LATITUDE_MASK;
     bits = (bits | bits >> 1) & 0x3333_3333_3333_3333;
     bits = (bits | bits >> 2) & 0x0f0f_0f0f_0f0f_0f0f;
     bits = (bits | bits >> 4) & 0x00ff_00ff_00ff_00ff;

@@ -44,15 +44,15 @@ proptest! {
         // A point on the border of two cells may round to either side.
         let bits = Cell::containing(point, STEPS, LATITUDE_MAX).bits;
         let expected = bits_by_halving(point, STEPS);
-        let apart = |bits: u64| (gather(bits), gather(bits >> 1));
-        let (found, wanted) = (apart(bits), apart(expected));
-        prop_assert!(found.0.abs_diff(wanted.0) <= 1 && found.1.abs_diff(wanted.1) <= 1);
+        let deinterleave = |bits: u64| (gather(bits), gather(bits >> 1));
+        let (actual, expected) = (deinterleave(bits), deinterleave(expected));
+        prop_assert!(actual.0.abs_diff(expected.0) <= 1 && actual.1.abs_diff(expected.1) <= 1);
     }
 
     /// On the eastern and northern edges a score has more bits than a double.
     #[test]
     fn score_decodes_to_nearby_point(point in points().prop_filter("an edge", |p| inside(*p))) {
-        let found = Point::of_score(point.score());
+        let found = Point::from_score(point.score());
         // A cell is 360 / 2^26 degrees wide, and less than half of that high.
         prop_assert!((found.longitude - point.longitude).abs() <= 2.7e-6);
         prop_assert!((found.latitude - point.latitude).abs() <= 1.3e-6);
@@ -61,12 +61,12 @@ proptest! {
 
     #[test]
     fn every_score_decodes_to_valid_point(score: f64) {
-        prop_assert!(score.is_nan() || Point::of_score(score).is_valid());
+        prop_assert!(score.is_nan() || Point::from_score(score).is_valid());
     }
 
     #[test]
-    fn bits_are_spread_and_gathered(number: u32, other: u32) {
-        prop_assert_eq!(gather(spread(number) | spread(other) << 1), number);
+    fn bits_are_spread_and_gathered(number: u32, east_point: u32) {
+        prop_assert_eq!(gather(spread(number) | spread(east_point) << 1), number);
     }
 
     #[test]
@@ -79,50 +79,50 @@ proptest! {
     #[test]
     fn covering_contains_all_points_in_shape(
         longitude in -100.0_f64..100.0, latitude in -60.0_f64..60.0,
-        angle in 0.0..core::f64::consts::TAU, share in 0.0_f64..1.0, exponent in 0.0_f64..6.0, square: bool,
+        angle in 0.0..core::f64::consts::TAU, fraction in 0.0_f64..1.0, exponent in 0.0_f64..6.0, square: bool,
     ) {
-        let centre = Point { longitude, latitude };
+        let center = Point { longitude, latitude };
         let radius_m = libm::pow(10.0, exponent);
         let shape = if square {
             Shape::Rectangle { width_m: 2.0 * radius_m, height_m: radius_m }
         } else {
             Shape::Circle { radius_m }
         };
-        let degrees = radius_m / 111_000.0 * share;
-        let place = Point {
+        let degrees = radius_m / 111_000.0 * fraction;
+        let point = Point {
             longitude: longitude + degrees * libm::cos(angle) * 1.5,
             latitude: latitude + degrees * libm::sin(angle),
         };
-        let score = place.score();
-        let spans = cover(&shape, centre);
-        if shape.distance_within_m(centre, Point::of_score(score)).is_some() {
-            let holding = spans.iter().filter(|span| (span.from..span.to).contains(&score));
-            prop_assert_eq!(holding.count(), 1, "{:?} in {:?}", place, spans);
+        let score = point.score();
+        let spans = cover(&shape, center);
+        if shape.distance_within_m(center, Point::from_score(score)).is_some() {
+            let containing = spans.iter().filter(|span| (span.from..span.to).contains(&score));
+            prop_assert_eq!(containing.count(), 1, "{:?} in {:?}", point, spans);
         }
     }
 
     /// Everywhere, and for any radius.
     #[test]
     fn bounding_box_excludes_only_distant_points(
-        centre in points(), place in points(), near in 0.0_f64..1.0, exponent in -1.0_f64..7.5,
+        center in points(), point in points(), near in 0.0_f64..1.0, exponent in -1.0_f64..7.5,
     ) {
         let radius_m = libm::pow(10.0, exponent);
         // Put half of the points at about the distance of the radius.
         let degrees = |radius_m: f64| radius_m / 111_195.0;
-        let beside = Point {
-            longitude: (centre.longitude + (place.longitude / 90.0) * degrees(radius_m)).clamp(-180.0, 180.0),
-            latitude: (centre.latitude + (place.latitude / 60.0) * degrees(radius_m)).clamp(-85.0, 85.0),
+        let nearby = Point {
+            longitude: (center.longitude + (point.longitude / 90.0) * degrees(radius_m)).clamp(-180.0, 180.0),
+            latitude: (center.latitude + (point.latitude / 60.0) * degrees(radius_m)).clamp(-85.0, 85.0),
         };
-        let place = Point::of_score(if near < 0.5 { beside } else { place }.score());
-        let reach = BoundingBox::of(centre, radius_m);
-        let distance_m = distance_m(centre, place);
-        prop_assert!(!reach.excludes(place) || distance_m > radius_m, "{} m", distance_m);
+        let point = Point::from_score(if near < 0.5 { nearby } else { point }.score());
+        let bounds = BoundingBox::around_circle(center, radius_m);
+        let distance_m = distance_m(center, point);
+        prop_assert!(!bounds.excludes(point) || distance_m > radius_m, "{} m", distance_m);
         // A radius that is exactly the point's distance.
-        prop_assert!(!BoundingBox::of(centre, distance_m).excludes(place), "{} m", distance_m);
-        let spans = cover(&Shape::Circle { radius_m }, centre);
-        let score = place.score();
+        prop_assert!(!BoundingBox::around_circle(center, distance_m).excludes(point), "{} m", distance_m);
+        let spans = cover(&Shape::Circle { radius_m }, center);
+        let score = point.score();
         for span in spans.iter().filter(|span| (span.from..span.to).contains(&score)) {
-            prop_assert!(!reach.excludes_all(span) || distance_m > radius_m, "{:?}", span);
+            prop_assert!(!bounds.excludes_all(span) || distance_m > radius_m, "{:?}", span);
         }
     }
 }
@@ -132,18 +132,18 @@ fn known_points_have_known_hashes() {
     let palermo = Point { longitude: 13.361_389, latitude: 38.115_556 };
     let catania = Point { longitude: 15.087_269, latitude: 37.502_669 };
     assert_eq!(palermo.score(), 3_479_099_956_230_698.0);
-    let text = String::from_utf8(Point::of_score(palermo.score()).standard_geohash().to_vec());
+    let text = String::from_utf8(Point::from_score(palermo.score()).standard_geohash().to_vec());
     assert_eq!(text.as_deref(), Ok("sqc8b49rny0"));
-    let places: Vec<_> = [palermo, catania].map(|p| Point::of_score(p.score())).into();
-    assert!((distance_m(places[0], places[1]) - 166_274.151_6).abs() < 0.0001);
+    let decoded: Vec<_> = [palermo, catania].map(|p| Point::from_score(p.score())).into();
+    assert!((distance_m(decoded[0], decoded[1]) - 166_274.151_6).abs() < 0.0001);
 }
 
 #[test]
 fn antipodes_are_half_the_circumference_apart() {
     for latitude in [0.0, 10.0, 37.5, 85.0] {
-        let one = Point { longitude: -90.0, latitude };
-        let other = Point { longitude: 90.0, latitude: -latitude };
+        let west_point = Point { longitude: -90.0, latitude };
+        let east_point = Point { longitude: 90.0, latitude: -latitude };
         let half = core::f64::consts::PI * distance::EARTH_RADIUS_M;
-        assert!((distance_m(one, other) - half).abs() < 1.0, "at {latitude}");
+        assert!((distance_m(west_point, east_point) - half).abs() < 1.0, "at {latitude}");
     }
 }

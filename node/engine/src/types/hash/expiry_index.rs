@@ -23,28 +23,28 @@ impl ExpiryIndex {
         self.by_entry.is_empty()
     }
 
-    /// Returns the expiration time of entry `at`.
-    pub fn of(&self, at: usize) -> Option<u64> {
-        self.by_entry.get(&number(at)).copied()
+    /// Returns the expiration time of entry `index`.
+    pub fn get(&self, index: usize) -> Option<u64> {
+        self.by_entry.get(&to_u32(index)).copied()
     }
 
-    /// Sets or clears the expiration time of entry `at`.
-    pub fn set(&mut self, at: usize, deadline_ms: Option<u64>) {
-        let at = number(at);
-        if let Some(old) = self.by_entry.remove(&at) {
-            self.by_time.remove(&(old, at));
+    /// Sets or clears the expiration time of entry `index`.
+    pub fn set(&mut self, index: usize, deadline_ms: Option<u64>) {
+        let index = to_u32(index);
+        if let Some(old) = self.by_entry.remove(&index) {
+            self.by_time.remove(&(old, index));
         }
         if let Some(new) = deadline_ms {
-            self.by_entry.insert(at, new);
-            self.by_time.insert((new, at));
+            self.by_entry.insert(index, new);
+            self.by_time.insert((new, index));
         }
     }
 
     /// Mirrors a `swap_remove` on the table.
-    pub fn swap_remove(&mut self, at: usize, last: usize) {
-        let moved = self.of(last);
+    pub fn swap_remove(&mut self, index: usize, last: usize) {
+        let moved = self.get(last);
         self.set(last, None);
-        self.set(at, if at == last { None } else { moved });
+        self.set(index, if index == last { None } else { moved });
     }
 
     pub fn earliest_ms(&self) -> Option<u64> {
@@ -53,11 +53,11 @@ impl ExpiryIndex {
 
     /// Returns the entry with the earliest expiration time, if it has expired.
     pub fn first_expired(&self, now_ms: u64) -> Option<usize> {
-        self.by_time.first().filter(|(at, _)| *at <= now_ms).map(|(_, at)| *at as usize)
+        self.by_time.first().filter(|(index, _)| *index <= now_ms).map(|(_, index)| *index as usize)
     }
 
     /// Counts the expired entries, up to `limit`.
-    pub fn expired(&self, now_ms: u64, limit: usize) -> usize {
+    pub fn count_expired(&self, now_ms: u64, limit: usize) -> usize {
         self.by_time.range(..=(now_ms, u32::MAX)).take(limit).count()
     }
 
@@ -73,6 +73,6 @@ impl ExpiryIndex {
     }
 }
 
-fn number(at: usize) -> u32 {
-    u32::try_from(at).expect("a table has fewer than 4 billion entries")
+fn to_u32(index: usize) -> u32 {
+    u32::try_from(index).expect("a table has fewer than 4 billion entries")
 }

@@ -41,7 +41,7 @@ impl<'a> Fields<'a> {
 
     #[inline]
     pub fn len(self) -> usize {
-        self.hash.len() - self.expired()
+        self.hash.len() - self.expired_len()
     }
 
     /// Whether all have expired.
@@ -50,16 +50,16 @@ impl<'a> Fields<'a> {
     }
 
     #[inline]
-    fn expired(self) -> usize {
+    fn expired_len(self) -> usize {
         match &self.hash.repr {
             Repr::Compact(_) | Repr::Table(_) => 0,
-            Repr::Timed(timed) => timed.expired(self.now_ms, usize::MAX),
+            Repr::Timed(timed) => timed.count_expired(self.now_ms, usize::MAX),
         }
     }
 
     #[inline]
     pub fn get(self, field: &[u8]) -> Option<Element<'a>> {
-        let field = Encoded::of(field);
+        let field = Encoded::from_bytes(field);
         let [_, value] = match &self.hash.repr {
             Repr::Compact(entries) => entries.at(entries.find(&field)?),
             Repr::Table(table) => table.get(table.find(&field)?),
@@ -70,7 +70,7 @@ impl<'a> Fields<'a> {
 
     #[inline]
     pub fn contains(self, field: &[u8]) -> bool {
-        let field = Encoded::of(field);
+        let field = Encoded::from_bytes(field);
         match &self.hash.repr {
             Repr::Compact(entries) => entries.find(&field).is_some(),
             Repr::Table(table) => table.find(&field).is_some(),
@@ -81,7 +81,7 @@ impl<'a> Fields<'a> {
     /// Returns a field's expiration time. The outer `None` means it is missing or expired.
     pub fn deadline_ms(self, field: &[u8]) -> Option<Option<u64>> {
         match &self.hash.repr {
-            Repr::Timed(_) => self.live(&Encoded::of(field)).map(|(_, deadline)| deadline),
+            Repr::Timed(_) => self.live(&Encoded::from_bytes(field)).map(|(_, deadline)| deadline),
             _ => self.contains(field).then_some(None),
         }
     }
@@ -94,7 +94,7 @@ impl<'a> Fields<'a> {
     /// Iterates over the fields and values in order.
     pub fn iter(self) -> impl Iterator<Item = (Element<'a>, Element<'a>)> {
         let mut records = self.hash.records();
-        if self.expired() == 0 {
+        if self.expired_len() == 0 {
             records = records.without_deadlines();
         }
         let live = records.filter(move |record| record.is_live(self.now_ms));
@@ -116,18 +116,18 @@ impl<'a> Fields<'a> {
         let table = match &self.hash.repr {
             Repr::Table(table) => Some(&**table),
             Repr::Timed(timed) => match &**timed {
-                TimedHash::Table(timed) if self.expired() == 0 => Some(&timed.table),
+                TimedHash::Table(timed) if self.expired_len() == 0 => Some(&timed.table),
                 _ => None,
             },
             Repr::Compact(_) => None,
         };
-        let walked: Vec<_> = if table.is_some() { Vec::new() } else { self.iter().collect() };
-        indexes.map(move |at| match table {
+        let collected: Vec<_> = if table.is_some() { Vec::new() } else { self.iter().collect() };
+        indexes.map(move |index| match table {
             Some(table) => {
-                let [field, value] = table.get(at);
+                let [field, value] = table.get(index);
                 (field, value)
             }
-            None => walked[at],
+            None => collected[index],
         })
     }
 }
@@ -135,8 +135,8 @@ impl<'a> Fields<'a> {
 /// Iterates over all fields of a hash, including expired ones.
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
-    walk: RecordsIter<'a>,
-    left: usize,
+    inner: RecordsIter<'a>,
+    remaining: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -148,8 +148,8 @@ enum RecordsIter<'a> {
 }
 
 impl<'a> Records<'a> {
-    pub(super) fn of(hash: &'a Hash) -> Self {
-        let walk = match &hash.repr {
+    pub(super) fn new(hash: &'a Hash) -> Self {
+        let inner = match &hash.repr {
             Repr::Compact(entries) => RecordsIter::Compact(entries.iter()),
             Repr::Table(table) => RecordsIter::Table(table, 0),
             Repr::Timed(timed) => match &**timed {
@@ -157,28 +157,30 @@ impl<'a> Records<'a> {
                 TimedHash::Table(timed) => RecordsIter::TimedTable(timed, 0),
             },
         };
-        Records { walk, left: hash.len() }
+        Records { inner, remaining: hash.len() }
     }
 
     /// Skips the per-field lookup of expiration times in a table.
     fn without_deadlines(mut self) -> Self {
-        if let RecordsIter::TimedTable(timed, at) = self.walk {
-            self.walk = RecordsIter::Table(&timed.table, at);
+        if let RecordsIter::TimedTable(timed, index) = self.inner {
+            self.inner = RecordsIter::Table(&timed.table, index);
         }
         self
     }
 
     /// Restricts the iterator to a range of positions.
     pub(crate) fn between(mut self, range: Range<usize>) -> Self {
-        match &mut self.walk {
-            RecordsIter::Table(_, at) | RecordsIter::TimedTable(_, at) => *at = range.start,
+        match &mut self.inner {
+            RecordsIter::Table(_, index) | RecordsIter::TimedTable(_, index) => {
+                *index = range.start
+            }
             RecordsIter::Compact(_) | RecordsIter::TimedCompact(_) => {
                 for _ in 0..range.start {
                     self.next();
                 }
             }
         }
-        self.left = range.len();
+        self.remaining = range.len();
         self
     }
 }
@@ -188,20 +190,20 @@ impl<'a> Iterator for Records<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Record<'a>> {
-        self.left = self.left.checked_sub(1)?;
-        let ([field, value], deadline_ms) = match &mut self.walk {
+        self.remaining = self.remaining.checked_sub(1)?;
+        let ([field, value], deadline_ms) = match &mut self.inner {
             RecordsIter::Compact(entries) => (entries.next()?, None),
-            RecordsIter::Table(table, at) => {
-                *at += 1;
-                (table.get(*at - 1), None)
+            RecordsIter::Table(table, index) => {
+                *index += 1;
+                (table.get(*index - 1), None)
             }
             RecordsIter::TimedCompact(entries) => {
                 let [field, value, deadline] = entries.next()?;
                 ([field, value], deadline_of(deadline))
             }
-            RecordsIter::TimedTable(timed, at) => {
-                *at += 1;
-                (timed.table.get(*at - 1), timed.expiry_index.of(*at - 1))
+            RecordsIter::TimedTable(timed, index) => {
+                *index += 1;
+                (timed.table.get(*index - 1), timed.expiry_index.get(*index - 1))
             }
         };
         Some(Record { field, value, deadline_ms })

@@ -102,7 +102,7 @@ impl Hash {
 
     /// Iterates over all fields in order, including expired ones.
     pub fn records(&self) -> Records<'_> {
-        Records::of(self)
+        Records::new(self)
     }
 
     /// Returns whether the hash uses a representation that supports field TTLs.
@@ -136,7 +136,7 @@ impl Hash {
         }
         let total = texts.try_fold(0, |total, text| {
             let fits = text.len() <= limits.value_bytes_max;
-            fits.then(|| total + Encoded::of(text).len())
+            fits.then(|| total + Encoded::from_bytes(text).len())
         });
         entries.reserve(total.unwrap_or(0));
     }
@@ -154,7 +154,7 @@ impl Hash {
         if matches!(expiry, Expiry::At(_)) {
             self.make_timed();
         }
-        let (field, value) = (Encoded::of(field), Encoded::of(value));
+        let (field, value) = (Encoded::from_bytes(field), Encoded::from_bytes(value));
         match &mut self.repr {
             Repr::Compact(entries) => {
                 if let Some(range) = entries.find(&field) {
@@ -165,8 +165,8 @@ impl Hash {
             }
             Repr::Table(table) => {
                 return match table.locate(&field) {
-                    Ok(at) => {
-                        table.replace(at, &value);
+                    Ok(index) => {
+                        table.replace(index, &value);
                         false
                     }
                     Err(hash) => {
@@ -224,7 +224,7 @@ impl Hash {
             self.make_timed();
         }
         if let Repr::Timed(timed) = &mut self.repr {
-            timed.set_deadline(&Encoded::of(field), deadline_ms);
+            timed.set_deadline(&Encoded::from_bytes(field), deadline_ms);
             self.drop_unused_expiry_index();
         }
     }
@@ -232,15 +232,15 @@ impl Hash {
     /// Removes a field and returns whether it existed. Except in a compact hash with TTLs, the last
     /// field takes its position.
     pub fn remove(&mut self, field: &[u8]) -> bool {
-        let field = Encoded::of(field);
+        let field = Encoded::from_bytes(field);
         match &mut self.repr {
             Repr::Compact(entries) => {
                 let Some(range) = entries.find(&field) else { return false };
                 entries.swap_remove(range);
             }
             Repr::Table(table) => {
-                let Some(at) = table.find(&field) else { return false };
-                table.swap_remove(at);
+                let Some(index) = table.find(&field) else { return false };
+                table.swap_remove(index);
             }
             Repr::Timed(timed) => {
                 if !timed.remove(&field) {
@@ -255,14 +255,14 @@ impl Hash {
     /// Removes a field if it has expired, and returns whether it did.
     pub fn remove_if_expired(&mut self, field: &[u8], now_ms: u64) -> bool {
         let Repr::Timed(timed) = &self.repr else { return false };
-        let found = timed.get(&Encoded::of(field)).and_then(|(_, deadline)| deadline);
+        let found = timed.get(&Encoded::from_bytes(field)).and_then(|(_, deadline)| deadline);
         found.is_some_and(|at_ms| at_ms <= now_ms) && self.remove(field)
     }
 
     /// Counts the expired fields, up to `limit`.
     pub fn expired_len(&self, now_ms: u64, limit: usize) -> usize {
         match &self.repr {
-            Repr::Timed(timed) => timed.expired(now_ms, limit),
+            Repr::Timed(timed) => timed.count_expired(now_ms, limit),
             _ => 0,
         }
     }
@@ -319,8 +319,8 @@ impl Hash {
     /// Converts to a representation that supports field TTLs.
     pub fn make_timed(&mut self) {
         self.repr = match core::mem::take(&mut self.repr) {
-            Repr::Compact(entries) => Repr::Timed(Box::new(TimedHash::of_compact(&entries))),
-            Repr::Table(table) => Repr::Timed(Box::new(TimedHash::of_table(*table))),
+            Repr::Compact(entries) => Repr::Timed(Box::new(TimedHash::from_compact(&entries))),
+            Repr::Table(table) => Repr::Timed(Box::new(TimedHash::from_table(*table))),
             timed @ Repr::Timed(_) => timed,
         };
     }
@@ -359,9 +359,9 @@ impl Hash {
 
     /// Starts prefetching a lookup of `field`. Call it after [`Hash::prefetch`] has taken effect.
     #[inline]
-    pub(crate) fn begin_search(&self, field: &[u8]) -> Option<LookupPrefetch<'_>> {
+    pub(crate) fn begin_lookup(&self, field: &[u8]) -> Option<LookupPrefetch<'_>> {
         match &self.repr {
-            Repr::Table(table) => Some(table.begin_search(&Encoded::of(field))),
+            Repr::Table(table) => Some(table.begin_lookup(&Encoded::from_bytes(field))),
             _ => None,
         }
     }

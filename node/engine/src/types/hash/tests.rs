@@ -39,7 +39,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => (field(), value()).prop_map(|(field, value)| Step::Insert(field, value)),
         2 => field().prop_map(Step::Remove),
-        2 => any::<prop::sample::Index>().prop_map(|at| Step::RemoveAt(at.index(1 << 20))),
+        2 => any::<prop::sample::Index>().prop_map(|index| Step::RemoveAt(index.index(1 << 20))),
     ]
 }
 
@@ -53,22 +53,22 @@ fn apply(hash: &mut Hash, model: &mut Model, step: Step, limits: &HashLimits) {
     let find = |model: &Model, field: &[u8]| model.iter().position(|(found, _)| found == field);
     match step {
         Step::Insert(field, value) => {
-            let at = find(model, &field);
-            assert_eq!(hash.insert(&field, &value, limits), at.is_none());
-            match at {
-                Some(at) => model[at].1 = value,
+            let index = find(model, &field);
+            assert_eq!(hash.insert(&field, &value, limits), index.is_none());
+            match index {
+                Some(index) => model[index].1 = value,
                 None => model.push((field, value)),
             }
         }
         Step::Remove(field) => {
-            let at = find(model, &field);
-            assert_eq!(hash.remove(&field), at.is_some());
-            if let Some(at) = at {
-                model.swap_remove(at);
+            let index = find(model, &field);
+            assert_eq!(hash.remove(&field), index.is_some());
+            if let Some(index) = index {
+                model.swap_remove(index);
             }
         }
-        Step::RemoveAt(at) if !model.is_empty() => {
-            let (field, _) = model.swap_remove(at % model.len());
+        Step::RemoveAt(index) if !model.is_empty() => {
+            let (field, _) = model.swap_remove(index % model.len());
             assert!(hash.remove(&field));
         }
         Step::RemoveAt(_) => {}
@@ -85,21 +85,21 @@ proptest! {
     ) {
         let limits = limits(entries_max);
         let (mut hash, mut model) = (Hash::default(), Model::new());
-        let mut image = (hash.snapshot_copy(), model.clone());
-        for (nth, step) in steps.into_iter().enumerate() {
-            if nth % 70 == 69 {
-                prop_assert_eq!(pairs(&image.0), image.1);
-                image = (hash.snapshot_copy(), model.clone());
+        let mut snapshot = (hash.snapshot_copy(), model.clone());
+        for (i, step) in steps.into_iter().enumerate() {
+            if i % 70 == 69 {
+                prop_assert_eq!(pairs(&snapshot.0), snapshot.1);
+                snapshot = (hash.snapshot_copy(), model.clone());
             }
             apply(&mut hash, &mut model, step, &limits);
             prop_assert_eq!(hash.len(), model.len());
         }
-        prop_assert_eq!(pairs(&image.0), image.1);
+        prop_assert_eq!(pairs(&snapshot.0), snapshot.1);
         prop_assert_eq!(pairs(&hash), model.clone());
-        for (at, (field, value)) in model.iter().enumerate() {
-            prop_assert_eq!(hash.at(0).get(field), Some(Element::of(value)));
-            let pair = (Element::of(field), Element::of(value));
-            prop_assert_eq!(hash.at(0).at(core::iter::once(at)).next(), Some(pair));
+        for (index, (field, value)) in model.iter().enumerate() {
+            prop_assert_eq!(hash.at(0).get(field), Some(Element::from_bytes(value)));
+            let pair = (Element::from_bytes(field), Element::from_bytes(value));
+            prop_assert_eq!(hash.at(0).at(core::iter::once(index)).next(), Some(pair));
         }
         let mut rebuilt = Hash::default();
         for (field, value) in hash.at(0).iter() {
@@ -114,11 +114,11 @@ proptest! {
 fn large_hash_keeps_its_order() {
     let limits = limits(16);
     let (mut hash, mut model) = (Hash::default(), Model::new());
-    let mut image = None;
+    let mut snapshot = None;
     for n in 0..20_000u32 {
         let field = alloc::format!("field {}", n.wrapping_mul(2_654_435_761)).into_bytes();
         if n == 10_000 {
-            image = Some((hash.snapshot_copy(), model.clone()));
+            snapshot = Some((hash.snapshot_copy(), model.clone()));
         }
         apply(&mut hash, &mut model, Step::RemoveAt(n as usize * 7), &limits);
         for extra in [b"a", b"b", b"c"] {
@@ -128,11 +128,11 @@ fn large_hash_keeps_its_order() {
         }
     }
     assert_eq!(pairs(&hash), model);
-    let (image, then) = image.expect("the copy was taken halfway");
-    assert_eq!(pairs(&image), then);
+    let (snapshot, expected) = snapshot.expect("the copy was taken halfway");
+    assert_eq!(pairs(&snapshot), expected);
     while model.len() > 10 {
         let (field, value) = model.swap_remove(model.len() / 3);
-        assert_eq!(hash.at(0).get(&field), Some(Element::of(&value)));
+        assert_eq!(hash.at(0).get(&field), Some(Element::from_bytes(&value)));
         assert!(hash.remove(&field));
     }
     assert_eq!(pairs(&hash), model);
@@ -183,9 +183,9 @@ fn timed_step() -> impl Strategy<Value = TimedStep> {
     prop_oneof![
         6 => (field(), value(), expiry).prop_map(|(f, v, expiry)| TimedStep::Put(f, v, expiry)),
         3 => (field(), proptest::option::of(1u64..50))
-            .prop_map(|(f, at)| TimedStep::SetDeadline(f, at)),
+            .prop_map(|(f, index)| TimedStep::SetDeadline(f, index)),
         2 => field().prop_map(TimedStep::Remove),
-        1 => (0u64..50, 0usize..5).prop_map(|(now, most)| TimedStep::RemoveExpired(now, most)),
+        1 => (0u64..50, 0usize..5).prop_map(|(now, limit)| TimedStep::RemoveExpired(now, limit)),
     ]
 }
 
@@ -211,17 +211,17 @@ fn apply_timed(hash: &mut Hash, model: &mut TimedModel, step: TimedStep, limits:
         TimedStep::Remove(field) => {
             assert_eq!(hash.remove(&field), model.remove(&field).is_some());
         }
-        TimedStep::RemoveExpired(now_ms, most) => {
+        TimedStep::RemoveExpired(now_ms, limit) => {
             let expired = |(_, deadline): &(Vec<u8>, Option<u64>)| {
                 deadline.is_some_and(|at_ms| at_ms <= now_ms)
             };
-            let count = model.values().filter(|found| expired(found)).count().min(most);
-            assert_eq!(hash.remove_expired(now_ms, most), count);
-            let left = timed_records(hash);
-            let gone = |field: &Vec<u8>| !left.contains_key(field);
-            assert!(model.iter().all(|(field, found)| !gone(field) || expired(found)));
-            assert_eq!(model.len() - left.len(), count);
-            *model = left;
+            let count = model.values().filter(|found| expired(found)).count().min(limit);
+            assert_eq!(hash.remove_expired(now_ms, limit), count);
+            let remaining = timed_records(hash);
+            let is_removed = |field: &Vec<u8>| !remaining.contains_key(field);
+            assert!(model.iter().all(|(field, found)| !is_removed(field) || expired(found)));
+            assert_eq!(model.len() - remaining.len(), count);
+            *model = remaining;
         }
     }
 }
@@ -250,9 +250,9 @@ proptest! {
             prop_assert_eq!(fields.len(), expected.len());
             prop_assert_eq!(fields.iter().count(), expected.len());
             prop_assert_eq!(fields.between(0..hash.len()).count(), expected.len());
-            let walked: Vec<_> = fields.iter().collect();
-            let drawn: Vec<_> = fields.at((0..fields.len()).rev()).collect();
-            prop_assert!(walked.iter().rev().eq(&drawn));
+            let iterated: Vec<_> = fields.iter().collect();
+            let indexed: Vec<_> = fields.at((0..fields.len()).rev()).collect();
+            prop_assert!(iterated.iter().rev().eq(&indexed));
             for (field, (value, deadline)) in &model {
                 let found = fields.get(field).map(Element::to_vec);
                 prop_assert_eq!(found, live(*deadline).then(|| value.clone()));

@@ -29,7 +29,7 @@ pub(super) struct TimedTable {
 
 impl TimedHash {
     /// Converts a compact hash. No field has a TTL.
-    pub fn of_compact(entries: &Entries<2>) -> TimedHash {
+    pub fn from_compact(entries: &Entries<2>) -> TimedHash {
         let mut timed = Entries::default();
         for [field, value] in entries.iter() {
             timed.push(&[field, value, Element::Integer(0)].map(Encoded::new));
@@ -38,7 +38,7 @@ impl TimedHash {
     }
 
     /// Converts a table. No field has a TTL.
-    pub fn of_table(table: Table<2>) -> TimedHash {
+    pub fn from_table(table: Table<2>) -> TimedHash {
         TimedHash::Table(TimedTable { table, expiry_index: ExpiryIndex::default() })
     }
 
@@ -70,9 +70,9 @@ impl TimedHash {
                 Some((value, deadline_of(deadline)))
             }
             TimedHash::Table(timed) => {
-                let at = timed.table.find(field)?;
-                let [_, value] = timed.table.get(at);
-                Some((value, timed.expiry_index.of(at)))
+                let position = timed.table.find(field)?;
+                let [_, value] = timed.table.get(position);
+                Some((value, timed.expiry_index.get(position)))
             }
         }
     }
@@ -86,11 +86,11 @@ impl TimedHash {
                     return true;
                 };
                 let [_, _, old] = entries.at(range.clone());
-                let (old, at) = (deadline_of(old), range.start);
+                let (old, position) = (deadline_of(old), range.start);
                 let new = new_deadline(expiry, old);
                 entries.remove(range);
                 if new == old {
-                    insert(entries, at, field, value, new);
+                    insert(entries, position, field, value, new);
                 } else {
                     insert_sorted(entries, field, value, new);
                 }
@@ -98,13 +98,13 @@ impl TimedHash {
             }
             TimedHash::Table(TimedTable { table, expiry_index: deadlines }) => {
                 let found = table.find(field);
-                let at = found.unwrap_or(table.len());
+                let position = found.unwrap_or(table.len());
                 match found {
-                    Some(at) => table.replace(at, value),
+                    Some(position) => table.replace(position, value),
                     None => table.push(&[*field, *value]),
                 }
                 if expiry != Expiry::Keep {
-                    deadlines.set(at, new_deadline(expiry, None));
+                    deadlines.set(position, new_deadline(expiry, None));
                 }
                 found.is_none()
             }
@@ -136,11 +136,11 @@ impl TimedHash {
                 let [_, value, _] = entries.at(range.clone());
                 let value = value.to_vec();
                 entries.remove(range);
-                insert_sorted(entries, field, &Encoded::of(&value), deadline_ms);
+                insert_sorted(entries, field, &Encoded::from_bytes(&value), deadline_ms);
             }
             TimedHash::Table(TimedTable { table, expiry_index: deadlines }) => {
-                if let Some(at) = table.find(field) {
-                    deadlines.set(at, deadline_ms);
+                if let Some(position) = table.find(field) {
+                    deadlines.set(position, deadline_ms);
                 }
             }
         }
@@ -154,8 +154,8 @@ impl TimedHash {
                 entries.remove(range);
             }
             TimedHash::Table(timed) => {
-                let Some(at) = timed.table.find(field) else { return false };
-                timed.swap_remove(at);
+                let Some(position) = timed.table.find(field) else { return false };
+                timed.swap_remove(position);
             }
         }
         true
@@ -179,16 +179,16 @@ impl TimedHash {
     pub fn remove_expired(&mut self, now_ms: u64, limit: usize) -> usize {
         match self {
             TimedHash::Compact(entries) => {
-                let expired = expired(entries, now_ms).min(limit);
+                let expired = count_expired(entries, now_ms).min(limit);
                 (0..expired).for_each(|_| entries.remove(entries.range_of(0)));
                 expired
             }
             TimedHash::Table(timed) => {
                 let mut removed = 0;
                 while removed < limit
-                    && let Some(at) = timed.expiry_index.first_expired(now_ms)
+                    && let Some(position) = timed.expiry_index.first_expired(now_ms)
                 {
-                    timed.swap_remove(at);
+                    timed.swap_remove(position);
                     removed += 1;
                 }
                 removed
@@ -197,10 +197,10 @@ impl TimedHash {
     }
 
     /// Counts the expired fields, up to `limit`.
-    pub fn expired(&self, now_ms: u64, limit: usize) -> usize {
+    pub fn count_expired(&self, now_ms: u64, limit: usize) -> usize {
         match self {
-            TimedHash::Compact(entries) => expired(entries, now_ms).min(limit),
-            TimedHash::Table(timed) => timed.expiry_index.expired(now_ms, limit),
+            TimedHash::Compact(entries) => count_expired(entries, now_ms).min(limit),
+            TimedHash::Table(timed) => timed.expiry_index.count_expired(now_ms, limit),
         }
     }
 
@@ -231,9 +231,9 @@ impl TimedHash {
         let TimedHash::Compact(entries) = self else { return };
         let mut timed =
             TimedTable { table: Table::new(seed), expiry_index: ExpiryIndex::default() };
-        for (at, [field, value, deadline]) in entries.iter().enumerate() {
+        for (position, [field, value, deadline]) in entries.iter().enumerate() {
             timed.table.push(&[Encoded::new(field), Encoded::new(value)]);
-            timed.expiry_index.set(at, deadline_of(deadline));
+            timed.expiry_index.set(position, deadline_of(deadline));
         }
         *self = TimedHash::Table(timed);
     }
@@ -261,9 +261,9 @@ impl TimedHash {
 }
 
 impl TimedTable {
-    fn swap_remove(&mut self, at: usize) {
-        self.expiry_index.swap_remove(at, self.table.len() - 1);
-        self.table.swap_remove(at);
+    fn swap_remove(&mut self, position: usize) {
+        self.expiry_index.swap_remove(position, self.table.len() - 1);
+        self.table.swap_remove(position);
     }
 }
 
@@ -284,7 +284,7 @@ fn new_deadline(expiry: Expiry, old: Option<u64>) -> Option<u64> {
 }
 
 /// Counts the expired fields, which are at the front.
-fn expired(entries: &Entries<3>, now_ms: u64) -> usize {
+fn count_expired(entries: &Entries<3>, now_ms: u64) -> usize {
     let has_expired = |[_, _, deadline]: &[Element<'_>; 3]| {
         deadline_of(*deadline).is_some_and(|at_ms| at_ms <= now_ms)
     };
@@ -298,23 +298,23 @@ fn insert_sorted(
     value: &Encoded<'_>,
     deadline: Option<u64>,
 ) {
-    let mut at = entries.byte_len();
+    let mut position = entries.byte_len();
     if let Some(new) = deadline {
-        let later = |old: Element<'_>| deadline_of(old).is_none_or(|old| old > new);
-        let first = entries.iter().position(|[_, _, old]| later(old));
-        at = first.map_or(at, |index| entries.range_of(index).start);
+        let expires_later = |old: Element<'_>| deadline_of(old).is_none_or(|old| old > new);
+        let first = entries.iter().position(|[_, _, old]| expires_later(old));
+        position = first.map_or(position, |index| entries.range_of(index).start);
     }
-    insert(entries, at, field, value, deadline);
+    insert(entries, position, field, value, deadline);
 }
 
 fn insert(
     entries: &mut Entries<3>,
-    at: usize,
+    position: usize,
     field: &Encoded<'_>,
     value: &Encoded<'_>,
     deadline: Option<u64>,
 ) {
     let deadline =
         deadline.map_or(0, |at_ms| i64::try_from(at_ms).expect("expiration times fit in i64"));
-    entries.insert(at, &[*field, *value, Encoded::new(Element::Integer(deadline))]);
+    entries.insert(position, &[*field, *value, Encoded::new(Element::Integer(deadline))]);
 }

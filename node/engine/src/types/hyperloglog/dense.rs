@@ -2,57 +2,58 @@
 //! of the first byte.
 
 use super::estimate::Histogram;
-use super::{HEADER, REGISTERS};
+use super::{HEADER_BYTES, REGISTERS};
 
-const BITS: usize = 6;
-const MASK: u32 = (1 << BITS) - 1;
-const GROUP: usize = 4;
+const REGISTER_BITS: usize = 6;
+const REGISTER_MASK: u32 = (1 << REGISTER_BITS) - 1;
+/// Registers per three bytes.
+const GROUP_LEN: usize = 4;
 
 /// The length of the whole string, its header included.
-pub(super) const BYTES: usize = HEADER + REGISTERS * BITS / 8;
+pub(super) const BYTES: usize = HEADER_BYTES + REGISTERS * REGISTER_BITS / 8;
 
 pub(super) fn get(registers: &[u8], index: usize) -> u8 {
-    let (at, shift) = locate(index);
-    (load(registers, at) >> shift & MASK) as u8
+    let (offset, shift) = locate(index);
+    (load(registers, offset) >> shift & REGISTER_MASK) as u8
 }
 
 pub(super) fn set(registers: &mut [u8], index: usize, value: u8) {
-    let (at, shift) = locate(index);
-    let group = load(registers, at) & !(MASK << shift) | u32::from(value) << shift;
-    registers[at..at + 3].copy_from_slice(&group.to_le_bytes()[..3]);
+    let (offset, shift) = locate(index);
+    let group = load(registers, offset) & !(REGISTER_MASK << shift) | u32::from(value) << shift;
+    registers[offset..offset + 3].copy_from_slice(&group.to_le_bytes()[..3]);
 }
 
 /// Returns the byte offset of a register's group and its bit offset in the group.
 fn locate(index: usize) -> (usize, usize) {
-    (index / GROUP * 3, index % GROUP * BITS)
+    (index / GROUP_LEN * 3, index % GROUP_LEN * REGISTER_BITS)
 }
 
-fn load(registers: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes([registers[at], registers[at + 1], registers[at + 2], 0])
+fn load(registers: &[u8], offset: usize) -> u32 {
+    u32::from_le_bytes([registers[offset], registers[offset + 1], registers[offset + 2], 0])
 }
 
-fn groups(registers: &[u8]) -> impl Iterator<Item = [u8; GROUP]> {
+fn groups(registers: &[u8]) -> impl Iterator<Item = [u8; GROUP_LEN]> {
     registers.as_chunks::<3>().0.iter().map(|[low, middle, high]| {
         let group = u32::from_le_bytes([*low, *middle, *high, 0]);
-        [0, 1, 2, 3].map(|place| (group >> (place * BITS) & MASK) as u8)
+        [0, 1, 2, 3].map(|i| (group >> (i * REGISTER_BITS) & REGISTER_MASK) as u8)
     })
 }
 
 /// Estimates the cardinality.
 pub(super) fn count(registers: &[u8]) -> u64 {
     // Four histograms avoid a dependency chain between equal neighboring registers.
-    let mut histograms = [Histogram::default(); GROUP];
+    let mut histograms = [Histogram::default(); GROUP_LEN];
     for group in groups(registers) {
         histograms.iter_mut().zip(group).for_each(|(histogram, value)| histogram.add(value, 1));
     }
-    let [mut all, rest @ ..] = histograms;
-    rest.iter().for_each(|histogram| all.add_all(histogram));
-    all.estimate()
+    let [mut total, rest @ ..] = histograms;
+    rest.iter().for_each(|histogram| total.add_all(histogram));
+    total.estimate()
 }
 
 /// Merges the registers into a union.
 pub(super) fn merge(registers: &[u8], union: &mut [u8]) {
-    let (quads, _) = union.as_chunks_mut::<GROUP>();
+    let (quads, _) = union.as_chunks_mut::<GROUP_LEN>();
     for (quad, group) in quads.iter_mut().zip(groups(registers)) {
         quad.iter_mut().zip(group).for_each(|(old, value)| *old = value.max(*old));
     }

@@ -1,8 +1,8 @@
 //! Cardinality estimation from register values.
 //!
 //! The estimator is Otmar Ertl's improved raw estimator ("New cardinality estimation algorithms for
-//! `HyperLogLog` sketches", 2017, algorithm 6), step by step in the order in which Redis computes it,
-//! so that both print the same number.
+//! `HyperLogLog` sketches", 2017, algorithm 6), step by step in the order in which Redis computes
+//! it, so that both print the same number.
 
 use super::{PATTERN_BITS, REGISTERS};
 
@@ -35,14 +35,14 @@ impl Histogram {
 
     /// Returns the estimated cardinality.
     pub fn estimate(&self) -> u64 {
-        let all = REGISTERS as f64;
-        let of_value = |value: u32| f64::from(self.registers[value as usize]);
-        let mut z = all * tau((all - of_value(PATTERN_BITS + 1)) / all);
+        let total = REGISTERS as f64;
+        let count_of = |value: u32| f64::from(self.registers[value as usize]);
+        let mut z = total * tau((total - count_of(PATTERN_BITS + 1)) / total);
         for value in (1..=PATTERN_BITS).rev() {
-            z = (z + of_value(value)) * 0.5;
+            z = (z + count_of(value)) * 0.5;
         }
-        z += all * sigma(of_value(0) / all);
-        libm::round(ALPHA * all * all / z) as u64
+        z += total * sigma(count_of(0) / total);
+        libm::round(ALPHA * total * total / z) as u64
     }
 }
 
@@ -55,10 +55,10 @@ fn sigma(mut x: f64) -> f64 {
     let (mut y, mut z) = (1.0, x);
     loop {
         x *= x;
-        let before = z;
+        let previous = z;
         z += x * y;
         y += y;
-        if z == before {
+        if z == previous {
             return z;
         }
     }
@@ -73,10 +73,10 @@ fn tau(mut x: f64) -> f64 {
     let (mut y, mut z) = (1.0, 1.0 - x);
     loop {
         x = libm::sqrt(x);
-        let before = z;
+        let previous = z;
         y *= 0.5;
         z -= (1.0 - x) * (1.0 - x) * y;
-        if z == before {
+        if z == previous {
             return z / 3.0;
         }
     }

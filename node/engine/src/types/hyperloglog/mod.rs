@@ -30,13 +30,13 @@ pub const REGISTERS: usize = 1 << INDEX_BITS;
 const INDEX_BITS: u32 = 14;
 /// Number of hash bits that do not select the register. A register's value is at most one more.
 const PATTERN_BITS: u32 = 64 - INDEX_BITS;
-const HEADER: usize = 16;
+const HEADER_BYTES: usize = 16;
 const MAGIC: &[u8; 4] = b"HYLL";
-const ENCODING_AT: usize = 4;
+const ENCODING_OFFSET: usize = 4;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 /// The highest bit of the cardinality.
-const STALE: u8 = 0x80;
+const STALE_FLAG: u8 = 0x80;
 
 /// The register data is malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,17 +59,17 @@ pub struct HyperLogLogRef<'a> {
 impl<'a> HyperLogLogRef<'a> {
     /// Validates the header, and the length if the encoding is dense.
     pub fn new(bytes: &'a [u8]) -> Option<Self> {
-        let (header, _) = bytes.split_at_checked(HEADER)?;
-        let whole = match header[ENCODING_AT] {
+        let (header, _) = bytes.split_at_checked(HEADER_BYTES)?;
+        let is_valid = match header[ENCODING_OFFSET] {
             DENSE => bytes.len() == dense::BYTES,
             SPARSE => true,
             _ => false,
         };
-        (whole && header.starts_with(MAGIC)).then_some(HyperLogLogRef { bytes })
+        (is_valid && header.starts_with(MAGIC)).then_some(HyperLogLogRef { bytes })
     }
 
     pub fn encoding(self) -> RegisterEncoding {
-        match self.bytes[ENCODING_AT] {
+        match self.bytes[ENCODING_OFFSET] {
             DENSE => RegisterEncoding::Dense,
             _ => RegisterEncoding::Sparse,
         }
@@ -77,7 +77,7 @@ impl<'a> HyperLogLogRef<'a> {
 
     /// The runs of a sparse one.
     pub fn runs(self) -> Runs<'a> {
-        Runs::new(&self.bytes[HEADER..])
+        Runs::new(&self.bytes[HEADER_BYTES..])
     }
 
     /// Returns the estimated cardinality, from the cache unless that is stale.
@@ -85,13 +85,15 @@ impl<'a> HyperLogLogRef<'a> {
     /// # Errors
     /// Returns [`Corrupted`] if the sparse registers are malformed.
     pub fn count(self) -> Result<u64, Corrupted> {
-        let kept = u64::from_le_bytes(self.bytes[8..HEADER].try_into().expect("eight bytes"));
-        if kept >> 63 == 0 {
-            return Ok(kept);
+        let cached = u64::from_le_bytes(
+            self.bytes[8..HEADER_BYTES].try_into().expect("the cached cardinality has eight bytes"),
+        );
+        if cached >> 63 == 0 {
+            return Ok(cached);
         }
         match self.encoding() {
-            RegisterEncoding::Dense => Ok(dense::count(&self.bytes[HEADER..])),
-            RegisterEncoding::Sparse => sparse::count(&self.bytes[HEADER..]),
+            RegisterEncoding::Dense => Ok(dense::count(&self.bytes[HEADER_BYTES..])),
+            RegisterEncoding::Sparse => sparse::count(&self.bytes[HEADER_BYTES..]),
         }
     }
 }
@@ -114,7 +116,7 @@ impl Union {
     /// # Errors
     /// Returns [`Corrupted`] if `other` is malformed. The union must be discarded then.
     pub fn add(&mut self, other: HyperLogLogRef<'_>) -> Result<(), Corrupted> {
-        let registers = &other.bytes[HEADER..];
+        let registers = &other.bytes[HEADER_BYTES..];
         match other.encoding() {
             RegisterEncoding::Dense => dense::merge(registers, &mut self.registers),
             RegisterEncoding::Sparse => sparse::merge(registers, &mut self.registers)?,
@@ -142,9 +144,9 @@ pub struct HyperLogLog {
 
 impl Default for HyperLogLog {
     fn default() -> Self {
-        let mut bytes = vec![0; HEADER];
+        let mut bytes = vec![0; HEADER_BYTES];
         bytes[..MAGIC.len()].copy_from_slice(MAGIC);
-        bytes[ENCODING_AT] = SPARSE;
+        bytes[ENCODING_OFFSET] = SPARSE;
         bytes.extend_from_slice(&sparse::ALL_ZERO);
         HyperLogLog { bytes }
     }
@@ -184,13 +186,13 @@ impl HyperLogLog {
         sparse_bytes_max: usize,
     ) -> Result<bool, Corrupted> {
         if self.as_ref().encoding() == RegisterEncoding::Sparse {
-            match sparse::raise(&mut self.bytes, HEADER, index, value, sparse_bytes_max)? {
-                sparse::Raised::No => return Ok(false),
-                sparse::Raised::Yes => {
+            match sparse::raise(&mut self.bytes, HEADER_BYTES, index, value, sparse_bytes_max)? {
+                sparse::RaiseOutcome::Unchanged => return Ok(false),
+                sparse::RaiseOutcome::Changed => {
                     self.mark_stale();
                     return Ok(true);
                 }
-                sparse::Raised::DoesNotFit => self.make_dense()?,
+                sparse::RaiseOutcome::DoesNotFit => self.make_dense()?,
             }
         }
         Ok(raise_dense(&mut self.bytes, index, value))
@@ -203,11 +205,11 @@ impl HyperLogLog {
     pub fn make_dense(&mut self) -> Result<(), Corrupted> {
         if self.as_ref().encoding() == RegisterEncoding::Sparse {
             let mut bytes = vec![0; dense::BYTES];
-            sparse::unpack(&self.bytes[HEADER..], |index, value| {
-                dense::set(&mut bytes[HEADER..], index, value);
+            sparse::unpack(&self.bytes[HEADER_BYTES..], |index, value| {
+                dense::set(&mut bytes[HEADER_BYTES..], index, value);
             })?;
-            bytes[..HEADER].copy_from_slice(&self.bytes[..HEADER]);
-            bytes[ENCODING_AT] = DENSE;
+            bytes[..HEADER_BYTES].copy_from_slice(&self.bytes[..HEADER_BYTES]);
+            bytes[ENCODING_OFFSET] = DENSE;
             self.bytes = bytes;
         }
         Ok(())
@@ -215,13 +217,13 @@ impl HyperLogLog {
 
     /// Invalidates the cached estimate.
     pub fn mark_stale(&mut self) {
-        self.bytes[HEADER - 1] |= STALE;
+        self.bytes[HEADER_BYTES - 1] |= STALE_FLAG;
     }
 }
 
 /// Stores the estimate in the header of a `HyperLogLog`, and marks it as current.
 pub fn cache_count(bytes: &mut [u8], count: u64) {
-    bytes[8..HEADER].copy_from_slice(&count.to_le_bytes());
+    bytes[8..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
 }
 
 /// Adds an element to the bytes of a dense `HyperLogLog`, in place; true if a register changed.
@@ -231,18 +233,18 @@ pub fn add_dense(bytes: &mut [u8], element: &[u8]) -> bool {
 }
 
 fn raise_dense(bytes: &mut [u8], index: usize, value: u8) -> bool {
-    let registers = &mut bytes[HEADER..];
+    let registers = &mut bytes[HEADER_BYTES..];
     if dense::get(registers, index) >= value {
         return false;
     }
     dense::set(registers, index, value);
-    bytes[HEADER - 1] |= STALE;
+    bytes[HEADER_BYTES - 1] |= STALE_FLAG;
     true
 }
 
 /// The values of all registers of a dense `HyperLogLog`, in order.
 pub fn dense_registers(bytes: &[u8]) -> impl Iterator<Item = u8> {
-    (0..REGISTERS).map(|index| dense::get(&bytes[HEADER..], index))
+    (0..REGISTERS).map(|index| dense::get(&bytes[HEADER_BYTES..], index))
 }
 
 #[cfg(test)]

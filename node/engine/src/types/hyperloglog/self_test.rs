@@ -16,8 +16,8 @@ pub fn self_test() -> Result<(), &'static str> {
     let value_of = |index: usize, round: usize| ((index * 7 + round) % 64) as u8;
     for round in 0..8 {
         (0..REGISTERS).for_each(|index| dense::set(&mut registers, index, value_of(index, round)));
-        let wrong = |index| dense::get(&registers, index) != value_of(index, round);
-        if (0..REGISTERS).any(wrong) {
+        let is_wrong = |index| dense::get(&registers, index) != value_of(index, round);
+        if (0..REGISTERS).any(is_wrong) {
             return Err("TESTFAILED a register does not keep its value");
         }
     }
@@ -32,8 +32,8 @@ pub fn self_test() -> Result<(), &'static str> {
             if sparse.as_ref().count() != estimate {
                 return Err("TESTFAILED sparse and dense registers give different estimates");
             }
-            let off = estimate.map_or(f64::INFINITY, |estimate| estimate as f64 - number as f64);
-            if off.abs() > (number as f64 * ERROR_MAX).max(2.0) {
+            let error = estimate.map_or(f64::INFINITY, |estimate| estimate as f64 - number as f64);
+            if error.abs() > (number as f64 * ERROR_MAX).max(2.0) {
                 return Err("TESTFAILED an estimate is too far from the true count");
             }
         }

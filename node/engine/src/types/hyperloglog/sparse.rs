@@ -11,11 +11,11 @@ use alloc::vec::Vec;
 use super::estimate::Histogram;
 use super::{Corrupted, REGISTERS};
 
-const ZEROS_MAX: usize = 64;
+const SHORT_ZERO_RUN_MAX: usize = 64;
 const VALUE_MAX: u8 = 32;
-const VALUES_MAX: usize = 4;
+const VALUE_RUN_MAX: usize = 4;
 /// Number of runs scanned for merging after a change, as in Redis.
-const JOIN_SCAN: usize = 5;
+const MERGE_SCAN_RUNS: usize = 5;
 
 /// All registers are zero.
 pub(super) const ALL_ZERO: [u8; 2] = [0x40 | ((REGISTERS - 1) >> 8) as u8, 0xff];
@@ -108,10 +108,10 @@ pub(super) fn merge(registers: &[u8], union: &mut [u8]) -> Result<(), Corrupted>
 
 /// The outcome of raising a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Raised {
+pub(super) enum RaiseOutcome {
     /// The register already has at least this value.
-    No,
-    Yes,
+    Unchanged,
+    Changed,
     /// The value or the resulting size requires the dense encoding.
     DoesNotFit,
 }
@@ -127,63 +127,65 @@ pub(super) fn raise(
     index: usize,
     value: u8,
     bytes_max: usize,
-) -> Result<Raised, Corrupted> {
+) -> Result<RaiseOutcome, Corrupted> {
     if value > VALUE_MAX {
-        return Ok(Raised::DoesNotFit);
+        return Ok(RaiseOutcome::DoesNotFit);
     }
-    let Found { at, previous, first, run } = find(bytes, start, index)?;
+    let RunLocation { offset: at, previous, first, run } = find(bytes, start, index)?;
     if run.value >= value {
-        return Ok(Raised::No);
+        return Ok(RaiseOutcome::Unchanged);
     }
     let mut new = Sequence::default();
     new.push(run.value, index - first);
     new.push(value, 1);
     new.push(run.value, first + run.len - 1 - index);
     if new.len > run.bytes && bytes.len() - run.bytes + new.len > bytes_max {
-        return Ok(Raised::DoesNotFit);
+        return Ok(RaiseOutcome::DoesNotFit);
     }
     bytes.splice(at..at + run.bytes, new.as_slice().iter().copied());
-    join(bytes, previous);
-    Ok(Raised::Yes)
+    merge_runs(bytes, previous);
+    Ok(RaiseOutcome::Changed)
 }
 
 /// The run that holds a register.
-struct Found {
+struct RunLocation {
     /// Byte offset of the run.
-    at: usize,
-    /// Byte offset of the previous run, or `at` for the first.
+    offset: usize,
+    /// Byte offset of the previous run, or `offset` for the first.
     previous: usize,
     /// Its first register.
     first: usize,
     run: Run,
 }
 
-fn find(bytes: &[u8], start: usize, index: usize) -> Result<Found, Corrupted> {
-    let (mut at, mut previous, mut first) = (start, start, 0);
+fn find(bytes: &[u8], start: usize, index: usize) -> Result<RunLocation, Corrupted> {
+    let (mut offset, mut previous, mut first) = (start, start, 0);
     loop {
-        let run = Run::decode(&bytes[at..])?;
+        let run = Run::decode(&bytes[offset..])?;
         if index < first + run.len {
-            return Ok(Found { at, previous, first, run });
+            return Ok(RunLocation { offset, previous, first, run });
         }
-        previous = at;
-        at += run.bytes;
+        previous = offset;
+        offset += run.bytes;
         first += run.len;
     }
 }
 
-/// Merges adjacent runs with the same value, starting at byte `at`.
-fn join(bytes: &mut Vec<u8>, mut at: usize) {
-    for _ in 0..JOIN_SCAN {
-        let Some(Ok(run)) = bytes.get(at..).map(Run::decode) else { return };
-        let next = bytes.get(at + 1..).map(Run::decode);
+/// Merges adjacent runs with the same value, starting at byte `offset`.
+fn merge_runs(bytes: &mut Vec<u8>, mut offset: usize) {
+    for _ in 0..MERGE_SCAN_RUNS {
+        let Some(Ok(run)) = bytes.get(offset..).map(Run::decode) else { return };
+        let next = bytes.get(offset + 1..).map(Run::decode);
         match next {
             Some(Ok(next))
-                if run.value > 0 && next.value == run.value && run.len + next.len <= VALUES_MAX =>
+                if run.value > 0
+                    && next.value == run.value
+                    && run.len + next.len <= VALUE_RUN_MAX =>
             {
-                bytes[at] = value_byte(run.value, run.len + next.len);
-                bytes.remove(at + 1);
+                bytes[offset] = value_byte(run.value, run.len + next.len);
+                bytes.remove(offset + 1);
             }
-            _ => at += run.bytes,
+            _ => offset += run.bytes,
         }
     }
 }
@@ -204,7 +206,7 @@ impl Sequence {
     fn push(&mut self, value: u8, len: usize) {
         match (value, len) {
             (_, 0) => {}
-            (0, 1..=ZEROS_MAX) => self.push_byte((len - 1) as u8),
+            (0, 1..=SHORT_ZERO_RUN_MAX) => self.push_byte((len - 1) as u8),
             (0, _) => {
                 self.push_byte(0x40 | ((len - 1) >> 8) as u8);
                 self.push_byte((len - 1) as u8);

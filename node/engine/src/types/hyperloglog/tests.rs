@@ -45,14 +45,14 @@ proptest! {
     #[test]
     fn random_bytes_are_rejected_or_read_consistently(mut bytes in many(any::<u8>(), 0..200), index in 0..REGISTERS) {
         bytes.splice(0..0, *b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80");
-        let found = HyperLogLogRef::new(&bytes).expect("the header is right");
-        let counted = found.count();
-        prop_assert_eq!(Union::default().add(found).is_ok(), counted.is_ok());
+        let found = HyperLogLogRef::new(&bytes).expect("the header is valid");
+        let count = found.count();
+        prop_assert_eq!(Union::default().add(found).is_ok(), count.is_ok());
         let mut sketch = HyperLogLog::copy_of(found);
         if sketch.raise(index, 5, 3000) == Ok(true) {
-            prop_assert_eq!(sketch.as_ref().count().is_ok(), counted.is_ok());
+            prop_assert_eq!(sketch.as_ref().count().is_ok(), count.is_ok());
         }
-        prop_assert_eq!(HyperLogLog::copy_of(found).make_dense().is_ok(), counted.is_ok());
+        prop_assert_eq!(HyperLogLog::copy_of(found).make_dense().is_ok(), count.is_ok());
     }
 }
 
@@ -70,17 +70,17 @@ fn adjacent_runs_merge_up_to_length_four() {
 #[test]
 fn invalid_headers_are_rejected() {
     let empty = HyperLogLog::default();
-    let right = empty.as_bytes();
-    assert!(HyperLogLogRef::new(right).is_some());
+    let valid = empty.as_bytes();
+    assert!(HyperLogLogRef::new(valid).is_some());
     assert!(
-        HyperLogLogRef::new(&right[..16]).is_some(),
+        HyperLogLogRef::new(&valid[..16]).is_some(),
         "missing registers are detected only when counting"
     );
-    assert!(HyperLogLogRef::new(&right[..15]).is_none());
-    for (at, byte) in [(0, b'h'), (4, 0), (4, 2)] {
-        let mut wrong = right.to_vec();
-        wrong[at] = byte;
-        assert!(HyperLogLogRef::new(&wrong).is_none(), "byte {at} is {byte}");
+    assert!(HyperLogLogRef::new(&valid[..15]).is_none());
+    for (offset, byte) in [(0, b'h'), (4, 0), (4, 2)] {
+        let mut invalid = valid.to_vec();
+        invalid[offset] = byte;
+        assert!(HyperLogLogRef::new(&invalid).is_none(), "byte {offset} is {byte}");
     }
     let dense = dense_of(&empty);
     assert!(HyperLogLogRef::new(dense.as_bytes()).is_some());

@@ -27,16 +27,16 @@ pub(super) struct ChainPosition {
 
 impl Chain {
     /// A chain of one chunk.
-    pub fn of(chunk: Chunk) -> Self {
+    pub fn from_chunk(chunk: Chunk) -> Self {
         let (len, byte_len) = (chunk.len(), chunk.byte_len());
         Chain { chunks: Some(chunk).filter(|_| len > 0).into_iter().collect(), len, byte_len }
     }
 
     /// All elements in one chunk.
     pub fn to_chunk(&self) -> Chunk {
-        let mut all = Chunk::default();
-        self.chunks.iter().for_each(|chunk| all.append(chunk));
-        all
+        let mut merged = Chunk::default();
+        self.chunks.iter().for_each(|chunk| merged.append(chunk));
+        merged
     }
 
     pub fn len(&self) -> usize {
@@ -73,7 +73,7 @@ impl Chain {
                 self.chunks.push_back(chunk_with(element));
             }
         }
-        self.count(element);
+        self.count_added(element);
     }
 
     /// Appends `count` already encoded elements, which must fit in one chunk.
@@ -82,7 +82,7 @@ impl Chain {
             Some(last) if last.byte_len() + packed.len() <= CHUNK_BYTES => {
                 last.append_packed(packed, count);
             }
-            _ => self.chunks.push_back(Chunk::of_packed(packed, count)),
+            _ => self.chunks.push_back(Chunk::from_packed(packed, count)),
         }
         self.len += count;
         self.byte_len += packed.len();
@@ -99,25 +99,25 @@ impl Chain {
                 self.chunks.push_front(chunk_with(element));
             }
         }
-        self.count(element);
+        self.count_added(element);
     }
 
     /// Locates the element at `index`, which must be below `len()`. Scans from the nearer end.
     pub fn seek(&self, index: usize) -> ChainPosition {
         if index < self.len / 2 {
-            let mut before = 0;
-            for (chunk, found) in self.chunks.iter().enumerate() {
-                if index < before + found.len() {
-                    return ChainPosition { chunk, index: index - before };
+            let mut start_index = 0;
+            for (chunk, candidate) in self.chunks.iter().enumerate() {
+                if index < start_index + candidate.len() {
+                    return ChainPosition { chunk, index: index - start_index };
                 }
-                before += found.len();
+                start_index += candidate.len();
             }
         } else {
-            let mut before = self.len;
-            for (chunk, found) in (0..self.chunks.len()).rev().zip(self.chunks.iter().rev()) {
-                before -= found.len();
-                if index >= before {
-                    return ChainPosition { chunk, index: index - before };
+            let mut start_index = self.len;
+            for (chunk, candidate) in (0..self.chunks.len()).rev().zip(self.chunks.iter().rev()) {
+                start_index -= candidate.len();
+                if index >= start_index {
+                    return ChainPosition { chunk, index: index - start_index };
                 }
             }
         }
@@ -126,44 +126,44 @@ impl Chain {
 
     /// Puts an element before the one at this index, which is below `len()`.
     pub fn insert(&mut self, index: usize, element: &Encoded<'_>) {
-        let ChainPosition { chunk: number, index } = self.seek(index);
-        self.count(element);
-        if has_room(&self.chunks[number], element) {
-            let at = self.chunks[number].seek(index);
-            self.chunks[number].insert(at, element);
+        let ChainPosition { chunk: chunk_index, index } = self.seek(index);
+        self.count_added(element);
+        if has_room(&self.chunks[chunk_index], element) {
+            let offset = self.chunks[chunk_index].seek(index);
+            self.chunks[chunk_index].insert(offset, element);
         } else if index > 0 {
-            self.split_for(number, index, element);
-        } else if number > 0 && has_room(&self.chunks[number - 1], element) {
-            self.chunks[number - 1].push_back(element);
+            self.split_for(chunk_index, index, element);
+        } else if chunk_index > 0 && has_room(&self.chunks[chunk_index - 1], element) {
+            self.chunks[chunk_index - 1].push_back(element);
         } else {
-            self.chunks.insert(number, chunk_with(element));
+            self.chunks.insert(chunk_index, chunk_with(element));
         }
     }
 
     /// Splits a full chunk and inserts an element between the halves.
-    fn split_for(&mut self, number: usize, index: usize, element: &Encoded<'_>) {
-        let chunk = &mut self.chunks[number];
+    fn split_for(&mut self, chunk_index: usize, index: usize, element: &Encoded<'_>) {
+        let chunk = &mut self.chunks[chunk_index];
         let mut tail = chunk.split_off(chunk.seek(index), index);
         if has_room(chunk, element) {
             chunk.push_back(element);
         } else if has_room(&tail, element) {
             tail.push_front(element);
         } else {
-            self.chunks.insert(number + 1, chunk_with(element));
-            self.chunks.insert(number + 2, tail);
+            self.chunks.insert(chunk_index + 1, chunk_with(element));
+            self.chunks.insert(chunk_index + 2, tail);
             return;
         }
-        self.chunks.insert(number + 1, tail);
+        self.chunks.insert(chunk_index + 1, tail);
     }
 
     /// Replaces the element at this index, which is below `len()`.
     pub fn replace(&mut self, index: usize, element: &Encoded<'_>) {
         let position = self.seek(index);
         let chunk = &mut self.chunks[position.chunk];
-        let at = chunk.seek(position.index);
-        let (old, new) = (chunk.next(at) - at, stored_len(element));
+        let offset = chunk.seek(position.index);
+        let (old, new) = (chunk.next(offset) - offset, stored_len(element));
         if chunk.len() == 1 || chunk.byte_len() - old + new <= CHUNK_BYTES {
-            chunk.replace(at, element);
+            chunk.replace(offset, element);
             self.byte_len = self.byte_len - old + new;
         } else {
             drop(self.remove(index, 1));
@@ -181,29 +181,31 @@ impl Chain {
         if count == 0 {
             return RemovedChunks::default();
         }
-        let ChainPosition { chunk: mut at, index } = self.seek(index);
+        let ChainPosition { chunk: mut chunk_index, index } = self.seek(index);
         self.len -= count;
-        let mut left = count;
+        let mut remaining = count;
         if index > 0 {
-            let here = left.min(self.chunks[at].len() - index);
-            self.byte_len -= self.chunks[at].remove(index, here);
-            left -= here;
-            at += 1;
+            let partial = remaining.min(self.chunks[chunk_index].len() - index);
+            self.byte_len -= self.chunks[chunk_index].remove(index, partial);
+            remaining -= partial;
+            chunk_index += 1;
         }
-        let (mut end, mut byte_len) = (at, 0);
-        while let Some(whole) = self.chunks.get(end).filter(|chunk| chunk.len() <= left) {
-            left -= whole.len();
-            byte_len += whole.byte_len();
+        let (mut end, mut byte_len) = (chunk_index, 0);
+        while let Some(chunk_to_drop) =
+            self.chunks.get(end).filter(|chunk| chunk.len() <= remaining)
+        {
+            remaining -= chunk_to_drop.len();
+            byte_len += chunk_to_drop.byte_len();
             end += 1;
         }
         self.byte_len -= byte_len;
-        let chunks = self.chunks.take(at..end);
-        if left > 0 {
-            self.byte_len -= self.chunks[at].remove(0, left);
+        let chunks = self.chunks.take(chunk_index..end);
+        if remaining > 0 {
+            self.byte_len -= self.chunks[chunk_index].remove(0, remaining);
         }
-        self.merge_with_next(at);
-        if at > 0 {
-            self.merge_with_next(at - 1);
+        self.merge_with_next(chunk_index);
+        if chunk_index > 0 {
+            self.merge_with_next(chunk_index - 1);
         }
         RemovedChunks { chunks, byte_len }
     }
@@ -216,17 +218,18 @@ impl Chain {
         limit: usize,
         backwards: bool,
     ) -> (usize, RemovedChunks) {
-        let mut left = limit;
-        for nth in 0..self.chunks.len() {
-            let at = if backwards { self.chunks.len() - 1 - nth } else { nth };
-            let (bytes, count) = self.chunks[at].remove_equal(element, left, backwards);
+        let mut remaining = limit;
+        for i in 0..self.chunks.len() {
+            let chunk_index = if backwards { self.chunks.len() - 1 - i } else { i };
+            let (bytes, count) =
+                self.chunks[chunk_index].remove_equal(element, remaining, backwards);
             self.byte_len -= bytes;
-            left -= count;
-            if left == 0 {
+            remaining -= count;
+            if remaining == 0 {
                 break;
             }
         }
-        let removed = limit - left;
+        let removed = limit - remaining;
         if removed == 0 {
             return (0, RemovedChunks::default());
         }
@@ -234,17 +237,17 @@ impl Chain {
         (removed, self.merge_all())
     }
 
-    fn count(&mut self, element: &Encoded<'_>) {
+    fn count_added(&mut self, element: &Encoded<'_>) {
         self.len += 1;
         self.byte_len += stored_len(element);
     }
 
     /// Merges a chunk with the next if they are small together.
-    fn merge_with_next(&mut self, at: usize) {
-        let Some(next) = self.chunks.get(at + 1) else { return };
-        if self.chunks[at].byte_len() + next.byte_len() <= CHUNK_BYTES / 2 {
-            let next = self.chunks.remove(at + 1);
-            self.chunks[at].append(&next);
+    fn merge_with_next(&mut self, chunk_index: usize) {
+        let Some(next) = self.chunks.get(chunk_index + 1) else { return };
+        if self.chunks[chunk_index].byte_len() + next.byte_len() <= CHUNK_BYTES / 2 {
+            let next = self.chunks.remove(chunk_index + 1);
+            self.chunks[chunk_index].append(&next);
         }
     }
 

@@ -51,37 +51,38 @@ impl Chunk {
         self.bytes.len()
     }
 
-    /// The element that begins at `at`.
+    /// The element that begins at `offset`.
     #[inline]
-    pub fn read(&self, at: usize) -> Element<'_> {
-        element::first(&self.bytes[at..]).0
+    pub fn read(&self, offset: usize) -> Element<'_> {
+        element::decode_first(&self.bytes[offset..]).0
     }
 
     /// Iterates over the offsets of the elements from `index` on.
     pub fn offsets(&self, index: usize) -> impl Iterator<Item = usize> {
         let first = self.seek(index);
-        core::iter::successors(Some(first), |&at| Some(self.next(at))).take(self.len() - index)
+        core::iter::successors(Some(first), |&offset| Some(self.next(offset)))
+            .take(self.len() - index)
     }
 
     /// Iterates over the offsets of the elements from last to first.
     pub fn offsets_backwards(&self) -> impl Iterator<Item = usize> {
-        (0..self.len()).scan(self.back(), |at, _| {
-            *at = self.previous(*at);
-            Some(*at)
+        (0..self.len()).scan(self.back(), |offset, _| {
+            *offset = self.previous(*offset);
+            Some(*offset)
         })
     }
 
-    /// Returns the offset of the element after the one at `at`.
+    /// Returns the offset of the element after the one at `offset`.
     #[inline]
-    pub fn next(&self, at: usize) -> usize {
-        let size = element::size_of_first(&self.bytes[at..]);
-        at + size + trailer_len(size)
+    pub fn next(&self, offset: usize) -> usize {
+        let size = element::size_of_first(&self.bytes[offset..]);
+        offset + size + trailer_len(size)
     }
 
-    /// Returns the offset of the element before `at`.
+    /// Returns the offset of the element before `offset`.
     #[inline]
-    pub fn previous(&self, at: usize) -> usize {
-        let (mut size, mut shift, mut end) = (0, 0, at);
+    pub fn previous(&self, offset: usize) -> usize {
+        let (mut size, mut shift, mut end) = (0, 0, offset);
         loop {
             end -= 1;
             let byte = self.bytes[end];
@@ -96,16 +97,16 @@ impl Chunk {
     /// Returns the offset of element `index`, or the end offset for `len()`.
     pub fn seek(&self, index: usize) -> usize {
         if index <= self.len() / 2 {
-            (0..index).fold(self.front(), |at, _| self.next(at))
+            (0..index).fold(self.front(), |offset, _| self.next(offset))
         } else {
-            (index..self.len()).fold(self.back(), |at, _| self.previous(at))
+            (index..self.len()).fold(self.back(), |offset, _| self.previous(offset))
         }
     }
 
-    /// Returns whether the element at offset `at` equals `element`.
+    /// Returns whether the element at `offset` equals `element`.
     #[inline]
-    pub fn holds(&self, at: usize, element: &Encoded<'_>) -> bool {
-        element.is_prefix_of(&self.bytes[at..])
+    pub fn equals_at(&self, offset: usize, element: &Encoded<'_>) -> bool {
+        element.is_prefix_of(&self.bytes[offset..])
     }
 
     /// Appends an element.
@@ -130,18 +131,18 @@ impl Chunk {
     }
 
     /// Inserts an element at an element boundary.
-    pub fn insert(&mut self, at: usize, element: &Encoded<'_>) {
-        if at == self.front() {
+    pub fn insert(&mut self, offset: usize, element: &Encoded<'_>) {
+        if offset == self.front() {
             return self.push_front(element);
         }
         let size = stored_len(element);
-        write(element, buffer::resize_range(&mut self.bytes, at..at, size));
+        write(element, buffer::resize_range(&mut self.bytes, offset..offset, size));
         self.count += 1;
     }
 
-    /// Replaces the element that begins at `at`.
-    pub fn replace(&mut self, at: usize, element: &Encoded<'_>) {
-        let range = at..self.next(at);
+    /// Replaces the element that begins at `offset`.
+    pub fn replace(&mut self, offset: usize, element: &Encoded<'_>) {
+        let range = offset..self.next(offset);
         write(element, buffer::resize_range(&mut self.bytes, range, stored_len(element)));
     }
 
@@ -151,7 +152,7 @@ impl Chunk {
         let end = if index + count == self.len() {
             self.back()
         } else {
-            (0..count).fold(start, |at, _| self.next(at))
+            (0..count).fold(start, |offset, _| self.next(offset))
         };
         self.remove_bytes(start..end, count);
         end - start
@@ -177,7 +178,8 @@ impl Chunk {
         limit: usize,
         backwards: bool,
     ) -> (usize, usize) {
-        let mut found: Vec<usize> = self.offsets(0).filter(|&at| self.holds(at, element)).collect();
+        let mut found: Vec<usize> =
+            self.offsets(0).filter(|&offset| self.equals_at(offset, element)).collect();
         if backwards {
             found.drain(..found.len().saturating_sub(limit));
         } else {
@@ -185,8 +187,8 @@ impl Chunk {
         }
         let size = stored_len(element);
         let Some(mut to) = found.first().copied() else { return (0, 0) };
-        for (nth, &at) in found.iter().enumerate() {
-            let kept = at + size..found.get(nth + 1).copied().unwrap_or(self.bytes.len());
+        for (i, &offset) in found.iter().enumerate() {
+            let kept = offset + size..found.get(i + 1).copied().unwrap_or(self.bytes.len());
             let kept_len = kept.len();
             self.bytes.copy_within(kept, to);
             to += kept_len;
@@ -199,9 +201,9 @@ impl Chunk {
         (found.len() * size, found.len())
     }
 
-    /// Splits the chunk at offset `at`, which must be the start of element `index`.
-    pub fn split_off(&mut self, at: usize, index: usize) -> Chunk {
-        let bytes = self.bytes.split_off(at);
+    /// Splits the chunk at `offset`, which must be the start of element `index`.
+    pub fn split_off(&mut self, offset: usize, index: usize) -> Chunk {
+        let bytes = self.bytes.split_off(offset);
         let count = self.count - index as u32;
         self.count = index as u32;
         self.trim();
@@ -209,7 +211,7 @@ impl Chunk {
     }
 
     /// Creates a chunk from `count` already encoded elements.
-    pub fn of_packed(packed: &[u8], count: usize) -> Chunk {
+    pub fn from_packed(packed: &[u8], count: usize) -> Chunk {
         Chunk { bytes: packed.to_vec(), start: 0, count: count as u32 }
     }
 
@@ -269,8 +271,8 @@ fn write(element: &Encoded<'_>, buf: &mut [u8]) {
 fn trailer(size: usize) -> ([u8; 5], usize) {
     let len = trailer_len(size);
     let mut bytes = [0; 5];
-    for (nth, byte) in bytes[..len].iter_mut().rev().enumerate() {
-        *byte = (size >> (7 * nth)) as u8 & 0x7f | 0x80;
+    for (i, byte) in bytes[..len].iter_mut().rev().enumerate() {
+        *byte = (size >> (7 * i)) as u8 & 0x7f | 0x80;
     }
     bytes[0] &= 0x7f;
     (bytes, len)

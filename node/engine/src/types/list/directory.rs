@@ -21,7 +21,7 @@ const BLOCK_MAX: usize = 512;
 /// A sequence of chunks that supports insertion and removal at any index.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Directory {
-    /// None is empty.
+    /// No block is empty.
     blocks: VecDeque<VecDeque<Arc<Chunk>>>,
     len: usize,
 }
@@ -64,24 +64,24 @@ impl Directory {
         if number == self.len {
             return self.push_back(chunk);
         }
-        let (mut block, mut at) = self.locate(number);
+        let (mut block, mut offset) = self.locate(number);
         if self.blocks[block].len() == BLOCK_MAX {
             let upper = self.blocks[block].split_off(BLOCK_MAX / 2);
             self.blocks.insert(block + 1, upper);
-            (block, at) = self.locate(number);
+            (block, offset) = self.locate(number);
         }
-        self.blocks[block].insert(at, Arc::new(chunk));
+        self.blocks[block].insert(offset, Arc::new(chunk));
         self.len += 1;
     }
 
     pub fn remove(&mut self, number: usize) -> Chunk {
-        let (block, at) = self.locate(number);
-        let chunk = self.blocks[block].remove(at).expect("the index is in bounds");
+        let (block, offset) = self.locate(number);
+        let chunk = self.blocks[block].remove(offset).expect("the index is in bounds");
         self.len -= 1;
         if self.blocks[block].is_empty() {
             self.blocks.remove(block);
         } else {
-            self.join(block);
+            self.merge_with_next(block);
         }
         Arc::unwrap_or_clone(chunk)
     }
@@ -92,9 +92,9 @@ impl Directory {
             return Directory::default();
         }
         let tail = self.split_off(numbers.end);
-        let taken = self.split_off(numbers.start);
+        let removed = self.split_off(numbers.start);
         self.append(tail);
-        taken
+        removed
     }
 
     /// The chunks in order.
@@ -106,8 +106,8 @@ impl Directory {
     pub fn heap_bytes(&self) -> usize {
         let blocks = self.blocks.capacity() * size_of::<VecDeque<Arc<Chunk>>>();
         let entries: usize = self.blocks.iter().map(VecDeque::capacity).sum();
-        let frame = size_of::<usize>() + size_of::<Chunk>();
-        let chunks: usize = self.iter().map(|chunk| frame + chunk.heap_bytes()).sum();
+        let overhead = size_of::<usize>() + size_of::<Chunk>();
+        let chunks: usize = self.iter().map(|chunk| overhead + chunk.heap_bytes()).sum();
         blocks + entries * size_of::<Arc<Chunk>>() + chunks
     }
 
@@ -115,28 +115,28 @@ impl Directory {
         if number == self.len {
             return Directory::default();
         }
-        let (block, at) = self.locate(number);
+        let (block, offset) = self.locate(number);
         let mut blocks = self.blocks.split_off(block);
-        if at > 0 {
-            let rest = blocks[0].split_off(at);
+        if offset > 0 {
+            let rest = blocks[0].split_off(offset);
             self.blocks.push_back(core::mem::replace(&mut blocks[0], rest));
         }
-        let taken = Directory { blocks, len: self.len - number };
+        let removed = Directory { blocks, len: self.len - number };
         self.len = number;
-        taken
+        removed
     }
 
     fn append(&mut self, mut tail: Directory) {
-        let seam = self.blocks.len();
+        let boundary = self.blocks.len();
         self.blocks.append(&mut tail.blocks);
         self.len += tail.len;
-        if seam > 0 {
-            self.join(seam - 1);
+        if boundary > 0 {
+            self.merge_with_next(boundary - 1);
         }
     }
 
     /// Merges a block with the next if they are small together.
-    fn join(&mut self, block: usize) {
+    fn merge_with_next(&mut self, block: usize) {
         let Some(next) = self.blocks.get(block + 1) else { return };
         if self.blocks[block].len() + next.len() <= BLOCK_MAX / 2 {
             let mut next = self.blocks.remove(block + 1).expect("the next block exists");
@@ -147,19 +147,19 @@ impl Directory {
     /// Returns a chunk's block and its index in that block. Scans from the nearer end.
     fn locate(&self, number: usize) -> (usize, usize) {
         if number < self.len / 2 {
-            let mut before = 0;
+            let mut start = 0;
             for (block, chunks) in self.blocks.iter().enumerate() {
-                if number < before + chunks.len() {
-                    return (block, number - before);
+                if number < start + chunks.len() {
+                    return (block, number - start);
                 }
-                before += chunks.len();
+                start += chunks.len();
             }
         } else {
-            let mut before = self.len;
+            let mut start = self.len;
             for (block, chunks) in self.blocks.iter().enumerate().rev() {
-                before -= chunks.len();
-                if number >= before {
-                    return (block, number - before);
+                start -= chunks.len();
+                if number >= start {
+                    return (block, number - start);
                 }
             }
         }
@@ -171,15 +171,15 @@ impl Index<usize> for Directory {
     type Output = Chunk;
 
     fn index(&self, number: usize) -> &Chunk {
-        let (block, at) = self.locate(number);
-        &self.blocks[block][at]
+        let (block, offset) = self.locate(number);
+        &self.blocks[block][offset]
     }
 }
 
 impl IndexMut<usize> for Directory {
     fn index_mut(&mut self, number: usize) -> &mut Chunk {
-        let (block, at) = self.locate(number);
-        Arc::make_mut(&mut self.blocks[block][at])
+        let (block, offset) = self.locate(number);
+        Arc::make_mut(&mut self.blocks[block][offset])
     }
 }
 
@@ -209,10 +209,10 @@ mod tests {
     use super::*;
     use crate::types::packed::Encoded;
 
-    /// A chunk that can be told from others.
+    /// Returns a chunk that is identified by `number`.
     fn chunk(number: usize) -> Chunk {
         let mut chunk = Chunk::default();
-        chunk.push_back(&Encoded::of(alloc::format!("{number}").as_bytes()));
+        chunk.push_back(&Encoded::from_bytes(alloc::format!("{number}").as_bytes()));
         chunk
     }
 
@@ -234,9 +234,9 @@ mod tests {
 
     #[test]
     fn push_moves_at_most_one_block() {
-        let mut all = 0;
+        let mut total_moved = 0;
         for at_front in [false, true] {
-            let (mut directory, mut before) = (Directory::default(), Vec::new());
+            let (mut directory, mut previous) = (Directory::default(), Vec::new());
             for number in 0..5 * BLOCK_MAX {
                 if at_front {
                     directory.push_front(chunk(number));
@@ -246,44 +246,44 @@ mod tests {
                 let mut after = addresses(&directory);
                 let new = if at_front { 0 } else { number };
                 let pushed = after.remove(new);
-                let moved = before.iter().zip(&after).filter(|(old, new)| old != new).count();
+                let moved = previous.iter().zip(&after).filter(|(old, new)| old != new).count();
                 assert!(moved <= BLOCK_MAX, "{moved} moved for number {number}");
-                all += moved;
+                total_moved += moved;
                 after.insert(new, pushed);
-                before = after;
+                previous = after;
             }
         }
         // Pushing at the back moves nothing if the allocator grows the block in place.
-        assert!(all > BLOCK_MAX, "the test observes moves");
+        assert!(total_moved > BLOCK_MAX, "the test observes moves");
     }
 
     #[test]
     fn matches_vec_model() {
         let (mut directory, mut model) = (Directory::default(), Vec::new());
-        let mut random = crate::rng::Rng::new(7);
+        let mut rng = crate::rng::Rng::new(7);
         for number in 0..6000 {
-            let at = random.below(model.len() + 1);
-            match random.below(5) {
+            let index = rng.below(model.len() + 1);
+            match rng.below(5) {
                 0 => directory.push_front(chunk(number)),
                 1 => directory.push_back(chunk(number)),
-                _ => directory.insert(at, chunk(number)),
+                _ => directory.insert(index, chunk(number)),
             }
             let found = numbers(&directory).iter().position(|&found| found == number);
-            model.insert(found.expect("it was added"), number);
-            if random.below(200) == 0 {
-                let end = (at + random.below(900)).min(model.len());
-                let taken = directory.take(at.min(end)..end);
-                assert_eq!(numbers(&taken), model.drain(at.min(end)..end).collect::<Vec<_>>());
+            model.insert(found.expect("the chunk was added"), number);
+            if rng.below(200) == 0 {
+                let end = (index + rng.below(900)).min(model.len());
+                let removed = directory.take(index.min(end)..end);
+                assert_eq!(numbers(&removed), model.drain(index.min(end)..end).collect::<Vec<_>>());
                 check(&directory, &model);
             }
         }
         check(&directory, &model);
         assert!(directory.blocks.len() < 4 * model.len().div_ceil(BLOCK_MAX) + 4);
         while !model.is_empty() {
-            let at = random.below(model.len());
-            assert!(directory.get(at).is_some());
-            directory.remove(at);
-            model.remove(at);
+            let index = rng.below(model.len());
+            assert!(directory.get(index).is_some());
+            directory.remove(index);
+            model.remove(index);
         }
         check(&directory, &model);
         assert!(directory.get(0).is_none() && directory.blocks.is_empty());

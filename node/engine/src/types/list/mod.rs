@@ -26,9 +26,9 @@ use crate::settings::Settings;
 pub use self::chain::RemovedChunks;
 
 /// Size of a listpack's header and terminator, in bytes.
-const LISTPACK_FRAME: usize = 7;
+const LISTPACK_OVERHEAD_BYTES: usize = 7;
 /// A list larger than this is a quicklist even if the configured limit is an element count.
-const SAFE_BYTES: usize = 8192;
+const SAFETY_LIMIT_BYTES: usize = 8192;
 
 /// The threshold between the listpack and quicklist encodings.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +54,7 @@ impl ListLimits {
     fn are_exceeded_by(self, bytes: usize, elements: usize) -> bool {
         match self.limit {
             SizeLimit::Bytes(limit) => bytes > limit,
-            SizeLimit::Elements(limit) => bytes > SAFE_BYTES || elements > limit,
+            SizeLimit::Elements(limit) => bytes > SAFETY_LIMIT_BYTES || elements > limit,
         }
     }
 
@@ -112,32 +112,32 @@ impl List {
     /// lengths count.
     pub fn prepare_for<'a>(&mut self, texts: impl Iterator<Item = &'a [u8]>, limits: ListLimits) {
         let Repr::Packed(chunk) = &self.repr else { return };
-        let start = (chunk.byte_len() + LISTPACK_FRAME, chunk.len());
+        let start = (chunk.byte_len() + LISTPACK_OVERHEAD_BYTES, chunk.len());
         let (bytes, elements) =
             texts.fold(start, |(bytes, count), text| (bytes + text.len(), count + 1));
         if limits.are_exceeded_by(bytes, elements) {
-            self.make_chain();
+            self.convert_to_quicklist();
         }
     }
 
     /// Converts back to a listpack if removals have made the list small enough.
     pub fn compact_if_small(&mut self, limits: ListLimits) {
         let Repr::Chain(chain) = &self.repr else { return };
-        if limits.allow_listpack(chain.byte_len() + LISTPACK_FRAME, chain.len()) {
+        if limits.allow_listpack(chain.byte_len() + LISTPACK_OVERHEAD_BYTES, chain.len()) {
             self.repr = Repr::Packed(chain.to_chunk());
         }
     }
 
     /// Converts to a quicklist. Also used to restore the encoding from a snapshot.
-    pub fn make_chain(&mut self) {
+    pub fn convert_to_quicklist(&mut self) {
         if let Repr::Packed(chunk) = &mut self.repr {
-            self.repr = Repr::Chain(Box::new(Chain::of(core::mem::take(chunk))));
+            self.repr = Repr::Chain(Box::new(Chain::from_chunk(core::mem::take(chunk))));
         }
     }
 
     /// Adds an element at one of the ends.
     pub fn push(&mut self, end: End, text: &[u8]) {
-        let element = Encoded::of(text);
+        let element = Encoded::from_bytes(text);
         match (&mut self.repr, end) {
             (Repr::Packed(chunk), End::Front) => chunk.push_front(&element),
             (Repr::Packed(chunk), End::Back) => chunk.push_back(&element),
@@ -154,8 +154,8 @@ impl List {
                 chain.append_packed(packed, count);
             }
             Repr::Chain(chain) => {
-                let chunk = Chunk::of_packed(packed, count);
-                let elements = chunk.offsets(0).map(|at| Encoded::new(chunk.read(at)));
+                let chunk = Chunk::from_packed(packed, count);
+                let elements = chunk.offsets(0).map(|offset| Encoded::new(chunk.read(offset)));
                 elements.for_each(|element| chain.push_back(&element));
             }
         }
@@ -182,7 +182,7 @@ impl List {
 
     /// Replaces the element at `index`, which must be below `len()`.
     pub fn replace(&mut self, index: usize, text: &[u8]) {
-        let element = Encoded::of(text);
+        let element = Encoded::from_bytes(text);
         match &mut self.repr {
             Repr::Packed(chunk) => chunk.replace(chunk.seek(index), &element),
             Repr::Chain(chain) => chain.replace(index, &element),
@@ -194,7 +194,7 @@ impl List {
         if index == self.len() {
             return self.push(End::Back, text);
         }
-        let element = Encoded::of(text);
+        let element = Encoded::from_bytes(text);
         match &mut self.repr {
             Repr::Packed(chunk) => chunk.insert(chunk.seek(index), &element),
             Repr::Chain(chain) => chain.insert(index, &element),
@@ -219,7 +219,7 @@ impl List {
     /// Removes up to `limit` elements equal to `text`, counting from one end, and returns their
     /// number.
     pub fn remove_equal(&mut self, text: &[u8], limit: usize, from: End) -> (usize, RemovedChunks) {
-        let (element, backwards) = (Encoded::of(text), from == End::Back);
+        let (element, backwards) = (Encoded::from_bytes(text), from == End::Back);
         match &mut self.repr {
             Repr::Packed(chunk) => {
                 (chunk.remove_equal(&element, limit, backwards).1, RemovedChunks::default())
@@ -243,7 +243,7 @@ impl List {
         let mut skipped = Some(position.index);
         let elements = self.chunks().skip(position.chunk).flat_map(move |chunk| {
             let first = skipped.take().unwrap_or(0);
-            chunk.offsets(first).map(|at| chunk.read(at))
+            chunk.offsets(first).map(|offset| chunk.read(offset))
         });
         elements.take(count)
     }
@@ -251,23 +251,22 @@ impl List {
     /// All elements from the last to the first.
     pub fn backwards(&self) -> impl Iterator<Item = Element<'_>> {
         let chunks = self.chunks().rev();
-        chunks.flat_map(|chunk| chunk.offsets_backwards().map(|at| chunk.read(at)))
+        chunks.flat_map(|chunk| chunk.offsets_backwards().map(|offset| chunk.read(offset)))
     }
 
     /// Iterates over the indexes of elements equal to `text`, from one end, examining at most
     /// `limit` elements.
     pub fn positions(&self, text: &[u8], from: End, limit: usize) -> impl Iterator<Item = usize> {
-        let element = Encoded::of(text);
+        let element = Encoded::from_bytes(text);
         let (forwards, backwards) = match from {
             End::Front => (Some(self.chunks()), None),
             End::Back => (None, Some(self.chunks().rev())),
         };
-        let forwards = forwards
-            .into_iter()
-            .flatten()
-            .flat_map(move |chunk| chunk.offsets(0).map(move |at| chunk.holds(at, &element)));
+        let forwards = forwards.into_iter().flatten().flat_map(move |chunk| {
+            chunk.offsets(0).map(move |offset| chunk.equals_at(offset, &element))
+        });
         let backwards = backwards.into_iter().flatten().flat_map(move |chunk| {
-            chunk.offsets_backwards().map(move |at| chunk.holds(at, &element))
+            chunk.offsets_backwards().map(move |offset| chunk.equals_at(offset, &element))
         });
         let last = self.len().wrapping_sub(1);
         let equal = forwards.chain(backwards).take(limit).enumerate().filter(|(_, equal)| *equal);

@@ -47,31 +47,31 @@ fn apply(list: &mut List, model: &mut Vec<Vec<u8>>, step: Step) {
             list.push(end, &text);
             model.insert(if end == End::Front { 0 } else { len }, text);
         }
-        Step::Insert(at, text) => {
-            list.insert(at % (len + 1), &text);
-            model.insert(at % (len + 1), text);
+        Step::Insert(index, text) => {
+            list.insert(index % (len + 1), &text);
+            model.insert(index % (len + 1), text);
         }
-        Step::Replace(at, text) if len > 0 => {
-            list.replace(at % len, &text);
-            model[at % len] = text;
+        Step::Replace(index, text) if len > 0 => {
+            list.replace(index % len, &text);
+            model[index % len] = text;
         }
         Step::Replace(..) => {}
-        Step::Remove(at, count) => {
-            let at = at % (len + 1);
-            let count = count.min(len - at);
-            drop(list.remove(at, count));
-            model.drain(at..at + count);
+        Step::Remove(index, count) => {
+            let index = index % (len + 1);
+            let count = count.min(len - index);
+            drop(list.remove(index, count));
+            model.drain(index..index + count);
         }
-        Step::RemoveEqual(text, most, from) => {
-            let mut at: Vec<usize> = (0..len).filter(|&at| model[at] == text).collect();
+        Step::RemoveEqual(text, limit, from) => {
+            let mut indexes: Vec<usize> = (0..len).filter(|&index| model[index] == text).collect();
             if from == End::Back {
-                at.reverse();
+                indexes.reverse();
             }
-            assert!(list.positions(&text, from, usize::MAX).eq(at.iter().copied()));
-            at.truncate(most);
-            assert_eq!(list.remove_equal(&text, most, from).0, at.len());
-            at.sort_unstable();
-            at.iter().rev().for_each(|&at| drop(model.remove(at)));
+            assert!(list.positions(&text, from, usize::MAX).eq(indexes.iter().copied()));
+            indexes.truncate(limit);
+            assert_eq!(list.remove_equal(&text, limit, from).0, indexes.len());
+            indexes.sort_unstable();
+            indexes.iter().rev().for_each(|&index| drop(model.remove(index)));
         }
     }
 }
@@ -90,11 +90,11 @@ proptest! {
     ) {
         let limits = ListLimits::new(&Settings { list_node_size: node_size, ..Settings::default() });
         let (mut list, mut model) = (List::default(), Vec::new());
-        let mut image = (list.clone(), model.clone());
-        for (nth, step) in steps.into_iter().enumerate() {
-            if nth % 50 == 49 {
-                prop_assert_eq!(elements(&image.0), image.1);
-                image = (list.clone(), model.clone());
+        let mut snapshot = (list.clone(), model.clone());
+        for (i, step) in steps.into_iter().enumerate() {
+            if i % 50 == 49 {
+                prop_assert_eq!(elements(&snapshot.0), snapshot.1);
+                snapshot = (list.clone(), model.clone());
             }
             match &step {
                 Step::Push(_, text) | Step::Insert(_, text) | Step::Replace(_, text) => {
@@ -106,13 +106,13 @@ proptest! {
             list.compact_if_small(limits);
             prop_assert_eq!(list.len(), model.len());
         }
-        prop_assert_eq!(elements(&image.0), image.1);
+        prop_assert_eq!(elements(&snapshot.0), snapshot.1);
         prop_assert_eq!(elements(&list), model.clone());
-        for (at, text) in model.iter().enumerate() {
-            prop_assert_eq!(list.get(at), Some(Element::of(text)));
+        for (index, text) in model.iter().enumerate() {
+            prop_assert_eq!(list.get(index), Some(Element::from_bytes(text)));
         }
         prop_assert_eq!(list.get(model.len()), None);
-        prop_assert!(list.backwards().eq(model.iter().rev().map(|text| Element::of(text))));
+        prop_assert!(list.backwards().eq(model.iter().rev().map(|text| Element::from_bytes(text))));
         let middle = model.len() / 3;
         let part: Vec<_> = list.range(middle, 7).map(Element::to_vec).collect();
         prop_assert_eq!(&part[..], &model[middle..model.len().min(middle + 7)]);
@@ -157,16 +157,19 @@ fn limits_determine_encoding() {
 #[test]
 fn long_list_has_low_memory_overhead() {
     let mut list = List::default();
-    list.make_chain();
+    list.convert_to_quicklist();
     for n in 0..100_000 {
         let end = if n % 2 == 0 { End::Front } else { End::Back };
         list.push(end, format!("element:{n:07}").as_bytes());
     }
     let per_element = list.memory_bytes() as f64 / 100_000.0;
-    assert!(per_element < 17.5, "{per_element} bytes for 15 and a size at either side");
-    for left in (0..100_000).rev() {
-        let end = left % 2;
-        drop(list.remove(end * left, 1));
+    assert!(
+        per_element < 17.5,
+        "{per_element} bytes per element of 15 bytes plus header and trailer"
+    );
+    for remaining in (0..100_000).rev() {
+        let end = remaining % 2;
+        drop(list.remove(end * remaining, 1));
     }
     assert!(list.is_empty());
     assert!(list.memory_bytes() < 10_000);

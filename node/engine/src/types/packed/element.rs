@@ -30,7 +30,7 @@ pub enum Element<'a> {
 impl<'a> Element<'a> {
     /// The element with this text.
     #[inline]
-    pub fn of(text: &'a [u8]) -> Self {
+    pub fn from_bytes(text: &'a [u8]) -> Self {
         quoris_resp::parse_i64(text).map_or(Element::Bytes(text), Element::Integer)
     }
 
@@ -67,8 +67,8 @@ pub(crate) struct Encoded<'a> {
 impl<'a> Encoded<'a> {
     /// The encoding of this text.
     #[inline]
-    pub fn of(text: &'a [u8]) -> Self {
-        Self::new(Element::of(text))
+    pub fn from_bytes(text: &'a [u8]) -> Self {
+        Self::new(Element::from_bytes(text))
     }
 
     /// The encoding of an element.
@@ -76,38 +76,40 @@ impl<'a> Encoded<'a> {
     pub fn new(element: Element<'a>) -> Self {
         match element {
             Element::Integer(value) => Self::integer(value),
-            Element::Bytes(bytes) => Self::bytes(bytes),
+            Element::Bytes(bytes) => Self::string(bytes),
         }
     }
 
-    fn bytes(bytes: &'a [u8]) -> Self {
+    fn string(bytes: &'a [u8]) -> Self {
         match bytes.len() {
-            len @ 0..64 => Self::with(&[0x80 | len as u8], bytes),
-            len @ 64..4096 => Self::with(&[0xe0 | (len >> 8) as u8, len as u8], bytes),
+            len @ 0..64 => Self::from_parts(&[0x80 | len as u8], bytes),
+            len @ 64..4096 => Self::from_parts(&[0xe0 | (len >> 8) as u8, len as u8], bytes),
             len => {
                 let len = u32::try_from(len).expect("a bulk string is shorter than 4 GiB");
                 let [a, b, c, d] = len.to_le_bytes();
-                Self::with(&[0xf0, a, b, c, d], bytes)
+                Self::from_parts(&[0xf0, a, b, c, d], bytes)
             }
         }
     }
 
     fn integer(value: i64) -> Self {
-        let digits = value.to_le_bytes();
+        let le_bytes = value.to_le_bytes();
         let (kind, len) = match value {
-            0..128 => return Self::with(&digits[..1], &[]),
-            -4096..4096 => return Self::with(&[0xc0 | (digits[1] & 0x1f), digits[0]], &[]),
+            0..128 => return Self::from_parts(&le_bytes[..1], &[]),
+            -4096..4096 => {
+                return Self::from_parts(&[0xc0 | (le_bytes[1] & 0x1f), le_bytes[0]], &[]);
+            }
             -0x8000..0x8000 => (0xf1, 2),
             -0x0080_0000..0x0080_0000 => (0xf2, 3),
             -0x8000_0000..0x8000_0000 => (0xf3, 4),
             _ => (0xf4, 8),
         };
         let mut head = [kind; 9];
-        head[1..=len].copy_from_slice(&digits[..len]);
-        Self::with(&head[..=len], &[])
+        head[1..=len].copy_from_slice(&le_bytes[..len]);
+        Self::from_parts(&head[..=len], &[])
     }
 
-    fn with(start: &[u8], tail: &'a [u8]) -> Self {
+    fn from_parts(start: &[u8], tail: &'a [u8]) -> Self {
         let mut head = [0; 9];
         head[..start.len()].copy_from_slice(start);
         Encoded { head, head_len: start.len() as u8, tail }
@@ -215,7 +217,7 @@ fn size_of_long(buf: &[u8]) -> usize {
 
 /// Decodes the element at the start of `buf` and returns it with its encoded size.
 #[inline]
-pub(in crate::types) fn first(buf: &[u8]) -> (Element<'_>, usize) {
+pub(in crate::types) fn decode_first(buf: &[u8]) -> (Element<'_>, usize) {
     let size = size_of_first(buf);
     let payload = |head_len: usize| Element::Bytes(&buf[head_len..size]);
     let element = match buf[0] {
@@ -228,8 +230,8 @@ pub(in crate::types) fn first(buf: &[u8]) -> (Element<'_>, usize) {
         0xe0..0xf0 => payload(2),
         0xf0 => payload(5),
         _ => {
-            let digits = &buf[1..size];
-            Element::Integer(signed(little_endian(digits), digits.len() as u32 * 8))
+            let le_bytes = &buf[1..size];
+            Element::Integer(signed(little_endian(le_bytes), le_bytes.len() as u32 * 8))
         }
     };
     (element, size)
@@ -255,12 +257,12 @@ mod tests {
 
     fn round_trip(text: &[u8]) -> usize {
         let mut out = Vec::new();
-        Encoded::of(text).append(&mut out);
+        Encoded::from_bytes(text).append(&mut out);
         let written = out.len();
-        assert_eq!(written, Encoded::of(text).len());
-        assert!(Encoded::of(text).is_prefix_of(&out));
+        assert_eq!(written, Encoded::from_bytes(text).len());
+        assert!(Encoded::from_bytes(text).is_prefix_of(&out));
         out.push(0xff);
-        let (element, size) = first(&out);
+        let (element, size) = decode_first(&out);
         assert_eq!((element.to_vec().as_slice(), size), (text, written));
         size
     }

@@ -65,10 +65,10 @@ impl<const WIDTH: usize> Entries<WIDTH> {
         self.bytes.len()
     }
 
-    /// Inserts an entry at byte offset `at`. Its key must not exist.
-    pub fn insert(&mut self, at: usize, entry: &[Encoded<'_>; WIDTH]) {
+    /// Inserts an entry at byte `offset`. Its key must not exist.
+    pub fn insert(&mut self, offset: usize, entry: &[Encoded<'_>; WIDTH]) {
         let size = entry.iter().map(Encoded::len).sum();
-        let mut buf = buffer::resize_range(&mut self.bytes, at..at, size);
+        let mut buf = buffer::resize_range(&mut self.bytes, offset..offset, size);
         for encoded in entry {
             encoded.write(buf);
             buf = &mut buf[encoded.len()..];
@@ -89,7 +89,7 @@ impl<const WIDTH: usize> Entries<WIDTH> {
         value.write(buffer::resize_range(&mut self.bytes, buf, value.len()));
     }
 
-    /// Removes an entry that [`Entries::find`] found; the last one takes its place.
+    /// Removes an entry that [`Entries::find`] found and replaces it with the last one.
     pub fn swap_remove(&mut self, range: Range<usize>) {
         let size = range.len();
         let mut last = range.end;
@@ -146,7 +146,7 @@ impl<'a, const WIDTH: usize> Iterator for Iter<'a, WIDTH> {
 #[inline]
 pub(in crate::types) fn decode_entry<const WIDTH: usize>(mut entry: &[u8]) -> [Element<'_>; WIDTH] {
     core::array::from_fn(|_| {
-        let (element, size) = element::first(entry);
+        let (element, size) = element::decode_first(entry);
         entry = &entry[size..];
         element
     })
@@ -154,5 +154,5 @@ pub(in crate::types) fn decode_entry<const WIDTH: usize>(mut entry: &[u8]) -> [E
 
 #[inline]
 pub(super) fn entry_size<const WIDTH: usize>(buf: &[u8]) -> usize {
-    (0..WIDTH).fold(0, |at, _| at + element::size_of_first(&buf[at..]))
+    (0..WIDTH).fold(0, |offset, _| offset + element::size_of_first(&buf[offset..]))
 }

@@ -13,15 +13,15 @@ use super::entries::entry_size;
 /// Returns the byte range of the entry with this key, among entries of `WIDTH` elements each.
 pub(super) fn find<const WIDTH: usize>(bytes: &[u8], key: &Encoded<'_>) -> Option<Range<usize>> {
     let needle = Needle::new(key);
-    let mut at = 0;
-    while at < bytes.len() {
-        let rest = &bytes[at..];
-        let Some(shape) = Shape::<WIDTH>::of(rest) else {
-            let end = at + entry_size::<WIDTH>(rest);
+    let mut offset = 0;
+    while offset < bytes.len() {
+        let rest = &bytes[offset..];
+        let Some(shape) = Shape::<WIDTH>::of_first_entry(rest) else {
+            let end = offset + entry_size::<WIDTH>(rest);
             if key.is_prefix_of(rest) {
-                return Some(at..end);
+                return Some(offset..end);
             }
-            at = end;
+            offset = end;
             continue;
         };
         let may_match = shape.heads[0] == needle.head;
@@ -29,11 +29,11 @@ pub(super) fn find<const WIDTH: usize>(bytes: &[u8], key: &Encoded<'_>) -> Optio
             if !shape.matches(entry) {
                 break;
             }
-            let end = at + shape.size;
-            if may_match && needle.may_begin(&bytes[at..]) && key.is_prefix_of(entry) {
-                return Some(at..end);
+            let end = offset + shape.size;
+            if may_match && needle.may_begin(&bytes[offset..]) && key.is_prefix_of(entry) {
+                return Some(offset..end);
             }
-            at = end;
+            offset = end;
         }
     }
     None
@@ -50,12 +50,12 @@ impl<const WIDTH: usize> Shape<WIDTH> {
     /// Returns the shape of the first entry, or `None` if a header byte does not determine its
     /// element's size.
     #[inline]
-    fn of(bytes: &[u8]) -> Option<Self> {
+    fn of_first_entry(bytes: &[u8]) -> Option<Self> {
         let mut shape = Shape { heads: [0; WIDTH], offsets: [0; WIDTH], size: 0 };
-        for word in 0..WIDTH {
+        for i in 0..WIDTH {
             let head = bytes[shape.size];
-            shape.heads[word] = head;
-            shape.offsets[word] = shape.size;
+            shape.heads[i] = head;
+            shape.offsets[i] = shape.size;
             shape.size += element::size_by_head(head)?;
         }
         Some(shape)
@@ -63,7 +63,7 @@ impl<const WIDTH: usize> Shape<WIDTH> {
 
     #[inline]
     fn matches(&self, entry: &[u8]) -> bool {
-        (0..WIDTH).all(|word| entry[self.offsets[word]] == self.heads[word])
+        (0..WIDTH).all(|i| entry[self.offsets[i]] == self.heads[i])
     }
 }
 
@@ -87,7 +87,9 @@ impl Needle {
             *last
         } else {
             text[head.len()..len].copy_from_slice(tail);
-            *text[offset..].first_chunk().expect("seventeen bytes, and an offset below nine")
+            *text[offset..]
+                .first_chunk()
+                .expect("the buffer has 17 bytes and the offset is below 9")
         };
         let mask = if len < 8 { (1 << (8 * len)) - 1 } else { u64::MAX };
         Needle { head: head[0], offset, word: u64::from_le_bytes(word), mask }
@@ -128,11 +130,11 @@ mod tests {
         let mut entries = Entries::<2>::default();
         let mut ends = Vec::new();
         for (n, key) in keys.iter().enumerate() {
-            assert_eq!(entries.find(&Encoded::of(key)), None);
-            entries.push(&[Encoded::of(key), Encoded::of(values[n / 8 % 4])]);
+            assert_eq!(entries.find(&Encoded::from_bytes(key)), None);
+            entries.push(&[Encoded::from_bytes(key), Encoded::from_bytes(values[n / 8 % 4])]);
             ends.push(entries.byte_len());
             for (key, end) in keys.iter().zip(&ends) {
-                let found = entries.find(&Encoded::of(key)).expect("it was pushed");
+                let found = entries.find(&Encoded::from_bytes(key)).expect("the key was pushed");
                 assert_eq!(found.end, *end);
             }
         }

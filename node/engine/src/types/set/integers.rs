@@ -68,7 +68,7 @@ impl Integers {
         });
     }
 
-    /// Removes the integer at an index; the last one takes its place.
+    /// Removes the integer at `index` and replaces it with the last one.
     pub fn swap_remove(&mut self, index: usize) {
         with!(self, vector => {
             vector.swap_remove(index);

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::big::SetTable;
+use super::large::SetTable;
 use super::{Repr, Set};
 use crate::types::packed::{Element, Encoded};
 
@@ -25,7 +25,7 @@ impl<'a> Members<'a> {
 
     #[inline]
     pub fn len(self) -> usize {
-        self.set.len() - self.timed().map_or(0, |big| big.expired(self.now_ms))
+        self.set.len() - self.timed().map_or(0, |large| large.count_expired(self.now_ms))
     }
 
     /// Whether all have expired.
@@ -35,7 +35,7 @@ impl<'a> Members<'a> {
 
     #[inline]
     pub fn contains(self, member: &[u8]) -> bool {
-        self.contains_element(Element::of(member))
+        self.contains_element(Element::from_bytes(member))
     }
 
     #[inline]
@@ -48,29 +48,34 @@ impl<'a> Members<'a> {
 
     /// Returns a member's expiration time. The outer `None` means it is missing or expired.
     pub fn deadline_ms(self, member: Element<'_>) -> Option<Option<u64>> {
-        let Some(big) = self.timed() else {
+        let Some(large) = self.timed() else {
             return self.set.contains_element(member).then_some(None);
         };
-        let at = big.table.find(&Encoded::new(member))?;
-        self.is_live(big, at).then(|| big.deadline_ms(at))
+        let position = large.table.find(&Encoded::new(member))?;
+        self.is_live(large, position).then(|| large.deadline_ms(position))
     }
 
     /// Returns whether `member` is present and has a TTL.
     pub fn expires(self, member: &[u8]) -> bool {
-        self.deadline_ms(Element::of(member)).flatten().is_some()
+        self.deadline_ms(Element::from_bytes(member)).flatten().is_some()
     }
 
     pub fn iter(self) -> impl Iterator<Item = Element<'a>> {
-        let gaps = self.gaps();
-        let live = move |at| gaps.is_none_or(|big| self.is_live(big, at));
-        self.set.iter().enumerate().filter(move |(at, _)| live(*at)).map(|(_, member)| member)
+        let with_expired = self.table_with_expired();
+        let live = move |position| with_expired.is_none_or(|large| self.is_live(large, position));
+        self.set
+            .iter()
+            .enumerate()
+            .filter(move |(position, _)| live(*position))
+            .map(|(_, member)| member)
     }
 
     /// Iterates over a range of storage positions, skipping expired members.
     pub fn between(self, positions: Range<usize>) -> impl Iterator<Item = Element<'a>> {
-        let gaps = self.gaps();
-        self.set
-            .members_at(positions.filter(move |at| gaps.is_none_or(|big| self.is_live(big, *at))))
+        let with_expired = self.table_with_expired();
+        self.set.members_at(positions.filter(move |position| {
+            with_expired.is_none_or(|large| self.is_live(large, *position))
+        }))
     }
 
     /// Returns the members at the given indexes, each of which must be below [`Members::len`].
@@ -78,28 +83,31 @@ impl<'a> Members<'a> {
         self,
         indexes: impl Iterator<Item = usize> + 'a,
     ) -> impl Iterator<Item = Element<'a>> {
-        let positions: Vec<usize> = match self.gaps() {
+        let positions: Vec<usize> = match self.table_with_expired() {
             None => Vec::new(),
-            Some(big) => (0..self.set.len()).filter(|at| self.is_live(big, *at)).collect(),
+            Some(large) => {
+                (0..self.set.len()).filter(|position| self.is_live(large, *position)).collect()
+            }
         };
-        self.set.members_at(indexes.map(move |nth| positions.get(nth).copied().unwrap_or(nth)))
+        self.set
+            .members_at(indexes.map(move |index| positions.get(index).copied().unwrap_or(index)))
     }
 
     /// Returns the table if any member has a TTL.
     #[inline]
     fn timed(self) -> Option<&'a SetTable> {
         match &self.set.repr {
-            Repr::Table(big) if big.is_timed() => Some(big),
+            Repr::Table(large) if large.is_timed() => Some(large),
             _ => None,
         }
     }
 
     /// Returns the table if any member has expired.
-    fn gaps(self) -> Option<&'a SetTable> {
-        self.timed().filter(|big| big.earliest_ms().is_some_and(|at_ms| at_ms <= self.now_ms))
+    fn table_with_expired(self) -> Option<&'a SetTable> {
+        self.timed().filter(|large| large.earliest_ms().is_some_and(|at_ms| at_ms <= self.now_ms))
     }
 
-    fn is_live(self, big: &SetTable, at: usize) -> bool {
-        big.deadline_ms(at).is_none_or(|at_ms| at_ms > self.now_ms)
+    fn is_live(self, large: &SetTable, position: usize) -> bool {
+        large.deadline_ms(position).is_none_or(|at_ms| at_ms > self.now_ms)
     }
 }

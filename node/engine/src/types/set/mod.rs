@@ -8,8 +8,8 @@
 //! A set with member TTLs is always a table plus an expiry index, so other sets pay nothing for the
 //! feature. The set has no clock; callers pass the time to [`Set::at`].
 
-mod big;
 mod integers;
+mod large;
 mod members;
 #[cfg(test)]
 mod tests;
@@ -17,8 +17,8 @@ mod tests;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use self::big::SetTable;
 use self::integers::Integers;
+use self::large::SetTable;
 use super::encoding::Encoding;
 use super::packed::{Element, Encoded, Entries};
 use super::table::LookupPrefetch;
@@ -76,7 +76,7 @@ impl Set {
     #[must_use]
     pub fn snapshot_copy(&self) -> Set {
         let repr = match &self.repr {
-            Repr::Table(big) => Repr::Table(Box::new(big.snapshot_copy())),
+            Repr::Table(large) => Repr::Table(Box::new(large.snapshot_copy())),
             small => small.clone(),
         };
         Set { repr }
@@ -88,7 +88,7 @@ impl Set {
         match &self.repr {
             Repr::Integers(integers) => integers.len(),
             Repr::Compact(entries) => entries.len(),
-            Repr::Table(big) => big.table.len(),
+            Repr::Table(large) => large.table.len(),
         }
     }
 
@@ -106,7 +106,7 @@ impl Set {
     /// Returns whether `member` is stored, expired or not.
     #[inline]
     pub fn contains(&self, member: &[u8]) -> bool {
-        self.contains_element(Element::of(member))
+        self.contains_element(Element::from_bytes(member))
     }
 
     #[inline]
@@ -117,7 +117,7 @@ impl Set {
                 Element::Bytes(_) => false,
             },
             Repr::Compact(entries) => entries.find(&Encoded::new(member)).is_some(),
-            Repr::Table(big) => big.table.find(&Encoded::new(member)).is_some(),
+            Repr::Table(large) => large.table.find(&Encoded::new(member)).is_some(),
         }
     }
 
@@ -127,7 +127,7 @@ impl Set {
         let [member] = match &self.repr {
             Repr::Integers(integers) => [Element::Integer(integers.get(index))],
             Repr::Compact(entries) => entries.at(entries.range_of(index)),
-            Repr::Table(big) => big.table.get(index),
+            Repr::Table(large) => large.table.get(index),
         };
         member
     }
@@ -137,21 +137,22 @@ impl Set {
         &'a self,
         indexes: impl Iterator<Item = usize> + 'a,
     ) -> impl Iterator<Item = Element<'a>> {
-        let walked: Vec<_> = match &self.repr {
+        let collected: Vec<_> = match &self.repr {
             Repr::Compact(_) => self.iter().collect(),
             Repr::Integers(_) | Repr::Table(_) => Vec::new(),
         };
-        indexes.map(move |at| walked.get(at).copied().unwrap_or_else(|| self.member(at)))
+        indexes
+            .map(move |index| collected.get(index).copied().unwrap_or_else(|| self.member(index)))
     }
 
     /// Adds a member; true if it is new.
     pub fn insert(&mut self, member: Element<'_>, limits: &SetLimits) -> bool {
-        if let Repr::Table(big) = &mut self.repr
-            && big.encoding == Encoding::Hashtable
+        if let Repr::Table(large) = &mut self.repr
+            && large.encoding == Encoding::Hashtable
         {
             let encoded = Encoded::new(member);
-            let Err(hash) = big.table.locate(&encoded) else { return false };
-            big.table.push_hashed(hash, &[encoded]);
+            let Err(hash) = large.table.locate(&encoded) else { return false };
+            large.table.push_hashed(hash, &[encoded]);
             return true;
         }
         if self.contains_element(member) {
@@ -167,7 +168,7 @@ impl Set {
                 integers.push(value);
             }
             Repr::Compact(entries) => entries.push(&[encoded]),
-            Repr::Table(big) => big.table.push(&[encoded]),
+            Repr::Table(large) => large.table.push(&[encoded]),
         }
         true
     }
@@ -187,51 +188,52 @@ impl Set {
         match &mut self.repr {
             Repr::Integers(_) => {}
             Repr::Compact(entries) => entries.reserve(bytes),
-            Repr::Table(big) => big.table.reserve(members),
+            Repr::Table(large) => large.table.reserve(members),
         }
     }
 
     /// Removes a member and returns whether it existed. The last member takes its position.
     pub fn remove(&mut self, member: &[u8]) -> bool {
-        let member = Element::of(member);
+        let member = Element::from_bytes(member);
         match &mut self.repr {
             Repr::Integers(integers) => {
                 let Element::Integer(value) = member else { return false };
-                let Some(at) = integers.find(value) else { return false };
-                integers.swap_remove(at);
+                let Some(index) = integers.find(value) else { return false };
+                integers.swap_remove(index);
             }
             Repr::Compact(entries) => {
                 let Some(range) = entries.find(&Encoded::new(member)) else { return false };
                 entries.swap_remove(range);
             }
-            Repr::Table(big) => {
-                let Some(at) = big.table.find(&Encoded::new(member)) else { return false };
-                big.swap_remove(at);
+            Repr::Table(large) => {
+                let Some(index) = large.table.find(&Encoded::new(member)) else { return false };
+                large.swap_remove(index);
             }
         }
         true
     }
 
-    /// Removes the member at an index, which is below `len()`. The last member takes its place.
+    /// Removes the member at `index`, which must be below `len()`, and replaces it with the last
+    /// one.
     pub fn swap_remove(&mut self, index: usize) {
         match &mut self.repr {
             Repr::Integers(integers) => integers.swap_remove(index),
             Repr::Compact(entries) => entries.swap_remove(entries.range_of(index)),
-            Repr::Table(big) => big.swap_remove(index),
+            Repr::Table(large) => large.swap_remove(index),
         }
     }
 
     /// Returns whether any member has a TTL.
     #[inline]
     pub fn is_timed(&self) -> bool {
-        matches!(&self.repr, Repr::Table(big) if big.is_timed())
+        matches!(&self.repr, Repr::Table(large) if large.is_timed())
     }
 
     /// Returns the earliest expiration time of any member.
     #[inline]
     pub fn earliest_ms(&self) -> Option<u64> {
         match &self.repr {
-            Repr::Table(big) => big.earliest_ms(),
+            Repr::Table(large) => large.earliest_ms(),
             _ => None,
         }
     }
@@ -241,44 +243,45 @@ impl Set {
         if deadline_ms.is_some() {
             self.make_table(Encoding::Hashtable, seed);
         }
-        if let Repr::Table(big) = &mut self.repr
-            && let Some(at) = big.table.find(&Encoded::of(member))
+        if let Repr::Table(large) = &mut self.repr
+            && let Some(index) = large.table.find(&Encoded::from_bytes(member))
         {
-            big.set_deadline(at, deadline_ms);
+            large.set_deadline(index, deadline_ms);
         }
     }
 
     /// Removes a member if it has expired, and returns whether it did.
     pub fn remove_if_expired(&mut self, member: &[u8], now_ms: u64) -> bool {
-        let is_gone = self.is_timed() && self.contains(member) && !self.at(now_ms).contains(member);
-        is_gone && self.remove(member)
+        let has_expired =
+            self.is_timed() && self.contains(member) && !self.at(now_ms).contains(member);
+        has_expired && self.remove(member)
     }
 
     /// Returns the member with the earliest expiration time, if it has expired.
     pub fn first_expired(&self, now_ms: u64) -> Option<Vec<u8>> {
-        let Repr::Table(big) = &self.repr else { return None };
-        big.first_expired(now_ms)
+        let Repr::Table(large) = &self.repr else { return None };
+        large.first_expired(now_ms)
     }
 
     /// Removes up to `limit` expired members, earliest first, and returns their number.
     pub fn remove_expired(&mut self, now_ms: u64, limit: usize) -> usize {
         match &mut self.repr {
-            Repr::Table(big) => big.remove_expired(now_ms, limit),
+            Repr::Table(large) => large.remove_expired(now_ms, limit),
             _ => 0,
         }
     }
 
-    /// Returns the member at index `at`, expired or not, and its expiration time.
-    pub fn record(&self, at: usize) -> (Element<'_>, Option<u64>) {
+    /// Returns the member at `index`, expired or not, and its expiration time.
+    pub fn record(&self, index: usize) -> (Element<'_>, Option<u64>) {
         match &self.repr {
-            Repr::Table(big) => (self.member(at), big.deadline_ms(at)),
-            _ => (self.member(at), None),
+            Repr::Table(large) => (self.member(index), large.deadline_ms(index)),
+            _ => (self.member(index), None),
         }
     }
 
     /// Iterates over all members with their expiration times.
     pub fn records(&self) -> impl Iterator<Item = (Element<'_>, Option<u64>)> {
-        (0..self.len()).map(|at| self.record(at))
+        (0..self.len()).map(|index| self.record(index))
     }
 
     /// All members in order, expired or not.
@@ -286,7 +289,7 @@ impl Set {
         let (integers, compact, table) = match &self.repr {
             Repr::Integers(integers) => (Some(integers.iter()), None, None),
             Repr::Compact(entries) => (None, Some(entries.iter()), None),
-            Repr::Table(big) => (None, None, Some(big.table.iter())),
+            Repr::Table(large) => (None, None, Some(large.table.iter())),
         };
         let integers = integers.into_iter().flatten().map(Element::Integer);
         let compact = compact.into_iter().flatten();
@@ -298,7 +301,7 @@ impl Set {
         match &self.repr {
             Repr::Integers(_) => Encoding::Intset,
             Repr::Compact(_) => Encoding::Listpack,
-            Repr::Table(big) => big.encoding,
+            Repr::Table(large) => large.encoding,
         }
     }
 
@@ -327,7 +330,8 @@ impl Set {
     /// Converts to a table up front if a request adds more members than the current encoding
     /// allows.
     pub fn prepare_for(&mut self, first: &[u8], added: usize, limits: &SetLimits) {
-        let starts_packed = self.is_empty() && matches!(Element::of(first), Element::Bytes(_));
+        let starts_packed =
+            self.is_empty() && matches!(Element::from_bytes(first), Element::Bytes(_));
         let limit = match self.encoding() {
             Encoding::Intset if starts_packed => limits.entries_max,
             Encoding::Intset => limits.integers_max,
@@ -344,7 +348,7 @@ impl Set {
         let heap = match &self.repr {
             Repr::Integers(integers) => integers.heap_bytes(),
             Repr::Compact(entries) => entries.heap_bytes(),
-            Repr::Table(big) => big.heap_bytes(),
+            Repr::Table(large) => large.heap_bytes(),
         };
         size_of::<Set>() + heap
     }
@@ -355,15 +359,15 @@ impl Set {
         match &self.repr {
             Repr::Integers(_) => {}
             Repr::Compact(entries) => entries.prefetch(),
-            Repr::Table(big) => prefetch_whole(big.as_ref()),
+            Repr::Table(large) => prefetch_whole(large.as_ref()),
         }
     }
 
     /// Starts prefetching a lookup of `member`. Call it after [`Set::prefetch`] has taken effect.
     #[inline]
-    pub(crate) fn begin_search(&self, member: &[u8]) -> Option<LookupPrefetch<'_>> {
+    pub(crate) fn begin_lookup(&self, member: &[u8]) -> Option<LookupPrefetch<'_>> {
         match &self.repr {
-            Repr::Table(big) => Some(big.table.begin_search(&Encoded::of(member))),
+            Repr::Table(large) => Some(large.table.begin_lookup(&Encoded::from_bytes(member))),
             _ => None,
         }
     }
@@ -372,7 +376,7 @@ impl Set {
     pub fn allocation_count(&self) -> usize {
         match &self.repr {
             Repr::Integers(_) | Repr::Compact(_) => 1,
-            Repr::Table(big) => big.allocation_count(),
+            Repr::Table(large) => large.allocation_count(),
         }
     }
 
@@ -389,7 +393,9 @@ impl Set {
                     self.make_table(Encoding::Intset, limits.seed);
                 }
             }
-            Encoding::Intset if fits_compact && self.longest() <= limits.value_bytes_max => {
+            Encoding::Intset
+                if fits_compact && self.longest_member_len() <= limits.value_bytes_max =>
+            {
                 self.make_compact();
             }
             Encoding::Listpack if fits_compact => {}
@@ -398,7 +404,7 @@ impl Set {
     }
 
     /// The length of the longest member of an integer set in decimal digits.
-    fn longest(&self) -> usize {
+    fn longest_member_len(&self) -> usize {
         self.iter().map(Element::len).max().unwrap_or(0)
     }
 
@@ -411,14 +417,14 @@ impl Set {
     }
 
     fn make_table(&mut self, reported: Encoding, seed: [u8; 16]) {
-        if let Repr::Table(big) = &mut self.repr {
-            big.encoding = reported;
+        if let Repr::Table(large) = &mut self.repr {
+            large.encoding = reported;
             return;
         }
-        let mut big = SetTable::new(seed, reported);
+        let mut large = SetTable::new(seed, reported);
         for member in self.iter() {
-            big.table.push(&[Encoded::new(member)]);
+            large.table.push(&[Encoded::new(member)]);
         }
-        self.repr = Repr::Table(Box::new(big));
+        self.repr = Repr::Table(Box::new(large));
     }
 }

@@ -34,12 +34,12 @@ fn text() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-fn step(text_share: u32) -> impl Strategy<Value = Step> {
-    let member = move || prop_oneof![100 => integer(), text_share => text()];
+fn step(text_weight: u32) -> impl Strategy<Value = Step> {
+    let member = move || prop_oneof![100 => integer(), text_weight => text()];
     prop_oneof![
         6 => member().prop_map(Step::Insert),
         2 => member().prop_map(Step::Remove),
-        2 => any::<prop::sample::Index>().prop_map(|at| Step::RemoveAt(at.index(1 << 20))),
+        2 => any::<prop::sample::Index>().prop_map(|index| Step::RemoveAt(index.index(1 << 20))),
     ]
 }
 
@@ -51,22 +51,22 @@ fn apply(set: &mut Set, model: &mut Vec<Vec<u8>>, step: Step) {
     match step {
         Step::Insert(member) => {
             let new = !model.contains(&member);
-            assert_eq!(set.insert(Element::of(&member), &limits()), new);
+            assert_eq!(set.insert(Element::from_bytes(&member), &limits()), new);
             if new {
                 model.push(member);
             }
         }
         Step::Remove(member) => {
-            let at = model.iter().position(|found| *found == member);
-            assert_eq!(set.remove(&member), at.is_some());
-            if let Some(at) = at {
-                model.swap_remove(at);
+            let index = model.iter().position(|found| *found == member);
+            assert_eq!(set.remove(&member), index.is_some());
+            if let Some(index) = index {
+                model.swap_remove(index);
             }
         }
-        Step::RemoveAt(at) if !model.is_empty() => {
-            let at = at % model.len();
-            model.swap_remove(at);
-            set.swap_remove(at);
+        Step::RemoveAt(index) if !model.is_empty() => {
+            let index = index % model.len();
+            model.swap_remove(index);
+            set.swap_remove(index);
         }
         Step::RemoveAt(_) => {}
     }
@@ -84,20 +84,20 @@ proptest! {
         ],
     ) {
         let (mut set, mut model) = (Set::default(), Vec::new());
-        let mut image = (set.snapshot_copy(), model.clone());
-        for (nth, step) in steps.into_iter().enumerate() {
-            if nth % 70 == 69 {
-                prop_assert_eq!(members(&image.0), image.1);
-                image = (set.snapshot_copy(), model.clone());
+        let mut snapshot = (set.snapshot_copy(), model.clone());
+        for (i, step) in steps.into_iter().enumerate() {
+            if i % 70 == 69 {
+                prop_assert_eq!(members(&snapshot.0), snapshot.1);
+                snapshot = (set.snapshot_copy(), model.clone());
             }
             apply(&mut set, &mut model, step);
             prop_assert_eq!(set.len(), model.len());
         }
-        prop_assert_eq!(members(&image.0), image.1);
+        prop_assert_eq!(members(&snapshot.0), snapshot.1);
         prop_assert_eq!(members(&set), model.clone());
-        for (at, member) in model.iter().enumerate() {
+        for (index, member) in model.iter().enumerate() {
             prop_assert!(set.contains(member));
-            prop_assert_eq!(set.member(at), Element::of(member));
+            prop_assert_eq!(set.member(index), Element::from_bytes(member));
         }
         let mut rebuilt = Set::default();
         for member in set.iter() {
@@ -113,8 +113,8 @@ proptest! {
 fn limits_determine_encoding() {
     let numbers = |n: usize| (0..n).map(|n| format!("{n}")).collect::<Vec<_>>();
     let texts = |n: usize| (0..n).map(|n| format!("t{n}")).collect::<Vec<_>>();
-    let and = |mut all: Vec<alloc::string::String>, more: &str| {
-        all.push(more.into());
+    let with_extra = |mut all: Vec<alloc::string::String>, extra: &str| {
+        all.push(extra.into());
         all
     };
     for (members, expected) in [
@@ -122,15 +122,15 @@ fn limits_determine_encoding() {
         (numbers(65), Encoding::Hashtable),
         (texts(32), Encoding::Listpack),
         (texts(33), Encoding::Hashtable),
-        (and(numbers(31), "x"), Encoding::Listpack),
-        (and(numbers(32), "x"), Encoding::Hashtable),
-        (and(numbers(3), "seventeen bytes!!"), Encoding::Hashtable),
-        (and(numbers(3), "sixteen bytes!!!"), Encoding::Listpack),
-        (and(alloc::vec!["-1234567890123456".into()], "x"), Encoding::Hashtable),
+        (with_extra(numbers(31), "x"), Encoding::Listpack),
+        (with_extra(numbers(32), "x"), Encoding::Hashtable),
+        (with_extra(numbers(3), "seventeen bytes!!"), Encoding::Hashtable),
+        (with_extra(numbers(3), "sixteen bytes!!!"), Encoding::Listpack),
+        (with_extra(alloc::vec!["-1234567890123456".into()], "x"), Encoding::Hashtable),
     ] {
         let mut set = Set::default();
         for member in &members {
-            set.insert(Element::of(member.as_bytes()), &limits());
+            set.insert(Element::from_bytes(member.as_bytes()), &limits());
         }
         assert_eq!(set.encoding(), expected, "{members:?}");
         assert_eq!(set.len(), members.len());
@@ -172,9 +172,9 @@ fn member_ttls_follow_their_members() {
         set.set_deadline(format!("{n}").as_bytes(), *deadline, [3; 16]);
     }
     assert_eq!((set.earliest_ms(), set.encoding()), (Some(1), Encoding::Hashtable));
-    for at in [7, 0, 150, 196, 31] {
-        set.swap_remove(at);
-        model.swap_remove(at);
+    for index in [7, 0, 150, 196, 31] {
+        set.swap_remove(index);
+        model.swap_remove(index);
     }
     let records = |model: &[(i64, Option<u64>)]| -> Vec<_> {
         model.iter().map(|(n, deadline)| (Element::Integer(*n), *deadline)).collect()
@@ -185,18 +185,18 @@ fn member_ttls_follow_their_members() {
         records(&model).into_iter().filter(move |(_, at_ms)| is_live(*at_ms)).map(|(n, _)| n)
     };
     for now in [0, 1, 25, 50] {
-        let seen = set.at(now);
-        let all: Vec<_> = live(now).collect();
-        assert_eq!((seen.len(), seen.is_empty()), (all.len(), false));
-        assert!(seen.iter().eq(all.iter().copied()));
-        assert!(seen.between(0..set.len()).eq(all.iter().copied()));
-        assert!(seen.at([5, 0].into_iter()).eq([all[5], all[0]]));
-        assert!(all.iter().all(|member| seen.contains_element(*member)));
+        let view = set.at(now);
+        let expected: Vec<_> = live(now).collect();
+        assert_eq!((view.len(), view.is_empty()), (expected.len(), false));
+        assert!(view.iter().eq(expected.iter().copied()));
+        assert!(view.between(0..set.len()).eq(expected.iter().copied()));
+        assert!(view.at([5, 0].into_iter()).eq([expected[5], expected[0]]));
+        assert!(expected.iter().all(|member| view.contains_element(*member)));
     }
-    let left = live(25).count();
+    let remaining = live(25).count();
     assert_eq!(set.remove_expired(25, 10), 10);
     set.remove_expired(25, usize::MAX);
-    assert_eq!(set.len(), left);
+    assert_eq!(set.len(), remaining);
     set.remove_expired(50, usize::MAX);
     assert!(!set.is_timed(), "no remaining member has a TTL");
 }

@@ -15,7 +15,7 @@ use core::cmp::Ordering;
 use super::tree::SortKey;
 use crate::types::packed::buffer;
 
-const HEADER: usize = 9;
+const HEADER_BYTES: usize = 9;
 
 /// The longest member that this form can hold, in bytes.
 pub const MEMBER_MAX: usize = 255;
@@ -50,50 +50,50 @@ impl Compact {
     }
 
     /// Inserts a new element at its sorted position.
-    pub fn insert(&mut self, position: &SortKey<'_>) {
-        let mut at = 0;
+    pub fn insert(&mut self, sort_key: &SortKey<'_>) {
+        let mut offset = 0;
         for (member, score) in self.iter() {
-            if order(member, score, position) == Ordering::Greater {
+            if compare(member, score, sort_key) == Ordering::Greater {
                 break;
             }
-            at += HEADER + member.len();
+            offset += HEADER_BYTES + member.len();
         }
-        let tail = at..at;
-        let header = position.score.to_le_bytes();
+        let tail = offset..offset;
+        let header = sort_key.score.to_le_bytes();
         let length =
-            u8::try_from(position.member.len()).expect("compact members are at most 255 bytes");
-        let element = header.into_iter().chain([length]).chain(position.member.iter().copied());
+            u8::try_from(sort_key.member.len()).expect("compact members are at most 255 bytes");
+        let element = header.into_iter().chain([length]).chain(sort_key.member.iter().copied());
         self.bytes.splice(tail, element);
         self.len += 1;
     }
 
     /// Preallocates for `members` members of `bytes` bytes in total.
     pub fn reserve(&mut self, members: usize, bytes: usize) {
-        buffer::reserve(&mut self.bytes, members * HEADER + bytes);
+        buffer::reserve(&mut self.bytes, members * HEADER_BYTES + bytes);
     }
 
     /// Appends an element that sorts last.
-    pub fn append(&mut self, position: &SortKey<'_>) {
+    pub fn append(&mut self, sort_key: &SortKey<'_>) {
         let length =
-            u8::try_from(position.member.len()).expect("compact members are at most 255 bytes");
-        buffer::reserve(&mut self.bytes, HEADER + position.member.len());
-        self.bytes.extend_from_slice(&position.score.to_le_bytes());
+            u8::try_from(sort_key.member.len()).expect("compact members are at most 255 bytes");
+        buffer::reserve(&mut self.bytes, HEADER_BYTES + sort_key.member.len());
+        self.bytes.extend_from_slice(&sort_key.score.to_le_bytes());
         self.bytes.push(length);
-        self.bytes.extend_from_slice(position.member);
+        self.bytes.extend_from_slice(sort_key.member);
         self.len += 1;
     }
 
     /// Removes a member and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
-        let mut at = 0;
+        let mut offset = 0;
         for (found, score) in self.iter() {
-            let end = at + HEADER + found.len();
+            let end = offset + HEADER_BYTES + found.len();
             if found == member {
-                self.bytes.drain(at..end);
+                self.bytes.drain(offset..end);
                 self.len -= 1;
                 return Some(score);
             }
-            at = end;
+            offset = end;
         }
         None
     }
@@ -101,7 +101,7 @@ impl Compact {
     /// Removes the elements of ranks `first..end`.
     pub fn remove_ranks(&mut self, first: usize, end: usize) {
         let bytes = |ranks: usize| {
-            self.iter().take(ranks).map(|(member, _)| HEADER + member.len()).sum::<usize>()
+            self.iter().take(ranks).map(|(member, _)| HEADER_BYTES + member.len()).sum::<usize>()
         };
         let range = bytes(first)..bytes(end);
         self.bytes.drain(range);
@@ -114,11 +114,11 @@ impl Compact {
     }
 }
 
-fn order(member: &[u8], score: f64, position: &SortKey<'_>) -> Ordering {
+fn compare(member: &[u8], score: f64, sort_key: &SortKey<'_>) -> Ordering {
     score
-        .partial_cmp(&position.score)
+        .partial_cmp(&sort_key.score)
         .expect("a score is never NaN")
-        .then_with(|| member.cmp(position.member))
+        .then_with(|| member.cmp(sort_key.member))
 }
 
 /// The elements of a small sorted set.

@@ -1,4 +1,4 @@
-//! The members of a big sorted set, and the index by which they are found.
+//! The members of a large sorted set, and the index by which they are found.
 //!
 //! ```text
 //! record   score, 8 bytes │ member
@@ -21,10 +21,10 @@ use crate::types::records::Records;
 use crate::types::segments::Segments;
 
 /// Bytes of a record before the member.
-const SCORE: usize = size_of::<f64>();
+const SCORE_BYTES: usize = size_of::<f64>();
 /// A table is split at this size. It is the capacity of 4096 buckets, so the halves fill their
 /// allocations.
-const TABLE_MAX: usize = 3584;
+const TABLE_LEN_MAX: usize = 3584;
 
 /// Identifies a member while it is in the set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -87,14 +87,14 @@ impl Members {
 
     /// Changes the score of a member.
     pub fn set_score(&mut self, id: MemberId, score: f64) {
-        *self.records.start_mut(id.0 as usize) = score.to_le_bytes();
+        *self.records.prefix_mut(id.0 as usize) = score.to_le_bytes();
     }
 
     /// Finds a member.
     pub fn find(&self, bytes: &[u8]) -> Option<MemberId> {
         let hash = self.hasher.hash(bytes);
         let table = &self.tables[self.table_of(hash)];
-        table.ids.find(in_table(hash), |id| self.bytes(*id) == bytes).copied()
+        table.ids.find(table_hash(hash), |id| self.bytes(*id) == bytes).copied()
     }
 
     /// Adds a member that must not be present.
@@ -102,7 +102,7 @@ impl Members {
         let id = self.store(bytes, score);
         let hash = self.hasher.hash(bytes);
         let mut table = self.table_of(hash);
-        while self.tables[table].ids.len() >= TABLE_MAX && self.tables[table].bits < 16 {
+        while self.tables[table].ids.len() >= TABLE_LEN_MAX && self.tables[table].bits < 16 {
             self.split(table);
             table = self.table_of(hash);
         }
@@ -112,8 +112,8 @@ impl Members {
             self.moved += if ids.len() == ids.capacity() { ids.len() } else { 0 };
         }
         let Members { hasher, records, tables, .. } = self;
-        let rehash = |id: &MemberId| in_table(hash_of(hasher, records, *id));
-        tables[table].ids.insert_unique(in_table(hash), id, rehash);
+        let rehash = |id: &MemberId| table_hash(hash_of(hasher, records, *id));
+        tables[table].ids.insert_unique(table_hash(hash), id, rehash);
         id
     }
 
@@ -121,7 +121,7 @@ impl Members {
     pub fn remove(&mut self, id: MemberId) {
         let hash = hash_of(&self.hasher, &self.records, id);
         let table = self.table_of(hash);
-        let found = self.tables[table].ids.find_entry(in_table(hash), |other| *other == id);
+        let found = self.tables[table].ids.find_entry(table_hash(hash), |other| *other == id);
         found.expect("a stored member is in the index").remove();
         self.records.vacate(id.0 as usize);
         self.free.push(id);
@@ -147,19 +147,19 @@ impl Members {
         let mut from = from;
         loop {
             let table = &self.tables[self.table_of(from)];
-            let mut here: Vec<(u64, MemberId)> = table
+            let mut candidates: Vec<(u64, MemberId)> = table
                 .ids
                 .iter()
                 .map(|id| (hash_of(&self.hasher, &self.records, *id), *id))
                 .filter(|(hash, _)| *hash >= from)
                 .collect();
-            here.sort_unstable_by(|one, other| {
-                one.0.cmp(&other.0).then_with(|| self.bytes(one.1).cmp(self.bytes(other.1)))
+            candidates.sort_unstable_by(|a, b| {
+                a.0.cmp(&b.0).then_with(|| self.bytes(a.1).cmp(self.bytes(b.1)))
             });
-            for (at, (hash, id)) in here.iter().enumerate() {
+            for (i, (hash, id)) in candidates.iter().enumerate() {
                 // Members with the same cursor prefix must be returned together.
-                let is_apart = |other: u64| (other ^ hash) >> CURSOR_OMITTED_BITS != 0;
-                if found.len() >= count && (at == 0 || is_apart(here[at - 1].0)) {
+                let has_other_prefix = |other: u64| (other ^ hash) >> CURSOR_OMITTED_BITS != 0;
+                if found.len() >= count && (i == 0 || has_other_prefix(candidates[i - 1].0)) {
                     return (found, Some(*hash));
                 }
                 found.push(*id);
@@ -178,7 +178,7 @@ impl Members {
     }
 
     fn store(&mut self, bytes: &[u8], score: f64) -> MemberId {
-        let (size, score) = (SCORE + bytes.len(), score.to_le_bytes());
+        let (size, score) = (SCORE_BYTES + bytes.len(), score.to_le_bytes());
         if let Some(id) = self.free.pop() {
             self.records.fill(id.0 as usize, [&score, bytes].concat());
             return id;
@@ -212,13 +212,15 @@ impl Members {
         for id in &self.tables[table].ids {
             let hash = hash_of(hasher, records, *id);
             let half = if high_bits(hash, bits) & 1 == 0 { &mut low } else { &mut high };
-            half.insert_unique(in_table(hash), *id, |id| in_table(hash_of(hasher, records, *id)));
+            half.insert_unique(table_hash(hash), *id, |id| {
+                table_hash(hash_of(hasher, records, *id))
+            });
         }
         let sibling = self.tables.len() as u32;
         self.tables[table] = Table { bits, ids: low };
         self.tables.push(Table { bits, ids: high });
-        for (place, entry) in self.directory.iter_mut().enumerate() {
-            if *entry as usize == table && (place >> (self.bits - bits)) & 1 == 1 {
+        for (index, entry) in self.directory.iter_mut().enumerate() {
+            if *entry as usize == table && (index >> (self.bits - bits)) & 1 == 1 {
                 *entry = sibling;
             }
         }
@@ -227,7 +229,7 @@ impl Members {
 
 #[inline]
 fn bytes_in(records: &Records, id: MemberId) -> &[u8] {
-    &records.get(id.0 as usize)[SCORE..]
+    &records.get(id.0 as usize)[SCORE_BYTES..]
 }
 
 fn hash_of(hasher: &KeyHasher, records: &Records, id: MemberId) -> u64 {
@@ -236,7 +238,7 @@ fn hash_of(hasher: &KeyHasher, records: &Records, id: MemberId) -> u64 {
 
 /// Rotates a hash for use inside a table. hashbrown uses the lowest and the highest seven bits, and
 /// the directory has already consumed the highest.
-fn in_table(hash: u64) -> u64 {
+fn table_hash(hash: u64) -> u64 {
     hash.rotate_left(32)
 }
 
@@ -267,13 +269,13 @@ mod tests {
             let before = members.moved;
             members.insert(format!("member:{n}").as_bytes(), 0.0);
             let moved = members.moved - before;
-            assert!(moved <= 2 * TABLE_MAX, "{moved} entries moved for member {n}");
+            assert!(moved <= 2 * TABLE_LEN_MAX, "{moved} entries moved for member {n}");
         }
         assert!(members.moved > 200_000, "the test observes moves");
-        assert!(members.tables.len() > 200_000 / TABLE_MAX);
+        assert!(members.tables.len() > 200_000 / TABLE_LEN_MAX);
         for n in (0..200_000).step_by(3) {
             let name = format!("member:{n}");
-            members.remove(members.find(name.as_bytes()).expect("it was inserted"));
+            members.remove(members.find(name.as_bytes()).expect("the member was inserted"));
         }
         for n in 0..200_000 {
             let found = members.find(format!("member:{n}").as_bytes());

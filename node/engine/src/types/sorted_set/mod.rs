@@ -6,16 +6,16 @@
 //!
 //! Invariant: a score is never NaN. Callers must reject NaN.
 
-mod big;
 mod compact;
+mod large;
 mod members;
 mod tree;
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use big::{LargeSortedSet, Leftovers};
 use compact::{Compact, MEMBER_MAX};
+use large::{FreedStorage, LargeSortedSet};
 use members::{MemberId, Members};
 use tree::{Element, SortKey};
 
@@ -24,7 +24,7 @@ use crate::settings::Settings;
 use crate::types::Removed;
 
 /// `ZSCAN` returns sets up to this size in one call, as Redis does for its compact encoding.
-const SCAN_AT_ONCE_MAX: usize = 128;
+const SINGLE_SCAN_LEN_MAX: usize = 128;
 
 /// Number of low hash bits that a `ZSCAN` cursor omits.
 const CURSOR_OMITTED_BITS: u32 = 32;
@@ -32,7 +32,7 @@ const CURSOR_OMITTED_BITS: u32 = 32;
 /// The thresholds of the compact encoding, and the hasher for the large one.
 #[derive(Clone, Debug)]
 pub struct Tuning {
-    /// Hashes members of big sets.
+    /// Hashes the members of large sets.
     pub hasher: KeyHasher,
     /// `zset-max-listpack-entries`.
     pub compact_entries: u32,
@@ -59,7 +59,7 @@ pub struct SortedSet {
 #[derive(Clone, Debug)]
 enum Repr {
     Compact(Compact),
-    Big(Box<LargeSortedSet>),
+    Large(Box<LargeSortedSet>),
 }
 
 /// Members removed from a sorted set, for lazy freeing.
@@ -67,9 +67,9 @@ enum Repr {
 #[must_use = "dropping these may be slow; pass them to WriteCx::discard"]
 pub struct RemovedMembers {
     len: usize,
-    leftovers: Leftovers,
+    freed: FreedStorage,
     /// The whole set, if all members were removed.
-    whole: Option<SortedSet>,
+    whole_set: Option<SortedSet>,
 }
 
 impl RemovedMembers {
@@ -84,8 +84,8 @@ impl RemovedMembers {
 
 impl Removed for RemovedMembers {
     fn allocation_count(&self) -> usize {
-        self.leftovers.allocation_count()
-            + self.whole.as_ref().map_or(0, SortedSet::allocation_count)
+        self.freed.allocation_count()
+            + self.whole_set.as_ref().map_or(0, SortedSet::allocation_count)
     }
 }
 
@@ -124,7 +124,7 @@ impl SortedSet {
     pub fn snapshot_copy(&self) -> SortedSet {
         let repr = match &self.repr {
             Repr::Compact(compact) => Repr::Compact(compact.clone()),
-            Repr::Big(big) => Repr::Big(big.snapshot_copy()),
+            Repr::Large(large) => Repr::Large(large.snapshot_copy()),
         };
         SortedSet { repr }
     }
@@ -132,7 +132,7 @@ impl SortedSet {
     pub fn len(&self) -> usize {
         match &self.repr {
             Repr::Compact(compact) => compact.len(),
-            Repr::Big(big) => big.tree.len(),
+            Repr::Large(large) => large.tree.len(),
         }
     }
 
@@ -144,7 +144,7 @@ impl SortedSet {
     pub fn encoding(&self) -> &'static str {
         match self.repr {
             Repr::Compact(_) => "listpack",
-            Repr::Big(_) => "skiplist",
+            Repr::Large(_) => "skiplist",
         }
     }
 
@@ -156,7 +156,7 @@ impl SortedSet {
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         match &self.repr {
             Repr::Compact(compact) => compact.score(member),
-            Repr::Big(big) => big.members.find(member).map(|id| big.members.score(id)),
+            Repr::Large(large) => large.members.find(member).map(|id| large.members.score(id)),
         }
     }
 
@@ -164,17 +164,17 @@ impl SortedSet {
     pub fn insert(&mut self, member: &[u8], score: f64, tuning: &Tuning) -> Option<f64> {
         assert!(!score.is_nan(), "a score is never NaN");
         self.grow_for(member, tuning);
-        let position = SortKey { score, member };
+        let sort_key = SortKey { score, member };
         match &mut self.repr {
             Repr::Compact(compact) => {
                 let old = compact.score(member);
                 if old != Some(score) {
                     compact.remove(member);
-                    compact.insert(&position);
+                    compact.insert(&sort_key);
                 }
                 old
             }
-            Repr::Big(big) => big.insert(&position),
+            Repr::Large(large) => large.insert(&sort_key),
         }
     }
 
@@ -201,7 +201,7 @@ impl SortedSet {
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         match &mut self.repr {
             Repr::Compact(compact) => compact.remove(member),
-            Repr::Big(big) => big.remove(member),
+            Repr::Large(large) => large.remove(member),
         }
     }
 
@@ -209,8 +209,8 @@ impl SortedSet {
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
         match &self.repr {
             Repr::Compact(compact) => compact.iter().position(|(found, _)| found == member),
-            Repr::Big(big) => {
-                let LargeSortedSet { members, tree } = &**big;
+            Repr::Large(large) => {
+                let LargeSortedSet { members, tree } = &**large;
                 let score = members.score(members.find(member)?);
                 Some(tree.rank(&SortKey { score, member }, members))
             }
@@ -219,14 +219,14 @@ impl SortedSet {
 
     /// Returns the rank of the first member for which `before` is false. `before` must be true for
     /// a prefix of the order and false for the rest.
-    pub fn partition_point(&self, mut before: impl FnMut(&[u8], f64) -> bool) -> usize {
+    pub fn partition_point(&self, mut is_before: impl FnMut(&[u8], f64) -> bool) -> usize {
         match &self.repr {
             Repr::Compact(compact) => {
-                compact.iter().take_while(|(member, score)| before(member, *score)).count()
+                compact.iter().take_while(|(member, score)| is_before(member, *score)).count()
             }
-            Repr::Big(big) => {
-                let LargeSortedSet { members, tree } = &**big;
-                tree.partition_point(|Element { score, id }| before(members.bytes(*id), *score))
+            Repr::Large(large) => {
+                let LargeSortedSet { members, tree } = &**large;
+                tree.partition_point(|Element { score, id }| is_before(members.bytes(*id), *score))
             }
         }
     }
@@ -236,11 +236,17 @@ impl SortedSet {
         let count = end.saturating_sub(first);
         match &self.repr {
             Repr::Compact(compact) => {
-                compact.iter().skip(first).take(count).for_each(|(m, s)| visit(m, s));
+                compact
+                    .iter()
+                    .skip(first)
+                    .take(count)
+                    .for_each(|(member, score)| visit(member, score));
             }
-            Repr::Big(big) => {
-                let LargeSortedSet { members, tree } = &**big;
-                tree.ascend(first).take(count).for_each(|e| visit(members.bytes(e.id), e.score));
+            Repr::Large(large) => {
+                let LargeSortedSet { members, tree } = &**large;
+                tree.ascend(first)
+                    .take(count)
+                    .for_each(|element| visit(members.bytes(element.id), element.score));
             }
         }
     }
@@ -248,20 +254,20 @@ impl SortedSet {
     /// Iterates over ranks `first..end`, ascending, without reading the members' bytes until
     /// requested.
     pub fn ranked(&self, first: usize, end: usize) -> impl Iterator<Item = ScoredMember<'_>> {
-        let (small, big) = match &self.repr {
+        let (small, large) = match &self.repr {
             Repr::Compact(compact) => (Some(compact.iter().skip(first)), None),
-            Repr::Big(big) => (None, Some((big.tree.ascend(first), &big.members))),
+            Repr::Large(large) => (None, Some((large.tree.ascend(first), &large.members))),
         };
         let small = small.into_iter().flatten();
         let small =
             small.map(|(member, score)| ScoredMember { score, name: MemberRef::Bytes(member) });
-        let big = big.into_iter().flat_map(|(elements, members)| {
+        let large = large.into_iter().flat_map(|(elements, members)| {
             elements.map(move |Element { score, id }| ScoredMember {
                 score,
                 name: MemberRef::Id(members, id),
             })
         });
-        small.chain(big).take(end.saturating_sub(first))
+        small.chain(large).take(end.saturating_sub(first))
     }
 
     /// Calls `visit` with the members of ranks `first..end`, descending.
@@ -272,12 +278,15 @@ impl SortedSet {
         }
         match &self.repr {
             Repr::Compact(compact) => {
-                compact.descend(end - 1).take(count).for_each(|(m, s)| visit(m, s));
+                compact
+                    .descend(end - 1)
+                    .take(count)
+                    .for_each(|(member, score)| visit(member, score));
             }
-            Repr::Big(big) => {
-                let LargeSortedSet { members, tree } = &**big;
-                let down = tree.descend(end - 1).take(count);
-                down.for_each(|e| visit(members.bytes(e.id), e.score));
+            Repr::Large(large) => {
+                let LargeSortedSet { members, tree } = &**large;
+                let descending = tree.descend(end - 1).take(count);
+                descending.for_each(|element| visit(members.bytes(element.id), element.score));
             }
         }
     }
@@ -286,8 +295,8 @@ impl SortedSet {
     pub fn select(&self, rank: usize) -> Option<(&[u8], f64)> {
         match &self.repr {
             Repr::Compact(compact) => compact.iter().nth(rank),
-            Repr::Big(big) => {
-                let LargeSortedSet { members, tree } = &**big;
+            Repr::Large(large) => {
+                let LargeSortedSet { members, tree } = &**large;
                 let element = tree.ascend(rank).next()?;
                 Some((members.bytes(element.id), element.score))
             }
@@ -302,12 +311,12 @@ impl SortedSet {
         }
         removed.len = end - first;
         if removed.len == self.len() {
-            removed.whole = Some(core::mem::take(self));
+            removed.whole_set = Some(core::mem::take(self));
             return removed;
         }
         match &mut self.repr {
             Repr::Compact(compact) => compact.remove_ranks(first, end),
-            Repr::Big(big) => removed.leftovers = big.remove_ranks(first, end),
+            Repr::Large(large) => removed.freed = large.remove_ranks(first, end),
         }
         removed
     }
@@ -325,7 +334,7 @@ impl SortedSet {
         hasher: &KeyHasher,
         mut visit: impl FnMut(&[u8], f64),
     ) -> u64 {
-        if cursor == 0 && self.len() <= SCAN_AT_ONCE_MAX {
+        if cursor == 0 && self.len() <= SINGLE_SCAN_LEN_MAX {
             self.ascend(0, self.len(), visit);
             return 0;
         }
@@ -339,8 +348,8 @@ impl SortedSet {
                 found.iter().for_each(|(_, member, score)| visit(member, *score));
                 0
             }
-            Repr::Big(big) => {
-                let members = &big.members;
+            Repr::Large(large) => {
+                let members = &large.members;
                 let (ids, next) = members.scan(from, count);
                 ids.iter().for_each(|id| visit(members.bytes(*id), members.score(*id)));
                 next.map_or(0, |hash| hash >> CURSOR_OMITTED_BITS)
@@ -353,7 +362,7 @@ impl SortedSet {
         size_of::<SortedSet>()
             + match &self.repr {
                 Repr::Compact(compact) => compact.memory_bytes(),
-                Repr::Big(big) => big.memory_bytes(),
+                Repr::Large(large) => large.memory_bytes(),
             }
     }
 
@@ -361,7 +370,7 @@ impl SortedSet {
     pub fn allocation_count(&self) -> usize {
         match &self.repr {
             Repr::Compact(_) => 1,
-            Repr::Big(big) => big.allocation_count(),
+            Repr::Large(large) => large.allocation_count(),
         }
     }
 
@@ -373,11 +382,11 @@ impl SortedSet {
         if member.len() <= longest && (!full || compact.score(member).is_some()) {
             return;
         }
-        let mut big = LargeSortedSet::new(tuning.hasher.clone());
+        let mut large = LargeSortedSet::new(tuning.hasher.clone());
         for (member, score) in compact.iter() {
-            big.insert(&SortKey { score, member });
+            large.insert(&SortKey { score, member });
         }
-        self.repr = Repr::Big(big);
+        self.repr = Repr::Large(large);
     }
 }
 

@@ -23,8 +23,8 @@ fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         8 => (0u16..600, any::<i8>()).prop_map(|(member, score)| Op::Insert(member, score)),
         3 => (0u16..600).prop_map(Op::Remove),
-        1 => (0usize..300, 0usize..20).prop_map(|(at, count)| Op::RemoveRanks(at, at + count)),
-        1 => (0usize..300, 0usize..300).prop_map(|(at, count)| Op::RemoveRanks(at, at + count)),
+        1 => (0usize..300, 0usize..20).prop_map(|(index, count)| Op::RemoveRanks(index, index + count)),
+        1 => (0usize..300, 0usize..300).prop_map(|(index, count)| Op::RemoveRanks(index, index + count)),
     ]
 }
 
@@ -34,13 +34,13 @@ type Model = Vec<(f64, String)>;
 /// Checks the order of iteration in both directions.
 fn check_order(set: &SortedSet, model: &Model) {
     assert_eq!(set.len(), model.len());
-    let (mut up, mut down) = (Vec::new(), Vec::new());
-    set.ascend(0, model.len(), |member, score| up.push((score, member.to_vec())));
-    set.descend(0, model.len(), |member, score| down.push((score, member.to_vec())));
-    down.reverse();
-    let want: Vec<_> = model.iter().map(|(s, m)| (*s, m.clone().into_bytes())).collect();
-    assert_eq!(up, want);
-    assert_eq!(down, want);
+    let (mut ascending, mut descending) = (Vec::new(), Vec::new());
+    set.ascend(0, model.len(), |member, score| ascending.push((score, member.to_vec())));
+    set.descend(0, model.len(), |member, score| descending.push((score, member.to_vec())));
+    descending.reverse();
+    let expected: Vec<_> = model.iter().map(|(s, m)| (*s, m.clone().into_bytes())).collect();
+    assert_eq!(ascending, expected);
+    assert_eq!(descending, expected);
 }
 
 fn check(set: &SortedSet, model: &Model) {
@@ -63,17 +63,17 @@ proptest! {
         let tuning = tuning(compact);
         let mut set = SortedSet::default();
         let mut model = Model::new();
-        let mut image = (set.snapshot_copy(), model.clone());
-        for (nth, op) in ops.into_iter().enumerate() {
-            if nth % 100 == 99 {
-                check_order(&image.0, &image.1);
-                image = (set.snapshot_copy(), model.clone());
+        let mut snapshot = (set.snapshot_copy(), model.clone());
+        for (i, op) in ops.into_iter().enumerate() {
+            if i % 100 == 99 {
+                check_order(&snapshot.0, &snapshot.1);
+                snapshot = (set.snapshot_copy(), model.clone());
             }
             match op {
                 Op::Insert(member, score) => {
                     let (member, score) = (format!("m{member}"), f64::from(score));
                     let old = model.iter().position(|(_, m)| *m == member);
-                    let old = old.map(|at| model.remove(at).0);
+                    let old = old.map(|index| model.remove(index).0);
                     prop_assert_eq!(set.insert(member.as_bytes(), score, &tuning), old);
                     model.push((score, member));
                     model.sort_by(|a, b| a.0.total_cmp(&b.0).then_with(|| a.1.cmp(&b.1)));
@@ -81,7 +81,7 @@ proptest! {
                 Op::Remove(member) => {
                     let member = format!("m{member}");
                     let old = model.iter().position(|(_, m)| *m == member);
-                    let old = old.map(|at| model.remove(at).0);
+                    let old = old.map(|index| model.remove(index).0);
                     prop_assert_eq!(set.remove(member.as_bytes()), old);
                 }
                 Op::RemoveRanks(first, end) => {
@@ -92,7 +92,7 @@ proptest! {
                 }
             }
         }
-        check_order(&image.0, &image.1);
+        check_order(&snapshot.0, &snapshot.1);
         check(&set, &model);
     }
 }
@@ -113,7 +113,7 @@ fn scan_visits_every_stable_member_during_changes() {
             break;
         }
         assert!(cursor < 1 << 53, "the cursor must be exact as a double");
-        // The first thousand stay; others come and go.
+        // The first thousand members stay; others are added and removed.
         set.remove(name(1000 + step).as_bytes());
         set.insert(name(100_000 + step).as_bytes(), 1.0, &tuning);
         step += 1;
@@ -126,11 +126,11 @@ fn scan_visits_every_stable_member_during_changes() {
 
 #[test]
 fn scan_order_is_independent_of_encoding() {
-    let (mut small, mut big) = (SortedSet::default(), SortedSet::default());
+    let (mut small, mut large) = (SortedSet::default(), SortedSet::default());
     for n in 0..100 {
         let member = format!("{n}");
         small.insert(member.as_bytes(), 1.0, &tuning(128));
-        big.insert(member.as_bytes(), 1.0, &tuning(0));
+        large.insert(member.as_bytes(), 1.0, &tuning(0));
     }
     let walk = |set: &SortedSet| {
         let mut visited = Vec::new();
@@ -140,15 +140,15 @@ fn scan_order_is_independent_of_encoding() {
         );
         visited
     };
-    assert_ne!(small.encoding(), big.encoding());
-    assert_eq!(walk(&small), walk(&big));
+    assert_ne!(small.encoding(), large.encoding());
+    assert_eq!(walk(&small), walk(&large));
 }
 
 #[test]
 fn shrunken_set_releases_memory() {
     let tuning = tuning(16);
-    let (mut one_by_one, mut at_once) = (SortedSet::default(), SortedSet::default());
-    for set in [&mut one_by_one, &mut at_once] {
+    let (mut one_by_one, mut by_range) = (SortedSet::default(), SortedSet::default());
+    for set in [&mut one_by_one, &mut by_range] {
         (0..20_000).for_each(|n| {
             set.insert(format!("member:{n:05}").as_bytes(), f64::from(n), &tuning);
         });
@@ -157,9 +157,9 @@ fn shrunken_set_releases_memory() {
     for n in 0..19_990 {
         assert_eq!(one_by_one.remove(format!("member:{n:05}").as_bytes()), Some(f64::from(n)));
     }
-    drop(at_once.remove_ranks(0, 19_990));
+    drop(by_range.remove_ranks(0, 19_990));
     let model: Model = (19_990..20_000).map(|n| (f64::from(n), format!("member:{n}"))).collect();
-    for set in [&one_by_one, &at_once] {
+    for set in [&one_by_one, &by_range] {
         check(set, &model);
         assert!(set.memory_bytes() < 20_000, "{} bytes for ten members", set.memory_bytes());
     }

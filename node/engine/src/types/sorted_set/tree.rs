@@ -66,7 +66,7 @@ pub struct Inner {
 
 #[derive(Clone, Debug)]
 struct Child {
-    least: Element,
+    min: Element,
     count: usize,
     node: Node,
 }
@@ -82,36 +82,36 @@ impl Leaf {
         Leaf { len: 0, scores: [0.0; LEAF_MAX], ids: [MemberId::default(); LEAF_MAX] }
     }
 
-    fn element(&self, at: usize) -> Element {
-        Element { score: self.scores[at], id: self.ids[at] }
+    fn element(&self, index: usize) -> Element {
+        Element { score: self.scores[index], id: self.ids[index] }
     }
 
-    /// Returns the index of the first element that is not less than `position`.
-    fn lower_bound(&self, position: &SortKey<'_>, members: &Members) -> usize {
-        let below = self.scores[..self.len].partition_point(|score| *score < position.score);
-        let mut at = below;
+    /// Returns the index of the first element that is not less than `key`.
+    fn lower_bound(&self, key: &SortKey<'_>, members: &Members) -> usize {
+        let below = self.scores[..self.len].partition_point(|score| *score < key.score);
+        let mut index = below;
         let mut end = self.len;
-        while at < end {
-            let middle = at.midpoint(end);
-            if compare(&self.element(middle), position, members) == Ordering::Less {
-                at = middle + 1;
+        while index < end {
+            let middle = index.midpoint(end);
+            if compare(&self.element(middle), key, members) == Ordering::Less {
+                index = middle + 1;
             } else {
                 end = middle;
             }
         }
-        at
+        index
     }
 
-    fn insert(&mut self, at: usize, element: Element) {
-        self.scores.copy_within(at..self.len, at + 1);
-        self.ids.copy_within(at..self.len, at + 1);
-        self.scores[at] = element.score;
-        self.ids[at] = element.id;
+    fn insert(&mut self, index: usize, element: Element) {
+        self.scores.copy_within(index..self.len, index + 1);
+        self.ids.copy_within(index..self.len, index + 1);
+        self.scores[index] = element.score;
+        self.ids[index] = element.id;
         self.len += 1;
     }
 
-    fn remove(&mut self, at: usize) {
-        self.remove_between(at, at + 1);
+    fn remove(&mut self, index: usize) {
+        self.remove_between(index, index + 1);
     }
 
     fn remove_between(&mut self, first: usize, end: usize) {
@@ -120,13 +120,13 @@ impl Leaf {
         self.len -= end - first;
     }
 
-    /// Moves the elements from `at` on into a new leaf.
-    fn split_off(&mut self, at: usize) -> Leaf {
+    /// Moves the elements from `index` on into a new leaf.
+    fn split_off(&mut self, index: usize) -> Leaf {
         let mut right = Leaf::empty();
-        right.len = self.len - at;
-        right.scores[..right.len].copy_from_slice(&self.scores[at..self.len]);
-        right.ids[..right.len].copy_from_slice(&self.ids[at..self.len]);
-        self.len = at;
+        right.len = self.len - index;
+        right.scores[..right.len].copy_from_slice(&self.scores[index..self.len]);
+        right.ids[..right.len].copy_from_slice(&self.ids[index..self.len]);
+        self.len = index;
         right
     }
 
@@ -145,10 +145,10 @@ impl Node {
         }
     }
 
-    fn least(&self) -> Element {
+    fn min_element(&self) -> Element {
         match self {
             Node::Leaf(leaf) => leaf.element(0),
-            Node::Inner(inner) => inner.children[0].least,
+            Node::Inner(inner) => inner.children[0].min,
         }
     }
 
@@ -177,89 +177,91 @@ impl Node {
     }
 
     /// Inserts, and returns the right half if the node had to be split.
-    fn insert(&mut self, position: &SortKey<'_>, id: MemberId, members: &Members) -> Option<Node> {
+    fn insert(&mut self, key: &SortKey<'_>, id: MemberId, members: &Members) -> Option<Node> {
         match self {
             Node::Leaf(leaf) => {
                 let leaf = Arc::make_mut(leaf);
-                let at = leaf.lower_bound(position, members);
-                let element = Element { score: position.score, id };
+                let index = leaf.lower_bound(key, members);
+                let element = Element { score: key.score, id };
                 if leaf.len < LEAF_MAX {
-                    leaf.insert(at, element);
+                    leaf.insert(index, element);
                     return None;
                 }
                 // Split unevenly for ascending insertion, the common case, so that leaves stay
                 // full.
-                let cut = if at == LEAF_MAX { LEAF_MAX - 4 } else { LEAF_MAX / 2 };
-                let mut right = leaf.split_off(cut);
-                if at <= cut {
-                    leaf.insert(at, element)
+                let split_index = if index == LEAF_MAX { LEAF_MAX - 4 } else { LEAF_MAX / 2 };
+                let mut right = leaf.split_off(split_index);
+                if index <= split_index {
+                    leaf.insert(index, element)
                 } else {
-                    right.insert(at - cut, element)
+                    right.insert(index - split_index, element)
                 }
                 Some(Node::Leaf(Arc::new(right)))
             }
-            Node::Inner(inner) => Arc::make_mut(inner).insert(position, id, members),
+            Node::Inner(inner) => Arc::make_mut(inner).insert(key, id, members),
         }
     }
 }
 
 impl Inner {
-    /// The child that holds, or should hold, `position`.
-    fn child_of(&self, position: &SortKey<'_>, members: &Members) -> usize {
+    /// The child that holds, or should hold, `key`.
+    fn child_of(&self, key: &SortKey<'_>, members: &Members) -> usize {
         let after = self
             .children
-            .partition_point(|child| compare(&child.least, position, members) != Ordering::Greater);
+            .partition_point(|child| compare(&child.min, key, members) != Ordering::Greater);
         after.saturating_sub(1)
     }
 
-    fn insert(&mut self, position: &SortKey<'_>, id: MemberId, members: &Members) -> Option<Node> {
-        let at = self.child_of(position, members);
-        let child = &mut self.children[at];
-        let split = child.node.insert(position, id, members);
-        child.least = child.node.least();
+    fn insert(&mut self, key: &SortKey<'_>, id: MemberId, members: &Members) -> Option<Node> {
+        let index = self.child_of(key, members);
+        let child = &mut self.children[index];
+        let split = child.node.insert(key, id, members);
+        child.min = child.node.min_element();
         let Some(right) = split else {
             child.count += 1;
             return None;
         };
         child.count = child.node.count();
-        self.children.insert(at + 1, Child::of(right));
+        self.children.insert(index + 1, Child::new(right));
         if self.children.len() <= FANOUT_MAX {
             return None;
         }
-        let cut = if at + 2 == self.children.len() { FANOUT_MAX - 2 } else { FANOUT_MAX / 2 };
-        let children = self.children.split_off(cut);
+        let split_index =
+            if index + 2 == self.children.len() { FANOUT_MAX - 2 } else { FANOUT_MAX / 2 };
+        let children = self.children.split_off(split_index);
         Some(Node::Inner(Arc::new(Inner { children })))
     }
 
     fn remove_ranks(&mut self, first: usize, end: usize, removed: &mut Vec<Node>) {
-        let (mut before, mut emptied) = (0, 0..0);
-        for (at, child) in self.children.iter_mut().enumerate() {
-            let place = |rank: usize| rank.clamp(before, before + child.count) - before;
-            let (from, to) = (place(first), place(end));
-            before += child.count;
+        let (mut offset, mut emptied) = (0, 0..0);
+        for (index, child) in self.children.iter_mut().enumerate() {
+            let local_rank = |rank: usize| rank.clamp(offset, offset + child.count) - offset;
+            let (from, to) = (local_rank(first), local_rank(end));
+            offset += child.count;
             if to - from == child.count {
-                emptied = if emptied.is_empty() { at..at + 1 } else { emptied.start..at + 1 };
+                emptied =
+                    if emptied.is_empty() { index..index + 1 } else { emptied.start..index + 1 };
             } else if from < to {
                 child.node.remove_ranks(from, to, removed);
                 child.count -= to - from;
-                child.least = child.node.least();
+                child.min = child.node.min_element();
             }
         }
-        let seam = emptied.start;
+        let boundary = emptied.start;
         removed.extend(self.children.drain(emptied).map(|child| child.node));
-        for at in [seam + 1, seam, seam.saturating_sub(1)] {
-            if at < self.children.len() {
-                self.merge_if_underfull(at);
+        for index in [boundary + 1, boundary, boundary.saturating_sub(1)] {
+            if index < self.children.len() {
+                self.merge_if_underfull(index);
             }
         }
     }
 
     /// Merges an underfull child with a neighbor if they fit in one node.
-    fn merge_if_underfull(&mut self, at: usize) {
-        if !self.children[at].node.is_underfull() || self.children.len() == 1 {
+    fn merge_if_underfull(&mut self, index: usize) {
+        if !self.children[index].node.is_underfull() || self.children.len() == 1 {
             return;
         }
-        let left = at.saturating_sub(1);
+        let left = index.saturating_sub(1);
         let max_width = match self.children[left].node {
             Node::Leaf(_) => LEAF_MAX,
             Node::Inner(_) => FANOUT_MAX,
@@ -268,24 +270,24 @@ impl Inner {
             return;
         }
         let right = self.children.remove(left + 1);
-        let into = &mut self.children[left];
-        match (&mut into.node, right.node) {
-            (Node::Leaf(into), Node::Leaf(right)) => Arc::make_mut(into).append(&right),
-            (Node::Inner(into), Node::Inner(right)) => {
-                Arc::make_mut(into).children.extend(Arc::unwrap_or_clone(right).children);
+        let target = &mut self.children[left];
+        match (&mut target.node, right.node) {
+            (Node::Leaf(target), Node::Leaf(right)) => Arc::make_mut(target).append(&right),
+            (Node::Inner(target), Node::Inner(right)) => {
+                Arc::make_mut(target).children.extend(Arc::unwrap_or_clone(right).children);
             }
             _ => unreachable!("all leaves of a tree lie at the same depth"),
         }
-        into.count += right.count;
-        if into.count > 0 {
-            into.least = into.node.least();
+        target.count += right.count;
+        if target.count > 0 {
+            target.min = target.node.min_element();
         }
     }
 }
 
 impl Child {
-    fn of(node: Node) -> Child {
-        Child { least: node.least(), count: node.count(), node }
+    fn new(node: Node) -> Child {
+        Child { min: node.min_element(), count: node.count(), node }
     }
 }
 
@@ -295,18 +297,18 @@ impl Tree {
     }
 
     /// Inserts an element that must not be present.
-    pub fn insert(&mut self, position: &SortKey<'_>, id: MemberId, members: &Members) {
-        if let Some(right) = self.root.insert(position, id, members) {
+    pub fn insert(&mut self, key: &SortKey<'_>, id: MemberId, members: &Members) {
+        if let Some(right) = self.root.insert(key, id, members) {
             let left = core::mem::take(&mut self.root);
             let mut children = Vec::with_capacity(FANOUT_MAX + 1);
-            children.extend([Child::of(left), Child::of(right)]);
+            children.extend([Child::new(left), Child::new(right)]);
             self.root = Node::Inner(Arc::new(Inner { children }));
         }
     }
 
     /// Removes an element that must be present.
-    pub fn remove(&mut self, position: &SortKey<'_>, members: &Members) {
-        remove_from(&mut self.root, position, members);
+    pub fn remove(&mut self, key: &SortKey<'_>, members: &Members) {
+        remove_from(&mut self.root, key, members);
         self.collapse_root();
     }
 
@@ -323,73 +325,77 @@ impl Tree {
         while let Node::Inner(inner) = &mut self.root
             && inner.children.len() == 1
         {
-            self.root = Arc::make_mut(inner).children.pop().expect("it has one child").node;
+            self.root = Arc::make_mut(inner).children.pop().expect("the root has one child").node;
         }
     }
 
-    /// Returns the rank of the first element for which `before` is false. `before` must be true for
-    /// a prefix of the order and false for the rest.
-    pub fn partition_point(&self, mut before: impl FnMut(&Element) -> bool) -> usize {
+    /// Returns the rank of the first element for which `is_before` is false. `is_before` must be
+    /// true for a prefix of the order and false for the rest.
+    pub fn partition_point(&self, mut is_before: impl FnMut(&Element) -> bool) -> usize {
         let mut rank = 0;
         let mut node = &self.root;
         loop {
             match node {
                 Node::Leaf(leaf) => {
-                    let (mut at, mut end) = (0, leaf.len);
-                    while at < end {
-                        let middle = at.midpoint(end);
-                        if before(&leaf.element(middle)) {
-                            at = middle + 1;
+                    let (mut index, mut end) = (0, leaf.len);
+                    while index < end {
+                        let middle = index.midpoint(end);
+                        if is_before(&leaf.element(middle)) {
+                            index = middle + 1;
                         } else {
                             end = middle;
                         }
                     }
-                    return rank + at;
+                    return rank + index;
                 }
                 Node::Inner(inner) => {
-                    let after = inner.children.partition_point(|child| before(&child.least));
-                    let at = after.saturating_sub(1);
-                    rank += inner.children[..at].iter().map(|child| child.count).sum::<usize>();
-                    node = &inner.children[at].node;
+                    let after = inner.children.partition_point(|child| is_before(&child.min));
+                    let index = after.saturating_sub(1);
+                    rank += inner.children[..index].iter().map(|child| child.count).sum::<usize>();
+                    node = &inner.children[index].node;
                 }
             }
         }
     }
 
     /// Returns the rank of an element that is present.
-    pub fn rank(&self, position: &SortKey<'_>, members: &Members) -> usize {
-        self.partition_point(|element| compare(element, position, members) == Ordering::Less)
+    pub fn rank(&self, key: &SortKey<'_>, members: &Members) -> usize {
+        self.partition_point(|element| compare(element, key, members) == Ordering::Less)
     }
 
     /// The elements from `rank` on, ascending.
     pub fn ascend(&self, rank: usize) -> Ascend<'_> {
-        let mut walk = Ascend { path: Vec::new(), leaf: None };
-        walk.descend(&self.root, rank);
-        walk
+        let mut iter = Ascend { path: Vec::new(), leaf: None };
+        iter.descend(&self.root, rank);
+        iter
     }
 
     /// The elements from `rank` down, descending; nothing if `rank` is beyond the end.
     pub fn descend(&self, rank: usize) -> Descend<'_> {
-        let mut walk = Descend { path: Vec::new(), leaf: None };
+        let mut iter = Descend { path: Vec::new(), leaf: None };
         if rank < self.len() {
-            walk.descend(&self.root, rank);
+            iter.descend(&self.root, rank);
         }
-        walk
+        iter
     }
 
     /// Approximate size in bytes.
     pub fn memory_bytes(&self) -> usize {
-        fn below(node: &Node) -> usize {
+        fn subtree_bytes(node: &Node) -> usize {
             match node {
                 Node::Leaf(_) => size_of::<Leaf>(),
                 Node::Inner(inner) => {
                     size_of::<Inner>()
                         + inner.children.capacity() * size_of::<Child>()
-                        + inner.children.iter().map(|child| below(&child.node)).sum::<usize>()
+                        + inner
+                            .children
+                            .iter()
+                            .map(|child| subtree_bytes(&child.node))
+                            .sum::<usize>()
                 }
             }
         }
-        below(&self.root)
+        subtree_bytes(&self.root)
     }
 }
 
@@ -398,32 +404,32 @@ pub fn allocation_count(elements: usize) -> usize {
     1 + elements / (LEAF_MAX / 2)
 }
 
-fn remove_from(node: &mut Node, position: &SortKey<'_>, members: &Members) {
+fn remove_from(node: &mut Node, key: &SortKey<'_>, members: &Members) {
     match node {
         Node::Leaf(leaf) => {
-            let at = leaf.lower_bound(position, members);
-            assert!(at < leaf.len, "the element to remove must be present");
-            Arc::make_mut(leaf).remove(at);
+            let index = leaf.lower_bound(key, members);
+            assert!(index < leaf.len, "the element to remove must be present");
+            Arc::make_mut(leaf).remove(index);
         }
         Node::Inner(inner) => {
             let inner = Arc::make_mut(inner);
-            let at = inner.child_of(position, members);
-            let child = &mut inner.children[at];
-            remove_from(&mut child.node, position, members);
+            let index = inner.child_of(key, members);
+            let child = &mut inner.children[index];
+            remove_from(&mut child.node, key, members);
             child.count -= 1;
             if child.count > 0 {
-                child.least = child.node.least();
-                inner.merge_if_underfull(at);
+                child.min = child.node.min_element();
+                inner.merge_if_underfull(index);
             } else {
-                inner.children.remove(at);
+                inner.children.remove(index);
             }
         }
     }
 }
 
-fn compare(element: &Element, position: &SortKey<'_>, members: &Members) -> Ordering {
-    match element.score.partial_cmp(&position.score).expect("a score is never NaN") {
-        Ordering::Equal => members.bytes(element.id).cmp(position.member),
+fn compare(element: &Element, key: &SortKey<'_>, members: &Members) -> Ordering {
+    match element.score.partial_cmp(&key.score).expect("a score is never NaN") {
+        Ordering::Equal => members.bytes(element.id).cmp(key.member),
         other => other,
     }
 }
@@ -443,13 +449,13 @@ impl<'t> Ascend<'t> {
                     return;
                 }
                 Node::Inner(inner) => {
-                    let mut at = 0;
-                    while at + 1 < inner.children.len() && rank >= inner.children[at].count {
-                        rank -= inner.children[at].count;
-                        at += 1;
+                    let mut index = 0;
+                    while index + 1 < inner.children.len() && rank >= inner.children[index].count {
+                        rank -= inner.children[index].count;
+                        index += 1;
                     }
-                    self.path.push(inner.children[at + 1..].iter());
-                    node = &inner.children[at].node;
+                    self.path.push(inner.children[index + 1..].iter());
+                    node = &inner.children[index].node;
                 }
             }
         }
@@ -461,10 +467,10 @@ impl Iterator for Ascend<'_> {
 
     fn next(&mut self) -> Option<Element> {
         loop {
-            if let Some((leaf, at)) = &mut self.leaf {
-                if *at < leaf.len {
-                    *at += 1;
-                    return Some(leaf.element(*at - 1));
+            if let Some((leaf, index)) = &mut self.leaf {
+                if *index < leaf.len {
+                    *index += 1;
+                    return Some(leaf.element(*index - 1));
                 }
                 self.leaf = None;
             }
@@ -494,13 +500,13 @@ impl<'t> Descend<'t> {
                     return;
                 }
                 Node::Inner(inner) => {
-                    let mut at = 0;
-                    while rank >= inner.children[at].count {
-                        rank -= inner.children[at].count;
-                        at += 1;
+                    let mut index = 0;
+                    while rank >= inner.children[index].count {
+                        rank -= inner.children[index].count;
+                        index += 1;
                     }
-                    self.path.push(inner.children[..at].iter());
-                    node = &inner.children[at].node;
+                    self.path.push(inner.children[..index].iter());
+                    node = &inner.children[index].node;
                 }
             }
         }
@@ -512,10 +518,10 @@ impl Iterator for Descend<'_> {
 
     fn next(&mut self) -> Option<Element> {
         loop {
-            if let Some((leaf, left)) = &mut self.leaf {
-                if *left > 0 {
-                    *left -= 1;
-                    return Some(leaf.element(*left));
+            if let Some((leaf, remaining)) = &mut self.leaf {
+                if *remaining > 0 {
+                    *remaining -= 1;
+                    return Some(leaf.element(*remaining));
                 }
                 self.leaf = None;
             }

@@ -32,8 +32,8 @@ impl Clone for ClaimOrder {
 }
 
 impl FromIterator<(ClaimKey, StreamId)> for ClaimOrder {
-    fn from_iter<I: IntoIterator<Item = (ClaimKey, StreamId)>>(all: I) -> Self {
-        ClaimOrder(Some(Box::new(all.into_iter().collect())))
+    fn from_iter<I: IntoIterator<Item = (ClaimKey, StreamId)>>(entries: I) -> Self {
+        ClaimOrder(Some(Box::new(entries.into_iter().collect())))
     }
 }
 
@@ -44,19 +44,19 @@ impl ClaimOrder {
     }
 
     pub fn insert(&mut self, key: ClaimKey, id: StreamId) {
-        if let Some(all) = &mut self.0 {
-            all.insert((key, id));
+        if let Some(index) = &mut self.0 {
+            index.insert((key, id));
         }
     }
 
     pub fn remove(&mut self, key: ClaimKey, id: StreamId) {
-        if let Some(all) = &mut self.0 {
-            all.remove(&(key, id));
+        if let Some(index) = &mut self.0 {
+            index.remove(&(key, id));
         }
     }
 
     pub fn len(&self) -> usize {
-        self.0.as_ref().map_or(0, |all| all.len())
+        self.0.as_ref().map_or(0, |index| index.len())
     }
 
     /// Iterates over the entries last delivered at or before `latest_ms`.
@@ -64,8 +64,8 @@ impl ClaimOrder {
         // Released entries count as delivered at time 0.
         let first =
             if latest_ms < 0 { ClaimKey::Delivered(i64::MIN) } else { ClaimKey::Released(0) };
-        let all = self.0.iter().flat_map(move |all| all.range((first, StreamId::MIN)..));
-        all.copied().take_while(move |(key, _)| *key <= ClaimKey::Delivered(latest_ms))
+        let entries = self.0.iter().flat_map(move |index| index.range((first, StreamId::MIN)..));
+        entries.copied().take_while(move |(key, _)| *key <= ClaimKey::Delivered(latest_ms))
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
 
     fn filled(entries: u64) -> Stream {
         let mut stream = Stream::default();
-        let pair = (Element::of(b"f"), Element::of(b"v"));
+        let pair = (Element::from_bytes(b"f"), Element::from_bytes(b"v"));
         for ms in 1..=entries {
             let limits = StreamLimits::new(&Settings::default());
             stream.push(id(ms), [pair].into_iter(), 2, limits);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     fn group(stream: &mut Stream) -> &mut Group {
-        stream.group_mut(b"g").expect("it was added")
+        stream.group_mut(b"g").expect("the group was added")
     }
 
     #[test]

@@ -21,7 +21,7 @@ const NO_OWNER: u32 = u32::MAX;
 pub const DELIVERIES_MAX: u64 = i64::MAX as u64;
 
 /// Estimated memory of a B-tree relative to the size of its elements.
-const MAP_FACTOR: usize = 2;
+const BTREE_OVERHEAD_FACTOR: usize = 2;
 
 /// A delivered entry that was not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,7 +134,7 @@ impl Group {
 
     /// The consumers, in the order of their names.
     pub fn consumers(&self) -> impl ExactSizeIterator<Item = &Consumer> {
-        self.by_name.values().map(|&slot| self.at(slot))
+        self.by_name.values().map(|&slot| self.consumer_at(slot))
     }
 
     pub fn consumer_count(&self) -> usize {
@@ -142,7 +142,7 @@ impl Group {
     }
 
     pub fn consumer(&self, name: &[u8]) -> Option<&Consumer> {
-        self.by_name.get(name).map(|&slot| self.at(slot))
+        self.by_name.get(name).map(|&slot| self.consumer_at(slot))
     }
 
     pub fn consumer_mut(&mut self, name: &[u8]) -> Option<&mut Consumer> {
@@ -152,7 +152,7 @@ impl Group {
 
     /// Returns the owner of a pending entry, or `None` if it was released.
     pub fn owner(&self, pending: &Pending) -> Option<&Consumer> {
-        (pending.owner != NO_OWNER).then(|| self.at(pending.owner))
+        (pending.owner != NO_OWNER).then(|| self.consumer_at(pending.owner))
     }
 
     /// Iterates over the IDs of the released entries in release order.
@@ -160,7 +160,7 @@ impl Group {
         self.released.order.values().copied()
     }
 
-    fn at(&self, slot: u32) -> &Consumer {
+    fn consumer_at(&self, slot: u32) -> &Consumer {
         self.consumers[slot as usize].as_ref().expect("a slot in use has its consumer")
     }
 
@@ -207,9 +207,9 @@ impl Group {
         self.remove_from_claim_order(id);
         let owner = self.by_name[consumer];
         let pending = Pending { delivered_at_ms: at_ms, deliveries, owner };
-        let before = self.pending.insert(id, pending);
-        if let Some(before) = before.filter(|before| before.owner != owner) {
-            self.disown(id, before.owner);
+        let previous = self.pending.insert(id, pending);
+        if let Some(previous) = previous.filter(|previous| previous.owner != owner) {
+            self.disown(id, previous.owner);
         }
         self.owner_mut(owner).pending.insert(id);
         self.claim_order.insert(ClaimKey::Delivered(at_ms), id);
@@ -219,8 +219,8 @@ impl Group {
     pub fn release(&mut self, id: StreamId, deliveries: u64) {
         self.remove_from_claim_order(id);
         let pending = Pending { delivered_at_ms: 0, deliveries, owner: NO_OWNER };
-        if let Some(before) = self.pending.insert(id, pending) {
-            self.disown(id, before.owner);
+        if let Some(previous) = self.pending.insert(id, pending) {
+            self.disown(id, previous.owner);
         }
         let position = self.released.push(id);
         self.claim_order.insert(ClaimKey::Released(position), id);
@@ -293,11 +293,12 @@ impl Group {
         range: impl RangeBounds<StreamId> + Clone + 'a,
         consumer: Option<&'a Consumer>,
     ) -> impl Iterator<Item = (StreamId, &'a Pending)> {
-        let all = consumer.is_none();
-        let of_group = self.pending.range(range.clone()).take_while(move |_| all);
-        let of_consumer = consumer.into_iter().flat_map(move |c| c.pending.range(range.clone()));
-        let of_consumer = of_consumer.map(|id| (*id, &self.pending[id]));
-        of_group.map(|(id, pending)| (*id, pending)).chain(of_consumer)
+        let includes_all = consumer.is_none();
+        let group_entries = self.pending.range(range.clone()).take_while(move |_| includes_all);
+        let consumer_entries =
+            consumer.into_iter().flat_map(move |c| c.pending.range(range.clone()));
+        let consumer_entries = consumer_entries.map(|id| (*id, &self.pending[id]));
+        group_entries.map(|(id, pending)| (*id, pending)).chain(consumer_entries)
     }
 
     /// Estimates the heap memory used, in bytes.
@@ -308,6 +309,8 @@ impl Group {
         let by_name = self.by_name.len() * size_of::<(Box<[u8]>, u32)>();
         let released = 2 * self.released.order.len() * size_of::<(StreamId, u64)>();
         let order = self.claim_order.len() * size_of::<(ClaimKey, StreamId)>();
-        MAP_FACTOR * (self.pending.len() * pending + by_name + released + order) + slots + names
+        BTREE_OVERHEAD_FACTOR * (self.pending.len() * pending + by_name + released + order)
+            + slots
+            + names
     }
 }

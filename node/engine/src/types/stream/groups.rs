@@ -27,8 +27,8 @@ impl Groups {
     pub fn memory_bytes(&self) -> usize {
         let Some(groups) = &self.0 else { return 0 };
         let names: usize = groups.keys().map(|name| name.len()).sum();
-        let inside: usize = groups.values().map(Group::memory_bytes).sum();
-        names + inside + 2 * groups.len() * size_of::<(Box<[u8]>, Group)>()
+        let group_bytes: usize = groups.values().map(Group::memory_bytes).sum();
+        names + group_bytes + 2 * groups.len() * size_of::<(Box<[u8]>, Group)>()
     }
 }
 
@@ -89,6 +89,6 @@ impl Stream {
     /// Removes an entry from every group's PEL. Returns whether it was pending in any.
     pub fn acknowledge_in_all_groups(&mut self, id: StreamId) -> bool {
         let groups = self.groups.0.iter_mut().flat_map(|groups| groups.values_mut());
-        groups.map(|group| group.acknowledge(id)).filter(|&ended| ended).count() > 0
+        groups.map(|group| group.acknowledge(id)).filter(|&was_pending| was_pending).count() > 0
     }
 }

@@ -1,6 +1,6 @@
 //! Stream entry IDs: a timestamp and a sequence number.
 
-use super::varint::NUMBER_BYTES;
+use super::varint::U64_DIGITS_MAX;
 
 /// The ID of a stream entry. IDs increase within a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -44,14 +44,14 @@ impl StreamId {
 
     /// The id of sixteen bytes.
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
-        let both = u128::from_be_bytes(bytes);
-        StreamId { ms: (both >> 64) as u64, seq: both as u64 }
+        let packed = u128::from_be_bytes(bytes);
+        StreamId { ms: (packed >> 64) as u64, seq: packed as u64 }
     }
 
     /// Calls `f` with the text, `ms-seq`.
     #[inline]
     pub fn with_text<R>(self, f: impl FnOnce(&[u8]) -> R) -> R {
-        let mut text = [0; 2 * NUMBER_BYTES + 1];
+        let mut text = [0; 2 * U64_DIGITS_MAX + 1];
         let (mut ms, mut seq) = (itoa::Buffer::new(), itoa::Buffer::new());
         let (ms, seq) = (ms.format(self.ms).as_bytes(), seq.format(self.seq).as_bytes());
         let len = ms.len() + 1 + seq.len();

@@ -10,7 +10,7 @@ use super::node::{Entry, Node};
 pub struct Forwards<'a> {
     nodes: Range<'a, StreamId, Node>,
     /// The current node, and the offset of its next entry.
-    open: Option<(StreamId, &'a Node, usize)>,
+    current: Option<(StreamId, &'a Node, usize)>,
     start: StreamId,
     end: StreamId,
 }
@@ -20,7 +20,7 @@ pub struct Forwards<'a> {
 pub struct Backwards<'a> {
     nodes: Range<'a, StreamId, Node>,
     /// The current node, and the end offset of its next entry.
-    open: Option<(StreamId, &'a Node, usize)>,
+    current: Option<(StreamId, &'a Node, usize)>,
     start: StreamId,
     end: StreamId,
 }
@@ -38,13 +38,13 @@ fn nodes_of(
 
 impl<'a> Forwards<'a> {
     pub(super) fn new(nodes: &'a BTreeMap<StreamId, Node>, start: StreamId, end: StreamId) -> Self {
-        Forwards { nodes: nodes_of(nodes, start, end), open: None, start, end }
+        Forwards { nodes: nodes_of(nodes, start, end), current: None, start, end }
     }
 }
 
 impl<'a> Backwards<'a> {
     pub(super) fn new(nodes: &'a BTreeMap<StreamId, Node>, start: StreamId, end: StreamId) -> Self {
-        Backwards { nodes: nodes_of(nodes, start, end), open: None, start, end }
+        Backwards { nodes: nodes_of(nodes, start, end), current: None, start, end }
     }
 }
 
@@ -54,17 +54,18 @@ impl<'a> Iterator for Forwards<'a> {
     #[inline]
     fn next(&mut self) -> Option<Entry<'a>> {
         loop {
-            let Some((master, node, at)) = self.open.filter(|(_, node, at)| *at < node.back())
+            let Some((master, node, offset)) =
+                self.current.filter(|(_, node, offset)| *offset < node.back())
             else {
                 let (&master, node) = self.nodes.next()?;
-                self.open = Some((master, node, node.front()));
+                self.current = Some((master, node, node.front()));
                 continue;
             };
-            let (entry, next) = node.read(master, at);
+            let (entry, next) = node.read(master, offset);
             if entry.id > self.end && !entry.is_deleted() {
                 return None;
             }
-            self.open = Some((master, node, next));
+            self.current = Some((master, node, next));
             if entry.id >= self.start && !entry.is_deleted() {
                 return Some(entry);
             }
@@ -78,18 +79,19 @@ impl<'a> Iterator for Backwards<'a> {
     #[inline]
     fn next(&mut self) -> Option<Entry<'a>> {
         loop {
-            let Some((master, node, at)) = self.open.filter(|(_, node, at)| *at > node.front())
+            let Some((master, node, offset)) =
+                self.current.filter(|(_, node, offset)| *offset > node.front())
             else {
                 let (&master, node) = self.nodes.next_back()?;
-                self.open = Some((master, node, node.back()));
+                self.current = Some((master, node, node.back()));
                 continue;
             };
-            let at = node.previous(at);
-            let (entry, _) = node.read(master, at);
+            let offset = node.previous(offset);
+            let (entry, _) = node.read(master, offset);
             if entry.id < self.start && !entry.is_deleted() {
                 return None;
             }
-            self.open = Some((master, node, at));
+            self.current = Some((master, node, offset));
             if entry.id <= self.end && !entry.is_deleted() {
                 return Some(entry);
             }

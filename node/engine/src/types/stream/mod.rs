@@ -73,8 +73,8 @@ impl StreamLimits {
         StreamLimits { bytes, entries }
     }
 
-    fn are_reached_by(self, node: &Node, more_bytes: u64) -> bool {
-        node.listpack_bytes() + more_bytes >= self.bytes
+    fn are_reached_by(self, node: &Node, added_bytes: u64) -> bool {
+        node.listpack_bytes() + added_bytes >= self.bytes
             || node.live() + node.deleted() >= self.entries
     }
 }
@@ -215,14 +215,14 @@ impl Stream {
         if let Some(mut last) = self.nodes.last_entry() {
             let master = *last.key();
             let node = last.get_mut();
-            let before = node.heap_bytes();
+            let old_bytes = node.heap_bytes();
             let full = limits.are_reached_by(node, bytes);
             if full {
                 node.seal();
             } else {
                 node.push(master, id, pairs.clone());
             }
-            self.node_bytes = self.node_bytes - before + node.heap_bytes();
+            self.node_bytes = self.node_bytes - old_bytes + node.heap_bytes();
             if !full {
                 return;
             }
@@ -247,10 +247,12 @@ impl Stream {
         self.nodes.range((from, Bound::Unbounded)).map(|(&master, node)| (master, node))
     }
 
-    /// Whether it has a node without live entries, a deleted entry that is out of order or a negative
-    /// read counter. `RESTORE` rejected such streams before [`crate::version::RESOURCE_LIMITS`].
-    pub(crate) fn is_irregular(&self) -> bool {
-        let ids = || self.nodes().flat_map(|(master, node)| node.entries(master)).map(|it| it.id);
+    /// Returns whether the stream has a node without live entries, a deleted entry that is out of
+    /// order or a negative read counter. `RESTORE` rejected such streams before
+    /// [`crate::version::RESOURCE_LIMITS`].
+    pub(crate) fn needs_lenient_restore(&self) -> bool {
+        let ids =
+            || self.nodes().flat_map(|(master, node)| node.entries(master)).map(|entry| entry.id);
         !ids().is_sorted_by(|one, next| one < next)
             || ids().any(|id| id > self.last_id)
             || self.nodes().any(|(_, node)| node.live() == 0)
@@ -303,7 +305,7 @@ impl Stream {
 
     /// Deletes the entry with this id; false if there is none.
     pub fn remove(&mut self, id: StreamId) -> bool {
-        if !self.erase(id) {
+        if !self.delete_entry(id) {
             return false;
         }
         self.max_deleted_id = self.max_deleted_id.max(id);
@@ -312,10 +314,10 @@ impl Stream {
     }
 
     /// Deletes an entry without updating `first_id` or `max_deleted_id`.
-    fn erase(&mut self, id: StreamId) -> bool {
+    fn delete_entry(&mut self, id: StreamId) -> bool {
         let Some((&master, node)) = self.nodes.range_mut(..=id).next_back() else { return false };
-        let Some(at) = node.find(master, id) else { return false };
-        node.delete(at);
+        let Some(offset) = node.find(master, id) else { return false };
+        node.delete(offset);
         if node.live() == 0 {
             self.node_bytes -= node.heap_bytes();
             self.nodes.remove(&master);

@@ -21,7 +21,7 @@ use alloc::vec::Vec;
 
 use super::StreamId;
 use super::varint::{self, unzigzag, zigzag};
-use crate::types::packed::element::{first, size_of_first};
+use crate::types::packed::element::{decode_first, size_of_first};
 use crate::types::packed::{Element, Encoded, trailer_len};
 
 /// Entry flags, with Redis's values.
@@ -29,7 +29,7 @@ const DELETED: u8 = 1;
 const SAME_FIELDS: u8 = 2;
 
 /// Size of a listpack's header and terminator, in bytes.
-const LISTPACK_FRAME: u64 = 7;
+const LISTPACK_OVERHEAD_BYTES: u64 = 7;
 
 /// Consecutive entries of a stream.
 #[derive(Clone, Debug)]
@@ -37,7 +37,7 @@ pub(crate) struct Node {
     bytes: Vec<u8>,
     /// Size of the equivalent listpack's elements, excluding the two entry counts.
     listpack: u64,
-    entries_at: u32,
+    entries_offset: u32,
     live: u32,
     deleted: u32,
 }
@@ -51,8 +51,8 @@ impl Node {
         for field in fields {
             listpack += push_element(field, &mut bytes);
         }
-        let entries_at = bytes.len() as u32;
-        Node { bytes, listpack, entries_at, live: 0, deleted: 0 }
+        let entries_offset = bytes.len() as u32;
+        Node { bytes, listpack, entries_offset, live: 0, deleted: 0 }
     }
 
     /// Returns the number of entries that are not deleted.
@@ -73,7 +73,7 @@ impl Node {
     /// How many bytes the node would take as a listpack.
     pub fn listpack_bytes(&self) -> u64 {
         let counts = listpack_integer(self.live.into()) + listpack_integer(self.deleted.into());
-        LISTPACK_FRAME + counts + self.listpack
+        LISTPACK_OVERHEAD_BYTES + counts + self.listpack
     }
 
     /// Releases the spare capacity of a full node.
@@ -83,26 +83,26 @@ impl Node {
 
     /// The fields of the master.
     pub fn master_fields(&self) -> impl ExactSizeIterator<Item = Element<'_>> {
-        let (count, at) = varint::read(&self.bytes, 0);
-        Elements { rest: &self.bytes[at..], left: count as usize }
+        let (count, offset) = varint::read(&self.bytes, 0);
+        Elements { rest: &self.bytes[offset..], remaining: count as usize }
     }
 
     /// All entries, deleted ones too, of the node whose master has this id.
     pub fn entries(&self, master: StreamId) -> impl Iterator<Item = Entry<'_>> {
-        let mut at = self.front();
+        let mut offset = self.front();
         core::iter::from_fn(move || {
-            if at == self.back() {
+            if offset == self.back() {
                 return None;
             }
-            let (entry, next) = self.read(master, at);
-            at = next;
+            let (entry, next) = self.read(master, offset);
+            offset = next;
             Some(entry)
         })
     }
 
     /// Returns the offset of the first entry.
     pub fn front(&self) -> usize {
-        self.entries_at as usize
+        self.entries_offset as usize
     }
 
     /// Returns the offset after the last entry.
@@ -117,11 +117,11 @@ impl Node {
         id: StreamId,
         pairs: impl ExactSizeIterator<Item = (Element<'a>, Element<'a>)> + Clone,
     ) {
-        let same = self.has_fields(pairs.clone().map(|(field, _)| field));
+        let same_fields = self.has_fields(pairs.clone().map(|(field, _)| field));
         let (ms, seq) = (id.ms.wrapping_sub(master.ms), id.seq.wrapping_sub(master.seq) as i64);
         let count = pairs.len();
         let start = self.bytes.len();
-        let flags = if same { SAME_FIELDS } else { 0 };
+        let flags = if same_fields { SAME_FIELDS } else { 0 };
         // Reserve one byte for the size. `close_entry` widens it for a long entry.
         self.bytes.extend_from_slice(&[0, flags]);
         varint::push(ms, &mut self.bytes);
@@ -129,13 +129,13 @@ impl Node {
         self.listpack += listpack_integer(flags.into())
             + listpack_integer(ms as i64)
             + listpack_integer(seq)
-            + listpack_integer(listpack_elements(count, same) as i64);
-        if !same {
+            + listpack_integer(listpack_elements(count, same_fields) as i64);
+        if !same_fields {
             varint::push(count as u64, &mut self.bytes);
             self.listpack += listpack_integer(count as i64);
         }
         for (field, value) in pairs {
-            if !same {
+            if !same_fields {
                 self.listpack += push_element(field, &mut self.bytes);
             }
             self.listpack += push_element(value, &mut self.bytes);
@@ -159,37 +159,37 @@ impl Node {
 
     /// Whether the master has these fields.
     fn has_fields<'a>(&self, fields: impl ExactSizeIterator<Item = Element<'a>>) -> bool {
-        let (count, mut at) = varint::read(&self.bytes, 0);
+        let (count, mut offset) = varint::read(&self.bytes, 0);
         count == fields.len() as u64
             && fields.map(Encoded::new).all(|field| {
-                let same = field.is_prefix_of(&self.bytes[at..]);
-                at += field.len();
-                same
+                let same_fields = field.is_prefix_of(&self.bytes[offset..]);
+                offset += field.len();
+                same_fields
             })
     }
 
-    /// Decodes the entry at offset `at`, and returns it with the offset of the next.
+    /// Decodes the entry at `offset`, and returns it with the offset of the next.
     #[inline]
-    pub fn read(&self, master: StreamId, at: usize) -> (Entry<'_>, usize) {
-        let (size, body) = varint::read(&self.bytes, at);
+    pub fn read(&self, master: StreamId, offset: usize) -> (Entry<'_>, usize) {
+        let (size, body) = varint::read(&self.bytes, offset);
         let end = body + size as usize;
         let flags = self.bytes[body];
-        let (ms, at_seq) = varint::read(&self.bytes, body + 1);
-        let (seq, at_pairs) = varint::read(&self.bytes, at_seq);
+        let (ms, seq_offset) = varint::read(&self.bytes, body + 1);
+        let (seq, pairs_offset) = varint::read(&self.bytes, seq_offset);
         let id = StreamId {
             ms: master.ms.wrapping_add(ms),
             seq: master.seq.wrapping_add(unzigzag(seq) as u64),
         };
-        let next = end + (body - at);
-        let rest = &self.bytes[at_pairs..end];
+        let next = end + (body - offset);
+        let rest = &self.bytes[pairs_offset..end];
         (Entry { id, flags, rest, master: &self.bytes[..self.front()] }, next)
     }
 
-    /// Returns the offset of the entry before `at`.
+    /// Returns the offset of the entry before `offset`.
     #[inline]
-    pub fn previous(&self, at: usize) -> usize {
-        let (size, end) = varint::read_backwards(&self.bytes, at);
-        end - size as usize - (at - end)
+    pub fn previous(&self, offset: usize) -> usize {
+        let (size, end) = varint::read_backwards(&self.bytes, offset);
+        end - size as usize - (offset - end)
     }
 
     /// The id of the last entry, deleted or not.
@@ -199,20 +199,20 @@ impl Node {
 
     /// Returns the offset of the live entry with this ID.
     pub fn find(&self, master: StreamId, id: StreamId) -> Option<usize> {
-        let mut at = self.front();
-        while at < self.back() {
-            let (entry, next) = self.read(master, at);
+        let mut offset = self.front();
+        while offset < self.back() {
+            let (entry, next) = self.read(master, offset);
             if entry.id >= id && !entry.is_deleted() {
-                return (entry.id == id).then_some(at);
+                return (entry.id == id).then_some(offset);
             }
-            at = next;
+            offset = next;
         }
         None
     }
 
-    /// Flags the live entry at offset `at` as deleted.
-    pub fn delete(&mut self, at: usize) {
-        let (_, body) = varint::read(&self.bytes, at);
+    /// Flags the live entry at `offset` as deleted.
+    pub fn delete(&mut self, offset: usize) {
+        let (_, body) = varint::read(&self.bytes, offset);
         assert_eq!(self.bytes[body] & DELETED, 0, "an entry is deleted once");
         self.bytes[body] |= DELETED;
         self.live -= 1;
@@ -248,12 +248,12 @@ impl<'a> Entry<'a> {
     #[inline]
     pub fn pairs(&self) -> Pairs<'a> {
         let from = if self.has_master_fields() { self.master } else { self.rest };
-        let (left, at) = varint::read(from, 0);
-        let left = left as usize;
+        let (remaining, offset) = varint::read(from, 0);
+        let remaining = remaining as usize;
         if self.has_master_fields() {
-            Pairs { fields: Some(&self.master[at..]), rest: self.rest, left }
+            Pairs { fields: Some(&self.master[offset..]), rest: self.rest, remaining }
         } else {
-            Pairs { fields: None, rest: &self.rest[at..], left }
+            Pairs { fields: None, rest: &self.rest[offset..], remaining }
         }
     }
 }
@@ -264,7 +264,7 @@ pub struct Pairs<'a> {
     /// The fields, if they are the master's.
     fields: Option<&'a [u8]>,
     rest: &'a [u8],
-    left: usize,
+    remaining: usize,
 }
 
 impl<'a> Iterator for Pairs<'a> {
@@ -272,13 +272,13 @@ impl<'a> Iterator for Pairs<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         let field = take(self.fields.as_mut().unwrap_or(&mut self.rest));
         Some((field, take(&mut self.rest)))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
+        (self.remaining, Some(self.remaining))
     }
 }
 
@@ -287,19 +287,19 @@ impl ExactSizeIterator for Pairs<'_> {}
 /// Iterates over consecutive encoded elements.
 struct Elements<'a> {
     rest: &'a [u8],
-    left: usize,
+    remaining: usize,
 }
 
 impl<'a> Iterator for Elements<'a> {
     type Item = Element<'a>;
 
     fn next(&mut self) -> Option<Element<'a>> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         Some(take(&mut self.rest))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
+        (self.remaining, Some(self.remaining))
     }
 }
 
@@ -307,7 +307,7 @@ impl ExactSizeIterator for Elements<'_> {}
 
 #[inline]
 fn take<'a>(rest: &mut &'a [u8]) -> Element<'a> {
-    let (element, size) = first(rest);
+    let (element, size) = decode_first(rest);
     debug_assert_eq!(size, size_of_first(rest));
     *rest = &rest[size..];
     element

@@ -11,9 +11,9 @@ use alloc::vec::Vec;
 use super::StreamId;
 
 /// Default retention of a name, in seconds.
-const DURATION_S: u64 = 100;
+const DEFAULT_DURATION_S: u64 = 100;
 /// Default number of names retained per producer.
-const NAMES_MAX: usize = 100;
+const DEFAULT_NAMES_MAX: usize = 100;
 /// Maximum number of idle producers removed per append.
 const IDLE_REMOVALS_MAX: usize = 2;
 
@@ -42,8 +42,8 @@ struct Producer {
 impl Default for Producers {
     fn default() -> Self {
         Producers {
-            duration_s: DURATION_S,
-            names_max: NAMES_MAX,
+            duration_s: DEFAULT_DURATION_S,
+            names_max: DEFAULT_NAMES_MAX,
             by_name: BTreeMap::new(),
             newest: BTreeSet::new(),
             added: 0,
@@ -75,24 +75,24 @@ impl Producers {
     /// Returns the ID of the entry that `producer` added under `name`, if it is still retained.
     pub fn find(&self, producer: &[u8], name: &[u8], now_ms: u64) -> Option<StreamId> {
         let id = *self.by_name.get(producer)?.entries.get(name)?;
-        self.is_fresh(id, now_ms).then_some(id)
+        self.is_retained(id, now_ms).then_some(id)
     }
 
     /// Records the ID of an entry that `producer` added under `name`.
-    pub fn remember(&mut self, producer: &[u8], name: &[u8], id: StreamId, now_ms: u64) {
+    pub fn record(&mut self, producer: &[u8], name: &[u8], id: StreamId, now_ms: u64) {
         self.remove_idle_producers(now_ms);
         self.added = self.added.wrapping_add(1);
         self.insert(producer, name, id);
-        let recent = self.by_name.get_mut(producer).expect("the producer was just inserted");
+        let history = self.by_name.get_mut(producer).expect("the producer was just inserted");
         let oldest_ms = now_ms.saturating_sub(self.duration_s * 1000);
-        while let Some(oldest) = recent.order.front()
-            && (recent.order.len() > self.names_max || recent.entries[oldest].ms <= oldest_ms)
+        while let Some(oldest) = history.order.front()
+            && (history.order.len() > self.names_max || history.entries[oldest].ms <= oldest_ms)
         {
-            recent.entries.remove(oldest);
-            recent.order.pop_front();
+            history.entries.remove(oldest);
+            history.order.pop_front();
         }
-        if recent.order.is_empty() {
-            let newest = recent.newest;
+        if history.order.is_empty() {
+            let newest = history.newest;
             self.by_name.remove(producer);
             self.newest.remove(&(newest, producer.into()));
         }
@@ -100,18 +100,18 @@ impl Producers {
 
     /// Appends a name to its producer's history.
     fn insert(&mut self, producer: &[u8], name: &[u8], id: StreamId) {
-        let recent = self.by_name.entry(producer.into()).or_default();
-        if recent.entries.insert(name.into(), id).is_some() {
+        let history = self.by_name.entry(producer.into()).or_default();
+        if history.entries.insert(name.into(), id).is_some() {
             // The name had expired but was not removed yet.
-            recent.order.retain(|other| **other != *name);
+            history.order.retain(|other| **other != *name);
         }
-        recent.order.push_back(name.into());
-        let before = recent.newest;
-        recent.newest = before.max(id);
-        if before != recent.newest {
-            self.newest.remove(&(before, producer.into()));
+        history.order.push_back(name.into());
+        let previous = history.newest;
+        history.newest = previous.max(id);
+        if previous != history.newest {
+            self.newest.remove(&(previous, producer.into()));
         }
-        self.newest.insert((recent.newest, producer.into()));
+        self.newest.insert((history.newest, producer.into()));
     }
 
     /// Restores a producer's history, oldest first. Returns false without changes if the producer
@@ -132,7 +132,7 @@ impl Producers {
     fn remove_idle_producers(&mut self, now_ms: u64) {
         for _ in 0..IDLE_REMOVALS_MAX {
             match self.newest.first() {
-                Some((id, _)) if !self.is_fresh(*id, now_ms) => {}
+                Some((id, _)) if !self.is_retained(*id, now_ms) => {}
                 _ => return,
             }
             let (_, producer) = self.newest.pop_first().expect("the set is not empty");
@@ -140,17 +140,17 @@ impl Producers {
         }
     }
 
-    fn is_fresh(&self, id: StreamId, now_ms: u64) -> bool {
+    fn is_retained(&self, id: StreamId, now_ms: u64) -> bool {
         id.ms.saturating_add(self.duration_s * 1000) > now_ms
     }
 
     /// Returns the number of producers and of names that are still retained.
     pub fn counts(&self, now_ms: u64) -> (usize, usize) {
         let names = |producer: &Producer| {
-            producer.entries.values().filter(|id| self.is_fresh(**id, now_ms)).count()
+            producer.entries.values().filter(|id| self.is_retained(**id, now_ms)).count()
         };
-        let all = self.by_name.values().map(names).filter(|names| *names > 0);
-        all.fold((0, 0), |(producers, total), names| (producers + 1, total + names))
+        let sizes = self.by_name.values().map(names).filter(|names| *names > 0);
+        sizes.fold((0, 0), |(producers, total), names| (producers + 1, total + names))
     }
 
     /// The producers by name, each with its entries, the oldest first.
@@ -167,11 +167,11 @@ impl Producers {
     /// Estimates the memory used, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         const ENTRY: usize = 2 * size_of::<(Box<[u8]>, StreamId)>() + size_of::<Box<[u8]>>();
-        let all = self.by_name.iter().map(|(name, producer)| {
+        let sizes = self.by_name.iter().map(|(name, producer)| {
             let names: usize = producer.order.iter().map(|name| 2 * name.len() + ENTRY).sum();
             2 * name.len() + names + 2 * size_of::<Producer>() + ENTRY
         });
-        size_of::<Producers>() + all.sum::<usize>()
+        size_of::<Producers>() + sizes.sum::<usize>()
     }
 
     /// Estimates the number of allocations.
@@ -194,12 +194,12 @@ mod tests {
     fn names_are_limited_by_age_and_count() {
         let mut producers = Producers::default();
         producers.configure(10, 2);
-        producers.remember(b"p", b"a", id(1000), 1000);
+        producers.record(b"p", b"a", id(1000), 1000);
         assert_eq!(producers.find(b"p", b"a", 10_999), Some(id(1000)));
         assert_eq!(producers.find(b"p", b"a", 11_000), None);
         assert_eq!(producers.find(b"q", b"a", 1000), None);
-        producers.remember(b"p", b"b", id(2000), 2000);
-        producers.remember(b"p", b"c", id(3000), 3000);
+        producers.record(b"p", b"b", id(2000), 2000);
+        producers.record(b"p", b"c", id(3000), 3000);
         assert_eq!(producers.find(b"p", b"a", 3000), None, "the oldest name was evicted");
         assert_eq!(producers.find(b"p", b"b", 3000), Some(id(2000)));
         assert_eq!((producers.counts(3000), producers.counts(12_500)), ((1, 2), (1, 1)));
@@ -214,11 +214,11 @@ mod tests {
         let mut producers = Producers::default();
         for number in 0..50_u64 {
             let ms = 1000 + number;
-            producers.remember(format!("p{number}").as_bytes(), b"a", id(ms), ms);
+            producers.record(format!("p{number}").as_bytes(), b"a", id(ms), ms);
         }
         for number in 0..50_u64 {
             let ms = 1_000_000 + number;
-            producers.remember(b"new", &number.to_le_bytes(), id(ms), ms);
+            producers.record(b"new", &number.to_le_bytes(), id(ms), ms);
         }
         assert_eq!((producers.iter().len(), producers.newest.len()), (1, 1));
     }
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn already_expired_entry_is_not_retained() {
         let mut producers = Producers::default();
-        producers.remember(b"p", b"a", id(1), 10_000_000);
+        producers.record(b"p", b"a", id(1), 10_000_000);
         assert_eq!((producers.iter().len(), producers.newest.len()), (0, 0));
         assert_eq!(producers.added, 1);
     }

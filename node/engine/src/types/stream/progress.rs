@@ -27,11 +27,12 @@ impl Stream {
         if id >= self.last_id {
             return (id == self.last_id).then_some(added);
         }
-        let whole = self.max_deleted_id == StreamId::MIN || self.max_deleted_id < self.first_id;
-        let before = added.wrapping_sub(self.len as i64);
+        let has_no_gaps =
+            self.max_deleted_id == StreamId::MIN || self.max_deleted_id < self.first_id;
+        let removed = added.wrapping_sub(self.len as i64);
         match id.cmp(&self.first_id) {
-            core::cmp::Ordering::Less if whole => Some(before),
-            core::cmp::Ordering::Equal if whole => Some(before.wrapping_add(1)),
+            core::cmp::Ordering::Less if has_no_gaps => Some(removed),
+            core::cmp::Ordering::Equal if has_no_gaps => Some(removed.wrapping_add(1)),
             _ => None,
         }
     }
@@ -56,9 +57,9 @@ impl Stream {
         if id <= group.last_id {
             return;
         }
-        let counts = group.last_id >= self.first_id && !self.has_gaps_from(group.last_id);
+        let can_increment = group.last_id >= self.first_id && !self.has_gaps_from(group.last_id);
         let read = match group.entries_read {
-            Some(read) if counts => Some(read.wrapping_add(1)),
+            Some(read) if can_increment => Some(read.wrapping_add(1)),
             _ if self.entries_added > 0 => self.entries_up_to(id),
             unchanged => unchanged,
         };

@@ -28,7 +28,9 @@ fn limits(bytes: u64, entries: u64) -> StreamLimits {
 }
 
 fn push(stream: &mut Stream, id: StreamId, fields: &Fields, limits: StreamLimits) {
-    let pairs = fields.iter().map(|(field, value)| (Element::of(field), Element::of(value)));
+    let pairs = fields
+        .iter()
+        .map(|(field, value)| (Element::from_bytes(field), Element::from_bytes(value)));
     let bytes = fields.iter().map(|(field, value)| (field.len() + value.len()) as u64).sum();
     stream.push(id, pairs, bytes, limits);
 }
@@ -43,13 +45,16 @@ fn fields(texts: &[&str]) -> Fields {
 }
 
 impl Model {
-    fn agrees_with(&self, stream: &Stream) {
+    fn assert_matches(&self, stream: &Stream) {
         let all = (StreamId::MIN, StreamId::MAX);
-        self.agrees_in(stream, all);
+        self.assert_range_matches(stream, all);
         let ends = self.entries.keys().step_by(7).copied().collect::<Vec<_>>();
         for pair in ends.windows(2) {
-            self.agrees_in(stream, (pair[0], pair[1]));
-            self.agrees_in(stream, (pair[0].next().expect("small ids"), pair[1]));
+            self.assert_range_matches(stream, (pair[0], pair[1]));
+            self.assert_range_matches(
+                stream,
+                (pair[0].next().expect("test IDs are small"), pair[1]),
+            );
         }
         assert_eq!(stream.len(), self.entries.len() as u64);
         assert_eq!(stream.last_id(), self.last_id);
@@ -57,21 +62,21 @@ impl Model {
         let first = self.entries.first_key_value().map(|(id, _)| *id);
         assert_eq!(stream.first_id(), first.unwrap_or(StreamId::MIN));
         for (id, expected) in &self.entries {
-            assert_eq!(&fields_of(&stream.get(*id).expect("it was added")), expected);
+            assert_eq!(&fields_of(&stream.get(*id).expect("the entry was added")), expected);
         }
-        let in_nodes: usize = stream.nodes.values().map(Node::heap_bytes).sum();
-        assert_eq!(stream.node_bytes, in_nodes, "node_bytes is tracked exactly");
+        let node_bytes: usize = stream.nodes.values().map(Node::heap_bytes).sum();
+        assert_eq!(stream.node_bytes, node_bytes, "node_bytes is tracked exactly");
     }
 
-    fn agrees_in(&self, stream: &Stream, (start, end): (StreamId, StreamId)) {
+    fn assert_range_matches(&self, stream: &Stream, (start, end): (StreamId, StreamId)) {
         let show = |entry: Entry<'_>| (entry.id, fields_of(&entry));
         let expected: Vec<_> =
             self.entries.range(start..=end.max(start)).map(|(id, f)| (*id, f.clone())).collect();
-        let found: Vec<_> = stream.range(start, end).map(show).collect();
-        assert_eq!(found, expected);
-        let mut found: Vec<_> = stream.range_backwards(start, end).map(show).collect();
-        found.reverse();
-        assert_eq!(found, expected);
+        let actual: Vec<_> = stream.range(start, end).map(show).collect();
+        assert_eq!(actual, expected);
+        let mut actual: Vec<_> = stream.range_backwards(start, end).map(show).collect();
+        actual.reverse();
+        assert_eq!(actual, expected);
     }
 }
 
@@ -95,7 +100,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 /// Entries of a few shapes, so that some have the fields of those before.
-fn shaped(shape: usize, len: usize) -> Fields {
+fn fields_with_shape(shape: usize, len: usize) -> Fields {
     let long = "x".repeat(len);
     match shape {
         0 => fields(&["temperature", "21", "humidity", &long]),
@@ -112,7 +117,7 @@ fn apply(step: &Step, stream: &mut Stream, model: &mut Model, limits: StreamLimi
         limit: 0,
         references: References::Keep,
     };
-    let chosen = |model: &Model, index: usize| {
+    let pick = |model: &Model, index: usize| {
         let nth = index % model.entries.len().max(1);
         model.entries.keys().nth(nth).copied()
     };
@@ -121,26 +126,32 @@ fn apply(step: &Step, stream: &mut Stream, model: &mut Model, limits: StreamLimi
             let StreamId { ms: last, seq: last_seq } = model.last_id;
             let seq = if ms == 0 { last_seq + 1 + seq } else { seq };
             let id = StreamId::new(last + ms, seq);
-            let entry = shaped(shape, len);
+            let entry = fields_with_shape(shape, len);
             push(stream, id, &entry, limits);
             model.entries.insert(id, entry);
             model.last_id = id;
         }
         Step::Remove(index) => {
-            let Some(id) = chosen(model, index) else { return };
+            let Some(id) = pick(model, index) else { return };
             assert!(stream.remove(id));
-            assert!(!stream.remove(id), "only once");
+            assert!(!stream.remove(id), "an entry is removed only once");
             model.entries.remove(&id);
         }
         Step::Trim { keep, approximate } => {
             let before = model.entries.len() as u64;
-            let gone = stream.trim(trim(Threshold::Length(keep), approximate)).len();
-            assert!(gone <= before.saturating_sub(keep), "not more than asked for");
-            assert!(approximate || gone == before.saturating_sub(keep), "exactly");
-            (0..gone).for_each(|_| drop(model.entries.pop_first()));
+            let removed = stream.trim(trim(Threshold::Length(keep), approximate)).len();
+            assert!(
+                removed <= before.saturating_sub(keep),
+                "trimming keeps at least the requested length"
+            );
+            assert!(
+                approximate || removed == before.saturating_sub(keep),
+                "exact trimming reaches the requested length"
+            );
+            (0..removed).for_each(|_| drop(model.entries.pop_first()));
         }
         Step::TrimId(index) => {
-            let Some(id) = chosen(model, index) else { return };
+            let Some(id) = pick(model, index) else { return };
             drop(stream.trim(trim(Threshold::Id(id), false)));
             model.entries = model.entries.split_off(&id);
         }
@@ -159,7 +170,7 @@ proptest! {
         for step in &steps {
             apply(step, &mut stream, &mut model, limits);
         }
-        model.agrees_with(&stream);
+        model.assert_matches(&stream);
     }
 }
 
@@ -210,7 +221,7 @@ fn approximate_trimming_removes_whole_nodes() {
 fn acked_trimming_keeps_referenced_entries() {
     let mut stream = filled(20, limits(0, 5));
     stream.add_group(b"g", Group::new(StreamId::new(12, 0), None));
-    let group = stream.group_mut(b"g").expect("just added");
+    let group = stream.group_mut(b"g").expect("the group was just added");
     group.add_consumer(b"c", 0);
     group.deliver(StreamId::new(3, 0), b"c", 0, 1);
     group.deliver(StreamId::new(99, 0), b"c", 0, 1);
@@ -221,11 +232,15 @@ fn acked_trimming_keeps_referenced_entries() {
         references,
     };
     let mut copy = stream.clone();
-    assert_eq!(copy.trim(trim(References::Acknowledged, true)).len(), 0, "a node is needed");
+    assert_eq!(
+        copy.trim(trim(References::Acknowledged, true)).len(),
+        0,
+        "the first node has a referenced entry"
+    );
     assert_eq!(copy.trim(trim(References::Acknowledged, false)).len(), 11);
     assert_eq!(copy.first_id(), StreamId::new(3, 0));
     assert_eq!(stream.trim(trim(References::Delete, false)).len(), 18);
-    let pending = stream.group(b"g").expect("still there").pending().keys().copied();
+    let pending = stream.group(b"g").expect("the group still exists").pending().keys().copied();
     assert_eq!(pending.collect::<Vec<_>>(), [StreamId::new(99, 0)]);
 }
 
@@ -241,7 +256,7 @@ fn pending_entries_follow_their_owner() {
     for name in [&b"b"[..], b"a", b"c"] {
         assert!(group.add_consumer(name, 5));
     }
-    assert!(!group.add_consumer(b"a", 6), "it is there");
+    assert!(!group.add_consumer(b"a", 6), "the consumer already exists");
     group.deliver(id(1), b"a", 1, 1);
     group.deliver(id(2), b"a", 1, 1);
     group.deliver(id(2), b"b", 2, 2);
@@ -249,11 +264,11 @@ fn pending_entries_follow_their_owner() {
     assert_eq!(group.owner(&group.pending()[&id(2)]).map(Consumer::name), Some(&b"b"[..]));
     assert_eq!(group.remove_consumer(b"b").map(|consumer| consumer.pending().len()), Some(1));
     assert!(group.remove_consumer(b"b").is_none());
-    assert!(group.add_consumer(b"d", 7), "in the slot that became free");
+    assert!(group.add_consumer(b"d", 7), "a new consumer can use the freed slot");
     assert_eq!(names(&group), ["a:1", "c:0", "d:0"]);
-    let both = id(0)..=id(9);
-    assert_eq!(group.pending_in(both.clone(), None).count(), 1);
-    assert_eq!(group.pending_in(both, group.consumer(b"d")).count(), 0);
+    let range = id(0)..=id(9);
+    assert_eq!(group.pending_in(range.clone(), None).count(), 1);
+    assert_eq!(group.pending_in(range, group.consumer(b"d")).count(), 0);
     assert!(group.acknowledge(id(1)) && !group.acknowledge(id(1)));
     assert_eq!(names(&group), ["a:0", "c:0", "d:0"]);
 }
@@ -261,12 +276,12 @@ fn pending_entries_follow_their_owner() {
 #[test]
 fn lag_is_known_unless_entries_were_deleted() {
     let mut stream = filled(5, limits(0, 0));
-    let at = |ms| Group::new(StreamId::new(ms, 0), None);
-    let lags = |stream: &Stream| (0..7).map(|ms| stream.lag_of(&at(ms))).collect::<Vec<_>>();
+    let group_at = |ms| Group::new(StreamId::new(ms, 0), None);
+    let lags = |stream: &Stream| (0..7).map(|ms| stream.lag_of(&group_at(ms))).collect::<Vec<_>>();
     assert_eq!(lags(&stream), vec![Some(5), Some(4), None, None, None, Some(0), None]);
     stream.remove(StreamId::new(3, 0));
     assert_eq!(lags(&stream), vec![None, None, None, None, None, Some(0), None]);
-    stream.add_group(b"g", at(0));
+    stream.add_group(b"g", group_at(0));
     for ms in [1, 2, 4, 5] {
         stream.advance(b"g", StreamId::new(ms, 0));
     }
@@ -275,7 +290,7 @@ fn lag_is_known_unless_entries_were_deleted() {
 
 #[test]
 fn node_is_smaller_than_listpack() {
-    for (entry, most) in [
+    for (entry, max_ratio) in [
         (fields(&["field", "value"]), 0.8),
         (fields(&["temperature", "21", "humidity", "70", "name", "a sensor"]), 0.8),
         (fields(&["body", &"x".repeat(200)]), 1.0),
@@ -288,7 +303,7 @@ fn node_is_smaller_than_listpack() {
         // The last node has room to grow.
         let full = || stream.nodes.values().rev().skip(1);
         let listpacks: u64 = full().map(Node::listpack_bytes).sum();
-        let share = full().map(Node::heap_bytes).sum::<usize>() as f64 / listpacks as f64;
-        assert!(share < most, "{share} of the bytes for {} fields", entry.len());
+        let ratio = full().map(Node::heap_bytes).sum::<usize>() as f64 / listpacks as f64;
+        assert!(ratio < max_ratio, "{ratio} of the bytes for {} fields", entry.len());
     }
 }

@@ -75,16 +75,16 @@ impl Stream {
         let mut trimmed = 0;
         while let Some((&master, node)) = self.nodes.first_key_value() {
             let entries = node.live();
-            let enough =
+            let is_short_enough =
                 matches!(trim.threshold, Threshold::Length(max_len) if self.len <= max_len);
-            if enough || trim.limit > 0 && trimmed + entries > trim.limit {
+            if is_short_enough || trim.limit > 0 && trimmed + entries > trim.limit {
                 break;
             }
-            let whole = match trim.threshold {
+            let removes_node = match trim.threshold {
                 Threshold::Length(max_len) => self.len - entries >= max_len,
                 Threshold::Id(id) => node.last_id(master) < id,
             };
-            if !whole {
+            if !removes_node {
                 if !trim.approximate {
                     trimmed += self.trim_within(master, trim, &mut removed.ids);
                 }
@@ -126,27 +126,27 @@ impl Stream {
     fn trim_within(&mut self, master: StreamId, trim: Trim, released: &mut Vec<StreamId>) -> u64 {
         let mut trimmed = 0;
         let node = self.nodes.get_mut(&master).expect("the node exists");
-        let mut at = node.front();
+        let mut offset = node.front();
         let first = released.len();
-        while at < node.back() {
-            let (entry, next) = node.read(master, at);
+        while offset < node.back() {
+            let (entry, next) = node.read(master, offset);
             let (id, deleted) = (entry.id, entry.is_deleted());
-            let stays = match trim.threshold {
+            let is_kept = match trim.threshold {
                 Threshold::Length(max_len) => self.len <= max_len,
                 Threshold::Id(bound) => id >= bound && !deleted,
             };
-            if stays {
+            if is_kept {
                 break;
             }
             if !deleted {
-                node.delete(at);
+                node.delete(offset);
                 self.len -= 1;
                 trimmed += 1;
                 if trim.references == References::Delete {
                     released.push(id);
                 }
             }
-            at = next;
+            offset = next;
         }
         released[first..].iter().for_each(|id| {
             self.acknowledge_in_all_groups(*id);
@@ -162,13 +162,14 @@ impl Stream {
             && let Some((&master, node)) = self.nodes.range(start..).next()
         {
             let last = node.last_id(master);
-            let within = self.surplus_of(master, last, trim);
-            let free = |id: &StreamId| !self.is_referenced(*id);
-            let whole = within.len() as u64 == node.live() && within.iter().all(free);
-            let ids: Vec<_> = within.into_iter().filter(free).collect();
+            let candidates = self.ids_over_threshold(master, last, trim);
+            let is_unreferenced = |id: &StreamId| !self.is_referenced(*id);
+            let removes_node =
+                candidates.len() as u64 == node.live() && candidates.iter().all(is_unreferenced);
+            let ids: Vec<_> = candidates.into_iter().filter(is_unreferenced).collect();
             let max_len = if trim.approximate { ids.len() as u64 } else { node.live() };
-            let too_many = trim.limit > 0 && trimmed + max_len > trim.limit;
-            if too_many || trim.approximate && !whole {
+            let exceeds_limit = trim.limit > 0 && trimmed + max_len > trim.limit;
+            if exceeds_limit || trim.approximate && !removes_node {
                 break;
             }
             let mut reached = false;
@@ -178,13 +179,14 @@ impl Stream {
                 if reached {
                     break;
                 }
-                self.erase(id);
+                self.delete_entry(id);
                 removed.push(id);
                 trimmed += 1;
             }
-            let beyond = matches!(trim.threshold, Threshold::Id(bound) if last >= bound);
-            let done = matches!(trim.threshold, Threshold::Length(max_len) if self.len <= max_len);
-            if reached || beyond || done {
+            let reached_min_id = matches!(trim.threshold, Threshold::Id(bound) if last >= bound);
+            let reached_max_len =
+                matches!(trim.threshold, Threshold::Length(max_len) if self.len <= max_len);
+            if reached || reached_min_id || reached_max_len {
                 break;
             }
             from = master.next();
@@ -193,7 +195,7 @@ impl Stream {
     }
 
     /// Returns the IDs in a node that the threshold would remove, ignoring references.
-    fn surplus_of(&self, master: StreamId, last: StreamId, trim: Trim) -> Vec<StreamId> {
+    fn ids_over_threshold(&self, master: StreamId, last: StreamId, trim: Trim) -> Vec<StreamId> {
         let max_len = match trim.threshold {
             // Only whole nodes are removed, so a node that straddles the threshold stays.
             Threshold::Length(max_len) if trim.approximate => self.len.saturating_sub(max_len),

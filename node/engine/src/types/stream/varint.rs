@@ -4,10 +4,10 @@
 use alloc::vec::Vec;
 
 /// Maximum number of decimal digits in a `u64`.
-pub(super) const NUMBER_BYTES: usize = 20;
+pub(super) const U64_DIGITS_MAX: usize = 20;
 
 /// Maximum length of a varint.
-const LONGEST: usize = 10;
+const VARINT_LEN_MAX: usize = 10;
 
 /// Appends a number.
 #[inline]
@@ -18,8 +18,8 @@ pub(super) fn push(value: u64, out: &mut Vec<u8>) {
 
 /// Returns the encoded bytes and their count.
 #[inline]
-pub(super) fn encode(mut value: u64) -> ([u8; LONGEST], usize) {
-    let (mut bytes, mut len) = ([0; LONGEST], 1);
+pub(super) fn encode(mut value: u64) -> ([u8; VARINT_LEN_MAX], usize) {
+    let (mut bytes, mut len) = ([0; VARINT_LEN_MAX], 1);
     while value >= 0x80 {
         bytes[len - 1] = value as u8 | 0x80;
         value >>= 7;
@@ -29,31 +29,31 @@ pub(super) fn encode(mut value: u64) -> ([u8; LONGEST], usize) {
     (bytes, len)
 }
 
-/// Decodes the varint at `at`, and returns it with its end offset.
+/// Decodes the varint at `offset`, and returns it with its end offset.
 #[inline]
-pub(super) fn read(bytes: &[u8], mut at: usize) -> (u64, usize) {
+pub(super) fn read(bytes: &[u8], mut offset: usize) -> (u64, usize) {
     let (mut value, mut shift) = (0, 0);
     loop {
-        let byte = bytes[at];
+        let byte = bytes[offset];
         value |= u64::from(byte & 0x7f) << shift;
-        at += 1;
+        offset += 1;
         if byte < 0x80 {
-            return (value, at);
+            return (value, offset);
         }
         shift += 7;
     }
 }
 
-/// Decodes a varint stored in reverse before `at`, and returns it with its start offset.
+/// Decodes a varint stored in reverse before `offset`, and returns it with its start offset.
 #[inline]
-pub(super) fn read_backwards(bytes: &[u8], mut at: usize) -> (u64, usize) {
+pub(super) fn read_backwards(bytes: &[u8], mut offset: usize) -> (u64, usize) {
     let (mut value, mut shift) = (0, 0);
     loop {
-        at -= 1;
-        let byte = bytes[at];
+        offset -= 1;
+        let byte = bytes[offset];
         value |= u64::from(byte & 0x7f) << shift;
         if byte < 0x80 {
-            return (value, at);
+            return (value, offset);
         }
         shift += 7;
     }
@@ -66,8 +66,8 @@ pub(super) const fn zigzag(difference: i64) -> u64 {
 }
 
 #[inline]
-pub(super) const fn unzigzag(folded: u64) -> i64 {
-    (folded >> 1) as i64 ^ -((folded & 1) as i64)
+pub(super) const fn unzigzag(encoded: u64) -> i64 {
+    (encoded >> 1) as i64 ^ -((encoded & 1) as i64)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ impl Hasher {
 
     /// The hash of a key as it would be in a record.
     #[inline]
-    pub fn of_key(self, key: &Encoded<'_>) -> u64 {
+    pub fn hash_key(self, key: &Encoded<'_>) -> u64 {
         let mut hasher = SipHasher13::new_with_key(&self.seed);
         let (head, tail) = key.parts();
         let len = head.len() + tail.len();
@@ -39,7 +39,7 @@ impl Hasher {
 
     /// The hash of the key of a record.
     #[inline]
-    pub fn of_record(self, record: &[u8]) -> u64 {
+    pub fn hash_record(self, record: &[u8]) -> u64 {
         SipHasher13::new_with_key(&self.seed).hash(&record[..element::size_of_first(record)])
     }
 }
@@ -53,11 +53,11 @@ mod tests {
         let hasher = Hasher::new([7; 16]);
         for len in [0, 1, 6, 7, 8, 9, 15, 61, 62, 63, 64, 65, 4095, 4096] {
             let text = alloc::vec![b'k'; len];
-            let key = Encoded::of(&text);
+            let key = Encoded::from_bytes(&text);
             let mut record = alloc::vec::Vec::new();
             key.append(&mut record);
-            Encoded::of(b"value").append(&mut record);
-            assert_eq!(hasher.of_key(&key), hasher.of_record(&record), "{len}");
+            Encoded::from_bytes(b"value").append(&mut record);
+            assert_eq!(hasher.hash_key(&key), hasher.hash_record(&record), "{len}");
         }
     }
 }

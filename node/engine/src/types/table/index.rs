@@ -25,14 +25,14 @@ pub(super) struct Index {
 }
 
 impl Index {
-    /// The number that is stored under `hash` and satisfies `same`.
+    /// The number that is stored under `hash` and satisfies `is_match`.
     #[inline]
-    pub fn find(&self, hash: u64, same: impl FnMut(&u32) -> bool) -> Option<u32> {
-        self.parts.get(self.part_of(hash))?.find(hash, same).copied()
+    pub fn find(&self, hash: u64, is_match: impl FnMut(&u32) -> bool) -> Option<u32> {
+        self.parts.get(self.part_of(hash))?.find(hash, is_match).copied()
     }
 
-    /// Stores a number. `rehash` knows the hash of every number stored.
-    pub fn insert(&mut self, hash: u64, at: u32, rehash: impl Fn(u32) -> u64) {
+    /// Stores a number. `rehash` returns the hash of a stored number.
+    pub fn insert(&mut self, hash: u64, number: u32, rehash: impl Fn(u32) -> u64) {
         if self.len >= self.parts.len() * PART_LOAD {
             self.split(&rehash);
         }
@@ -41,11 +41,11 @@ impl Index {
         if table.len() == table.capacity() {
             let len = (2 * table.len()).max(3);
             let old = core::mem::replace(table, HashTable::with_capacity(len));
-            for at in in_order(old) {
-                table.insert_unique(rehash(at), at, |&at| rehash(at));
+            for number in sorted_numbers(old) {
+                table.insert_unique(rehash(number), number, |&number| rehash(number));
             }
         }
-        table.insert_unique(hash, at, |&at| rehash(at));
+        table.insert_unique(hash, number, |&number| rehash(number));
         self.len += 1;
     }
 
@@ -54,15 +54,15 @@ impl Index {
         if self.parts.is_empty() {
             let parts = numbers.div_ceil(PART_LOAD).next_power_of_two();
             // Leave slack, because entries are not spread perfectly evenly.
-            let each = numbers / parts + if parts > 1 { PART_LOAD / 16 } else { 0 };
-            self.parts = (0..parts).map(|_| HashTable::with_capacity(each)).collect();
+            let capacity = numbers / parts + if parts > 1 { PART_LOAD / 16 } else { 0 };
+            self.parts = (0..parts).map(|_| HashTable::with_capacity(capacity)).collect();
         }
     }
 
     /// Removes a number that is stored under `hash`.
-    pub fn remove(&mut self, hash: u64, at: u32) {
+    pub fn remove(&mut self, hash: u64, number: u32) {
         let part = self.part_of(hash);
-        let found = self.parts[part].find_entry(hash, |&found| found == at);
+        let found = self.parts[part].find_entry(hash, |&found| found == number);
         found.expect("every entry is indexed").remove();
         self.len -= 1;
     }
@@ -80,13 +80,13 @@ impl Index {
             return;
         }
         if self.parts.len() > 1 {
-            let last = self.parts.pop().expect("there are several");
+            let last = self.parts.pop().expect("there are several parts");
             let source = split_from(self.parts.len());
-            for at in last {
-                self.parts[source].insert_unique(rehash(at), at, |&at| rehash(at));
+            for number in last {
+                self.parts[source].insert_unique(rehash(number), number, |&number| rehash(number));
             }
         } else if self.len < self.parts[0].capacity() / 8 {
-            self.parts[0].shrink_to(self.len * 2, |&at| rehash(at));
+            self.parts[0].shrink_to(self.len * 2, |&number| rehash(number));
         }
     }
 
@@ -131,17 +131,17 @@ impl Index {
         for part in [source, new] {
             self.parts[part] = HashTable::with_capacity(old.len() / 2);
         }
-        for at in in_order(old) {
-            let hash = rehash(at);
+        for number in sorted_numbers(old) {
+            let hash = rehash(number);
             let part = self.part_of(hash);
-            self.parts[part].insert_unique(hash, at, |&at| rehash(at));
+            self.parts[part].insert_unique(hash, number, |&number| rehash(number));
         }
     }
 }
 
 /// Returns a part's entry numbers in ascending order, so that rehashing reads the records
 /// sequentially.
-fn in_order(part: HashTable<u32>) -> Vec<u32> {
+fn sorted_numbers(part: HashTable<u32>) -> Vec<u32> {
     let mut numbers: Vec<u32> = part.into_iter().collect();
     numbers.sort_unstable();
     numbers
@@ -159,9 +159,9 @@ mod tests {
     use super::*;
 
     /// Spreads numbers over all bits.
-    fn hash_of(at: u32) -> u64 {
-        (u64::from(at) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
-            ^ u64::from(at).wrapping_mul(0xd6e8_feb8_6659_fd93)
+    fn hash_of(number: u32) -> u64 {
+        (u64::from(number) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
+            ^ u64::from(number).wrapping_mul(0xd6e8_feb8_6659_fd93)
     }
 
     #[test]
@@ -169,10 +169,14 @@ mod tests {
         for count in [1, 100, 3000, 10_000, 200_000] {
             let mut index = Index::default();
             index.reserve(count as usize);
-            for at in 0..count {
-                index.insert(hash_of(at), at, |_| panic!("number {at} of {count} moves others"));
+            for number in 0..count {
+                index.insert(hash_of(number), number, |_| {
+                    panic!("number {number} of {count} moves others")
+                });
             }
-            assert!((0..count).all(|at| index.find(hash_of(at), |&found| found == at) == Some(at)));
+            assert!((0..count).all(
+                |number| index.find(hash_of(number), |&found| found == number) == Some(number)
+            ));
             index.insert(hash_of(count), count, hash_of);
         }
     }
@@ -182,24 +186,24 @@ mod tests {
         const COUNT: u32 = 300_000;
         // Count a move whenever an entry is rehashed.
         let moved = Cell::new(0);
-        let rehash = |at: u32| {
+        let rehash = |number: u32| {
             moved.set(moved.get() + 1);
-            hash_of(at)
+            hash_of(number)
         };
-        let (mut index, mut all) = (Index::default(), 0);
-        for at in 0..COUNT {
+        let (mut index, mut total_moved) = (Index::default(), 0);
+        for number in 0..COUNT {
             moved.set(0);
-            index.insert(hash_of(at), at, rehash);
-            assert!(moved.get() <= 4 * PART_LOAD, "{} moved for number {at}", moved.get());
-            all += moved.get();
+            index.insert(hash_of(number), number, rehash);
+            assert!(moved.get() <= 4 * PART_LOAD, "{} moved for number {number}", moved.get());
+            total_moved += moved.get();
         }
-        assert!(all > COUNT as usize, "the test observes moves");
-        assert!((0..COUNT).all(|at| index.find(hash_of(at), |&found| found == at) == Some(at)));
-        for at in (0..COUNT).rev() {
+        assert!(total_moved > COUNT as usize, "the test observes moves");
+        assert!((0..COUNT).all(|number| index.find(hash_of(number), |&found| found == number) == Some(number)));
+        for number in (0..COUNT).rev() {
             moved.set(0);
-            index.remove(hash_of(at), at);
+            index.remove(hash_of(number), number);
             index.shrink(rehash);
-            assert!(moved.get() <= 4 * PART_LOAD, "{} moved after number {at}", moved.get());
+            assert!(moved.get() <= 4 * PART_LOAD, "{} moved after number {number}", moved.get());
         }
         assert!(index.heap_bytes() < 64 * PART_LOAD, "memory is released");
     }

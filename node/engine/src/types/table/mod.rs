@@ -70,29 +70,30 @@ impl<const WIDTH: usize> Table<WIDTH> {
     /// [`Table::push_hashed`].
     #[inline]
     pub fn locate(&self, key: &Encoded<'_>) -> Result<usize, u64> {
-        let hash = self.hasher.of_key(key);
-        let same = |&at: &u32| key.is_prefix_of(self.records.get(at as usize));
-        self.index.find(hash, same).map(|at| at as usize).ok_or(hash)
+        let hash = self.hasher.hash_key(key);
+        let has_key = |&number: &u32| key.is_prefix_of(self.records.get(number as usize));
+        self.index.find(hash, has_key).map(|number| number as usize).ok_or(hash)
     }
 
     /// The elements of an entry.
     #[inline]
-    pub fn get(&self, at: usize) -> [Element<'_>; WIDTH] {
-        decode_entry(self.records.get(at))
+    pub fn get(&self, number: usize) -> [Element<'_>; WIDTH] {
+        decode_entry(self.records.get(number))
     }
 
     /// Appends an entry. Its key must not exist.
     pub fn push(&mut self, entry: &[Encoded<'_>; WIDTH]) {
-        self.push_hashed(self.hasher.of_key(&entry[0]), entry);
+        self.push_hashed(self.hasher.hash_key(&entry[0]), entry);
     }
 
     /// Like [`Table::push`], with the key's hash precomputed.
     pub fn push_hashed(&mut self, hash: u64, entry: &[Encoded<'_>; WIDTH]) {
-        let at = u32::try_from(self.records.len()).expect("a table has fewer than 2^32 entries");
+        let number =
+            u32::try_from(self.records.len()).expect("a table has fewer than 2^32 entries");
         let size = entry.iter().map(Encoded::len).sum();
         self.records.push(size, |bytes| entry.iter().for_each(|element| element.append(bytes)));
         let (hasher, records) = (self.hasher, &self.records);
-        self.index.insert(hash, at, |at| hasher.of_record(records.get(at as usize)));
+        self.index.insert(hash, number, |number| hasher.hash_record(records.get(number as usize)));
     }
 
     /// Preallocates the index of an empty table.
@@ -108,29 +109,29 @@ impl<const WIDTH: usize> Table<WIDTH> {
     }
 
     /// Replaces what follows the key of an entry.
-    pub fn replace(&mut self, at: usize, value: &Encoded<'_>) {
-        let key_size = element::size_of_first(self.records.get(at));
-        self.records.replace_tail(at, key_size, value);
+    pub fn replace(&mut self, number: usize, value: &Encoded<'_>) {
+        let key_size = element::size_of_first(self.records.get(number));
+        self.records.replace_tail(number, key_size, value);
     }
 
-    /// Removes an entry; the last one takes its place.
-    pub fn swap_remove(&mut self, at: usize) {
+    /// Removes an entry and replaces it with the last one.
+    pub fn swap_remove(&mut self, number: usize) {
         let last = self.records.len() - 1;
-        let hash = self.hasher.of_record(self.records.get(at));
-        self.index.remove(hash, at as u32);
-        if at != last {
-            let hash = self.hasher.of_record(self.records.get(last));
-            self.index.renumber(hash, last as u32, at as u32);
+        let hash = self.hasher.hash_record(self.records.get(number));
+        self.index.remove(hash, number as u32);
+        if number != last {
+            let hash = self.hasher.hash_record(self.records.get(last));
+            self.index.renumber(hash, last as u32, number as u32);
         }
-        self.records.swap_remove(at);
+        self.records.swap_remove(number);
         let (hasher, records) = (self.hasher, &self.records);
-        self.index.shrink(|at| hasher.of_record(records.get(at as usize)));
+        self.index.shrink(|number| hasher.hash_record(records.get(number as usize)));
     }
 
     /// Starts prefetching a lookup of `key`.
     #[inline]
-    pub fn begin_search(&self, key: &Encoded<'_>) -> LookupPrefetch<'_> {
-        LookupPrefetch::begin(self, key)
+    pub fn begin_lookup(&self, key: &Encoded<'_>) -> LookupPrefetch<'_> {
+        LookupPrefetch::new(self, key)
     }
 
     /// All entries in order.

@@ -12,40 +12,40 @@ pub(crate) struct LookupPrefetch<'t> {
     records: &'t Records,
     hash: u64,
     /// The probable record number, or the table's length if the key seems absent.
-    at: usize,
+    record: usize,
 }
 
 impl<'t> LookupPrefetch<'t> {
     /// Prefetches the index part. The table header should already be cached.
     #[inline]
-    pub(super) fn begin<const WIDTH: usize>(
+    pub(super) fn new<const WIDTH: usize>(
         table: &'t Table<WIDTH>,
         key: &Encoded<'_>,
     ) -> LookupPrefetch<'t> {
         let Table { hasher, index, records } = table;
-        let hash = hasher.of_key(key);
+        let hash = hasher.hash_key(key);
         index.prefetch_part(hash);
         records.prefetch();
-        LookupPrefetch { index, records, hash, at: records.len() }
+        LookupPrefetch { index, records, hash, record: records.len() }
     }
 
     /// Probes the index and prefetches the record's segment pointer.
     #[inline]
     pub fn probe_index(&mut self) {
-        if let Some(at) = self.index.find(self.hash, |_| true) {
-            self.at = at as usize;
+        if let Some(number) = self.index.find(self.hash, |_| true) {
+            self.record = number as usize;
         }
-        self.records.prefetch_segment(self.at);
+        self.records.prefetch_segment(self.record);
     }
 
     /// Prefetches the header of the record's chunk.
     #[inline]
     pub fn prefetch_chunk(&self) {
-        self.records.prefetch_chunk(self.at);
+        self.records.prefetch_chunk(self.record);
     }
 
     #[inline]
     pub fn prefetch_record(&self) {
-        self.records.prefetch_record(self.at);
+        self.records.prefetch_record(self.record);
     }
 }

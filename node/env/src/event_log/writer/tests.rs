@@ -34,7 +34,7 @@ fn read(writer: &EventLogWriter, count: usize) -> Vec<String> {
         Event::ConfigChanged { directive, .. } => directive,
         other => other.to_string(),
     };
-    records.expect("it can be read").iter().map(directive).collect()
+    records.expect("the event log is readable").iter().map(directive).collect()
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn events_persist_including_those_recorded_before_open() {
     let first = new_writer(dir.path());
     first.record(config_event("a"));
     assert!(
-        fs::read_dir(dir.path()).expect("it is there").next().is_none(),
+        fs::read_dir(dir.path()).expect("the directory exists").next().is_none(),
         "nothing is created before open"
     );
     first.open();
@@ -64,19 +64,19 @@ fn dropped_events_are_counted() {
         writer.record(config_event("a"));
     }
     writer.open();
-    assert_eq!(read_when_there_is_room(&writer), ["a", "a"]);
+    assert_eq!(read_after_drain(&writer), ["a", "a"]);
     writer.record(config_event("b"));
     assert_eq!(read(&writer, 3), ["a", "7 events were dropped", "b"]);
 }
 
 /// Reads once the full queue has drained.
-fn read_when_there_is_room(writer: &EventLogWriter) -> Vec<String> {
-    let nothing = Query { kind: QueryKind::Events, since_ms: 0, count: 0 };
+fn read_after_drain(writer: &EventLogWriter) -> Vec<String> {
+    let empty_query = Query { kind: QueryKind::Events, since_ms: 0, count: 0 };
     loop {
-        let (answer, answered) = oneshot::channel();
-        if writer.send(Message::Read(nothing, answer)) {
+        let (response_tx, response_rx) = oneshot::channel();
+        if writer.send(Message::Read(empty_query, response_tx)) {
             // The reply implies that all earlier messages have been processed.
-            answered.blocking_recv().expect("the thread lives");
+            response_rx.blocking_recv().expect("the writer thread is running");
             return read(writer, 2);
         }
         std::thread::yield_now();
@@ -93,21 +93,21 @@ fn corrupt_database_is_replaced() {
         assert_eq!(read(&writer, 9), ["a"], "run {run}");
         drop(writer);
         let file = dir.path().join(run.to_string()).join("conf");
-        fs::write(file, "no configuration of a database").expect("it can be written");
+        fs::write(file, "no configuration of a database").expect("the file is writable");
     }
 }
 
 #[test]
 fn old_samples_are_downsampled() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut records = Database::open(dir.path()).expect("a new journal");
+    let mut database = Database::open(dir.path()).expect("a new database opens");
     let week_s = 7 * 24 * 3600;
     for at_s in (10..=2 * week_s).step_by(10) {
         let sample = Sample { keys: at_s, ..Sample::default() };
-        records.add_sample(at_s * 1000, sample).expect("it can be written");
+        database.add_sample(at_s * 1000, sample).expect("the sample is stored");
     }
     let query = Query { kind: QueryKind::Samples, since_ms: 0, count: usize::MAX };
-    let all = records.query(query).expect("it can be read");
+    let all = database.query(query).expect("the query succeeds");
     let (first, last) = (all[0].id.at_ms / 1000, all[all.len() - 1].id.at_ms / 1000);
     assert_eq!((first, last), (week_s + 600, 2 * week_s));
     assert!(all.is_sorted_by_key(|record| record.id));
@@ -115,6 +115,6 @@ fn old_samples_are_downsampled() {
     assert_eq!(all.len(), 360 + (1440 - 60) + (1008 - 144));
     let sample: Sample = serde_json::from_str(&all[0].json).expect("a sample");
     assert_eq!(sample.keys, week_s + 600 - 295, "the mean of ten minutes");
-    let newest = records.query(Query { count: 2, ..query }).expect("it can be read");
+    let newest = database.query(Query { count: 2, ..query }).expect("the query succeeds");
     assert_eq!(newest, all[all.len() - 2..]);
 }

@@ -13,13 +13,13 @@ use super::sub;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::users::{AclTable, DEFAULT, Edit, RuleError, User, change, read_file};
+use crate::users::{AclTable, DEFAULT_USER, Edit, RuleError, User, commit_change, read_file};
 
-const PER_USER: &str = "O(N). Where N is the number of configured users.";
+const PER_USER_COMPLEXITY: &str = "O(N). Where N is the number of configured users.";
 pub(super) const CLUSTER_WIDE_NOTE: &str =
     "Applies to all nodes of the cluster and is persisted. Not allowed in a transaction.";
 
-/// ACL SETUSER username [rule …]
+/// `ACL SETUSER username [rule …]`
 pub(super) const SETUSER: NodeCommand = NodeCommand::new(
     sub(
         "setuser",
@@ -27,23 +27,23 @@ pub(super) const SETUSER: NodeCommand = NodeCommand::new(
         &[string("username"), string("rule").optional().multiple()],
     )
     .complexity("O(N). Where N is the number of rules provided.")
-    .differs(CLUSTER_WIDE_NOTE),
+    .redis_difference(CLUSTER_WIDE_NOTE),
     setuser,
 );
 
-/// ACL DELUSER username [username …]
+/// `ACL DELUSER username [username …]`
 pub(super) const DELUSER: NodeCommand = NodeCommand::new(
     sub("deluser", "Removes users.", &[string("username").multiple()])
         .complexity("O(1) amortized time considering the typical user.")
-        .differs(CLUSTER_WIDE_NOTE),
+        .redis_difference(CLUSTER_WIDE_NOTE),
     deluser,
 );
 
 /// ACL LOAD
 pub(super) const LOAD: NodeCommand = NodeCommand::new(
     sub("load", "Replaces the cluster's users with those in this node's ACL file.", &[])
-        .complexity(PER_USER)
-        .differs(
+        .complexity(PER_USER_COMPLEXITY)
+        .redis_difference(
             "Applies to all nodes of the cluster. If the file has no `default` user, that \
              user is unchanged.",
         ),
@@ -52,7 +52,7 @@ pub(super) const LOAD: NodeCommand = NodeCommand::new(
 
 /// ACL SAVE
 pub(super) const SAVE: NodeCommand = NodeCommand::new(
-    sub("save", "Writes the users to this node's ACL file.", &[]).complexity(PER_USER),
+    sub("save", "Writes the users to this node's ACL file.", &[]).complexity(PER_USER_COMPLEXITY),
     save,
 );
 
@@ -74,11 +74,11 @@ fn setuser(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     let edit = move |gateway: &Gateway| {
         let (existing, context) = (gateway.users.get(&name), gateway.rule_context());
         let user = existing.map_or_else(|| User::new(&name, context), |user| User::clone(&user));
-        let explained = |error: RuleError| rule_error(PrincipalKind::User, &error);
-        let user = user.with(rules.iter().map(Vec::as_slice), context).map_err(explained)?;
+        let to_error = |error: RuleError| rule_error(PrincipalKind::User, &error);
+        let user = user.with_rules(rules.iter().map(Vec::as_slice), context).map_err(to_error)?;
         // Also replicate the user's roles, which may only exist in this node's file.
-        let held = user.roles_among(&gateway.users.acl_table().roles).map_err(explained)?;
-        Ok(Edit { set: AclTable::of(Some(user), held), ..Edit::default() })
+        let user_roles = user.lookup_roles(&gateway.users.acl_table().roles).map_err(to_error)?;
+        Ok(Edit { set: AclTable::from_entries(Some(user), user_roles), ..Edit::default() })
     };
     // Validate first, so that an invalid rule fails without a proposal.
     edit(cx.gateway)?;
@@ -86,57 +86,54 @@ fn setuser(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
 }
 
 fn deluser(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    if args.from(2).any(|name| name == DEFAULT) {
+    if args.from(2).any(|name| name == DEFAULT_USER) {
         return Err(DEFAULT_USER_REQUIRED);
     }
     Ok(remove(cx, PrincipalKind::User, &args))
 }
 
 /// Removes the named users or roles. Removes nothing if one of the roles is still assigned.
-pub(super) fn remove(cx: &NodeCx<'_>, holder: PrincipalKind, args: &Args<'_>) -> Outcome {
+pub(super) fn remove(cx: &NodeCx<'_>, kind: PrincipalKind, args: &Args<'_>) -> Outcome {
     let names: BTreeSet<Vec<u8>> = args.from(2).map(<[u8]>::to_vec).collect();
     let edit = move |gateway: &Gateway| {
-        let roster = gateway.users.acl_table();
-        let existing = names.iter().filter(|name| roster.has((holder, name)));
-        let is_needed =
-            |name: &&Vec<u8>| holder == PrincipalKind::Role && !roster.users_with(name).is_empty();
-        if let Some(role) = existing.clone().find(is_needed) {
+        let table = gateway.users.acl_table();
+        let existing = names.iter().filter(|name| table.has((kind, name)));
+        let is_assigned =
+            |name: &&Vec<u8>| kind == PrincipalKind::Role && !table.users_with(name).is_empty();
+        if let Some(role) = existing.clone().find(is_assigned) {
             return Err(CommandError::text(format!(
                 "ERR Role '{}' is assigned to one or more users. Remove it from them first.",
                 role.escape_ascii()
             )));
         }
-        Ok(Edit {
-            removed: existing.map(|name| (holder, name.clone())).collect(),
-            ..Edit::default()
-        })
+        Ok(Edit { removed: existing.map(|name| (kind, name.clone())).collect(), ..Edit::default() })
     };
     commit_edit(cx, edit, |edit, reply| reply.count(edit.removed.len()))
 }
 
-pub(super) fn rule_error(holder: PrincipalKind, error: &RuleError) -> CommandError {
-    CommandError::text(format!("ERR {}", error.explain(holder)))
+pub(super) fn rule_error(kind: PrincipalKind, error: &RuleError) -> CommandError {
+    CommandError::text(format!("ERR {}", error.explain(kind)))
 }
 
 fn load(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let path = cx.gateway.config.borrow().aclfile().map(ToOwned::to_owned);
     let path = path.ok_or(node_error::NO_ACL_FILE)?;
-    let read = read_file(&path, cx.gateway.rule_context());
-    let file = read.map_err(|errors| CommandError::text(format!("ERR {errors}")))?;
+    let parsed = read_file(&path, cx.gateway.rule_context());
+    let file = parsed.map_err(|errors| CommandError::text(format!("ERR {errors}")))?;
     let edit = move |gateway: &Gateway| {
         let mut set = file.clone();
-        if !set.users.contains_key(DEFAULT) {
+        if !set.users.contains_key(DEFAULT_USER) {
             // Keep the current default user and its roles.
-            let roles = gateway.users.default().roles_among(&gateway.users.acl_table().roles);
+            let roles = gateway.users.default().lookup_roles(&gateway.users.acl_table().roles);
             for role in roles.unwrap_or_default() {
                 set.roles.entry(role.name.clone()).or_insert(role);
             }
         }
-        let roster = gateway.users.acl_table();
-        let names = roster.describe(RuleFormat::Exact).map(|(name, _)| name);
-        let others =
-            names.filter(|name| *name != (PrincipalKind::User, DEFAULT) && !set.has(*name));
-        Ok(Edit { removed: others.map(|(holder, name)| (holder, name.to_vec())).collect(), set })
+        let table = gateway.users.acl_table();
+        let names = table.describe(RuleFormat::Exact).map(|(name, _)| name);
+        let obsolete =
+            names.filter(|name| *name != (PrincipalKind::User, DEFAULT_USER) && !set.has(*name));
+        Ok(Edit { removed: obsolete.map(|(kind, name)| (kind, name.to_vec())).collect(), set })
     };
     Ok(commit_edit(cx, edit, |_, reply| reply.ok()))
 }
@@ -160,12 +157,12 @@ fn save(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
 pub(super) fn commit_edit(
     cx: &NodeCx<'_>,
     edit: impl Fn(&Gateway) -> Result<Edit> + 'static,
-    answer: impl FnOnce(&Edit, &mut Writer<'_>) + 'static,
+    write_reply: impl FnOnce(&Edit, &mut Writer<'_>) + 'static,
 ) -> Outcome {
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Outcome::Async(Box::pin(async move {
-        let edit = change(&gateway, edit).await?;
-        gateway.reply(&session, |reply| answer(&edit, reply));
+        let edit = commit_change(&gateway, edit).await?;
+        gateway.reply(&session, |reply| write_reply(&edit, reply));
         Ok(())
     }))
 }

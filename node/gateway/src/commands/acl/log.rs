@@ -7,7 +7,7 @@ use quoris_resp::{Writer, parse_i64};
 use super::sub;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
-/// ACL LOG [count | RESET]
+/// `ACL LOG [count | RESET]`
 pub(super) const LOG: NodeCommand = NodeCommand::new(
     sub(
         "log",
@@ -15,7 +15,7 @@ pub(super) const LOG: NodeCommand = NodeCommand::new(
         &[one_of("operation", &[integer("count"), token("reset", "RESET")]).optional()],
     )
     .complexity("O(N) with N being the number of entries shown.")
-    .differs("Each node logs only its own clients."),
+    .redis_difference("Each node logs only its own clients."),
     log,
 );
 
@@ -24,12 +24,12 @@ const DEFAULT_COUNT: i64 = 10;
 fn log(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let count = match args.try_get(2) {
         Some(_) if args.len() > 3 => return Err(CommandError::bad_subcommand("ACL", &args[1])),
-        Some(word) if word.eq_ignore_ascii_case(b"reset") => {
+        Some(arg) if arg.eq_ignore_ascii_case(b"reset") => {
             cx.gateway.users.log.reset();
             reply.ok();
             return Ok(Outcome::Done);
         }
-        Some(word) => parse_i64(word).ok_or(error::NOT_INTEGER)?,
+        Some(arg) => parse_i64(arg).ok_or(error::NOT_INTEGER)?,
         None => DEFAULT_COUNT,
     };
     let records = cx.gateway.users.log.latest(usize::try_from(count).unwrap_or(0));
@@ -38,11 +38,11 @@ fn log(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     for record in records {
         let age_ms = now_ms.saturating_sub(record.updated_ms);
         reply.map(10);
-        let integer = |reply: &mut Writer<'_>, name: &[u8], value: u64| {
+        let write_integer = |reply: &mut Writer<'_>, name: &[u8], value: u64| {
             reply.bulk(name);
             reply.integer(value as i64);
         };
-        integer(reply, b"count", record.count);
+        write_integer(reply, b"count", record.count);
         let texts: [(&[u8], &[u8]); 4] = [
             (b"reason", record.reason.name().as_bytes()),
             (b"context", record.context.name().as_bytes()),
@@ -57,9 +57,9 @@ fn log(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         reply.double(age_ms as f64 / 1000.0);
         reply.bulk(b"client-info");
         reply.bulk(record.client.as_bytes());
-        integer(reply, b"entry-id", record.id);
-        integer(reply, b"timestamp-created", record.created_ms);
-        integer(reply, b"timestamp-last-updated", record.updated_ms);
+        write_integer(reply, b"entry-id", record.id);
+        write_integer(reply, b"timestamp-created", record.created_ms);
+        write_integer(reply, b"timestamp-last-updated", record.updated_ms);
     }
     Ok(Outcome::Done)
 }

@@ -38,7 +38,7 @@ const fn sub(name: &'static str, summary: &'static str, args: &'static [Arg]) ->
     Spec::new(name, Group::Server, "6.0.0", summary).sub_args(args).flags(ADMIN)
 }
 
-/// ACL CAT [category]
+/// `ACL CAT [category]`
 const CAT: NodeCommand = NodeCommand::new(
     sub(
         "cat",
@@ -50,7 +50,7 @@ const CAT: NodeCommand = NodeCommand::new(
     cat,
 );
 
-/// ACL GENPASS [bits]
+/// `ACL GENPASS [bits]`
 const GENPASS: NodeCommand = NodeCommand::new(
     sub("genpass", "Generates a random password.", &[integer("bits").optional()]).flags(BASE_FLAGS),
     genpass,
@@ -100,7 +100,7 @@ const HELP_LINES: &[&str] = &[
 ];
 
 /// Default and maximum length of a generated password, in bits.
-const BITS: (i64, i64) = (256, 4096);
+const PASSWORD_BITS: (i64, i64) = (256, 4096);
 const BITS_PER_DIGIT: usize = 4;
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -114,8 +114,8 @@ fn cat(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         Some(_) if args.len() > 3 => return Err(CommandError::bad_subcommand("ACL", &args[1])),
         Some(name) => {
             let category = str::from_utf8(name).ok().and_then(Categories::by_name);
-            let category = category.ok_or_else(|| unknown("Unknown category", name))?;
-            super::command::names_of(&cx.gateway.registry, category)
+            let category = category.ok_or_else(|| unknown_name_error("Unknown category", name))?;
+            super::command::names_in_category(&cx.gateway.registry, category)
         }
     };
     reply.array(names.len());
@@ -124,18 +124,18 @@ fn cat(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
 }
 
 /// `ERR Unknown category 'x'`
-fn unknown(what: &str, name: &[u8]) -> CommandError {
-    CommandError::text(format!("ERR {what} '{}'", String::from_utf8_lossy(name)))
+fn unknown_name_error(message: &str, name: &[u8]) -> CommandError {
+    CommandError::text(format!("ERR {message} '{}'", String::from_utf8_lossy(name)))
 }
 
 fn genpass(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let bits = match args.try_get(2) {
-        None => BITS.0,
+        None => PASSWORD_BITS.0,
         Some(_) if args.len() > 3 => return Err(CommandError::bad_subcommand("ACL", &args[1])),
-        Some(word) => {
-            let bits = parse_i64(word).ok_or(error::NOT_INTEGER)?;
+        Some(arg) => {
+            let bits = parse_i64(arg).ok_or(error::NOT_INTEGER)?;
             Some(bits)
-                .filter(|bits| (1..=BITS.1).contains(bits))
+                .filter(|bits| (1..=PASSWORD_BITS.1).contains(bits))
                 .ok_or(node_error::PASSWORD_BITS)?
         }
     };

@@ -19,32 +19,32 @@ const fn sub(name: &'static str, summary: &'static str, args: &'static [Arg]) ->
         .flags(ADMIN)
 }
 
-/// ACL SETROLE role [rule …]
+/// `ACL SETROLE role [rule …]`
 pub(super) const SETROLE: NodeCommand = NodeCommand::new(
     sub(
         "setrole",
         "Creates or modifies a role.",
         &[string("role"), string("rule").optional().multiple()],
     )
-    .differs(CLUSTER_WIDE_NOTE),
+    .redis_difference(CLUSTER_WIDE_NOTE),
     setrole,
 );
 
 /// ACL GETROLE role
 pub(super) const GETROLE: NodeCommand = NodeCommand::new(
     sub("getrole", "Returns a role's rules and users.", &[string("role")])
-        .differs("Permissions apply to all databases, so none are listed."),
+        .redis_difference("Permissions apply to all databases, so none are listed."),
     getrole,
 );
 
-/// ACL DELROLE role [role …]
+/// `ACL DELROLE role [role …]`
 pub(super) const DELROLE: NodeCommand = NodeCommand::new(
     sub(
         "delrole",
         "Deletes roles that are not assigned to any user.",
         &[string("role").multiple()],
     )
-    .differs(CLUSTER_WIDE_NOTE),
+    .redis_difference(CLUSTER_WIDE_NOTE),
     |cx, args, _| Ok(remove(cx, PrincipalKind::Role, &args)),
 );
 
@@ -60,20 +60,20 @@ fn setrole(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
             (gateway.users.acl_table().roles.get(&name).cloned(), gateway.rule_context());
         let role = existing
             .map_or_else(|| Role::new(&name, context), Ok)
-            .and_then(|role| role.with(rules.iter().map(Vec::as_slice), context))
+            .and_then(|role| role.with_rules(rules.iter().map(Vec::as_slice), context))
             .map_err(|error| rule_error(PrincipalKind::Role, &error))?;
-        Ok(Edit { set: AclTable::of(None, vec![role]), ..Edit::default() })
+        Ok(Edit { set: AclTable::from_entries(None, vec![role]), ..Edit::default() })
     };
     Ok(commit_edit(cx, edit, |_, reply| reply.ok()))
 }
 
 fn getrole(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let roster = cx.gateway.users.acl_table();
-    if let Some(role) = roster.roles.get(&args[2]) {
+    let table = cx.gateway.users.acl_table();
+    if let Some(role) = table.roles.get(&args[2]) {
         reply.map(5);
         write_permissions(&role.permissions, reply);
         reply.bulk(b"users");
-        write_texts(roster.users_with(&role.name).iter(), reply);
+        write_texts(table.users_with(&role.name).iter(), reply);
     } else {
         reply.null();
     }

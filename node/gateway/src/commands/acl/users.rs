@@ -9,7 +9,7 @@ use super::{ADMIN, BASE_FLAGS, sub};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
-const PER_USER: &str = "O(N). Where N is the number of configured users.";
+const PER_USER_COMPLEXITY: &str = "O(N). Where N is the number of configured users.";
 
 /// ACL GETUSER username
 pub(super) const GETUSER: NodeCommand = NodeCommand::new(
@@ -21,13 +21,13 @@ pub(super) const GETUSER: NodeCommand = NodeCommand::new(
 
 /// ACL LIST
 pub(super) const LIST: NodeCommand = NodeCommand::new(
-    sub("list", "Lists the users with their rules.", &[]).complexity(PER_USER),
+    sub("list", "Lists the users with their rules.", &[]).complexity(PER_USER_COMPLEXITY),
     list,
 );
 
 /// ACL USERS
 pub(super) const USERS: NodeCommand = NodeCommand::new(
-    sub("users", "Lists the names of the users.", &[]).complexity(PER_USER),
+    sub("users", "Lists the names of the users.", &[]).complexity(PER_USER_COMPLEXITY),
     users,
 );
 
@@ -37,7 +37,7 @@ pub(super) const WHOAMI: NodeCommand = NodeCommand::new(
     whoami,
 );
 
-/// ACL DRYRUN username command [arg …]
+/// `ACL DRYRUN username command [arg …]`
 pub(super) const DRYRUN: NodeCommand = NodeCommand::new(
     Spec::new("dryrun", Group::Server, "7.0.0", "Checks whether a user may run a command.")
         .sub_args(&[string("username"), string("command"), string("arg").optional().multiple()])
@@ -71,12 +71,12 @@ fn getuser(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 
 /// Writes four map entries: `commands`, `keys`, `channels` and `selectors`.
 pub(super) fn write_permissions(permissions: &Permissions, reply: &mut Writer<'_>) {
-    write(permissions.root(), reply);
+    write_selector(permissions.root(), reply);
     reply.bulk(b"selectors");
-    reply.array(permissions.others().len());
-    for selector in permissions.others() {
+    reply.array(permissions.additional().len());
+    for selector in permissions.additional() {
         reply.map(3);
-        write(selector, reply);
+        write_selector(selector, reply);
     }
 }
 
@@ -88,7 +88,7 @@ pub(super) fn write_texts(
     texts.for_each(|text| reply.bulk(text.as_ref()));
 }
 
-fn write(selector: &Selector, reply: &mut Writer<'_>) {
+fn write_selector(selector: &Selector, reply: &mut Writer<'_>) {
     reply.bulk(b"commands");
     reply.bulk(selector.commands().as_bytes());
     reply.bulk(b"keys");
@@ -113,30 +113,30 @@ fn whoami(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
 }
 
 fn dryrun(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let not_found = |what: &str, name: &[u8]| {
+    let not_found = |kind: &str, name: &[u8]| {
         let name = String::from_utf8_lossy(name);
-        CommandError::text(format!("ERR {what} '{name}' not found"))
+        CommandError::text(format!("ERR {kind} '{name}' not found"))
     };
     let user = cx.gateway.users.get(&args[2]).ok_or_else(|| not_found("User", &args[2]))?;
     let request = args.subrequest(DRYRUN_PREFIX_LEN);
-    let number = number_of(cx.gateway, &request)?;
+    let number = command_number(cx.gateway, &request)?;
     let number = number.ok_or_else(|| not_found("Command", &request[0]))?;
-    let listed = &cx.gateway.registry.catalogue().entries()[usize::from(number)];
-    if !listed.command.spec.accepts(request.len()) {
-        return Err(CommandError::arity(&listed.full_name()));
+    let entry = &cx.gateway.registry.catalog().entries()[usize::from(number)];
+    if !entry.command.spec.accepts(request.len()) {
+        return Err(CommandError::arity(&entry.full_name()));
     }
-    match user.permissions.check((number, listed.command), &request) {
+    match user.permissions.check((number, entry.command), &request) {
         Ok(()) => reply.ok(),
         Err(denial) => {
-            reply.bulk(denial.explain_verbose(&user.name, listed, &request).as_bytes());
+            reply.bulk(denial.explain_verbose(&user.name, entry, &request).as_bytes());
         }
     }
     Ok(Outcome::Done)
 }
 
 /// Returns the registry index of the named command, or `None` if it is unknown or internal.
-fn number_of(gateway: &Gateway, request: &Args<'_>) -> Result<Option<u16>> {
-    let catalogue = gateway.registry.catalogue();
+fn command_number(gateway: &Gateway, request: &Args<'_>) -> Result<Option<u16>> {
+    let catalogue = gateway.registry.catalog();
     let Some((_, command)) = catalogue.table().find(&request[0]) else { return Ok(None) };
     if command.spec.flags.has(Flags::INTERNAL) {
         return Ok(None);

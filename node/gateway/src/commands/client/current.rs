@@ -12,11 +12,11 @@ use crate::session::ReplyMode;
 
 const SWITCH: Arg = one_of("enabled", &[token("on", "ON"), token("off", "OFF")]);
 
-/// CLIENT CAPA capability [capability …]
+/// `CLIENT CAPA capability [capability …]`
 pub(super) const CAPA: NodeCommand = NodeCommand::new(
     sub("capa", "8.0.0", "Announces the client's capabilities.")
         .sub_args(&[string("capability").multiple()])
-        .differs("Has no effect: clients are always redirected as in a cluster."),
+        .redis_difference("Has no effect: clients are always redirected as in a cluster."),
     capa,
 );
 
@@ -32,7 +32,7 @@ pub(super) const ID: NodeCommand =
 pub(super) const IMPORT_SOURCE: NodeCommand = NodeCommand::new(
     sub("import-source", "8.1.0", "Marks the connection as one that imports data.")
         .sub_args(&[SWITCH])
-        .differs("Always rejected: there is no import mode."),
+        .redis_difference("Always rejected: there is no import mode."),
     import_source,
 );
 
@@ -72,7 +72,7 @@ pub(super) const SETINFO: NodeCommand = NodeCommand::new(
             &[string("libname").after("LIB-NAME"), string("libver").after("LIB-VER")],
         )])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .differs(
+        .redis_difference(
             "`TRACEPARENT` sets the W3C Trace Context parent of the connection's subsequent \
              commands; an empty value clears it.",
         ),
@@ -108,8 +108,8 @@ fn id(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcom
     Ok(Outcome::Done)
 }
 
-fn parse_on_off(word: &[u8]) -> Result<bool> {
-    match word.to_ascii_lowercase().as_slice() {
+fn parse_on_off(arg: &[u8]) -> Result<bool> {
+    match arg.to_ascii_lowercase().as_slice() {
         b"on" => Ok(true),
         b"off" => Ok(false),
         _ => Err(error::SYNTAX),
@@ -144,10 +144,10 @@ fn reply_mode(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Re
 }
 
 fn setinfo(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let (name, place) = match args[2].to_ascii_lowercase().as_slice() {
+    let (name, field) = match args[2].to_ascii_lowercase().as_slice() {
         b"lib-name" => ("lib-name", &cx.session.library_name),
         b"lib-ver" => ("lib-ver", &cx.session.library_version),
-        b"traceparent" => return set_parent(cx, &args[3], reply),
+        b"traceparent" => return set_trace_parent(cx, &args[3], reply),
         _ => {
             let option = String::from_utf8_lossy(&args[2]);
             return Err(CommandError::text(format!("ERR Unrecognized option '{option}'")));
@@ -158,12 +158,12 @@ fn setinfo(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
             "ERR {name} cannot contain spaces, newlines or special characters."
         ))
     })?;
-    args[3].clone_into(&mut place.borrow_mut());
+    args[3].clone_into(&mut field.borrow_mut());
     reply.ok();
     Ok(Outcome::Done)
 }
 
-fn set_parent(cx: &mut NodeCx<'_>, text: &[u8], reply: &mut Writer<'_>) -> Result<Outcome> {
+fn set_trace_parent(cx: &mut NodeCx<'_>, text: &[u8], reply: &mut Writer<'_>) -> Result<Outcome> {
     let parent = if text.is_empty() { Ok(None) } else { Parent::parse(text) };
     let parent = parent.map_err(|()| {
         CommandError::fixed(
@@ -171,7 +171,7 @@ fn set_parent(cx: &mut NodeCx<'_>, text: &[u8], reply: &mut Writer<'_>) -> Resul
              hexadecimal",
         )
     })?;
-    cx.gateway.trace_for(cx.session, parent);
+    cx.gateway.set_trace_parent(cx.session, parent);
     reply.ok();
     Ok(Outcome::Done)
 }

@@ -10,8 +10,8 @@ use super::{ADMIN, ClientType, sub};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::session::Session;
 
-/// CLIENT KILL ip:port | [ID id] [TYPE type] [USER name] [ADDR ip:port] [LADDR ip:port]
-/// [SKIPME yes|no] [MAXAGE seconds]
+/// `CLIENT KILL ip:port | [ID id] [TYPE type] [USER name] [ADDR ip:port] [LADDR ip:port] [SKIPME
+/// yes|no] [MAXAGE seconds]`
 pub(super) const KILL: NodeCommand = NodeCommand::new(
     sub("kill", "2.4.0", "Closes connections.")
         .sub_args(&[one_of(
@@ -62,7 +62,7 @@ const AGE_TOO_LOW: CommandError = CommandError::fixed("ERR maxage should be grea
 struct Filter {
     id: Option<u64>,
     addr: Option<Vec<u8>>,
-    local: Option<Vec<u8>>,
+    laddr: Option<Vec<u8>>,
     user: Option<Vec<u8>>,
     kind: Option<ClientType>,
     age_min_s: Option<u64>,
@@ -73,7 +73,7 @@ impl Filter {
     const ALL: Filter = Filter {
         id: None,
         addr: None,
-        local: None,
+        laddr: None,
         user: None,
         kind: None,
         age_min_s: None,
@@ -82,12 +82,12 @@ impl Filter {
 
     /// Parses name and value pairs.
     fn parse<'a>(
-        mut words: impl Iterator<Item = &'a [u8]>,
-        is_user: impl Fn(&[u8]) -> bool,
+        mut args: impl Iterator<Item = &'a [u8]>,
+        user_exists: impl Fn(&[u8]) -> bool,
     ) -> Result<Filter> {
         let mut filter = Filter::ALL;
-        while let Some(name) = words.next() {
-            let value = words.next().ok_or(error::SYNTAX)?;
+        while let Some(name) = args.next() {
+            let value = args.next().ok_or(error::SYNTAX)?;
             match name.to_ascii_lowercase().as_slice() {
                 b"id" => {
                     let id = parse_i64(value).and_then(|id| u64::try_from(id).ok());
@@ -100,8 +100,8 @@ impl Filter {
                 }
                 b"type" => filter.kind = Some(ClientType::parse(value)?),
                 b"addr" => filter.addr = Some(value.to_vec()),
-                b"laddr" => filter.local = Some(value.to_vec()),
-                b"user" if is_user(value) => filter.user = Some(value.to_vec()),
+                b"laddr" => filter.laddr = Some(value.to_vec()),
+                b"user" if user_exists(value) => filter.user = Some(value.to_vec()),
                 b"user" => return Err(no_such_user(value)),
                 b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.skip_me = true,
                 b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.skip_me = false,
@@ -113,13 +113,13 @@ impl Filter {
 
     fn matches(&self, session: &Session, own_id: u64, now_ms: u64) -> bool {
         let age_s = now_ms.saturating_sub(session.created_ms) / 1000;
-        let is_at = |address: &Vec<u8>| *address == session.peer.to_string().as_bytes();
-        let is_to = |address: &Vec<u8>| *address == session.local.to_string().as_bytes();
+        let matches_peer = |address: &Vec<u8>| *address == session.peer.to_string().as_bytes();
+        let matches_local = |address: &Vec<u8>| *address == session.local.to_string().as_bytes();
         self.id.is_none_or(|id| id == session.id)
-            && self.addr.as_ref().is_none_or(is_at)
-            && self.local.as_ref().is_none_or(is_to)
+            && self.addr.as_ref().is_none_or(matches_peer)
+            && self.laddr.as_ref().is_none_or(matches_local)
             && self.user.as_ref().is_none_or(|user| *user == session.user_name())
-            && self.kind.is_none_or(|kind| kind == ClientType::of(session))
+            && self.kind.is_none_or(|kind| kind == ClientType::from_session(session))
             && self.age_min_s.is_none_or(|age| age_s >= age)
             && !(self.skip_me && session.id == own_id)
     }
@@ -131,24 +131,24 @@ fn no_such_user(name: &[u8]) -> CommandError {
 }
 
 fn kill(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let is_old = args.len() == 3;
-    let filter = if is_old {
+    let is_old_form = args.len() == 3;
+    let filter = if is_old_form {
         Filter { addr: Some(args[2].to_vec()), skip_me: false, ..Filter::ALL }
     } else {
         Filter::parse(args.from(2), |name| cx.gateway.users.get(name).is_some())?
     };
     let (own_id, now_ms) = (cx.session.id, cx.gateway.clock.unix_ms());
-    let mut found: Vec<Rc<Session>> = cx.gateway.sessions.list();
-    found.retain(|session| filter.matches(session, own_id, now_ms));
-    if is_old {
-        let Some(first) = found.first().cloned() else { return Err(NO_SUCH_CLIENT) };
-        found = vec![first];
+    let mut victims: Vec<Rc<Session>> = cx.gateway.sessions.list();
+    victims.retain(|session| filter.matches(session, own_id, now_ms));
+    if is_old_form {
+        let Some(first) = victims.first().cloned() else { return Err(NO_SUCH_CLIENT) };
+        victims = vec![first];
         reply.ok();
     } else {
-        reply.count(found.len());
+        reply.count(victims.len());
     }
-    let kills_self = found.iter().any(|session| session.id == own_id);
-    found.iter().filter(|session| session.id != own_id).for_each(|session| session.kill());
+    let kills_self = victims.iter().any(|session| session.id == own_id);
+    victims.iter().filter(|session| session.id != own_id).for_each(|session| session.kill());
     Ok(if kills_self { Outcome::Close } else { Outcome::Done })
 }
 
@@ -157,8 +157,8 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Result<Filter, String> {
-        let words = text.split(' ').map(str::as_bytes);
-        Filter::parse(words, |name| name == b"default").map_err(|error| error.as_str().to_owned())
+        let args = text.split(' ').map(str::as_bytes);
+        Filter::parse(args, |name| name == b"default").map_err(|error| error.as_str().to_owned())
     }
 
     #[test]
@@ -174,8 +174,8 @@ mod tests {
             ("maxage x", "ERR maxage is not an integer or out of range"),
             ("maxage 0", "ERR maxage should be greater than 0"),
         ];
-        for (words, expected) in table {
-            assert_eq!(parse(words), Err(expected.to_owned()), "{words}");
+        for (args, expected) in table {
+            assert_eq!(parse(args), Err(expected.to_owned()), "{args}");
         }
     }
 
@@ -190,7 +190,7 @@ mod tests {
             skip_me: false,
             ..Filter::ALL
         };
-        let words = "ID 7 ADDR 1.2.3.4:5 TYPE pubsub USER default MAXAGE 60 SKIPME no";
-        assert_eq!(parse(words), Ok(expected));
+        let args = "ID 7 ADDR 1.2.3.4:5 TYPE pubsub USER default MAXAGE 60 SKIPME no";
+        assert_eq!(parse(args), Ok(expected));
     }
 }

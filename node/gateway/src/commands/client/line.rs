@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use quoris_resp::Protocol;
 
 use super::LineContext;
-use crate::gateway::READ_BYTES;
+use crate::gateway::READ_BUFFER_BYTES;
 use crate::pubsub::Kind;
 use crate::registry::Registry;
 use crate::session::{CloseState, ParkReason, Session};
@@ -23,9 +23,10 @@ pub(super) fn write(
     out: &mut String,
 ) {
     let seconds = |since_ms: u64| context.now_ms.saturating_sub(since_ms) / 1000;
-    let running = session.running_bytes.get();
-    let (input, output) = (session.input_bytes().max(running), session.output_bytes());
-    let input_free = if running > 0 { READ_BYTES.saturating_sub(running) } else { 0 };
+    let running_bytes = session.running_bytes.get();
+    let (input, output) = (session.input_bytes().max(running_bytes), session.output_bytes());
+    let input_free =
+        if running_bytes > 0 { READ_BUFFER_BYTES.saturating_sub(running_bytes) } else { 0 };
     let output_capacity = session.output_capacity().max(output);
     let watched = session.watching.borrow().as_ref().map_or(0, |watching| watching.keys().len());
     let command = session.last_command.get().map(|number| registry.entry(number).full_name());
@@ -36,9 +37,9 @@ pub(super) fn write(
     let multi = session.transaction.borrow();
     let multi = multi.as_ref().map(|transaction| (transaction.len(), transaction.bytes()));
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let track = session.tracking.borrow();
+    let tracking = session.tracking.borrow();
     let redirect =
-        track.as_ref().map_or_else(|| "-1".to_owned(), |track| track.redirect.to_string());
+        tracking.as_ref().map_or_else(|| "-1".to_owned(), |tracking| tracking.redirect.to_string());
     let subscriptions = session.subscriptions.borrow();
     let subscribed = |kind| {
         subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.len(kind)).to_string()
@@ -60,7 +61,7 @@ pub(super) fn write(
         ("watch", watched.to_string()),
         ("qbuf", input.to_string()),
         ("qbuf-free", input_free.to_string()),
-        ("argv-mem", running.to_string()),
+        ("argv-mem", running_bytes.to_string()),
         ("multi-mem", multi.map_or(0, |(_, bytes)| bytes).to_string()),
         ("rbs", output_capacity.to_string()),
         ("rbp", output_capacity.to_string()),
@@ -80,16 +81,16 @@ pub(super) fn write(
         ("tot-net-out", session.bytes_out.get().to_string()),
         ("tot-cmds", session.commands.get().to_string()),
     ];
-    for (at, (name, value)) in fields.iter().enumerate() {
-        let blank = if at == 0 { "" } else { " " };
-        let _ = write!(out, "{blank}{name}={value}");
+    for (index, (name, value)) in fields.iter().enumerate() {
+        let separator = if index == 0 { "" } else { " " };
+        let _ = write!(out, "{separator}{name}={value}");
     }
     out.push('\n');
 }
 
 /// Returns the client's flag letters in Redis's order, or `N` if there are none.
 fn flags(session: &Session, context: &LineContext<'_>) -> String {
-    let track = session.tracking.borrow();
+    let tracking = session.tracking.borrow();
     let states = [
         ('O', context.instruments.is_monitor(session)),
         ('S', session.replica_link.borrow().is_some()),
@@ -102,9 +103,9 @@ fn flags(session: &Session, context: &LineContext<'_>) -> String {
                 ParkReason::AsyncCommand | ParkReason::Blocked | ParkReason::Paused
             ),
         ),
-        ('t', track.is_some()),
-        ('R', track.as_ref().is_some_and(|track| track.is_redirect_broken)),
-        ('B', track.as_ref().is_some_and(|track| track.mode == Mode::Broadcast)),
+        ('t', tracking.is_some()),
+        ('R', tracking.as_ref().is_some_and(|tracking| tracking.is_redirect_broken)),
+        ('B', tracking.as_ref().is_some_and(|tracking| tracking.mode == Mode::Broadcast)),
         ('d', session.watching.borrow().as_ref().is_some_and(|keys| keys.is_changed())),
         ('c', session.close_state() == CloseState::AfterReply),
         ('A', session.close_state() == CloseState::Now),
@@ -112,6 +113,7 @@ fn flags(session: &Session, context: &LineContext<'_>) -> String {
         ('e', session.no_evict.get()),
         ('T', session.no_touch.get()),
     ];
-    let letters: String = states.iter().filter(|(_, is)| *is).map(|(letter, _)| letter).collect();
+    let letters: String =
+        states.iter().filter(|(_, is_set)| *is_set).map(|(letter, _)| letter).collect();
     if letters.is_empty() { "N".to_owned() } else { letters }
 }

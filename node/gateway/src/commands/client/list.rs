@@ -16,7 +16,7 @@ pub(super) const INFO: NodeCommand = NodeCommand::new(
     info,
 );
 
-/// CLIENT LIST [TYPE type | ID id ...]
+/// `CLIENT LIST [TYPE type | ID id ...]`
 pub(super) const LIST: NodeCommand = NodeCommand::new(
     sub("list", "2.4.0", "Describes the clients.")
         .sub_args(&[
@@ -51,12 +51,16 @@ fn list(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     match args.try_get(2).map(<[u8]>::to_ascii_lowercase).as_deref() {
         None => write_client_lines(cx, sessions.list().into_iter(), reply),
         Some(b"type") if args.len() == 4 => {
-            let wanted = ClientType::parse(&args[3])?;
+            let client_type = ClientType::parse(&args[3])?;
             let all = sessions.list().into_iter();
-            write_client_lines(cx, all.filter(|one| ClientType::of(one) == wanted), reply);
+            write_client_lines(
+                cx,
+                all.filter(|session| ClientType::from_session(session) == client_type),
+                reply,
+            );
         }
         Some(b"id") if args.len() > 3 => {
-            let ids: Result<Vec<u64>> = args.from(3).map(id).collect();
+            let ids: Result<Vec<u64>> = args.from(3).map(parse_id).collect();
             write_client_lines(cx, ids?.into_iter().filter_map(|id| sessions.get(id)), reply);
         }
         Some(_) => return Err(error::SYNTAX),
@@ -64,8 +68,8 @@ fn list(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     Ok(Outcome::Done)
 }
 
-fn id(word: &[u8]) -> Result<u64> {
-    parse_i64(word).and_then(|id| u64::try_from(id).ok()).ok_or(INVALID_ID)
+fn parse_id(arg: &[u8]) -> Result<u64> {
+    parse_i64(arg).and_then(|id| u64::try_from(id).ok()).ok_or(INVALID_ID)
 }
 
 fn write_client_lines(
@@ -76,6 +80,6 @@ fn write_client_lines(
     let context =
         LineContext { instruments: &cx.gateway.instruments, now_ms: cx.gateway.clock.unix_ms() };
     let mut text = String::new();
-    sessions.for_each(|one| line::write(&one, &cx.gateway.registry, &context, &mut text));
+    sessions.for_each(|session| line::write(&session, &cx.gateway.registry, &context, &mut text));
     reply.verbatim("txt", text.as_bytes());
 }

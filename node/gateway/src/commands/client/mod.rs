@@ -148,21 +148,21 @@ enum ClientType {
 impl ClientType {
     /// # Errors
     /// `Unknown client type`.
-    fn parse(word: &[u8]) -> Result<Self> {
-        match word.to_ascii_lowercase().as_slice() {
+    fn parse(name: &[u8]) -> Result<Self> {
+        match name.to_ascii_lowercase().as_slice() {
             b"normal" => Ok(ClientType::Normal),
             b"master" => Ok(ClientType::Master),
             b"slave" | b"replica" => Ok(ClientType::Replica),
             b"pubsub" => Ok(ClientType::PubSub),
             _ => {
-                let word = String::from_utf8_lossy(word);
-                Err(CommandError::text(format!("ERR Unknown client type '{word}'")))
+                let name = String::from_utf8_lossy(name);
+                Err(CommandError::text(format!("ERR Unknown client type '{name}'")))
             }
         }
     }
 
     /// A monitor counts as a normal client, as in Redis.
-    fn of(session: &Session) -> Self {
+    fn from_session(session: &Session) -> Self {
         if session.replica_link.borrow().is_some() {
             ClientType::Replica
         } else if session.is_subscriber.get() {

@@ -15,7 +15,7 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 /// About 32 years. The cap keeps the deadline from overflowing.
 const PAUSE_MAX: Duration = Duration::from_secs(1_000_000_000);
 
-/// CLIENT PAUSE timeout [WRITE | ALL]
+/// `CLIENT PAUSE timeout [WRITE | ALL]`
 pub(super) const PAUSE: NodeCommand = NodeCommand::new(
     sub("pause", "3.0.0", "Suspends command processing.")
         .sub_args(&[
@@ -40,7 +40,7 @@ fn pause(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     if args.len() > 4 {
         return Err(CommandError::bad_subcommand("CLIENT", &args[1]));
     }
-    let writes = match args.try_get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
+    let writes_only = match args.try_get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
         None | Some(b"all") => false,
         Some(b"write") => true,
         Some(_) => return Err(BAD_MODE),
@@ -50,8 +50,8 @@ fn pause(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     if millis > i64::MAX as u64 - cx.gateway.clock.unix_ms() {
         return Err(error::TIMEOUT_OUT_OF_RANGE);
     }
-    let end = Instant::now() + Duration::from_millis(millis).min(PAUSE_MAX);
-    cx.gateway.pause(if writes { Pause::Writes(end) } else { Pause::All(end) });
+    let deadline = Instant::now() + Duration::from_millis(millis).min(PAUSE_MAX);
+    cx.gateway.pause(if writes_only { Pause::Writes(deadline) } else { Pause::All(deadline) });
     reply.ok();
     Ok(Outcome::Done)
 }

@@ -25,8 +25,8 @@ pub(super) const GETREDIR: NodeCommand = NodeCommand::new(
     getredir,
 );
 
-/// CLIENT TRACKING ON|OFF [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN]
-/// [OPTOUT] [NOLOOP]
+/// `CLIENT TRACKING ON|OFF [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN]
+/// [OPTOUT] [NOLOOP]`
 pub(super) const TRACKING: NodeCommand = NodeCommand::new(
     sub("tracking", "6.0.0", "Enables or disables server-assisted client-side caching.")
         .sub_args(&[
@@ -89,14 +89,14 @@ struct RawOptions {
 impl RawOptions {
     /// Parses the arguments after `ON` or `OFF`. `exists` checks a client ID.
     fn parse<'a>(
-        mut words: impl Iterator<Item = &'a [u8]>,
+        mut args: impl Iterator<Item = &'a [u8]>,
         exists: impl Fn(u64) -> bool,
     ) -> Result<RawOptions> {
         let mut raw = RawOptions::default();
-        while let Some(word) = words.next() {
-            match word.to_ascii_lowercase().as_slice() {
+        while let Some(arg) = args.next() {
+            match arg.to_ascii_lowercase().as_slice() {
                 b"redirect" => {
-                    let id = words.next().ok_or(error::SYNTAX)?;
+                    let id = args.next().ok_or(error::SYNTAX)?;
                     if raw.redirect != 0 {
                         return Err(TWO_REDIRECTS);
                     }
@@ -104,7 +104,7 @@ impl RawOptions {
                     let id = u64::try_from(id).ok().filter(|id| exists(*id));
                     raw.redirect = id.ok_or(NO_SUCH_CLIENT)?;
                 }
-                b"prefix" => raw.prefixes.push(words.next().ok_or(error::SYNTAX)?.to_vec()),
+                b"prefix" => raw.prefixes.push(args.next().ok_or(error::SYNTAX)?.to_vec()),
                 b"bcast" => raw.broadcast = true,
                 b"optin" => raw.opt_in = true,
                 b"optout" => raw.opt_out = true,
@@ -120,7 +120,7 @@ impl RawOptions {
         if !self.broadcast && !self.prefixes.is_empty() {
             return Err(PREFIX_WITHOUT_BCAST);
         }
-        let mode = current.map(|track| track.mode);
+        let mode = current.map(|state| state.mode);
         if mode.is_some_and(|mode| (mode == Mode::Broadcast) != self.broadcast) {
             return Err(BCAST_SWITCHED);
         }
@@ -130,8 +130,8 @@ impl RawOptions {
         if self.opt_in && self.opt_out {
             return Err(BOTH_OPTS);
         }
-        let switches_in = self.opt_in && mode == Some(Mode::OptOut);
-        if switches_in || self.opt_out && mode == Some(Mode::OptIn) {
+        let switches_to_opt_in = self.opt_in && mode == Some(Mode::OptOut);
+        if switches_to_opt_in || self.opt_out && mode == Some(Mode::OptIn) {
             return Err(OPT_SWITCHED);
         }
         let mode = match (self.broadcast, self.opt_in, self.opt_out) {
@@ -152,25 +152,25 @@ impl RawOptions {
     }
 }
 
-fn overlap(one: &[u8], other: &[u8]) -> bool {
-    one.starts_with(other) || other.starts_with(one)
+fn overlap(left: &[u8], right: &[u8]) -> bool {
+    left.starts_with(right) || right.starts_with(left)
 }
 
 /// Rejects overlapping prefixes, which would invalidate a key twice.
 fn check_prefixes(prefixes: &[Vec<u8>], current: Option<&ClientTracking>) -> Result {
-    let refused = |one: &[u8], which: &str, other: &[u8]| {
-        let [one, other] = [one, other].map(String::from_utf8_lossy);
+    let overlap_error = |first_prefix: &[u8], description: &str, other: &[u8]| {
+        let [first_prefix, other] = [first_prefix, other].map(String::from_utf8_lossy);
         Err(CommandError::text(format!(
-            "ERR Prefix '{one}' overlaps with {which} '{other}'. Prefixes for a single client must not overlap."
+            "ERR Prefix '{first_prefix}' overlaps with {description} '{other}'. Prefixes for a single client must not overlap."
         )))
     };
-    for (at, prefix) in prefixes.iter().enumerate() {
-        let known = current.into_iter().flat_map(|track| &track.prefixes);
-        if let Some(other) = known.into_iter().find(|other| overlap(prefix, other)) {
-            return refused(prefix, "an existing prefix", other);
+    for (index, prefix) in prefixes.iter().enumerate() {
+        let existing = current.into_iter().flat_map(|state| &state.prefixes);
+        if let Some(other) = existing.into_iter().find(|other| overlap(prefix, other)) {
+            return overlap_error(prefix, "an existing prefix", other);
         }
-        if let Some(other) = prefixes[at + 1..].iter().find(|other| overlap(prefix, other)) {
-            return refused(prefix, "another provided prefix", other);
+        if let Some(other) = prefixes[index + 1..].iter().find(|other| overlap(prefix, other)) {
+            return overlap_error(prefix, "another provided prefix", other);
         }
     }
     Ok(())
@@ -193,46 +193,46 @@ fn tracking(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 }
 
 fn caching(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let mut track = cx.session.tracking.borrow_mut();
-    let track = track.as_mut().ok_or(NOT_TRACKED)?;
-    let (wanted, refusal) = match args[2].to_ascii_lowercase().as_slice() {
+    let mut state = cx.session.tracking.borrow_mut();
+    let state = state.as_mut().ok_or(NOT_TRACKED)?;
+    let (required_mode, error) = match args[2].to_ascii_lowercase().as_slice() {
         b"yes" => (Mode::OptIn, YES_WITHOUT_OPTIN),
         b"no" => (Mode::OptOut, NO_WITHOUT_OPTOUT),
         _ => return Err(error::SYNTAX),
     };
-    if track.mode != wanted {
-        return Err(refusal);
+    if state.mode != required_mode {
+        return Err(error);
     }
-    track.has_caching_override = true;
+    state.has_caching_override = true;
     reply.ok();
     Ok(Outcome::Done)
 }
 
 fn getredir(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let track = cx.session.tracking.borrow();
-    reply.integer(track.as_ref().map_or(-1, |track| track.redirect as i64));
+    let state = cx.session.tracking.borrow();
+    reply.integer(state.as_ref().map_or(-1, |state| state.redirect as i64));
     Ok(Outcome::Done)
 }
 
 fn trackinginfo(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let track = cx.session.tracking.borrow();
-    let track = track.as_deref();
-    let flags = track.map_or_else(|| vec!["off"], flags);
+    let state = cx.session.tracking.borrow();
+    let state = state.as_deref();
+    let flags = state.map_or_else(|| vec!["off"], flags);
     reply.map(3);
     reply.bulk(b"flags");
     reply.set(flags.len());
     flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
     reply.bulk(b"redirect");
-    reply.integer(track.map_or(-1, |track| track.redirect as i64));
+    reply.integer(state.map_or(-1, |state| state.redirect as i64));
     reply.bulk(b"prefixes");
-    reply.array(track.map_or(0, |track| track.prefixes.len()));
-    let prefixes = track.into_iter().flat_map(|track| &track.prefixes);
+    reply.array(state.map_or(0, |state| state.prefixes.len()));
+    let prefixes = state.into_iter().flat_map(|state| &state.prefixes);
     prefixes.for_each(|prefix| reply.bulk(prefix));
     Ok(Outcome::Done)
 }
 
-fn flags(track: &ClientTracking) -> Vec<&'static str> {
-    let mode: &[_] = match (track.mode, track.has_caching_override) {
+fn flags(state: &ClientTracking) -> Vec<&'static str> {
+    let mode: &[_] = match (state.mode, state.has_caching_override) {
         (Mode::All, _) => &[],
         (Mode::Broadcast, _) => &["bcast"],
         (Mode::OptIn, false) => &["optin"],
@@ -242,7 +242,7 @@ fn flags(track: &ClientTracking) -> Vec<&'static str> {
     };
     let mut flags = vec!["on"];
     flags.extend(mode);
-    flags.extend(track.noloop.then_some("noloop"));
-    flags.extend(track.is_redirect_broken.then_some("broken_redirect"));
+    flags.extend(state.noloop.then_some("noloop"));
+    flags.extend(state.is_redirect_broken.then_some("broken_redirect"));
     flags
 }

@@ -9,7 +9,7 @@ use crate::blocking::UnblockReason;
 use crate::node_error;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
-/// CLIENT UNBLOCK client-id [TIMEOUT | ERROR]
+/// `CLIENT UNBLOCK client-id [TIMEOUT | ERROR]`
 pub(super) const UNBLOCK: NodeCommand = NodeCommand::new(
     sub("unblock", "5.0.0", "Unblocks a blocked client.")
         .sub_args(&[
@@ -33,12 +33,12 @@ fn unblock(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     };
     let id = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
     let session = u64::try_from(id).ok().and_then(|id| cx.gateway.sessions.get(id));
-    let is_ended = session.is_some_and(|session| match session.unblock.take() {
+    let unblocked = session.is_some_and(|session| match session.unblock.take() {
         Some(wait) => wait.send(error).is_ok(),
         None => cx
             .gateway
             .unblock_client(&session, error.map_or(UnblockReason::Timeout, UnblockReason::Error)),
     });
-    reply.integer(i64::from(is_ended));
+    reply.integer(i64::from(unblocked));
     Ok(Outcome::Done)
 }

@@ -16,7 +16,7 @@ use quoris_resp::{Writer, parse_i64};
 use quoris_storage::SnapshotFile;
 use tokio::time::{Instant, sleep};
 
-use super::{admin, cluster};
+use super::{admin_spec, cluster};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
@@ -32,7 +32,7 @@ const LAGGING: CommandError =
     CommandError::fixed("TRYAGAIN This node is too far behind its leader for a backup");
 const NOT_LEADER: CommandError =
     CommandError::fixed("TRYAGAIN This node is not the confirmed leader of its shard");
-const FAILED: CommandError =
+const SNAPSHOT_FAILED: CommandError =
     CommandError::fixed("ERR The snapshot could not be written, see the node's log");
 const NO_BACKUP: CommandError =
     CommandError::fixed("ERR No backup was started on this connection, see CLUSTER BACKUP");
@@ -48,46 +48,55 @@ pub(crate) enum BackupTransfer {
 
 /// CLUSTER BACKUP offset
 pub(super) const BACKUP: NodeCommand = NodeCommand::new(
-    admin("backup", "7.2.0", "Takes a snapshot of the shard, for this connection to fetch.")
-        .differs("Not in Redis: `cluster-cli backup` sends it.")
+    admin_spec("backup", "7.2.0", "Takes a snapshot of the shard, for this connection to fetch.")
+        .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
         .sub_args(&[integer("offset")])
         .complexity("O(N) where N is the number of keys, concurrently with other commands"),
-    begin,
+    start_backup,
 );
 
 /// CLUSTER BACKUPINFO
 pub(super) const BACKUPINFO: NodeCommand = NodeCommand::new(
-    admin("backupinfo", "7.2.0", "Returns the leader's log offset, and the users and settings.")
-        .differs("Not in Redis: `cluster-cli backup` sends it.")
-        .complexity("O(N) where N is the number of users"),
-    info,
+    admin_spec(
+        "backupinfo",
+        "7.2.0",
+        "Returns the leader's log offset, and the users and settings.",
+    )
+    .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
+    .complexity("O(N) where N is the number of users"),
+    backup_info,
 );
 
 /// CLUSTER BACKUPDATA position
 pub(super) const BACKUPDATA: NodeCommand = NodeCommand::new(
-    admin("backupdata", "7.2.0", "Returns a chunk of the snapshot taken by CLUSTER BACKUP.")
-        .differs("Not in Redis: `cluster-cli backup` sends it.")
+    admin_spec("backupdata", "7.2.0", "Returns a chunk of the snapshot taken by CLUSTER BACKUP.")
+        .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
         .sub_args(&[integer("position")])
         .complexity("O(1)"),
-    fetch,
+    backup_data,
 );
 
 /// CLUSTER UNPACK piece
 pub(super) const UNPACK: NodeCommand = NodeCommand::new(
-    admin("unpack", "7.2.0", "Converts an RDB file into the commands that recreate its contents.")
-        .differs("Not in Redis: `cluster-cli restore` sends it.")
-        .sub_args(&[string("piece")])
-        .complexity("O(N) where N is the number of bytes"),
+    admin_spec(
+        "unpack",
+        "7.2.0",
+        "Converts an RDB file into the commands that recreate its contents.",
+    )
+    .redis_difference("Not in Redis: `cluster-cli restore` sends it.")
+    .sub_args(&[string("piece")])
+    .complexity("O(N) where N is the number of bytes"),
     unpack,
 );
 
-fn number(word: &[u8]) -> Result<u64> {
-    let number = parse_i64(word).and_then(|number| u64::try_from(number).ok());
+fn parse_u64(arg: &[u8]) -> Result<u64> {
+    let number = parse_i64(arg).and_then(|number| u64::try_from(number).ok());
     number.ok_or(error::OUT_OF_RANGE)
 }
 
-/// A snapshot at the returned offset contains every write that was acknowledged before this command.
-fn info(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+/// A snapshot at the returned offset contains every write that was acknowledged before this
+/// command.
+fn backup_info(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     cluster(cx)?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
@@ -104,17 +113,17 @@ fn info(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome>
     })))
 }
 
-fn begin(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+fn start_backup(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     cluster(cx)?;
     cx.gateway.check_membership()?;
     if cx.gateway.shard.is_recovering() {
         return Err(LAGGING);
     }
-    let offset = number(&args[2])?;
+    let offset = parse_u64(&args[2])?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
         let snapshot = snapshot_at(&gateway, offset).await?;
-        let checksum = snapshot.checksum().map_err(|error| failed(&error))?;
+        let checksum = snapshot.checksum().map_err(|error| snapshot_read_error(&error))?;
         let meta = snapshot.meta();
         gateway.reply(&session, |reply| {
             reply.map(7);
@@ -143,28 +152,28 @@ fn begin(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outc
 /// Takes a snapshot that includes at least the entries before `offset`.
 async fn snapshot_at(gateway: &Gateway, offset: u64) -> Result<SnapshotFile> {
     let group = gateway.shard.group();
-    let end = Instant::now() + CATCH_UP_TIMEOUT;
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     while group.status().applied.map_or(0, |position| position.index + 1) < offset {
-        if Instant::now() >= end {
+        if Instant::now() >= deadline {
             return Err(LAGGING);
         }
         sleep(POLL_INTERVAL).await;
     }
     if !gateway.shard.take_snapshot().await {
-        return Err(FAILED);
+        return Err(SNAPSHOT_FAILED);
     }
-    let newest = group.newest_snapshot().await.map_err(|error| failed(&error))?;
-    newest.ok_or(FAILED)
+    let newest = group.newest_snapshot().await.map_err(|error| snapshot_read_error(&error))?;
+    newest.ok_or(SNAPSHOT_FAILED)
 }
 
-fn failed(error: &dyn std::error::Error) -> CommandError {
+fn snapshot_read_error(error: &dyn std::error::Error) -> CommandError {
     tracing::error!(%error, "failed to read the backup snapshot");
-    FAILED
+    SNAPSHOT_FAILED
 }
 
-fn fetch(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+fn backup_data(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     cluster(cx)?;
-    let position = number(&args[2])?;
+    let position = parse_u64(&args[2])?;
     let snapshot = match cx.session.backup_transfer.borrow().as_deref() {
         Some(BackupTransfer::Download(snapshot)) => snapshot.clone(),
         _ => return Err(NO_BACKUP),
@@ -172,7 +181,7 @@ fn fetch(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outc
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
         let chunk = gateway.shard.group().read_snapshot(snapshot, position, CHUNK_BYTES).await;
-        let chunk = chunk.map_err(|error| failed(&error))?;
+        let chunk = chunk.map_err(|error| snapshot_read_error(&error))?;
         gateway.reply(&session, |reply| reply.bulk(&chunk));
         Ok(())
     })))
@@ -187,12 +196,12 @@ fn unpack(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     };
     unpacker.limit_expansion(cx.gateway.shard.request_bytes_max());
     let (chunk, mut requests) = (&args[2], Vec::new());
-    let taken = if chunk.is_empty() {
+    let result = if chunk.is_empty() {
         unpacker.finish(&mut requests)
     } else {
         unpacker.push(chunk, &mut requests)
     };
-    let count = taken.map_err(|error| {
+    let count = result.map_err(|error| {
         CommandError::text(format!("ERR byte {}: {error}", unpacker.position()))
     })?;
     if chunk.is_empty()

@@ -4,7 +4,7 @@ use quoris_engine::spec::string;
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
 
-use super::admin;
+use super::admin_spec;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// CLUSTER DOWNGRADE payload
@@ -12,9 +12,9 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 /// Replies with the new payload, 1 if a stream's producer IDs were dropped, and an array of hash
 /// fields alternating with their expiration times.
 pub(super) const DOWNGRADE: NodeCommand = NodeCommand::new(
-    admin("downgrade", "7.2.0", "Converts a DUMP payload to the format of Redis 7.0.")
+    admin_spec("downgrade", "7.2.0", "Converts a DUMP payload to the format of Redis 7.0.")
         .sub_args(&[string("payload")])
-        .differs("Not in Redis: `cluster-cli export` sends it.")
+        .redis_difference("Not in Redis: `cluster-cli export` sends it.")
         .complexity("O(N) where N is the number of bytes"),
     downgrade,
 );

@@ -3,7 +3,7 @@
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
 
-use super::{admin, cluster};
+use super::{admin_spec, cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 const SOLE_VOTER: CommandError = CommandError::fixed(
@@ -12,19 +12,19 @@ const SOLE_VOTER: CommandError = CommandError::fixed(
 
 /// CLUSTER DRAIN
 pub(super) const DRAIN: NodeCommand = NodeCommand::new(
-    admin(
+    admin_spec(
         "drain",
         "7.2.0",
         "Transfers all leadership away from this node and keeps it from being elected.",
     )
-    .differs("Not in Redis. Lasts until `CLUSTER UNDRAIN` or until the node stops."),
+    .redis_difference("Not in Redis. Lasts until `CLUSTER UNDRAIN` or until the node stops."),
     drain,
 );
 
 /// CLUSTER UNDRAIN
 pub(super) const UNDRAIN: NodeCommand = NodeCommand::new(
-    admin("undrain", "7.2.0", "Allows this node to become a leader again.")
-        .differs("Not in Redis."),
+    admin_spec("undrain", "7.2.0", "Allows this node to become a leader again.")
+        .redis_difference("Not in Redis."),
     undrain,
 );
 

@@ -7,7 +7,7 @@ use quoris_engine::{Args, CommandError, Result, error};
 use quoris_env::event_log::{Event, Query, QueryKind, Record};
 use quoris_resp::{Writer, parse_i64};
 
-use super::{admin, cluster};
+use super::{admin_spec, cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// Number of records returned without `COUNT` or `SINCE`.
@@ -23,8 +23,8 @@ const ARGUMENTS: &[Arg] = &[
 ];
 
 const fn history_spec(name: &'static str, summary: &'static str) -> Spec {
-    admin(name, "7.2.0", summary)
-        .differs(
+    admin_spec(name, "7.2.0", summary)
+        .redis_difference(
             "Not in Redis. Each node returns its own records; `cluster-cli log events` queries \
          all nodes.",
         )
@@ -32,11 +32,11 @@ const fn history_spec(name: &'static str, summary: &'static str) -> Spec {
         .complexity("O(N) where N is the number of records returned")
 }
 
-/// CLUSTER EVENTS [COUNT count] [SINCE unix-time-ms]
+/// `CLUSTER EVENTS [COUNT count] [SINCE unix-time-ms]`
 pub(super) const EVENTS: NodeCommand =
     NodeCommand::new(history_spec("events", "Returns the node's event log, oldest first."), events);
 
-/// CLUSTER SAMPLES [COUNT count] [SINCE unix-time-ms]
+/// `CLUSTER SAMPLES [COUNT count] [SINCE unix-time-ms]`
 pub(super) const SAMPLES: NodeCommand = NodeCommand::new(
     history_spec("samples", "Returns the node's main metrics for the last week, oldest first."),
     samples,
@@ -92,22 +92,22 @@ fn reply_with_records(
 }
 
 fn parse(kind: QueryKind, args: &Args<'_>) -> Result<Query> {
-    let words: Vec<&[u8]> = args.from(2).collect();
-    let (pairs, []) = words.as_chunks::<2>() else { return Err(error::SYNTAX) };
+    let options: Vec<&[u8]> = args.from(2).collect();
+    let (pairs, []) = options.as_chunks::<2>() else { return Err(error::SYNTAX) };
     let (mut count, mut since) = (None, None);
     for [option, value] in pairs {
-        let slot = match option.to_ascii_uppercase().as_slice() {
+        let target = match option.to_ascii_uppercase().as_slice() {
             b"COUNT" => &mut count,
             b"SINCE" => &mut since,
             _ => return Err(error::SYNTAX),
         };
         let value = parse_i64(value).ok_or(error::NOT_INTEGER)?;
         let value = u64::try_from(value).map_err(|_| error::OUT_OF_RANGE)?;
-        if slot.replace(value).is_some() {
+        if target.replace(value).is_some() {
             return Err(error::SYNTAX);
         }
     }
-    let all = if since.is_some() { usize::MAX } else { DEFAULT_COUNT };
-    let count = count.map_or(all, |count| usize::try_from(count).unwrap_or(usize::MAX));
+    let default_count = if since.is_some() { usize::MAX } else { DEFAULT_COUNT };
+    let count = count.map_or(default_count, |count| usize::try_from(count).unwrap_or(usize::MAX));
     Ok(Query { kind, since_ms: since.unwrap_or(0), count })
 }

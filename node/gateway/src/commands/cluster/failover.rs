@@ -19,7 +19,7 @@ use quoris_resp::Writer;
 use quoris_topology::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{admin, cluster};
+use super::{admin_spec, cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 const NO_QUORUM: CommandError = CommandError::fixed(
@@ -37,9 +37,9 @@ const MASTER_UNKNOWN: CommandError =
 const MASTER_DOWN: CommandError =
     CommandError::fixed("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE");
 
-/// CLUSTER FAILOVER [FORCE | TAKEOVER]
+/// `CLUSTER FAILOVER [FORCE | TAKEOVER]`
 pub(super) const FAILOVER: NodeCommand = NodeCommand::new(
-    admin("failover", "3.0.0", "Makes a replica the leader of its shard.").differs("Always a lossless leadership transfer. `FORCE` and `TAKEOVER` work without a responsive \
+    admin_spec("failover", "3.0.0", "Makes a replica the leader of its shard.").redis_difference("Always a lossless leadership transfer. `FORCE` and `TAKEOVER` work without a responsive \
      leader, but not without a quorum.").sub_args(&[one_of(
         "options",
         &[token("force", "FORCE"), token("takeover", "TAKEOVER")],
@@ -76,15 +76,15 @@ fn failover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
 }
 
 fn is_forced(args: &Args<'_>) -> Result<bool> {
-    let is = |word: &[u8], option: &str| word.eq_ignore_ascii_case(option.as_bytes());
+    let is_keyword = |arg: &[u8], option: &str| arg.eq_ignore_ascii_case(option.as_bytes());
     match (args.try_get(2), args.len()) {
         (None, _) => Ok(false),
-        (Some(word), 3) if is(word, "force") || is(word, "takeover") => Ok(true),
+        (Some(arg), 3) if is_keyword(arg, "force") || is_keyword(arg, "takeover") => Ok(true),
         (Some(_), 3) => Err(error::SYNTAX),
         _ => {
-            let word = String::from_utf8_lossy(&args[1]);
+            let arg = String::from_utf8_lossy(&args[1]);
             Err(CommandError::text(format!(
-                "ERR unknown subcommand or wrong number of arguments for '{word}'. \
+                "ERR unknown subcommand or wrong number of arguments for '{arg}'. \
                  Try CLUSTER HELP."
             )))
         }
@@ -93,16 +93,16 @@ fn is_forced(args: &Args<'_>) -> Result<bool> {
 
 /// Requests a leadership transfer, and campaigns if the leader is unknown or unresponsive.
 async fn force_failover(cluster: &Cluster) -> Result {
-    let end = Instant::now() + cluster.timing().quorum_timeout();
+    let deadline = Instant::now() + cluster.timing().quorum_timeout();
     let mut backoff = cluster.retry_backoff();
     while !cluster.is_leader() {
         if let Some(leader) = cluster.leader() {
             match request_transfer(cluster, leader).await {
                 Err(error) if error == MASTER_DOWN => {}
-                answer => return answer,
+                result => return result,
             }
         }
-        if Instant::now() >= end {
+        if Instant::now() >= deadline {
             return Err(NO_QUORUM);
         }
         cluster.campaign().await;

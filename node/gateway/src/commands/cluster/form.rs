@@ -15,7 +15,7 @@ use quoris_resp::Writer;
 use quoris_topology::Plan;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{admin, cluster};
+use super::{admin_spec, cluster};
 use crate::gateway::Gateway;
 use crate::parking::Pause;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
@@ -34,8 +34,8 @@ const BUSY: CommandError =
 
 /// CLUSTER FORM plan
 pub(super) const FORM: NodeCommand = NodeCommand::new(
-    admin("form", "7.2.0", "Joins an empty node to the cluster that a plan describes.")
-        .differs("Not in Redis: `cluster-cli create` sends it.")
+    admin_spec("form", "7.2.0", "Joins an empty node to the cluster that a plan describes.")
+        .redis_difference("Not in Redis: `cluster-cli create` sends it.")
         .sub_args(&[string("plan")])
         .complexity("O(N) where N is the number of nodes in the plan"),
     handle_form,
@@ -43,26 +43,28 @@ pub(super) const FORM: NodeCommand = NodeCommand::new(
 
 /// CLUSTER PLANKEY
 pub(super) const PLANKEY: NodeCommand = NodeCommand::new(
-    admin("plankey", "7.2.0", "Returns the public key for encrypting a plan for this node.")
-        .differs("Not in Redis: `cluster-cli` uses it to keep the plan confidential in transit."),
+    admin_spec("plankey", "7.2.0", "Returns the public key for encrypting a plan for this node.")
+        .redis_difference(
+            "Not in Redis: `cluster-cli` uses it to keep the plan confidential in transit.",
+        ),
     plan_key,
 );
 
 /// CLUSTER SAVECONFIG
 pub(super) const SAVECONFIG: NodeCommand = NodeCommand::new(
-    admin("saveconfig", "3.0.0", "Saves the cluster state to disk.")
-        .differs("Does nothing: the cluster state is always persisted."),
+    admin_spec("saveconfig", "3.0.0", "Saves the cluster state to disk.")
+        .redis_difference("Does nothing: the cluster state is always persisted."),
     save_config,
 );
 
 fn handle_form(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let plan = cluster(cx)?.plan_key().read(&args[2]);
+    let plan = cluster(cx)?.plan_key().decode_plan(&args[2]);
     let plan = plan.map_err(|error| CommandError::text(format!("ERR {error}")))?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
-        let formed = form(&gateway, plan).await?;
+        let plan_state = form(&gateway, plan).await?;
         gateway.reply(&session, |reply| reply.simple("OK"));
-        if formed == PlanState::New {
+        if plan_state == PlanState::New {
             gateway.restart_after_reply(&session);
         }
         Ok(())
@@ -70,7 +72,7 @@ fn handle_form(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resul
 }
 
 fn plan_key(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.bulk(cluster(cx)?.plan_key().public().as_bytes());
+    reply.bulk(cluster(cx)?.plan_key().public_key().as_bytes());
     Ok(Outcome::Done)
 }
 
@@ -88,11 +90,11 @@ pub(super) async fn form(gateway: &Rc<Gateway>, plan: Plan) -> Result<PlanState>
         return Ok(PlanState::AlreadyAccepted);
     }
     gateway.pause(Pause::All(Instant::now() + PAUSE_MAX));
-    let taken = accept_if_empty(gateway, &cluster, plan).await;
-    if taken.is_err() {
+    let result = accept_if_empty(gateway, &cluster, plan).await;
+    if result.is_err() {
         gateway.unpause();
     }
-    taken
+    result
 }
 
 async fn accept_if_empty(gateway: &Gateway, cluster: &Cluster, plan: Plan) -> Result<PlanState> {

@@ -5,12 +5,12 @@ use std::rc::Rc;
 use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
-use super::{cluster, spec};
+use super::{cluster, info_spec};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// CLUSTER HEALTH
 pub(super) const HEALTH: NodeCommand = NodeCommand::new(
-    spec("health", "7.2.0", "Returns the node's live Raft state as JSON.").differs(
+    info_spec("health", "7.2.0", "Returns the node's live Raft state as JSON.").redis_difference(
         "Not in Redis. Commits a no-op entry in each Raft group that the node leads; used by \
          `cluster-cli check`.",
     ),

@@ -6,7 +6,7 @@ use quoris_engine::spec::{Categories, Flags, integer, string};
 use quoris_engine::{Args, CommandError, Result, Slot, error};
 use quoris_resp::{Writer, parse_i64};
 
-use super::{admin, cluster, spec};
+use super::{admin_spec, cluster, info_spec};
 use crate::node_error;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
@@ -17,7 +17,7 @@ const INVALID_SLOT_OR_COUNT: CommandError =
 
 /// CLUSTER KEYSLOT key
 pub(super) const KEYSLOT: NodeCommand = NodeCommand::new(
-    spec("keyslot", "3.0.0", "Returns the slot of a key.")
+    info_spec("keyslot", "3.0.0", "Returns the slot of a key.")
         .sub_args(&[string("key")])
         .tips(&[])
         .complexity("O(N) where N is the number of bytes in the key"),
@@ -26,7 +26,7 @@ pub(super) const KEYSLOT: NodeCommand = NodeCommand::new(
 
 /// CLUSTER COUNTKEYSINSLOT slot
 pub(super) const COUNTKEYSINSLOT: NodeCommand = NodeCommand::new(
-    spec("countkeysinslot", "3.0.0", "Returns the number of keys in a slot.")
+    info_spec("countkeysinslot", "3.0.0", "Returns the number of keys in a slot.")
         .sub_args(&[integer("slot")])
         .flags(Flags::STALE)
         .tips(&[]),
@@ -35,21 +35,21 @@ pub(super) const COUNTKEYSINSLOT: NodeCommand = NodeCommand::new(
 
 /// CLUSTER GETKEYSINSLOT slot count
 pub(super) const GETKEYSINSLOT: NodeCommand = NodeCommand::new(
-    spec("getkeysinslot", "3.0.0", "Returns keys of a slot.")
+    info_spec("getkeysinslot", "3.0.0", "Returns keys of a slot.")
         .sub_args(&[integer("slot"), integer("count")])
         .flags(Flags::STALE)
         .complexity("O(N) where N is the number of requested keys"),
     get_keys_in_slot,
 );
 
-/// CLUSTER FLUSHSLOT slot [ASYNC | SYNC]
+/// `CLUSTER FLUSHSLOT slot [ASYNC | SYNC]`
 pub(super) const FLUSHSLOT: NodeCommand = NodeCommand::new(
-    admin("flushslot", "9.0.0", "Removes all keys of a slot.")
+    admin_spec("flushslot", "9.0.0", "Removes all keys of a slot.")
         .sub_args(&[integer("slot"), FLUSH_MODE])
         .flags(Flags::ADMIN.or(Flags::NO_ASYNC_LOADING))
         .categories(Categories::KEYSPACE.or(Categories::WRITE))
         .complexity("O(N) where N is the number of keys in the slot")
-        .differs("Not allowed in transactions or scripts."),
+        .redis_difference("Not allowed in transactions or scripts."),
     flush_slot,
 );
 
@@ -66,7 +66,7 @@ fn count_keys_in_slot(
 ) -> Result<Outcome> {
     cluster(cx)?;
     let number = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
-    let slot = slot(number).ok_or(INVALID_SLOT)?;
+    let slot = checked_slot(number).ok_or(INVALID_SLOT)?;
     let engine = cx.gateway.shard.engine.borrow();
     reply.count(engine.keyspace().database(cx.session.db.get()).slot_len(slot));
     Ok(Outcome::Done)
@@ -80,7 +80,7 @@ fn get_keys_in_slot(
     cluster(cx)?;
     let number = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
     let count = parse_i64(&args[3]).ok_or(error::NOT_INTEGER)?;
-    let slot = slot(number).filter(|_| count >= 0).ok_or(INVALID_SLOT_OR_COUNT)?;
+    let slot = checked_slot(number).filter(|_| count >= 0).ok_or(INVALID_SLOT_OR_COUNT)?;
     let engine = cx.gateway.shard.engine.borrow();
     let database = engine.keyspace().database(cx.session.db.get());
     let limit = database.slot_len(slot).min(count as usize);
@@ -97,13 +97,13 @@ fn flush_slot(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result
     if args.len() > 4 {
         return Err(CommandError::bad_subcommand("CLUSTER", &args[1]));
     }
-    let slot = parse_i64(&args[2]).and_then(slot).ok_or(SLOT_OUT_OF_RANGE)?;
+    let slot = parse_i64(&args[2]).and_then(checked_slot).ok_or(SLOT_OUT_OF_RANGE)?;
     check_flush_mode(&args, 3)?;
     let (is_leader, is_encrypted) = (cx.gateway.shard.is_leader(), cx.session.is_encrypted.get());
     match cx.gateway.routes().decide(slot, is_leader, false, is_encrypted) {
         Route::Local if is_leader => {
-            let words = [b"quoris.flushslot".to_vec(), slot.number().to_string().into_bytes()];
-            Ok(Outcome::Write(words.into()))
+            let command = [b"quoris.flushslot".to_vec(), slot.number().to_string().into_bytes()];
+            Ok(Outcome::Write(command.into()))
         }
         Route::Moved { host, port } => Err(node_error::moved(slot.number(), &host, port)),
         Route::Down(reason) => Err(CommandError::text(reason)),
@@ -111,6 +111,6 @@ fn flush_slot(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result
     }
 }
 
-fn slot(number: i64) -> Option<Slot> {
+fn checked_slot(number: i64) -> Option<Slot> {
     u16::try_from(number).ok().and_then(Slot::new)
 }

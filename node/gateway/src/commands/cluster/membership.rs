@@ -17,7 +17,7 @@ use quoris_topology::{Address, Departure, NodeId, Plan, ShardId};
 use tokio::time::{Instant, sleep};
 
 use super::form::form;
-use super::{admin, cluster};
+use super::{admin_spec, cluster};
 use crate::gateway::Gateway;
 use crate::migrate::Target;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 const NOT_MYSELF: CommandError =
     CommandError::fixed("ERR I tried hard but I can't forget myself...");
-const HOLDS_KEYS: CommandError =
+const RESET_WITH_KEYS: CommandError =
     CommandError::fixed("ERR CLUSTER RESET can't be called with master nodes containing keys");
 const STILL_A_MEMBER: CommandError = CommandError::fixed(
     "ERR this node is still a cluster member: first send CLUSTER FORGET to another node",
@@ -36,16 +36,16 @@ const NOT_RELEASED: CommandError = CommandError::fixed(
 );
 const NOT_EMPTY: CommandError =
     CommandError::fixed("ERR this node holds keys, but only an empty node can join: use FLUSHALL");
-const NOT_ALONE: CommandError = CommandError::fixed(
+const ALREADY_IN_CLUSTER: CommandError = CommandError::fixed(
     "ERR this node already belongs to a cluster: send CLUSTER MEET to the new node, with this \
      node's address",
 );
 
-/// CLUSTER INVITE node-id host port bus-port [SHARD shard-id | NEWSHARD] [TLSPORT tls-port] [ZONE zone]
-/// [KEY public-key]
+/// `CLUSTER INVITE node-id host port bus-port [SHARD shard-id | NEWSHARD] [TLSPORT tls-port] [ZONE
+/// zone] [KEY public-key]`
 pub(super) const INVITE: NodeCommand = NodeCommand::new(
-    admin("invite", "7.2.0", "Records a new node and returns the plan with which it joins.")
-        .differs("Not in Redis: `cluster-cli add-node` sends it.")
+    admin_spec("invite", "7.2.0", "Records a new node and returns the plan with which it joins.")
+        .redis_difference("Not in Redis: `cluster-cli add-node` sends it.")
         .sub_args(&[
             string("node-id"),
             string("host"),
@@ -61,14 +61,14 @@ pub(super) const INVITE: NodeCommand = NodeCommand::new(
     invite,
 );
 
-/// CLUSTER MEET ip port [cluster-bus-port]
+/// `CLUSTER MEET ip port [cluster-bus-port]`
 pub(super) const MEET: NodeCommand = NodeCommand::new(
-    admin(
+    admin_spec(
         "meet",
         "3.0.0",
         "Joins this empty node, as a new shard, to the cluster of the given node.",
     )
-    .differs(
+    .redis_difference(
         "A new node is added by sending the command to that node. On a member, the command only \
              reconnects to another member that has moved to the address.",
     )
@@ -78,16 +78,18 @@ pub(super) const MEET: NodeCommand = NodeCommand::new(
 
 /// CLUSTER FORGET node-id
 pub(super) const FORGET: NodeCommand = NodeCommand::new(
-    admin("forget", "3.0.0", "Permanently removes a node from the cluster.")
-        .differs("One call applies to all nodes. Rejected if a shard would lose its quorum.")
+    admin_spec("forget", "3.0.0", "Permanently removes a node from the cluster.")
+        .redis_difference(
+            "One call applies to all nodes. Rejected if a shard would lose its quorum.",
+        )
         .sub_args(&[string("node-id")]),
     forget,
 );
 
-/// CLUSTER RESET [HARD | SOFT]
+/// `CLUSTER RESET [HARD | SOFT]`
 pub(super) const RESET: NodeCommand = NodeCommand::new(
-    admin("reset", "3.0.0", "Erases a node that was removed from its cluster.")
-        .differs(
+    admin_spec("reset", "3.0.0", "Erases a node that was removed from its cluster.")
+        .redis_difference(
             "A removed node always gets a new ID. A claimed node is released and keeps its \
              data.",
         )
@@ -97,10 +99,12 @@ pub(super) const RESET: NodeCommand = NodeCommand::new(
     reset,
 );
 
-/// CLUSTER CLAIM cluster-id [proof] [exempt-node-id]
+/// `CLUSTER CLAIM cluster-id [proof] [exempt-node-id]`
 pub(super) const CLAIM: NodeCommand = NodeCommand::new(
-    admin("claim", "7.2.0", "Stops a standalone node from serving until it joins a cluster.")
-        .differs("Not in Redis: nodes send it to the address of a member that lost its data.")
+    admin_spec("claim", "7.2.0", "Stops a standalone node from serving until it joins a cluster.")
+        .redis_difference(
+            "Not in Redis: nodes send it to the address of a member that lost its data.",
+        )
         .sub_args(&[
             string("cluster-id"),
             string("proof").optional(),
@@ -121,16 +125,18 @@ fn claim(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
 
 /// CLUSTER SUCCESSOR node-id successor-id
 pub(super) const SUCCESSOR: NodeCommand = NodeCommand::new(
-    admin("successor", "7.2.0", "Records which node is to replace a member.")
-        .differs("Not in Redis: `cluster-cli replace-node` sends it, so that it can be rerun.")
+    admin_spec("successor", "7.2.0", "Records which node is to replace a member.")
+        .redis_difference(
+            "Not in Redis: `cluster-cli replace-node` sends it, so that it can be rerun.",
+        )
         .sub_args(&[string("node-id"), string("successor-id")]),
     successor,
 );
 
 fn successor(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = cluster(cx)?;
-    let id = |at: usize| {
-        let id = String::from_utf8_lossy(&args[at]).parse::<NodeId>();
+    let id = |index: usize| {
+        let id = String::from_utf8_lossy(&args[index]).parse::<NodeId>();
         id.map_err(|error| to_command_error(format!("Invalid node: {error}")))
     };
     let (node, successor) = (id(2)?, id(3)?);
@@ -144,12 +150,12 @@ fn successor(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<
 
 /// CLUSTER DEPARTURES
 pub(super) const DEPARTURES: NodeCommand = NodeCommand::new(
-    admin(
+    admin_spec(
         "departures",
         "7.2.0",
         "Lists the nodes that were recently removed or are being replaced.",
     )
-    .differs("Not in Redis: `cluster-cli` resumes membership changes with it.")
+    .redis_difference("Not in Redis: `cluster-cli` resumes membership changes with it.")
     .complexity("O(N) where N is the number of departures, at most 256"),
     departures,
 );
@@ -161,7 +167,7 @@ fn departures(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Resul
     for Departure { node, shard_position, successor } in topology.departures() {
         let fields = [
             ("id", node.id.to_string()),
-            ("endpoint", node.endpoint(cluster.options().preferred).to_owned()),
+            ("endpoint", node.endpoint(cluster.options().preferred_endpoint).to_owned()),
             ("ip", node.host.clone()),
             ("port", node.client_port(cx.session.is_encrypted.get()).to_string()),
             ("shard", node.shard.to_string()),
@@ -189,12 +195,13 @@ struct InviteRequest {
 
 fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = cluster(cx)?;
-    let InviteRequest { id, address, placement: place, key } = parse_invite(&args, cx.gateway)?;
+    let InviteRequest { id, address, placement: shard_choice, key } =
+        parse_invite(&args, cx.gateway)?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
         let local = session.local.ip().to_canonical().to_string();
         let seed = gateway.identity.hash_seed;
-        let placement = place.unwrap_or(ShardChoice::Smallest);
+        let placement = shard_choice.unwrap_or(ShardChoice::Smallest);
         let plan = cluster
             .invite((id, address), placement, local, seed)
             .await
@@ -202,7 +209,7 @@ fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
         let text = match key {
             None => plan.to_json(),
             Some(key) => {
-                let sealed = plan.sealed(&key, gateway.entropy.next_key());
+                let sealed = plan.seal_for(&key, gateway.entropy.next_key());
                 sealed.ok_or_else(|| {
                     to_command_error("Invalid key: expected the reply of CLUSTER PLANKEY")
                 })?
@@ -214,41 +221,41 @@ fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
 }
 
 fn parse_invite(args: &Args<'_>, gateway: &Gateway) -> Result<InviteRequest> {
-    let text = |at: usize| String::from_utf8_lossy(&args[at]).into_owned();
+    let text = |index: usize| String::from_utf8_lossy(&args[index]).into_owned();
     // The plain client port may be 0 for a node that only accepts TLS.
-    let has_tls = args.from(6).any(|word| word.eq_ignore_ascii_case(b"tlsport"));
-    let port = |at: usize| {
-        let port = text(at).parse().ok().filter(|port| *port != 0 || has_tls && at == 4);
+    let has_tls = args.from(6).any(|arg| arg.eq_ignore_ascii_case(b"tlsport"));
+    let port = |index: usize| {
+        let port = text(index).parse().ok().filter(|port| *port != 0 || has_tls && index == 4);
         port.ok_or_else(|| {
-            CommandError::text(format!("ERR Invalid TCP port specified: {}", text(at)))
+            CommandError::text(format!("ERR Invalid TCP port specified: {}", text(index)))
         })
     };
     let id = text(2).parse().map_err(|error| to_command_error(format!("Invalid node: {error}")))?;
     let mut address =
         Address { host: text(3), port: port(4)?, bus_port: port(5)?, ..Address::default() };
-    let (mut placement, mut key, mut at) = (None, None, 6);
-    while at < args.len() {
-        let is = |option: &str| args[at].eq_ignore_ascii_case(option.as_bytes());
-        let value = || args.try_get(at + 1).map(|_| text(at + 1)).ok_or(error::SYNTAX);
-        if is("newshard") && placement.is_none() {
+    let (mut placement, mut key, mut index) = (None, None, 6);
+    while index < args.len() {
+        let is_keyword = |option: &str| args[index].eq_ignore_ascii_case(option.as_bytes());
+        let value = || args.try_get(index + 1).map(|_| text(index + 1)).ok_or(error::SYNTAX);
+        if is_keyword("newshard") && placement.is_none() {
             placement = Some(ShardChoice::New(ShardId::new(gateway.entropy.next_id())));
-            at += 1;
-        } else if is("shard") && placement.is_none() {
+            index += 1;
+        } else if is_keyword("shard") && placement.is_none() {
             let shard = value()?.parse();
             placement = Some(ShardChoice::Shard(
                 shard.map_err(|error| to_command_error(format!("Invalid shard: {error}")))?,
             ));
-            at += 2;
-        } else if is("tlsport") && address.tls_port == 0 {
+            index += 2;
+        } else if is_keyword("tlsport") && address.tls_port == 0 {
             value()?;
-            address.tls_port = port(at + 1)?;
-            at += 2;
-        } else if is("zone") && address.zone.is_none() {
+            address.tls_port = port(index + 1)?;
+            index += 2;
+        } else if is_keyword("zone") && address.zone.is_none() {
             address.zone = Some(value()?);
-            at += 2;
-        } else if is("key") && key.is_none() {
+            index += 2;
+        } else if is_keyword("key") && key.is_none() {
             key = Some(value()?);
-            at += 2;
+            index += 2;
         } else {
             return Err(error::SYNTAX);
         }
@@ -263,8 +270,8 @@ fn to_command_error(error: impl std::fmt::Display) -> CommandError {
 
 fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = cluster(cx)?;
-    let text = |at: usize| String::from_utf8_lossy(&args[at]).into_owned();
-    let number = |at: usize| quoris_resp::parse_i64(&args[at]);
+    let text = |index: usize| String::from_utf8_lossy(&args[index]).into_owned();
+    let number = |index: usize| quoris_resp::parse_i64(&args[index]);
     let Some(port) = number(3) else {
         return Err(to_command_error(format!("Invalid TCP base port specified: {}", text(3))));
     };
@@ -279,10 +286,11 @@ fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     if !cluster.formation().is_standalone() || !cluster.is_single_node() {
         let bus_port = if args.len() > 4 { number(4) } else { Some(i64::from(port) + 10_000) };
-        let bus_port = bus_port.and_then(|port| u16::try_from(port).ok()).ok_or(NOT_ALONE)?;
+        let bus_port =
+            bus_port.and_then(|port| u16::try_from(port).ok()).ok_or(ALREADY_IN_CLUSTER)?;
         return Ok(Outcome::Async(Box::pin(async move {
             if !gateway.cluster().reconnect_at((ip, bus_port).into()).await {
-                return Err(NOT_ALONE);
+                return Err(ALREADY_IN_CLUSTER);
             }
             gateway.reply(&session, |reply| reply.simple("OK"));
             Ok(())
@@ -296,9 +304,9 @@ fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
     Ok(Outcome::Async(Box::pin(async move {
         let local = session.local.ip().to_canonical().to_string();
         let plan = request_invitation(&gateway, format!("{host}:{port}"), local).await?;
-        let formed = form(&gateway, plan).await?;
+        let plan_state = form(&gateway, plan).await?;
         gateway.reply(&session, |reply| reply.simple("OK"));
-        if formed == PlanState::New {
+        if plan_state == PlanState::New {
             gateway.restart_after_reply(&session);
         }
         Ok(())
@@ -310,30 +318,32 @@ fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
 async fn request_invitation(gateway: &Gateway, address: String, local: String) -> Result<Plan> {
     // The nodes of a cluster usually share one password.
     let password = gateway.config.borrow().requirepass().map(|word| word.as_bytes().to_vec());
-    let login: Vec<_> = password.into_iter().collect();
-    let limit = gateway.cluster().timing().membership_timeout();
-    let mut peer = Target::connect(&gateway.dial, address, limit, &login).await?;
+    let auth_args: Vec<_> = password.into_iter().collect();
+    let timeout = gateway.cluster().timing().membership_timeout();
+    let mut peer = Target::connect(&gateway.dial, address, timeout, &auth_args).await?;
     let cluster = gateway.cluster();
-    let own = cluster.options().address.to_address();
-    let host = if own.host.is_empty() { local } else { own.host };
-    let (port, bus_port) = (own.port.to_string(), own.bus_port.to_string());
-    let mut words = vec!["CLUSTER", "INVITE", &gateway.identity.node, &host, &port, &bus_port];
-    words.push("NEWSHARD");
-    let tls_port = own.tls_port.to_string();
-    if own.tls_port != 0 {
-        words.extend(["TLSPORT", &tls_port]);
+    let own_address = cluster.options().address.to_address();
+    let host = if own_address.host.is_empty() { local } else { own_address.host };
+    let (port, bus_port) = (own_address.port.to_string(), own_address.bus_port.to_string());
+    let mut command = vec!["CLUSTER", "INVITE", &gateway.identity.node, &host, &port, &bus_port];
+    command.push("NEWSHARD");
+    let tls_port = own_address.tls_port.to_string();
+    if own_address.tls_port != 0 {
+        command.extend(["TLSPORT", &tls_port]);
     }
-    if let Some(zone) = &own.zone {
-        words.extend(["ZONE", zone]);
+    if let Some(zone) = &own_address.zone {
+        command.extend(["ZONE", zone]);
     }
-    let key = cluster.plan_key().public();
-    words.extend(["KEY", &key]);
-    let words: Vec<_> = words.into_iter().map(str::as_bytes).collect();
-    let response = peer.call(&words).await?;
+    let key = cluster.plan_key().public_key();
+    command.extend(["KEY", &key]);
+    let command: Vec<_> = command.into_iter().map(str::as_bytes).collect();
+    let response = peer.call(&command).await?;
     let error = response.as_error().map(|text| text.trim_start_matches("ERR ").to_owned());
     match (error, response) {
         (Some(error), _) => Err(to_command_error(error)),
-        (None, Reply::Bulk(text)) => cluster.plan_key().read(&text).map_err(to_command_error),
+        (None, Reply::Bulk(text)) => {
+            cluster.plan_key().decode_plan(&text).map_err(to_command_error)
+        }
         (None, _) => Err(to_command_error("the other node did not reply with an invitation")),
     }
 }
@@ -355,14 +365,14 @@ fn forget(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
 
 fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = cluster(cx)?;
-    let is = |word: &[u8], option: &str| word.eq_ignore_ascii_case(option.as_bytes());
+    let is_keyword = |arg: &[u8], option: &str| arg.eq_ignore_ascii_case(option.as_bytes());
     if args.len() > 3 {
-        let word = String::from_utf8_lossy(&args[1]);
+        let arg = String::from_utf8_lossy(&args[1]);
         return Err(to_command_error(format!(
-            "unknown subcommand or wrong number of arguments for '{word}'. Try CLUSTER HELP."
+            "unknown subcommand or wrong number of arguments for '{arg}'. Try CLUSTER HELP."
         )));
     }
-    if args.try_get(2).is_some_and(|word| !is(word, "hard") && !is(word, "soft")) {
+    if args.try_get(2).is_some_and(|arg| !is_keyword(arg, "hard") && !is_keyword(arg, "soft")) {
         return Err(error::SYNTAX);
     }
     if matches!(cluster.join_state(), JoinState::Claimed(_)) {
@@ -373,7 +383,7 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     if cluster.formation().is_standalone() && cluster.is_single_node() && !cluster.is_removed() {
         // A standalone node is already in the state that a reset produces.
         if cx.gateway.shard.key_count() > 0 {
-            return Err(HOLDS_KEYS);
+            return Err(RESET_WITH_KEYS);
         }
         reply.ok();
         return Ok(Outcome::Done);
@@ -393,12 +403,12 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     })))
 }
 
-async fn wait_until(timeout: Duration, is_true: impl Fn() -> bool) -> bool {
-    let end = Instant::now() + timeout;
-    while !is_true() && Instant::now() < end {
+async fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + timeout;
+    while !condition() && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
     }
-    is_true()
+    condition()
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use quoris_topology::migration::{MigrationSpec, Step};
 use quoris_topology::{Change, JobId, NodeId, SLOT_COUNT, ShardId, SlotRange, Topology};
 use tokio::time::{Instant, sleep};
 
-use super::{admin, cluster};
+use super::{admin_spec, cluster};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
@@ -32,10 +32,10 @@ const RANGES: &[Arg] = &[integer("start-slot"), integer("end-slot")];
 const JOB: &[Arg] = &[string("task-id").after("ID"), token("all", "ALL")];
 const ONE_JOB: &[Arg] = &[string("task-id").after("ID")];
 
-/// CLUSTER MIGRATESLOTS SLOTSRANGE start-slot end-slot [start-slot end-slot …] NODE node-id
-/// [SLOTSRANGE …]
+/// `CLUSTER MIGRATESLOTS SLOTSRANGE start-slot end-slot [start-slot end-slot …] NODE node-id
+/// [SLOTSRANGE …]`
 pub(super) const MIGRATESLOTS: NodeCommand = NodeCommand::new(
-    admin("migrateslots", "9.0.0", "Migrates slots to the shard of a node.")
+    admin_spec("migrateslots", "9.0.0", "Migrates slots to the shard of a node.")
         .sub_args(&[block(
             "migration",
             &[
@@ -45,25 +45,25 @@ pub(super) const MIGRATESLOTS: NodeCommand = NodeCommand::new(
         )
         .multiple()])
         .arity(-4)
-        .differs("Can be sent to any node, for slots of any shard."),
+        .redis_difference("Can be sent to any node, for slots of any shard."),
     migrate_slots,
 );
 
 /// CLUSTER CANCELSLOTMIGRATIONS
 pub(super) const CANCELSLOTMIGRATIONS: NodeCommand = NodeCommand::new(
-    admin(
+    admin_spec(
         "cancelslotmigrations",
         "9.0.0",
         "Cancels all migrations whose outcome is not decided yet.",
     )
-    .differs("Can be sent to any node, and affects the migrations of all shards."),
+    .redis_difference("Can be sent to any node, and affects the migrations of all shards."),
     cancel_slot_migrations,
 );
 
-/// CLUSTER MIGRATION IMPORT start-slot end-slot [start-slot end-slot …] | STATUS [ID task-id | ALL] |
-/// CANCEL ID task-id | CANCEL ALL | PAUSE ID task-id | RESUME ID task-id
+/// `CLUSTER MIGRATION IMPORT start-slot end-slot [start-slot end-slot …] | STATUS [ID task-id |
+/// ALL] | CANCEL ID task-id | CANCEL ALL | PAUSE ID task-id | RESUME ID task-id`
 pub(super) const MIGRATION: NodeCommand = NodeCommand::new(
-    admin(
+    admin_spec(
         "migration",
         "8.4.0",
         "Migrates slots to this node's shard, and monitors or controls migrations.",
@@ -79,7 +79,7 @@ pub(super) const MIGRATION: NodeCommand = NodeCommand::new(
         ],
     )])
     .arity(-3)
-    .differs("Can be sent to any node, covers all migrations, and can also pause them."),
+    .redis_difference("Can be sent to any node, covers all migrations, and can also pause them."),
     migration,
 );
 
@@ -92,23 +92,23 @@ struct MigrationRequest {
 fn migrate_slots(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = cluster(cx)?;
     let topology = cluster.topology();
-    let (mut at, mut requests) = (2, Vec::new());
-    while at < args.len() {
-        if !args[at].eq_ignore_ascii_case(b"slotsrange") {
+    let (mut index, mut requests) = (2, Vec::new());
+    while index < args.len() {
+        if !args[index].eq_ignore_ascii_case(b"slotsrange") {
             return Err(error::SYNTAX);
         }
-        let (slots, end) = ranges(&args, at + 1)?;
-        let is_node = args.try_get(end).is_some_and(|word| word.eq_ignore_ascii_case(b"node"));
+        let (slots, end) = parse_ranges(&args, index + 1)?;
+        let is_node = args.try_get(end).is_some_and(|arg| arg.eq_ignore_ascii_case(b"node"));
         let node = args.try_get(end + 1).filter(|_| is_node).ok_or(error::SYNTAX)?;
         requests.push(MigrationRequest { slots, to: shard_of(&topology, node)? });
-        at = end + 2;
+        index = end + 2;
     }
-    let orders = plan_jobs(cx.gateway, &topology, &requests)?;
-    start_jobs(cx, orders, |reply| reply.simple("OK"))
+    let specs = plan_jobs(cx.gateway, &topology, &requests)?;
+    start_jobs(cx, specs, |reply| reply.simple("OK"))
 }
 
 fn cancel_slot_migrations(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let jobs = undecided(&*cluster(cx)?);
+    let jobs = undecided_jobs(&*cluster(cx)?);
     if jobs.is_empty() {
         return Err(NO_MIGRATIONS);
     }
@@ -117,35 +117,35 @@ fn cancel_slot_migrations(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) 
 
 fn migration(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = cluster(cx)?;
-    let is = |at: usize, name: &str| {
-        args.try_get(at).is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
+    let is_keyword = |index: usize, name: &str| {
+        args.try_get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(name.as_bytes()))
     };
-    if is(2, "import") {
+    if is_keyword(2, "import") {
         return import(cx, &args);
     }
-    let all = args.len() == 4 && is(3, "all");
-    if is(2, "status") && (all || args.len() == 3) {
+    let all = args.len() == 4 && is_keyword(3, "all");
+    if is_keyword(2, "status") && (all || args.len() == 3) {
         super::migrations::write_all(&cluster, reply);
         return Ok(Outcome::Done);
     }
-    if is(2, "cancel") && all {
-        return cancel(cx, undecided(&cluster), |reply, count| reply.integer(count as i64));
+    if is_keyword(2, "cancel") && all {
+        return cancel(cx, undecided_jobs(&cluster), |reply, count| reply.integer(count as i64));
     }
-    if args.len() != 5 || !is(3, "id") {
+    if args.len() != 5 || !is_keyword(3, "id") {
         return Err(error::SYNTAX);
     }
     let text = String::from_utf8_lossy(&args[4]);
     let topology = cluster.topology();
-    let known = text.parse().ok().filter(|id| topology.migration(*id).is_some());
+    let known_id = text.parse().ok().filter(|id| topology.migration(*id).is_some());
     let id: JobId =
-        known.ok_or_else(|| CommandError::text(format!("ERR migration {text} is not known")))?;
-    if is(2, "status") {
+        known_id.ok_or_else(|| CommandError::text(format!("ERR migration {text} is not known")))?;
+    if is_keyword(2, "status") {
         super::migrations::write_one(&cluster, id, reply);
         Ok(Outcome::Done)
-    } else if is(2, "cancel") {
+    } else if is_keyword(2, "cancel") {
         cancel(cx, vec![id], |reply, count| reply.integer(count as i64))
-    } else if is(2, "pause") || is(2, "resume") {
-        let step = if is(2, "pause") { Step::Pause } else { Step::Resume };
+    } else if is_keyword(2, "pause") || is_keyword(2, "resume") {
+        let step = if is_keyword(2, "pause") { Step::Pause } else { Step::Resume };
         let (gateway, session) = (cx.gateway.clone(), cx.session.clone());
         Ok(Outcome::Async(Box::pin(async move {
             commit_change(&cluster, &cluster.migration_step(id, step)).await?;
@@ -159,7 +159,7 @@ fn migration(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
 
 fn import(cx: &mut NodeCx<'_>, args: &Args<'_>) -> Result<Outcome> {
     let cluster = cluster(cx)?;
-    let (slots, end) = ranges(args, 3)?;
+    let (slots, end) = parse_ranges(args, 3)?;
     if end != args.len() {
         return Err(BAD_SLOT);
     }
@@ -173,22 +173,22 @@ fn import(cx: &mut NodeCx<'_>, args: &Args<'_>) -> Result<Outcome> {
         };
         return Err(CommandError::text(format!("ERR {error}: {slot}")));
     }
-    let orders = plan_jobs(cx.gateway, &topology, &[MigrationRequest { slots, to }])?;
-    let [MigrationSpec { id, .. }] = orders[..] else { return Err(MANY_SOURCES) };
-    start_jobs(cx, orders, move |reply| reply.bulk(id.to_string().as_bytes()))
+    let specs = plan_jobs(cx.gateway, &topology, &[MigrationRequest { slots, to }])?;
+    let [MigrationSpec { id, .. }] = specs[..] else { return Err(MANY_SOURCES) };
+    start_jobs(cx, specs, move |reply| reply.bulk(id.to_string().as_bytes()))
 }
 
 /// Parses pairs of slot numbers up to the first non-numeric argument, and returns that argument's
 /// index.
-fn ranges(args: &Args<'_>, from: usize) -> Result<(Vec<SlotRange>, usize)> {
-    let (mut at, mut ranges) = (from, Vec::<SlotRange>::new());
-    let number = |at: usize| args.try_get(at).and_then(parse_i64);
-    while let Some(start) = number(at) {
-        if args.try_get(at + 1).is_none() {
+fn parse_ranges(args: &Args<'_>, from: usize) -> Result<(Vec<SlotRange>, usize)> {
+    let (mut index, mut ranges) = (from, Vec::<SlotRange>::new());
+    let number = |index: usize| args.try_get(index).and_then(parse_i64);
+    while let Some(start) = number(index) {
+        if args.try_get(index + 1).is_none() {
             return Err(NO_END);
         }
         let slots = 0..SLOT_COUNT as i64;
-        let end = number(at + 1).filter(|end| slots.contains(end) && slots.contains(&start));
+        let end = number(index + 1).filter(|end| slots.contains(end) && slots.contains(&start));
         let end = end.ok_or(BAD_SLOT)?;
         let range = SlotRange::new(start as u16, end as u16).map_err(|_| {
             CommandError::text(format!(
@@ -204,9 +204,9 @@ fn ranges(args: &Args<'_>, from: usize) -> Result<(Vec<SlotRange>, usize)> {
             )));
         }
         ranges.push(range);
-        at += 2;
+        index += 2;
     }
-    if ranges.is_empty() { Err(NO_RANGES) } else { Ok((ranges, at)) }
+    if ranges.is_empty() { Err(NO_RANGES) } else { Ok((ranges, index)) }
 }
 
 /// Formats a range as `start-end`, even for a single slot, as Valkey does.
@@ -214,9 +214,9 @@ pub(super) fn format_range(range: SlotRange) -> String {
     format!("{}-{}", range.start(), range.end())
 }
 
-/// Returns the shard of the node whose ID is `word`.
-fn shard_of(topology: &Topology, word: &[u8]) -> Result<ShardId> {
-    let name = String::from_utf8_lossy(word);
+/// Returns the shard of the node whose ID is `arg`.
+fn shard_of(topology: &Topology, arg: &[u8]) -> Result<ShardId> {
+    let name = String::from_utf8_lossy(arg);
     let id: NodeId =
         name.parse().map_err(|_| CommandError::text(format!("ERR Invalid node name: {name}")))?;
     let node = topology.node(id);
@@ -231,45 +231,45 @@ fn plan_jobs(
     requests: &[MigrationRequest],
 ) -> Result<Vec<MigrationSpec>> {
     let mut seen = vec![false; SLOT_COUNT];
-    let mut orders: Vec<MigrationSpec> = Vec::new();
+    let mut specs: Vec<MigrationSpec> = Vec::new();
     for MigrationRequest { slots, to } in requests {
-        let first = orders.len();
+        let first = specs.len();
         for slot in slots.iter().flat_map(|range| range.slots()) {
             if std::mem::replace(&mut seen[slot.index()], true) {
                 return Err(OVERLAP);
             }
-            let refused = |error: &str| CommandError::text(format!("ERR Slot {slot} {error}"));
-            let from = topology.shard_of(slot).ok_or_else(|| refused("has no node served"))?.id;
+            let slot_error = |error: &str| CommandError::text(format!("ERR Slot {slot} {error}"));
+            let from = topology.shard_of(slot).ok_or_else(|| slot_error("has no node served"))?.id;
             if from == *to {
-                return Err(refused("is already served by the target shard"));
+                return Err(slot_error("is already served by the target shard"));
             }
             if topology.migration_of(slot).is_some() {
-                return Err(refused("is part of another migration"));
+                return Err(slot_error("is part of another migration"));
             }
-            let order = orders[first..].iter().position(|order| order.from == from);
-            let order = order.map_or_else(
+            let spec = specs[first..].iter().position(|spec| spec.from == from);
+            let spec_index = spec.map_or_else(
                 || {
-                    orders.push(MigrationSpec {
+                    specs.push(MigrationSpec {
                         id: random_job_id(gateway),
                         slots: Vec::new(),
                         from,
                         to: *to,
                     });
-                    orders.len() - 1
+                    specs.len() - 1
                 },
-                |at| first + at,
+                |index| first + index,
             );
-            append(&mut orders[order].slots, slot);
+            append_slot(&mut specs[spec_index].slots, slot);
         }
     }
-    for order in &orders {
-        check_has_leader(&gateway.cluster(), order.from, "source")?;
-        check_has_leader(&gateway.cluster(), order.to, "target")?;
+    for spec in &specs {
+        check_has_leader(&gateway.cluster(), spec.from, "source")?;
+        check_has_leader(&gateway.cluster(), spec.to, "target")?;
     }
-    Ok(orders)
+    Ok(specs)
 }
 
-fn append(ranges: &mut Vec<SlotRange>, slot: quoris_topology::Slot) {
+fn append_slot(ranges: &mut Vec<SlotRange>, slot: quoris_topology::Slot) {
     let (mut start, end) = (slot.number(), slot.number());
     if let Some(last) = ranges.pop_if(|last| last.end().number() + 1 == end) {
         start = last.start().number();
@@ -288,8 +288,8 @@ fn check_has_leader(cluster: &Cluster, shard: ShardId, side: &str) -> Result {
 
 fn random_job_id(gateway: &Gateway) -> JobId {
     let mut bytes = [0; 20];
-    for part in bytes.chunks_mut(8) {
-        part.copy_from_slice(&gateway.entropy.next_u64().to_be_bytes()[..part.len()]);
+    for chunk in bytes.chunks_mut(8) {
+        chunk.copy_from_slice(&gateway.entropy.next_u64().to_be_bytes()[..chunk.len()]);
     }
     JobId::new(bytes)
 }
@@ -297,27 +297,27 @@ fn random_job_id(gateway: &Gateway) -> JobId {
 /// Starts all jobs atomically.
 fn start_jobs(
     cx: &NodeCx<'_>,
-    orders: Vec<MigrationSpec>,
-    answer: impl Fn(&mut Writer<'_>) + 'static,
+    specs: Vec<MigrationSpec>,
+    write_reply: impl Fn(&mut Writer<'_>) + 'static,
 ) -> Result<Outcome> {
     let (cluster, gateway, session) = (cluster(cx)?, cx.gateway.clone(), cx.session.clone());
     Ok(Outcome::Async(Box::pin(async move {
-        let last = orders.last().map(|order| order.id);
+        let last = specs.last().map(|spec| spec.id);
         let at_ms = gateway.clock.unix_ms();
-        commit_change(&cluster, &Change::StartMigrations { orders, at_ms }).await?;
+        commit_change(&cluster, &Change::StartMigrations { specs, at_ms }).await?;
         // Wait for the local topology to catch up, so that the client's next command sees the jobs.
-        let until = Instant::now() + cluster.timing().quorum_timeout();
+        let deadline = Instant::now() + cluster.timing().quorum_timeout();
         while last.is_some_and(|id| cluster.topology().migration(id).is_none())
-            && Instant::now() < until
+            && Instant::now() < deadline
         {
             sleep(Duration::from_millis(1)).await;
         }
-        gateway.reply(&session, |reply| answer(reply));
+        gateway.reply(&session, |reply| write_reply(reply));
         Ok(())
     })))
 }
 
-fn undecided(cluster: &Cluster) -> Vec<JobId> {
+fn undecided_jobs(cluster: &Cluster) -> Vec<JobId> {
     let topology = cluster.topology();
     let jobs = topology.migrations().iter().filter(|job| !job.is_decided());
     jobs.map(|job| job.id).collect()
@@ -327,27 +327,27 @@ fn undecided(cluster: &Cluster) -> Vec<JobId> {
 fn cancel(
     cx: &NodeCx<'_>,
     jobs: Vec<JobId>,
-    answer: impl Fn(&mut Writer<'_>, usize) + 'static,
+    write_reply: impl Fn(&mut Writer<'_>, usize) + 'static,
 ) -> Result<Outcome> {
     let (cluster, gateway, session) = (cluster(cx)?, cx.gateway.clone(), cx.session.clone());
     Ok(Outcome::Async(Box::pin(async move {
-        let (mut count, is_one) = (0, jobs.len() == 1);
+        let (mut count, is_single) = (0, jobs.len() == 1);
         for id in jobs {
             let step = Step::Cancel { reason: String::new() };
             match commit_change(&cluster, &cluster.migration_step(id, step)).await {
                 Ok(()) => count += 1,
-                Err(error) if is_one || error.code() == "CLUSTERDOWN" => return Err(error),
+                Err(error) if is_single || error.code() == "CLUSTERDOWN" => return Err(error),
                 Err(_) => {}
             }
         }
-        gateway.reply(&session, |reply| answer(reply, count));
+        gateway.reply(&session, |reply| write_reply(reply, count));
         Ok(())
     })))
 }
 
 /// Proposes an idempotent change to the topology group, retrying until the quorum timeout.
 async fn commit_change(cluster: &Cluster, change: &Change) -> Result {
-    let until = Instant::now() + cluster.timing().quorum_timeout();
+    let deadline = Instant::now() + cluster.timing().quorum_timeout();
     let mut backoff = cluster.retry_backoff();
     loop {
         match cluster.propose(change).await {
@@ -356,7 +356,7 @@ async fn commit_change(cluster: &Cluster, change: &Change) -> Result {
                 let reason = String::from_utf8_lossy(&reason);
                 return Err(CommandError::text(format!("ERR {reason}")));
             }
-            Err(_) if Instant::now() >= until => return Err(TOPOLOGY_UNAVAILABLE),
+            Err(_) if Instant::now() >= deadline => return Err(TOPOLOGY_UNAVAILABLE),
             Err(_) => sleep(backoff.next_delay()).await,
         }
     }

@@ -7,13 +7,13 @@ use quoris_topology::migration::Phase;
 use quoris_topology::{JobId, Migration, SlotRange};
 
 use super::migrate::format_range;
-use super::{admin, cluster};
+use super::{admin_spec, cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// CLUSTER GETSLOTMIGRATIONS
 pub(super) const GETSLOTMIGRATIONS: NodeCommand = NodeCommand::new(
-    admin("getslotmigrations", "9.0.0", "Lists migrations, the newest first.")
-        .differs("Every node reports all migrations of the cluster."),
+    admin_spec("getslotmigrations", "9.0.0", "Lists migrations, the newest first.")
+        .redis_difference("Every node reports all migrations of the cluster."),
     get_slot_migrations,
 );
 
@@ -61,14 +61,14 @@ pub(super) fn write_one(cluster: &Cluster, id: JobId, reply: &mut Writer<'_>) {
     job.iter().for_each(|job| write(&status(cluster, job), reply));
 }
 
-fn joined(slots: &[SlotRange], show: impl Fn(SlotRange) -> String) -> String {
-    slots.iter().copied().map(show).collect::<Vec<_>>().join(" ")
+fn join_ranges(slots: &[SlotRange], format: impl Fn(SlotRange) -> String) -> String {
+    slots.iter().copied().map(format).collect::<Vec<_>>().join(" ")
 }
 
 /// Returns the progress of the job's current attempt, which is not part of the topology.
 fn progress(cluster: &Cluster, job: &Migration) -> MigrationProgress {
-    let known = cluster.progress_of(job.id).filter(|known| known.attempt == job.attempt);
-    let mut progress = known.unwrap_or_default();
+    let reported = cluster.progress_of(job.id).filter(|reported| reported.attempt == job.attempt);
+    let mut progress = reported.unwrap_or_default();
     if job.phase == Phase::Moved {
         (progress.keys_total, progress.keys_sent) = (job.keys, job.keys);
         progress.bytes_sent = job.bytes;
@@ -87,8 +87,8 @@ fn state(job: &Migration, progress: &MigrationProgress) -> &'static str {
 }
 
 fn last_error(job: &Migration, progress: &MigrationProgress) -> String {
-    let is_open = !job.is_decided() && !progress.problem.is_empty();
-    if is_open { progress.problem.clone() } else { job.reason.clone() }
+    let has_current_error = !job.is_decided() && !progress.last_error.is_empty();
+    if has_current_error { progress.last_error.clone() } else { job.reason.clone() }
 }
 
 fn leaders(cluster: &Cluster, job: &Migration) -> [String; 2] {
@@ -103,7 +103,7 @@ fn status(cluster: &Cluster, job: &Migration) -> Fields {
     let [source_node, dest_node] = leaders(cluster, job);
     vec![
         ("id", text(&job.id)),
-        ("slots", text(&joined(&job.slots, |range| range.to_string()))),
+        ("slots", text(&join_ranges(&job.slots, |range| range.to_string()))),
         ("source", text(&job.from)),
         ("dest", text(&job.to)),
         ("operation", text(&if is_import { "IMPORT" } else { "MIGRATE" })),
@@ -144,7 +144,7 @@ fn get_slot_migrations(
             &vec![
                 ("name", text(&job.id)),
                 ("operation", text(&if is_import { "IMPORT" } else { "EXPORT" })),
-                ("slot_ranges", text(&joined(&job.slots, format_range))),
+                ("slot_ranges", text(&join_ranges(&job.slots, format_range))),
                 ("target_node", text(&target)),
                 ("source_node", text(&source)),
                 ("create_time", Value::Number(job.started_ms / 1000)),

@@ -35,7 +35,7 @@ use crate::{node_error, subcommands};
 
 pub const COMMANDS: &[NodeCommand] = &[CLUSTER];
 
-/// CLUSTER subcommand [argument …]
+/// `CLUSTER subcommand [argument …]`
 const CLUSTER: NodeCommand = NodeCommand::container(
     Spec::new("cluster", Group::Cluster, "3.0.0", "A container for cluster commands.").arity(-2),
     SUBCOMMANDS,
@@ -97,7 +97,7 @@ subcommands!(SUBCOMMANDS: 52 = [
 ]);
 
 /// Declares an informational subcommand, which is available while the data is loading.
-const fn spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
+const fn info_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     Spec::new(name, Group::Cluster, since, summary)
         .sub_args(&[])
         .flags(Flags::LOADING.or(Flags::STALE))
@@ -105,8 +105,8 @@ const fn spec(name: &'static str, since: &'static str, summary: &'static str) ->
 }
 
 /// Declares an administrative subcommand.
-const fn admin(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
-    spec(name, since, summary)
+const fn admin_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
+    info_spec(name, since, summary)
         .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
         .tips(&[])
 }
@@ -119,7 +119,7 @@ fn cluster(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
 
 /// CLUSTER HELP
 const HELP: NodeCommand =
-    NodeCommand::new(spec("help", "5.0.0", "Lists the subcommands.").tips(&[]), help);
+    NodeCommand::new(info_spec("help", "5.0.0", "Lists the subcommands.").tips(&[]), help);
 
 const HELP_LINES: &[&str] = &[
     "CLUSTER <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",

@@ -8,7 +8,7 @@ use quoris_engine::spec::{Arg, block, integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, SLOT_COUNT, Slot, error};
 use quoris_resp::{Writer, parse_i64};
 
-use super::{cluster, spec};
+use super::{cluster, info_spec};
 use crate::gateway::Gateway;
 use crate::observe::slots::ResourceUsage;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
@@ -41,13 +41,13 @@ const ARGUMENTS: &[Arg] = &[one_of(
     ],
 )];
 
-/// CLUSTER SLOT-STATS SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]
+/// `CLUSTER SLOT-STATS SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]`
 pub(super) const SLOT_STATS: NodeCommand = NodeCommand::new(
-    spec("slot-stats", "8.2.0", "Returns usage statistics for the slots of the node's shard.")
+    info_spec("slot-stats", "8.2.0", "Returns usage statistics for the slots of the node's shard.")
         .arity(-4)
         .sub_args(ARGUMENTS)
         .tips(&["nondeterministic_output", "request_policy:all_shards"])
-        .differs("Also reports `memory-bytes`, estimated from a sample if there are many keys.")
+        .redis_difference("Also reports `memory-bytes`, estimated from a sample if there are many keys.")
         .complexity("O(N) where N is the number of slots, and of keys up to 100,000. O(N*log(N)) with ORDERBY."),
     slot_stats,
 );
@@ -88,14 +88,14 @@ impl Metric {
     }
 
     /// Returns the value for one slot, measuring at most `sample_size` keys per database.
-    fn of(self, gateway: &Gateway, slot: Slot, sample_size: usize) -> u64 {
-        let ResourceUsage { time, bytes_in, bytes_out } = gateway.instruments.slots.of(slot);
+    fn value(self, gateway: &Gateway, slot: Slot, sample_size: usize) -> u64 {
+        let ResourceUsage { time, bytes_in, bytes_out } = gateway.instruments.slots.get(slot);
         match self {
             Metric::KeyCount => key_count(gateway, slot),
             Metric::CpuUsec => time.as_micros() as u64,
             Metric::NetworkBytesIn => bytes_in,
             Metric::NetworkBytesOut => bytes_out,
-            Metric::MemoryBytes => memory(gateway, slot, sample_size),
+            Metric::MemoryBytes => estimate_memory(gateway, slot, sample_size),
         }
     }
 }
@@ -107,16 +107,16 @@ fn key_count(gateway: &Gateway, slot: Slot) -> u64 {
     databases.map(|database| database.slot_len(slot) as u64).sum()
 }
 
-fn memory(gateway: &Gateway, slot: Slot, sample_size: usize) -> u64 {
+fn estimate_memory(gateway: &Gateway, slot: Slot, sample_size: usize) -> u64 {
     let engine = gateway.shard.engine.borrow();
     let keyspace = engine.keyspace();
-    let of_database = |number| {
+    let database_bytes = |number| {
         let database = keyspace.database(number);
         let sampled = database.slot_len(slot).min(sample_size);
         let bytes: usize = database.slot(slot).take(sampled).map(memory_bytes).sum();
         bytes as u64 * database.slot_len(slot) as u64 / sampled.max(1) as u64
     };
-    (0..keyspace.database_count()).map(of_database).sum()
+    (0..keyspace.database_count()).map(database_bytes).sum()
 }
 
 /// Which slots to report, and in which order.
@@ -127,10 +127,11 @@ enum SlotSelection {
 
 impl SlotSelection {
     fn parse(args: &Args<'_>, available: &[Metric]) -> Result<Self> {
-        let is = |at: usize, word: &str| args[at].eq_ignore_ascii_case(word.as_bytes());
-        if is(2, "slotsrange") && args.len() == 5 {
-            let slot = |at: usize| {
-                let number = parse_i64(&args[at]).and_then(|number| u16::try_from(number).ok());
+        let is_keyword =
+            |index: usize, keyword: &str| args[index].eq_ignore_ascii_case(keyword.as_bytes());
+        if is_keyword(2, "slotsrange") && args.len() == 5 {
+            let slot = |index: usize| {
+                let number = parse_i64(&args[index]).and_then(|number| u16::try_from(number).ok());
                 number.and_then(Slot::new).ok_or(INVALID_SLOT)
             };
             let (first, last) = (slot(3)?, slot(4)?);
@@ -143,22 +144,25 @@ impl SlotSelection {
             }
             return Ok(SlotSelection::Range(first, last));
         }
-        if !is(2, "orderby") {
+        if !is_keyword(2, "orderby") {
             return Err(CommandError::bad_subcommand("CLUSTER", &args[1]));
         }
-        let by = available.iter().copied().find(|metric| is(3, metric.name()));
+        let by = available.iter().copied().find(|metric| is_keyword(3, metric.name()));
         let by = by.ok_or(UNKNOWN_METRIC)?;
-        let (mut limit, mut ascending, mut at) = (None, None, 4);
-        while at < args.len() {
-            let order = [("asc", true), ("desc", false)].into_iter().find(|(word, _)| is(at, word));
+        let (mut limit, mut ascending, mut index) = (None, None, 4);
+        while index < args.len() {
+            let order = [("asc", true), ("desc", false)]
+                .into_iter()
+                .find(|(keyword, _)| is_keyword(index, keyword));
             if let Some((_, order)) = order {
-                once(&mut ascending, order)?;
-                at += 1;
-            } else if is(at, "limit") && at + 1 < args.len() {
-                let count = parse_i64(&args[at + 1]).and_then(|count| usize::try_from(count).ok());
+                set_once(&mut ascending, order)?;
+                index += 1;
+            } else if is_keyword(index, "limit") && index + 1 < args.len() {
+                let count =
+                    parse_i64(&args[index + 1]).and_then(|count| usize::try_from(count).ok());
                 let count = count.filter(|count| (1..=SLOT_COUNT).contains(count));
-                once(&mut limit, count.ok_or(INVALID_LIMIT)?)?;
-                at += 2;
+                set_once(&mut limit, count.ok_or(INVALID_LIMIT)?)?;
+                index += 2;
             } else {
                 return Err(error::SYNTAX);
             }
@@ -178,9 +182,9 @@ impl SlotSelection {
                 let mut slots: Vec<_> = all.collect();
                 let sample_size = keys_per_slot(slots.len());
                 if ascends {
-                    slots.sort_by_cached_key(|slot| by.of(gateway, *slot, sample_size));
+                    slots.sort_by_cached_key(|slot| by.value(gateway, *slot, sample_size));
                 } else {
-                    slots.sort_by_cached_key(|slot| Reverse(by.of(gateway, *slot, sample_size)));
+                    slots.sort_by_cached_key(|slot| Reverse(by.value(gateway, *slot, sample_size)));
                 }
                 slots.truncate(limit);
                 slots
@@ -189,7 +193,7 @@ impl SlotSelection {
     }
 }
 
-fn once<T>(option: &mut Option<T>, value: T) -> Result<()> {
+fn set_once<T>(option: &mut Option<T>, value: T) -> Result<()> {
     if option.replace(value).is_some() { Err(DUPLICATE_FILTER) } else { Ok(()) }
 }
 
@@ -210,7 +214,7 @@ fn slot_stats(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Re
         reply.map(available.len());
         for metric in available {
             reply.bulk(metric.name().as_bytes());
-            reply.integer(metric.of(cx.gateway, slot, sample_size) as i64);
+            reply.integer(metric.value(cx.gateway, slot, sample_size) as i64);
         }
     }
     Ok(Outcome::Done)

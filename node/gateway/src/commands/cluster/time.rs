@@ -7,7 +7,7 @@ use quoris_resp::Writer;
 use quoris_shard::ResetTimeError;
 use tokio::time::timeout;
 
-use super::admin;
+use super::admin_spec;
 use crate::node_error;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
@@ -21,8 +21,8 @@ const UNFINISHED: CommandError =
 
 /// CLUSTER RESETTIME
 pub(super) const RESETTIME: NodeCommand = NodeCommand::new(
-    admin("resettime", "7.2.0", "Sets the shard's time back to the leader's clock.")
-        .differs("Not in Redis. Returns by how many milliseconds the time was set back."),
+    admin_spec("resettime", "7.2.0", "Sets the shard's time back to the leader's clock.")
+        .redis_difference("Not in Redis. Returns by how many milliseconds the time was set back."),
     reset_time,
 );
 
@@ -41,16 +41,17 @@ fn reset_time(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
-        let _held = gateway.pause_writes();
-        // Expired keys that were removed by then stay removed, so a repeated command makes progress.
+        let _pause = gateway.pause_writes();
+        // Expired keys that were removed by then stay removed, so a repeated command makes
+        // progress.
         let limit = gateway.cluster().timing().quorum_timeout();
-        let back_ms = match timeout(limit, gateway.shard.reset_time()).await {
-            Ok(Ok(back_ms)) => back_ms,
+        let rewound_ms = match timeout(limit, gateway.shard.reset_time()).await {
+            Ok(Ok(rewound_ms)) => rewound_ms,
             Ok(Err(ResetTimeError::Unsupported)) => return Err(version::UPGRADE_PENDING),
             Ok(Err(ResetTimeError::Busy)) => return Err(BUSY),
             Ok(Err(ResetTimeError::LeadershipLost)) | Err(_) => return Err(UNFINISHED),
         };
-        gateway.reply(&session, |reply| reply.integer(back_ms as i64));
+        gateway.reply(&session, |reply| reply.integer(rewound_ms as i64));
         Ok(())
     })))
 }

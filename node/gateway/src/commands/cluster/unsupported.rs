@@ -4,10 +4,11 @@
 use quoris_engine::spec::{Arg, Spec, integer, one_of, string, token};
 use quoris_engine::{CommandError, Result};
 
-use super::{admin, cluster};
+use super::{admin_spec, cluster};
 use crate::registry::{Handler, NodeCommand, NodeCx, Outcome};
 
-macro_rules! instead {
+/// Declares subcommands that always fail: `NAME = spec => "error reply";`.
+macro_rules! unsupported_commands {
     ($($(#[$doc:meta])* $name:ident = $spec:expr => $text:literal;)*) => {
         $($(#[$doc])* pub(super) const $name: NodeCommand = NodeCommand::new($spec, {
             const HANDLER: Handler = |cx, _, _| refuse(cx, CommandError::fixed($text));
@@ -32,24 +33,24 @@ const fn unsupported_spec(
     summary: &'static str,
     args: &'static [Arg],
 ) -> Spec {
-    admin(name, since, summary)
+    admin_spec(name, since, summary)
         .sub_args(args)
-        .differs("Always rejected; the error names the alternative.")
+        .redis_difference("Always rejected; the error names the alternative.")
 }
 
-instead! {
-    /// CLUSTER ADDSLOTS slot [slot …]
+unsupported_commands! {
+    /// `CLUSTER ADDSLOTS slot [slot …]`
     ADDSLOTS = unsupported_spec("addslots", "3.0.0", "Not supported: slots are assigned when the cluster is created.", SLOTS)
         => "ERR slots are assigned when the cluster is created: use cluster-cli create, or \
          cluster-cli reshard to migrate them";
-    /// CLUSTER ADDSLOTSRANGE start-slot end-slot [start-slot end-slot …]
+    /// `CLUSTER ADDSLOTSRANGE start-slot end-slot [start-slot end-slot …]`
     ADDSLOTSRANGE = unsupported_spec("addslotsrange", "7.0.0", "Not supported: slots are assigned when the cluster is created.", RANGES)
         => "ERR slots are assigned when the cluster is created: use cluster-cli create, or \
          cluster-cli reshard to migrate them";
-    /// CLUSTER DELSLOTS slot [slot …]
+    /// `CLUSTER DELSLOTS slot [slot …]`
     DELSLOTS = unsupported_spec("delslots", "3.0.0", "Not supported: slots can only be migrated.", SLOTS)
         => "ERR every slot must have an owner: migrate it with cluster-cli reshard";
-    /// CLUSTER DELSLOTSRANGE start-slot end-slot [start-slot end-slot …]
+    /// `CLUSTER DELSLOTSRANGE start-slot end-slot [start-slot end-slot …]`
     DELSLOTSRANGE = unsupported_spec("delslotsrange", "7.0.0", "Not supported: slots can only be migrated.", RANGES)
         => "ERR every slot must have an owner: migrate it with cluster-cli reshard";
     /// CLUSTER FLUSHSLOTS

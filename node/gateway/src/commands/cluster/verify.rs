@@ -3,7 +3,7 @@
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
 
-use super::{admin, cluster};
+use super::{admin_spec, cluster};
 use crate::node_error;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
@@ -12,16 +12,16 @@ const NOT_THE_LEADER: CommandError =
 
 /// CLUSTER VERIFY
 pub(super) const VERIFY: NodeCommand = NodeCommand::new(
-    admin(
+    admin_spec(
         "verify",
         "7.2.0",
         "Verifies that the replicas of the node's shard have identical state.",
     )
-    .differs("Not in Redis. `CLUSTER INFO` reports the result."),
-    begin,
+    .redis_difference("Not in Redis. `CLUSTER INFO` reports the result."),
+    start_verification,
 );
 
-fn begin(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn start_verification(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cluster(cx)?;
     if !cx.gateway.shard.group().is_leader() {
         return Err(NOT_THE_LEADER);

@@ -9,7 +9,7 @@ use quoris_resp::Writer;
 use quoris_topology::NodeId;
 use quoris_topology::format::{Field, InfoInputs, Liveness, ShardEntry, SlotsEntry, SlotsNode};
 
-use super::{cluster, spec};
+use super::{cluster, info_spec};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// Flags of the administrative views.
@@ -18,48 +18,48 @@ const NODE_ID: &[Arg] = &[string("node-id")];
 
 /// CLUSTER SLOTS
 pub(super) const SLOTS: NodeCommand = NodeCommand::new(
-    spec("slots", "3.0.0", "Lists ranges of slots with the nodes that serve them.")
+    info_spec("slots", "3.0.0", "Lists ranges of slots with the nodes that serve them.")
         .complexity("O(N) where N is the total number of Cluster nodes"),
     slots,
 );
 
 /// CLUSTER SHARDS
 pub(super) const SHARDS: NodeCommand = NodeCommand::new(
-    spec("shards", "7.0.0", "Lists the shards with their slots and nodes.")
+    info_spec("shards", "7.0.0", "Lists the shards with their slots and nodes.")
         .complexity("O(N) where N is the total number of cluster nodes"),
     shards,
 );
 
 /// CLUSTER NODES
 pub(super) const NODES: NodeCommand = NodeCommand::new(
-    spec("nodes", "3.0.0", "Lists the nodes, one line each.")
+    info_spec("nodes", "3.0.0", "Lists the nodes, one line each.")
         .complexity("O(N) where N is the total number of Cluster nodes"),
     nodes,
 );
 
 /// CLUSTER INFO
 pub(super) const INFO: NodeCommand =
-    NodeCommand::new(spec("info", "3.0.0", "Returns the state of the cluster."), info);
+    NodeCommand::new(info_spec("info", "3.0.0", "Returns the state of the cluster."), info);
 
 /// CLUSTER MYID
 pub(super) const MYID: NodeCommand =
-    NodeCommand::new(spec("myid", "3.0.0", "Returns the node's ID.").tips(&[]), my_id);
+    NodeCommand::new(info_spec("myid", "3.0.0", "Returns the node's ID.").tips(&[]), my_id);
 
 /// CLUSTER MYSHARDID
 pub(super) const MYSHARDID: NodeCommand = NodeCommand::new(
-    spec("myshardid", "7.2.0", "Returns the ID of the node's shard."),
+    info_spec("myshardid", "7.2.0", "Returns the ID of the node's shard."),
     my_shard_id,
 );
 
 /// CLUSTER REPLICAS node-id
 pub(super) const REPLICAS: NodeCommand =
-    NodeCommand::new(of_replicas("replicas", "5.0.0"), replicas);
+    NodeCommand::new(replicas_spec("replicas", "5.0.0"), replicas);
 
 /// CLUSTER SLAVES node-id
-pub(super) const SLAVES: NodeCommand = NodeCommand::new(of_replicas("slaves", "3.0.0"), replicas);
+pub(super) const SLAVES: NodeCommand = NodeCommand::new(replicas_spec("slaves", "3.0.0"), replicas);
 
-const fn of_replicas(name: &'static str, since: &'static str) -> Spec {
-    spec(name, since, "Lists the replicas of a master, one line each.")
+const fn replicas_spec(name: &'static str, since: &'static str) -> Spec {
+    info_spec(name, since, "Lists the replicas of a master, one line each.")
         .sub_args(NODE_ID)
         .flags(ADMIN)
         .complexity("O(N) where N is the number of replicas.")
@@ -67,17 +67,21 @@ const fn of_replicas(name: &'static str, since: &'static str) -> Spec {
 
 /// CLUSTER LINKS
 pub(super) const LINKS: NodeCommand = NodeCommand::new(
-    spec("links", "7.0.0", "Lists the cluster bus connections.")
+    info_spec("links", "7.0.0", "Lists the cluster bus connections.")
         .complexity("O(N) where N is the total number of Cluster nodes"),
     links,
 );
 
 /// CLUSTER COUNT-FAILURE-REPORTS node-id
 pub(super) const COUNT_FAILURE_REPORTS: NodeCommand = NodeCommand::new(
-    spec("count-failure-reports", "3.0.0", "Returns the number of failure reports for a node.")
-        .differs("1 if this node considers it failed, otherwise 0.")
-        .sub_args(NODE_ID)
-        .flags(ADMIN),
+    info_spec(
+        "count-failure-reports",
+        "3.0.0",
+        "Returns the number of failure reports for a node.",
+    )
+    .redis_difference("1 if this node considers it failed, otherwise 0.")
+    .sub_args(NODE_ID)
+    .flags(ADMIN),
     count_failure_reports,
 );
 
@@ -165,25 +169,25 @@ fn nodes(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
 /// Returns the standard `CLUSTER INFO` fields as `name:value` lines.
 pub(crate) fn state(cluster: &Cluster, tls: bool) -> String {
     let messages = cluster.message_counts();
-    let facts = InfoInputs {
+    let inputs = InfoInputs {
         require_full_coverage: cluster.options().require_full_coverage,
         is_removed: cluster.is_removed(),
         messages: &messages,
         links_over_limit: 0,
     };
-    cluster.with_view(tls, |view| view.info(&facts))
+    cluster.with_view(tls, |view| view.info(&inputs))
 }
 
 fn info(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = cluster(cx)?;
     let mut text = state(&cluster, cx.session.is_encrypted.get());
     // Append the result of the last replica verification, and this node's join state.
-    let found = cluster.compare_digests();
+    let comparison = cluster.compare_digests();
     let fields = [
-        ("cluster_verified_index", found.index.to_string()),
-        ("cluster_nodes_equal", found.matching.len().to_string()),
-        ("cluster_nodes_wrong", cluster.format_node_ids(&found.diverged)),
-        ("cluster_nodes_at_odds", cluster.format_node_ids(&found.undecided)),
+        ("cluster_verified_index", comparison.index.to_string()),
+        ("cluster_nodes_equal", comparison.matching.len().to_string()),
+        ("cluster_nodes_wrong", cluster.format_node_ids(&comparison.diverged)),
+        ("cluster_nodes_at_odds", cluster.format_node_ids(&comparison.undecided)),
         ("cluster_join_state", cluster.join_state().as_str().to_owned()),
         ("cluster_node_released", u8::from(cluster.can_reset()).to_string()),
     ];

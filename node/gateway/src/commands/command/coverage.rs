@@ -13,7 +13,7 @@ const LIST: &str = include_str!("redis_8_8_names.txt");
 fn listed() -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
     let lines = LIST.lines().filter(|line| !line.starts_with('#'));
     lines.map(|line| match line.split_once(" -> ") {
-        Some((name, answer)) => (name, Some(answer)),
+        Some((name, error)) => (name, Some(error)),
         None => (line, None),
     })
 }
@@ -21,9 +21,9 @@ fn listed() -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
 /// Returns the error reply for a command sent without arguments.
 fn error_reply(registry: &Registry, name: &str) -> String {
     let (mut bytes, mut spans) = (Vec::new(), Vec::new());
-    for word in name.split('|') {
-        spans.push(Span { start: bytes.len() as u32, len: word.len() as u32 });
-        bytes.extend_from_slice(word.as_bytes());
+    for part in name.split('|') {
+        spans.push(Span { start: bytes.len() as u32, len: part.len() as u32 });
+        bytes.extend_from_slice(part.as_bytes());
     }
     let (error, _) = registry.lookup_error(&Args::new(&bytes, &spans));
     error.as_str().trim_end().to_owned()
@@ -32,43 +32,42 @@ fn error_reply(registry: &Registry, name: &str) -> String {
 #[test]
 fn implemented_commands_match_the_list() {
     let registry = Registry::new(FAMILIES);
-    let mut wrong = Vec::new();
-    let (mut present, mut subcommands, mut all) = (0, 0, 0);
+    let mut mismatches = Vec::new();
+    let (mut present, mut subcommands, mut total) = (0, 0, 0);
     for (name, expected) in listed() {
         let found = lookup(&registry, name.as_bytes());
-        all += 1;
+        total += 1;
         present += usize::from(found.is_some());
         subcommands += usize::from(found.is_some() && name.contains('|'));
         match (found, expected) {
             (Some(_), None) => {}
-            (Some(_), Some(_)) => {
-                wrong.push(format!("{name} is implemented: remove its error reply from the list"))
-            }
-            (None, None) => wrong.push(format!("{name} is missing")),
+            (Some(_), Some(_)) => mismatches
+                .push(format!("{name} is implemented: remove its error reply from the list")),
+            (None, None) => mismatches.push(format!("{name} is missing")),
             (None, Some(expected)) => {
-                let given = error_reply(&registry, name);
-                if given != expected {
-                    wrong.push(format!("{name} replies with {given}"));
+                let actual = error_reply(&registry, name);
+                if actual != expected {
+                    mismatches.push(format!("{name} replies with {actual}"));
                 }
             }
         }
     }
-    println!("{present} of {all} commands of Redis 8.8, {subcommands} of them subcommands");
-    assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
+    println!("{present} of {total} commands of Redis 8.8, {subcommands} of them subcommands");
+    assert!(mismatches.is_empty(), "\n{}", mismatches.join("\n"));
 }
 
 #[test]
 fn list_is_sorted_and_unique() {
     let names: Vec<&str> = listed().map(|(name, _)| name).collect();
-    assert!(names.is_sorted_by(|one, other| one < other), "sort the list bytewise");
+    assert!(names.is_sorted_by(|previous, next| previous < next), "sort the list bytewise");
 }
 
 #[test]
 fn implemented_commands_are_callable() {
     let registry = Registry::new(FAMILIES);
-    for (name, _) in listed().filter(|(_, answer)| answer.is_none()) {
-        let named = lookup(&registry, name.as_bytes()).expect("the list marks it as implemented");
-        let has_subcommands = matches!(named.command.run, Run::Container(_));
+    for (name, _) in listed().filter(|(_, error)| error.is_none()) {
+        let command = lookup(&registry, name.as_bytes()).expect("the list marks it as implemented");
+        let has_subcommands = matches!(command.command.run, Run::Container(_));
         let can_run = registry.entries().iter().any(|entry| entry.full_name() == name);
         assert!(can_run || has_subcommands, "{name} cannot run");
     }

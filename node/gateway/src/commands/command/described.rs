@@ -13,18 +13,18 @@ const VARIABLE: &str = "variable_flags";
 
 /// The line of a command, without its subcommands.
 pub fn line(reply: &Reply) -> String {
-    let field = list(reply);
-    assert_eq!(field.len(), 10);
-    let numbers = [&field[3], &field[4], &field[5]].map(word).join(" ");
-    let mut keys: Vec<String> = list(&field[8]).iter().map(key_spec).collect();
+    let fields = list(reply);
+    assert_eq!(fields.len(), 10);
+    let numbers = [&fields[3], &fields[4], &fields[5]].map(scalar).join(" ");
+    let mut keys: Vec<String> = list(&fields[8]).iter().map(key_spec).collect();
     keys.sort_unstable();
     format!(
         "{} {} [{}] {numbers} [{}] [{}] [{}]",
-        word(&field[0]),
-        word(&field[1]),
-        words(&field[2], " "),
-        words(&field[6], " "),
-        words(&field[7], " "),
+        scalar(&fields[0]),
+        scalar(&fields[1]),
+        sorted_set(&fields[2], " "),
+        sorted_set(&fields[6], " "),
+        sorted_set(&fields[7], " "),
         keys.join("; ")
     )
 }
@@ -33,9 +33,9 @@ fn key_spec(reply: &Reply) -> String {
     let (begin, find) = (get(reply, "begin_search"), get(reply, "find_keys"));
     format!(
         "{} {} {} {}",
-        words(get(reply, "flags"), "/"),
+        sorted_set(get(reply, "flags"), "/"),
         values(get(begin, "spec")),
-        word(get(find, "type")),
+        scalar(get(find, "type")),
         values(get(find, "spec"))
     )
 }
@@ -44,7 +44,7 @@ fn list(reply: &Reply) -> &[Reply] {
     reply.as_slice().unwrap_or_else(|| panic!("{reply:?} is not an array"))
 }
 
-fn word(reply: &Reply) -> String {
+fn scalar(reply: &Reply) -> String {
     match reply {
         Reply::Integer(number) => number.to_string(),
         other => other.as_str().unwrap_or_else(|| panic!("{other:?} is not a string")).to_owned(),
@@ -52,20 +52,21 @@ fn word(reply: &Reply) -> String {
 }
 
 /// Joins the sorted members of a set.
-fn words(reply: &Reply, separator: &str) -> String {
-    let mut words: Vec<_> = list(reply).iter().map(word).filter(|word| word != VARIABLE).collect();
-    words.sort_unstable();
-    words.join(separator)
+fn sorted_set(reply: &Reply, separator: &str) -> String {
+    let mut members: Vec<_> =
+        list(reply).iter().map(scalar).filter(|word| word != VARIABLE).collect();
+    members.sort_unstable();
+    members.join(separator)
 }
 
 /// Returns the value of `name` in a map.
 fn get<'r>(reply: &'r Reply, name: &str) -> &'r Reply {
     let mut pairs = list(reply).chunks(2);
-    let found = pairs.find(|pair| word(&pair[0]) == name);
+    let found = pairs.find(|pair| scalar(&pair[0]) == name);
     &found.unwrap_or_else(|| panic!("{name} is missing"))[1]
 }
 
 /// Joins the values of a map with commas.
 fn values(reply: &Reply) -> String {
-    list(reply).iter().skip(1).step_by(2).map(word).collect::<Vec<_>>().join(",")
+    list(reply).iter().skip(1).step_by(2).map(scalar).collect::<Vec<_>>().join(",")
 }

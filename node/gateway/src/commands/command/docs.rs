@@ -6,10 +6,10 @@ use quoris_resp::Writer;
 use super::CommandRef;
 
 /// Writes a command's name and its documentation map.
-pub(super) fn write(named: CommandRef, reply: &mut Writer<'_>) {
-    let spec = &named.command.spec;
-    reply.bulk(named.full_name().as_bytes());
-    let subs = named.subcommands();
+pub(super) fn write(command: CommandRef, reply: &mut Writer<'_>) {
+    let spec = &command.command.spec;
+    reply.bulk(command.full_name().as_bytes());
+    let subs = command.subcommands();
     reply.map(4 + usize::from(!spec.args.is_empty()) + usize::from(subs.len() > 0));
     let texts = [
         ("summary", spec.summary),
@@ -22,7 +22,8 @@ pub(super) fn write(named: CommandRef, reply: &mut Writer<'_>) {
         reply.bulk(text.as_bytes());
     }
     if !spec.args.is_empty() {
-        let mut keys = Keys { seen: 0, known: spec.key_specs.iter().flatten().count() };
+        let mut keys =
+            KeySpecCursor { seen: 0, spec_count: spec.key_specs.iter().flatten().count() };
         reply.bulk(b"arguments");
         write_arguments(spec.args, &mut keys, reply);
     }
@@ -35,17 +36,17 @@ pub(super) fn write(named: CommandRef, reply: &mut Writer<'_>) {
 
 /// Maps key arguments to key specifications. They have the same order, and the last specification
 /// may cover several arguments.
-struct Keys {
+struct KeySpecCursor {
     seen: usize,
-    known: usize,
+    spec_count: usize,
 }
 
-fn write_arguments(arguments: &[Arg], keys: &mut Keys, reply: &mut Writer<'_>) {
+fn write_arguments(arguments: &[Arg], keys: &mut KeySpecCursor, reply: &mut Writer<'_>) {
     reply.array(arguments.len());
     arguments.iter().for_each(|argument| write_argument(argument, keys, reply));
 }
 
-fn write_argument(argument: &Arg, keys: &mut Keys, reply: &mut Writer<'_>) {
+fn write_argument(argument: &Arg, keys: &mut KeySpecCursor, reply: &mut Writer<'_>) {
     let mut flags = Vec::new();
     if argument.optional {
         flags.push("optional");
@@ -56,13 +57,13 @@ fn write_argument(argument: &Arg, keys: &mut Keys, reply: &mut Writer<'_>) {
     if argument.repeats_token {
         flags.push("multiple_token");
     }
-    let (begun, mut pairs) = (reply.open(), 2);
+    let (map_start, mut pairs) = (reply.open(), 2);
     for (name, text) in [("name", argument.name), ("type", kind_name(argument.kind))] {
         reply.bulk(name.as_bytes());
         reply.bulk(text.as_bytes());
     }
     if argument.kind == ArgKind::Key {
-        if let Some(last) = keys.known.checked_sub(1) {
+        if let Some(last) = keys.spec_count.checked_sub(1) {
             reply.bulk(b"key_spec_index");
             reply.count(keys.seen.min(last));
             pairs += 1;
@@ -85,7 +86,7 @@ fn write_argument(argument: &Arg, keys: &mut Keys, reply: &mut Writer<'_>) {
         write_arguments(argument.children, keys, reply);
         pairs += 1;
     }
-    reply.close_map(begun, pairs);
+    reply.close_map(map_start, pairs);
 }
 
 fn kind_name(kind: ArgKind) -> &'static str {

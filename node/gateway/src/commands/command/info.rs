@@ -7,14 +7,14 @@ use quoris_resp::Writer;
 use super::CommandRef;
 
 /// Writes a command's `COMMAND INFO` entry, including its subcommands.
-pub(super) fn write(named: CommandRef, reply: &mut Writer<'_>) {
-    let (command, spec) = (named.command, &named.command.spec);
-    let writes = command.writes();
+pub(super) fn write(command_ref: CommandRef, reply: &mut Writer<'_>) {
+    let (command, spec) = (command_ref.command, &command_ref.command.spec);
+    let writes = command.is_write();
     let (first, last, step) = legacy_keys(spec);
     reply.array(10);
-    reply.bulk(named.full_name().as_bytes());
+    reply.bulk(command_ref.full_name().as_bytes());
     reply.integer(i64::from(spec.arity));
-    write_set(&flags(named), reply);
+    write_set(&flags(command_ref), reply);
     [first, last, step].iter().for_each(|number| reply.integer(i64::from(*number)));
     let categories: Vec<String> =
         command.categories().names().map(|name| format!("@{name}")).collect();
@@ -22,9 +22,9 @@ pub(super) fn write(named: CommandRef, reply: &mut Writer<'_>) {
     reply.array(spec.tips.len());
     spec.tips.iter().for_each(|tip| reply.bulk(tip.as_bytes()));
     reply.array(spec.key_specs.iter().flatten().count());
-    spec.key_specs.iter().flatten().for_each(|keys| write_keys(keys, writes, reply));
-    reply.array(named.subcommands().len());
-    named.subcommands().for_each(|sub| write(sub, reply));
+    spec.key_specs.iter().flatten().for_each(|keys| write_key_spec(keys, writes, reply));
+    reply.array(command_ref.subcommands().len());
+    command_ref.subcommands().for_each(|sub| write(sub, reply));
 }
 
 fn write_set(names: &[impl AsRef<str>], reply: &mut Writer<'_>) {
@@ -32,18 +32,20 @@ fn write_set(names: &[impl AsRef<str>], reply: &mut Writer<'_>) {
     names.iter().for_each(|name| reply.simple(name.as_ref()));
 }
 
-fn flags(named: CommandRef) -> Vec<&'static str> {
-    let own = named.command.spec.flags;
+fn flags(command_ref: CommandRef) -> Vec<&'static str> {
+    let declared = command_ref.command.spec.flags;
     let mut flags = Vec::new();
-    match named.command.run {
-        Run::Write(_) if has_write_flag(named) => flags.push("write"),
-        Run::Read(_) if named.command.spec.key_specs[0].is_some() || reads_data(named) => {
+    match command_ref.command.run {
+        Run::Write(_) if has_write_flag(command_ref) => flags.push("write"),
+        Run::Read(_)
+            if command_ref.command.spec.key_specs[0].is_some() || reads_data(command_ref) =>
+        {
             flags.push("readonly");
         }
         _ => {}
     }
-    flags.extend(own.names());
-    if !own.has(Flags::MOVABLE_KEYS) && has_movable_keys(&named.command.spec) {
+    flags.extend(declared.names());
+    if !declared.has(Flags::MOVABLE_KEYS) && has_movable_keys(&command_ref.command.spec) {
         flags.push("movablekeys");
     }
     flags
@@ -51,14 +53,14 @@ fn flags(named: CommandRef) -> Vec<&'static str> {
 
 /// Whether a logged command gets the `write` flag. `EVAL` does not, because its effect depends on
 /// the script.
-fn has_write_flag(named: CommandRef) -> bool {
-    let spec = &named.command.spec;
+fn has_write_flag(command_ref: CommandRef) -> bool {
+    let spec = &command_ref.command.spec;
     spec.group != Group::Scripting || spec.categories.has(Categories::WRITE)
 }
 
 /// Whether a keyless read accesses the data, as opposed to a subcommand such as `HELP`.
-fn reads_data(named: CommandRef) -> bool {
-    named.container.is_none()
+fn reads_data(command_ref: CommandRef) -> bool {
+    command_ref.container.is_none()
 }
 
 /// Returns the legacy first key, last key and step: those of the only range, or of adjacent ranges
@@ -68,35 +70,35 @@ fn reads_data(named: CommandRef) -> bool {
 fn legacy_keys(spec: &Spec) -> (i32, i32, i32) {
     if let [Some(only), None, ..] = &spec.key_specs {
         return match (only.begin, only.find) {
-            (BeginSearch::Index(at), FindKeys::Range { last, step, .. }) => {
-                (at as i32, from_start(at, last), step as i32)
+            (BeginSearch::Index(index), FindKeys::Range { last, step, .. }) => {
+                (index as i32, absolute_last_key(index, last), step as i32)
             }
             _ => (0, 0, 0),
         };
     }
-    let mut joined: Option<(i32, i32)> = None;
-    for (at, last) in spec.key_specs.iter().flatten().filter_map(plain_range) {
-        match joined {
-            None => joined = Some((at as i32, from_start(at, last))),
-            Some((first, end)) if end == at as i32 - 1 => {
-                joined = Some((first, from_start(at, last)));
+    let mut merged: Option<(i32, i32)> = None;
+    for (index, last) in spec.key_specs.iter().flatten().filter_map(plain_range) {
+        match merged {
+            None => merged = Some((index as i32, absolute_last_key(index, last))),
+            Some((first, end)) if end == index as i32 - 1 => {
+                merged = Some((first, absolute_last_key(index, last)));
             }
             Some(_) => {}
         }
     }
-    joined.map_or((0, 0, 0), |(first, last)| (first, last, 1))
+    merged.map_or((0, 0, 0), |(first, last)| (first, last, 1))
 }
 
 /// Returns the start and the relative end of a specification that covers consecutive arguments.
 fn plain_range(spec: &KeySpec) -> Option<(usize, i32)> {
     match (spec.begin, spec.find) {
-        (BeginSearch::Index(at), FindKeys::Range { last, step: 1, .. }) => Some((at, last)),
+        (BeginSearch::Index(index), FindKeys::Range { last, step: 1, .. }) => Some((index, last)),
         _ => None,
     }
 }
 
 /// Converts a relative last key to an argument index. Negative values already count from the end.
-fn from_start(first: usize, last: i32) -> i32 {
+fn absolute_last_key(first: usize, last: i32) -> i32 {
     if last < 0 { last } else { first as i32 + last }
 }
 
@@ -111,16 +113,16 @@ fn has_movable_keys(spec: &Spec) -> bool {
         _ => {
             let mut end = None;
             !specs().all(|keys| {
-                let Some((at, last)) = plain_range(keys) else { return false };
-                let joins = end.is_none_or(|end| end == at as i32 - 1);
-                end = Some(from_start(at, last));
-                joins
+                let Some((index, last)) = plain_range(keys) else { return false };
+                let is_adjacent = end.is_none_or(|end| end == index as i32 - 1);
+                end = Some(absolute_last_key(index, last));
+                is_adjacent
             })
         }
     }
 }
 
-fn write_keys(keys: &KeySpec, writes: bool, reply: &mut Writer<'_>) {
+fn write_key_spec(keys: &KeySpec, writes: bool, reply: &mut Writer<'_>) {
     let access = keys.access.or_default(writes);
     reply.map(3);
     reply.bulk(b"flags");
@@ -128,13 +130,13 @@ fn write_keys(keys: &KeySpec, writes: bool, reply: &mut Writer<'_>) {
     write_set(&flags, reply);
     reply.bulk(b"begin_search");
     match keys.begin {
-        BeginSearch::Index(at) | BeginSearch::IndexUnlessEmpty(at) => {
-            write_search(reply, "index", &[("index", Value::Number(at as i64))]);
+        BeginSearch::Index(index) | BeginSearch::IndexUnlessEmpty(index) => {
+            write_search(reply, "index", &[("index", Value::Number(index as i64))]);
         }
         BeginSearch::Keyword(option) => {
-            let (word, from) = (option.word, option.earliest);
+            let (keyword, from) = (option.keyword, option.earliest);
             let fields =
-                [("keyword", Value::Word(word)), ("startfrom", Value::Number(from as i64))];
+                [("keyword", Value::Text(keyword)), ("startfrom", Value::Number(from as i64))];
             write_search(reply, "keyword", &fields);
         }
         BeginSearch::Option(_) | BeginSearch::Unknown => {
@@ -167,7 +169,7 @@ fn write_keys(keys: &KeySpec, writes: bool, reply: &mut Writer<'_>) {
 #[derive(Clone, Copy)]
 enum Value {
     Number(i64),
-    Word(&'static str),
+    Text(&'static str),
 }
 
 fn write_search(reply: &mut Writer<'_>, kind: &str, fields: &[(&str, Value)]) {
@@ -180,7 +182,7 @@ fn write_search(reply: &mut Writer<'_>, kind: &str, fields: &[(&str, Value)]) {
         reply.bulk(name.as_bytes());
         match value {
             Value::Number(number) => reply.integer(*number),
-            Value::Word(word) => reply.bulk(word.as_bytes()),
+            Value::Text(keyword) => reply.bulk(keyword.as_bytes()),
         }
     }
 }

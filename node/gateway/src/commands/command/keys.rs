@@ -31,17 +31,17 @@ pub(super) fn find<'a>(registry: &Registry, args: &Args<'a>) -> Result<Vec<(&'a 
     if !spec.accepts(arg_count) {
         return Err(INVALID_COUNT);
     }
-    let may_have_none = spec.flags.has(Flags::NO_MANDATORY_KEYS);
+    let keys_optional = spec.flags.has(Flags::NO_MANDATORY_KEYS);
     let mut found = Vec::new();
     for keys in specs {
         let mut positions = Vec::new();
-        if keys.find_in(arg_count, |at| args.get(PREFIX_LEN + at), &mut positions).is_err() {
-            return if may_have_none { Ok(found) } else { Err(INVALID_ARGUMENTS) };
+        if keys.find_in(arg_count, |index| args.get(PREFIX_LEN + index), &mut positions).is_err() {
+            return if keys_optional { Ok(found) } else { Err(INVALID_ARGUMENTS) };
         }
         let access = command.effective_access(keys.access, &args.subrequest(PREFIX_LEN));
-        found.extend(positions.iter().map(|at| (args.get(PREFIX_LEN + at), access)));
+        found.extend(positions.iter().map(|index| (args.get(PREFIX_LEN + index), access)));
     }
-    if found.is_empty() && !may_have_none {
+    if found.is_empty() && !keys_optional {
         return Err(INVALID_ARGUMENTS);
     }
     Ok(found)
@@ -53,7 +53,9 @@ fn command(registry: &Registry, args: &Args<'_>) -> Option<&'static Command> {
         return None;
     }
     match (command.run, args.try_get(PREFIX_LEN + 1)) {
-        (Run::Container(subs), Some(word)) => quoris_engine::command::find_subcommand(subs, word),
+        (Run::Container(subs), Some(sub_name)) => {
+            quoris_engine::command::find_subcommand(subs, sub_name)
+        }
         _ => Some(command),
     }
 }

@@ -41,13 +41,13 @@ impl<'a> Filter<'a> {
         }
     }
 
-    pub(super) fn accepts(&self, named: CommandRef) -> bool {
+    pub(super) fn accepts(&self, command: CommandRef) -> bool {
         match self {
             Filter::All => true,
             Filter::None => false,
-            Filter::Category(category) => named.command.categories().has(*category),
+            Filter::Category(category) => command.command.categories().has(*category),
             Filter::Pattern(pattern) => {
-                glob::matches(pattern, named.full_name().as_bytes(), Case::Insensitive)
+                glob::matches(pattern, command.full_name().as_bytes(), Case::Insensitive)
             }
         }
     }

@@ -39,14 +39,14 @@ const COMMAND: NodeCommand = NodeCommand::container(
         .tips(UNORDERED),
     SUBCOMMANDS,
 )
-.with_default_handler(all);
+.with_default_handler(describe_all);
 
 subcommands!(SUBCOMMANDS: 7 = [COUNT, DOCS, GETKEYS, GETKEYSANDFLAGS, HELP, INFO, LIST]);
 
 /// COMMAND COUNT
 const COUNT: NodeCommand = NodeCommand::new(sub("count", "2.8.13", "Counts the commands."), count);
 
-/// COMMAND DOCS [command-name ...]
+/// `COMMAND DOCS [command-name ...]`
 const DOCS: NodeCommand = NodeCommand::new(
     sub("docs", "7.0.0", "Returns the documentation of commands.")
         .sub_args(NAMES)
@@ -55,7 +55,7 @@ const DOCS: NodeCommand = NodeCommand::new(
     docs,
 );
 
-/// COMMAND GETKEYS command [arg ...]
+/// `COMMAND GETKEYS command [arg ...]`
 const GETKEYS: NodeCommand = NodeCommand::new(
     sub("getkeys", "2.8.13", "Extracts the keys from a command.")
         .sub_args(ANY_COMMAND)
@@ -63,7 +63,7 @@ const GETKEYS: NodeCommand = NodeCommand::new(
     getkeys,
 );
 
-/// COMMAND GETKEYSANDFLAGS command [arg ...]
+/// `COMMAND GETKEYSANDFLAGS command [arg ...]`
 const GETKEYSANDFLAGS: NodeCommand = NodeCommand::new(
     sub("getkeysandflags", "7.0.0", "Extracts the keys and their access flags from a command.")
         .sub_args(ANY_COMMAND)
@@ -75,7 +75,7 @@ const GETKEYSANDFLAGS: NodeCommand = NodeCommand::new(
 const HELP: NodeCommand =
     NodeCommand::new(sub("help", "5.0.0", "Lists the subcommands."), show_help);
 
-/// COMMAND INFO [command-name ...]
+/// `COMMAND INFO [command-name ...]`
 const INFO: NodeCommand = NodeCommand::new(
     sub("info", "2.8.13", "Describes commands.")
         .sub_args(NAMES)
@@ -84,7 +84,7 @@ const INFO: NodeCommand = NodeCommand::new(
     describe,
 );
 
-/// COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]
+/// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`
 const LIST: NodeCommand = NodeCommand::new(
     sub("list", "7.0.0", "Lists command names.")
         .sub_args(&[one_of(
@@ -155,14 +155,14 @@ fn commands(registry: &Registry) -> impl Iterator<Item = CommandRef> {
 }
 
 /// The full names of the commands and subcommands of an ACL category.
-pub(super) fn names_of(registry: &Registry, category: Categories) -> Vec<String> {
+pub(super) fn names_in_category(registry: &Registry, category: Categories) -> Vec<String> {
     names(registry, &list::Filter::Category(category))
 }
 
 fn names(registry: &Registry, filter: &list::Filter<'_>) -> Vec<String> {
     commands(registry)
-        .flat_map(|named| std::iter::once(named).chain(named.subcommands()))
-        .filter(|named| filter.accepts(*named))
+        .flat_map(|command| std::iter::once(command).chain(command.subcommands()))
+        .filter(|command| filter.accepts(*command))
         .map(CommandRef::full_name)
         .collect()
 }
@@ -177,16 +177,16 @@ fn lookup(registry: &Registry, name: &[u8]) -> Option<CommandRef> {
     }
     match parts.next() {
         None => Some(found),
-        Some(word) => found
+        Some(sub_name) => found
             .subcommands()
-            .find(|sub| word.eq_ignore_ascii_case(sub.command.spec.name.as_bytes())),
+            .find(|sub| sub_name.eq_ignore_ascii_case(sub.command.spec.name.as_bytes())),
     }
 }
 
-fn all(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn describe_all(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let registry = &cx.gateway.registry;
     reply.array(commands(registry).count());
-    commands(registry).for_each(|named| info::write(named, reply));
+    commands(registry).for_each(|command| info::write(command, reply));
     Ok(Outcome::Done)
 }
 
@@ -197,12 +197,12 @@ fn count(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
 
 fn describe(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     if args.len() == 2 {
-        return all(cx, args, reply);
+        return describe_all(cx, args, reply);
     }
     reply.array(args.len() - 2);
     for name in args.from(2) {
         match lookup(&cx.gateway.registry, name) {
-            Some(named) => info::write(named, reply),
+            Some(command) => info::write(command, reply),
             None => reply.null_array(),
         }
         if reply.is_truncated() {

@@ -39,14 +39,14 @@ fn command_info_matches_redis() {
     let mut differences = Vec::new();
     for expected in TABLE.lines() {
         let name = expected.split(' ').next().unwrap_or_default();
-        let named = lookup(&registry, name.as_bytes()).unwrap_or_else(|| panic!("no {name}"));
+        let command = lookup(&registry, name.as_bytes()).unwrap_or_else(|| panic!("no {name}"));
         let mut out = Vec::new();
-        info::write(named, &mut Writer::new(&mut out, Protocol::Resp2));
-        let reply = Reply::parse(&out).expect("a reply").expect("all of it");
-        let got = described::line(&reply.0);
+        info::write(command, &mut Writer::new(&mut out, Protocol::Resp2));
+        let reply = Reply::parse(&out).expect("a reply").expect("the reply is complete");
+        let actual = described::line(&reply.0);
         let is_known = KNOWN_DIFFERENCES.iter().any(|(other, _)| *other == name);
-        if (got != expected) != is_known {
-            differences.push(format!("- {expected}\n+ {got}"));
+        if (actual != expected) != is_known {
+            differences.push(format!("- {expected}\n+ {actual}"));
         }
     }
     assert!(differences.is_empty(), "\n{}", differences.join("\n"));
@@ -56,5 +56,5 @@ fn command_info_matches_redis() {
 fn internal_commands_are_hidden() {
     let registry = Registry::new(FAMILIES);
     assert!(lookup(&registry, b"quoris.setting").is_none());
-    assert!(super::commands(&registry).all(|named| !named.full_name().starts_with("quoris.")));
+    assert!(super::commands(&registry).all(|command| !command.full_name().starts_with("quoris.")));
 }

@@ -15,16 +15,16 @@ fn inspect_key(cx: &NodeCx<'_>, key: &[u8]) -> Option<KeyInfo> {
 
 /// The address in the reply is always 0, because there is no meaningful one.
 pub(super) fn object(cx: &NodeCx<'_>, key: &[u8], reply: &mut Writer<'_>) -> Result {
-    let found = inspect_key(cx, key).ok_or(NO_SUCH_KEY)?;
-    let lru = (cx.gateway.clock.unix_ms() / 1000).saturating_sub(found.idle_seconds.into());
+    let info = inspect_key(cx, key).ok_or(NO_SUCH_KEY)?;
+    let lru = (cx.gateway.clock.unix_ms() / 1000).saturating_sub(info.idle_seconds.into());
     reply.simple(&format!(
         "Value at:0x0 refcount:1 encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{} \
          memory:{}",
-        found.encoding,
-        found.serialized_bytes,
+        info.encoding,
+        info.serialized_bytes,
         lru & 0xff_ffff,
-        found.idle_seconds,
-        found.memory_bytes,
+        info.idle_seconds,
+        info.memory_bytes,
     ));
     Ok(())
 }
@@ -38,7 +38,7 @@ pub(super) fn digest(cx: &NodeCx<'_>, reply: &mut Writer<'_>) {
 pub(super) fn digest_values(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
     reply.array(args.len() - 2);
     for key in args.from(2) {
-        let digest = inspect_key(cx, key).map_or(0, |found| found.digest);
+        let digest = inspect_key(cx, key).map_or(0, |info| info.digest);
         reply.simple(&format!("{digest:040x}"));
     }
 }

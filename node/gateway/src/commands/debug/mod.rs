@@ -15,10 +15,10 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[DEBUG];
 
-/// DEBUG subcommand [arg ...]
+/// `DEBUG subcommand [arg ...]`
 const DEBUG: NodeCommand = NodeCommand::new(
     Spec::new("debug", Group::Server, "1.0.0", "A container for debugging commands.")
-        .differs("Supports the subcommands that `DEBUG HELP` lists.")
+        .redis_difference("Supports the subcommands that `DEBUG HELP` lists.")
         .args(&[string("subcommand"), string("arg").optional().multiple()])
         .arity(-2)
         .complexity("Depends on subcommand.")
@@ -118,14 +118,15 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
                 return Err(node_error::DEBUG_ON_LEADER);
             }
             let value: &[u8] = if is_on(&args[2]) { b"yes" } else { b"no" };
-            let words = [b"quoris.setting", Settings::SCRIPTS_CALL_ALL.as_bytes(), value];
-            return Ok(Outcome::Write(words.map(<[u8]>::to_vec).into()));
+            let command =
+                [b"quoris.setting", Settings::ALLOW_DENIED_SCRIPT_COMMANDS.as_bytes(), value];
+            return Ok(Outcome::Write(command.map(<[u8]>::to_vec).into()));
         }
         (b"pause-cron", 3) => {
             cx.gateway.instruments.cron_paused.set(is_on(&args[2]));
             reply.ok();
         }
-        (b"quicklist-packed-threshold", 3) if is_threshold(&args[2]) => reply.ok(),
+        (b"quicklist-packed-threshold", 3) if is_valid_threshold(&args[2]) => reply.ok(),
         (b"quicklist-packed-threshold", 3) => return Err(BAD_THRESHOLD),
         (b"replybuffer", 4) if is_reply_buffer_option(&args[2], &args[3]) => reply.ok(),
         (b"change-repl-id", 2) => reply.ok(),
@@ -135,20 +136,20 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
 }
 
 /// Any nonzero integer means on; anything else means off.
-fn is_on(word: &[u8]) -> bool {
-    parse_i64(word).is_some_and(|number| number != 0)
+fn is_on(arg: &[u8]) -> bool {
+    parse_i64(arg).is_some_and(|number| number != 0)
 }
 
 /// A non-numeric duration counts as zero.
-fn sleep(cx: &NodeCx<'_>, word: &[u8]) {
-    let seconds = parse_double(word).unwrap_or(0.0);
+fn sleep(cx: &NodeCx<'_>, arg: &[u8]) {
+    let seconds = parse_double(arg).unwrap_or(0.0);
     let time = Duration::try_from_secs_f64(seconds).unwrap_or_default();
     cx.gateway.instruments.process().sleep(time.min(SLEEP_MAX));
 }
 
-fn is_threshold(word: &[u8]) -> bool {
-    let digits = word.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let factor = match word[digits..].to_ascii_lowercase().as_slice() {
+fn is_valid_threshold(arg: &[u8]) -> bool {
+    let digits = arg.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let factor = match arg[digits..].to_ascii_lowercase().as_slice() {
         b"" | b"b" => 1,
         b"k" => 1000,
         b"kb" => 1 << 10,
@@ -158,14 +159,14 @@ fn is_threshold(word: &[u8]) -> bool {
         b"gb" => 1 << 30,
         _ => return false,
     };
-    let bytes = parse_i64(&word[..digits]).and_then(|number| number.checked_mul(factor));
+    let bytes = parse_i64(&arg[..digits]).and_then(|number| number.checked_mul(factor));
     bytes.is_some_and(|bytes| (0..4 << 30).contains(&bytes))
 }
 
-fn is_reply_buffer_option(what: &[u8], value: &[u8]) -> bool {
-    match what.to_ascii_lowercase().as_slice() {
+fn is_reply_buffer_option(option: &[u8], value: &[u8]) -> bool {
+    match option.to_ascii_lowercase().as_slice() {
         b"peak-reset-time" => {
-            [&b"never"[..], b"reset"].iter().any(|word| value.eq_ignore_ascii_case(word))
+            [&b"never"[..], b"reset"].iter().any(|arg| value.eq_ignore_ascii_case(arg))
                 || parse_i64(value).is_some()
         }
         b"resizing" => true,
@@ -177,7 +178,7 @@ fn is_reply_buffer_option(what: &[u8], value: &[u8]) -> bool {
 fn reload(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     if let Some(option) = args.try_get(2) {
         let known = [&b"merge"[..], b"noflush", b"nosave"];
-        let is_known = known.iter().any(|word| option.eq_ignore_ascii_case(word));
+        let is_known = known.iter().any(|arg| option.eq_ignore_ascii_case(arg));
         return Err(if is_known { RELOAD_OPTION } else { BAD_RELOAD });
     }
     // The engine is borrowed if a script called this command, and cannot be replaced then.
@@ -208,7 +209,7 @@ mod tests {
 
     #[test]
     fn thresholds_are_bytes_below_four_gigabytes() {
-        for (word, expected) in [
+        for (arg, expected) in [
             ("100b", true),
             ("1GB", true),
             ("0", true),
@@ -217,13 +218,13 @@ mod tests {
             ("-1", false),
             ("", false),
         ] {
-            assert_eq!(is_threshold(word.as_bytes()), expected, "{word}");
+            assert_eq!(is_valid_threshold(arg.as_bytes()), expected, "{arg}");
         }
     }
 
     #[test]
     fn replybuffer_accepts_two_options() {
-        for (what, value, expected) in [
+        for (option, value, expected) in [
             ("RESIZING", "1", true),
             ("peak-reset-time", "NEVER", true),
             ("peak-reset-time", "100", true),
@@ -231,9 +232,9 @@ mod tests {
             ("foo", "bar", false),
         ] {
             assert_eq!(
-                is_reply_buffer_option(what.as_bytes(), value.as_bytes()),
+                is_reply_buffer_option(option.as_bytes(), value.as_bytes()),
                 expected,
-                "{what}"
+                "{option}"
             );
         }
     }

@@ -85,7 +85,7 @@ mod tests {
     /// The expected values are from redis-server 7.0.15.
     #[test]
     fn samples_match_redis() {
-        let three = [
+        let resp3_samples = [
             ("double", ",3.141~"),
             ("bignum", "(1234567999999999999999999999999999999~"),
             ("null", "_~"),
@@ -99,17 +99,17 @@ mod tests {
             ("verbatim", "=29~txt:This is a verbatim\nstring~"),
             ("true", "#t~"),
         ];
-        for (kind, expected) in three {
+        for (kind, expected) in resp3_samples {
             assert_eq!(reply(kind, Protocol::Resp3), expected, "{kind}");
         }
-        let two = [
+        let resp2_samples = [
             ("string", "$11~Hello World~"),
             ("bignum", "$37~1234567999999999999999999999999999999~"),
             ("attrib", "$39~Some real reply following the attribute~"),
             ("push", "ERR RESP2 is not supported by this command"),
             ("false", ":0~"),
         ];
-        for (kind, expected) in two {
+        for (kind, expected) in resp2_samples {
             assert_eq!(reply(kind, Protocol::Resp2), expected, "{kind}");
         }
     }

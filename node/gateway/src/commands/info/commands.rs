@@ -3,62 +3,62 @@
 use std::fmt::Write as _;
 
 use super::Section;
-use super::facts::Facts;
+use super::context::InfoContext;
 
 pub(super) const STATS: Section = Section {
     name: "commandstats",
     title: "Commandstats",
-    by_default: false,
+    is_default: false,
     fields: &[],
-    zeros: &[],
+    zero_fields: &[],
     lines: stats,
 };
 
 pub(super) const ERRORS: Section = Section {
     name: "errorstats",
     title: "Errorstats",
-    by_default: true,
+    is_default: true,
     fields: &[],
-    zeros: &[],
+    zero_fields: &[],
     lines: errors,
 };
 
 pub(super) const LATENCIES: Section = Section {
     name: "latencystats",
     title: "Latencystats",
-    by_default: false,
+    is_default: false,
     fields: &[],
-    zeros: &[],
+    zero_fields: &[],
     lines: latencies,
 };
 
-fn stats(facts: &Facts<'_>, out: &mut String) {
-    facts.gateway.stats.each_command(|number, stats| {
-        let name = facts.gateway.registry.entry(number).full_name();
+fn stats(cx: &InfoContext<'_>, out: &mut String) {
+    cx.gateway.stats.for_each_command(|number, stats| {
+        let name = cx.gateway.registry.entry(number).full_name();
         let micros = stats.nanos / 1000;
-        let each =
+        let usec_per_call =
             if stats.calls == 0 { 0.0 } else { stats.nanos as f64 / 1e3 / stats.calls as f64 };
         let _ = write!(
             out,
-            "cmdstat_{name}:calls={},usec={micros},usec_per_call={each:.2},rejected_calls={},\
+            "cmdstat_{name}:calls={},usec={micros},usec_per_call={usec_per_call:.2},rejected_calls={},\
              failed_calls={}\r\n",
             stats.calls, stats.rejected, stats.failed
         );
     });
 }
 
-fn errors(facts: &Facts<'_>, out: &mut String) {
-    facts.gateway.stats.each_error(|code, count| {
+fn errors(cx: &InfoContext<'_>, out: &mut String) {
+    cx.gateway.stats.for_each_error(|code, count| {
         let _ = write!(out, "errorstat_{code}:count={count}\r\n");
     });
 }
 
-fn latencies(facts: &Facts<'_>, out: &mut String) {
-    if !facts.config.latency_tracking() {
+fn latencies(cx: &InfoContext<'_>, out: &mut String) {
+    if !cx.config.latency_tracking() {
         return;
     }
-    let percentiles = facts.config.latency_tracking_info_percentiles();
-    facts.gateway.stats.each_command(|number, stats| {
+    let percentiles = cx.config.latency_tracking_info_percentiles();
+    cx.gateway.stats.for_each_command(|number, stats| {
         let Some(latency) = &stats.latency else { return };
         let values: Vec<String> = percentiles
             .iter()
@@ -67,7 +67,7 @@ fn latencies(facts: &Facts<'_>, out: &mut String) {
                 format!("p{percent}={micros:.3}")
             })
             .collect();
-        let name = facts.gateway.registry.entry(number).full_name();
+        let name = cx.gateway.registry.entry(number).full_name();
         let _ = write!(out, "latency_percentiles_usec_{name}:{}\r\n", values.join(","));
     });
 }

@@ -5,16 +5,16 @@
 
 use quoris_engine::scripting::ScriptingStats;
 
-use super::facts::{human, ratio};
+use super::context::{human_bytes, ratio};
 use super::{Section, fields, no_lines};
 use crate::gateway::Gateway;
 
 pub(super) const SECTION: Section = Section {
     name: "memory",
     title: "Memory",
-    by_default: true,
+    is_default: true,
     fields: FIELDS,
-    zeros: &[
+    zero_fields: &[
         "allocator_muzzy",
         "mem_total_replication_buffers",
         "mem_replica_full_sync_buffer",
@@ -27,58 +27,58 @@ pub(super) const SECTION: Section = Section {
 };
 
 fields! { FIELDS:
-    "used_memory" => |facts| facts.memory.allocated,
-    "used_memory_human" => |facts| human(facts.memory.allocated),
-    "used_memory_rss" => |facts| facts.memory.rss,
-    "used_memory_rss_human" => |facts| human(facts.memory.rss),
-    "used_memory_peak" => |facts| facts.gateway.instruments.memory_peak.get(),
-    "used_memory_peak_human" => |facts| human(facts.gateway.instruments.memory_peak.get()),
-    "used_memory_peak_perc" => |facts| percent(facts.memory.allocated, facts.gateway.instruments.memory_peak.get()),
-    "used_memory_peak_time" => |facts| facts.gateway.instruments.memory_peak_ms.get() / 1000,
-    "used_memory_overhead" => |facts| facts.memory.allocated.min(facts.gateway.instruments.memory_start.get()),
-    "used_memory_startup" => |facts| facts.gateway.instruments.memory_start.get(),
-    "used_memory_dataset" => |facts| dataset(facts.memory.allocated, facts.gateway.instruments.memory_start.get()),
-    "used_memory_dataset_perc" => |facts| {
-        let start = facts.gateway.instruments.memory_start.get();
-        percent(dataset(facts.memory.allocated, start), facts.memory.allocated)
+    "used_memory" => |cx| cx.memory.allocated,
+    "used_memory_human" => |cx| human_bytes(cx.memory.allocated),
+    "used_memory_rss" => |cx| cx.memory.rss,
+    "used_memory_rss_human" => |cx| human_bytes(cx.memory.rss),
+    "used_memory_peak" => |cx| cx.gateway.instruments.memory_peak.get(),
+    "used_memory_peak_human" => |cx| human_bytes(cx.gateway.instruments.memory_peak.get()),
+    "used_memory_peak_perc" => |cx| percent(cx.memory.allocated, cx.gateway.instruments.memory_peak.get()),
+    "used_memory_peak_time" => |cx| cx.gateway.instruments.memory_peak_ms.get() / 1000,
+    "used_memory_overhead" => |cx| cx.memory.allocated.min(cx.gateway.instruments.memory_baseline.get()),
+    "used_memory_startup" => |cx| cx.gateway.instruments.memory_baseline.get(),
+    "used_memory_dataset" => |cx| dataset(cx.memory.allocated, cx.gateway.instruments.memory_baseline.get()),
+    "used_memory_dataset_perc" => |cx| {
+        let start = cx.gateway.instruments.memory_baseline.get();
+        percent(dataset(cx.memory.allocated, start), cx.memory.allocated)
     },
-    "allocator_allocated" => |facts| facts.memory.allocated,
-    "allocator_active" => |facts| facts.memory.active,
-    "allocator_resident" => |facts| facts.memory.resident,
-    "total_system_memory" => |facts| facts.memory.total,
-    "total_system_memory_human" => |facts| human(facts.memory.total),
-    "used_memory_lua" => |facts| scripting(facts.gateway).interpreter_bytes,
-    "used_memory_vm_eval" => |facts| scripting(facts.gateway).interpreter_bytes,
-    "used_memory_lua_human" => |facts| human(scripting(facts.gateway).interpreter_bytes as u64),
-    "used_memory_scripts_eval" => |facts| scripting(facts.gateway).script_bytes,
-    "number_of_cached_scripts" => |facts| scripting(facts.gateway).scripts,
-    "number_of_functions" => |facts| scripting(facts.gateway).functions,
-    "number_of_libraries" => |facts| scripting(facts.gateway).libraries,
+    "allocator_allocated" => |cx| cx.memory.allocated,
+    "allocator_active" => |cx| cx.memory.active,
+    "allocator_resident" => |cx| cx.memory.resident,
+    "total_system_memory" => |cx| cx.memory.total,
+    "total_system_memory_human" => |cx| human_bytes(cx.memory.total),
+    "used_memory_lua" => |cx| scripting(cx.gateway).interpreter_bytes,
+    "used_memory_vm_eval" => |cx| scripting(cx.gateway).interpreter_bytes,
+    "used_memory_lua_human" => |cx| human_bytes(scripting(cx.gateway).interpreter_bytes as u64),
+    "used_memory_scripts_eval" => |cx| scripting(cx.gateway).script_bytes,
+    "number_of_cached_scripts" => |cx| scripting(cx.gateway).scripts,
+    "number_of_functions" => |cx| scripting(cx.gateway).functions,
+    "number_of_libraries" => |cx| scripting(cx.gateway).libraries,
     "used_memory_vm_functions" => |_| 0_u64,
-    "used_memory_vm_total" => |facts| scripting(facts.gateway).interpreter_bytes,
-    "used_memory_vm_total_human" => |facts| human(scripting(facts.gateway).interpreter_bytes as u64),
-    "used_memory_functions" => |facts| scripting(facts.gateway).function_bytes,
-    "used_memory_scripts" => |facts| script_bytes(facts.gateway),
-    "used_memory_scripts_human" => |facts| human(script_bytes(facts.gateway) as u64),
-    "maxmemory" => |facts| facts.config.maxmemory(),
-    "maxmemory_human" => |facts| human(facts.config.maxmemory()),
-    "maxmemory_policy" => |facts| facts.config.maxmemory_policy().as_str(),
-    "allocator_frag_ratio" => |facts| ratio(facts.memory.active, facts.memory.allocated),
-    "allocator_frag_bytes" => |facts| difference(facts.memory.active, facts.memory.allocated),
-    "allocator_rss_ratio" => |facts| ratio(facts.memory.resident, facts.memory.active),
-    "allocator_rss_bytes" => |facts| difference(facts.memory.resident, facts.memory.active),
-    "rss_overhead_ratio" => |facts| ratio(facts.memory.rss, facts.memory.resident),
-    "rss_overhead_bytes" => |facts| difference(facts.memory.rss, facts.memory.resident),
-    "mem_fragmentation_ratio" => |facts| ratio(facts.memory.rss, facts.memory.allocated),
-    "mem_fragmentation_bytes" => |facts| difference(facts.memory.rss, facts.memory.allocated),
-    "mem_not_counted_for_evict" => |facts| facts.gateway.transient_bytes(),
-    "mem_replication_backlog" => |facts| facts.gateway.shard.log_memory_bytes(),
-    "mem_clients_normal" => |facts| facts.gateway.sessions.bytes(),
-    "mem_allocator" => |facts| facts.process.allocator(),
-    "active_defrag_running" => |facts| facts.gateway.defrag.is_running.get(),
-    "lazyfree_pending_objects" => |facts| facts.gateway.shard.reclaim.pending(),
-    "lazyfreed_objects" => |facts| facts.gateway.shard.reclaim.freed(),
-    "quoris_entry_bytes" => |facts| facts.gateway.shard.engine.borrow().keyspace().used_bytes(),
+    "used_memory_vm_total" => |cx| scripting(cx.gateway).interpreter_bytes,
+    "used_memory_vm_total_human" => |cx| human_bytes(scripting(cx.gateway).interpreter_bytes as u64),
+    "used_memory_functions" => |cx| scripting(cx.gateway).function_bytes,
+    "used_memory_scripts" => |cx| script_bytes(cx.gateway),
+    "used_memory_scripts_human" => |cx| human_bytes(script_bytes(cx.gateway) as u64),
+    "maxmemory" => |cx| cx.config.maxmemory(),
+    "maxmemory_human" => |cx| human_bytes(cx.config.maxmemory()),
+    "maxmemory_policy" => |cx| cx.config.maxmemory_policy().as_str(),
+    "allocator_frag_ratio" => |cx| ratio(cx.memory.active, cx.memory.allocated),
+    "allocator_frag_bytes" => |cx| difference(cx.memory.active, cx.memory.allocated),
+    "allocator_rss_ratio" => |cx| ratio(cx.memory.resident, cx.memory.active),
+    "allocator_rss_bytes" => |cx| difference(cx.memory.resident, cx.memory.active),
+    "rss_overhead_ratio" => |cx| ratio(cx.memory.rss, cx.memory.resident),
+    "rss_overhead_bytes" => |cx| difference(cx.memory.rss, cx.memory.resident),
+    "mem_fragmentation_ratio" => |cx| ratio(cx.memory.rss, cx.memory.allocated),
+    "mem_fragmentation_bytes" => |cx| difference(cx.memory.rss, cx.memory.allocated),
+    "mem_not_counted_for_evict" => |cx| cx.gateway.transient_bytes(),
+    "mem_replication_backlog" => |cx| cx.gateway.shard.log_memory_bytes(),
+    "mem_clients_normal" => |cx| cx.gateway.sessions.bytes(),
+    "mem_allocator" => |cx| cx.process.allocator(),
+    "active_defrag_running" => |cx| cx.gateway.defrag.is_running.get(),
+    "lazyfree_pending_objects" => |cx| cx.gateway.shard.reclaim.pending(),
+    "lazyfreed_objects" => |cx| cx.gateway.shard.reclaim.freed(),
+    "quoris_entry_bytes" => |cx| cx.gateway.shard.engine.borrow().keyspace().used_bytes(),
 }
 
 /// Returns the memory allocated since startup.
@@ -92,16 +92,16 @@ fn scripting(gateway: &Gateway) -> ScriptingStats {
 
 /// Returns the memory of cached scripts and functions, excluding the interpreter.
 fn script_bytes(gateway: &Gateway) -> usize {
-    let facts = scripting(gateway);
-    facts.script_bytes + facts.function_bytes
+    let stats = scripting(gateway);
+    stats.script_bytes + stats.function_bytes
 }
 
-fn difference(of: u64, from: u64) -> i64 {
-    of as i64 - from as i64
+fn difference(value: u64, base: u64) -> i64 {
+    value as i64 - base as i64
 }
 
 /// Formats a percentage with two decimals.
-fn percent(of: u64, all: u64) -> String {
-    let share = if all == 0 { 0.0 } else { of as f64 * 100.0 / all as f64 };
-    format!("{share:.2}%")
+fn percent(part: u64, total: u64) -> String {
+    let percentage = if total == 0 { 0.0 } else { part as f64 * 100.0 / total as f64 };
+    format!("{percentage:.2}%")
 }

@@ -6,7 +6,7 @@
 
 mod clients;
 mod commands;
-mod facts;
+mod context;
 mod keyspace;
 mod memory;
 pub(crate) mod metrics;
@@ -21,16 +21,16 @@ use quoris_engine::spec::{Categories, Flags, Group, Spec, string};
 use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
-use self::facts::Facts;
+use self::context::InfoContext;
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[INFO];
 
-/// INFO [section ...]
+/// `INFO [section ...]`
 const INFO: NodeCommand = NodeCommand::new(
     Spec::new("info", Group::Server, "1.0.0", "Returns information and statistics about the node.")
-        .differs("Fields about the log and the shard begin with `quoris_`.")
+        .redis_difference("Fields about the log and the shard begin with `quoris_`.")
         .args(&[string("section").optional().multiple()])
         .flags(Flags::LOADING.or(Flags::STALE))
         .categories(Categories::DANGEROUS)
@@ -39,15 +39,15 @@ const INFO: NodeCommand = NodeCommand::new(
 );
 
 /// A field's name and getter. The getter returns `None` if the field does not currently apply.
-struct Field(&'static str, fn(&Facts<'_>) -> Option<String>);
+struct Field(&'static str, fn(&InfoContext<'_>) -> Option<String>);
 
-/// Declares a list of fields: `fields![NAME: "name" => |facts| value, …]`.
+/// Declares a list of fields: `fields![NAME: "name" => |cx| value, …]`.
 macro_rules! fields {
     ($list:ident: $($name:literal => $value:expr),+ $(,)?) => {
         const $list: &[$crate::commands::info::Field] = &[
-            $($crate::commands::info::Field($name, |facts| {
-                let value: fn(&$crate::commands::info::Facts<'_>) -> _ = $value;
-                $crate::commands::info::Shown::shown(value(facts))
+            $($crate::commands::info::Field($name, |cx| {
+                let value: fn(&$crate::commands::info::InfoContext<'_>) -> _ = $value;
+                $crate::commands::info::InfoValue::render(value(cx))
             })),+
         ];
     };
@@ -55,34 +55,34 @@ macro_rules! fields {
 pub(super) use fields;
 
 /// Formats a field's value, or returns `None` to omit the field.
-trait Shown {
-    fn shown(self) -> Option<String>;
+trait InfoValue {
+    fn render(self) -> Option<String>;
 }
 
 /// A value whose field is omitted if it is `None`.
-struct Maybe<T>(Option<T>);
+struct Optional<T>(Option<T>);
 
-macro_rules! shown {
+macro_rules! impl_info_value {
     ($($type:ty),+) => {
-        $(impl Shown for $type {
-            fn shown(self) -> Option<String> {
+        $(impl InfoValue for $type {
+            fn render(self) -> Option<String> {
                 Some(self.to_string())
             }
         })+
     };
 }
 
-shown!(&str, String, u16, u32, u64, i64, usize);
+impl_info_value!(&str, String, u16, u32, u64, i64, usize);
 
-impl Shown for bool {
-    fn shown(self) -> Option<String> {
+impl InfoValue for bool {
+    fn render(self) -> Option<String> {
         Some(if self { "1" } else { "0" }.to_owned())
     }
 }
 
-impl<T: Shown> Shown for Maybe<T> {
-    fn shown(self) -> Option<String> {
-        self.0.and_then(Shown::shown)
+impl<T: InfoValue> InfoValue for Optional<T> {
+    fn render(self) -> Option<String> {
+        self.0.and_then(InfoValue::render)
     }
 }
 
@@ -92,13 +92,13 @@ struct Section {
     /// The heading in the reply.
     title: &'static str,
     /// Included if the client names no section.
-    by_default: bool,
+    is_default: bool,
     fields: &'static [Field],
     /// Fields that do not apply to Quoris. They are reported as 0 because monitoring tools read
     /// them.
-    zeros: &'static [&'static str],
+    zero_fields: &'static [&'static str],
     /// Appends lines whose number varies, such as one per database.
-    lines: fn(&Facts<'_>, &mut String),
+    lines: fn(&InfoContext<'_>, &mut String),
 }
 
 const SECTIONS: &[Section] = &[
@@ -119,43 +119,47 @@ const SECTIONS: &[Section] = &[
 ];
 
 /// [`Section::lines`] for a section that has only fixed fields.
-fn no_lines(_: &Facts<'_>, _: &mut String) {}
+fn no_lines(_: &InfoContext<'_>, _: &mut String) {}
 
 fn info(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let words: Vec<&[u8]> = args.from(1).collect();
-    reply.verbatim("txt", text(cx.gateway, &words).as_bytes());
+    let section_names: Vec<&[u8]> = args.from(1).collect();
+    reply.verbatim("txt", text(cx.gateway, &section_names).as_bytes());
     Ok(Outcome::Done)
 }
 
 /// Renders the sections that the arguments select, in the standard order.
-pub(crate) fn text(gateway: &Gateway, words: &[&[u8]]) -> String {
-    let facts = Facts::collect(gateway);
+pub(crate) fn text(gateway: &Gateway, section_names: &[&[u8]]) -> String {
+    let cx = InfoContext::collect(gateway);
     let mut out = String::new();
-    for section in SECTIONS.iter().filter(|section| is_wanted(section, words)) {
+    for section in SECTIONS.iter().filter(|section| is_selected(section, section_names)) {
         if !out.is_empty() {
             out.push_str("\r\n");
         }
         let _ = write!(out, "# {}\r\n", section.title);
         for Field(name, value) in section.fields {
-            if let Some(value) = value(&facts) {
+            if let Some(value) = value(&cx) {
                 let _ = write!(out, "{name}:{value}\r\n");
             }
         }
-        for name in section.zeros {
+        for name in section.zero_fields {
             let _ = write!(out, "{name}:0\r\n");
         }
-        (section.lines)(&facts, &mut out);
+        (section.lines)(&cx, &mut out);
     }
     out
 }
 
-fn is_wanted(section: &Section, words: &[&[u8]]) -> bool {
-    let by_word = |word: &&[u8]| match word.to_ascii_lowercase().as_slice() {
+fn is_selected(section: &Section, section_names: &[&[u8]]) -> bool {
+    let is_selected_by = |name_arg: &&[u8]| match name_arg.to_ascii_lowercase().as_slice() {
         b"all" | b"everything" => true,
-        b"default" => section.by_default,
+        b"default" => section.is_default,
         name => name == section.name.as_bytes(),
     };
-    if words.is_empty() { section.by_default } else { words.iter().any(by_word) }
+    if section_names.is_empty() {
+        section.is_default
+    } else {
+        section_names.iter().any(is_selected_by)
+    }
 }
 
 #[cfg(test)]
@@ -169,7 +173,7 @@ mod tests {
         let mut seen = BTreeSet::new();
         for section in SECTIONS {
             let names = section.fields.iter().map(|Field(name, _)| name);
-            for name in names.chain(section.zeros) {
+            for name in names.chain(section.zero_fields) {
                 assert!(seen.insert(name), "{name} is declared twice");
             }
         }
@@ -177,9 +181,9 @@ mod tests {
 
     #[test]
     fn arguments_select_sections() {
-        let chosen = |words: &[&[u8]]| -> Vec<_> {
-            let wanted = SECTIONS.iter().filter(|section| is_wanted(section, words));
-            wanted.map(|section| section.name).collect()
+        let selected_names = |section_names: &[&[u8]]| -> Vec<_> {
+            let selected = SECTIONS.iter().filter(|section| is_selected(section, section_names));
+            selected.map(|section| section.name).collect()
         };
         let default = [
             "server",
@@ -195,11 +199,11 @@ mod tests {
             "cluster",
             "keyspace",
         ];
-        assert_eq!(chosen(&[]), default);
-        assert_eq!(chosen(&[b"DEFAULT"]), default);
-        assert_eq!(chosen(&[b"all"]).len(), SECTIONS.len());
-        assert_eq!(chosen(&[b"everything"]).len(), SECTIONS.len());
-        assert_eq!(chosen(&[b"keyspace", b"CPU"]), ["cpu", "keyspace"]);
-        assert!(chosen(&[b"nonsense"]).is_empty());
+        assert_eq!(selected_names(&[]), default);
+        assert_eq!(selected_names(&[b"DEFAULT"]), default);
+        assert_eq!(selected_names(&[b"all"]).len(), SECTIONS.len());
+        assert_eq!(selected_names(&[b"everything"]).len(), SECTIONS.len());
+        assert_eq!(selected_names(&[b"keyspace", b"CPU"]), ["cpu", "keyspace"]);
+        assert!(selected_names(&[b"nonsense"]).is_empty());
     }
 }

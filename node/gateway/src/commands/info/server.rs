@@ -5,24 +5,24 @@ use std::time::Duration;
 
 use quoris_engine::REDIS_VERSION;
 
-use super::facts::Facts;
-use super::{Maybe, Section, fields, no_lines};
+use super::context::InfoContext;
+use super::{Optional, Section, fields, no_lines};
 
 pub(super) const SECTION: Section = Section {
     name: "server",
     title: "Server",
-    by_default: true,
+    is_default: true,
     fields: SERVER,
-    zeros: &["io_threads_active"],
+    zero_fields: &["io_threads_active"],
     lines: listeners,
 };
 
 pub(super) const CPU: Section = Section {
     name: "cpu",
     title: "CPU",
-    by_default: true,
+    is_default: true,
     fields: TIMES,
-    zeros: &[],
+    zero_fields: &[],
     lines: no_lines,
 };
 
@@ -30,9 +30,9 @@ pub(super) const CPU: Section = Section {
 pub(super) const MODULES: Section = Section {
     name: "modules",
     title: "Modules",
-    by_default: true,
+    is_default: true,
     fields: &[],
-    zeros: &[],
+    zero_fields: &[],
     lines: no_lines,
 };
 
@@ -45,50 +45,50 @@ fields! { SERVER:
     "redis_git_sha1" => |_| "00000000",
     "redis_git_dirty" => |_| false,
     "redis_build_id" => |_| "0000000000000000",
-    "redis_mode" => |facts| if facts.config.cluster_enabled() { "cluster" } else { "standalone" },
-    "os" => |facts| facts.process.system(),
+    "redis_mode" => |cx| if cx.config.cluster_enabled() { "cluster" } else { "standalone" },
+    "os" => |cx| cx.process.system(),
     "arch_bits" => |_| usize::BITS,
     "monotonic_clock" => |_| "POSIX clock_gettime",
     "multiplexing_api" => |_| if cfg!(target_os = "linux") { "epoll" } else { "kqueue" },
     "atomicvar_api" => |_| "c11-builtin",
     "gcc_version" => |_| "0.0.0",
-    "process_id" => |facts| facts.process.id(),
+    "process_id" => |cx| cx.process.id(),
     "process_supervised" => |_| "no",
-    "run_id" => |facts| facts.gateway.identity.node.clone(),
-    "tcp_port" => |facts| facts.gateway.ports.get().main(),
-    "quoris_host_ports" => |facts| Maybe(facts.config.host_ports().map(|ports| format!("{}-{}", ports.start(), ports.end()))),
-    "server_time_usec" => |facts| facts.now_us,
-    "uptime_in_seconds" => |facts| facts.uptime_s(),
-    "uptime_in_days" => |facts| facts.uptime_s() / 86400,
-    "hz" => |facts| facts.config.hz(),
-    "configured_hz" => |facts| facts.config.hz(),
-    "lru_clock" => |facts| (facts.now_us / 1_000_000) & LRU_CLOCK_MAX,
-    "executable" => |facts| facts.process.executable(),
-    "config_file" => |facts| facts.config.file().map_or_else(String::new, |file| file.display().to_string()),
+    "run_id" => |cx| cx.gateway.identity.node.clone(),
+    "tcp_port" => |cx| cx.gateway.ports.get().main(),
+    "quoris_host_ports" => |cx| Optional(cx.config.host_ports().map(|ports| format!("{}-{}", ports.start(), ports.end()))),
+    "server_time_usec" => |cx| cx.now_us,
+    "uptime_in_seconds" => |cx| cx.uptime_s(),
+    "uptime_in_days" => |cx| cx.uptime_s() / 86400,
+    "hz" => |cx| cx.config.hz(),
+    "configured_hz" => |cx| cx.config.hz(),
+    "lru_clock" => |cx| (cx.now_us / 1_000_000) & LRU_CLOCK_MAX,
+    "executable" => |cx| cx.process.executable(),
+    "config_file" => |cx| cx.config.file().map_or_else(String::new, |file| file.display().to_string()),
 }
 
 fields! { TIMES:
-    "used_cpu_sys" => |facts| seconds(facts.cpu.system),
-    "used_cpu_user" => |facts| seconds(facts.cpu.user),
+    "used_cpu_sys" => |cx| seconds(cx.cpu.system),
+    "used_cpu_user" => |cx| seconds(cx.cpu.user),
     "used_cpu_sys_children" => |_| seconds(Duration::ZERO),
     "used_cpu_user_children" => |_| seconds(Duration::ZERO),
-    "used_cpu_sys_main_thread" => |facts| seconds(facts.cpu.thread_system),
-    "used_cpu_user_main_thread" => |facts| seconds(facts.cpu.thread_user),
+    "used_cpu_sys_main_thread" => |cx| seconds(cx.cpu.thread_system),
+    "used_cpu_user_main_thread" => |cx| seconds(cx.cpu.thread_user),
 }
 
-fn listeners(facts: &Facts<'_>, out: &mut String) {
-    let ports = facts.gateway.ports.get();
+fn listeners(cx: &InfoContext<'_>, out: &mut String) {
+    let ports = cx.gateway.ports.get();
     let open =
         [("tcp", ports.plain), ("tls", ports.tls)].into_iter().filter(|(_, port)| *port != 0);
     for (number, (name, port)) in open.enumerate() {
         let _ = write!(out, "listener{number}:name={name}");
-        for address in facts.config.bind() {
+        for address in cx.config.bind() {
             let _ = write!(out, ",bind={address}");
         }
         let _ = write!(out, ",port={port}\r\n");
     }
 }
 
-fn seconds(time: Duration) -> Maybe<String> {
-    Maybe(Some(format!("{:.6}", time.as_secs_f64())))
+fn seconds(time: Duration) -> Optional<String> {
+    Optional(Some(format!("{:.6}", time.as_secs_f64())))
 }

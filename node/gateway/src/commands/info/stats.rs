@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::facts::Facts;
+use super::context::InfoContext;
 use super::{Section, fields};
 use crate::gateway::Gateway;
 use crate::observe::rate::Counter;
@@ -12,9 +12,9 @@ use crate::users::Reason;
 pub(super) const SECTION: Section = Section {
     name: "stats",
     title: "Stats",
-    by_default: true,
+    is_default: true,
     fields: FIELDS,
-    zeros: &[
+    zero_fields: &[
         "total_net_repl_input_bytes",
         "total_net_repl_output_bytes",
         "expired_time_cap_reached_count",
@@ -45,17 +45,17 @@ pub(super) const SECTION: Section = Section {
 pub(super) const HOTKEYS: Section = Section {
     name: "hotkeys",
     title: "Hotkeys",
-    by_default: true,
+    is_default: true,
     fields: &[],
-    zeros: &[],
+    zero_fields: &[],
     lines: hotkeys,
 };
 
-/// Empty before the first `HOTKEYS START` and after `HOTKEYS RESET`. The overhead of tracking is not
-/// measured.
-fn hotkeys(facts: &Facts<'_>, out: &mut String) {
-    facts.gateway.stop_hotkeys_if_due();
-    let hotkeys = &facts.gateway.instruments.hotkeys;
+/// Empty before the first `HOTKEYS START` and after `HOTKEYS RESET`. The overhead of tracking is
+/// not measured.
+fn hotkeys(cx: &InfoContext<'_>, out: &mut String) {
+    cx.gateway.stop_hotkeys_if_due();
+    let hotkeys = &cx.gateway.instruments.hotkeys;
     if hotkeys.tracker.borrow().is_some() {
         let active = u8::from(hotkeys.is_on());
         let _ = write!(out, "hotkeys-tracking-active:{active}\r\nhotkeys-cmd-cpu-time:0\r\n");
@@ -63,83 +63,83 @@ fn hotkeys(facts: &Facts<'_>, out: &mut String) {
 }
 
 fields! { FIELDS:
-    "total_connections_received" => |facts| facts.gateway.stats.connections_received.get(),
-    "sync_full" => |facts| facts.gateway.stats.full_resyncs.get(),
-    "sync_partial_ok" => |facts| facts.gateway.stats.partial_resyncs.get(),
-    "sync_partial_err" => |facts| facts.gateway.stats.failed_partial_resyncs.get(),
-    "total_commands_processed" => |facts| facts.gateway.stats.commands_processed.get(),
-    "instantaneous_ops_per_sec" => |facts| rate(facts.gateway, Counter::Commands),
-    "total_net_input_bytes" => |facts| facts.gateway.stats.bytes_in.get(),
-    "total_net_output_bytes" => |facts| facts.gateway.stats.bytes_out.get(),
-    "instantaneous_input_kbps" => |facts| kilobytes(rate(facts.gateway, Counter::BytesIn)),
-    "instantaneous_output_kbps" => |facts| kilobytes(rate(facts.gateway, Counter::BytesOut)),
+    "total_connections_received" => |cx| cx.gateway.stats.connections_received.get(),
+    "sync_full" => |cx| cx.gateway.stats.full_resyncs.get(),
+    "sync_partial_ok" => |cx| cx.gateway.stats.partial_resyncs.get(),
+    "sync_partial_err" => |cx| cx.gateway.stats.failed_partial_resyncs.get(),
+    "total_commands_processed" => |cx| cx.gateway.stats.commands_processed.get(),
+    "instantaneous_ops_per_sec" => |cx| rate(cx.gateway, Counter::Commands),
+    "total_net_input_bytes" => |cx| cx.gateway.stats.bytes_in.get(),
+    "total_net_output_bytes" => |cx| cx.gateway.stats.bytes_out.get(),
+    "instantaneous_input_kbps" => |cx| kilobytes(rate(cx.gateway, Counter::BytesIn)),
+    "instantaneous_output_kbps" => |cx| kilobytes(rate(cx.gateway, Counter::BytesOut)),
     "instantaneous_input_repl_kbps" => |_| kilobytes(0),
     "instantaneous_output_repl_kbps" => |_| kilobytes(0),
-    "rejected_connections" => |facts| facts.gateway.stats.connections_rejected.get(),
-    "active_defrag_hits" => |facts| facts.gateway.defrag.moved.get(),
-    "active_defrag_key_hits" => |facts| facts.gateway.defrag.moved.get(),
-    "pubsub_channels" => |facts| facts.gateway.pubsub.len(Kind::Channel),
-    "pubsub_patterns" => |facts| facts.gateway.pubsub.len(Kind::Pattern),
-    "pubsubshard_channels" => |facts| facts.gateway.pubsub.len(Kind::Shard),
-    "expired_keys" => |facts| facts.gateway.shard.counts.expired_keys.get(),
-    "expired_subkeys" => |facts| facts.gateway.shard.counts.expired_fields.get(),
-    "evicted_keys" => |facts| facts.gateway.shard.counts.evicted_keys.get(),
-    "blessed_keys" => |facts| blessed_keys(facts),
+    "rejected_connections" => |cx| cx.gateway.stats.connections_rejected.get(),
+    "active_defrag_hits" => |cx| cx.gateway.defrag.keys_moved.get(),
+    "active_defrag_key_hits" => |cx| cx.gateway.defrag.keys_moved.get(),
+    "pubsub_channels" => |cx| cx.gateway.pubsub.len(Kind::Channel),
+    "pubsub_patterns" => |cx| cx.gateway.pubsub.len(Kind::Pattern),
+    "pubsubshard_channels" => |cx| cx.gateway.pubsub.len(Kind::Shard),
+    "expired_keys" => |cx| cx.gateway.shard.stats.expired_keys.get(),
+    "expired_subkeys" => |cx| cx.gateway.shard.stats.expired_fields.get(),
+    "evicted_keys" => |cx| cx.gateway.shard.stats.evicted_keys.get(),
+    "blessed_keys" => |cx| blessed_keys(cx),
     "expired_stale_perc" => |_| "0.00",
-    "keyspace_hits" => |facts| facts.gateway.shard.engine.borrow().lookups().hits.get(),
-    "keyspace_misses" => |facts| facts.gateway.shard.engine.borrow().lookups().misses.get(),
-    "tracking_total_keys" => |facts| facts.gateway.tracking.keys(),
-    "tracking_total_items" => |facts| facts.gateway.tracking.items(),
-    "tracking_total_prefixes" => |facts| facts.gateway.tracking.prefixes(),
-    "total_error_replies" => |facts| facts.gateway.stats.error_replies.get(),
-    "total_reads_processed" => |facts| facts.gateway.stats.receives.get(),
-    "total_writes_processed" => |facts| facts.gateway.stats.sends.get(),
-    "client_query_buffer_limit_disconnections" => |facts| facts.gateway.stats.closed_for_input.get(),
-    "evicted_clients" => |facts| facts.gateway.stats.evicted_clients.get(),
-    "client_output_buffer_limit_disconnections" => |facts| facts.gateway.stats.closed_for_output.get(),
-    "eventloop_cycles" => |facts| facts.gateway.stats.event_loop_cycles.get(),
-    "eventloop_duration_sum" => |facts| busy_micros(facts),
-    "eventloop_duration_cmd_sum" => |facts| facts.gateway.stats.commands_time().as_micros() as u64,
-    "instantaneous_eventloop_cycles_per_sec" => |facts| rate(facts.gateway, Counter::EventLoopCycles),
-    "instantaneous_eventloop_duration_usec" => |facts| {
-        busy_micros(facts) / facts.gateway.stats.event_loop_cycles.get().max(1)
+    "keyspace_hits" => |cx| cx.gateway.shard.engine.borrow().lookups().hits.get(),
+    "keyspace_misses" => |cx| cx.gateway.shard.engine.borrow().lookups().misses.get(),
+    "tracking_total_keys" => |cx| cx.gateway.tracking.keys(),
+    "tracking_total_items" => |cx| cx.gateway.tracking.items(),
+    "tracking_total_prefixes" => |cx| cx.gateway.tracking.prefixes(),
+    "total_error_replies" => |cx| cx.gateway.stats.error_replies.get(),
+    "total_reads_processed" => |cx| cx.gateway.stats.receives.get(),
+    "total_writes_processed" => |cx| cx.gateway.stats.sends.get(),
+    "client_query_buffer_limit_disconnections" => |cx| cx.gateway.stats.closed_for_input.get(),
+    "evicted_clients" => |cx| cx.gateway.stats.evicted_clients.get(),
+    "client_output_buffer_limit_disconnections" => |cx| cx.gateway.stats.closed_for_output.get(),
+    "eventloop_cycles" => |cx| cx.gateway.stats.event_loop_cycles.get(),
+    "eventloop_duration_sum" => |cx| busy_micros(cx),
+    "eventloop_duration_cmd_sum" => |cx| cx.gateway.stats.commands_time().as_micros() as u64,
+    "instantaneous_eventloop_cycles_per_sec" => |cx| rate(cx.gateway, Counter::EventLoopCycles),
+    "instantaneous_eventloop_duration_usec" => |cx| {
+        busy_micros(cx) / cx.gateway.stats.event_loop_cycles.get().max(1)
     },
-    "acl_access_denied_auth" => |facts| denied(facts, Reason::Auth),
-    "acl_access_denied_cmd" => |facts| denied(facts, Reason::Command),
-    "acl_access_denied_key" => |facts| denied(facts, Reason::Key),
-    "acl_access_denied_channel" => |facts| denied(facts, Reason::Channel),
-    "quoris_entries_proposed" => |facts| facts.gateway.shard.counts.entries_proposed.get(),
-    "quoris_changes" => |facts| facts.gateway.shard.counts.changes.get(),
+    "acl_access_denied_auth" => |cx| denied(cx, Reason::Auth),
+    "acl_access_denied_cmd" => |cx| denied(cx, Reason::Command),
+    "acl_access_denied_key" => |cx| denied(cx, Reason::Key),
+    "acl_access_denied_channel" => |cx| denied(cx, Reason::Channel),
+    "quoris_entries_proposed" => |cx| cx.gateway.shard.stats.entries_proposed.get(),
+    "quoris_changes" => |cx| cx.gateway.shard.stats.changes.get(),
 }
 
 /// Returns the number of ACL denials with this reason.
-fn denied(facts: &Facts<'_>, reason: Reason) -> u64 {
-    facts.gateway.stats.denied[reason as usize].get()
+fn denied(cx: &InfoContext<'_>, reason: Reason) -> u64 {
+    cx.gateway.stats.denied[reason as usize].get()
 }
 
 /// Returns the number of keys that are exempt from eviction.
-fn blessed_keys(facts: &Facts<'_>) -> usize {
-    let engine = facts.gateway.shard.engine.borrow();
+fn blessed_keys(cx: &InfoContext<'_>) -> usize {
+    let engine = cx.gateway.shard.engine.borrow();
     let keyspace = engine.keyspace();
     (0..keyspace.database_count()).map(|db| keyspace.database(db).blessed_len()).sum()
 }
 
 /// Returns the event loop's busy time, which is the CPU time of the node thread.
-fn busy_micros(facts: &Facts<'_>) -> u64 {
-    (facts.cpu.thread_system + facts.cpu.thread_user).as_micros() as u64
+fn busy_micros(cx: &InfoContext<'_>) -> u64 {
+    (cx.cpu.thread_system + cx.cpu.thread_user).as_micros() as u64
 }
 
 /// Appends a line with the time spent on each background task.
-fn background_tasks(facts: &Facts<'_>, out: &mut String) {
-    facts.gateway.shard.budget.each(|name, spent| {
+fn background_tasks(cx: &InfoContext<'_>, out: &mut String) {
+    cx.gateway.shard.budget.for_each(|name, usage| {
         let _ = write!(
             out,
             "quoris_steps_{name}:steps={},usec={},usec_max={},units={},units_max={}\r\n",
-            spent.steps,
-            spent.time.as_micros(),
-            spent.time_max.as_micros(),
-            spent.units,
-            spent.units_max
+            usage.steps,
+            usage.time.as_micros(),
+            usage.time_max.as_micros(),
+            usage.units,
+            usage.units_max
         );
     });
 }

@@ -24,7 +24,7 @@ const fn sub(name: &'static str, since: &'static str, summary: &'static str) -> 
     pubsub_spec(name, since, summary).sub_args(&[]).flags(FLAGS)
 }
 
-/// PUBSUB CHANNELS [pattern]
+/// `PUBSUB CHANNELS [pattern]`
 const CHANNELS: NodeCommand = NodeCommand::new(
     sub("channels", "2.8.0", "Lists the channels that have subscribers.")
         .sub_args(&[pattern("pattern").optional()])
@@ -42,7 +42,7 @@ const HELP: NodeCommand = NodeCommand::new(
 const NUMPAT: NodeCommand =
     NodeCommand::new(sub("numpat", "2.8.0", "Counts the patterns that have subscribers."), numpat);
 
-/// PUBSUB NUMSUB [channel [channel ...]]
+/// `PUBSUB NUMSUB [channel [channel ...]]`
 const NUMSUB: NodeCommand = NodeCommand::new(
     sub("numsub", "2.8.0", "Counts the subscribers of channels.")
         .sub_args(&[string("channel").optional().multiple()])
@@ -50,7 +50,7 @@ const NUMSUB: NodeCommand = NodeCommand::new(
     |cx, args, reply| counts(cx, Kind::Channel, args, reply),
 );
 
-/// PUBSUB SHARDCHANNELS [pattern]
+/// `PUBSUB SHARDCHANNELS [pattern]`
 const SHARDCHANNELS: NodeCommand = NodeCommand::new(
     sub("shardchannels", "7.0.0", "Lists the shard channels that have subscribers.")
         .sub_args(&[pattern("pattern").optional()])
@@ -58,7 +58,7 @@ const SHARDCHANNELS: NodeCommand = NodeCommand::new(
     |cx, args, reply| names(cx, Kind::Shard, args, reply),
 );
 
-/// PUBSUB SHARDNUMSUB [shardchannel [shardchannel ...]]
+/// `PUBSUB SHARDNUMSUB [shardchannel [shardchannel ...]]`
 const SHARDNUMSUB: NodeCommand = NodeCommand::new(
     sub("shardnumsub", "7.0.0", "Counts the subscribers of shard channels.")
         .sub_args(&[SHARD_CHANNEL.optional().multiple()])

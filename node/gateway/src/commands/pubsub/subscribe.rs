@@ -16,7 +16,7 @@ const fn sub(name: &'static str, since: &'static str, summary: &'static str) -> 
     pubsub_spec(name, since, summary).flags(FLAGS.or(Flags::NOSCRIPT))
 }
 
-/// SUBSCRIBE channel [channel ...]
+/// `SUBSCRIBE channel [channel ...]`
 pub(super) const SUBSCRIBE: NodeCommand = NodeCommand::new(
     sub("subscribe", "2.0.0", "Subscribes to channels.")
         .args(&[string("channel").multiple()])
@@ -25,7 +25,7 @@ pub(super) const SUBSCRIBE: NodeCommand = NodeCommand::new(
     |cx, args, reply| subscribe(cx, Kind::Channel, args, reply),
 );
 
-/// PSUBSCRIBE pattern [pattern ...]
+/// `PSUBSCRIBE pattern [pattern ...]`
 pub(super) const PSUBSCRIBE: NodeCommand = NodeCommand::new(
     sub("psubscribe", "2.0.0", "Subscribes to all channels that match a pattern.")
         .args(&[pattern("pattern").multiple()])
@@ -34,7 +34,7 @@ pub(super) const PSUBSCRIBE: NodeCommand = NodeCommand::new(
     |cx, args, reply| subscribe(cx, Kind::Pattern, args, reply),
 );
 
-/// SSUBSCRIBE shardchannel [shardchannel ...]
+/// `SSUBSCRIBE shardchannel [shardchannel ...]`
 pub(super) const SSUBSCRIBE: NodeCommand = NodeCommand::new(
     sub("ssubscribe", "7.0.0", "Subscribes to shard channels.")
         .args(&[SHARD_CHANNEL.multiple()])
@@ -44,7 +44,7 @@ pub(super) const SSUBSCRIBE: NodeCommand = NodeCommand::new(
     |cx, args, reply| subscribe(cx, Kind::Shard, args, reply),
 );
 
-/// UNSUBSCRIBE [channel [channel ...]]
+/// `UNSUBSCRIBE [channel [channel ...]]`
 pub(super) const UNSUBSCRIBE: NodeCommand = NodeCommand::new(
     sub("unsubscribe", "2.0.0", "Unsubscribes from channels.")
         .args(&[string("channel").optional().multiple()])
@@ -52,7 +52,7 @@ pub(super) const UNSUBSCRIBE: NodeCommand = NodeCommand::new(
     |cx, args, reply| unsubscribe(cx, Kind::Channel, args, reply),
 );
 
-/// PUNSUBSCRIBE [pattern [pattern ...]]
+/// `PUNSUBSCRIBE [pattern [pattern ...]]`
 pub(super) const PUNSUBSCRIBE: NodeCommand = NodeCommand::new(
     sub("punsubscribe", "2.0.0", "Unsubscribes from patterns.")
         .args(&[pattern("pattern").optional().multiple()])
@@ -60,7 +60,7 @@ pub(super) const PUNSUBSCRIBE: NodeCommand = NodeCommand::new(
     |cx, args, reply| unsubscribe(cx, Kind::Pattern, args, reply),
 );
 
-/// SUNSUBSCRIBE [shardchannel [shardchannel ...]]
+/// `SUNSUBSCRIBE [shardchannel [shardchannel ...]]`
 pub(super) const SUNSUBSCRIBE: NodeCommand = NodeCommand::new(
     sub("sunsubscribe", "7.0.0", "Unsubscribes from shard channels.")
         .args(&[SHARD_CHANNEL.optional().multiple()])
@@ -82,9 +82,9 @@ fn subscribe(
     let names: Vec<Rc<[u8]>> = args.from(1).map(Rc::from).collect();
     let hub = &cx.gateway.pubsub;
     // Inside `EXEC` the command cannot wait for other nodes to acknowledge the subscription.
-    let announced =
+    let pending =
         if cx.session.in_exec.get() { None } else { hub.announce(cx.gateway, kind, &names) };
-    let Some(announcement) = announced else {
+    let Some(announcement) = pending else {
         hub.subscribe(cx.session, kind, &names, reply);
         return Ok(Outcome::Pushed);
     };

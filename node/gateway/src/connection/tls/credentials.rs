@@ -21,8 +21,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::certificate::validity;
 
-const CERTIFICATE: &str = "tls-cert-file";
-const KEY: &str = "tls-key-file";
+const CERT_FILE: &str = "tls-cert-file";
+const KEY_FILE: &str = "tls-key-file";
 const CA_FILE: &str = "tls-ca-cert-file";
 const CA_DIR: &str = "tls-ca-cert-dir";
 
@@ -64,7 +64,7 @@ struct File {
 
 impl File {
     fn read(disk: &dyn Disk, directive: &'static str, path: &Path) -> Result<Self, TlsError> {
-        let error = |problem| TlsError { directive, path: path.to_owned(), message: problem };
+        let error = |message| TlsError { directive, path: path.to_owned(), message };
         let bytes = read_file(disk, path).map_err(|source| error(source.to_string()))?;
         Ok(File { directive, path: path.to_owned(), bytes })
     }
@@ -96,10 +96,10 @@ impl Credentials {
     pub(super) fn read(config: &Config, disk: &dyn Disk) -> Result<Self, TlsError> {
         let required = |directive, path: Option<&Path>| match path {
             Some(path) => File::read(disk, directive, path),
-            None => Err(missing(directive, "required when tls-port is set")),
+            None => Err(directive_error(directive, "required when tls-port is set")),
         };
-        let certificate = required(CERTIFICATE, config.tls_cert_file())?;
-        let key = required(KEY, config.tls_key_file())?;
+        let certificate = required(CERT_FILE, config.tls_cert_file())?;
+        let key = required(KEY_FILE, config.tls_key_file())?;
         let mut ca_files = Vec::new();
         if config.tls_auth_clients() != TlsClientAuth::None {
             if let Some(path) = config.tls_ca_cert_file() {
@@ -111,7 +111,7 @@ impl Credentials {
             if ca_files.is_empty() {
                 let error = "this or tls-ca-cert-dir is required to verify client certificates; set \
                  tls-auth-clients no to request none";
-                return Err(missing(CA_FILE, error));
+                return Err(directive_error(CA_FILE, error));
             }
         }
         Ok(Credentials { certificate, key, ca_files })
@@ -130,23 +130,25 @@ impl Credentials {
     /// Returns the server certificate's expiration time, in milliseconds since the Unix epoch.
     pub(super) fn expires_at_ms(&self) -> Option<u64> {
         let certificates = self.certificate.certificates().ok()?;
-        let [_, end] = validity(certificates.first()?)?;
-        Some(end.unix_duration().as_secs() * 1000)
+        let [_, not_after] = validity(certificates.first()?)?;
+        Some(not_after.unix_duration().as_secs() * 1000)
     }
 
     /// Returns an error if the server certificate is expired or not yet valid at `now_ms`.
     pub(super) fn validity_error(&self, now_ms: u64) -> Option<TlsError> {
         let certificates = self.certificate.certificates().ok()?;
-        let [begin, end] = validity(certificates.first()?)?;
+        let [not_before, not_after] = validity(certificates.first()?)?;
         let now_seconds = now_ms / 1000;
-        if now_seconds < begin.unix_duration().as_secs() {
+        if now_seconds < not_before.unix_duration().as_secs() {
             return Some(
-                self.certificate.invalid(format!("the certificate is not valid before {begin}")),
+                self.certificate
+                    .invalid(format!("the certificate is not valid before {not_before}")),
             );
         }
         // `notAfter` is inclusive.
-        let is_expired = now_seconds > end.unix_duration().as_secs();
-        is_expired.then(|| self.certificate.invalid(format!("the certificate expired at {end}")))
+        let is_expired = now_seconds > not_after.unix_duration().as_secs();
+        is_expired
+            .then(|| self.certificate.invalid(format!("the certificate expired at {not_after}")))
     }
 
     /// Builds the rustls server configuration.
@@ -154,12 +156,12 @@ impl Credentials {
         let provider = Arc::new(provider(config));
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&versions(config))
-            .map_err(|error| missing("tls-ciphersuites", &error.to_string()))?;
+            .map_err(|error| directive_error("tls-ciphersuites", &error.to_string()))?;
         let builder = match config.tls_auth_clients() {
             TlsClientAuth::None => builder.with_no_client_auth(),
-            demand => {
+            client_auth => {
                 let verifier = self.verifier(provider)?;
-                let verifier = match demand {
+                let verifier = match client_auth {
                     TlsClientAuth::Optional => verifier.allow_unauthenticated(),
                     _ => verifier,
                 };
@@ -222,8 +224,7 @@ impl Credentials {
 
 /// Reads the certificate files in `dir`, ignoring all other files.
 fn files_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<File>, TlsError> {
-    let dir_error =
-        |problem| TlsError { directive: CA_DIR, path: dir.to_owned(), message: problem };
+    let dir_error = |message| TlsError { directive: CA_DIR, path: dir.to_owned(), message };
     let names = disk.list(dir).map_err(|error| dir_error(error.to_string()))?;
     let files = names.iter().filter_map(|name| File::read(disk, CA_DIR, &dir.join(name)).ok());
     let files: Vec<_> = files.filter(|file| file.certificates().is_ok()).collect();
@@ -233,7 +234,7 @@ fn files_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<File>, TlsError> {
     Ok(files)
 }
 
-fn missing(directive: &'static str, error: &str) -> TlsError {
+fn directive_error(directive: &'static str, error: &str) -> TlsError {
     TlsError { directive, path: PathBuf::new(), message: error.to_owned() }
 }
 
@@ -247,8 +248,8 @@ fn provider(config: &Config) -> CryptoProvider {
             known.iter().find(|suite| format!("{:?}", suite.suite()) == rustls_suite_name(name))
         };
         provider.cipher_suites = names.split(':').filter_map(find).copied().collect();
-        let older = known.iter().filter(|suite| suite.tls13().is_none());
-        provider.cipher_suites.extend(older);
+        let tls12_suites = known.iter().filter(|suite| suite.tls13().is_none());
+        provider.cipher_suites.extend(tls12_suites);
     }
     provider
 }
@@ -261,7 +262,7 @@ fn rustls_suite_name(name: &str) -> String {
 fn versions(config: &Config) -> Vec<&'static SupportedProtocolVersion> {
     let configured = config.tls_protocols().to_ascii_lowercase();
     let all = [("tlsv1.3", &version::TLS13), ("tlsv1.2", &version::TLS12)];
-    let wanted =
+    let enabled =
         all.into_iter().filter(|(name, _)| configured.is_empty() || configured.contains(name));
-    wanted.map(|(_, version)| version).collect()
+    enabled.map(|(_, version)| version).collect()
 }

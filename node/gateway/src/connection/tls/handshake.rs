@@ -38,7 +38,7 @@ pub(super) struct Handshakes {
 /// The work queue of the handshake thread.
 #[derive(Default)]
 struct Queue {
-    waiting: Mutex<QueueState>,
+    state: Mutex<QueueState>,
     changed: Condvar,
 }
 
@@ -72,10 +72,10 @@ impl Handshakes {
             return Handshakes { queue: None };
         }
         let queue = Arc::new(Queue::default());
-        let steps = Arc::clone(&queue);
+        let thread_queue = Arc::clone(&queue);
         let thread = std::thread::Builder::new().name("quoris-handshakes".to_owned());
-        let started = thread.spawn(move || {
-            while let Some(mut step) = steps.next() {
+        let spawned = thread.spawn(move || {
+            while let Some(mut step) = thread_queue.next() {
                 // Skip handshakes that have timed out or been aborted.
                 if !step.done.is_closed() {
                     let result = process_input(&mut step.tls, &step.message);
@@ -83,7 +83,7 @@ impl Handshakes {
                 }
             }
         });
-        Handshakes { queue: started.is_ok().then_some(queue) }
+        Handshakes { queue: spawned.is_ok().then_some(queue) }
     }
 
     /// Performs the server side of a handshake.
@@ -139,40 +139,40 @@ impl Handshakes {
             let result = process_input(&mut tls, &message);
             return Ok((tls, result));
         };
-        let (done, stepped) = oneshot::channel();
+        let (done, result_rx) = oneshot::channel();
         queue.push(Step { is_first, tls, message, done });
-        stepped.await.map_err(|_| io::Error::other("the TLS handshake thread has exited"))
+        result_rx.await.map_err(|_| io::Error::other("the TLS handshake thread has exited"))
     }
 }
 
 impl Drop for Handshakes {
     fn drop(&mut self) {
         if let Some(queue) = &self.queue {
-            queue.change(|waiting| waiting.is_closed = true);
+            queue.update(|state| state.is_closed = true);
         }
     }
 }
 
 impl Queue {
     fn push(&self, step: Step) {
-        self.change(|waiting| {
-            if step.is_first { waiting.new.push(step) } else { waiting.in_progress.push_back(step) }
+        self.update(|state| {
+            if step.is_first { state.new.push(step) } else { state.in_progress.push_back(step) }
         });
     }
 
-    fn change(&self, change: impl FnOnce(&mut QueueState)) {
-        change(&mut self.waiting.lock().expect("no panic while held"));
+    fn update(&self, mutate: impl FnOnce(&mut QueueState)) {
+        mutate(&mut self.state.lock().expect("no panic while held"));
         self.changed.notify_one();
     }
 
     /// Blocks until there is a step to process. Returns `None` once the queue is closed.
     fn next(&self) -> Option<Step> {
-        let mut waiting = self.waiting.lock().expect("no panic while held");
-        while !waiting.is_closed {
-            if let Some(step) = waiting.in_progress.pop_front().or_else(|| waiting.new.pop()) {
+        let mut state = self.state.lock().expect("no panic while held");
+        while !state.is_closed {
+            if let Some(step) = state.in_progress.pop_front().or_else(|| state.new.pop()) {
                 return Some(step);
             }
-            waiting = self.changed.wait(waiting).expect("no panic while held");
+            state = self.changed.wait(state).expect("no panic while held");
         }
         None
     }
@@ -181,8 +181,8 @@ impl Queue {
 fn process_input(tls: &mut ServerConnection, message: &[u8]) -> Result<(), rustls::Error> {
     let mut rest = message;
     while !rest.is_empty() {
-        let taken = tls.read_tls(&mut rest);
-        if taken.map_err(|error| rustls::Error::General(error.to_string()))? == 0 {
+        let read = tls.read_tls(&mut rest);
+        if read.map_err(|error| rustls::Error::General(error.to_string()))? == 0 {
             return Ok(());
         }
         tls.process_new_packets()?;

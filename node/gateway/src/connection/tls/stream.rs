@@ -45,8 +45,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream<S> {
         Self { stream, tls, has_buffered_input: true, is_eof: false, received: Rc::default() }
     }
 
-    /// Counts the encrypted bytes received since the handshake: an upper bound on what rustls buffers
-    /// of incomplete records, which the session does not see.
+    /// Counts the encrypted bytes received since the handshake: an upper bound on what rustls
+    /// buffers of incomplete records, which the session does not see.
     pub(in crate::connection) fn received(&self) -> Rc<Cell<usize>> {
         Rc::clone(&self.received)
     }
@@ -56,18 +56,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream<S> {
         common_name(self.tls.peer_certificates()?.first()?)
     }
 
-    /// Decrypts `room[at..end]` to the start of `room` and returns the plaintext length.
-    fn decrypt(&mut self, room: &mut [u8], mut at: usize, end: usize) -> io::Result<usize> {
+    /// Decrypts `space[offset..end]` to the start of `space` and returns the plaintext length.
+    fn decrypt(&mut self, space: &mut [u8], mut offset: usize, end: usize) -> io::Result<usize> {
         let mut count = 0;
-        while at < end && !self.is_eof {
-            let taken = self.tls.read_tls(&mut &room[at..end])?;
-            at += taken;
+        while offset < end && !self.is_eof {
+            let consumed = self.tls.read_tls(&mut &space[offset..end])?;
+            offset += consumed;
             let state = self.tls.process_new_packets().map_err(io::Error::other)?;
-            let ready = count..count + state.plaintext_bytes_to_read();
-            assert!(ready.end <= at, "a record is longer than TLS allows");
-            count = ready.end;
-            self.tls.reader().read_exact(&mut room[ready])?;
-            self.is_eof = taken == 0 || state.peer_has_closed();
+            let plaintext = count..count + state.plaintext_bytes_to_read();
+            assert!(plaintext.end <= offset, "a record is longer than TLS allows");
+            count = plaintext.end;
+            self.tls.reader().read_exact(&mut space[plaintext])?;
+            self.is_eof = consumed == 0 || state.peer_has_closed();
         }
         Ok(count)
     }
@@ -80,22 +80,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for TlsStream<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let room = buffer.initialize_unfilled();
-        assert!(room.len() > RECORD_BYTES, "reads use the shared read buffer");
+        let space = buffer.initialize_unfilled();
+        assert!(space.len() > RECORD_BYTES, "reads use the shared read buffer");
         let mut count = 0;
         if std::mem::take(&mut this.has_buffered_input) {
             let state = this.tls.process_new_packets().map_err(io::Error::other)?;
             count = state.plaintext_bytes_to_read();
-            this.tls.reader().read_exact(&mut room[..count])?;
+            this.tls.reader().read_exact(&mut space[..count])?;
             this.is_eof = state.peer_has_closed();
         }
         while count == 0 && !this.is_eof {
-            let mut arriving = ReadBuf::new(&mut room[RECORD_BYTES..]);
-            ready!(Pin::new(&mut this.stream).poll_read(cx, &mut arriving))?;
-            let end = RECORD_BYTES + arriving.filled().len();
+            let mut ciphertext = ReadBuf::new(&mut space[RECORD_BYTES..]);
+            ready!(Pin::new(&mut this.stream).poll_read(cx, &mut ciphertext))?;
+            let end = RECORD_BYTES + ciphertext.filled().len();
             this.received.set(this.received.get().saturating_add(end - RECORD_BYTES));
             this.is_eof = end == RECORD_BYTES;
-            let decrypted = this.decrypt(room, RECORD_BYTES, end);
+            let decrypted = this.decrypt(space, RECORD_BYTES, end);
             if this.tls.wants_write() {
                 // Send a key update response or an alert. Any remainder precedes the next reply.
                 let _ = poll_send(&mut this.stream, &mut this.tls, cx)?;
@@ -177,8 +177,8 @@ impl<S: AsyncWrite + Unpin> io::Write for SyncWriter<'_, '_, S> {
     }
 }
 
-fn pending_as_would_block(taken: Poll<io::Result<usize>>) -> io::Result<usize> {
-    match taken {
+fn pending_as_would_block(poll: Poll<io::Result<usize>>) -> io::Result<usize> {
+    match poll {
         Poll::Ready(result) => result,
         Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
     }

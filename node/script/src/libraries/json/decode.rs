@@ -4,7 +4,7 @@ use mlua::{Lua, MultiValue, Table, Value};
 
 use super::{DEPTH_MAX, Settings};
 use crate::api::{bad_argument, text};
-use crate::libraries::{NativeError, NativeResult, one};
+use crate::libraries::{NativeError, NativeResult, single};
 use crate::meter::Meter;
 
 pub(super) fn decode(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
@@ -16,20 +16,20 @@ pub(super) fn decode(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResul
     if bytes.len() >= 2 && (bytes[0] == 0 || bytes[1] == 0) {
         return Err("JSON parser does not support UTF-16 or UTF-32".into());
     }
-    let mut decoder = Decoder { lua, settings: &meter.json, bytes: &bytes, at: 0 };
+    let mut decoder = Decoder { lua, settings: &meter.json, bytes: &bytes, offset: 0 };
     let token = decoder.next();
     let value = decoder.document(token)?;
     let token = decoder.next();
     if !matches!(token.kind, TokenKind::End) {
         return Err(token.unexpected("the end"));
     }
-    Ok(one(value))
+    Ok(single(value))
 }
 
 /// A token and its byte offset in the input.
 struct Token {
     kind: TokenKind,
-    at: usize,
+    offset: usize,
 }
 
 enum TokenKind {
@@ -63,7 +63,7 @@ impl Token {
             TokenKind::Null => "T_NULL",
             TokenKind::Error(message) => message,
         };
-        let position = self.at + 1;
+        let position = self.offset + 1;
         NativeError::Message(format!(
             "Expected {expected} but found {found} at character {position}"
         ))
@@ -80,7 +80,7 @@ struct Decoder<'d> {
     lua: &'d Lua,
     settings: &'d Settings,
     bytes: &'d [u8],
-    at: usize,
+    offset: usize,
 }
 
 impl Decoder<'_> {
@@ -154,7 +154,7 @@ impl Decoder<'_> {
     fn descend(&self, depth: usize) -> NativeResult<Table> {
         let depth = depth as i64 + 1;
         if depth > self.settings.decode_depth.get().min(DEPTH_MAX) {
-            let position = self.at;
+            let position = self.offset;
             let text =
                 format!("Found too many nested data structures ({depth}) at character {position}");
             return Err(text.into());
@@ -175,16 +175,16 @@ impl Decoder<'_> {
         }
     }
 
-    /// Returns the byte at offset `at`, or NUL past the end. A NUL in the input also ends it.
-    fn byte(&self, at: usize) -> u8 {
-        self.bytes.get(at).copied().unwrap_or(0)
+    /// Returns the byte at `offset`, or NUL past the end. A NUL in the input also ends it.
+    fn byte(&self, offset: usize) -> u8 {
+        self.bytes.get(offset).copied().unwrap_or(0)
     }
 
     fn next(&mut self) -> Token {
-        while matches!(self.byte(self.at), b' ' | b'\t' | b'\n' | b'\r') {
-            self.at += 1;
+        while matches!(self.byte(self.offset), b' ' | b'\t' | b'\n' | b'\r') {
+            self.offset += 1;
         }
-        let start = self.at;
+        let start = self.offset;
         let single = match self.byte(start) {
             b'{' => TokenKind::ObjectBegin,
             b'}' => TokenKind::ObjectEnd,
@@ -192,22 +192,22 @@ impl Decoder<'_> {
             b']' => TokenKind::ArrayEnd,
             b',' => TokenKind::Comma,
             b':' => TokenKind::Colon,
-            0 => return Token { kind: TokenKind::End, at: start },
+            0 => return Token { kind: TokenKind::End, offset: start },
             b'"' => {
                 return match self.string() {
-                    Ok(text) => Token { kind: TokenKind::String(text), at: start },
-                    Err(message) => Token { kind: TokenKind::Error(message), at: self.at },
+                    Ok(text) => Token { kind: TokenKind::String(text), offset: start },
+                    Err(message) => Token { kind: TokenKind::Error(message), offset: self.offset },
                 };
             }
-            _ => return Token { kind: self.literal(), at: start },
+            _ => return Token { kind: self.literal(), offset: start },
         };
-        self.at += 1;
-        Token { kind: single, at: start }
+        self.offset += 1;
+        Token { kind: single, offset: start }
     }
 
     /// Reads a number, `true`, `false` or `null`.
     fn literal(&mut self) -> TokenKind {
-        let rest = &self.bytes[self.at..];
+        let rest = &self.bytes[self.offset..];
         let invalid_allowed = self.settings.decode_invalid.get();
         let looks_invalid = is_invalid_number(rest);
         if matches!(rest[0], b'-' | b'0'..=b'9') {
@@ -216,13 +216,13 @@ impl Decoder<'_> {
             }
             return self.number();
         }
-        for (word, kind) in [
+        for (keyword, kind) in [
             (&b"true"[..], TokenKind::Boolean(true)),
             (b"false", TokenKind::Boolean(false)),
             (b"null", TokenKind::Null),
         ] {
-            if rest.starts_with(word) {
-                self.at += word.len();
+            if rest.starts_with(keyword) {
+                self.offset += keyword.len();
                 return kind;
             }
         }
@@ -234,25 +234,25 @@ impl Decoder<'_> {
     }
 
     fn number(&mut self) -> TokenKind {
-        match leading_number(&self.bytes[self.at..]) {
+        match leading_number(&self.bytes[self.offset..]) {
             Some((value, len)) => {
-                self.at += len;
+                self.offset += len;
                 TokenKind::Number(value)
             }
             None => TokenKind::Error("invalid number"),
         }
     }
 
-    /// Reads a quoted string. On an error, `self.at` is the offset of the error.
+    /// Reads a quoted string. On an error, `self.offset` is the offset of the error.
     fn string(&mut self) -> Result<Vec<u8>, &'static str> {
         let mut out = Vec::new();
-        self.at += 1;
+        self.offset += 1;
         loop {
-            match self.byte(self.at) {
+            match self.byte(self.offset) {
                 b'"' => break,
                 0 => return Err("unexpected end of string"),
                 b'\\' => {
-                    let unescaped = match self.byte(self.at + 1) {
+                    let unescaped = match self.byte(self.offset + 1) {
                         escaped @ (b'"' | b'\\' | b'/') => escaped,
                         b'b' => 0x08,
                         b'f' => 0x0c,
@@ -264,35 +264,38 @@ impl Decoder<'_> {
                                 self.unicode().ok_or("invalid unicode escape code")?;
                             let mut utf8 = [0; 4];
                             out.extend_from_slice(code.encode_utf8(&mut utf8).as_bytes());
-                            self.at += len;
+                            self.offset += len;
                             continue;
                         }
                         _ => return Err("invalid escape code"),
                     };
                     out.push(unescaped);
-                    self.at += 2;
+                    self.offset += 2;
                 }
                 byte => {
                     out.push(byte);
-                    self.at += 1;
+                    self.offset += 1;
                 }
             }
         }
-        self.at += 1;
+        self.offset += 1;
         Ok(out)
     }
 
     /// Decodes a `\u` escape, or a surrogate pair of two. Returns the character and the number of
     /// bytes that it occupies.
     fn unicode(&self) -> Option<(char, usize)> {
-        let high = self.hex(self.at + 2)?;
+        let high = self.hex(self.offset + 2)?;
         if !(0xd800..0xe000).contains(&high) {
             return Some((char::from_u32(high)?, 6));
         }
-        if high >= 0xdc00 || self.byte(self.at + 6) != b'\\' || self.byte(self.at + 7) != b'u' {
+        if high >= 0xdc00
+            || self.byte(self.offset + 6) != b'\\'
+            || self.byte(self.offset + 7) != b'u'
+        {
             return None;
         }
-        let low = self.hex(self.at + 8)?;
+        let low = self.hex(self.offset + 8)?;
         if !(0xdc00..0xe000).contains(&low) {
             return None;
         }
@@ -300,8 +303,8 @@ impl Decoder<'_> {
         Some((char::from_u32(code)?, 12))
     }
 
-    fn hex(&self, at: usize) -> Option<u32> {
-        let digits = self.bytes.get(at..at + 4)?;
+    fn hex(&self, offset: usize) -> Option<u32> {
+        let digits = self.bytes.get(offset..offset + 4)?;
         digits
             .iter()
             .try_fold(0, |value, digit| Some(value << 4 | char::from(*digit).to_digit(16)?))
@@ -321,21 +324,21 @@ fn is_invalid_number(rest: &[u8]) -> bool {
     }
 }
 
-fn starts_with_ignore_case(rest: &[u8], word: &[u8]) -> bool {
-    rest.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word))
+fn starts_with_ignore_case(rest: &[u8], keyword: &[u8]) -> bool {
+    rest.get(..keyword.len()).is_some_and(|start| start.eq_ignore_ascii_case(keyword))
 }
 
 /// Parses the number at the start of `rest` as C's `strtod` does. Returns it with its length in
 /// bytes.
 fn leading_number(rest: &[u8]) -> Option<(f64, usize)> {
-    let signed = usize::from(matches!(rest.first(), Some(b'-' | b'+')));
+    let prefix_len = usize::from(matches!(rest.first(), Some(b'-' | b'+')));
     let sign = if rest[0] == b'-' { -1.0 } else { 1.0 };
-    let body = &rest[signed..];
-    for (word, value) in
+    let body = &rest[prefix_len..];
+    for (keyword, value) in
         [(&b"infinity"[..], f64::INFINITY), (b"inf", f64::INFINITY), (b"nan", f64::NAN)]
     {
-        if starts_with_ignore_case(body, word) {
-            return Some((sign * value, signed + word.len()));
+        if starts_with_ignore_case(body, keyword) {
+            return Some((sign * value, prefix_len + keyword.len()));
         }
     }
     if let [b'0', b'x' | b'X', first, ..] = body
@@ -343,23 +346,24 @@ fn leading_number(rest: &[u8]) -> Option<(f64, usize)> {
     {
         let len = body[2..].iter().take_while(|digit| digit.is_ascii_hexdigit()).count();
         let value = body[2..2 + len].iter().fold(0.0, |value, digit| {
-            value * 16.0 + f64::from(char::from(*digit).to_digit(16).expect("a digit"))
+            value * 16.0
+                + f64::from(char::from(*digit).to_digit(16).expect("the byte is a hex digit"))
         });
-        return Some((sign * value, signed + 2 + len));
+        return Some((sign * value, prefix_len + 2 + len));
     }
     let digits = |from: usize| {
         body.get(from..)
             .map_or(0, |rest| rest.iter().take_while(|byte| byte.is_ascii_digit()).count())
     };
-    let whole = digits(0);
-    let mut len = whole;
+    let integer_digits = digits(0);
+    let mut len = integer_digits;
     if body.get(len) == Some(&b'.') {
         let fraction = digits(len + 1);
-        if whole + fraction == 0 {
+        if integer_digits + fraction == 0 {
             return None;
         }
         len += 1 + fraction;
-    } else if whole == 0 {
+    } else if integer_digits == 0 {
         return None;
     }
     if matches!(body.get(len), Some(b'e' | b'E')) {
@@ -371,5 +375,5 @@ fn leading_number(rest: &[u8]) -> Option<(f64, usize)> {
     }
     let text = core::str::from_utf8(&body[..len]).expect("digits are ASCII");
     let value: f64 = text.parse().expect("the scanned text is a valid number");
-    Some((sign * value, signed + len))
+    Some((sign * value, prefix_len + len))
 }

@@ -5,7 +5,7 @@ use mlua::{Lua, MultiValue, Table, Value};
 use super::{DEPTH_MAX, InvalidNumbers, Settings, as_index};
 use crate::api::bad_argument;
 use crate::buffer::Buffer;
-use crate::libraries::{NativeResult, as_number, one, with_stack_space};
+use crate::libraries::{NativeResult, as_number, single, with_stack_space};
 use crate::meter::Meter;
 use crate::number;
 
@@ -16,7 +16,7 @@ pub(super) fn encode(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResul
     let mut encoder = Encoder { meter, settings: &meter.json, out: Buffer::new(meter) };
     encoder.value(&args[0], 0)?;
     meter.charge_bytes(encoder.out.len() * 2);
-    Ok(one(encoder.out.into_value(lua)?))
+    Ok(single(encoder.out.into_value(lua)?))
 }
 
 struct Encoder<'s> {
@@ -100,11 +100,11 @@ impl Encoder<'_> {
         match self.array_len(table)? {
             Some(len) if len > 0 => {
                 self.out.append(b"[")?;
-                for at in 1..=len {
-                    if at > 1 {
+                for index in 1..=len {
+                    if index > 1 {
                         self.out.append(b",")?;
                     }
-                    self.value(&table.raw_get(at)?, depth)?;
+                    self.value(&table.raw_get(index)?, depth)?;
                 }
                 self.out.append(b"]")?;
                 Ok(())

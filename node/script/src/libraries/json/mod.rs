@@ -9,7 +9,7 @@ use std::cell::Cell;
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::{NativeFn, NativeResult, as_number, one};
+use super::{NativeFn, NativeResult, as_number, single};
 use crate::api::{bad_argument, integer};
 use crate::meter::Meter;
 
@@ -101,22 +101,22 @@ pub(super) fn constants(table: Table) -> mlua::Result<Table> {
     Ok(table)
 }
 
-fn optional_arg(args: &MultiValue, at: usize) -> Option<&Value> {
-    args.get(at).filter(|value| !value.is_nil())
+fn optional_arg(args: &MultiValue, index: usize) -> Option<&Value> {
+    args.get(index).filter(|value| !value.is_nil())
 }
 
 fn set_integer(
     args: &MultiValue,
-    at: usize,
+    index: usize,
     function: &str,
     setting: &Cell<i64>,
     range: core::ops::RangeInclusive<i64>,
 ) -> NativeResult<()> {
-    if optional_arg(args, at).is_some() {
-        let value = integer(args, at, function)?;
+    if optional_arg(args, index).is_some() {
+        let value = integer(args, index, function)?;
         if !range.contains(&value) {
             let reason = format!("expected integer between {} and {}", range.start(), range.end());
-            return Err(bad_argument(at + 1, function, &reason).into());
+            return Err(bad_argument(index + 1, function, &reason).into());
         }
         setting.set(value);
     }
@@ -125,7 +125,7 @@ fn set_integer(
 
 fn set_max_depth(args: &MultiValue, setting: &Cell<i64>) -> NativeResult {
     set_integer(args, 0, "max_depth", setting, 1..=i32::MAX.into())?;
-    Ok(one(Value::Number(setting.get() as f64)))
+    Ok(single(Value::Number(setting.get() as f64)))
 }
 
 fn parse_switch(value: &Value) -> Option<bool> {
@@ -142,7 +142,7 @@ fn set_switch(_: &Lua, args: &MultiValue, setting: &Cell<bool>) -> NativeResult 
         let enabled = parse_switch(value);
         setting.set(enabled.ok_or_else(|| bad_argument(1, "switch", "invalid option"))?);
     }
-    Ok(one(Value::Boolean(setting.get())))
+    Ok(single(Value::Boolean(setting.get())))
 }
 
 fn encode_invalid_numbers(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
@@ -155,7 +155,7 @@ fn encode_invalid_numbers(lua: &Lua, meter: &Meter, args: &MultiValue) -> Native
             _ => return Err(bad_argument(1, "encode_invalid_numbers", "invalid option").into()),
         });
     }
-    Ok(one(match setting.get() {
+    Ok(single(match setting.get() {
         InvalidNumbers::Reject => Value::Boolean(false),
         InvalidNumbers::Allow => Value::Boolean(true),
         InvalidNumbers::Null => Value::String(lua.create_string("null")?),
@@ -164,7 +164,7 @@ fn encode_invalid_numbers(lua: &Lua, meter: &Meter, args: &MultiValue) -> Native
 
 fn encode_number_precision(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     set_integer(args, 0, "encode_number_precision", &meter.json.precision, 1..=16)?;
-    Ok(one(Value::Number(meter.json.precision.get() as f64)))
+    Ok(single(Value::Number(meter.json.precision.get() as f64)))
 }
 
 fn encode_sparse_array(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {

@@ -10,12 +10,12 @@ pub(super) struct Faults {
     pub writes: Countdown,
     pub syncs: Countdown,
     /// Creations, renames, removals, and syncs of directories.
-    pub names: Countdown,
+    pub directory_ops: Countdown,
     /// Files cannot grow, and none can be created.
     pub is_full: bool,
     /// Files report that writes may block.
     pub is_slow: bool,
-    pub returned: u64,
+    pub injected_count: u64,
 }
 
 /// A fault and the number of times that it will still occur.
@@ -36,30 +36,30 @@ impl Countdown {
 
 impl Faults {
     pub fn clear(&mut self) {
-        *self = Faults { returned: self.returned, ..Faults::default() };
+        *self = Faults { injected_count: self.injected_count, ..Faults::default() };
     }
 
-    /// Returns the error, if any, for a write that extends its file by `beyond` bytes.
-    pub fn write(&mut self, beyond: u64) -> Option<io::Error> {
-        let full = (self.is_full && beyond > 0).then_some(Fault::NoSpace);
-        let fault = self.writes.next().or(full);
-        self.returning(fault)
+    /// Returns the error, if any, for a write that extends its file by `growth` bytes.
+    pub fn write_error(&mut self, growth: u64) -> Option<io::Error> {
+        let no_space = (self.is_full && growth > 0).then_some(Fault::NoSpace);
+        let fault = self.writes.next().or(no_space);
+        self.inject(fault)
     }
 
-    pub fn sync(&mut self) -> Option<io::Error> {
+    pub fn sync_error(&mut self) -> Option<io::Error> {
         let fault = self.syncs.next();
-        self.returning(fault)
+        self.inject(fault)
     }
 
     /// Returns the error, if any, for a directory operation. `is_new` means that it needs space.
-    pub fn name(&mut self, is_new: bool) -> io::Result<()> {
-        let full = (self.is_full && is_new).then_some(Fault::NoSpace);
-        let fault = self.names.next().or(full);
-        self.returning(fault).map_or(Ok(()), Err)
+    pub fn check_directory_op(&mut self, is_new: bool) -> io::Result<()> {
+        let no_space = (self.is_full && is_new).then_some(Fault::NoSpace);
+        let fault = self.directory_ops.next().or(no_space);
+        self.inject(fault).map_or(Ok(()), Err)
     }
 
-    fn returning(&mut self, fault: Option<Fault>) -> Option<io::Error> {
-        self.returned += u64::from(fault.is_some());
+    fn inject(&mut self, fault: Option<Fault>) -> Option<io::Error> {
+        self.injected_count += u64::from(fault.is_some());
         fault.map(Fault::error)
     }
 }

@@ -15,12 +15,12 @@ pub(super) struct State {
     pub ignore_syncs: bool,
     pub faults: Faults,
     pub sync_count: u64,
-    /// Changes until everything fails, if that was asked for.
+    /// The number of changes until the simulated power failure, if one is scheduled.
     pub changes_left: Option<u64>,
     pub locks: BTreeSet<PathBuf>,
     directories: BTreeMap<PathBuf, Directory>,
     inodes: BTreeMap<u64, Inode>,
-    inode_next: u64,
+    next_inode: u64,
 }
 
 /// A directory's visible and durable entries.
@@ -59,18 +59,18 @@ impl Inode {
 }
 
 impl State {
-    pub fn check(&self, generation: u64) -> io::Result<()> {
+    pub fn check_generation(&self, generation: u64) -> io::Result<()> {
         if self.generation == generation {
             return Ok(());
         }
         Err(io::Error::new(io::ErrorKind::BrokenPipe, "opened before the simulated disk crashed"))
     }
 
-    fn spend_change(&mut self) -> io::Result<()> {
+    fn count_change(&mut self) -> io::Result<()> {
         match &mut self.changes_left {
             Some(0) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the simulated power is out")),
-            Some(left) => {
-                *left -= 1;
+            Some(remaining) => {
+                *remaining -= 1;
                 Ok(())
             }
             None => Ok(()),
@@ -78,7 +78,7 @@ impl State {
     }
 
     pub fn create_dir_all(&mut self, dir: &Path) -> io::Result<()> {
-        self.spend_change()?;
+        self.count_change()?;
         for dir in dir.ancestors() {
             self.directories.entry(dir.to_owned()).or_default();
         }
@@ -87,9 +87,9 @@ impl State {
 
     pub fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let directory = self.directories.get(dir).ok_or(io::ErrorKind::NotFound)?;
-        let below = self.directories.keys().filter(|path| path.parent() == Some(dir));
+        let subdirectories = self.directories.keys().filter(|path| path.parent() == Some(dir));
         let mut names: Vec<String> = directory.visible.keys().cloned().collect();
-        names.extend(below.map(|path| file_name(path)));
+        names.extend(subdirectories.map(|path| file_name(path)));
         names.sort_unstable();
         Ok(names)
     }
@@ -112,11 +112,11 @@ impl State {
     }
 
     fn create(&mut self, path: &Path) -> io::Result<u64> {
-        self.spend_change()?;
-        self.faults.name(true)?;
-        let inode = self.inode_next;
+        self.count_change()?;
+        self.faults.check_directory_op(true)?;
+        let inode = self.next_inode;
         self.directory(path)?.change(NameChange::Link(file_name(path), inode));
-        self.inode_next += 1;
+        self.next_inode += 1;
         self.inodes.insert(inode, Inode::default());
         Ok(inode)
     }
@@ -125,16 +125,16 @@ impl State {
         if from.parent() != to.parent() {
             return Err(io::ErrorKind::CrossesDevices.into());
         }
-        self.spend_change()?;
-        self.faults.name(false)?;
+        self.count_change()?;
+        self.faults.check_directory_op(false)?;
         self.find(from).ok_or(io::ErrorKind::NotFound)?;
         self.directory(from)?.change(NameChange::Rename(file_name(from), file_name(to)));
         Ok(())
     }
 
     pub fn remove(&mut self, path: &Path) -> io::Result<()> {
-        self.spend_change()?;
-        self.faults.name(false)?;
+        self.count_change()?;
+        self.faults.check_directory_op(false)?;
         self.find(path).ok_or(io::ErrorKind::NotFound)?;
         self.directory(path)?.change(NameChange::Unlink(file_name(path)));
         Ok(())
@@ -142,7 +142,7 @@ impl State {
 
     /// Removing a directory is durable immediately, like [`State::create_dir_all`].
     pub fn remove_dir(&mut self, dir: &Path) -> io::Result<()> {
-        self.spend_change()?;
+        self.count_change()?;
         if !self.list(dir)?.is_empty() {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
@@ -151,8 +151,8 @@ impl State {
     }
 
     pub fn sync_dir(&mut self, dir: &Path) -> io::Result<()> {
-        self.spend_change()?;
-        self.faults.name(false)?;
+        self.count_change()?;
+        self.faults.check_directory_op(false)?;
         let ignore = self.ignore_syncs;
         let directory = self.directories.get_mut(dir).ok_or(io::ErrorKind::NotFound)?;
         if !ignore {
@@ -163,31 +163,31 @@ impl State {
     }
 
     pub fn inode(&self, inode: u64) -> &Inode {
-        self.inodes.get(&inode).expect("inodes are dropped at a crash only, with every handle")
+        self.inodes.get(&inode).expect("an inode outlives all valid handles")
     }
 
     fn inode_mut(&mut self, inode: u64) -> &mut Inode {
-        self.inodes.get_mut(&inode).expect("inodes are dropped at a crash only, with every handle")
+        self.inodes.get_mut(&inode).expect("an inode outlives all valid handles")
     }
 
     pub fn write(&mut self, inode: u64, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.spend_change()?;
+        self.count_change()?;
         let end = self.inode(inode).visible.len() as u64;
-        let fault = self.faults.write((offset + bytes.len() as u64).saturating_sub(end));
+        let fault = self.faults.write_error((offset + bytes.len() as u64).saturating_sub(end));
         let written = if fault.is_some() { &bytes[..bytes.len() / 2] } else { bytes };
         self.inode_mut(inode).change(ByteChange::Write(offset, written.to_vec()));
         fault.map_or(Ok(()), Err)
     }
 
     pub fn set_len(&mut self, inode: u64, len: u64) -> io::Result<()> {
-        self.spend_change()?;
+        self.count_change()?;
         self.inode_mut(inode).change(ByteChange::SetLen(len));
         Ok(())
     }
 
     pub fn sync(&mut self, inode: u64) -> io::Result<()> {
-        self.spend_change()?;
-        if let Some(error) = self.faults.sync() {
+        self.count_change()?;
+        if let Some(error) = self.faults.sync_error() {
             self.inode_mut(inode).queue.clear();
             return Err(error);
         }
@@ -223,14 +223,14 @@ impl State {
         let mut rng = CrashRng(seed);
         self.unmount();
         for directory in self.directories.values_mut() {
-            let kept = rng.prefix(directory.queue.len());
-            directory.persist(kept);
+            let surviving = rng.surviving_count(directory.queue.len());
+            directory.persist(surviving);
             directory.queue.clear();
             directory.visible.clone_from(&directory.durable);
         }
-        let named: BTreeSet<u64> =
+        let linked: BTreeSet<u64> =
             self.directories.values().flat_map(|dir| dir.durable.values().copied()).collect();
-        self.inodes.retain(|inode, _| named.contains(inode));
+        self.inodes.retain(|inode, _| linked.contains(inode));
         for file in self.inodes.values_mut() {
             file.crash(&mut rng);
         }
@@ -282,28 +282,28 @@ impl Inode {
     }
 
     fn crash(&mut self, rng: &mut CrashRng) {
-        let kept = rng.prefix(self.queue.len());
-        let (durable_len, any_order) = (self.durable.len() as u64, rng.below(2) == 0);
+        let surviving = rng.surviving_count(self.queue.len());
+        let (durable_len, may_reorder) = (self.durable.len() as u64, rng.below(2) == 0);
         let mut lost = self.queue.drain(..);
-        for change in lost.by_ref().take(kept) {
+        for change in lost.by_ref().take(surviving) {
             change.apply(&mut self.durable);
         }
         if let Some(ByteChange::Write(offset, mut bytes)) = lost.next() {
             let end = offset + bytes.len() as u64;
             bytes.truncate(rng.below(bytes.len() as u64 + 1) as usize);
-            let torn = rng.below(8);
-            if torn == 0 {
+            let tear_kind = rng.below(8);
+            if tear_kind == 0 {
                 // Existing bytes are overwritten atomically, so only new ones are scrambled.
-                let fresh = self.durable.len().saturating_sub(offset as usize).min(bytes.len());
-                rng.scramble_end(&mut bytes[fresh..]);
+                let new_start = self.durable.len().saturating_sub(offset as usize).min(bytes.len());
+                rng.scramble_end(&mut bytes[new_start..]);
             }
             ByteChange::Write(offset, bytes).apply(&mut self.durable);
-            if torn <= 2 && (self.durable.len() as u64) < end {
+            if tear_kind <= 2 && (self.durable.len() as u64) < end {
                 ByteChange::SetLen(end).apply(&mut self.durable);
             }
         }
         for change in lost {
-            if any_order && change.ends_within(durable_len) && rng.below(2) == 0 {
+            if may_reorder && change.ends_within(durable_len) && rng.below(2) == 0 {
                 change.apply(&mut self.durable);
             }
         }
@@ -364,7 +364,7 @@ impl CrashRng {
 
     /// Chooses how much of a queue survives, with a bias towards the edge cases of nothing and
     /// everything.
-    fn prefix(&mut self, len: usize) -> usize {
+    fn surviving_count(&mut self, len: usize) -> usize {
         match self.below(4) {
             0 => 0,
             1 => len,

@@ -16,20 +16,20 @@ use std::mem;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 
-use super::{Compaction, Inner, State, compacted, encode};
+use super::{Compaction, Inner, State, encode, encode_pairs};
 use crate::disk::{OpenMode, parent};
 
 /// Files smaller than this are not compacted.
 pub(super) const BYTES_MIN: u64 = 64 * 1024;
 /// Minimum ratio of file size to live bytes. Some values are hundreds of kilobytes and are replaced
 /// as a whole, so a low ratio would trigger a compaction on nearly every change.
-const GROWTH: u64 = 4;
+const GROWTH_FACTOR: u64 = 4;
 
 /// Whether a compaction should start.
 pub(super) fn is_due(state: &State) -> bool {
-    state.missed.is_none()
-        && state.len >= state.compact_from
-        && state.len >= GROWTH * state.live_bytes
+    state.pending.is_none()
+        && state.len >= state.compact_min_len
+        && state.len >= GROWTH_FACTOR * state.live_bytes
 }
 
 /// Runs one compaction at a time. Waits for it when dropped, so that the file is not replaced after
@@ -53,9 +53,9 @@ impl Compactor {
         if running.as_ref().is_some_and(|thread| !thread.is_finished()) {
             return;
         }
-        let (inner, node) = (Arc::clone(inner), tracing::Span::current());
+        let (inner, span) = (Arc::clone(inner), tracing::Span::current());
         let thread = thread::Builder::new().name("quoris-meta".to_owned());
-        match thread.spawn(move || node.in_scope(|| rewrite(&inner))) {
+        match thread.spawn(move || span.in_scope(|| rewrite(&inner))) {
             Ok(thread) => *running = Some(thread),
             Err(error) => tracing::warn!(%error, "failed to start the metadata compaction thread"),
         }
@@ -78,24 +78,24 @@ fn rewrite(inner: &Inner) {
         let path = inner.path.display();
         tracing::warn!(%path, %error, "failed to compact the metadata file");
         let mut state = inner.state();
-        state.missed = None;
-        state.compact_from = 2 * state.len;
+        state.pending = None;
+        state.compact_min_len = 2 * state.len;
     }
 }
 
 fn begin(inner: &Inner) -> Option<BTreeMap<Vec<u8>, Vec<u8>>> {
-    let mut state = inner.usable().ok()?;
+    let mut state = inner.checked_state().ok()?;
     if !is_due(&state) {
         return None;
     }
-    state.missed = Some(Vec::new());
+    state.pending = Some(Vec::new());
     Some(state.pairs.clone())
 }
 
 fn replace(inner: &Inner, pairs: &BTreeMap<Vec<u8>, Vec<u8>>) -> io::Result<()> {
     let temporary = inner.path.with_extension("tmp");
     let file = inner.disk.open(&temporary, OpenMode::Truncate)?;
-    let mut bytes = compacted(pairs);
+    let mut bytes = encode_pairs(pairs);
     let mut len = 0;
     loop {
         file.write_all_at(&bytes, len)?;
@@ -103,22 +103,22 @@ fn replace(inner: &Inner, pairs: &BTreeMap<Vec<u8>, Vec<u8>>) -> io::Result<()> 
         len += bytes.len() as u64;
 
         let syncing = inner.syncing.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut state = inner.usable()?;
-        let missed = mem::take(state.missed.as_mut().expect("one file is written at a time"));
-        if missed.is_empty() {
+        let mut state = inner.checked_state()?;
+        let pending = mem::take(state.pending.as_mut().expect("one file is written at a time"));
+        if pending.is_empty() {
             // After a failed rename it is unknown which file is current, so the store fails.
             let renamed = inner.disk.rename(&temporary, &inner.path);
             inner.record_failure(&mut state, "rename the new file", renamed)?;
             (state.file, state.len) = (Arc::from(file), len);
-            (state.synced, state.missed) = (state.changed, None);
-            state.compact_from = BYTES_MIN;
+            (state.synced_count, state.pending) = (state.change_count, None);
+            state.compact_min_len = BYTES_MIN;
             drop(state);
             let synced = inner.disk.sync_dir(parent(&inner.path));
             return Ok(inner.record_failure(&mut inner.state(), "sync the directory", synced)?);
         }
         drop((state, syncing));
         bytes.clear();
-        for change in missed {
+        for change in pending {
             let offset = len + bytes.len() as u64;
             encode(&mut bytes, change.op, &change.key, &change.value, offset);
         }

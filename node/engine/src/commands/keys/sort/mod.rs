@@ -16,14 +16,14 @@ use quoris_resp::Writer;
 use quoris_types::Slot;
 
 use self::order::{Elements, sorted_elements};
-use self::pattern::{Keys, Pattern};
+use self::pattern::{KeyLookup, Pattern};
 use self::query::Query;
 use crate::command::{Args, Command, Run};
 use crate::commands::elements;
 use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, OUT_OF_RANGE, Result};
-use crate::growth::{Growth, LIST_OVERHEAD, Meter, REPEATED_WORK_MAX};
+use crate::growth::{Growth, LIST_OVERHEAD, REPEATED_WORK_MAX, SizeMeter};
 use crate::keyspace::Value;
 use crate::spec::{
     Arg, BeginSearch, Categories, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, block,
@@ -32,8 +32,8 @@ use crate::spec::{
 use crate::types::{End, List, ListLimits};
 use crate::version::{BASELINE, RESOURCE_LIMITS};
 
-/// SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA]
-/// [STORE destination]
+/// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE
+/// destination]`
 pub(super) const SORT: Command = Command {
     spec: Spec::new(
         "sort",
@@ -50,12 +50,12 @@ pub(super) const SORT: Command = Command {
         ALPHA,
         key("destination").after("STORE").optional(),
     ])
-    .keys([Some(SORTED), Some(DERIVED), Some(STORED)])
+    .keys([Some(SOURCE_KEY), Some(PATTERN_KEYS), Some(DESTINATION_KEY)])
     .arity(-2)
     .complexity(COMPLEXITY)
     .categories(CATEGORIES)
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
-    .growth(Growth::Selects),
+    .growth(Growth::SubsetOfSources),
     run: Run::Write(sort),
 };
 
@@ -68,7 +68,7 @@ pub(super) const SORT_RO: Command = Command {
         "Sorts a list, set or sorted set and returns the result.",
     )
     .args(&[key("key").access(KeyAccess::READ), BY, LIMIT, GET, ORDER, ALPHA])
-    .keys([Some(SORTED), Some(DERIVED), None])
+    .keys([Some(SOURCE_KEY), Some(PATTERN_KEYS), None])
     .arity(-2)
     .complexity(COMPLEXITY)
     .categories(CATEGORIES)
@@ -86,10 +86,10 @@ const COMPLEXITY: &str = "O(N+M*log(M)) where N is the number of elements in the
 const CATEGORIES: Categories =
     Categories::SET.or(Categories::SORTED_SET).or(Categories::LIST).or(Categories::DANGEROUS);
 
-const SORTED: KeySpec = KeySpec::single(1).access(KeyAccess::READ);
+const SOURCE_KEY: KeySpec = KeySpec::single(1).access(KeyAccess::READ);
 /// The keys that `BY` and `GET` read. Their names depend on the elements.
-const DERIVED: KeySpec = KeySpec::unknown().access(KeyAccess::READ);
-const STORED: KeySpec = KeySpec {
+const PATTERN_KEYS: KeySpec = KeySpec::unknown().access(KeyAccess::READ);
+const DESTINATION_KEY: KeySpec = KeySpec {
     begin: BeginSearch::Option(KeywordOption::new(
         "STORE",
         2,
@@ -144,7 +144,7 @@ pub fn reads_by_pattern(command: &Command, args: &Args<'_>) -> Option<CommandErr
     let by = query.by.filter(|by| by.contains(&b'*')).map(|by| (by.as_ptr(), BY_DENIED));
     let get = query.gets.first().map(|get| (get.as_ptr(), GET_DENIED));
     // Report whichever option appears first in the request.
-    let first = [by, get].into_iter().flatten().min_by_key(|(at, _)| *at);
+    let first = [by, get].into_iter().flatten().min_by_key(|(position, _)| *position);
     first.map(|(_, error)| error)
 }
 
@@ -155,12 +155,12 @@ fn sort_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         query.parse_weight = number::parse_leniently;
     }
     let value = |name: &[u8]| cx.value(&cx.keyspace.key(name));
-    let keys = Keys { value: &value, now_ms: cx.expiry_ms() };
-    let found = sorted_elements(cx.value(&cx.key(&args, 1)), &query, &keys, reply.remaining())?;
+    let keys = KeyLookup { value: &value, now_ms: cx.expiry_ms() };
+    let sorted = sorted_elements(cx.value(&cx.key(&args, 1)), &query, &keys, reply.remaining())?;
     if cx.supports(RESOURCE_LIMITS) {
-        check_lookups(&found, &query)?;
+        check_lookups(&sorted, &query)?;
     }
-    write_result(&found, &query, &keys, elements::repeated_bytes_max(cx.settings()), reply)
+    write_result(&sorted, &query, &keys, elements::repeated_bytes_max(cx.settings()), reply)
 }
 
 fn sort(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -170,49 +170,54 @@ fn sort(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         query.parse_weight = number::parse_leniently;
     }
     let value = |name: &[u8]| cx.value(&cx.keyspace.key(name));
-    let keys = Keys { value: &value, now_ms: cx.now_ms() };
-    let found = sorted_elements(cx.value(&cx.key(&args, 1)), &query, &keys, cx.budget())?;
+    let keys = KeyLookup { value: &value, now_ms: cx.now_ms() };
+    let sorted = sorted_elements(cx.value(&cx.key(&args, 1)), &query, &keys, cx.budget())?;
     if cx.supports(RESOURCE_LIMITS) {
-        check_lookups(&found, &query)?;
+        check_lookups(&sorted, &query)?;
     }
-    let bytes = measure(&found, &query, &keys, cx.budget())?;
+    let bytes = result_size(&sorted, &query, &keys, cx.budget())?;
     let max_bytes = elements::repeated_bytes_max(cx.settings());
     let Some(destination) = query.store else {
-        return write_result(&found, &query, &keys, max_bytes, reply);
+        return write_result(&sorted, &query, &keys, max_bytes, reply);
     };
-    let list = build_list(&found, &query, &keys, ListLimits::new(cx.settings()), max_bytes)?;
+    let list = build_list(&sorted, &query, &keys, ListLimits::new(cx.settings()), max_bytes)?;
     cx.charge(bytes)?;
-    let word = args.from(0).position(|word| core::ptr::eq(word, destination));
+    let key_index = args.from(0).position(|arg| core::ptr::eq(arg, destination));
     let (destination, len) =
-        (cx.key(&args, word.expect("the destination is one of the arguments")), list.len());
+        (cx.key(&args, key_index.expect("the destination is one of the arguments")), list.len());
     if len > 0 {
         cx.put(&destination, Value::List(Box::new(list)), Expiry::Clear);
-        cx.changed(&destination, EventClass::List, "sortstore");
+        cx.record_change(&destination, EventClass::List, "sortstore");
     } else if cx.remove(&destination) {
-        cx.changed(&destination, EventClass::Generic, "del");
+        cx.record_change(&destination, EventClass::Generic, "del");
     }
     reply.count(len);
     Ok(())
 }
 
 /// Bounds the product of elements and `GET` patterns.
-fn check_lookups(found: &Elements, query: &Query<'_>) -> Result {
-    let repeated = found.len().saturating_mul(query.gets.len().saturating_sub(1));
-    if repeated > REPEATED_WORK_MAX { Err(OUT_OF_RANGE) } else { Ok(()) }
+fn check_lookups(sorted: &Elements, query: &Query<'_>) -> Result {
+    let extra_lookups = sorted.len().saturating_mul(query.gets.len().saturating_sub(1));
+    if extra_lookups > REPEATED_WORK_MAX { Err(OUT_OF_RANGE) } else { Ok(()) }
 }
 
 /// Returns the approximate size of the result in bytes.
 ///
 /// # Errors
 /// Returns `-OOM` if the size exceeds `limit`.
-fn measure(found: &Elements, query: &Query<'_>, keys: &Keys<'_>, limit: usize) -> Result<usize> {
-    let (mut meter, patterns) = (Meter::new(limit), query.patterns());
-    for element in found.iter() {
+fn result_size(
+    sorted: &Elements,
+    query: &Query<'_>,
+    keys: &KeyLookup<'_>,
+    limit: usize,
+) -> Result<usize> {
+    let (mut meter, patterns) = (SizeMeter::new(limit), query.patterns());
+    for element in sorted.iter() {
         if patterns.is_empty() {
             meter.add(element.len() + LIST_OVERHEAD);
         }
         for pattern in &patterns {
-            let len = pattern.with(keys, element, |value| value.map_or(0, <[u8]>::len));
+            let len = pattern.with_value(keys, element, |value| value.map_or(0, <[u8]>::len));
             meter.add(len + LIST_OVERHEAD);
         }
         meter.total()?;
@@ -223,23 +228,23 @@ fn measure(found: &Elements, query: &Query<'_>, keys: &Keys<'_>, limit: usize) -
 /// Replies with the elements, or with their `GET` values. Every element may map to the same large
 /// value, so a reply above `max_bytes` is rejected.
 fn write_result(
-    found: &Elements,
+    sorted: &Elements,
     query: &Query<'_>,
-    keys: &Keys<'_>,
+    keys: &KeyLookup<'_>,
     max_bytes: usize,
     reply: &mut Writer<'_>,
 ) -> Result {
     if query.gets.is_empty() {
-        reply.array(found.len());
-        found.iter().for_each(|element| reply.bulk(element));
+        reply.array(sorted.len());
+        sorted.iter().for_each(|element| reply.bulk(element));
         return Ok(());
     }
     let start = reply.mark();
     let patterns = query.patterns();
-    reply.array(found.len() * patterns.len());
-    for element in found.iter() {
+    reply.array(sorted.len() * patterns.len());
+    for element in sorted.iter() {
         for pattern in &patterns {
-            pattern.with(keys, element, |value| match value {
+            pattern.with_value(keys, element, |value| match value {
                 Some(value) => reply.bulk(value),
                 None => reply.null(),
             });
@@ -253,9 +258,9 @@ fn write_result(
 
 /// Builds the result as a list for `STORE`. Missing values become empty strings.
 fn build_list(
-    found: &Elements,
+    sorted: &Elements,
     query: &Query<'_>,
-    keys: &Keys<'_>,
+    keys: &KeyLookup<'_>,
     limits: ListLimits,
     max_bytes: usize,
 ) -> Result<List> {
@@ -267,12 +272,12 @@ fn build_list(
         if bytes > max_bytes { Err(OUT_OF_RANGE) } else { Ok(()) }
     };
     let patterns = query.patterns();
-    for element in found.iter() {
+    for element in sorted.iter() {
         if patterns.is_empty() {
             push(element)?;
         }
         for pattern in &patterns {
-            pattern.with(keys, element, |value| push(value.unwrap_or_default()))?;
+            pattern.with_value(keys, element, |value| push(value.unwrap_or_default()))?;
         }
     }
     Ok(list)
@@ -294,9 +299,9 @@ mod tests {
             ("SORT {a}l BY", Ok(())),
             ("LPUSH {a}l BY w_*", Ok(())),
         ] {
-            let (mut spans, mut words) = (alloc::vec::Vec::new(), alloc::vec::Vec::new());
-            quoris_resp::split_words(line.as_bytes(), &mut spans, &mut words).expect("no quotes");
-            let args = Args::new(&words, &spans);
+            let (mut spans, mut bytes) = (alloc::vec::Vec::new(), alloc::vec::Vec::new());
+            quoris_resp::split_words(line.as_bytes(), &mut spans, &mut bytes).expect("no quotes");
+            let args = Args::new(&bytes, &spans);
             let mut command = SORT;
             if args.get(0) != b"SORT" {
                 command.spec.name = if line.starts_with('S') { "sort_ro" } else { "lpush" };
@@ -314,12 +319,13 @@ mod tests {
             ("SORT l LIMIT STORE 1", &[1]),
             ("SORT l STORE", &[1]),
         ] {
-            let words: alloc::vec::Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            let mut found = alloc::vec::Vec::new();
+            let argv: alloc::vec::Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            let mut sorted = alloc::vec::Vec::new();
             for spec in SORT.spec.key_specs.iter().flatten() {
-                spec.find_in(words.len(), |at| words[at], &mut found).expect("no counts");
+                spec.find_in(argv.len(), |position| argv[position], &mut sorted)
+                    .expect("no counts");
             }
-            assert_eq!(found, expected, "{line}");
+            assert_eq!(sorted, expected, "{line}");
         }
     }
 }

@@ -27,8 +27,8 @@ pub(super) fn parse_leniently(text: &[u8]) -> Option<f64> {
     if text.is_empty() {
         return Some(0.0);
     }
-    let blank = |byte: &u8| byte.is_ascii_whitespace() || *byte == 0x0b;
-    let start = text.iter().position(|byte| !blank(byte))?;
+    let is_space = |byte: &u8| byte.is_ascii_whitespace() || *byte == 0x0b;
+    let start = text.iter().position(|byte| !is_space(byte))?;
     parse(&text[start..]).filter(|value| !value.is_subnormal())
 }
 
@@ -36,11 +36,11 @@ pub(super) fn parse_leniently(text: &[u8]) -> Option<f64> {
 fn decimal(digits: &str) -> Option<f64> {
     let value: f64 = digits.parse().ok()?;
     let mantissa = digits.split(['e', 'E']).next().unwrap_or_default();
-    let lost = match value {
+    let is_out_of_range = match value {
         _ if value.is_infinite() => mantissa.bytes().any(|byte| byte.is_ascii_digit()),
         _ => value == 0.0 && mantissa.bytes().any(|byte| matches!(byte, b'1'..=b'9')),
     };
-    (!lost && !value.is_nan()).then_some(value)
+    (!is_out_of_range && !value.is_nan()).then_some(value)
 }
 
 /// Parses a hexadecimal float such as `1f.8p-3`, without its `0x` prefix.
@@ -59,8 +59,8 @@ fn hexadecimal(digits: &str) -> Option<f64> {
     }
     let shift = i32::try_from(fraction.len()).ok()?.checked_mul(4)?;
     let scaled = libm::ldexp(value, exponent.checked_sub(shift)?);
-    let lost = scaled.is_infinite() || scaled == 0.0 && value != 0.0;
-    (!lost).then_some(scaled)
+    let is_out_of_range = scaled.is_infinite() || scaled == 0.0 && value != 0.0;
+    (!is_out_of_range).then_some(scaled)
 }
 
 #[cfg(test)]

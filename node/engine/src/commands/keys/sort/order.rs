@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::ops::Range;
 
-use super::pattern::{Keys, Pattern};
+use super::pattern::{KeyLookup, Pattern};
 use super::query::Query;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, WRONG_TYPE};
 use crate::keyspace::ValueRef;
@@ -13,7 +13,7 @@ const NOT_NUMBERS: CommandError =
     CommandError::fixed("ERR One or more scores can't be converted into double");
 
 /// Bytes of bookkeeping for each element that is sorted.
-const SORTING_BYTES: usize = 48;
+const SORT_BYTES_PER_ELEMENT: usize = 48;
 
 /// Elements in the order of the reply.
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ impl Elements {
 pub(super) fn sorted_elements(
     value: Option<ValueRef<'_>>,
     query: &Query<'_>,
-    keys: &Keys<'_>,
+    keys: &KeyLookup<'_>,
     limit: usize,
 ) -> Result<Elements> {
     let Some(value) = value else { return Ok(Elements::default()) };
@@ -58,8 +58,8 @@ pub(super) fn sorted_elements(
         ValueRef::SortedSet(set) => set.len(),
         _ => return Err(WRONG_TYPE),
     };
-    let copied = if query.keeps_order() { query.range(len).len() } else { len };
-    if copied.saturating_mul(SORTING_BYTES) > limit {
+    let copy_count = if query.keeps_order() { query.range(len).len() } else { len };
+    if copy_count.saturating_mul(SORT_BYTES_PER_ELEMENT) > limit {
         return Err(OUT_OF_MEMORY);
     }
     if query.keeps_order() {
@@ -68,20 +68,20 @@ pub(super) fn sorted_elements(
         if !(matches!(value, ValueRef::Set(_)) && (query.store.is_some() || query.is_scripted)) {
             return Ok(collect(source, query.range(len), len, query.descending));
         }
-        let mut found = collect(source, 0..len, len, false);
-        sort_by(&mut found, query, |one, other| one.1.cmp(other.1));
-        found.ranges = found.ranges[query.range(len)].to_vec();
-        return Ok(found);
+        let mut result = collect(source, 0..len, len, false);
+        sort_by(&mut result, query, |left, right| left.1.cmp(right.1));
+        result.ranges = result.ranges[query.range(len)].to_vec();
+        return Ok(result);
     }
-    let mut found = collect(source, 0..len, len, false);
+    let mut result = collect(source, 0..len, len, false);
     let by = query.by.map_or(Pattern::Element, Pattern::new);
     if query.alpha {
-        sort_texts(&mut found, query, &by, keys);
+        sort_alpha(&mut result, query, &by, keys);
     } else {
-        sort_numbers(&mut found, query, &by, keys)?;
+        sort_numeric(&mut result, query, &by, keys)?;
     }
-    found.ranges = found.ranges[query.range(len)].to_vec();
-    Ok(found)
+    result.ranges = result.ranges[query.range(len)].to_vec();
+    Ok(result)
 }
 
 /// Copies the elements in `range` of the collection's native order, or of its reverse. `reversed`
@@ -92,76 +92,76 @@ fn collect(
     len: usize,
     reversed: bool,
 ) -> Elements {
-    let mut found = Elements::default();
+    let mut result = Elements::default();
     let mirrored = len - range.end..len - range.start;
     match value {
         ValueRef::List(list) if reversed => {
             let elements = list.range(mirrored.start, mirrored.len());
-            elements.for_each(|element| element.with_bytes(|text| found.push(text)));
-            found.ranges.reverse();
+            elements.for_each(|element| element.with_bytes(|text| result.push(text)));
+            result.ranges.reverse();
         }
         ValueRef::List(list) => {
             let elements = list.range(range.start, range.len());
-            elements.for_each(|element| element.with_bytes(|text| found.push(text)));
+            elements.for_each(|element| element.with_bytes(|text| result.push(text)));
         }
         ValueRef::SortedSet(set) if reversed => {
-            set.descend(mirrored.start, mirrored.end, |member, _| found.push(member));
+            set.descend(mirrored.start, mirrored.end, |member, _| result.push(member));
         }
         ValueRef::SortedSet(set) => {
-            set.ascend(range.start, range.end, |member, _| found.push(member));
+            set.ascend(range.start, range.end, |member, _| result.push(member));
         }
         ValueRef::Set(set) => {
             let members = set.at(now_ms).at(range);
-            members.for_each(|member| member.with_bytes(|text| found.push(text)));
+            members.for_each(|member| member.with_bytes(|text| result.push(text)));
         }
         ValueRef::String(_) | ValueRef::Hash(_) | ValueRef::Stream(_) => {
             unreachable!("the type was checked")
         }
     }
-    found
+    result
 }
 
 /// Sorts numerically. A missing weight counts as zero, and ties are broken by the elements.
-fn sort_numbers(
-    found: &mut Elements,
+fn sort_numeric(
+    result: &mut Elements,
     query: &Query<'_>,
     by: &Pattern<'_>,
-    keys: &Keys<'_>,
+    keys: &KeyLookup<'_>,
 ) -> Result {
     let weight = |text: Option<&[u8]>| text.map_or(Some(0.0), query.parse_weight);
     let weights: Option<Vec<f64>> =
-        found.iter().map(|element| by.with(keys, element, weight)).collect();
+        result.iter().map(|element| by.with_value(keys, element, weight)).collect();
     let weights = weights.ok_or(NOT_NUMBERS)?;
-    sort_by(found, query, |one, other| {
+    sort_by(result, query, |left, right| {
         let by_weight =
-            weights[one.0].partial_cmp(&weights[other.0]).expect("weights are never NaN");
-        by_weight.then_with(|| one.1.cmp(other.1))
+            weights[left.0].partial_cmp(&weights[right.0]).expect("weights are never NaN");
+        by_weight.then_with(|| left.1.cmp(right.1))
     });
     Ok(())
 }
 
 /// Sorts bytewise and stably. Elements with a missing weight come first.
-fn sort_texts(found: &mut Elements, query: &Query<'_>, by: &Pattern<'_>, keys: &Keys<'_>) {
+fn sort_alpha(result: &mut Elements, query: &Query<'_>, by: &Pattern<'_>, keys: &KeyLookup<'_>) {
     if query.by.is_none() {
-        return sort_by(found, query, |one, other| one.1.cmp(other.1));
+        return sort_by(result, query, |left, right| left.1.cmp(right.1));
     }
     // Weights are borrowed, not copied, because all of them may be the same large string.
-    let weights: Vec<_> = found.iter().map(|element| by.text(keys, element)).collect();
-    sort_by(found, query, |one, other| weights[one.0].cmp(&weights[other.0]));
+    let weights: Vec<_> = result.iter().map(|element| by.lookup(keys, element)).collect();
+    sort_by(result, query, |left, right| weights[left.0].cmp(&weights[right.0]));
 }
 
 /// Sorts the elements. `compare` receives each element with its original index.
 fn sort_by(
-    found: &mut Elements,
+    result: &mut Elements,
     query: &Query<'_>,
     compare: impl Fn((usize, &[u8]), (usize, &[u8])) -> Ordering,
 ) {
-    let Elements { text, ranges: places } = &*found;
-    let element = |at: usize| (at, &text[places[at].clone()]);
-    let mut order: Vec<usize> = (0..places.len()).collect();
-    order.sort_by(|&one, &other| {
-        let ordering = compare(element(one), element(other));
+    let Elements { text, ranges: spans } = &*result;
+    let element = |index: usize| (index, &text[spans[index].clone()]);
+    let mut order: Vec<usize> = (0..spans.len()).collect();
+    order.sort_by(|&left, &right| {
+        let ordering = compare(element(left), element(right));
         if query.descending { ordering.reverse() } else { ordering }
     });
-    found.ranges = order.into_iter().map(|at| places[at].clone()).collect();
+    result.ranges = order.into_iter().map(|index| spans[index].clone()).collect();
 }

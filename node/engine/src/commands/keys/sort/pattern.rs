@@ -8,7 +8,7 @@ use crate::keyspace::{StringRef, ValueRef};
 use crate::types::{Element, Fields};
 
 /// Keyspace access for pattern lookups.
-pub(super) struct Keys<'a> {
+pub(super) struct KeyLookup<'a> {
     /// Looks up the value of a key.
     pub value: &'a dyn Fn(&[u8]) -> Option<ValueRef<'a>>,
     /// The time used to decide whether hash fields have expired.
@@ -51,22 +51,22 @@ impl<'a> Pattern<'a> {
     /// Returns the slot shared by all keys that the pattern can name. That requires a `{tag}`
     /// before any wildcard, or no wildcard at all.
     pub fn slot_of(text: &[u8]) -> Option<Slot> {
-        let special = |byte: &u8| matches!(byte, b'*' | b'?' | b'[' | b'\\');
-        let fixed = text.iter().position(special).unwrap_or(text.len());
-        let open = memchr::memchr(b'{', &text[..fixed]);
-        let tagged = open.is_some_and(|open| {
-            memchr::memchr(b'}', &text[open..fixed]).is_some_and(|close| close > 1)
+        let is_special = |byte: &u8| matches!(byte, b'*' | b'?' | b'[' | b'\\');
+        let literal_len = text.iter().position(is_special).unwrap_or(text.len());
+        let open = memchr::memchr(b'{', &text[..literal_len]);
+        let has_tag = open.is_some_and(|open| {
+            memchr::memchr(b'}', &text[open..literal_len]).is_some_and(|close| close > 1)
         });
-        (tagged || fixed == text.len()).then(|| Slot::of_key(text))
+        (has_tag || literal_len == text.len()).then(|| Slot::of_key(text))
     }
 
     /// Returns the pattern's value for an element, borrowed from the keyspace where possible.
-    pub fn text<'k>(&self, keys: &Keys<'k>, element: &[u8]) -> Option<Cow<'k, [u8]>> {
+    pub fn lookup<'k>(&self, keys: &KeyLookup<'k>, element: &[u8]) -> Option<Cow<'k, [u8]>> {
         let number = |number: i64| Cow::Owned(itoa::Buffer::new().format(number).into());
         let (prefix, suffix, field) = match *self {
             Pattern::Element => return Some(Cow::Owned(element.into())),
             Pattern::Nothing => return None,
-            Pattern::Key { prefix: before, suffix: behind, field } => (before, behind, field),
+            Pattern::Key { prefix: head, suffix: tail, field } => (head, tail, field),
         };
         match ((keys.value)(&[prefix, element, suffix].concat())?, field) {
             (ValueRef::String(StringRef::Bytes(bytes)), None) => Some(Cow::Borrowed(bytes)),
@@ -80,16 +80,16 @@ impl<'a> Pattern<'a> {
     }
 
     /// Calls `f` with the pattern's value for an element.
-    pub fn with<R>(
+    pub fn with_value<R>(
         &self,
-        keys: &Keys<'_>,
+        keys: &KeyLookup<'_>,
         element: &[u8],
         f: impl FnOnce(Option<&[u8]>) -> R,
     ) -> R {
         let (prefix, suffix, field) = match *self {
             Pattern::Element => return f(Some(element)),
             Pattern::Nothing => return f(None),
-            Pattern::Key { prefix: before, suffix: behind, field } => (before, behind, field),
+            Pattern::Key { prefix: head, suffix: tail, field } => (head, tail, field),
         };
         let name = [prefix, element, suffix].concat();
         match ((keys.value)(&name), field) {

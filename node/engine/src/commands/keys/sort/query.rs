@@ -30,11 +30,11 @@ pub(super) struct Query<'a> {
 }
 
 impl<'a> Query<'a> {
-    /// Parses the options after the key. `stores` allows `STORE`.
+    /// Parses the options after the key. `can_store` allows `STORE`.
     ///
     /// # Errors
     /// Returns a syntax error, or an integer error for an invalid `LIMIT`.
-    pub fn parse(args: &Args<'a>, stores: bool) -> Result<Query<'a>> {
+    pub fn parse(args: &Args<'a>, can_store: bool) -> Result<Query<'a>> {
         let mut query = Query {
             by: None,
             gets: Vec::new(),
@@ -46,9 +46,10 @@ impl<'a> Query<'a> {
             offset: 0,
             count: -1,
         };
-        let mut at = 2;
-        while let Some(word) = args.try_get(at) {
-            at += query.option(word, args.try_get(at + 1), args.try_get(at + 2), stores)?;
+        let mut index = 2;
+        while let Some(arg) = args.try_get(index) {
+            index +=
+                query.option(arg, args.try_get(index + 1), args.try_get(index + 2), can_store)?;
         }
         Ok(query)
     }
@@ -56,28 +57,28 @@ impl<'a> Query<'a> {
     /// Parses one option and returns how many arguments it consumed.
     fn option(
         &mut self,
-        word: &[u8],
+        arg: &[u8],
         first: Option<&'a [u8]>,
         second: Option<&'a [u8]>,
-        stores: bool,
+        can_store: bool,
     ) -> Result<usize> {
         match (first, second) {
-            _ if is(word, "asc") => self.descending = false,
-            _ if is(word, "desc") => self.descending = true,
-            _ if is(word, "alpha") => self.alpha = true,
-            (Some(offset), Some(count)) if is(word, "limit") => {
+            _ if is(arg, "asc") => self.descending = false,
+            _ if is(arg, "desc") => self.descending = true,
+            _ if is(arg, "alpha") => self.alpha = true,
+            (Some(offset), Some(count)) if is(arg, "limit") => {
                 (self.offset, self.count) = (integer(offset)?, integer(count)?);
                 return Ok(3);
             }
-            (Some(destination), _) if stores && is(word, "store") => {
+            (Some(destination), _) if can_store && is(arg, "store") => {
                 self.store = Some(destination);
                 return Ok(2);
             }
-            (Some(pattern), _) if is(word, "by") => {
+            (Some(pattern), _) if is(arg, "by") => {
                 self.by = Some(pattern);
                 return Ok(2);
             }
-            (Some(pattern), _) if is(word, "get") => {
+            (Some(pattern), _) if is(arg, "get") => {
                 self.gets.push(pattern);
                 return Ok(2);
             }

@@ -117,21 +117,21 @@ pub(super) const CLUSTER_FIELDS: Fields = &[
 ];
 
 /// Declares metrics that are computed individually instead of from a field: `NAME: metric;`.
-macro_rules! singles {
+macro_rules! computed_metrics {
     ($($name:ident: $metric:expr;)+) => {
         $(pub(super) const $name: Metric = $metric;)+
-        const SINGLES: &[Metric] = &[$($name),+];
+        const COMPUTED_METRICS: &[Metric] = &[$($name),+];
     };
 }
 
-singles! {
+computed_metrics! {
     UP: gauge("redis_up", "1 if the node responds");
     INSTANCE: gauge("redis_instance_info", "Role, version and identity of the node, as labels");
-    LEADS: gauge("quoris_leads", "1 if the node leads its shard");
+    IS_LEADER: gauge("quoris_leads", "1 if the node leads its shard");
     HAS_LEADER: gauge("quoris_has_leader", "1 if the node is, or is in contact with, a shard leader that has a quorum");
     FOLLOWER_UP: gauge("quoris_follower_up", "1 if the follower responds; reported by its leader");
     FOLLOWER_LAG: gauge("quoris_follower_lag", "Replication lag of the follower, in log entries");
-    CERTIFICATE_END: gauge(
+    CERTIFICATE_EXPIRY: gauge(
         "quoris_certificate_end_timestamp_seconds",
         "Unix time at which the TLS certificate for clients expires"
     );
@@ -147,15 +147,15 @@ singles! {
         help: "Command latency in microseconds, by command",
     };
     ERRORS: counter("redis_errors", "Error replies by code");
-    CHORE_TIME: counter(
+    BACKGROUND_TASK_TIME: counter(
         "quoris_chore_seconds",
         "Time for which background tasks occupied the node thread"
     );
-    CHORE_MAX: gauge("quoris_chore_seconds_max", "Longest single step of a background task");
+    BACKGROUND_STEP_MAX: gauge("quoris_chore_seconds_max", "Longest single step of a background task");
 }
 
 /// Returns every metric definition.
 pub fn all() -> impl Iterator<Item = &'static Metric> {
     let fields = FIELDS.iter().chain(CLUSTER_FIELDS).map(|(_, metric)| metric);
-    fields.chain(SINGLES)
+    fields.chain(COMPUTED_METRICS)
 }

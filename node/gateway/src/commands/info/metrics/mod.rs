@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use quoris_topology::format::Liveness;
 
 use self::definitions::{
-    CALLS, CERTIFICATE_END, CHORE_MAX, CHORE_TIME, CLUSTER_FIELDS, DB_EXPIRING, DB_KEYS, ERRORS,
-    FAILED, FIELDS, FOLLOWER_LAG, FOLLOWER_UP, HAS_LEADER, INSTANCE, LATENCIES, LEADS, REJECTED,
-    TIME, UP,
+    BACKGROUND_STEP_MAX, BACKGROUND_TASK_TIME, CALLS, CERTIFICATE_EXPIRY, CLUSTER_FIELDS,
+    DB_EXPIRING, DB_KEYS, ERRORS, FAILED, FIELDS, FOLLOWER_LAG, FOLLOWER_UP, HAS_LEADER, INSTANCE,
+    IS_LEADER, LATENCIES, REJECTED, TIME, UP,
 };
 pub use self::definitions::{Kind, Metric, all};
-use super::facts::Facts;
+use super::context::InfoContext;
 use super::{Field, SECTIONS};
 use crate::commands::cluster;
 use crate::gateway::Gateway;
@@ -53,20 +53,20 @@ pub enum Value {
 
 /// All metrics of a node.
 pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
-    let facts = Facts::collect(gateway);
+    let cx = InfoContext::collect(gateway);
     let mut samples = Vec::with_capacity(256);
     let mut add = |metric, labels: &[(&'static str, &str)], value| {
         let labels = labels.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
         samples.push(Sample { metric, labels, value });
     };
     add(&UP, &[], Value::Number(1.0));
-    let fields = by_name();
+    let fields = field_getters();
     for (name, metric) in FIELDS {
-        if let Some(value) = fields[name](&facts).as_deref().and_then(number) {
+        if let Some(value) = fields[name](&cx).as_deref().and_then(parse_number) {
             add(metric, &[], Value::Number(value));
         }
     }
-    let text = |name| fields[name](&facts).unwrap_or_default();
+    let text = |name| fields[name](&cx).unwrap_or_default();
     let label_names =
         ["role", "redis_version", "quoris_version", "redis_mode", "maxmemory_policy", "run_id"];
     let label_values = label_names.map(|name| (name, text(name)));
@@ -74,26 +74,26 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
         label_values.iter().map(|(name, value)| (*name, value.as_str())).collect();
     labels.push(("shard", gateway.identity.shard.as_str()));
     add(&INSTANCE, &labels, Value::Number(1.0));
-    add(&LEADS, &[], Value::Number(f64::from(u8::from(facts.is_leader))));
+    add(&IS_LEADER, &[], Value::Number(f64::from(u8::from(cx.is_leader))));
     let has_leader = gateway.cluster().raft_health().shard.has_quorum;
     add(&HAS_LEADER, &[], Value::Number(f64::from(u8::from(has_leader))));
     let state = cluster::state(&gateway.cluster(), false);
     let lines: BTreeMap<_, _> = state.lines().filter_map(|line| line.split_once(':')).collect();
     for (name, metric) in CLUSTER_FIELDS {
-        if let Some(value) = lines.get(name).and_then(|text| number(text)) {
+        if let Some(value) = lines.get(name).and_then(|text| parse_number(text)) {
             add(metric, &[], Value::Number(value));
         }
     }
-    for follower in gateway.cluster().replicas().iter().filter(|_| facts.is_leader) {
+    for follower in gateway.cluster().replicas().iter().filter(|_| cx.is_leader) {
         let address = host_and_port(&follower.host, follower.port);
         let label = [("follower", &*address)];
         let is_up = gateway.cluster().health_of(follower.id).liveness != Liveness::Failed;
         add(&FOLLOWER_UP, &label, Value::Number(f64::from(u8::from(is_up))));
-        let log_len = facts.status.last_index.map_or(0, |index| index + 1);
+        let log_len = cx.status.last_index.map_or(0, |index| index + 1);
         add(&FOLLOWER_LAG, &label, Value::Number(log_len.saturating_sub(follower.offset) as f64));
     }
-    if let Some(end_ms) = gateway.tls.certificate_expiry_ms() {
-        add(&CERTIFICATE_END, &[], Value::Number((end_ms / 1000) as f64));
+    if let Some(expiry_ms) = gateway.tls.certificate_expiry_ms() {
+        add(&CERTIFICATE_EXPIRY, &[], Value::Number((expiry_ms / 1000) as f64));
     }
 
     let engine = gateway.shard.engine.borrow();
@@ -105,7 +105,7 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
             add(&DB_EXPIRING, &label, Value::Number(database.expiring_len() as f64));
         }
     }
-    gateway.stats.each_command(|number, stats| {
+    gateway.stats.for_each_command(|number, stats| {
         let name = gateway.registry.entry(number).full_name();
         let label = [("cmd", &*name)];
         add(&CALLS, &label, Value::Number(stats.calls as f64));
@@ -116,25 +116,25 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
             add(&LATENCIES, &label, value);
         }
     });
-    gateway.stats.each_error(|code, count| {
+    gateway.stats.for_each_error(|code, count| {
         add(&ERRORS, &[("err", code)], Value::Number(count as f64));
     });
-    gateway.shard.budget.each(|name, spent| {
+    gateway.shard.budget.for_each(|name, usage| {
         let label = [("chore", name)];
-        add(&CHORE_TIME, &label, Value::Number(spent.time.as_secs_f64()));
-        add(&CHORE_MAX, &label, Value::Number(spent.time_max.as_secs_f64()));
+        add(&BACKGROUND_TASK_TIME, &label, Value::Number(usage.time.as_secs_f64()));
+        add(&BACKGROUND_STEP_MAX, &label, Value::Number(usage.time_max.as_secs_f64()));
     });
     samples
 }
 
 /// Returns the getters of all `INFO` fields, by name.
-fn by_name() -> BTreeMap<&'static str, fn(&Facts<'_>) -> Option<String>> {
+fn field_getters() -> BTreeMap<&'static str, fn(&InfoContext<'_>) -> Option<String>> {
     let fields = SECTIONS.iter().flat_map(|section| section.fields);
     fields.map(|Field(name, value)| (*name, *value)).collect()
 }
 
 /// Converts a field's text to a number: `ok` is 1, and `err` or `fail` is 0.
-fn number(text: &str) -> Option<f64> {
+fn parse_number(text: &str) -> Option<f64> {
     match text {
         "ok" => Some(1.0),
         "err" | "fail" => Some(0.0),
@@ -146,14 +146,14 @@ fn latencies(stats: &CommandStats) -> Option<Value> {
     let latency = stats.latency.as_ref()?;
     let mut buckets: Vec<_> = (0..BUCKETS).map(|power| ((1_u64 << power) as f64, 0)).collect();
     buckets.push((f64::MAX, 0));
-    let mut before = 0;
-    for (nanos, up_to) in latency.cumulative() {
+    let mut seen = 0;
+    for (nanos, cumulative) in latency.cumulative() {
         let micros = nanos.div_ceil(1000).max(1);
         let power = micros.next_power_of_two().ilog2() as usize;
-        buckets[power.min(BUCKETS)].1 += up_to - before;
-        before = up_to;
+        buckets[power.min(BUCKETS)].1 += cumulative - seen;
+        seen = cumulative;
     }
-    Some(Value::Buckets { sum: stats.nanos as f64 / 1e3, count: before, buckets })
+    Some(Value::Buckets { sum: stats.nanos as f64 / 1e3, count: seen, buckets })
 }
 
 #[cfg(test)]
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn every_metric_is_a_field_of_info() {
-        let fields = by_name();
+        let fields = field_getters();
         for (name, metric) in FIELDS {
             assert!(fields.contains_key(name), "{} needs the INFO field {name}", metric.name);
         }
@@ -175,7 +175,7 @@ mod tests {
     fn every_metric_is_declared_once() {
         let mut names: Vec<_> = all().map(|metric| metric.name).collect();
         names.sort_unstable();
-        assert!(names.is_sorted_by(|one, next| one < next), "{names:?}");
+        assert!(names.is_sorted_by(|previous, next| previous < next), "{names:?}");
     }
 
     #[test]
@@ -185,7 +185,7 @@ mod tests {
         for (count, micros) in [(3, 1), (2, 900), (1, 5_000_000)] {
             stats.record_calls(0, count, Duration::from_micros(micros) * count as u32);
         }
-        stats.each_command(|_, stats| {
+        stats.for_each_command(|_, stats| {
             let Some(Value::Buckets { sum, count, buckets }) = latencies(stats) else {
                 panic!("expected a histogram");
             };

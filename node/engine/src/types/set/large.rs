@@ -35,26 +35,26 @@ impl SetTable {
         self.expiry_index.is_some()
     }
 
-    /// Returns the expiration time of the member at index `at`.
-    pub fn deadline_ms(&self, at: usize) -> Option<u64> {
-        self.expiry_index.as_ref()?.of(at)
+    /// Returns the expiration time of the member at `index`.
+    pub fn deadline_ms(&self, index: usize) -> Option<u64> {
+        self.expiry_index.as_ref()?.get(index)
     }
 
-    /// Sets or clears the expiration time of the member at index `at`.
-    pub fn set_deadline(&mut self, at: usize, deadline_ms: Option<u64>) {
+    /// Sets or clears the expiration time of the member at `index`.
+    pub fn set_deadline(&mut self, index: usize, deadline_ms: Option<u64>) {
         if deadline_ms.is_some() || self.is_timed() {
-            self.expiry_index.get_or_insert_default().set(at, deadline_ms);
+            self.expiry_index.get_or_insert_default().set(index, deadline_ms);
             self.drop_unused_expiry_index();
         }
     }
 
-    /// Removes a member; the last one takes its place.
-    pub fn swap_remove(&mut self, at: usize) {
+    /// Removes a member and replaces it with the last one.
+    pub fn swap_remove(&mut self, index: usize) {
         if let Some(expiry_index) = &mut self.expiry_index {
-            expiry_index.swap_remove(at, self.table.len() - 1);
+            expiry_index.swap_remove(index, self.table.len() - 1);
             self.drop_unused_expiry_index();
         }
-        self.table.swap_remove(at);
+        self.table.swap_remove(index);
     }
 
     /// Returns the member with the earliest expiration time, if it has expired.
@@ -67,19 +67,22 @@ impl SetTable {
     pub fn remove_expired(&mut self, now_ms: u64, limit: usize) -> usize {
         let mut removed = 0;
         while removed < limit
-            && let Some(at) = self.expiry_index.as_ref().and_then(|all| all.first_expired(now_ms))
+            && let Some(index) = self
+                .expiry_index
+                .as_ref()
+                .and_then(|expiry_index| expiry_index.first_expired(now_ms))
         {
-            self.swap_remove(at);
+            self.swap_remove(index);
             removed += 1;
         }
         removed
     }
 
     /// Counts the expired members.
-    pub fn expired(&self, now_ms: u64) -> usize {
+    pub fn count_expired(&self, now_ms: u64) -> usize {
         self.expiry_index
             .as_ref()
-            .map_or(0, |expiry_index| expiry_index.expired(now_ms, usize::MAX))
+            .map_or(0, |expiry_index| expiry_index.count_expired(now_ms, usize::MAX))
     }
 
     pub fn earliest_ms(&self) -> Option<u64> {

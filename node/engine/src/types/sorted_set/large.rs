@@ -19,15 +19,15 @@ pub struct LargeSortedSet {
 
 /// Allocations that became unused when members were removed.
 #[derive(Debug, Default)]
-pub struct Leftovers {
+pub struct FreedStorage {
     /// Removed tree nodes.
     _nodes: Vec<Node>,
     /// The old storage, if the set was rebuilt.
-    _outgrown: Option<Box<LargeSortedSet>>,
+    _old_storage: Option<Box<LargeSortedSet>>,
     allocations: usize,
 }
 
-impl Leftovers {
+impl FreedStorage {
     pub fn allocation_count(&self) -> usize {
         self.allocations
     }
@@ -45,19 +45,19 @@ impl LargeSortedSet {
     }
 
     /// Inserts a member or updates its score. Returns the old score.
-    pub fn insert(&mut self, position: &SortKey<'_>) -> Option<f64> {
+    pub fn insert(&mut self, sort_key: &SortKey<'_>) -> Option<f64> {
         let LargeSortedSet { members, tree } = self;
-        let SortKey { score, member } = *position;
+        let SortKey { score, member } = *sort_key;
         let Some(id) = members.find(member) else {
             let id = members.insert(member, score);
-            tree.insert(position, id, members);
+            tree.insert(sort_key, id, members);
             return None;
         };
         let old = members.score(id);
         if old != score {
             tree.remove(&SortKey { score: old, member }, members);
             members.set_score(id, score);
-            tree.insert(position, id, members);
+            tree.insert(sort_key, id, members);
         }
         Some(old)
     }
@@ -73,15 +73,16 @@ impl LargeSortedSet {
     }
 
     /// Removes the members of ranks `first..end`. At least one member must remain.
-    pub fn remove_ranks(&mut self, first: usize, end: usize) -> Leftovers {
+    pub fn remove_ranks(&mut self, first: usize, end: usize) -> FreedStorage {
         let count = end - first;
         let ids: Vec<_> = self.tree.ascend(first).take(count).map(|element| element.id).collect();
         let nodes = self.tree.remove_ranks(first, end);
         ids.into_iter().for_each(|id| self.members.remove(id));
-        let outgrown = self.rebuild_if_sparse();
-        let in_order = if nodes.is_empty() { 0 } else { tree::allocation_count(count) };
-        let allocations = in_order + outgrown.as_ref().map_or(0, |big| big.allocation_count());
-        Leftovers { _nodes: nodes, _outgrown: outgrown, allocations }
+        let old_storage = self.rebuild_if_sparse();
+        let tree_allocations = if nodes.is_empty() { 0 } else { tree::allocation_count(count) };
+        let allocations =
+            tree_allocations + old_storage.as_ref().map_or(0, |large| large.allocation_count());
+        FreedStorage { _nodes: nodes, _old_storage: old_storage, allocations }
     }
 
     /// Rebuilds the set if it has shrunk far below its peak size, and returns the old storage.
@@ -90,13 +91,13 @@ impl LargeSortedSet {
         if len > REBUILD_LEN_MAX || self.members.slot_count() < 16 * REBUILD_LEN_MAX {
             return None;
         }
-        let mut few = LargeSortedSet::new(self.members.hasher().clone());
+        let mut rebuilt = LargeSortedSet::new(self.members.hasher().clone());
         for element in self.tree.ascend(0) {
             let member = self.members.bytes(element.id);
-            few.insert(&SortKey { score: element.score, member });
+            rebuilt.insert(&SortKey { score: element.score, member });
         }
-        core::mem::swap(self, &mut few);
-        Some(few)
+        core::mem::swap(self, &mut rebuilt);
+        Some(rebuilt)
     }
 
     /// Estimates the number of allocations.

@@ -37,15 +37,15 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 /// Generates the arguments of a step's request.
-fn words(engine: &Engine, step: Step) -> Vec<String> {
-    let all = commands(engine);
-    let (container, command) = all[step.command % all.len()];
+fn generate_request(engine: &Engine, step: Step) -> Vec<String> {
+    let all_commands = commands(engine);
+    let (container, command) = all_commands[step.command % all_commands.len()];
     request(command, container, &mut Rng::new(step.seed))
 }
 
-fn run(session: &mut Session, words: &[String]) -> Reply {
-    let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-    session.call(&words)
+fn run(session: &mut Session, args: &[String]) -> Reply {
+    let args: Vec<&[u8]> = args.iter().map(String::as_bytes).collect();
+    session.call(&args)
 }
 
 /// Returns a session whose hash tables have grown large and been emptied again.
@@ -62,25 +62,25 @@ fn oversized_session(hash_seed: u8) -> Session {
 }
 
 /// Returns whether a reply depends on node-local access statistics, which snapshots do not contain.
-fn is_local(words: &[String]) -> bool {
-    words.iter().any(|word| ["idletime", "freq"].contains(&word.as_str()))
+fn has_node_local_reply(args: &[String]) -> bool {
+    args.iter().any(|arg| ["idletime", "freq"].contains(&arg.as_str()))
 }
 
 /// Runs randomized commands on every key and returns the replies.
-fn choices(session: &mut Session) -> Vec<Reply> {
+fn random_command_replies(session: &mut Session) -> Vec<Reply> {
     session.seed = 77;
-    let mut found = Vec::new();
+    let mut replies = Vec::new();
     for _ in 0..5 {
-        found.push(run(session, &["RANDOMKEY".into()]));
+        replies.push(run(session, &["RANDOMKEY".into()]));
         for key in ["a", "b", "c", "{t}d", "{t}e", "f", "g"] {
             for command in
                 ["SPOP", "SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER", "LPOP", "ZPOPMIN", "XLEN"]
             {
-                found.push(run(session, &[command.into(), key.into()]));
+                replies.push(run(session, &[command.into(), key.into()]));
             }
         }
     }
-    found
+    replies
 }
 
 proptest! {
@@ -92,46 +92,46 @@ proptest! {
 
     #[test]
     fn state_is_independent_of_restarts_capacity_and_hash_seed(steps in steps()) {
-        let mut straight = Session::new(7);
+        let mut baseline = Session::new(7);
         let mut restarted = Session::new(7);
-        let mut roomy = oversized_session(7);
+        let mut oversized = oversized_session(7);
         let mut reseeded = Session::new(8);
-        for session in [&mut straight, &mut restarted, &mut roomy, &mut reseeded] {
+        for session in [&mut baseline, &mut restarted, &mut oversized, &mut reseeded] {
             run(session, &["SET".into(), "a".into(), "1".into()]);
             // The replication ID is derived from the entry's seed.
             session.seed = 1;
             run(session, &["quoris.feed".into(), "f".into()]);
         }
         for step in steps {
-            let request = words(&straight.engine, step);
-            for session in [&mut straight, &mut restarted, &mut roomy, &mut reseeded] {
+            let request = generate_request(&baseline.engine, step);
+            for session in [&mut baseline, &mut restarted, &mut oversized, &mut reseeded] {
                 session.now_ms += step.pause_ms;
             }
             if step.restart {
                 restarted.restart();
-                let (mut place, engine) = (DefragCursor::default(), &mut roomy.engine);
-                while engine.defragment(&mut place, &mut WorkBudget::with_limit(100)).is_some() {}
+                let (mut cursor, engine) = (DefragCursor::default(), &mut oversized.engine);
+                while engine.defragment(&mut cursor, &mut WorkBudget::with_limit(100)).is_some() {}
             }
-            let expected = run(&mut straight, &request);
-            let found = run(&mut restarted, &request);
-            if !is_local(&request) {
-                prop_assert_eq!(&found, &expected, "after a restart: {:?}", &request);
+            let expected = run(&mut baseline, &request);
+            let actual = run(&mut restarted, &request);
+            if !has_node_local_reply(&request) {
+                prop_assert_eq!(&actual, &expected, "after a restart: {:?}", &request);
             }
-            prop_assert_eq!(&run(&mut roomy, &request), &expected, "with oversized tables: {:?}", &request);
+            prop_assert_eq!(&run(&mut oversized, &request), &expected, "with oversized tables: {:?}", &request);
             run(&mut reseeded, &request);
-            prop_assert_eq!(&restarted.propagated, &straight.propagated, "after a restart: {:?}", &request);
-            prop_assert_eq!(&roomy.propagated, &straight.propagated, "with oversized tables: {:?}", &request);
+            prop_assert_eq!(&restarted.propagated, &baseline.propagated, "after a restart: {:?}", &request);
+            prop_assert_eq!(&oversized.propagated, &baseline.propagated, "with oversized tables: {:?}", &request);
         }
-        let digest = straight.engine.digest();
+        let digest = baseline.engine.digest();
         prop_assert_eq!(restarted.engine.digest(), digest);
-        prop_assert_eq!(roomy.engine.digest(), digest);
+        prop_assert_eq!(oversized.engine.digest(), digest);
         prop_assert_eq!(reseeded.engine.digest(), digest);
 
-        let expected = choices(&mut straight);
+        let expected = random_command_replies(&mut baseline);
         restarted.restart();
-        prop_assert_eq!(&choices(&mut restarted), &expected);
-        prop_assert_eq!(&choices(&mut roomy), &expected);
-        prop_assert_eq!(restarted.engine.digest(), straight.engine.digest());
+        prop_assert_eq!(&random_command_replies(&mut restarted), &expected);
+        prop_assert_eq!(&random_command_replies(&mut oversized), &expected);
+        prop_assert_eq!(restarted.engine.digest(), baseline.engine.digest());
     }
 
     #[test]
@@ -140,7 +140,7 @@ proptest! {
     ) {
         let mut leader = Session::new(7);
         let mut follower = Session::new(7);
-        let mut told = Vec::new();
+        let mut leader_streams = Vec::new();
         for session in [&mut leader, &mut follower] {
             run(session, &["quoris.feed".into(), "f".into()]);
         }
@@ -148,19 +148,19 @@ proptest! {
         for (batch, steps) in batches.iter().enumerate() {
             let stamp = Stamp { now_ms: leader.now_ms, seed: batch as u64, engine_version: VERSION };
             let mut payload = Vec::new();
-            let requests: Vec<_> = steps.iter().map(|step| words(&leader.engine, *step)).collect();
-            let mut applying = leader.engine.begin(stamp, Interests::default());
-            for (number, request) in requests.iter().enumerate() {
-                let db = (number / 10 % 3) as u16;
+            let requests: Vec<_> = steps.iter().map(|step| generate_request(&leader.engine, *step)).collect();
+            let mut applying = leader.engine.begin_entry(stamp, Interests::default());
+            for (index, request) in requests.iter().enumerate() {
+                let db = (index / 10 % 3) as u16;
                 let mut encoded = Vec::new();
-                let words: Vec<&[u8]> = request.iter().map(String::as_bytes).collect();
-                encode_command(&mut encoded, words.iter().copied());
+                let argv: Vec<&[u8]> = request.iter().map(String::as_bytes).collect();
+                encode_command(&mut encoded, argv.iter().copied());
                 let mut spans = Vec::new();
-                let mut at = 0;
-                let bytes: Vec<u8> = words.concat();
-                for word in &words {
-                    spans.push(quoris_resp::Span { start: at, len: word.len() as u32 });
-                    at += word.len() as u32;
+                let mut offset = 0;
+                let bytes: Vec<u8> = argv.concat();
+                for arg in &argv {
+                    spans.push(quoris_resp::Span { start: offset, len: arg.len() as u32 });
+                    offset += arg.len() as u32;
                 }
                 let args = quoris_engine::Args::new(&bytes, &spans);
                 let Ok((_, command)) = applying.engine().table().check(&args) else { continue };
@@ -175,11 +175,11 @@ proptest! {
                 // A command that fails on the leader also fails on the follower.
                 let _ = applying.run(db, command, args, &mut reply);
             }
-            told.push(applying.finish().replication.take());
-            let mut applying = follower.begin(stamp, Interests::default());
+            leader_streams.push(applying.finish().replication.take());
+            let mut applying = follower.begin_entry(stamp, Interests::default());
             applying.run_payload(&payload).unwrap();
-            let repeated = applying.finish().replication.take();
-            prop_assert_eq!(Some(&repeated), told.last());
+            let follower_stream = applying.finish().replication.take();
+            prop_assert_eq!(Some(&follower_stream), leader_streams.last());
             prop_assert_eq!(follower.digest(), leader.engine.digest());
             leader.now_ms += 1500;
         }

@@ -15,7 +15,7 @@ use support::reply::Reply;
 use support::session::Session;
 
 /// A small step budget, so that infinite loops end quickly.
-const STEPS: u32 = 50_000;
+const STEP_BUDGET: u32 = 50_000;
 
 /// Statements: `$k` is a key, `$n` a small number, `$e` an expression, `$b` a block.
 const STATEMENTS: &[&str] = &[
@@ -84,22 +84,22 @@ fn script(rng: &mut Rng) -> String {
 fn statement(rng: &mut Rng, text: &mut String, depth: u32) {
     // The last five statements abort the script and are chosen rarely.
     let count = if rng.below(12) == 0 { STATEMENTS.len() } else { STATEMENTS.len() - 5 };
-    let form = STATEMENTS[rng.below(count)];
-    expand(rng, form, text, depth);
+    let template = STATEMENTS[rng.below(count)];
+    expand(rng, template, text, depth);
     text.push(' ');
 }
 
-fn expand(rng: &mut Rng, form: &str, text: &mut String, depth: u32) {
-    let mut pieces = form.split('$');
-    text.push_str(pieces.next().expect("there is a first piece"));
-    for piece in pieces {
-        let (kind, rest) = piece.split_at(1);
+fn expand(rng: &mut Rng, template: &str, text: &mut String, depth: u32) {
+    let mut parts = template.split('$');
+    text.push_str(parts.next().expect("split yields at least one part"));
+    for part in parts {
+        let (kind, rest) = part.split_at(1);
         match kind {
-            "k" => write!(text, "{{t}}{}", rng.below(4)).expect("memory"),
-            "n" => write!(text, "{}", 1 + rng.below(5)).expect("memory"),
+            "k" => write!(text, "{{t}}{}", rng.below(4)).expect("writing to a String cannot fail"),
+            "n" => write!(text, "{}", 1 + rng.below(5)).expect("writing to a String cannot fail"),
             "e" => {
-                let form = EXPRESSIONS[rng.below(EXPRESSIONS.len())];
-                expand(rng, form, text, depth);
+                let template = EXPRESSIONS[rng.below(EXPRESSIONS.len())];
+                expand(rng, template, text, depth);
             }
             _ if depth < 3 => statement(rng, text, depth + 1),
             _ => {}
@@ -108,8 +108,8 @@ fn expand(rng: &mut Rng, form: &str, text: &mut String, depth: u32) {
     }
 }
 
-fn host(session: &mut Session) {
-    session.engine.set_script_host(Box::new(LuaHost::new().with_budget(STEPS)));
+fn install_script_host(session: &mut Session) {
+    session.engine.set_script_host(Box::new(LuaHost::new().with_budget(STEP_BUDGET)));
 }
 
 fn run(session: &mut Session, script: &str) -> Reply {
@@ -117,11 +117,11 @@ fn run(session: &mut Session, script: &str) -> Reply {
 }
 
 /// Runs randomized commands on every key and returns the replies.
-fn choices(session: &mut Session) -> Vec<Reply> {
-    let drawn = "local r = {} for i = 0, 3 do for _, c in ipairs{'SPOP', 'SRANDMEMBER', 'HRANDFIELD', \
+fn random_command_replies(session: &mut Session) -> Vec<Reply> {
+    let script = "local r = {} for i = 0, 3 do for _, c in ipairs{'SPOP', 'SRANDMEMBER', 'HRANDFIELD', \
         'ZRANDMEMBER', 'LPOP'} do r[#r + 1] = redis.pcall(c, '{t}' .. i) end end \
         r[#r + 1] = redis.call('RANDOMKEY') return r";
-    (0..5).map(|_| run(session, drawn)).collect()
+    (0..5).map(|_| run(session, script)).collect()
 }
 
 proptest! {
@@ -136,17 +136,17 @@ proptest! {
         seeds in proptest::collection::vec((any::<u64>(), any::<bool>(), 0..3000_u64), 1..12),
     ) {
         let mut replicas = [Session::new(7), Session::new(7), Session::new(8), Session::new(7)];
-        replicas.iter_mut().for_each(host);
+        replicas.iter_mut().for_each(install_script_host);
         // Give the last replica's interpreter a history that leaves no trace in the data.
-        for past in ["return ('x'):rep(1e6)", "local t = {} for i = 1, 1e4 do t[i] = 'k' .. i end"] {
-            replicas[3].call(&[b"EVAL_RO", past.as_bytes(), b"0"]);
+        for earlier_script in ["return ('x'):rep(1e6)", "local t = {} for i = 1, 1e4 do t[i] = 'k' .. i end"] {
+            replicas[3].call(&[b"EVAL_RO", earlier_script.as_bytes(), b"0"]);
         }
         replicas[3].seed = 1;
         for (seed, is_restart, pause_ms) in seeds {
             let script = script(&mut Rng::new(seed));
             if is_restart {
                 replicas[1].restart();
-                host(&mut replicas[1]);
+                install_script_host(&mut replicas[1]);
             }
             let mut replies = Vec::new();
             for replica in &mut replicas {
@@ -161,9 +161,9 @@ proptest! {
                 prop_assert_eq!(replica.engine.digest(), digest, "{}", &script);
             }
         }
-        let expected = choices(&mut replicas[0]);
-        prop_assert_eq!(&choices(&mut replicas[1]), &expected);
-        prop_assert_eq!(&choices(&mut replicas[3]), &expected);
+        let expected = random_command_replies(&mut replicas[0]);
+        prop_assert_eq!(&random_command_replies(&mut replicas[1]), &expected);
+        prop_assert_eq!(&random_command_replies(&mut replicas[3]), &expected);
         prop_assert_eq!(replicas[1].engine.digest(), replicas[0].engine.digest());
     }
 }
@@ -171,14 +171,14 @@ proptest! {
 #[test]
 fn budget_exhaustion_is_independent_of_interpreter_history() {
     let mut replicas = [Session::new(7), Session::new(7)];
-    replicas.iter_mut().for_each(host);
+    replicas.iter_mut().for_each(install_script_host);
     for count in 0..4 {
         replicas[1].restart();
-        host(&mut replicas[1]);
+        install_script_host(&mut replicas[1]);
         let script = format!("while true do redis.call('RPUSH', 'list{count}', 3) end");
         let replies = replicas.each_mut().map(|replica| run(replica, &script));
         assert_eq!(replies[0], replies[1]);
-        let [one, other] = replicas.each_mut().map(|replica| replica.engine.digest());
-        assert_eq!(one, other, "after {count} scripts");
+        let [first, second] = replicas.each_mut().map(|replica| replica.engine.digest());
+        assert_eq!(first, second, "after {count} scripts");
     }
 }

@@ -56,7 +56,7 @@ impl<S: Stream> BusStream<S> {
 }
 
 /// Delegates a method call to the underlying stream.
-macro_rules! on {
+macro_rules! delegate {
     ($wire:expr, $method:ident $(, $argument:expr)*) => {
         match &mut $wire.get_mut().kind {
             Kind::Plain(stream) => Pin::new(stream).$method($($argument),*),
@@ -77,7 +77,7 @@ impl<S: Stream> AsyncRead for BusStream<S> {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
             }
         }
-        on!(self, poll_read, cx, buf)
+        delegate!(self, poll_read, cx, buf)
     }
 }
 
@@ -87,7 +87,7 @@ impl<S: Stream> AsyncWrite for BusStream<S> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        on!(self, poll_write, cx, bytes)
+        delegate!(self, poll_write, cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -95,7 +95,7 @@ impl<S: Stream> AsyncWrite for BusStream<S> {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        on!(self, poll_write_vectored, cx, parts)
+        delegate!(self, poll_write_vectored, cx, parts)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -106,11 +106,11 @@ impl<S: Stream> AsyncWrite for BusStream<S> {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        on!(self, poll_flush, cx)
+        delegate!(self, poll_flush, cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        on!(self, poll_shutdown, cx)
+        delegate!(self, poll_shutdown, cx)
     }
 }
 

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use futures::stream::{LocalBoxStream, Stream, StreamExt as _};
 use quoris_proto::pubsub as wire;
-use quoris_proto::pubsub::pub_sub_server::PubSub as Serve;
+use quoris_proto::pubsub::pub_sub_server::PubSub as PubSubRpc;
 use send_wrapper::SendWrapper;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
@@ -32,7 +32,7 @@ pub trait PubSubHandler: 'static {
 }
 
 pub(super) struct Service {
-    pub(super) messages: SendWrapper<Rc<dyn PubSubHandler>>,
+    pub(super) handler: SendWrapper<Rc<dyn PubSubHandler>>,
     /// Becomes true when the bus shuts down.
     pub(super) closed: watch::Receiver<bool>,
 }
@@ -40,7 +40,7 @@ pub(super) struct Service {
 type Outbound = Pin<Box<dyn Stream<Item = Result<wire::Interest, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl Serve for Service {
+impl PubSubRpc for Service {
     type RelayStream = Outbound;
 
     async fn relay(
@@ -49,28 +49,28 @@ impl Serve for Service {
     ) -> Result<Response<Outbound>, Status> {
         let mut inbound = request.into_inner();
         let first = inbound.message().await?;
-        let from = self.check(first.and_then(|first| first.hello))?;
+        let from = self.check_hello(first.and_then(|first| first.hello))?;
         // Any error ends the stream.
         let batches = inbound.take_while(|batch| std::future::ready(batch.is_ok()));
         let batches = batches.filter_map(|batch| std::future::ready(batch.ok()));
         let batches = batches.take_until(wait_until_true(self.closed.clone()));
-        let interests = self.messages.accept(from, batches.boxed_local());
+        let interests = self.handler.accept(from, batches.boxed_local());
         let interests = interests.take_until(wait_until_true(self.closed.clone()));
         Ok(Response::new(Box::pin(SendWrapper::new(interests.map(Ok)))))
     }
 }
 
 impl Service {
-    fn check(&self, hello: Option<wire::Hello>) -> Result<RaftId, Status> {
+    fn check_hello(&self, hello: Option<wire::Hello>) -> Result<RaftId, Status> {
         let Some(wire::Hello { cluster_id, from, to }) = hello else {
             return Err(Status::invalid_argument(
                 "a Pub/Sub stream must start with the sender's identity",
             ));
         };
-        if cluster_id != self.messages.cluster_id() {
+        if cluster_id != self.handler.cluster_id() {
             return Err(Status::failed_precondition("this node is in another cluster"));
         }
-        let me = self.messages.raft_id();
+        let me = self.handler.raft_id();
         if to != me {
             return Err(Status::failed_precondition(format!("this is node {me:016x}")));
         }

@@ -26,10 +26,10 @@ impl Peers {
         let hello = Some(wire::Hello { cluster_id, from: me, to: target });
         let first = wire::PublishBatch { hello, ..wire::PublishBatch::default() };
         let outbound = stream::once(std::future::ready(first)).chain(batches);
-        let response = self.messages(target)?.relay(outbound).await;
+        let response = self.pubsub(target)?.relay(outbound).await;
         let response = response.map_err(|status| rpc_error(&status))?;
         let interests = response.into_inner();
-        let interests = interests.take_while(|one| std::future::ready(one.is_ok()));
-        Ok(interests.filter_map(|one| std::future::ready(one.ok())).boxed_local())
+        let interests = interests.take_while(|item| std::future::ready(item.is_ok()));
+        Ok(interests.filter_map(|item| std::future::ready(item.ok())).boxed_local())
     }
 }

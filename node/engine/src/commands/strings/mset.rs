@@ -14,7 +14,7 @@ use crate::spec::{
     FindKeys, Flags, Group, KeyAccess, KeySpec, Spec, block, integer, key, one_of, string, token,
 };
 
-/// MSET key value [key value …]
+/// `MSET key value [key value …]`
 pub(super) const MSET: Command = Command {
     spec: Spec::new(
         "mset",
@@ -29,7 +29,7 @@ pub(super) const MSET: Command = Command {
     run: Run::Write(mset),
 };
 
-/// MSETNX key value [key value …]
+/// `MSETNX key value [key value …]`
 pub(super) const MSETNX: Command = Command {
     spec: Spec::new(
         "msetnx",
@@ -43,8 +43,7 @@ pub(super) const MSETNX: Command = Command {
     run: Run::Write(msetnx),
 };
 
-/// MSETEX numkeys key value [key value …] [NX | XX]
-/// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
+/// `MSETEX numkeys key value [key value …] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
 ///
 /// The semantics are those of Redis 8.4 and Valkey 9.1.
 pub(super) const MSETEX: Command = Command {
@@ -76,7 +75,7 @@ pub(super) const MSETEX: Command = Command {
 };
 
 const BAD_COUNT: CommandError = CommandError::fixed("ERR invalid numkeys value");
-const OTHER_COUNT: CommandError = CommandError::fixed("ERR wrong number of key-value pairs");
+const COUNT_MISMATCH: CommandError = CommandError::fixed("ERR wrong number of key-value pairs");
 
 fn mset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     check_pairs(&args, "mset")?;
@@ -87,11 +86,12 @@ fn mset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 
 fn msetnx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     check_pairs(&args, "msetnx")?;
-    let free = (1..args.len()).step_by(2).all(|index| cx.entry(&cx.key(&args, index)).is_none());
-    if free {
+    let none_exist =
+        (1..args.len()).step_by(2).all(|index| cx.entry(&cx.key(&args, index)).is_none());
+    if none_exist {
         store_all(cx, &args, 1..args.len(), Expiry::Clear);
     }
-    reply.integer(i64::from(free));
+    reply.integer(i64::from(none_exist));
     Ok(())
 }
 
@@ -104,7 +104,7 @@ fn msetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let count = count.filter(|count| *count > 0).ok_or(BAD_COUNT)? as usize;
     let pair_args = 2..2 + 2 * count;
     if pair_args.end > args.len() {
-        return Err(OTHER_COUNT);
+        return Err(COUNT_MISMATCH);
     }
     let options = Options::parse(&args, pair_args.end)?;
     if options.get || options.comparison.is_some() {
@@ -112,13 +112,13 @@ fn msetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     }
     let expiry = options.expiry(cx.stamp_ms(), "msetex")?;
     let mut keys = pair_args.clone().step_by(2);
-    let stores = options.exists.is_none_or(|must_exist| {
+    let should_set = options.must_exist.is_none_or(|must_exist| {
         keys.all(|index| cx.entry(&cx.key(&args, index)).is_some() == must_exist)
     });
-    if stores {
+    if should_set {
         store_all(cx, &args, pair_args, expiry);
     }
-    reply.integer(i64::from(stores));
+    reply.integer(i64::from(should_set));
     Ok(())
 }
 

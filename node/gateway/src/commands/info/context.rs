@@ -9,7 +9,8 @@ use quoris_shard::LoadingStatus;
 use crate::gateway::Gateway;
 use crate::process::{CpuUse, MemoryUse, Process};
 
-pub(super) struct Facts<'a> {
+/// The node state from which all fields of one `INFO` reply are computed.
+pub(super) struct InfoContext<'a> {
     pub(super) gateway: &'a Gateway,
     pub(super) config: Ref<'a, Config>,
     pub(super) process: std::rc::Rc<dyn Process>,
@@ -17,30 +18,32 @@ pub(super) struct Facts<'a> {
     pub(super) cpu: CpuUse,
     pub(super) status: GroupStatus,
     pub(super) is_leader: bool,
-    pub(super) load: Option<LoadingStatus>,
-    pub(super) saving: SnapshotStatus,
-    pub(super) archiving: Option<ArchiveStatus>,
+    /// `Some` while the node is loading its data.
+    pub(super) loading: Option<LoadingStatus>,
+    pub(super) snapshot: SnapshotStatus,
+    /// `None` without `archive-dir`.
+    pub(super) archive: Option<ArchiveStatus>,
     pub(super) now_us: u64,
 }
 
-impl<'a> Facts<'a> {
+impl<'a> InfoContext<'a> {
     pub(super) fn collect(gateway: &'a Gateway) -> Self {
         let process = gateway.instruments.process();
-        Facts {
+        InfoContext {
             gateway,
             config: gateway.config.borrow(),
-            memory: gateway.instruments.memory_now(gateway.clock.unix_ms()),
+            memory: gateway.instruments.measure_memory(gateway.clock.unix_ms()),
             cpu: process.cpu(),
             process,
             status: gateway.shard.status(),
             is_leader: gateway.shard.is_leader(),
-            load: gateway.shard.loading.status(&gateway.shard),
-            saving: gateway
+            loading: gateway.shard.loading.status(&gateway.shard),
+            snapshot: gateway
                 .shard
                 .try_group()
                 .map(|group| group.snapshot_status())
                 .unwrap_or_default(),
-            archiving: gateway.shard.try_group().and_then(|group| group.archive_status()),
+            archive: gateway.shard.try_group().and_then(|group| group.archive_status()),
             now_us: gateway.clock.unix_us(),
         }
     }
@@ -52,7 +55,7 @@ impl<'a> Facts<'a> {
 }
 
 /// Formats a size like Redis's `*_human` fields.
-pub(super) fn human(bytes: u64) -> String {
+pub(super) fn human_bytes(bytes: u64) -> String {
     const UNITS: [char; 5] = ['K', 'M', 'G', 'T', 'P'];
     if bytes < 1024 {
         return format!("{bytes}B");
@@ -63,8 +66,8 @@ pub(super) fn human(bytes: u64) -> String {
 }
 
 /// Formats a quotient with two decimals, or zero if the divisor is zero.
-pub(super) fn ratio(of: u64, by: u64) -> String {
-    let quotient = if by == 0 { 0.0 } else { of as f64 / by as f64 };
+pub(super) fn ratio(numerator: u64, denominator: u64) -> String {
+    let quotient = if denominator == 0 { 0.0 } else { numerator as f64 / denominator as f64 };
     format!("{quotient:.2}")
 }
 
@@ -83,7 +86,7 @@ mod tests {
             (u64::MAX, "16384.00P"),
         ];
         for (bytes, expected) in table {
-            assert_eq!(human(bytes), expected, "{bytes}");
+            assert_eq!(human_bytes(bytes), expected, "{bytes}");
         }
         assert_eq!(ratio(12_439_552, 1_048_576), "11.86");
         assert_eq!(ratio(1, 0), "0.00");
