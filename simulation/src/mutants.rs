@@ -31,8 +31,8 @@ const MUTANTS: &[Mutant] = &[
         description: "the migration source hands over slots without sealing them",
         profile: "moves",
         file: "node/shard/src/migration/source.rs",
-        original: "let is_sealed = matches!(mark, LocalSlotState::Sealed(_));",
-        replacement: "let is_sealed = matches!(mark, LocalSlotState::Sealed(_)) || active.is_ready_to_seal();",
+        original: "let is_sealed = matches!(local_state, LocalSlotState::Sealed(_));",
+        replacement: "let is_sealed = matches!(local_state, LocalSlotState::Sealed(_)) || active.is_ready_to_seal();",
     },
     Mutant {
         description: "the migration source hands over empty slots that the target has not staged",
@@ -140,16 +140,16 @@ const MUTANTS: &[Mutant] = &[
         description: "followers use a different random seed than the leader",
         profile: "outages",
         file: "node/shard/src/machine.rs",
-        original: "let mut outcome = Ok(0);",
-        replacement: "let (mut stamp, mut outcome) = (stamp, Ok(0));
+        original: "let mut result = Ok(0);",
+        replacement: "let (mut stamp, mut result) = (stamp, Ok(0));
         stamp.seed ^= 1;",
     },
     Mutant {
         description: "followers apply entries with a later timestamp than the leader",
         profile: "outages",
         file: "node/shard/src/machine.rs",
-        original: "let mut outcome = Ok(0);",
-        replacement: "let (mut stamp, mut outcome) = (stamp, Ok(0));
+        original: "let mut result = Ok(0);",
+        replacement: "let (mut stamp, mut result) = (stamp, Ok(0));
         stamp.now_ms += 1;",
     },
     Mutant {
