@@ -3,20 +3,24 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help verify fix test tools dashboard docs run bench sim mutants oracle differential sanitize
+.PHONY: help verify fix test test-all test-clients test-deploy tools dashboard docs run bench sim mutants oracle differential sanitize
 
 CARGO ?= cargo
 PORT ?= 7000
 SEEDS ?= 20
 FROM ?= 1
 FAMILY ?=
-SERVER ?= Redis7
+SERVER ?= Redis8
 PROFILE ?=
+TESTS ?=
+
+# The reference servers and the test runner, from `make tools`.
+export PATH := $(CURDIR)/target/tools/bin:$(PATH)
 
 help: ## Show this list
-	@sed -n 's/^\([a-z]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
+	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
-verify: ## Check formatting, lints, documentation, scripts and (with cargo-deny) dependencies
+verify: tools ## Check formatting, lints, documentation, scripts and dependencies
 	$(CARGO) fmt --all -- --check
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 	RUSTDOCFLAGS='-D warnings --cfg tokio_unstable' $(CARGO) doc --workspace --no-deps --document-private-items --locked --quiet
@@ -28,13 +32,35 @@ fix: ## Apply clippy's suggestions and format the code
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-test: tools dashboard ## Install the test dependencies and run all tests
-	$(CARGO) test --workspace --locked
+# Runs a profile of .config/nextest.toml, then lists the tests that could not run on this machine.
+# Testing the whole workspace builds both binaries, so the tests need not build them again.
+define nextest
+	@rm -f target/skipped
+	QUORIS_BIN_DIR=target/debug $(CARGO) nextest run --workspace --locked --profile $(1) $(TESTS)
+	@[ ! -e target/skipped ] || sed 's/^/SKIPPED /' target/skipped
+endef
+
+test: tools dashboard ## Run the tests that need no root, Docker or browser; TESTS=name selects some
+	$(if $(TESTS),,$(CARGO) test --workspace --locked --doc --quiet)
+	$(call nextest,default)
+
+test-clients: tools dashboard ## Test client libraries, the examples, the manual and the dashboard in a browser
+	$(call nextest,clients)
+
+# The scripts exit with 77 if this machine cannot run containers.
+test-deploy: tools dashboard ## Test the container image, the Compose files and the Helm chart (requires root)
+	$(CARGO) test --workspace --locked --no-run --quiet
+	deploy/check.sh
+	for script in deploy/test.sh deploy/test-chart.sh; do \
+	    QUORIS_BIN_DIR=target/debug $$script || { [ $$? = 77 ] && echo "SKIPPED $$script"; }; \
+	done
+
+test-all: test test-clients test-deploy ## Run all tests
 
 sanitize: ## Run the engine and scripting unit tests under AddressSanitizer (nightly)
 	RUSTFLAGS='-Zsanitizer=address --cfg tokio_unstable' $(CARGO) +nightly test -p quoris-engine -p quoris-script --lib --target x86_64-unknown-linux-gnu --target-dir target/sanitize
 
-tools: ## Install the test dependencies: reference servers, Python and Node.js clients
+tools: ## Install the test dependencies: test runner, reference servers, Python and Node.js clients
 	.ci/tools
 
 dashboard: ## Build the web dashboard (requires npm)
@@ -48,10 +74,10 @@ run: dashboard ## Run a local cluster of three shards with three nodes each on p
 	exec target/quick/cluster-cli demo --port $(PORT)
 
 oracle: tools ## Test the engine against real servers with random commands; SEEDS=200 FROM=7 FAMILY=sets SERVER=Redis8
-	SEEDS=$(SEEDS) FROM=$(FROM) SERVER=$(SERVER) $(CARGO) test --profile sim --locked -p quoris-engine --test oracle -- $(FAMILY)
+	SEEDS=$(SEEDS) FROM=$(FROM) SERVER=$(SERVER) $(CARGO) test --profile sim --locked -p quoris-engine --test integration -- oracle::$(FAMILY)
 
 differential: tools ## Run multi-connection differential tests against redis-server; SEEDS=200 FROM=7
-	SEEDS=$(SEEDS) FROM=$(FROM) $(CARGO) test --locked -p quoris-tests --test differential
+	SEEDS=$(SEEDS) FROM=$(FROM) $(CARGO) test --locked -p quoris-tests --test integration -- differential::
 
 bench: tools ## Benchmark against redis-server; BENCH='single --quick' runs a subset
 	$(CARGO) build --release --locked -p quoris-server -p quoris-cluster-cli

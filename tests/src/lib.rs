@@ -1,5 +1,5 @@
-//! Test kit for end-to-end tests and benchmarks: starts real node processes and stops each by its
-//! process ID.
+//! The test kit of all crates and the benchmarks: starts nodes and reference servers, and stops each
+//! by its process ID.
 //!
 //! The tests are in this package's `tests/` directory, and the programs that exercise client
 //! libraries of other languages are in `tests/clients/`.
@@ -22,8 +22,8 @@ pub mod migration;
 pub mod node;
 pub mod oracle;
 pub mod ports;
+pub mod prerequisite;
 pub mod program;
 pub mod replica_check;
-pub mod shared;
 pub mod subprocess;
 pub mod wait;

@@ -1,18 +1,15 @@
 //! Real Redis and Valkey servers, used as the reference in compatibility tests.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
 use crate::client::{query, text};
 use crate::ports::free_port;
+use crate::prerequisite::Product;
 use crate::subprocess::run;
 use crate::wait;
-
-/// Where `make tools` puts redis-server 8.8 and valkey-server 9.1.
-const ORACLES_DIR: &str = "../target/oracles";
 
 /// A redis-server without persistence, stopped when dropped.
 #[derive(Debug)]
@@ -23,48 +20,33 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Starts Debian's 7.0.15 on a free port, with additional arguments.
+    /// Starts Redis 7.0 on a free port, with additional arguments.
     pub fn start(arguments: &[&str]) -> Redis {
-        Redis::start_program("redis-server".as_ref(), arguments)
+        Redis::start_product(Product::Redis7, arguments)
     }
 
-    /// Starts the newest Redis release from `make tools`. Prints a notice and returns `None` if it
-    /// is not installed.
-    pub fn start_newest(arguments: &[&str]) -> Option<Redis> {
-        Redis::start_fetched("redis-server", arguments)
+    /// Like [`Redis::start`], for Redis 8.8.
+    pub fn start_newest(arguments: &[&str]) -> Redis {
+        Redis::start_product(Product::Redis8, arguments)
     }
 
-    /// Like [`Redis::start_newest`], for valkey-server.
-    pub fn start_valkey(arguments: &[&str]) -> Option<Redis> {
-        Redis::start_fetched("valkey-server", arguments)
+    /// Like [`Redis::start`], for Valkey 9.1.
+    pub fn start_valkey(arguments: &[&str]) -> Redis {
+        Redis::start_product(Product::Valkey9, arguments)
     }
 
-    fn start_fetched(name: &str, arguments: &[&str]) -> Option<Redis> {
-        let program = fetched_program(name);
-        if program.is_none() {
-            eprintln!(
-                "{name} of {ORACLES_DIR} is not installed: nothing was compared (run make tools)"
-            );
-        }
-        program.map(|program| Redis::start_program(&program, arguments))
-    }
-
-    /// The newest redis-server, if `make tools` could fetch it.
-    pub fn newest_program() -> Option<PathBuf> {
-        fetched_program("redis-server")
-    }
-
-    fn start_program(program: &Path, arguments: &[&str]) -> Redis {
+    /// Like [`Redis::start`], for any product.
+    pub fn start_product(product: Product, arguments: &[&str]) -> Redis {
         let dir = TempDir::new().expect("a temp directory");
         let port = free_port();
-        let process = Command::new(program)
+        let process = Command::new(product.program())
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
             .args(["--daemonize", "no"])
             .args(arguments)
             .current_dir(dir.path())
             .stdout(Stdio::null())
             .spawn()
-            .expect("redis-server is not installed: run make tools");
+            .expect("failed to start the server");
         let redis = Redis { process, port, _dir: dir };
         // Any reply counts, including NOAUTH.
         wait::until("redis-server answers", || query(redis.address(), "PING").ok());
@@ -74,11 +56,6 @@ impl Redis {
     pub fn address(&self) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], self.port))
     }
-}
-
-fn fetched_program(name: &str) -> Option<PathBuf> {
-    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join(ORACLES_DIR).join(name);
-    program.exists().then_some(program)
 }
 
 impl Drop for Redis {

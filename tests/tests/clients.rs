@@ -4,24 +4,19 @@
 //! The client programs are in `clients/`. Each reads back all acknowledged writes and prints their
 //! count as its last line.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "these tests observe real processes, so time is not simulated"
-)]
-
 use std::process::Command;
 
 use quoris_tests::binaries::root;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
+use quoris_tests::prerequisite::skip;
 use quoris_tests::program::{self, Program};
-use quoris_tests::shared::SharedCluster;
 use quoris_tests::subprocess::{run, run_command};
 
 /// The long node timeout avoids spurious elections on a machine that runs nine debug builds.
-static CLUSTER: SharedCluster = SharedCluster::new(|| {
+fn start_cluster() -> Cluster {
     Cluster::start(3, 3, &["--cluster-node-timeout", "2000", "--appendfsync", "no"])
-});
+}
 
 /// Stops the program's writes and checks its final report.
 fn finish(mut program: Program) {
@@ -60,12 +55,11 @@ fn kill_a_leader(cluster: &mut Cluster) -> usize {
 }
 
 fn assert_survives_failover(build_command: impl FnOnce(&Node) -> Command) {
-    CLUSTER.with_cluster(|cluster| {
-        let program = Program::start(build_command(&cluster.nodes[0]));
-        assert_eq!(program.read_line(), "ready");
-        kill_a_leader(cluster);
-        finish(program);
-    });
+    let cluster = &mut start_cluster();
+    let program = Program::start(build_command(&cluster.nodes[0]));
+    assert_eq!(program.read_line(), "ready");
+    kill_a_leader(cluster);
+    finish(program);
 }
 
 #[test]
@@ -80,24 +74,22 @@ fn ioredis_survives_failover() {
 
 #[test]
 fn node_redis_survives_failover() {
-    CLUSTER.with_cluster(|cluster| {
-        let program = Program::start(javascript("node_redis.js", &cluster.nodes[0]));
-        assert_eq!(program.read_line(), "ready");
-        let killed = kill_a_leader(cluster);
-        // node-redis refreshes its slot map only after a redirect, so the killed node must come
-        // back.
-        cluster.nodes[killed].restart();
-        finish(program);
-    });
+    let cluster = &mut start_cluster();
+    let program = Program::start(javascript("node_redis.js", &cluster.nodes[0]));
+    assert_eq!(program.read_line(), "ready");
+    let killed = kill_a_leader(cluster);
+    // node-redis refreshes its slot map only after a redirect, so the killed node must come
+    // back.
+    cluster.nodes[killed].restart();
+    finish(program);
 }
 
 /// Runs a fan-out program to completion, without failures.
 fn run_fan_out(build_command: impl FnOnce(&Node) -> Command) {
-    CLUSTER.with_cluster(|cluster| {
-        let program = Program::start(build_command(&cluster.nodes[0]));
-        assert_eq!(program.read_line(), "2 rounds");
-        program.assert_success();
-    });
+    let cluster = &mut start_cluster();
+    let program = Program::start(build_command(&cluster.nodes[0]));
+    assert_eq!(program.read_line(), "2 rounds");
+    program.assert_success();
 }
 
 #[test]
@@ -112,12 +104,8 @@ fn ioredis_loads_functions_and_scripts_on_all_shards() {
 
 /// Runs a program that exercises common commands and finds all the keys it created.
 fn run_smoke_test(command: Command) {
-    CLUSTER.with_cluster(|cluster| {
-        assert_eq!(
-            run_command(with_address(&cluster.nodes[0], command), "").success(),
-            "300 keys\n"
-        );
-    });
+    let cluster = &mut start_cluster();
+    assert_eq!(run_command(with_address(&cluster.nodes[0], command), "").success(), "300 keys\n");
 }
 
 #[test]
@@ -136,8 +124,7 @@ fn php_and_ruby_clients_work_with_cluster() {
     {
         if !Command::new(language).args(probe).output().is_ok_and(|output| output.status.success())
         {
-            assert!(std::env::var_os("CI").is_none(), "{language}-redis is not installed");
-            eprintln!("{language}-redis is not installed: skipped");
+            skip(&format!("{language}-redis is not installed"));
             continue;
         }
         let mut command = Command::new(language);
@@ -158,44 +145,41 @@ fn redis_py_survives_single_node_restart() {
 
 #[test]
 fn redis_cli_follows_redirections() {
-    CLUSTER.with_cluster(|cluster| {
-        let keys = 0..200;
-        let session = |cluster: &Cluster, node: usize, line: fn(u32) -> String| {
-            let port = cluster.nodes[node].address().port().to_string();
-            let input: String = keys.clone().map(line).collect();
-            run("redis-cli", &["-c", "-p", &port], &input).success()
-        };
-        let output = session(cluster, 0, |key| format!("SET cli:{key} {key}\n"));
-        assert_eq!(output.lines().filter(|line| *line == "OK").count(), 200, "{output}");
-        let killed = kill_a_leader(cluster);
-        let output = session(cluster, (killed + 1) % 9, |key| format!("GET cli:{key}\n"));
-        let values: Vec<&str> = output.lines().filter(|line| !line.starts_with("->")).collect();
-        let expected: Vec<String> = keys.map(|key| key.to_string()).collect();
-        assert_eq!(values, expected, "{output}");
-    });
+    let cluster = &mut start_cluster();
+    let keys = 0..200;
+    let session = |cluster: &Cluster, node: usize, line: fn(u32) -> String| {
+        let port = cluster.nodes[node].address().port().to_string();
+        let input: String = keys.clone().map(line).collect();
+        run("redis-cli", &["-c", "-p", &port], &input).success()
+    };
+    let output = session(cluster, 0, |key| format!("SET cli:{key} {key}\n"));
+    assert_eq!(output.lines().filter(|line| *line == "OK").count(), 200, "{output}");
+    let killed = kill_a_leader(cluster);
+    let output = session(cluster, (killed + 1) % 9, |key| format!("GET cli:{key}\n"));
+    let values: Vec<&str> = output.lines().filter(|line| !line.starts_with("->")).collect();
+    let expected: Vec<String> = keys.map(|key| key.to_string()).collect();
+    assert_eq!(values, expected, "{output}");
 }
 
 #[test]
 fn redis_cli_cluster_check_passes() {
-    CLUSTER.with_cluster(|cluster| {
-        let address = cluster.nodes[4].address().to_string();
-        let output = run("redis-cli", &["--cluster", "check", &address], "").success();
-        assert!(output.contains("[OK] All nodes agree about slots configuration."), "{output}");
-        assert!(output.contains("[OK] All 16384 slots covered."), "{output}");
-        assert_eq!(output.matches("additional replica(s)").count(), 3, "{output}");
-    });
+    let cluster = &mut start_cluster();
+    let address = cluster.nodes[4].address().to_string();
+    let output = run("redis-cli", &["--cluster", "check", &address], "").success();
+    assert!(output.contains("[OK] All nodes agree about slots configuration."), "{output}");
+    assert!(output.contains("[OK] All 16384 slots covered."), "{output}");
+    assert_eq!(output.matches("additional replica(s)").count(), 3, "{output}");
 }
 
 #[test]
 fn redis_benchmark_finds_all_leaders() {
-    CLUSTER.with_cluster(|cluster| {
-        let killed = kill_a_leader(cluster);
-        let port = cluster.nodes[(killed + 1) % 9].address().port().to_string();
-        let arguments = ["--cluster", "-p", &port, "-t", "set,get", "-P", "16", "-q"];
-        let result = run("redis-benchmark", &[&arguments, &["-n", "20000"][..]].concat(), "");
-        assert!(!result.stderr.contains("rror"), "{result:#?}");
-        let output = result.success();
-        assert!(output.contains("Cluster has 3 master nodes"), "{output}");
-        assert_eq!(output.matches("requests per second").count(), 2, "{output}");
-    });
+    let cluster = &mut start_cluster();
+    let killed = kill_a_leader(cluster);
+    let port = cluster.nodes[(killed + 1) % 9].address().port().to_string();
+    let arguments = ["--cluster", "-p", &port, "-t", "set,get", "-P", "16", "-q"];
+    let result = run("redis-benchmark", &[&arguments, &["-n", "20000"][..]].concat(), "");
+    assert!(!result.stderr.contains("rror"), "{result:#?}");
+    let output = result.success();
+    assert!(output.contains("Cluster has 3 master nodes"), "{output}");
+    assert_eq!(output.matches("requests per second").count(), 2, "{output}");
 }

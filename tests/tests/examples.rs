@@ -2,24 +2,18 @@
 //!
 //! Each example verifies its own result, prints one line and exits successfully.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "these tests observe real processes, so time is not simulated"
-)]
-
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use quoris_tests::binaries::root;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::program::{javascript, python};
-use quoris_tests::shared::SharedCluster;
 use quoris_tests::subprocess::run_command;
 
 /// The long node timeout avoids spurious elections on a machine that runs nine debug builds.
-static CLUSTER: SharedCluster = SharedCluster::new(|| {
+fn start_cluster() -> Cluster {
     Cluster::start(3, 3, &["--cluster-node-timeout", "2000", "--appendfsync", "no"])
-});
+}
 
 /// Declares one test per example file.
 macro_rules! examples {
@@ -50,16 +44,15 @@ examples! {
 
 /// Runs an example twice, so that leftover keys of the first run must not break the second.
 fn succeeds(file: &str) {
-    CLUSTER.with_cluster(|cluster| {
-        for node in &cluster.nodes[..2] {
-            let path = format!("examples/{file}");
-            let is_python = has_extension(file, &["py"]);
-            let mut command = if is_python { python(&path) } else { javascript(&path) };
-            command.env("REDIS_URL", format!("redis://{}", node.address()));
-            let output = run_command(command, "").success();
-            assert_eq!(output.lines().count(), 1, "{output}");
-        }
-    });
+    let cluster = &mut start_cluster();
+    for node in &cluster.nodes[..2] {
+        let path = format!("examples/{file}");
+        let is_python = has_extension(file, &["py"]);
+        let mut command = if is_python { python(&path) } else { javascript(&path) };
+        command.env("REDIS_URL", format!("redis://{}", node.address()));
+        let output = run_command(command, "").success();
+        assert_eq!(output.lines().count(), 1, "{output}");
+    }
 }
 
 #[test]

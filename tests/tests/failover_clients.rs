@@ -6,11 +6,6 @@
 //! killed, and the killed node is restarted after the failover. `FAILOVER_ROUNDS=50` sets the
 //! number of rounds per program.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "these tests observe real processes, so time is not simulated"
-)]
-
 use std::process::Command;
 use std::time::Instant;
 
@@ -18,7 +13,6 @@ use quoris_tests::client::query_text;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::migration::{start_migration, wait_until_moved};
 use quoris_tests::program::{Program, javascript, python};
-use quoris_tests::shared::SharedCluster;
 
 /// Returns `FAILOVER_ROUNDS`, or `default` if it is not set.
 fn rounds(default: usize) -> usize {
@@ -27,9 +21,9 @@ fn rounds(default: usize) -> usize {
 }
 
 /// The long node timeout avoids spurious elections on a machine that runs nine debug builds.
-static CLUSTER: SharedCluster = SharedCluster::new(|| {
+fn start_cluster() -> Cluster {
     Cluster::start(3, 3, &["--cluster-node-timeout", "2000", "--appendfsync", "no"])
-});
+}
 
 /// Whether the program's slot is migrated during each failover.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,36 +35,34 @@ enum Slots {
 /// Runs a program that uses the slot of `key` through `rounds` failovers, and returns its final
 /// line.
 fn run_with_failovers(key: &str, mut command: Command, rounds: usize, mode: Slots) -> String {
-    let mut summary = String::new();
-    CLUSTER.with_cluster(|cluster| {
-        let started = Instant::now();
-        let address = cluster.nodes[0].address();
-        // Migrate only this slot: a range could include slots that the target already owns.
-        let slots = format!("{0} {0}", query_text(address, &format!("CLUSTER KEYSLOT {key}")));
-        command.arg(address.ip().to_string()).arg(address.port().to_string());
-        let mut program = Program::start(command);
-        assert_eq!(program.read_line(), "ready");
-        for _ in 0..rounds {
-            program.write_line("round");
-            assert_eq!(program.read_line(), "busy");
-            let leader = cluster.leader_of(key);
-            if mode == Slots::Move {
-                let target = cluster.leaders().into_iter().find(|other| *other != leader);
-                start_migration(cluster, &slots, target.expect("there are several shards"));
-            }
-            cluster.nodes[leader].kill();
-            cluster.wait_until_healthy();
-            cluster.nodes[leader].restart();
-            cluster.wait_until_healthy();
-            if mode == Slots::Move {
-                wait_until_moved(cluster);
-            }
+    let cluster = &mut start_cluster();
+    let started = Instant::now();
+    let address = cluster.nodes[0].address();
+    // Migrate only this slot: a range could include slots that the target already owns.
+    let slots = format!("{0} {0}", query_text(address, &format!("CLUSTER KEYSLOT {key}")));
+    command.arg(address.ip().to_string()).arg(address.port().to_string());
+    let mut program = Program::start(command);
+    assert_eq!(program.read_line(), "ready");
+    for _ in 0..rounds {
+        program.write_line("round");
+        assert_eq!(program.read_line(), "busy");
+        let leader = cluster.leader_of(key);
+        if mode == Slots::Move {
+            let target = cluster.leaders().into_iter().find(|other| *other != leader);
+            start_migration(cluster, &slots, target.expect("there are several shards"));
         }
-        program.write_line("enough");
-        summary = program.read_line();
-        program.assert_success();
-        println!("{rounds} leaders killed in {:.0?}: {summary}", started.elapsed());
-    });
+        cluster.nodes[leader].kill();
+        cluster.wait_until_healthy();
+        cluster.nodes[leader].restart();
+        cluster.wait_until_healthy();
+        if mode == Slots::Move {
+            wait_until_moved(cluster);
+        }
+    }
+    program.write_line("enough");
+    let summary = program.read_line();
+    program.assert_success();
+    println!("{rounds} leaders killed in {:.0?}: {summary}", started.elapsed());
     summary
 }
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::node::Node;
+use quoris_tests::prerequisite::skip;
 use quoris_tests::subprocess::run;
 use quoris_tests::wait;
 
@@ -201,8 +202,7 @@ const SMALL_DISK: &str = r#"mount -t tmpfs -o size=24m none "$0" && exec "$@""#;
 #[test]
 fn full_disk_stops_acknowledging_writes() {
     if run("unshare", &["-m", "true"], "").code != Some(0) {
-        eprintln!("not tested: this user may not mount a small file system");
-        return;
+        return skip("this user may not mount a small file system");
     }
     let mut node = Node::prepare(&[], &[]);
     let data = node.data_dir();

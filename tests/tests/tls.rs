@@ -1,11 +1,6 @@
 //! A TLS-only cluster, bootstrapped by `cluster-cli` and used by popular clients that must follow
 //! redirects.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "these tests observe real processes, so time is not simulated"
-)]
-
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command};

@@ -1,19 +1,16 @@
 //! Log archiving across leader changes and archive failures.
 
-#[path = "common/cluster.rs"]
-mod cluster;
-mod common;
-
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::Cluster;
-use common::{Setup, TIMEOUT, run};
 use quoris_consensus::ArchiveOptions;
 use quoris_storage::{Archive, LogItem, LogTail, RealDisk, RecordKind};
 use tempfile::TempDir;
+
+use crate::common::cluster::Cluster;
+use crate::common::{Setup, TIMEOUT, run};
 
 /// Nodes on real disks that share one archive under `dir`.
 fn setup(dir: &TempDir, backlog_bytes: u64) -> Setup {

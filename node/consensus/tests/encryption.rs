@@ -1,20 +1,17 @@
 //! Cluster bus TLS: eavesdropping, unauthenticated peers and rolling changes of the mode.
 
-#[path = "common/cluster.rs"]
-mod cluster;
-mod common;
-
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
-use cluster::Cluster;
-use common::{CLUSTER, NodeConfig, RecordingMachine, Setup, run};
 use quoris_consensus::{Encryption, Secret, Tcp, Transport};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
+
+use crate::common::cluster::Cluster;
+use crate::common::{CLUSTER, NodeConfig, RecordingMachine, Setup, run};
 
 const PAYLOAD: &str = "this payload must not be readable on the wire";
 

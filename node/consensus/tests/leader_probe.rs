@@ -1,20 +1,19 @@
 //! Measures failover time after a leader crash. Time is simulated and advances only while all tasks
 //! are idle.
 
-mod common;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use common::{Node, NodeConfig, RecordingMachine, Setup, TestAddressBook};
 use quoris_consensus::{RaftId, Timing, Transport};
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::LocalSet;
 use tokio::time::Instant;
+
+use crate::common::{Node, NodeConfig, RecordingMachine, Setup, TestAddressBook};
 
 /// An in-memory network with one port per node. A closed port refuses connections.
 #[derive(Clone, Default)]

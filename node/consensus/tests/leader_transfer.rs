@@ -1,16 +1,13 @@
 //! Leadership transfer under write load.
 
-#[path = "common/cluster.rs"]
-mod cluster;
-mod common;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use cluster::Cluster;
-use common::{Setup, run};
 use quoris_consensus::GroupError;
+
+use crate::common::cluster::Cluster;
+use crate::common::{Setup, run};
 
 #[test]
 fn transfer_waits_for_in_flight_writes() {

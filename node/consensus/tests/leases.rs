@@ -1,22 +1,19 @@
 //! Leader leases: each test covers one way in which a local read could be stale.
 
-#[path = "common/cluster.rs"]
-mod cluster;
-mod common;
-
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use cluster::Cluster;
-use common::{CLUSTER, NodeConfig, RecordingMachine, SECRET, Setup, TestAddressBook, run};
 use quoris_consensus::{GroupHandle, GroupStatus, NotLeader, Outcome, RaftId, Timing};
 use quoris_proto::raft as wire;
 use quoris_proto::raft::raft_client::RaftClient;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
+
+use crate::common::cluster::Cluster;
+use crate::common::{CLUSTER, NodeConfig, RecordingMachine, SECRET, Setup, TestAddressBook, run};
 
 /// A fake candidate that sends arbitrary vote requests.
 struct Candidate {

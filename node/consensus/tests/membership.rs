@@ -1,13 +1,10 @@
 //! Membership changes and node failures under write load.
 
-#[path = "common/cluster.rs"]
-mod cluster;
-mod common;
-
-use cluster::Cluster;
-use common::{NodeConfig, Setup, TIMEOUT, run};
 use quoris_consensus::{DesiredMembership, RaftId};
 use tokio::time::Instant;
+
+use crate::common::cluster::Cluster;
+use crate::common::{NodeConfig, Setup, TIMEOUT, run};
 
 /// Reconciles the membership on the current leader, with writes between the steps, until the group
 /// has these voters.

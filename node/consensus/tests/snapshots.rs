@@ -1,20 +1,17 @@
 //! Snapshots that cannot be written, and snapshots that cannot be read.
 
-#[path = "common/cluster.rs"]
-mod cluster;
-mod common;
-
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use cluster::Cluster;
-use common::{Node, NodeConfig, RecordingMachine, Setup, TestAddressBook, run};
 use quoris_consensus::{GroupError, GroupHandle};
 use quoris_storage::disk::Fault;
 use quoris_storage::{OpenMode, read_file};
+
+use crate::common::cluster::Cluster;
+use crate::common::{Node, NodeConfig, RecordingMachine, Setup, TestAddressBook, run};
 
 /// Starts a single-node group and waits until the node leads.
 async fn start_single_node(retained_bytes: u64) -> (NodeConfig, Node) {

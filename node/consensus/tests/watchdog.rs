@@ -3,16 +3,15 @@
 
 #![expect(clippy::disallowed_methods, reason = "the tests spawn node threads and block them")]
 
-mod common;
-
 use std::collections::BTreeSet;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use common::{NodeConfig, Setup, TestAddressBook, run, until};
 use quoris_consensus::{LogPosition, Outcome, RaftId, RaftState};
 use tokio::sync::{mpsc as async_mpsc, oneshot, watch};
+
+use crate::common::{NodeConfig, Setup, TestAddressBook, run, until};
 
 /// Longer than three elections.
 const STALL_DURATION: Duration = Duration::from_millis(1500);

@@ -4,47 +4,16 @@
 //!
 //! `SEEDS` and `FROM` select the seeds.
 
-mod support;
-
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
-
 use quoris_engine::slots::SlotSet;
 use quoris_engine::snapshot::Checker;
 use quoris_engine::spec::{Flags, Group};
 use quoris_engine::{Engine, Rng, Slot, WorkBudget};
-use support::generate::{commands, request};
-use support::payload::with_footer;
-use support::reply::Reply;
-use support::session::Session;
 
-/// An allocator that tracks each thread's peak allocation.
-struct CountingAllocator;
-
-thread_local! {
-    static LIVE_BYTES: Cell<isize> = const { Cell::new(0) };
-    static PEAK_BYTES: Cell<isize> = const { Cell::new(0) };
-}
-
-#[expect(unsafe_code, reason = "allocations can only be counted inside an allocator")]
-// SAFETY: every call is passed on to the system allocator unchanged.
-unsafe impl GlobalAlloc for CountingAllocator {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        LIVE_BYTES.set(LIVE_BYTES.get() + layout.size() as isize);
-        PEAK_BYTES.set(PEAK_BYTES.get().max(LIVE_BYTES.get()));
-        // SAFETY: the caller's guarantees are the system allocator's requirements.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        LIVE_BYTES.set(LIVE_BYTES.get() - layout.size() as isize);
-        // SAFETY: as in `alloc`.
-        unsafe { System.dealloc(pointer, layout) }
-    }
-}
-
-#[global_allocator]
-static ALLOCATOR: CountingAllocator = CountingAllocator;
+use crate::support::allocator::measure;
+use crate::support::generate::{commands, request};
+use crate::support::payload::with_footer;
+use crate::support::reply::Reply;
+use crate::support::session::Session;
 
 const KEYS: [&str; 7] = ["a", "b", "c", "{t}d", "{t}e", "f", "g"];
 const INTEGERS: &str = "0 1 -1 63 64 255 4096 65535 86400 2147483647 2147483648 -2147483648 \
@@ -317,10 +286,8 @@ fn checker_rejects_corrupt_records_and_skips_oversized_ones() {
 /// Runs a request under [`LIMIT_BYTES`] and checks what it allocates.
 fn run_limited(session: &mut Session, history: &mut History, args: &[String]) -> Reply {
     session.limit = Some(LIMIT_BYTES);
-    let before = LIVE_BYTES.get();
-    PEAK_BYTES.set(before);
-    let reply = history.run(session, args);
-    let peak = (PEAK_BYTES.get() - before) as usize;
+    let (reply, allocations) = measure(|| history.run(session, args));
+    let peak = allocations.peak;
     assert!(peak < 8 * LIMIT_BYTES, "{peak} bytes were allocated");
     reply
 }

@@ -4,46 +4,17 @@
 //! Payloads of every type and encoding are corrupted in many ways and given a valid checksum, so
 //! that the decoder is reached. Accepted values are then read, modified, dumped and restored again.
 
-mod support;
-
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
-
 use quoris_engine::Rng;
-use support::payload::{FOOTER_BYTES, with_footer};
-use support::reply::{Reply, quote};
-use support::session::Session;
+
+use crate::support::allocator::measure;
+use crate::support::payload::{FOOTER_BYTES, with_footer};
+use crate::support::reply::{Reply, quote};
+use crate::support::session::Session;
 
 /// Number of corrupted variants per payload.
 const ATTEMPTS: usize = 400;
 /// The largest single allocation allowed for a corrupted payload of a few kilobytes.
 const ALLOCATION_BYTES_MAX: usize = 8 * 1024 * 1024;
-
-/// An allocator that records the largest allocation.
-struct TrackingAllocator;
-
-thread_local! {
-    /// Per thread, because tests run in parallel.
-    static LARGEST: Cell<usize> = const { Cell::new(0) };
-}
-
-#[expect(unsafe_code, reason = "allocations can only be observed inside an allocator")]
-// SAFETY: every call is forwarded unchanged to the system allocator.
-unsafe impl GlobalAlloc for TrackingAllocator {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        LARGEST.set(LARGEST.get().max(layout.size()));
-        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: `pointer` came from `System.alloc` with this layout.
-        unsafe { System.dealloc(pointer, layout) }
-    }
-}
-
-#[global_allocator]
-static ALLOCATOR: TrackingAllocator = TrackingAllocator;
 
 /// Commands that create a value at `k`, and a command that reads the whole value.
 const VALUES: &[(&[&str], &str)] = &[
@@ -137,9 +108,9 @@ fn corrupt(value: &[u8], rng: &mut Rng) -> Vec<u8> {
 /// Restores a payload, checks the allocation bound, and returns whether it was accepted.
 fn try_restore(value: Vec<u8>, session: &mut Session) -> bool {
     let payload = with_footer(value, 11);
-    LARGEST.set(0);
-    let reply = session.call(&[b"RESTORE", b"k", b"0", &payload, b"REPLACE"]);
-    let largest = LARGEST.get();
+    let (reply, allocations) =
+        measure(|| session.call(&[b"RESTORE", b"k", b"0", &payload, b"REPLACE"]));
+    let largest = allocations.largest;
     assert!(largest <= ALLOCATION_BYTES_MAX, "{largest} bytes for {}", quote(&payload));
     if let Reply::Error(text) = reply {
         let known = ["ERR Bad data format", "ERR DUMP payload version or checksum are wrong"];

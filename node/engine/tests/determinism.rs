@@ -1,12 +1,11 @@
 //! One test for each determinism rule that keeps replicas identical.
 
-mod support;
-
 use std::collections::BTreeSet;
 
 use quoris_engine::{Engine, Interests, Settings, Slot};
-use support::reply::Reply;
-use support::session::{START_MS, Session};
+
+use crate::support::reply::Reply;
+use crate::support::session::{START_MS, Session};
 
 fn run_line(session: &mut Session, line: &str) -> String {
     session.line(line, false).trim_end().to_string()

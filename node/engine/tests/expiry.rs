@@ -1,11 +1,10 @@
 //! Active expiration: the leader's search for expired keys.
 
-mod support;
-
 use std::collections::BTreeSet;
 
 use quoris_engine::{Expired, ExpiryCursor, WorkBudget};
-use support::session::Session;
+
+use crate::support::session::Session;
 
 /// Runs one search step, limited to seven keys.
 fn find_expired_step(session: &mut Session, now_ms: u64, cursor: &mut ExpiryCursor) -> Expired {

@@ -1,9 +1,7 @@
 //! Lazy freeing: values that are slow to drop are returned as garbage in the entry's effects,
 //! whichever command removed them.
 
-mod support;
-
-use support::session::Session;
+use crate::support::session::Session;
 
 /// An element count above the lazy-free threshold.
 const LARGE_COUNT: usize = 40_000;

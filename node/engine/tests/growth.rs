@@ -1,8 +1,6 @@
 //! A collection that grew incrementally behaves the same as one restored from a snapshot.
 
-mod support;
-
-use support::session::Session;
+use crate::support::session::Session;
 
 fn grow(session: &mut Session, command: &str, key: &str, numbers: std::ops::Range<usize>) {
     let elements: Vec<String> = numbers.map(|n| format!("{:x}", n * 7919)).collect();

@@ -1,11 +1,10 @@
 //! `hll-sparse-max-bytes` determines when a `HyperLogLog` becomes dense. The setting is part of the
 //! replicated state.
 
-mod support;
-
 use quoris_engine::{Engine, Seeds, Settings};
-use support::reply::Reply;
-use support::session::Session;
+
+use crate::support::reply::Reply;
+use crate::support::session::Session;
 
 fn session(sparse_bytes_max: u64) -> Session {
     let mut session = Session::new(1);

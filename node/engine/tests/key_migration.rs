@@ -1,8 +1,6 @@
 //! Deleting keys after `MIGRATE`: a key is deleted only if it is unchanged since it was sent.
 
-mod support;
-
-use support::session::Session;
+use crate::support::session::Session;
 
 fn delete_migrated(session: &mut Session, key: &str, digest: u128) -> String {
     session.line(&format!("quoris.departed {key} {digest:032x}"), false)

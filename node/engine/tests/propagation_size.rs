@@ -1,11 +1,10 @@
 //! The replication stream for a change to a large collection is proportional to the change, not to
 //! the collection, so that propagation cannot stall the node.
 
-mod support;
-
 use quoris_engine::{Engine, Rng, Run};
-use support::generate::{commands, request};
-use support::session::Session;
+
+use crate::support::generate::{commands, request};
+use crate::support::session::Session;
 
 /// Number of elements per collection.
 const ELEMENTS: usize = 600;

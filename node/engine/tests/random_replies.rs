@@ -1,10 +1,9 @@
 //! Commands that can return an element repeatedly must not let a small request exhaust memory.
 
-mod support;
-
 use quoris_engine::{Engine, Seeds, Settings};
-use support::reply::Reply;
-use support::session::Session;
+
+use crate::support::reply::Reply;
+use crate::support::session::Session;
 
 /// Returns a session whose maximum string length, and thus the limit on repetitive replies, is 1000
 /// bytes.

@@ -1,11 +1,10 @@
 //! Generates the data command reference page from the command specs and compares it with the
 //! checked-in copy.
 
-#[path = "support/page.rs"]
-mod page;
-
 use quoris_engine::commands::FAMILIES;
 use quoris_engine::spec::Group;
+
+use crate::support::page;
 
 const INTRODUCTION: &str = "\
 # Data commands
@@ -41,7 +40,7 @@ const GROUPS: [(Group, &str); 13] = [
     (Group::Cluster, "Cluster"),
 ];
 
-/// To update the page, run `UPDATE_GOLDENFILES=1 cargo test -p quoris-engine --test reference`.
+/// To update the page, run `UPDATE_GOLDENFILES=1 cargo test -p quoris-engine reference::`.
 #[test]
 fn reference_page_is_up_to_date() {
     let all = page::named_commands(FAMILIES.iter().copied().flatten());

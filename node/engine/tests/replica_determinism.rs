@@ -5,15 +5,14 @@
 //! different hash seed, one has oversized hash tables, and one applies entry payloads as a follower
 //! does. Replies, digests, later random choices and the replication stream must all agree.
 
-mod support;
-
 use proptest::prelude::*;
 use quoris_engine::keyspace::DefragCursor;
 use quoris_engine::{Engine, Interests, Rng, Run, Stamp, VERSION, WorkBudget};
 use quoris_resp::encode_command;
-use support::generate::{commands, request};
-use support::reply::Reply;
-use support::session::Session;
+
+use crate::support::generate::{commands, request};
+use crate::support::reply::Reply;
+use crate::support::session::Session;
 
 /// One request, and the time that passes before it.
 #[derive(Clone, Copy, Debug)]

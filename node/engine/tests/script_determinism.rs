@@ -4,15 +4,14 @@
 //! from its snapshot with a new interpreter at random points, one has a different hash seed, and
 //! one has an interpreter that has already run other scripts.
 
-mod support;
-
 use std::fmt::Write as _;
 
 use proptest::prelude::*;
 use quoris_engine::Rng;
 use quoris_script::LuaHost;
-use support::reply::Reply;
-use support::session::Session;
+
+use crate::support::reply::Reply;
+use crate::support::session::Session;
 
 /// A small step budget, so that infinite loops end quickly.
 const STEP_BUDGET: u32 = 50_000;

@@ -1,10 +1,9 @@
 //! Every script terminates: it fails with a descriptive error at the same point on every replica,
 //! and the engine remains usable.
 
-mod support;
-
 use quoris_script::LuaHost;
-use support::session::Session;
+
+use crate::support::session::Session;
 
 /// A small step budget, so that the tests exhaust it quickly.
 const STEP_BUDGET: u32 = 1_000_000;

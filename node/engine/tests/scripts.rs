@@ -30,19 +30,18 @@
 //! its snapshot before every command; and with a different hash seed. All runs must agree on the
 //! replies and on the digest after every command.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test -p quoris-engine --test
-//! scripts` rewrites the expected replies; review the diff. `SCRIPT=strings/set` runs the scripts whose path contains that text. `ORACLE=127.0.0.1:6390`
-//! compares with a real Redis instead, skipping scripts that set the clock, show effects or are
-//! marked `@ours`.
-
-mod support;
+//! `UPDATE_GOLDENFILES=1 cargo test -p quoris-engine scripts::` rewrites the expected replies;
+//! review the diff. `SCRIPT=strings/set` runs the scripts whose path contains that text. The scripts
+//! are also compared with Redis 8.8, except those that set the clock, show effects or are marked
+//! `@ours`.
 
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
 use goldenscript::{Command, Context, Runner};
-use support::session::Session;
+
+use crate::support::session::Session;
 
 /// The variant of a script run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,9 +139,6 @@ fn check(path: &Path) {
 
 #[test]
 fn scripts_match_expected_replies_in_all_modes() {
-    if std::env::var("ORACLE").is_ok() {
-        return;
-    }
     let mut failed = Vec::new();
     for path in scripts() {
         if std::panic::catch_unwind(|| check(&path)).is_err() {
@@ -154,21 +150,10 @@ fn scripts_match_expected_replies_in_all_modes() {
 
 /// Runs the same scripts against a real Redis.
 mod oracle {
-    use std::net::TcpStream;
-
-    use quoris_client::{BlockingConnection, NO_LIMIT};
-
     use super::{Command, Context, Error, Runner, scripts};
-    use crate::support::reply::Reply;
+    use crate::support::server::{Product, Server};
 
-    struct Oracle(BlockingConnection<TcpStream>);
-
-    impl Oracle {
-        fn line(&mut self, line: &str) -> Reply {
-            self.0.send_raw(format!("{line}\r\n").as_bytes()).expect("the oracle listens");
-            Reply::decode(self.0.receive_raw().unwrap_or_else(|error| panic!("{line}: {error}"))).0
-        }
-    }
+    struct Oracle(Server);
 
     impl Runner for Oracle {
         type Command = Command;
@@ -184,7 +169,7 @@ mod oracle {
             if line.starts_with('@') {
                 return Ok(String::new());
             }
-            let reply = self.line(&line);
+            let reply = self.0.inline(&line);
             let reply = if context.tags.contains("sorted") { reply.sorted() } else { reply };
             Ok(if is_directive { String::new() } else { reply.render() })
         }
@@ -205,16 +190,13 @@ mod oracle {
 
     #[test]
     fn replies_match_real_redis() {
-        let Ok(address) = std::env::var("ORACLE") else { return };
         let mut differing = 0;
         for path in scripts() {
             let input = std::fs::read_to_string(&path).expect("a readable script");
             if ["@now", "@effects", "@ours"].iter().any(|directive| input.contains(directive)) {
                 continue;
             }
-            let stream = TcpStream::connect(&address).expect("the oracle listens");
-            let mut oracle = Oracle(BlockingConnection::new(stream, NO_LIMIT));
-            oracle.line("FLUSHALL");
+            let oracle = Oracle(Server::start(Product::Redis8, &[], None));
             let expected = goldenscript::generate(&mut Unseeded(oracle), &input)
                 .expect("failed to run the script");
             let mut actual = Unseeded(super::Script::new(super::RunMode::Plain));

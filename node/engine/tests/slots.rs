@@ -1,14 +1,13 @@
 //! Slot migration between two engines, concurrent with random commands.
 
-mod support;
-
 use proptest::prelude::*;
 use quoris_engine::slots::SlotSet;
 use quoris_engine::snapshot::{Loader, RdbToCommands};
 use quoris_engine::{Engine, Rng, Slot, SlotState, WorkBudget};
-use support::generate::{commands, request};
-use support::reply::Reply;
-use support::session::Session;
+
+use crate::support::generate::{commands, request};
+use crate::support::reply::Reply;
+use crate::support::session::Session;
 
 const JOB: [u8; 20] = [7; 20];
 /// The keys that random requests use.

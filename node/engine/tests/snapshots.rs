@@ -1,12 +1,11 @@
 //! Incremental snapshots and digests capture a point in time, regardless of concurrent writes.
 
-mod support;
-
 use proptest::prelude::*;
 use quoris_engine::snapshot::{Loader, RdbToCommands};
 use quoris_engine::{Engine, Interests, RdbError, Rng, Slot};
-use support::generate::{commands, request};
-use support::session::Session;
+
+use crate::support::generate::{commands, request};
+use crate::support::session::Session;
 
 /// The keys that random requests use.
 const KEYS: [&str; 7] = ["a", "b", "c", "{t}d", "{t}e", "f", "g"];

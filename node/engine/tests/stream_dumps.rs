@@ -1,32 +1,16 @@
 //! Transfers streams between the engine and a real Redis with `DUMP` and `RESTORE`.
 //!
-//! Runs only if `ORACLE` is set, for example to `127.0.0.1:6390`. Redis 7.0 has no consumer active
+//! Redis 7.0 has no consumer active
 //! time and cannot load the 7.2 format, so payloads sent to it are first converted to the older
 //! format.
 
-mod support;
-
-use std::net::TcpStream;
-
-use quoris_client::{BlockingConnection, NO_LIMIT};
 use quoris_engine::Rng;
-use support::reply::Reply;
-use support::session::Session;
+
+use crate::support::reply::Reply;
+use crate::support::server::{Product, Server};
+use crate::support::session::Session;
 
 const CONSUMERS: [&str; 2] = ["alice", "bobby"];
-
-struct Oracle(BlockingConnection<TcpStream>);
-
-impl Oracle {
-    fn call(&mut self, args: &[&[u8]]) -> Reply {
-        self.0.send(args).expect("the oracle listens");
-        Reply::decode(self.0.receive_raw().expect("the oracle answers")).0
-    }
-
-    fn line(&mut self, line: &str) -> Reply {
-        self.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
-    }
-}
 
 fn run_line(session: &mut Session, line: &str) -> Reply {
     session.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
@@ -59,9 +43,9 @@ fn random_stream_commands(rng: &mut Rng) -> Vec<String> {
 const QUERIES: [&str; 4] =
     ["XRANGE s - +", "XREVRANGE s + - COUNT 7", "XINFO STREAM s", "XPENDING s g"];
 
-fn compare(session: &mut Session, oracle: &mut Oracle, seed: u64) {
+fn compare(session: &mut Session, oracle: &mut Server, seed: u64) {
     for query in QUERIES {
-        let (mut actual, mut expected) = (run_line(session, query), oracle.line(query));
+        let (mut actual, mut expected) = (run_line(session, query), oracle.inline(query));
         if let (Reply::Array(actual), Reply::Array(expected)) = (&mut actual, &mut expected) {
             // The radix tree node count is specific to Redis's implementation.
             let is_node_count = |reply: &Reply| *reply == Reply::Bulk(b"radix-tree-nodes".to_vec());
@@ -101,29 +85,27 @@ fn bulk(reply: Reply) -> Vec<u8> {
 
 #[test]
 fn streams_round_trip_through_redis() {
-    let Ok(address) = std::env::var("ORACLE") else { return };
-    let stream = TcpStream::connect(address).expect("the oracle listens");
-    let mut oracle = Oracle(BlockingConnection::new(stream, NO_LIMIT));
+    let mut oracle = Server::start(Product::Redis7, &[], None);
     for seed in 0..60 {
         let mut rng = Rng::new(seed);
         let mut session = Session::new(1);
-        oracle.line("FLUSHALL");
+        oracle.inline("FLUSHALL");
         for line in random_stream_commands(&mut rng) {
-            let (actual, expected) = (run_line(&mut session, &line), oracle.line(&line));
+            let (actual, expected) = (run_line(&mut session, &line), oracle.inline(&line));
             assert_eq!(actual, expected, "seed {seed}: {line}");
         }
         compare(&mut session, &mut oracle, seed);
-        let payload = bulk(oracle.line("DUMP s"));
+        let payload = bulk(oracle.inline("DUMP s"));
         session.call(&[b"RESTORE", b"s", b"0", &payload, b"REPLACE"]);
         compare(&mut session, &mut oracle, seed);
         let payload = to_redis_7_0_format(&bulk(run_line(&mut session, "DUMP s")));
-        let reply = oracle.call(&[b"RESTORE", b"s", b"0", &payload, b"REPLACE"]);
+        let reply = oracle.call(&[&b"RESTORE"[..], b"s", b"0", &payload, b"REPLACE"]);
         assert_eq!(reply, Reply::Simple("OK".into()), "seed {seed}");
         compare(&mut session, &mut oracle, seed);
         // Node boundaries are preserved, so approximate trimming still agrees.
         for max_len in [180, 90, 20, 0] {
             let line = format!("XTRIM s MAXLEN ~ {max_len}");
-            assert_eq!(run_line(&mut session, &line), oracle.line(&line), "seed {seed}: {line}");
+            assert_eq!(run_line(&mut session, &line), oracle.inline(&line), "seed {seed}: {line}");
         }
         compare(&mut session, &mut oracle, seed);
     }

@@ -37,7 +37,7 @@ fn commands() -> Vec<page::NamedCommand> {
     page::named_commands(FAMILIES.iter().copied().flatten().map(|node| &node.command))
 }
 
-/// `UPDATE_GOLDENFILES=1 cargo test -p quoris-gateway --test reference` brings the page up to date.
+/// `UPDATE_GOLDENFILES=1 cargo test -p quoris-gateway reference::` brings the page up to date.
 #[test]
 fn the_page_is_up_to_date() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/server-commands.md");

@@ -1,11 +1,9 @@
 //! Administrative commands: `CLIENT`, `CONFIG`, `INFO`, `SLOWLOG`, `MONITOR`, `DEBUG` and
 //! `COMMAND`.
 
-mod support;
-
 use std::collections::BTreeSet;
 
-use support::{Client, with_node};
+use crate::support::{Client, with_node};
 
 /// Sends `INFO` and returns the lines of the reply.
 async fn info(client: &mut Client, sections: &str) -> Vec<String> {

@@ -1,12 +1,11 @@
 //! Request framing, pipelining and batching of writes into log entries.
 
-mod support;
-
 use std::fmt::Write as _;
 use std::rc::Rc;
 
 use quoris_env::Exit;
-use support::{Client, run, start, test_env, with_node};
+
+use crate::support::{Client, run, start, test_env, with_node};
 
 #[test]
 fn pipelined_writes_share_one_log_entry() {

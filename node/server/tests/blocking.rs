@@ -1,13 +1,14 @@
 //! Blocking list and sorted set commands.
 
-mod support;
-
 use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_env::Exit;
 use quoris_gateway::ParkReason;
-use support::{Client, SplitRoutes, run, start, test_env, until_blocked, until_parked, with_node};
+
+use crate::support::{
+    Client, SplitRoutes, run, start, test_env, until_blocked, until_parked, with_node,
+};
 
 #[test]
 fn blocking_pop_returns_available_data_immediately() {

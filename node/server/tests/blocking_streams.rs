@@ -1,12 +1,11 @@
 //! Blocking stream reads: `XREAD` and `XREADGROUP` with `BLOCK`.
 
-mod support;
-
 use std::rc::Rc;
 
 use quoris_env::Exit;
 use quoris_gateway::Gateway;
-use support::{Client, SplitRoutes, run, start, test_env, until_blocked, with_node};
+
+use crate::support::{Client, SplitRoutes, run, start, test_env, until_blocked, with_node};
 
 /// Encodes the `XREAD` reply for one stream whose entries each have the single field `f`.
 fn entries(key: &str, entries: &[(&str, &str)]) -> String {

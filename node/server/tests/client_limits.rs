@@ -1,10 +1,8 @@
 //! Connection storms, slow clients and client memory limits.
 
-mod support;
-
 use std::rc::Rc;
 
-use support::{Client, with_node};
+use crate::support::{Client, with_node};
 
 /// Returns an incomplete `SET` request with `bytes` bytes of its value.
 fn incomplete_request(bytes: usize) -> Vec<u8> {

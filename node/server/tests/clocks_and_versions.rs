@@ -1,7 +1,5 @@
 //! Wall clock jumps, and log entries written by other releases.
 
-mod support;
-
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Request dispatch: reply order, validation order and connection handling, as in Redis 7.
 
-mod support;
+use quoris_tests::prerequisite::skip;
 
-use support::{Client, with_node};
+use crate::support::{Client, with_node};
 
 #[test]
 fn commands_take_effect_in_order() {
@@ -91,10 +91,10 @@ fn protected_mode_rejects_remote_clients() {
         // A non-loopback source address counts as remote. Connecting a UDP socket finds one without
         // sending anything.
         let socket = std::net::UdpSocket::bind(("0.0.0.0", 0)).expect("a free port");
-        let Ok(()) = socket.connect(("192.0.2.1", 9)) else { return };
+        let has_route = socket.connect(("192.0.2.1", 9)).is_ok();
         let address = socket.local_addr().expect("a bound socket").ip();
-        if address.is_loopback() {
-            return;
+        if !has_route || address.is_loopback() {
+            return skip("this machine has no address other than loopback");
         }
         let port = gateway.ports.get().main();
         let connect = async || {

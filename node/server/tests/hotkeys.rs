@@ -1,8 +1,6 @@
 //! `HOTKEYS`: tracking results, and error replies as in redis-server 8.8.
 
-mod support;
-
-use support::{Client, with_node};
+use crate::support::{Client, with_node};
 
 #[test]
 fn reports_keys_by_network_bytes() {

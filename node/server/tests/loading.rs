@@ -1,7 +1,5 @@
 //! Client behavior while a node loads its snapshot (`-LOADING`).
 
-mod support;
-
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex};
@@ -9,7 +7,8 @@ use std::sync::{Arc, Condvar, Mutex};
 use quoris_consensus::Offload;
 use quoris_env::Exit;
 use quoris_storage::{Disk, DiskFile, DiskLock, OpenMode};
-use support::{Client, free_port, run, start, test_env};
+
+use crate::support::{Client, free_port, run, start, test_env};
 
 const LOADING: &str = "-LOADING Redis is loading the dataset in memory\r\n";
 

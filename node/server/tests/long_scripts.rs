@@ -1,12 +1,11 @@
 //! Long-running read-only scripts: `-BUSY` replies, `SCRIPT KILL`, and isolation from concurrent
 //! writes.
 
-mod support;
-
 use std::rc::Rc;
 
 use quoris_gateway::Gateway;
-use support::{Client, with_node};
+
+use crate::support::{Client, with_node};
 
 const BUSY: &str =
     "-BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.\r\n";

@@ -1,13 +1,12 @@
 //! Behavior at `maxmemory`. Fake [`Process`] implementations make the memory usage deterministic.
 
-mod support;
-
 use std::cell::Cell;
 use std::rc::{Rc, Weak};
 
 use quoris_gateway::Gateway;
 use quoris_gateway::process::{MemoryUse, Process};
-use support::{Client, with_node};
+
+use crate::support::{Client, with_node};
 
 const OOM_REPLY: &str = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
 

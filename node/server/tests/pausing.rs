@@ -1,11 +1,10 @@
 //! `CLIENT PAUSE`: which commands it suspends, as observed on redis-server 7.0.15 and 8.2.3.
 
-mod support;
-
 use std::rc::Rc;
 
 use quoris_gateway::{Gateway, ParkReason, Session};
-use support::{Client, with_node};
+
+use crate::support::{Client, with_node};
 
 const OK: &str = "+OK\r\n";
 

@@ -1,11 +1,10 @@
 //! `SAVE`, `BGSAVE`, `BGREWRITEAOF` and their `INFO persistence` fields.
 
-mod support;
-
 use quoris_env::Exit;
 use quoris_storage::MemoryDisk;
 use quoris_storage::disk::Fault;
-use support::{Client, run, start, test_env_on, with_node};
+
+use crate::support::{Client, run, start, test_env_on, with_node};
 
 /// Returns a numeric field of `INFO persistence`.
 async fn field(client: &mut Client, name: &str) -> i64 {

@@ -1,10 +1,8 @@
 //! Pub/sub on a single node.
 
-mod support;
-
 use std::rc::Rc;
 
-use support::{Client, SplitRoutes, with_node};
+use crate::support::{Client, SplitRoutes, with_node};
 
 /// Encodes a RESP2 array. Elements that start with `:` are integers.
 fn array(args: &[&str]) -> String {

@@ -1,9 +1,7 @@
 //! Commands that are rejected or have trivial replies on a fresh node: `REPLICAOF`, `FAILOVER`,
 //! `MODULE` and `ACL`.
 
-mod support;
-
-use support::{Client, with_node};
+use crate::support::{Client, with_node};
 
 /// Sends each request and asserts its reply.
 async fn check(client: &mut Client, table: &[(&str, &str)]) {

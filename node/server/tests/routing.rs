@@ -1,13 +1,12 @@
 //! Slot routing: `MOVED` and `CROSSSLOT` errors, and requests that wait for a leader.
 
-mod support;
-
 use std::rc::Rc;
 
 use quoris_cluster::Route;
 use quoris_engine::Slot;
 use quoris_gateway::Routes;
-use support::{Client, with_node};
+
+use crate::support::{Client, with_node};
 
 /// Test routing: slots below `slot` are local, and the rest redirect to 10.0.0.9:7009.
 struct SplitRoutes {

@@ -1,8 +1,6 @@
 //! `CLUSTER SLOT-STATS`: per-slot accounting, and error replies as in redis-server 8.2.
 
-mod support;
-
-use support::{Client, with_node};
+use crate::support::{Client, with_node};
 
 async fn integer(client: &mut Client) -> i64 {
     client.read_line().await.trim_matches([':', '\r', '\n']).parse().expect("an integer")

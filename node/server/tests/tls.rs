@@ -3,7 +3,6 @@
 #[path = "../../../tests/src/certificates.rs"]
 #[allow(dead_code, reason = "other tests use the rest")]
 mod certificates;
-mod support;
 
 use std::io;
 use std::path::Path;
@@ -16,7 +15,6 @@ use quoris_env::Exit;
 use quoris_gateway::Gateway;
 use quoris_server::Node;
 use quoris_storage::{Disk, MemoryDisk, OpenMode};
-use support::{Client, free_port, run, start, test_env_on};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -24,6 +22,8 @@ use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+
+use crate::support::{Client, free_port, run, start, test_env_on};
 
 /// The TLS flags of every node in these tests.
 const FILES: [&str; 8] = [

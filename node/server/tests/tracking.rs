@@ -1,9 +1,8 @@
 //! Client-side caching (`CLIENT TRACKING`): invalidation messages on a single node.
 
-mod support;
-
 use quoris_gateway::Gateway;
-use support::{Client, with_node};
+
+use crate::support::{Client, with_node};
 
 const OK: &str = "+OK\r\n";
 

@@ -1,11 +1,10 @@
 //! Transactions: `MULTI`, `EXEC` and `DISCARD` replies as in Redis 7, and their atomicity.
 
-mod support;
-
 use std::rc::Rc;
 
 use quoris_env::Exit;
-use support::{Client, SplitRoutes, run, start, test_env, with_node};
+
+use crate::support::{Client, SplitRoutes, run, start, test_env, with_node};
 
 #[test]
 fn queued_commands_commit_as_one_entry() {

@@ -1,12 +1,11 @@
 //! ACL enforcement for commands, transactions, scripts and blocked clients, and ACL persistence.
 
-mod support;
-
 use std::rc::Rc;
 
 use quoris_env::Exit;
 use quoris_gateway::Gateway;
-use support::{Client, run, start, test_env, until_blocked, with_node};
+
+use crate::support::{Client, run, start, test_env, until_blocked, with_node};
 
 const NO_KEY: &str = "-NOPERM No permissions to access a key\r\n";
 const NO_CHANNEL: &str = "-NOPERM No permissions to access a channel\r\n";

@@ -1,11 +1,10 @@
 //! `WATCH`: which changes abort `EXEC`.
 
-mod support;
-
 use std::rc::Rc;
 
 use quoris_gateway::Gateway;
-use support::{Client, with_node};
+
+use crate::support::{Client, with_node};
 
 /// Runs `before`, watches keys `a` and `b`, runs `concurrent` on another connection, and asserts
 /// whether `EXEC` aborts.

@@ -10,8 +10,8 @@ use anyhow::{Context, Result};
 use quoris_tests::client::{query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
-use quoris_tests::oracle::Redis;
 use quoris_tests::ports::free_port;
+use quoris_tests::prerequisite::Product;
 use quoris_tests::wait;
 use tempfile::TempDir;
 
@@ -111,7 +111,7 @@ pub fn redis_replicated(durability: Durability) -> Result<Server> {
 
 /// The newest redis-server that is installed.
 pub fn redis_program() -> OsString {
-    Redis::newest_program().map_or_else(|| "redis-server".into(), OsString::from)
+    Product::Redis8.program().into()
 }
 
 fn redis_process(

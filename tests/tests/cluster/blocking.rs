@@ -8,7 +8,7 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
-use super::CLUSTER;
+use super::start_cluster;
 
 const ROUNDS: usize = 3;
 
@@ -51,61 +51,57 @@ fn leader(cluster: &Cluster, key: &str) -> SocketAddr {
 
 #[test]
 fn blocked_clients_are_released_on_leadership_transfer() {
-    CLUSTER.with_cluster(|cluster| {
-        let key = "waiting:moves";
-        let address = leader(cluster, key);
-        query(address, &format!("XGROUP CREATE {key} g $ MKSTREAM"))
-            .expect("XGROUP CREATE replies");
-        let lines = [
-            format!("XREAD BLOCK 0 STREAMS {key} $"),
-            format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >"),
-            format!("BLPOP {{{key}}}:list 0"),
-        ];
-        let blocked_conns: Vec<RespConnection> =
-            lines.iter().map(|line| block(address, &[], line)).collect();
-        let new = cluster.followers_of(&format!("none:{{{key}}}"))[0];
-        cli(&["failover", "--yes", &cluster.nodes[new].address().to_string()]).success();
-        for mut conn in blocked_conns {
-            let error = text(&conn.reply().expect("a reply"));
-            assert!(error.starts_with("UNBLOCKED ") || error.starts_with("MOVED "), "{error}");
-        }
-        let address = leader(cluster, key);
-        let mut consumer = block(address, &[], &lines[1]);
-        query(address, &format!("XADD {key} 1-1 f v")).expect("XADD replies");
-        assert_eq!(ids(&consumer.reply().expect("a reply")), ["1-1"]);
-    });
+    let cluster = &mut start_cluster();
+    let key = "waiting:moves";
+    let address = leader(cluster, key);
+    query(address, &format!("XGROUP CREATE {key} g $ MKSTREAM")).expect("XGROUP CREATE replies");
+    let lines = [
+        format!("XREAD BLOCK 0 STREAMS {key} $"),
+        format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >"),
+        format!("BLPOP {{{key}}}:list 0"),
+    ];
+    let blocked_conns: Vec<RespConnection> =
+        lines.iter().map(|line| block(address, &[], line)).collect();
+    let new = cluster.followers_of(&format!("none:{{{key}}}"))[0];
+    cli(&["failover", "--yes", &cluster.nodes[new].address().to_string()]).success();
+    for mut conn in blocked_conns {
+        let error = text(&conn.reply().expect("a reply"));
+        assert!(error.starts_with("UNBLOCKED ") || error.starts_with("MOVED "), "{error}");
+    }
+    let address = leader(cluster, key);
+    let mut consumer = block(address, &[], &lines[1]);
+    query(address, &format!("XADD {key} 1-1 f v")).expect("XADD replies");
+    assert_eq!(ids(&consumer.reply().expect("a reply")), ["1-1"]);
 }
 
 #[test]
 fn stream_entry_is_delivered_once_across_leader_crashes() {
-    CLUSTER.with_cluster(|cluster| {
-        let key = "waiting:dies";
+    let cluster = &mut start_cluster();
+    let key = "waiting:dies";
+    let address = leader(cluster, key);
+    query(address, &format!("XGROUP CREATE {key} g $ MKSTREAM")).expect("XGROUP CREATE replies");
+    let line = format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >");
+    for round in 1..=ROUNDS {
+        let key_of_shard = format!("none:{{{key}}}");
+        let old_leader = cluster.leader_of(&key_of_shard);
+        let mut orphaned = block(cluster.nodes[old_leader].address(), &[], &line);
+        // A reader on a follower stays blocked, even if that follower becomes leader.
+        let follower = cluster.nodes[cluster.followers_of(&key_of_shard)[0]].address();
+        let read = format!("XREAD BLOCK 0 STREAMS {key} $");
+        let mut reader = block(follower, &["READONLY"], &read);
+        cluster.nodes[old_leader].kill();
+        orphaned.reply().expect_err("the node was killed");
+        cluster.wait_until_healthy();
         let address = leader(cluster, key);
-        query(address, &format!("XGROUP CREATE {key} g $ MKSTREAM"))
-            .expect("XGROUP CREATE replies");
-        let line = format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >");
-        for round in 1..=ROUNDS {
-            let key_of_shard = format!("none:{{{key}}}");
-            let old_leader = cluster.leader_of(&key_of_shard);
-            let mut orphaned = block(cluster.nodes[old_leader].address(), &[], &line);
-            // A reader on a follower stays blocked, even if that follower becomes leader.
-            let follower = cluster.nodes[cluster.followers_of(&key_of_shard)[0]].address();
-            let read = format!("XREAD BLOCK 0 STREAMS {key} $");
-            let mut reader = block(follower, &["READONLY"], &read);
-            cluster.nodes[old_leader].kill();
-            orphaned.reply().expect_err("the node was killed");
-            cluster.wait_until_healthy();
-            let address = leader(cluster, key);
-            let mut consumer = block(address, &[], &line);
-            let id = format!("{round}-1");
-            query(address, &format!("XADD {key} {id} f v")).expect("XADD replies");
-            assert_eq!(ids(&consumer.reply().expect("a reply")), [&*id]);
-            assert_eq!(ids(&reader.reply().expect("a reply")), [&*id]);
-            let pending = query(address, &format!("XPENDING {key} g")).expect("XPENDING replies");
-            let count = pending.as_slice().and_then(|parts| parts[0].as_integer());
-            assert_eq!(count, Some(round as i64), "{pending:?}");
-            cluster.nodes[old_leader].restart();
-            cluster.wait_until_healthy();
-        }
-    });
+        let mut consumer = block(address, &[], &line);
+        let id = format!("{round}-1");
+        query(address, &format!("XADD {key} {id} f v")).expect("XADD replies");
+        assert_eq!(ids(&consumer.reply().expect("a reply")), [&*id]);
+        assert_eq!(ids(&reader.reply().expect("a reply")), [&*id]);
+        let pending = query(address, &format!("XPENDING {key} g")).expect("XPENDING replies");
+        let count = pending.as_slice().and_then(|parts| parts[0].as_integer());
+        assert_eq!(count, Some(round as i64), "{pending:?}");
+        cluster.nodes[old_leader].restart();
+        cluster.wait_until_healthy();
+    }
 }

@@ -7,8 +7,8 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::wait;
 use redis::{Commands as _, RedisResult};
 
-use super::CLUSTER;
-use super::snapshot::SHORT_LOG;
+use super::snapshot::short_log_cluster;
+use super::start_cluster;
 use super::writer::{Writer, connect};
 
 /// The number of crash rounds between two verifications.
@@ -28,52 +28,49 @@ fn wait_for_catch_up(cluster: &Cluster, node: usize, key: &str) {
 
 #[test]
 fn writes_survive_leader_crashes() {
-    CLUSTER.with_cluster(|cluster| {
-        let writer = Writer::start(cluster, "leaders die");
-        for key in ["first", "second"] {
-            let dead = cluster.leader_of(key);
-            cluster.nodes[dead].kill();
-            writer.wait_for_rounds(2);
-            let successor = cluster.leader_of(key);
-            assert_ne!(successor, dead);
-            let reply =
-                query(cluster.nodes[successor].address(), &format!("SET {key} while:it:was:away"));
-            assert_eq!(text(&reply.expect("a reply")), "OK");
-            cluster.nodes[dead].restart();
-            wait_for_catch_up(cluster, dead, key);
-        }
-        writer.finish().assert_present(cluster);
-    });
+    let cluster = &mut start_cluster();
+    let writer = Writer::start(cluster, "leaders die");
+    for key in ["first", "second"] {
+        let dead = cluster.leader_of(key);
+        cluster.nodes[dead].kill();
+        writer.wait_for_rounds(2);
+        let successor = cluster.leader_of(key);
+        assert_ne!(successor, dead);
+        let reply =
+            query(cluster.nodes[successor].address(), &format!("SET {key} while:it:was:away"));
+        assert_eq!(text(&reply.expect("a reply")), "OK");
+        cluster.nodes[dead].restart();
+        wait_for_catch_up(cluster, dead, key);
+    }
+    writer.finish().assert_present(cluster);
 }
 
 #[test]
 fn writes_survive_crash_of_all_nodes() {
-    CLUSTER.with_cluster(|cluster| {
-        let writer = Writer::start(cluster, "everybody dies");
-        writer.wait_for_rounds(2);
-        let written = writer.finish();
-        cluster.nodes.iter_mut().for_each(quoris_tests::node::Node::kill);
-        cluster.nodes.iter_mut().for_each(quoris_tests::node::Node::restart);
-        cluster.wait_until_healthy();
-        written.assert_present(cluster);
-        Writer::start(cluster, "everybody lives").finish().assert_present(cluster);
-    });
+    let cluster = &mut start_cluster();
+    let writer = Writer::start(cluster, "everybody dies");
+    writer.wait_for_rounds(2);
+    let written = writer.finish();
+    cluster.nodes.iter_mut().for_each(quoris_tests::node::Node::kill);
+    cluster.nodes.iter_mut().for_each(quoris_tests::node::Node::restart);
+    cluster.wait_until_healthy();
+    written.assert_present(cluster);
+    Writer::start(cluster, "everybody lives").finish().assert_present(cluster);
 }
 
 #[test]
 fn shard_without_quorum_acknowledges_nothing() {
-    CLUSTER.with_cluster(|cluster| {
-        let key = "minority";
-        let leader = cluster.leader_of(key);
-        for follower in cluster.followers_of(key) {
-            cluster.nodes[follower].kill();
-        }
-        let reply = query(cluster.nodes[leader].address(), &format!("SET {key} lost"));
-        let acknowledged = matches!(&reply, Ok(reply) if text(reply) == "OK");
-        assert!(!acknowledged, "{reply:?}");
-        let reply = query(cluster.nodes[leader].address(), &format!("GET {key}"));
-        assert!(!matches!(&reply, Ok(reply) if reply.as_error().is_none()), "{reply:?}");
-    });
+    let cluster = &mut start_cluster();
+    let key = "minority";
+    let leader = cluster.leader_of(key);
+    for follower in cluster.followers_of(key) {
+        cluster.nodes[follower].kill();
+    }
+    let reply = query(cluster.nodes[leader].address(), &format!("SET {key} lost"));
+    let acknowledged = matches!(&reply, Ok(reply) if text(reply) == "OK");
+    assert!(!acknowledged, "{reply:?}");
+    let reply = query(cluster.nodes[leader].address(), &format!("GET {key}"));
+    assert!(!matches!(&reply, Ok(reply) if reply.as_error().is_none()), "{reply:?}");
 }
 
 /// Kills one, two or all nodes at random moments while snapshots are constantly written, sent and
@@ -86,19 +83,18 @@ fn writes_survive_random_crashes() {
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("the clock is after 1970");
     let mut rng = Xorshift(now.as_nanos() as u64 | 1);
     println!("seed {}", rng.0);
-    SHORT_LOG.with_cluster(|cluster| {
-        let (started, mut acknowledged) = (Instant::now(), 0);
-        for first in (0..rounds).step_by(ROUNDS_PER_CHECK as usize) {
-            let writer = Writer::start(cluster, &format!("from round {first} on"));
-            let last = rounds.min(first + ROUNDS_PER_CHECK);
-            (first..last).for_each(|_| kill_some(cluster, &mut rng));
-            let written = writer.finish();
-            written.assert_present(cluster);
-            acknowledged += written.count();
-            assert_replicas_equal(cluster);
-            println!("{last} rounds, {acknowledged} writes, {:.0?}", started.elapsed());
-        }
-    });
+    let cluster = &mut short_log_cluster();
+    let (started, mut acknowledged) = (Instant::now(), 0);
+    for first in (0..rounds).step_by(ROUNDS_PER_CHECK as usize) {
+        let writer = Writer::start(cluster, &format!("from round {first} on"));
+        let last = rounds.min(first + ROUNDS_PER_CHECK);
+        (first..last).for_each(|_| kill_some(cluster, &mut rng));
+        let written = writer.finish();
+        written.assert_present(cluster);
+        acknowledged += written.count();
+        assert_replicas_equal(cluster);
+        println!("{last} rounds, {acknowledged} writes, {:.0?}", started.elapsed());
+    }
 }
 
 /// An xorshift random number generator.

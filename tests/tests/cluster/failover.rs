@@ -4,95 +4,90 @@ use quoris_tests::client::{query, text};
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
-use super::CLUSTER;
+use super::start_cluster;
 use super::writer::Writer;
 
 #[test]
 fn manual_failover_under_write_load() {
-    CLUSTER.with_cluster(|cluster| {
-        let writer = Writer::start(cluster, "handed over");
-        let key = "handed:over";
-        let old = cluster.leader_of(key);
-        let new = cluster.followers_of(key)[0];
-        let target = cluster.nodes[new].address().to_string();
-        let output = cli(&["failover", "--yes", &target]).success();
-        assert!(output.contains(&format!("{target} is now the leader for slots")), "{output}");
-        assert_eq!(cluster.leader_of(key), new);
-        wait::until("the old leader redirects to the new one", || {
-            let reply = query(cluster.nodes[old].address(), &format!("GET {key}")).ok()?;
-            text(&reply).ends_with(&target).then_some(())
-        });
-        writer.wait_for_rounds(1);
-        writer.finish().assert_no_errors().assert_present(cluster);
+    let cluster = &mut start_cluster();
+    let writer = Writer::start(cluster, "handed over");
+    let key = "handed:over";
+    let old = cluster.leader_of(key);
+    let new = cluster.followers_of(key)[0];
+    let target = cluster.nodes[new].address().to_string();
+    let output = cli(&["failover", "--yes", &target]).success();
+    assert!(output.contains(&format!("{target} is now the leader for slots")), "{output}");
+    assert_eq!(cluster.leader_of(key), new);
+    wait::until("the old leader redirects to the new one", || {
+        let reply = query(cluster.nodes[old].address(), &format!("GET {key}")).ok()?;
+        text(&reply).ends_with(&target).then_some(())
     });
+    writer.wait_for_rounds(1);
+    writer.finish().assert_no_errors().assert_present(cluster);
 }
 
 #[test]
 fn repeated_failovers_cause_no_client_errors() {
-    CLUSTER.with_cluster(|cluster| {
-        let writers = ["first", "second"].map(|name| Writer::start(cluster, name));
-        let key = "going:round";
-        for _ in 0..9 {
-            let successor = cluster.followers_of(key)[0];
-            let address = cluster.nodes[successor].address();
-            wait::until("the follower leads", || {
-                // The transfer can fail on a loaded machine, so it is retried.
-                query(address, "CLUSTER FAILOVER").expect("a reply");
-                (cluster.leader_of(key) == successor).then_some(())
-            });
-            writers.iter().for_each(|writer| writer.wait_for_rounds(1));
-        }
-        for writer in writers {
-            writer.finish().assert_no_errors().assert_present(cluster);
-        }
-    });
+    let cluster = &mut start_cluster();
+    let writers = ["first", "second"].map(|name| Writer::start(cluster, name));
+    let key = "going:round";
+    for _ in 0..9 {
+        let successor = cluster.followers_of(key)[0];
+        let address = cluster.nodes[successor].address();
+        wait::until("the follower leads", || {
+            // The transfer can fail on a loaded machine, so it is retried.
+            query(address, "CLUSTER FAILOVER").expect("a reply");
+            (cluster.leader_of(key) == successor).then_some(())
+        });
+        writers.iter().for_each(|writer| writer.wait_for_rounds(1));
+    }
+    for writer in writers {
+        writer.finish().assert_no_errors().assert_present(cluster);
+    }
 }
 
 #[test]
 fn drained_node_cannot_lead_until_undrained() {
-    CLUSTER.with_cluster(|cluster| {
-        let writer = Writer::start(cluster, "drained");
-        let key = "drained:key";
-        let node = cluster.leader_of(key);
-        let address = cluster.nodes[node].address();
-        let name = address.to_string();
-        cli(&["drain", "--yes", &name]).success();
-        assert_ne!(cluster.leader_of(key), node);
-        let status = cli(&["status", &name]).success();
-        assert!(status.contains("drained"), "{status}");
-        let refused = text(&query(address, "CLUSTER FAILOVER").expect("a reply"));
-        assert!(refused.starts_with("ERR This node is drained"), "{refused}");
-        cli(&["drain", "--undo", "--yes", &name]).success();
-        cli(&["failover", "--yes", &name]).success();
-        assert_eq!(cluster.leader_of(key), node);
-        writer.wait_for_rounds(1);
-        writer.finish().assert_no_errors().assert_present(cluster);
-    });
+    let cluster = &mut start_cluster();
+    let writer = Writer::start(cluster, "drained");
+    let key = "drained:key";
+    let node = cluster.leader_of(key);
+    let address = cluster.nodes[node].address();
+    let name = address.to_string();
+    cli(&["drain", "--yes", &name]).success();
+    assert_ne!(cluster.leader_of(key), node);
+    let status = cli(&["status", &name]).success();
+    assert!(status.contains("drained"), "{status}");
+    let refused = text(&query(address, "CLUSTER FAILOVER").expect("a reply"));
+    assert!(refused.starts_with("ERR This node is drained"), "{refused}");
+    cli(&["drain", "--undo", "--yes", &name]).success();
+    cli(&["failover", "--yes", &name]).success();
+    assert_eq!(cluster.leader_of(key), node);
+    writer.wait_for_rounds(1);
+    writer.finish().assert_no_errors().assert_present(cluster);
 }
 
 #[test]
 fn graceful_leader_shutdown_causes_no_client_errors() {
-    CLUSTER.with_cluster(|cluster| {
-        let writer = Writer::start(cluster, "stopped");
-        let leader = cluster.leader_of("stopped:key");
-        let status = cluster.nodes[leader].terminate().expect("send signal");
-        assert!(status.success(), "{status}");
-        writer.wait_for_rounds(1);
-        cluster.nodes[leader].restart();
-        cluster.wait_until_healthy();
-        writer.wait_for_rounds(1);
-        writer.finish().assert_no_errors().assert_present(cluster);
-    });
+    let cluster = &mut start_cluster();
+    let writer = Writer::start(cluster, "stopped");
+    let leader = cluster.leader_of("stopped:key");
+    let status = cluster.nodes[leader].terminate().expect("send signal");
+    assert!(status.success(), "{status}");
+    writer.wait_for_rounds(1);
+    cluster.nodes[leader].restart();
+    cluster.wait_until_healthy();
+    writer.wait_for_rounds(1);
+    writer.finish().assert_no_errors().assert_present(cluster);
 }
 
 #[test]
 fn failover_to_current_leader_is_rejected() {
-    CLUSTER.with_cluster(|cluster| {
-        let leader = cluster.nodes[cluster.leader_of("foo")].address();
-        let reply = query(leader, "CLUSTER FAILOVER").expect("a reply");
-        assert_eq!(text(&reply), "ERR You should send CLUSTER FAILOVER to a replica");
-        let result = cli(&["failover", "--yes", &leader.to_string()]);
-        assert_eq!(result.code, Some(4), "{result:#?}");
-        assert!(result.stderr.contains("is already the leader"), "{result:#?}");
-    });
+    let cluster = &mut start_cluster();
+    let leader = cluster.nodes[cluster.leader_of("foo")].address();
+    let reply = query(leader, "CLUSTER FAILOVER").expect("a reply");
+    assert_eq!(text(&reply), "ERR You should send CLUSTER FAILOVER to a replica");
+    let result = cli(&["failover", "--yes", &leader.to_string()]);
+    assert_eq!(result.code, Some(4), "{result:#?}");
+    assert!(result.stderr.contains("is already the leader"), "{result:#?}");
 }

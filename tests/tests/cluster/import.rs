@@ -230,9 +230,8 @@ fn imports_redis_7_under_write_load() {
 
 #[test]
 fn imports_newest_redis_under_write_load() {
-    if let Some(redis) = Redis::start_newest(&["--repl-diskless-sync-delay", "0"]) {
-        assert_live_import(&redis);
-    }
+    let redis = Redis::start_newest(&["--repl-diskless-sync-delay", "0"]);
+    assert_live_import(&redis);
 }
 
 #[test]

@@ -20,7 +20,7 @@ use quoris_tests::{migration, wait};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::backup::{format_time, now_ms};
+use crate::cluster::backup::{format_time, now_ms};
 
 /// String values by database and key.
 type Model = BTreeMap<(u16, String), String>;

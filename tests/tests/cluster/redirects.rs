@@ -5,7 +5,7 @@ use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::wait;
 
-use super::CLUSTER;
+use super::start_cluster;
 
 /// Keys with their hash slots.
 const FOO: (&str, u16) = ("foo", 12182);
@@ -31,71 +31,67 @@ fn moved(cluster: &Cluster, slot: u16, leader: usize) -> String {
 
 #[test]
 fn non_leaders_redirect_to_leader() {
-    CLUSTER.with_cluster(|cluster| {
-        for (key, slot) in [FOO, BAR, HELLO] {
-            let leader = cluster.leader_of(key);
-            assert_eq!(raw(cluster, leader, &format!("SET {key} 1")), "+OK\r\n");
-            for node in (0..9).filter(|node| *node != leader) {
-                for request in [format!("GET {key}"), format!("SET {key} 2")] {
-                    assert_eq!(raw(cluster, node, &request), moved(cluster, slot, leader));
-                }
+    let cluster = &mut start_cluster();
+    for (key, slot) in [FOO, BAR, HELLO] {
+        let leader = cluster.leader_of(key);
+        assert_eq!(raw(cluster, leader, &format!("SET {key} 1")), "+OK\r\n");
+        for node in (0..9).filter(|node| *node != leader) {
+            for request in [format!("GET {key}"), format!("SET {key} 2")] {
+                assert_eq!(raw(cluster, node, &request), moved(cluster, slot, leader));
             }
-            assert_eq!(raw(cluster, leader, &format!("GET {key}")), "$1\r\n1\r\n");
         }
-    });
+        assert_eq!(raw(cluster, leader, &format!("GET {key}")), "$1\r\n1\r\n");
+    }
 }
 
 #[test]
 fn multi_key_commands_require_one_slot() {
-    CLUSTER.with_cluster(|cluster| {
-        let crossslot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
-        for node in 0..9 {
-            assert_eq!(raw(cluster, node, "MGET foo bar"), crossslot);
-            assert_eq!(raw(cluster, node, "MSET {a}1 x {b}1 y"), crossslot);
-        }
-        let leader = cluster.leader_of("{tag}");
-        assert_eq!(raw(cluster, leader, "MSET {tag}a 1 {tag}b 2"), "+OK\r\n");
-        assert_eq!(raw(cluster, leader, "MGET {tag}b {tag}a"), "*2\r\n$1\r\n2\r\n$1\r\n1\r\n");
-        assert_eq!(raw(cluster, leader, "DEL {tag}a {tag}b"), ":2\r\n");
-    });
+    let cluster = &mut start_cluster();
+    let crossslot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
+    for node in 0..9 {
+        assert_eq!(raw(cluster, node, "MGET foo bar"), crossslot);
+        assert_eq!(raw(cluster, node, "MSET {a}1 x {b}1 y"), crossslot);
+    }
+    let leader = cluster.leader_of("{tag}");
+    assert_eq!(raw(cluster, leader, "MSET {tag}a 1 {tag}b 2"), "+OK\r\n");
+    assert_eq!(raw(cluster, leader, "MGET {tag}b {tag}a"), "*2\r\n$1\r\n2\r\n$1\r\n1\r\n");
+    assert_eq!(raw(cluster, leader, "DEL {tag}a {tag}b"), ":2\r\n");
 }
 
 #[test]
 fn follower_serves_reads_after_readonly() {
-    CLUSTER.with_cluster(|cluster| {
-        let (key, slot) = FOO;
-        let leader = cluster.leader_of(key);
-        let reply = query(cluster.nodes[leader].address(), &format!("SET {key} read")).expect("OK");
-        assert_eq!(text(&reply), "OK");
-        let followers = cluster.followers_of(key);
-        assert_eq!(followers.len(), 2);
-        for follower in followers {
-            let mut conn = connect(cluster, follower);
-            assert_eq!(text(&conn.call(&["READONLY"]).expect("a reply")), "OK");
-            wait::until("the follower has the write", || {
-                (text(&conn.call(&["GET", key]).expect("a reply")) == "read").then_some(())
-            });
-            let to_leader = moved(cluster, slot, leader);
-            let error = |reply: Reply| format!("-{}\r\n", text(&reply));
-            assert_eq!(error(conn.call(&["SET", key, "x"]).expect("a reply")), to_leader);
-            assert_eq!(text(&conn.call(&["READWRITE"]).expect("a reply")), "OK");
-            assert_eq!(error(conn.call(&["GET", key]).expect("a reply")), to_leader);
-        }
-        for non_member in (0..9).filter(|node| !cluster.members_of(key).contains(node)) {
-            let mut conn = connect(cluster, non_member);
-            conn.call(&["READONLY"]).expect("a reply");
-            let reply = conn.call(&["GET", key]).expect("a reply");
-            assert!(text(&reply).starts_with(&format!("MOVED {slot} ")), "{reply:?}");
-        }
-    });
+    let cluster = &mut start_cluster();
+    let (key, slot) = FOO;
+    let leader = cluster.leader_of(key);
+    let reply = query(cluster.nodes[leader].address(), &format!("SET {key} read")).expect("OK");
+    assert_eq!(text(&reply), "OK");
+    let followers = cluster.followers_of(key);
+    assert_eq!(followers.len(), 2);
+    for follower in followers {
+        let mut conn = connect(cluster, follower);
+        assert_eq!(text(&conn.call(&["READONLY"]).expect("a reply")), "OK");
+        wait::until("the follower has the write", || {
+            (text(&conn.call(&["GET", key]).expect("a reply")) == "read").then_some(())
+        });
+        let to_leader = moved(cluster, slot, leader);
+        let error = |reply: Reply| format!("-{}\r\n", text(&reply));
+        assert_eq!(error(conn.call(&["SET", key, "x"]).expect("a reply")), to_leader);
+        assert_eq!(text(&conn.call(&["READWRITE"]).expect("a reply")), "OK");
+        assert_eq!(error(conn.call(&["GET", key]).expect("a reply")), to_leader);
+    }
+    for non_member in (0..9).filter(|node| !cluster.members_of(key).contains(node)) {
+        let mut conn = connect(cluster, non_member);
+        conn.call(&["READONLY"]).expect("a reply");
+        let reply = conn.call(&["GET", key]).expect("a reply");
+        assert!(text(&reply).starts_with(&format!("MOVED {slot} ")), "{reply:?}");
+    }
 }
 
 #[test]
 fn follower_rejects_flush() {
-    CLUSTER.with_cluster(|cluster| {
-        let follower = cluster.followers_of("foo")[0];
-        let refused = "-READONLY You can't write against a read only replica.\r\n";
-        assert_eq!(raw(cluster, follower, "FLUSHALL"), refused);
-        assert_eq!(raw(cluster, follower, "FLUSHDB"), refused);
-    });
+    let cluster = &mut start_cluster();
+    let follower = cluster.followers_of("foo")[0];
+    let refused = "-READONLY You can't write against a read only replica.\r\n";
+    assert_eq!(raw(cluster, follower, "FLUSHALL"), refused);
+    assert_eq!(raw(cluster, follower, "FLUSHDB"), refused);
 }

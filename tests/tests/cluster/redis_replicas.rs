@@ -87,9 +87,8 @@ fn redis_7_replica_resyncs_partially_from_other_nodes() {
 
 #[test]
 fn newest_redis_replica_resyncs_partially_from_other_nodes() {
-    if let Some(redis) = Redis::start_newest(&[]) {
-        assert_partial_resync_on_every_node(&redis);
-    }
+    let redis = Redis::start_newest(&[]);
+    assert_partial_resync_on_every_node(&redis);
 }
 
 /// The replication ID changes with the leader, also for a replica that stays connected to one node.
@@ -147,7 +146,7 @@ fn redis_and_valkey_replicas_survive_failovers() {
     let mut writes = RandomWrites::new(1);
     for round in 0..failovers {
         let leader = cluster.leader_of(KEY);
-        for (index, redis) in replicas.iter().flatten().enumerate() {
+        for (index, redis) in replicas.iter().enumerate() {
             follow(redis, &cluster.nodes[(round + index) % 3]);
         }
         let mut conn = RespConnection::connect(cluster.nodes[leader].address()).expect("connect");
@@ -162,7 +161,7 @@ fn redis_and_valkey_replicas_survive_failovers() {
         writes.send(&mut conn, 100).expect("a reply");
         cluster.nodes[leader].restart();
         cluster.wait_until_healthy();
-        for (index, redis) in replicas.iter().flatten().enumerate() {
+        for (index, redis) in replicas.iter().enumerate() {
             // Switch nodes, because the replica's master may have been killed.
             follow(redis, &cluster.nodes[(round + index + 1) % 3]);
             assert_converges(redis, &cluster.nodes[cluster.leader_of(KEY)]);

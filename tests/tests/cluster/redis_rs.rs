@@ -4,7 +4,7 @@ use quoris_tests::cluster::Cluster;
 use redis::cluster::cluster_pipe;
 use redis::{Commands as _, RedisResult};
 
-use super::CLUSTER;
+use super::start_cluster;
 use super::writer::connect;
 
 fn strings(cluster: &Cluster) {
@@ -45,9 +45,8 @@ fn collections(cluster: &Cluster) {
 
 #[test]
 fn redis_rs_works_with_cluster() {
-    CLUSTER.with_cluster(|cluster| {
-        strings(cluster);
-        pipelines(cluster);
-        collections(cluster);
-    });
+    let cluster = &mut start_cluster();
+    strings(cluster);
+    pipelines(cluster);
+    collections(cluster);
 }

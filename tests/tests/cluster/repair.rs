@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::subprocess::cli;
 
-use super::snapshot::SHORT_LOG;
+use super::snapshot::short_log_cluster;
 use super::writer::Writer;
 
 /// Returns the newest file with this extension.
@@ -54,21 +54,19 @@ fn corrupt_and_repair(cluster: &mut Cluster, damage: impl Fn(&Path)) -> String {
 
 #[test]
 fn repairs_corrupt_snapshot() {
-    SHORT_LOG.with_cluster(|cluster| {
-        let output = corrupt_and_repair(cluster, |data| {
-            flip_a_bit(&newest(&data.join("snapshots"), "rdb"), |len| len / 2);
-        });
-        assert!(!output.contains("damaged"), "{output}");
+    let cluster = &mut short_log_cluster();
+    let output = corrupt_and_repair(cluster, |data| {
+        flip_a_bit(&newest(&data.join("snapshots"), "rdb"), |len| len / 2);
     });
+    assert!(!output.contains("damaged"), "{output}");
 }
 
 #[test]
 fn repairs_corrupt_log() {
-    SHORT_LOG.with_cluster(|cluster| {
-        let output = corrupt_and_repair(cluster, |data| {
-            // Corrupt the first record, so that it cannot be mistaken for a torn tail.
-            flip_a_bit(&newest(&data.join("aof"), "aof"), |_| 110);
-        });
-        assert!(output.contains("aof.damaged-"), "{output}");
+    let cluster = &mut short_log_cluster();
+    let output = corrupt_and_repair(cluster, |data| {
+        // Corrupt the first record, so that it cannot be mistaken for a torn tail.
+        flip_a_bit(&newest(&data.join("aof"), "aof"), |_| 110);
     });
+    assert!(output.contains("aof.damaged-"), "{output}");
 }

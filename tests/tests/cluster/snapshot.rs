@@ -13,7 +13,6 @@ use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
-use quoris_tests::shared::SharedCluster;
 use quoris_tests::wait;
 use redis::cluster::ClusterConnection;
 use redis::{Commands as _, RedisResult};
@@ -21,11 +20,9 @@ use redis::{Commands as _, RedisResult};
 use super::blocking::{block, call, ids};
 use super::writer::connect;
 
-pub static SHORT_LOG: SharedCluster = SharedCluster::new(short_log_cluster);
-
 /// Starts a shard that snapshots and purges its log early. `CRASH_APPENDFSYNC=no` is for long runs
 /// of the crash tests, which share it.
-fn short_log_cluster() -> Cluster {
+pub fn short_log_cluster() -> Cluster {
     let appendfsync = std::env::var("CRASH_APPENDFSYNC").unwrap_or_else(|_| "always".into());
     let limits = [
         ["--snapshot-log-bytes", "1mb"],
@@ -107,47 +104,46 @@ fn read_ids(conn: &mut RespConnection) -> Vec<String> {
 
 #[test]
 fn snapshot_install_wakes_blocked_readers_on_follower() {
-    SHORT_LOG.with_cluster(|cluster| {
-        let leader = cluster.leaders()[0];
-        let follower = &cluster.nodes[(leader + 1) % 3];
-        let (mut connection, leader) = (connect(cluster), &cluster.nodes[leader]);
-        for line in ["DEL s t r", "XADD s 1-1 f v", "XADD t 1-1 f v", "XADD r 1-1 f v"] {
-            query(leader.address(), line).expect("write succeeds");
-        }
-        let mut plain = RespConnection::connect(follower.address()).expect("connect");
-        call(&mut plain, "READONLY");
-        wait::until("the follower has the streams", || {
-            (call(&mut plain, "XLEN r") == Reply::Integer(1)).then_some(())
-        });
-        let block_on_follower = |line: &str| block(follower.address(), &["READONLY"], line);
-        let mut by_snapshot = block_on_follower("XREAD BLOCK 0 STREAMS s none $ 0");
-        let mut by_all = block_on_follower("XREAD BLOCK 0 STREAMS s t $ $");
-        let mut later = block_on_follower("XREAD BLOCK 0 STREAMS t $");
-        let mut replaced = block_on_follower("XREAD BLOCK 0 STREAMS r $");
-
-        signal(follower, "-STOP");
-        let last_seen = newest_record(follower);
-        // The first missed entries still reach the follower's socket buffer.
-        write(&mut connection, 0..100);
-        for line in ["XADD s 2-1 f v", "DEL r"] {
-            query(leader.address(), line).expect("write succeeds");
-        }
-        write_past(&mut connection, leader, last_seen);
-        signal(follower, "-CONT");
-
-        assert_eq!(read_ids(&mut by_snapshot), ["2-1"]);
-        assert_eq!(read_ids(&mut by_all), ["2-1"]);
-        let read = call(&mut plain, "XREAD COUNT 2 STREAMS s 1");
-        assert_eq!(ids(&read), ["1-1", "2-1"]);
-        let snapshots = indexes(&follower.data_dir().join("snapshots"));
-        assert!(snapshots.iter().any(|index| *index > last_seen), "{snapshots:?}, {last_seen}");
-        // Readers that the snapshot did not satisfy stay blocked until later writes.
-        for line in ["XADD t 2-1 f v", "XADD r 9-1 f v"] {
-            query(leader.address(), line).expect("write succeeds");
-        }
-        assert_eq!(read_ids(&mut later), ["2-1"]);
-        assert_eq!(read_ids(&mut replaced), ["9-1"]);
+    let cluster = &mut short_log_cluster();
+    let leader = cluster.leaders()[0];
+    let follower = &cluster.nodes[(leader + 1) % 3];
+    let (mut connection, leader) = (connect(cluster), &cluster.nodes[leader]);
+    for line in ["DEL s t r", "XADD s 1-1 f v", "XADD t 1-1 f v", "XADD r 1-1 f v"] {
+        query(leader.address(), line).expect("write succeeds");
+    }
+    let mut plain = RespConnection::connect(follower.address()).expect("connect");
+    call(&mut plain, "READONLY");
+    wait::until("the follower has the streams", || {
+        (call(&mut plain, "XLEN r") == Reply::Integer(1)).then_some(())
     });
+    let block_on_follower = |line: &str| block(follower.address(), &["READONLY"], line);
+    let mut by_snapshot = block_on_follower("XREAD BLOCK 0 STREAMS s none $ 0");
+    let mut by_all = block_on_follower("XREAD BLOCK 0 STREAMS s t $ $");
+    let mut later = block_on_follower("XREAD BLOCK 0 STREAMS t $");
+    let mut replaced = block_on_follower("XREAD BLOCK 0 STREAMS r $");
+
+    signal(follower, "-STOP");
+    let last_seen = newest_record(follower);
+    // The first missed entries still reach the follower's socket buffer.
+    write(&mut connection, 0..100);
+    for line in ["XADD s 2-1 f v", "DEL r"] {
+        query(leader.address(), line).expect("write succeeds");
+    }
+    write_past(&mut connection, leader, last_seen);
+    signal(follower, "-CONT");
+
+    assert_eq!(read_ids(&mut by_snapshot), ["2-1"]);
+    assert_eq!(read_ids(&mut by_all), ["2-1"]);
+    let read = call(&mut plain, "XREAD COUNT 2 STREAMS s 1");
+    assert_eq!(ids(&read), ["1-1", "2-1"]);
+    let snapshots = indexes(&follower.data_dir().join("snapshots"));
+    assert!(snapshots.iter().any(|index| *index > last_seen), "{snapshots:?}, {last_seen}");
+    // Readers that the snapshot did not satisfy stay blocked until later writes.
+    for line in ["XADD t 2-1 f v", "XADD r 9-1 f v"] {
+        query(leader.address(), line).expect("write succeeds");
+    }
+    assert_eq!(read_ids(&mut later), ["2-1"]);
+    assert_eq!(read_ids(&mut replaced), ["9-1"]);
 }
 
 /// Overwrites a few keys with `megabytes` of data in total, and asserts that the leader's log stays
@@ -219,7 +215,7 @@ fn stalled_or_slow_follower_does_not_grow_leader_log() {
 
 #[test]
 fn lagging_follower_catches_up_from_snapshot() {
-    SHORT_LOG.with_cluster(assert_catches_up_from_snapshot);
+    assert_catches_up_from_snapshot(&mut short_log_cluster());
 }
 
 fn assert_catches_up_from_snapshot(cluster: &mut Cluster) {

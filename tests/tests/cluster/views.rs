@@ -8,7 +8,7 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::subprocess::cli;
 use serde_json::Value;
 
-use super::CLUSTER;
+use super::start_cluster;
 
 fn query_node(cluster: &Cluster, node: usize, command: &str) -> Reply {
     query(cluster.nodes[node].address(), command).expect("a reply")
@@ -41,57 +41,55 @@ fn slots(cluster: &Cluster, node: usize) -> Vec<(i64, i64, Vec<i64>)> {
 
 #[test]
 fn cluster_slots_covers_every_slot_with_three_nodes() {
-    CLUSTER.with_cluster(|cluster| {
-        let leaders = cluster.leaders();
-        for node in 0..9 {
-            let ranges = slots(cluster, node);
-            let mut next = 0;
-            for (first, last, ports) in &ranges {
-                assert_eq!(*first, next, "{ranges:?}");
-                next = last + 1;
-                assert_eq!(ports.len(), 3, "{ranges:?}");
-                let is_first_node =
-                    |index: &&usize| i64::from(cluster.nodes[**index].address().port()) == ports[0];
-                assert!(leaders.iter().any(|index| is_first_node(&index)), "{ranges:?}");
-            }
-            assert_eq!(next, 16384, "{ranges:?}");
+    let cluster = &mut start_cluster();
+    let leaders = cluster.leaders();
+    for node in 0..9 {
+        let ranges = slots(cluster, node);
+        let mut next = 0;
+        for (first, last, ports) in &ranges {
+            assert_eq!(*first, next, "{ranges:?}");
+            next = last + 1;
+            assert_eq!(ports.len(), 3, "{ranges:?}");
+            let is_first_node =
+                |index: &&usize| i64::from(cluster.nodes[**index].address().port()) == ports[0];
+            assert!(leaders.iter().any(|index| is_first_node(&index)), "{ranges:?}");
         }
-    });
+        assert_eq!(next, 16384, "{ranges:?}");
+    }
 }
 
 #[test]
 fn cluster_nodes_has_a_line_per_node() {
-    CLUSTER.with_cluster(|cluster| {
-        for node in 0..9 {
-            let nodes = text(&query_node(cluster, node, "CLUSTER NODES"));
-            let lines: Vec<Vec<&str>> =
-                nodes.lines().map(|text_line| text_line.split(' ').collect()).collect();
-            assert_eq!(lines.len(), 9, "{nodes}");
-            let my_id = text(&query_node(cluster, node, "CLUSTER MYID"));
-            let (leaders, followers): (Vec<_>, Vec<_>) =
-                lines.iter().partition(|line| line[2].contains("master"));
-            assert_eq!((leaders.len(), followers.len()), (3, 6), "{nodes}");
-            for line in &leaders {
-                assert_eq!((line[3], line.len()), ("-", 9), "{nodes}");
-            }
-            for line in &followers {
-                assert!(line[2].contains("slave") && line.len() == 8, "{nodes}");
-                assert!(leaders.iter().any(|leader| leader[0] == line[3]), "{nodes}");
-            }
-            for line in &lines {
-                assert_eq!((line[0].len(), line[7]), (40, "connected"), "{nodes}");
-                assert_eq!(line[2].starts_with("myself,"), line[0] == my_id, "{nodes}");
-            }
-            let ports = lines.iter().map(|line| line[1].split(['@', ',']).next().expect("a part"));
-            let expected_addresses: BTreeSet<String> =
-                cluster.addresses().iter().map(ToString::to_string).collect();
-            assert_eq!(
-                ports.map(str::to_owned).collect::<BTreeSet<_>>(),
-                expected_addresses,
-                "{nodes}"
-            );
+    let cluster = &mut start_cluster();
+    for node in 0..9 {
+        let nodes = text(&query_node(cluster, node, "CLUSTER NODES"));
+        let lines: Vec<Vec<&str>> =
+            nodes.lines().map(|text_line| text_line.split(' ').collect()).collect();
+        assert_eq!(lines.len(), 9, "{nodes}");
+        let my_id = text(&query_node(cluster, node, "CLUSTER MYID"));
+        let (leaders, followers): (Vec<_>, Vec<_>) =
+            lines.iter().partition(|line| line[2].contains("master"));
+        assert_eq!((leaders.len(), followers.len()), (3, 6), "{nodes}");
+        for line in &leaders {
+            assert_eq!((line[3], line.len()), ("-", 9), "{nodes}");
         }
-    });
+        for line in &followers {
+            assert!(line[2].contains("slave") && line.len() == 8, "{nodes}");
+            assert!(leaders.iter().any(|leader| leader[0] == line[3]), "{nodes}");
+        }
+        for line in &lines {
+            assert_eq!((line[0].len(), line[7]), (40, "connected"), "{nodes}");
+            assert_eq!(line[2].starts_with("myself,"), line[0] == my_id, "{nodes}");
+        }
+        let ports = lines.iter().map(|line| line[1].split(['@', ',']).next().expect("a part"));
+        let expected_addresses: BTreeSet<String> =
+            cluster.addresses().iter().map(ToString::to_string).collect();
+        assert_eq!(
+            ports.map(str::to_owned).collect::<BTreeSet<_>>(),
+            expected_addresses,
+            "{nodes}"
+        );
+    }
 }
 
 /// Looks up a field in a flat array of names and values.
@@ -102,75 +100,72 @@ fn field<'a>(reply: &'a Reply, name: &str) -> &'a Reply {
 
 #[test]
 fn cluster_shards_reports_roles_and_health() {
-    CLUSTER.with_cluster(|cluster| {
-        let reply = query_node(cluster, 5, "CLUSTER SHARDS");
-        let shards = elements(&reply);
-        assert_eq!(shards.len(), 3);
-        let mut slot_count = 0;
-        for shard in shards {
-            let bounds: Vec<i64> = elements(field(shard, "slots")).iter().map(number).collect();
-            slot_count += bounds.chunks(2).map(|range| range[1] - range[0] + 1).sum::<i64>();
-            assert_eq!(text(field(shard, "id")).len(), 40, "{shard:?}");
-            let nodes = elements(field(shard, "nodes"));
-            let roles: Vec<String> = nodes.iter().map(|node| text(field(node, "role"))).collect();
-            assert_eq!(roles.iter().filter(|role| *role == "master").count(), 1, "{shard:?}");
-            assert_eq!(roles.iter().filter(|role| *role == "replica").count(), 2, "{shard:?}");
-            for node in nodes {
-                assert_eq!(text(field(node, "health")), "online", "{shard:?}");
-                assert_eq!(text(field(node, "ip")), "127.0.0.1", "{shard:?}");
-                assert!(number(field(node, "port")) > 0, "{shard:?}");
-            }
+    let cluster = &mut start_cluster();
+    let reply = query_node(cluster, 5, "CLUSTER SHARDS");
+    let shards = elements(&reply);
+    assert_eq!(shards.len(), 3);
+    let mut slot_count = 0;
+    for shard in shards {
+        let bounds: Vec<i64> = elements(field(shard, "slots")).iter().map(number).collect();
+        slot_count += bounds.chunks(2).map(|range| range[1] - range[0] + 1).sum::<i64>();
+        assert_eq!(text(field(shard, "id")).len(), 40, "{shard:?}");
+        let nodes = elements(field(shard, "nodes"));
+        let roles: Vec<String> = nodes.iter().map(|node| text(field(node, "role"))).collect();
+        assert_eq!(roles.iter().filter(|role| *role == "master").count(), 1, "{shard:?}");
+        assert_eq!(roles.iter().filter(|role| *role == "replica").count(), 2, "{shard:?}");
+        for node in nodes {
+            assert_eq!(text(field(node, "health")), "online", "{shard:?}");
+            assert_eq!(text(field(node, "ip")), "127.0.0.1", "{shard:?}");
+            assert!(number(field(node, "port")) > 0, "{shard:?}");
         }
-        assert_eq!(slot_count, 16384);
-    });
+    }
+    assert_eq!(slot_count, 16384);
 }
 
 #[test]
 fn cluster_info_reports_slot_and_node_counts() {
-    CLUSTER.with_cluster(|cluster| {
-        let info = text(&query_node(cluster, 3, "CLUSTER INFO"));
-        for line in [
-            "cluster_state:ok",
-            "cluster_slots_assigned:16384",
-            "cluster_slots_ok:16384",
-            "cluster_slots_fail:0",
-            "cluster_known_nodes:9",
-            "cluster_size:3",
-        ] {
-            assert!(info.lines().any(|text_line| text_line == line), "{line} is not in {info}");
-        }
-    });
+    let cluster = &mut start_cluster();
+    let info = text(&query_node(cluster, 3, "CLUSTER INFO"));
+    for line in [
+        "cluster_state:ok",
+        "cluster_slots_assigned:16384",
+        "cluster_slots_ok:16384",
+        "cluster_slots_fail:0",
+        "cluster_known_nodes:9",
+        "cluster_size:3",
+    ] {
+        assert!(info.lines().any(|text_line| text_line == line), "{line} is not in {info}");
+    }
 }
 
 #[test]
 fn cli_reports_node_failure_and_recovery() {
-    CLUSTER.with_cluster(|cluster| {
-        let follower = cluster.followers_of("some:key")[0];
-        let seed = cluster.nodes[(follower + 1) % 9].address().to_string();
-        let status: Value =
-            serde_json::from_str(&cli(&["status", "--json", &seed]).success()).expect("JSON");
-        assert_eq!(status["state"], "ok", "{status:#}");
-        let shards = status["shards"].as_array().expect("a list");
-        assert_eq!(shards.len(), 3, "{status:#}");
-        for shard in shards {
-            let nodes = shard["nodes"].as_array().expect("a list");
-            assert_eq!(nodes.len(), 3, "{status:#}");
-            assert_eq!(nodes.iter().filter(|node| node["role"] == "leader").count(), 1);
-            assert!(nodes.iter().all(|node| node["answers"] == true), "{status:#}");
-        }
-        let slots = shards.iter().map(|shard| shard["slot_count"].as_u64().expect("a number"));
-        assert_eq!(slots.sum::<u64>(), 16384);
-        let table = cli(&["status", &seed]).success();
-        assert!(table.starts_with("healthy: 3 shards, 9 nodes, "), "{table}");
-        cli(&["check", &seed]).success();
+    let cluster = &mut start_cluster();
+    let follower = cluster.followers_of("some:key")[0];
+    let seed = cluster.nodes[(follower + 1) % 9].address().to_string();
+    let status: Value =
+        serde_json::from_str(&cli(&["status", "--json", &seed]).success()).expect("JSON");
+    assert_eq!(status["state"], "ok", "{status:#}");
+    let shards = status["shards"].as_array().expect("a list");
+    assert_eq!(shards.len(), 3, "{status:#}");
+    for shard in shards {
+        let nodes = shard["nodes"].as_array().expect("a list");
+        assert_eq!(nodes.len(), 3, "{status:#}");
+        assert_eq!(nodes.iter().filter(|node| node["role"] == "leader").count(), 1);
+        assert!(nodes.iter().all(|node| node["answers"] == true), "{status:#}");
+    }
+    let slots = shards.iter().map(|shard| shard["slot_count"].as_u64().expect("a number"));
+    assert_eq!(slots.sum::<u64>(), 16384);
+    let table = cli(&["status", &seed]).success();
+    assert!(table.starts_with("healthy: 3 shards, 9 nodes, "), "{table}");
+    cli(&["check", &seed]).success();
 
-        cluster.nodes[follower].kill();
-        let result = cli(&["check", &seed]);
-        assert_eq!(result.code, Some(6), "{result:#?}");
-        let dead = cluster.nodes[follower].address().to_string();
-        assert!(result.stdout.contains(&dead), "{result:#?}");
-        cluster.nodes[follower].restart();
-        cluster.wait_until_healthy();
-        cli(&["check", &seed]).success();
-    });
+    cluster.nodes[follower].kill();
+    let result = cli(&["check", &seed]);
+    assert_eq!(result.code, Some(6), "{result:#?}");
+    let dead = cluster.nodes[follower].address().to_string();
+    assert!(result.stdout.contains(&dead), "{result:#?}");
+    cluster.nodes[follower].restart();
+    cluster.wait_until_healthy();
+    cli(&["check", &seed]).success();
 }

@@ -6,6 +6,7 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::http;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
+use quoris_tests::prerequisite::skip;
 use quoris_tests::program::{Program, javascript};
 
 /// Finds Chromium on `PATH`. Returns `None` if it is missing, or panics if `CI=true`.
@@ -14,17 +15,13 @@ fn chromium() -> Option<PathBuf> {
     let names = ["chromium", "chromium-browser", "google-chrome"];
     let candidates =
         names.iter().flat_map(|name| std::env::split_paths(&path).map(move |dir| dir.join(name)));
-    let found = candidates.into_iter().find(|program| program.exists());
-    let is_required = std::env::var("CI").is_ok_and(|value| value == "true");
-    assert!(found.is_some() || !is_required, "there is no chromium on PATH");
-    found
+    candidates.into_iter().find(|program| program.exists())
 }
 
 #[test]
 fn dashboard_shows_failover_and_recovery() {
     let Some(program) = chromium() else {
-        eprintln!("skipping the dashboard test: chromium is not on PATH");
-        return;
+        return skip("chromium is not on PATH");
     };
     let admin: Vec<u16> = (0..3).map(|_| free_port()).collect();
     let start = |port: &u16| {

@@ -247,7 +247,6 @@ fn acl_rules_match_redis() {
     let node = Node::start(&["--appendfsync", "no"]);
     compare(&node, &Redis::start(&[]), Strictness::Partial);
     let node = Node::start(&["--appendfsync", "no"]);
-    if let Some(newer) = Redis::start_newest(&[]) {
-        compare(&node, &newer, Strictness::Full);
-    }
+    let newer = Redis::start_newest(&[]);
+    compare(&node, &newer, Strictness::Full);
 }

@@ -57,7 +57,7 @@ fn name(line: &str) -> &str {
 
 #[test]
 fn reference_tables_match_redis() {
-    let Some(redis) = Redis::start_newest(&[]) else { return };
+    let redis = Redis::start_newest(&[]);
     let lines = lines(redis.address());
     let names: Vec<&str> = NAMES.lines().filter(|line| !line.starts_with('#')).map(name).collect();
     assert_eq!(lines.iter().map(|line| name(line)).collect::<Vec<_>>(), names);
@@ -112,7 +112,7 @@ fn command_syntaxes(server: SocketAddr) -> BTreeMap<String, String> {
 
 #[test]
 fn command_docs_match_redis() {
-    let Some(redis) = Redis::start_newest(&[]) else { return };
+    let redis = Redis::start_newest(&[]);
     let node = Node::start(&["--appendfsync", "no"]);
     let (actual, expected) = (command_syntaxes(node.address()), command_syntaxes(redis.address()));
     let mut differences = Vec::new();

@@ -23,10 +23,6 @@ const SKIPPED_DIRECTIVES: [&str; 10] = [
     "oom-score-adj-values",
 ];
 
-fn redis(arguments: &[&str]) -> Redis {
-    Redis::start_newest(arguments).expect("Redis 8.8 is installed by make tools")
-}
-
 /// The names in backticks under a heading of the manual page.
 fn listed(heading: &str) -> BTreeSet<String> {
     let page = fs::read_to_string(root().join("docs/reference/compatibility.md")).unwrap();
@@ -60,7 +56,7 @@ fn candidates(redis: &mut RespConnection, name: &str) -> Vec<String> {
 
 #[test]
 fn directive_values_match_or_are_listed() {
-    let (node, server) = (Node::start(&[]), redis(&[]));
+    let (node, server) = (Node::start(&[]), Redis::start_newest(&[]));
     let [mut quoris, mut reference] =
         [node.address(), server.address()].map(|address| RespConnection::connect(address).unwrap());
     let (node_defaults, redis_defaults) = (get(&mut quoris, "*"), get(&mut reference, "*"));
@@ -96,7 +92,7 @@ fn directive_values_match_or_are_listed() {
 
 #[test]
 fn info_fields_match_or_are_listed() {
-    let (node, server) = (Node::start(&[]), redis(&[]));
+    let (node, server) = (Node::start(&[]), Redis::start_newest(&[]));
     let servers = [node.address(), server.address()];
     for command in ["SET key value", "HOTKEYS START METRICS 1 CPU", "HOTKEYS STOP", "HOTKEYS RESET"]
     {
@@ -137,7 +133,8 @@ fn acl_files_saved_by_redis_and_valkey_load() {
     let flags = ["--aclfile", file.to_str().unwrap()];
     for is_valkey in [false, true] {
         fs::write(&file, "").unwrap();
-        let server = if is_valkey { Redis::start_valkey(&flags).unwrap() } else { redis(&flags) };
+        let server =
+            if is_valkey { Redis::start_valkey(&flags) } else { Redis::start_newest(&flags) };
         let mut rules = "on nopass (~b* +get) ~a* +@all".to_owned();
         if !is_valkey {
             rules.push_str(" -@array");

@@ -10,7 +10,7 @@ use quoris_tests::oracle::Redis;
 #[test]
 fn all_redis_and_valkey_directives_are_known() {
     let node = Node::start(&[]);
-    for server in [Redis::start_newest(&[]), Redis::start_valkey(&[])].iter().flatten() {
+    for server in [Redis::start_newest(&[]), Redis::start_valkey(&[])] {
         let reference = query(server.address(), "CONFIG GET *").expect("a reply");
         for name in reference.as_slice().expect("pairs").iter().step_by(2).map(text) {
             let quoris = query(node.address(), &format!("CONFIG GET {name}")).expect("a reply");

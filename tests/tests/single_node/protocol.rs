@@ -49,9 +49,8 @@ fn check(server: &str, address: SocketAddr, cases: &[Case], delivery: Delivery) 
 
 /// Runs the cases on a fresh node and on a fresh Redis.
 fn check_both(cases: &[Case], arguments: &[&str]) {
-    if let Some(redis) = Redis::start_newest(arguments) {
-        check("redis", redis.address(), cases, Delivery::Whole);
-    }
+    let redis = Redis::start_newest(arguments);
+    check("redis", redis.address(), cases, Delivery::Whole);
     let node = Node::start(arguments);
     check("node", node.address(), cases, Delivery::Whole);
     let open_cases: Vec<Case> =

@@ -7,6 +7,7 @@ use quoris_resp::encode_command;
 use quoris_tests::client::{RespConnection, info, query_text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
+use quoris_tests::prerequisite::Product;
 use quoris_tests::replica_check::{RandomWrites, dump_keyspace};
 use quoris_tests::wait;
 
@@ -49,9 +50,8 @@ fn propagate(master: &mut TcpStream, args: &[&str]) {
 #[test]
 fn replicates_master_and_keeps_data_after_promotion() {
     let user = ["--user", "copy", "on", ">pw", "+psync", "+replconf"];
-    let masters =
-        [Some(Redis::start(&user)), Redis::start_newest(&user), Redis::start_valkey(&user)];
-    for master in masters.iter().flatten().map(Redis::address) {
+    let masters = Product::ALL.map(|product| Redis::start_product(product, &user));
+    for master in masters.iter().map(Redis::address) {
         let mut node = Node::start(&["--masteruser", "copy", "--masterauth", "pw"]);
         let (replica, mut writes) = (node.address(), RandomWrites::new(7));
         let mut conn = RespConnection::connect(master).unwrap();

@@ -59,7 +59,7 @@ fn redis_7_replicates_from_node() {
 fn newest_redis_replicates_and_resyncs_partially() {
     let node = node_with_data();
     let port = node.address().port().to_string();
-    let Some(redis) = Redis::start_newest(&["--replicaof", "127.0.0.1", &port]) else { return };
+    let redis = Redis::start_newest(&["--replicaof", "127.0.0.1", &port]);
     assert_replicates(&node, &redis);
     // After a disconnect, the replica does a partial resync.
     let replication_field = |name: &str| {

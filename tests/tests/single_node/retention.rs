@@ -9,8 +9,8 @@ use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::node::Node;
 
-use crate::command_table::get;
-use crate::fatal_requests::start_with_memory_limit;
+use crate::single_node::command_table::get;
+use crate::single_node::fatal_requests::start_with_memory_limit;
 
 /// Commands that would stop the node, make it read-only or connect to another server.
 const EXCLUDED: [&str; 6] = ["shutdown", "replicaof", "slaveof", "psync", "failover", "migrate"];

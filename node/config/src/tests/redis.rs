@@ -1,50 +1,21 @@
 //! Compares `CONFIG SET` replies, directive names and defaults with a real Redis, apart from
 //! intentional differences.
 
-use std::io::{BufRead, BufReader};
-use std::os::unix::net::UnixStream;
-use std::process::{Child, Command, Stdio};
-
-use quoris_client::{BlockingConnection, NO_LIMIT};
 use quoris_resp::Reply;
-use tempfile::TempDir;
+use quoris_tests::client::RespConnection;
 
 use crate::Config;
 
-struct Redis {
-    child: Child,
-    directory: TempDir,
-}
+/// Redis 7.0 with Quoris's default for `appendfsync`.
+struct Redis(quoris_tests::oracle::Redis);
 
 impl Redis {
-    /// Starts `redis-server` on a private Unix socket. Returns `None` if it is not installed.
-    fn start() -> Option<Redis> {
-        let directory = tempfile::tempdir().expect("failed to create a temporary directory");
-        let spawn_result = Command::new("redis-server")
-            .args(["--port", "0", "--save", "", "--appendfsync", "always"])
-            .args(["--unixsocket", "redis.sock"])
-            .current_dir(directory.path())
-            .stdout(Stdio::piped())
-            .spawn();
-        let Ok(mut child) = spawn_result else {
-            eprintln!("redis-server is not installed: nothing to compare with");
-            return None;
-        };
-        let log = BufReader::new(child.stdout.take().expect("stdout is piped"));
-        assert!(log.lines().map_while(Result::ok).any(|line| line.contains("ready to accept")));
-        Some(Redis { child, directory })
+    fn start() -> Redis {
+        Redis(quoris_tests::oracle::Redis::start(&["--appendfsync", "always"]))
     }
 
     fn request(&self, command: &[&str]) -> Reply {
-        let stream = UnixStream::connect(self.directory.path().join("redis.sock"));
-        BlockingConnection::new(stream.expect("connect"), NO_LIMIT).query(command).expect("a reply")
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        RespConnection::connect(self.0.address()).expect("connect").call(command).expect("a reply")
     }
 }
 
@@ -135,7 +106,7 @@ const SETTINGS: &[&[&str]] = &[
 
 #[test]
 fn config_set_matches_redis() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let mut config = Config::default();
     for setting in SETTINGS {
         let expected = redis.request(&[&["CONFIG", "SET"], *setting].concat());
@@ -179,7 +150,7 @@ const DIFFERENT_DEFAULTS: &[&str] = &[
 
 #[test]
 fn all_redis_directives_are_known() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let config = Config::default();
     let expected = redis.request(&["CONFIG", "GET", "*"]);
     let expected: Vec<&str> =

@@ -1,7 +1,5 @@
 //! A Raft group of several test nodes.
 
-#![allow(dead_code, reason = "each test file uses its own part")]
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;

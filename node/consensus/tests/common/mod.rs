@@ -1,7 +1,7 @@
 //! Test harness: in-process nodes that communicate over loopback and store their data on simulated
 //! disks, so that tests can simulate power failures.
 
-#![allow(dead_code, reason = "each test file uses its own part")]
+pub mod cluster;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,45 +1,15 @@
 //! Runs a real Redis or Valkey server on a private Unix socket.
 
-use std::io::{BufRead as _, BufReader, ErrorKind};
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use quoris_client::{BlockingConnection, NO_LIMIT};
 use quoris_resp::encode_command;
+pub use quoris_tests::prerequisite::Product;
 
 use super::reply::{Reply, quote};
-
-/// Where `make tools` puts the newer servers.
-const ORACLES_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/oracles");
-
-/// A server product and version to compare with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Product {
-    /// Debian's redis-server, 7.0.15.
-    Redis7,
-    /// redis-server 8.8.
-    Redis8,
-    /// valkey-server 9.1.
-    Valkey9,
-}
-
-impl Product {
-    pub const ALL: [Product; 3] = [Product::Redis7, Product::Redis8, Product::Valkey9];
-
-    fn program(self) -> PathBuf {
-        match self {
-            Product::Redis7 => "redis-server".into(),
-            Product::Redis8 => Path::new(ORACLES_DIR).join("redis-server"),
-            Product::Valkey9 => Path::new(ORACLES_DIR).join("valkey-server"),
-        }
-    }
-
-    /// Returns whether a missing server is an error. With `CI=true`, Debian's Redis is required.
-    fn is_required(self) -> bool {
-        self == Product::Redis7 && std::env::var("CI").is_ok_and(|value| value == "true")
-    }
-}
 
 /// A running server with its own directory. Dropping it kills the server.
 pub struct Server {
@@ -51,30 +21,22 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server, loading `file` as its RDB file if given. Prints a notice and returns `None`
-    /// if the server is not installed.
-    pub fn start(product: Product, settings: &[&str], file: Option<&[u8]>) -> Option<Server> {
+    /// Starts a server, loading `file` as its RDB file if given.
+    pub fn start(product: Product, settings: &[&str], file: Option<&[u8]>) -> Server {
         let dir = unique_temp_dir(product);
         std::fs::create_dir_all(&dir).expect("failed to create a temporary directory");
         if let Some(file) = file {
             std::fs::write(dir.join("dump.rdb"), file).expect("failed to write the RDB file");
         }
-        let spawn_result = Command::new(product.program())
+        let mut process = Command::new(product.program())
             .args(["--port", "0", "--unixsocket", "server.sock", "--save", "", "--daemonize", "no"])
             .args(settings)
             // SORT ALPHA follows the locale.
             .env("LC_ALL", "C")
             .current_dir(&dir)
             .stdout(Stdio::piped())
-            .spawn();
-        let mut process = match spawn_result {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                assert!(!product.is_required(), "{product:?} is not installed: run make tools");
-                eprintln!("{product:?} is not installed: nothing was compared (run make tools)");
-                return None;
-            }
-            spawn_result => spawn_result.expect("failed to start the server"),
-        };
+            .spawn()
+            .expect("failed to start the server");
         let mut log = BufReader::new(process.stdout.take().expect("stdout is piped"));
         let mut output = String::new();
         while !output.contains("eady to accept connections") {
@@ -84,12 +46,19 @@ impl Server {
         let stream =
             UnixStream::connect(dir.join("server.sock")).expect("the server accepts connections");
         let connection = BlockingConnection::new(stream, NO_LIMIT);
-        Some(Server { process, _log: log, dir, connection })
+        Server { process, _log: log, dir, connection }
     }
 
     /// Sends one command and returns its reply.
     pub fn call(&mut self, args: &[impl AsRef<[u8]>]) -> Reply {
         self.pipeline(&[args]).pop().expect("one reply for each command")
+    }
+
+    /// Sends an inline command, which may contain quotes and escapes, and returns its reply.
+    pub fn inline(&mut self, line: &str) -> Reply {
+        self.connection.send_raw(format!("{line}\r\n").as_bytes()).expect("the server listens");
+        let reply = self.connection.receive_raw();
+        Reply::decode(reply.unwrap_or_else(|error| panic!("{line}: {error}"))).0
     }
 
     /// Pipelines several commands and returns their replies.

@@ -10,7 +10,7 @@ const INTRODUCTION: &str = "\
 # Generated from the metric definitions. To change a rule, edit
 # node/gateway/tests/monitoring/alerts.rs and run
 #
-#   UPDATE_GOLDENFILES=1 cargo test -p quoris-gateway --test monitoring
+#   UPDATE_GOLDENFILES=1 cargo test -p quoris-gateway monitoring::
 
 groups:
   - name: quoris

@@ -1,12 +1,11 @@
 //! Test helpers: an in-memory connection that drives the request parser, and a real `redis-server`
 //! to compare it with.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
 
 use quoris_resp::{Limits, Parsed, ProtocolError, Reply, RequestParser};
+pub use quoris_tests::oracle::Redis;
 
 /// A command's arguments.
 pub type Arguments = Vec<Vec<u8>>;
@@ -97,50 +96,13 @@ pub fn parse_replies(mut bytes: &[u8]) -> Vec<Reply> {
     replies
 }
 
-/// A private `redis-server` on a Unix socket. Dropping it kills the process and removes its
-/// directory.
-pub struct Redis {
-    child: Child,
-    directory: PathBuf,
-}
-
-impl Redis {
-    /// Starts the server. Returns `None` if `redis-server` is not installed.
-    pub fn start(name: &str, arguments: &[&str]) -> Option<Redis> {
-        let directory = std::env::temp_dir().join(format!("resp-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&directory).expect("create a directory");
-        let spawn_result = Command::new("redis-server")
-            .args(["--port", "0", "--save", "", "--unixsocket", "redis.sock"])
-            .args(arguments)
-            .current_dir(&directory)
-            .stdout(Stdio::piped())
-            .spawn();
-        let Ok(mut child) = spawn_result else {
-            eprintln!("redis-server is not installed: skipping the comparison");
-            return None;
-        };
-        let log = BufReader::new(child.stdout.take().expect("stdout is piped"));
-        let ready = log.lines().map_while(Result::ok).any(|line| line.contains("ready to accept"));
-        assert!(ready, "redis-server did not become ready");
-        Some(Redis { child, directory })
-    }
-
-    /// Sends `input`, shuts down the write side, and returns everything that the server replies.
-    pub fn exchange(&self, input: &[u8]) -> Vec<u8> {
-        let mut stream =
-            UnixStream::connect(self.directory.join("redis.sock")).expect("connect to redis");
-        // The write can fail, because the server closes the connection at the first protocol error.
-        let _ = stream.write_all(input).and_then(|()| stream.shutdown(std::net::Shutdown::Write));
-        let mut output = Vec::new();
-        let _ = stream.read_to_end(&mut output);
-        output
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        let _ = std::fs::remove_dir_all(&self.directory);
-    }
+/// Sends `input` to a real server, shuts down the write side, and returns everything that the
+/// server replies.
+pub fn exchange(redis: &Redis, input: &[u8]) -> Vec<u8> {
+    let mut stream = TcpStream::connect(redis.address()).expect("connect to redis");
+    // The write can fail, because the server closes the connection at the first protocol error.
+    let _ = stream.write_all(input).and_then(|()| stream.shutdown(Shutdown::Write));
+    let mut output = Vec::new();
+    let _ = stream.read_to_end(&mut output);
+    output
 }

@@ -1,6 +1,6 @@
 //! Tests of floating-point parsing and formatting, against fixed tables and a real Redis.
 
-use crate::common::{Redis, parse_replies};
+use crate::common::{Redis, exchange, parse_replies};
 use proptest::prelude::*;
 use quoris_resp::{LongDouble, Reply, encode_command, format_double, parse_double};
 
@@ -131,7 +131,7 @@ fn parse_double_matches_strtod() {
 
 #[test]
 fn real_redis_parses_the_same_doubles() {
-    let Some(redis) = Redis::start("doubles", &[]) else { return };
+    let redis = Redis::start(&[]);
     for &(text, expected) in DOUBLES {
         // A sorted set score is stored as a double. GEOADD would round, and INCRBYFLOAT uses a long
         // double.
@@ -184,7 +184,7 @@ fn run_commands(redis: &Redis, commands: &[&[&str]]) -> Vec<Reply> {
     for command in commands {
         encode_command(&mut input, command.iter().map(|argument| argument.as_bytes()));
     }
-    parse_replies(&redis.exchange(&input))
+    parse_replies(&exchange(&redis, &input))
 }
 
 /// Generates short decimals, long decimals, extreme exponents and hexadecimal floats.
@@ -206,7 +206,7 @@ fn number() -> impl Strategy<Value = String> {
 #[cfg(target_arch = "x86_64")]
 #[test]
 fn long_double_addition_matches_real_redis() {
-    let Some(redis) = Redis::start("long-doubles", &[]) else { return };
+    let redis = Redis::start(&[]);
     let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(2000) };
     proptest!(config, |(value in number(), increment in number())| {
         let set: &[&str] = &["SET", "k", &value];

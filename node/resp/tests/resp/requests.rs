@@ -1,7 +1,7 @@
 //! Tests of the request parser: a table of valid and invalid requests and random pipelines, both
 //! compared with a real Redis, plus property tests.
 
-use crate::common::{Arguments, Connection, Redis, parse_replies};
+use crate::common::{Arguments, Connection, Redis, exchange, parse_replies};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use quoris_resp::{Limits, encode_command};
@@ -128,9 +128,9 @@ fn parser_matches_request_table() {
 
 #[test]
 fn real_redis_matches_request_table() {
-    let Some(redis) = Redis::start("table", &[]) else { return };
+    let redis = Redis::start(&[]);
     for (request, expected) in table() {
-        let replies = parse_replies(&redis.exchange(&[&request[..], PING].concat()));
+        let replies = parse_replies(&exchange(&redis, &[&request[..], PING].concat()));
         let request = request[..request.len().min(80)].escape_ascii();
         assert_eq!(replies, parse_replies(&expected_replies(expected)), "{request}");
     }
@@ -147,7 +147,7 @@ fn unauthenticated_limits_match_redis() {
         [&b"ECHO "[..], &[b'x'; 20_000][..], b"\r\n"].concat(),
     ];
     let limits = Limits { authenticated: false, ..Limits::default() };
-    let redis = Redis::start("unauthenticated", &["--requirepass", "secret"]);
+    let redis = Redis::start(&["--requirepass", "secret"]);
     let errors = [
         Some("Protocol error: unauthenticated multibulk length"),
         Some("Protocol error: expected '$', got '*'"),
@@ -161,10 +161,8 @@ fn unauthenticated_limits_match_redis() {
         let connection = parse_input(&input, &limits);
         let name = row[..row.len().min(40)].escape_ascii();
         assert_eq!(connection.error.map(|error| error.to_string()).as_deref(), error, "{name}");
-        if let Some(redis) = &redis {
-            let expected = parse_replies(&redis.exchange(&input));
-            assert_eq!(connection.replies(false), expected, "{name}");
-        }
+        let expected = parse_replies(&exchange(&redis, &input));
+        assert_eq!(connection.replies(false), expected, "{name}");
     }
 }
 
@@ -221,9 +219,9 @@ fn config() -> ProptestConfig {
 
 #[test]
 fn redis_and_the_parser_agree_on_random_pipelines() {
-    let Some(redis) = Redis::start("random", &[]) else { return };
+    let redis = Redis::start(&[]);
     proptest!(config(), |(input in pipeline())| {
-        let expected = parse_replies(&redis.exchange(&input));
+        let expected = parse_replies(&exchange(&redis, &input));
         prop_assert_eq!(parse_input(&input, &Limits::default()).replies(true), expected);
     });
 }

@@ -1,6 +1,6 @@
 //! Transactions, blocked clients and running scripts across a leadership change.
 
-use crate::{TestCluster, until};
+use crate::cluster::{TestCluster, until};
 
 /// Transfers leadership of shard 0 to the next machine and returns its index.
 fn change_leader(cluster: &TestCluster, from: usize) -> usize {

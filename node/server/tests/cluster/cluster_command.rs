@@ -1,7 +1,7 @@
 //! `CLUSTER` subcommands on a standalone node, and their error replies.
 
-use crate::node::Machine;
-use crate::{TestCluster, plan};
+use crate::cluster::node::Machine;
+use crate::cluster::{TestCluster, plan};
 
 #[test]
 fn invalid_requests_match_redis_errors() {

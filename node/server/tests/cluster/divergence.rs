@@ -1,7 +1,7 @@
 //! Replica divergence: detection by `CLUSTER VERIFY`, and repair.
 
-use crate::connection::Connection;
-use crate::{POLL_INTERVAL, TestCluster, until};
+use crate::cluster::connection::Connection;
+use crate::cluster::{POLL_INTERVAL, TestCluster, until};
 
 /// Reads a key from one replica with `READONLY`.
 fn replica_value(cluster: &TestCluster, node: usize, key: &str) -> Option<String> {

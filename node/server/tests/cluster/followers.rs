@@ -1,6 +1,6 @@
 //! Scripts on followers, which use a node-local script cache.
 
-use crate::{TestCluster, until};
+use crate::cluster::{TestCluster, until};
 
 const SHA: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
 

@@ -1,7 +1,7 @@
 //! Function libraries are replicated to every shard, whichever node receives them, and survive
 //! crashes.
 
-use crate::{TestCluster, until};
+use crate::cluster::{TestCluster, until};
 
 const ONE: &str = "#!lua name=one\nredis.register_function('one', function() return 'first' end)";
 const TWO: &str = "#!lua name=two\nredis.register_function('two', function() return 'second' end)";

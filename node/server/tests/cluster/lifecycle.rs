@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{TestCluster, plan, until};
+use crate::cluster::{TestCluster, plan, until};
 
 #[test]
 fn bootstrapped_cluster_serves_through_any_node() {

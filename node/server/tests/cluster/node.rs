@@ -20,7 +20,7 @@ use quoris_server::{Node, SystemClock};
 use quoris_storage::{DataDir, DiskMeta, MemoryDisk};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::connection::Connection;
+use crate::cluster::connection::Connection;
 
 /// Deterministic entropy, with a distinct sequence for each node.
 struct CounterEntropy(Cell<u64>);

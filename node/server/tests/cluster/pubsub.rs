@@ -2,8 +2,8 @@
 
 use quoris_engine::Slot;
 
-use crate::connection::Connection;
-use crate::{TestCluster, until};
+use crate::cluster::connection::Connection;
+use crate::cluster::{TestCluster, until};
 
 /// Connects to node `index`, sends a subscribe command and checks the confirmation.
 fn subscriber(cluster: &TestCluster, index: usize, args: &[&str]) -> Connection {

@@ -1,6 +1,5 @@
 //! Shared test support: an in-process node on an in-memory disk, a loopback client, and helpers
 //! that inspect the node.
-#![allow(dead_code, reason = "every test file uses a part of it")]
 
 use std::rc::Rc;
 use std::sync::Arc;

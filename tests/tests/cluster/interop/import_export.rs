@@ -9,7 +9,7 @@ use quoris_tests::{migration, wait};
 
 use super::servers::{
     BackgroundCli, Client, ForeignCluster, Product, assert_failure, assert_same, assert_success,
-    query_ok, seeds, wait_for_info,
+    query_ok, seeds, start_server, wait_for_info,
 };
 use super::writes::Writes;
 
@@ -96,7 +96,8 @@ fn every_write_is_imported_as_a_replica_and_by_tracking() {
     let sources: [(_, &[&str]); 3] =
         [(Product::Redis8, &[]), (Product::Valkey9, &[]), (Product::Redis8, &no_replicas)];
     for (seed, (product, arguments)) in seeds().flat_map(|seed| sources.map(|case| (seed, case))) {
-        let (foreign, quoris) = (product.start(arguments), Cluster::start(1, 1, &STABLE_FLAGS));
+        let (foreign, quoris) =
+            (start_server(product, arguments), Cluster::start(1, 1, &STABLE_FLAGS));
         let (foreign, mut writes) = (foreign.address(), Writes::new(seed));
         writes.round(foreign, "before", false);
         let mut import = BackgroundCli::start("import", foreign, quoris.nodes[0].address(), &[]);
@@ -175,7 +176,7 @@ fn keys_that_an_aborted_migration_has_left_behind_are_not_imported() {
 #[test]
 fn import_fails_if_data_cannot_arrive() {
     let quoris = Cluster::start(1, 1, &STABLE_FLAGS);
-    let (foreign, quoris) = (Product::Redis8.start(&[]), quoris.nodes[0].address());
+    let (foreign, quoris) = (start_server(Product::Redis8, &[]), quoris.nodes[0].address());
     let foreign = foreign.address();
     for command in ["ARSET k 0 v", "VADD k VALUES 1 1 e"] {
         let mut import = BackgroundCli::start("import", foreign, quoris, &[]);
@@ -205,7 +206,8 @@ fn import_fails_if_data_cannot_arrive() {
 
 #[test]
 fn a_merged_key_is_deleted_only_when_all_its_origins_are_gone() {
-    let (foreign, quoris) = (Product::Redis7.start(&[]), Cluster::start(1, 1, &STABLE_FLAGS));
+    let (foreign, quoris) =
+        (start_server(Product::Redis7, &[]), Cluster::start(1, 1, &STABLE_FLAGS));
     let (foreign, quoris) = (foreign.address(), quoris.nodes[0].address());
     for line in ["SET k 1", "MOVE k 5"] {
         query_ok(foreign, line);
@@ -222,7 +224,7 @@ fn a_merged_key_is_deleted_only_when_all_its_origins_are_gone() {
 
 #[test]
 fn export_fails_if_two_keys_map_to_one() {
-    let (node, target) = (Node::start(&[]), Product::Redis7.start(&[]));
+    let (node, target) = (Node::start(&[]), start_server(Product::Redis7, &[]));
     query_ok(node.address(), "MSET a:1 A b:1 B");
     let arguments = ["--once", "--rename", "a:=b:"];
     let export = BackgroundCli::start("export", node.address(), target.address(), &arguments);
@@ -278,7 +280,7 @@ fn every_write_is_exported_to_older_formats() {
     let targets: [(_, &[&str]); 3] =
         [(Product::Valkey9, &["XNACK"]), (Product::Redis7, field_ttls), (Product::Redis8, &[])];
     for (seed, (product, excluded)) in seeds().flat_map(|seed| targets.map(|case| (seed, case))) {
-        let (node, foreign) = (Node::start(&STABLE_FLAGS), product.start(&[]));
+        let (node, foreign) = (Node::start(&STABLE_FLAGS), start_server(product, &[]));
         let (node, foreign, mut writes) = (node.address(), foreign.address(), Writes::new(seed));
         writes.excluded = excluded;
         writes.round(node, "before", false);
@@ -294,7 +296,7 @@ fn every_write_is_exported_to_older_formats() {
 
 #[test]
 fn field_ttls_are_exported_to_valkey() {
-    let (node, valkey) = (Node::start(&[]), Product::Valkey9.start(&[]));
+    let (node, valkey) = (Node::start(&[]), start_server(Product::Valkey9, &[]));
     let (node, valkey) = (node.address(), valkey.address());
     query_ok(node, "HSETEX k EX 999 FIELDS 1 f v");
     let mut export = BackgroundCli::start("export", node, valkey, &[]);
@@ -319,7 +321,7 @@ fn export_fails_if_the_target_cannot_hold_the_data() {
     for (product, arguments, commands, expected_text) in cases {
         query_ok(node.address(), "FLUSHALL");
         commands.iter().for_each(|line| drop(query_ok(node.address(), line)));
-        let target = product.start(arguments);
+        let target = start_server(product, arguments);
         let export = BackgroundCli::start("export", node.address(), target.address(), &["--once"]);
         assert_failure(export.finish(), expected_text);
     }

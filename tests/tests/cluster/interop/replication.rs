@@ -8,7 +8,9 @@ use quoris_tests::node::Node;
 use quoris_tests::wait;
 
 use super::files::{copy_aof, rdb_with_skipped_parts};
-use super::servers::{ForeignCluster, Product, assert_same, query_ok, seeds, wait_for_info};
+use super::servers::{
+    ForeignCluster, Product, assert_same, query_ok, seeds, start_server, wait_for_info,
+};
 use super::writes::{Writes, assert_coverage};
 
 fn start_replica_of(master: SocketAddr) -> Node {
@@ -31,18 +33,21 @@ fn wait_until_caught_up(node: &Node, master: SocketAddr) {
 fn every_write_arrives_by_replication_and_by_aof(product: Product) {
     for seed in seeds() {
         let [preamble, timestamps] = [seed, seed / 2].map(|bits| ["no", "yes"][bits as usize % 2]);
-        let master = product.start(&[
-            "--enable-debug-command",
-            "yes",
-            "--appendonly",
-            "yes",
-            "--appendfsync",
-            "no",
-            "--aof-use-rdb-preamble",
-            preamble,
-            "--aof-timestamp-enabled",
-            timestamps,
-        ]);
+        let master = start_server(
+            product,
+            &[
+                "--enable-debug-command",
+                "yes",
+                "--appendonly",
+                "yes",
+                "--appendfsync",
+                "no",
+                "--aof-use-rdb-preamble",
+                preamble,
+                "--aof-timestamp-enabled",
+                timestamps,
+            ],
+        );
         let (master, mut writes) = (master.address(), Writes::new(seed));
         writes.round(master, "rdb", false);
         let mut node = start_replica_of(master);
@@ -81,7 +86,7 @@ fn every_write_of_valkey_arrives_by_replication_and_by_aof() {
 
 #[test]
 fn pfcount_does_not_stop_replication() {
-    let master = Product::Redis7.start(&["--appendonly", "yes"]);
+    let master = start_server(Product::Redis7, &["--appendonly", "yes"]);
     let (master, node) = (master.address(), start_replica_of(master.address()));
     wait_until_caught_up(&node, master);
     for line in ["PFADD k a", "PFCOUNT k", "SET after 1"] {
@@ -160,9 +165,9 @@ fn link_goes_down_and_reports_reason() {
 /// A replica relays its master's stream without a `SELECT` of its own.
 #[test]
 fn a_chained_replica_starts_in_the_selected_database() {
-    let master = Product::Redis7.start(&[]);
+    let master = start_server(Product::Redis7, &[]);
     let port = master.address().port().to_string();
-    let middle = Product::Redis7.start(&["--replicaof", "127.0.0.1", &port]);
+    let middle = start_server(Product::Redis7, &["--replicaof", "127.0.0.1", &port]);
     wait_for_info(middle.address(), "master_link_status:up");
     let mut client = RespConnection::connect(master.address()).unwrap();
     for args in [&["SELECT", "2"][..], &["SET", "before", "1"], &["WAIT", "1", "0"]] {
@@ -203,7 +208,8 @@ fn replicates_cluster_master_during_slot_changes() {
 
 #[test]
 fn replication_stream_matches_redis() {
-    let (node, redis) = (Node::start(&[]), Product::Redis8.start(&["--repl-diskless-sync", "no"]));
+    let (node, redis) =
+        (Node::start(&[]), start_server(Product::Redis8, &["--repl-diskless-sync", "no"]));
     let streams = [node.address(), redis.address()].map(|server| {
         let mut replica = BufReader::new(TcpStream::connect(server).unwrap());
         replica.get_mut().write_all(b"SYNC\r\n").unwrap();

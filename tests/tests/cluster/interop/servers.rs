@@ -10,27 +10,14 @@ use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::oracle::Redis;
 use quoris_tests::ports::free_port;
+pub use quoris_tests::prerequisite::Product;
 use quoris_tests::subprocess::run;
 use quoris_tests::{binaries, wait};
 use tempfile::TempDir;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Product {
-    Redis7,
-    Redis8,
-    Valkey9,
-}
-
-impl Product {
-    pub fn start(self, arguments: &[&str]) -> Redis {
-        let arguments = [&["--repl-diskless-sync-delay", "0"], arguments].concat();
-        let server = match self {
-            Product::Redis7 => Some(Redis::start(&arguments)),
-            Product::Redis8 => Redis::start_newest(&arguments),
-            Product::Valkey9 => Redis::start_valkey(&arguments),
-        };
-        server.expect("the server is installed: run make tools")
-    }
+/// Starts a server that begins a full resync without delay.
+pub fn start_server(product: Product, arguments: &[&str]) -> Redis {
+    Redis::start_product(product, &[&["--repl-diskless-sync-delay", "0"], arguments].concat())
 }
 
 /// The seeds of a generative test: `SEEDS` of them (default 1), starting at `FROM`.
@@ -277,16 +264,19 @@ impl ForeignCluster {
 
     pub fn add_node(&mut self) {
         let bus_port = free_port().to_string();
-        let node = self.product.start(&[
-            "--cluster-enabled",
-            "yes",
-            "--cluster-port",
-            &bus_port,
-            "--cluster-allow-replica-migration",
-            "no",
-            "--cluster-announce-ip",
-            "127.0.0.1",
-        ]);
+        let node = start_server(
+            self.product,
+            &[
+                "--cluster-enabled",
+                "yes",
+                "--cluster-port",
+                &bus_port,
+                "--cluster-allow-replica-migration",
+                "no",
+                "--cluster-announce-ip",
+                "127.0.0.1",
+            ],
+        );
         let port = node.address().port();
         for other in &self.nodes {
             query_ok(other.address(), &format!("CLUSTER MEET 127.0.0.1 {port} {bus_port}"));

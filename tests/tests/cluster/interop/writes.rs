@@ -8,7 +8,7 @@ use quoris_resp::{Reply, encode_command};
 use quoris_tests::client::{info, query_text, text};
 use quoris_tests::oracle::Redis;
 
-use super::servers::{Client, Product, items, query_ok};
+use super::servers::{Client, Product, items, query_ok, start_server};
 
 /// Commands on types that Quoris does not have. They must be refused wherever they arrive.
 pub const UNSUPPORTED: [&str; 10] = [
@@ -121,7 +121,7 @@ pub struct Writes {
 
 impl Writes {
     pub fn new(seed: u64) -> Writes {
-        let sink = Product::Valkey9.start(&["--rdb-version-check", "relaxed"]);
+        let sink = start_server(Product::Valkey9, &["--rdb-version-check", "relaxed"]);
         Writes { rng: Rng::new(seed), rounds: 0, sink, excluded: &[] }
     }
 

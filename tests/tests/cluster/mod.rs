@@ -1,10 +1,5 @@
 //! End-to-end cluster tests with real node processes.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "these tests observe real processes, so time is not simulated"
-)]
-
 mod addresses;
 mod backup;
 mod blocking;
@@ -39,9 +34,9 @@ mod wiped;
 mod writer;
 
 use quoris_tests::cluster::Cluster;
-use quoris_tests::shared::SharedCluster;
 
 /// Three shards of three nodes. The long node timeout avoids spurious elections on a loaded
 /// machine.
-static CLUSTER: SharedCluster =
-    SharedCluster::new(|| Cluster::start(3, 3, &["--cluster-node-timeout", "2000"]));
+fn start_cluster() -> Cluster {
+    Cluster::start(3, 3, &["--cluster-node-timeout", "2000"])
+}

@@ -4,9 +4,6 @@
 //! encodings appear. The engine loads the file, and each compatible server then loads the engine's
 //! snapshot. All must report the same contents for every key.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod contents;
 
 use std::collections::BTreeMap;
@@ -14,8 +11,9 @@ use std::collections::BTreeMap;
 use contents::{describe, fill};
 use quoris_engine::snapshot::Loader;
 use quoris_engine::{Engine, RdbError, Rng, Seeds};
-use support::server::{Product, Server};
-use support::session::Session;
+
+use crate::support::server::{Product, Server};
+use crate::support::session::Session;
 
 /// Settings under which no, some, or nearly all collections use a compact encoding.
 const SETTINGS: [&[&str]; 3] = [
@@ -70,7 +68,7 @@ fn load(file: &[u8]) -> Result<Engine, RdbError> {
 fn check_round_trip(product: Product, fields_expire: bool) {
     for (index, settings) in SETTINGS.iter().enumerate() {
         let mut rng = Rng::new(index as u64 + 1);
-        let Some(mut server) = Server::start(product, settings, None) else { return };
+        let mut server = Server::start(product, settings, None);
         fill(&mut rng, fields_expire, &mut |args| server.call(args));
         let expected = describe(fields_expire, &mut |args| server.call(args));
         let mut session = Session::new(1);
@@ -83,7 +81,7 @@ fn check_round_trip(product: Product, fields_expire: bool) {
             if fields_expire && reader != product {
                 continue;
             }
-            let Some(mut server) = Server::start(reader, settings, Some(&file)) else { continue };
+            let mut server = Server::start(reader, settings, Some(&file));
             let actual = describe(fields_expire, &mut |args| server.call(args));
             assert_same(
                 &format!("{product:?} to {reader:?}, settings {index}"),

@@ -1,15 +1,9 @@
 //! Multi-node groups over real sockets: elections, crashes, snapshots, authentication, address
 //! changes, membership changes and disk failures.
 
-#[path = "common/cluster.rs"]
-mod cluster;
-mod common;
-
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use cluster::Cluster;
-use common::{CLUSTER, Kind, NodeConfig, Setup, TestAddressBook, run};
 use quoris_consensus::{
     Announcement, Durability, GroupError, GroupId, Outcome, ProposeError, Role, Secret,
 };
@@ -19,6 +13,9 @@ use quoris_storage::disk::Fault;
 use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::Endpoint;
+
+use crate::common::cluster::Cluster;
+use crate::common::{CLUSTER, Kind, NodeConfig, Setup, TestAddressBook, run};
 
 #[test]
 fn a_killed_leader_is_replaced_and_catches_up_when_it_returns() {

@@ -11,7 +11,7 @@ mod query;
 
 use std::path::Path;
 
-/// `UPDATE_GOLDENFILES=1 cargo test -p quoris-gateway --test monitoring` brings the files up to
+/// `UPDATE_GOLDENFILES=1 cargo test -p quoris-gateway monitoring::` brings the files up to
 /// date.
 fn check(name: &str, generated: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/monitoring").join(name);

@@ -1,4 +1,4 @@
-//! Differential tests against redis-server 7.0.15 and 8.8 and valkey-server 9.1: random request
+//! Differential tests against redis-server 7.0 and 8.8 and valkey-server 9.1: random request
 //! sequences must get equal replies.
 //!
 //! Each command family has a grammar in `grammar/`. Its value space is small, so requests
@@ -15,15 +15,12 @@
 //! ```
 //!
 //! Rules for specific servers are in the subdirectories of `grammar/`. Intentional differences are
-//! listed in [`tolerances`]. A server that is not installed is skipped.
+//! listed in [`tolerances`].
 
 #![allow(
     clippy::disallowed_methods,
     reason = "these tests drive real servers, which do not run on simulated time"
 )]
-
-#[path = "../support/mod.rs"]
-mod support;
 
 mod compare;
 mod grammar;
@@ -41,7 +38,8 @@ use grammar::{Grammar, Request};
 use pair::{Pair, Profile};
 use quoris_engine::Rng;
 use scripted::wrap_in_script;
-use support::server::{Product, Server};
+
+use crate::support::server::{Product, Server};
 
 /// Number of requests per sequence.
 const REQUESTS: usize = 200;
@@ -95,7 +93,7 @@ fn grammar(product: Product, family: &str) -> Grammar {
 
 /// Runs all seeds against the servers whose names contain the value of `SERVER`.
 fn check(family: &str) {
-    let server_filter = std::env::var("SERVER").unwrap_or_else(|_| "Redis7".into());
+    let server_filter = std::env::var("SERVER").unwrap_or_default();
     let products =
         Product::ALL.iter().filter(|product| format!("{product:?}").contains(&server_filter));
     let failed: Vec<String> =
@@ -107,7 +105,7 @@ fn check(family: &str) {
 fn check_with(product: Product, family: &str) -> Result<(), String> {
     // The smallest allowed value, so that tests reach the limit without using much memory.
     let settings = ["--proto-max-bulk-len", "1048576"];
-    let Some(server) = Server::start(product, &settings, None) else { return Ok(()) };
+    let server = Server::start(product, &settings, None);
     let mut pair = Pair::new(product, server);
     let grammar = grammar(product, family);
     let first = env_number("FROM").unwrap_or(1);
@@ -237,7 +235,7 @@ fn replicate(
 fn check_replication(product: Product) {
     // A replica must accept any value that its master holds, which can exceed a client's limit.
     let settings = ["--proto-max-bulk-len", "16777216"];
-    let Some(server) = Server::start(product, &settings, None) else { return };
+    let server = Server::start(product, &settings, None);
     let mut pair = Pair::new(product, server);
     let (mut propagated, mut failed) = (BTreeSet::new(), Vec::new());
     let first = env_number("FROM").unwrap_or(1);

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use quoris_topology::{Address, ClusterId, NodeId, Plan, PlanOptions, Secret, ShardId};
 
-use crate::connection::Connection;
-use crate::node::Machine;
+use crate::cluster::connection::Connection;
+use crate::cluster::node::Machine;
 
 /// Generous enough for a heavily loaded machine.
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);

@@ -1,0 +1,12 @@
+//! Integration tests: Raft groups of real nodes that communicate over gRPC.
+
+mod archiving;
+mod common;
+mod encryption;
+mod leader_probe;
+mod leader_transfer;
+mod leases;
+mod membership;
+mod replication;
+mod snapshots;
+mod watchdog;

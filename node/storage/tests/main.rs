@@ -1,0 +1,11 @@
+//! Integration tests: the log, snapshots and metadata, on the simulated and the real disk.
+
+mod archive;
+mod disk;
+mod event_store;
+mod identity;
+mod log_basics;
+mod log_faults;
+mod log_model;
+mod meta;
+mod snapshots;

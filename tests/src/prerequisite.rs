@@ -1,0 +1,47 @@
+//! Programs and privileges that tests need. No test passes silently without them.
+
+use std::fs::OpenOptions;
+use std::io::Write as _;
+use std::path::PathBuf;
+
+use crate::binaries::root;
+
+/// A server to compare with. `make tools` installs all of them, without root.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Product {
+    /// redis-server 7.0.
+    Redis7,
+    /// redis-server 8.8.
+    Redis8,
+    /// valkey-server 9.1.
+    Valkey9,
+}
+
+impl Product {
+    pub const ALL: [Product; 3] = [Product::Redis7, Product::Redis8, Product::Valkey9];
+
+    /// Returns the path of the server's executable, or panics if it is not installed.
+    pub fn program(self) -> PathBuf {
+        installed(match self {
+            Product::Redis7 => "redis-7/bin/redis-server",
+            Product::Redis8 => "redis-8/bin/redis-server",
+            Product::Valkey9 => "valkey-9/bin/valkey-server",
+        })
+    }
+}
+
+fn installed(path: &str) -> PathBuf {
+    let program = root().join("target/tools").join(path);
+    assert!(program.exists(), "{} is not installed: run make tools", program.display());
+    program
+}
+
+/// Reports that the current test cannot run here, for a prerequisite that `make tools` cannot
+/// provide. In CI this fails the test. Elsewhere, `make test` lists it after its summary.
+pub fn skip(reason: &str) {
+    assert!(std::env::var_os("CI").is_none(), "{reason}");
+    let line = format!("{}: {reason}\n", std::thread::current().name().unwrap_or_default());
+    eprint!("skipped {line}");
+    let report = OpenOptions::new().create(true).append(true).open(root().join("target/skipped"));
+    report.and_then(|mut file| file.write_all(line.as_bytes())).expect("target/ is writable");
+}

@@ -1,0 +1,14 @@
+//! End-to-end tests: real `quoris-node` and `cluster-cli` processes.
+#![allow(clippy::disallowed_methods, reason = "real processes do not run on simulated time")]
+
+mod architecture;
+mod clients;
+mod cluster;
+mod dashboard;
+mod differential;
+mod examples;
+mod failover_clients;
+mod manual;
+mod single_node;
+mod startup_errors;
+mod tls;
