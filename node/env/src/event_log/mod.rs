@@ -8,7 +8,7 @@
 //! To record a new kind of event, add a variant to [`Event`] and call
 //!
 //! ```ignore
-//! shard.event_log.record(Event::SnapshotTaken { index, took_ms });
+//! shard.event_log.record(Event::SnapshotTaken { index, duration_ms });
 //! ```
 //!
 //! on every node that observes it. `CLUSTER EVENTS` and `cluster-cli log events` then show it. The
