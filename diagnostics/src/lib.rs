@@ -4,6 +4,30 @@
 //! The caller sends [`COMMANDS`] to each node and parses the replies into a
 //! [`NodeReport`](status::NodeReport). The reports make up a
 //! [`ClusterStatus`](status::ClusterStatus), which [`findings`] evaluates. This crate does no I/O.
+//!
+//! # Examples
+//!
+//! A node whose shard has a quorum can serve keys while the topology group has no leader. It is
+//! ready only if the probe excludes that group:
+//!
+//! ```
+//! use quoris_diagnostics::health::{Exclusions, GroupHealth, NodeHealth, readiness};
+//!
+//! let id = "0a".repeat(20);
+//! let shard = GroupHealth {
+//!     leader: Some(id.clone()),
+//!     has_quorum: true,
+//!     voters: vec![id.clone()],
+//!     ..GroupHealth::default()
+//! };
+//! let health = NodeHealth { shard, ..NodeHealth::default() };
+//!
+//! let reason = readiness(&id, &health, Exclusions::default()).unwrap_err();
+//! assert_eq!(reason, "has no contact with a leader of the topology group");
+//!
+//! let exclude = Exclusions { topology: true, ..Exclusions::default() };
+//! assert_eq!(readiness(&id, &health, exclude), Ok(()));
+//! ```
 
 pub mod address;
 pub mod endpoint;

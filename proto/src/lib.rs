@@ -3,6 +3,24 @@
 //!
 //! Nodes of different releases exchange these messages, so field numbers are never reused and never
 //! change their type.
+//!
+//! # Examples
+//!
+//! A node skips fields that it does not know, so a newer release can add some:
+//!
+//! ```
+//! use prost::Message;
+//! use quoris_proto::pubsub::Publication;
+//!
+//! let sent = Publication { channel: "news".into(), payload: "hi".into(), sharded: false };
+//! let mut encoded = sent.encode_to_vec();
+//! // `sharded` has its default value and is omitted.
+//! assert_eq!(encoded, b"\x0a\x04news\x12\x02hi");
+//!
+//! // Append the unknown field 15, with the integer value 1.
+//! encoded.extend_from_slice(&[15 << 3, 1]);
+//! assert_eq!(Publication::decode(encoded.as_slice()).unwrap(), sent);
+//! ```
 
 /// Replication: append, vote, snapshot, leader transfer.
 pub mod raft {

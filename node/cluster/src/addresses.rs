@@ -18,6 +18,31 @@ use quoris_topology::{Address, Topology};
 const RELAYED_MAX: usize = 4;
 
 /// The address book. Clones share the same entries.
+///
+/// # Examples
+///
+/// Raft identifies a node by its ID, so the node stays the same member when its address changes:
+///
+/// ```
+/// use quoris_cluster::Addresses;
+/// use quoris_consensus::AddressBook;
+/// use quoris_topology::{Address, Change, ClusterId, NodeId, Plan, ShardId, Topology};
+///
+/// let (node, shard) = (NodeId::new([1; 20]), ShardId::new([2; 20]));
+/// let at = |host: &str| {
+///     Address { host: host.into(), port: 7000, bus_port: 17000, ..Address::default() }
+/// };
+/// let plan = Plan::single_node(ClusterId::new([3; 20]), node, shard, at("10.0.0.1")).unwrap();
+/// let mut topology = Topology::from_plan(&plan);
+///
+/// let addresses = Addresses::default();
+/// addresses.record(&topology);
+/// assert_eq!(addresses.bus_address(node.raft_id()).unwrap(), "10.0.0.1:17000");
+///
+/// topology.apply(Change::SetAddress { node, address: at("fd00::1") });
+/// addresses.record(&topology);
+/// assert_eq!(addresses.bus_address(node.raft_id()).unwrap(), "[fd00::1]:17000");
+/// ```
 #[derive(Clone, Debug, Default)]
 pub struct Addresses(Arc<Mutex<BTreeMap<RaftId, Entry>>>);
 

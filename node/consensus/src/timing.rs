@@ -9,6 +9,24 @@ use std::time::Duration;
 use quoris_backoff::Backoff;
 
 /// Heartbeat interval and election timeouts.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use quoris_consensus::Timing;
+///
+/// let ms = Duration::from_millis;
+/// // `cluster-node-timeout 2000`
+/// let timing = Timing::for_timeout(ms(2000));
+/// assert_eq!(timing.heartbeat, ms(250));
+/// assert_eq!((timing.election_min, timing.election_max), (ms(1000), ms(2000)));
+///
+/// // The lease is 90 % of the follower's timeout or the leader's own, whichever is shorter.
+/// assert_eq!(timing.lease_for(ms(1000)), ms(900));
+/// assert_eq!(timing.lease_for(ms(60_000)), ms(1800));
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// Interval between a leader's heartbeats.

@@ -20,6 +20,34 @@
 //!
 //! A script that may write runs to completion on the node thread, and only its budget can interrupt
 //! it. A read-only script has no budget, but it can be suspended and killed: see [`fiber`].
+//!
+//! # Examples
+//!
+//! With a [`LuaHost`] installed, the engine applies `EVAL` like any other write:
+//!
+//! ```
+//! use quoris_engine::{Args, Engine, Interests, Seeds, Settings, Stamp, VERSION};
+//! use quoris_resp::{Protocol, Writer, split_words};
+//! use quoris_script::LuaHost;
+//!
+//! let mut engine = Engine::new(Settings::default(), Seeds { hash: [0; 16] });
+//! engine.set_script_host(Box::new(LuaHost::new()));
+//!
+//! let request = br#"EVAL "return redis.call('INCRBY', KEYS[1], ARGV[1]) * 2" 1 hits 21"#;
+//! let (mut spans, mut bytes) = (Vec::new(), Vec::new());
+//! split_words(request, &mut spans, &mut bytes).unwrap();
+//! let args = Args::new(&bytes, &spans);
+//! let eval = engine.resolve(&args).unwrap();
+//!
+//! let mut reply = Vec::new();
+//! let stamp = Stamp { now_ms: 1_700_000_000_000, seed: 1, engine_version: VERSION };
+//! let mut entry = engine.begin_entry(stamp, Interests::default());
+//! entry.run(0, eval, args, &mut Writer::new(&mut reply, Protocol::Resp2)).unwrap();
+//! entry.finish();
+//!
+//! assert_eq!(reply, b":42\r\n");
+//! assert_eq!(engine.holds_string(0, b"hits", b"21"), Ok(true));
+//! ```
 
 mod api;
 mod buffer;

@@ -34,6 +34,24 @@ use crate::tags::SETTINGS;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Shard settings from this node's configuration that have not been replicated yet.
+///
+/// # Examples
+///
+/// ```
+/// use quoris_shard::PendingSettings;
+///
+/// let pending = |directive: &str, value: &str, is_single_shard: bool| {
+///     let configured = |name: &str| (name == directive).then(|| value.to_owned());
+///     PendingSettings::new(configured, is_single_shard)
+/// };
+///
+/// // The eviction policy is replicated state, so the leader cannot serve until the shard has it.
+/// assert!(!pending("maxmemory-policy", "allkeys-lru", true).is_empty());
+/// // The port belongs to the node.
+/// assert!(pending("port", "7000", true).is_empty());
+/// // Whether the cluster has several shards is replicated too.
+/// assert!(!pending("port", "7000", false).is_empty());
+/// ```
 pub struct PendingSettings {
     values: RefCell<Vec<(&'static str, String)>>,
     cleared: Notify,

@@ -22,6 +22,26 @@ pub struct LogRecord {
 }
 
 /// Hands log records and traces from any thread to the exporter. Cheap to clone.
+///
+/// # Examples
+///
+/// A full queue drops and counts new records instead of waiting for the exporter:
+///
+/// ```
+/// use quoris_admin::telemetry::{ExportQueue, LogRecord};
+///
+/// let queue = ExportQueue::default();
+/// let producer = queue.clone();
+/// for time_ns in 0..10_000 {
+///     let text = "accepted connection".to_owned();
+///     producer.push_log(LogRecord { time_ns, level: "INFO", target: "", text, fields: vec![] });
+/// }
+///
+/// let batch = queue.take();
+/// assert_eq!((batch.records.len(), batch.dropped), (8192, 1808));
+/// assert_eq!(batch.records[0].time_ns, 0);
+/// assert!(queue.take().records.is_empty());
+/// ```
 #[derive(Clone, Debug, Default)]
 pub struct ExportQueue(Arc<Mutex<ExportBatch>>);
 

@@ -12,6 +12,22 @@ use serde::{Deserialize, Serialize};
 const TEXT_CHARS_MAX: usize = 200;
 
 /// An event in a node's history.
+///
+/// # Examples
+///
+/// An event is stored as JSON and displayed as one line:
+///
+/// ```
+/// use quoris_env::event_log::Event;
+///
+/// let json = r#"{"event":"snapshot-taken","index":42,"took_ms":15}"#;
+/// let event: Event = serde_json::from_str(json).unwrap();
+/// assert_eq!(event, Event::SnapshotTaken { index: 42, duration_ms: Some(15) });
+/// assert_eq!(event.to_string(), "snapshot taken at index 42 in 15 ms");
+///
+/// // Only the node that took the snapshot records it.
+/// assert!(!event.is_cluster_wide());
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "kebab-case")]
 pub enum Event {

@@ -136,6 +136,27 @@ impl CommandEntry {
 }
 
 /// The command table.
+///
+/// # Examples
+///
+/// A lookup resolves subcommands, checks the arity and locates the keys for routing:
+///
+/// ```
+/// use quoris_engine::Args;
+/// use quoris_gateway::commands::FAMILIES;
+/// use quoris_gateway::registry::{Keys, Registry};
+///
+/// let registry = Registry::new(FAMILIES);
+/// let find = |request: &str| {
+///     let (mut spans, mut bytes) = (Vec::new(), Vec::new());
+///     quoris_resp::split_words(request.as_bytes(), &mut spans, &mut bytes).unwrap();
+///     registry.find(&Args::new(&bytes, &spans)).map(|entry| (entry.full_name(), entry.keys))
+/// };
+///
+/// assert_eq!(find("GET user:1"), Some(("get".to_owned(), Keys::One(1))));
+/// assert_eq!(find("CONFIG GET maxmemory"), Some(("config|get".to_owned(), Keys::None)));
+/// assert_eq!(find("GET"), None);
+/// ```
 pub struct Registry {
     catalog: Rc<CommandCatalog>,
     /// Indexed by the command's number in the catalog.
