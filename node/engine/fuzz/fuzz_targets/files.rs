@@ -23,6 +23,7 @@ fuzz_target!(|input: &[u8]| {
     let chunked = load(&file, 1 + input.len() % 9);
     assert_eq!(whole.as_ref().err(), chunked.as_ref().err());
     let Ok(mut engine) = whole else { return };
-    let again = Engine::restore(&engine.snapshot()).expect("a loaded file survives a snapshot round trip");
+    let again =
+        Engine::restore(&engine.snapshot()).expect("a loaded file survives a snapshot round trip");
     assert_eq!(again.content_digest(), engine.content_digest());
 });
