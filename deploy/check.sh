@@ -10,7 +10,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 chart=deploy/helm/quoris
-plain=deploy/kubernetes.yaml
+manifest_file=deploy/kubernetes.yaml
 
 manifests() {
     cat <<'END'
@@ -63,7 +63,7 @@ if ! command -v helm >/dev/null; then
     exit
 fi
 if [ "${1:-}" = --write ]; then
-    manifests >"$plain"
+    manifests >"$manifest_file"
 fi
 helm lint --strict --quiet "$chart" 2>/dev/null
 expect_rejected "multiple of copies" --set pods=4
@@ -79,8 +79,8 @@ if ! grep -q '^kind: NetworkPolicy' <<<"$monitored" || grep -q -- --requirepass 
     exit 1
 fi
 # Ignore blank lines, which differ between helm versions.
-if ! diff -uB "$plain" <(manifests); then
-    echo "deploy: $plain is out of date: run deploy/check.sh --write" >&2
+if ! diff -uB "$manifest_file" <(manifests); then
+    echo "deploy: $manifest_file is out of date: run deploy/check.sh --write" >&2
     exit 1
 fi
 if command -v kubectl >/dev/null && kubectl --request-timeout 5s get namespaces >/dev/null 2>&1; then

@@ -10,22 +10,22 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 profile=${1:-release}
-built=${QUORIS_BIN_DIR:-}
-if [ -z "$built" ]; then
+bin_dir=${QUORIS_BIN_DIR:-}
+if [ -z "$bin_dir" ]; then
     .ci/dashboard
     cargo build --profile "$profile" --locked -p quoris-server -p quoris-cluster-cli
-    built=target/$([ "$profile" = dev ] && echo debug || echo "$profile")
+    bin_dir=target/$([ "$profile" = dev ] && echo debug || echo "$profile")
 fi
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 root=$work/root
-cli=$built/cluster-cli
-# "quoris-node 0.1.0 (speaks as Redis …)"
-version=$("$built/quoris-node" --version | cut -d ' ' -f 2)
+cli=$bin_dir/cluster-cli
+# The output starts with "quoris-node 0.1.0".
+version=$("$bin_dir/quoris-node" --version | cut -d ' ' -f 2)
 architecture=$(dpkg --print-architecture)
 
-install -D -m 755 -s -t "$root/usr/bin" "$built/quoris-node" "$cli"
+install -D -m 755 -s -t "$root/usr/bin" "$bin_dir/quoris-node" "$cli"
 install -D -m 640 deploy/quoris.conf "$root/etc/quoris/quoris.conf"
 install -D -m 644 LICENSE "$root/usr/share/doc/quoris/copyright"
 install -D -m 644 CHANGELOG.md "$root/usr/share/doc/quoris/changelog"
@@ -42,7 +42,7 @@ mkdir -p "$man/man1" "$man/man8"
 {
     echo ".TH quoris-node 8 \"\" \"quoris $version\""
     printf '.SH NAME\nquoris-node \\- a node of a Redis-compatible cluster\n.SH DESCRIPTION\n.nf\n'
-    "$built/quoris-node" --help | sed -e 's/\\/\\e/g' -e "s/^[.']/\\\\\&&/" -e 's/-/\\-/g'
+    "$bin_dir/quoris-node" --help | sed -e 's/\\/\\e/g' -e "s/^[.']/\\\\\&&/" -e 's/-/\\-/g'
     printf '.fi\n.SH SEE ALSO\ncluster-cli(1), /etc/quoris/quoris.conf\n'
 } >"$man/man8/quoris-node.8"
 gzip -9n "$man"/man?/* "$root/usr/share/doc/quoris/changelog"

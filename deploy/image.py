@@ -17,11 +17,11 @@ name, directory, program = sys.argv[1:]
 
 
 def owned_by(user):
-    def change(member):
+    def set_owner(member):
         member.uid = member.gid = user
         member.uname = member.gname = ""
         return member
-    return change
+    return set_owner
 
 
 layer = io.BytesIO()

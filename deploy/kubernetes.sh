@@ -37,14 +37,14 @@ start() { # PROGRAM [ARGUMENT…]
 }
 
 wait_until() { # TIMEOUT_MESSAGE COMMAND…
-    local what=$1
+    local message=$1
     shift
     for _ in $(seq 600); do
         "$@" >/dev/null 2>&1 && return
         sleep 0.2
     done
     tail -n 3 "$SANDBOX"/*.log >&2
-    skip "$what"
+    skip "$message"
 }
 
 # Fakes the host-wide sysctls that the kubelet would otherwise change.
@@ -124,7 +124,7 @@ wait_until "the API server is not responding" kubectl get --raw /readyz
 start kube-controller-manager --kubeconfig "$KUBECONFIG" --service-account-private-key-file "$SANDBOX/key" \
     --leader-elect=false --cert-dir "$SANDBOX/certs"
 start kube-scheduler --kubeconfig "$KUBECONFIG" --leader-elect=false --cert-dir "$SANDBOX/certs"
-cat >"$SANDBOX/names" <<END
+cat >"$SANDBOX/Corefile" <<END
 . {
     bind $address
     errors
@@ -134,9 +134,9 @@ cat >"$SANDBOX/names" <<END
     }
 }
 END
-start coredns -conf "$SANDBOX/names"
+start coredns -conf "$SANDBOX/Corefile"
 
-for control in /sys/fs/cgroup/*/; do mkdir "$control$SANDBOX_CGROUP"; done
+for controller in /sys/fs/cgroup/*/; do mkdir "$controller$SANDBOX_CGROUP"; done
 # A new cpuset is empty, and no process could run in it.
 for file in cpuset.cpus cpuset.mems; do
     set=/sys/fs/cgroup/cpuset

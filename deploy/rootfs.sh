@@ -10,17 +10,17 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 profile=${1:-quick}
-built=${QUORIS_BIN_DIR:-}
-if [ -z "$built" ]; then
+bin_dir=${QUORIS_BIN_DIR:-}
+if [ -z "$bin_dir" ]; then
     .ci/dashboard
     cargo build --profile "$profile" --locked -p quoris-server -p quoris-cluster-cli
-    built=target/$([ "$profile" = dev ] && echo debug || echo "$profile")
+    bin_dir=target/$([ "$profile" = dev ] && echo debug || echo "$profile")
 fi
 
 root=deploy/rootfs/system
 rm -rf deploy/rootfs
 mkdir -p "$root/bin" "$root/etc" "$root/tmp" deploy/rootfs/owned/data
-install -m 755 -s "$built/quoris-node" "$built/cluster-cli" "$root/bin/"
+install -m 755 -s "$bin_dir/quoris-node" "$bin_dir/cluster-cli" "$root/bin/"
 
 # Copy the dynamic loader and the shared libraries to their original paths.
 # glibc has DNS resolution built in, and nothing else is loaded at run time.
@@ -31,4 +31,4 @@ ldd "$root/bin/quoris-node" "$root/bin/cluster-cli" |
 echo 'hosts: files dns' >"$root/etc/nsswitch.conf"
 echo 'quoris:x:10001:10001::/data:/nonexistent' >"$root/etc/passwd"
 echo 'quoris:x:10001:' >"$root/etc/group"
-echo "$root: $(du -sh "$root" | cut -f1) from $built"
+echo "$root: $(du -sh "$root" | cut -f1) from $bin_dir"

@@ -132,6 +132,6 @@ else
     log "dashboard not checked, Prometheus is not installed"
 fi
 
-echo enough >&"$to_client"
+echo stop >&"$to_client"
 read -r line <&"$from_client" || fail "the client's final check failed"
 log "ok, $line"

@@ -43,7 +43,7 @@ fail() {
     exit 1
 }
 
-until_true() {
+wait_until() {
     for _ in $(seq 600); do
         if "$@" >/dev/null 2>&1; then return; fi
         sleep 0.1
@@ -55,27 +55,27 @@ start() { # BIN_DIR PORT
     mkdir -p "$dir/$2"
     "$1/quoris-node" --port "$2" --cluster-port $(($2 + 10000)) --bind 127.0.0.1 --dir "$dir/$2" >>"$dir/$2.log" 2>&1 &
     nodes[$2]=$!
-    until_true redis-cli -e -p "$2" ping
+    wait_until redis-cli -e -p "$2" ping
 }
 
 ports=$(target/python/bin/python - <<'PYTHON'
 import socket
 free = []
 while len(free) < 3:
-    with socket.socket() as one, socket.socket() as other:
-        one.bind(("127.0.0.1", 0))
-        port = one.getsockname()[1]
+    with socket.socket() as client_socket, socket.socket() as bus_socket:
+        client_socket.bind(("127.0.0.1", 0))
+        port = client_socket.getsockname()[1]
         if port < 50000 and port not in free:
-            other.bind(("127.0.0.1", port + 10000))
+            bus_socket.bind(("127.0.0.1", port + 10000))
             free.append(port)
 print(*free)
 PYTHON
 )
-# shellcheck disable=SC2086 # three words
+# shellcheck disable=SC2086 # split into three ports
 set -- $ports
 for port; do start "$old" "$port"; done
 "$old/cluster-cli" create --yes --replicas 2 "127.0.0.1:$1" "127.0.0.1:$2" "127.0.0.1:$3" >/dev/null
-until_true "$old/cluster-cli" check "127.0.0.1:$1"
+wait_until "$old/cluster-cli" check "127.0.0.1:$1"
 
 target/python/bin/python - "$@" >"$dir/client.log" 2>&1 <<'PYTHON' &
 import signal, sys
@@ -88,8 +88,8 @@ rounds = 0
 while not stop:
     rounds += 1
     assert client.incr("counter") == rounds
-    client.sadd("drawn", rounds, -rounds)
-    client.spop("drawn")
+    client.sadd("set", rounds, -rounds)
+    client.spop("set")
     client.xadd("stream", {"round": rounds}, maxlen=100)
 print(rounds, "rounds without an error")
 PYTHON
@@ -101,19 +101,19 @@ for port; do
     wait "${nodes[$port]}" || true
     start "$new" "$port"
     # The new cluster-cli may need commands that the remaining old nodes lack.
-    until_true "$old/cluster-cli" check "127.0.0.1:$port"
-    has_grown() { [ "$(redis-cli -c -p "$port" get counter)" -gt "${before:-0}" ]; }
-    until_true has_grown
+    wait_until "$old/cluster-cli" check "127.0.0.1:$port"
+    counter_increased() { [ "$(redis-cli -c -p "$port" get counter)" -gt "${before:-0}" ]; }
+    wait_until counter_increased
     echo "upgrade test: $SECONDS s, one more node runs the new release"
 done
-until_true "$new/cluster-cli" check "127.0.0.1:$1"
+wait_until "$new/cluster-cli" check "127.0.0.1:$1"
 
 kill "$client"
 wait "$client" || fail "$(cat "$dir/client.log")"
 client=
 # A new leader may ignore the first CLUSTER VERIFY, and each one restarts the comparison, so retry every 3 s.
 last_verify=-3
-are_equal() {
+replicas_match() {
     if redis-cli -p "$1" cluster info | grep -q cluster_nodes_equal:3; then return; fi
     if [ "$SECONDS" -ge $((last_verify + 3)) ]; then
         last_verify=$SECONDS
@@ -121,5 +121,5 @@ are_equal() {
     fi
     return 1
 }
-until_true are_equal "$1"
+wait_until replicas_match "$1"
 echo "upgrade test: $SECONDS s, ok, $(cat "$dir/client.log"), and all replicas are equal"

@@ -89,7 +89,7 @@ leader = next(node["address"] for node in shard["nodes"] if node["role"] == "lea
 print(int(leader.split(":")[0].split(".")[3]) - 10)'
 }
 
-other() {
+other_machine() {
     echo $(($1 % 3 + 1))
 }
 
@@ -129,32 +129,32 @@ read -r line <&"$from_client" && [ "$line" = ready ] || fail "the client did not
 machine=$(leader)
 log "killing machine $machine, which leads a shard"
 compose kill "node-$machine"
-expect_progress "$(other "$machine")"
+expect_progress "$(other_machine "$machine")"
 compose up --detach
-wait_until_ok "the killed machine did not come back"
+wait_until_ok "the killed machine did not recover"
 
 machine=$(leader)
 log "partitioning machine $machine, which leads a shard"
 container=$(compose ps --quiet "node-$machine")
 docker network disconnect quoris-test_quoris "$container"
-expect_progress "$(other "$machine")"
+expect_progress "$(other_machine "$machine")"
 docker network connect --ip "$(address "$machine")" quoris-test_quoris "$container"
 wait_until_ok "the machine did not rejoin"
 
 for machine in 1 2 3; do
     log "recreating the container of machine $machine"
     compose up --detach --no-deps --force-recreate "node-$machine"
-    expect_progress "$(other "$machine")"
+    expect_progress "$(other_machine "$machine")"
     wait_until_ok "the new container did not rejoin"
 done
 
 log "restarting every container"
 compose restart
-wait_until_ok "the cluster did not come back"
+wait_until_ok "the cluster did not recover"
 expect_progress 1
 compose run --rm create | grep -q "already form one cluster" || fail "create is not idempotent"
 
-echo enough >&"$to_client"
+echo stop >&"$to_client"
 read -r line <&"$from_client" || fail "the client's final check failed"
 log "ok, $line"
 compose down --volumes --timeout 1

@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from connect import connect
 
-CACHED_SECONDS = 60
+CACHE_TTL_SECONDS = 60
 # The longest time for which a reader that crashes while loading blocks the others.
 LEASE_MS = 5_000
 
@@ -43,10 +43,10 @@ class Cache:
         return f"example:cache:{{{product}}}", f"example:cache:{{{product}}}:lease"
 
     def get(self, product):
-        value, _ = self.keys(product)
-        cached = self.client.get(value)
+        value_key, _ = self.keys(product)
+        cached = self.client.get(value_key)
         while cached is None:
-            cached, lease = self.take_lease(product)
+            cached, lease = self.acquire_lease(product)
             if cached is None and lease is not None:
                 loaded = self.database.load(product)
                 self.fill(product, lease, loaded)
@@ -55,29 +55,29 @@ class Cache:
             time.sleep(0.005)
         return json.loads(cached)
 
-    def take_lease(self, product):
+    def acquire_lease(self, product):
         """Returns (cached value or None, lease token or None if another reader holds the lease).
 
         This must be atomic: otherwise another reader could fill the cache between the two commands.
         """
         token = uuid.uuid4().hex
-        value, lease = self.keys(product)
+        value_key, lease = self.keys(product)
         transaction = self.client.pipeline(transaction=True)
-        transaction.get(value)
+        transaction.get(value_key)
         transaction.set(lease, token, nx=True, px=LEASE_MS)
-        cached, taken = transaction.execute()
-        return cached, token if taken else None
+        cached, acquired = transaction.execute()
+        return cached, token if acquired else None
 
     def fill(self, product, token, loaded):
         """Stores the loaded value if the lease is still held. Returns whether it was stored."""
-        value, lease = self.keys(product)
+        value_key, lease = self.keys(product)
 
         def store(transaction):
             # `lease` is watched: if it changes before EXEC, redis-py retries the transaction.
             held = transaction.get(lease) == token
             transaction.multi()
             if held:
-                transaction.set(value, json.dumps(loaded), ex=CACHED_SECONDS)
+                transaction.set(value_key, json.dumps(loaded), ex=CACHE_TTL_SECONDS)
                 transaction.delete(lease)
             return held
 
@@ -94,22 +94,22 @@ def main():
 
     cache.update("teapot", {"price": 20})
     with ThreadPoolExecutor(20) as readers:
-        found = list(readers.map(cache.get, ["teapot"] * 200))
-    assert found == [{"price": 20}] * 200
-    assert database.reads == 1, f"{database.reads} readers went to the database"
+        results = list(readers.map(cache.get, ["teapot"] * 200))
+    assert results == [{"price": 20}] * 200
+    assert database.reads == 1, f"{database.reads} database reads instead of one"
 
     cache.update("teapot", {"price": 25})
     assert cache.get("teapot") == {"price": 25}
 
     # A slow reader loads 25, the price changes, and the reader then tries to store 25.
     cache.update("teapot", {"price": 25})
-    _, slow = cache.take_lease("teapot")
+    _, slow_lease = cache.acquire_lease("teapot")
     loaded = database.load("teapot")
     cache.update("teapot", {"price": 30})
-    assert not cache.fill("teapot", slow, loaded), "an old value came back"
+    assert not cache.fill("teapot", slow_lease, loaded), "a stale value was cached"
     assert cache.get("teapot") == {"price": 30}
 
-    print("cache-aside: 200 concurrent reads cost one load, and no old value came back")
+    print("cache-aside: 200 concurrent reads cost one load, and no stale value was cached")
 
 
 if __name__ == "__main__":

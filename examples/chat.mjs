@@ -50,7 +50,7 @@ await cy.send("kitchen", "is it warm in the garden?");
 await bob.client.publish(ANNOUNCEMENTS, "we close at ten");
 
 // Members receive the messages of their rooms in order, and all receive the announcement.
-const garden = Array.from({ length: MESSAGES }, (_, at) => `garden: <ann> message ${at}`);
+const garden = Array.from({ length: MESSAGES }, (_, index) => `garden: <ann> message ${index}`);
 const question = "kitchen: <cy> is it warm in the garden?";
 const counts = [
   [ann, MESSAGES + 2],
@@ -68,7 +68,7 @@ assert.deepEqual(cy.receivedIn("kitchen"), [question]);
 
 // A member that has unsubscribed receives no more messages.
 await bob.client.sUnsubscribe(room("garden"));
-await ann.send("garden", "is anybody here?");
+await ann.send("garden", "hello?");
 await until("ann has received it", () => ann.received.length === MESSAGES + 3);
 assert.equal(bob.received.length, MESSAGES + 1);
 

@@ -12,15 +12,15 @@ from redis.cluster import RedisCluster
 
 
 def connect():
-    given = sys.argv[1] if len(sys.argv) > 1 else os.environ.get("REDIS_URL", "127.0.0.1:7000")
-    url = given if "://" in given else f"redis://{given}"
+    seed = sys.argv[1] if len(sys.argv) > 1 else os.environ.get("REDIS_URL", "127.0.0.1:7000")
+    url = seed if "://" in seed else f"redis://{seed}"
     return RedisCluster.from_url(url, decode_responses=True)
 
 
-def until(what, condition):
+def until(description, condition):
     """Polls `condition` until it is true. Raises TimeoutError after 60 seconds."""
     deadline = time.monotonic() + 60
     while not condition():
         if time.monotonic() > deadline:
-            raise TimeoutError(f"gave up waiting until {what}")
+            raise TimeoutError(f"timed out waiting until {description}")
         time.sleep(0.005)

@@ -26,15 +26,15 @@ NOTRE_DAME = (2.3499, 48.8530)
 EARTH_RADIUS_METRES = 6_372_797.56
 
 
-def metres(one, other):
+def distance_metres(a, b):
     """Returns the great-circle distance (haversine formula)."""
-    (lon1, lat1), (lon2, lat2) = (map(math.radians, place) for place in (one, other))
+    (lon1, lat1), (lon2, lat2) = (map(math.radians, place) for place in (a, b))
     u, v = math.sin((lat2 - lat1) / 2), math.sin((lon2 - lon1) / 2)
     root = math.sqrt(u * u + math.cos(lat1) * math.cos(lat2) * v * v)
     return 2 * EARTH_RADIUS_METRES * math.asin(root)
 
 
-def near(client, key, place, radius_metres):
+def search_radius(client, key, place, radius_metres):
     longitude, latitude = place
     return client.geosearch(
         key, longitude=longitude, latitude=latitude, radius=radius_metres, unit="m",
@@ -45,20 +45,20 @@ def near(client, key, place, radius_metres):
 def main():
     client = connect()
     client.delete(PLACES, OPEN, NEARBY)
-    client.geoadd(PLACES, [part for name, at in MUSEUMS.items() for part in (*at, name)])
+    client.geoadd(PLACES, [part for name, position in MUSEUMS.items() for part in (*position, name)])
 
-    found = near(client, PLACES, NOTRE_DAME, 3_000)
+    found = search_radius(client, PLACES, NOTRE_DAME, 3_000)
     expected = sorted(
-        (metres(NOTRE_DAME, at), name)
-        for name, at in MUSEUMS.items()
-        if metres(NOTRE_DAME, at) <= 3_000
+        (distance_metres(NOTRE_DAME, position), name)
+        for name, position in MUSEUMS.items()
+        if distance_metres(NOTRE_DAME, position) <= 3_000
     )
     assert [name for name, _ in found] == [name for _, name in expected]
     for (_, reported), (computed, _) in zip(found, expected):
         assert abs(reported - computed) < 1, f"{reported} m instead of {computed} m"
 
-    across = client.geodist(PLACES, "Louvre", "British Museum", unit="km")
-    assert abs(across - metres(MUSEUMS["Louvre"], MUSEUMS["British Museum"]) / 1000) < 0.01
+    distance_km = client.geodist(PLACES, "Louvre", "British Museum", unit="km")
+    assert abs(distance_km - distance_metres(MUSEUMS["Louvre"], MUSEUMS["British Museum"]) / 1000) < 0.01
 
     box = client.geosearch(PLACES, member="Louvre", width=60, height=60, unit="km", sort="ASC")
     assert box[0] == "Louvre" and set(box) == {"Louvre", "Orsay", "Pompidou", "Rodin", "Versailles"}
@@ -66,7 +66,7 @@ def main():
     # Places are members of a sorted set, so other sets can be intersected with them.
     client.sadd(OPEN, "Rodin", "Pompidou", "Rijksmuseum")
     client.zinterstore(NEARBY, {PLACES: 1, OPEN: 0})
-    assert [name for name, _ in near(client, NEARBY, NOTRE_DAME, 3_000)] == ["Pompidou", "Rodin"]
+    assert [name for name, _ in search_radius(client, NEARBY, NOTRE_DAME, 3_000)] == ["Pompidou", "Rodin"]
 
     nearest, distance = found[0]
     print(f"geo search: {len(found)} museums near Notre-Dame, {nearest} is {distance:.0f} m away")

@@ -24,16 +24,16 @@ const queue = new Queue(NAME, { connection: connections[0], prefix });
 await queue.obliterate({ force: true });
 
 // Every tenth job fails twice before it succeeds.
-const tried = new Map();
+const attemptsByJob = new Map();
 async function send(job) {
-  const attempt = (tried.get(job.data.number) ?? 0) + 1;
-  tried.set(job.data.number, attempt);
+  const attempt = (attemptsByJob.get(job.data.number) ?? 0) + 1;
+  attemptsByJob.set(job.data.number, attempt);
   if (job.data.number % 10 === 0 && attempt <= 2) throw new Error("the mail server is busy");
   return `mail ${job.data.number} sent`;
 }
 
-const workers = [1, 2].map((at) => {
-  const worker = new Worker(NAME, send, { connection: connections[at], prefix, concurrency: 5 });
+const workers = [1, 2].map((index) => {
+  const worker = new Worker(NAME, send, { connection: connections[index], prefix, concurrency: 5 });
   worker.on("error", (error) => console.error(`${error}`));
   return worker;
 });
@@ -57,11 +57,11 @@ assert.deepEqual(Object.values(counts), [0, 0, 0, 0, 0], JSON.stringify(counts))
 for (const job of await queue.getCompleted()) {
   const attempts = job.data.number % 10 === 0 ? 3 : 1;
   assert.equal(job.attemptsMade, attempts, `${job.data.number}`);
-  assert.equal(tried.get(job.data.number), attempts, `${job.data.number}`);
+  assert.equal(attemptsByJob.get(job.data.number), attempts, `${job.data.number}`);
   assert.equal(job.returnvalue, `mail ${job.data.number} sent`);
 }
 
 await Promise.all(workers.map((worker) => worker.close()));
 await queue.close();
 connections.forEach((connection) => connection.disconnect());
-console.log(`job queue: ${JOBS} jobs completed by two workers, ${JOBS / 10} of them at the third try`);
+console.log(`job queue: ${JOBS} jobs completed by two workers, ${JOBS / 10} of them on the third attempt`);

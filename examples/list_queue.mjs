@@ -12,33 +12,33 @@ import assert from "node:assert/strict";
 import { connectIoredis, until } from "./connect.mjs";
 
 const JOBS = 200;
-const ALIVE_MS = 60_000;
+const HEARTBEAT_TTL_MS = 60_000;
 // The hash tag puts all keys of the queue in one slot.
 const QUEUE = "example:queue:{mail}";
 const WORKERS = `${QUEUE}:workers`;
 const DONE = `${QUEUE}:done`;
 const STOP = "stop";
-const own = (worker) => `${QUEUE}:of:${worker}`;
-const alive = (worker) => `${QUEUE}:alive:${worker}`;
+const processingList = (worker) => `${QUEUE}:of:${worker}`;
+const heartbeatKey = (worker) => `${QUEUE}:alive:${worker}`;
 
 const client = connectIoredis();
 
 async function heartbeat(worker) {
   await client.sadd(WORKERS, worker);
-  await client.set(alive(worker), "1", "PX", ALIVE_MS);
+  await client.set(heartbeatKey(worker), "1", "PX", HEARTBEAT_TTL_MS);
 }
 
 // Simulates a crash after `crashAfter` jobs, leaving one job in the processing list.
 async function work(worker, crashAfter = Infinity) {
   // A blocking command needs a dedicated connection.
   const connection = connectIoredis();
-  for (let taken = 1; ; taken += 1) {
+  for (let received = 1; ; received += 1) {
     await heartbeat(worker);
-    const job = await connection.blmove(QUEUE, own(worker), "LEFT", "RIGHT", 2);
+    const job = await connection.blmove(QUEUE, processingList(worker), "LEFT", "RIGHT", 2);
     if (job !== null) {
-      if (taken > crashAfter) break;
+      if (received > crashAfter) break;
       if (job !== STOP) await client.sadd(DONE, job);
-      await client.lrem(own(worker), 1, job);
+      await client.lrem(processingList(worker), 1, job);
       if (job === STOP) break;
     }
   }
@@ -46,36 +46,36 @@ async function work(worker, crashAfter = Infinity) {
 }
 
 // Requeues the jobs of workers whose heartbeat has expired.
-async function rescue() {
-  let rescued = 0;
+async function requeueAbandoned() {
+  let requeued = 0;
   for (const worker of await client.smembers(WORKERS)) {
-    if (await client.exists(alive(worker))) continue;
-    while ((await client.lmove(own(worker), QUEUE, "RIGHT", "LEFT")) !== null) rescued += 1;
+    if (await client.exists(heartbeatKey(worker))) continue;
+    while ((await client.lmove(processingList(worker), QUEUE, "RIGHT", "LEFT")) !== null) requeued += 1;
     await client.srem(WORKERS, worker);
   }
-  return rescued;
+  return requeued;
 }
 
 const workers = ["w1", "w2", "w3"];
-await client.del(QUEUE, WORKERS, DONE, ...workers.flatMap((it) => [own(it), alive(it)]));
+await client.del(QUEUE, WORKERS, DONE, ...workers.flatMap((worker) => [processingList(worker), heartbeatKey(worker)]));
 
 // This worker blocks on the empty queue first, and crashes after five jobs.
-const gone = work("w1", 5);
+const crashingWorker = work("w1", 5);
 for (let job = 0; job < JOBS; job += 1) {
   await client.rpush(QUEUE, `mail ${job}`);
 }
-await gone;
-assert.equal(await client.llen(own("w1")), 1);
-assert.equal(await rescue(), 0, "the heartbeat has not expired yet");
+await crashingWorker;
+assert.equal(await client.llen(processingList("w1")), 1);
+assert.equal(await requeueAbandoned(), 0, "the heartbeat has not expired yet");
 // Simulate the expiration of its heartbeat.
-await client.del(alive("w1"));
-assert.equal(await rescue(), 1);
+await client.del(heartbeatKey("w1"));
+assert.equal(await requeueAbandoned(), 1);
 
 const others = [work("w2"), work("w3")];
-await until("all is done", async () => (await client.scard(DONE)) === JOBS);
+await until("all jobs are done", async () => (await client.scard(DONE)) === JOBS);
 await client.rpush(QUEUE, STOP, STOP);
 await Promise.all(others);
-for (const list of [QUEUE, ...workers.map(own)]) assert.equal(await client.llen(list), 0);
+for (const list of [QUEUE, ...workers.map(processingList)]) assert.equal(await client.llen(list), 0);
 
 await client.quit();
-console.log(`list queue: ${JOBS} jobs done, one of them rescued from a worker that was gone`);
+console.log(`list queue: ${JOBS} jobs done, one of them requeued after a worker crash`);

@@ -98,11 +98,11 @@ def main():
 
     with ThreadPoolExecutor(8) as workers:
         assert list(workers.map(worker, range(8))) == list(range(8))
-    assert account.balance == 80, f"{account.balance} of 80 deposits are left"
+    assert account.balance == 80, f"{account.balance} of 80 deposits were applied"
 
     # The lock of a slow holder expires. It can no longer extend, release or write.
     slow, other = Lock(client, "account", 30), Lock(client, "account", 30_000)
-    late = slow.acquire()
+    stale_fence = slow.acquire()
     until("the lock expires", lambda: other.try_acquire() is not None)
     assert not slow.extend() and not slow.release(), "another client holds the lock"
     assert other.extend() and slow.try_acquire() is None
@@ -111,13 +111,13 @@ def main():
     third = Lock(client, "account", 30_000)
     account.deposit(1, third.acquire())
     try:
-        account.deposit(1, late)
-        raise AssertionError("the fence did not hold")
+        account.deposit(1, stale_fence)
+        raise AssertionError("a stale fencing token was accepted")
     except StaleFencingToken:
         assert account.balance == 81
     assert third.release()
 
-    print("lock: 8 workers took turns 80 times, and a slow holder harmed nobody")
+    print("lock: 8 workers acquired the lock 80 times, and a stale holder was fenced off")
 
 
 if __name__ == "__main__":

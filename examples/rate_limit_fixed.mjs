@@ -38,8 +38,8 @@ const allowed = (await Promise.all(requests)).filter(Boolean).length;
 assert.equal(allowed, LIMIT);
 assert(await allow("bob", now), "limits must be per user");
 assert(await allow("ann", later), "the next window must start at zero");
-const left = await client.ttl(counter("ann", now));
-assert(left > 0 && left <= WINDOW_SECONDS, `the counter would stay for ${left} s`);
+const ttl = await client.ttl(counter("ann", now));
+assert(ttl > 0 && ttl <= WINDOW_SECONDS, `unexpected counter TTL: ${ttl} s`);
 
 await client.close();
-console.log(`fixed window: ${allowed} of 100 concurrent requests were allowed, and then again`);
+console.log(`fixed window: ${allowed} of 100 concurrent requests were allowed, then the window reset`);

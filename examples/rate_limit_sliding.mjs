@@ -41,17 +41,17 @@ await client.del(key);
 await client.del("example:sliding:{bob}");
 
 // Use a window long enough that no request leaves it during the check.
-const answers = await Promise.all(Array.from({ length: 100 }, () => allow("ann", 60_000)));
-const allowed = answers.filter((answer) => answer === 1).length;
+const replies = await Promise.all(Array.from({ length: 100 }, () => allow("ann", 60_000)));
+const allowed = replies.filter((reply) => reply === 1).length;
 assert.equal(allowed, LIMIT);
 assert.equal(await allow("ann", 60_000), 0);
 assert.equal(await allow("bob", 60_000), 1, "limits must be per user");
 
 // With the short window, the old requests leave it one by one.
-await until("the window has moved on", async () => (await allow("ann")) === 1);
-const times = (await client.zrange(key, 0, -1, "WITHSCORES")).filter((_, at) => at % 2 === 1);
+await until("the window has advanced", async () => (await allow("ann")) === 1);
+const times = (await client.zrange(key, 0, -1, "WITHSCORES")).filter((_, index) => index % 2 === 1);
 assert(Number(times.at(-1)) - Number(times.at(0)) <= WINDOW_MS * 1000);
 assert(times.length <= LIMIT);
 
 await client.quit();
-console.log(`sliding window: ${allowed} of 100 concurrent requests were allowed, then it moved on`);
+console.log(`sliding window: ${allowed} of 100 concurrent requests were allowed, then the window advanced`);

@@ -11,44 +11,44 @@ import { randomBytes } from "node:crypto";
 
 import { connectNodeRedis, until } from "./connect.mjs";
 
-const IDLE_MS = 30 * 60 * 1000;
+const IDLE_TIMEOUT_MS = 30 * 60 * 1000;
 
 const client = await connectNodeRedis();
 
-const ofUser = (user) => `example:sessions:{${user}}`;
-const ofSession = (session) => `${ofUser(session.split(".")[0])}:${session}`;
+const userKey = (user) => `example:sessions:{${user}}`;
+const sessionKey = (session) => `${userKey(session.split(".")[0])}:${session}`;
 
 async function logIn(user, data) {
   const session = `${user}.${randomBytes(16).toString("hex")}`;
   await client
     .multi()
-    .hSet(ofSession(session), { user, ...data })
-    .pExpire(ofSession(session), IDLE_MS)
-    .sAdd(ofUser(user), session)
-    .pExpire(ofUser(user), IDLE_MS)
+    .hSet(sessionKey(session), { user, ...data })
+    .pExpire(sessionKey(session), IDLE_TIMEOUT_MS)
+    .sAdd(userKey(user), session)
+    .pExpire(userKey(user), IDLE_TIMEOUT_MS)
     .exec();
   return session;
 }
 
 // Returns the session data and refreshes its TTL, or returns null if it has expired.
 async function read(session) {
-  const key = ofSession(session);
-  const [data] = await client.multi().hGetAll(key).pExpire(key, IDLE_MS).exec();
+  const key = sessionKey(session);
+  const [data] = await client.multi().hGetAll(key).pExpire(key, IDLE_TIMEOUT_MS).exec();
   return Object.keys(data).length === 0 ? null : { ...data };
 }
 
 // Returns false if the session has expired. A write must not recreate an expired session.
 async function write(session, field, value) {
-  const key = ofSession(session);
-  const transaction = client.multi().exists(key).hSet(key, field, value).pExpire(key, IDLE_MS);
-  const [there] = await transaction.exec();
-  if (there === 0) await client.del(key);
-  return there === 1;
+  const key = sessionKey(session);
+  const transaction = client.multi().exists(key).hSet(key, field, value).pExpire(key, IDLE_TIMEOUT_MS);
+  const [existed] = await transaction.exec();
+  if (existed === 0) await client.del(key);
+  return existed === 1;
 }
 
 async function logOutEverywhere(user) {
-  const sessions = await client.sMembers(ofUser(user));
-  await client.del([ofUser(user), ...sessions.map(ofSession)]);
+  const sessions = await client.sMembers(userKey(user));
+  await client.del([userKey(user), ...sessions.map(sessionKey)]);
   return sessions.length;
 }
 
@@ -60,17 +60,17 @@ assert.equal(await write(phone, "theme", "dark"), true);
 assert.deepEqual(await read(phone), { user: "ann", device: "phone", theme: "dark" });
 assert.equal(await read("ann.guessed"), null);
 
-const idle = await client.pTTL(ofSession(laptop));
-assert(idle > 0 && idle <= IDLE_MS, `it would stay for ${idle} ms`);
+const ttl = await client.pTTL(sessionKey(laptop));
+assert(ttl > 0 && ttl <= IDLE_TIMEOUT_MS, `unexpected session TTL: ${ttl} ms`);
 // Shorten the TTL to simulate an idle session. EXISTS does not refresh it.
-await client.pExpire(ofSession(laptop), 20);
-await until("it has ended", async () => (await client.exists(ofSession(laptop))) === 0);
+await client.pExpire(sessionKey(laptop), 20);
+await until("the session has expired", async () => (await client.exists(sessionKey(laptop))) === 0);
 assert.equal(await read(laptop), null);
 assert.equal(await write(laptop, "theme", "dark"), false);
-assert.equal(await client.exists(ofSession(laptop)), 0);
+assert.equal(await client.exists(sessionKey(laptop)), 0);
 
 assert.equal(await logOutEverywhere("ann"), 2);
 assert.equal(await read(phone), null);
 
 await client.close();
-console.log("session store: sessions are kept while used, end when idle, and end together");
+console.log("session store: sessions are refreshed on use, expire when idle, and can be revoked together");

@@ -33,14 +33,14 @@ class Worker:
 
     def run(self, finished):
         while not finished.is_set():
-            for order_id, order in self.abandoned() or self.new():
+            for order_id, order in self.claim_abandoned() or self.read_new():
                 self.bill(order_id, order)
 
-    def new(self):
+    def read_new(self):
         replies = self.client.xreadgroup(GROUP, self.name, {ORDERS: ">"}, count=10, block=50)
-        return [order for _, orders in in_pairs(replies) for order in orders]
+        return [order for _, orders in stream_entries(replies) for order in orders]
 
-    def abandoned(self):
+    def claim_abandoned(self):
         """Claims orders that have been pending for at least IDLE_MS."""
         reply = self.client.xautoclaim(ORDERS, GROUP, self.name, IDLE_MS, "0-0", count=10)
         self.claimed += len(reply[1])
@@ -54,7 +54,7 @@ class Worker:
         transaction.execute()
 
 
-def in_pairs(replies):
+def stream_entries(replies):
     """Returns (stream, entries) pairs from a RESP2 array or a RESP3 map."""
     return replies.items() if isinstance(replies, dict) else replies or []
 
@@ -73,7 +73,7 @@ def main():
         order = {"pieces": number % 7 + 1, "price": number}
         expected[client.xadd(ORDERS, order)] = str(order["pieces"] * order["price"])
     # Simulate a worker that reads ten orders and then crashes.
-    Worker(client, "gone").new()
+    Worker(client, "crashed").read_new()
     assert client.xpending(ORDERS, GROUP)["pending"] == 10
 
     finished = threading.Event()
@@ -81,8 +81,8 @@ def main():
     with ThreadPoolExecutor(len(workers)) as threads:
         running = [threads.submit(worker.run, finished) for worker in workers]
         try:
-            until("all is billed", lambda: client.hlen(INVOICES) == COUNT)
-            until("all is acknowledged", lambda: client.xpending(ORDERS, GROUP)["pending"] == 0)
+            until("all orders are billed", lambda: client.hlen(INVOICES) == COUNT)
+            until("all orders are acknowledged", lambda: client.xpending(ORDERS, GROUP)["pending"] == 0)
         finally:
             finished.set()
         for worker in running:
@@ -90,8 +90,8 @@ def main():
 
     assert client.hgetall(INVOICES) == expected
     claimed = sum(worker.claimed for worker in workers)
-    assert claimed >= 10, f"{claimed} orders were taken over"
-    print(f"stream pipeline: {COUNT} orders, {COUNT} invoices, though one worker was lost")
+    assert claimed >= 10, f"{claimed} orders were claimed"
+    print(f"stream pipeline: {COUNT} orders, {COUNT} invoices, despite a worker crash")
 
 
 if __name__ == "__main__":

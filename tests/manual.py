@@ -52,34 +52,34 @@ SHELL_SETUP = """redis-cli() {
 def commands(page):
     """Yields [line number, command, expected output lines] for each command on a page."""
     step = None
-    inside = continues = False
+    in_console = continues = False
     for number, line in enumerate(page.read_text().splitlines(), 1):
         if line.startswith("```"):
-            inside = not inside and line[3:].split()[:1] == ["console"]
+            in_console = not in_console and line[3:].split()[:1] == ["console"]
             if step:
                 yield step
             step = None
-        elif inside and continues:
+        elif in_console and continues:
             step[1] += "\n" + line
             continues = line.endswith("\\")
-        elif inside and line.startswith("$ "):
+        elif in_console and line.startswith("$ "):
             if step:
                 yield step
             step = [number, line[2:], []]
             continues = line.endswith("\\")
-        elif inside and step:
+        elif in_console and step:
             step[2].append(line)
 
 
 def pattern(expected):
     """Returns the regular expression for the expected output lines."""
-    identity, number, blanks = r"\b[0-9a-f]{8,40}\b", r"\d[\d,.:]*", r"\s+"
-    kinds = {r"\s*…\s*": r"[\s\S]*?", identity: identity, number: number, blanks: blanks}
+    hex_id, number, whitespace = r"\b[0-9a-f]{8,40}\b", r"\d[\d,.:]*", r"\s+"
+    wildcards = {r"\s*…\s*": r"[\s\S]*?", hex_id: hex_id, number: number, whitespace: whitespace}
 
-    def matching(part):
-        return next((like for kind, like in kinds.items() if re.fullmatch(kind, part)), re.escape(part))
+    def to_regex(part):
+        return next((regex for token, regex in wildcards.items() if re.fullmatch(token, part)), re.escape(part))
 
-    return "".join(map(matching, re.split(f"({'|'.join(kinds)})", "\n".join(expected).strip())))
+    return "".join(map(to_regex, re.split(f"({'|'.join(wildcards)})", "\n".join(expected).strip())))
 
 
 class Terminal:
@@ -104,10 +104,10 @@ class Terminal:
         deadline = time.monotonic() + TIMEOUT_SECONDS
         while not (done := re.search(rf"\n{EXIT_MARKER} (\d+)\n".encode(), self.output)):
             ready, _, _ = select.select([self.shell.stdout], [], [], max(0, deadline - time.monotonic()))
-            more = os.read(self.shell.stdout.fileno(), 65536) if ready else b""
-            if not more:
+            chunk = os.read(self.shell.stdout.fileno(), 65536) if ready else b""
+            if not chunk:
                 return self.output.decode(errors="replace").strip(), None
-            self.output += more
+            self.output += chunk
         output, self.output = self.output[: done.start()], self.output[done.end():]
         os.close(pty_master)
         os.close(pty_slave)
@@ -154,14 +154,14 @@ def run(terminal, command, expected):
 
 def set_up_namespaces():
     """Configures the loopback addresses and mounts an empty /var in the new namespaces."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         for number in range(10):
             name = f"lo:{number}" if number else "lo"
             address = socket.inet_aton(f"10.0.0.{number}" if number else "127.0.0.1")
             set_address, set_flags, up = 0x8916, 0x8914, 0x41
             request = struct.pack("16sH2s4s8s", name.encode(), socket.AF_INET, b"", address, b"")
-            fcntl.ioctl(any_socket, set_address, request)
-            fcntl.ioctl(any_socket, set_flags, struct.pack("16sh14s", name.encode(), up, b""))
+            fcntl.ioctl(sock, set_address, request)
+            fcntl.ioctl(sock, set_flags, struct.pack("16sh14s", name.encode(), up, b""))
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.mount(b"manual", b"/var", b"tmpfs", 0, None):
         raise OSError(ctypes.get_errno(), "mount /var")

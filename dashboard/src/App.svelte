@@ -2,7 +2,7 @@
 <script lang="ts">
   import { cluster } from './lib/cluster.svelte'
   import { route } from './lib/route.svelte'
-  import Icon, { type Name } from './components/Icon.svelte'
+  import Icon, { type IconName } from './components/Icon.svelte'
   import Login from './components/Login.svelte'
   import Clients from './pages/Clients.svelte'
   import Commands from './pages/Commands.svelte'
@@ -26,14 +26,14 @@
     configuration: ['Configuration', Configuration],
   } as const
 
-  const STATES = {
+  const HEALTH_LABELS = {
     ok: 'Healthy',
     degraded: 'Degraded',
     broken: 'Unavailable',
   }
 
   let theme = $state(localStorage.getItem('quoris-theme') ?? '')
-  let isOpen = $state(false)
+  let isMenuOpen = $state(false)
 
   const page = $derived(route.page in PAGES ? (route.page as keyof typeof PAGES) : 'overview')
   const Page = $derived(PAGES[page][1])
@@ -44,10 +44,10 @@
     localStorage.setItem('quoris-theme', theme)
   })
   $effect(() => {
-    document.title = cluster.status ? `${PAGES[page][0]} · ${STATES[health]} · Quoris` : 'Quoris'
+    document.title = cluster.status ? `${PAGES[page][0]} · ${HEALTH_LABELS[health]} · Quoris` : 'Quoris'
   })
 
-  const sentence = (text: string) => text[0]!.toUpperCase() + text.slice(1).replace(/\.?$/, '.')
+  const toSentence = (text: string) => text[0]!.toUpperCase() + text.slice(1).replace(/\.?$/, '.')
 
   function toggleTheme() {
     const isDark = theme ? theme === 'dark' : matchMedia('(prefers-color-scheme: dark)').matches
@@ -71,32 +71,32 @@
       Quoris
     </a>
     <a class="state {health}" href="#/overview">
-      <Icon name={health} size={14} />{cluster.errorMessage || !cluster.status ? 'Unreachable' : STATES[health]}
+      <Icon name={health} size={14} />{cluster.errorMessage || !cluster.status ? 'Unreachable' : HEALTH_LABELS[health]}
     </a>
-    <button class="plain menu" aria-expanded={isOpen} aria-controls="pages" onclick={() => (isOpen = !isOpen)}>
-      <Icon name={isOpen ? 'close' : 'menu'} /><span class="sr-only">Pages</span>
+    <button class="plain menu" aria-expanded={isMenuOpen} aria-controls="pages" onclick={() => (isMenuOpen = !isMenuOpen)}>
+      <Icon name={isMenuOpen ? 'close' : 'menu'} /><span class="sr-only">Pages</span>
     </button>
   </header>
-  <nav id="pages" class={{ open: isOpen }} aria-label="Pages">
+  <nav id="pages" class={{ open: isMenuOpen }} aria-label="Pages">
     <ul>
       {#each Object.entries(PAGES) as [name, [title]] (name)}
         <li>
-          <a href="#/{name}" aria-current={name === page ? 'page' : undefined} onclick={() => (isOpen = false)}>
-            <Icon name={name as Name} />{title}
+          <a href="#/{name}" aria-current={name === page ? 'page' : undefined} onclick={() => (isMenuOpen = false)}>
+            <Icon name={name as IconName} />{title}
           </a>
         </li>
       {/each}
     </ul>
-    <div class="foot">
+    <div class="footer">
       <button class="plain" onclick={toggleTheme}><Icon name="theme" />Toggle theme</button>
       <button class="plain" onclick={() => cluster.logout()}><Icon name="logout" />Log out {cluster.user}</button>
     </div>
   </nav>
   <main id="content" tabindex="-1">
     {#if cluster.errorMessage}
-      <p class="gone" role="alert">
+      <p class="error-banner" role="alert">
         <Icon name="broken" />
-        <span>{sentence(cluster.errorMessage)} {cluster.status ? 'Showing the last known state.' : ''}</span>
+        <span>{toSentence(cluster.errorMessage)} {cluster.status ? 'Showing the last known state.' : ''}</span>
       </p>
     {/if}
     {#if cluster.status}<Page />{/if}
@@ -140,7 +140,7 @@
     background: var(--accent-soft);
   }
   .state.degraded { color: var(--warn); background: var(--warn-soft); }
-  .state.broken { color: var(--bad); background: var(--bad-soft); }
+  .state.broken { color: var(--error); background: var(--error-soft); }
   .menu { display: none; }
   nav {
     grid-row: 2;
@@ -174,15 +174,15 @@
     max-width: 1360px;
     outline: none;
   }
-  .gone {
+  .error-banner {
     display: flex;
     gap: 10px;
     align-items: center;
     padding: 10px 14px;
     margin-bottom: 16px;
     border-radius: var(--radius);
-    color: var(--bad);
-    background: var(--bad-soft);
+    color: var(--error);
+    background: var(--error-soft);
   }
   .skip { position: absolute; left: -999px; }
   .skip:focus { left: 12px; top: 8px; z-index: 3; background: var(--surface); padding: 6px 10px; }
@@ -204,7 +204,7 @@
     nav { display: none; position: static; max-height: none; border-bottom: 1px solid var(--line); padding: 8px 12px; }
     nav.open { display: block; }
     nav a, nav button { padding: 10px; }
-    .foot { border-top: 1px solid var(--line); margin-top: 8px; padding-top: 8px; }
+    .footer { border-top: 1px solid var(--line); margin-top: 8px; padding-top: 8px; }
     main { padding: 16px 14px 32px; border: 0; }
   }
 </style>

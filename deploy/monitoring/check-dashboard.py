@@ -29,12 +29,12 @@ def run_query(query):
     # Substitute Grafana's template variables.
     query = query.replace("$job", job).replace("$__rate_interval", "1m")
     query = re.sub(r"\$\{?\w+(:\w+)?\}?", ".*", query)
-    address = f"{server}/api/v1/query?" + urllib.parse.urlencode({"query": query})
+    url = f"{server}/api/v1/query?" + urllib.parse.urlencode({"query": query})
     try:
-        answer = json.load(urllib.request.urlopen(address))
+        response = json.load(urllib.request.urlopen(url))
     except urllib.error.HTTPError as error:
         return json.load(error)["error"]
-    return None if answer["data"]["result"] else "no data"
+    return None if response["data"]["result"] else "no data"
 
 
 expressions = list(queries(dashboard["panels"]))

@@ -45,12 +45,12 @@ const prompt = () => ({
 })
 
 function withoutPrompt(children) {
-  let left = 2
+  let remaining = 2
   for (const child of children) {
     const text = child.children?.[0]
-    const cut = Math.min(left, text?.value?.length ?? 0)
+    const cut = Math.min(remaining, text?.value?.length ?? 0)
     if (cut) text.value = text.value.slice(cut)
-    left -= cut
+    remaining -= cut
   }
   return children
 }

@@ -10,7 +10,7 @@ import { createInterface } from "node:readline";
 import axe from "axe-core";
 import { chromium } from "playwright-core";
 
-const PAGES = {
+const EXPECTED_TEXT_BY_PAGE = {
   overview: "Shards and nodes",
   slots: "Largest slots",
   history: "Commands per second",
@@ -29,9 +29,9 @@ const SERIOUS = ["serious", "critical"];
 // Generous, so that only a real failure reaches it.
 const TIMEOUT_MS = 120_000;
 
-const [program, url, password] = process.argv.slice(2);
+const [chromiumPath, url, password] = process.argv.slice(2);
 const browser = await chromium.launch({
-  executablePath: program,
+  executablePath: chromiumPath,
   args: [
     "--disable-gpu",
     "--disable-quic",
@@ -61,18 +61,18 @@ async function open(screen) {
 async function check(page, name) {
   await page.evaluate(axe.source);
   const { violations } = await page.evaluate(() => globalThis.axe.run());
-  const found = violations.filter(({ impact }) => SERIOUS.includes(impact));
-  const messages = found.map(({ help, nodes }) => `${help}: ${nodes.map((node) => node.html).join("\n")}`);
+  const serious = violations.filter(({ impact }) => SERIOUS.includes(impact));
+  const messages = serious.map(({ help, nodes }) => `${help}: ${nodes.map((node) => node.html).join("\n")}`);
   assert.deepEqual(messages, [], name);
-  const [inner, outer] = await page.evaluate(() => [document.documentElement.scrollWidth, innerWidth]);
-  assert(inner <= outer, `${name} is ${inner} wide on a screen of ${outer}`);
+  const [contentWidth, screenWidth] = await page.evaluate(() => [document.documentElement.scrollWidth, innerWidth]);
+  assert(contentWidth <= screenWidth, `${name} is ${contentWidth} wide on a screen of ${screenWidth}`);
 }
 
 const pages = [];
 for (const screen of SCREENS) {
   const { page, errors } = await open(screen);
   await page.getByRole("main").getByRole("heading", { name: "Healthy", exact: true }).waitFor();
-  for (const [name, text] of Object.entries(PAGES)) {
+  for (const [name, text] of Object.entries(EXPECTED_TEXT_BY_PAGE)) {
     await page.goto(`${url}#/${name}`);
     await page.getByText(text).first().waitFor();
     // Checking the unfiltered list would take axe a minute.
@@ -95,10 +95,10 @@ const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
 console.log("ready");
 await lines.next();
 await page.getByRole("main").getByText("is unreachable").first().waitFor();
-await check(page, "with a node lost");
-console.log("told");
+await check(page, "with an unreachable node");
+console.log("failure shown");
 await lines.next();
 await page.getByRole("main").getByRole("heading", { name: "Healthy", exact: true }).waitFor();
 await browser.close();
 process.stdin.destroy();
-console.log(`${Object.keys(PAGES).length} pages on ${SCREENS.length} screens`);
+console.log(`${Object.keys(EXPECTED_TEXT_BY_PAGE).length} pages on ${SCREENS.length} screens`);

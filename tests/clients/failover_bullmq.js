@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { Queue, Worker } from "bullmq";
 
 import { connect as connectTo, Progress, rounds } from "./rounds.js";
-import { until, retry } from "./until_told.js";
+import { until, retry } from "./helpers.js";
 
 const JOBS_PER_ROUND = 200;
 const NAME = "work";
@@ -69,13 +69,13 @@ function add() {
   return retry(() => queue.add("job", { number }, opts));
 }
 
-const adding = [];
+const pendingAdds = [];
 await rounds(async () => {
-  const some = done.more(20);
-  for (let job = 0; job < JOBS_PER_ROUND; job += 1) adding.push(add());
-  await some;
+  const progress = done.waitForMore(20);
+  for (let job = 0; job < JOBS_PER_ROUND; job += 1) pendingAdds.push(add());
+  await progress;
 });
-await Promise.all(adding);
+await Promise.all(pendingAdds);
 await until("all jobs are completed", async () => {
   return (await retry(() => queue.getCompletedCount())) === jobs;
 });

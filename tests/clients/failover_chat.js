@@ -10,10 +10,10 @@ import { setTimeout as pause } from "node:timers/promises";
 import { Redis } from "ioredis";
 
 import { connect, Progress, rounds } from "./rounds.js";
-import { until, retry } from "./until_told.js";
+import { until, retry } from "./helpers.js";
 
 const ROOM = "failover:room";
-const OPENING = "opening 0";
+const WARMUP_MESSAGE = "warmup 0";
 
 const field = (fields, name) => fields[fields.indexOf(name) + 1];
 
@@ -21,16 +21,16 @@ const field = (fields, name) => fields[fields.indexOf(name) + 1];
 async function classifyNodes(client) {
   const shards = await client.cluster("SHARDS");
   const slot = await client.cluster("KEYSLOT", "{failover:chat}");
-  const has = (shard) => {
+  const ownsSlot = (shard) => {
     const bounds = field(shard, "slots");
-    return bounds.some((from, at) => at % 2 === 0 && from <= slot && slot <= bounds[at + 1]);
+    return bounds.some((from, index) => index % 2 === 0 && from <= slot && slot <= bounds[index + 1]);
   };
   const addresses = (shard) =>
     field(shard, "nodes").map((node) => ({ host: field(node, "ip"), port: field(node, "port") }));
-  const living = shards.filter((shard) => !has(shard)).map((shard) => addresses(shard)[0]);
-  const dying = shards.filter(has).flatMap(addresses);
-  assert.deepEqual([living.length, dying.length], [2, 3]);
-  return { living, dying };
+  const stable = shards.filter((shard) => !ownsSlot(shard)).map((shard) => addresses(shard)[0]);
+  const killed = shards.filter(ownsSlot).flatMap(addresses);
+  assert.deepEqual([stable.length, killed.length], [2, 3]);
+  return { stable, killed };
 }
 
 const clients = [];
@@ -44,13 +44,13 @@ function connectTo(node) {
 }
 
 // Subscribes on `node`. Returns a map from publisher to sequence numbers in order of arrival.
-async function listen(node) {
+async function subscribe(node) {
   const client = connectTo(node);
   const received = new Map();
   client.on("message", (_, message) => {
-    const [writer, number] = message.split(" ");
-    if (!received.has(writer)) received.set(writer, []);
-    received.get(writer).push(Number(number));
+    const [publisher, number] = message.split(" ");
+    if (!received.has(publisher)) received.set(publisher, []);
+    received.get(publisher).push(Number(number));
   });
   await retry(() => client.subscribe(ROOM));
   return received;
@@ -60,7 +60,7 @@ let stopping = false;
 const published = new Progress();
 
 // Publishes until the test stops, and returns the number of acknowledged messages.
-async function write(client, name, ignoreErrors) {
+async function publishLoop(client, name, ignoreErrors) {
   let acknowledged = 0;
   for (let number = 0; !stopping; number += 1) {
     try {
@@ -76,45 +76,45 @@ async function write(client, name, ignoreErrors) {
 }
 
 const cluster = connect();
-const { living, dying } = await retry(() => classifyNodes(cluster));
+const { stable, killed } = await retry(() => classifyNodes(cluster));
 const [received, receivedOnKilled] = await Promise.all([
-  Promise.all(living.map(listen)),
-  Promise.all(dying.map(listen)),
+  Promise.all(stable.map(subscribe)),
+  Promise.all(killed.map(subscribe)),
 ]);
-const writers = living.map(connectTo);
-const dyingWriters = dying.map(connectTo);
+const publishers = stable.map(connectTo);
+const killedPublishers = killed.map(connectTo);
 // Wait until the subscriptions have propagated to all nodes.
-await until("every node knows of the listeners", async () => {
-  for (const writer of [...writers, ...dyingWriters]) await writer.publish(ROOM, OPENING);
-  return received.every((byPublisher) => byPublisher.get("opening")?.length >= 5);
+await until("the subscriptions have propagated", async () => {
+  for (const publisher of [...publishers, ...killedPublishers]) await publisher.publish(ROOM, WARMUP_MESSAGE);
+  return received.every((byPublisher) => byPublisher.get("warmup")?.length >= 5);
 });
 
-const writing = Promise.all([
-  ...writers.map((client, at) => write(client, `living${at}`, false)),
-  ...dyingWriters.map((client, at) => write(client, `dying${at}`, true)),
+const publishing = Promise.all([
+  ...publishers.map((client, index) => publishLoop(client, `stable${index}`, false)),
+  ...killedPublishers.map((client, index) => publishLoop(client, `killed${index}`, true)),
 ]);
-await Promise.race([writing, rounds(() => published.more(100))]);
+await Promise.race([publishing, rounds(() => published.waitForMore(100))]);
 stopping = true;
-const counts = (await writing).slice(0, writers.length);
-const isComplete = (byPublisher) => counts.every((count, at) => byPublisher.get(`living${at}`)?.length >= count);
-await until("everything is heard", () => received.every(isComplete));
+const counts = (await publishing).slice(0, publishers.length);
+const isComplete = (byPublisher) => counts.every((count, index) => byPublisher.get(`stable${index}`)?.length >= count);
+await until("all messages have arrived", () => received.every(isComplete));
 clients.forEach((client) => client.disconnect());
 cluster.disconnect();
 
 for (const byPublisher of received) {
-  counts.forEach((count, at) => {
+  counts.forEach((count, index) => {
     const all = Array.from({ length: count }, (_, number) => number);
-    assert.deepEqual(byPublisher.get(`living${at}`), all);
+    assert.deepEqual(byPublisher.get(`stable${index}`), all);
   });
 }
-let besides = 0;
+let bestEffortCount = 0;
 for (const byPublisher of [...received, ...receivedOnKilled]) {
-  byPublisher.delete("opening");
-  for (const [writer, numbers] of byPublisher) {
-    const isAscending = numbers.every((number, at) => at === 0 || numbers[at - 1] < number);
-    assert(isAscending, `${writer} is heard out of order`);
-    if (writer.startsWith("dying") || receivedOnKilled.includes(byPublisher)) besides += numbers.length;
+  byPublisher.delete("warmup");
+  for (const [publisher, numbers] of byPublisher) {
+    const isAscending = numbers.every((number, index) => index === 0 || numbers[index - 1] < number);
+    assert(isAscending, `messages of ${publisher} arrived out of order`);
+    if (publisher.startsWith("killed") || receivedOnKilled.includes(byPublisher)) bestEffortCount += numbers.length;
   }
 }
 const total = counts.reduce((sum, count) => sum + count, 0);
-console.log(`${total} messages, all heard and in order by ${received.length} listeners; ${besides} in order besides`);
+console.log(`${total} messages, all received in order by ${received.length} subscribers; ${bestEffortCount} more in order via killed nodes`);

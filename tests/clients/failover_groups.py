@@ -16,7 +16,7 @@ import redis
 from redis.cluster import RedisCluster
 
 STREAM = "{failover:groups}"
-SEEN = "{failover:groups}:seen"
+STORED = "{failover:groups}:seen"
 GROUP = "group"
 CONSUMERS = 3
 IDLE_MS = 300
@@ -38,18 +38,18 @@ def retry(action):
         except redis.RedisError as error:
             if time.monotonic() > deadline:
                 raise
-            print(f"again after {error!r}", file=sys.stderr)
+            print(f"retrying after {error!r}", file=sys.stderr)
             time.sleep(0.02)
 
 
-def until(what, condition):
+def until(description, condition):
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while not condition():
-        assert time.monotonic() < deadline, f"gave up waiting until {what}"
+        assert time.monotonic() < deadline, f"timed out waiting until {description}"
         time.sleep(0.01)
 
 
-class Work:
+class Workload:
     def __init__(self):
         self.stopping = threading.Event()
         self.finished = threading.Event()
@@ -71,11 +71,11 @@ class Work:
     def consume(self, number):
         client = connect()
         while not self.finished.is_set():
-            for entry, fields in self.take(client, number):
+            for entry, fields in self.fetch(client, number):
                 retry(lambda: self.store(client, entry, fields["number"]))
                 self.consumed[number] += 1
 
-    def take(self, client, number):
+    def fetch(self, client, number):
         name = f"consumer {number}"
         claim = retry(
             lambda: client.xautoclaim(STREAM, GROUP, name, IDLE_MS, "0-0", count=20)
@@ -92,14 +92,14 @@ class Work:
     @staticmethod
     def store(client, entry, number):
         transaction = client.pipeline(transaction=True)
-        transaction.sadd(SEEN, number)
+        transaction.sadd(STORED, number)
         transaction.xack(STREAM, GROUP, entry)
         transaction.execute()
 
-    def start(self, what, *arguments):
+    def start(self, target, *arguments):
         def run():
             try:
-                what(*arguments)
+                target(*arguments)
             except Exception as error:
                 self.failures.append(error)
 
@@ -107,9 +107,9 @@ class Work:
         thread.start()
         return thread
 
-    def more(self, number):
+    def wait_for_more(self, number):
         goal = sum(self.consumed) + number
-        until("more is consumed", lambda: sum(self.consumed) >= goal or self.failures)
+        until("more entries are consumed", lambda: sum(self.consumed) >= goal or self.failures)
         assert not self.failures, self.failures
 
 
@@ -123,34 +123,34 @@ def create_group(client):
 
 def main():
     client = connect()
-    retry(lambda: client.delete(STREAM, SEEN))
+    retry(lambda: client.delete(STREAM, STORED))
     retry(lambda: create_group(client))
-    work = Work()
-    producer = work.start(work.produce)
-    consumers = [work.start(work.consume, at) for at in range(CONSUMERS)]
+    workload = Workload()
+    producer = workload.start(workload.produce)
+    consumers = [workload.start(workload.consume, index) for index in range(CONSUMERS)]
     print("ready", flush=True)
     while sys.stdin.readline() == "round\n":
-        work.more(50)
+        workload.wait_for_more(50)
         print("busy", flush=True)
-    work.stopping.set()
+    workload.stopping.set()
     producer.join()
 
     def group():
         return retry(lambda: client.xinfo_groups(STREAM))[0]
 
-    def all_is_done():
+    def is_drained():
         state = group()
-        return work.failures or (state["lag"] == 0 and state["pending"] == 0)
+        return workload.failures or (state["lag"] == 0 and state["pending"] == 0)
 
-    until("nothing is left", all_is_done)
-    work.finished.set()
+    until("the stream is drained", is_drained)
+    workload.finished.set()
     for consumer in consumers:
         consumer.join()
-    assert not work.failures, work.failures
-    seen = retry(lambda: client.smembers(SEEN))
-    expected = {str(number) for number in range(work.produced)}
-    assert seen == expected, (expected - seen, seen - expected)
-    print(f"{work.produced} entries, none lost; {sum(work.claimed)} taken over", flush=True)
+    assert not workload.failures, workload.failures
+    stored = retry(lambda: client.smembers(STORED))
+    expected = {str(number) for number in range(workload.produced)}
+    assert stored == expected, (expected - stored, stored - expected)
+    print(f"{workload.produced} entries, none lost; {sum(workload.claimed)} claimed", flush=True)
 
 
 if __name__ == "__main__":

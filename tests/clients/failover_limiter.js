@@ -9,7 +9,7 @@ import { randomUUID } from "node:crypto";
 import { setTimeout as pause } from "node:timers/promises";
 
 import { connect, Progress, rounds } from "./rounds.js";
-import { retry } from "./until_told.js";
+import { retry } from "./helpers.js";
 
 const CALLERS = 20;
 const LIMIT = 10;
@@ -31,7 +31,7 @@ const script = {
 
 let stopping = false;
 const admissions = [];
-let refused = 0;
+let rejected = 0;
 const admitted = new Progress();
 
 async function caller() {
@@ -40,7 +40,7 @@ async function caller() {
   while (!stopping) {
     const time = await retry(() => client.allow(KEY, LIMIT, WINDOW_MS, randomUUID()));
     if (time === -1) {
-      refused += 1;
+      rejected += 1;
       await pause(1);
     } else {
       admissions.push(time);
@@ -51,13 +51,13 @@ async function caller() {
 }
 
 const callers = Promise.all(Array.from({ length: CALLERS }, caller));
-await Promise.race([callers, rounds(() => admitted.more(20))]);
+await Promise.race([callers, rounds(() => admitted.waitForMore(20))]);
 stopping = true;
 await callers;
-admissions.sort((one, other) => one - other);
-for (let at = LIMIT; at < admissions.length; at += 1) {
-  const stretch = admissions[at] - admissions[at - LIMIT];
-  assert(stretch >= WINDOW_MS, `${LIMIT + 1} requests in ${stretch} ms`);
+admissions.sort((a, b) => a - b);
+for (let index = LIMIT; index < admissions.length; index += 1) {
+  const spanMs = admissions[index] - admissions[index - LIMIT];
+  assert(spanMs >= WINDOW_MS, `${LIMIT + 1} requests in ${spanMs} ms`);
 }
-assert(refused > 0, "the limit was never reached");
-console.log(`${admissions.length} requests let through, ${refused} refused, no window overrun`);
+assert(rejected > 0, "the limit was never reached");
+console.log(`${admissions.length} requests admitted, ${rejected} rejected, limit never exceeded`);

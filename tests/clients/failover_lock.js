@@ -10,15 +10,15 @@ import { randomUUID } from "node:crypto";
 import { setTimeout as pause } from "node:timers/promises";
 
 import { connect, Progress, rounds } from "./rounds.js";
-import { retry } from "./until_told.js";
+import { retry } from "./helpers.js";
 
 const WORKERS = 8;
-const HELD_MS = 3_600_000;
+const LOCK_TTL_MS = 3_600_000;
 const LOCK = "{failover:lock}";
 const COUNTER = "{failover:lock}:counter";
 
 const scripts = {
-  take: {
+  acquire: {
     numberOfKeys: 1,
     lua: `
       local holder = redis.call('GET', KEYS[1])
@@ -37,24 +37,24 @@ const scripts = {
   },
 };
 
-let inside = null;
+let holder = null;
 let stopping = false;
-const turns = new Progress();
+const acquisitions = new Progress();
 
 async function worker() {
   const client = connect();
   for (const [name, script] of Object.entries(scripts)) client.defineCommand(name, script);
   while (!stopping) {
     const token = randomUUID();
-    while ((await retry(() => client.take(LOCK, token, HELD_MS))) !== 1) await pause(2);
-    assert.equal(inside, null, `${token} entered while ${inside} was inside`);
-    inside = token;
+    while ((await retry(() => client.acquire(LOCK, token, LOCK_TTL_MS))) !== 1) await pause(2);
+    assert.equal(holder, null, `${token} acquired the lock while ${holder} held it`);
+    holder = token;
     // A non-atomic increment, which loses updates without mutual exclusion.
     const count = Number(await retry(() => client.get(COUNTER)));
     await retry(() => client.set(COUNTER, count + 1));
-    assert.equal(inside, token, `${inside} entered while ${token} was inside`);
-    inside = null;
-    turns.add();
+    assert.equal(holder, token, `${holder} acquired the lock while ${token} held it`);
+    holder = null;
+    acquisitions.add();
     // A retry after a lost reply returns 0, which is also a success.
     await retry(() => client.release(LOCK, token));
   }
@@ -65,10 +65,10 @@ const client = connect();
 await retry(() => client.del(LOCK, COUNTER));
 const workers = Array.from({ length: WORKERS }, worker);
 const work = Promise.all(workers);
-await Promise.race([work, rounds(() => turns.more(20))]);
+await Promise.race([work, rounds(() => acquisitions.waitForMore(20))]);
 stopping = true;
 await work;
-assert.equal(Number(await retry(() => client.get(COUNTER))), turns.count);
+assert.equal(Number(await retry(() => client.get(COUNTER))), acquisitions.count);
 assert.equal(await retry(() => client.exists(LOCK)), 0);
 client.disconnect();
-console.log(`${turns.count} turns, never two at once`);
+console.log(`${acquisitions.count} acquisitions, no overlapping holders`);

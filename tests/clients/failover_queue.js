@@ -8,12 +8,12 @@
 import assert from "node:assert/strict";
 
 import { connect, Progress, rounds } from "./rounds.js";
-import { until, retry } from "./until_told.js";
+import { until, retry } from "./helpers.js";
 
 const PRODUCERS = 4;
 const CONSUMERS = 4;
-const HIDDEN_MS = 400;
-const SEEN_AT = "{failover:queue}:messages";
+const VISIBILITY_TIMEOUT_MS = 400;
+const VISIBLE_AT = "{failover:queue}:messages";
 const QUEUE = "{failover:queue}:Q";
 const DONE = "{failover:queue}:done";
 
@@ -58,14 +58,14 @@ let finished = false;
 let sent = 0;
 let received = 0;
 const done = new Progress();
-const receipts = new Map();
+const deliveryTimes = new Map();
 
 async function producer() {
   const client = connectWithScripts();
   while (!stopping) {
     const number = sent;
     sent += 1;
-    await retry(() => client.sendMessage(SEEN_AT, QUEUE, `m${number}`, `${number}`));
+    await retry(() => client.sendMessage(VISIBLE_AT, QUEUE, `m${number}`, `${number}`));
     // Limit the backlog, so that consumers are working on recent messages during a failover.
     await until("consumers keep up", () => sent - done.count < 200);
   }
@@ -73,40 +73,40 @@ async function producer() {
 }
 
 // Two deliveries of a message must be at least the visibility timeout apart, by the server's clock.
-function checkReceipt(id, now) {
-  const known = receipts.get(id) ?? [];
-  receipts.set(id, [...known, now]);
-  for (const other of known) {
-    const apart = Math.abs(now - other);
-    assert(apart >= HIDDEN_MS, `${id} was received twice within ${apart} ms`);
+function checkDelivery(id, now) {
+  const earlier = deliveryTimes.get(id) ?? [];
+  deliveryTimes.set(id, [...earlier, now]);
+  for (const other of earlier) {
+    const gapMs = Math.abs(now - other);
+    assert(gapMs >= VISIBILITY_TIMEOUT_MS, `${id} was received twice within ${gapMs} ms`);
   }
 }
 
 async function consumer() {
   const client = connectWithScripts();
   while (!finished) {
-    const receive = () => client.receiveMessage(SEEN_AT, QUEUE, HIDDEN_MS);
+    const receive = () => client.receiveMessage(VISIBLE_AT, QUEUE, VISIBILITY_TIMEOUT_MS);
     const [id, text, now] = await retry(receive);
     if (id === undefined) continue;
     assert.equal(id, `m${text}`);
-    checkReceipt(id, now);
+    checkDelivery(id, now);
     received += 1;
     if ((await retry(() => client.sadd(DONE, text))) === 1) done.add();
-    await retry(() => client.deleteMessage(SEEN_AT, QUEUE, id));
+    await retry(() => client.deleteMessage(VISIBLE_AT, QUEUE, id));
   }
   client.disconnect();
 }
 
 const client = connect();
-await retry(() => client.del(SEEN_AT, QUEUE, DONE));
+await retry(() => client.del(VISIBLE_AT, QUEUE, DONE));
 const producers = Promise.all(Array.from({ length: PRODUCERS }, producer));
 const consumers = Promise.all(Array.from({ length: CONSUMERS }, consumer));
-await Promise.race([producers, consumers, rounds(() => done.more(50))]);
+await Promise.race([producers, consumers, rounds(() => done.waitForMore(50))]);
 stopping = true;
 await producers;
 await Promise.race([
   consumers,
-  until("the queue is empty", async () => (await retry(() => client.zcard(SEEN_AT))) === 0),
+  until("the queue is empty", async () => (await retry(() => client.zcard(VISIBLE_AT))) === 0),
 ]);
 finished = true;
 await consumers;

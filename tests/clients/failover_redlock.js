@@ -9,21 +9,21 @@ import assert from "node:assert/strict";
 import Redlock from "redlock";
 
 import { connect, Progress, rounds } from "./rounds.js";
-import { retry } from "./until_told.js";
+import { retry } from "./helpers.js";
 
 const WORKERS = 6;
-const VALID_MS = 1_500;
+const LOCK_TTL_MS = 1_500;
 const LOCK = "{failover:redlock}";
 
 let stopping = false;
 let holder = null;
 let extended = 0;
-const turns = new Progress();
+const acquisitions = new Progress();
 
-function enter(lock) {
+function recordHolder(lock) {
   const now = Date.now();
   const isFree = holder === null || holder.expiration <= now;
-  assert(isFree, `a lock was given while another was valid for ${holder?.expiration - now} ms`);
+  assert(isFree, `a lock was granted while another was valid for ${holder?.expiration - now} ms`);
   holder = lock;
 }
 
@@ -32,22 +32,22 @@ async function worker() {
   const redlock = new Redlock([client], { retryCount: 10, retryDelay: 5, retryJitter: 5 });
   redlock.on("error", () => {});
   while (!stopping) {
-    let lock = await retry(() => redlock.acquire([LOCK], VALID_MS));
+    let lock = await retry(() => redlock.acquire([LOCK], LOCK_TTL_MS));
     // The lock may have expired before the reply arrived.
     if (lock.expiration <= Date.now()) continue;
-    enter(lock);
-    if (turns.count % 5 === 0) {
+    recordHolder(lock);
+    if (acquisitions.count % 5 === 0) {
       // If the extension fails or its reply is lost, release the original lock.
-      const longer = await lock.extend(VALID_MS).catch(() => null);
-      if (longer !== null) {
+      const extendedLock = await lock.extend(LOCK_TTL_MS).catch(() => null);
+      if (extendedLock !== null) {
         extended += 1;
-        if (holder === lock) holder = longer;
-        lock = longer;
+        if (holder === lock) holder = extendedLock;
+        lock = extendedLock;
       }
     }
     if (holder === lock) holder = null;
-    turns.add();
-    await lock.release().catch((error) => console.error(`it ends by itself after ${error}`));
+    acquisitions.add();
+    await lock.release().catch((error) => console.error(`release failed, the lock will expire: ${error}`));
   }
   client.disconnect();
 }
@@ -55,8 +55,8 @@ async function worker() {
 const client = connect();
 await retry(() => client.del(LOCK));
 const work = Promise.all(Array.from({ length: WORKERS }, worker));
-await Promise.race([work, rounds(() => turns.more(20))]);
+await Promise.race([work, rounds(() => acquisitions.waitForMore(20))]);
 stopping = true;
 await work;
 client.disconnect();
-console.log(`${turns.count} locks, ${extended} of them extended, never two at once`);
+console.log(`${acquisitions.count} locks, ${extended} of them extended, no overlapping holders`);

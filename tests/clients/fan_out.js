@@ -13,14 +13,14 @@ const library = (version) => `#!lua name=io
 redis.register_function('put', function(keys, args)
   return redis.call('SET', keys[1], args[1] .. ' by ${version}')
 end)
-redis.register_function{function_name='look', callback=function(keys)
+redis.register_function{function_name='fetch', callback=function(keys)
   return redis.call('GET', keys[1])
 end, flags={'no-writes'}}`;
 
 // Returns the reply or the error message of each leader.
 async function concurrently(cluster, ...args) {
   const replies = cluster.nodes("master").map((node) => node.call(...args));
-  return (await Promise.allSettled(replies)).map((it) => it.value ?? it.reason.message);
+  return (await Promise.allSettled(replies)).map((result) => result.value ?? result.reason.message);
 }
 
 async function sequentially(cluster, ...args) {
@@ -31,45 +31,45 @@ async function sequentially(cluster, ...args) {
   return replies;
 }
 
-async function worksEverywhere(cluster, version) {
+async function assertCallableOnAllShards(cluster, version) {
   for (const key of KEYS) {
     assert.equal(await cluster.fcall("put", 1, key, key), "OK");
-    assert.equal(await cluster.fcall_ro("look", 1, key), `${key} by ${version}`);
+    assert.equal(await cluster.fcall_ro("fetch", 1, key), `${key} by ${version}`);
   }
 }
 
-function all(replies, expected) {
+function assertAllMatch(replies, expected) {
   assert.equal(replies.length, 3);
   replies.forEach((reply) => assert.match(String(reply), expected));
 }
 
 async function functions(cluster, send) {
-  all(await send(cluster, "FUNCTION", "LOAD", library(1)), /^io$/);
-  await worksEverywhere(cluster, 1);
-  all(await send(cluster, "FUNCTION", "LOAD", library(1)), /Library 'io' already exists/);
-  all(await send(cluster, "FUNCTION", "LOAD", library(2)), /Library 'io' already exists/);
-  all(await send(cluster, "FUNCTION", "LOAD", "REPLACE", library(2)), /^io$/);
-  await worksEverywhere(cluster, 2);
-  all(await send(cluster, "FUNCTION", "DELETE", "io"), /^OK$/);
-  all(await send(cluster, "FUNCTION", "DELETE", "io"), /Library not found/);
-  all(await send(cluster, "FUNCTION", "LOAD", library(3)), /^io$/);
-  await worksEverywhere(cluster, 3);
-  all(await send(cluster, "FUNCTION", "FLUSH"), /^OK$/);
-  all(await send(cluster, "FUNCTION", "FLUSH"), /^OK$/);
+  assertAllMatch(await send(cluster, "FUNCTION", "LOAD", library(1)), /^io$/);
+  await assertCallableOnAllShards(cluster, 1);
+  assertAllMatch(await send(cluster, "FUNCTION", "LOAD", library(1)), /Library 'io' already exists/);
+  assertAllMatch(await send(cluster, "FUNCTION", "LOAD", library(2)), /Library 'io' already exists/);
+  assertAllMatch(await send(cluster, "FUNCTION", "LOAD", "REPLACE", library(2)), /^io$/);
+  await assertCallableOnAllShards(cluster, 2);
+  assertAllMatch(await send(cluster, "FUNCTION", "DELETE", "io"), /^OK$/);
+  assertAllMatch(await send(cluster, "FUNCTION", "DELETE", "io"), /Library not found/);
+  assertAllMatch(await send(cluster, "FUNCTION", "LOAD", library(3)), /^io$/);
+  await assertCallableOnAllShards(cluster, 3);
+  assertAllMatch(await send(cluster, "FUNCTION", "FLUSH"), /^OK$/);
+  assertAllMatch(await send(cluster, "FUNCTION", "FLUSH"), /^OK$/);
   await assert.rejects(cluster.fcall("put", 1, KEYS[0], "x"), /Function not found/);
 }
 
 async function scripts(cluster, send) {
   const text = "return redis.call('APPEND', KEYS[1], ARGV[1])";
   const [digest, ...others] = await send(cluster, "SCRIPT", "LOAD", text);
-  all([digest, ...others], new RegExp(`^${digest}$`));
-  all(await send(cluster, "SCRIPT", "EXISTS", digest), /^1$/);
+  assertAllMatch([digest, ...others], new RegExp(`^${digest}$`));
+  assertAllMatch(await send(cluster, "SCRIPT", "EXISTS", digest), /^1$/);
   for (const key of KEYS) {
     await cluster.del(key);
     assert.equal(await cluster.evalsha(digest, 1, key, "abc"), 3);
   }
-  all(await send(cluster, "SCRIPT", "FLUSH"), /^OK$/);
-  all(await send(cluster, "SCRIPT", "EXISTS", digest), /^0$/);
+  assertAllMatch(await send(cluster, "SCRIPT", "FLUSH"), /^OK$/);
+  assertAllMatch(await send(cluster, "SCRIPT", "EXISTS", digest), /^0$/);
   await assert.rejects(cluster.evalsha(digest, 1, KEYS[0], "abc"), /NOSCRIPT/);
   // ioredis loads the script on demand.
   cluster.defineCommand("fanAppend", { numberOfKeys: 1, lua: text });

@@ -17,7 +17,7 @@ def library(version):
         "redis.register_function('put', function(keys, args)\n"
         f"  return redis.call('SET', keys[1], args[1] .. ' by {version}')\n"
         "end)\n"
-        "redis.register_function{function_name='look', callback=function(keys)\n"
+        "redis.register_function{function_name='fetch', callback=function(keys)\n"
         "  return redis.call('GET', keys[1])\n"
         "end, flags={'no-writes'}}\n"
     )
@@ -38,21 +38,21 @@ def expect_error(text, call):
     raise AssertionError(f"{reply!r} instead of {text}")
 
 
-def works_everywhere(client, version):
+def assert_callable_on_all_shards(client, version):
     for key in KEYS:
         assert client.fcall("put", 1, key, key) == "OK"
-        assert client.fcall_ro("look", 1, key) == f"{key} by {version}"
+        assert client.fcall_ro("fetch", 1, key) == f"{key} by {version}"
 
 
 def functions(client):
     assert unanimous(client.function_load(library(1))) == "py"
-    works_everywhere(client, 1)
+    assert_callable_on_all_shards(client, 1)
     expect_error("Library 'py' already exists", lambda: client.function_load(library(1)))
     expect_error("Library 'py' already exists", lambda: client.function_load(library(2)))
-    works_everywhere(client, 1)
+    assert_callable_on_all_shards(client, 1)
     assert unanimous(client.function_load(library(1), replace=True)) == "py"
     assert unanimous(client.function_load(library(2), replace=True)) == "py"
-    works_everywhere(client, 2)
+    assert_callable_on_all_shards(client, 2)
     expect_error("Error compiling", lambda: client.function_load("#!lua name=py\nx y", replace=True))
     dump = client.function_dump()
     assert unanimous(client.function_delete("py"))
@@ -60,7 +60,7 @@ def functions(client):
     expect_error("Function not found", lambda: client.fcall("put", 1, KEYS[0], "x"))
     assert unanimous(client.function_restore(dump))
     expect_error("Library py already exists", lambda: client.function_restore(dump))
-    works_everywhere(client, 2)
+    assert_callable_on_all_shards(client, 2)
     for _ in range(2):
         assert unanimous(client.function_flush())
     expect_error("Function not found", lambda: client.fcall("put", 1, KEYS[0], "x"))
@@ -80,7 +80,7 @@ def scripts(client):
     except NoScriptError:
         pass
     else:
-        raise AssertionError("the script is still there")
+        raise AssertionError("the script was not flushed")
     registered = client.register_script(text)
     for key in KEYS:
         assert registered(keys=[key], args=["abc"]) == 6

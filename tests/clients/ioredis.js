@@ -1,10 +1,10 @@
-// ioredis smoke test: `ioredis.js HOST PORT`. Ends with the failover workload of until_told.js.
+// ioredis smoke test: `ioredis.js HOST PORT`. Ends with the failover workload of helpers.js.
 
 import assert from "node:assert/strict";
 
 import { Cluster } from "ioredis";
 
-import { until, writeUntilStopped } from "./until_told.js";
+import { until, writeUntilStopped } from "./helpers.js";
 
 const STRINGS = 500;
 const numbers = [...Array(STRINGS).keys()];
@@ -28,9 +28,9 @@ async function pipelines(client) {
   }
   const replies = await pipeline.exec();
   assert.equal(replies.length, 200);
-  for (const [at, [error, reply]] of replies.entries()) {
+  for (const [index, [error, reply]] of replies.entries()) {
     assert.equal(error, null);
-    assert.equal(reply, at % 2 === 0 ? "OK" : 1000 + (at - 1) / 2);
+    assert.equal(reply, index % 2 === 0 ? "OK" : 1000 + (index - 1) / 2);
   }
 }
 
@@ -53,8 +53,8 @@ async function expiry(client) {
   assert.equal(await client.set("io:brief", "1", "PX", 50), "OK");
   assert.equal(await client.set("io:long", "1", "EX", 1000), "OK");
   await until("the key has expired", async () => (await client.get("io:brief")) === null);
-  const left = await client.ttl("io:long");
-  assert(left > 0 && left <= 1000, `${left}`);
+  const ttl = await client.ttl("io:long");
+  assert(ttl > 0 && ttl <= 1000, `${ttl}`);
 }
 
 async function scan(client) {
@@ -68,27 +68,27 @@ async function scan(client) {
 }
 
 async function messages(client) {
-  const listener = client.duplicate();
-  const heard = [];
-  listener.on("message", (channel, text) => heard.push(`${channel} ${text}`));
-  assert.equal(await listener.subscribe("io:news"), 1);
+  const subscriber = client.duplicate();
+  const received = [];
+  subscriber.on("message", (channel, text) => received.push(`${channel} ${text}`));
+  assert.equal(await subscriber.subscribe("io:news"), 1);
   // Order is guaranteed only per publishing node, so publish through a single one.
   const [publisher] = client.nodes("master");
   const sent = [...Array(20).keys()];
   for (const number of sent) {
     await publisher.publish("io:news", number);
   }
-  await until("all messages have arrived", () => heard.length === sent.length);
-  assert.deepEqual(heard, sent.map((number) => `io:news ${number}`));
-  listener.disconnect();
+  await until("all messages have arrived", () => received.length === sent.length);
+  assert.deepEqual(received, sent.map((number) => `io:news ${number}`));
+  subscriber.disconnect();
 }
 
 const [host, port] = process.argv.slice(2);
 const client = new Cluster([{ host, port: Number(port) }]);
 client.on("error", (error) => console.error(`${error}`));
-for (const part of [strings, pipelines, collections, expiry, scan, messages]) {
-  await part(client);
+for (const check of [strings, pipelines, collections, expiry, scan, messages]) {
+  await check(client);
 }
 const acknowledged = await writeUntilStopped(client, "io");
 client.disconnect();
-console.log(`all ${acknowledged} acknowledged writes are there`);
+console.log(`all ${acknowledged} acknowledged writes verified`);

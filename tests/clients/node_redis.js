@@ -1,10 +1,10 @@
-// node-redis smoke test: `node_redis.js HOST PORT`. Ends with the failover workload of until_told.js.
+// node-redis smoke test: `node_redis.js HOST PORT`. Ends with the failover workload of helpers.js.
 
 import assert from "node:assert/strict";
 
 import { createCluster } from "redis";
 
-import { until, writeUntilStopped } from "./until_told.js";
+import { until, writeUntilStopped } from "./helpers.js";
 
 const STRINGS = 500;
 const numbers = [...Array(STRINGS).keys()];
@@ -48,8 +48,8 @@ async function expiry(client) {
   assert.equal(await client.set("nr:brief", "1", { PX: 50 }), "OK");
   assert.equal(await client.set("nr:long", "1", { EX: 1000 }), "OK");
   await until("the key has expired", async () => (await client.get("nr:brief")) === null);
-  const left = await client.ttl("nr:long");
-  assert(left > 0 && left <= 1000, `${left}`);
+  const ttl = await client.ttl("nr:long");
+  assert(ttl > 0 && ttl <= 1000, `${ttl}`);
 }
 
 async function scan(client) {
@@ -68,9 +68,9 @@ const client = createCluster({ rootNodes: [{ url: `redis://${host}:${port}` }] }
 client.on("error", (error) => console.error(`${error}`));
 client.on("node-error", (error) => console.error(`${error}`));
 await client.connect();
-for (const part of [strings, pipelines, collections, expiry, scan]) {
-  await part(client);
+for (const check of [strings, pipelines, collections, expiry, scan]) {
+  await check(client);
 }
 const acknowledged = await writeUntilStopped(client, "nr");
 client.destroy();
-console.log(`all ${acknowledged} acknowledged writes are there`);
+console.log(`all ${acknowledged} acknowledged writes verified`);

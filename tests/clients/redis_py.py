@@ -19,8 +19,8 @@ TIMEOUT_SECONDS = 100
 
 
 def connect(kind, host, port, password=None):
-    make = RedisCluster if kind == "cluster" else redis.Redis
-    return make(host=host, port=port, password=password, decode_responses=True, socket_timeout=10)
+    client_class = RedisCluster if kind == "cluster" else redis.Redis
+    return client_class(host=host, port=port, password=password, decode_responses=True, socket_timeout=10)
 
 
 def strings(client):
@@ -61,12 +61,12 @@ def collections(client):
 
 
 def errors(client):
-    for wrong in (
+    for invalid_call in (
         lambda: client.incr("py:string:0"),
         lambda: client.hget("py:string:0", "field"),
     ):
         try:
-            wrong()
+            invalid_call()
         except redis.ResponseError:
             continue
         raise AssertionError("an error was expected")
@@ -77,7 +77,7 @@ def expiry(client):
     assert client.set("py:long", "1", ex=1000) is True
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while client.get("py:brief") is not None:
-        assert time.monotonic() < deadline, "the key stays"
+        assert time.monotonic() < deadline, "the key did not expire"
         time.sleep(0.005)
     assert 0 < client.ttl("py:long") <= 1000
     assert client.persist("py:long") is True
@@ -90,14 +90,14 @@ def scan(client):
 
 
 def messages(client):
-    listener = client.pubsub()
-    listener.subscribe("py:news")
-    assert listener.get_message(timeout=TIMEOUT_SECONDS)["type"] == "subscribe"
+    subscriber = client.pubsub()
+    subscriber.subscribe("py:news")
+    assert subscriber.get_message(timeout=TIMEOUT_SECONDS)["type"] == "subscribe"
     for number in range(20):
         client.publish("py:news", number)
-        message = listener.get_message(timeout=TIMEOUT_SECONDS)
+        message = subscriber.get_message(timeout=TIMEOUT_SECONDS)
         assert (message["channel"], message["data"]) == ("py:news", str(number)), message
-    listener.close()
+    subscriber.close()
 
 
 def retry(action):
@@ -118,7 +118,7 @@ def write_until_stopped(client):
     stopping = threading.Event()
     threading.Thread(target=lambda: (sys.stdin.readline(), stopping.set()), daemon=True).start()
     written = 0
-    counted = [0] * COUNTERS
+    increments = [0] * COUNTERS
     print("ready", flush=True)
     last_round = False
     while not last_round:
@@ -128,23 +128,23 @@ def write_until_stopped(client):
             assert retry(lambda: client.set(key, f"{key} is here")) is True
             written += 1
             retry(lambda: client.incr(f"py:counter:{number}"))
-            counted[number] += 1
+            increments[number] += 1
     for number in range(written):
         key = f"py:during:{number}"
         assert retry(lambda: client.get(key)) == f"{key} is here", key
-    for number, count in enumerate(counted):
+    for number, count in enumerate(increments):
         found = int(retry(lambda: client.get(f"py:counter:{number}")))
         assert found >= count, f"counter {number}: {found} of {count}"
-    return written + sum(counted)
+    return written + sum(increments)
 
 
 def main():
     kind, host, port = sys.argv[1], sys.argv[2], int(sys.argv[3])
     client = connect(kind, host, port, *sys.argv[4:])
-    for part in (strings, pipelines, collections, errors, expiry, scan, messages):
-        part(client)
+    for check in (strings, pipelines, collections, errors, expiry, scan, messages):
+        check(client)
     acknowledged = write_until_stopped(client)
-    print(f"all {acknowledged} acknowledged writes are there", flush=True)
+    print(f"all {acknowledged} acknowledged writes verified", flush=True)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 // Line protocol between a failover program and the Rust test. The program prints "ready". For each
 // "round" on stdin, it waits until its workload has made progress and prints "busy"; the test then
-// kills a leader. After "enough", the program verifies its results and prints a summary.
+// kills a leader. After "stop", the program verifies its results and prints a summary.
 
 import { createInterface } from "node:readline/promises";
 
@@ -19,20 +19,20 @@ export function connect(redisOptions = {}) {
   return client;
 }
 
-// Runs the protocol and awaits `busy(round)` in each round.
-export async function rounds(busy) {
+// Runs the protocol and awaits `waitForProgress(round)` in each round.
+export async function rounds(waitForProgress) {
   console.log("ready");
   let round = 0;
   for await (const line of createInterface({ input: process.stdin })) {
-    if (line === "enough") break;
-    await busy(round);
+    if (line === "stop") break;
+    await waitForProgress(round);
     round += 1;
     console.log("busy");
   }
   process.stdin.destroy();
 }
 
-// Counts completed operations. `more(n)` resolves after n further ones.
+// Counts completed operations. `waitForMore(n)` resolves after n further ones.
 export class Progress {
   count = 0;
   waiting = [];
@@ -45,7 +45,7 @@ export class Progress {
     });
   }
 
-  more(number) {
+  waitForMore(number) {
     const count = this.count + number;
     return new Promise((resolve) => this.waiting.push({ count, resolve }));
   }

@@ -19,8 +19,8 @@ assert admin.acl_setuser(
     categories=["+@read", "+@write", "+@connection", "+@scripting"],
     commands=["+cluster|slots", "+cluster|shards", "+command"],
 )
-described = admin.acl_getuser("py")
-assert described["enabled"] and "~py:*" in described["keys"], described
+user = admin.acl_getuser("py")
+assert user["enabled"] and "~py:*" in user["keys"], user
 
 
 def connect():
@@ -33,13 +33,13 @@ client = connect()
 for number in range(100):
     assert client.set(f"py:{number}", number)
     assert client.eval("return redis.call('GET', KEYS[1])", 1, f"py:{number}") == str(number)
-for refused in [
+for denied_call in [
     lambda: client.set("other", 1),
     lambda: client.config_get("maxmemory"),
 ]:
     try:
-        refused()
-        sys.exit("it was not refused")
+        denied_call()
+        sys.exit("a forbidden command was allowed")
     except redis.exceptions.NoPermissionError:
         pass
 assert admin.acl_whoami() == "default"
@@ -47,6 +47,6 @@ print("ready", flush=True)
 sys.stdin.readline()
 try:
     connect()
-    sys.exit("it was let in")
+    sys.exit("the deleted user could still authenticate")
 except redis.exceptions.RedisClusterException:
     pass

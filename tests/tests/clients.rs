@@ -20,11 +20,11 @@ fn start_cluster() -> Cluster {
 
 /// Stops the program's writes and checks its final report.
 fn finish(mut program: Program) {
-    program.write_line("enough");
+    program.write_line("stop");
     let line = program.read_line();
     let count = line
         .strip_prefix("all ")
-        .and_then(|rest| rest.strip_suffix(" acknowledged writes are there")?.parse::<u64>().ok());
+        .and_then(|rest| rest.strip_suffix(" acknowledged writes verified")?.parse::<u64>().ok());
     assert!(count.is_some_and(|count| count >= 128), "{line}");
     program.assert_success();
 }
@@ -111,7 +111,7 @@ fn run_smoke_test(command: Command) {
 #[test]
 fn valkey_glide_and_coredis_work_with_cluster() {
     for library in ["glide", "coredis"] {
-        let mut command = program::python("tests/clients/tour.py");
+        let mut command = program::python("tests/clients/smoke.py");
         command.arg(library);
         run_smoke_test(command);
     }
@@ -120,7 +120,7 @@ fn valkey_glide_and_coredis_work_with_cluster() {
 #[test]
 fn php_and_ruby_clients_work_with_cluster() {
     for (language, probe, program) in
-        [("php", ["--ri", "redis"], "tour.php"), ("ruby", ["-rredis", "-e1"], "tour.rb")]
+        [("php", ["--ri", "redis"], "smoke.php"), ("ruby", ["-rredis", "-e1"], "smoke.rb")]
     {
         if !Command::new(language).args(probe).output().is_ok_and(|output| output.status.success())
         {

@@ -59,7 +59,7 @@ fn run_with_failovers(key: &str, mut command: Command, rounds: usize, mode: Slot
             wait_until_moved(cluster);
         }
     }
-    program.write_line("enough");
+    program.write_line("stop");
     let summary = program.read_line();
     program.assert_success();
     println!("{rounds} leaders killed in {:.0?}: {summary}", started.elapsed());
@@ -87,14 +87,14 @@ fn redlock_is_mutually_exclusive() {
     let program = javascript("tests/clients/failover_redlock.js");
     let summary =
         run_with_failovers("nothing:in:{failover:redlock}", program, rounds(2), Slots::Move);
-    assert!(summary.ends_with("never two at once"), "{summary}");
+    assert!(summary.ends_with("no overlapping holders"), "{summary}");
 }
 
 #[test]
 fn script_released_lock_is_mutually_exclusive() {
     let program = javascript("tests/clients/failover_lock.js");
     let summary = run_with_failovers("nothing:in:{failover:lock}", program, rounds(2), Slots::Move);
-    assert!(summary.ends_with("never two at once"), "{summary}");
+    assert!(summary.ends_with("no overlapping holders"), "{summary}");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn sliding_window_limit_is_never_exceeded() {
     let program = javascript("tests/clients/failover_limiter.js");
     let summary =
         run_with_failovers("nothing:in:{failover:limiter}", program, rounds(2), Slots::Move);
-    assert!(summary.ends_with("no window overrun"), "{summary}");
+    assert!(summary.ends_with("limit never exceeded"), "{summary}");
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn chat_messages_arrive_in_order() {
     // The slot stays, because the program picks its nodes by whether they will be killed.
     let program = javascript("tests/clients/failover_chat.js");
     let summary = run_with_failovers("nothing:in:{failover:chat}", program, rounds(2), Slots::Stay);
-    assert!(summary.contains("all heard and in order"), "{summary}");
+    assert!(summary.contains("all received in order"), "{summary}");
 }
 
 #[test]

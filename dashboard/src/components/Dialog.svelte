@@ -12,7 +12,7 @@
 </script>
 
 <dialog {@attach open} onclose={close} aria-labelledby={id} onclick={(event) => event.target === event.currentTarget && close()}>
-  <div class="inside">
+  <div class="content">
     <div class="row between">
       <h2 {id}>{title}</h2>
       <button class="plain" onclick={close}><Icon name="close" /><span class="sr-only">Close</span></button>
@@ -32,7 +32,7 @@
     border-radius: 10px;
   }
   dialog::backdrop { background: rgb(0 0 0 / 0.4); }
-  .inside { padding: 14px 20px 20px; display: grid; gap: 14px; }
+  .content { padding: 14px 20px 20px; display: grid; gap: 14px; }
   h2 { font-size: 16px; }
   button { margin-right: -10px; padding: 5px 9px; }
 </style>

@@ -3,7 +3,7 @@
   const { query, text }: { query: { value: unknown; errorMessage: string }; text: string } = $props()
 </script>
 
-{#if query.errorMessage}<p class="bad" role="alert">{query.errorMessage}</p>
+{#if query.errorMessage}<p class="error" role="alert">{query.errorMessage}</p>
 {:else}<p class="muted">{query.value === null ? 'Loading…' : text}</p>{/if}
 
 <style>

@@ -22,11 +22,11 @@
     copy: 'M5.500 5.500h8v8h-8zM10.500 5.500v-3h-8v8h3',
   }
 
-  export type Name = keyof typeof PATHS
+  export type IconName = keyof typeof PATHS
 </script>
 
 <script lang="ts">
-  const { name, size = 16 }: { name: Name; size?: number } = $props()
+  const { name, size = 16 }: { name: IconName; size?: number } = $props()
 </script>
 
 <svg viewBox="0 0 16 16" width={size} height={size} aria-hidden="true"><path d={PATHS[name]} /></svg>

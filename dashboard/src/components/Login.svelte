@@ -30,7 +30,7 @@
     <label>User <input bind:value={user} autocomplete="username" placeholder="default" /></label>
     <!-- svelte-ignore a11y_autofocus -->
     <label>Password <input type="password" bind:value={password} autocomplete="current-password" autofocus /></label>
-    {#if errorMessage}<p class="bad" role="alert">{errorMessage}</p>{/if}
+    {#if errorMessage}<p class="error" role="alert">{errorMessage}</p>{/if}
     <button class="primary" disabled={isBusy}>Log in</button>
     <p class="muted small">Log in as an ACL user of the cluster. The dashboard has the permissions of that user.</p>
   </form>

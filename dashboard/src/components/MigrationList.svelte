@@ -2,7 +2,7 @@
 <script lang="ts">
   import { runOne, type Job } from '../lib/api'
   import { cluster } from '../lib/cluster.svelte'
-  import { bytes, clock, count, pluralize, ranges, span } from '../lib/format'
+  import { formatBytes, formatCount, formatDuration, formatRanges, formatTime, pluralize } from '../lib/format'
   import ConfirmButton from './ConfirmButton.svelte'
 
   const { jobs }: { jobs: Job[] } = $props()
@@ -10,7 +10,7 @@
   let errorMessage = $state('')
   let isBusy = $state(false)
 
-  const size = (job: Job) => job.slots.reduce((sum, [first, last]) => sum + last - first + 1, 0)
+  const slotCount = (job: Job) => job.slots.reduce((sum, [first, last]) => sum + last - first + 1, 0)
   const hasEnded = (job: Job) => job.state === 'moved' || job.state === 'cancelled'
   const progress = (job: Job) => (job.state === 'moved' ? 1 : Math.min(job.keys_sent / Math.max(job.keys_total, 1), 0.99))
   const STATE_LABELS = {
@@ -22,12 +22,12 @@
   }
 
   function timeLeft(job: Job): string {
-    const missing = (job.keys_total - job.keys_sent) * (job.bytes_sent / job.keys_sent)
-    const seconds = missing / job.bytes_per_second
-    return Number.isFinite(seconds) && seconds > 0 && job.state === 'streaming' ? `, ${span(Math.ceil(seconds))} left` : ''
+    const remainingBytes = (job.keys_total - job.keys_sent) * (job.bytes_sent / job.keys_sent)
+    const seconds = remainingBytes / job.bytes_per_second
+    return Number.isFinite(seconds) && seconds > 0 && job.state === 'streaming' ? `, ${formatDuration(Math.ceil(seconds))} left` : ''
   }
 
-  async function change(job: Job, subcommand: string) {
+  async function controlJob(job: Job, subcommand: string) {
     isBusy = true
     try {
       await runOne(['CLUSTER', 'MIGRATION', subcommand, 'ID', job.id])
@@ -40,23 +40,23 @@
   }
 </script>
 
-{#if errorMessage}<p class="bad" role="alert">{errorMessage}</p>{/if}
+{#if errorMessage}<p class="error" role="alert">{errorMessage}</p>{/if}
 <ul>
   {#each jobs as job (job.id)}
     <li>
       <div class="row between">
         <span>
-          <strong>{pluralize(size(job), 'slot')}</strong> from shard {cluster.letter(job.source)} to {cluster.letter(job.dest)}
-          <span class="muted small" title={ranges(job.slots)}>{ranges(job.slots).slice(0, 60)}</span>
+          <strong>{pluralize(slotCount(job), 'slot')}</strong> from shard {cluster.shardLetter(job.source)} to {cluster.shardLetter(job.dest)}
+          <span class="muted small" title={formatRanges(job.slots)}>{formatRanges(job.slots).slice(0, 60)}</span>
         </span>
         {#if !hasEnded(job)}
           <span class="row">
             {#if job.state === 'paused'}
-              <button disabled={isBusy} onclick={() => change(job, 'RESUME')}>Resume</button>
+              <button disabled={isBusy} onclick={() => controlJob(job, 'RESUME')}>Resume</button>
             {:else}
-              <button disabled={isBusy} onclick={() => change(job, 'PAUSE')}>Pause</button>
+              <button disabled={isBusy} onclick={() => controlJob(job, 'PAUSE')}>Pause</button>
             {/if}
-            <ConfirmButton action="Cancel" subject="the migration of {pluralize(size(job), 'slot')}" {isBusy} onconfirm={() => change(job, 'CANCEL')} />
+            <ConfirmButton action="Cancel" subject="the migration of {pluralize(slotCount(job), 'slot')}" {isBusy} onconfirm={() => controlJob(job, 'CANCEL')} />
           </span>
         {/if}
       </div>
@@ -64,8 +64,8 @@
         <progress value={progress(job)} max="1" aria-label="Progress">{Math.round(progress(job) * 100)} %</progress>
       {/if}
       <p class="muted small">
-        {STATE_LABELS[job.state] ?? job.state}{#if hasEnded(job)}{` at ${clock(job.ended_ms)}`}{/if}:
-        {count(Math.min(job.keys_sent, job.keys_total))} of {pluralize(job.keys_total, 'key')}, {bytes(job.bytes_sent)}{timeLeft(job)}
+        {STATE_LABELS[job.state] ?? job.state}{#if hasEnded(job)}{` at ${formatTime(job.ended_ms)}`}{/if}:
+        {formatCount(Math.min(job.keys_sent, job.keys_total))} of {pluralize(job.keys_total, 'key')}, {formatBytes(job.bytes_sent)}{timeLeft(job)}
         {#if job.attempt > 1}, attempt {job.attempt}{/if}
         {#if job.last_error}<span class="warn">{job.last_error}</span>{/if}
       </p>

@@ -2,7 +2,7 @@
 <script lang="ts">
   import { runOne, type Node } from '../lib/api'
   import { cluster } from '../lib/cluster.svelte'
-  import { bytes, count, span } from '../lib/format'
+  import { formatBytes, formatCount, formatDuration } from '../lib/format'
   import Dialog from './Dialog.svelte'
 
   const { id, close }: { id: string; close: () => void } = $props()
@@ -10,9 +10,9 @@
   type Action = { label: string; command: string[]; description: string }
 
   const node = $derived<Node | undefined>(cluster.node(id))
-  const home = $derived(cluster.status?.shards.find((shard) => shard.nodes.some((it) => it.id === id)))
-  const of = (name: string) => cluster.info(id, name)
-  const isDrained = $derived(of('quoris_draining') === 1)
+  const ownShard = $derived(cluster.status?.shards.find((shard) => shard.nodes.some((member) => member.id === id)))
+  const infoField = (name: string) => cluster.info(id, name)
+  const isDrained = $derived(infoField('quoris_draining') === 1)
 
   const actions = $derived.by<Action[]>(() => {
     if (!node?.answers) return []
@@ -31,7 +31,7 @@
     return node.role === 'leader' || isDrained ? [drain] : [failover, drain]
   })
 
-  let pending = $state<Action | null>(null)
+  let pendingAction = $state<Action | null>(null)
   let isBusy = $state(false)
   let outcome = $state('')
   let hasFailed = $state(false)
@@ -39,49 +39,49 @@
   async function confirm() {
     isBusy = true
     try {
-      await runOne(pending!.command, id, 10_000)
+      await runOne(pendingAction!.command, id, 10_000)
       ;[outcome, hasFailed] = ['Done.', false]
       await cluster.refresh()
     } catch (error) {
       ;[outcome, hasFailed] = [cluster.handleError(error), true]
     }
     isBusy = false
-    pending = null
+    pendingAction = null
   }
 </script>
 
 <Dialog title={node?.address ?? 'This node has left the cluster'} {close}>
   {#if node}
     <dl>
-      <div><dt>Shard</dt><dd>{cluster.letter(home?.id ?? '')}, {node.role}</dd></div>
+      <div><dt>Shard</dt><dd>{cluster.shardLetter(ownShard?.id ?? '')}, {node.role}</dd></div>
       {#if node.answers}
-        <div><dt>Commands</dt><dd>{count(of('instantaneous_ops_per_sec'))} per second</dd></div>
-        <div><dt>Clients</dt><dd>{count(of('connected_clients'))}</dd></div>
-        <div><dt>Keys</dt><dd>{count(node.keys ?? 0)}</dd></div>
-        <div><dt>Memory</dt><dd>{bytes(node.memory_bytes ?? 0)}{#if of('maxmemory')} of {bytes(of('maxmemory'))}{/if}</dd></div>
-        {#if node.lag_entries !== null}<div><dt>Replication lag</dt><dd>{count(node.lag_entries)} entries</dd></div>{/if}
-        <div><dt>Uptime</dt><dd>{span(of('uptime_in_seconds'))}</dd></div>
+        <div><dt>Commands</dt><dd>{formatCount(infoField('instantaneous_ops_per_sec'))} per second</dd></div>
+        <div><dt>Clients</dt><dd>{formatCount(infoField('connected_clients'))}</dd></div>
+        <div><dt>Keys</dt><dd>{formatCount(node.keys ?? 0)}</dd></div>
+        <div><dt>Memory</dt><dd>{formatBytes(node.memory_bytes ?? 0)}{#if infoField('maxmemory')} of {formatBytes(infoField('maxmemory'))}{/if}</dd></div>
+        {#if node.lag_entries !== null}<div><dt>Replication lag</dt><dd>{formatCount(node.lag_entries)} entries</dd></div>{/if}
+        <div><dt>Uptime</dt><dd>{formatDuration(infoField('uptime_in_seconds'))}</dd></div>
         <div><dt>Version</dt><dd>{node.version}</dd></div>
       {:else}
-        <div><dt>State</dt><dd class="bad">unreachable: {node.error}</dd></div>
+        <div><dt>State</dt><dd class="error">unreachable: {node.error}</dd></div>
       {/if}
       {#if node.zone}<div><dt>Zone</dt><dd>{node.zone}</dd></div>{/if}
       <div><dt>ID</dt><dd class="mono">{node.id}</dd></div>
     </dl>
-    {#if pending}
-      <p>{pending.description}</p>
+    {#if pendingAction}
+      <p>{pendingAction.description}</p>
       <div class="row">
-        <button class="primary" disabled={isBusy} onclick={confirm}>{isBusy ? 'Waiting…' : `Yes, ${pending.label.toLowerCase()}`}</button>
-        <button disabled={isBusy} onclick={() => (pending = null)}>No</button>
+        <button class="primary" disabled={isBusy} onclick={confirm}>{isBusy ? 'Waiting…' : `Yes, ${pendingAction.label.toLowerCase()}`}</button>
+        <button disabled={isBusy} onclick={() => (pendingAction = null)}>No</button>
       </div>
     {:else if actions.length}
       <div class="row">
-        {#each actions as one (one.label)}
-          <button onclick={() => ((pending = one), (outcome = ''))}>{one.label}</button>
+        {#each actions as action (action.label)}
+          <button onclick={() => ((pendingAction = action), (outcome = ''))}>{action.label}</button>
         {/each}
       </div>
     {/if}
-    <p role="status" class={{ bad: hasFailed }}>{outcome}</p>
+    <p role="status" class={{ error: hasFailed }}>{outcome}</p>
   {/if}
 </Dialog>
 

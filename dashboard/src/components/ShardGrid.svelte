@@ -2,33 +2,33 @@
 <script lang="ts">
   import type { Node, Shard } from '../lib/api'
   import { cluster } from '../lib/cluster.svelte'
-  import { count, pluralize, letter, short } from '../lib/format'
+  import { formatCompact, formatCount, pluralize, shardLetter } from '../lib/format'
   import Icon from './Icon.svelte'
 
-  /** More columns than that are too narrow to read. */
+  /** More columns than this are too narrow to read. */
   const COLUMNS_MAX = 6
 
   /** Nodes are polled at slightly different times, so a lag of up to this many entries counts as in sync. */
   const IN_SYNC_LAG_MAX = 50
 
-  const { shards, choose }: { shards: Shard[]; choose: (node: Node) => void } = $props()
+  const { shards, onselect }: { shards: Shard[]; onselect: (node: Node) => void } = $props()
 
   const host = (node: Node) => node.address.replace(/:\d+$/, '')
   const nodes = $derived(shards.flatMap((shard) => shard.nodes))
   const hosts = $derived([...new Set(nodes.map(host))].sort())
   const byHost = $derived(hosts.length > 1 && hosts.length <= COLUMNS_MAX)
-  const columns = $derived(byHost ? hosts.length : Math.min(COLUMNS_MAX, Math.max(...shards.map((it) => it.nodes.length))))
+  const columns = $derived(byHost ? hosts.length : Math.min(COLUMNS_MAX, Math.max(...shards.map((shard) => shard.nodes.length))))
 
   const zone = (name: string) => nodes.find((node) => host(node) === name)?.zone
   const cells = (shard: Shard) =>
     byHost ? hosts.map((name) => shard.nodes.filter((node) => host(node) === name)) : shard.nodes.map((node) => [node])
   const name = (node: Node) => (byHost ? node.address.slice(host(node).length) : node.address)
 
-  function state(node: Node): string {
+  function statusLabel(node: Node): string {
     if (!node.answers) return 'Unreachable'
     if (node.health !== 'ok') return node.health
     if (node.role === 'leader') return 'Leader'
-    return (node.lag_entries ?? 0) > IN_SYNC_LAG_MAX ? `Lag: ${count(node.lag_entries!)} entries` : 'In sync'
+    return (node.lag_entries ?? 0) > IN_SYNC_LAG_MAX ? `Lag: ${formatCount(node.lag_entries!)} entries` : 'In sync'
   }
 </script>
 
@@ -41,14 +41,14 @@
       {/each}
     </div>
   {/if}
-  {#each shards as shard, place (shard.id)}
-    <section aria-label="Shard {letter(place)}">
+  {#each shards as shard, shardIndex (shard.id)}
+    <section aria-label="Shard {shardLetter(shardIndex)}">
       <div class="shard">
-        <h3>Shard {letter(place)}</h3>
+        <h3>Shard {shardLetter(shardIndex)}</h3>
         <p class="muted small">{pluralize(shard.slot_count, 'slot')}</p>
         <p class="muted small">{pluralize(shard.nodes.find((node) => node.role === 'leader')?.keys ?? 0, 'key')}</p>
       </div>
-      {#each cells(shard) as cell, at (at)}
+      {#each cells(shard) as cell, column (column)}
         <div class="cell">
           {#each cell as node (node.id)}
             <button
@@ -57,18 +57,18 @@
                 unreachable: !node.answers,
                 unhealthy: node.answers && node.health !== 'ok',
               }}
-              onclick={() => choose(node)}
+              onclick={() => onselect(node)}
             >
               <span class="name"><span class="mono">{#if byHost}<span class="sr-only">{host(node)}</span>{/if}{name(node)}</span></span>
-              <span class="facts">
-                <span class="is">
+              <span class="details">
+                <span class="status">
                   {#if !node.answers}<Icon name="broken" size={13} />
                   {:else if node.role === 'leader'}<Icon name="leader" size={13} />{/if}
-                  {state(node)}
+                  {statusLabel(node)}
                 </span>
                 {#if node.answers}
-                  <span class="muted" title="{count(cluster.info(node.id, 'instantaneous_ops_per_sec'))} commands per second">
-                    {short(cluster.info(node.id, 'instantaneous_ops_per_sec'))}/s
+                  <span class="muted" title="{formatCount(cluster.info(node.id, 'instantaneous_ops_per_sec'))} commands per second">
+                    {formatCompact(cluster.info(node.id, 'instantaneous_ops_per_sec'))}/s
                   </span>
                 {/if}
               </span>
@@ -97,14 +97,14 @@
     border-radius: 7px;
   }
   .name { font-weight: 560; overflow-wrap: anywhere; }
-  .facts { display: flex; justify-content: space-between; gap: 8px; font-size: 12.5px; }
-  .is { display: flex; gap: 5px; align-items: center; }
+  .details { display: flex; justify-content: space-between; gap: 8px; font-size: 12.5px; }
+  .status { display: flex; gap: 5px; align-items: center; }
   .leader { background: var(--accent-soft); border-color: var(--accent); }
-  .leader .is { color: var(--accent); font-weight: 600; }
-  .unreachable { border: 1px dashed var(--bad); background: var(--bad-soft); }
-  .unreachable .is { color: var(--bad); font-weight: 600; }
+  .leader .status { color: var(--accent); font-weight: 600; }
+  .unreachable { border: 1px dashed var(--error); background: var(--error-soft); }
+  .unreachable .status { color: var(--error); font-weight: 600; }
   .unhealthy { border-color: var(--warn); }
-  .unhealthy .is { color: var(--warn); font-weight: 600; }
+  .unhealthy .status { color: var(--warn); font-weight: 600; }
 
   @media (max-width: 720px) {
     .hosts { display: none; }

@@ -1,6 +1,6 @@
 <!-- Draws the 16384 slots as a 128 by 128 grid, in slot order. -->
 <script lang="ts">
-  import { letter } from '../lib/format'
+  import { shardLetter } from '../lib/format'
   import { SLOTS } from '../lib/slots'
 
   const SIDE = 128
@@ -10,19 +10,19 @@
     owners: Int16Array
     /** Intensity from 0 to 1 for each slot, or null to color by owner. */
     heat: Float32Array | null
-    moving: Set<number>
+    migrating: Set<number>
     slot: number
     describe: (slot: number) => string
   }
-  let { owners, heat, moving, slot = $bindable(), describe }: Props = $props()
+  let { owners, heat, migrating, slot = $bindable(), describe }: Props = $props()
 
   let canvas: HTMLCanvasElement
   let width = $state(0)
   /** Incremented on a theme change to trigger a redraw. */
-  let theme = $state(0)
+  let themeVersion = $state(0)
 
   $effect(() => {
-    const onThemeChange = () => theme++
+    const onThemeChange = () => themeVersion++
     const observer = new MutationObserver(onThemeChange)
     observer.observe(document.documentElement, { attributeFilter: ['data-theme'] })
     const system = matchMedia('(prefers-color-scheme: dark)')
@@ -31,42 +31,42 @@
   })
 
   $effect(() => {
-    void theme
+    void themeVersion
     const scale = devicePixelRatio || 1
     const size = (canvas.width = canvas.height = Math.max(SIDE, Math.round(width * scale)))
     const cell = size / SIDE
-    const edge = (at: number) => Math.round(at * cell)
+    const edge = (index: number) => Math.round(index * cell)
     const context = canvas.getContext('2d')!
     const style = getComputedStyle(canvas)
-    const [accent, ground, highlight, text] = [style.color, style.backgroundColor, style.outlineColor, style.caretColor]
+    const [accent, background, highlight, text] = [style.color, style.backgroundColor, style.outlineColor, style.caretColor]
     const gap = cell > 3.5 && heat ? 1 : 0
-    context.fillStyle = ground
+    context.fillStyle = background
     context.fillRect(0, 0, size, size)
-    const count = Math.max(...owners) + 1
-    for (let at = 0; at < SLOTS; at++) {
-      const owner = owners[at]!
+    const shardCount = Math.max(...owners) + 1
+    for (let index = 0; index < SLOTS; index++) {
+      const owner = owners[index]!
       const isUnassigned = owner < 0
       // Adjacent shards are distinguished by shade and by their letter.
-      const shade = count > 1 ? 0.22 + 0.6 * ((owner % 4) / Math.min(count - 1, 3)) : 0.4
-      context.globalAlpha = isUnassigned ? 1 : heat ? 0.07 + 0.93 * heat[at]! : shade
-      context.fillStyle = isUnassigned || moving.has(at) ? highlight : accent
-      const [column, row] = [at % SIDE, Math.floor(at / SIDE)]
+      const shade = shardCount > 1 ? 0.22 + 0.6 * ((owner % 4) / Math.min(shardCount - 1, 3)) : 0.4
+      context.globalAlpha = isUnassigned ? 1 : heat ? 0.07 + 0.93 * heat[index]! : shade
+      context.fillStyle = isUnassigned || migrating.has(index) ? highlight : accent
+      const [column, row] = [index % SIDE, Math.floor(index / SIDE)]
       const [left, top] = [edge(column), edge(row)]
       context.fillRect(left, top, edge(column + 1) - left - gap, edge(row + 1) - top - gap)
     }
     context.globalAlpha = 1
     if (!heat) {
-      const spots = labelRows(owners)
+      const labels = labelRows(owners)
       context.font = `600 ${cell * 7}px ${style.fontFamily}`
       context.textAlign = 'center'
       context.textBaseline = 'middle'
-      for (const [owner, row] of spots) {
-        context.fillStyle = ground
+      for (const [owner, row] of labels) {
+        context.fillStyle = background
         context.beginPath()
         context.arc(size / 2, row * cell, cell * 6, 0, 7)
         context.fill()
         context.fillStyle = text
-        context.fillText(letter(owner), size / 2, (row + 0.4) * cell)
+        context.fillText(shardLetter(owner), size / 2, (row + 0.4) * cell)
       }
     }
     context.strokeStyle = text
@@ -78,29 +78,29 @@
   function labelRows(owners: Int16Array): Map<number, number> {
     const runs = new Map<number, [number, number]>()
     let begin = 0
-    for (let at = 1; at <= SLOTS; at++) {
-      if (at < SLOTS && owners[at] === owners[begin]) continue
+    for (let index = 1; index <= SLOTS; index++) {
+      if (index < SLOTS && owners[index] === owners[begin]) continue
       const [first, last] = runs.get(owners[begin]!) ?? [0, 0]
-      if (at - begin > last - first && at - begin > SIDE * 12) runs.set(owners[begin]!, [begin, at])
-      begin = at
+      if (index - begin > last - first && index - begin > SIDE * 12) runs.set(owners[begin]!, [begin, index])
+      begin = index
     }
     return new Map([...runs].filter(([owner]) => owner >= 0).map(([owner, [first, last]]) => [owner, (first + last) / 2 / SIDE]))
   }
 
-  function point(event: PointerEvent) {
+  function onPointer(event: PointerEvent) {
     const box = canvas.getBoundingClientRect()
-    const place = (at: number, size: number) => Math.min(SIDE - 1, Math.max(0, Math.floor((at / size) * SIDE)))
-    slot = place(event.clientY - box.top, box.height) * SIDE + place(event.clientX - box.left, box.width)
+    const cellIndex = (offset: number, size: number) => Math.min(SIDE - 1, Math.max(0, Math.floor((offset / size) * SIDE)))
+    slot = cellIndex(event.clientY - box.top, box.height) * SIDE + cellIndex(event.clientX - box.left, box.width)
   }
 
-  const STEPS: Record<string, number> = {
+  const KEY_STEPS: Record<string, number> = {
     ArrowLeft: -1, ArrowRight: 1, ArrowUp: -SIDE, ArrowDown: SIDE, PageUp: -SIDE * 8, PageDown: SIDE * 8, Home: -SLOTS, End: SLOTS,
   }
-  function step(event: KeyboardEvent) {
-    const by = STEPS[event.key]
-    if (by === undefined) return
+  function onKeyDown(event: KeyboardEvent) {
+    const delta = KEY_STEPS[event.key]
+    if (delta === undefined) return
     event.preventDefault()
-    slot = Math.min(SLOTS - 1, Math.max(0, slot + by))
+    slot = Math.min(SLOTS - 1, Math.max(0, slot + delta))
   }
 </script>
 
@@ -114,9 +114,9 @@
     aria-valuemax={SLOTS - 1}
     aria-valuenow={slot}
     aria-valuetext={describe(slot)}
-    onpointermove={point}
-    onpointerdown={point}
-    onkeydown={step}
+    onpointermove={onPointer}
+    onpointerdown={onPointer}
+    onkeydown={onKeyDown}
   ></canvas>
 </div>
 

@@ -2,15 +2,15 @@
 <script lang="ts">
   const { values }: { values: (number | null)[] } = $props()
 
-  const most = $derived(Math.max(...values.map((value) => value ?? 0), 1e-9))
+  const max = $derived(Math.max(...values.map((value) => value ?? 0), 1e-9))
   const path = $derived.by(() => {
-    let drawn = ''
-    values.forEach((value, at) => {
+    let commands = ''
+    values.forEach((value, index) => {
       if (value === null) return
-      const isFirst = at === 0 || values[at - 1] === null
-      drawn += `${isFirst ? 'M' : 'L'}${((at / Math.max(values.length - 1, 1)) * 100).toFixed(1)} ${(27 - (value / most) * 25).toFixed(1)}`
+      const isFirst = index === 0 || values[index - 1] === null
+      commands += `${isFirst ? 'M' : 'L'}${((index / Math.max(values.length - 1, 1)) * 100).toFixed(1)} ${(27 - (value / max) * 25).toFixed(1)}`
     })
-    return drawn
+    return commands
   })
 </script>
 

@@ -43,6 +43,7 @@ export type Node = {
   id: string
   address: string
   role: 'leader' | 'follower'
+  /** Whether the node is reachable. */
   answers: boolean
   error: string | null
   version: string | null
@@ -64,18 +65,19 @@ export type ClusterStatus = {
   jobs: Job[]
   findings: Finding[]
   info: Record<string, Record<string, string>>
+  /** The node that served this status. */
   here: string
 }
 
 /** Directives by group. Each has a name, its row in the configuration reference, and whether it is node-specific. */
 export type Directives = [string, [string, [string, string, string, string, string], boolean][]][]
 
-const KEY = 'quoris-session'
+const SESSION_STORAGE_KEY = 'quoris-session'
 
 export const session = {
-  get: () => sessionStorage.getItem(KEY),
-  set: (id: string) => sessionStorage.setItem(KEY, id),
-  clear: () => sessionStorage.removeItem(KEY),
+  get: () => sessionStorage.getItem(SESSION_STORAGE_KEY),
+  set: (id: string) => sessionStorage.setItem(SESSION_STORAGE_KEY, id),
+  clear: () => sessionStorage.removeItem(SESSION_STORAGE_KEY),
 }
 
 async function post<T>(path: string, body: unknown = {}): Promise<T> {
@@ -108,7 +110,7 @@ export async function logout() {
 }
 
 export const fetchStatus = () => post<ClusterStatus>('survey')
-export const directives = () => post<Directives>('directives')
+export const fetchDirectives = () => post<Directives>('directives')
 
 /** Runs commands on the nodes with the given IDs. `['*']` selects all nodes, `[]` the node that served this page. */
 export const run = (commands: string[][], nodes: string[] = [], timeoutMs?: number) =>

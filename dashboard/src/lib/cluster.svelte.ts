@@ -1,15 +1,15 @@
 // Login state and cluster status. The status is polled while the page is visible.
 
 import { login, logout, session, fetchStatus, ApiError, type Node, type Shard, type ClusterStatus } from './api'
-import { letter } from './format'
+import { shardLetter } from './format'
 
 const POLL_INTERVAL_MS = 2000
 const SAMPLES_MAX = 90
 
 /** Cluster-wide operations per second and hit ratio at one poll. */
-export type Sample = { at: number; operations: number; hits: number | null }
+export type Sample = { at: number; operations: number; hitRatio: number | null }
 
-const number = (info: Record<string, string> | undefined, name: string) => Number(info?.[name] ?? 0)
+const infoNumber = (info: Record<string, string> | undefined, name: string) => Number(info?.[name] ?? 0)
 
 class Cluster {
   /** The logged-in user, or null. */
@@ -24,7 +24,7 @@ class Cluster {
   updatedAt = $state(0)
   samples = $state.raw<Sample[]>([])
   #timer = 0
-  #counts: [number, number] | null = null
+  #previousHitsAndMisses: [number, number] | null = null
 
   /** Resumes the stored session, or tries to log in without a password. */
   async start() {
@@ -82,15 +82,15 @@ class Cluster {
 
   #recordSample(status: ClusterStatus) {
     const leaders = this.leaders(status).map((node) => status.info[node.id])
-    const sum = (name: string) => leaders.reduce((sum, info) => sum + number(info, name), 0)
+    const sum = (name: string) => leaders.reduce((sum, info) => sum + infoNumber(info, name), 0)
     const [hits, misses] = [sum('keyspace_hits'), sum('keyspace_misses')]
-    const before = this.#counts
-    this.#counts = [hits, misses]
-    const newHits = before ? hits - before[0] : 0
-    const lookups = before ? newHits + misses - before[1] : 0
-    const operations = Object.values(status.info).reduce((sum, info) => sum + number(info, 'instantaneous_ops_per_sec'), 0)
+    const previous = this.#previousHitsAndMisses
+    this.#previousHitsAndMisses = [hits, misses]
+    const newHits = previous ? hits - previous[0] : 0
+    const lookups = previous ? newHits + misses - previous[1] : 0
+    const operations = Object.values(status.info).reduce((sum, info) => sum + infoNumber(info, 'instantaneous_ops_per_sec'), 0)
     const ratio = lookups > 0 && newHits >= 0 ? newHits / lookups : null
-    this.samples = [...this.samples, { at: Date.now(), operations, hits: ratio }].slice(-SAMPLES_MAX)
+    this.samples = [...this.samples, { at: Date.now(), operations, hitRatio: ratio }].slice(-SAMPLES_MAX)
   }
 
   leaders(status = this.status): Node[] {
@@ -109,12 +109,12 @@ class Cluster {
   address = (id: string) => this.node(id)?.address ?? id.slice(0, 8)
 
   /** The display letter of a shard, given its ID or a prefix of it. */
-  letter = (id: string) => {
+  shardLetter = (id: string) => {
     const index = id ? (this.status?.shards.findIndex((shard: Shard) => shard.id.startsWith(id)) ?? -1) : -1
-    return index < 0 ? id.slice(0, 8) : letter(index)
+    return index < 0 ? id.slice(0, 8) : shardLetter(index)
   }
 
-  info = (id: string, name: string) => number(this.status?.info[id], name)
+  info = (id: string, name: string) => infoNumber(this.status?.info[id], name)
 }
 
 export const cluster = new Cluster()

@@ -1,3 +1,3 @@
 // Console history. Survives navigation, but not a reload.
 
-export const consoleHistory = $state<{ lines: { line: string; answer: string; node: string }[] }>({ lines: [] })
+export const consoleHistory = $state<{ lines: { line: string; output: string; node: string }[] }>({ lines: [] })

@@ -17,7 +17,7 @@ export type ClusterEvent = {
 const DEDUP_WINDOW_MS = 10_000
 
 /** Returns the latest `count` events of all nodes, newest first. */
-export async function events(count: number): Promise<ClusterEvent[]> {
+export async function fetchEvents(count: number): Promise<ClusterEvent[]> {
   const results = await run([['CLUSTER', 'EVENTS', 'COUNT', String(count)]], ['*'])
   const all = results.flatMap(({ id, replies }) =>
     items(replies[0]).map((record) => {
@@ -34,12 +34,12 @@ export async function events(count: number): Promise<ClusterEvent[]> {
       }
     }),
   )
-  all.sort((one, other) => one.at - other.at)
+  all.sort((a, b) => a.at - b.at)
   const seen = new Map<string, number>()
   const unique = all.filter(({ dedupKey, at }) => {
     if (dedupKey === null) return true
-    const before = seen.get(dedupKey)
-    if (before !== undefined && at - before <= DEDUP_WINDOW_MS) return false
+    const seenAt = seen.get(dedupKey)
+    if (seenAt !== undefined && at - seenAt <= DEDUP_WINDOW_MS) return false
     seen.set(dedupKey, at)
     return true
   })
@@ -48,12 +48,12 @@ export async function events(count: number): Promise<ClusterEvent[]> {
 
 /** Merges consecutive events with the same text from different nodes, such as a `CONFIG SET` on all nodes. */
 function mergeRepeats(events: ClusterEvent[]): ClusterEvent[] {
-  const lines: ClusterEvent[] = []
+  const merged: ClusterEvent[] = []
   for (const event of events) {
-    const last = lines.at(-1)
+    const last = merged.at(-1)
     const isSame = last?.text === event.text && event.at - last.at <= DEDUP_WINDOW_MS
     if (last && isSame && !last.nodes.includes(event.nodes[0]!)) last.nodes.push(...event.nodes)
-    else lines.push(event)
+    else merged.push(event)
   }
-  return lines
+  return merged
 }

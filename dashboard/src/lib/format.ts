@@ -2,20 +2,20 @@
 
 const UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB']
 
-export const count = (number: number) => Math.round(number).toLocaleString('en-US')
+export const formatCount = (number: number) => Math.round(number).toLocaleString('en-US')
 
 /** `12.3k`, `4.5M`: short enough for a tile or an axis. */
-export function short(number: number): string {
+export function formatCompact(number: number): string {
   for (const [size, unit] of [[1e9, 'G'], [1e6, 'M'], [1e3, 'k']] as const) {
-    if (number >= size) return `${trim(number / size)}${unit}`
+    if (number >= size) return `${roundForDisplay(number / size)}${unit}`
   }
-  return trim(number)
+  return roundForDisplay(number)
 }
 
-const trim = (number: number) =>
+const roundForDisplay = (number: number) =>
   number >= 100 || Number.isInteger(number) ? String(Math.round(number)) : String(Number(number.toPrecision(2)))
 
-export function bytes(number: number): string {
+export function formatBytes(number: number): string {
   let unit = 0
   while (number >= 1024 && unit < UNITS.length - 1) {
     number /= 1024
@@ -25,37 +25,37 @@ export function bytes(number: number): string {
 }
 
 /** Microseconds, with the unit that fits. */
-export function micros(number: number): string {
-  if (number < 1e3) return `${trim(number)} µs`
-  return number < 1e6 ? `${trim(number / 1e3)} ms` : `${trim(number / 1e6)} s`
+export function formatMicros(number: number): string {
+  if (number < 1e3) return `${roundForDisplay(number)} µs`
+  return number < 1e6 ? `${roundForDisplay(number / 1e3)} ms` : `${roundForDisplay(number / 1e6)} s`
 }
 
 /** Seconds: `4 s`, `3 min`, `2 h`, `5 d`. */
-export function span(seconds: number): string {
+export function formatDuration(seconds: number): string {
   if (seconds < 10) return `${Number(seconds.toFixed(1))} s`
   if (seconds < 90) return `${Math.round(seconds)} s`
   if (seconds < 90 * 60) return `${Math.round(seconds / 60)} min`
   return seconds < 36 * 3600 ? `${Math.round(seconds / 3600)} h` : `${Math.round(seconds / 86400)} d`
 }
 
-export const pluralize = (number: number, noun: string) => `${count(number)} ${noun}${number === 1 ? '' : 's'}`
+export const pluralize = (number: number, noun: string) => `${formatCount(number)} ${noun}${number === 1 ? '' : 's'}`
 
 const pad = (number: number, digits = 2) => String(number).padStart(digits, '0')
 
 /** `03:12:07`, optionally with tenths of a second. */
-export function clock(ms: number, tenths = false): string {
+export function formatTime(ms: number, tenths = false): string {
   const time = new Date(ms)
   const text = `${pad(time.getHours())}:${pad(time.getMinutes())}:${pad(time.getSeconds())}`
   return tenths ? `${text}.${Math.floor(time.getMilliseconds() / 100)}` : text
 }
 
-export const day = (ms: number) =>
+export const formatDate = (ms: number) =>
   new Date(ms).toLocaleDateString('en-GB', { weekday: 'long', day: 'numeric', month: 'long' })
 
 /** Slot ranges: `0–5460, 7`. */
-export const ranges = (slots: [number, number][]) =>
+export const formatRanges = (slots: [number, number][]) =>
   slots.map(([first, last]) => (first === last ? first : `${first}–${last}`)).join(', ')
 
 /** The display letter of the shard at `index`. Matches `cluster-cli`. */
-export const letter = (index: number) =>
+export const shardLetter = (index: number) =>
   'ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz'[index] ?? '#'

@@ -12,13 +12,13 @@ export class Query<T> {
   #isStale = false
   #load: () => Promise<T>
 
-  /** Must be called during component initialization. Without `period_ms`, fetches once. */
-  constructor(load: () => Promise<T>, period_ms = 0) {
+  /** Must be called during component initialization. Without `periodMs`, fetches once. */
+  constructor(load: () => Promise<T>, periodMs = 0) {
     this.#load = load
     $effect(() => {
       untrack(this.refresh)
-      if (!period_ms) return
-      const timer = setInterval(() => document.hidden || this.#isBusy || this.refresh(), period_ms)
+      if (!periodMs) return
+      const timer = setInterval(() => document.hidden || this.#isBusy || this.refresh(), periodMs)
       return () => clearInterval(timer)
     })
   }

@@ -27,7 +27,7 @@ export const items = (reply: Reply | undefined): Reply[] => (Array.isArray(reply
 /** Converts a map reply, or a flat array of names and values, to an object. */
 export function fields(reply: Reply | undefined): Fields {
   if (Array.isArray(reply)) {
-    const pairs = reply.flatMap((name, at) => (at % 2 ? [] : [[text(name), reply[at + 1] ?? null] as const]))
+    const pairs = reply.flatMap((name, index) => (index % 2 ? [] : [[text(name), reply[index + 1] ?? null] as const]))
     return Object.fromEntries(pairs)
   }
   if (reply && typeof reply === 'object' && 'map' in reply) {
@@ -48,18 +48,18 @@ export function formatReply(reply: Reply, indent = ''): string {
   if (Array.isArray(reply)) {
     if (!reply.length) return '(empty array)'
     const width = String(reply.length).length
-    const line = (item: Reply, at: number) => {
-      const number = `${String(at + 1).padStart(width)}) `
-      return number + formatReply(item, indent + ' '.repeat(number.length))
+    const line = (item: Reply, index: number) => {
+      const prefix = `${String(index + 1).padStart(width)}) `
+      return prefix + formatReply(item, indent + ' '.repeat(prefix.length))
     }
     return reply.map(line).join('\n' + indent)
   }
   if ('status' in reply) return reply.status
   if ('error' in reply) return `(error) ${reply.error}`
   if (!reply.map.length) return '(empty map)'
-  const line = ([name, value]: [Reply, Reply], at: number) => {
-    const number = `${at + 1}# `
-    return `${number}${formatReply(name)} => ${formatReply(value, indent + ' '.repeat(number.length))}`
+  const line = ([name, value]: [Reply, Reply], index: number) => {
+    const prefix = `${index + 1}# `
+    return `${prefix}${formatReply(name)} => ${formatReply(value, indent + ' '.repeat(prefix.length))}`
   }
   return reply.map.map(line).join('\n' + indent)
 }

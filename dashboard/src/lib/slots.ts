@@ -8,7 +8,7 @@ export const SLOTS = 16384
 /** Statistics of one slot. `bytes` and `cpu` require `cluster-slot-stats-enabled`. */
 export type SlotStats = { keys: number; bytes?: number; cpu?: number }
 
-export async function slots(leaders: Node[]): Promise<SlotStats[]> {
+export async function fetchSlotStats(leaders: Node[]): Promise<SlotStats[]> {
   const results = await run([['CLUSTER', 'SLOT-STATS', 'SLOTSRANGE', '0', String(SLOTS - 1)]], leaders.map((node) => node.id))
   const all: SlotStats[] = Array.from({ length: SLOTS }, () => ({ keys: 0 }))
   for (const { replies } of results) {

@@ -2,7 +2,7 @@
 <script lang="ts">
   import { run, runOne } from '../lib/api'
   import { cluster } from '../lib/cluster.svelte'
-  import { bytes, pluralize, span } from '../lib/format'
+  import { formatBytes, formatDuration, pluralize } from '../lib/format'
   import { Query } from '../lib/query.svelte'
   import { text } from '../lib/reply'
   import EmptyState from '../components/EmptyState.svelte'
@@ -17,16 +17,16 @@
 
   let [search, errorMessage] = $state(['', ''])
 
-  async function clients(): Promise<Client[]> {
+  async function fetchClients(): Promise<Client[]> {
     const results = await run([['CLIENT', 'LIST']], ['*'])
-    const read = (line: string) => Object.fromEntries(line.split(' ').map((pair) => pair.split(/=(.*)/s).slice(0, 2)))
+    const parseClient = (line: string) => Object.fromEntries(line.split(' ').map((pair) => pair.split(/=(.*)/s).slice(0, 2)))
     const all = results.flatMap(({ id, replies }) =>
-      text(replies[0]).split('\n').filter(Boolean).map((line) => ({ ...read(line), node: id }) as Client),
+      text(replies[0]).split('\n').filter(Boolean).map((line) => ({ ...parseClient(line), node: id }) as Client),
     )
     return all.filter((client) => client.name !== DASHBOARD_CLIENT_NAME)
   }
 
-  const query = new Query(clients, 3000)
+  const query = new Query(fetchClients, 3000)
   const matches = $derived(
     (query.value ?? []).filter((client) =>
       [client.addr, client.name, client.user, client['lib-name'], client.cmd, cluster.address(client.node)].join(' ').includes(search.trim()),
@@ -49,7 +49,7 @@
     <h1>Clients</h1>
     <input type="search" bind:value={search} placeholder="Address, name, user, command" aria-label="Search" />
   </div>
-  {#if errorMessage}<p class="bad" role="alert">{errorMessage}</p>{/if}
+  {#if errorMessage}<p class="error" role="alert">{errorMessage}</p>{/if}
   <section class="card" aria-label="Clients">
     {#if matches.length}
       <ScrollRegion label="Clients">
@@ -68,9 +68,9 @@
                 <td>{client['lib-name']} <span class="muted">{client['lib-ver']}</span></td>
                 <td class="mono">{cluster.address(client.node)}</td>
                 <td class="mono">{client.cmd?.replace('|', ' ')}</td>
-                <td class="number">{span(Number(client.age))}</td>
-                <td class="number">{span(Number(client.idle))}</td>
-                <td class="number">{bytes(Number(client['tot-mem']))}</td>
+                <td class="number">{formatDuration(Number(client.age))}</td>
+                <td class="number">{formatDuration(Number(client.idle))}</td>
+                <td class="number">{formatBytes(Number(client['tot-mem']))}</td>
                 <td class="number"><ConfirmButton action="Disconnect" subject={client.addr!} onconfirm={() => disconnect(client)} /></td>
               </tr>
             {/each}

@@ -3,7 +3,7 @@
   import { untrack } from 'svelte'
   import { run } from '../lib/api'
   import { cluster } from '../lib/cluster.svelte'
-  import { bytes, clock, count, micros } from '../lib/format'
+  import { formatBytes, formatCount, formatMicros, formatTime } from '../lib/format'
   import { Query } from '../lib/query.svelte'
   import { items, text } from '../lib/reply'
   import SegmentedControl from '../components/SegmentedControl.svelte'
@@ -12,7 +12,7 @@
 
   type Kind = 'all' | 'slow' | 'large-request' | 'large-reply'
   type Row = { name: string; calls: number; usec: number; failed: number; p99: number }
-  type Entry = { key: string; at: number; cost: number; words: string; client: string; name: string; node: string }
+  type Entry = { key: string; at: number; cost: number; args: string; client: string; name: string; node: string }
 
   const TITLES = {
     all: 'By command',
@@ -20,7 +20,7 @@
     'large-request': 'Large requests',
     'large-reply': 'Large replies',
   }
-  const DIRECTIVES = {
+  const THRESHOLD_DIRECTIVES = {
     slow: 'commandlog-execution-slower-than',
     'large-request': 'commandlog-request-larger-than',
     'large-reply': 'commandlog-reply-larger-than',
@@ -29,7 +29,7 @@
   let kind = $state<Kind>('all')
 
   /** Sums the `cmdstat_get:calls=3,usec=9,…` lines of all nodes. The p99 is the highest of any node. */
-  async function commands(): Promise<Row[]> {
+  async function fetchCommandStats(): Promise<Row[]> {
     const rows = new Map<string, Row>()
     for (const { replies } of await run([['INFO', 'commandstats', 'latencystats']], ['*'])) {
       for (const line of text(replies[0]).split('\n')) {
@@ -45,38 +45,38 @@
         } else row.p99 = Math.max(row.p99, +stats.p99)
       }
     }
-    return [...rows.values()].sort((one, other) => other.usec - one.usec)
+    return [...rows.values()].sort((a, b) => b.usec - a.usec)
   }
 
-  async function log(kind: string): Promise<Entry[]> {
+  async function fetchCommandLog(kind: string): Promise<Entry[]> {
     const results = await run([['COMMANDLOG', 'GET', '100', kind]], ['*'])
     const entries = results.flatMap(({ id: node, replies }) =>
       items(replies[0]).map((entry) => {
-        const [id, at, cost, words, client, name] = items(entry)
+        const [id, at, cost, args, client, name] = items(entry)
         return {
           key: `${node} ${text(id)}`,
           at: Number(at) * 1000,
           cost: Number(cost),
-          words: items(words).map(text).join(' '),
+          args: items(args).map(text).join(' '),
           client: text(client),
           name: text(name),
           node,
         }
       }),
     )
-    return entries.sort((one, other) => other.at - one.at || other.cost - one.cost).slice(0, 200)
+    return entries.sort((a, b) => b.at - a.at || b.cost - a.cost).slice(0, 200)
   }
 
-  const all = new Query(() => commands(), 5000)
-  const entries = new Query(() => (kind === 'all' ? Promise.resolve([]) : log(kind)), 5000)
+  const commandStats = new Query(() => fetchCommandStats(), 5000)
+  const entries = new Query(() => (kind === 'all' ? Promise.resolve([]) : fetchCommandLog(kind)), 5000)
   $effect(() => {
     void kind
     untrack(entries.refresh)
   })
 
-  const rows = $derived(all.value ?? [])
+  const rows = $derived(commandStats.value ?? [])
   const total = $derived(rows.reduce((sum, row) => sum + row.usec, 0))
-  const formatCost = $derived(kind === 'slow' ? micros : bytes)
+  const formatCost = $derived(kind === 'slow' ? formatMicros : formatBytes)
 </script>
 
 <div class="stack">
@@ -100,17 +100,17 @@
               {#each rows as row (row.name)}
                 <tr>
                   <td class="mono">{row.name.replace('|', ' ').toUpperCase()}</td>
-                  <td class="number">{count(row.calls)}</td>
-                  <td class="number">{micros(row.usec / Math.max(row.calls, 1))}</td>
-                  <td class="number">{micros(row.p99)}</td>
-                  <td class="number {row.failed ? 'warn' : 'muted'}">{count(row.failed)}</td>
+                  <td class="number">{formatCount(row.calls)}</td>
+                  <td class="number">{formatMicros(row.usec / Math.max(row.calls, 1))}</td>
+                  <td class="number">{formatMicros(row.p99)}</td>
+                  <td class="number {row.failed ? 'warn' : 'muted'}">{formatCount(row.failed)}</td>
                   <td><span class="bar"><i style:width="{(row.usec / Math.max(total, 1)) * 100}%"></i></span></td>
                 </tr>
               {/each}
             </tbody>
           </table>
         </ScrollRegion>
-      {:else}<EmptyState query={all} text="No commands have run yet." />{/if}
+      {:else}<EmptyState query={commandStats} text="No commands have run yet." />{/if}
     {:else if entries.value?.length}
       <ScrollRegion label="Commands">
         <table>
@@ -118,9 +118,9 @@
           <tbody>
             {#each entries.value as entry (entry.key)}
               <tr>
-                <td class="mono">{clock(entry.at)}</td>
+                <td class="mono">{formatTime(entry.at)}</td>
                 <td class="number">{formatCost(entry.cost)}</td>
-                <td class="words mono">{entry.words}</td>
+                <td class="args mono">{entry.args}</td>
                 <td class="mono">{entry.name || entry.client}</td>
                 <td class="mono">{cluster.address(entry.node)}</td>
               </tr>
@@ -128,7 +128,7 @@
           </tbody>
         </table>
       </ScrollRegion>
-    {:else}<EmptyState query={entries} text="No entries. The threshold is set by {DIRECTIVES[kind]}." />{/if}
+    {:else}<EmptyState query={entries} text="No entries. The threshold is set by {THRESHOLD_DIRECTIVES[kind]}." />{/if}
   </section>
 </div>
 
@@ -136,5 +136,5 @@
   .share { width: 26%; min-width: 110px; }
   .bar { display: block; height: 8px; margin-top: 6px; border-radius: 2px; background: var(--sunken); }
   .bar i { display: block; height: 100%; border-radius: 2px; background: var(--accent); min-width: 1px; }
-  .words { min-width: 260px; }
+  .args { min-width: 260px; }
 </style>

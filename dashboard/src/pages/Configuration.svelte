@@ -1,6 +1,6 @@
 <!-- Lists and edits configuration directives. -->
 <script lang="ts">
-  import { directives, run, type NodeResult } from '../lib/api'
+  import { fetchDirectives, run, type NodeResult } from '../lib/api'
   import { cluster } from '../lib/cluster.svelte'
   import { Query } from '../lib/query.svelte'
   import { fields, isError, text } from '../lib/reply'
@@ -8,9 +8,10 @@
 
   type Directive = {
     name: string
-    form: string
+    syntax: string
     defaultValue: string
-    when: string
+    /** `running` if `CONFIG SET` can change the directive. */
+  when: string
     description: string
     /** Node-specific directives are expected to differ between nodes. */
     isPerNode: boolean
@@ -22,41 +23,41 @@
 
   let search = $state('')
   let onlyChanged = $state(false)
-  let edited = $state<string | null>(null)
+  let editedName = $state<string | null>(null)
   let [value, errorMessage] = $state(['', ''])
   let isBusy = $state(false)
 
   /** Masks passwords. */
   const mask = (name: string, value: string) => (SECRET.test(name) && value ? '••••••' : value)
-  const plain = (markdown: string) => markdown.replaceAll('`', '')
+  const stripBackticks = (markdown: string) => markdown.replaceAll('`', '')
 
-  async function groups(): Promise<{ title: string; directives: Directive[] }[]> {
-    const [results, manual] = await Promise.all([run([['CONFIG', 'GET', '*']], ['*']), directives()])
+  async function fetchGroups(): Promise<{ title: string; directives: Directive[] }[]> {
+    const [results, reference] = await Promise.all([run([['CONFIG', 'GET', '*']], ['*']), fetchDirectives()])
     const failed = results.find(({ replies }) => isError(replies[0]))
     if (failed) throw new Error(text(failed.replies[0]))
-    const nodes = results.filter((it) => !it.error).map(({ replies }) => fields(replies[0]))
-    return manual.map(([title, group]) => ({
+    const nodes = results.filter((result) => !result.error).map(({ replies }) => fields(replies[0]))
+    return reference.map(([title, group]) => ({
       title,
-      directives: group.map(([name, [, form, defaultValue, when, description], isPerNode]) => ({
+      directives: group.map(([name, [, syntax, defaultValue, when, description], isPerNode]) => ({
         name,
-        form: plain(form),
-        defaultValue: plain(defaultValue),
+        syntax: stripBackticks(syntax),
+        defaultValue: stripBackticks(defaultValue),
         when,
-        description: plain(description),
+        description: stripBackticks(description),
         isPerNode,
         values: [...new Set(nodes.map((node) => mask(name, text(node[name]))))].sort(),
       })),
     }))
   }
 
-  const query = new Query(groups)
-  const differs = (it: Directive) => it.values.some((value) => value !== it.defaultValue && !(value === '' && (it.defaultValue === 'none' || it.defaultValue === 'empty')))
-  const shown = $derived(
+  const query = new Query(fetchGroups)
+  const isNonDefault = (directive: Directive) => directive.values.some((value) => value !== directive.defaultValue && !(value === '' && (directive.defaultValue === 'none' || directive.defaultValue === 'empty')))
+  const visibleGroups = $derived(
     (query.value ?? [])
       .map(({ title, directives }) => ({
         title,
         directives: directives.filter(
-          (it) => (it.name + it.description).toLowerCase().includes(search.trim().toLowerCase()) && (!onlyChanged || differs(it)),
+          (directive) => (directive.name + directive.description).toLowerCase().includes(search.trim().toLowerCase()) && (!onlyChanged || isNonDefault(directive)),
         ),
       }))
       .filter((group) => group.directives.length),
@@ -66,14 +67,14 @@
   const isAccepted = ({ id, replies, error }: NodeResult) =>
     !error && (!isError(replies[0]) || cluster.node(id)?.role === 'follower')
 
-  async function change(event: SubmitEvent, name: string) {
+  async function setDirective(event: SubmitEvent, name: string) {
     event.preventDefault()
     isBusy = true
     try {
       const results = await run([['CONFIG', 'SET', name, value]], ['*'])
-      const failed = results.find((it) => !isAccepted(it))
+      const failed = results.find((result) => !isAccepted(result))
       errorMessage = failed ? `${cluster.address(failed.id)}: ${failed.error ?? text(failed.replies[0])}` : ''
-      if (!failed) edited = null
+      if (!failed) editedName = null
       await query.refresh()
     } catch (error) {
       errorMessage = cluster.handleError(error)
@@ -90,38 +91,38 @@
       <input type="search" bind:value={search} placeholder="Name or description" aria-label="Search" />
     </div>
   </div>
-  {#each shown as { title, directives } (title)}
+  {#each visibleGroups as { title, directives } (title)}
     <section class="card" aria-label={title}>
       <h2>{title}</h2>
       <ul>
-        {#each directives as it (it.name)}
+        {#each directives as directive (directive.name)}
           <li>
             <div class="name">
-              <h3 class="mono">{it.name}</h3>
-              <p class="muted small">{it.form}</p>
+              <h3 class="mono">{directive.name}</h3>
+              <p class="muted small">{directive.syntax}</p>
             </div>
             <div>
-              {#if edited === it.name}
-                <form class="row" onsubmit={(event) => change(event, it.name)}>
+              {#if editedName === directive.name}
+                <form class="row" onsubmit={(event) => setDirective(event, directive.name)}>
                   <!-- svelte-ignore a11y_autofocus -->
-                  <input class="mono" bind:value autofocus aria-label="New value of {it.name}" />
+                  <input class="mono" bind:value autofocus aria-label="New value of {directive.name}" />
                   <button class="primary" disabled={isBusy}>Set on all nodes</button>
-                  <button type="button" onclick={() => (edited = null)}>Cancel</button>
+                  <button type="button" onclick={() => (editedName = null)}>Cancel</button>
                 </form>
-                {#if errorMessage}<p class="bad" role="alert">{errorMessage}</p>{/if}
+                {#if errorMessage}<p class="error" role="alert">{errorMessage}</p>{/if}
               {:else}
                 <p class="value">
-                  {#if it.values.length > 1 && !it.isPerNode}<span class="warn">nodes differ: </span>{/if}
-                  <span class="mono">{it.values.map((value) => value || '""').join(', ')}</span>
-                  {#if differs(it)}<span class="muted small">default {it.defaultValue}</span>{/if}
-                  {#if it.when === 'running' && !it.isPerNode}
-                    <button class="plain" onclick={() => ([edited, value, errorMessage] = [it.name, SECRET.test(it.name) ? '' : (it.values[0] ?? ''), ''])}>
-                      Change<span class="sr-only"> {it.name}</span>
+                  {#if directive.values.length > 1 && !directive.isPerNode}<span class="warn">nodes differ: </span>{/if}
+                  <span class="mono">{directive.values.map((value) => value || '""').join(', ')}</span>
+                  {#if isNonDefault(directive)}<span class="muted small">default {directive.defaultValue}</span>{/if}
+                  {#if directive.when === 'running' && !directive.isPerNode}
+                    <button class="plain" onclick={() => ([editedName, value, errorMessage] = [directive.name, SECRET.test(directive.name) ? '' : (directive.values[0] ?? ''), ''])}>
+                      Change<span class="sr-only"> {directive.name}</span>
                     </button>
                   {/if}
                 </p>
               {/if}
-              <p class="muted">{it.description}</p>
+              <p class="muted">{directive.description}</p>
             </div>
           </li>
         {/each}

@@ -17,78 +17,78 @@
   let node = $state('')
   let docs = $state.raw<Docs[]>([])
   let historyIndex = $state(-1)
-  let picked = $state(0)
+  let completionIndex = $state(0)
   let isBusy = $state(false)
-  let isOpen = $state(true)
-  let end: HTMLElement
-  let field: HTMLInputElement
+  let isCompletionOpen = $state(true)
+  let formElement: HTMLElement
+  let inputElement: HTMLInputElement
 
   $effect(() => {
-    runOne(['COMMAND', 'DOCS']).then((reply) => (docs = read(reply)), () => {})
+    runOne(['COMMAND', 'DOCS']).then((reply) => (docs = parseDocs(reply)), () => {})
   })
 
-  function read(reply: Reply): Docs[] {
+  function parseDocs(reply: Reply): Docs[] {
     return Object.entries(fields(reply)).flatMap(([name, doc]) => {
       const { summary, arguments: syntax, subcommands } = fields(doc)
-      const own = { name: name.toUpperCase().replace('|', ' '), summary: text(summary), syntax: items(syntax).map(grammar).join(' ') }
-      return subcommands ? read(subcommands) : [own]
+      const command = { name: name.toUpperCase().replace('|', ' '), summary: text(summary), syntax: items(syntax).map(formatArgument).join(' ') }
+      return subcommands ? parseDocs(subcommands) : [command]
     })
   }
 
-  function grammar(argument: Reply): string {
+  function formatArgument(argument: Reply): string {
     const { name, type, token, flags, arguments: inner } = fields(argument)
-    const parts = items(inner).map(grammar)
+    const parts = items(inner).map(formatArgument)
     const value =
       type === 'pure-token' ? '' : type === 'oneof' ? parts.join(' | ') : type === 'block' ? parts.join(' ') : text(name)
     const all = [token ? text(token) : '', value].filter(Boolean).join(' ')
     const options = items(flags).map(text)
-    const many = options.includes('multiple') ? `${all} …` : all
-    return options.includes('optional') ? `[${many}]` : many
+    const repeated = options.includes('multiple') ? `${all} …` : all
+    return options.includes('optional') ? `[${repeated}]` : repeated
   }
 
   /** Splits a line into arguments like redis-cli: quotes allow spaces, and double quotes allow escapes. */
-  function split(line: string): string[] {
+  function splitArgs(line: string): string[] {
     const args = line.match(/"(?:\\.|[^"\\])*"|'(?:\\'|[^'])*'|\S+/g) ?? []
-    return args.map((word) => {
-      if (word.startsWith('"') && word.endsWith('"') && word.length > 1) {
+    return args.map((arg) => {
+      if (arg.startsWith('"') && arg.endsWith('"') && arg.length > 1) {
         const escapes: Record<string, string> = { n: '\n', r: '\r', t: '\t' }
-        return word.slice(1, -1).replace(/\\(.)/g, (_, letter) => escapes[letter] ?? letter)
+        return arg.slice(1, -1).replace(/\\(.)/g, (_, char) => escapes[char] ?? char)
       }
-      return word.startsWith("'") && word.endsWith("'") && word.length > 1 ? word.slice(1, -1).replaceAll("\\'", "'") : word
+      return arg.startsWith("'") && arg.endsWith("'") && arg.length > 1 ? arg.slice(1, -1).replaceAll("\\'", "'") : arg
     })
   }
 
   const typed = $derived(input.trimStart().toUpperCase())
   const help = $derived(docs.filter(({ name }) => typed === name || typed.startsWith(`${name} `)).at(-1))
   const completions = $derived(typed && !help ? docs.filter(({ name }) => name.startsWith(typed)).slice(0, 8) : [])
-  const hasList = $derived(isOpen && completions.length > 0)
+  const showCompletions = $derived(isCompletionOpen && completions.length > 0)
 
   function complete(name: string) {
     input = `${name} `
-    picked = 0
-    field.focus()
+    completionIndex = 0
+    inputElement.focus()
   }
 
   async function submit(event: SubmitEvent) {
     event.preventDefault()
-    const args = split(input)
+    const args = splitArgs(input)
     if (!args.length || isBusy) return
     const line = input.trim()
     isBusy = true
-    let answer: string
-    let at = node
+    let output: string
+    let targetNode = node
     try {
-      answer = STREAMING_COMMANDS.includes(args[0]!.toUpperCase())
+      output = STREAMING_COMMANDS.includes(args[0]!.toUpperCase())
         ? `(error) ${args[0]} streams replies and is not supported here: use redis-cli`
-        : formatReply(await execute(args, (moved) => (at = moved)))
+        : formatReply(await execute(args, (owner) => (targetNode = owner)))
     } catch (error) {
-      answer = `(error) ${cluster.handleError(error)}`
+      output = `(error) ${cluster.handleError(error)}`
     }
-    consoleHistory.lines = [...consoleHistory.lines, { line, answer, node: at ? cluster.address(at) : '' }].slice(-HISTORY_MAX)
+    consoleHistory.lines = [...consoleHistory.lines, { line, output, node: targetNode ? cluster.address(targetNode) : '' }].slice(-HISTORY_MAX)
     ;[input, historyIndex, isBusy] = ['', -1, false]
     await tick()
-    end?.scrollIntoView({ block: 'nearest' })
-    field?.focus()
+    formElement?.scrollIntoView({ block: 'nearest' })
+    inputElement?.focus()
   }
 
   /** Runs a command and follows one `MOVED` redirect, unless the user selected a node. */
@@ -100,27 +100,27 @@
     }
     const reply = await send(node)
     const [, address] = (isError(reply) && /^MOVED \d+ (\S+)/.exec(reply.error)) || []
-    const owner = cluster.nodes.find((it) => it.address === address)
+    const owner = cluster.nodes.find((member) => member.address === address)
     if (node || !owner) return reply
     onRedirect(owner.id)
     return send(owner.id)
   }
 
-  function key(event: KeyboardEvent) {
-    const by = { ArrowUp: -1, ArrowDown: 1 }[event.key]
-    if (event.key === 'Escape') isOpen = false
-    else if (event.key === 'Tab' && hasList) {
+  function onKeyDown(event: KeyboardEvent) {
+    const delta = { ArrowUp: -1, ArrowDown: 1 }[event.key]
+    if (event.key === 'Escape') isCompletionOpen = false
+    else if (event.key === 'Tab' && showCompletions) {
       event.preventDefault()
-      complete(completions[picked]!.name)
-    } else if (by && hasList && input) {
+      complete(completions[completionIndex]!.name)
+    } else if (delta && showCompletions && input) {
       event.preventDefault()
-      picked = (picked + by + completions.length) % completions.length
-    } else if (by) {
+      completionIndex = (completionIndex + delta + completions.length) % completions.length
+    } else if (delta) {
       event.preventDefault()
       const lines = consoleHistory.lines.map(({ line }) => line)
-      historyIndex = Math.max(-1, Math.min(lines.length - 1, historyIndex - by))
+      historyIndex = Math.max(-1, Math.min(lines.length - 1, historyIndex - delta))
       input = historyIndex < 0 ? '' : lines.at(-1 - historyIndex)!
-      isOpen = false
+      isCompletionOpen = false
     }
   }
 </script>
@@ -130,7 +130,7 @@
     <h1>Console</h1>
     <select bind:value={node} aria-label="Node">
       <option value="">Route by key</option>
-      {#each cluster.nodes as it (it.id)}<option value={it.id}>{it.address}</option>{/each}
+      {#each cluster.nodes as member (member.id)}<option value={member.id}>{member.address}</option>{/each}
     </select>
   </div>
   <section class="card" aria-label="Console">
@@ -138,24 +138,24 @@
       <p class="muted">Commands run as <strong>{cluster.user}</strong>, with the permissions of that user. <kbd>Tab</kbd> completes, <kbd>↑</kbd> recalls earlier commands.</p>
     {/if}
     <ol role="log">
-      {#each consoleHistory.lines as { line, answer, node }, at (at)}
+      {#each consoleHistory.lines as { line, output, node }, index (index)}
         <li>
           <p class="mono"><span class="muted prompt" aria-hidden="true">&gt;</span><strong>{line}</strong> {#if node}<span class="muted">at {node}</span>{/if}</p>
-          <pre class={{ bad: answer.startsWith('(error)') }}>{answer}</pre>
+          <pre class={{ error: output.startsWith('(error)') }}>{output}</pre>
         </li>
       {/each}
     </ol>
-    <form onsubmit={submit} bind:this={end}>
+    <form onsubmit={submit} bind:this={formElement}>
       <input
         class="mono"
-        bind:this={field}
+        bind:this={inputElement}
         bind:value={input}
-        oninput={() => ((isOpen = true), (picked = 0))}
-        onkeydown={key}
+        oninput={() => ((isCompletionOpen = true), (completionIndex = 0))}
+        onkeydown={onKeyDown}
         role="combobox"
-        aria-expanded={hasList}
+        aria-expanded={showCompletions}
         aria-controls="completions"
-        aria-activedescendant={hasList ? `completions-${picked}` : undefined}
+        aria-activedescendant={showCompletions ? `completions-${completionIndex}` : undefined}
         aria-autocomplete="list"
         aria-label="Command"
         placeholder="GET key"
@@ -166,10 +166,10 @@
       <button class="primary" disabled={isBusy}>{isBusy ? 'Waiting…' : 'Run'}</button>
     </form>
     <ul id="completions" role="listbox" aria-label="Commands">
-      {#if hasList}
-        {#each completions as { name, summary }, at (name)}
+      {#if showCompletions}
+        {#each completions as { name, summary }, index (name)}
           <!-- svelte-ignore a11y_click_events_have_key_events -->
-          <li id="completions-{at}" role="option" aria-selected={at === picked} onclick={() => complete(name)}>
+          <li id="completions-{index}" role="option" aria-selected={index === completionIndex} onclick={() => complete(name)}>
             <span class="mono">{name}</span> <span class="muted small">{summary}</span>
           </li>
         {/each}

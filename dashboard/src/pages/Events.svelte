@@ -1,21 +1,21 @@
 <!-- Cluster event log with a filter by kind. -->
 <script lang="ts">
-  import { events } from '../lib/events'
+  import { fetchEvents } from '../lib/events'
   import { Query } from '../lib/query.svelte'
   import SegmentedControl from '../components/SegmentedControl.svelte'
   import EmptyState from '../components/EmptyState.svelte'
   import EventList from '../components/EventList.svelte'
 
-  const KINDS = {
+  const FILTERS = {
     all: () => true,
     leaders: (kind: string) => ['leader-elected', 'node-lost', 'node-found', 'started', 'stopped'].includes(kind),
     slots: (kind: string) => kind === 'slots-moved' || kind.startsWith('migration'),
     changes: (kind: string) => ['config-changed', 'node-joined', 'node-left', 'node-moved', 'cluster-formed'].includes(kind),
   }
 
-  let kind = $state<keyof typeof KINDS>('all')
-  const query = new Query(() => events(500), 3000)
-  const shown = $derived((query.value ?? []).filter((event) => KINDS[kind](event.kind)))
+  let kind = $state<keyof typeof FILTERS>('all')
+  const query = new Query(() => fetchEvents(500), 3000)
+  const visibleEvents = $derived((query.value ?? []).filter((event) => FILTERS[kind](event.kind)))
 </script>
 
 <div class="stack">
@@ -28,6 +28,6 @@
     />
   </div>
   <section class="card" aria-label="Events">
-    {#if shown.length}<EventList events={shown} long />{:else}<EmptyState {query} text="No events of this type." />{/if}
+    {#if visibleEvents.length}<EventList events={visibleEvents} detailed />{:else}<EmptyState {query} text="No events of this type." />{/if}
   </section>
 </div>

@@ -2,7 +2,7 @@
 <script lang="ts">
   import { run, runOne, type Node } from '../lib/api'
   import { cluster } from '../lib/cluster.svelte'
-  import { bytes, count, letter, span } from '../lib/format'
+  import { formatBytes, formatCount, formatDuration, shardLetter } from '../lib/format'
   import { isError, items, text } from '../lib/reply'
   import ScrollRegion from '../components/ScrollRegion.svelte'
 
@@ -10,57 +10,57 @@
   const [SCAN_COUNT, PAUSE_MS] = [300, 80]
   const TOP_KEYS = 50
 
-  type Key = { name: string; type: string; bytes: number; uses: number | null; ttl: number; shard: string }
+  type Key = { name: string; type: string; bytes: number; frequency: number | null; ttl: number; shard: string }
 
-  let found = $state.raw<Key[]>([])
+  let topKeys = $state.raw<Key[]>([])
   let scanned = $state(0)
   let isScanning = $state(false)
-  let [by, errorMessage] = $state(['bytes', ''])
+  let [sortBy, errorMessage] = $state(['bytes', ''])
   let hasFrequency = $state(false)
 
   const leaders = $derived(cluster.leaders())
   const total = $derived(cluster.status?.keys ?? 0)
-  const shown = $derived(found.toSorted((one, other) => weight(other) - weight(one)).slice(0, TOP_KEYS))
-  const weight = (key: Key) => (by === 'bytes' ? key.bytes : (key.uses ?? 0))
+  const rows = $derived(topKeys.toSorted((a, b) => sortValue(b) - sortValue(a)).slice(0, TOP_KEYS))
+  const sortValue = (key: Key) => (sortBy === 'bytes' ? key.bytes : (key.frequency ?? 0))
 
   $effect(() => () => void (isScanning = false))
 
-  function keep(keys: Key[]) {
-    const all = [...found, ...keys]
-    const most = (of: (key: Key) => number) => all.toSorted((one, other) => of(other) - of(one)).slice(0, TOP_KEYS)
-    found = [...new Set([...most((key) => key.bytes), ...most((key) => key.uses ?? 0)])]
+  function mergeTopKeys(keys: Key[]) {
+    const all = [...topKeys, ...keys]
+    const topBy = (metric: (key: Key) => number) => all.toSorted((a, b) => metric(b) - metric(a)).slice(0, TOP_KEYS)
+    topKeys = [...new Set([...topBy((key) => key.bytes), ...topBy((key) => key.frequency ?? 0)])]
   }
 
   async function scanShard(leader: Node) {
-    const shard = letter(cluster.status!.shards.findIndex((it) => it.nodes.some((node) => node.id === leader.id)))
+    const shard = shardLetter(cluster.status!.shards.findIndex(({ nodes }) => nodes.some((node) => node.id === leader.id)))
     let cursor = '0'
     do {
       const [next, page] = items(await runOne(['SCAN', cursor, 'COUNT', String(SCAN_COUNT)], leader.id))
       const names = items(page).map(text)
       cursor = text(next)
-      const of = (name: string) => [
+      const commandsFor = (name: string) => [
         ['MEMORY', 'USAGE', name],
         ['TYPE', name],
         ['PTTL', name],
         ...(hasFrequency ? [['OBJECT', 'FREQ', name]] : []),
       ]
-      const width = hasFrequency ? 4 : 3
-      const [result] = names.length ? await run(names.flatMap(of), [leader.id]) : []
+      const repliesPerKey = hasFrequency ? 4 : 3
+      const [result] = names.length ? await run(names.flatMap(commandsFor), [leader.id]) : []
       const replies = result?.replies ?? []
-      keep(
-        names.map((name, at) => {
-          const [size, type, ttl, uses] = replies.slice(at * width, at * width + width)
-          const freq = uses === undefined || isError(uses) ? null : Number(uses)
-          return { name, type: text(type), bytes: Number(size ?? 0), uses: freq, ttl: Number(ttl), shard }
+      mergeTopKeys(
+        names.map((name, index) => {
+          const [size, type, ttl, freqReply] = replies.slice(index * repliesPerKey, (index + 1) * repliesPerKey)
+          const frequency = freqReply === undefined || isError(freqReply) ? null : Number(freqReply)
+          return { name, type: text(type), bytes: Number(size ?? 0), frequency, ttl: Number(ttl), shard }
         }),
       )
       scanned += names.length
-      await new Promise((resume) => setTimeout(resume, PAUSE_MS))
+      await new Promise((resolve) => setTimeout(resolve, PAUSE_MS))
     } while (cursor !== '0' && isScanning)
   }
 
   async function scan() {
-    ;[isScanning, scanned, found, errorMessage] = [true, 0, [], '']
+    ;[isScanning, scanned, topKeys, errorMessage] = [true, 0, [], '']
     try {
       const policy = text(await runOne(['CONFIG', 'GET', 'maxmemory-policy']))
       hasFrequency = policy.includes('lfu')
@@ -85,28 +85,28 @@
   {#if scanned || isScanning}
     <div role="status">
       <progress max={Math.max(total, scanned, 1)} value={isScanning ? scanned : Math.max(total, scanned)} aria-label="Keys scanned"></progress>
-      <p class="muted small">{count(scanned)} keys scanned{isScanning ? ` of about ${count(total)}` : ''}</p>
+      <p class="muted small">{formatCount(scanned)} keys scanned{isScanning ? ` of about ${formatCount(total)}` : ''}</p>
     </div>
   {/if}
-  {#if errorMessage}<p class="bad" role="alert">{errorMessage}</p>{/if}
-  {#if shown.length}
+  {#if errorMessage}<p class="error" role="alert">{errorMessage}</p>{/if}
+  {#if rows.length}
     <section class="card" aria-label="Keys"><ScrollRegion label="Keys">
       <table>
         <thead>
           <tr>
             <th>Key</th><th>Type</th><th>Shard</th>
-            <th class="number"><button class="plain" aria-pressed={by === 'bytes'} onclick={() => (by = 'bytes')}>Size{by === 'bytes' ? ' ↓' : ''}</button></th>
-            {#if hasFrequency}<th class="number"><button class="plain" aria-pressed={by === 'uses'} onclick={() => (by = 'uses')}>Frequency{by === 'uses' ? ' ↓' : ''}</button></th>{/if}
+            <th class="number"><button class="plain" aria-pressed={sortBy === 'bytes'} onclick={() => (sortBy = 'bytes')}>Size{sortBy === 'bytes' ? ' ↓' : ''}</button></th>
+            {#if hasFrequency}<th class="number"><button class="plain" aria-pressed={sortBy === 'frequency'} onclick={() => (sortBy = 'frequency')}>Frequency{sortBy === 'frequency' ? ' ↓' : ''}</button></th>{/if}
             <th class="number">Expires in</th>
           </tr>
         </thead>
         <tbody>
-          {#each shown as key (key.shard + key.name)}
+          {#each rows as key (key.shard + key.name)}
             <tr>
               <td class="mono">{key.name}</td><td>{key.type}</td><td>{key.shard}</td>
-              <td class="number">{bytes(key.bytes)}</td>
-              {#if hasFrequency}<td class="number">{key.uses}</td>{/if}
-              <td class="number muted">{key.ttl > 0 ? span(key.ttl / 1000) : 'never'}</td>
+              <td class="number">{formatBytes(key.bytes)}</td>
+              {#if hasFrequency}<td class="number">{key.frequency}</td>{/if}
+              <td class="number muted">{key.ttl > 0 ? formatDuration(key.ttl / 1000) : 'never'}</td>
             </tr>
           {/each}
         </tbody>

@@ -1,10 +1,10 @@
 <!-- Cluster health, key metrics, shards and recent events. -->
 <script lang="ts">
   import { cluster } from '../lib/cluster.svelte'
-  import { events } from '../lib/events'
-  import { bytes, count, pluralize, micros, short } from '../lib/format'
+  import { fetchEvents } from '../lib/events'
+  import { formatBytes, formatCompact, formatCount, formatMicros, pluralize } from '../lib/format'
   import { Query } from '../lib/query.svelte'
-  import { samples, type Point } from '../lib/samples'
+  import { fetchSamples, type Point } from '../lib/samples'
   import ShardGrid from '../components/ShardGrid.svelte'
   import EventList from '../components/EventList.svelte'
   import Icon from '../components/Icon.svelte'
@@ -14,8 +14,8 @@
   import Sparkline from '../components/Sparkline.svelte'
 
   const status = $derived(cluster.status!)
-  const recent = new Query(() => events(60), 3000)
-  const metrics = new Query(() => samples(15 * 60e3, 10e3), 10_000)
+  const recent = new Query(() => fetchEvents(60), 3000)
+  const metrics = new Query(() => fetchSamples(15 * 60e3, 10e3), 10_000)
 
   const TITLES = {
     ok: 'Healthy',
@@ -23,14 +23,14 @@
     broken: 'Part of the cluster is unavailable',
   }
 
-  let chosen = $state<string | null>(null)
+  let selectedNode = $state<string | null>(null)
   const jobs = $derived(status.jobs.filter((job) => job.state !== 'moved' && job.state !== 'cancelled'))
   const nodes = $derived(cluster.nodes)
 
   // Sparklines start at the first sample.
   const points = $derived((metrics.value ?? []).slice(metrics.value?.findIndex((point) => point.operations !== null)))
-  const last = (name: keyof Point) => points.findLast((point) => point[name] !== null)?.[name] ?? null
-  const of = (name: keyof Point) => points.map((point) => point[name])
+  const latest = (name: keyof Point) => points.findLast((point) => point[name] !== null)?.[name] ?? null
+  const series = (name: keyof Point) => points.map((point) => point[name])
   const memory = $derived(nodes.reduce((sum, node) => sum + (node.memory_bytes ?? 0), 0))
   const ratio = (value: number | null) => (value === null ? '–' : `${(value * 100).toFixed(value > 0.999 || value === 0 ? 0 : 1)} %`)
 </script>
@@ -49,34 +49,34 @@
   <dl class="tiles">
     <div class="card">
       <dt>Commands per second</dt>
-      <dd>{short(cluster.samples.at(-1)?.operations ?? 0)}</dd>
-      <Sparkline values={of('operations')} />
+      <dd>{formatCompact(cluster.samples.at(-1)?.operations ?? 0)}</dd>
+      <Sparkline values={series('operations')} />
     </div>
     <div class="card">
       <dt title="From the arrival of a command to its reply, including the wait for the commit">Latency, p99</dt>
-      <dd>{last('p99') === null ? '–' : micros(last('p99')!)}</dd>
-      <Sparkline values={of('p99')} />
+      <dd>{latest('p99') === null ? '–' : formatMicros(latest('p99')!)}</dd>
+      <Sparkline values={series('p99')} />
     </div>
     <div class="card">
       <dt>Hit ratio</dt>
-      <dd>{ratio(last('hits'))}</dd>
-      <Sparkline values={of('hits')} />
+      <dd>{ratio(latest('hitRatio'))}</dd>
+      <Sparkline values={series('hitRatio')} />
     </div>
     <div class="card">
       <dt>Total memory</dt>
-      <dd>{bytes(memory)}</dd>
-      <Sparkline values={of('memory')} />
+      <dd>{formatBytes(memory)}</dd>
+      <Sparkline values={series('memory')} />
     </div>
     <div class="card">
       <dt>Clients</dt>
-      <dd>{count(nodes.reduce((sum, node) => sum + Math.max(cluster.info(node.id, 'connected_clients') - 1, 0), 0))}</dd>
-      <Sparkline values={of('clients')} />
+      <dd>{formatCount(nodes.reduce((sum, node) => sum + Math.max(cluster.info(node.id, 'connected_clients') - 1, 0), 0))}</dd>
+      <Sparkline values={series('clients')} />
     </div>
   </dl>
 
   <section class="card" aria-labelledby="nodes">
     <h2 id="nodes">Shards and nodes</h2>
-    <ShardGrid shards={status.shards} choose={(node) => (chosen = node.id)} />
+    <ShardGrid shards={status.shards} onselect={(node) => (selectedNode = node.id)} />
   </section>
 
   {#if jobs.length}
@@ -93,13 +93,13 @@
   </section>
 </div>
 
-{#if chosen}<NodeDialog id={chosen} close={() => (chosen = null)} />{/if}
+{#if selectedNode}<NodeDialog id={selectedNode} close={() => (selectedNode = null)} />{/if}
 
 <style>
   h1 { display: flex; gap: 9px; align-items: center; }
   .ok :global(svg) { color: var(--accent); }
   .degraded { color: var(--warn); }
-  .broken { color: var(--bad); }
+  .broken { color: var(--error); }
   .tiles { display: grid; gap: 12px; grid-template-columns: repeat(auto-fit, minmax(170px, 1fr)); }
   .tiles .card { padding: 12px 14px; }
   dt { color: var(--muted); font-size: 12.5px; }

@@ -48,7 +48,7 @@ fn dashboard_shows_failover_and_recovery() {
     assert_eq!(browser.read_line(), "ready");
     cluster.nodes[leader].kill();
     browser.write_line("killed");
-    assert_eq!(browser.read_line(), "told");
+    assert_eq!(browser.read_line(), "failure shown");
     cluster.nodes[leader].restart();
     browser.write_line("restarted");
     println!("{}", browser.read_line());

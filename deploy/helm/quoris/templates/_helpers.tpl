@@ -58,8 +58,8 @@ capabilities:
 {{- $copies := int .Values.copies }}
 {{- range $group := until (div .Values.pods $copies | int) }}
 {{- range $node := until (int $.Values.nodes) }}
-{{- range $place := until $copies }}
-- {{ include "quoris.name" $ }}-{{ add (mul $group $copies) $place }}.{{ include "quoris.domain" $ }}:{{ add 6379 $node }}
+{{- range $replica := until $copies }}
+- {{ include "quoris.name" $ }}-{{ add (mul $group $copies) $replica }}.{{ include "quoris.domain" $ }}:{{ add 6379 $node }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -1,6 +1,6 @@
 {{- if not .Values.auth.existingSecret }}
 {{- /* Upgrades keep the values that were generated at installation. */}}
-{{- $kept := (lookup "v1" "Secret" .Release.Namespace (include "quoris.name" .)).data | default dict }}
+{{- $existing := (lookup "v1" "Secret" .Release.Namespace (include "quoris.name" .)).data | default dict }}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -11,7 +11,7 @@ metadata:
     helm.sh/resource-policy: keep
 type: Opaque
 data:
-  password: {{ $kept.password | default (randAlphaNum 32 | b64enc) }}
-  metrics-password: {{ get $kept "metrics-password" | default (randAlphaNum 32 | b64enc) }}
-  cluster-secret: {{ get $kept "cluster-secret" | default (randAlphaNum 64 | b64enc) }}
+  password: {{ $existing.password | default (randAlphaNum 32 | b64enc) }}
+  metrics-password: {{ get $existing "metrics-password" | default (randAlphaNum 32 | b64enc) }}
+  cluster-secret: {{ get $existing "cluster-secret" | default (randAlphaNum 64 | b64enc) }}
 {{- end }}

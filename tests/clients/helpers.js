@@ -16,16 +16,16 @@ export async function retry(action) {
       return await action();
     } catch (error) {
       if (Date.now() > deadline) throw error;
-      console.error(`again after ${error}`);
+      console.error(`retrying after ${error}`);
       await pause(20);
     }
   }
 }
 
-export async function until(what, condition) {
+export async function until(description, condition) {
   const deadline = Date.now() + TIMEOUT_MS;
   while (!(await condition())) {
-    assert(Date.now() < deadline, `gave up waiting until ${what}`);
+    assert(Date.now() < deadline, `timed out waiting until ${description}`);
     await pause(5);
   }
 }
@@ -34,16 +34,16 @@ export async function until(what, condition) {
 export async function writeUntilStopped(client, prefix) {
   let stopping = false;
   process.stdin.once("data", () => (stopping = true));
-  const counted = new Array(COUNTERS).fill(0);
+  const increments = new Array(COUNTERS).fill(0);
   let written = 0;
   console.log("ready");
   for (let lastRound = false; !lastRound; ) {
     lastRound = stopping;
-    const round = counted.map(async (_, number) => {
+    const round = increments.map(async (_, number) => {
       const key = `${prefix}:during:${written + number}`;
       assert.equal(await retry(() => client.set(key, `${key} is here`)), "OK");
       await retry(() => client.incr(`${prefix}:counter:${number}`));
-      counted[number] += 1;
+      increments[number] += 1;
     });
     await Promise.all(round);
     written += COUNTERS;
@@ -52,10 +52,10 @@ export async function writeUntilStopped(client, prefix) {
     const key = `${prefix}:during:${number}`;
     assert.equal(await retry(() => client.get(key)), `${key} is here`);
   }
-  for (const [number, count] of counted.entries()) {
+  for (const [number, count] of increments.entries()) {
     const found = Number(await retry(() => client.get(`${prefix}:counter:${number}`)));
     assert(found >= count, `counter ${number}: ${found} of ${count}`);
   }
   process.stdin.destroy();
-  return written + counted.reduce((sum, count) => sum + count, 0);
+  return written + increments.reduce((sum, count) => sum + count, 0);
 }

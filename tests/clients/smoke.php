@@ -1,5 +1,5 @@
 <?php
-// phpredis version of the cluster smoke test in tour.py: `tour.php HOST PORT`.
+// phpredis version of the cluster smoke test in smoke.py: `smoke.php HOST PORT`.
 
 function assert_equal($found, $expected) {
     if ($found !== $expected) throw new Exception(var_export($found, true));
