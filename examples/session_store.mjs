@@ -16,32 +16,34 @@ const IDLE_TIMEOUT_MS = 30 * 60 * 1000;
 const client = await connectNodeRedis();
 
 const userKey = (user) => `example:sessions:{${user}}`;
-const sessionKey = (session) => `${userKey(session.split(".")[0])}:${session}`;
+const userOf = (session) => session.split(".")[0];
+const sessionKey = (session) => `${userKey(userOf(session))}:${session}`;
+
+// Adds the TTL refresh to a transaction. The user's session set must outlive each of the sessions,
+// or logOutEverywhere would miss them.
+const refresh = (transaction, session) =>
+  transaction
+    .pExpire(sessionKey(session), IDLE_TIMEOUT_MS)
+    .pExpire(userKey(userOf(session)), IDLE_TIMEOUT_MS);
 
 async function logIn(user, data) {
   const session = `${user}.${randomBytes(16).toString("hex")}`;
-  await client
-    .multi()
-    .hSet(sessionKey(session), { user, ...data })
-    .pExpire(sessionKey(session), IDLE_TIMEOUT_MS)
-    .sAdd(userKey(user), session)
-    .pExpire(userKey(user), IDLE_TIMEOUT_MS)
-    .exec();
+  const transaction = client.multi().hSet(sessionKey(session), { user, ...data }).sAdd(userKey(user), session);
+  await refresh(transaction, session).exec();
   return session;
 }
 
 // Returns the session data and refreshes its TTL, or returns null if it has expired.
 async function read(session) {
-  const key = sessionKey(session);
-  const [data] = await client.multi().hGetAll(key).pExpire(key, IDLE_TIMEOUT_MS).exec();
+  const [data] = await refresh(client.multi().hGetAll(sessionKey(session)), session).exec();
   return Object.keys(data).length === 0 ? null : { ...data };
 }
 
 // Returns false if the session has expired. A write must not recreate an expired session.
 async function write(session, field, value) {
   const key = sessionKey(session);
-  const transaction = client.multi().exists(key).hSet(key, field, value).pExpire(key, IDLE_TIMEOUT_MS);
-  const [existed] = await transaction.exec();
+  const transaction = client.multi().exists(key).hSet(key, field, value);
+  const [existed] = await refresh(transaction, session).exec();
   if (existed === 0) await client.del(key);
   return existed === 1;
 }
@@ -59,6 +61,13 @@ assert.deepEqual(await read(laptop), { user: "ann", device: "laptop" });
 assert.equal(await write(phone, "theme", "dark"), true);
 assert.deepEqual(await read(phone), { user: "ann", device: "phone", theme: "dark" });
 assert.equal(await read("ann.guessed"), null);
+
+// Using a session also extends the TTL of the user's session set.
+for (const use of [() => read(phone), () => write(phone, "theme", "light")]) {
+  await client.pExpire(userKey("ann"), IDLE_TIMEOUT_MS / 2);
+  await use();
+  assert((await client.pTTL(userKey("ann"))) > IDLE_TIMEOUT_MS / 2, "the session set was not refreshed");
+}
 
 const ttl = await client.pTTL(sessionKey(laptop));
 assert(ttl > 0 && ttl <= IDLE_TIMEOUT_MS, `unexpected session TTL: ${ttl} ms`);
