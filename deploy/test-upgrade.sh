@@ -114,7 +114,7 @@ client=
 # A new leader may ignore the first CLUSTER VERIFY, and each one restarts the comparison, so retry every 3 s.
 last_verify=-3
 replicas_match() {
-    if redis-cli -p "$1" cluster info | grep -q cluster_nodes_equal:3; then return; fi
+    if redis-cli -p "$1" cluster info | grep -q cluster_replicas_matching:3; then return; fi
     if [ "$SECONDS" -ge $((last_verify + 3)) ]; then
         last_verify=$SECONDS
         redis-cli -p "$1" cluster verify

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests the Compose files. While a client writes to the cluster of compose.yaml, the test kills a container,
 # partitions one, recreates each in turn and restarts all at once. It then checks that no acknowledged write was lost.
-# Finally it starts compose.machine.yaml, compose.try.yaml and the plain image.
+# Finally it starts compose.machine.yaml, compose.standalone.yaml and the plain image.
 #
 #   deploy/test.sh [PROFILE]       cargo profile for the image (default: quick)
 #
@@ -167,12 +167,12 @@ on_machine 1 exec -T nodes cluster-cli create --yes 127.0.77.{1,2,3}:6379
 eventually cli check 127.0.77.2:6379
 log "ok, compose.machine.yaml works"
 
-file=compose.try.yaml
+file=compose.standalone.yaml
 compose up --detach
 eventually cli ping 127.0.0.1:6379
 eventually curl --fail --silent http://127.0.0.1:7100/readyz
 expect_rejected NOAUTH
-log "ok, compose.try.yaml works"
+log "ok, compose.standalone.yaml works"
 
 docker run --detach --rm --name quoris-test-plain quoris:latest >/dev/null
 eventually docker exec quoris-test-plain cluster-cli ping 127.0.0.1:6379

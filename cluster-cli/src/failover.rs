@@ -38,7 +38,7 @@ pub async fn run(args: &Failover) -> CliResult {
     if args.confirmation.dry_run {
         if args.output.json {
             print_line(
-                json!({ "would_lead": args.node, "leader": old_leader, "slots": shard.slots }),
+                json!({ "would_promote": args.node, "leader": old_leader, "slots": shard.slots }),
             );
             return Ok(());
         }
@@ -59,7 +59,9 @@ pub async fn run(args: &Failover) -> CliResult {
     wait_until_leader(&target, args).await?;
     progress.finish();
     if args.output.json {
-        print_line(json!({ "leader": args.node, "was": old_leader, "slots": shard.slots }));
+        print_line(
+            json!({ "leader": args.node, "previous_leader": old_leader, "slots": shard.slots }),
+        );
     } else {
         print_line(format_args!("{} is now the leader for slots {slots}", args.node));
     }

@@ -49,7 +49,6 @@ struct ReplayReport {
     index: u64,
     time_ms: u64,
     next_ms: Option<u64>,
-    #[serde(rename = "problem")]
     error: Option<String>,
     transitions: Vec<Transition>,
     staged_later: Vec<String>,

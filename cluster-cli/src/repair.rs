@@ -68,7 +68,7 @@ pub async fn run(args: &Repair) -> CliResult {
     let (path, from) = (file.path().display(), &snapshot.file.node);
     if args.output.json {
         print_line(
-            json!({ "snapshot": file.path(), "from": from, "index": snapshot.file.index, "log_aside": old_log }),
+            json!({ "snapshot": file.path(), "from": from, "index": snapshot.file.index, "old_log": old_log }),
         );
         return Ok(());
     }

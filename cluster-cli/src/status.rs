@@ -94,7 +94,7 @@ fn shard_rows(index: usize, shard: &Shard, status: &ClusterStatus) -> Vec<Vec<St
                 format_count(report.key_count),
                 format_bytes(report.memory_bytes),
             ],
-            Err(_) => ["no answer".into(), lag, "-".into(), "-".into()],
+            Err(_) => ["unreachable".into(), lag, "-".into(), "-".into()],
         });
         row
     };
@@ -125,13 +125,13 @@ mod tests {
         let expected = "\
 degraded: 2 shards, 6 nodes, 3,000 keys, epoch 3
 
-SHARD  SLOTS       NODE            ROLE      HEALTH     LAG   KEYS   MEMORY
-A      0-8191      127.0.0.1:7000  leader    ok              1,500  1.0 MiB
-                   127.0.0.1:7001  follower  ok           3  1,500  1.0 MiB
-                   127.0.0.1:7002  follower  ok           0  1,500  1.0 MiB
-B      8192-16383  127.0.0.1:7003  leader    ok              1,500  1.0 MiB
-                   127.0.0.1:7004  follower  ok           0  1,500  1.0 MiB
-                   127.0.0.1:7005  follower  no answer           -        -
+SHARD  SLOTS       NODE            ROLE      HEALTH       LAG   KEYS   MEMORY
+A      0-8191      127.0.0.1:7000  leader    ok                1,500  1.0 MiB
+                   127.0.0.1:7001  follower  ok             3  1,500  1.0 MiB
+                   127.0.0.1:7002  follower  ok             0  1,500  1.0 MiB
+B      8192-16383  127.0.0.1:7003  leader    ok                1,500  1.0 MiB
+                   127.0.0.1:7004  follower  ok             0  1,500  1.0 MiB
+                   127.0.0.1:7005  follower  unreachable           -        -
 
 SLOTS  one letter per 64 slots
 ";

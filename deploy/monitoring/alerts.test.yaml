@@ -120,7 +120,7 @@ tests:
     input_series:
       - series: quoris_voters{job="quoris", instance="a:9121", port="6379"}
         values: 3x600
-      - series: quoris_leads{job="quoris", instance="a:9121", port="6379"}
+      - series: quoris_is_leader{job="quoris", instance="a:9121", port="6379"}
         values: 1x600
       - series: quoris_disk_total_bytes{job="quoris", instance="a:9121", port="6379"}
         values: 1000x600
@@ -128,11 +128,11 @@ tests:
         values: 600-1x600
       - series: redis_aof_last_write_status{job="quoris", instance="a:9121", port="6379"}
         values: 1x500 0x100
-      - series: quoris_nodes_wrong{job="quoris", instance="a:9121", port="6379"}
+      - series: quoris_replicas_diverged{job="quoris", instance="a:9121", port="6379"}
         values: 0x500 1x100
-      - series: quoris_nodes_at_odds{job="quoris", instance="a:9121", port="6379"}
+      - series: quoris_replicas_undecided{job="quoris", instance="a:9121", port="6379"}
         values: 0x600
-      - series: quoris_certificate_end_timestamp_seconds{job="quoris", instance="a:9121", port="6379"}
+      - series: quoris_certificate_expiry_timestamp_seconds{job="quoris", instance="a:9121", port="6379"}
         values: 864000x600
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})

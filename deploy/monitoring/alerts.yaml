@@ -49,7 +49,7 @@ groups:
           summary: 'Follower {{ $labels.follower }} is {{ $value | humanize }} entries behind'
           description: 'The follower lags by more than 30 seconds of writes and could not take over promptly. Its disk, CPU or network is too slow, or it is still catching up.'
       - alert: QuorisFrequentLeaderChanges
-        expr: 'changes(quoris_term[1h]) > 3 and quoris_leads == 1'
+        expr: 'changes(quoris_term[1h]) > 3 and quoris_is_leader == 1'
         labels:
           severity: warning
         annotations:
@@ -110,14 +110,14 @@ groups:
           summary: '{{ $labels.instance }}, port {{ $labels.port }}, cannot write to archive-dir'
           description: 'Point-in-time recovery past the last backup needs the archive. Once archive-backlog-size is reached, the archive will have a gap.'
       - alert: QuorisReplicaDivergence
-        expr: 'quoris_nodes_wrong + quoris_nodes_at_odds > 0 and quoris_leads == 1'
+        expr: 'quoris_replicas_diverged + quoris_replicas_undecided > 0 and quoris_is_leader == 1'
         labels:
           severity: critical
         annotations:
           summary: '{{ $value }} replicas of the shard led by {{ $labels.instance }}, port {{ $labels.port }}, have diverged'
           description: 'A replica that differs from the quorum rebuilds itself. Investigate the cause; faulty memory is the most likely one.'
       - alert: QuorisCertificateExpiring
-        expr: 'quoris_certificate_end_timestamp_seconds - time() < 14 * 86400'
+        expr: 'quoris_certificate_expiry_timestamp_seconds - time() < 14 * 86400'
         for: 1h
         labels:
           severity: warning

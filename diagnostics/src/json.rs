@@ -29,7 +29,7 @@ pub fn health_label(node_status: &MemberStatus, status: &ClusterStatus) -> &'sta
             .is_ok_and(|report| info_number(&report.server_info, field) == Some(1))
     };
     match () {
-        () if node_status.report.is_err() => "no answer",
+        () if node_status.report.is_err() => "unreachable",
         () if has_flag("loading") => "loading",
         () if status.health(id).is_none() => "unknown",
         () if status.health(id).and_then(local_fault).is_some() => "unavailable",
@@ -62,7 +62,7 @@ fn shard_value(shard: &Shard, status: &ClusterStatus) -> Value {
             "id": node_status.member.id,
             "address": node_status.member.address,
             "role": node_status.member.role,
-            "answers": report.is_ok(),
+            "reachable": report.is_ok(),
             "error": report.err(),
             "version": report.ok().map(|report| &report.version),
             "keys": report.ok().map(|report| report.key_count),

@@ -29,28 +29,28 @@ struct Mutant {
 const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "the migration source hands over slots without sealing them",
-        profile: "moves",
+        profile: "migrations",
         file: "node/shard/src/migration/source.rs",
         original: "let is_sealed = matches!(local_state, LocalSlotState::Sealed(_));",
         replacement: "let is_sealed = matches!(local_state, LocalSlotState::Sealed(_)) || active.is_ready_to_seal();",
     },
     Mutant {
         description: "the migration source hands over empty slots that the target has not staged",
-        profile: "moves",
+        profile: "migrations",
         file: "node/shard/src/migration/source.rs",
         original: "active.channel.is_staged.get() && outbox.has_room()",
         replacement: "outbox.has_room()",
     },
     Mutant {
         description: "the migration source misses a key that changed after it was sent",
-        profile: "moves",
+        profile: "migrations",
         file: "node/engine/src/keyspace/dirty_keys.rs",
         original: "if !self.slots.as_ref().is_some_and(|slots| slots.contains(key.slot)) {",
         replacement: "if self.slots.is_none() || key.slot.number() < u16::MAX {",
     },
     Mutant {
         description: "the migration source drops slots before the migration is committed",
-        profile: "moves",
+        profile: "migrations",
         file: "node/shard/src/migration/source.rs",
         original: "self.propose_step(Step::Move {",
         replacement: "self.shard.transition_slots(SlotTransition::Drop, (job.id, active.attempt), &job.slots().collect()).await;
@@ -58,7 +58,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         description: "the migration target serves slots before the migration is committed",
-        profile: "moves",
+        profile: "migrations",
         file: "node/shard/src/migration/target.rs",
         original: "TargetAction::Wait | TargetAction::Stage | TargetAction::Receive => {",
         replacement: "TargetAction::Receive => SlotTransition::Serve,
@@ -66,21 +66,21 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         description: "the migration target keeps keys from an earlier attempt",
-        profile: "moves",
+        profile: "migrations",
         file: "node/engine/src/keyspace/slots.rs",
         original: "matches!(change, SlotChange::Stage | SlotChange::Drop)",
         replacement: "matches!(change, SlotChange::Drop)",
     },
     Mutant {
         description: "a snapshot omits the slot states",
-        profile: "moves",
+        profile: "migrations",
         file: "node/engine/src/snapshot/write.rs",
         original: "if !slots.is_empty() {",
         replacement: "if slots.len() == usize::MAX {",
     },
     Mutant {
         description: "the leader still counts a removed voter toward the quorum",
-        profile: "members",
+        profile: "membership",
         file: "node/consensus/src/group/membership.rs",
         original: "let Some(step) = next_step(&self.membership_view(leader_since), desired)",
         replacement: "let view = self.membership_view(leader_since);

@@ -22,16 +22,20 @@ pub enum FaultProfile {
     /// Disk errors, full disks, slow disks and corruption.
     Storage,
     /// Slot migrations between two shards.
+    #[value(name = "migrations")]
     Moves,
     /// Membership changes.
+    #[value(name = "membership")]
     Members,
     /// Clock skew, jumps and drift, and mismatched node timeouts.
     Clocks,
     /// A rolling upgrade from the oldest supported engine version.
     Upgrades,
     /// Follower power loss with `appendfsync no`.
+    #[value(name = "no-fsync")]
     Unsynced,
     /// Lost or rolled-back files and wiped data directories.
+    #[value(name = "file-loss")]
     Losses,
 }
 

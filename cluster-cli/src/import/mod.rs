@@ -171,7 +171,7 @@ async fn copy(
             "left": 0,
             "cut_over": cutover.is_some(),
             "compared": cutover.map(|cutover| cutover.compared),
-            "source_refuses_writes": cutover.is_some_and(|cutover| cutover.rejects_writes),
+            "source_rejects_writes": cutover.is_some_and(|cutover| cutover.rejects_writes),
         }));
         return Ok(());
     }

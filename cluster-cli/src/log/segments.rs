@@ -118,11 +118,11 @@ fn format_lines(item: &LogItem) -> Vec<String> {
 fn to_json(item: &LogItem) -> Value {
     let record = match item {
         LogItem::Record(record) => record,
-        LogItem::Truncated { from } => return json!({ "void_from": from }),
+        LogItem::Truncated { from } => return json!({ "truncated_from": from }),
     };
     let Record { index, term, stamp, .. } = record;
     match record.kind {
-        RecordKind::Blank => json!({ "index": index, "term": term, "kind": "blank" }),
+        RecordKind::Blank => json!({ "index": index, "term": term, "kind": "no-op" }),
         RecordKind::Membership => json!({ "index": index, "term": term, "kind": "membership" }),
         RecordKind::Batch => {
             let text = |arg: &Vec<u8>| String::from_utf8_lossy(arg).into_owned();

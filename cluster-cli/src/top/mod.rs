@@ -183,7 +183,7 @@ impl Monitor {
                 "nodes": screen.rows,
                 "hot_slots": screen.hot_slots,
                 "big_keys": screen.big_keys,
-                "keys_looked_at_percent": screen.scanned_percent,
+                "keys_scanned_percent": screen.scanned_percent,
             }));
         } else {
             let height = DEFAULT_SIZE.1.max(16 + screen.rows.len() as u16);

@@ -29,6 +29,7 @@ pub struct Row {
     /// Leader or follower.
     pub role: Option<Role>,
     /// Whether the node is reachable.
+    #[serde(rename = "reachable")]
     pub answers: bool,
     /// Commands per second.
     pub operations: u64,

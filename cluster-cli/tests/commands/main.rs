@@ -103,7 +103,7 @@ async fn failover_promotes_follower_and_rejects_leader() {
     nodes.create(&[]).await;
     let failover = cluster_cli(&["failover", "--yes", "--json", &nodes.address(1)]).await;
     assert_eq!(failover.status.code(), Some(0), "{}", text(&failover));
-    assert_eq!(json(&failover)["was"], nodes.address(0));
+    assert_eq!(json(&failover)["previous_leader"], nodes.address(0));
     let rerun = cluster_cli(&["failover", "--yes", &nodes.address(1)]).await;
     assert_eq!(rerun.status.code(), Some(4), "{}", text(&rerun));
 }

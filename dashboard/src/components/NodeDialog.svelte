@@ -15,7 +15,7 @@
   const isDrained = $derived(infoField('quoris_draining') === 1)
 
   const actions = $derived.by<Action[]>(() => {
-    if (!node?.answers) return []
+    if (!node?.reachable) return []
     const drain: Action = isDrained
       ? { label: 'Undrain', command: ['CLUSTER', 'UNDRAIN'], description: 'The node becomes eligible for leadership again.' }
       : {
@@ -54,7 +54,7 @@
   {#if node}
     <dl>
       <div><dt>Shard</dt><dd>{cluster.shardLetter(ownShard?.id ?? '')}, {node.role}</dd></div>
-      {#if node.answers}
+      {#if node.reachable}
         <div><dt>Commands</dt><dd>{formatCount(infoField('instantaneous_ops_per_sec'))} per second</dd></div>
         <div><dt>Clients</dt><dd>{formatCount(infoField('connected_clients'))}</dd></div>
         <div><dt>Keys</dt><dd>{formatCount(node.keys ?? 0)}</dd></div>

@@ -25,7 +25,7 @@
   const name = (node: Node) => (byHost ? node.address.slice(host(node).length) : node.address)
 
   function statusLabel(node: Node): string {
-    if (!node.answers) return 'Unreachable'
+    if (!node.reachable) return 'Unreachable'
     if (node.health !== 'ok') return node.health
     if (node.role === 'leader') return 'Leader'
     return (node.lag_entries ?? 0) > IN_SYNC_LAG_MAX ? `Lag: ${formatCount(node.lag_entries!)} entries` : 'In sync'
@@ -53,20 +53,20 @@
           {#each cell as node (node.id)}
             <button
               class={{
-                leader: node.role === 'leader' && node.answers,
-                unreachable: !node.answers,
-                unhealthy: node.answers && node.health !== 'ok',
+                leader: node.role === 'leader' && node.reachable,
+                unreachable: !node.reachable,
+                unhealthy: node.reachable && node.health !== 'ok',
               }}
               onclick={() => onselect(node)}
             >
               <span class="name"><span class="mono">{#if byHost}<span class="sr-only">{host(node)}</span>{/if}{name(node)}</span></span>
               <span class="details">
                 <span class="status">
-                  {#if !node.answers}<Icon name="broken" size={13} />
+                  {#if !node.reachable}<Icon name="broken" size={13} />
                   {:else if node.role === 'leader'}<Icon name="leader" size={13} />{/if}
                   {statusLabel(node)}
                 </span>
-                {#if node.answers}
+                {#if node.reachable}
                   <span class="muted" title="{formatCount(cluster.info(node.id, 'instantaneous_ops_per_sec'))} commands per second">
                     {formatCompact(cluster.info(node.id, 'instantaneous_ops_per_sec'))}/s
                   </span>

@@ -43,8 +43,7 @@ export type Node = {
   id: string
   address: string
   role: 'leader' | 'follower'
-  /** Whether the node is reachable. */
-  answers: boolean
+  reachable: boolean
   error: string | null
   version: string | null
   keys: number | null
@@ -66,7 +65,7 @@ export type ClusterStatus = {
   findings: Finding[]
   info: Record<string, Record<string, string>>
   /** The node that served this status. */
-  here: string
+  local_node: string
 }
 
 /** Directives by group. Each has a name, its row in the configuration reference, and whether it is node-specific. */
@@ -109,7 +108,7 @@ export async function logout() {
   session.clear()
 }
 
-export const fetchStatus = () => post<ClusterStatus>('survey')
+export const fetchStatus = () => post<ClusterStatus>('status')
 export const fetchDirectives = () => post<Directives>('directives')
 
 /** Runs commands on the nodes with the given IDs. `['*']` selects all nodes, `[]` the node that served this page. */

@@ -94,7 +94,7 @@ class Cluster {
   }
 
   leaders(status = this.status): Node[] {
-    return status?.shards.flatMap((shard) => shard.nodes.filter((node) => node.role === 'leader' && node.answers)) ?? []
+    return status?.shards.flatMap((shard) => shard.nodes.filter((node) => node.role === 'leader' && node.reachable)) ?? []
   }
 
   get nodes(): Node[] {

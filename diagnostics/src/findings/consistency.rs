@@ -37,7 +37,7 @@ fn check_divergence(status: &ClusterStatus) -> Vec<Finding> {
             .node(id)
             .map_or_else(|| id.to_owned(), |node_status| node_status.member.address.to_string())
     };
-    let diverged = ids_in("cluster_nodes_wrong");
+    let diverged = ids_in("cluster_replicas_diverged");
     let diverged_finding = |id: &&str| {
         Finding::degraded(
             format!("{} has diverged from the other replicas of its shard", address(id)),
@@ -48,7 +48,7 @@ fn check_divergence(status: &ClusterStatus) -> Vec<Finding> {
     };
     let mut findings: Vec<_> = diverged.iter().map(diverged_finding).collect();
     let undecided: Vec<_> =
-        ids_in("cluster_nodes_at_odds").difference(&diverged).map(|id| address(id)).collect();
+        ids_in("cluster_replicas_undecided").difference(&diverged).map(|id| address(id)).collect();
     if !undecided.is_empty() {
         findings.push(Finding::degraded(
             format!("replicas {} have diverged", undecided.join(" and ")),
@@ -71,16 +71,16 @@ mod tests {
             status.view.members().take(2).map(|member| member.id.clone()).collect();
         for node_status in &mut status.nodes[..3] {
             let info = &mut node_status.report.as_mut().expect("the node responded").cluster_info;
-            info.insert("cluster_nodes_wrong".into(), ids[1].clone());
-            info.insert("cluster_nodes_at_odds".into(), String::new());
+            info.insert("cluster_replicas_diverged".into(), ids[1].clone());
+            info.insert("cluster_replicas_undecided".into(), String::new());
         }
         let actual = texts(&check(&status));
         let expected = "degraded: 127.0.0.1:7001 has diverged from the other replicas of its shard";
         assert_eq!(actual, [expected]);
         for node_status in &mut status.nodes[..3] {
             let info = &mut node_status.report.as_mut().expect("the node responded").cluster_info;
-            info.insert("cluster_nodes_wrong".into(), String::new());
-            info.insert("cluster_nodes_at_odds".into(), ids.join(","));
+            info.insert("cluster_replicas_diverged".into(), String::new());
+            info.insert("cluster_replicas_undecided".into(), ids.join(","));
         }
         let actual = texts(&check(&status));
         assert_eq!(actual, ["degraded: replicas 127.0.0.1:7000 and 127.0.0.1:7001 have diverged"]);

@@ -5,7 +5,7 @@
 //! | `POST /api/login` | takes `{"user", "password"}`, or `{}` if none is needed; returns `{"session", "user"}` |
 //! | `POST /api/logout` | ends the session |
 //! | `POST /api/run` | runs commands on cluster nodes; see [`RunRequest`] |
-//! | `POST /api/survey` | returns the cluster status and diagnostics |
+//! | `POST /api/status` | returns the cluster status and diagnostics |
 //! | `POST /api/directives` | returns the configuration reference |
 //!
 //! A local node is reached through an in-memory connection that carries the browser's address, so
@@ -302,7 +302,7 @@ impl Api {
         let mut document = status_json(&status, &jobs);
         let info = status.reports().map(|report| (&report.id, &report.server_info));
         document["info"] = info.map(|(id, info)| (id.clone(), json!(info))).collect();
-        document["here"] = json!(local_id);
+        document["local_node"] = json!(local_id);
         json_response(&document)
     }
 

@@ -197,7 +197,7 @@ async fn handle_api_request(
         "/api/login" => api.login(&body, peer, host).await,
         "/api/logout" => api.logout(session),
         "/api/run" => api.run(session, &body, peer).await,
-        "/api/survey" => api.cluster_status(session, peer).await,
+        "/api/status" => api.cluster_status(session, peer).await,
         "/api/directives" => api.directives(session),
         _ => error_response(StatusCode::NOT_FOUND, "not found"),
     }

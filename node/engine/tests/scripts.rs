@@ -20,7 +20,7 @@
 //! * `> @seed 7`, `> @db 3`, `> @resp3`, `> @resp2`;
 //! * `> @version 6`: apply entries at an older engine version;
 //! * `> @effects on`: show events and touched keys beneath each reply;
-//! * `> @ours`: the script tests behavior that differs from Redis or that Redis lacks.
+//! * `> @quoris-only`: the script tests behavior that differs from Redis or that Redis lacks.
 //!
 //! Three tags may precede a prompt. `[sorted] > KEYS *` sorts the elements of the reply.
 //! `[seeded] > RANDOMKEY` marks a reply that depends on the hash seed.
@@ -33,7 +33,7 @@
 //! `UPDATE_GOLDENFILES=1 cargo test -p quoris-engine scripts::` rewrites the expected replies;
 //! review the diff. `SCRIPT=strings/set` runs the scripts whose path contains that text. The scripts
 //! are also compared with Redis 8.8, except those that set the clock, show effects or are marked
-//! `@ours`.
+//! `@quoris-only`.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -193,7 +193,10 @@ mod oracle {
         let mut differing = 0;
         for path in scripts() {
             let input = std::fs::read_to_string(&path).expect("a readable script");
-            if ["@now", "@effects", "@ours"].iter().any(|directive| input.contains(directive)) {
+            if ["@now", "@effects", "@quoris-only"]
+                .iter()
+                .any(|directive| input.contains(directive))
+            {
                 continue;
             }
             let oracle = Oracle(Server::start(Product::Redis8, &[], None));
@@ -208,7 +211,7 @@ mod oracle {
                 for (actual_line, expected_line) in
                     actual.lines().zip(expected.lines()).filter(|(a, b)| a != b)
                 {
-                    eprintln!("  ours   {actual_line}\n  theirs {expected_line}");
+                    eprintln!("  quoris {actual_line}\n  redis  {expected_line}");
                 }
             }
         }

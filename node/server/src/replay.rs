@@ -58,7 +58,6 @@ pub struct ReplayReport {
     /// The time of the first batch after the target time, if the replay reached one.
     pub next_ms: Option<u64>,
     /// The gap or corruption that stopped the replay.
-    #[serde(rename = "problem")]
     pub error: Option<String>,
     /// The applied entries that changed the migration state of slots.
     pub transitions: Vec<Transition>,

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use crate::Shard;
 use crate::budget::BackgroundTask;
 
-const RESYNC_TASK: BackgroundTask = BackgroundTask::new("copy", 10_000);
+const RESYNC_TASK: BackgroundTask = BackgroundTask::new("full-resync", 10_000);
 
 /// Size of one write to the disk.
 const CHUNK_BYTES: usize = 1 << 18;

@@ -38,6 +38,7 @@ pub enum Workload {
     /// Queues with blocking pops.
     Queues,
     /// Blocking moves along a chain of lists.
+    #[value(name = "list-moves")]
     Relays,
     /// A stream consumer group with claims.
     Groups,

@@ -21,7 +21,7 @@
 //! - `eviction`: behavior at `maxmemory`
 //! - `snapshots`: client latency during a snapshot
 //! - `catch-up`: client latency while a follower catches up
-//! - `moves`: slot migration
+//! - `migration`: slot migration
 //! - `failover`: 20 leader kills
 //! - `features`: TLS, a restricted ACL user, a Redis replica
 //! - `sustained`: large values for one minute
@@ -78,7 +78,7 @@ fn main() -> Result<()> {
     }
     if suites.is_empty() {
         let all = "single collections messages idle replicated memory eviction snapshots catch-up \
-                   moves failover features sustained scale";
+                   migration failover features sustained scale";
         suites = all.split_whitespace().map(str::to_owned).collect();
     }
     println!("Machine: {}\nBaseline: {}\n", servers::machine(), servers::baseline_version()?);
@@ -93,7 +93,7 @@ fn main() -> Result<()> {
             "eviction" => eviction::run(options)?,
             "snapshots" => snapshots::run(options)?,
             "catch-up" => catch_up::run(options)?,
-            "moves" => migration::run(options)?,
+            "migration" => migration::run(options)?,
             "failover" => failover::run(options)?,
             "features" => features::run(options)?,
             "scale" => scale::run()?,

@@ -146,9 +146,11 @@ fn assert_replicas_equal(cluster: &Cluster) {
         query(leader, "CLUSTER VERIFY").ok().filter(|reply| text(reply) == "OK")?;
         // A replica that is writing a snapshot skips the round.
         let deadline = Instant::now() + Duration::from_secs(40);
-        while field("cluster_nodes_equal")? != "3" || field("cluster_verified_index") == before {
-            assert_eq!(field("cluster_nodes_wrong")?, "");
-            assert_eq!(field("cluster_nodes_at_odds")?, "");
+        while field("cluster_replicas_matching")? != "3"
+            || field("cluster_verified_index") == before
+        {
+            assert_eq!(field("cluster_replicas_diverged")?, "");
+            assert_eq!(field("cluster_replicas_undecided")?, "");
             if Instant::now() > deadline {
                 return None;
             }

@@ -153,7 +153,7 @@ fn create_fails_and_all_views_report_a_firewalled_bus() {
         let check = cli_on("check", node);
         assert!(matches!(check.code, Some(1 | 6)), "{check:#?}");
         assert!(!cli_on("status", node).stdout.contains("healthy"));
-        assert_ne!(dashboard(*admin, "survey", &json!({}))["state"], "ok");
+        assert_ne!(dashboard(*admin, "status", &json!({}))["state"], "ok");
     }
     assert!(!cli_on_all(&["top", "--once"], &nodes[..1]).success().contains("healthy"));
     wait_for_readiness(admins[1], "/readyz", 503);

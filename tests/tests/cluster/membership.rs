@@ -18,8 +18,8 @@ fn assert_replicas_equal(cluster: &Cluster, replicas: usize) {
     });
     wait::until("all replicas are equal", || {
         let info = text(&query(leader, "CLUSTER INFO").ok()?);
-        assert!(info.contains("cluster_nodes_wrong:\r\n"), "{info}");
-        info.contains(&format!("cluster_nodes_equal:{replicas}\r\n")).then_some(())
+        assert!(info.contains("cluster_replicas_diverged:\r\n"), "{info}");
+        info.contains(&format!("cluster_replicas_matching:{replicas}\r\n")).then_some(())
     });
 }
 

@@ -100,7 +100,7 @@ fn collector_receives_traces_metrics_and_logs() {
     let names: BTreeSet<_> = steps.iter().map(|span| span.name.as_str()).collect();
     // The two followers form a quorum, so the leader's own sync span may be missing.
     let names: Vec<_> = names.into_iter().filter(|name| *name != "sync").collect();
-    assert_eq!(names, ["apply", "follow", "gather", "write"]);
+    assert_eq!(names, ["apply", "batch", "replicate", "write"]);
     for step in steps {
         assert!(step.start_time_unix_nano <= step.end_time_unix_nano, "{step:?}");
     }

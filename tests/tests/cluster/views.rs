@@ -152,7 +152,7 @@ fn cli_reports_node_failure_and_recovery() {
         let nodes = shard["nodes"].as_array().expect("a list");
         assert_eq!(nodes.len(), 3, "{status:#}");
         assert_eq!(nodes.iter().filter(|node| node["role"] == "leader").count(), 1);
-        assert!(nodes.iter().all(|node| node["answers"] == true), "{status:#}");
+        assert!(nodes.iter().all(|node| node["reachable"] == true), "{status:#}");
     }
     let slots = shards.iter().map(|shard| shard["slot_count"].as_u64().expect("a number"));
     assert_eq!(slots.sum::<u64>(), 16384);

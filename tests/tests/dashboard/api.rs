@@ -108,7 +108,7 @@ fn api_connects_only_to_cluster_members() {
     assert!(outsider.accept().is_err(), "the API connected to a non-member");
 
     // The API reports the same status as `cluster-cli status --json`.
-    let (status, report) = http::post_api(admin, "survey", &session, &json!({}));
+    let (status, report) = http::post_api(admin, "status", &session, &json!({}));
     assert_eq!((status, &report["state"]), (200, &json!("ok")), "{report}");
     let shards = report["shards"].as_array().expect("there are shards");
     let ports = shards.iter().flat_map(|shard| shard["nodes"].as_array().expect("with nodes"));

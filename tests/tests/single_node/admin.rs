@@ -26,12 +26,12 @@ fn prometheus_client_parses_metrics() {
         "redis_commands_total",
         "redis_errors_total",
         "redis_commands_latencies_usec_count",
-        "quoris_leads",
+        "quoris_is_leader",
     ]);
     let output = reader.output().expect("Python runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let expected = format!(
-        "quoris_leads port={port} 1.0
+        "quoris_is_leader port={port} 1.0
 redis_commands_total port={port} cmd=get 2.0
 redis_commands_total port={port} cmd=set 2.0
 redis_commands_latencies_usec_count port={port} cmd=get 2

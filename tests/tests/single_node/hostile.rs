@@ -171,7 +171,7 @@ fn a_foreign_host_name_needs_a_real_password_on_every_route() {
     assert_eq!(metrics("Origin: http://evil.example\r\n"), "403");
     assert_eq!(metrics("Host: DB.example:9121\r\n"), "200");
     let session = login("", json!({})).1["session"].as_str().unwrap().to_owned();
-    for path in ["run", "survey", "directives"] {
+    for path in ["run", "status", "directives"] {
         let headers = format!("{foreign_host}Quoris-Session: {session}\r\n");
         assert_eq!(http::post_api(admin, path, &headers, &json!({"commands": [["PING"]]})).0, 403);
     }

@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn command_span_joins_client_trace_and_has_child_spans() {
-        let step = TraceStep { name: "follow", peer: Some("b:1".to_owned()), time_ns: (2, 3) };
+        let step = TraceStep { name: "replicate", peer: Some("b:1".to_owned()), time_ns: (2, 3) };
         let trace = Trace {
             parent: Some(Parent { trace: [1; 16], span: [2; 8] }),
             command: "config|get".to_owned(),

@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! SET                  from reading the request until its reply was written
-//! ├ gather             … until the batch was proposed
+//! ├ batch              … until the batch was proposed
 //! ├ write              from then until the entry was in this node's log
 //! ├ sync               … until it was as durable as appendfsync requires
-//! ├ follow 10.0.0.2    … until this follower had it, if it was among the first
+//! ├ replicate 10.0.0.2 … until this follower had it, if it was among the first
 //! └ apply              execution of the entry's commands
 //! ```
 //!
@@ -247,11 +247,13 @@ impl Gateway {
             self.shard.try_group().map(|group| group.timeline().stages_of(index, proposed));
         let stages = stages.unwrap_or_default();
         let written = stages.get(&Stage::Written).copied().unwrap_or(proposed);
-        let mut steps = vec![step("gather", None, (first, proposed))];
+        let mut steps = vec![step("batch", None, (first, proposed))];
         steps.extend(stages.into_iter().map(|(stage, reached_at)| match stage {
             Stage::Written => step("write", None, (proposed, reached_at)),
             Stage::Durable => step("sync", None, (written, reached_at)),
-            Stage::Replicated(node) => step("follow", self.address_of(node), (written, reached_at)),
+            Stage::Replicated(node) => {
+                step("replicate", self.address_of(node), (written, reached_at))
+            }
         }));
         steps.push(step("apply", None, applied));
         steps

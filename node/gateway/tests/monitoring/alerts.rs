@@ -84,7 +84,7 @@ const ALERTS: &[Alert] = &[
     Alert {
         name: "QuorisFrequentLeaderChanges",
         severity: Warning,
-        expr: "changes(quoris_term[1h]) > 3 and quoris_leads == 1",
+        expr: "changes(quoris_term[1h]) > 3 and quoris_is_leader == 1",
         for_duration: "",
         summary: "The shard led by {{ $labels.instance }}, port {{ $labels.port }}, has changed leaders {{ $value }} times in an hour",
         description: "Nodes are crashing or missing heartbeats. cluster-cli log events shows when and why.",
@@ -148,7 +148,7 @@ const ALERTS: &[Alert] = &[
     Alert {
         name: "QuorisReplicaDivergence",
         severity: Critical,
-        expr: "quoris_nodes_wrong + quoris_nodes_at_odds > 0 and quoris_leads == 1",
+        expr: "quoris_replicas_diverged + quoris_replicas_undecided > 0 and quoris_is_leader == 1",
         for_duration: "",
         summary: "{{ $value }} replicas of the shard led by {{ $labels.instance }}, port {{ $labels.port }}, have diverged",
         description: "A replica that differs from the quorum rebuilds itself. Investigate the cause; faulty memory is the most likely one.",
@@ -156,7 +156,7 @@ const ALERTS: &[Alert] = &[
     Alert {
         name: "QuorisCertificateExpiring",
         severity: Warning,
-        expr: "quoris_certificate_end_timestamp_seconds - time() < 14 * 86400",
+        expr: "quoris_certificate_expiry_timestamp_seconds - time() < 14 * 86400",
         for_duration: "1h",
         summary: "The certificate of {{ $labels.instance }}, port {{ $labels.port }}, expires in {{ $value | humanizeDuration }}",
         description: "Replace the certificate and key files. The node reloads them without a restart.",

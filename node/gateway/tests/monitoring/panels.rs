@@ -159,7 +159,7 @@ pub const ROWS: &[Row] = &[
                  without one.",
                 style: Timeline("leader"),
                 unit: "none",
-                queries: &[("quoris_leads", NODE)],
+                queries: &[("quoris_is_leader", NODE)],
             },
             time_series(
                 "Replication lag (entries)",

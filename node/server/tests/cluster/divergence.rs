@@ -42,7 +42,11 @@ fn outcomes(cluster: &TestCluster, before: u64) -> Option<Vec<String>> {
     let infos = infos.collect::<Option<Vec<_>>>()?;
     let index = field(&infos[0], "cluster_verified_index");
     let outcome = |info: &String| {
-        let names = ["cluster_nodes_equal", "cluster_nodes_wrong", "cluster_nodes_at_odds"];
+        let names = [
+            "cluster_replicas_matching",
+            "cluster_replicas_diverged",
+            "cluster_replicas_undecided",
+        ];
         let [equal, diverged, undecided] = names.map(|name| field(info, name));
         let differing = [&diverged, &undecided].into_iter().flat_map(|ids| ids.split(','));
         let differing = differing.filter(|id| !id.is_empty()).count();

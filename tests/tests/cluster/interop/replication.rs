@@ -23,7 +23,7 @@ fn start_replica_of(master: SocketAddr) -> Node {
 fn wait_until_caught_up(node: &Node, master: SocketAddr) {
     let end: u64 = info(master, "master_repl_offset").unwrap();
     wait::until("the node has caught up", || {
-        let error = info::<String>(node.address(), "quoris_master_link_problem");
+        let error = info::<String>(node.address(), "quoris_master_link_error");
         assert!(!node.log().contains("replication stopped"), "{error:?}");
         let is_up = info::<String>(node.address(), "master_link_status")? == "up";
         (is_up && info::<u64>(node.address(), "slave_repl_offset")? >= end).then_some(())

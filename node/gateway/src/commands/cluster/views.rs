@@ -185,9 +185,9 @@ fn info(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
     let comparison = cluster.compare_digests();
     let fields = [
         ("cluster_verified_index", comparison.index.to_string()),
-        ("cluster_nodes_equal", comparison.matching.len().to_string()),
-        ("cluster_nodes_wrong", cluster.format_node_ids(&comparison.diverged)),
-        ("cluster_nodes_at_odds", cluster.format_node_ids(&comparison.undecided)),
+        ("cluster_replicas_matching", comparison.matching.len().to_string()),
+        ("cluster_replicas_diverged", cluster.format_node_ids(&comparison.diverged)),
+        ("cluster_replicas_undecided", cluster.format_node_ids(&comparison.undecided)),
         ("cluster_join_state", cluster.join_state().as_str().to_owned()),
         ("cluster_node_released", u8::from(cluster.can_reset()).to_string()),
     ];

@@ -28,7 +28,7 @@ fields! { FIELDS:
         if_replica(cx, if is_up { "up" } else { "down" })
     },
     "master_sync_in_progress" => |cx| if_replica(cx, link(cx) == Some(MasterLink::Syncing)),
-    "quoris_master_link_problem" => |cx| Optional(cx.gateway.upstream.last_error.borrow().clone()),
+    "quoris_master_link_error" => |cx| Optional(cx.gateway.upstream.last_error.borrow().clone()),
     "slave_read_repl_offset" => |cx| offset(cx, cx.status.last_index.unwrap_or(0)),
     "slave_repl_offset" => |cx| offset(cx, index(cx.status.applied)),
     "slave_priority" => |cx| if_replica(cx, 100_u32),
@@ -73,8 +73,8 @@ fields! { FIELDS:
     "quoris_commit_index" => |cx| index(cx.status.committed),
     "quoris_applied_index" => |cx| index(cx.status.applied),
     "quoris_verified_index" => |cx| cx.gateway.cluster().compare_digests().index,
-    "quoris_nodes_wrong" => |cx| cx.gateway.cluster().compare_digests().diverged.len(),
-    "quoris_nodes_at_odds" => |cx| cx.gateway.cluster().compare_digests().undecided.len(),
+    "quoris_replicas_diverged" => |cx| cx.gateway.cluster().compare_digests().diverged.len(),
+    "quoris_replicas_undecided" => |cx| cx.gateway.cluster().compare_digests().undecided.len(),
 }
 
 fn index(position: Option<LogPosition>) -> u64 {

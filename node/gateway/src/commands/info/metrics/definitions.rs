@@ -88,10 +88,10 @@ pub(super) const FIELDS: Fields = &[
     ("quoris_applied_index", gauge("quoris_applied_index", "Index of the last applied entry")),
     ("quoris_entries_proposed", counter("quoris_entries_proposed", "Entries proposed by the node")),
     ("quoris_draining", gauge("quoris_draining", "1 if the node is drained of leadership")),
-    ("quoris_nodes_wrong", gauge("quoris_nodes_wrong", "Replicas that have diverged")),
+    ("quoris_replicas_diverged", gauge("quoris_replicas_diverged", "Replicas that have diverged")),
     (
-        "quoris_nodes_at_odds",
-        gauge("quoris_nodes_at_odds", "Replicas that differ without a quorum on any state"),
+        "quoris_replicas_undecided",
+        gauge("quoris_replicas_undecided", "Replicas that differ without a quorum on any state"),
     ),
     ("quoris_archive_status", gauge("quoris_archive_status", "0 if the archive cannot be written")),
     ("quoris_archive_lag", gauge("quoris_archive_lag", "Applied entries not yet archived")),
@@ -127,12 +127,12 @@ macro_rules! computed_metrics {
 computed_metrics! {
     UP: gauge("redis_up", "1 if the node responds");
     INSTANCE: gauge("redis_instance_info", "Role, version and identity of the node, as labels");
-    IS_LEADER: gauge("quoris_leads", "1 if the node leads its shard");
+    IS_LEADER: gauge("quoris_is_leader", "1 if the node leads its shard");
     HAS_LEADER: gauge("quoris_has_leader", "1 if the node is, or is in contact with, a shard leader that has a quorum");
     FOLLOWER_UP: gauge("quoris_follower_up", "1 if the follower responds; reported by its leader");
     FOLLOWER_LAG: gauge("quoris_follower_lag", "Replication lag of the follower, in log entries");
     CERTIFICATE_EXPIRY: gauge(
-        "quoris_certificate_end_timestamp_seconds",
+        "quoris_certificate_expiry_timestamp_seconds",
         "Unix time at which the TLS certificate for clients expires"
     );
     DB_KEYS: gauge("redis_db_keys", "Keys by database");
@@ -148,10 +148,10 @@ computed_metrics! {
     };
     ERRORS: counter("redis_errors", "Error replies by code");
     BACKGROUND_TASK_TIME: counter(
-        "quoris_chore_seconds",
+        "quoris_background_task_seconds",
         "Time for which background tasks occupied the node thread"
     );
-    BACKGROUND_STEP_MAX: gauge("quoris_chore_seconds_max", "Longest single step of a background task");
+    BACKGROUND_STEP_MAX: gauge("quoris_background_task_seconds_max", "Longest single step of a background task");
 }
 
 /// Returns every metric definition.

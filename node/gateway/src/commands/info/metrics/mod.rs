@@ -120,7 +120,7 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
         add(&ERRORS, &[("err", code)], Value::Number(count as f64));
     });
     gateway.shard.budget.for_each(|name, usage| {
-        let label = [("chore", name)];
+        let label = [("task", name)];
         add(&BACKGROUND_TASK_TIME, &label, Value::Number(usage.time.as_secs_f64()));
         add(&BACKGROUND_STEP_MAX, &label, Value::Number(usage.time_max.as_secs_f64()));
     });

@@ -2,7 +2,7 @@
 #
 #   export QUORIS_PASSWORD=$(openssl rand -hex 24)
 #   deploy/rootfs.sh
-#   docker-compose -f deploy/compose.try.yaml up --build
+#   docker-compose -f deploy/compose.standalone.yaml up --build
 #   REDISCLI_AUTH=$QUORIS_PASSWORD redis-cli set greeting hello
 #
 # The dashboard is at http://127.0.0.1:7100.
