@@ -26,13 +26,13 @@ use crate::{
     connection::{Connection, ReplyExt},
     diagnostics::{self, ClusterStatus},
     endpoint::Endpoint,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     manifest::{CONFIG_NAME, Manifest, ShardFile, checksum_error, create_private},
     output::{eprint_line, print_line},
-    ownership::{Source, resolve_sources},
+    ownership::{SlotSource, resolve_sources},
     pitr,
     progress::Progress,
-    restore_plan::{VerifiedBackup, inspect, slots_from},
+    restore_plan::{VerifiedBackup, read_slot_history, slots_from},
     table::{format_bytes, pluralize},
     view::{Member, Role, SLOT_COUNT, Shard, format_slots, to_ranges},
 };
@@ -50,8 +50,9 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A snapshot that a node has written and that is ready to download.
 pub struct RemoteSnapshot {
-    node: Connection,
-    cluster: String,
+    connection: Connection,
+    /// The cluster ID.
+    cluster_id: String,
     config: ClusterConfig,
     /// The snapshot's manifest entry.
     pub file: ShardFile,
@@ -78,7 +79,7 @@ pub async fn run(args: &Backup) -> CliResult {
         }
         attempts += 1;
         let elapsed = first_failure.get_or_insert_with(Instant::now).elapsed();
-        if attempts >= ATTEMPTS_MIN && elapsed >= RETRY_TIMEOUT || failure.is_denied() {
+        if attempts >= ATTEMPTS_MIN && elapsed >= RETRY_TIMEOUT || failure.is_permission_denied() {
             return Err(failure);
         }
         progress.step(format!("starting over: {failure}"));
@@ -91,13 +92,13 @@ pub async fn run(args: &Backup) -> CliResult {
             }
         }
     };
-    let finish = || {
+    let write_metadata = || {
         let mut file = create_private(&dir.join(CONFIG_NAME))?;
         file.write_all(&config)?;
         file.sync_all()?;
         manifest.write(dir)
     };
-    finish().map_err(|error| write_error(dir, &error))?;
+    write_metadata().map_err(|error| write_error(dir, &error))?;
     progress.finish();
     if args.output.json {
         print_line(serde_json::to_string(&manifest).expect("the manifest was serialized before"));
@@ -131,35 +132,43 @@ async fn try_backup(
         }
     }
     let (count, mut histories) = (snapshots.len(), Vec::new());
-    for (nth, snapshot) in snapshots.iter_mut().enumerate() {
+    for (position, snapshot) in snapshots.iter_mut().enumerate() {
         let path = dir.join(&snapshot.file.file);
         let file = create_private(&path).map_err(|error| write_error(&path, &error))?;
         created.push(snapshot.file.file.clone());
-        fetch(snapshot, file, &path, &format!("shard {} of {count}", nth + 1), progress).await?;
-        histories.push(inspect(dir, &snapshot.file)?.0);
+        download_and_verify(
+            snapshot,
+            file,
+            &path,
+            &format!("shard {} of {count}", position + 1),
+            progress,
+        )
+        .await?;
+        histories.push(read_slot_history(dir, &snapshot.file)?.0);
     }
     let sources = resolve_sources(&histories);
-    let owners = |slot: usize| histories.iter().filter(|history| history.serves(slot)).count();
-    let unresolved = (0..SLOT_COUNT).filter(|slot| sources[*slot].is_none() || owners(*slot) > 1);
+    let owner_count = |slot: usize| histories.iter().filter(|history| history.serves(slot)).count();
+    let unresolved =
+        (0..SLOT_COUNT).filter(|slot| sources[*slot].is_none() || owner_count(*slot) > 1);
     let unresolved = to_ranges(unresolved.map(|slot| slot as u16));
     if !unresolved.is_empty() {
-        return Err(Failure::unfinished(format!(
+        return Err(CliError::unfinished(format!(
             "slots {} are not in exactly one snapshot; see `cluster-cli jobs` and `cluster-cli check`",
             format_slots(&unresolved)
         )));
     }
-    let cluster = snapshots[0].cluster.clone();
+    let cluster_id = snapshots[0].cluster_id.clone();
     let (mut files, mut configs) = (Vec::new(), Vec::new());
     for (shard, RemoteSnapshot { file, config, .. }) in snapshots.into_iter().enumerate() {
-        let slots = slots_from(&sources, Source { shard, index: file.index });
+        let slots = slots_from(&sources, SlotSource { shard, index: file.index });
         files.push(ShardFile { slots, ..file });
         configs.push(config);
     }
     let config = ClusterConfig::merge(configs).unwrap_or_default().encode();
-    Ok((Manifest::new(cluster, files, &config), config))
+    Ok((Manifest::new(cluster_id, files, &config), config))
 }
 
-/// Runs `backup verify`.
+/// Runs `backup verify`: checks the checksums and that the backup covers every slot.
 async fn verify(args: &VerifyBackup) -> CliResult {
     let mut progress = Progress::new(args.output.json);
     let backup = VerifiedBackup::open(&args.dir, &mut progress)?;
@@ -169,7 +178,7 @@ async fn verify(args: &VerifyBackup) -> CliResult {
     progress.finish();
     let files = backup.manifest.shards.len();
     if plan.config.is_none() {
-        eprint_line(OLD_FORMAT);
+        eprint_line(OLD_FORMAT_WARNING);
     }
     if args.output.json {
         let config = plan.config.as_ref();
@@ -190,15 +199,15 @@ async fn verify(args: &VerifyBackup) -> CliResult {
 }
 
 /// Printed for a backup of format 1.
-pub const OLD_FORMAT: &str = "this backup was written by an earlier release: it has no users, roles or \
+pub const OLD_FORMAT_WARNING: &str = "this backup was written by an earlier release: it has no users, roles or \
     settings, and does not prove that it was taken from the current leaders' logs";
 
 /// The directory must be new or empty: nothing is overwritten.
 fn create_empty_dir(dir: &Path) -> CliResult {
-    let to_failure = |error| write_error(dir, &error);
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(to_failure)?;
-    if fs::read_dir(dir).map_err(to_failure)?.next().is_some() {
-        return Err(Failure::refused(format!(
+    let to_error = |error| write_error(dir, &error);
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(to_error)?;
+    if fs::read_dir(dir).map_err(to_error)?.next().is_some() {
+        return Err(CliError::aborted(format!(
             "{} is not empty; name a new directory for each backup",
             dir.display()
         )));
@@ -206,8 +215,8 @@ fn create_empty_dir(dir: &Path) -> CliResult {
     Ok(())
 }
 
-fn write_error(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::unfinished(format!("{}: {error}; the backup is not complete", path.display()))
+fn write_error(path: &Path, error: &std::io::Error) -> CliError {
+    CliError::unfinished(format!("{}: {error}; the backup is not complete", path.display()))
 }
 
 /// Takes a snapshot of a shard on a follower, or on the leader if no follower can.
@@ -218,7 +227,7 @@ pub async fn take_snapshot(
 ) -> CliResult<RemoteSnapshot> {
     let leader = shard.leader().ok_or_else(|| {
         let slots = format_slots(&shard.slots);
-        Failure::refused(format!(
+        CliError::aborted(format!(
             "the shard with slots {slots} has no leader; see `cluster-cli check`"
         ))
     })?;
@@ -227,22 +236,26 @@ pub async fn take_snapshot(
     let offset = info.field("offset").and_then(Reply::as_integer);
     let config = info.field("config").and_then(Reply::as_bytes).and_then(ClusterConfig::parse);
     let (offset, config) = offset.zip(config).ok_or_else(|| {
-        Failure::refused(format!("{} sent a malformed reply to CLUSTER BACKUPINFO", leader.address))
+        CliError::aborted(format!(
+            "{} sent a malformed reply to CLUSTER BACKUPINFO",
+            leader.address
+        ))
     })?;
     let is_reachable =
         |id: &str| status.node(id).is_some_and(|node_status| node_status.report.is_ok());
     let followers =
         shard.members.iter().filter(|it| it.role == Role::Follower && is_reachable(&it.id));
-    let mut last_failure = None;
+    let mut last_error = None;
     for member in followers.chain([leader]) {
         match take_snapshot_on(&member.endpoint(), shard, offset, password).await {
             Ok(snapshot) => return Ok(RemoteSnapshot { config, ..snapshot }),
-            Err(failure) => last_failure = Some(failure),
+            Err(error) => last_error = Some(error),
         }
     }
-    Err(last_failure.expect("at least the leader was asked"))
+    Err(last_error.expect("at least the leader was asked"))
 }
 
+/// Takes a snapshot on one node, at or after the log offset `offset`.
 async fn take_snapshot_on(
     address: &Endpoint,
     shard: &Shard,
@@ -269,24 +282,24 @@ async fn take_snapshot_on(
         };
         Some((text("cluster")?, file))
     };
-    let (cluster, file) = parse(&reply).ok_or_else(|| {
-        Failure::refused(format!("{address} sent a malformed reply to CLUSTER BACKUP"))
+    let (cluster_id, file) = parse(&reply).ok_or_else(|| {
+        CliError::aborted(format!("{address} sent a malformed reply to CLUSTER BACKUP"))
     })?;
-    Ok(RemoteSnapshot { node, cluster, config: ClusterConfig::default(), file })
+    Ok(RemoteSnapshot { connection: node, cluster_id, config: ClusterConfig::default(), file })
 }
 
 /// Downloads a snapshot into `out` and verifies its checksum.
-async fn fetch(
+async fn download_and_verify(
     snapshot: &mut RemoteSnapshot,
     mut out: fs::File,
     path: &Path,
     label: &str,
     progress: &mut Progress,
 ) -> CliResult {
-    let to_failure = |error| write_error(path, &error);
+    let to_error = |error| write_error(path, &error);
     let (mut digest, mut tail) = (CRC64.digest(), Vec::new());
     let on_chunk = |_, chunk: &[u8]| {
-        out.write_all(chunk).map_err(to_failure)?;
+        out.write_all(chunk).map_err(to_error)?;
         // The last eight bytes are the checksum, and may span two chunks.
         tail.extend_from_slice(chunk);
         let data_len = tail.len().saturating_sub(8);
@@ -294,8 +307,8 @@ async fn fetch(
         tail.drain(..data_len);
         Ok(())
     };
-    snapshot.fetch(on_chunk, label, progress).await?;
-    out.sync_all().map_err(to_failure)?;
+    snapshot.download(on_chunk, label, progress).await?;
+    out.sync_all().map_err(to_error)?;
     let checksum = digest.finalize();
     if tail != checksum.to_le_bytes() || snapshot.file.crc64 != format!("{checksum:016x}") {
         return Err(checksum_error(path));
@@ -305,13 +318,13 @@ async fn fetch(
 
 impl RemoteSnapshot {
     /// Downloads the snapshot, calling `on_chunk` with each chunk and its offset.
-    pub async fn fetch(
+    pub async fn download(
         &mut self,
         mut on_chunk: impl FnMut(u64, &[u8]) -> CliResult,
         label: &str,
         progress: &mut Progress,
     ) -> CliResult {
-        let RemoteSnapshot { node, file, .. } = self;
+        let RemoteSnapshot { connection: node, file, .. } = self;
         let mut position = 0;
         while position < file.bytes {
             let tenths = position * 10 / file.bytes;
@@ -320,7 +333,7 @@ impl RemoteSnapshot {
             let reply = node.call_with_timeout(&request, CHUNK_TIMEOUT).await?;
             let chunk = reply.as_bytes().filter(|chunk| !chunk.is_empty());
             let chunk = chunk.ok_or_else(|| {
-                Failure::unfinished(format!("{} sent a truncated snapshot", file.node))
+                CliError::unfinished(format!("{} sent a truncated snapshot", file.node))
             })?;
             on_chunk(position, chunk)?;
             position += chunk.len() as u64;

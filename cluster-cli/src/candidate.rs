@@ -1,5 +1,8 @@
 //! Inspects the nodes that are to form or join a cluster: their IDs, their announced addresses, and
 //! whether they are empty and standalone.
+//!
+//! A node becomes a member by accepting a *plan*, the bootstrap configuration that lists the
+//! cluster's nodes, shards and slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,13 +16,14 @@ use crate::{
     connection::{Connection, ReplyExt},
     diagnostics::{Fields, key_count, parse_info},
     endpoint::Endpoint,
-    failure::{CliResult, Code, Failure},
+    error::{CliError, CliResult, ErrorCode},
     plan::Candidate,
     table::pluralize,
     tls,
     view::View,
 };
 
+/// The default cluster bus port is the client port plus this offset.
 const BUS_PORT_OFFSET: u16 = 10_000;
 
 /// How long a node may be unreachable while it restarts as a member, and how often it is tried.
@@ -28,11 +32,11 @@ const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Repeats `attempt` for a moment while its node is unreachable. An interrupted command may have
 /// just given the node a plan, after which it restarts.
-pub async fn while_restarting<T>(attempt: impl AsyncFn() -> CliResult<T>) -> CliResult<T> {
+pub async fn retry_while_restarting<T>(attempt: impl AsyncFn() -> CliResult<T>) -> CliResult<T> {
     let deadline = Instant::now() + RESTART_TIMEOUT;
     loop {
         match attempt().await {
-            Err(failure) if failure.code == Code::Unreachable && Instant::now() < deadline => {}
+            Err(error) if error.code == ErrorCode::Unreachable && Instant::now() < deadline => {}
             result => return result,
         }
         sleep(RESTART_POLL_INTERVAL).await;
@@ -49,6 +53,7 @@ pub struct NewNode {
     /// `cluster-zone`; empty if it is not set.
     pub zone: String,
     key_count: u64,
+    /// The topology as this node sees it.
     view: View,
     join_state: JoinState,
 }
@@ -56,9 +61,14 @@ pub struct NewNode {
 /// `cluster_join_state` in `CLUSTER INFO`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinState {
+    /// Serves data on its own and belongs to no cluster.
     Standalone,
+    /// Serves no data until it joins a cluster (`cluster-require-join`).
     Waiting,
+    /// Lost its data directory, and a former peer has identified it as a member. It has stopped
+    /// serving.
     Claimed,
+    /// Is a member of a cluster.
     Joined,
 }
 
@@ -105,7 +115,7 @@ impl InitialState {
                 let mismatched =
                     view.shards.iter().find(|shard| shard.members.len() != replicas + 1);
                 mismatched.map_or(Ok(None), |shard| {
-                    Err(Failure::refused(format!(
+                    Err(CliError::aborted(format!(
                         "these nodes already form one cluster, with {} in a shard instead of {}",
                         pluralize(shard.members.len() as u64, "node"),
                         replicas + 1
@@ -118,7 +128,7 @@ impl InitialState {
 
 /// Inspects the nodes given to `create`, without changing them. Also returns the
 /// [`NewNode::endpoint`] of each.
-pub async fn inspect(
+pub async fn inspect_initial(
     nodes: &[Endpoint],
     password: Option<&str>,
 ) -> CliResult<(InitialState, Vec<Endpoint>)> {
@@ -141,7 +151,7 @@ pub async fn inspect_joining(
         }
         if new_node.has_joined() {
             let peers = new_node.view.members().count() as u64;
-            return Err(Failure::refused(format!(
+            return Err(CliError::aborted(format!(
                 "{} belongs to another cluster, of {}; specify only empty nodes",
                 new_node.address,
                 pluralize(peers, "node")
@@ -156,12 +166,12 @@ pub async fn inspect_joining(
 pub async fn inspect_all(nodes: &[Endpoint], password: Option<&str>) -> CliResult<Vec<NewNode>> {
     let mut seen = BTreeSet::new();
     if let Some(node) = nodes.iter().find(|node| !seen.insert(*node)) {
-        return Err(Failure::refused(format!("{node} is named twice; specify each node once")));
+        return Err(CliError::aborted(format!("{node} is named twice; specify each node once")));
     }
     // The cluster ID of a node changes when it joins, so each attempt starts from the address.
     let inspect_one = |node: &Endpoint| {
         let address = node.address().clone();
-        while_restarting(async move || {
+        retry_while_restarting(async move || {
             inspect_node(&Endpoint::seed(address.clone()), password).await
         })
     };
@@ -195,7 +205,7 @@ impl NewNode {
     }
 
     /// A warning for the operator if the node accepted writes that its cluster does not have.
-    pub fn lost_writes(&self) -> Option<String> {
+    pub fn lost_writes_warning(&self) -> Option<String> {
         (self.join_state == JoinState::Claimed && self.key_count > 0).then(|| {
             format!(
                 "{} holds {} that never reached the cluster; it preserves the writes under \
@@ -212,7 +222,7 @@ impl NewNode {
         }
         let precondition =
             if self.awaits_join() { " after CONFIG SET cluster-require-join no" } else { "" };
-        Err(Failure::refused(format!(
+        Err(CliError::aborted(format!(
             "{} holds {}; specify only empty nodes, or empty it with FLUSHALL{precondition}",
             self.address,
             pluralize(self.key_count, "key")
@@ -225,7 +235,7 @@ fn unique_ids(new_nodes: &[NewNode]) -> CliResult<BTreeMap<String, &Address>> {
     let mut ids = BTreeMap::new();
     for NewNode { candidate, address, .. } in new_nodes {
         if let Some(other) = ids.insert(candidate.id.to_string(), address) {
-            return Err(Failure::refused(format!(
+            return Err(CliError::aborted(format!(
                 "{other} and {address} are the same node, or one's data directory is a copy of \
                  the other's; give each node its own --dir"
             )));
@@ -234,6 +244,8 @@ fn unique_ids(new_nodes: &[NewNode]) -> CliResult<BTreeMap<String, &Address>> {
     Ok(ids)
 }
 
+/// Determines whether the nodes are empty, already form a cluster, or form part of one. Fails if a
+/// node belongs to another cluster or holds keys.
 fn classify(new_nodes: &[NewNode]) -> CliResult<InitialState> {
     let ids = unique_ids(new_nodes)?;
     let members: Vec<&NewNode> =
@@ -241,7 +253,7 @@ fn classify(new_nodes: &[NewNode]) -> CliResult<InitialState> {
     for new_node in &members {
         let peers: BTreeSet<&str> = new_node.view.members().map(|peer| peer.id.as_str()).collect();
         if !ids.keys().map(String::as_str).eq(peers.iter().copied()) {
-            return Err(Failure::refused(format!(
+            return Err(CliError::aborted(format!(
                 "{} already belongs to a cluster of {}; specify only empty nodes",
                 new_node.address,
                 pluralize(peers.len() as u64, "node")
@@ -261,8 +273,8 @@ fn classify(new_nodes: &[NewNode]) -> CliResult<InitialState> {
             missing,
         });
     }
-    if let Some(claimed) = new_nodes.iter().find(|node| node.lost_writes().is_some()) {
-        return Err(Failure::refused(format!(
+    if let Some(claimed) = new_nodes.iter().find(|node| node.lost_writes_warning().is_some()) {
+        return Err(CliError::aborted(format!(
             "{} holds keys and is at the address of a member of a running cluster; bring it back \
              with `cluster-cli replace-node`",
             claimed.address
@@ -278,7 +290,7 @@ pub async fn inspect_node(address: &Endpoint, password: Option<&str>) -> CliResu
     let id = node.call(&["CLUSTER", "MYID"]).await?.text().unwrap_or_default();
     let id: NodeId = id
         .parse()
-        .map_err(|_| Failure::refused(format!("{address} returned an invalid node ID: {id:?}")))?;
+        .map_err(|_| CliError::aborted(format!("{address} returned an invalid node ID: {id:?}")))?;
     let view = node.view().await?;
     let info = parse_info(&node.call(&["CLUSTER", "INFO"]).await?);
     let join_state = JoinState::from_info(&info);
@@ -302,7 +314,7 @@ fn announced_address(
 ) -> CliResult<TopologyAddress> {
     let text = |name: &str| settings.get(name).filter(|value| !value.is_empty()).cloned();
     let port = |name: &str| text(name)?.parse().ok().filter(|port| *port != 0);
-    let contacted_port = |is_tls: bool| (is_tls == tls::is_on()).then_some(contacted_at.port);
+    let contacted_port = |is_tls: bool| (is_tls == tls::is_enabled()).then_some(contacted_at.port);
     let plain_port = contacted_port(false).or_else(|| port("port"));
     let tls_port = contacted_port(true).or_else(|| port("tls-port"));
     let main_port = plain_port.unwrap_or(contacted_at.port);
@@ -310,7 +322,7 @@ fn announced_address(
         .or_else(|| port("cluster-port"))
         .or_else(|| main_port.checked_add(BUS_PORT_OFFSET))
         .ok_or_else(|| {
-            Failure::refused(format!(
+            CliError::aborted(format!(
                 "the default bus port of {contacted_at} (client port + {BUS_PORT_OFFSET}) is out \
                  of range; set cluster-port"
             ))
@@ -353,7 +365,7 @@ mod tests {
     use super::*;
     use crate::diagnostics::fixture::healthy_view;
 
-    fn standalone(number: u8) -> NewNode {
+    fn standalone_node(number: u8) -> NewNode {
         let address = Address::new("127.0.0.1", 7000 + u16::from(number));
         let id = NodeId::new([number; 20]);
         let mut view = healthy_view();
@@ -367,8 +379,8 @@ mod tests {
     }
 
     /// Nodes that see each other as one cluster.
-    fn clustered(numbers: &[u8]) -> Vec<NewNode> {
-        let mut new_nodes: Vec<NewNode> = numbers.iter().copied().map(standalone).collect();
+    fn clustered_nodes(numbers: &[u8]) -> Vec<NewNode> {
+        let mut new_nodes: Vec<NewNode> = numbers.iter().copied().map(standalone_node).collect();
         let view = View {
             shards: new_nodes.iter().flat_map(|new_node| new_node.view.shards.clone()).collect(),
         };
@@ -378,9 +390,9 @@ mod tests {
         new_nodes
     }
 
-    fn rejection(new_nodes: &[NewNode]) -> String {
+    fn rejection_message(new_nodes: &[NewNode]) -> String {
         match classify(new_nodes) {
-            Err(failure) => failure.to_string(),
+            Err(error) => error.to_string(),
             Ok(_) => panic!("the nodes were not rejected"),
         }
     }
@@ -388,30 +400,36 @@ mod tests {
     #[test]
     fn empty_nodes_and_formed_cluster_are_recognized() {
         assert!(
-            matches!(classify(&[standalone(1), standalone(2)]), Ok(InitialState::Empty(nodes)) if nodes.len() == 2)
+            matches!(classify(&[standalone_node(1), standalone_node(2)]), Ok(InitialState::Empty(nodes)) if nodes.len() == 2)
         );
-        assert!(matches!(classify(&clustered(&[1, 2, 3])), Ok(InitialState::Formed(_))));
-        assert!(matches!(classify(&[standalone(1)]), Ok(InitialState::Formed(_))));
+        assert!(matches!(classify(&clustered_nodes(&[1, 2, 3])), Ok(InitialState::Formed(_))));
+        assert!(matches!(classify(&[standalone_node(1)]), Ok(InitialState::Formed(_))));
     }
 
     #[test]
     fn cluster_with_different_shard_size_is_rejected() {
-        let formed = || classify(&clustered(&[1, 2, 3])).expect("the nodes form one cluster");
+        let formed = || classify(&clustered_nodes(&[1, 2, 3])).expect("the nodes form one cluster");
         assert!(matches!(formed().candidates(0), Ok(None)));
         assert!(formed().candidates(2).is_err());
     }
 
     #[test]
     fn duplicate_nonempty_and_foreign_nodes_are_rejected() {
-        assert!(rejection(&[standalone(1), standalone(1)]).contains("are the same node"));
-        let mut nonempty = standalone(2);
+        assert!(
+            rejection_message(&[standalone_node(1), standalone_node(1)])
+                .contains("are the same node")
+        );
+        let mut nonempty = standalone_node(2);
         nonempty.key_count = 1;
-        assert!(rejection(&[standalone(1), nonempty]).contains("127.0.0.1:7002 holds 1 key;"));
-        let mut subset = clustered(&[1, 2, 3]);
+        assert!(
+            rejection_message(&[standalone_node(1), nonempty])
+                .contains("127.0.0.1:7002 holds 1 key;")
+        );
+        let mut subset = clustered_nodes(&[1, 2, 3]);
         subset.pop();
-        assert!(rejection(&subset).contains("already belongs to a cluster of 3 nodes"));
-        let mut partial = clustered(&[1, 2]);
-        partial[1] = standalone(2);
+        assert!(rejection_message(&subset).contains("already belongs to a cluster of 3 nodes"));
+        let mut partial = clustered_nodes(&[1, 2]);
+        partial[1] = standalone_node(2);
         assert!(
             matches!(classify(&partial), Ok(InitialState::Partial { missing, .. }) if missing.len() == 1)
         );

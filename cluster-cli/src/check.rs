@@ -4,10 +4,12 @@
 use serde_json::json;
 
 use crate::{
-    args::Target,
+    args::InspectArgs,
     diagnostics::{self, ClusterStatus},
-    failure::{CliResult, Code, Failure},
-    findings::{Finding, Severity, accepts_changes, check_jobs, diagnose, sort, worst_severity},
+    error::{CliError, CliResult, ErrorCode},
+    findings::{
+        Finding, Severity, accepts_changes, check_migrations, diagnose, sort, worst_severity,
+    },
     jobs::job::list_or_empty,
     output::{print_line, print_text},
     status::summary_line,
@@ -15,12 +17,12 @@ use crate::{
 };
 
 /// The default terminal width.
-const WIDTH: usize = 80;
+const WRAP_WIDTH: usize = 80;
 
 /// Runs `check`.
-pub async fn check(args: &Target) -> CliResult {
+pub async fn check(args: &InspectArgs) -> CliResult {
     let status =
-        diagnostics::collect_confirmed(&args.node, args.access.password.as_deref()).await?;
+        diagnostics::collect_with_recheck(&args.node, args.access.password.as_deref()).await?;
     let findings = diagnose(&status);
     if args.output.json {
         print_json(&status, &findings);
@@ -36,14 +38,14 @@ pub async fn check(args: &Target) -> CliResult {
 }
 
 /// Runs `doctor`.
-pub async fn doctor(args: &Target) -> CliResult {
+pub async fn doctor(args: &InspectArgs) -> CliResult {
     let password = args.access.password.as_deref();
-    let status = diagnostics::collect_confirmed(&args.node, password).await?;
+    let status = diagnostics::collect_with_recheck(&args.node, password).await?;
     let mut findings = diagnose(&status);
     if accepts_changes(&status) {
-        findings.extend(check_jobs(
+        findings.extend(check_migrations(
             &list_or_empty(&args.node, password).await,
-            &status.contact_address(),
+            &status.suggested_seed(),
         ));
     }
     sort(&mut findings);
@@ -76,17 +78,19 @@ fn print_json(status: &ClusterStatus, findings: &[Finding]) {
     print_line(json!({ "state": state, "shards": shards, "nodes": nodes, "findings": findings }));
 }
 
+/// Maps the worst finding to the exit code. Advice alone counts as success.
 fn exit_status(findings: &[Finding]) -> CliResult {
     let count = findings.iter().filter(|finding| finding.severity > Severity::Advice).count();
     let finding_count = pluralize(count as u64, "finding");
     match worst_severity(findings) {
-        Some(Severity::Broken) => Err(Failure::new(
-            Code::Broken,
+        Some(Severity::Broken) => Err(CliError::new(
+            ErrorCode::CheckFailed,
             format!("{finding_count}; part of the cluster is unavailable"),
         )),
-        Some(Severity::Degraded) => {
-            Err(Failure::new(Code::Degraded, format!("{finding_count}; every slot is served")))
-        }
+        Some(Severity::Degraded) => Err(CliError::new(
+            ErrorCode::Degraded,
+            format!("{finding_count}; every slot is served"),
+        )),
         Some(Severity::Advice) | None => Ok(()),
     }
 }
@@ -97,24 +101,24 @@ pub fn require_healthy(status: &ClusterStatus) -> CliResult {
     let findings = diagnose(status);
     let problems = findings.iter().filter(|finding| finding.severity > Severity::Advice);
     let problems: Vec<&str> = problems.map(|finding| finding.text.as_str()).collect();
-    exit_status(&findings).map_err(|failure| Failure::new(failure.code, problems.join("; ")))
+    exit_status(&findings).map_err(|error| CliError::new(error.code, problems.join("; ")))
 }
 
 /// Formats each finding with its explanation and suggested command.
 fn explain(findings: &[Finding]) -> String {
-    let explain = |finding: &Finding| {
+    let explain_finding = |finding: &Finding| {
         let title = format!("{}: {}", finding.severity.name(), finding.text);
         let mut text = format!(
             "\n{}{}",
-            wrap_text(&title, WIDTH, ""),
-            wrap_text(&finding.explanation, WIDTH, "  ")
+            wrap_text(&title, WRAP_WIDTH, ""),
+            wrap_text(&finding.explanation, WRAP_WIDTH, "  ")
         );
         if let Some(command) = &finding.command {
             text.extend(["  $ ", command, "\n"]);
         }
         text
     };
-    findings.iter().map(explain).collect()
+    findings.iter().map(explain_finding).collect()
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::{
     connection::{Connection, is_transient, is_unknown_command, reply_error},
     diagnostics::{self, ClusterStatus},
     endpoint::Endpoint,
-    failure::{CliResult, Code},
+    error::{CliResult, ErrorCode},
     view::View,
 };
 
@@ -49,7 +49,7 @@ impl Client {
 
     /// Collects the status of all nodes, starting from the first known node that responds.
     pub async fn cluster_status(&mut self) -> CliResult<ClusterStatus> {
-        let mut last_failure = None;
+        let mut last_error = None;
         for index in 0..self.nodes.len() {
             match diagnostics::collect(&self.nodes[index], self.password()).await {
                 Ok(status) => {
@@ -60,48 +60,48 @@ impl Client {
                     self.learn_nodes(&status.view);
                     return Ok(status);
                 }
-                Err(failure) => last_failure = Some(failure),
+                Err(error) => last_error = Some(error),
             }
         }
-        Err(last_failure.expect("at least one node is known"))
+        Err(last_error.expect("at least one node is known"))
     }
 
     /// Returns the topology as the current node sees it.
     pub async fn view(&mut self) -> CliResult<View> {
         let reply = self.call(&["CLUSTER", "SHARDS"]).await?;
-        self.connection.as_ref().expect("the call has just used this connection").read_view(&reply)
+        self.connection.as_ref().expect("the call has just used this connection").parse_view(&reply)
     }
 
     /// Sends a command, following redirects and retrying on other nodes until the retry timeout.
     pub async fn call(&mut self, command: &[&str]) -> CliResult<Reply> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
-        let mut unreachable = 0;
+        let mut unreachable_count = 0;
         let mut backoff = crate::retry::backoff();
         loop {
-            let failure = match self.send(command).await {
+            let error = match self.send(command).await {
                 Ok(Reply::Error(text)) => {
-                    let failure = reply_error(&self.nodes[0], command, &text);
+                    let error = reply_error(&self.nodes[0], command, &text);
                     match parse_redirect(&text) {
                         Some(target) => self.follow_redirect(&target).await,
-                        None if failure.is_from_removed_node() => self.rotate_node(),
+                        None if error.is_from_removed_node() => self.rotate_node(),
                         None if is_transient(&text) => {}
-                        None => return Err(failure),
+                        None => return Err(error),
                     }
-                    failure
+                    error
                 }
                 Ok(reply) => return Ok(reply),
-                Err(failure) if failure.code == Code::Unreachable => {
+                Err(error) if error.code == ErrorCode::Unreachable => {
                     self.rotate_node();
-                    unreachable += 1;
-                    if unreachable < self.nodes.len() {
+                    unreachable_count += 1;
+                    if unreachable_count < self.nodes.len() {
                         continue;
                     }
-                    failure
+                    error
                 }
-                Err(failure) => return Err(failure),
+                Err(error) => return Err(error),
             };
             if Instant::now() >= deadline {
-                return Err(failure);
+                return Err(error);
             }
             sleep(backoff.next_delay()).await;
         }

@@ -3,7 +3,7 @@
 //! Nodes produce the text that is parsed here (`CLUSTER BACKUPINFO`):
 //!
 //! ```text
-//! version <version of the user record>
+//! version <version of the cluster's ACL users and roles>
 //! setting <directive> <value>
 //! role <name> <rules>
 //! user <name> <rules>
@@ -23,7 +23,7 @@ use crate::{
     connection::{Connection, ReplyExt as _},
     diagnostics::{ClusterStatus, info_number},
     endpoint::Endpoint,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     output::eprint_line,
     view::Role,
     writer::{Request, Writer},
@@ -41,6 +41,7 @@ type Rules = BTreeMap<Vec<u8>, Vec<u8>>;
 /// The cluster-wide state that is not part of any shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterConfig {
+    /// The version of the users and roles; higher is newer.
     version: u64,
     /// Directives that differ from their defaults.
     pub settings: BTreeMap<String, String>,
@@ -105,22 +106,23 @@ impl ClusterConfig {
 
     /// Decides which users and roles to restore, without changing anything.
     pub async fn acl_changes(&self, node: &mut Connection) -> CliResult<AclChanges> {
-        let hint = |failure: Failure| {
-            Failure::new(failure.code, format!("{failure}; --data-only skips users and settings"))
+        let add_hint = |error: CliError| {
+            CliError::new(error.code, format!("{error}; --data-only skips users and settings"))
         };
-        let current_user = node.call(&["ACL", "WHOAMI"]).await.map_err(hint)?;
-        let list = node.call(&["ACL", "LIST"]).await.map_err(hint)?;
+        let current_user = node.call(&["ACL", "WHOAMI"]).await.map_err(add_hint)?;
+        let list = node.call(&["ACL", "LIST"]).await.map_err(add_hint)?;
         let lines: Vec<&[u8]> = list.items().iter().filter_map(Reply::as_bytes).collect();
         let current = Self::parse(&lines.join(&b'\n')).unwrap_or_default();
         Ok(self.diff(&current, current_user.as_bytes().unwrap_or_default()))
     }
 
+    /// Returns the commands that restore these users and roles onto a cluster that has `current`.
     fn diff(&self, current: &Self, current_user: &[u8]) -> AclChanges {
         let has_rule = |rules: &[u8], rule: &[u8]| {
             rules.split(|byte| *byte == b' ').any(|token| token == rule)
         };
         let is_passwordless = |rules: &[u8]| has_rule(rules, b"on") && has_rule(rules, b"nopass");
-        let command = |verb: &[u8], name: &[u8], reset: &[u8], rules: &[u8]| {
+        let build_command = |verb: &[u8], name: &[u8], reset: &[u8], rules: &[u8]| {
             let rules =
                 [reset, rules].into_iter().flat_map(|token| token.split(|byte| *byte == b' '));
             [b"ACL", verb, name].into_iter().chain(rules).map(<[u8]>::to_vec).collect()
@@ -128,7 +130,7 @@ impl ClusterConfig {
         let (mut changes, mut own_user_command) = (AclChanges::default(), None);
         for (name, rules) in &self.roles {
             if current.roles.get(name) != Some(rules) {
-                changes.commands.push(command(b"SETROLE", name, RESET_ROLE, rules));
+                changes.commands.push(build_command(b"SETROLE", name, RESET_ROLE, rules));
             }
         }
         for (name, rules) in &self.users {
@@ -146,9 +148,9 @@ impl ClusterConfig {
             } else if is_protected && name == b"default" && is_passwordless(rules) {
                 changes.notes.push(skip_note("that would remove its password"));
             } else if name == current_user {
-                own_user_command = Some(command(b"SETUSER", name, b"reset", rules));
+                own_user_command = Some(build_command(b"SETUSER", name, b"reset", rules));
             } else {
-                changes.commands.push(command(b"SETUSER", name, b"reset", rules));
+                changes.commands.push(build_command(b"SETUSER", name, b"reset", rules));
             }
         }
         // Last, because it can end this tool's access.
@@ -158,7 +160,7 @@ impl ClusterConfig {
 
     /// Sets the settings on all running nodes, and returns how many were changed.
     pub async fn restore_settings(&self, target: &mut Writer) -> CliResult<usize> {
-        let mut changed = 0;
+        let mut changed_count = 0;
         for (name, value) in &self.settings {
             if !lookup(name).is_some_and(quoris_config::Directive::is_backed_up) {
                 eprint_line(format_args!(
@@ -168,26 +170,28 @@ impl ClusterConfig {
             }
             let deadline = Instant::now() + SETTING_TIMEOUT;
             let (mut is_changed, mut backoff) = (false, crate::retry::backoff());
-            changed += loop {
+            changed_count += loop {
                 match restore_setting(name, value, target, &mut is_changed).await {
                     Ok(()) => break usize::from(is_changed),
-                    Err(failure) if Instant::now() >= deadline => {
-                        return Err(Failure::unfinished(format!(
-                            "the keys are restored, but setting {name} is not: {failure}"
+                    Err(error) if Instant::now() >= deadline => {
+                        return Err(CliError::unfinished(format!(
+                            "the keys are restored, but setting {name} is not: {error}"
                         )));
                     }
                     Err(_) => sleep(backoff.next_delay()).await,
                 }
             };
         }
-        Ok(changed)
+        Ok(changed_count)
     }
 }
 
 /// The `ACL` commands of a restore.
 #[derive(Debug, Default)]
 pub struct AclChanges {
+    /// The arguments of each command.
     commands: Vec<Vec<Vec<u8>>>,
+    /// Messages that say which users are not restored, and why.
     notes: Vec<String>,
 }
 
@@ -197,9 +201,9 @@ impl AclChanges {
         self.notes.iter().for_each(eprint_line);
         for command in &self.commands {
             let args: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
-            target.deliver(vec![Request::keyless(0, &args)]).await.map_err(|failure| {
-                Failure::unfinished(format!(
-                    "the keys are restored, but not all users and roles, starting with {}: {failure}",
+            target.deliver(vec![Request::keyless(0, &args)]).await.map_err(|error| {
+                CliError::unfinished(format!(
+                    "the keys are restored, but not all users and roles, starting with {}: {error}",
                     args[2].escape_ascii()
                 ))
             })?;
@@ -208,7 +212,8 @@ impl AclChanges {
     }
 }
 
-/// Sets `is_changed` if any node is changed.
+/// Sets a directive on all running nodes, unless one of them has a non-default value for it. Sets
+/// `is_changed` if any node is changed.
 async fn restore_setting(
     name: &str,
     value: &str,
@@ -220,7 +225,7 @@ async fn restore_setting(
     members.retain(|member| status.report(&member.id).is_some());
     // Followers accept a replicated setting only after their leader has it.
     members.sort_by_key(|member| member.role != Role::Leader);
-    let default = Config::default().print(name);
+    let default = Config::default().format_value(name);
     let mut outdated = Vec::new();
     for member in members {
         let endpoint: Endpoint = member.endpoint();
@@ -277,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_neither_locks_the_operator_out_nor_opens_the_target() {
+    fn restore_neither_locks_out_operator_nor_removes_default_password() {
         for (backup, target, current_user, expected) in [
             ("user default on #a\nuser z on", "user default on nopass", "default", "z default"),
             ("user default on #a\nuser z on", "user default on #b", "default", "z"),

@@ -17,7 +17,7 @@ use crate::{
     confirm::confirm,
     connection::{Connection, ReplyExt, reply_error},
     diagnostics::fetch_report,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     output::{eprint_line, print_line, print_text},
     table::{format_table, pluralize},
     view::Role,
@@ -41,6 +41,7 @@ struct Node {
     connection: Connection,
 }
 
+/// Directive values by name.
 type Values = BTreeMap<String, String>;
 
 impl Node {
@@ -51,6 +52,8 @@ impl Node {
         Ok(pairs.filter_map(|pair| Some((pair[0].text()?, pair[1].text()?))).collect())
     }
 
+    /// Runs `CONFIG SET`. Retries on a follower, which rejects a replicated setting until it has
+    /// applied the leader's change.
     async fn set(&mut self, pairs: &[(&str, &str)]) -> CliResult {
         let pair_args = pairs.iter().flat_map(|(name, value)| [*name, *value]);
         let command: Vec<&str> = ["CONFIG", "SET"].into_iter().chain(pair_args).collect();
@@ -86,31 +89,33 @@ async fn connect_all(target: &ClusterTarget) -> CliResult<Vec<CliResult<Node>>> 
 
 async fn get(args: &ConfigGet) -> CliResult {
     let connections = connect_all(&args.target).await?.into_iter();
-    let mut nodes: Vec<Node> = connections
-        .filter_map(|node| node.inspect_err(|failure| eprint_line(failure)).ok())
-        .collect();
+    let mut nodes: Vec<Node> =
+        connections.filter_map(|node| node.inspect_err(|error| eprint_line(error)).ok()).collect();
     let patterns: Vec<&str> = args.names.iter().map(String::as_str).collect();
-    let mut found: BTreeMap<String, BTreeMap<String, Vec<Address>>> = BTreeMap::new();
+    // Directive name -> value -> the nodes that have that value.
+    let mut nodes_by_value: BTreeMap<String, BTreeMap<String, Vec<Address>>> = BTreeMap::new();
     for node in &mut nodes {
         for (name, value) in node.values(&patterns).await? {
-            let addresses = found.entry(name).or_default().entry(value).or_default();
+            let addresses = nodes_by_value.entry(name).or_default().entry(value).or_default();
             addresses.push(node.address.clone());
         }
     }
-    if found.is_empty() {
+    if nodes_by_value.is_empty() {
         return Err(unknown_directive(&args.names[0]));
     }
     if args.target.output.json {
-        let values = |(name, values): (String, BTreeMap<String, Vec<Address>>)| {
+        let to_json_entry = |(name, values): (String, BTreeMap<String, Vec<Address>>)| {
             let entries =
                 values.into_iter().map(|(value, on)| json!({ "value": value, "nodes": on }));
             (name, entries.collect::<Vec<_>>())
         };
-        print_line(json!(found.into_iter().map(values).collect::<BTreeMap<_, _>>()));
+        print_line(json!(
+            nodes_by_value.into_iter().map(to_json_entry).collect::<BTreeMap<_, _>>()
+        ));
         return Ok(());
     }
     let node_count = nodes.len();
-    let rows = found.into_iter().flat_map(|(name, values)| {
+    let rows = nodes_by_value.into_iter().flat_map(|(name, values)| {
         values
             .into_iter()
             .map(move |(value, on)| vec![name.clone(), value, format_nodes(&on, node_count)])
@@ -141,26 +146,25 @@ async fn set(args: &ConfigSet) -> CliResult {
     let is_replicated =
         !args.rewrite && names.iter().all(|name| name.eq_ignore_ascii_case("requirepass"));
     if is_replicated && connections.iter().any(Result::is_ok) {
-        connections
-            .retain(|node| node.as_ref().inspect_err(|failure| eprint_line(failure)).is_ok());
+        connections.retain(|node| node.as_ref().inspect_err(|error| eprint_line(error)).is_ok());
     }
     let mut nodes = connections.into_iter().collect::<CliResult<Vec<Node>>>()?;
     let mut old_values = Vec::new();
     for node in &mut nodes {
         old_values.push(node.values(&names).await?);
     }
-    let count = pluralize(nodes.len() as u64, "node");
+    let node_count = pluralize(nodes.len() as u64, "node");
     let settings: Vec<String> =
         redacted.iter().map(|(name, value)| format!("{name} {value}")).collect();
     let settings = settings.join(", ");
     if args.confirmation.dry_run {
-        print_line(format_args!("would set {settings} on {count}"));
+        print_line(format_args!("would set {settings} on {node_count}"));
         return Ok(());
     }
-    confirm(&format!("Set {settings} on {count}?"), args.confirmation.yes)?;
+    confirm(&format!("Set {settings} on {node_count}?"), args.confirmation.yes)?;
     for index in 0..nodes.len() {
-        if let Err(failure) = nodes[index].set(&pairs).await {
-            return Err(roll_back(&mut nodes[..index], &old_values, failure).await);
+        if let Err(error) = nodes[index].set(&pairs).await {
+            return Err(roll_back(&mut nodes[..index], &old_values, error).await);
         }
     }
     if args.rewrite {
@@ -171,7 +175,7 @@ async fn set(args: &ConfigSet) -> CliResult {
         let nodes: Vec<_> = nodes.iter().map(|node| &node.address).collect();
         print_line(json!({ "set": set, "nodes": nodes, "rewritten": args.rewrite }));
     } else {
-        print_line(format_args!("{settings} is set on {count}"));
+        print_line(format_args!("{settings} is set on {node_count}"));
     }
     Ok(())
 }
@@ -179,7 +183,7 @@ async fn set(args: &ConfigSet) -> CliResult {
 /// Splits the arguments into name-value pairs. Rejects unknown and per-node directives.
 fn parse_pairs(args: &[String]) -> CliResult<Vec<(&str, &str)>> {
     let (pairs, []) = args.as_chunks::<2>() else {
-        return Err(Failure::refused(
+        return Err(CliError::aborted(
             "each directive needs exactly one value; quote values that contain spaces",
         ));
     };
@@ -187,7 +191,7 @@ fn parse_pairs(args: &[String]) -> CliResult<Vec<(&str, &str)>> {
         |(name, _): &&(&str, &str)| lookup(name).is_some_and(|directive| directive.is_node_local);
     let pairs: Vec<_> = pairs.iter().map(|[name, value]| (name.as_str(), value.as_str())).collect();
     if let Some((name, _)) = pairs.iter().find(is_node_local) {
-        return Err(Failure::refused(format!(
+        return Err(CliError::aborted(format!(
             "{name} is a per-node directive; change it on each node with CONFIG SET or in its \
              configuration file"
         )));
@@ -198,24 +202,24 @@ fn parse_pairs(args: &[String]) -> CliResult<Vec<(&str, &str)>> {
     }
 }
 
-fn unknown_directive(name: &str) -> Failure {
+fn unknown_directive(name: &str) -> CliError {
     let hint = nearest(name).map(|suggestion| format!(", did you mean '{suggestion}'?"));
-    Failure::refused(format!("unknown directive '{name}'{}", hint.unwrap_or_default()))
+    CliError::aborted(format!("unknown directive '{name}'{}", hint.unwrap_or_default()))
 }
 
 /// Restores the previous values on the nodes already changed, and returns the error to report.
-async fn roll_back(changed: &mut [Node], old_values: &[Values], cause: Failure) -> Failure {
+async fn roll_back(changed: &mut [Node], old_values: &[Values], cause: CliError) -> CliError {
     for (node, old_values) in changed.iter_mut().zip(old_values) {
         let pairs: Vec<_> =
             old_values.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        if let Err(failure) = node.set(&pairs).await {
-            return Failure::unfinished(format!(
-                "{cause}; rollback failed, so {} keeps the new values: {failure}",
+        if let Err(error) = node.set(&pairs).await {
+            return CliError::unfinished(format!(
+                "{cause}; rollback failed, so {} keeps the new values: {error}",
                 node.address
             ));
         }
     }
-    Failure::refused(format!("{cause}; the change was rolled back on all nodes"))
+    CliError::aborted(format!("{cause}; the change was rolled back on all nodes"))
 }
 
 /// Runs `CONFIG REWRITE` on each node. Nodes of one process share a file, so this is sequential.
@@ -223,7 +227,7 @@ async fn rewrite(nodes: &mut [Node]) -> CliResult {
     for node in nodes {
         let command = ["CONFIG", "REWRITE"];
         if let Some(text) = node.connection.call_raw(&command).await?.as_error() {
-            return Err(Failure::unfinished(format!(
+            return Err(CliError::unfinished(format!(
                 "set on all nodes, but {} could not rewrite its configuration file: {text}",
                 node.address
             )));

@@ -3,7 +3,7 @@
 use std::io::{BufRead, IsTerminal};
 
 use crate::{
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     output::eprint_line,
 };
 
@@ -14,14 +14,14 @@ pub fn confirm(question: &str, yes: bool) -> CliResult {
         return Ok(());
     }
     if !std::io::stdin().is_terminal() {
-        return Err(Failure::refused("standard input is not a terminal; add --yes to confirm"));
+        return Err(CliError::aborted("standard input is not a terminal; add --yes to confirm"));
     }
     eprint_line(format_args!("{question} Type yes to confirm."));
     let mut answer = String::new();
-    let read = std::io::stdin().lock().read_line(&mut answer);
-    if read.is_ok() && answer.trim() == "yes" {
+    let result = std::io::stdin().lock().read_line(&mut answer);
+    if result.is_ok() && answer.trim() == "yes" {
         Ok(())
     } else {
-        Err(Failure::refused("nothing was changed"))
+        Err(CliError::aborted("nothing was changed"))
     }
 }

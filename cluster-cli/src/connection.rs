@@ -16,10 +16,10 @@ pub use quoris_diagnostics::reply::ReplyExt;
 
 use crate::{
     address::Address,
+    credentials::Credentials,
     diagnostics::{info_number, parse_info},
     endpoint::{Endpoint, Identity},
-    failure::{CliResult, Failure},
-    login::Credentials,
+    error::{CliError, CliResult},
     tls::{self, Stream},
     view::View,
 };
@@ -56,26 +56,29 @@ impl Connection {
     /// Connects, authenticates and verifies the server's identity. A server other than the expected
     /// one counts as unreachable.
     pub async fn open_as(endpoint: &Endpoint, credentials: &Credentials) -> CliResult<Self> {
-        let mut connection = Self::dial(endpoint, credentials).await?;
+        let mut connection = Self::connect_unverified(endpoint, credentials).await?;
         let info = parse_info(&connection.call(&["INFO", "cluster"]).await?);
-        let node = if info_number(&info, "cluster_enabled") == Some(1) {
+        let node_id = if info_number(&info, "cluster_enabled") == Some(1) {
             connection.call(&["CLUSTER", "MYID"]).await?.text().unwrap_or_default()
         } else {
             String::new()
         };
-        connection.identity = Identity::new(&info, node);
+        connection.identity = Identity::new(&info, node_id);
         let verified = endpoint.verify(&connection.identity);
-        verified.map_err(|mismatch| Failure::unreachable(mismatch.to_string()))?;
+        verified.map_err(|mismatch| CliError::unreachable(mismatch.to_string()))?;
         Ok(connection)
     }
 
     /// Sends `PING` to whichever server is at the address, and returns the reply.
     pub async fn ping(address: &Address, password: Option<&str>) -> CliResult<Reply> {
-        Self::dial(address, &Credentials::for_cluster(password)).await?.call(&["PING"]).await
+        Self::connect_unverified(address, &Credentials::for_cluster(password))
+            .await?
+            .call(&["PING"])
+            .await
     }
 
     /// Connects and authenticates. Private, because the identity is not verified yet.
-    async fn dial(address: &Address, credentials: &Credentials) -> CliResult<Self> {
+    async fn connect_unverified(address: &Address, credentials: &Credentials) -> CliResult<Self> {
         let dial = async {
             let stream = TcpStream::connect((address.host.as_str(), address.port)).await?;
             tls::connect(stream, &address.host, credentials.side).await
@@ -83,7 +86,7 @@ impl Connection {
         let stream = match timeout(DEFAULT_TIMEOUT, dial).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {
-                return Err(Failure::unreachable(format!(
+                return Err(CliError::unreachable(format!(
                     "cannot connect to {address}: {error}; is the node running?"
                 )));
             }
@@ -92,7 +95,7 @@ impl Connection {
         let mut connection = Self {
             address: address.clone(),
             identity: Identity::default(),
-            is_tls: tls::is_on_for(credentials.side),
+            is_tls: tls::is_enabled_for(credentials.side),
             resp: RespConnection::new(stream, REPLY_BYTES_MAX),
             reply_timeout: DEFAULT_TIMEOUT,
         };
@@ -115,11 +118,11 @@ impl Connection {
     /// The cluster as this server sees it (`CLUSTER SHARDS`).
     pub async fn view(&mut self) -> CliResult<View> {
         let reply = self.call(&["CLUSTER", "SHARDS"]).await?;
-        self.read_view(&reply)
+        self.parse_view(&reply)
     }
 
     /// Parses this server's reply to `CLUSTER SHARDS`.
-    pub fn read_view(&self, reply: &Reply) -> CliResult<View> {
+    pub fn parse_view(&self, reply: &Reply) -> CliResult<View> {
         Ok(View::parse(reply, &self.identity.cluster, &self.address, self.is_tls)?)
     }
 
@@ -193,31 +196,31 @@ pub fn is_unknown_command(error: &str) -> bool {
     error.starts_with("err unknown command") || error.starts_with("err unknown subcommand")
 }
 
-/// Converts an error reply into a [`Failure`] with an exit code and a hint for the user.
-pub fn reply_error(address: &Address, command: &[&str], text: &str) -> Failure {
+/// Converts an error reply into a [`CliError`] with an exit code and a hint for the user.
+pub fn reply_error(address: &Address, command: &[&str], text: &str) -> CliError {
     let command = command_name(command);
     if text.starts_with("NOPERM") {
-        Failure::refused(format!(
+        CliError::aborted(format!(
             "{address} denied this user permission to run {command} ({text}); choose another \
              user with --user or QUORIS_USER"
         ))
     } else if text.starts_with("NOAUTH") || text.starts_with("WRONGPASS") {
         let hint = "pass the correct password with --password-file or QUORIS_PASSWORD";
-        Failure::unreachable(format!("authentication failed on {address} ({text}); {hint}"))
+        CliError::unreachable(format!("authentication failed on {address} ({text}); {hint}"))
     } else if text.starts_with("DENIED") {
-        Failure::unreachable(format!(
+        CliError::unreachable(format!(
             "{address} is in protected mode and accepts only local connections; set \
              requirepass on it, or protected-mode no in a trusted network"
         ))
     } else if is_transient(text) {
-        Failure::unfinished(format!("{address} cannot serve {command} yet: {text}"))
+        CliError::unfinished(format!("{address} cannot serve {command} yet: {text}"))
     } else if is_unknown_command(text) {
-        Failure::refused(format!(
+        CliError::aborted(format!(
             "{address} does not support {command}: its release is older than cluster-cli; \
              upgrade it"
         ))
     } else {
-        Failure::refused(format!("{address} refused {command}: {text}"))
+        CliError::aborted(format!("{address} refused {command}: {text}"))
     }
 }
 
@@ -229,13 +232,13 @@ fn command_name(command: &[&str]) -> String {
     }
 }
 
-fn connection_lost(address: &Address, error: &io::Error) -> Failure {
-    Failure::unreachable(format!("lost the connection to {address}: {error}; see the node's log"))
+fn connection_lost(address: &Address, error: &io::Error) -> CliError {
+    CliError::unreachable(format!("lost the connection to {address}: {error}; see the node's log"))
 }
 
-fn timed_out(address: &Address, reply_timeout: Duration) -> Failure {
+fn timed_out(address: &Address, reply_timeout: Duration) -> CliError {
     let seconds = reply_timeout.as_secs();
-    Failure::unreachable(format!(
+    CliError::unreachable(format!(
         "{address} did not respond within {seconds} s; check the address and the node's log"
     ))
 }
@@ -251,7 +254,7 @@ mod tests {
 
     /// Sends `PING` to a fake node that replies with `bytes`.
     async fn ping_with_reply(bytes: &'static [u8]) -> CliResult<Reply> {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind a port");
         let port = listener.local_addr().expect("the listener is bound").port();
         let node = async {
             let (mut stream, _) = listener.accept().await.expect("failed to accept the client");
@@ -266,24 +269,30 @@ mod tests {
 
     #[tokio::test]
     async fn all_reply_types_are_parsed() {
-        let pong = ping_with_reply(b"+PONG\r\n").await.expect("simple");
+        let pong = ping_with_reply(b"+PONG\r\n").await.expect("a simple string parses");
         assert_eq!(pong.text().as_deref(), Some("PONG"));
-        let bulk = ping_with_reply(b"$3\r\na\r\n\r\n").await.expect("bulk");
+        let bulk = ping_with_reply(b"$3\r\na\r\n\r\n").await.expect("a bulk string parses");
         assert_eq!(bulk.text().as_deref(), Some("a\r\n"));
-        assert_eq!(ping_with_reply(b":-7\r\n").await.expect("integer"), Reply::Integer(-7));
-        assert_eq!(ping_with_reply(b"$-1\r\n").await.expect("null"), Reply::Null);
-        assert_eq!(ping_with_reply(b"*-1\r\n").await.expect("null array"), Reply::Null);
-        let map = ping_with_reply(b"*2\r\n+slots\r\n*1\r\n:5\r\n").await.expect("array");
+        assert_eq!(
+            ping_with_reply(b":-7\r\n").await.expect("an integer parses"),
+            Reply::Integer(-7)
+        );
+        assert_eq!(ping_with_reply(b"$-1\r\n").await.expect("a null parses"), Reply::Null);
+        assert_eq!(ping_with_reply(b"*-1\r\n").await.expect("a null array parses"), Reply::Null);
+        let map = ping_with_reply(b"*2\r\n+slots\r\n*1\r\n:5\r\n").await.expect("an array parses");
         assert_eq!(map.field("slots"), Some(&Reply::Array(vec![Reply::Integer(5)])));
     }
 
     #[tokio::test]
     async fn error_includes_node_text() {
-        let failure = ping_with_reply(b"-ERR no such thing\r\n").await.expect_err("an error");
-        assert!(failure.to_string().ends_with("refused PING: ERR no such thing"), "{failure}");
-        let failure =
-            ping_with_reply(b"-NOAUTH Authentication required.\r\n").await.expect_err("an error");
-        assert!(failure.to_string().contains("--password"), "{failure}");
+        let error = ping_with_reply(b"-ERR no such thing\r\n")
+            .await
+            .expect_err("an error reply fails the call");
+        assert!(error.to_string().ends_with("refused PING: ERR no such thing"), "{error}");
+        let error = ping_with_reply(b"-NOAUTH Authentication required.\r\n")
+            .await
+            .expect_err("NOAUTH fails the call");
+        assert!(error.to_string().contains("--password"), "{error}");
     }
 
     #[tokio::test]
@@ -291,8 +300,8 @@ mod tests {
         for bytes in
             [&b"HTTP/1.1 400\r\n"[..], b"$5\r\nab\r\nxyz", b"$99999999999\r\n", b":x\r\n", b"+cut"]
         {
-            let failure = ping_with_reply(bytes).await.expect_err("no reply");
-            assert_eq!(failure.code, crate::failure::Code::Unreachable, "{failure}");
+            let error = ping_with_reply(bytes).await.expect_err("a malformed reply fails the call");
+            assert_eq!(error.code, crate::error::ErrorCode::Unreachable, "{error}");
         }
     }
 }

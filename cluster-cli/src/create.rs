@@ -1,9 +1,10 @@
 //! `cluster-cli create`: forms a cluster from empty nodes.
 //!
-//! Nothing changes until every node has been verified to be empty and standalone. The same plan is
-//! then sent to each node. A node stores the plan durably before it replies and accepts the same
-//! plan again, so failed deliveries are retried until the timeout. If the command is interrupted, a
-//! rerun fetches the plan from a node that has it.
+//! Nothing changes until every node has been verified to be empty and standalone. The same *plan*,
+//! the bootstrap configuration of nodes, shards and slots, is then sent to each node. A node stores
+//! the plan durably before it replies and accepts the same plan again, so failed deliveries are
+//! retried until the timeout. If the command is interrupted, a rerun fetches the plan from a node
+//! that has it.
 //!
 //! Naming one node of a multi-node process includes all nodes of that process.
 //!
@@ -19,23 +20,23 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     args::Create,
-    candidate::{InitialState, NewNode, inspect, inspect_all},
+    candidate::{InitialState, NewNode, inspect_all, inspect_initial},
     check::require_healthy,
     client::Client,
     confirm::confirm,
     connection::{Connection, ReplyExt},
     diagnostics,
     endpoint::Endpoint,
-    failure::{CliResult, Code, Failure},
-    hosts,
-    membership::join::{JoinTarget, deliver_plan},
+    error::{CliError, CliResult, ErrorCode},
+    membership::join::{JoinTarget, deliver_invitation},
     output::{eprint_line, print_line, print_text},
     plan::{self, random_bytes},
     progress::Progress,
+    siblings,
     table::pluralize,
 };
 
-/// Allows for the node to finish its in-flight writes first.
+/// The reply timeout of `CLUSTER FORM`, which first waits for the node's in-flight writes.
 const FORM_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// When the cluster was formed.
@@ -51,8 +52,8 @@ pub async fn run(args: &Create) -> CliResult {
     let password = args.access.password.as_deref();
     let mut progress = Progress::new(args.output.json);
     progress.step(format!("checking {}", pluralize(args.nodes.len() as u64, "node")));
-    let nodes = hosts::expand(&args.nodes, password).await?;
-    let (state, nodes) = inspect(&nodes, password).await?;
+    let nodes = siblings::expand(&args.nodes, password).await?;
+    let (state, nodes) = inspect_initial(&nodes, password).await?;
     progress.finish();
     let Some(candidates) = state.candidates(args.replicas)? else {
         if let InitialState::Partial { member, .. } = &state {
@@ -64,7 +65,7 @@ pub async fn run(args: &Create) -> CliResult {
                 return Ok(());
             }
             confirm("Finish forming it?", args.confirmation.yes)?;
-            resume(&state, password).await?;
+            resume_interrupted(&state, password).await?;
             let mut progress = Progress::new(args.output.json);
             let deadline = Instant::now() + args.timeout;
             wait_until_healthy(&nodes, password, deadline, &mut progress).await?;
@@ -73,7 +74,7 @@ pub async fn run(args: &Create) -> CliResult {
             return Ok(());
         }
         if !args.confirmation.dry_run {
-            reconnect(&nodes, password).await?;
+            announce_addresses(&nodes, password).await?;
             let mut progress = Progress::new(args.output.json);
             wait_until_healthy(&nodes, password, Instant::now() + args.timeout, &mut progress)
                 .await?;
@@ -106,17 +107,17 @@ pub async fn run(args: &Create) -> CliResult {
 }
 
 /// Forms a cluster of exactly these nodes without prompting. Used by `demo` and `operate`.
-pub async fn form(
+pub async fn form_cluster(
     nodes: &[Endpoint],
     replicas: usize,
     password: Option<&str>,
     timeout: Duration,
     progress: &mut Progress,
 ) -> CliResult<Formed> {
-    let (state, nodes) = inspect(nodes, password).await?;
+    let (state, nodes) = inspect_initial(nodes, password).await?;
     let Some(candidates) = state.candidates(replicas)? else {
-        resume(&state, password).await?;
-        reconnect(&nodes, password).await?;
+        resume_interrupted(&state, password).await?;
+        announce_addresses(&nodes, password).await?;
         wait_until_healthy(&nodes, password, Instant::now() + timeout, progress).await?;
         return Ok(Formed::Already);
     };
@@ -126,20 +127,21 @@ pub async fn form(
 }
 
 /// Passes the plan from a node that has it to those that do not.
-async fn resume(state: &InitialState, password: Option<&str>) -> CliResult {
+async fn resume_interrupted(state: &InitialState, password: Option<&str>) -> CliResult {
     let InitialState::Partial { view, member, missing } = state else { return Ok(()) };
     let mut client = Client::open(member, password).await?;
     for node in missing {
         let shard_index =
             view.shard_index_of(&node.id()).expect("the plan has exactly the named nodes");
-        deliver_plan(&mut client, node, JoinTarget::Shard(&view.shards[shard_index].id)).await?;
+        deliver_invitation(&mut client, node, JoinTarget::Shard(&view.shards[shard_index].id))
+            .await?;
     }
     Ok(())
 }
 
 /// Gives the first node the current bus addresses of the others, in case they have all changed
 /// since the cluster was formed. The nodes learn the remaining addresses from each other.
-async fn reconnect(nodes: &[Endpoint], password: Option<&str>) -> CliResult {
+async fn announce_addresses(nodes: &[Endpoint], password: Option<&str>) -> CliResult {
     let new_nodes = inspect_all(nodes, password).await?;
     let mut first = Connection::open(&nodes[0], password).await?;
     for NewNode { candidate, .. } in &new_nodes[1..] {
@@ -168,6 +170,7 @@ fn print_result(args: &Create, formed: Formed, plan: Option<&Plan>) {
     }
 }
 
+/// Sends the plan to all nodes, retrying transient errors, and waits until the cluster is healthy.
 async fn execute_plan(
     plan: &Plan,
     nodes: &[Endpoint],
@@ -182,16 +185,16 @@ async fn execute_plan(
     loop {
         let attempts = pending.iter().map(|node| send_plan(node, password, plan));
         let results = join_all(attempts).await;
-        let failed: Vec<(&Endpoint, Failure)> = pending
+        let failed: Vec<(&Endpoint, CliError)> = pending
             .iter()
             .zip(results)
             .filter_map(|(node, result)| Some((*node, result.err()?)))
             .collect();
-        let Some((node, failure)) = failed.first() else { break };
-        let is_permanent = failed.iter().any(|(_, failure)| failure.code == Code::Refused);
+        let Some((node, error)) = failed.first() else { break };
+        let is_permanent = failed.iter().any(|(_, error)| error.code == ErrorCode::Aborted);
         if is_permanent || Instant::now() >= deadline {
-            return Err(Failure::unfinished(format!(
-                "{} of {} nodes did not accept the plan, starting with {node} ({failure}); \
+            return Err(CliError::unfinished(format!(
+                "{} of {} nodes did not accept the plan, starting with {node} ({error}); \
                  run the command again",
                 failed.len(),
                 nodes.len()
@@ -209,11 +212,11 @@ async fn send_plan(node: &Endpoint, password: Option<&str>, plan: &Plan) -> CliR
     let key = fetch_plan_key(&mut connection).await?;
     let sealed = plan.seal_for(&key, random_bytes()?);
     let sealed = sealed
-        .ok_or_else(|| Failure::refused(format!("{node} returned an invalid plan key: {key}")))?;
+        .ok_or_else(|| CliError::aborted(format!("{node} returned an invalid plan key: {key}")))?;
     send_sealed_plan(&mut connection, &sealed).await
 }
 
-/// Fetches the public key with which a node's plan must be sealed.
+/// Fetches the public key with which a plan for this node must be sealed (encrypted).
 pub async fn fetch_plan_key(node: &mut Connection) -> CliResult<String> {
     Ok(node.call(&["CLUSTER", "PLANKEY"]).await?.text().unwrap_or_default())
 }
@@ -241,15 +244,15 @@ async fn wait_until_healthy(
                 Err(unhealthy) => unhealthy.to_string(),
             },
             // Nodes restart in place after accepting the plan, and are briefly unreachable.
-            Err(failure) if failure.code == Code::Unreachable && Instant::now() < deadline => {
+            Err(error) if error.code == ErrorCode::Unreachable && Instant::now() < deadline => {
                 sleep(backoff.next_delay()).await;
                 continue;
             }
-            Err(failure) => failure.to_string(),
+            Err(error) => error.to_string(),
         };
         if Instant::now() >= deadline {
             let first = &nodes[0];
-            return Err(Failure::unfinished(format!(
+            return Err(CliError::unfinished(format!(
                 "the nodes accepted the plan, but the cluster is not healthy: {reason}; see \
                  `cluster-cli doctor {first}`"
             )));

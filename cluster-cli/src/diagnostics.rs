@@ -13,13 +13,14 @@ use crate::{
     address::Address,
     connection::Connection,
     endpoint::Endpoint,
-    failure::CliResult,
+    error::CliResult,
     findings::{diagnose, worst_severity},
     tls,
     view::Member,
 };
 
-const CONFIRM_DELAY: Duration = Duration::from_millis(300);
+/// The pause before an unhealthy status is collected again.
+const RECHECK_DELAY: Duration = Duration::from_millis(300);
 
 /// Collects the status of the cluster that `seed` belongs to. Fails only if the seed cannot be
 /// queried.
@@ -31,7 +32,7 @@ pub async fn collect(seed: &Endpoint, password: Option<&str>) -> CliResult<Clust
     let requests =
         others.iter().map(async |member| fetch_report(&member.endpoint(), password).await);
     for (member, result) in others.iter().zip(join_all(requests).await) {
-        reports.insert(member.id.clone(), result.map_err(|failure| failure.to_string()));
+        reports.insert(member.id.clone(), result.map_err(|error| error.to_string()));
     }
     let id = seed_report.id.clone();
     reports.insert(id.clone(), Ok(seed_report));
@@ -40,7 +41,7 @@ pub async fn collect(seed: &Endpoint, password: Option<&str>) -> CliResult<Clust
 
 /// Like [`collect`], but tries a second time if all nodes respond and the cluster is not healthy: a
 /// leader transfer or a topology change in progress looks like a fault for a few milliseconds.
-pub async fn collect_confirmed(
+pub async fn collect_with_recheck(
     seed: &Endpoint,
     password: Option<&str>,
 ) -> CliResult<ClusterStatus> {
@@ -49,7 +50,7 @@ pub async fn collect_confirmed(
     {
         return Ok(status);
     }
-    sleep(CONFIRM_DELAY).await;
+    sleep(RECHECK_DELAY).await;
     collect(seed, password).await
 }
 
@@ -67,5 +68,5 @@ pub async fn query_report(node: &mut Connection, address: &Address) -> CliResult
         replies.push(node.call(command).await?);
     }
     replies.push(node.call_raw(health).await?);
-    Ok(NodeReport::parse(&replies, address, tls::is_on(), requested_at)?)
+    Ok(NodeReport::parse(&replies, address, tls::is_enabled(), requested_at)?)
 }

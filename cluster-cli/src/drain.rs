@@ -11,7 +11,7 @@ use crate::{
     connection::Connection,
     diagnostics::fetch_report,
     endpoint::Endpoint,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     output::print_line,
     progress::Progress,
 };
@@ -60,24 +60,26 @@ async fn drain(node: &Endpoint, args: &Drain) -> CliResult {
     Ok(())
 }
 
+/// Waits until the node leads neither its shard nor, if another voter can take over, the topology
+/// group.
 async fn wait_until_follower(node: &Endpoint, args: &Drain) -> CliResult {
     let deadline = Instant::now() + args.timeout;
     let mut progress = Progress::new(args.output.json);
     loop {
         let report = fetch_report(node, args.access.password.as_deref()).await?;
         let health = report.health.map_err(|error| {
-            Failure::unfinished(format!("cannot verify that {node} has stopped leading: {error}"))
+            CliError::unfinished(format!("cannot verify that {node} has stopped leading: {error}"))
         })?;
         let is_leader_of = |group: &GroupHealth| group.leader.as_ref() == Some(&report.id);
         let topology = &health.topology;
         let can_transfer_topology = topology.has_quorum && topology.voters.len() > 1;
-        let is_pending =
+        let is_transfer_pending =
             is_leader_of(&health.shard) || (is_leader_of(topology) && can_transfer_topology);
-        if !is_pending {
+        if !is_transfer_pending {
             return Ok(());
         }
         if Instant::now() >= deadline {
-            return Err(Failure::unfinished(format!(
+            return Err(CliError::unfinished(format!(
                 "{node} is still a leader; no follower can take over now, see `cluster-cli \
                  doctor`"
             )));

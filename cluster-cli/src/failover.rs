@@ -13,7 +13,7 @@ use crate::{
     connection::Connection,
     diagnostics::{NodeReport, fetch_report},
     endpoint::Endpoint,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     output::print_line,
     progress::Progress,
     view::{Shard, format_slots},
@@ -28,7 +28,7 @@ pub async fn run(args: &Failover) -> CliResult {
     let shard = shard_of(&report, &args.node)?;
     let old_leader = shard.leader().map(|leader| leader.address.clone());
     if shard.leader().is_some_and(|leader| leader.id == report.id) {
-        return Err(Failure::refused(format!(
+        return Err(CliError::aborted(format!(
             "{} is already the leader of its shard; specify one of its followers",
             args.node
         )));
@@ -68,6 +68,7 @@ pub async fn run(args: &Failover) -> CliResult {
     Ok(())
 }
 
+/// Waits until the node's health probe commits an entry, which only a leader can do.
 async fn wait_until_leader(target: &Endpoint, args: &Failover) -> CliResult {
     let deadline = Instant::now() + args.timeout;
     loop {
@@ -76,7 +77,7 @@ async fn wait_until_leader(target: &Endpoint, args: &Failover) -> CliResult {
             return Ok(());
         }
         if Instant::now() >= deadline {
-            return Err(Failure::unfinished(format!(
+            return Err(CliError::unfinished(format!(
                 "{} is not the leader of its shard after {} s; see `cluster-cli status {}`",
                 args.node,
                 args.timeout.as_secs(),
@@ -90,5 +91,5 @@ async fn wait_until_leader(target: &Endpoint, args: &Failover) -> CliResult {
 fn shard_of<'a>(report: &'a NodeReport, node: &Address) -> CliResult<&'a Shard> {
     let contains_node = |shard: &&Shard| shard.members.iter().any(|member| member.id == report.id);
     let found = report.view.shards.iter().find(contains_node);
-    found.ok_or_else(|| Failure::refused(format!("{node} is not a member of any shard yet")))
+    found.ok_or_else(|| CliError::aborted(format!("{node} is not a member of any shard yet")))
 }

@@ -16,27 +16,26 @@ mod config;
 mod confirm;
 mod connection;
 mod create;
+mod credentials;
 mod demo;
 mod diagnostics;
 mod drain;
+mod error;
 mod failover;
-mod failure;
-mod hosts;
 mod import;
 mod jobs;
 mod log;
-mod login;
 mod man_pages;
 mod manifest;
 mod membership;
 mod naming;
+mod node_binary;
 mod operate;
 mod output;
 mod ownership;
 mod ping;
 mod pitr;
 mod plan;
-mod program;
 mod progress;
 mod repair;
 mod reshard;
@@ -44,9 +43,10 @@ mod restore;
 mod restore_plan;
 mod retry;
 mod selection;
+mod siblings;
+mod signals;
 mod slot_map;
 mod status;
-mod stop;
 mod tls;
 mod top;
 mod writer;
@@ -59,17 +59,18 @@ use rustix::fs::Mode;
 
 use crate::{
     args::{Cli, Command},
-    failure::CliResult,
+    error::CliResult,
     output::eprint_line,
 };
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
     if !matches!(cli.command, Command::Man { .. }) {
-        // Backups, repaired data directories and temporary dumps all hold data.
+        // Keep created files private: backups, repaired data directories and temporary dumps all
+        // contain user data.
         rustix::process::umask(Mode::RWXG | Mode::RWXO);
     }
-    login::set_user(cli.user.as_deref());
+    credentials::set_user(cli.user.as_deref());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -77,9 +78,9 @@ fn main() -> ExitCode {
     let result = tls::init(&cli.tls).and_then(|()| runtime.block_on(run(&cli.command)));
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            eprint_line(format_args!("cluster-cli: {failure}"));
-            ExitCode::from(failure.code as u8)
+        Err(error) => {
+            eprint_line(format_args!("cluster-cli: {error}"));
+            ExitCode::from(error.code as u8)
         }
     }
 }
@@ -113,9 +114,9 @@ async fn run(command: &Command) -> CliResult {
         Command::Ping(args) => ping::run(&args.node, args.access.password.as_deref()).await,
         Command::Demo(args) => demo::run(args).await,
         Command::Completions { shell } => {
-            man_pages::completions(*shell);
+            man_pages::print_completions(*shell);
             Ok(())
         }
-        Command::Man { dir } => man_pages::man(dir.as_deref()),
+        Command::Man { dir } => man_pages::generate(dir.as_deref()),
     }
 }

@@ -12,7 +12,7 @@ use quoris_types::CRC64;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     view::SLOT_COUNT,
 };
 
@@ -21,9 +21,11 @@ pub const MANIFEST_NAME: &str = "manifest.json";
 /// The file with users, roles and settings.
 pub const CONFIG_NAME: &str = "config.txt";
 
-/// Format 1 has no users or settings, and its slots are those of the topology before the snapshots.
+/// The current manifest format. Format 1 has no users or settings, and recorded slot ownership
+/// before the snapshots were taken.
 pub const FORMAT_VERSION: u32 = 2;
 
+/// The length of the CRC-64 at the end of an RDB file.
 const CHECKSUM_BYTES: u64 = 8;
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -75,10 +77,10 @@ impl Manifest {
         let path = dir.join(MANIFEST_NAME);
         let bytes = fs::read(&path).map_err(|error| {
             let path = path.display();
-            Failure::refused(format!("{path}: {error}; only a complete backup has this file"))
+            CliError::aborted(format!("{path}: {error}; only a complete backup has this file"))
         })?;
         let invalid = |reason: String| {
-            Failure::refused(format!("{}: invalid backup manifest: {reason}", path.display()))
+            CliError::aborted(format!("{}: invalid backup manifest: {reason}", path.display()))
         };
         let manifest: Self =
             serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
@@ -122,7 +124,7 @@ pub fn crc64_hex(bytes: &[u8]) -> String {
 /// Verifies an RDB file's trailing checksum and returns the file's length and checksum. A zero
 /// checksum, which Redis writes with `rdbchecksum no`, is accepted.
 pub fn verify_checksum(path: &Path) -> CliResult<(u64, u64)> {
-    let read_error = |error| Failure::refused(format!("{}: {error}", path.display()));
+    let read_error = |error| CliError::aborted(format!("{}: {error}", path.display()));
     let mut file = File::open(path).map_err(read_error)?;
     let len = file.metadata().map_err(read_error)?.len();
     let mut remaining = len.checked_sub(CHECKSUM_BYTES).ok_or_else(|| checksum_error(path))?;
@@ -143,8 +145,8 @@ pub fn verify_checksum(path: &Path) -> CliResult<(u64, u64)> {
 }
 
 /// Returns the error for a checksum mismatch.
-pub fn checksum_error(path: &Path) -> Failure {
-    Failure::refused(format!(
+pub fn checksum_error(path: &Path) -> CliError {
+    CliError::aborted(format!(
         "{}: the file is damaged: its checksum does not match; use another copy",
         path.display()
     ))
@@ -156,26 +158,26 @@ mod tests {
 
     #[test]
     fn corruption_and_truncation_are_detected() {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("failed to create a directory");
         let path = dir.path().join("a.rdb");
         let mut bytes = b"REDIS0010\xff".to_vec();
         bytes.extend_from_slice(&CRC64.checksum(&bytes).to_le_bytes());
-        let verified = |bytes: &[u8]| {
+        let verify = |bytes: &[u8]| {
             fs::write(&path, bytes).expect("failed to write the file");
             verify_checksum(&path).ok()
         };
-        assert_eq!(verified(&bytes).map(|(len, _)| len), Some(18));
-        assert_eq!(verified(&bytes[..17]), None);
-        assert_eq!(verified(b"short"), None);
+        assert_eq!(verify(&bytes).map(|(len, _)| len), Some(18));
+        assert_eq!(verify(&bytes[..17]), None);
+        assert_eq!(verify(b"short"), None);
         bytes[8] ^= 1;
-        assert_eq!(verified(&bytes), None);
+        assert_eq!(verify(&bytes), None);
         bytes[10..].fill(0);
-        assert_eq!(verified(&bytes), Some((18, 0)));
+        assert_eq!(verify(&bytes), Some((18, 0)));
     }
 
     #[test]
     fn unsupported_manifest_format_is_rejected() {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("failed to create a directory");
         assert!(Manifest::read(dir.path()).is_err());
         Manifest::new("c".into(), vec![], b"")
             .write(dir.path())

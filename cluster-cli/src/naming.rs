@@ -4,7 +4,7 @@ pub use quoris_diagnostics::naming::{shard_letter, short_id};
 
 use crate::{
     address::Address,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     view::{Member, Shard, View},
 };
 
@@ -34,11 +34,11 @@ impl ResolveName for View {
         let mut found = self.shards.iter().enumerate().filter(is_named);
         match (found.next(), found.next()) {
             (Some((index, _)), None) => Ok(index),
-            (None, _) => Err(Failure::refused(format!(
+            (None, _) => Err(CliError::aborted(format!(
                 "unknown shard {name:?}; specify one of its nodes, its letter in `cluster-cli \
                  status`, or its ID"
             ))),
-            _ => Err(Failure::refused(format!("{name:?} is an ambiguous ID prefix"))),
+            _ => Err(CliError::aborted(format!("{name:?} is an ambiguous ID prefix"))),
         }
     }
 
@@ -46,10 +46,10 @@ impl ResolveName for View {
         let mut found = self.members().filter(|member| matches_member(name, member));
         match (found.next(), found.next()) {
             (Some(member), None) => Ok(member),
-            (None, _) => Err(Failure::refused(format!(
+            (None, _) => Err(CliError::aborted(format!(
                 "{name} is not a node of this cluster; `cluster-cli status` lists the nodes"
             ))),
-            _ => Err(Failure::refused(format!("{name:?} is an ambiguous ID prefix"))),
+            _ => Err(CliError::aborted(format!("{name:?} is an ambiguous ID prefix"))),
         }
     }
 }

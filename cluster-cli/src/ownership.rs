@@ -1,14 +1,17 @@
 //! Decides from which shard's state each slot is restored, and proves that the choice is current.
 //!
 //! Shards have no common log position, and the topology can change while they are read. The only
-//! evidence used here is therefore the migration state that each shard's own log gives a slot:
+//! evidence used here is therefore the migration state that each shard's own log gives a slot. In a
+//! migration, the target shard *stages* the slot to receive its data, the source shard *seals* it
+//! and accepts no more writes, the target starts to *serve* it, and the source *drops* it. A
+//! shard's history is *complete* if it includes every write acknowledged up to the recovery time.
 //!
-//! - A shard that *serves* a slot is its only owner at that position. If the shard is known to be
-//!   complete up to the target time, its state of the slot is current.
-//! - During a handover no shard serves the slot. The state that the source *sealed* is current if
-//!   the target of the same attempt is complete and has not served the slot yet.
+//! - A shard that serves a slot is its only owner at that position. If its history is complete, its
+//!   state of the slot is current.
+//! - During a handover no shard serves the slot. The state that the source sealed is current if the
+//!   target of the same attempt is complete and has not served the slot yet.
 //!
-//! Any other slot is uncovered. A slot that has never moved has no migration state in any log; it
+//! Any other slot is *uncovered*. A slot that has never moved has no migration state in any log; it
 //! belongs to the shard that the topology named before the snapshots were taken.
 
 use std::collections::BTreeSet;
@@ -21,15 +24,14 @@ type Attempt = Rc<str>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum SlotState {
+    /// The shard does not have the slot, or is only staging it.
     Absent,
-    /// Served since this time; 0 if it already was in the backup.
+    /// Served since this Unix time in milliseconds; 0 if it already was in the backup.
     Served(u64),
+    /// Read-only while this attempt hands it over.
     Sealed(Attempt),
     /// Dropped or staged again after it was sealed. `index` is the last entry with the sealed data.
-    HandedOver {
-        attempt: Attempt,
-        index: u64,
-    },
+    HandedOver { attempt: Attempt, index: u64 },
 }
 
 /// The migration states of one shard, from its backup or first entry up to `index`.
@@ -44,14 +46,14 @@ pub struct SlotHistory {
     attempts: BTreeSet<Attempt>,
     /// The last known log index.
     pub index: u64,
-    /// Whether `index` includes every write that the shard acknowledged up to the target time.
+    /// Whether `index` includes every write that the shard acknowledged up to the recovery time.
     pub is_complete: bool,
 }
 
 /// Where a slot is restored from: a position in the list of histories, and a log index of that
 /// shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Source {
+pub struct SlotSource {
     /// The position of the history.
     pub shard: usize,
     /// The last log entry to apply.
@@ -104,7 +106,7 @@ impl SlotHistory {
         Some(())
     }
 
-    /// Records that the shard becomes the target of `attempt` after the target time.
+    /// Records that the shard becomes the target of `attempt` after the recovery time.
     pub fn record_later_staging(&mut self, attempt: &str) {
         self.staged.insert(attempt.into());
         self.attempts.insert(attempt.into());
@@ -121,13 +123,13 @@ impl SlotHistory {
     }
 
     /// Whether the shard has the slot's data at `index`.
-    pub fn holds(&self, slot: usize) -> bool {
+    pub fn has_data(&self, slot: usize) -> bool {
         matches!(self.slots[slot], SlotState::Served(_) | SlotState::Sealed(_))
     }
 }
 
 /// The provably current source of each slot, or `None` if the slot is uncovered.
-pub fn resolve_sources(histories: &[SlotHistory]) -> Vec<Option<Source>> {
+pub fn resolve_sources(histories: &[SlotHistory]) -> Vec<Option<SlotSource>> {
     (0..SLOT_COUNT)
         .map(|slot| {
             serving_source(histories, slot, true).or_else(|| handover_source(histories, slot))
@@ -136,48 +138,50 @@ pub fn resolve_sources(histories: &[SlotHistory]) -> Vec<Option<Source>> {
 }
 
 /// The most recent copy of an uncovered slot, if there is any.
-pub fn best_effort_source(histories: &[SlotHistory], slot: usize) -> Option<Source> {
+pub fn best_effort_source(histories: &[SlotHistory], slot: usize) -> Option<SlotSource> {
     let find_sealed =
         || (0..histories.len()).find_map(|shard| sealed_source(histories, shard, slot));
     serving_source(histories, slot, false).or_else(|| find_sealed().map(|(_, source)| source))
 }
 
-/// Two shards can qualify if their clocks differ. The later owner has all writes of the earlier
-/// one.
+/// The shard that serves the slot. Two shards can qualify if their clocks differ; the later owner
+/// has all writes of the earlier one.
 fn serving_source(
     histories: &[SlotHistory],
     slot: usize,
     must_be_complete: bool,
-) -> Option<Source> {
+) -> Option<SlotSource> {
     let owners = histories.iter().enumerate().filter_map(|(shard, history)| {
         let SlotState::Served(since_ms) = history.slots[slot] else { return None };
-        let source = Source { shard, index: history.index };
+        let source = SlotSource { shard, index: history.index };
         (history.is_complete || !must_be_complete).then_some((since_ms, source))
     });
     owners.max().map(|(_, source)| source)
 }
 
+/// The attempt for which `shard` sealed the slot, and the last index with the sealed data.
 fn sealed_source(
     histories: &[SlotHistory],
     shard: usize,
     slot: usize,
-) -> Option<(&Attempt, Source)> {
+) -> Option<(&Attempt, SlotSource)> {
     match &histories[shard].slots[slot] {
         SlotState::Sealed(attempt) => {
-            Some((attempt, Source { shard, index: histories[shard].index }))
+            Some((attempt, SlotSource { shard, index: histories[shard].index }))
         }
         SlotState::HandedOver { attempt, index } => {
-            Some((attempt, Source { shard, index: *index }))
+            Some((attempt, SlotSource { shard, index: *index }))
         }
         SlotState::Absent | SlotState::Served(_) => None,
     }
 }
 
-fn handover_source(histories: &[SlotHistory], slot: usize) -> Option<Source> {
+/// The sealed state of a slot whose target provably has not started to serve it.
+fn handover_source(histories: &[SlotHistory], slot: usize) -> Option<SlotSource> {
     histories.iter().enumerate().find_map(|(shard, history)| {
         let (attempt, source) = sealed_source(histories, shard, slot)?;
         // An incomplete source may have cancelled the attempt and accepted more writes.
-        let is_frozen = history.is_complete || !history.holds(slot);
+        let is_frozen = history.is_complete || !history.has_data(slot);
         let is_waiting = |target: &SlotHistory| {
             target.is_complete
                 && target.staged.contains(attempt)
@@ -201,8 +205,10 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_through_a_migration_is_resolved_or_rejected() {
+    fn every_migration_stage_is_resolved_or_uncovered() {
+        // The states that a shard went through, and whether its history is complete.
         type Side = (&'static [&'static str], bool);
+        // The source, the target, and the expected shard and log index.
         type Row = (Side, Side, Option<(usize, u64)>);
         let table: &[Row] = &[
             ((&[], true), (&[], false), Some((0, 0))),
@@ -232,11 +238,11 @@ mod tests {
     }
 
     #[test]
-    fn a_target_that_stages_after_the_target_time_proves_the_handover() {
+    fn staging_after_recovery_time_proves_the_handover() {
         let mut histories =
             [history(true, &["sealed", "dropped"], true), history(false, &[], true)];
         assert_eq!(resolve_sources(&histories)[5], None);
         histories[1].record_later_staging("job 1");
-        assert_eq!(resolve_sources(&histories)[5], Some(Source { shard: 0, index: 1 }));
+        assert_eq!(resolve_sources(&histories)[5], Some(SlotSource { shard: 0, index: 1 }));
     }
 }

@@ -4,14 +4,14 @@
 use crate::{
     address::Address,
     connection::Connection,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     output::print_line,
 };
 
 pub async fn run(node: &Address, password: Option<&str>) -> CliResult {
     let reply = Connection::ping(node, password).await?;
     if reply.as_str() != Some("PONG") {
-        return Err(Failure::unreachable(format!("{node} replied {reply:?} instead of PONG")));
+        return Err(CliError::unreachable(format!("{node} replied {reply:?} instead of PONG")));
     }
     print_line("PONG");
     Ok(())

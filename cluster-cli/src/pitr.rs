@@ -1,9 +1,13 @@
 //! Point-in-time recovery: replays the archived log onto a backup, up to `--until`.
 //!
 //! Only the engine can apply log entries, so `quoris-node --replay` does that for one shard at a
-//! time. Its reports are combined by [`ownership`](crate::ownership). A shard counts as complete if
-//! the replay reached an entry stamped after the target time, or the index of a watermark that is
-//! not older.
+//! time. Its reports are combined by [`ownership`](crate::ownership), which decides from which
+//! shard each slot is restored.
+//!
+//! A shard's archive is *complete* if it has every write up to the target time: the replay reached
+//! either an entry with a later timestamp, or the index of a later watermark. A *watermark* is a
+//! record that the leader periodically writes to the archive, stating that the log up to an index
+//! contains all writes before a given time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +18,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use quoris_storage::{Archive, RealDisk, SnapshotFile, Watermark, utc};
+use quoris_storage::{Archive, ArchiveWatermark, RealDisk, SnapshotFile, utc};
 use serde::Deserialize;
 use tempfile::TempDir;
 use tokio::{
@@ -25,11 +29,11 @@ use tokio::{
 use crate::{
     args::PointInTime,
     cluster_config::ClusterConfig,
-    failure::{CliResult, Failure},
-    ownership::{SlotHistory, Source, resolve_sources},
-    program::node_binary,
+    error::{CliError, CliResult},
+    node_binary::node_binary,
+    ownership::{SlotHistory, SlotSource, resolve_sources},
     progress::Progress,
-    restore_plan::{Part, Plan, VerifiedBackup, fill_uncovered, slots_from},
+    restore_plan::{FilePart, RestorePlan, VerifiedBackup, fill_uncovered, slots_from},
     view::{SlotRange, format_slots},
 };
 
@@ -55,6 +59,7 @@ struct ReplayReport {
     config: Option<Vec<u8>>,
 }
 
+/// A log entry that changed the migration state of slots.
 #[derive(Debug, Deserialize)]
 struct Transition {
     index: u64,
@@ -62,7 +67,8 @@ struct Transition {
     slot_states: String,
 }
 
-struct Shard {
+/// A shard's archived log and the result of replaying it.
+struct ArchivedShard {
     id: String,
     archive: Archive,
     /// The position in the manifest; `None` for a shard that was added after the backup.
@@ -72,7 +78,7 @@ struct Shard {
     /// The lowest index that a watermark has shown to cover the target time.
     needed_index: Option<u64>,
     /// `None` until it is replayed, and again when its archive has grown.
-    replayed: Option<ReplayReport>,
+    report: Option<ReplayReport>,
 }
 
 /// One point-in-time recovery.
@@ -98,32 +104,34 @@ pub async fn plan(
     point: &PointInTime,
     now_ms: u64,
     progress: &mut Progress,
-) -> CliResult<Plan> {
-    let (Some(until), Some(archive)) = (point.until, &point.archive) else {
+) -> CliResult<RestorePlan> {
+    let (Some(until), Some(archive)) = (point.until, &point.archive_dir) else {
         return Ok(backup.plan());
     };
     let program = node_binary(point.node_binary.as_deref())?;
     let scratch = TempDir::new().map_err(|error| {
-        Failure::refused(format!("cannot create a temporary directory: {error}; see TMPDIR"))
+        CliError::aborted(format!("cannot create a temporary directory: {error}; see TMPDIR"))
     })?;
     let until_ms = until.unix_ms(now_ms);
     Recovery { program, backup, archive, until_ms, scratch }.plan(progress).await
 }
 
 impl Recovery<'_> {
-    async fn plan(self, progress: &mut Progress) -> CliResult<Plan> {
+    /// Replays all shards. While some slots have no provably current source, looks for shards added
+    /// after the backup and waits for running nodes to archive more entries.
+    async fn plan(self, progress: &mut Progress) -> CliResult<RestorePlan> {
         let manifest = &self.backup.manifest;
         let in_backup = manifest.shards.iter().enumerate();
-        let mut shards: Vec<Shard> = in_backup
+        let mut shards: Vec<ArchivedShard> = in_backup
             .map(|(position, file)| self.open_shard(&file.shard, Some(position)))
             .collect();
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         let (mut sources, histories) = loop {
-            for shard in shards.iter_mut().filter(|shard| shard.replayed.is_none()) {
+            for shard in shards.iter_mut().filter(|shard| shard.report.is_none()) {
                 progress.step(format!("replaying the log of shard {}", shard.id));
-                shard.replayed = Some(self.replay(shard, None).await?);
+                shard.report = Some(self.replay(shard, None).await?);
             }
-            let histories = self.histories(&mut shards)?;
+            let histories = self.build_histories(&mut shards)?;
             let sources = resolve_sources(&histories);
             if sources.iter().all(Option::is_some) {
                 break (sources, histories);
@@ -135,46 +143,46 @@ impl Recovery<'_> {
             }
         };
         let uncovered = fill_uncovered(&mut sources, &histories);
-        let missing = (!uncovered.is_empty())
+        let incomplete_reason = (!uncovered.is_empty())
             .then(|| self.explain_uncovered(&uncovered, &shards, &histories));
         let (mut parts, mut configs) = (Vec::new(), Vec::new());
-        for source in sources.iter().flatten().copied().collect::<BTreeSet<Source>>() {
+        for source in sources.iter().flatten().copied().collect::<BTreeSet<SlotSource>>() {
             let shard = &shards[source.shard];
-            let replayed = shard.replayed();
-            let path = if source.index == replayed.index {
-                replayed.file.clone()
+            let report = shard.replayed();
+            let path = if source.index == report.index {
+                report.file.clone()
             } else {
                 self.replay_to(shard, source.index).await?
             };
             let preamble = SnapshotFile::open(&RealDisk, &path).and_then(|file| file.preamble());
-            let preamble = preamble.map_err(|error| Failure::refused(error.to_string()))?;
-            parts.push(Part { path, slots: slots_from(&sources, source), preamble });
-            let logged_config = replayed.config.as_deref().and_then(ClusterConfig::parse);
+            let preamble = preamble.map_err(|error| CliError::aborted(error.to_string()))?;
+            parts.push(FilePart { path, slots: slots_from(&sources, source), preamble });
+            let logged_config = report.config.as_deref().and_then(ClusterConfig::parse);
             configs.extend(logged_config.or_else(|| self.backup.config.clone()));
         }
         let config = ClusterConfig::merge(configs);
-        Ok(Plan { parts, config, missing, scratch: Some(self.scratch) })
+        Ok(RestorePlan { parts, config, incomplete_reason, scratch_dir: Some(self.scratch) })
     }
 
-    fn open_shard(&self, id: &str, manifest_position: Option<usize>) -> Shard {
+    fn open_shard(&self, id: &str, manifest_position: Option<usize>) -> ArchivedShard {
         let archive = Archive::new(Arc::new(RealDisk), self.archive, id);
         let is_member = manifest_position.is_some();
-        Shard {
+        ArchivedShard {
             id: id.to_owned(),
             archive,
             manifest_position,
             is_member,
             needed_index: None,
-            replayed: None,
+            report: None,
         }
     }
 
     /// Adds the other shards of the archive that can own slots at the target time. Returns whether
     /// there were any.
-    fn add_new_shards(&self, shards: &mut Vec<Shard>) -> CliResult<bool> {
+    fn add_new_shards(&self, shards: &mut Vec<ArchivedShard>) -> CliResult<bool> {
         let manifest = &self.backup.manifest;
         let entries = fs::read_dir(self.archive)
-            .map_err(|error| Failure::refused(format!("{}: {error}", self.archive.display())))?;
+            .map_err(|error| CliError::aborted(format!("{}: {error}", self.archive.display())))?;
         let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
         let is_id = |name: &String| name.len() == 40 && name.bytes().all(|b| b.is_ascii_hexdigit());
         let known_count = shards.len();
@@ -188,7 +196,7 @@ impl Recovery<'_> {
             });
             let is_new = shards.iter().all(|other| other.id != id);
             if is_new && !is_foreign && !was_removed && !manifest.shards.is_empty() {
-                shards.push(Shard { is_member: !files.is_empty(), ..shard });
+                shards.push(ArchivedShard { is_member: !files.is_empty(), ..shard });
             }
         }
         Ok(shards.len() > known_count)
@@ -196,47 +204,48 @@ impl Recovery<'_> {
 
     /// One history for each shard. That of a shard which may belong to another cluster is left
     /// empty.
-    fn histories(&self, shards: &mut [Shard]) -> CliResult<Vec<SlotHistory>> {
-        let mut histories = Vec::new();
+    fn build_histories(&self, shards: &mut [ArchivedShard]) -> CliResult<Vec<SlotHistory>> {
+        let mut build_histories = Vec::new();
         for shard in &mut *shards {
-            shard.read_watermarks(self.until_ms);
-            let replayed = shard.replayed();
+            shard.update_needed_index(self.until_ms);
+            let report = shard.replayed();
             let base =
                 shard.manifest_position.map(|position| self.backup.histories[position].clone());
             let mut history = base.unwrap_or_else(|| SlotHistory::new(&[], 0));
-            for Transition { index, time_ms, slot_states } in &replayed.transitions {
+            for Transition { index, time_ms, slot_states } in &report.transitions {
                 history
                     .update(*index, *time_ms, slot_states)
                     .ok_or_else(|| self.incompatible_error())?;
             }
-            replayed.staged_later.iter().for_each(|attempt| history.record_later_staging(attempt));
-            history.index = replayed.index;
-            history.is_complete = shard.needed_index.is_some_and(|needed| needed <= replayed.index)
-                || replayed.next_ms.is_some_and(|next_ms| !is_in_future(next_ms));
-            histories.push(history);
+            report.staged_later.iter().for_each(|attempt| history.record_later_staging(attempt));
+            history.index = report.index;
+            history.is_complete = shard.needed_index.is_some_and(|needed| needed <= report.index)
+                || report.next_ms.is_some_and(|next_ms| !is_in_future(next_ms));
+            build_histories.push(history);
         }
         // Archives of earlier releases have no watermarks that name the cluster.
         while let Some(linked) = (0..shards.len()).find(|&candidate| {
             let is_linked = |other: usize| {
                 shards[other].is_member
-                    && histories[candidate].shares_migration_with(&histories[other])
+                    && build_histories[candidate].shares_migration_with(&build_histories[other])
             };
             !shards[candidate].is_member && (0..shards.len()).any(is_linked)
         }) {
             shards[linked].is_member = true;
         }
-        for (_, history) in shards.iter().zip(&mut histories).filter(|(shard, _)| !shard.is_member)
+        for (_, history) in
+            shards.iter().zip(&mut build_histories).filter(|(shard, _)| !shard.is_member)
         {
             *history = SlotHistory::new(&[], 0);
         }
-        Ok(histories)
+        Ok(build_histories)
     }
 
     /// Waits until running nodes have archived the target time. Returns whether any shard has
     /// become worth replaying again.
     async fn wait_for_archive(
         &self,
-        shards: &mut [Shard],
+        shards: &mut [ArchivedShard],
         histories: &[SlotHistory],
         deadline: Instant,
         progress: &mut Progress,
@@ -258,12 +267,12 @@ impl Recovery<'_> {
             sleep(POLL_INTERVAL).await;
             lagging.retain(|position, (newest_ms, changed_at)| {
                 let shard = &mut shards[*position];
-                shard.read_watermarks(self.until_ms);
+                shard.update_needed_index(self.until_ms);
                 let segments = shard.archive.segments().unwrap_or_default();
                 let archived = segments.iter().map(|segment| segment.last).max();
                 let available = archived.unwrap_or(0).max(shard.replayed().index);
                 if shard.needed_index.is_some_and(|needed| needed <= available) {
-                    (shard.replayed, has_grown) = (None, true);
+                    (shard.report, has_grown) = (None, true);
                     return false;
                 }
                 let latest_ms = shard.newest_watermark_ms();
@@ -280,16 +289,16 @@ impl Recovery<'_> {
     fn explain_uncovered(
         &self,
         uncovered: &[SlotRange],
-        shards: &[Shard],
+        shards: &[ArchivedShard],
         histories: &[SlotHistory],
     ) -> String {
         let slots = || uncovered.iter().flat_map(|(first, last)| *first..=*last).map(usize::from);
         let mut reasons = Vec::new();
         for (shard, history) in shards.iter().zip(histories) {
-            let replayed = shard.replayed();
-            let is_new_and_broken = shard.manifest_position.is_none() && replayed.error.is_some();
+            let report = shard.replayed();
+            let is_new_and_broken = shard.manifest_position.is_none() && report.error.is_some();
             if !history.is_complete
-                && (is_new_and_broken || slots().any(|slot| history.holds(slot)))
+                && (is_new_and_broken || slots().any(|slot| history.has_data(slot)))
             {
                 reasons.push(format!(
                     "{}: {}",
@@ -312,16 +321,24 @@ impl Recovery<'_> {
         )
     }
 
-    async fn replay_to(&self, shard: &Shard, index: u64) -> CliResult<PathBuf> {
-        let replayed = self.replay(shard, Some(index)).await?;
-        if replayed.index != index {
+    /// Replays the shard up to exactly `index`, and returns the path of the resulting snapshot.
+    async fn replay_to(&self, shard: &ArchivedShard, index: u64) -> CliResult<PathBuf> {
+        let report = self.replay(shard, Some(index)).await?;
+        if report.index != index {
             let dir = shard.archive.dir().display();
-            return Err(Failure::refused(format!("{dir}: the archive changed during the restore")));
+            return Err(CliError::aborted(format!(
+                "{dir}: the archive changed during the restore"
+            )));
         }
-        Ok(replayed.file)
+        Ok(report.file)
     }
 
-    async fn replay(&self, shard: &Shard, last_index: Option<u64>) -> CliResult<ReplayReport> {
+    /// Runs `quoris-node --replay` up to the target time, or up to `last_index` if it is given.
+    async fn replay(
+        &self,
+        shard: &ArchivedShard,
+        last_index: Option<u64>,
+    ) -> CliResult<ReplayReport> {
         let file = &self.backup.manifest.shards[shard.manifest_position.unwrap_or(0)].file;
         let run = Command::new(&self.program)
             .arg("--replay")
@@ -336,10 +353,10 @@ impl Recovery<'_> {
         let program = self.program.display();
         let output = run
             .await
-            .map_err(|error| Failure::refused(format!("cannot run {program}: {error}")))?;
+            .map_err(|error| CliError::aborted(format!("cannot run {program}: {error}")))?;
         if !output.status.success() {
             let stderr = String::from_utf8_lossy(&output.stderr);
-            return Err(Failure::refused(
+            return Err(CliError::aborted(
                 match stderr.trim().trim_start_matches("quoris-node: ") {
                     "" => format!("{program} --replay failed: {}", output.status),
                     reason => reason.to_owned(),
@@ -349,9 +366,9 @@ impl Recovery<'_> {
         serde_json::from_slice(&output.stdout).map_err(|_| self.incompatible_error())
     }
 
-    fn incompatible_error(&self) -> Failure {
+    fn incompatible_error(&self) -> CliError {
         let program = self.program.display();
-        Failure::refused(format!("{program} is not of the same release as cluster-cli"))
+        CliError::aborted(format!("{program} is not of the same release as cluster-cli"))
     }
 }
 
@@ -359,12 +376,12 @@ fn is_in_future(time_ms: u64) -> bool {
     time_ms > local_time_ms() + CLOCK_SKEW_MAX_MS
 }
 
-impl Shard {
+impl ArchivedShard {
     fn replayed(&self) -> &ReplayReport {
-        self.replayed.as_ref().expect("shards are replayed before they are evaluated")
+        self.report.as_ref().expect("shards are replayed before they are evaluated")
     }
 
-    fn watermarks(&self) -> impl Iterator<Item = Watermark> + use<> {
+    fn watermarks(&self) -> impl Iterator<Item = ArchiveWatermark> + use<> {
         self.archive.watermarks().into_iter().flat_map(|file| file.marks)
     }
 
@@ -372,7 +389,7 @@ impl Shard {
         self.watermarks().map(|mark| mark.time_ms).max()
     }
 
-    fn read_watermarks(&mut self, until_ms: u64) {
+    fn update_needed_index(&mut self, until_ms: u64) {
         let covering = self.watermarks().filter(|mark| mark.time_ms > until_ms);
         self.needed_index = covering.map(|mark| mark.index).chain(self.needed_index).min();
     }

@@ -1,5 +1,5 @@
-//! Builds and describes the plan that `create` sends to every node. The placement itself is done by
-//! `quoris-topology`.
+//! Builds and describes the plan that `create` sends to every node: the initial nodes, shards and
+//! slot assignment of a cluster. The placement itself is done by `quoris-topology`.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use rand::{TryRngCore, rngs::OsRng};
 
 use crate::{
     address::Address,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     table::format_table,
     view::format_slots,
 };
@@ -27,7 +27,7 @@ pub struct Candidate {
 /// Divides the nodes into shards of one leader and `replicas` followers.
 pub fn build(candidates: &[Candidate], replicas: usize) -> CliResult<Plan> {
     if !matches!(replicas, 0 | 2 | 4) {
-        return Err(Failure::refused(
+        return Err(CliError::aborted(
             "--replicas must be 0, 2 or 4: a shard needs an odd number of nodes (1, 3 or 5) \
              for its quorum",
         ));
@@ -43,7 +43,7 @@ pub fn build(candidates: &[Candidate], replicas: usize) -> CliResult<Plan> {
         replicas_per_shard: replicas,
         new_shard_id: &mut || shard_ids.next().expect("there are at most as many shards as nodes"),
     };
-    Plan::new(nodes.collect(), options).map_err(|error| Failure::refused(error_with_hint(&error)))
+    Plan::new(nodes.collect(), options).map_err(|error| CliError::aborted(error_with_hint(&error)))
 }
 
 /// Formats the plan as a table, without the secret.
@@ -99,7 +99,7 @@ fn error_with_hint(error: &PlanError) -> String {
 pub fn random_bytes<const COUNT: usize>() -> CliResult<[u8; COUNT]> {
     let mut bytes = [0; COUNT];
     OsRng.try_fill_bytes(&mut bytes).map_err(|error| {
-        Failure::refused(format!("cannot get random bytes from the operating system: {error}"))
+        CliError::aborted(format!("cannot get random bytes from the operating system: {error}"))
     })?;
     Ok(bytes)
 }

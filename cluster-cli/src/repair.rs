@@ -23,7 +23,7 @@ use crate::{
     backup::take_snapshot,
     connection::Connection,
     diagnostics,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     output::print_line,
     progress::Progress,
     table::format_bytes,
@@ -42,28 +42,29 @@ pub async fn run(args: &Repair) -> CliResult {
         |shard: &&Shard| shard.members.iter().any(|member| member.id == data_dir.node_id());
     let shard = status.view.shards.iter().find(contains_node).ok_or_else(|| {
         let (id, dir) = (data_dir.node_id(), args.dir.display());
-        Failure::refused(format!("{dir}: node {id} is not a member of this cluster"))
+        CliError::aborted(format!("{dir}: node {id} is not a member of this cluster"))
     })?;
     confirm_leader(shard, password).await?;
     let mut progress = Progress::new(args.output.json);
     progress.step("taking a snapshot");
     let mut snapshot = take_snapshot(&status, shard, password).await?;
-    let to_failure = |error: &dyn std::fmt::Display| Failure::unfinished(error.to_string());
-    let snapshots = Snapshots::open(Arc::clone(&disk), &data_dir.snapshots(), &snapshot.file.shard);
-    let snapshots = snapshots.map_err(|error| to_failure(&error))?;
+    let to_error = |error: &dyn std::fmt::Display| CliError::unfinished(error.to_string());
+    let snapshots =
+        Snapshots::open(Arc::clone(&disk), &data_dir.snapshots_dir(), &snapshot.file.shard);
+    let snapshots = snapshots.map_err(|error| to_error(&error))?;
     let checksum = u64::from_str_radix(&snapshot.file.crc64, 16).unwrap_or_default();
-    let mut download = snapshots.receive(checksum).map_err(|error| to_failure(&error))?;
+    let mut download = snapshots.begin_receive(checksum).map_err(|error| to_error(&error))?;
     let write =
-        |offset, chunk: &[u8]| download.write(offset, chunk).map_err(|error| to_failure(&error));
-    snapshot.fetch(write, "downloading the snapshot", &mut progress).await?;
-    let file = download.finish(checksum).map_err(|error| to_failure(&error))?;
-    while let Some(newest) = snapshots.latest().map_err(|error| to_failure(&error))?
+        |offset, chunk: &[u8]| download.write(offset, chunk).map_err(|error| to_error(&error));
+    snapshot.download(write, "downloading the snapshot", &mut progress).await?;
+    let file = download.finish(checksum).map_err(|error| to_error(&error))?;
+    while let Some(newest) = snapshots.latest().map_err(|error| to_error(&error))?
         && newest.meta().term < file.meta().term
     {
-        snapshots.quarantine(&newest).map_err(|error| to_failure(&error))?;
+        snapshots.quarantine(&newest).map_err(|error| to_error(&error))?;
     }
     progress.step("reading the log");
-    let old_log = move_bad_log_aside(&disk, &data_dir.aof(), file.meta())?;
+    let old_log = move_bad_log_aside(&disk, &data_dir.aof_dir(), file.meta())?;
     progress.finish();
     let (path, from) = (file.path().display(), &snapshot.file.node);
     if args.output.json {
@@ -84,14 +85,15 @@ pub async fn run(args: &Repair) -> CliResult {
     Ok(())
 }
 
-/// Marks both groups so that the next start skips recovery.
+/// Sets a flag in the watermarks of the node's shard and topology group, so that at its next start
+/// the node votes with its remaining state even if it has lost entries.
 fn accept_loss(disk: &dyn Disk, data_dir: &DataDir, args: &Repair) -> CliResult {
-    for path in data_dir.watermarks() {
-        let marked = GroupWatermark::open(disk, &path).and_then(|watermark| {
+    for path in data_dir.watermark_paths() {
+        let result = GroupWatermark::open(disk, &path).and_then(|watermark| {
             watermark.update(|marks| marks.accepts_loss = true);
             watermark.sync(|_| Ok(()))
         });
-        marked.map_err(|error| Failure::unfinished(format!("{}: {error}", path.display())))?;
+        result.map_err(|error| CliError::unfinished(format!("{}: {error}", path.display())))?;
     }
     if args.output.json {
         print_line(json!({ "accepts_loss": true }));
@@ -108,15 +110,15 @@ fn accept_loss(disk: &dyn Disk, data_dir: &DataDir, args: &Repair) -> CliResult 
 fn open_data_dir(disk: &Arc<dyn Disk>, dir: &Path) -> CliResult<DataDir> {
     if !dir.join("node.id").is_file() {
         let dir = dir.display();
-        return Err(Failure::refused(format!("{dir}: not the data directory of a node")));
+        return Err(CliError::aborted(format!("{dir}: not the data directory of a node")));
     }
-    DataDir::open(disk, dir, [0; 20]).map_err(|error| Failure::refused(error.to_string()))
+    DataDir::open(disk, dir, [0; 20]).map_err(|error| CliError::aborted(error.to_string()))
 }
 
 /// Confirms leadership with a linearizable read. A partitioned leader might lack committed entries.
 async fn confirm_leader(shard: &Shard, password: Option<&str>) -> CliResult {
     let Some(leader) = shard.leader() else {
-        return Err(Failure::refused("the node's shard has no leader; see `cluster-cli check`"));
+        return Err(CliError::aborted("the node's shard has no leader; see `cluster-cli check`"));
     };
     let mut leader = Connection::open(&leader.endpoint(), password).await?;
     leader.call(&["DBSIZE"]).await.map(|_| ())
@@ -138,12 +140,12 @@ fn move_bad_log_aside(
         {
             Ok(None)
         }
-        Ok(_) | Err(LogError::Corrupt { .. } | LogError::Segment { .. }) => {
+        Ok(_) | Err(LogError::Corrupt { .. } | LogError::InvalidSegment { .. }) => {
             let old_log = aof.with_extension(format!("damaged-{index}"));
-            let renamed = fs::rename(aof, &old_log);
-            renamed.map_err(|error| Failure::unfinished(format!("{}: {error}", aof.display())))?;
+            let result = fs::rename(aof, &old_log);
+            result.map_err(|error| CliError::unfinished(format!("{}: {error}", aof.display())))?;
             Ok(Some(old_log))
         }
-        Err(error) => Err(Failure::unfinished(error.to_string())),
+        Err(error) => Err(CliError::unfinished(error.to_string())),
     }
 }

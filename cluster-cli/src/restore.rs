@@ -16,17 +16,17 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     args::Restore,
-    backup::OLD_FORMAT,
+    backup::OLD_FORMAT_WARNING,
     confirm::confirm,
     connection::{Connection, ReplyExt},
+    credentials::Credentials,
     diagnostics::{self, ClusterStatus, info_number},
-    failure::{CliResult, Code, Failure},
+    error::{CliError, CliResult, ErrorCode},
     log::now_ms,
-    login::Credentials,
     output::{eprint_line, print_line},
     pitr,
     progress::Progress,
-    restore_plan::{Part, Plan, VerifiedBackup},
+    restore_plan::{FilePart, RestorePlan, VerifiedBackup},
     selection::{DbKey, Selection},
     table::{format_bytes, pluralize},
     view::{SLOT_COUNT, SlotRange, format_slots},
@@ -36,7 +36,7 @@ use crate::{
 /// The number of file bytes in one `CLUSTER UNPACK`.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// How often a file is tried, because the node that unpacks it can fail.
+/// The number of attempts per file, because the node that unpacks it can fail.
 const UNPACK_ATTEMPTS: u32 = 5;
 
 /// A node above its `maxmemory` starts to evict within this time.
@@ -45,14 +45,14 @@ const EVICTION_DELAY: Duration = Duration::from_millis(500);
 pub async fn run(args: &Restore) -> CliResult {
     let password = args.access.password.as_deref();
     let mut progress = Progress::new(args.output.json);
-    let plan = plan(args, &mut progress).await?;
-    if let Some(missing) = plan.missing.as_ref().filter(|_| !args.allow_partial) {
-        return Err(Failure::refused(format!(
+    let plan = build_plan(args, &mut progress).await?;
+    if let Some(missing) = plan.incomplete_reason.as_ref().filter(|_| !args.allow_partial) {
+        return Err(CliError::aborted(format!(
             "{missing}; nothing was changed (use --allow-partial to restore the available \
              data)"
         )));
     }
-    let before = diagnostics::collect(&args.node, password).await?;
+    let initial_status = diagnostics::collect(&args.node, password).await?;
     let mut node = Connection::open(&args.node, password).await?;
     check_databases(&plan, &args.selection, &mut node).await?;
     let config = plan.config.as_ref().filter(|_| !args.data_only && args.selection.is_identity());
@@ -60,50 +60,52 @@ pub async fn run(args: &Restore) -> CliResult {
         Some(config) => Some(config.acl_changes(&mut node).await?),
         None => None,
     };
-    check_target(&before, args.replace, args.yes)?;
+    check_target(&initial_status, args.replace, args.yes)?;
 
     let mut target =
-        Writer::new(&args.node, Credentials::for_cluster(password), before.view.clone());
-    let keys = load_parts(&plan.parts, &args.selection, &mut target, &mut progress).await?;
-    let evictions = check_evictions(&before, &mut target).await;
+        Writer::new(&args.node, Credentials::for_cluster(password), initial_status.view.clone());
+    let key_count = load_parts(&plan.parts, &args.selection, &mut target, &mut progress).await?;
+    let eviction_check = check_evictions(&initial_status, &mut target).await;
     progress.finish();
-    let (mut settings, mut users) = (Ok(0), 0);
+    let (mut changed_settings, mut changed_users) = (Ok(0), 0);
     if let Some((config, acl_changes)) = config.zip(acl_changes) {
-        settings = config.restore_settings(&mut target).await;
-        users = acl_changes.apply(&mut target).await?;
+        changed_settings = config.restore_settings(&mut target).await;
+        changed_users = acl_changes.apply(&mut target).await?;
     } else if plan.config.is_none() && args.from.is_dir() {
-        eprint_line(OLD_FORMAT);
+        eprint_line(OLD_FORMAT_WARNING);
     }
-    let settings = evictions.and(settings)?;
-    let files = plan.parts.len();
+    let changed_settings = eviction_check.and(changed_settings)?;
+    let file_count = plan.parts.len();
     if args.output.json {
-        let complete = plan.missing.is_none();
+        let complete = plan.incomplete_reason.is_none();
         print_line(json!({
-            "files": files, "keys": keys, "users": users, "settings": settings, "complete": complete
+            "files": file_count, "keys": key_count, "users": changed_users, "settings": changed_settings, "complete": complete
         }));
     } else {
-        if users + settings > 0 {
-            let settings = pluralize(settings as u64, "setting");
-            print_line(format_args!("restored {settings}, and users and roles: {users}"));
+        if changed_users + changed_settings > 0 {
+            let settings = pluralize(changed_settings as u64, "setting");
+            print_line(format_args!("restored {settings}, and users and roles: {changed_users}"));
         }
         print_line(format_args!(
             "restored {} from {}",
-            pluralize(keys, "key"),
-            pluralize(files as u64, "file")
+            pluralize(key_count, "key"),
+            pluralize(file_count as u64, "file")
         ));
     }
-    plan.missing
-        .map_or(Ok(()), |reason| Err(Failure::unfinished(format!("partial restore: {reason}"))))
+    plan.incomplete_reason
+        .map_or(Ok(()), |reason| Err(CliError::unfinished(format!("partial restore: {reason}"))))
 }
 
 /// Verifies all input before anything is written.
-async fn plan(args: &Restore, progress: &mut Progress) -> CliResult<Plan> {
+async fn build_plan(args: &Restore, progress: &mut Progress) -> CliResult<RestorePlan> {
     if args.from.is_file() {
         if args.point.until.is_some() {
-            return Err(Failure::refused("--until requires a backup directory, not a single file"));
+            return Err(CliError::aborted(
+                "--until requires a backup directory, not a single file",
+            ));
         }
         progress.step(format!("verifying {}", args.from.display()));
-        return Plan::from_file(&args.from);
+        return RestorePlan::from_file(&args.from);
     }
     let mut time_ms = 0;
     if args.point.until.is_some() {
@@ -114,16 +116,20 @@ async fn plan(args: &Restore, progress: &mut Progress) -> CliResult<Plan> {
 }
 
 /// Refuses a target with too few databases.
-async fn check_databases(plan: &Plan, selection: &Selection, node: &mut Connection) -> CliResult {
+async fn check_databases(
+    plan: &RestorePlan,
+    selection: &Selection,
+    node: &mut Connection,
+) -> CliResult {
     let databases = plan.parts.iter().flat_map(|part| &part.preamble.databases);
-    let highest = databases.map(|db| selection.database(*db)).max();
-    // With a pattern, the keys of that database may not be wanted.
+    let highest = databases.map(|db| selection.map_database(*db)).max();
+    // With a key pattern, the keys of that database may all be filtered out.
     let Some(highest) = highest.filter(|db| *db > 0 && !selection.is_partial()) else {
         return Ok(());
     };
-    node.call(&["SELECT", &highest.to_string()]).await.map(drop).map_err(|failure| {
-        Failure::refused(format!(
-            "the backup has keys in database {highest}, but {failure}; raise `databases` or use \
+    node.call(&["SELECT", &highest.to_string()]).await.map(drop).map_err(|error| {
+        CliError::aborted(format!(
+            "the backup has keys in database {highest}, but {error}; raise `databases` or use \
              --database"
         ))
     })
@@ -148,7 +154,7 @@ async fn check_evictions(before: &ClusterStatus, target: &mut Writer) -> CliResu
     };
     match after.reports().map(newly_evicted).max() {
         None | Some(0) => Ok(()),
-        Some(count) => Err(Failure::unfinished(format!(
+        Some(count) => Err(CliError::unfinished(format!(
             "the target evicted at least {} during the restore; raise maxmemory or add shards, and \
              run it again with --replace",
             pluralize(count, "key")
@@ -156,32 +162,32 @@ async fn check_evictions(before: &ClusterStatus, target: &mut Writer) -> CliResu
     }
 }
 
-/// Returns the number of keys.
+/// Loads all files of the plan into the target, and returns the number of restored keys.
 async fn load_parts(
-    parts: &[Part],
+    parts: &[FilePart],
     selection: &Selection,
     target: &mut Writer,
     progress: &mut Progress,
 ) -> CliResult<u64> {
     // Every shard has a copy of the function libraries, and some copies may be outdated.
     let newest = parts.iter().max_by_key(|part| part.preamble.functions_version);
-    let (mut keys, origins) = (0, Origins::default());
+    let (mut keys, source_keys) = (0, SourceKeys::default());
     for part in parts {
         let name = part.path.display().to_string();
         let len = part.path.metadata().map_or(0, |metadata| metadata.len());
         let loads_functions = newest.is_some_and(|newest| std::ptr::eq(newest, part));
-        let filter = Filter::new(selection, &part.slots, loads_functions, &origins);
+        let filter = Filter::new(selection, &part.slots, loads_functions, &source_keys);
         let mut attempts = 0;
         keys += loop {
             attempts += 1;
             let (file, unpacker) = ((&*part.path, len, &*name), target.connect().await?);
             match load_filtered(file, unpacker, &filter, target, progress).await {
                 Ok(keys) => break keys,
-                Err(failure) if failure.code == Code::Unreachable && attempts < UNPACK_ATTEMPTS => {
-                }
-                Err(failure) => {
-                    let message = format!("the restore is incomplete: {failure}");
-                    return Err(Failure::unfinished(message));
+                Err(error)
+                    if error.code == ErrorCode::Unreachable && attempts < UNPACK_ATTEMPTS => {}
+                Err(error) => {
+                    let message = format!("the restore is incomplete: {error}");
+                    return Err(CliError::unfinished(message));
                 }
             }
         };
@@ -189,16 +195,17 @@ async fn load_parts(
     Ok(keys)
 }
 
-/// The source key of each restored key that `--rename` or `--database` could produce in two ways.
-type Origins = RefCell<BTreeMap<DbKey, DbKey>>;
+/// Maps a target key to the first source key that was restored under its name. Only covers names
+/// that `--rename` or `--database` could produce from several source keys.
+type SourceKeys = RefCell<BTreeMap<DbKey, DbKey>>;
 
 /// The part of a file that is restored.
 struct Filter<'a> {
     selection: &'a Selection,
-    /// Indexed by slot.
+    /// Whether each slot is restored from this file.
     slots: Vec<bool>,
     loads_functions: bool,
-    origins: &'a Origins,
+    source_keys: &'a SourceKeys,
 }
 
 impl<'a> Filter<'a> {
@@ -206,57 +213,59 @@ impl<'a> Filter<'a> {
         selection: &'a Selection,
         ranges: &[SlotRange],
         loads_functions: bool,
-        origins: &'a Origins,
+        source_keys: &'a SourceKeys,
     ) -> Self {
         let mut slots = vec![false; SLOT_COUNT];
         for (first, last) in ranges {
             slots[usize::from(*first)..=usize::from(*last)].fill(true);
         }
-        Filter { selection, slots, loads_functions, origins }
+        Filter { selection, slots, loads_functions, source_keys }
     }
 
     /// Fails if another source key has already been restored under the name `target`.
     fn check_collision(&self, source: (u16, &[u8]), target: &DbKey) -> CliResult {
-        if self.selection.is_identity() || self.selection.origins(target.0, &target.1).len() < 2 {
+        if self.selection.is_identity() || self.selection.source_keys(target.0, &target.1).len() < 2
+        {
             return Ok(());
         }
         let source = (source.0, source.1.to_vec());
-        let mut origins = self.origins.borrow_mut();
-        let first = origins.entry(target.clone()).or_insert_with(|| source.clone());
+        let mut source_keys = self.source_keys.borrow_mut();
+        let first = source_keys.entry(target.clone()).or_insert_with(|| source.clone());
         if *first == source {
             return Ok(());
         }
         let [first, second, target] = [&*first, &source, target]
             .map(|(db, key)| format!("{} (database {db})", key.escape_ascii()));
-        Err(Failure::unfinished(format!(
+        Err(CliError::unfinished(format!(
             "{first} and {second} would both become {target}; change --rename or --database"
         )))
     }
 
-    fn target(&self, db: u16, key: &[u8]) -> Option<(u16, Vec<u8>)> {
-        self.selection.target(db, key).filter(|_| self.slots[Slot::of_key(key).index()])
+    /// Maps a source key to its database and name in the target, or `None` if it is not restored.
+    fn map_key(&self, db: u16, key: &[u8]) -> Option<(u16, Vec<u8>)> {
+        self.selection.map_key(db, key).filter(|_| self.slots[Slot::of_key(key).index()])
     }
 }
 
 /// Rejects a cluster with unowned slots, and a non-empty cluster unless `may_replace` is set and
 /// confirmed.
 pub fn check_target(status: &ClusterStatus, may_replace: bool, yes: bool) -> CliResult {
-    let gaps = status.view.uncovered();
+    let gaps = status.view.unowned_slots();
     if !gaps.is_empty() {
         let gaps = format_slots(&gaps);
-        return Err(Failure::refused(format!(
+        return Err(CliError::aborted(format!(
             "no shard owns slots {gaps}; see `cluster-cli check`"
         )));
     }
     if let Some(finding) = quoris_diagnostics::findings::shard_time_ahead(status) {
-        return Err(Failure::refused(format!("{}. {}", finding.text, finding.explanation)));
+        return Err(CliError::aborted(format!("{}. {}", finding.text, finding.explanation)));
     }
     let key_count_max = status.reports().map(|report| report.key_count).max().unwrap_or(0);
     if key_count_max == 0 {
         return Ok(());
     }
     if !may_replace {
-        return Err(Failure::refused(
+        return Err(CliError::aborted(
             "the cluster is not empty; add --replace to overwrite existing keys with the same \
              names and keep the others",
         ));
@@ -267,18 +276,19 @@ pub fn check_target(status: &ClusterStatus, may_replace: bool, yes: bool) -> Cli
 /// Loads the selected keys of an RDB file into the target and returns their number. `file` is the
 /// path, length and display name. `unpacker` is a connection to any Quoris node, which only decodes
 /// the file.
-pub async fn load(
+pub async fn load_file(
     file: (&Path, u64, &str),
     unpacker: Connection,
     (selection, slots): (&Selection, &[SlotRange]),
     target: &mut Writer,
     progress: &mut Progress,
 ) -> CliResult<u64> {
-    let origins = Origins::default();
-    let filter = Filter::new(selection, slots, true, &origins);
+    let source_keys = SourceKeys::default();
+    let filter = Filter::new(selection, slots, true, &source_keys);
     load_filtered(file, unpacker, &filter, target, progress).await
 }
 
+/// Like [`load_file`], with a prepared filter.
 async fn load_filtered(
     (path, len, name): (&Path, u64, &str),
     mut unpacker: Connection,
@@ -286,7 +296,7 @@ async fn load_filtered(
     target: &mut Writer,
     progress: &mut Progress,
 ) -> CliResult<u64> {
-    let read_error = |error| Failure::unfinished(format!("{}: {error}", path.display()));
+    let read_error = |error| CliError::unfinished(format!("{}: {error}", path.display()));
     let mut file = File::open(path).map_err(read_error)?;
     let (mut bytes_read, mut keys, mut db, mut at_eof) = (0, 0, 0, false);
     let mut chunk = vec![0; CHUNK_BYTES];
@@ -298,13 +308,13 @@ async fn load_filtered(
         let args = [&b"CLUSTER"[..], b"UNPACK", &chunk[..chunk_len]];
         encode_command(&mut request, args.into_iter());
         // Unpack the next chunk while the previous commands are delivered.
-        let (reply, delivered) =
+        let (reply, delivery_result) =
             tokio::join!(unpacker.pipeline(&request, 1, BATCH_TIMEOUT), target.deliver(pending));
-        delivered?;
+        delivery_result?;
         target.deliver(std::mem::take(&mut bless_requests)).await?;
         let reply = reply?.pop().expect("one request was sent");
         if let Some(text) = reply.as_error() {
-            return Err(Failure::refused(format!("{name}: {text}")));
+            return Err(CliError::aborted(format!("{name}: {text}")));
         }
         pending = build_requests(&reply, &mut db, filter, &mut bless_requests, target).await?;
         keys += pending.len() as u64;
@@ -323,9 +333,9 @@ async fn load_filtered(
     Ok(keys)
 }
 
-/// Loads function libraries directly, because any leader accepts them for all shards, and returns
-/// the requests that create keys. `bless_requests` receives the `BLESS` requests, which must be
-/// sent after those.
+/// Converts the reply of `CLUSTER UNPACK` into the requests that create keys. Function libraries
+/// are loaded directly, because any leader accepts them for all shards. `bless_requests` receives
+/// the `BLESS` requests, which set a flag on a key and must be sent after it exists.
 async fn build_requests(
     unpacked: &Reply,
     db: &mut u16,
@@ -342,14 +352,14 @@ async fn build_requests(
                 *db = number.unwrap_or(0);
             }
             [b"RESTORE", key, ..] => {
-                let Some(renamed) = filter.target(*db, key) else { continue };
+                let Some(renamed) = filter.map_key(*db, key) else { continue };
                 filter.check_collision((*db, key), &renamed)?;
                 let (db, key) = renamed;
                 let args = [&args[..1], &[&key], &args[2..]].concat();
                 requests.push(Request::for_key(&key, db, &args));
             }
             [b"BLESS", verb, key, flag] => {
-                let key = filter.target(*db, key).filter(|_| target.is_quoris());
+                let key = filter.map_key(*db, key).filter(|_| target.is_quoris());
                 let Some((db, key)) = key else { continue };
                 let request = Request::for_key(&key, db, &[b"BLESS", verb, &key, flag]);
                 bless_requests.push(request.tolerate_missing_key());

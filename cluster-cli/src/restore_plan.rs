@@ -12,50 +12,53 @@ use tempfile::TempDir;
 
 use crate::{
     cluster_config::ClusterConfig,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     manifest::{CONFIG_NAME, Manifest, ShardFile, checksum_error, crc64_hex, verify_checksum},
-    ownership::{SlotHistory, Source, best_effort_source, resolve_sources},
+    ownership::{SlotHistory, SlotSource, best_effort_source, resolve_sources},
     progress::Progress,
     view::{SLOT_COUNT, SlotRange, format_slots, to_ranges},
 };
 
 /// An RDB file whose checksum has been verified, and the part of it to restore.
 #[derive(Clone, Debug)]
-pub struct Part {
+pub struct FilePart {
     pub path: PathBuf,
     /// Keys of other slots are skipped.
     pub slots: Vec<SlotRange>,
-    /// Empty for a file of Redis or Valkey.
+    /// The metadata at the start of a Quoris snapshot. Empty for a file of Redis or Valkey.
     pub preamble: Preamble,
 }
 
 /// The data that a restore writes.
 #[derive(Debug, Default)]
-pub struct Plan {
+pub struct RestorePlan {
     /// No slot is in two parts.
-    pub parts: Vec<Part>,
+    pub parts: Vec<FilePart>,
     /// `None` for a single file and for a backup of format 1.
     pub config: Option<ClusterConfig>,
-    /// Which slots are not provably current, and why.
-    pub missing: Option<String>,
+    /// The error message if the backup does not provably have the current data of some slots.
+    pub incomplete_reason: Option<String>,
     /// Holds the files of a point-in-time recovery.
     #[expect(dead_code, reason = "it deletes the files when it is dropped")]
-    pub scratch: Option<TempDir>,
+    pub scratch_dir: Option<TempDir>,
 }
 
-impl Plan {
+impl RestorePlan {
     /// The plan for a single RDB file of any server.
-    pub fn from_file(path: &Path) -> CliResult<Plan> {
+    pub fn from_file(path: &Path) -> CliResult<RestorePlan> {
         verify_checksum(path)?;
         let snapshot = SnapshotFile::open(&RealDisk, path);
         let preamble = snapshot.and_then(|file| file.preamble()).unwrap_or_default();
         let slots = vec![(0, SLOT_COUNT as u16 - 1)];
-        Ok(Plan { parts: vec![Part { path: path.to_owned(), slots, preamble }], ..Plan::default() })
+        Ok(RestorePlan {
+            parts: vec![FilePart { path: path.to_owned(), slots, preamble }],
+            ..RestorePlan::default()
+        })
     }
 
     /// Fails unless every slot is covered.
     pub fn require_complete(&self) -> CliResult {
-        self.missing.as_ref().map_or(Ok(()), |missing| Err(Failure::refused(missing)))
+        self.incomplete_reason.as_ref().map_or(Ok(()), |reason| Err(CliError::aborted(reason)))
     }
 }
 
@@ -63,7 +66,7 @@ impl Plan {
 pub struct VerifiedBackup {
     pub dir: PathBuf,
     pub manifest: Manifest,
-    /// For each file of the manifest.
+    /// The slot ownership that each file of the manifest records, in the same order.
     pub histories: Vec<SlotHistory>,
     /// Its users and settings.
     pub config: Option<ClusterConfig>,
@@ -82,14 +85,14 @@ impl VerifiedBackup {
             if len != shard.bytes || format!("{crc64:016x}") != shard.crc64 || crc64 == 0 {
                 return Err(checksum_error(&path));
             }
-            let (history, preamble) = inspect(dir, shard)?;
+            let (history, preamble) = read_slot_history(dir, shard)?;
             histories.push(history);
             preambles.push(preamble);
         }
         let config = manifest.config_crc64.as_ref().map(|crc64| {
             let path = dir.join(CONFIG_NAME);
             let text = fs::read(&path)
-                .map_err(|error| Failure::refused(format!("{}: {error}", path.display())))?;
+                .map_err(|error| CliError::aborted(format!("{}: {error}", path.display())))?;
             let config = ClusterConfig::parse(&text).filter(|_| crc64_hex(&text) == *crc64);
             config.ok_or_else(|| checksum_error(&path))
         });
@@ -98,34 +101,34 @@ impl VerifiedBackup {
     }
 
     /// The plan that restores the backup as it is.
-    pub fn plan(&self) -> Plan {
+    pub fn plan(&self) -> RestorePlan {
         let mut sources = resolve_sources(&self.histories);
         let uncovered = fill_uncovered(&mut sources, &self.histories);
-        let part = |(position, shard): (usize, &ShardFile)| Part {
+        let part = |(position, shard): (usize, &ShardFile)| FilePart {
             path: self.dir.join(&shard.file),
-            slots: slots_from(&sources, Source { shard: position, index: shard.index }),
+            slots: slots_from(&sources, SlotSource { shard: position, index: shard.index }),
             preamble: self.preambles[position].clone(),
         };
         let parts = self.manifest.shards.iter().enumerate().map(part);
-        let missing = (!uncovered.is_empty()).then(|| {
+        let incomplete_reason = (!uncovered.is_empty()).then(|| {
             let (dir, slots) = (self.dir.display(), format_slots(&uncovered));
             format!("{dir}: incomplete backup: no file has the current data of slots {slots}")
         });
         let parts = parts.filter(|part| !part.slots.is_empty()).collect();
-        Plan { parts, config: self.config.clone(), missing, scratch: None }
+        RestorePlan { parts, config: self.config.clone(), incomplete_reason, scratch_dir: None }
     }
 }
 
 /// Reads the slot ownership that a file of a backup records about itself.
-pub fn inspect(dir: &Path, shard: &ShardFile) -> CliResult<(SlotHistory, Preamble)> {
+pub fn read_slot_history(dir: &Path, shard: &ShardFile) -> CliResult<(SlotHistory, Preamble)> {
     let path = dir.join(&shard.file);
-    let refused = |error: quoris_storage::SnapshotError| Failure::refused(error.to_string());
-    let file = SnapshotFile::open(&RealDisk, &path).map_err(refused)?;
+    let to_error = |error: quoris_storage::SnapshotError| CliError::aborted(error.to_string());
+    let file = SnapshotFile::open(&RealDisk, &path).map_err(to_error)?;
     if (&file.meta().group, file.meta().index) != (&shard.shard, shard.index) {
         let path = path.display();
-        return Err(Failure::refused(format!("{path}: not the snapshot that the manifest lists")));
+        return Err(CliError::aborted(format!("{path}: not the snapshot that the manifest lists")));
     }
-    let preamble = file.preamble().map_err(refused)?;
+    let preamble = file.preamble().map_err(to_error)?;
     let mut history = SlotHistory::new(&shard.slots, shard.index);
     history.update(shard.index, 0, &preamble.slot_states).ok_or_else(|| checksum_error(&path))?;
     Ok((history, preamble))
@@ -133,7 +136,10 @@ pub fn inspect(dir: &Path, shard: &ShardFile) -> CliResult<(SlotHistory, Preambl
 
 /// Returns the slots without a source, and gives them the best copy there is, for
 /// `--allow-partial`.
-pub fn fill_uncovered(sources: &mut [Option<Source>], histories: &[SlotHistory]) -> Vec<SlotRange> {
+pub fn fill_uncovered(
+    sources: &mut [Option<SlotSource>],
+    histories: &[SlotHistory],
+) -> Vec<SlotRange> {
     let uncovered: Vec<usize> = (0..SLOT_COUNT).filter(|slot| sources[*slot].is_none()).collect();
     for slot in &uncovered {
         sources[*slot] = best_effort_source(histories, *slot);
@@ -142,6 +148,6 @@ pub fn fill_uncovered(sources: &mut [Option<Source>], histories: &[SlotHistory])
 }
 
 /// The slots that are restored from `source`.
-pub fn slots_from(sources: &[Option<Source>], source: Source) -> Vec<SlotRange> {
+pub fn slots_from(sources: &[Option<SlotSource>], source: SlotSource) -> Vec<SlotRange> {
     to_ranges((0..SLOT_COUNT).filter(|slot| sources[*slot] == Some(source)).map(|slot| slot as u16))
 }

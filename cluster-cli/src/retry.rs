@@ -11,11 +11,11 @@ const MAX_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns a randomly seeded backoff.
 pub fn backoff() -> Backoff {
-    backoff_from(INITIAL_DELAY)
+    backoff_with_initial_delay(INITIAL_DELAY)
 }
 
 /// Like [`backoff`], with another initial delay.
-pub fn backoff_from(initial: Duration) -> Backoff {
+pub fn backoff_with_initial_delay(initial: Duration) -> Backoff {
     // Without entropy the delays still grow; they are only predictable.
     let seed = random_bytes().map_or(0, u64::from_le_bytes);
     Backoff::new(initial, MAX_DELAY, seed)

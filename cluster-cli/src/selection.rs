@@ -48,7 +48,7 @@ impl Selection {
     }
 
     /// Maps a source key to its database and name in the target, or `None` if it is filtered out.
-    pub fn target(&self, db: u16, key: &[u8]) -> Option<DbKey> {
+    pub fn map_key(&self, db: u16, key: &[u8]) -> Option<DbKey> {
         let matches_any = |patterns: &[String]| {
             patterns.iter().any(|pattern| matches(pattern.as_bytes(), key, Case::Sensitive))
         };
@@ -60,26 +60,29 @@ impl Selection {
             let rest = key.strip_prefix(old.as_bytes())?;
             Some([new.as_bytes(), rest].concat())
         });
-        Some((self.database(db), renamed.unwrap_or_else(|| key.to_vec())))
+        Some((self.map_database(db), renamed.unwrap_or_else(|| key.to_vec())))
     }
 
     /// Returns every source key that maps to this target key.
-    pub fn origins(&self, db: u16, key: &[u8]) -> Vec<DbKey> {
-        let moved = self.databases.iter().map(|(old, _)| *old);
+    pub fn source_keys(&self, db: u16, key: &[u8]) -> Vec<DbKey> {
+        let mapped_databases = self.databases.iter().map(|(old, _)| *old);
         let databases: Vec<u16> =
-            moved.chain([db]).filter(|old| self.database(*old) == db).collect();
+            mapped_databases.chain([db]).filter(|old| self.map_database(*old) == db).collect();
         let renamed = self.renamed.iter().filter_map(|(old, new)| {
             let rest = key.strip_prefix(new.as_bytes())?;
             Some([old.as_bytes(), rest].concat())
         });
         let names: Vec<Vec<u8>> = renamed.chain([key.to_vec()]).collect();
-        let all = databases.iter().flat_map(|db| names.iter().map(|name| (*db, name.clone())));
+        let candidates =
+            databases.iter().flat_map(|db| names.iter().map(|name| (*db, name.clone())));
         let target_key = (db, key.to_vec());
-        all.filter(|(db, name)| self.target(*db, name).as_ref() == Some(&target_key)).collect()
+        candidates
+            .filter(|(db, name)| self.map_key(*db, name).as_ref() == Some(&target_key))
+            .collect()
     }
 
     /// Maps a source database to its target database.
-    pub fn database(&self, db: u16) -> u16 {
+    pub fn map_database(&self, db: u16) -> u16 {
         self.databases.iter().find(|(old, _)| *old == db).map_or(db, |(_, new)| *new)
     }
 }
@@ -97,8 +100,8 @@ mod tests {
     }
 
     fn parse(args: &[&str]) -> Result<Selection, clap::Error> {
-        let line = TestCli::try_parse_from([&["copy"], args].concat());
-        line.map(|line| line.selection)
+        let result = TestCli::try_parse_from([&["copy"], args].concat());
+        result.map(|cli| cli.selection)
     }
 
     fn db_key(db: u16, key: &str) -> DbKey {
@@ -109,8 +112,8 @@ mod tests {
     fn default_selection_is_identity() {
         let all = parse(&[]).unwrap();
         assert!(!all.is_partial());
-        assert_eq!(all.target(3, b"a"), Some(db_key(3, "a")));
-        assert_eq!(all.origins(3, b"a"), [db_key(3, "a")]);
+        assert_eq!(all.map_key(3, b"a"), Some(db_key(3, "a")));
+        assert_eq!(all.source_keys(3, b"a"), [db_key(3, "a")]);
     }
 
     #[test]
@@ -126,15 +129,15 @@ mod tests {
             (0, "cart:tmp", None),
             (0, "other", None),
         ] {
-            assert_eq!(selection.target(db, key.as_bytes()), expected, "{key}");
+            assert_eq!(selection.map_key(db, key.as_bytes()), expected, "{key}");
         }
         assert_eq!(
-            selection.origins(0, b"shop:user:1"),
+            selection.source_keys(0, b"shop:user:1"),
             [db_key(1, "user:1"), db_key(0, "user:1")]
         );
-        assert_eq!(selection.origins(0, b"user:1"), [], "the key would have been renamed");
-        assert_eq!(selection.origins(1, b"cart:1"), [], "no database is mapped to database 1");
-        assert_eq!(selection.origins(0, b"unrelated"), []);
+        assert_eq!(selection.source_keys(0, b"user:1"), [], "the key would have been renamed");
+        assert_eq!(selection.source_keys(1, b"cart:1"), [], "no database is mapped to database 1");
+        assert_eq!(selection.source_keys(0, b"unrelated"), []);
     }
 
     #[test]

@@ -6,7 +6,7 @@ const CELL_SLOTS: usize = 64;
 const ROW_CELLS: usize = 64;
 
 /// Returns the most frequent owner in each cell of `cell_slots` slots; `None` stands for unowned.
-pub fn cells(owners: &Owners, cell_slots: usize) -> Vec<Option<usize>> {
+pub fn cell_owners(owners: &Owners, cell_slots: usize) -> Vec<Option<usize>> {
     let owner_of = |cell: &[Option<usize>]| {
         let count = |owner| cell.iter().filter(|other| **other == owner).count();
         cell.iter().copied().max_by_key(|owner| count(*owner)).flatten()
@@ -16,7 +16,7 @@ pub fn cells(owners: &Owners, cell_slots: usize) -> Vec<Option<usize>> {
 
 /// Draws four rows of 4,096 slots, with one letter per 64 slots and `.` for unowned ones.
 pub fn draw(owners: &Owners) -> String {
-    let letters: Vec<char> = cells(owners, CELL_SLOTS)
+    let letters: Vec<char> = cell_owners(owners, CELL_SLOTS)
         .into_iter()
         .map(|owner| owner.map_or('.', shard_letter))
         .collect();

@@ -1,14 +1,14 @@
 //! `cluster-cli status`: prints a summary of the cluster, a table of its nodes and the slot map.
 
-use quoris_diagnostics::json::{health_label, leader_keys, status_json};
+use quoris_diagnostics::json::{health_label, status_json, total_keys};
 
 use crate::{
-    args::Target,
+    args::InspectArgs,
     diagnostics::{self, ClusterStatus, MemberStatus},
-    failure::CliResult,
+    error::CliResult,
     findings::{Finding, Severity, diagnose, worst_severity},
     jobs::{
-        job::{Job, list_or_empty},
+        job::{MigrationJob, list_or_empty},
         watch::summary,
     },
     naming::shard_letter,
@@ -18,9 +18,9 @@ use crate::{
     view::{Role, Shard, format_slots},
 };
 
-pub async fn run(args: &Target) -> CliResult {
+pub async fn run(args: &InspectArgs) -> CliResult {
     let password = args.access.password.as_deref();
-    let status = diagnostics::collect_confirmed(&args.node, password).await?;
+    let status = diagnostics::collect_with_recheck(&args.node, password).await?;
     let mut jobs = list_or_empty(&args.node, password).await;
     jobs.retain(|job| !job.has_ended());
     if args.output.json {
@@ -32,7 +32,7 @@ pub async fn run(args: &Target) -> CliResult {
 }
 
 /// Formats the human-readable output.
-pub fn format_status(status: &ClusterStatus, jobs: &[Job]) -> String {
+pub fn format_status(status: &ClusterStatus, jobs: &[MigrationJob]) -> String {
     let mut findings = diagnose(status);
     findings.retain(|finding| finding.severity > Severity::Advice);
     let heading = ["SHARD", "SLOTS", "NODE", "ROLE", "HEALTH", "LAG", "KEYS", "MEMORY"];
@@ -68,7 +68,7 @@ pub fn summary_line(status: &ClusterStatus, findings: &[Finding]) -> String {
         worst_severity(findings).map_or("healthy", Severity::name),
         pluralize(status.view.shards.len() as u64, "shard"),
         pluralize(status.nodes.len() as u64, "node"),
-        pluralize(leader_keys(status), "key"),
+        pluralize(total_keys(status), "key"),
         status.epoch()
     )
 }
@@ -79,7 +79,7 @@ fn shard_rows(index: usize, shard: &Shard, status: &ClusterStatus) -> Vec<Vec<St
     let row = |(position, node): (usize, &MemberStatus)| {
         let is_first = position == 0;
         let name = if is_first { shard_letter(index).to_string() } else { String::new() };
-        let slots = if is_first { slots_of(shard) } else { String::new() };
+        let slots = if is_first { format_shard_slots(shard) } else { String::new() };
         let member = &node.member;
         let role = match member.role {
             Role::Leader => "leader",
@@ -102,7 +102,7 @@ fn shard_rows(index: usize, shard: &Shard, status: &ClusterStatus) -> Vec<Vec<St
 }
 
 /// Shows a single range, or else only the count; the slot map has the details.
-fn slots_of(shard: &Shard) -> String {
+fn format_shard_slots(shard: &Shard) -> String {
     if shard.slots.len() <= 1 {
         format_slots(&shard.slots)
     } else {
@@ -120,8 +120,8 @@ mod tests {
         let mut view = healthy_view();
         view.shards[1].members[2].id = "silent".into();
         let mut status = status_from_view(view);
-        let slow = status.nodes[1].report.as_mut().expect("the node responded");
-        slow.view.shards[0].members[1].offset = 7;
+        let lagging = status.nodes[1].report.as_mut().expect("the node responded");
+        lagging.view.shards[0].members[1].offset = 7;
         let expected = "\
 degraded: 2 shards, 6 nodes, 3,000 keys, epoch 3
 

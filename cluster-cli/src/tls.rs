@@ -31,7 +31,7 @@ use tokio_rustls::{
 
 use crate::{
     args::{Side, TlsOptions},
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
 };
 
 /// The system trust store on Debian and most other distributions.
@@ -46,6 +46,7 @@ static SETTINGS: OnceLock<TlsSettings> = OnceLock::new();
 struct TlsSettings {
     connector: TlsConnector,
     server_name: Option<ServerName<'static>>,
+    /// With `--tls-only`: whether only the Quoris cluster or only the external server uses TLS.
     only_side: Option<Side>,
 }
 
@@ -73,8 +74,8 @@ pub fn init(args: &TlsOptions) -> CliResult {
         _ => config.with_no_client_auth(),
     };
     let name = args.sni.clone().map(|name| {
-        let refused = || Failure::refused(format!("--sni {name}: invalid host name"));
-        ServerName::try_from(name.clone()).map_err(|_| refused())
+        let invalid_name = || CliError::aborted(format!("--sni {name}: invalid host name"));
+        ServerName::try_from(name.clone()).map_err(|_| invalid_name())
     });
     let settings = TlsSettings {
         connector: TlsConnector::from(Arc::new(config)),
@@ -86,18 +87,18 @@ pub fn init(args: &TlsOptions) -> CliResult {
 }
 
 /// Whether connections to Quoris nodes use TLS.
-pub fn is_on() -> bool {
-    is_on_for(Side::Cluster)
+pub fn is_enabled() -> bool {
+    is_enabled_for(Side::Cluster)
 }
 
-/// Whether connections to the given side use TLS.
-pub fn is_on_for(side: Side) -> bool {
+/// Whether connections to the Quoris cluster or the external server, as `side` says, use TLS.
+pub fn is_enabled_for(side: Side) -> bool {
     SETTINGS.get().is_some_and(|settings| settings.only_side.is_none_or(|only| only == side))
 }
 
 /// Performs the TLS handshake with `host`, or returns the plain stream if TLS is off for `side`.
 pub async fn connect(stream: TcpStream, host: &str, side: Side) -> io::Result<Box<dyn Stream>> {
-    let Some(settings) = SETTINGS.get().filter(|_| is_on_for(side)) else {
+    let Some(settings) = SETTINGS.get().filter(|_| is_enabled_for(side)) else {
         return Ok(Box::new(stream));
     };
     let name =
@@ -112,16 +113,16 @@ struct CertVerifier {
     /// `None` with `--insecure`.
     inner: Option<Arc<WebPkiServerVerifier>>,
     /// Whether the certificate must match the server name.
-    checks_name: bool,
+    verifies_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 fn build_verifier(args: &TlsOptions, provider: &Arc<CryptoProvider>) -> CliResult<CertVerifier> {
     // Public CAs issue certificates to anyone, so the name must be checked with the system store.
-    let checks_name = args.sni.is_some() || args.cacert.is_none() && args.cacertdir.is_none();
+    let verifies_name = args.sni.is_some() || args.cacert.is_none() && args.cacertdir.is_none();
     let algorithms = provider.signature_verification_algorithms;
     if args.insecure {
-        return Ok(CertVerifier { inner: None, checks_name, algorithms });
+        return Ok(CertVerifier { inner: None, verifies_name, algorithms });
     }
     let mut files: Vec<PathBuf> = args.cacert.iter().cloned().collect();
     if let Some(dir) = &args.cacertdir {
@@ -139,7 +140,7 @@ fn build_verifier(args: &TlsOptions, provider: &Arc<CryptoProvider>) -> CliResul
     let inner =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
     let inner = inner.map_err(|error| file_error(&files[0], &error.to_string()))?;
-    Ok(CertVerifier { inner: Some(inner), checks_name, algorithms })
+    Ok(CertVerifier { inner: Some(inner), verifies_name, algorithms })
 }
 
 impl ServerCertVerifier for CertVerifier {
@@ -157,7 +158,7 @@ impl ServerCertVerifier for CertVerifier {
             // here.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if !self.checks_name => Ok(ServerCertVerified::assertion()),
+            )) if !self.verifies_name => Ok(ServerCertVerified::assertion()),
             result => result,
         }
     }
@@ -198,6 +199,6 @@ fn read(path: &Path) -> CliResult<Vec<u8>> {
     fs::read(path).map_err(|error| file_error(path, &error.to_string()))
 }
 
-fn file_error(path: &Path, error: &str) -> Failure {
-    Failure::refused(format!("{}: {error}", path.display()))
+fn file_error(path: &Path, error: &str) -> CliError {
+    CliError::aborted(format!("{}: {error}", path.display()))
 }

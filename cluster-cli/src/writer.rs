@@ -20,10 +20,10 @@ use tokio::time::{Instant, sleep};
 use crate::{
     args::Side,
     connection::Connection,
+    credentials::Credentials,
     diagnostics::{self, ClusterStatus},
     endpoint::Endpoint,
-    failure::{CliResult, Failure},
-    login::Credentials,
+    error::{CliError, CliResult},
     manifest::crc64_hex,
     view::{Member, Shard, View},
 };
@@ -34,7 +34,7 @@ pub const BATCH_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long a shard may be without a leader.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Errors after which another try may succeed, by their prefixes.
+/// Prefixes of the errors after which a retry may succeed.
 const TRANSIENT_ERROR_PREFIXES: [&str; 12] = [
     "MOVED",
     "ASK",
@@ -113,9 +113,9 @@ pub struct Writer {
     seed: Endpoint,
     credentials: Credentials,
     view: View,
-    links: BTreeMap<Endpoint, LeaderConnection>,
+    connections: BTreeMap<Endpoint, LeaderConnection>,
     /// Rotates the node that is asked first, so that one with a stale view cannot stall the writer.
-    lookups: usize,
+    seed_rotation: usize,
 }
 
 /// A connection to a leader, and the database that it has selected.
@@ -132,7 +132,13 @@ type Indexed<T> = (usize, T);
 impl Writer {
     /// Creates a writer for the cluster of `seed`, with `view` as the initial topology.
     pub fn new(seed: &Endpoint, credentials: Credentials, view: View) -> Writer {
-        Writer { seed: seed.clone(), credentials, view, links: BTreeMap::new(), lookups: 0 }
+        Writer {
+            seed: seed.clone(),
+            credentials,
+            view,
+            connections: BTreeMap::new(),
+            seed_rotation: 0,
+        }
     }
 
     /// Opens a separate connection to any reachable node.
@@ -168,8 +174,8 @@ impl Writer {
     pub async fn deliver(&mut self, requests: Vec<Request>) -> CliResult<Vec<Reply>> {
         let (mut replies, mut batch, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
         for mut request in requests {
-            let large = std::mem::take(&mut request.large_restore);
-            let args: Vec<&[u8]> = large.iter().map(Vec::as_slice).collect();
+            let large_restore = std::mem::take(&mut request.large_restore);
+            let args: Vec<&[u8]> = large_restore.iter().map(Vec::as_slice).collect();
             let is_chunked = !args.is_empty() && self.is_quoris();
             if is_chunked || batch_bytes >= BATCH_BYTES {
                 replies.extend(self.deliver_batch(std::mem::take(&mut batch)).await?);
@@ -189,7 +195,8 @@ impl Writer {
         Ok(replies)
     }
 
-    /// `args` is the command `RESTORE key ttl payload [option ...]`.
+    /// Uploads a large payload in chunks and restores the key from them. `args` is the command
+    /// `RESTORE key ttl payload [option ...]`.
     async fn restore_in_chunks(&mut self, db: u16, args: &[&[u8]]) -> CliResult<Reply> {
         let (key, ttl, payload, options) = (args[1], args[2], args[3], &args[4..]);
         let chunks_key = chunks_key(key);
@@ -214,17 +221,19 @@ impl Writer {
                     return Ok(reply);
                 }
             }
-            Err(Failure::unfinished("its chunks keep disappearing; check maxmemory of the target"))
+            Err(CliError::unfinished("its chunks keep disappearing; check maxmemory of the target"))
         };
-        let failure = match upload.await {
+        let error = match upload.await {
             Ok(reply) => return Ok(reply),
-            Err(failure) => failure,
+            Err(error) => error,
         };
         // If this fails too, the chunks expire.
         let _ = self.deliver_batch(vec![request(&[b"UNLINK", &chunks_key])]).await;
-        Err(Failure::unfinished(format!("large key {}: {failure}", key.escape_ascii())))
+        Err(CliError::unfinished(format!("large key {}: {error}", key.escape_ascii())))
     }
 
+    /// Sends one pipeline to each leader concurrently, and resends the requests that failed
+    /// transiently after refreshing the topology.
     async fn deliver_batch(&mut self, requests: Vec<Request>) -> CliResult<Vec<Reply>> {
         let mut first_failure = None;
         let mut replies: Vec<Reply> = requests.iter().map(|_| Reply::Null).collect();
@@ -236,22 +245,27 @@ impl Writer {
                 by_leader.entry(self.leader_of(request.slot)).or_default().push((index, request));
             }
             let sends = by_leader.into_iter().map(|(address, batch)| {
-                let link = self.links.remove(&address);
-                send(address, link, batch, &self.credentials)
+                let connection = self.connections.remove(&address);
+                send_to_leader(address, connection, batch, &self.credentials)
             });
             let (mut remaining, mut reason) = (Vec::new(), None);
             for send_result in join_all(sends).await {
-                let SendResult { address, link, done, to_retry: unsent, error: send_error } =
-                    send_result?;
-                self.links.extend(link.map(|link| (address, link)));
-                done.into_iter().for_each(|(index, reply)| replies[index] = reply);
-                remaining.extend(unsent);
+                let SendResult {
+                    leader,
+                    connection,
+                    replies: received,
+                    to_retry,
+                    error: send_error,
+                } = send_result?;
+                self.connections.extend(connection.map(|connection| (leader, connection)));
+                received.into_iter().for_each(|(index, reply)| replies[index] = reply);
+                remaining.extend(to_retry);
                 reason = send_error.or(reason);
             }
             requests = remaining;
             if let Some(reason) = reason {
                 if first_failure.get_or_insert_with(Instant::now).elapsed() >= LEADERLESS_TIMEOUT {
-                    return Err(Failure::unfinished(format!("{reason}; run it again")));
+                    return Err(CliError::unfinished(format!("{reason}; run it again")));
                 }
                 sleep(backoff.get_or_insert_with(crate::retry::backoff).next_delay()).await;
                 self.refresh_view().await;
@@ -272,8 +286,8 @@ impl Writer {
     async fn refresh_view(&mut self) {
         let mut endpoints: Vec<Endpoint> = self.view.members().map(Member::endpoint).collect();
         endpoints.push(self.seed.clone());
-        self.lookups = (self.lookups + 1) % endpoints.len();
-        endpoints.rotate_left(self.lookups);
+        self.seed_rotation = (self.seed_rotation + 1) % endpoints.len();
+        endpoints.rotate_left(self.seed_rotation);
         for address in endpoints {
             let node = Connection::open_as(&address, &self.credentials).await;
             let Ok(mut node) = node else { continue };
@@ -291,8 +305,9 @@ impl Writer {
 fn chunks_key(key: &[u8]) -> Vec<u8> {
     let mut tags = (0..u32::MAX).map(|number| number.to_string());
     let slot = Slot::of_key(key);
-    let tag =
-        tags.find(|tag| Slot::of_key(tag.as_bytes()) == slot).expect("numbers reach every slot");
+    let tag = tags
+        .find(|tag| Slot::of_key(tag.as_bytes()) == slot)
+        .expect("some number hashes to every slot");
     format!("quoris-restore:{{{tag}}}:{}", crc64_hex(key)).into_bytes()
 }
 
@@ -302,81 +317,83 @@ fn is_transient(error: &str) -> bool {
 
 /// The result of sending one leader's part of a batch.
 struct SendResult {
-    address: Endpoint,
-    link: Option<LeaderConnection>,
-    done: Vec<Indexed<Reply>>,
+    leader: Endpoint,
+    connection: Option<LeaderConnection>,
+    replies: Vec<Indexed<Reply>>,
     to_retry: Vec<Indexed<Request>>,
+    /// The last transient error, if any request has to be retried.
     error: Option<String>,
 }
 
-async fn send(
-    address: Endpoint,
-    link: Option<LeaderConnection>,
+/// Pipelines requests to one leader, connecting first if `connection` is `None`.
+async fn send_to_leader(
+    leader: Endpoint,
+    connection: Option<LeaderConnection>,
     batch: Vec<Indexed<Request>>,
     credentials: &Credentials,
 ) -> CliResult<SendResult> {
-    let link = if let Some(link) = link {
-        Ok(link)
+    let connection = if let Some(connection) = connection {
+        Ok(connection)
     } else {
-        let node = Connection::open_as(&address, credentials).await;
+        let node = Connection::open_as(&leader, credentials).await;
         node.map(|node| LeaderConnection { node, db: 0, databases: BTreeSet::from([0]) })
     };
-    let retry_all = |address, unsent, failure: Failure| {
+    let retry_all = |leader, to_retry, failure: CliError| {
         let last_error = Some(failure.to_string());
         Ok(SendResult {
-            address,
-            link: None,
-            done: Vec::new(),
-            to_retry: unsent,
+            leader,
+            connection: None,
+            replies: Vec::new(),
+            to_retry,
             error: last_error,
         })
     };
-    let mut link = match link {
-        Ok(link) => link,
-        Err(failure) => return retry_all(address, batch, failure),
+    let mut connection = match connection {
+        Ok(connection) => connection,
+        Err(failure) => return retry_all(leader, batch, failure),
     };
     // A pipelined `SELECT` that fails would send the requests after it to the wrong database.
     for (_, request) in &batch {
-        if link.databases.contains(&request.db) {
+        if connection.databases.contains(&request.db) {
             continue;
         }
-        let error = match link.node.call_raw(&["SELECT", &request.db.to_string()]).await {
+        let error = match connection.node.call_raw(&["SELECT", &request.db.to_string()]).await {
             Ok(reply) => reply.as_error().map(str::to_owned),
-            Err(failure) => return retry_all(address, batch, failure),
+            Err(failure) => return retry_all(leader, batch, failure),
         };
         if let Some(text) = error {
             let db = request.db;
-            let failure = Failure::unfinished(format!("{address} refused database {db}: {text}"));
+            let failure = CliError::unfinished(format!("{leader} refused database {db}: {text}"));
             return if is_transient(&text) {
-                retry_all(address, batch, failure)
+                retry_all(leader, batch, failure)
             } else {
                 Err(failure)
             };
         }
-        link.databases.insert(request.db);
-        link.db = request.db;
+        connection.databases.insert(request.db);
+        connection.db = request.db;
     }
     let mut bytes = Vec::new();
     // For each reply, whether it belongs to an inserted `SELECT`.
     let mut is_select = Vec::new();
     for (_, request) in &batch {
-        if link.db != request.db {
+        if connection.db != request.db {
             let number = request.db.to_string();
             encode_command(&mut bytes, [&b"SELECT"[..], number.as_bytes()].into_iter());
             is_select.push(true);
-            link.db = request.db;
+            connection.db = request.db;
         }
         bytes.extend_from_slice(&request.bytes);
         is_select.push(false);
     }
-    let replies = match link.node.pipeline(&bytes, is_select.len(), BATCH_TIMEOUT).await {
+    let replies = match connection.node.pipeline(&bytes, is_select.len(), BATCH_TIMEOUT).await {
         Ok(replies) => replies,
-        Err(failure) => return retry_all(address, batch, failure),
+        Err(failure) => return retry_all(leader, batch, failure),
     };
     let mut send_result = SendResult {
-        address,
-        link: Some(link),
-        done: Vec::new(),
+        leader,
+        connection: Some(connection),
+        replies: Vec::new(),
         to_retry: Vec::new(),
         error: None,
     };
@@ -388,17 +405,17 @@ async fn send(
         let text = text.filter(|text| Some(*text) != tolerated);
         if let Some(text) = text.filter(|text| is_select || !is_transient(text)) {
             let command = request.map_or_else(|| "SELECT".to_owned(), |(_, it)| it.describe());
-            return Err(Failure::unfinished(format!(
+            return Err(CliError::unfinished(format!(
                 "{} refused {command}: {text}",
-                send_result.address
+                send_result.leader
             )));
         }
         let Some((index, request)) = request else { continue };
         if let Some(text) = text {
-            send_result.error = Some(format!("{}: {text}", send_result.address));
+            send_result.error = Some(format!("{}: {text}", send_result.leader));
             send_result.to_retry.push((index, request));
         } else {
-            send_result.done.push((index, reply));
+            send_result.replies.push((index, reply));
         }
     }
     Ok(send_result)

@@ -45,13 +45,14 @@ impl Identity {
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     address: Address,
-    expected: Expected,
+    expected: ExpectedIdentity,
 }
 
 #[derive(Clone, Debug)]
-enum Expected {
+enum ExpectedIdentity {
     /// Any node of the cluster that answered first. Clones share the cluster ID.
     Cluster(Arc<OnceLock<String>>),
+    /// Exactly this cluster, shard and node.
     Member(Identity),
     /// This node ID, in any cluster.
     Node(String),
@@ -75,24 +76,24 @@ impl Endpoint {
     ///
     /// Never use this for an address that a node reported: see [`crate::view::Member::endpoint`].
     pub fn seed(address: Address) -> Self {
-        Self { address, expected: Expected::Cluster(Arc::default()) }
+        Self { address, expected: ExpectedIdentity::Cluster(Arc::default()) }
     }
 
     /// An address at which exactly this node must answer.
     pub fn member(address: Address, identity: Identity) -> Self {
-        Self { address, expected: Expected::Member(identity) }
+        Self { address, expected: ExpectedIdentity::Member(identity) }
     }
 
     /// The address of a node that is joining a cluster, which changes its cluster and shard ID.
     pub fn joining(address: Address, node: String) -> Self {
-        Self { address, expected: Expected::Node(node) }
+        Self { address, expected: ExpectedIdentity::Node(node) }
     }
 
     /// For a seed: the ID of the cluster that answered first, if any has.
     pub fn seed_cluster(&self) -> Option<&str> {
         match &self.expected {
-            Expected::Cluster(first) => first.get().map(String::as_str),
-            Expected::Member(_) | Expected::Node(_) => None,
+            ExpectedIdentity::Cluster(first) => first.get().map(String::as_str),
+            ExpectedIdentity::Member(_) | ExpectedIdentity::Node(_) => None,
         }
     }
 
@@ -118,11 +119,11 @@ impl Endpoint {
             )))
         };
         match &self.expected {
-            Expected::Cluster(first) => {
+            ExpectedIdentity::Cluster(first) => {
                 compare("cluster", first.get_or_init(|| actual.cluster.clone()), &actual.cluster)
             }
-            Expected::Node(node) => compare("node", node, &actual.node),
-            Expected::Member(expected) => {
+            ExpectedIdentity::Node(node) => compare("node", node, &actual.node),
+            ExpectedIdentity::Member(expected) => {
                 compare("cluster", &expected.cluster, &actual.cluster)?;
                 compare("node", &expected.node, &actual.node)?;
                 // Valkey lists shard IDs in `CLUSTER SHARDS`, but not in `INFO`.

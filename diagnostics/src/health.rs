@@ -1,12 +1,13 @@
 //! Cluster health, evaluated from the nodes' live Raft state.
 //!
 //! A cluster is healthy if a write would commit now on every shard and in the topology group, and
-//! every replica is receiving the log. The evidence is a no-op entry that each leader commits when
-//! it is asked for `CLUSTER HEALTH`. A leader of an old term or without a quorum cannot produce it,
-//! and neither can the leader recorded in the topology, which is only a routing hint.
+//! every replica is receiving the log. The evidence is the *probe*, a no-op entry that each leader
+//! commits when it receives `CLUSTER HEALTH`. A leader of an old term or without a quorum cannot
+//! commit it. The leader recorded in the topology is no evidence, because it is only a routing
+//! hint.
 //!
-//! [`Group`] evaluates one Raft group for a whole cluster. [`readiness`] evaluates one node for
-//! `/readyz`.
+//! [`GroupStatus`] evaluates one Raft group for a whole cluster. [`readiness`] evaluates one node
+//! for `/readyz`.
 
 pub use quoris_topology::health::{GroupHealth, NodeHealth, UnreachablePeer};
 
@@ -20,11 +21,11 @@ use crate::{
 const LAG_ENTRIES_MAX: u64 = 1000;
 
 /// One Raft group, as its members have reported it.
-pub struct Group<'a> {
+pub struct GroupStatus<'a> {
     reports: Vec<(&'a Member, &'a GroupHealth)>,
 }
 
-impl<'a> Group<'a> {
+impl<'a> GroupStatus<'a> {
     /// The group of a shard.
     pub fn shard(status: &'a ClusterStatus, shard: &'a Shard) -> Self {
         let report = |member: &'a Member| Some((member, &status.health(&member.id)?.shard));
@@ -42,10 +43,10 @@ impl<'a> Group<'a> {
         !self.reports.is_empty()
     }
 
-    /// The leader that has just committed an entry, and its report.
-    pub fn committer(&self) -> Option<(&'a Member, &'a GroupHealth)> {
-        let committers = self.reports.iter().filter(|(_, state)| state.probe.is_some());
-        committers.max_by_key(|(_, state)| state.term).copied()
+    /// The leader that has just committed its probe, and its report.
+    pub fn confirmed_leader(&self) -> Option<(&'a Member, &'a GroupHealth)> {
+        let confirmed = self.reports.iter().filter(|(_, state)| state.probe.is_some());
+        confirmed.max_by_key(|(_, state)| state.term).copied()
     }
 
     /// The ID of the leader in the highest term that has one. It may lack a quorum.
@@ -54,9 +55,9 @@ impl<'a> Group<'a> {
         with_leader.max_by_key(|(_, state)| state.term)?.1.leader.as_deref()
     }
 
-    /// Whether the member has received the entry that was just committed.
+    /// Whether the member has received the leader's probe.
     pub fn replicates_to(&self, id: &str) -> bool {
-        let members = self.committer().and_then(|(_, state)| state.probe.as_ref());
+        let members = self.confirmed_leader().and_then(|(_, state)| state.probe.as_ref());
         members.is_some_and(|members| members.iter().any(|member| member == id))
     }
 
@@ -87,12 +88,12 @@ pub struct Exclusions {
     pub writes: bool,
 }
 
-/// Whether the node with this ID is ready: it has no [`local_problem`], has caught up and votes in
+/// Whether the node with this ID is ready: it has no [`local_fault`], has caught up and votes in
 /// its shard, follows or is a leader with a quorum there and in the topology group, and accepts
 /// writes if it leads its shard.
 ///
 /// # Errors
-/// The first unmet condition, as in [`local_problem`].
+/// The first unmet condition, worded as in [`local_fault`].
 pub fn readiness(id: &str, health: &NodeHealth, exclude: Exclusions) -> Result<(), String> {
     if let Some(fault) = local_fault(health) {
         return Err(fault);
@@ -127,21 +128,31 @@ mod tests {
     fn readiness_names_the_first_unmet_condition() {
         let status = status_from_view(healthy_view());
         let id = &status.nodes[1].member.id;
-        let ready = |checks_all: bool, change: fn(&mut NodeHealth)| {
-            let mut health = status.health(id).expect("it answered").clone();
+        let unready_reason = |checks_all: bool, change: fn(&mut NodeHealth)| {
+            let mut health = status.health(id).expect("the node responded").clone();
             change(&mut health);
             readiness(id, &health, Exclusions { topology: !checks_all, writes: !checks_all })
                 .err()
                 .unwrap_or_default()
         };
-        assert_eq!(ready(true, |_| {}), "");
-        assert!(ready(true, |it| it.shard.leader = None).contains("no contact"));
-        assert_eq!(ready(true, |it| it.shard.has_quorum = false), "has no quorum in its shard");
-        assert!(ready(true, |it| it.shard.voters.clear()).contains("not a voter"));
-        assert!(ready(true, |it| it.shard.lag_entries = 5000).contains("5,000 entries behind"));
-        assert!(ready(true, |it| it.topology.has_quorum = false).contains("topology group"));
-        assert_eq!(ready(false, |it| it.topology.has_quorum = false), "");
-        assert_eq!(ready(true, |it| it.rejects_writes = Some("is full".into())), "is full");
-        assert_eq!(ready(false, |it| it.rejects_writes = Some("is full".into())), "");
+        assert_eq!(unready_reason(true, |_| {}), "");
+        assert!(unready_reason(true, |it| it.shard.leader = None).contains("no contact"));
+        assert_eq!(
+            unready_reason(true, |it| it.shard.has_quorum = false),
+            "has no quorum in its shard"
+        );
+        assert!(unready_reason(true, |it| it.shard.voters.clear()).contains("not a voter"));
+        assert!(
+            unready_reason(true, |it| it.shard.lag_entries = 5000).contains("5,000 entries behind")
+        );
+        assert!(
+            unready_reason(true, |it| it.topology.has_quorum = false).contains("topology group")
+        );
+        assert_eq!(unready_reason(false, |it| it.topology.has_quorum = false), "");
+        assert_eq!(
+            unready_reason(true, |it| it.rejects_writes = Some("is full".into())),
+            "is full"
+        );
+        assert_eq!(unready_reason(false, |it| it.rejects_writes = Some("is full".into())), "");
     }
 }

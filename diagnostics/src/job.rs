@@ -14,7 +14,7 @@ pub const STATUS_COMMAND: [&str; 4] = ["CLUSTER", "MIGRATION", "STATUS", "ALL"];
 
 /// An active or finished slot migration.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Job {
+pub struct MigrationJob {
     pub id: String,
     pub slots: Vec<SlotRange>,
     /// The source shard's ID.
@@ -46,7 +46,7 @@ pub enum JobState {
     Sealed,
     Paused,
     /// The target owns the slots.
-    Moved,
+    Completed,
     /// The source keeps the slots.
     Cancelled,
     /// A state that only a newer release knows.
@@ -59,7 +59,7 @@ impl JobState {
             "streaming" => Self::Streaming,
             "sealed" => Self::Sealed,
             "paused" => Self::Paused,
-            "moved" => Self::Moved,
+            "moved" => Self::Completed,
             "cancelled" => Self::Cancelled,
             _ => Self::Other(name),
         }
@@ -71,7 +71,7 @@ impl JobState {
             Self::Streaming => "streaming",
             Self::Sealed => "sealed",
             Self::Paused => "paused",
-            Self::Moved => "moved",
+            Self::Completed => "moved",
             Self::Cancelled => "cancelled",
             Self::Other(name) => name,
         }
@@ -84,16 +84,16 @@ impl Serialize for JobState {
     }
 }
 
-impl Job {
+impl MigrationJob {
     /// Whether the job is in a final state.
     pub fn has_ended(&self) -> bool {
-        matches!(self.state, JobState::Moved | JobState::Cancelled)
+        matches!(self.state, JobState::Completed | JobState::Cancelled)
     }
 
     /// Returns the progress, from 0 to 1.
     pub fn fraction_done(&self) -> f64 {
         match self.state {
-            JobState::Moved => 1.0,
+            JobState::Completed => 1.0,
             // Changed keys are resent, so `keys_sent` can exceed `keys_total`.
             _ => (self.keys_sent as f64 / self.keys_total.max(1) as f64).min(0.99),
         }
@@ -129,7 +129,7 @@ impl Job {
 }
 
 /// Counts the slots of all `jobs`.
-pub fn total_slots<'a>(jobs: impl IntoIterator<Item = &'a Job>) -> usize {
+pub fn total_slots<'a>(jobs: impl IntoIterator<Item = &'a MigrationJob>) -> usize {
     jobs.into_iter().map(|job| slot_count(&job.slots)).sum()
 }
 
@@ -137,8 +137,9 @@ pub fn total_slots<'a>(jobs: impl IntoIterator<Item = &'a Job>) -> usize {
 ///
 /// # Errors
 /// Returns an error if a job lacks a required field or has invalid slots.
-pub fn parse_jobs(reply: &Reply) -> Result<Vec<Job>, MalformedReply> {
-    let jobs: Option<Vec<Job>> = reply.items().iter().map(Job::from_reply).collect();
+pub fn parse_jobs(reply: &Reply) -> Result<Vec<MigrationJob>, MalformedReply> {
+    let jobs: Option<Vec<MigrationJob>> =
+        reply.items().iter().map(MigrationJob::from_reply).collect();
     jobs.ok_or_else(|| {
         let text = "cannot parse the reply to CLUSTER MIGRATION STATUS; check that the nodes run the \
          same release";
@@ -155,11 +156,11 @@ fn parse_slots(text: &str) -> Option<Vec<SlotRange>> {
 pub mod fixture {
     //! Sample jobs for tests.
 
-    use super::{Job, JobState};
+    use super::{JobState, MigrationJob};
 
     /// Returns a half-finished job between the given shards.
-    pub fn job(id: &str, source: &str, dest: &str) -> Job {
-        Job {
+    pub fn job(id: &str, source: &str, dest: &str) -> MigrationJob {
+        MigrationJob {
             id: id.into(),
             slots: vec![(0, 99)],
             source: source.into(),
@@ -196,16 +197,16 @@ mod tests {
             (bulk("keys_total"), Reply::Integer(7)),
             (bulk("moons"), Reply::Integer(2)),
         ];
-        let flat = |fields: &[(Reply, Reply)]| {
+        let to_reply = |fields: &[(Reply, Reply)]| {
             let items = fields.iter().flat_map(|(name, value)| [name.clone(), value.clone()]);
             Reply::Array(vec![Reply::Array(items.collect())])
         };
-        let jobs = parse_jobs(&flat(&fields)).expect("the reply is well formed");
+        let jobs = parse_jobs(&to_reply(&fields)).expect("the reply is well formed");
         assert_eq!(jobs[0].slots, [(0, 100), (200, 200)]);
         assert_eq!((jobs[0].keys_total, &jobs[0].state), (7, &JobState::Sealed));
         fields[1].1 = bulk("200-100");
-        assert!(parse_jobs(&flat(&fields)).is_err());
-        assert!(parse_jobs(&flat(&fields[2..])).is_err());
+        assert!(parse_jobs(&to_reply(&fields)).is_err());
+        assert!(parse_jobs(&to_reply(&fields[2..])).is_err());
     }
 
     #[test]
@@ -214,7 +215,7 @@ mod tests {
         assert_eq!((job.seconds_left(), job.fraction_done()), (Some(5), 0.5));
         job.bytes_per_second = 0;
         assert_eq!(job.seconds_left(), None);
-        job.state = JobState::Moved;
+        job.state = JobState::Completed;
         assert_eq!((job.seconds_left(), job.fraction_done()), (None, 1.0));
     }
 }

@@ -4,24 +4,25 @@ use serde_json::{Value, json};
 
 use crate::{
     findings::{Severity, diagnose, worst_severity},
-    health::{Group, local_fault},
-    job::Job,
+    health::{GroupStatus, local_fault},
+    job::MigrationJob,
     status::{ClusterStatus, MemberStatus, info_number},
     view::{Role, Shard},
 };
 
 /// Sums the key counts of the shard leaders. Followers hold copies of the same keys.
-pub fn leader_keys(status: &ClusterStatus) -> u64 {
+pub fn total_keys(status: &ClusterStatus) -> u64 {
     let leaders = status.nodes.iter().filter(|node_status| node_status.member.role == Role::Leader);
     leaders.filter_map(|node_status| Some(node_status.report.as_ref().ok()?.key_count)).sum()
 }
 
-/// A node's state in a word or two; `ok` only if it is receiving both of its logs.
+/// A node's state in a word or two; `ok` only if it is receiving the logs of its shard and of the
+/// topology group.
 pub fn health_label(node_status: &MemberStatus, status: &ClusterStatus) -> &'static str {
     let id = &node_status.member.id;
     let shard = &status.view.shards[status.view.shard_index_of(id).expect("a member has a shard")];
-    let topology = Group::topology(status);
-    let misses_topology = topology.committer().is_some() && !topology.replicates_to(id);
+    let topology = GroupStatus::topology(status);
+    let misses_topology = topology.confirmed_leader().is_some() && !topology.replicates_to(id);
     let has_flag = |field: &str| {
         node_status
             .report
@@ -33,7 +34,7 @@ pub fn health_label(node_status: &MemberStatus, status: &ClusterStatus) -> &'sta
         () if has_flag("loading") => "loading",
         () if status.health(id).is_none() => "unknown",
         () if status.health(id).and_then(local_fault).is_some() => "unavailable",
-        () if Group::shard(status, shard).committer().is_none() => "no quorum",
+        () if GroupStatus::shard(status, shard).confirmed_leader().is_none() => "no quorum",
         () if !status.is_replicating(id) || misses_topology => "not in sync",
         () if has_flag("quoris_draining") => "drained",
         () => "ok",
@@ -41,21 +42,21 @@ pub fn health_label(node_status: &MemberStatus, status: &ClusterStatus) -> &'sta
 }
 
 /// Builds the JSON document with all shards, nodes, migration jobs and findings.
-pub fn status_json(status: &ClusterStatus, jobs: &[Job]) -> Value {
+pub fn status_json(status: &ClusterStatus, jobs: &[MigrationJob]) -> Value {
     let findings = diagnose(status);
     let shards: Vec<Value> =
-        status.view.shards.iter().map(|shard| shard_value(shard, status)).collect();
+        status.view.shards.iter().map(|shard| shard_json(shard, status)).collect();
     json!({
         "state": worst_severity(&findings).map_or("ok", Severity::name),
         "epoch": status.epoch(),
-        "keys": leader_keys(status),
+        "keys": total_keys(status),
         "shards": shards,
         "jobs": jobs,
         "findings": findings,
     })
 }
 
-fn shard_value(shard: &Shard, status: &ClusterStatus) -> Value {
+fn shard_json(shard: &Shard, status: &ClusterStatus) -> Value {
     let node = |node_status: &MemberStatus| {
         let report = node_status.report.as_ref();
         json!({

@@ -12,7 +12,7 @@ use crate::{
     MalformedReply,
     address::Address,
     endpoint::Identity,
-    health::{Group, NodeHealth},
+    health::{GroupStatus, NodeHealth},
     reply::ReplyExt,
     view::{Member, Role, View},
 };
@@ -100,8 +100,11 @@ impl NodeReport {
     /// Estimates the node's wall clock at `instant`, in Unix microseconds.
     pub fn time_at(&self, instant: Instant) -> Option<i64> {
         let reported: u64 = info_number(&self.server_info, "server_time_usec")?;
-        let since = self.requested_at.duration_since(instant).as_micros() as i64;
-        Some(reported as i64 - since + instant.duration_since(self.requested_at).as_micros() as i64)
+        let elapsed_us = self.requested_at.duration_since(instant).as_micros() as i64;
+        Some(
+            reported as i64 - elapsed_us
+                + instant.duration_since(self.requested_at).as_micros() as i64,
+        )
     }
 }
 
@@ -125,18 +128,19 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
-    /// Combines reports, keyed by node ID. Uses the view of `first` unless another node has a
-    /// higher epoch, so that a lagging node does not determine the result. Panics if `first` has no
-    /// report.
+    /// Combines reports, keyed by node ID. Uses the view of the node `seed_id` unless another node
+    /// has a higher epoch, so that a lagging node does not determine the result. Panics if that
+    /// node has no report.
     pub fn from_reports(
-        first: &str,
+        seed_id: &str,
         mut reports: BTreeMap<String, Result<NodeReport, String>>,
     ) -> Self {
         let responses = || reports.values().filter_map(|result| result.as_ref().ok());
-        let first =
-            responses().find(|report| report.id == first).expect("the first node has a report");
-        let newest = responses()
-            .fold(first, |best, report| if report.epoch() > best.epoch() { report } else { best });
+        let seed_report =
+            responses().find(|report| report.id == seed_id).expect("the seed node has a report");
+        let newest = responses().fold(seed_report, |best, report| {
+            if report.epoch() > best.epoch() { report } else { best }
+        });
         let view = newest.view.clone();
         let not_queried =
             || Err("not queried: the node joined while the status was being collected".into());
@@ -158,7 +162,7 @@ impl ClusterStatus {
     /// Replaces the recorded leader of each shard by the one that its members report.
     fn use_live_leaders(&mut self) {
         for index in 0..self.view.shards.len() {
-            let group = Group::shard(self, &self.view.shards[index]);
+            let group = GroupStatus::shard(self, &self.view.shards[index]);
             if !group.is_known() {
                 continue;
             }
@@ -181,7 +185,7 @@ impl ClusterStatus {
     /// Whether the member has just received a new entry of its shard's log.
     pub fn is_replicating(&self, id: &str) -> bool {
         let shard = self.view.shard_index_of(id).map(|index| &self.view.shards[index]);
-        shard.is_some_and(|shard| Group::shard(self, shard).replicates_to(id))
+        shard.is_some_and(|shard| GroupStatus::shard(self, shard).replicates_to(id))
     }
 
     pub fn node(&self, id: &str) -> Option<&MemberStatus> {
@@ -206,9 +210,11 @@ impl ClusterStatus {
             return None;
         }
         let report = self.report(&leader.id)?;
-        let end: Option<u64> = info_number(&report.server_info, "master_repl_offset");
-        if let Some((end, offset)) = end.zip(offset_of(&report.server_info, &follower.address)) {
-            return Some(end.saturating_sub(offset));
+        let leader_offset: Option<u64> = info_number(&report.server_info, "master_repl_offset");
+        if let Some((leader_offset, offset)) =
+            leader_offset.zip(follower_offset(&report.server_info, &follower.address))
+        {
+            return Some(leader_offset.saturating_sub(offset));
         }
         let applied = |report: &NodeReport| Some(report.own_entry()?.offset as u64);
         Some(applied(report)?.saturating_sub(applied(self.report(&follower.id)?)?))
@@ -216,8 +222,8 @@ impl ClusterStatus {
 
     /// The address to name in recommended commands: that of the topology leader, which needs no
     /// other node to forward a change, or else of any node that answered.
-    pub fn contact_address(&self) -> String {
-        let leader = Group::topology(self).committer().map(|(leader, _)| leader);
+    pub fn suggested_seed(&self) -> String {
+        let leader = GroupStatus::topology(self).confirmed_leader().map(|(leader, _)| leader);
         let reachable = self.nodes.iter().find(|node_status| node_status.report.is_ok());
         let node = leader.or(reachable.map(|node_status| &node_status.member));
         node.map_or_else(String::new, |node| node.address.to_string())
@@ -231,7 +237,7 @@ impl ClusterStatus {
 
 /// Finds a follower's offset in `INFO` lines such as
 /// `slave0:ip=127.0.0.1,port=7002,state=online,offset=12,lag=0`.
-fn offset_of(leader: &Fields, follower: &Address) -> Option<u64> {
+fn follower_offset(leader: &Fields, follower: &Address) -> Option<u64> {
     let followers = leader.iter().filter(|(name, _)| name.starts_with("slave"));
     followers.map(|(_, line)| line).find_map(|line| {
         let field = |name: &str| {
@@ -304,7 +310,7 @@ pub mod fixture {
 
     /// Returns the report of `reporter` for a group whose leader, if any, replicates to all running
     /// members.
-    fn group(reporter: &Member, voters: &Shard, members: &[&Member]) -> GroupHealth {
+    fn group_health(reporter: &Member, voters: &Shard, members: &[&Member]) -> GroupHealth {
         let ids = |members: &[&Member]| {
             members.iter().map(|member| member.id.clone()).collect::<Vec<_>>()
         };
@@ -331,8 +337,8 @@ pub mod fixture {
         let own_shard =
             &view.shards[view.shard_index_of(&reporter.id).expect("the node is a member")];
         NodeHealth {
-            shard: group(reporter, own_shard, &own_shard.members.iter().collect::<Vec<_>>()),
-            topology: group(reporter, &view.shards[0], &view.members().collect::<Vec<_>>()),
+            shard: group_health(reporter, own_shard, &own_shard.members.iter().collect::<Vec<_>>()),
+            topology: group_health(reporter, &view.shards[0], &view.members().collect::<Vec<_>>()),
             ..NodeHealth::default()
         }
     }

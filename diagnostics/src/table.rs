@@ -1,8 +1,8 @@
 //! Plain-text formatting of tables, paragraphs, counts and sizes.
 
-/// Formats rows under a heading, with two spaces between columns. Columns whose index is in `right`
-/// are right-aligned.
-pub fn format_table(heading: &[&str], rows: &[Vec<String>], right: &[usize]) -> String {
+/// Formats rows under a heading, with two spaces between columns. `right_aligned` holds column
+/// indexes.
+pub fn format_table(heading: &[&str], rows: &[Vec<String>], right_aligned: &[usize]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().map(|row| row[column].chars().count());
         cells.chain([heading[column].chars().count()]).max().unwrap_or(0)
@@ -10,7 +10,7 @@ pub fn format_table(heading: &[&str], rows: &[Vec<String>], right: &[usize]) -> 
     let widths: Vec<usize> = (0..heading.len()).map(width).collect();
     let line = |cells: Vec<&str>| {
         let padded = cells.iter().zip(&widths).enumerate().map(|(column, (cell, width))| {
-            if right.contains(&column) {
+            if right_aligned.contains(&column) {
                 format!("{cell:>width$}")
             } else {
                 format!("{cell:<width$}")

@@ -125,7 +125,7 @@ impl View {
     }
 
     /// Slots that no shard owns.
-    pub fn uncovered(&self) -> Vec<SlotRange> {
+    pub fn unowned_slots(&self) -> Vec<SlotRange> {
         let owners = self.owners();
         to_ranges((0..SLOT_COUNT).filter(|slot| owners[*slot].is_none()).map(|slot| slot as u16))
     }
@@ -258,7 +258,7 @@ mod tests {
         Reply::Array(vec![text("slots"), Reply::Array(slots), text("nodes"), Reply::Array(nodes)])
     }
 
-    fn read(shards: Vec<Reply>) -> Result<View, MalformedReply> {
+    fn parse_view(shards: Vec<Reply>) -> Result<View, MalformedReply> {
         View::parse(&Reply::Array(shards), "cluster", &Address::new("asked", 7), false)
     }
 
@@ -274,16 +274,16 @@ mod tests {
                 ("role", "replica"),
             ]),
         ];
-        let view = read(vec![shard(&[0, 16383], nodes)]).expect("the reply is well formed");
+        let view = parse_view(vec![shard(&[0, 16383], nodes)]).expect("the reply is well formed");
         let addresses: Vec<_> = view.members().map(|member| member.address.to_string()).collect();
         assert_eq!(addresses, ["10.0.0.3:3", "asked:2"]);
         assert_eq!(view.shards[0].leader().map(|leader| leader.id.as_str()), Some("b"));
-        assert_eq!(view.uncovered(), []);
+        assert_eq!(view.unowned_slots(), []);
     }
 
     #[test]
     fn shard_order_is_kept_and_slots_are_sorted() {
-        let view = read(vec![
+        let view = parse_view(vec![
             shard(&[], vec![]),
             shard(&[100, 200], vec![]),
             shard(&[7, 7, 0, 5], vec![]),
@@ -291,7 +291,7 @@ mod tests {
         let view = view.expect("the reply is well formed");
         let slots: Vec<_> = view.shards.iter().map(|shard| format_slots(&shard.slots)).collect();
         assert_eq!(slots, ["none", "100-200", "0-5, 7"]);
-        assert_eq!(format_slots(&view.uncovered()), "6, 8-99, 201-16383");
+        assert_eq!(format_slots(&view.unowned_slots()), "6, 8-99, 201-16383");
     }
 
     #[test]
@@ -302,7 +302,7 @@ mod tests {
             vec![shard(&[9, 3], vec![])],
             vec![shard(&[0, 1], vec![node(&[("id", "a")])])],
         ] {
-            assert!(read(shards).is_err());
+            assert!(parse_view(shards).is_err());
         }
     }
 }

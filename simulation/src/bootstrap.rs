@@ -1,5 +1,5 @@
-//! Bootstraps the simulated cluster like `cluster-cli create`, by sending the same plan to every
-//! node.
+//! Bootstraps the simulated cluster like `cluster-cli create`, by sending the same plan (the
+//! initial nodes, shards and slots) to every node.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ pub async fn create_cluster(hosts: &[String], replicas_per_shard: usize, mut rng
         replicas_per_shard,
         new_shard_id: &mut || ShardId::new(random_id(&mut rng)),
     };
-    let plan = Plan::new(nodes, options).expect("the nodes of a run make whole shards");
+    let plan = Plan::new(nodes, options).expect("the nodes divide evenly into shards");
     let plan = plan.to_json();
     for host in hosts {
         let reply = query_text(host, &["CLUSTER", "FORM", &plan]).await;

@@ -45,8 +45,8 @@ impl Client {
     /// Creates a client that first contacts node `first`, modulo the number of nodes.
     pub fn new(nodes: SeedNodes, first: usize, retries_safely: bool) -> Self {
         let addresses = nodes.all();
-        let at = addresses[first % addresses.len()].clone();
-        Client { nodes, address: at, connection: None, retries_safely }
+        let address = addresses[first % addresses.len()].clone();
+        Client { nodes, address, connection: None, retries_safely }
     }
 
     /// Sends one command, following redirects and retrying rejections.
@@ -62,7 +62,7 @@ impl Client {
 
     /// Sends `commands` in a `MULTI`/`EXEC` transaction and returns the outcome of `EXEC`.
     pub async fn transaction(&mut self, commands: &[&[&str]]) -> Outcome {
-        self.send_with_retries(&transaction(commands), REQUEST_TIMEOUT).await
+        self.send_with_retries(&wrap_in_multi_exec(commands), REQUEST_TIMEOUT).await
     }
 
     /// Watches `keys` and returns their values, keeping the connection for [`Client::exec`].
@@ -89,7 +89,7 @@ impl Client {
             // A new connection would not be watching the keys.
             return Outcome::Refused;
         }
-        match self.attempt(&transaction(commands), REQUEST_TIMEOUT).await {
+        match self.attempt(&wrap_in_multi_exec(commands), REQUEST_TIMEOUT).await {
             Attempt::Done(replies) => Outcome::from_last_reply(replies),
             Attempt::Unknown => Outcome::Unknown,
             refused => {
@@ -123,8 +123,8 @@ impl Client {
                 Ok(Err(_)) | Err(_) => return Attempt::Rejected,
             }
         }
-        let connection = self.connection.as_mut().expect("connected above");
-        if let Ok(Ok(replies)) = timeout(time_limit, exchange(connection, requests)).await {
+        let connection = self.connection.as_mut().expect("the connection was opened above");
+        if let Ok(Ok(replies)) = timeout(time_limit, send_pipeline(connection, requests)).await {
             // Classify by the first error: EXECABORT only reports that an earlier command was
             // rejected.
             let mut errors = replies.iter().filter_map(Reply::as_error);
@@ -162,6 +162,7 @@ impl Outcome {
     }
 }
 
+/// The result of sending requests once, to one node.
 enum Attempt {
     /// One reply per request.
     Done(Vec<Reply>),
@@ -173,7 +174,7 @@ enum Attempt {
     Rejected,
 }
 
-fn transaction<'a>(commands: &[&[&'a str]]) -> Vec<Vec<&'a str>> {
+fn wrap_in_multi_exec<'a>(commands: &[&[&'a str]]) -> Vec<Vec<&'a str>> {
     let mut requests = vec![vec!["MULTI"]];
     requests.extend(commands.iter().map(|args| args.to_vec()));
     requests.push(vec!["EXEC"]);
@@ -213,7 +214,8 @@ pub async fn query(address: &str, args: &[&str], time_limit: Duration) -> io::Re
     timeout(time_limit, reply).await?
 }
 
-async fn exchange(
+/// Sends `requests` as a pipeline and reads one reply for each.
+async fn send_pipeline(
     connection: &mut Connection<TcpStream>,
     requests: &[Vec<&str>],
 ) -> io::Result<Vec<Reply>> {

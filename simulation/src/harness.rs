@@ -48,7 +48,7 @@ impl Harness {
 
     /// Adds a timestamped line to the trace.
     pub fn log(&self, message: &str) {
-        self.trace.line(self.sim.elapsed(), message);
+        self.trace.add_line(self.sim.elapsed(), message);
     }
 
     /// Runs `run` in the background as a new turmoil client.
@@ -144,6 +144,6 @@ impl Operator {
     fn log(&self, args: &[&str], outcome: &str) {
         let now = turmoil::sim_elapsed().unwrap_or_default();
         let command: String = args.join(" ").chars().take(120).collect();
-        self.trace.line(now, &format!("{command}: {outcome}"));
+        self.trace.add_line(now, &format!("{command}: {outcome}"));
     }
 }

@@ -1,5 +1,5 @@
-//! The operation history of a run: every client invocation and its completion, in real-time order.
-//! The invariant checkers consume it.
+//! The operation history of a run, which the invariant checkers consume: every client operation
+//! with its call (an [`Invocation`]) and its return (a [`Completion`]), in real-time order.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -86,7 +86,9 @@ pub enum Completion {
     Found(bool),
     /// The length of each list after an append.
     Lengths(Vec<u64>),
+    /// The contents of each list.
     Lists(Vec<Vec<u64>>),
+    /// The balance of each account.
     Balances(Vec<i64>),
     /// The client acquired the lock.
     Acquired {
@@ -130,9 +132,9 @@ pub struct Operation {
     pub key: String,
     pub invocation: Invocation,
     /// The logical time of the call. All calls and returns of a run are totally ordered.
-    pub called: u64,
+    pub called_at: u64,
     /// The logical time of the return, or `u64::MAX` if the outcome is unknown.
-    pub returned: u64,
+    pub returned_at: u64,
     pub completion: Completion,
 }
 
@@ -142,42 +144,48 @@ pub struct History(Rc<RefCell<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
+    /// The logical clock, which advances with every invocation and completion.
     clock: u64,
     operations: Vec<Operation>,
 }
 
-/// An operation that has been called and has not returned.
+/// An operation that has been called and has not returned, identified by its index in the history.
 #[derive(Debug)]
 #[must_use = "the outcome stays unknown until it is recorded"]
 pub struct PendingOperation(usize);
 
 impl History {
-    /// Records a call. Its outcome is unknown until [`History::complete`] is called.
-    pub fn call(&self, client: u32, key: &str, invocation: Invocation) -> PendingOperation {
+    /// Records a call. Its outcome is unknown until [`History::record_completion`] is called.
+    pub fn record_invocation(
+        &self,
+        client: u32,
+        key: &str,
+        invocation: Invocation,
+    ) -> PendingOperation {
         let mut inner = self.0.borrow_mut();
         inner.clock += 1;
-        let called = inner.clock;
+        let called_at = inner.clock;
         let key = key.to_owned();
         let completion = Completion::Unknown;
         inner.operations.push(Operation {
             client,
             key,
             invocation,
-            called,
-            returned: u64::MAX,
+            called_at,
+            returned_at: u64::MAX,
             completion,
         });
         PendingOperation(inner.operations.len() - 1)
     }
 
     /// Records the result of a pending operation.
-    pub fn complete(&self, pending: &PendingOperation, completion: Completion) {
+    pub fn record_completion(&self, pending: &PendingOperation, completion: Completion) {
         let mut inner = self.0.borrow_mut();
         inner.clock += 1;
         let now = inner.clock;
         let operation = &mut inner.operations[pending.0];
         if completion != Completion::Unknown {
-            operation.returned = now;
+            operation.returned_at = now;
         }
         operation.completion = completion;
     }

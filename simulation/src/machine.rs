@@ -44,11 +44,11 @@ pub struct Machine {
     /// Files were removed or rolled back, and the node has not started successfully since.
     pub has_lost_files: Cell<bool>,
     /// The injected latency of each log fsync, in milliseconds; 0 for a healthy disk.
-    pub sync_ms: Arc<AtomicU64>,
+    pub sync_latency_ms: Arc<AtomicU64>,
     /// The wall clock and the boot clock.
     pub clock: Rc<SimulatedClock>,
     /// The `cluster-node-timeout` for the next start.
-    pub timeout_ms: Cell<u64>,
+    pub node_timeout_ms: Cell<u64>,
     /// The highest engine version that the installed release supports.
     pub engine_version: Cell<u32>,
     /// The value of the `appendfsync` directive.
@@ -72,7 +72,7 @@ impl Machine {
     /// Runs the node from power-on until it exits or the machine crashes. An exit that no injected
     /// disk fault explains fails the simulation.
     pub async fn run(self: Rc<Self>, rng: Random) -> turmoil::Result {
-        let faults = self.disk.fault_count();
+        let faults_before = self.disk.fault_count();
         let reason = match self.run_node(rng).await {
             Ok(Exit::Shutdown) => return Ok(()),
             Ok(exit) => exit.as_str().to_owned(),
@@ -82,7 +82,7 @@ impl Machine {
         let is_corrupt = corruption.is_some_and(|corruption| corruption.undo(&self.disk));
         if self.has_lost_files.take() {
             file_loss::wipe(&self.disk);
-        } else if self.disk.fault_count() == faults && !is_corrupt {
+        } else if self.disk.fault_count() == faults_before && !is_corrupt {
             return Err(
                 format!("{} exited although its disk is healthy: {reason}", self.name).into()
             );
@@ -94,8 +94,11 @@ impl Machine {
     async fn run_node(&self, rng: Random) -> Result<Exit, Box<dyn Error>> {
         let env = self.open_env(rng)?;
         loop {
-            let node = Node::start(config(&self.ip, self.appendfsync, self.timeout_ms.get()), &env)
-                .await?;
+            let node = Node::start(
+                node_config(&self.ip, self.appendfsync, self.node_timeout_ms.get()),
+                &env,
+            )
+            .await?;
             self.has_lost_files.set(false);
             *self.gateway.borrow_mut() = Rc::downgrade(node.gateway());
             let running = Rc::downgrade(node.gateway());
@@ -111,7 +114,7 @@ impl Machine {
     fn open_env(&self, mut rng: Random) -> Result<Env<SimulatedTcp>, Box<dyn Error>> {
         let disk = self.disk.mount();
         let dir = PathBuf::from("/data");
-        let syncers = syncers(&self.sync_ms, rng.next_u64());
+        let syncers = delayed_syncers(&self.sync_latency_ms, rng.next_u64());
         let entropy = SeededEntropy(RefCell::new(rng));
         let data = DataDir::open(&disk, &dir, entropy.next_id())?;
         let meta = open_meta(&disk, &data, Compaction::Inline)?;
@@ -144,21 +147,21 @@ async fn take_snapshots(node: Weak<Gateway>, trigger: Rc<Notify>) {
 
 /// Creates syncers that fsync after a simulated delay, like a background thread, so that a crash
 /// can hit unsynced data.
-fn syncers(sync_ms: &Arc<AtomicU64>, seed: u64) -> SyncerFactory {
-    let (sync_ms, seed) = (Arc::clone(sync_ms), Arc::new(AtomicU64::new(seed)));
+fn delayed_syncers(sync_latency_ms: &Arc<AtomicU64>, seed: u64) -> SyncerFactory {
+    let (sync_latency_ms, seed) = (Arc::clone(sync_latency_ms), Arc::new(AtomicU64::new(seed)));
     Arc::new(move |durability: Durability| -> io::Result<Syncer> {
         if durability != Durability::Always {
-            return Ok(Syncer::skip());
+            return Ok(Syncer::inline_on_demand());
         }
         let (jobs, mut receiver) = mpsc::unbounded_channel();
         let mut rng = Random::new(seed.fetch_add(1, Ordering::Relaxed));
-        let sync_ms = Arc::clone(&sync_ms);
+        let sync_latency_ms = Arc::clone(&sync_latency_ms);
         spawn_local(async move {
             while let Some(job) = receiver.recv().await {
                 let mut batch = vec![job];
-                let latency_ms = match sync_ms.load(Ordering::Relaxed) {
+                let latency_ms = match sync_latency_ms.load(Ordering::Relaxed) {
                     0 => rng.below(SYNC_LATENCY_MAX_MS + 1),
-                    slow => slow,
+                    injected_ms => injected_ms,
                 };
                 sleep(Duration::from_millis(latency_ms)).await;
                 while let Ok(job) = receiver.try_recv() {
@@ -173,7 +176,7 @@ fn syncers(sync_ms: &Arc<AtomicU64>, seed: u64) -> SyncerFactory {
 }
 
 /// Builds the configuration of the node with address `ip`.
-fn config(ip: &str, appendfsync: &str, timeout_ms: u64) -> Config {
+fn node_config(ip: &str, appendfsync: &str, node_timeout_ms: u64) -> Config {
     let (port, bus_port) = (PORT.to_string(), BUS_PORT.to_string());
     Config::from_flags(&[
         "--bind",
@@ -189,7 +192,7 @@ fn config(ip: &str, appendfsync: &str, timeout_ms: u64) -> Config {
         "--appendfsync",
         appendfsync,
         "--cluster-node-timeout",
-        &timeout_ms.to_string(),
+        &node_timeout_ms.to_string(),
         "--cluster-require-join",
         "yes",
         "--protected-mode",
@@ -205,14 +208,14 @@ fn config(ip: &str, appendfsync: &str, timeout_ms: u64) -> Config {
         "--repl-backlog-size",
         "0",
     ])
-    .expect("these directives exist")
+    .expect("the flags are valid")
 }
 
 /// A machine's clocks, which deviate from simulated time by an injected offset and drift.
 #[derive(Default)]
 pub struct SimulatedClock {
     /// The offset of the wall clock; negative if it is behind.
-    pub ahead_ms: Cell<i64>,
+    pub offset_ms: Cell<i64>,
     /// The drift of the boot clock in parts per thousand; negative if it runs slow.
     drift: Cell<i32>,
     /// Simulated time and boot time when the drift last changed.
@@ -237,7 +240,7 @@ impl SimulatedClock {
 impl Clock for SimulatedClock {
     fn unix_ms(&self) -> u64 {
         let elapsed_ms = turmoil::sim_elapsed().unwrap_or_default().as_millis() as u64;
-        (START_TIME_MS + elapsed_ms).saturating_add_signed(self.ahead_ms.get())
+        (START_TIME_MS + elapsed_ms).saturating_add_signed(self.offset_ms.get())
     }
 
     fn boot_time(&self) -> Duration {

@@ -47,9 +47,9 @@ struct Options {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    let failed =
+    let failed_seed =
         if options.seeds == 1 { run_single_seed(&options) } else { run_in_parallel(&options) };
-    let Some(seed) = failed else { return ExitCode::SUCCESS };
+    let Some(seed) = failed_seed else { return ExitCode::SUCCESS };
     let profile = options.profile.as_ref().and_then(ValueEnum::to_possible_value);
     let profile =
         profile.map(|profile| format!(" PROFILE={}", profile.get_name())).unwrap_or_default();
@@ -67,7 +67,7 @@ fn run_single_seed(options: &Options) -> Option<u64> {
     if let Some(violation) = report.violation {
         println!("seed {}: {violation}", options.from);
     }
-    summarize(1, report.operations, usize::from(has_failed));
+    print_summary(1, report.operations, usize::from(has_failed));
     has_failed.then_some(options.from)
 }
 
@@ -75,15 +75,15 @@ fn run_single_seed(options: &Options) -> Option<u64> {
 /// Returns the lowest failing seed.
 #[expect(clippy::disallowed_methods, reason = "nothing is simulated in this process")]
 fn run_in_parallel(options: &Options) -> Option<u64> {
-    let (next, (sender, results)) = (AtomicU64::new(options.from), mpsc::channel());
+    let (next_seed, (sender, results)) = (AtomicU64::new(options.from), mpsc::channel());
     let end = options.from + options.seeds;
-    let (mut failed, mut operations) = (Vec::new(), 0);
+    let (mut failed_seeds, mut operations) = (Vec::new(), 0);
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
-            let (sender, next) = (sender.clone(), &next);
+            let (sender, next_seed) = (sender.clone(), &next_seed);
             scope.spawn(move || {
                 loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
+                    let seed = next_seed.fetch_add(1, Ordering::Relaxed);
                     if seed >= end || sender.send((seed, run_in_subprocess(seed))).is_err() {
                         return;
                     }
@@ -97,34 +97,34 @@ fn run_in_parallel(options: &Options) -> Option<u64> {
             operations +=
                 summary.split(' ').next().and_then(|count| count.parse().ok()).unwrap_or(0);
             if !passed {
-                failed.push(seed);
-                if options.failures == Some(failed.len()) {
-                    next.store(end, Ordering::Relaxed);
+                failed_seeds.push(seed);
+                if options.failures == Some(failed_seeds.len()) {
+                    next_seed.store(end, Ordering::Relaxed);
                 }
             }
         }
     });
-    summarize(options.seeds, operations, failed.len());
-    failed.into_iter().min()
+    print_summary(options.seeds, operations, failed_seeds.len());
+    failed_seeds.into_iter().min()
 }
 
 /// The prefix of the summary line that a child process prints.
 const SUMMARY_PREFIX: &str = "1 seeds, ";
 
-fn summarize(seeds: u64, operations: usize, failed: usize) {
+fn print_summary(seeds: u64, operations: usize, failed: usize) {
     println!("{seeds} seeds, {operations} operations, {failed} failed");
 }
 
 /// Runs one seed in a child process. Returns whether it passed, and its output.
 fn run_in_subprocess(seed: u64) -> (bool, String) {
-    let program = env::current_exe().expect("a running program has a path");
+    let program = env::current_exe().expect("the path of the current executable is known");
     // Later flags override earlier ones.
     let output = Command::new(program)
         .args(env::args_os().skip(1))
         .args(["--seeds", "1", "--from", &seed.to_string()])
         .env("RUST_BACKTRACE", "0")
         .output()
-        .expect("this program can be run again");
+        .expect("failed to run the child process");
     if output.stdout.is_empty() {
         // The child panicked before printing a result.
         let panic = String::from_utf8_lossy(&output.stderr);

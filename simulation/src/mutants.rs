@@ -175,7 +175,7 @@ fn main() -> AnyResult<ExitCode> {
     let copy = sync_source_copy()?;
     let mut survivors = 0;
     for mutant in MUTANTS.iter().filter(|mutant| mutant.description.contains(&filter)) {
-        let violation = with_mutant(&copy, mutant, || run(&copy, mutant))?;
+        let violation = with_mutant(&copy, mutant, || find_violation(&copy, mutant))?;
         survivors += usize::from(violation.is_none());
         let violation = violation.unwrap_or_else(|| format!("SURVIVED {SEEDS_MAX} seeds"));
         println!("{}\n    {violation}", mutant.description);
@@ -201,7 +201,7 @@ fn sync_source_copy() -> AnyResult<PathBuf> {
         if fs::read(&to).is_ok_and(|existing| existing == bytes) {
             continue;
         }
-        fs::create_dir_all(to.parent().expect("a file is in a directory"))?;
+        fs::create_dir_all(to.parent().expect("a file has a parent directory"))?;
         fs::write(to, bytes)?;
     }
     Ok(copy)
@@ -223,7 +223,7 @@ fn with_mutant<R>(
 
 /// Builds and runs the simulation in `copy`. Returns the first violation, or `None` if the mutant
 /// survived.
-fn run(copy: &Path, mutant: &Mutant) -> AnyResult<Option<String>> {
+fn find_violation(copy: &Path, mutant: &Mutant) -> AnyResult<Option<String>> {
     let cargo = |verb: &str| {
         let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo.args([verb, "--quiet", "--profile", "sim", "--locked", "-p", "quoris-simulation"]);
@@ -234,9 +234,9 @@ fn run(copy: &Path, mutant: &Mutant) -> AnyResult<Option<String>> {
         cargo.env("RUSTFLAGS", "--cfg tokio_unstable").current_dir(copy);
         cargo
     };
-    let built = cargo("build").output()?;
-    if !built.status.success() {
-        let stderr = String::from_utf8_lossy(&built.stderr).into_owned();
+    let build_output = cargo("build").output()?;
+    if !build_output.status.success() {
+        let stderr = String::from_utf8_lossy(&build_output.stderr).into_owned();
         return Err(format!("failed to build mutant: {}\n{stderr}", mutant.description).into());
     }
     let options = ["--", "--failures", "1", "--seeds", SEEDS_MAX, "--profile", mutant.profile];

@@ -63,10 +63,10 @@ impl Nodes {
     pub fn start(sim: &mut Sim<'static>, spec: ClusterSpec, seed: u64) -> Nodes {
         let mut rng = Random::new(seed);
         let (mut machines, seeds) = (Vec::new(), SeedNodes::default());
-        for number in 0..spec.nodes() {
+        for number in 0..spec.node_count() {
             let name = format!("node{number}");
             let ip = sim.lookup(name.as_str()).to_string();
-            if number < spec.nodes() - spec.spares {
+            if number < spec.node_count() - spec.spares {
                 seeds.add(format!("{ip}:{PORT}"));
             }
             let (is_up, engine_version) = (Cell::new(true), Cell::new(spec.engine_version));
@@ -76,14 +76,14 @@ impl Nodes {
                 engine_version,
                 is_up,
                 appendfsync: spec.appendfsync,
-                timeout_ms: Cell::new(spec.timeout_ms),
+                node_timeout_ms: Cell::new(spec.node_timeout_ms),
                 ..Machine::default()
             });
-            let (entropy, boots) = (rng.next_u64(), Cell::new(0));
+            let (entropy_seed, boot_count) = (rng.next_u64(), Cell::new(0));
             let host = Rc::clone(&machine);
             sim.host(machine.name.clone(), move || {
-                boots.set(boots.get() + 1);
-                Rc::clone(&host).run(Random::new(entropy).fork(boots.get()))
+                boot_count.set(boot_count.get() + 1);
+                Rc::clone(&host).run(Random::new(entropy_seed).fork(boot_count.get()))
             });
             machines.push(machine);
         }
@@ -113,8 +113,8 @@ impl Nodes {
     }
 
     /// Sets the offset of a machine's wall clock.
-    pub fn set_clock(&self, node_index: usize, ahead_ms: i64) {
-        self.machines[node_index].clock.ahead_ms.set(ahead_ms);
+    pub fn set_clock_offset(&self, node_index: usize, offset_ms: i64) {
+        self.machines[node_index].clock.offset_ms.set(offset_ms);
     }
 
     /// Sets the drift of a machine's boot clock, in parts per thousand, from simulated time `now`
@@ -124,8 +124,13 @@ impl Nodes {
     }
 
     /// Restarts a node with a new `cluster-node-timeout`. A stopped node stays stopped.
-    pub fn set_timeout(&mut self, sim: &mut Sim<'static>, node_index: usize, timeout_ms: u64) {
-        self.machines[node_index].timeout_ms.set(timeout_ms);
+    pub fn restart_with_node_timeout(
+        &mut self,
+        sim: &mut Sim<'static>,
+        node_index: usize,
+        timeout_ms: u64,
+    ) {
+        self.machines[node_index].node_timeout_ms.set(timeout_ms);
         if self.machines[node_index].is_up.get() {
             self.kill(sim, node_index);
             self.restart(sim, node_index);
@@ -133,9 +138,9 @@ impl Nodes {
     }
 
     /// Sets the fsync latency of a machine's log; `None` restores a healthy disk.
-    pub fn set_sync_time(&self, node_index: usize, time: Option<Duration>) {
-        let ms = time.map_or(0, |time| time.as_millis() as u64);
-        self.machines[node_index].sync_ms.store(ms, Ordering::Relaxed);
+    pub fn set_sync_latency(&self, node_index: usize, latency: Option<Duration>) {
+        let latency_ms = latency.map_or(0, |time| time.as_millis() as u64);
+        self.machines[node_index].sync_latency_ms.store(latency_ms, Ordering::Relaxed);
     }
 
     /// Flips a bit in a closed file after undoing any earlier corruption. Returns a description for
@@ -159,17 +164,18 @@ impl Nodes {
 
     /// Arranges for the data directory to be wiped, as an operator would do, if the node refuses to
     /// start.
-    pub fn wipe_if_refused(&self, node_index: usize) {
+    pub fn wipe_if_start_fails(&self, node_index: usize) {
         self.machines[node_index].has_lost_files.set(true);
     }
 
-    /// Whether every machine runs a member that votes in both of its groups.
+    /// Whether every machine runs a member that is a voter in both its shard's group and the
+    /// topology group.
     pub fn all_are_voters(&self) -> bool {
-        let votes = |node: &Gateway| {
+        let is_voter = |node: &Gateway| {
             node.shard.try_group().is_some_and(|group| group.is_voter())
                 && node.cluster().topology_group().is_some_and(|group| group.is_voter())
         };
-        self.members().filter(|(_, node)| votes(node)).count() == self.machines.len()
+        self.members().filter(|(_, node)| is_voter(node)).count() == self.machines.len()
     }
 
     /// Returns the running nodes with their indexes.
@@ -194,7 +200,7 @@ impl Nodes {
     fn members(&self) -> impl Iterator<Item = (usize, Rc<Gateway>)> + '_ {
         self.running().filter(|(_, node)| {
             let cluster = node.cluster();
-            !cluster.formation().is_standalone() && !cluster.is_removed()
+            !cluster.bootstrap_config().is_standalone() && !cluster.is_removed()
         })
     }
 
@@ -209,13 +215,13 @@ impl Nodes {
     /// Returns the ID of a node if it is a running member.
     pub fn member_id(&self, node_index: usize) -> Option<String> {
         let (_, node) = self.members().find(|(member, _)| *member == node_index)?;
-        Some(node.cluster().formation().me().to_string())
+        Some(node.cluster().bootstrap_config().node_id().to_string())
     }
 
     /// Returns the running nodes that belong to no cluster.
     pub fn spares(&self) -> Vec<usize> {
         let standalone =
-            self.running().filter(|(_, node)| node.cluster().formation().is_standalone());
+            self.running().filter(|(_, node)| node.cluster().bootstrap_config().is_standalone());
         standalone.map(|(node_index, _)| node_index).collect()
     }
 
@@ -239,14 +245,14 @@ impl Nodes {
         for (_, node) in &members {
             let status = node.shard.status();
             let index = status.applied?.index;
-            let shard = node.cluster().formation().shard().id;
+            let shard = node.cluster().bootstrap_config().shard().id;
             let is_behind = *indexes.entry(shard).or_insert(index) != index;
             if is_behind || status.last_index != Some(index) {
                 return None;
             }
         }
         let replica = |(node_index, node): &(usize, Rc<Gateway>)| {
-            let shard = node.cluster().formation().shard().id;
+            let shard = node.cluster().bootstrap_config().shard().id;
             Replica {
                 node: self.machines[*node_index].name.clone(),
                 shard: shard.to_string(),
@@ -331,7 +337,7 @@ impl Nodes {
     }
 
     /// Triggers a snapshot. A run is too short to reach the automatic threshold.
-    pub fn snapshot(&self, node_index: usize) {
+    pub fn trigger_snapshot(&self, node_index: usize) {
         self.machines[node_index].snapshot_trigger.notify_one();
     }
 
@@ -350,5 +356,5 @@ impl Nodes {
 
 /// Returns the ID of the node's shard.
 fn shard_of(node: &Gateway) -> String {
-    node.cluster().formation().shard().id.to_string()
+    node.cluster().bootstrap_config().shard().id.to_string()
 }

@@ -25,7 +25,7 @@ pub fn start_recording() {
 }
 
 /// Takes the message of the first panic since the previous call, if any.
-pub fn take() -> Option<String> {
+pub fn take_first() -> Option<String> {
     FIRST_PANIC.take()
 }
 
@@ -37,7 +37,7 @@ mod tests {
     fn caught_panic_is_recorded() {
         start_recording();
         assert!(panic::catch_unwind(|| panic!("a task fails")).is_err());
-        assert!(take().is_some_and(|info| info.contains("a task fails")));
-        assert_eq!(take(), None);
+        assert!(take_first().is_some_and(|info| info.contains("a task fails")));
+        assert_eq!(take_first(), None);
     }
 }

@@ -51,12 +51,12 @@ pub(crate) struct ClusterSpec {
     /// The value of the `appendfsync` directive.
     pub appendfsync: &'static str,
     /// The initial `cluster-node-timeout`.
-    pub timeout_ms: u64,
+    pub node_timeout_ms: u64,
 }
 
 impl ClusterSpec {
     /// Returns the total number of nodes, including spares.
-    pub fn nodes(self) -> usize {
+    pub fn node_count(self) -> usize {
         self.shards * 3 + self.spares
     }
 }
@@ -103,11 +103,11 @@ impl FaultProfile {
             spares: 0,
             engine_version: ENGINE_VERSION,
             appendfsync: "always",
-            timeout_ms: 400,
+            node_timeout_ms: 400,
         };
         match self {
             FaultProfile::Outages | FaultProfile::Storage | FaultProfile::Losses => spec,
-            FaultProfile::Clocks => ClusterSpec { timeout_ms: 1600, ..spec },
+            FaultProfile::Clocks => ClusterSpec { node_timeout_ms: 1600, ..spec },
             FaultProfile::Unsynced => ClusterSpec { appendfsync: "no", ..spec },
             FaultProfile::Moves => ClusterSpec { shards: 2, ..spec },
             FaultProfile::Members => ClusterSpec { spares: 2, ..spec },
@@ -184,7 +184,7 @@ impl FaultProfile {
     }
 
     /// Returns the maximum number of events between two consecutive fault starts or ends.
-    pub(crate) fn events_per_pause(self) -> u64 {
+    pub(crate) fn events_per_interval_max(self) -> u64 {
         match self {
             FaultProfile::Outages
             | FaultProfile::Storage

@@ -12,10 +12,10 @@ impl Random {
         Random(seed)
     }
 
-    /// Derives an independent generator; `part` distinguishes its purpose.
+    /// Derives an independent generator; `stream` distinguishes its purpose.
     #[must_use]
-    pub fn fork(&mut self, part: u64) -> Random {
-        Random(self.next_u64() ^ part.wrapping_mul(0xd6e8_feb8_6659_fd93))
+    pub fn fork(&mut self, stream: u64) -> Random {
+        Random(self.next_u64() ^ stream.wrapping_mul(0xd6e8_feb8_6659_fd93))
     }
 
     pub fn next_u64(&mut self) -> u64 {

@@ -16,12 +16,9 @@ use crate::random::Random;
 use crate::workload::{Context, Workload};
 use crate::{bootstrap, invariants, panics};
 
-/// The number of workloads per run.
-const WORKLOADS: usize = 3;
-/// The number of clients per workload.
-const CLIENTS: usize = 2;
-/// The number of faults per run.
-const FAULTS: usize = 5;
+const WORKLOADS_PER_RUN: usize = 3;
+const CLIENTS_PER_WORKLOAD: usize = 2;
+const FAULTS_PER_RUN: usize = 5;
 /// A run fails if it has not finished after this much simulated time.
 const TIME_LIMIT: Duration = Duration::from_mins(2);
 /// The simulated time allowed for recovery after the last fault is healed.
@@ -75,16 +72,17 @@ impl Scenario {
     pub fn run(self) -> Report {
         panics::start_recording();
         let mut rng = Random::new(self.seed);
-        let mut sim = builder(rng.next_u64()).build();
+        let mut sim = network_builder(rng.next_u64()).build();
         let random_profile = FaultProfile::pick_random(&mut rng.fork(4));
         let profile = self.profile.unwrap_or(random_profile);
         let mut spec = profile.cluster_spec();
         spec.shards = self.shards.unwrap_or(spec.shards);
         let nodes = Nodes::start(&mut sim, spec, rng.next_u64());
-        let schedule = faults::schedule(&mut rng.fork(1), (profile, spec), FAULTS);
-        let mut random_workloads = Workload::pick_random(&mut rng.fork(3), WORKLOADS, |workload| {
-            profile.supports(workload)
-        });
+        let schedule = faults::random_schedule(&mut rng.fork(1), (profile, spec), FAULTS_PER_RUN);
+        let mut random_workloads =
+            Workload::pick_random(&mut rng.fork(3), WORKLOADS_PER_RUN, |workload| {
+                profile.supports(workload)
+            });
         random_workloads.extend((profile == FaultProfile::Clocks).then_some(Workload::Expiry));
         let workloads = self.workload.map_or(random_workloads, |only| vec![only]);
         let run = Run {
@@ -105,7 +103,7 @@ impl Scenario {
     }
 }
 
-fn builder(seed: u64) -> turmoil::Builder {
+fn network_builder(seed: u64) -> turmoil::Builder {
     let mut builder = turmoil::Builder::new();
     builder
         .rng_seed(seed)
@@ -119,10 +117,12 @@ fn builder(seed: u64) -> turmoil::Builder {
     builder
 }
 
+/// The state of a scenario while it runs.
 struct Run {
     harness: Harness,
     history: History,
     bootstrapped: Rc<Cell<bool>>,
+    /// Set to make the workload clients stop.
     stop: Rc<Cell<bool>>,
     running_clients: Rc<Cell<u32>>,
     /// Slot ownership according to the shard logs; `None` before bootstrap.
@@ -139,7 +139,7 @@ impl Run {
     fn execute(mut self, schedule: Schedule) -> Report {
         let failure = self.run_phases(schedule).err();
         let operations = self.history.operations();
-        self.harness.trace.history(&operations);
+        self.harness.trace.add_operations(&operations);
         let violation = failure.or_else(|| invariants::check(&operations).err());
         if let Some(violation) = &violation {
             self.harness.nodes.describe().iter().for_each(|node| self.harness.log(node));
@@ -157,8 +157,8 @@ impl Run {
             self.harness.nodes.ignore_syncs();
         }
         self.start_clients();
-        for (pause, event) in schedule {
-            self.advance_time(pause)?;
+        for (delay, event) in schedule {
+            self.advance_time(delay)?;
             self.harness.log(&format!("{event:?}"));
             match event {
                 FaultEvent::Inject(fault) => fault.inject(&mut self.harness),
@@ -184,7 +184,7 @@ impl Run {
         self.auto_restart = true;
         self.advance_time(RECOVERY_TIME)?;
         self.step_until("all operator tasks have finished", |run| run.harness.operators_done())?;
-        migrations::control_all(&mut self.harness, "RESUME");
+        migrations::send_for_all_migrations(&mut self.harness, "RESUME");
         self.step_until("all migrations have finished", |run| {
             run.harness.nodes.migrations_finished()
         })
@@ -205,8 +205,9 @@ impl Run {
 
     fn start_clients(&mut self) {
         self.harness.log(&format!("{:?}", self.workloads));
-        for client in 0..self.workloads.len() * CLIENTS {
-            let (workload, context) = (self.workloads[client / CLIENTS], self.context(client));
+        for client in 0..self.workloads.len() * CLIENTS_PER_WORKLOAD {
+            let (workload, context) =
+                (self.workloads[client / CLIENTS_PER_WORKLOAD], self.new_client_context(client));
             self.harness.sim.client(format!("client{client}"), async move {
                 workload.run(context).await;
                 Ok(())
@@ -216,10 +217,10 @@ impl Run {
 
     fn start_final_reads(&mut self) {
         for index in 0..self.workloads.len() {
-            let reader = self.workloads.len() * CLIENTS + index;
-            let (workload, context) = (self.workloads[index], self.context(reader));
+            let reader = self.workloads.len() * CLIENTS_PER_WORKLOAD + index;
+            let (workload, context) = (self.workloads[index], self.new_client_context(reader));
             self.harness.sim.client(format!("reader{index}"), async move {
-                workload.finish(context).await;
+                workload.run_final_reads(context).await;
                 Ok(())
             });
         }
@@ -239,7 +240,7 @@ impl Run {
         replica_equality::check(&replicas)
     }
 
-    fn context(&mut self, client: usize) -> Context {
+    fn new_client_context(&mut self, client: usize) -> Context {
         self.running_clients.set(self.running_clients.get() + 1);
         Context {
             client: client as u32,
@@ -253,8 +254,8 @@ impl Run {
     }
 
     fn advance_time(&mut self, time: Duration) -> Result<(), String> {
-        let until = self.harness.sim.elapsed() + time;
-        self.step_until("the delay has elapsed", |run| run.harness.sim.elapsed() >= until)
+        let deadline = self.harness.sim.elapsed() + time;
+        self.step_until("the delay has elapsed", |run| run.harness.sim.elapsed() >= deadline)
     }
 
     fn step_until(&mut self, condition: &str, done: impl Fn(&Run) -> bool) -> Result<(), String> {
@@ -264,8 +265,8 @@ impl Run {
             }
             // Catch client panics, so that the run still produces a report and a trace.
             let step = catch_unwind(AssertUnwindSafe(|| self.harness.sim.step()));
-            let stepped = step.unwrap_or(Ok(false)).map_err(|error| error.to_string());
-            if let Some(failure) = panics::take().or(stepped.err()) {
+            let step_result = step.unwrap_or(Ok(false)).map_err(|error| error.to_string());
+            if let Some(failure) = panics::take_first().or(step_result.err()) {
                 return Err(format!("while waiting until {condition}: {failure}"));
             }
             self.after_step()?;

@@ -12,15 +12,15 @@ use crate::history::Operation;
 pub struct Trace(Rc<RefCell<String>>);
 
 impl Trace {
-    /// Adds a line, stamped with simulated time.
-    pub fn line(&self, elapsed: Duration, message: &str) {
+    /// Adds a line with the simulated time as its timestamp.
+    pub fn add_line(&self, elapsed: Duration, message: &str) {
         let mut text = self.0.borrow_mut();
         writeln!(text, "{:>9.3}s {message}", elapsed.as_secs_f64())
             .expect("writing to a String cannot fail");
     }
 
     /// Appends the client operations, one per line.
-    pub fn history(&self, operations: &[Operation]) {
+    pub fn add_operations(&self, operations: &[Operation]) {
         let mut text = self.0.borrow_mut();
         for operation in operations {
             writeln!(text, "{operation:?}").expect("writing to a String cannot fail");

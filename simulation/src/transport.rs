@@ -14,7 +14,7 @@ pub struct SimulatedTcp;
 
 /// Under turmoil a refused connection fails instantly and leaks its port. Without this delay, a
 /// retry loop would exhaust the ports while no simulated time passes.
-const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(20);
+const CONNECT_FAILURE_DELAY: Duration = Duration::from_millis(20);
 
 impl Transport for SimulatedTcp {
     type Stream = TcpStream;
@@ -25,7 +25,7 @@ impl Transport for SimulatedTcp {
         async move {
             let stream = TcpStream::connect(address).await;
             if stream.is_err() {
-                tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
+                tokio::time::sleep(CONNECT_FAILURE_DELAY).await;
             }
             stream
         }

@@ -11,7 +11,7 @@ fn simulate(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_simulate"))
         .args(arguments)
         .output()
-        .expect("cargo has built the program")
+        .expect("failed to run the simulate binary")
 }
 
 #[test]
@@ -20,7 +20,7 @@ fn same_seed_gives_same_trace_across_processes() {
     let (first, second) = (simulate(&arguments), simulate(&arguments));
     assert!(first.status.success(), "{}", String::from_utf8_lossy(&first.stdout));
     assert!(first.stdout.len() > 10_000, "the trace is too short");
-    assert!(first.stdout == second.stdout, "two processes made different runs of one seed");
+    assert!(first.stdout == second.stdout, "two processes produced different traces for one seed");
 }
 
 #[test]

@@ -25,11 +25,13 @@ impl Authority {
     pub fn new(name: &str) -> Authority {
         let mut params = params_for(name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().expect("a key");
-        Authority(CertifiedIssuer::self_signed(params, key).expect("a certificate"))
+        let key = KeyPair::generate().expect("failed to generate a key");
+        Authority(
+            CertifiedIssuer::self_signed(params, key).expect("failed to sign the certificate"),
+        )
     }
 
-    /// For `tls-ca-cert-file`.
+    /// Returns the PEM-encoded CA certificate, for `tls-ca-cert-file`.
     pub fn certificate(&self) -> String {
         self.0.pem()
     }
@@ -47,8 +49,8 @@ impl Authority {
     }
 
     fn sign(&self, params: &CertificateParams) -> Identity {
-        let key = KeyPair::generate().expect("a key");
-        let certificate = params.signed_by(&key, &self.0).expect("a certificate");
+        let key = KeyPair::generate().expect("failed to generate a key");
+        let certificate = params.signed_by(&key, &self.0).expect("failed to sign the certificate");
         Identity { certificate: certificate.pem(), key: key.serialize_pem() }
     }
 }

@@ -127,7 +127,7 @@ pub fn text(reply: &Reply) -> String {
 
 /// Like [`query`], but returns the reply as text and panics on I/O errors.
 pub fn query_text(address: SocketAddr, line: &str) -> String {
-    text(&query(address, line).expect("a reply"))
+    text(&query(address, line).expect("the server replies"))
 }
 
 /// Returns a parsed `INFO` field, or `None` if the server is unreachable or lacks the field.

@@ -1,4 +1,4 @@
-//! Nodes whose clocks a test can move, by means of a preloaded library.
+//! Nodes whose clocks a test can shift, by means of an `LD_PRELOAD` library.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -6,7 +6,8 @@ use std::process::Command;
 
 use crate::node::Node;
 
-/// The clocks of one node. The offsets survive restarts of the node.
+/// The clocks of one node, as a file of two offsets that the library reads. The offsets survive
+/// restarts of the node.
 #[derive(Debug)]
 pub struct FakeClock(File);
 

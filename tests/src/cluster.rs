@@ -32,7 +32,7 @@ impl Cluster {
         let mut create = Command::new(binaries::cli());
         create.args(["create", "--yes", "--replicas", &(nodes_per_shard - 1).to_string()]);
         create.args(cluster.addresses().iter().map(SocketAddr::to_string));
-        let output = create.output().expect("cluster-cli was built");
+        let output = create.output().expect("failed to start cluster-cli");
         assert!(output.status.success(), "create: {}", String::from_utf8_lossy(&output.stderr));
         cluster.wait_until_healthy();
         cluster
@@ -57,16 +57,17 @@ impl Cluster {
 
     /// Like [`Self::invite`], announcing the node at `host`.
     pub fn invite_at(&mut self, host: &str, node: Node, placement: &str) {
-        let id = text(&query(node.address(), "CLUSTER MYID").expect("a reply"));
+        let id = text(&query(node.address(), "CLUSTER MYID").expect("the server replies"));
         let (port, bus_port) = (node.address().port(), node.bus_port());
         let invite = format!("CLUSTER INVITE {id} {host} {port} {bus_port} {placement}");
         let inviter = self.nodes.iter().find(|node| node.pid().is_some());
         let inviter = inviter.expect("a node is running").address();
-        let invitation = query(inviter, invite.trim_end()).expect("a reply");
+        let invitation = query(inviter, invite.trim_end()).expect("the server replies");
         assert_eq!(invitation.as_error(), None);
-        let mut conn = RespConnection::connect(node.address()).expect("connect");
-        let formed = conn.call(&["CLUSTER", "FORM", &text(&invitation)]).expect("a reply");
-        assert_eq!(text(&formed), "OK");
+        let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
+        let reply =
+            conn.call(&["CLUSTER", "FORM", &text(&invitation)]).expect("the server replies");
+        assert_eq!(text(&reply), "OK");
         self.shards += usize::from(placement.contains("NEWSHARD"));
         self.nodes.push(node);
     }
@@ -77,7 +78,7 @@ impl Cluster {
     /// Returns the error reply or I/O error if the node was not removed.
     pub fn forget(&mut self, index: usize) -> Result<Node, String> {
         let id = std::fs::read_to_string(self.nodes[index].data_dir().join("node.id"));
-        let id = id.expect("every node has an identity");
+        let id = id.expect("failed to read node.id");
         let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != index);
         let other = others.map(|(_, node)| node).find(|node| node.pid().is_some());
         let other = other.expect("another node is running").address();
@@ -119,7 +120,7 @@ impl Cluster {
         leaders.sort_unstable();
         running.sort_unstable();
         self.nodes.iter().filter(|node| node.pid().is_some()).all(|node| {
-            let slot_ranges = ranges(node.address());
+            let slot_ranges = slot_ranges_of(node.address());
             let mut leader_ports: Vec<_> = slot_ranges.iter().map(|(_, ports)| ports[0]).collect();
             let mut member_ports: Vec<_> =
                 slot_ranges.into_iter().flat_map(|(_, ports)| ports).collect();
@@ -163,11 +164,11 @@ impl Cluster {
         let leader = self.nodes[self.leader_of(key)].address();
         let slot = query(leader, &format!("CLUSTER KEYSLOT {key}")).expect("the leader replies");
         let slot = slot.as_integer().expect("a slot is a number");
-        let owner = ranges(leader).into_iter().find(|(range, _)| range.contains(&slot));
+        let owner = slot_ranges_of(leader).into_iter().find(|(range, _)| range.contains(&slot));
         let (_, ports) = owner.expect("every slot has an owner");
         let index_of = |port: i64| {
             let has_port = |index: &usize| self.port(*index) == port;
-            (0..self.nodes.len()).find(has_port).expect("the port of one of the nodes")
+            (0..self.nodes.len()).find(has_port).expect("the port belongs to one of the nodes")
         };
         ports.into_iter().map(index_of).collect()
     }
@@ -181,7 +182,7 @@ impl Cluster {
 
 /// Parses `CLUSTER SLOTS` into slot ranges with their nodes' ports, leader first. Returns an empty
 /// list if the node is unreachable.
-fn ranges(node: SocketAddr) -> Vec<(RangeInclusive<i64>, Vec<i64>)> {
+fn slot_ranges_of(node: SocketAddr) -> Vec<(RangeInclusive<i64>, Vec<i64>)> {
     let number = |reply: &Reply| reply.as_integer().expect("slots and ports are numbers");
     let port =
         |member: &Reply| number(&member.as_slice().expect("a member has an address and a port")[1]);

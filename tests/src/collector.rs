@@ -33,14 +33,18 @@ impl Collector {
     pub fn start(identity: Option<&Identity>) -> Collector {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let scheme = if identity.is_some() { "https" } else { "http" };
-        let endpoint = format!("{scheme}://{}", listener.local_addr().expect("a bound socket"));
+        let endpoint =
+            format!("{scheme}://{}", listener.local_addr().expect("the socket is bound"));
         let tls = identity.map(tls_config);
         let received = Arc::<Mutex<Vec<_>>>::default();
         let requests = Arc::clone(&received);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let request = match tls.clone().map(ServerConnection::new) {
-                    Some(tls) => handle_request(StreamOwned::new(tls.expect("valid TLS"), stream)),
+                    Some(tls) => handle_request(StreamOwned::new(
+                        tls.expect("the TLS configuration is valid"),
+                        stream,
+                    )),
                     None => handle_request(stream),
                 };
                 // A node may abort its request when it stops or rejects the certificate.
@@ -83,34 +87,34 @@ impl Collector {
 
     /// Decodes the requests for a signal. OTLP's data messages are encoded like its requests.
     fn bodies<M: Message + Default>(&self, signal: &str) -> impl Iterator<Item = M> {
-        let start = format!("POST /v1/{signal} ");
+        let prefix = format!("POST /v1/{signal} ");
         let requests = self.requests().into_iter();
-        requests.filter(move |request| request.head.starts_with(&start)).map(|request| {
+        requests.filter(move |request| request.head.starts_with(&prefix)).map(|request| {
             assert!(request.head.contains("content-type: application/x-protobuf\r\n"));
-            M::decode(&request.body[..]).expect("an OTLP message")
+            M::decode(&request.body[..]).expect("the body is an OTLP message")
         })
     }
 }
 
 fn tls_config(identity: &Identity) -> Arc<ServerConfig> {
     let certificate = CertificateDer::from_pem_slice(identity.certificate.as_bytes());
-    let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).expect("a key");
+    let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).expect("the key is valid PEM");
     #[expect(deprecated, reason = "the post-quantum provider needs much more C code")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .expect("supported versions")
+        .expect("the default TLS versions are supported")
         .with_no_client_auth()
-        .with_single_cert(vec![certificate.expect("a certificate")], key);
-    Arc::new(config.expect("a matching key"))
+        .with_single_cert(vec![certificate.expect("the certificate is valid PEM")], key);
+    Arc::new(config.expect("the key matches the certificate"))
 }
 
 /// Reads one request and replies with 200.
 fn handle_request(stream: impl Read + Write) -> io::Result<Request> {
     let mut reader = BufReader::new(stream);
-    let (mut headers, mut len) = (String::new(), 0);
-    while reader.read_line(&mut headers)? > 2 {
-        let line = headers.lines().next_back().unwrap_or_default().to_ascii_lowercase();
+    let (mut head, mut len) = (String::new(), 0);
+    while reader.read_line(&mut head)? > 2 {
+        let line = head.lines().next_back().unwrap_or_default().to_ascii_lowercase();
         if let Some(value) = line.strip_prefix("content-length:") {
             len = value.trim().parse().map_err(io::Error::other)?;
         }
@@ -119,5 +123,5 @@ fn handle_request(stream: impl Read + Write) -> io::Result<Request> {
     reader.read_exact(&mut body)?;
     reader.get_mut().write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")?;
     reader.get_mut().flush()?;
-    Ok(Request { head: headers, body })
+    Ok(Request { head, body })
 }

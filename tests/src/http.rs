@@ -11,13 +11,13 @@ use serde_json::Value;
 /// # Panics
 /// Panics on I/O errors.
 pub fn request(port: u16, line: &str, headers: &str, body: &str) -> String {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("connect");
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("failed to connect");
     let len = body.len();
     let host = if headers.contains("Host:") { "" } else { "Host: 127.0.0.1\r\n" };
     let request = format!(
         "{line} HTTP/1.1\r\n{host}Connection: close\r\nContent-Length: {len}\r\n{headers}\r\n{body}"
     );
-    stream.write_all(request.as_bytes()).expect("send");
+    stream.write_all(request.as_bytes()).expect("failed to send");
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("the response is valid UTF-8");
     response

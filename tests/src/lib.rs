@@ -1,5 +1,5 @@
-//! The test kit of all crates and the benchmarks: starts nodes and reference servers, and stops each
-//! by its process ID.
+//! The test kit of all crates and the benchmarks: starts nodes and reference servers, and stops
+//! each by its process ID.
 //!
 //! The tests are in this package's `tests/` directory, and the programs that exercise client
 //! libraries of other languages are in `tests/clients/`.

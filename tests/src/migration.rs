@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::wait;
 
 fn id_of(node: SocketAddr) -> String {
-    text(&query(node, "CLUSTER MYID").expect("a reply"))
+    text(&query(node, "CLUSTER MYID").expect("the server replies"))
 }
 
 /// Returns the fields of each migration job known to a node, newest first.

@@ -19,7 +19,7 @@ pub struct Node {
     dir: TempDir,
     ip: Ipv4Addr,
     /// Whether `ip` is passed as `--bind`.
-    is_bound: bool,
+    has_bind_flag: bool,
     port: u16,
     bus_port: u16,
     arguments: Vec<String>,
@@ -43,12 +43,12 @@ impl Node {
 
     /// Allocates ports and an empty directory without starting the node.
     pub fn prepare(launcher: &[&str], arguments: &[&str]) -> Node {
-        let data = TempDir::new().expect("a temp directory");
-        std::fs::create_dir(data.path().join("data")).expect("failed to create the data directory");
+        let dir = TempDir::new().expect("failed to create a temp directory");
+        std::fs::create_dir(dir.path().join("data")).expect("failed to create the data directory");
         Node {
-            dir: data,
+            dir,
             ip: Ipv4Addr::LOCALHOST,
-            is_bound: false,
+            has_bind_flag: false,
             port: free_port(),
             bus_port: free_port(),
             arguments: arguments.iter().map(ToString::to_string).collect(),
@@ -100,12 +100,12 @@ impl Node {
         self.arguments = arguments.iter().map(ToString::to_string).collect();
     }
 
-    /// Binds it to `ip` from its next start on. Its arguments must not contain `--bind`.
+    /// Binds the node to `ip` from its next start on. Its arguments must not contain `--bind`.
     pub fn set_bind(&mut self, ip: Ipv4Addr) {
-        (self.ip, self.is_bound) = (ip, true);
+        (self.ip, self.has_bind_flag) = (ip, true);
     }
 
-    /// Sets the client port and the bus port for its next start.
+    /// Sets the client port and the bus port for the next start.
     pub fn set_ports(&mut self, ports: [u16; 2]) {
         [self.port, self.bus_port] = ports;
     }
@@ -127,7 +127,7 @@ impl Node {
         };
         command.args(["--port", &self.port.to_string()]);
         command.args(["--cluster-port", &self.bus_port.to_string()]);
-        if self.is_bound {
+        if self.has_bind_flag {
             command.args(["--bind", &self.ip.to_string()]);
         }
         command.arg("--dir").arg(self.data_dir()).args(&self.arguments);
@@ -143,7 +143,7 @@ impl Node {
         command.stdout(log.try_clone().expect("failed to clone the log file handle")).stderr(log);
         self.process = Some(command.spawn().expect("failed to start quoris-node"));
         let address = self.address();
-        wait::until("the node answers", || {
+        wait::until("the node replies to PING", || {
             let exit_status =
                 self.process.as_mut().and_then(|process| process.try_wait().ok().flatten());
             assert!(exit_status.is_none(), "the node exited: {}", self.log());
@@ -155,8 +155,8 @@ impl Node {
     /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
-            process.kill().expect("a child process");
-            process.wait().expect("a child process");
+            process.kill().expect("failed to kill the node");
+            process.wait().expect("failed to wait for the node");
         }
     }
 
@@ -165,9 +165,9 @@ impl Node {
     /// # Errors
     /// Returns an error if sending the signal or waiting fails.
     pub fn terminate(&mut self) -> io::Result<ExitStatus> {
-        let id = self.pid().expect("a running process").to_string();
+        let id = self.pid().expect("the node is running").to_string();
         Command::new("kill").args(["-TERM", &id]).status()?;
-        self.process.take().expect("a running process").wait()
+        self.process.take().expect("the node is running").wait()
     }
 
     /// Returns the node's combined stdout and stderr.

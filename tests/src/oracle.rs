@@ -37,7 +37,7 @@ impl Redis {
 
     /// Like [`Redis::start`], for any product.
     pub fn start_product(product: Product, arguments: &[&str]) -> Redis {
-        let dir = TempDir::new().expect("a temp directory");
+        let dir = TempDir::new().expect("failed to create a temp directory");
         let port = free_port();
         let process = Command::new(product.program())
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
@@ -49,7 +49,7 @@ impl Redis {
             .expect("failed to start the server");
         let redis = Redis { process, port, _dir: dir };
         // Any reply counts, including NOAUTH.
-        wait::until("redis-server answers", || query(redis.address(), "PING").ok());
+        wait::until("redis-server replies", || query(redis.address(), "PING").ok());
         redis
     }
 
@@ -60,8 +60,8 @@ impl Redis {
 
 impl Drop for Redis {
     fn drop(&mut self) {
-        self.process.kill().expect("a child process");
-        self.process.wait().expect("a child process");
+        self.process.kill().expect("failed to kill the server");
+        self.process.wait().expect("failed to wait for the server");
     }
 }
 
@@ -86,7 +86,7 @@ impl RedisCluster {
         arguments.push("--cluster-yes");
         run("redis-cli", &arguments, "").success();
         for master in &masters {
-            wait::until("the cluster serves", || {
+            wait::until("the cluster serves all slots", || {
                 let info = text(&query(master.address(), "CLUSTER INFO").ok()?);
                 info.contains("cluster_state:ok").then_some(())
             });
@@ -95,11 +95,11 @@ impl RedisCluster {
     }
 
     /// Returns a hash tag whose slot belongs to the given master.
-    pub fn tag_of(&self, master: usize) -> String {
+    pub fn hash_tag_of(&self, master: usize) -> String {
         let server = self.masters[master].address();
         let tags = (0..).map(|number| format!("{{{number}}}"));
         let is_served = |tag: &String| {
-            let reply = query(server, &format!("EXISTS {tag}")).expect("a reply");
+            let reply = query(server, &format!("EXISTS {tag}")).expect("the server replies");
             reply.as_error().is_none()
         };
         tags.into_iter().find(is_served).expect("the master owns a slot")

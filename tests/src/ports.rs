@@ -23,7 +23,7 @@ pub fn free_port_range(len: u16) -> u16 {
             FIRST_PORT + (NEXT.fetch_add(len, Ordering::Relaxed) % PORT_COUNT + start) % PORT_COUNT
         })
         .find(|first| (*first..first + len).all(reserve))
-        .expect("the loopback has free ports")
+        .expect("no free port range is left")
 }
 
 /// Reserves a TCP port by holding the UDP port of the same number. Tests run in parallel processes,

@@ -22,7 +22,7 @@ impl Product {
 
     /// Returns the path of the server's executable, or panics if it is not installed.
     pub fn program(self) -> PathBuf {
-        installed(match self {
+        installed_path(match self {
             Product::Redis7 => "redis-7/bin/redis-server",
             Product::Redis8 => "redis-8/bin/redis-server",
             Product::Valkey9 => "valkey-9/bin/valkey-server",
@@ -30,7 +30,7 @@ impl Product {
     }
 }
 
-fn installed(path: &str) -> PathBuf {
+fn installed_path(path: &str) -> PathBuf {
     let program = root().join("target/tools").join(path);
     assert!(program.exists(), "{} is not installed: run make tools", program.display());
     program

@@ -43,7 +43,7 @@ pub fn javascript(path: &str) -> Command {
 pub struct Program {
     process: Child,
     lines: Receiver<String>,
-    errors: TempDir,
+    stderr_dir: TempDir,
 }
 
 impl Program {
@@ -52,17 +52,18 @@ impl Program {
     /// # Panics
     /// Panics if the program cannot be started.
     pub fn start(mut command: Command) -> Program {
-        let errors = TempDir::new().expect("a temp directory");
-        let file = File::create(errors.path().join("stderr")).expect("create file");
+        let stderr_dir = TempDir::new().expect("failed to create a temp directory");
+        let file =
+            File::create(stderr_dir.path().join("stderr")).expect("failed to create the file");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(file);
-        let mut process = command.spawn().expect("the client is installed");
-        let stdout = BufReader::new(process.stdout.take().expect("a piped stream"));
+        let mut process = command.spawn().expect("failed to start the client program");
+        let stdout = BufReader::new(process.stdout.take().expect("stdout is piped"));
         let (sender, lines) = channel();
         std::thread::spawn(move || {
             // The receiver is gone if the test has already failed.
             stdout.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)).ok();
         });
-        Program { process, lines, errors }
+        Program { process, lines, stderr_dir }
     }
 
     /// Returns the next line of the program's stdout.
@@ -80,9 +81,9 @@ impl Program {
     /// # Panics
     /// Panics with the program's stderr if it has exited.
     pub fn write_line(&mut self, line: &str) {
-        let stdin = self.process.stdin.as_mut().expect("a piped stream");
-        let written = writeln!(stdin, "{line}");
-        assert!(written.is_ok(), "the client exited: {}", self.stderr());
+        let stdin = self.process.stdin.as_mut().expect("stdin is piped");
+        let result = writeln!(stdin, "{line}");
+        assert!(result.is_ok(), "the client exited: {}", self.stderr());
     }
 
     /// Waits for the program to exit.
@@ -90,12 +91,12 @@ impl Program {
     /// # Panics
     /// Panics with the program's stderr if the exit status is nonzero.
     pub fn assert_success(mut self) {
-        let status = self.process.wait().expect("a child process");
+        let status = self.process.wait().expect("failed to wait for the client program");
         assert!(status.success(), "{status}: {}", self.stderr());
     }
 
     fn stderr(&self) -> String {
-        std::fs::read_to_string(self.errors.path().join("stderr")).unwrap_or_default()
+        std::fs::read_to_string(self.stderr_dir.path().join("stderr")).unwrap_or_default()
     }
 }
 

@@ -10,7 +10,7 @@ use crate::client::{RespConnection, text};
 
 /// Writes that are nondeterministic or unknown to older Redis versions, so the replication stream
 /// must translate them.
-const WRITES: [&[&str]; 17] = [
+const FIXED_WRITES: [&[&str]; 17] = [
     &["INCR", "counter"],
     &["INCRBYFLOAT", "float", "0.1"],
     &["SADD", "drawn", "a", "b", "c", "d", "e"],
@@ -96,7 +96,7 @@ impl RandomWrites {
         RandomWrites(seed)
     }
 
-    fn below(&mut self, end: usize) -> usize {
+    fn random_below(&mut self, end: usize) -> usize {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) as usize % end
@@ -110,9 +110,13 @@ impl RandomWrites {
     pub fn send(&mut self, conn: &mut RespConnection, count: usize) -> std::io::Result<()> {
         let mut requests = Vec::new();
         for _ in 0..count {
-            let template = TEMPLATES[self.below(TEMPLATES.len())];
+            let template = TEMPLATES[self.random_below(TEMPLATES.len())];
             let digit = |character| {
-                if character == '#' { char::from(b'0' + self.below(10) as u8) } else { character }
+                if character == '#' {
+                    char::from(b'0' + self.random_below(10) as u8)
+                } else {
+                    character
+                }
             };
             let request: String = template.chars().map(digit).collect();
             encode_command(
@@ -127,13 +131,13 @@ impl RandomWrites {
 
 /// Returns the value and expiration time of every key in databases 0 and 3.
 pub fn dump_keyspace(server: SocketAddr) -> BTreeMap<(&'static str, String), String> {
-    let mut conn = RespConnection::connect(server).expect("connect");
-    let mut call = |args: &[&str]| conn.call(args).expect("a reply");
+    let mut conn = RespConnection::connect(server).expect("failed to connect");
+    let mut call = |args: &[&str]| conn.call(args).expect("the server replies");
     let mut keyspace = BTreeMap::new();
     for db in ["0", "3"] {
         call(&["SELECT", db]);
         let keys = call(&["KEYS", "*"]);
-        for key in keys.as_slice().expect("an array").iter().map(text) {
+        for key in keys.as_slice().expect("the reply is an array").iter().map(text) {
             let value = match text(&call(&["TYPE", &key])).as_str() {
                 "string" => call(&["GET", &key]),
                 "list" => call(&["LRANGE", &key, "0", "-1"]),
@@ -153,28 +157,28 @@ pub fn dump_keyspace(server: SocketAddr) -> BTreeMap<(&'static str, String), Str
 
 /// Parses scores as numbers, because Redis 7.0 formats them with more digits.
 fn normalize_scores(scored: &Reply) -> Reply {
-    let pairs = scored.as_slice().expect("an array").chunks(2);
-    let score = |score| Reply::Double(text(score).parse().expect("a number"));
+    let pairs = scored.as_slice().expect("the reply is an array").chunks(2);
+    let score = |score| Reply::Double(text(score).parse().expect("the value is a number"));
     Reply::Array(pairs.flat_map(|pair| [pair[0].clone(), score(&pair[1])]).collect())
 }
 
 fn sorted_pairs(fields: &Reply) -> Reply {
-    let fields = fields.as_slice().expect("an array");
+    let fields = fields.as_slice().expect("the reply is an array");
     let mut pairs: Vec<Reply> = fields.chunks(2).map(|pair| Reply::Array(pair.to_vec())).collect();
     pairs.sort_by_key(|pair| format!("{pair:?}"));
     Reply::Array(pairs)
 }
 
 /// Sends the fixed set of writes and a transaction to `leader`, `rounds` times.
-pub fn write(leader: SocketAddr, rounds: usize) {
-    let mut conn = RespConnection::connect(leader).expect("connect");
+pub fn send_fixed_writes(leader: SocketAddr, rounds: usize) {
+    let mut conn = RespConnection::connect(leader).expect("failed to connect");
     for _ in 0..rounds {
-        for args in WRITES {
-            let reply = conn.call(args).expect("a reply");
+        for args in FIXED_WRITES {
+            let reply = conn.call(args).expect("the server replies");
             assert!(reply.as_error().is_none(), "{args:?}: {reply:?}");
         }
         for args in [&["MULTI"][..], &["INCR", "a"], &["SPOP", "drawn"], &["EXEC"]] {
-            conn.call(args).expect("a reply");
+            conn.call(args).expect("the server replies");
         }
     }
 }

@@ -45,10 +45,11 @@ pub fn run_command(mut command: Command, input: &str) -> ProcessOutput {
     let (stdin, stdout, stderr) = (file_with(input), file_with(""), file_with(""));
     let clone_handle = |file: &File| file.try_clone().expect("failed to clone the file handle");
     command.stdin(stdin).stdout(clone_handle(&stdout)).stderr(clone_handle(&stderr));
-    let started = command.spawn();
-    let process = started.unwrap_or_else(|error| panic!("{program}: {error}: run make tools"));
+    let result = command.spawn();
+    let process = result.unwrap_or_else(|error| panic!("{program}: {error}: run make tools"));
     let mut process = KillOnDrop(process);
-    let status = wait::try_until(|| process.0.try_wait().expect("a child process"));
+    let status =
+        wait::try_until(|| process.0.try_wait().expect("failed to poll the child process"));
     let Some(status) = status else {
         let (out, err) = (read_all(stdout), read_all(stderr));
         panic!("{program} did not exit\nstdout: {out}\nstderr: {err}");
@@ -82,6 +83,6 @@ fn file_with(text: &str) -> File {
 fn read_all(mut file: File) -> String {
     let mut bytes = Vec::new();
     file.rewind().expect("failed to rewind the file");
-    file.read_to_end(&mut bytes).expect("read file");
+    file.read_to_end(&mut bytes).expect("failed to read the file");
     String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -9,9 +9,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Calls `poll` until it returns `Some`.
 ///
 /// # Panics
-/// Panics on timeout, with `what` in the message.
-pub fn until<T>(what: &str, poll: impl FnMut() -> Option<T>) -> T {
-    try_until(poll).unwrap_or_else(|| panic!("timed out waiting until {what}"))
+/// Panics on timeout, with `condition` in the message.
+pub fn until<T>(condition: &str, poll: impl FnMut() -> Option<T>) -> T {
+    try_until(poll).unwrap_or_else(|| panic!("timed out waiting until {condition}"))
 }
 
 /// Like [`until`], but returns `None` on timeout.

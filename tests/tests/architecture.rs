@@ -10,6 +10,7 @@ use std::{
 
 use serde_json::Value;
 
+/// Each crate with the workspace crates that it depends on.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// The crates that must be deterministic.
@@ -57,16 +58,17 @@ fn cargo(arguments: &[&str]) -> String {
 fn packages() -> Vec<Value> {
     let metadata = cargo(&["metadata", "--no-deps", "--locked", "--format-version", "1"]);
     let metadata: Value = serde_json::from_str(&metadata).expect("cargo metadata is JSON");
-    metadata["packages"].as_array().expect("there are packages").clone()
+    metadata["packages"].as_array().expect("the metadata has a list of packages").clone()
 }
 
 /// Returns the dependencies among the workspace crates, excluding dev-dependencies.
 fn graph_of_manifests() -> Graph {
     let name = |value: &Value| value["name"].as_str().expect("the name is a string").to_owned();
     let workspace_dependencies = |package: &Value| {
-        let dependencies = package["dependencies"].as_array().expect("a list").iter();
-        let shipped = dependencies.filter(|dependency| dependency["kind"] != "dev");
-        shipped.map(name).filter(|name| name.starts_with("quoris-")).collect()
+        let dependencies =
+            package["dependencies"].as_array().expect("the value is an array").iter();
+        let normal_dependencies = dependencies.filter(|dependency| dependency["kind"] != "dev");
+        normal_dependencies.map(name).filter(|name| name.starts_with("quoris-")).collect()
     };
     packages().iter().map(|package| (name(package), workspace_dependencies(package))).collect()
 }
@@ -74,7 +76,8 @@ fn graph_of_manifests() -> Graph {
 /// The list under "Crate graph": `- a → b, c`, names in backquotes.
 fn documented_graph() -> Graph {
     let document = read(&root().join("ARCHITECTURE.md"));
-    let section = document.split("## Crate graph").nth(1).expect("ARCHITECTURE.md draws the graph");
+    let section =
+        document.split("## Crate graph").nth(1).expect("ARCHITECTURE.md has a crate graph section");
     let section = section.split("\n## ").next().expect("split gives at least one part");
     let entries = section.lines().filter(|line| line.starts_with("- "));
     entries
@@ -97,7 +100,7 @@ fn crate_graph_matches_architecture_doc() {
         assert_eq!(
             line(&actual, name),
             line(&documented, name),
-            "left is what Cargo.toml says of {name}, right is ARCHITECTURE.md"
+            "left is the Cargo.toml of {name}, right is ARCHITECTURE.md"
         );
     }
 }
@@ -108,7 +111,7 @@ fn deterministic_crates_have_no_impure_dependencies() {
         let tree = cargo(&["tree", "-p", package, "-e", "normal", "--prefix", "none", "--locked"]);
         for line in tree.lines() {
             let name = line.split(' ').next().unwrap_or_default();
-            assert!(!IMPURE_DEPENDENCIES.contains(&name), "{package} reaches {name}:\n{tree}");
+            assert!(!IMPURE_DEPENDENCIES.contains(&name), "{package} depends on {name}:\n{tree}");
         }
     }
 }
@@ -118,12 +121,13 @@ fn deterministic_crates_are_no_std() {
     for package in packages() {
         let name = package["name"].as_str().expect("the name is a string");
         if DETERMINISTIC_CRATES.contains(&name) {
-            let manifest = Path::new(package["manifest_path"].as_str().expect("a path"));
+            let manifest =
+                Path::new(package["manifest_path"].as_str().expect("the path is a string"));
             let library = read(&manifest.with_file_name("src").join("lib.rs"));
             let is_no_std = library
                 .lines()
                 .any(|line| line == "#![no_std]" || line == "#![cfg_attr(not(test), no_std)]");
-            assert!(is_no_std, "{name} does not say #![no_std]");
+            assert!(is_no_std, "{name} is not #![no_std]");
         }
     }
 }
@@ -152,7 +156,7 @@ fn every_source_file_has_module_docs() {
 fn collect_sources(dir: &Path, sources: &mut Vec<PathBuf>) {
     let entries = fs::read_dir(dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
     for entry in entries {
-        let path = entry.expect("the folder can be listed").path();
+        let path = entry.expect("failed to read a directory entry").path();
         let name = path.file_name().expect("a listed entry has a name");
         if path.is_dir() && name != "target" && name != "node_modules" {
             collect_sources(&path, sources);

@@ -19,7 +19,7 @@ fn start_cluster() -> Cluster {
 }
 
 /// Stops the program's writes and checks its final report.
-fn finish(mut program: Program) {
+fn stop_and_verify(mut program: Program) {
     program.write_line("stop");
     let line = program.read_line();
     let count = line
@@ -59,7 +59,7 @@ fn assert_survives_failover(build_command: impl FnOnce(&Node) -> Command) {
     let program = Program::start(build_command(&cluster.nodes[0]));
     assert_eq!(program.read_line(), "ready");
     kill_a_leader(cluster);
-    finish(program);
+    stop_and_verify(program);
 }
 
 #[test]
@@ -81,10 +81,10 @@ fn node_redis_survives_failover() {
     // node-redis refreshes its slot map only after a redirect, so the killed node must come
     // back.
     cluster.nodes[killed].restart();
-    finish(program);
+    stop_and_verify(program);
 }
 
-/// Runs a fan-out program to completion, without failures.
+/// Runs a program that loads functions and scripts on all shards to completion, without failures.
 fn run_fan_out(build_command: impl FnOnce(&Node) -> Command) {
     let cluster = &mut start_cluster();
     let program = Program::start(build_command(&cluster.nodes[0]));
@@ -140,22 +140,22 @@ fn redis_py_survives_single_node_restart() {
     assert_eq!(program.read_line(), "ready");
     node.kill();
     node.restart();
-    finish(program);
+    stop_and_verify(program);
 }
 
 #[test]
 fn redis_cli_follows_redirections() {
     let cluster = &mut start_cluster();
     let keys = 0..200;
-    let session = |cluster: &Cluster, node: usize, line: fn(u32) -> String| {
+    let run_redis_cli = |cluster: &Cluster, node: usize, line: fn(u32) -> String| {
         let port = cluster.nodes[node].address().port().to_string();
         let input: String = keys.clone().map(line).collect();
         run("redis-cli", &["-c", "-p", &port], &input).success()
     };
-    let output = session(cluster, 0, |key| format!("SET cli:{key} {key}\n"));
+    let output = run_redis_cli(cluster, 0, |key| format!("SET cli:{key} {key}\n"));
     assert_eq!(output.lines().filter(|line| *line == "OK").count(), 200, "{output}");
     let killed = kill_a_leader(cluster);
-    let output = session(cluster, (killed + 1) % 9, |key| format!("GET cli:{key}\n"));
+    let output = run_redis_cli(cluster, (killed + 1) % 9, |key| format!("GET cli:{key}\n"));
     let values: Vec<&str> = output.lines().filter(|line| !line.starts_with("->")).collect();
     let expected: Vec<String> = keys.map(|key| key.to_string()).collect();
     assert_eq!(values, expected, "{output}");

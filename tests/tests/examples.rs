@@ -70,8 +70,8 @@ fn every_example_is_run_and_listed() {
         })
         .filter(|name| has_extension(name, &["py", "mjs"]) && !name.starts_with("connect."))
         .collect();
-    let run: BTreeSet<String> = FILES.iter().map(ToString::to_string).collect();
-    assert_eq!(found, run);
+    let tested: BTreeSet<String> = FILES.iter().map(ToString::to_string).collect();
+    assert_eq!(found, tested);
     let unlisted: Vec<&String> =
         found.iter().filter(|name| !readme.contains(&format!("]({name})"))).collect();
     assert!(unlisted.is_empty(), "examples/README.md does not list {unlisted:?}");

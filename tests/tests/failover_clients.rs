@@ -27,14 +27,19 @@ fn start_cluster() -> Cluster {
 
 /// Whether the program's slot is migrated during each failover.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Slots {
-    Stay,
-    Move,
+enum SlotMigration {
+    Disabled,
+    Enabled,
 }
 
 /// Runs a program that uses the slot of `key` through `rounds` failovers, and returns its final
 /// line.
-fn run_with_failovers(key: &str, mut command: Command, rounds: usize, mode: Slots) -> String {
+fn run_with_failovers(
+    key: &str,
+    mut command: Command,
+    rounds: usize,
+    mode: SlotMigration,
+) -> String {
     let cluster = &mut start_cluster();
     let started = Instant::now();
     let address = cluster.nodes[0].address();
@@ -47,7 +52,7 @@ fn run_with_failovers(key: &str, mut command: Command, rounds: usize, mode: Slot
         program.write_line("round");
         assert_eq!(program.read_line(), "busy");
         let leader = cluster.leader_of(key);
-        if mode == Slots::Move {
+        if mode == SlotMigration::Enabled {
             let target = cluster.leaders().into_iter().find(|other| *other != leader);
             start_migration(cluster, &slots, target.expect("there are several shards"));
         }
@@ -55,7 +60,7 @@ fn run_with_failovers(key: &str, mut command: Command, rounds: usize, mode: Slot
         cluster.wait_until_healthy();
         cluster.nodes[leader].restart();
         cluster.wait_until_healthy();
-        if mode == Slots::Move {
+        if mode == SlotMigration::Enabled {
             wait_until_moved(cluster);
         }
     }
@@ -69,7 +74,8 @@ fn run_with_failovers(key: &str, mut command: Command, rounds: usize, mode: Slot
 #[test]
 fn bullmq_completes_every_job_once() {
     let (program, rounds) = (javascript("tests/clients/failover_bullmq.js"), rounds(5));
-    let summary = run_with_failovers("nothing:in:{failover:bullmq}", program, rounds, Slots::Move);
+    let summary =
+        run_with_failovers("nothing:in:{failover:bullmq}", program, rounds, SlotMigration::Enabled);
     let jobs = 200 * rounds;
     assert!(summary.starts_with(&format!("{jobs} jobs completed, each once")), "{summary}");
 }
@@ -77,46 +83,72 @@ fn bullmq_completes_every_job_once() {
 #[test]
 fn visibility_timeout_queue_loses_no_message() {
     let program = javascript("tests/clients/failover_queue.js");
-    let summary =
-        run_with_failovers("nothing:in:{failover:queue}", program, rounds(2), Slots::Move);
+    let summary = run_with_failovers(
+        "nothing:in:{failover:queue}",
+        program,
+        rounds(2),
+        SlotMigration::Enabled,
+    );
     assert!(summary.ends_with("never while hidden"), "{summary}");
 }
 
 #[test]
 fn redlock_is_mutually_exclusive() {
     let program = javascript("tests/clients/failover_redlock.js");
-    let summary =
-        run_with_failovers("nothing:in:{failover:redlock}", program, rounds(2), Slots::Move);
+    let summary = run_with_failovers(
+        "nothing:in:{failover:redlock}",
+        program,
+        rounds(2),
+        SlotMigration::Enabled,
+    );
     assert!(summary.ends_with("no overlapping holders"), "{summary}");
 }
 
 #[test]
 fn script_released_lock_is_mutually_exclusive() {
     let program = javascript("tests/clients/failover_lock.js");
-    let summary = run_with_failovers("nothing:in:{failover:lock}", program, rounds(2), Slots::Move);
+    let summary = run_with_failovers(
+        "nothing:in:{failover:lock}",
+        program,
+        rounds(2),
+        SlotMigration::Enabled,
+    );
     assert!(summary.ends_with("no overlapping holders"), "{summary}");
 }
 
 #[test]
 fn sliding_window_limit_is_never_exceeded() {
     let program = javascript("tests/clients/failover_limiter.js");
-    let summary =
-        run_with_failovers("nothing:in:{failover:limiter}", program, rounds(2), Slots::Move);
+    let summary = run_with_failovers(
+        "nothing:in:{failover:limiter}",
+        program,
+        rounds(2),
+        SlotMigration::Enabled,
+    );
     assert!(summary.ends_with("limit never exceeded"), "{summary}");
 }
 
 #[test]
 fn chat_messages_arrive_in_order() {
-    // The slot stays, because the program picks its nodes by whether they will be killed.
+    // The slot is not migrated, because the program picks its nodes by whether they will be killed.
     let program = javascript("tests/clients/failover_chat.js");
-    let summary = run_with_failovers("nothing:in:{failover:chat}", program, rounds(2), Slots::Stay);
+    let summary = run_with_failovers(
+        "nothing:in:{failover:chat}",
+        program,
+        rounds(2),
+        SlotMigration::Disabled,
+    );
     assert!(summary.contains("all received in order"), "{summary}");
 }
 
 #[test]
 fn consumer_groups_lose_nothing() {
     let program = python("tests/clients/failover_groups.py");
-    let summary =
-        run_with_failovers("nothing:in:{failover:groups}", program, rounds(2), Slots::Move);
+    let summary = run_with_failovers(
+        "nothing:in:{failover:groups}",
+        program,
+        rounds(2),
+        SlotMigration::Enabled,
+    );
     assert!(summary.contains("none lost"), "{summary}");
 }

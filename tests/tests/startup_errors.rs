@@ -24,23 +24,28 @@ fn assert_start_fails(node: &Node, mentions: &[&str]) {
 }
 
 fn path_text(path: &Path) -> &str {
-    path.to_str().expect("a UTF-8 path")
+    path.to_str().expect("the path is UTF-8")
 }
 
 /// Returns the node's only log segment.
-fn segment(node: &Node) -> PathBuf {
+fn only_segment(node: &Node) -> PathBuf {
     let mut names = fs::read_dir(node.data_dir().join("aof")).expect("the log directory exists");
-    let segment = names.next().expect("the log has a segment").expect("read file").path();
-    assert!(names.next().is_none(), "one segment is enough for a few keys");
+    let segment = names
+        .next()
+        .expect("the log has a segment")
+        .expect("failed to read a directory entry")
+        .path();
+    assert!(names.next().is_none(), "the log has more than one segment");
     segment
 }
 
 /// Returns a killed node that has written ten keys.
 fn node_with_keys() -> Node {
     let mut node = Node::start(&[]);
-    let mut conn = RespConnection::connect(node.address()).expect("connect");
+    let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
     for number in 0..10 {
-        let reply = conn.call(&["SET", &format!("key:{number}"), "a value"]).expect("a reply");
+        let reply =
+            conn.call(&["SET", &format!("key:{number}"), "a value"]).expect("the server replies");
         assert_eq!(text(&reply), "OK");
     }
     node.kill();
@@ -50,28 +55,34 @@ fn node_with_keys() -> Node {
 #[test]
 fn corrupt_log_record_prevents_start() {
     let node = node_with_keys();
-    let segment = segment(&node);
-    let mut bytes = fs::read(&segment).expect("read file");
+    let segment = only_segment(&node);
+    let mut bytes = fs::read(&segment).expect("failed to read the file");
     let offset =
         bytes.windows(5).position(|window| window == b"key:3").expect("the key is in the log");
     bytes[offset] ^= 1;
-    fs::write(&segment, &bytes).expect("write file");
+    fs::write(&segment, &bytes).expect("failed to write the file");
     assert_start_fails(&node, &[path_text(&segment), "damaged", "restore", "rebuilt by its peers"]);
-    assert_eq!(fs::read(&segment).expect("read file"), bytes, "the file must be unchanged");
+    assert_eq!(
+        fs::read(&segment).expect("failed to read the file"),
+        bytes,
+        "the file must be unchanged"
+    );
 }
 
 #[test]
 fn torn_log_tail_is_truncated() {
     let mut node = node_with_keys();
-    let segment = segment(&node);
-    let bytes = fs::read(&segment).expect("read file");
+    let segment = only_segment(&node);
+    let bytes = fs::read(&segment).expect("failed to read the file");
     let last =
         bytes.windows(5).rposition(|window| window == b"key:9").expect("the key is in the log");
-    fs::write(&segment, &bytes[..last + 3]).expect("write file");
+    fs::write(&segment, &bytes[..last + 3]).expect("failed to write the file");
     node.restart();
-    let get = |key: &str| text(&query(node.address(), &format!("GET {key}")).expect("a reply"));
+    let get = |key: &str| {
+        text(&query(node.address(), &format!("GET {key}")).expect("the server replies"))
+    };
     assert_eq!((get("key:8").as_str(), get("key:9").as_str()), ("a value", ""));
-    assert_eq!(text(&query(node.address(), "SET key:9 again").expect("a reply")), "OK");
+    assert_eq!(text(&query(node.address(), "SET key:9 again").expect("the server replies")), "OK");
 }
 
 #[test]
@@ -80,9 +91,13 @@ fn obsolete_metadata_prevents_start() {
     let meta = node.data_dir().join("meta");
     fs::remove_file(meta.join("meta.log")).expect("the metadata file exists");
     let garbage = vec![0x55; 100_000];
-    fs::write(meta.join("db"), &garbage).expect("write file");
+    fs::write(meta.join("db"), &garbage).expect("failed to write the file");
     assert_start_fails(&node, &[path_text(&meta.join("db")), "no longer supported"]);
-    assert_eq!(fs::read(meta.join("db")).expect("it exists"), garbage, "it is left as it was");
+    assert_eq!(
+        fs::read(meta.join("db")).expect("the file exists"),
+        garbage,
+        "the file must be unchanged"
+    );
 }
 
 #[test]
@@ -97,7 +112,7 @@ fn missing_metadata_prevents_start() {
 #[test]
 fn corrupt_event_log_does_not_prevent_start() {
     let mut node = Node::start(&[]);
-    let events = |node: &Node| {
+    let wait_for_events = |node: &Node| {
         wait::until("the event log is readable", || match query(node.address(), "CLUSTER EVENTS") {
             Ok(Reply::Array(events)) if !events.is_empty() => Some(events.len()),
             _ => None,
@@ -105,21 +120,21 @@ fn corrupt_event_log_does_not_prevent_start() {
     };
     // sled records the length of its file only when it is opened a second time.
     for _ in 0..2 {
-        events(&node);
+        wait_for_events(&node);
         node.kill();
         node.restart();
     }
-    events(&node);
-    node.terminate().expect("send SIGTERM");
+    wait_for_events(&node);
+    node.terminate().expect("failed to send SIGTERM");
     let database = node.data_dir().join("journal/1/db");
     let file = fs::File::options().write(true).open(&database).expect("the event log exists");
-    file.set_len(300).expect("truncate file");
+    file.set_len(300).expect("failed to truncate the file");
     node.restart();
-    assert_eq!(text(&query(node.address(), "SET key value").expect("a reply")), "OK");
+    assert_eq!(text(&query(node.address(), "SET key value").expect("the server replies")), "OK");
     wait::until("a new event log exists", || {
         node.data_dir().join("journal/2/db").exists().then_some(())
     });
-    assert!(events(&node) >= 1);
+    assert!(wait_for_events(&node) >= 1);
     assert!(node.log().contains("set aside"), "{}", node.log());
 }
 
@@ -127,7 +142,7 @@ fn corrupt_event_log_does_not_prevent_start() {
 fn invalid_node_id_is_rejected() {
     let node = Node::prepare(&[], &[]);
     let path = node.data_dir().join("node.id");
-    fs::write(&path, "somebody else's file\n").expect("write file");
+    fs::write(&path, "somebody else's file\n").expect("failed to write the file");
     assert_start_fails(&node, &[path_text(&path), "40 hexadecimal digits", "empty directory"]);
 }
 
@@ -142,7 +157,7 @@ fn data_without_node_id_is_rejected() {
 fn data_directory_that_is_a_file_is_reported() {
     let node = Node::prepare(&[], &[]);
     fs::remove_dir(node.data_dir()).expect("the directory is empty");
-    fs::write(node.data_dir(), "").expect("write file");
+    fs::write(node.data_dir(), "").expect("failed to write the file");
     assert_start_fails(&node, &[path_text(&node.data_dir())]);
 }
 
@@ -176,7 +191,7 @@ fn unknown_directive_gets_suggestion() {
 fn invalid_value_is_reported_with_line_number() {
     let node = Node::prepare(&[], &[]);
     let file = node.dir().join("quoris.conf");
-    fs::write(&file, "# first\nappendfsync sometimes\n").expect("write file");
+    fs::write(&file, "# first\nappendfsync sometimes\n").expect("failed to write the file");
     let program = quoris_tests::binaries::node();
     let result = run(path_text(&program), &[path_text(&file)], "");
     assert_eq!(result.code, Some(1), "{result:#?}");
@@ -193,7 +208,7 @@ fn data_directory_is_locked() {
     // The last `--dir` takes precedence.
     let second = Node::prepare(&[], &["--dir", path_text(&directory)]);
     assert_start_fails(&second, &[path_text(&directory), "running node"]);
-    assert_eq!(text(&query(running.address(), "PING").expect("a reply")), "PONG");
+    assert_eq!(text(&query(running.address(), "PING").expect("the server replies")), "PONG");
 }
 
 /// Mounts a 24 MiB tmpfs in the node's private mount namespace, which disappears with the node.
@@ -209,19 +224,19 @@ fn full_disk_stops_acknowledging_writes() {
     node.set_launcher(&["unshare", "-m", "sh", "-c", SMALL_DISK, path_text(&data)]);
     node.restart();
     let value = "v".repeat(1 << 20);
-    let mut conn = RespConnection::connect(node.address()).expect("connect");
-    let refused =
+    let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
+    let first_failure =
         (0..100).find_map(|number| match conn.call(&["SET", &format!("key:{number}"), &value]) {
             Ok(reply) if text(&reply) == "OK" => None,
             other => Some((number, other)),
         });
-    let (acknowledged, _) = refused.expect("a hundred values of 1 MiB do not fit on 24 MiB");
+    let (acknowledged, _) = first_failure.expect("100 values of 1 MiB do not fit on a 24 MiB disk");
     assert!(acknowledged > 0, "{}", node.log());
     // Even a small write on a new connection now fails.
     let later = query(node.address(), "SET small 1");
     assert!(!matches!(&later, Ok(reply) if text(reply) == "OK"), "{later:?}");
     let log = node.log();
-    assert!(log.contains(path_text(&data.join("aof"))), "the log names the file: {log}");
+    assert!(log.contains(path_text(&data.join("aof"))), "the log does not name the file: {log}");
 }
 
 #[test]
@@ -235,10 +250,10 @@ fn invalid_rdb_file_is_left_untouched() {
     for (bytes, mentions) in table {
         let mut node = Node::prepare(&[], &[]);
         let path = node.data_dir().join("dump.rdb");
-        fs::write(&path, bytes).expect("write file");
+        fs::write(&path, bytes).expect("failed to write the file");
         assert_start_fails(&node, &[mentions, &[path_text(&path), "move it away"]].concat());
-        assert_eq!(fs::read(&path).expect("read file"), bytes);
-        fs::remove_file(&path).expect("remove file");
+        assert_eq!(fs::read(&path).expect("failed to read the file"), bytes);
+        fs::remove_file(&path).expect("failed to remove the file");
         node.restart();
     }
 }
@@ -268,10 +283,12 @@ fn corrupt_redis_aof_is_left_untouched() {
     for (contents, mentions) in table {
         let node = Node::prepare(&[], &[]);
         let dir = node.data_dir().join("appendonlydir");
-        fs::create_dir(&dir).expect("create directory");
+        fs::create_dir(&dir).expect("failed to create the directory");
         let files = ["appendonly.aof.manifest", "1", "2"].map(|name| dir.join(name));
         for (path, bytes) in files.iter().zip(contents) {
-            bytes.iter().for_each(|bytes| fs::write(path, bytes).expect("write file"));
+            bytes
+                .iter()
+                .for_each(|bytes| fs::write(path, bytes).expect("failed to write the file"));
         }
         assert_start_fails(&node, mentions);
         let remaining = files.each_ref().map(|path| fs::read(path).ok());

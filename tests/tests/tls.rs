@@ -1,5 +1,7 @@
 //! A TLS-only cluster, bootstrapped by `cluster-cli` and used by popular clients that must follow
 //! redirects.
+//!
+//! Exit code of `cluster-cli` checked here: 6 (degraded).
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -22,7 +24,7 @@ struct Certificates(TempDir);
 
 impl Certificates {
     fn new() -> Certificates {
-        let dir = TempDir::new().expect("a temp directory");
+        let dir = TempDir::new().expect("failed to create a temp directory");
         let authority = Authority::new("tests");
         let (node, client) = (authority.issue("node"), authority.issue("client"));
         for (name, text) in [
@@ -32,7 +34,7 @@ impl Certificates {
             ("client.crt", client.certificate),
             ("client.key", client.key),
         ] {
-            fs::write(dir.path().join(name), text).expect("create file");
+            fs::write(dir.path().join(name), text).expect("failed to create the file");
         }
         Certificates(dir)
     }
@@ -75,13 +77,13 @@ impl TlsNode {
             .concat(),
         );
         let log = node.dir().join("log");
-        let file = File::create(&log).expect("create file");
+        let file = File::create(&log).expect("failed to create the file");
         let process = node
             .command()
-            .stdout(file.try_clone().expect("clone file handle"))
+            .stdout(file.try_clone().expect("failed to clone the file handle"))
             .stderr(file)
             .spawn();
-        TlsNode { port, log, process: process.expect("the node was built"), _node: node }
+        TlsNode { port, log, process: process.expect("failed to start quoris-node"), _node: node }
     }
 }
 
@@ -112,7 +114,7 @@ impl TlsCluster {
         let nodes: Vec<_> = (0..3).map(|_| TlsNode::start(&certificates)).collect();
         let cluster = TlsCluster { nodes, certificates };
         for node in cluster.addresses() {
-            wait::until("a node answers", || {
+            wait::until("the node replies", || {
                 (cluster.cli(&["ping", &node]).code == Some(0)).then_some(())
             });
         }
@@ -144,7 +146,7 @@ impl TlsCluster {
 #[test]
 fn clients_follow_redirects_over_tls() {
     // The redis crate installs no crypto provider itself.
-    #[expect(deprecated, reason = "it is what everything else here uses")]
+    #[expect(deprecated, reason = "the node uses the same provider")]
     let provider = rustls::crypto::ring::default_provider();
     provider.install_default().expect("no provider is installed yet");
     let cluster = TlsCluster::new();
@@ -162,25 +164,26 @@ fn clients_follow_redirects_over_tls() {
     cluster.run_client(python("tests/clients/tls.py"));
     cluster.run_client(javascript("tests/clients/tls_ioredis.js"));
     cluster.run_client(javascript("tests/clients/tls_node_redis.js"));
-    redis_rs(&cluster);
+    run_redis_rs_client(&cluster);
 
     let redis = Redis::start(&[]);
     let (from, to) = (&cluster.addresses()[0], redis.address().to_string());
     let files = &options[1..7];
     cli(&[&["export", from, &to, "--once", "--tls-only", "cluster"], files].concat()).success();
-    assert_eq!(text(&query(redis.address(), "GET rs:7").expect("a reply")), "7");
+    assert_eq!(text(&query(redis.address(), "GET rs:7").expect("the server replies")), "7");
 }
 
-fn redis_rs(cluster: &TlsCluster) {
-    let read = |name| fs::read(cluster.certificates.path(name)).expect("read file");
+fn run_redis_rs_client(cluster: &TlsCluster) {
+    let read = |name| fs::read(cluster.certificates.path(name)).expect("failed to read the file");
     let identity =
         ClientTlsConfig { client_cert: read("client.crt"), client_key: read("client.key") };
     let trusted = TlsCertificates { client_tls: Some(identity), root_cert: Some(read("ca.crt")) };
     let seed = format!("rediss://127.0.0.1:{}", cluster.nodes[0].port);
-    let client = ClusterClient::builder([seed]).certs(trusted).build().expect("a valid address");
-    let mut connection = client.get_connection().expect("TLS connect");
+    let client =
+        ClusterClient::builder([seed]).certs(trusted).build().expect("the seed address is valid");
+    let mut connection = client.get_connection().expect("failed to connect with TLS");
     for key in 0..100 {
-        let () = connection.set(format!("rs:{key}"), key).expect("write succeeds");
+        let () = connection.set(format!("rs:{key}"), key).expect("the write succeeds");
         assert_eq!(connection.get(format!("rs:{key}")), Ok(key));
     }
 }

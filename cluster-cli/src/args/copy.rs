@@ -4,7 +4,7 @@ use clap::Args;
 
 use super::password::{Password, SOURCE, TARGET};
 use super::{AuthOptions, ConfirmOptions, Output};
-use crate::{endpoint::Endpoint, login::Credentials, selection::Selection};
+use crate::{credentials::Credentials, endpoint::Endpoint, selection::Selection};
 
 /// The Redis or Valkey server being migrated from.
 #[derive(Debug, Args)]

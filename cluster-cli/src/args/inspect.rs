@@ -9,7 +9,7 @@ use crate::endpoint::Endpoint;
 
 /// `status`, `check` and `doctor`.
 #[derive(Debug, Args)]
-pub struct Target {
+pub struct InspectArgs {
     /// Any node of the cluster
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
@@ -39,7 +39,7 @@ pub struct Top {
 
 /// `ping`.
 #[derive(Debug, Args)]
-pub struct PingNode {
+pub struct PingArgs {
     /// The node to ping
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,

@@ -16,7 +16,7 @@ pub use self::change::{
     RemoveNode, RemoveShard, ReplaceNode, Reshard,
 };
 pub use self::copy::{Compare, Export, Import};
-pub use self::inspect::{PingNode, Target, Top};
+pub use self::inspect::{InspectArgs, PingArgs, Top};
 use self::password::{CLUSTER, Password};
 use crate::{endpoint::Endpoint, log::TimeSpec, selection::Selection};
 
@@ -88,11 +88,11 @@ pub enum Command {
     /// Create a cluster from empty nodes
     Create(Create),
     /// Show shards, slots, leaders, followers, health and key counts
-    Status(Target),
+    Status(InspectArgs),
     /// Check cluster health; the exit code reports the result
-    Check(Target),
+    Check(InspectArgs),
     /// Diagnose problems and suggest commands that fix them
-    Doctor(Target),
+    Doctor(InspectArgs),
     /// Monitor throughput, latency, memory, replication lag, hot slots and big keys
     Top(Top),
     /// Add empty nodes to existing shards
@@ -140,7 +140,7 @@ pub enum Command {
         command: LogCommand,
     },
     /// Check that a node responds to PING
-    Ping(PingNode),
+    Ping(PingArgs),
     /// Run a local demo cluster until Ctrl-C
     Demo(Demo),
     /// Print a shell completion script
@@ -171,7 +171,7 @@ pub enum LogCommand {
     Prune(Prune),
 }
 
-/// `log prune`.
+/// Arguments of `log prune`.
 #[derive(Debug, Args)]
 pub struct Prune {
     /// The nodes' archive-dir
@@ -184,7 +184,7 @@ pub struct Prune {
     pub output: Output,
 }
 
-/// `log print` and `log follow`.
+/// Arguments of `log print` and `log follow`.
 #[derive(Debug, Args)]
 pub struct Segments {
     /// A node's data directory (the node may be running), or a shard's directory in an archive
@@ -198,7 +198,7 @@ pub struct Segments {
     pub json: bool,
 }
 
-/// `log verify`.
+/// Arguments of `log verify`.
 #[derive(Debug, Args)]
 pub struct Verify {
     /// A node's data directory (the node may be running), or a shard's directory in an archive
@@ -208,7 +208,7 @@ pub struct Verify {
     pub output: Output,
 }
 
-/// `log events`.
+/// Arguments of `log events`.
 #[derive(Debug, Args)]
 pub struct Events {
     /// Any node of the cluster
@@ -243,7 +243,7 @@ pub struct Output {
     pub json: bool,
 }
 
-/// `create`.
+/// Arguments of `create`.
 #[derive(Debug, Args)]
 pub struct Create {
     /// The empty nodes; one address per multi-node process is enough. Leaders are spread across
@@ -264,7 +264,7 @@ pub struct Create {
     pub output: Output,
 }
 
-/// `failover`.
+/// Arguments of `failover`.
 #[derive(Debug, Args)]
 pub struct Failover {
     /// The follower to promote
@@ -281,7 +281,7 @@ pub struct Failover {
     pub output: Output,
 }
 
-/// `backup`.
+/// Arguments of `backup`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Backup {
@@ -306,7 +306,7 @@ pub enum BackupCommand {
     Verify(VerifyBackup),
 }
 
-/// `backup verify`.
+/// Arguments of `backup verify`.
 #[derive(Debug, Args)]
 pub struct VerifyBackup {
     /// The backup directory
@@ -327,13 +327,13 @@ pub struct PointInTime {
     pub until: Option<TimeSpec>,
     /// The nodes' archive-dir, or a copy of it
     #[arg(long, value_name = "DIR", requires = "until", value_hint = ValueHint::DirPath)]
-    pub archive: Option<PathBuf>,
+    pub archive_dir: Option<PathBuf>,
     /// The quoris-node binary that replays the log; by default, the one next to cluster-cli
     #[arg(long, value_hint = ValueHint::FilePath)]
     pub node_binary: Option<PathBuf>,
 }
 
-/// `restore`.
+/// Arguments of `restore`.
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct Restore {
@@ -365,7 +365,7 @@ pub struct Restore {
     pub output: Output,
 }
 
-/// `repair`.
+/// Arguments of `repair`.
 #[derive(Debug, Args)]
 pub struct Repair {
     /// The data directory of the node, which must be stopped
@@ -384,7 +384,7 @@ pub struct Repair {
     pub output: Output,
 }
 
-/// `demo`.
+/// Arguments of `demo`.
 #[derive(Debug, Args)]
 pub struct Demo {
     /// Number of shards

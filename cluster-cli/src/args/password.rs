@@ -8,35 +8,37 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, ValueHint};
 use quoris_config::secrets::{mask_arguments, read_password};
 
-struct Options {
+/// The names under which one server's password can be given.
+struct PasswordOptions {
     /// The flags for the password and for its file.
     flags: [&'static str; 2],
+    /// The environment variables for the password and for its file.
     variables: [&'static str; 2],
     short: Option<char>,
     help: &'static str,
 }
 
-/// The password on the nodes.
+/// Index into `OPTIONS` for the password of the Quoris nodes.
 pub const CLUSTER: usize = 0;
-/// The password on the server that data is read from.
+/// Index into `OPTIONS` for the password of the server that data is read from.
 pub const SOURCE: usize = 1;
-/// The password on the server that data is written to.
+/// Index into `OPTIONS` for the password of the server that data is written to.
 pub const TARGET: usize = 2;
 
-const OPTIONS: [Options; 3] = [
-    Options {
+const OPTIONS: [PasswordOptions; 3] = [
+    PasswordOptions {
         flags: ["password", "password-file"],
         variables: ["QUORIS_PASSWORD", "QUORIS_PASSWORD_FILE"],
         short: Some('a'),
         help: "Password for the nodes (requirepass, for the default user)",
     },
-    Options {
+    PasswordOptions {
         flags: ["source-password", "source-password-file"],
         variables: ["QUORIS_SOURCE_PASSWORD", "QUORIS_SOURCE_PASSWORD_FILE"],
         short: None,
         help: "Password for the source server",
     },
-    Options {
+    PasswordOptions {
         flags: ["target-password", "target-password-file"],
         variables: ["QUORIS_TARGET_PASSWORD", "QUORIS_TARGET_PASSWORD_FILE"],
         short: None,
@@ -64,7 +66,7 @@ impl<const SERVER: usize> fmt::Debug for Password<SERVER> {
 
 impl<const SERVER: usize> Args for Password<SERVER> {
     fn augment_args(command: Command) -> Command {
-        let Options { flags: [direct, file], variables, short, help } = OPTIONS[SERVER];
+        let PasswordOptions { flags: [direct, file], variables, short, help } = OPTIONS[SERVER];
         let direct = Arg::new(direct).long(direct).short(short).value_name("PASSWORD").help(help);
         let file = Arg::new(file)
             .long(file)

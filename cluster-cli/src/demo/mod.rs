@@ -20,13 +20,13 @@ use self::node::Process;
 use crate::{
     address::Address,
     args::Demo,
-    create::{Formed, form},
+    create::{Formed, form_cluster},
     endpoint::Endpoint,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
+    node_binary::node_binary,
     output::{eprint_line, print_line},
-    program::node_binary,
     progress::Progress,
-    stop::ShutdownSignals,
+    signals::ShutdownSignals,
 };
 
 const FORM_TIMEOUT: Duration = Duration::from_mins(1);
@@ -37,12 +37,12 @@ const ADMIN_PORT_OFFSET: u16 = 100;
 
 /// Runs the command until a signal ends it.
 pub async fn run(args: &Demo) -> CliResult {
-    let mut stop = ShutdownSignals::listen()?;
+    let mut signals = ShutdownSignals::listen()?;
     let data_root = DataRoot::open(args.dir.as_deref())?;
     let program = node_binary(args.node_binary.as_deref())?;
-    let addresses = addresses(args)?;
+    let addresses = free_addresses(args)?;
     let mut processes = Vec::new();
-    let nodes_per_process = if args.hosts { layout(args).1 } else { 1 };
+    let nodes_per_process = if args.hosts { host_layout(args).1 } else { 1 };
     for (number, nodes) in (1..).zip(addresses.chunks(nodes_per_process.into())) {
         let name = if args.hosts { format!("host-{number}") } else { nodes[0].port.to_string() };
         processes.push(Process::new(
@@ -54,15 +54,16 @@ pub async fn run(args: &Demo) -> CliResult {
         )?);
     }
     let result = tokio::select! {
-        result = serve(&mut processes, args, &addresses) => result,
-        () = stop.wait() => Ok(()),
+        result = run_cluster(&mut processes, args, &addresses) => result,
+        () = signals.wait() => Ok(()),
     };
     eprint_line(format_args!("stopping {} nodes", addresses.len()));
     join_all(processes.iter_mut().map(|process| process.stop(data_root.shutdown_grace()))).await;
     result
 }
 
-async fn serve(processes: &mut [Process], args: &Demo, addresses: &[Address]) -> CliResult {
+/// Starts the processes, forms the cluster, and supervises the processes until all have exited.
+async fn run_cluster(processes: &mut [Process], args: &Demo, addresses: &[Address]) -> CliResult {
     let mut progress = Progress::new(false);
     progress.step(format!("starting {} nodes", addresses.len()));
     for process in processes.iter_mut() {
@@ -73,13 +74,13 @@ async fn serve(processes: &mut [Process], args: &Demo, addresses: &[Address]) ->
     }
     let replicas = usize::from(args.nodes_per_shard) - 1;
     let nodes: Vec<_> = addresses.iter().cloned().map(Endpoint::seed).collect();
-    let formed = form(&nodes, replicas, None, FORM_TIMEOUT, &mut progress).await?;
+    let formed = form_cluster(&nodes, replicas, None, FORM_TIMEOUT, &mut progress).await?;
     progress.finish();
     print_instructions(args, addresses, formed);
     let mut supervisors: FuturesUnordered<_> =
         processes.iter_mut().map(Process::keep_alive).collect();
     while supervisors.next().await.is_some() {}
-    Err(Failure::unfinished("all nodes have exited; see the logs listed above"))
+    Err(CliError::unfinished("all nodes have exited; see the logs listed above"))
 }
 
 fn print_instructions(args: &Demo, addresses: &[Address], formed: Formed) {
@@ -106,7 +107,7 @@ fn print_instructions(args: &Demo, addresses: &[Address], formed: Formed) {
 
 /// Returns the dashboard port of the process whose first node is `first`.
 fn admin_port(first: &Address, args: &Demo) -> u16 {
-    first.port + ADMIN_PORT_OFFSET.max(layout(args).1)
+    first.port + ADMIN_PORT_OFFSET.max(host_layout(args).1)
 }
 
 /// The parent of the nodes' data directories: `--dir`, or a temporary directory.
@@ -117,19 +118,19 @@ enum DataRoot {
 
 impl DataRoot {
     fn open(dir: Option<&Path>) -> CliResult<Self> {
-        let refused = |target: String, error: std::io::Error| {
-            Failure::refused(format!(
+        let to_error = |target: String, error: std::io::Error| {
+            CliError::aborted(format!(
                 "cannot create {target}: {error}; choose another directory with --dir"
             ))
         };
         let Some(dir) = dir else {
-            let created = tempfile::Builder::new().prefix("quoris-demo-").tempdir();
-            return created
+            let result = tempfile::Builder::new().prefix("quoris-demo-").tempdir();
+            return result
                 .map(Self::Temporary)
-                .map_err(|error| refused("a temporary directory".into(), error));
+                .map_err(|error| to_error("a temporary directory".into(), error));
         };
-        let created = fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
-        created.map(Self::Persistent).map_err(|error| refused(dir.display().to_string(), error))
+        let result = fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
+        result.map(Self::Persistent).map_err(|error| to_error(dir.display().to_string(), error))
     }
 
     /// How long a node may take to shut down. With persistent data it may wait for a leadership
@@ -150,7 +151,7 @@ impl DataRoot {
 }
 
 /// Returns the number of hosts and the number of nodes on each.
-fn layout(args: &Demo) -> (u16, u16) {
+fn host_layout(args: &Demo) -> (u16, u16) {
     if args.hosts {
         (args.nodes_per_shard, args.shards)
     } else {
@@ -159,11 +160,11 @@ fn layout(args: &Demo) -> (u16, u16) {
 }
 
 /// Returns the nodes' addresses, host by host, after checking that all needed ports are free.
-fn addresses(args: &Demo) -> CliResult<Vec<Address>> {
-    let (hosts, count) = layout(args);
+fn free_addresses(args: &Demo) -> CliResult<Vec<Address>> {
+    let (hosts, count) = host_layout(args);
     let last = args.port.checked_add(count - 1 + BUS_PORT_OFFSET);
     if last.is_none() || count > BUS_PORT_OFFSET {
-        return Err(Failure::refused(format!(
+        return Err(CliError::aborted(format!(
             "the bus ports of {count} nodes starting at port {} would exceed 65535; choose a \
              lower --port",
             args.port
@@ -175,7 +176,7 @@ fn addresses(args: &Demo) -> CliResult<Vec<Address>> {
         let offsets = [0, BUS_PORT_OFFSET, ADMIN_PORT_OFFSET.max(count)];
         for port in offsets.iter().flat_map(|offset| ports.clone().map(move |port| port + offset)) {
             std::net::TcpListener::bind((host.as_str(), port)).map_err(|error| {
-                Failure::refused(format!(
+                CliError::aborted(format!(
                     "port {port} of {host} cannot be used ({error}); choose another --port"
                 ))
             })?;

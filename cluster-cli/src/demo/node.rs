@@ -16,7 +16,7 @@ use tokio::{
 use crate::{
     address::Address,
     connection::Connection,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     output::eprint_line,
 };
 
@@ -49,7 +49,7 @@ impl Process {
     ) -> CliResult<Self> {
         let dir = parent_dir.join(name);
         fs::create_dir_all(&dir).map_err(|error| {
-            Failure::refused(format!("cannot create {}: {error}", dir.display()))
+            CliError::aborted(format!("cannot create {}: {error}", dir.display()))
         })?;
         let (program, addresses) = (program.to_owned(), addresses.to_vec());
         Ok(Self { program, addresses, admin_port, dir, child: None, started_at: Instant::now() })
@@ -70,7 +70,7 @@ impl Process {
         let log = File::options().create(true).append(true).open(&path);
         let logs = log.and_then(|log| Ok((log.try_clone()?, log)));
         let (out, err) = logs.map_err(|error| {
-            Failure::refused(format!("cannot write {}: {error}", path.display()))
+            CliError::aborted(format!("cannot write {}: {error}", path.display()))
         })?;
         let (first, count) = (self.address(), self.addresses.len());
         let child = Command::new(&self.program)
@@ -86,7 +86,7 @@ impl Process {
             .kill_on_drop(true)
             .spawn();
         let child = child.map_err(|error| {
-            Failure::refused(format!("cannot run {}: {error}", self.program.display()))
+            CliError::aborted(format!("cannot run {}: {error}", self.program.display()))
         })?;
         self.child = Some(child);
         self.started_at = Instant::now();
@@ -97,24 +97,24 @@ impl Process {
     pub async fn wait_until_ready(&mut self) -> CliResult {
         let deadline = Instant::now() + STARTUP_TIMEOUT;
         for address in self.addresses.clone() {
-            self.wait_for(&address, deadline).await?;
+            self.wait_for_ping(&address, deadline).await?;
         }
         Ok(())
     }
 
-    async fn wait_for(&mut self, address: &Address, deadline: Instant) -> CliResult {
+    async fn wait_for_ping(&mut self, address: &Address, deadline: Instant) -> CliResult {
         loop {
             if let Some(child) = &mut self.child
                 && let Ok(Some(status)) = child.try_wait()
             {
                 let reason = self.last_log_line();
-                return Err(Failure::refused(format!(
+                return Err(CliError::aborted(format!(
                     "the node on {address} exited ({status}): {reason}"
                 )));
             }
-            let Err(failure) = Connection::ping(address, None).await else { return Ok(()) };
+            let Err(error) = Connection::ping(address, None).await else { return Ok(()) };
             if Instant::now() >= deadline {
-                return Err(failure);
+                return Err(error);
             }
             sleep(POLL_INTERVAL).await;
         }

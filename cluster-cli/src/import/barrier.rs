@@ -1,4 +1,7 @@
-//! The proof that a copy is complete and current. Every successful exit depends on it.
+//! The catch-up barrier: verifies that the target has every write that the source has acknowledged.
+//! Every successful exit depends on it.
+//!
+//! Each source master has a *listener*, a task that records which of its keys change.
 
 use std::{rc::Rc, time::Duration};
 
@@ -9,46 +12,47 @@ use super::{
     copy::Copier,
     info::fetch_info,
     source::{Position, Source},
-    values::{call, retryable},
+    values::{call, split_retryable},
 };
-use crate::{failure::CliResult, table::pluralize};
+use crate::{error::CliResult, table::pluralize};
 
-/// How often a follower's position is checked.
+/// The interval at which a listener's position is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The initial backoff after a step that could copy nothing.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// `Err` describes a condition that a later attempt may not encounter.
+/// The result of one attempt. `Err` holds the reason for a failure that may be temporary.
 pub type Attempt<T = ()> = Result<T, String>;
 
 impl Copier<'_> {
     /// Copies every write that the source has acknowledged before this call:
     ///
     /// 1. Each slot has exactly one master, by the masters' own claims, and none is migrating.
-    /// 2. The follower of each master reaches the end of its stream.
-    /// 3. Every change that the followers have recorded is copied, and the functions are compared.
-    /// 4. Ownership is still the same, no follower has lost its stream position, and the target has
+    /// 2. The listener of each master reaches the end of its replication stream.
+    /// 3. Every change that the listeners have recorded is copied, and the functions are compared.
+    /// 4. Ownership is still the same, no listener has lost its stream position, and the target has
     ///    lost nothing.
     pub(super) async fn catch_up(&mut self, timeout: Duration) -> CliResult<Attempt> {
         let deadline = Instant::now() + timeout;
-        if let Err(reason) = self.check_settled().await? {
+        if let Err(reason) = self.check_ownership_stable().await? {
             return Ok(Err(reason));
         }
         let ownership = self.source.layout.ownership();
         let sources: Vec<_> =
             self.readers.values().map(|reader| Rc::clone(&reader.source)).collect();
         for source in sources {
-            if let Err(reason) = retryable(wait_for_stream_end(&source, deadline).await)?.flatten()
+            if let Err(reason) =
+                split_retryable(wait_for_stream_end(&source, deadline).await)?.flatten()
             {
                 return Ok(Err(reason));
             }
         }
         {
             let mut changes = self.inbox.changes.borrow_mut();
-            self.streams.iter().for_each(|(db, key)| changes.mark_dirty(*db, key));
-            changes.has_new_functions = true;
+            self.tracked_streams.iter().for_each(|(db, key)| changes.mark_dirty(*db, key));
+            changes.functions_changed = true;
         }
-        let mut backoff = crate::retry::backoff_from(RETRY_INTERVAL);
+        let mut backoff = crate::retry::backoff_with_initial_delay(RETRY_INTERVAL);
         loop {
             let made_progress = self.step(true).await?;
             if let Some(error) = &self.last_error {
@@ -65,7 +69,7 @@ impl Copier<'_> {
             if made_progress {
                 backoff.reset();
             } else {
-                if let Err(reason) = self.check_settled().await? {
+                if let Err(reason) = self.check_ownership_stable().await? {
                     return Ok(Err(reason));
                 }
                 sleep(backoff.next_delay()).await;
@@ -75,10 +79,11 @@ impl Copier<'_> {
             let name = name.escape_ascii();
             return Ok(Err(format!("the masters have different code for the library {name}")));
         }
-        if let Err(reason) = self.check_settled().await? {
+        if let Err(reason) = self.check_ownership_stable().await? {
             return Ok(Err(reason));
         }
-        let is_intact = self.is_full_copy_done() && self.inbox.changes.borrow().unswept.is_empty();
+        let is_intact =
+            self.is_full_copy_done() && self.inbox.changes.borrow().slots_with_deletions.is_empty();
         if !is_intact || self.source.layout.ownership() != ownership {
             return Ok(Err("the topology has changed during the final check".to_owned()));
         }
@@ -86,22 +91,24 @@ impl Copier<'_> {
     }
 
     /// Refreshes both topologies and checks that slot ownership is unambiguous.
-    async fn check_settled(&mut self) -> CliResult<Attempt> {
+    async fn check_ownership_stable(&mut self) -> CliResult<Attempt> {
         self.source.refresh_all().await?;
         self.apply_layout_changes().await?;
         let target = &self.target.layout;
-        // A migration in the target only matters while it is being swept for deleted keys.
-        let needs_target = !target.is_served() || !self.inbox.changes.borrow().unswept.is_empty();
+        // A migration in the target only matters while the target is being scanned for deleted
+        // keys.
+        let needs_target =
+            !target.is_served() || !self.inbox.changes.borrow().slots_with_deletions.is_empty();
         let error = self
             .source
             .layout
-            .unsettled_reason()
-            .or(target.unsettled_reason().filter(|_| needs_target));
+            .instability_reason()
+            .or(target.instability_reason().filter(|_| needs_target));
         Ok(error.map_or(Ok(()), |error| Err(error.to_owned())))
     }
 }
 
-/// Waits until the follower of a source has recorded every write that was acknowledged before this
+/// Waits until the listener of a source has recorded every write that was acknowledged before this
 /// call.
 async fn wait_for_stream_end(source: &Source, deadline: Instant) -> CliResult<Attempt> {
     let mut server = source.connect().await?;
@@ -115,9 +122,9 @@ async fn wait_for_stream_end(source: &Source, deadline: Instant) -> CliResult<At
             (Position::Stream { id, offset }, _) => {
                 id.starts_with(stream_id) && *offset >= end_offset
             }
-            // The next round may have begun before this call.
-            (Position::Tracking { rounds }, Position::Tracking { rounds: first }) => {
-                *rounds >= first + 2
+            // The next tracking round may have begun before this call, so wait for two.
+            (Position::Tracking { rounds }, Position::Tracking { rounds: start_rounds }) => {
+                *rounds >= start_rounds + 2
             }
             _ => false,
         };

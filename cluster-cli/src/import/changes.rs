@@ -1,7 +1,8 @@
 //! The set of source keys that have changed and must be copied again.
 //!
 //! A master propagates every write to its replicas. Only the key names are used here; they are
-//! extracted with the server's own command table.
+//! extracted with the server's own command table. Dirty keys are copied in *rounds*: a key that
+//! changes again waits for the next round, so that hot keys cannot starve the others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,61 +24,63 @@ const BYTES_PER_MS: usize = 10 << 10;
 /// The keys and slots whose copy at the target may be outdated.
 #[derive(Debug, Default)]
 pub struct Changes {
-    keys: BTreeSet<DbKey>,
+    /// The keys of the next round.
+    dirty: BTreeSet<DbKey>,
     /// The keys of the current round, with the next one last.
-    round: Vec<DbKey>,
+    current_round: Vec<DbKey>,
     /// When each large value may be copied again.
     cooldowns: BTreeMap<DbKey, Instant>,
     /// Function libraries may have changed.
-    pub has_new_functions: bool,
-    /// Slots in which any key of the source may have been created or changed.
-    pub unscanned: Slots,
-    /// Slots in which any key of the source may have been deleted.
-    pub unswept: Slots,
+    pub functions_changed: bool,
+    /// Slots in which unknown keys may have been created or changed. The source must be scanned.
+    pub slots_with_writes: Slots,
+    /// Slots in which unknown keys may have been deleted. Their copies must be checked against the
+    /// source.
+    pub slots_with_deletions: Slots,
 }
 
 impl Changes {
     /// Marks a key as possibly changed.
     pub fn mark_dirty(&mut self, db: u16, key: &[u8]) {
-        self.keys.insert((db, key.to_vec()));
+        self.dirty.insert((db, key.to_vec()));
     }
 
     /// Marks all keys of these slots, and the functions, as possibly changed.
     pub fn invalidate(&mut self, slots: &Slots) {
-        self.unscanned.extend(slots);
-        self.unswept.extend(slots);
-        self.has_new_functions = true;
+        self.slots_with_writes.extend(slots);
+        self.slots_with_deletions.extend(slots);
+        self.functions_changed = true;
     }
 
     /// Whether nothing is known to be outdated.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
-            && self.unscanned.is_empty()
-            && self.unswept.is_empty()
-            && !self.has_new_functions
+            && self.slots_with_writes.is_empty()
+            && self.slots_with_deletions.is_empty()
+            && !self.functions_changed
     }
 
     /// One of the keys that are to be copied.
     pub fn peek(&self) -> Option<&DbKey> {
-        self.round.last().or(self.keys.first())
+        self.current_round.last().or(self.dirty.first())
     }
 
     /// How many keys are to be copied.
     pub fn len(&self) -> usize {
-        self.keys.len() + self.round.len()
+        self.dirty.len() + self.current_round.len()
     }
 
     /// Takes up to `count` keys from the current round. Keys that changed during a round wait for
-    /// the next one. `is_final` ignores the cooldowns of large values.
-    pub fn take(&mut self, count: usize, is_final: bool) -> Vec<DbKey> {
-        if self.round.is_empty() {
-            self.round = std::mem::take(&mut self.keys).into_iter().rev().collect();
+    /// the next one, as do large values in their cooldown, unless `ignore_cooldowns` is set.
+    pub fn take(&mut self, count: usize, ignore_cooldowns: bool) -> Vec<DbKey> {
+        if self.current_round.is_empty() {
+            self.current_round = std::mem::take(&mut self.dirty).into_iter().rev().collect();
         }
         let (now, mut batch) = (Instant::now(), Vec::new());
         while batch.len() < count {
-            let Some(db_key) = self.round.pop() else { break };
-            if !is_final && self.cooldowns.get(&db_key).is_some_and(|until| *until > now) {
-                self.keys.insert(db_key);
+            let Some(db_key) = self.current_round.pop() else { break };
+            if !ignore_cooldowns && self.cooldowns.get(&db_key).is_some_and(|until| *until > now) {
+                self.dirty.insert(db_key);
                 continue;
             }
             self.cooldowns.remove(&db_key);
@@ -95,8 +98,8 @@ impl Changes {
     }
 
     /// Records what a propagated command may have changed on a server that owns `slots`. `db` is
-    /// the
-    /// database selected in its stream. Returns false if the table does not say which keys that is.
+    /// the database selected in its stream. Returns false if the table does not say which keys that
+    /// is.
     pub fn record_write(
         &mut self,
         args: &[&[u8]],
@@ -110,20 +113,23 @@ impl Changes {
             |name: &[u8]| args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(name));
         match &name[..] {
             b"select" => *db = number(1).unwrap_or(0),
-            b"flushall" | b"flushdb" => self.unswept.extend(slots),
-            b"cluster" if is_subcommand(b"flushslot") => self.unswept.extend(number(2)),
+            b"flushall" | b"flushdb" => self.slots_with_deletions.extend(slots),
+            b"cluster" if is_subcommand(b"flushslot") => {
+                self.slots_with_deletions.extend(number(2))
+            }
             // TRIMSLOTS RANGES count first last [first last ...]
             b"trimslots" => {
                 let ranges = (3..args.len())
                     .step_by(2)
                     .filter_map(|index| number(index).zip(number(index + 1)));
                 let trimmed = ranges.flat_map(|(first, last)| first..=last);
-                self.unswept.extend(trimmed.filter(|slot| usize::from(*slot) < SLOT_COUNT));
+                self.slots_with_deletions
+                    .extend(trimmed.filter(|slot| usize::from(*slot) < SLOT_COUNT));
             }
             // Redis before 7.0 can propagate a script itself, which may write keys that it does not
             // name.
             b"swapdb" | b"eval" | b"evalsha" => self.invalidate(slots),
-            b"function" => self.has_new_functions = true,
+            b"function" => self.functions_changed = true,
             b"cluster" if is_subcommand(b"syncslots") => {}
             b"ping" | b"multi" | b"exec" | b"publish" | b"spublish" | b"script" => {}
             _ => {
@@ -265,12 +271,12 @@ mod tests {
             ("TRIMSLOTS RANGES 2 1 2 9 9", &[], &[1, 2, 9]),
             ("CLUSTER SYNCSLOTS ACK", &[], &[]),
         ];
-        for (write, unscanned, unswept) in cases {
+        for (write, with_writes, with_deletions) in cases {
             let mut changes = Changes::default();
             let args: Vec<_> = write.split(' ').map(str::as_bytes).collect();
             assert!(changes.record_write(&args, &mut 0, &Slots::from([7]), &table()), "{write}");
-            assert!(changes.unscanned.iter().eq(unscanned), "{write}");
-            assert!(changes.unswept.iter().eq(unswept), "{write}");
+            assert!(changes.slots_with_writes.iter().eq(with_writes), "{write}");
+            assert!(changes.slots_with_deletions.iter().eq(with_deletions), "{write}");
         }
     }
 

@@ -1,11 +1,11 @@
-//! Compares values on both sides through ordinary read commands.
+//! Compares values on the source server and on the target cluster through ordinary read commands.
 
 use quoris_resp::{Reply, encode_command};
 
 use super::{info::fetch_info, source::COMMAND_TIMEOUT};
 use crate::{
     connection::Connection,
-    failure::CliResult,
+    error::CliResult,
     selection::{DbKey, Selection},
     writer::{Request, Writer},
 };
@@ -34,7 +34,7 @@ pub struct CompareResult {
 }
 
 /// Compares a random sample of the selected keys in each database.
-pub async fn sample(
+pub async fn compare_sample(
     server: &mut Connection,
     selection: &Selection,
     cluster: &mut Writer,
@@ -46,8 +46,8 @@ pub async fn sample(
         let mut keys: Vec<&[u8]> = keys.iter().filter_map(Reply::as_bytes).collect();
         keys.sort_unstable();
         keys.dedup();
-        keys.retain(|key| selection.target(db, key).is_some());
-        let result = compare(server, (db, &keys), selection, cluster).await?;
+        keys.retain(|key| selection.map_key(db, key).is_some());
+        let result = compare_keys(server, (db, &keys), selection, cluster).await?;
         total.equal += result.equal;
         total.differing.extend(result.differing);
     }
@@ -55,7 +55,7 @@ pub async fn sample(
 }
 
 /// Compares keys of database `db`, which must be selected on `server`.
-pub async fn compare(
+pub async fn compare_keys(
     server: &mut Connection,
     (db, keys): (u16, &[&[u8]]),
     selection: &Selection,
@@ -83,22 +83,22 @@ pub async fn compare(
     let reads: Vec<Vec<&[u8]>> = reads.collect();
     let source_values = pipeline(server, &reads).await?;
     let requests = reads.iter().filter_map(|args| {
-        let (db, key) = selection.target(db, args[1])?;
+        let (db, key) = selection.map_key(db, args[1])?;
         let args = [&args[..1], &[&key], &args[2..]].concat();
         Some(Request::for_key(&key, db, &args))
     });
     let target_values = cluster.deliver(requests.collect()).await?;
     let mut result = CompareResult::default();
-    for (((key, (name, .., is_ordered)), source_values), target_values) in
+    for (((key, (name, .., is_ordered)), source_value), target_value) in
         typed_keys.iter().zip(source_values).zip(target_values)
     {
         let normalized = |value: &Reply| normalize(value, *is_ordered, *name == "zset");
         // A key that expires during the comparison disappears on one side first.
         let is_missing =
             |value: &Reply| value.is_null() || value.as_slice().is_some_and(<[_]>::is_empty);
-        if is_missing(&source_values) || normalized(&source_values) == normalized(&target_values) {
+        if is_missing(&source_value) || normalized(&source_value) == normalized(&target_value) {
             result.equal += 1;
-        } else if !is_missing(&target_values) || !has_expired(server, key).await? {
+        } else if !is_missing(&target_value) || !has_expired(server, key).await? {
             result.differing.push((db, key.to_vec()));
         }
     }

@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::{
-    compare::{compare, sample},
+    compare::{compare_keys, compare_sample},
     fetch_view,
     layout::LayoutWatcher,
     source::COMMAND_TIMEOUT,
@@ -15,8 +15,8 @@ use super::{
 use crate::{
     args::Compare,
     connection::Connection,
-    failure::{CliResult, Code, Failure},
-    login::Credentials,
+    credentials::Credentials,
+    error::{CliError, CliResult, ErrorCode},
     output::print_line,
     progress::Progress,
     selection::DbKey,
@@ -24,7 +24,7 @@ use crate::{
     writer::Writer,
 };
 
-/// How often a differing key is checked again, because the difference may be replication lag.
+/// How many times a differing key is checked again, because the difference may be replication lag.
 const RECHECKS: usize = 10;
 const RECHECK_DELAY: Duration = Duration::from_millis(300);
 /// The number of differing keys that the text output lists.
@@ -42,7 +42,7 @@ pub async fn run(args: &Compare) -> CliResult {
         let server = Connection::open_as(&master.endpoint, &source.credentials).await?;
         let mut server = server.with_timeout(COMMAND_TIMEOUT);
         for _ in 0..args.rounds {
-            let mut result = sample(&mut server, &args.selection, &mut cluster).await?;
+            let mut result = compare_sample(&mut server, &args.selection, &mut cluster).await?;
             equal += result.equal;
             for _ in 0..RECHECKS {
                 if result.differing.is_empty() {
@@ -52,7 +52,8 @@ pub async fn run(args: &Compare) -> CliResult {
                 for (db, key) in std::mem::take(&mut result.differing) {
                     server.call(&["SELECT", &db.to_string()]).await?;
                     let keys = (db, &[key.as_slice()][..]);
-                    let recheck = compare(&mut server, keys, &args.selection, &mut cluster).await?;
+                    let recheck =
+                        compare_keys(&mut server, keys, &args.selection, &mut cluster).await?;
                     equal += recheck.equal;
                     result.differing.extend(recheck.differing);
                 }
@@ -70,7 +71,10 @@ pub async fn run(args: &Compare) -> CliResult {
         return Ok(());
     }
     let keys = pluralize(differing.len() as u64, "key");
-    Err(Failure::new(Code::Broken, format!("{keys} with a different value in {}", args.node)))
+    Err(CliError::new(
+        ErrorCode::CheckFailed,
+        format!("{keys} with a different value in {}", args.node),
+    ))
 }
 
 fn print_result(equal: u64, differing: &[DbKey], is_json: bool) {

@@ -1,5 +1,10 @@
-//! The copy loop: tracks both topologies and copies the keys that the followers have marked as
+//! The copy loop: tracks the topologies of source and target, and copies the keys that have
 //! changed.
+//!
+//! Each source master has a *listener* task that records the names of changed keys. If changes may
+//! have been missed, whole slots are *invalidated*: the source is scanned for their keys, and the
+//! copies at the target are checked for deletions. Masters are identified by *history ID*, which
+//! changes whenever acknowledged writes may have been lost.
 
 use std::{
     cell::Cell,
@@ -19,11 +24,11 @@ use super::{
     info::fetch_info,
     layout::{LayoutWatcher, Server, Slots},
     source::{COMMAND_TIMEOUT, Inbox, Position, Snapshot, Source},
-    values::{Reader, call, retryable},
+    values::{Reader, call, split_retryable},
 };
 use crate::{
     connection::{Connection, ReplyExt as _},
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     progress::Progress,
     restore,
     selection::{DbKey, Selection},
@@ -38,7 +43,7 @@ const BATCH_KEYS: usize = 512;
 const BACKLOG_KEYS_MAX: usize = 2000;
 /// The backlog and lag limits double after each such interval, so that a busy source is eventually
 /// cut over too.
-const RELAX_INTERVAL: Duration = Duration::from_secs(5);
+const LIMIT_DOUBLING_INTERVAL: Duration = Duration::from_secs(5);
 /// A cutover is attempted only when the replication lag is at most this large.
 const LAG_BYTES_MAX: u64 = 1 << 20;
 /// How long the loop sleeps when it has nothing to do.
@@ -65,10 +70,10 @@ pub enum StopCondition {
 
 /// Shared between the copier and the handler of Ctrl-C.
 #[derive(Debug, Default)]
-pub struct Control {
+pub struct InterruptState {
     /// Ctrl-C was pressed.
     pub is_interrupted: Cell<bool>,
-    /// The copier must not be cancelled: it has paused the source or made it reject writes.
+    /// The copier must not be canceled: it has paused the source or made it reject writes.
     pub is_cutting_over: Cell<bool>,
 }
 
@@ -82,7 +87,7 @@ impl StallDetector {
         match (reason, &self.0) {
             (Some(current), Some((previous, since))) if current == previous => {
                 if since.elapsed() >= limit {
-                    return Err(Failure::unfinished(current));
+                    return Err(CliError::unfinished(current));
                 }
             }
             _ => self.0 = reason.map(|text| (text.to_owned(), Instant::now())),
@@ -98,26 +103,29 @@ pub struct Copier<'a> {
     pub(super) writer: Writer,
     pub(super) selection: &'a Selection,
     pub(super) progress: Progress,
+    /// The changes and errors that the listeners report.
     pub(super) inbox: Rc<Inbox>,
-    /// By [history ID](Server::history_id).
+    /// One reader per source master, by [history ID](Server::history_id).
     pub(super) readers: BTreeMap<Rc<str>, Reader>,
-    /// For each slot, the last history that was its only owner.
+    /// For each slot, the history ID of the last master that was its only owner.
     pub(super) owners: Vec<Option<Rc<str>>>,
     /// The newest `DUMP` format that all masters of the target accept.
     pub(super) dump_version: u16,
+    /// Whether the warning that stream producer IDs are not copied has been printed.
     pub(super) has_warned_of_producers: bool,
-    /// Streams of sources that are followed by tracking, which reports no changes of consumer
-    /// groups.
-    pub(super) streams: BTreeSet<DbKey>,
+    /// Streams on sources whose changes are detected by client-side caching, which does not report
+    /// changes of consumer groups. They are copied again in every catch-up.
+    pub(super) tracked_streams: BTreeSet<DbKey>,
     /// The source's names of the keys that were written. `None` if the target has no other keys.
-    written: Option<BTreeSet<DbKey>>,
+    written_keys: Option<BTreeSet<DbKey>>,
     pub(super) functions: Functions,
-    /// The histories of the target's masters that have received writes.
+    /// The history IDs of the target's masters that have received writes.
     target_histories: BTreeSet<String>,
     /// `evicted_keys` of the target's servers at the start, by `run_id`.
-    evictions: BTreeMap<String, u64>,
+    initial_evictions: BTreeMap<String, u64>,
     /// The last error of a load, a scan or of copying the functions, until a retry succeeds.
     pub(super) last_error: Option<String>,
+    /// Measures how long slots have been without a reachable master.
     outage: StallDetector,
     /// Keys copied from files and by scans.
     pub copied_keys: u64,
@@ -126,13 +134,13 @@ pub struct Copier<'a> {
 }
 
 impl<'a> Copier<'a> {
-    /// Starts to follow the source. `is_mirror`: the target is empty, so every key in it will be a
-    /// copy.
+    /// Starts to listen for changes on the source. `is_target_empty` means that every key in the
+    /// target will be a copy.
     pub async fn new(
         (source, target): (LayoutWatcher, LayoutWatcher),
         writer: Writer,
         selection: &'a Selection,
-        is_mirror: bool,
+        is_target_empty: bool,
         progress: Progress,
     ) -> CliResult<Copier<'a>> {
         let evicted = |server: &Server| {
@@ -140,7 +148,7 @@ impl<'a> Copier<'a> {
         };
         let mut copier = Copier {
             functions: Functions::new(&target).await?,
-            evictions: target.layout.servers.iter().map(evicted).collect(),
+            initial_evictions: target.layout.servers.iter().map(evicted).collect(),
             source,
             target,
             writer,
@@ -151,15 +159,15 @@ impl<'a> Copier<'a> {
             owners: vec![None; SLOT_COUNT],
             dump_version: 0,
             has_warned_of_producers: false,
-            streams: BTreeSet::new(),
-            written: (!is_mirror).then(BTreeSet::new),
+            tracked_streams: BTreeSet::new(),
+            written_keys: (!is_target_empty).then(BTreeSet::new),
             target_histories: BTreeSet::new(),
             last_error: None,
             outage: StallDetector::default(),
             copied_keys: 0,
             copied_changes: 0,
         };
-        copier.follow_owners(true);
+        copier.update_owners(true);
         copier.check_target()?;
         Ok(copier)
     }
@@ -168,7 +176,7 @@ impl<'a> Copier<'a> {
     pub async fn run(
         &mut self,
         stop_at: StopCondition,
-        control: &Control,
+        interrupt: &InterruptState,
     ) -> CliResult<Option<CutoverResult>> {
         let (mut polled_at, mut attempted_at) = (Instant::now(), None::<Instant>);
         let (mut full_copy_at, mut stall) = (Instant::now(), StallDetector::default());
@@ -185,27 +193,29 @@ impl<'a> Copier<'a> {
             if !has_full_copy {
                 full_copy_at = Instant::now();
             }
-            if control.is_interrupted.get() {
+            if interrupt.is_interrupted.get() {
                 let caught_up = match stop_at {
                     StopCondition::Interrupt if has_full_copy => {
                         self.catch_up(CATCH_UP_TIMEOUT).await?
                     }
                     _ => Err("interrupted".to_owned()),
                 };
-                return caught_up.map(|()| None).map_err(Failure::unfinished);
+                return caught_up.map(|()| None).map_err(CliError::unfinished);
             }
             let doublings =
-                (full_copy_at.elapsed().as_millis() / RELAX_INTERVAL.as_millis()).min(16);
+                (full_copy_at.elapsed().as_millis() / LIMIT_DOUBLING_INTERVAL.as_millis()).min(16);
             let is_due =
                 has_full_copy && attempted_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL);
             // An attempt that is bound to fail would pause clients for nothing.
             let reason = self
                 .source
                 .layout
-                .unsettled_reason()
+                .instability_reason()
                 .filter(|_| has_full_copy)
                 .or(self.last_error.as_deref());
             let is_served = self.source.layout.is_served() && self.target.layout.is_served();
+            // `Some(Ok(_))`: finished. `Some(Err(_))`: blocked for this reason. `None`: keep
+            // copying.
             let attempt = match stop_at {
                 _ if !is_served => None,
                 StopCondition::Interrupt => self.last_error.clone().map(Err),
@@ -219,11 +229,11 @@ impl<'a> Copier<'a> {
                 StopCondition::Cutover
                     if is_due
                         && self.backlog() <= BACKLOG_KEYS_MAX << doublings
-                        && self.lag() <= LAG_BYTES_MAX << doublings =>
+                        && self.lag_bytes() <= LAG_BYTES_MAX << doublings =>
                 {
-                    control.is_cutting_over.set(true);
+                    interrupt.is_cutting_over.set(true);
                     let cutover = self.cut_over().await;
-                    control.is_cutting_over.set(false);
+                    interrupt.is_cutting_over.set(false);
                     attempted_at = Some(Instant::now());
                     Some(cutover?.map(Some))
                 }
@@ -256,9 +266,10 @@ impl<'a> Copier<'a> {
     /// Describes the data known to be missing at the target, for an error message.
     pub fn describe_missing(&self) -> String {
         let changes = self.inbox.changes.borrow();
-        let mut slots: Slots = changes.unscanned.union(&changes.unswept).copied().collect();
+        let mut slots: Slots =
+            changes.slots_with_writes.union(&changes.slots_with_deletions).copied().collect();
         for Reader { source, .. } in self.readers.values() {
-            if !source.is_followed() || !matches!(*source.snapshot.borrow(), Snapshot::Unused) {
+            if !source.is_listening() || !matches!(*source.snapshot.borrow(), Snapshot::Unused) {
                 slots.extend(&*source.slots.borrow());
             }
         }
@@ -277,8 +288,8 @@ impl<'a> Copier<'a> {
     pub(super) fn is_full_copy_done(&self) -> bool {
         let mut sources = self.readers.values().map(|reader| &reader.source);
         !self.is_loading()
-            && sources.all(|source| source.is_followed())
-            && self.inbox.changes.borrow().unscanned.is_empty()
+            && sources.all(|source| source.is_listening())
+            && self.inbox.changes.borrow().slots_with_writes.is_empty()
     }
 
     fn is_loading(&self) -> bool {
@@ -287,8 +298,8 @@ impl<'a> Copier<'a> {
             .any(|reader| !matches!(*reader.source.snapshot.borrow(), Snapshot::Unused))
     }
 
-    /// The most bytes by which a follower was behind its master at the last poll.
-    fn lag(&self) -> u64 {
+    /// The largest replication lag of any listener at the last poll, in bytes.
+    fn lag_bytes(&self) -> u64 {
         let lags = self.source.layout.masters().filter_map(|master| {
             match &*self.readers.get(&*master.history_id())?.source.position.borrow() {
                 Position::Stream { offset, .. } => {
@@ -302,22 +313,22 @@ impl<'a> Copier<'a> {
 
     /// Acts on the source's layout, which the caller has refreshed, and polls the target.
     pub(super) async fn apply_layout_changes(&mut self) -> CliResult {
-        self.follow_owners(false);
+        self.update_owners(false);
         self.target.poll().await?;
         self.check_target()?;
         let mut layouts = [&self.source.layout, &self.target.layout].into_iter();
         let unserved =
-            layouts.find(|layout| !layout.is_served()).and_then(|it| it.unsettled_reason());
+            layouts.find(|layout| !layout.is_served()).and_then(|it| it.instability_reason());
         self.outage.check(unserved, OUTAGE_TIMEOUT)
     }
 
-    /// Follows the masters that own slots now, and invalidates the slots that have changed their
-    /// owner.
-    fn follow_owners(&mut self, is_first: bool) {
+    /// Starts listeners for the masters that own slots now, and invalidates the slots whose owner
+    /// has changed.
+    fn update_owners(&mut self, is_initial: bool) {
         let layout = &self.source.layout;
         let histories: Vec<Rc<str>> =
             layout.servers.iter().map(|it| it.history_id().into()).collect();
-        let mut moved = Slots::new();
+        let mut moved_slots = Slots::new();
         for (slot, (owner, claimant)) in (0..).zip(self.owners.iter_mut().zip(&layout.owners)) {
             let Some(index) = *claimant else { continue };
             let (server, history) = (&layout.servers[index], &histories[index]);
@@ -330,23 +341,25 @@ impl<'a> Copier<'a> {
                 old.source.slots.borrow_mut().remove(&slot);
             }
             let reader = self.readers.entry(Rc::clone(history)).or_insert_with(|| {
-                // A later file could overwrite newer values. Loading one does not record its keys,
-                // and Quoris writes it in the format of Redis 7.0, which cannot hold everything.
-                let loads_file = is_first && self.written.is_none() && !server.info.is_quoris();
+                // Load an RDB file only at the start, because a later one could overwrite newer
+                // values. Loading does not record the keys in `written_keys`, and Quoris writes the
+                // file in the format of Redis 7.0, which cannot hold everything.
+                let loads_file =
+                    is_initial && self.written_keys.is_none() && !server.info.is_quoris();
                 let snapshot = if loads_file { Snapshot::Pending } else { Snapshot::Unused };
                 let (endpoint, credentials) = (server.endpoint.clone(), &self.source.credentials);
                 Reader::new(Source::new(endpoint, credentials, snapshot, &self.inbox))
             });
             reader.source.slots.borrow_mut().insert(slot);
-            moved.insert(slot);
+            moved_slots.insert(slot);
         }
         self.readers.retain(|_, reader| !reader.source.slots.borrow().is_empty());
         for index in layout.owners.iter().flatten().collect::<BTreeSet<_>>() {
             let source = &self.readers[&histories[*index]].source;
             source.endpoint.replace(layout.servers[*index].endpoint.clone());
         }
-        if !is_first && !moved.is_empty() {
-            self.inbox.changes.borrow_mut().invalidate(&moved);
+        if !is_initial && !moved_slots.is_empty() {
+            self.inbox.changes.borrow_mut().invalidate(&moved_slots);
         }
     }
 
@@ -355,9 +368,10 @@ impl<'a> Copier<'a> {
     fn check_target(&mut self) -> CliResult {
         let layout = &self.target.layout;
         for master in layout.masters() {
-            let before = self.evictions.get(master.info.text("run_id")).copied().unwrap_or(0);
+            let before =
+                self.initial_evictions.get(master.info.text("run_id")).copied().unwrap_or(0);
             if let evicted @ 1.. = master.info.number("evicted_keys").saturating_sub(before) {
-                return Err(Failure::unfinished(format!(
+                return Err(CliError::unfinished(format!(
                     "{} has evicted {}; raise its maxmemory",
                     master.endpoint,
                     pluralize(evicted, "key")
@@ -379,7 +393,8 @@ impl<'a> Copier<'a> {
 
     fn show_progress(&mut self, has_full_copy: bool) {
         if !has_full_copy {
-            let received = self.readers.values().map(|reader| reader.source.received.get()).sum();
+            let received =
+                self.readers.values().map(|reader| reader.source.received_bytes.get()).sum();
             if self.progress.is_live() && received > 0 {
                 self.progress.step(format!("receiving the RDB file: {}", format_bytes(received)));
             }
@@ -392,28 +407,28 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Does some of the pending work, and returns whether there was any that could be done.
-    /// `is_final`:
-    /// large values that have just been copied do not wait.
-    pub(super) async fn step(&mut self, is_final: bool) -> CliResult<bool> {
-        if let Some(failure) = self.inbox.failure.take() {
-            return Err(failure);
+    /// Does some of the pending work, and returns whether there was any that could be done. With
+    /// `ignore_cooldowns`, large values that have just been copied do not wait.
+    pub(super) async fn step(&mut self, ignore_cooldowns: bool) -> CliResult<bool> {
+        if let Some(error) = self.inbox.error.take() {
+            return Err(error);
         }
         // Files go first, because they would overwrite newer values.
         if self.is_loading() {
-            let loaded = retryable(self.load_files().await)?;
-            self.last_error = loaded.as_ref().err().cloned();
-            return Ok(loaded == Ok(true));
+            let result = split_retryable(self.load_next_file().await)?;
+            self.last_error = result.as_ref().err().cloned();
+            return Ok(result == Ok(true));
         }
         let resynced = self.resync().await;
-        self.last_error = retryable(resynced)?.err();
-        let keys = self.inbox.changes.borrow_mut().take(BATCH_KEYS, is_final);
-        let copied = self.copy(keys).await?;
+        self.last_error = split_retryable(resynced)?.err();
+        let keys = self.inbox.changes.borrow_mut().take(BATCH_KEYS, ignore_cooldowns);
+        let copied = self.copy_keys(keys).await?;
         self.copied_changes += copied as u64;
         Ok(copied > 0)
     }
 
-    async fn load_files(&mut self) -> CliResult<bool> {
+    /// Loads one RDB file that has arrived completely. Returns whether there was one.
+    async fn load_next_file(&mut self) -> CliResult<bool> {
         for Reader { source, .. } in self.readers.values() {
             let (path, len) = match &*source.snapshot.borrow() {
                 Snapshot::Ready(path, len) => (Rc::clone(path), *len),
@@ -428,7 +443,8 @@ impl<'a> Copier<'a> {
             // slot.
             let slots = to_ranges(source.slots.borrow().iter().copied());
             let filter = (self.selection, &slots[..]);
-            self.copied_keys += restore::load(file, unpacker, filter, writer, progress).await?;
+            self.copied_keys +=
+                restore::load_file(file, unpacker, filter, writer, progress).await?;
             source.snapshot.replace(Snapshot::Unused);
             return Ok(true);
         }
@@ -443,42 +459,42 @@ impl<'a> Copier<'a> {
         let inbox = Rc::clone(&self.inbox);
         let sources: Vec<_> =
             self.readers.values().map(|reader| Rc::clone(&reader.source)).collect();
-        if sources.iter().any(|source| !source.is_followed()) {
+        if sources.iter().any(|source| !source.is_listening()) {
             return Ok(());
         }
         // Each set is taken before its scan, so that a change during the scan causes another one.
-        if self.written.is_some() || self.target.layout.unsettled.is_none() {
-            let slots = take(&mut inbox.changes.borrow_mut().unswept);
-            let swept = self.sweep(&slots).await;
-            if !matches!(swept, Ok(true)) {
-                inbox.changes.borrow_mut().unswept.extend(slots);
+        if self.written_keys.is_some() || self.target.layout.instability.is_none() {
+            let slots = take(&mut inbox.changes.borrow_mut().slots_with_deletions);
+            let result = self.find_deleted_keys(&slots).await;
+            if !matches!(result, Ok(true)) {
+                inbox.changes.borrow_mut().slots_with_deletions.extend(slots);
             }
-            swept?;
+            result?;
         }
         for source in sources {
-            let slots: Slots = &inbox.changes.borrow().unscanned & &*source.slots.borrow();
+            let slots: Slots = &inbox.changes.borrow().slots_with_writes & &*source.slots.borrow();
             if slots.is_empty() {
                 continue;
             }
-            inbox.changes.borrow_mut().unscanned.retain(|slot| !slots.contains(slot));
-            let scanned = self.scan(&source, &slots).await;
-            scanned.inspect_err(|_| inbox.changes.borrow_mut().unscanned.extend(slots))?;
+            inbox.changes.borrow_mut().slots_with_writes.retain(|slot| !slots.contains(slot));
+            let scanned = self.copy_slots(&source, &slots).await;
+            scanned.inspect_err(|_| inbox.changes.borrow_mut().slots_with_writes.extend(slots))?;
         }
-        if replace(&mut inbox.changes.borrow_mut().has_new_functions, false) {
+        if replace(&mut inbox.changes.borrow_mut().functions_changed, false) {
             let copied = self.functions.copy(&self.source, &self.target).await;
-            copied.inspect_err(|_| inbox.changes.borrow_mut().has_new_functions = true)?;
+            copied.inspect_err(|_| inbox.changes.borrow_mut().functions_changed = true)?;
         }
         Ok(())
     }
 
     /// Copies all keys that a source has in some slots.
-    async fn scan(&mut self, source: &Source, slots: &Slots) -> CliResult {
+    async fn copy_slots(&mut self, source: &Source, slots: &Slots) -> CliResult {
         let mut scan = Scan::new(source.connect().await?).await?;
         let (name, mut seen) = (source.endpoint(), 0);
         while let Some(mut keys) = scan.next().await? {
             seen += keys.len() as u64;
             keys.retain(|(_, key)| slots.contains(&Slot::of_key(key).number()));
-            self.copied_keys += self.copy(keys).await? as u64;
+            self.copied_keys += self.copy_keys(keys).await? as u64;
             let tenths = (seen * 10).checked_div(scan.total).unwrap_or(10).min(10);
             self.progress.step(format!("{name}: {} % of the keys", tenths * 10));
         }
@@ -487,15 +503,15 @@ impl<'a> Copier<'a> {
 
     /// Finds copies at the target whose originals, in some slots of the source, are gone. Returns
     /// false if the target has resharded meanwhile, so that a key may have been missed.
-    async fn sweep(&mut self, slots: &Slots) -> CliResult<bool> {
+    async fn find_deleted_keys(&mut self, slots: &Slots) -> CliResult<bool> {
         let is_affected = |(_, key): &DbKey| slots.contains(&Slot::of_key(key).number());
         if slots.is_empty() {
             return Ok(true);
         }
-        if let Some(written) = &self.written {
+        if let Some(written) = &self.written_keys {
             let keys: Vec<DbKey> = written.iter().filter(|it| is_affected(it)).cloned().collect();
             for keys in keys.chunks(BATCH_KEYS) {
-                self.mark_missing(keys).await?;
+                self.mark_dirty_if_missing(keys).await?;
             }
             return Ok(true);
         }
@@ -505,31 +521,33 @@ impl<'a> Copier<'a> {
             let server = Connection::open_as(&master, &self.target.credentials).await?;
             let mut scan = Scan::new(server.with_timeout(COMMAND_TIMEOUT)).await?;
             while let Some(keys) = scan.next().await? {
-                let origins = keys.iter().flat_map(|(db, key)| self.selection.origins(*db, key));
-                self.mark_missing(&origins.filter(is_affected).collect::<Vec<_>>()).await?;
+                let origins =
+                    keys.iter().flat_map(|(db, key)| self.selection.source_keys(*db, key));
+                self.mark_dirty_if_missing(&origins.filter(is_affected).collect::<Vec<_>>())
+                    .await?;
             }
         }
         self.target.poll().await?;
-        Ok(self.target.layout.unsettled.is_none() && self.target.layout.ownership() == before)
+        Ok(self.target.layout.instability.is_none() && self.target.layout.ownership() == before)
     }
 
     /// Records that the value of a source's key is being copied.
     pub(super) fn record_copied(&mut self, key: &DbKey, bytes: usize, is_stream: bool) {
         self.inbox.changes.borrow_mut().start_cooldown(key, bytes);
-        if let Some(written) = &mut self.written {
+        if let Some(written) = &mut self.written_keys {
             written.insert(key.clone());
         }
         let is_tracked =
             |reader: &Reader| matches!(*reader.source.position.borrow(), Position::Tracking { .. });
         if is_stream && self.readers.values().any(is_tracked) {
-            self.streams.insert(key.clone());
+            self.tracked_streams.insert(key.clone());
         }
     }
 
     /// Records that a source's key is gone.
     pub(super) fn record_deleted(&mut self, key: &DbKey) {
-        self.streams.remove(key);
-        if let Some(written) = &mut self.written {
+        self.tracked_streams.remove(key);
+        if let Some(written) = &mut self.written_keys {
             written.remove(key);
         }
     }
@@ -550,7 +568,10 @@ impl Scan {
         let info = fetch_info(&mut server).await?;
         // A server that is loading reports fewer databases than it has.
         if info.number("loading") != 0 {
-            return Err(Failure::unreachable(format!("{} is loading its data", server.endpoint())));
+            return Err(CliError::unreachable(format!(
+                "{} is loading its data",
+                server.endpoint()
+            )));
         }
         let databases = info.databases().into_iter().map(|(db, _)| db).collect();
         Ok(Scan { server, databases, cursor: "0".to_owned(), total: info.key_count() })
@@ -564,7 +585,7 @@ impl Scan {
         let reply = call(&mut self.server, &["SCAN", &self.cursor, "COUNT", "512"]).await?;
         let [cursor, keys] = reply.items() else {
             let server = self.server.endpoint();
-            return Err(Failure::refused(format!("{server} sent a malformed reply to SCAN")));
+            return Err(CliError::aborted(format!("{server} sent a malformed reply to SCAN")));
         };
         self.cursor = cursor.text().unwrap_or_default();
         if self.cursor == "0" {

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{barrier::Attempt, compare, copy::Copier, layout::Server, source, values::retryable};
+use super::{
+    barrier::Attempt, compare, copy::Copier, layout::Server, source, values::split_retryable,
+};
 use crate::{
     address::Address,
     connection::{Connection, ReplyExt as _},
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     table::pluralize,
 };
 
@@ -26,9 +28,9 @@ const REJECT_WRITES_CONFIG: [(&str, &str); 2] =
 #[derive(Clone, Copy, Debug)]
 pub struct CutoverResult {
     /// The number of keys compared, all of which were equal.
-    pub compared: u64,
+    pub compared_keys: u64,
     /// How long writes were paused.
-    paused: Duration,
+    pause_duration: Duration,
     /// Whether the source was configured to reject writes.
     pub rejects_writes: bool,
 }
@@ -36,24 +38,24 @@ pub struct CutoverResult {
 impl CutoverResult {
     /// Formats the result and the operator's next step.
     pub fn summary(&self, source: &Address) -> String {
-        let (compared, paused) = (pluralize(self.compared, "key"), self.paused.as_millis());
+        let (compared, paused_ms) =
+            (pluralize(self.compared_keys, "key"), self.pause_duration.as_millis());
         format!(
-            "cutover complete: writes were paused for {paused} ms, {compared} compared and equal\n\
+            "cutover complete: writes were paused for {paused_ms} ms, {compared} compared and equal\n\
              {source} now rejects writes; to undo that, run CONFIG SET min-replicas-to-write 0\n\
              point clients at the cluster"
         )
     }
 
-    /// # Errors
     /// Fails if the source will accept writes again when its pause ends.
-    pub fn verify_source_closed(&self) -> CliResult {
+    pub fn require_writes_rejected(&self) -> CliResult {
         if self.rejects_writes {
             return Ok(());
         }
-        Err(Failure::unfinished(format!(
+        Err(CliError::unfinished(format!(
             "the cluster has all data, but the source could not be configured to reject writes. \
              It stays paused for {} s: stop it or its clients now. Later writes are not copied",
-            WRITE_PAUSE.saturating_sub(self.paused).as_secs()
+            WRITE_PAUSE.saturating_sub(self.pause_duration).as_secs()
         )))
     }
 }
@@ -63,18 +65,18 @@ struct SourceNode {
     server: Connection,
     is_master: bool,
     /// The directives that were changed, with their former values.
-    changed: Vec<(&'static str, String)>,
+    original_config: Vec<(&'static str, String)>,
 }
 
 impl SourceNode {
     /// Configures the server to reject writes. Returns `false` if it does not allow that.
     async fn reject_writes(&mut self) -> bool {
         for (name, value) in REJECT_WRITES_CONFIG {
-            let old = self.server.call(&["CONFIG", "GET", name]).await;
-            let Some(old) = old.ok().and_then(|reply| reply.field(name)?.text()) else {
+            let old_value = self.server.call(&["CONFIG", "GET", name]).await;
+            let Some(old_value) = old_value.ok().and_then(|reply| reply.field(name)?.text()) else {
                 return false;
             };
-            self.changed.push((name, old));
+            self.original_config.push((name, old_value));
             if self.server.call(&["CONFIG", "SET", name, value]).await.is_err() {
                 return false;
             }
@@ -83,8 +85,8 @@ impl SourceNode {
     }
 
     async fn restore_config(&mut self) {
-        for (name, value) in self.changed.drain(..) {
-            // A server that has failed keeps no `CONFIG SET`.
+        for (name, value) in self.original_config.drain(..) {
+            // Ignore errors: a server that has crashed loses the change anyway.
             let _ = self.server.call(&["CONFIG", "SET", name, &value]).await;
         }
     }
@@ -95,7 +97,7 @@ impl Copier<'_> {
     pub async fn cut_over(&mut self) -> CliResult<Attempt<CutoverResult>> {
         self.progress.step("cutting over");
         let mut nodes = Vec::new();
-        let result = retryable(self.try_cut_over(&mut nodes).await).map(Result::flatten);
+        let result = split_retryable(self.try_cut_over(&mut nodes).await).map(Result::flatten);
         let has_cut_over = matches!(result, Ok(Ok(_)));
         // A source that cannot be made to reject writes stays paused, which gives the operator time
         // to stop it.
@@ -112,6 +114,8 @@ impl Copier<'_> {
         result
     }
 
+    /// Pauses the masters, catches up, compares both sides, and makes the source reject writes.
+    /// Adds each connected node to `nodes`, so that the caller can undo the changes.
     async fn try_cut_over(
         &mut self,
         nodes: &mut Vec<SourceNode>,
@@ -127,7 +131,7 @@ impl Copier<'_> {
             nodes.push(SourceNode {
                 server: connection,
                 is_master: is_master(server),
-                changed: Vec::new(),
+                original_config: Vec::new(),
             });
         }
         let (started_at, pause) = (Instant::now(), WRITE_PAUSE.as_millis().to_string());
@@ -142,10 +146,10 @@ impl Copier<'_> {
                 Ok(Err(reason))
             };
         }
-        if let Some(reason) = self.compare_counts() {
+        if let Some(reason) = self.check_key_counts() {
             return Ok(Err(reason));
         }
-        let compared = self.compare_samples().await?;
+        let compared_keys = self.compare_samples().await?;
         // Quoris accepts the directives and ignores them.
         let mut rejects_writes =
             self.source.layout.masters().all(|master| !master.info.is_quoris());
@@ -161,21 +165,22 @@ impl Copier<'_> {
                 return Ok(Err(format!("{} became a master during the cutover", master.endpoint)));
             }
         }
-        let paused = started_at.elapsed();
-        if !rejects_writes && paused >= WRITE_PAUSE {
+        let pause_duration = started_at.elapsed();
+        if !rejects_writes && pause_duration >= WRITE_PAUSE {
             return Err(too_slow_error("the write pause has expired"));
         }
-        Ok(Ok(CutoverResult { compared, paused, rejects_writes }))
+        Ok(Ok(CutoverResult { compared_keys, pause_duration, rejects_writes }))
     }
 
-    /// A check that does not depend on the followers. If it fails, everything is copied again.
-    fn compare_counts(&self) -> Option<String> {
+    /// Compares the key counts, which detects changes that were never reported. If the target has
+    /// too few keys, everything is copied again and the reason is returned.
+    fn check_key_counts(&self) -> Option<String> {
         let (source, target) = (&self.source.layout, &self.target.layout);
         // Quoris does not count the hashes whose fields expire.
         if !self.selection.is_identity() || source.masters().any(|master| master.info.is_quoris()) {
             return None;
         }
-        let expected: u64 = source.masters().map(|master| master.info.persistent_keys()).sum();
+        let expected: u64 = source.masters().map(|master| master.info.persistent_key_count()).sum();
         let actual: u64 = target.masters().map(|master| master.info.key_count()).sum();
         if actual >= expected {
             return None;
@@ -187,25 +192,26 @@ impl Copier<'_> {
 
     /// Returns how many keys were compared.
     async fn compare_samples(&mut self) -> CliResult<u64> {
-        let mut compared = 0;
+        let mut compared_keys = 0;
         for reader in self.readers.values() {
             let mut server = reader.source.connect().await?;
-            let result = compare::sample(&mut server, self.selection, &mut self.writer).await?;
+            let result =
+                compare::compare_sample(&mut server, self.selection, &mut self.writer).await?;
             if let Some((db, key)) = result.differing.first() {
-                return Err(Failure::unfinished(format!(
+                return Err(CliError::unfinished(format!(
                     "the cluster has a different value for {} (database {db}); clients stay \
                      on the source",
                     key.escape_ascii()
                 )));
             }
-            compared += result.equal;
+            compared_keys += result.equal;
         }
-        Ok(compared)
+        Ok(compared_keys)
     }
 }
 
-fn too_slow_error(reason: &str) -> Failure {
-    Failure::unfinished(format!(
+fn too_slow_error(reason: &str) -> CliError {
+    CliError::unfinished(format!(
         "{reason}; clients stay on the source. Retry when the write load is lower"
     ))
 }

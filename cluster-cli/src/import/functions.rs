@@ -8,7 +8,7 @@ use quoris_resp::{Reply, encode_command};
 use super::{layout::LayoutWatcher, source::COMMAND_TIMEOUT};
 use crate::{
     connection::{Connection, ReplyExt as _, is_transient, is_unknown_command},
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
 };
 
 /// Source code by library name.
@@ -18,7 +18,7 @@ type Libraries = BTreeMap<Vec<u8>, Vec<u8>>;
 #[derive(Debug)]
 pub struct Functions {
     /// Libraries that the target had before, and that the source never had. They are kept.
-    foreign: BTreeSet<Vec<u8>>,
+    target_only: BTreeSet<Vec<u8>>,
     /// A library whose code differed between the source's masters in the last copy.
     pub conflict: Option<Vec<u8>>,
 }
@@ -27,7 +27,7 @@ impl Functions {
     /// Call this before anything is copied.
     pub async fn new(target: &LayoutWatcher) -> CliResult<Functions> {
         Ok(Functions {
-            foreign: collect_libraries(target).await?.0.into_keys().collect(),
+            target_only: collect_libraries(target).await?.0.into_keys().collect(),
             conflict: None,
         })
     }
@@ -36,13 +36,13 @@ impl Functions {
     pub async fn copy(&mut self, source: &LayoutWatcher, target: &LayoutWatcher) -> CliResult {
         let expected;
         (expected, self.conflict) = collect_libraries(source).await?;
-        self.foreign.retain(|name| !expected.contains_key(name));
+        self.target_only.retain(|name| !expected.contains_key(name));
         for master in target.layout.masters() {
             let mut server = Connection::open_as(&master.endpoint, &target.credentials).await?;
             let actual = list(&mut server).await?;
             // Outdated libraries go first: a function may have moved from one to another.
             for (name, code) in &actual {
-                if !self.foreign.contains(name) && expected.get(name) != Some(code) {
+                if !self.target_only.contains(name) && expected.get(name) != Some(code) {
                     call_function(&mut server, &[b"DELETE", name]).await?;
                 }
             }
@@ -79,6 +79,7 @@ async fn list(server: &mut Connection) -> CliResult<Libraries> {
     Ok(libraries.collect())
 }
 
+/// Sends a `FUNCTION` subcommand. Returns a null reply if there are no functions to list or delete.
 async fn call_function(server: &mut Connection, arguments: &[&[u8]]) -> CliResult<Reply> {
     let mut request = Vec::new();
     encode_command(&mut request, [&[&b"FUNCTION"[..]], arguments].concat().into_iter());
@@ -93,5 +94,5 @@ async fn call_function(server: &mut Connection, arguments: &[&[u8]]) -> CliResul
     let subcommand = arguments[0].escape_ascii();
     let text = format!("{} refused FUNCTION {subcommand}: {error}", server.endpoint());
     let is_retryable = is_transient(error) || super::values::is_redirect(error);
-    Err(if is_retryable { Failure::unreachable(text) } else { Failure::refused(text) })
+    Err(if is_retryable { CliError::unreachable(text) } else { CliError::aborted(text) })
 }

@@ -6,7 +6,7 @@ use crate::{
     address::Address,
     connection::Connection,
     diagnostics::parse_info,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
 };
 
 /// The fields of `INFO`.
@@ -40,12 +40,12 @@ impl ServerInfo {
     }
 
     /// Refuses a replica outside a cluster: pausing it would not stop the writes.
-    pub fn check_master(&self, address: &Address) -> CliResult {
+    pub fn require_master(&self, address: &Address) -> CliResult {
         if self.is_cluster() || self.text("role") != "slave" {
             return Ok(());
         }
         let (host, port) = (self.text("master_host"), self.text("master_port"));
-        Err(Failure::refused(format!("{address} is a replica; specify its master, {host}:{port}")))
+        Err(CliError::aborted(format!("{address} is a replica; specify its master, {host}:{port}")))
     }
 
     /// The replication stream: a prefix of the ID that `PSYNC` returns, and the offset of its end.
@@ -68,7 +68,7 @@ impl ServerInfo {
     }
 
     /// A lower bound on the keys of a Redis or Valkey that have no TTL and no field with a TTL.
-    pub fn persistent_keys(&self) -> u64 {
+    pub fn persistent_key_count(&self) -> u64 {
         let expiring = ["expires", "subexpiry", "keys_with_volatile_items"];
         self.key_count().saturating_sub(expiring.iter().map(|name| self.total(name)).sum())
     }
@@ -77,6 +77,7 @@ impl ServerInfo {
         self.per_database(counter).map(|(_, count)| count).sum()
     }
 
+    /// One counter of the `db<N>` lines of the keyspace section, for each database.
     fn per_database(&self, counter: &str) -> impl Iterator<Item = (u16, u64)> {
         self.0.iter().filter_map(move |(name, value)| {
             let db = name.strip_prefix("db")?.parse().ok()?;

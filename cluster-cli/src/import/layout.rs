@@ -1,4 +1,4 @@
-//! Which server owns which slot, on either side of a copy.
+//! Tracks which server owns which slot on one *side* of a copy: the source or the target.
 //!
 //! One node's view of its cluster can be stale, so ownership is taken from what each master claims
 //! for itself. A server without cluster mode owns all slots.
@@ -12,9 +12,9 @@ use super::info::{ServerInfo, fetch_info};
 use crate::{
     address::Address,
     connection::{Connection, ReplyExt as _},
+    credentials::Credentials,
     endpoint::{Endpoint, Identity},
-    failure::{CliResult, Failure},
-    login::Credentials,
+    error::{CliError, CliResult},
     view::{SLOT_COUNT, SlotRange, format_slots, parse_range, to_ranges},
 };
 
@@ -36,17 +36,17 @@ pub struct Server {
     /// The slots that it claims. Empty unless it is a master.
     pub slots: Vec<SlotRange>,
     /// Slots that it is migrating or importing key by key.
-    migrating: Slots,
+    migrating_slots: Slots,
     /// The nodes that it knows and does not consider failed, by node ID.
     peers: BTreeMap<String, Endpoint>,
     /// The slots that have an owner in its view.
-    assigned: Vec<SlotRange>,
+    assigned_slots: Vec<SlotRange>,
     node_id: String,
 }
 
 impl Server {
-    /// Identifies a history of acknowledged writes. That of a Quoris shard survives failovers and
-    /// restarts. Redis can lose writes in both.
+    /// An ID that changes whenever the server may have lost acknowledged writes. That of a Quoris
+    /// shard survives failovers and restarts; that of a Redis server does not.
     pub fn history_id(&self) -> String {
         if self.info.is_quoris() {
             return self.info.text("quoris_shard_id").to_owned();
@@ -57,7 +57,7 @@ impl Server {
 
 /// Why slot ownership cannot be relied on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unsettled {
+pub enum Instability {
     /// No reachable master claims these slots, or several do.
     Unserved(String),
     /// The keys of these slots are spread over two masters.
@@ -72,7 +72,7 @@ pub struct Layout {
     /// For each slot, the index of the only server that claims it.
     pub owners: Vec<Option<usize>>,
     /// `None` if every assigned slot has exactly one master and none is migrating.
-    pub unsettled: Option<Unsettled>,
+    pub instability: Option<Instability>,
 }
 
 impl Layout {
@@ -89,20 +89,20 @@ impl Layout {
         let unserved = assigned.iter().copied().filter(|slot| owners[usize::from(*slot)].is_none());
         let unserved = to_ranges(unserved);
         let migrating: Slots =
-            servers.iter().flat_map(|server| &server.migrating).copied().collect();
-        let unsettled = if !unserved.is_empty() {
+            servers.iter().flat_map(|server| &server.migrating_slots).copied().collect();
+        let instability = if !unserved.is_empty() {
             let cause = errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
             let slots = format_slots(&unserved);
-            Some(Unsettled::Unserved(format!(
+            Some(Instability::Unserved(format!(
                 "slots {slots} have no single reachable master{cause}"
             )))
         } else if !migrating.is_empty() {
             let slots = format_slots(&to_ranges(migrating));
-            Some(Unsettled::Migrating(format!("the migration of slots {slots} is not finished")))
+            Some(Instability::Migrating(format!("the migration of slots {slots} is not finished")))
         } else {
             None
         };
-        Layout { servers, owners, unsettled }
+        Layout { servers, owners, instability }
     }
 
     /// The masters that own slots.
@@ -116,14 +116,15 @@ impl Layout {
     }
 
     /// Why ownership cannot be relied on, for an error message.
-    pub fn unsettled_reason(&self) -> Option<&str> {
-        let (Unsettled::Unserved(text) | Unsettled::Migrating(text)) = self.unsettled.as_ref()?;
+    pub fn instability_reason(&self) -> Option<&str> {
+        let (Instability::Unserved(text) | Instability::Migrating(text)) =
+            self.instability.as_ref()?;
         Some(text)
     }
 
     /// Whether every assigned slot has a master.
     pub fn is_served(&self) -> bool {
-        !matches!(self.unsettled, Some(Unsettled::Unserved(_)))
+        !matches!(self.instability, Some(Instability::Unserved(_)))
     }
 }
 
@@ -134,31 +135,31 @@ pub struct LayoutWatcher {
     pub credentials: Credentials,
     /// The most recent result.
     pub layout: Layout,
-    /// The nodes to ask, by node ID.
-    known: BTreeMap<String, Endpoint>,
+    /// The nodes to query, by node ID.
+    known_nodes: BTreeMap<String, Endpoint>,
     connections: BTreeMap<String, Connection>,
     /// Every slot that has ever had an owner.
-    assigned: Slots,
+    assigned_slots: Slots,
 }
 
 impl LayoutWatcher {
     /// Finds the server at `seed`, or all nodes of its cluster.
     pub async fn open(seed: &Endpoint, credentials: &Credentials) -> CliResult<LayoutWatcher> {
         let (server, _) = query_server(seed.clone(), None, credentials).await?;
-        server.info.check_master(seed)?;
+        server.info.require_master(seed)?;
         if server.info.number("loading") != 0 {
-            return Err(Failure::refused(format!(
+            return Err(CliError::aborted(format!(
                 "{seed} is still loading its data; try again when it has finished"
             )));
         }
-        if server.assigned.is_empty() {
-            return Err(Failure::refused(format!("no slot is assigned in the cluster of {seed}")));
+        if server.assigned_slots.is_empty() {
+            return Err(CliError::aborted(format!("no slot is assigned in the cluster of {seed}")));
         }
         let mut watcher = LayoutWatcher {
             credentials: credentials.clone(),
             layout: Layout::default(),
-            assigned: slots_in(&server.assigned).collect(),
-            known: server.peers,
+            assigned_slots: slots_in(&server.assigned_slots).collect(),
+            known_nodes: server.peers,
             connections: BTreeMap::new(),
         };
         watcher.refresh_all().await?;
@@ -171,22 +172,22 @@ impl LayoutWatcher {
         credentials: &Credentials,
     ) -> CliResult<LayoutWatcher> {
         let watcher = LayoutWatcher::open(seed, credentials).await?;
-        match &watcher.layout.unsettled {
-            Some(Unsettled::Unserved(text)) => Err(Failure::unreachable(text)),
+        match &watcher.layout.instability {
+            Some(Instability::Unserved(text)) => Err(CliError::unreachable(text)),
             _ => Ok(watcher),
         }
     }
 
-    /// Asks the known masters, and all other nodes only if something has changed.
+    /// Queries the known masters, and all other nodes only if something has changed.
     pub async fn poll(&mut self) -> CliResult {
-        if self.layout.unsettled.is_none() {
+        if self.layout.instability.is_none() {
             let masters = self
                 .layout
                 .masters()
                 .map(|master| (master.node_id.clone(), master.endpoint.clone()));
             let (servers, errors) = self.query_each(masters.collect()).await?;
-            let layout = Layout::new(servers, &self.assigned, &errors);
-            if layout.unsettled.is_none() && layout.ownership() == self.layout.ownership() {
+            let layout = Layout::new(servers, &self.assigned_slots, &errors);
+            if layout.instability.is_none() && layout.ownership() == self.layout.ownership() {
                 self.layout = layout;
                 return Ok(());
             }
@@ -194,10 +195,11 @@ impl LayoutWatcher {
         self.refresh_all().await
     }
 
-    /// Asks every node, including replicas, masters without slots and nodes that have just joined.
+    /// Queries every node, including replicas, masters without slots and nodes that have just
+    /// joined.
     pub async fn refresh_all(&mut self) -> CliResult {
         let (mut servers, mut errors) = (Vec::<Server>::new(), Vec::new());
-        let (mut queried, mut next) = (BTreeSet::new(), self.known.clone());
+        let (mut queried, mut next) = (BTreeSet::new(), self.known_nodes.clone());
         while !next.is_empty() {
             queried.extend(
                 next.iter().map(|(node, endpoint)| (node.clone(), endpoint.address().clone())),
@@ -219,10 +221,11 @@ impl LayoutWatcher {
         if !members.is_empty() {
             servers.retain(|server| members.contains_key(&server.node_id));
             self.connections.retain(|node, _| members.contains_key(node));
-            self.known = members;
+            self.known_nodes = members;
         }
-        self.assigned.extend(servers.iter().flat_map(|server| slots_in(&server.assigned)));
-        self.layout = Layout::new(servers, &self.assigned, &errors);
+        self.assigned_slots
+            .extend(servers.iter().flat_map(|server| slots_in(&server.assigned_slots)));
+        self.layout = Layout::new(servers, &self.assigned_slots, &errors);
         Ok(())
     }
 
@@ -239,11 +242,11 @@ impl LayoutWatcher {
         for result in join_all(queries.collect::<Vec<_>>()).await {
             match result {
                 Ok((server, connection)) => {
-                    server.info.check_master(&server.endpoint)?;
+                    server.info.require_master(&server.endpoint)?;
                     self.connections.insert(server.node_id.clone(), connection);
                     servers.push(server);
                 }
-                Err(failure) => errors.push(failure.to_string()),
+                Err(error) => errors.push(error.to_string()),
             }
         }
         Ok((servers, errors))
@@ -262,19 +265,19 @@ async fn query_server(
     let (info, identity) = (fetch_info(&mut connection).await?, connection.identity().clone());
     // A node that is removed from its cluster forms a new one and keeps its connections.
     if info.text("quoris_cluster_id") != identity.cluster {
-        return Err(Failure::unreachable(format!("{endpoint} has left the cluster")));
+        return Err(CliError::unreachable(format!("{endpoint} has left the cluster")));
     }
     let mut server = Server {
         endpoint: connection.endpoint(),
         info,
         slots: Vec::new(),
-        migrating: Slots::new(),
+        migrating_slots: Slots::new(),
         peers: BTreeMap::new(),
-        assigned: Vec::new(),
+        assigned_slots: Vec::new(),
         node_id: identity.node,
     };
     if !server.info.is_cluster() {
-        (server.slots, server.assigned) = (vec![ALL_SLOTS], vec![ALL_SLOTS]);
+        (server.slots, server.assigned_slots) = (vec![ALL_SLOTS], vec![ALL_SLOTS]);
         server.peers.insert(String::new(), connection.endpoint());
     } else if server.info.is_quoris() {
         for shard in connection.view().await?.shards {
@@ -282,7 +285,7 @@ async fn query_server(
                 server.slots.clone_from(&shard.slots);
             }
             server.peers.extend(shard.members.iter().map(|it| (it.id.clone(), it.endpoint())));
-            server.assigned.extend(shard.slots);
+            server.assigned_slots.extend(shard.slots);
         }
     } else {
         let nodes = connection.call(&["CLUSTER", "NODES"]).await?.text().unwrap_or_default();
@@ -310,13 +313,13 @@ fn parse_cluster_nodes(server: &mut Server, nodes: &str, slots: &Reply) {
         let [node, address, flags, _, _, _, _, _, slots @ ..] = &fields[..] else { continue };
         let has_flag = |flag| flags.split(',').any(|name| name == flag);
         let ranges: Vec<SlotRange> = slots.iter().filter_map(|field| parse_range(field)).collect();
-        server.assigned.extend(&ranges);
+        server.assigned_slots.extend(&ranges);
         if has_flag("myself") {
             server.slots = ranges;
             // [slot->-node] or [slot-<-node]
             let migrating =
                 slots.iter().filter_map(|field| field.strip_prefix('[')?.split('-').next());
-            server.migrating = migrating.filter_map(|slot| slot.parse().ok()).collect();
+            server.migrating_slots = migrating.filter_map(|slot| slot.parse().ok()).collect();
         }
         let listed = address.split('@').next().and_then(|address| address.rsplit_once(':'));
         let address = preferred.get(*node).map(|(host, port)| (&host[..], &port[..])).or(listed);

@@ -2,7 +2,8 @@
 //! reverse copy that allows a rollback.
 //!
 //! Both copy values instead of replaying commands. Only the names of changed keys are taken from
-//! the source ([`follow`]); each value is then read again and replaces the target's.
+//! the source, by one *listener* task per master ([`listener`]); each value is then read again and
+//! replaces the target's.
 //!
 //! ```text
 //!          ┌─ all keys, as a file or one by one ───────┐
@@ -15,11 +16,11 @@
 //!
 //! Topology changes follow from three rules:
 //!
-//! * A value is read only from the followed owner of its slot ([`values`]), so its next change is
-//!   recorded.
+//! * A value is read only from the master that owns its slot and has a listener ([`values`]), so
+//!   its next change is recorded.
 //! * An operation that changes keys without naming them invalidates slots, which are then scanned
 //!   on both sides: a new owner ([`layout`]), a full sync, `FLUSHALL`, `SWAPDB`, a trimmed slot.
-//! * The command succeeds only through [`barrier`].
+//! * The command succeeds only after [`barrier`] has verified that the target has every write.
 
 mod barrier;
 mod changes;
@@ -27,10 +28,10 @@ mod compare;
 pub mod compare_command;
 mod copy;
 mod cutover;
-mod follow;
 mod functions;
 mod info;
 mod layout;
+mod listener;
 mod source;
 mod values;
 
@@ -40,7 +41,7 @@ use serde_json::json;
 use tokio::{signal::ctrl_c, task::LocalSet, time::sleep};
 
 use self::{
-    copy::{CATCH_UP_TIMEOUT, Control, Copier, StopCondition},
+    copy::{CATCH_UP_TIMEOUT, Copier, InterruptState, StopCondition},
     cutover::CutoverResult,
     info::fetch_info,
     layout::LayoutWatcher,
@@ -50,10 +51,10 @@ use crate::{
     args::{Export, Import},
     confirm::confirm,
     connection::Connection,
+    credentials::Credentials,
     diagnostics,
     endpoint::Endpoint,
-    failure::{CliResult, Failure},
-    login::Credentials,
+    error::{CliError, CliResult},
     output::print_line,
     progress::Progress,
     restore,
@@ -96,7 +97,7 @@ pub async fn export(args: &Export) -> CliResult {
     let writer = Writer::new(&args.target, target_credentials, view);
     let keys: u64 = target.layout.masters().map(|master| master.info.key_count()).sum();
     if keys > 0 && !args.replace {
-        return Err(Failure::refused(format!(
+        return Err(CliError::aborted(format!(
             "{} has {}; add --replace to overwrite existing keys with the same names and keep \
              the others",
             args.target,
@@ -119,7 +120,9 @@ async fn fetch_view(address: &Endpoint, credentials: &Credentials) -> CliResult<
         return server.view().await;
     }
     if info.text("role") == "slave" {
-        return Err(Failure::refused(format!("{address} is a replica and does not accept writes")));
+        return Err(CliError::aborted(format!(
+            "{address} is a replica and does not accept writes"
+        )));
     }
     let member = Member {
         id: String::new(),
@@ -134,43 +137,45 @@ async fn fetch_view(address: &Endpoint, credentials: &Credentials) -> CliResult<
     Ok(View { shards: vec![shard] })
 }
 
-/// Copies until `stop_at`. Fails unless the target is then complete and current.
+/// Copies from the first of `sides` to the second until `stop_at`. Fails unless the target is then
+/// complete and current.
 async fn copy(
     sides: (LayoutWatcher, LayoutWatcher),
     writer: Writer,
     selection: &Selection,
-    (stop_at, is_mirror): (StopCondition, bool),
+    (stop_at, is_target_empty): (StopCondition, bool),
     is_json: bool,
 ) -> CliResult {
-    let name = sides.0.layout.masters().next().map(|master| master.endpoint.address().clone());
+    let source_address =
+        sides.0.layout.masters().next().map(|master| master.endpoint.address().clone());
     let copying = async {
         let mut copier =
-            Copier::new(sides, writer, selection, is_mirror, Progress::new(is_json)).await?;
-        let control = Control::default();
+            Copier::new(sides, writer, selection, is_target_empty, Progress::new(is_json)).await?;
+        let interrupt = InterruptState::default();
         let result = tokio::select! {
-            result = copier.run(stop_at, &control) => result,
-            () = wait_for_interrupt(stop_at, &control) => Err(Failure::unfinished("interrupted")),
+            result = copier.run(stop_at, &interrupt) => result,
+            () = wait_for_interrupt(stop_at, &interrupt) => Err(CliError::unfinished("interrupted")),
         };
         match result {
             Ok(cutover) => Ok((copier.copied_keys, copier.copied_changes, cutover)),
-            Err(failure) => {
+            Err(error) => {
                 let text = format!(
-                    "{failure}; the copy is incomplete and may lack {}",
+                    "{error}; the copy is incomplete and may lack {}",
                     copier.describe_missing()
                 );
-                Err(Failure::new(failure.code, text))
+                Err(CliError::new(error.code, text))
             }
         }
     };
     let (keys, changes, cutover) = LocalSet::new().run_until(copying).await?;
-    cutover.iter().try_for_each(CutoverResult::verify_source_closed)?;
+    cutover.iter().try_for_each(CutoverResult::require_writes_rejected)?;
     if is_json {
         print_line(json!({
             "keys": keys,
             "changes": changes,
             "left": 0,
             "cut_over": cutover.is_some(),
-            "compared": cutover.map(|cutover| cutover.compared),
+            "compared": cutover.map(|cutover| cutover.compared_keys),
             "source_rejects_writes": cutover.is_some_and(|cutover| cutover.rejects_writes),
         }));
         return Ok(());
@@ -180,24 +185,25 @@ async fn copy(
         pluralize(keys, "key"),
         pluralize(changes, "change")
     ));
-    if let Some((cutover, name)) = cutover.zip(name) {
-        print_line(cutover.summary(&name));
+    if let Some((cutover, source_address)) = cutover.zip(source_address) {
+        print_line(cutover.summary(&source_address));
     }
     Ok(())
 }
 
-/// Waits for Ctrl-C, and returns when the copier is to be cancelled. A copier that follows first
-/// gets time to catch up, unless Ctrl-C is pressed again.
-async fn wait_for_interrupt(stop_at: StopCondition, control: &Control) {
+/// Waits for Ctrl-C, and returns when the copier is to be canceled. A copier that replicates until
+/// Ctrl-C first gets time to catch up, unless Ctrl-C is pressed again. A cutover in progress is
+/// never canceled.
+async fn wait_for_interrupt(stop_at: StopCondition, interrupt: &InterruptState) {
     let _ = ctrl_c().await;
-    control.is_interrupted.set(true);
+    interrupt.is_interrupted.set(true);
     if stop_at == StopCondition::Interrupt {
         tokio::select! {
             _ = ctrl_c() => {}
             () = sleep(2 * CATCH_UP_TIMEOUT) => {}
         }
     }
-    while control.is_cutting_over.get() {
+    while interrupt.is_cutting_over.get() {
         sleep(Duration::from_millis(10)).await;
     }
 }

@@ -1,4 +1,5 @@
-//! One master whose keys are copied: the state that its follower task shares with the copier.
+//! One master whose keys are copied: the state that its listener, the task that detects changed
+//! keys, shares with the copier.
 
 use std::{
     cell::{Cell, RefCell},
@@ -12,21 +13,21 @@ use tokio::sync::Notify;
 use super::{changes::Changes, layout::Slots};
 use crate::{
     connection::Connection,
+    credentials::Credentials,
     endpoint::Endpoint,
-    failure::{CliResult, Failure},
-    login::Credentials,
+    error::{CliError, CliResult},
 };
 
 /// The reply timeout for a source, which may be busy or forking.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Reports from the followers of all sources to the copier.
+/// Reports from the listeners of all sources to the copier.
 #[derive(Debug, Default)]
 pub struct Inbox {
     /// The work that remains to be copied.
     pub changes: RefCell<Changes>,
-    /// The error at which a follower has given up.
-    pub failure: RefCell<Option<Failure>>,
+    /// The error at which a listener has given up.
+    pub error: RefCell<Option<CliError>>,
     /// Wakes the copier.
     pub wakeup: Notify,
 }
@@ -42,10 +43,10 @@ pub enum Snapshot {
     Unused,
 }
 
-/// How the changes of a source are learned.
+/// How the listener detects changes, and how far it has got.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Position {
-    /// Not yet. A value that is read now could change unnoticed.
+    /// It is not listening yet. A value that is read now could change unnoticed.
     None,
     /// As a replica.
     Stream {
@@ -68,11 +69,11 @@ pub struct Source {
     pub endpoint: RefCell<Endpoint>,
     /// The slots whose keys are read from it.
     pub slots: RefCell<Slots>,
-    /// See [`Snapshot`].
+    /// The state of the initial RDB file.
     pub snapshot: RefCell<Snapshot>,
     /// Bytes of the RDB file that have arrived so far.
-    pub received: Cell<u64>,
-    /// See [`Position`].
+    pub received_bytes: Cell<u64>,
+    /// The listener's progress.
     pub position: RefCell<Position>,
     /// Shared by all sources.
     pub inbox: Rc<Inbox>,
@@ -80,7 +81,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// A source that is not followed yet and has no slots.
+    /// Creates a source that has no listener and no slots yet.
     pub fn new(
         endpoint: Endpoint,
         credentials: &Credentials,
@@ -91,7 +92,7 @@ impl Source {
             endpoint: RefCell::new(endpoint),
             slots: RefCell::default(),
             snapshot: RefCell::new(snapshot),
-            received: Cell::default(),
+            received_bytes: Cell::default(),
             position: RefCell::new(Position::None),
             inbox: Rc::clone(inbox),
             credentials: credentials.clone(),
@@ -110,7 +111,7 @@ impl Source {
     }
 
     /// Whether a change to a value that is read now will be detected.
-    pub fn is_followed(&self) -> bool {
+    pub fn is_listening(&self) -> bool {
         *self.position.borrow() != Position::None
     }
 

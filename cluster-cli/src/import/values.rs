@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     connection::{Connection, ReplyExt as _, is_transient, is_unknown_command},
-    failure::{CliResult, Code, Failure},
+    error::{CliError, CliResult, ErrorCode},
     output::eprint_line,
     selection::DbKey,
     writer::{self, Request},
@@ -28,11 +28,11 @@ pub fn is_redirect(error: &str) -> bool {
 }
 
 /// Turns an error that a retry may overcome into `Ok(Err(reason))`. Any other ends the copy.
-pub fn retryable<T>(result: CliResult<T>) -> CliResult<Result<T, String>> {
+pub fn split_retryable<T>(result: CliResult<T>) -> CliResult<Result<T, String>> {
     match result {
         Ok(value) => Ok(Ok(value)),
-        Err(failure) if failure.code == Code::Unreachable => Ok(Err(failure.to_string())),
-        Err(failure) => Err(Failure::unfinished(failure.to_string())),
+        Err(error) if error.code == ErrorCode::Unreachable => Ok(Err(error.to_string())),
+        Err(error) => Err(CliError::unfinished(error.to_string())),
     }
 }
 
@@ -42,15 +42,16 @@ pub async fn call(server: &mut Connection, args: &[&str]) -> CliResult<Reply> {
     let Some(error) = reply.as_error() else { return Ok(reply) };
     let text = format!("{} refused {}: {error}", server.endpoint(), args[0]);
     let is_retryable = is_transient(error) || is_redirect(error);
-    Err(if is_retryable { Failure::unreachable(text) } else { Failure::refused(text) })
+    Err(if is_retryable { CliError::unreachable(text) } else { CliError::aborted(text) })
 }
 
-/// A source, the task that follows it, and a connection for reading its values.
+/// A source master, the listener task that detects its changed keys, and a connection for reading
+/// its values.
 pub struct Reader {
     /// The state shared with the task.
     pub source: Rc<Source>,
-    follower: JoinHandle<()>,
-    /// With its selected database.
+    listener: JoinHandle<()>,
+    /// The connection and the database that it has selected.
     connection: Option<(Connection, u16)>,
     /// The server has `PEXPIRETIME` (Redis 7.0), so expiration times are copied exactly.
     has_pexpiretime: bool,
@@ -58,13 +59,13 @@ pub struct Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.follower.abort();
+        self.listener.abort();
     }
 }
 
 /// The value that a source holds under a key.
 enum Value {
-    /// Its owner cannot be asked now.
+    /// Its owner cannot be queried now.
     Unknown,
     Missing,
     Present(Dump),
@@ -74,16 +75,17 @@ enum Value {
 struct Dump {
     payload: Vec<u8>,
     /// In milliseconds; 0 for none.
-    ttl: i64,
+    ttl_ms: i64,
+    /// Whether `ttl_ms` is a Unix time (`ABSTTL`).
     is_absolute: bool,
 }
 
 impl Reader {
-    /// Starts to follow a source.
+    /// Spawns the listener task of a source.
     pub fn new(source: Source) -> Reader {
         let source = Rc::new(source);
-        let follower = tokio::task::spawn_local(super::follow::follow(Rc::clone(&source)));
-        Reader { source, follower, connection: None, has_pexpiretime: true }
+        let listener = tokio::task::spawn_local(super::listener::listen(Rc::clone(&source)));
+        Reader { source, listener, connection: None, has_pexpiretime: true }
     }
 
     /// Runs each of `commands` on each key. Returns `None` if the server has no such database.
@@ -123,7 +125,7 @@ impl Reader {
         Ok(Some(replies))
     }
 
-    /// With `only_exists`, a present value has no payload.
+    /// Reads the payloads and TTLs of keys. With `only_exists`, a present value has no payload.
     async fn read(&mut self, db: u16, keys: &[&[u8]], only_exists: bool) -> CliResult<Vec<Value>> {
         let ttl = if self.has_pexpiretime { "PEXPIRETIME" } else { "PTTL" };
         let commands: &[&str] = if only_exists { &[ttl] } else { &[ttl, "DUMP"] };
@@ -145,7 +147,7 @@ impl Reader {
                 (Some(error), _) if is_transient(error) || is_redirect(error) => Value::Unknown,
                 (Some(error), _) => {
                     let (source, key) = (self.source.endpoint(), key.escape_ascii());
-                    return Err(Failure::refused(format!(
+                    return Err(CliError::aborted(format!(
                         "{source} refused to read {key}: {error}"
                     )));
                 }
@@ -154,7 +156,11 @@ impl Reader {
                 (None, ttl) => match dump {
                     Reply::Bulk(payload) => {
                         let ttl = ttl.filter(|ttl| *ttl >= 0).map_or(0, |ttl| ttl.max(1));
-                        Value::Present(Dump { payload, ttl, is_absolute: self.has_pexpiretime })
+                        Value::Present(Dump {
+                            payload,
+                            ttl_ms: ttl,
+                            is_absolute: self.has_pexpiretime,
+                        })
                     }
                     _ => Value::Missing,
                 },
@@ -174,16 +180,16 @@ fn check_collision<'k>(
         return Ok(());
     };
     let (key, other) = (key.escape_ascii(), other.escape_ascii());
-    Err(Failure::unfinished(format!(
+    Err(CliError::unfinished(format!(
         "{key} (database {db}) and {other} (database {other_db}) have different values but map to \
          the same key; change --rename or --database, or exclude one of them"
     )))
 }
 
 impl Copier<'_> {
-    /// Reads each key from the followed owner of its slot. Redirects are not followed, because a
-    /// change on a server that is not followed would go unnoticed.
-    async fn read<'k>(
+    /// Reads each key from the owner of its slot. Redirects are not followed, because a change on a
+    /// server without a listener would go unnoticed.
+    async fn read_values<'k>(
         &mut self,
         keys: impl Iterator<Item = &'k DbKey>,
         only_exists: bool,
@@ -200,9 +206,9 @@ impl Copier<'_> {
                 values.extend(group.into_iter().map(|db_key| (db_key, Value::Missing)));
                 continue;
             };
-            if reader.source.is_followed() {
+            if reader.source.is_listening() {
                 let keys: Vec<&[u8]> = group.iter().map(|(_, key)| &key[..]).collect();
-                let result = retryable(reader.read(db, &keys, only_exists).await)?;
+                let result = split_retryable(reader.read(db, &keys, only_exists).await)?;
                 values.extend(group.into_iter().zip(result.unwrap_or_default()));
             }
         }
@@ -210,8 +216,8 @@ impl Copier<'_> {
     }
 
     /// Marks as dirty those of the source's keys that may not exist any more.
-    pub(super) async fn mark_missing(&mut self, keys: &[DbKey]) -> CliResult {
-        let values = self.read(keys.iter(), true).await?;
+    pub(super) async fn mark_dirty_if_missing(&mut self, keys: &[DbKey]) -> CliResult {
+        let values = self.read_values(keys.iter(), true).await?;
         let missing =
             keys.iter().filter(|db_key| !matches!(values.get(db_key), Some(Value::Present(_))));
         let mut changes = self.inbox.changes.borrow_mut();
@@ -221,20 +227,20 @@ impl Copier<'_> {
 
     /// Copies the current values of the selected keys, and returns their number. Keys that cannot
     /// be read now are marked dirty again.
-    pub(super) async fn copy(&mut self, keys: Vec<DbKey>) -> CliResult<usize> {
+    pub(super) async fn copy_keys(&mut self, keys: Vec<DbKey>) -> CliResult<usize> {
         // `--rename` and `--database` can map several keys to one, which is deleted only if all are
         // gone.
-        let mut origins_by_target: BTreeMap<DbKey, Vec<DbKey>> = BTreeMap::new();
+        let mut source_keys_by_target: BTreeMap<DbKey, Vec<DbKey>> = BTreeMap::new();
         for db_key in keys {
-            let Some(target) = self.selection.target(db_key.0, &db_key.1) else { continue };
-            let mut origins = self.selection.origins(target.0, &target.1);
+            let Some(target) = self.selection.map_key(db_key.0, &db_key.1) else { continue };
+            let mut origins = self.selection.source_keys(target.0, &target.1);
             origins.retain(|origin| *origin != db_key);
             origins.insert(0, db_key);
-            origins_by_target.insert(target, origins);
+            source_keys_by_target.insert(target, origins);
         }
-        let mut values = self.read(origins_by_target.values().flatten(), false).await?;
-        let (mut requests, mut follow_ups) = (Vec::new(), Vec::new());
-        for (target @ (db, key), origins) in &origins_by_target {
+        let mut values = self.read_values(source_keys_by_target.values().flatten(), false).await?;
+        let (mut requests, mut field_ttl_requests) = (Vec::new(), Vec::new());
+        for (target @ (db, key), origins) in &source_keys_by_target {
             let mut source_values =
                 origins.iter().map(|it| (it, values.remove(it).unwrap_or(Value::Unknown)));
             match source_values.find(|(_, value)| !matches!(value, Value::Missing)) {
@@ -247,11 +253,11 @@ impl Copier<'_> {
                     self.record_copied(origin, dump.payload.len(), is_stream);
                     if payload_version(&dump.payload) > self.dump_version {
                         let downgraded = self.downgrade(origin, target, &mut dump.payload).await;
-                        let Ok(field_ttls) = retryable(downgraded)? else {
+                        let Ok(field_ttls) = split_retryable(downgraded)? else {
                             self.inbox.changes.borrow_mut().mark_dirty(origin.0, &origin.1);
                             continue;
                         };
-                        follow_ups.extend(field_ttls);
+                        field_ttl_requests.extend(field_ttls);
                     }
                     requests.push(restore_request(target, &dump));
                 }
@@ -265,8 +271,8 @@ impl Copier<'_> {
         let count = requests.len();
         self.writer.deliver(requests).await?;
         // Separately, because `deliver` may reorder requests when it retries.
-        self.writer.deliver(follow_ups).await.map_err(|failure| {
-            Failure::new(failure.code, format!("cannot copy the TTLs of hash fields: {failure}"))
+        self.writer.deliver(field_ttl_requests).await.map_err(|error| {
+            CliError::new(error.code, format!("cannot copy the TTLs of hash fields: {error}"))
         })?;
         Ok(count)
     }
@@ -295,7 +301,7 @@ impl Copier<'_> {
         let [Reply::Bulk(converted), Reply::Integer(had_producers), field_ttls] = reply.items()
         else {
             let reason = reply.as_error().unwrap_or_default();
-            return Err(Failure::refused(format!(
+            return Err(CliError::aborted(format!(
                 "the target is too old for the key {name} (database {}): {reason}; leave it out with --exclude",
                 origin.0
             )));
@@ -308,8 +314,8 @@ impl Copier<'_> {
         }
         payload.clone_from(converted);
         let requests = field_ttls.items().chunks_exact(2).filter_map(|pair| {
-            let (field, at_ms) = (pair[0].as_bytes()?, pair[1].text()?);
-            let args = [&b"HPEXPIREAT"[..], key, at_ms.as_bytes(), b"FIELDS", b"1", field];
+            let (field, expires_at_ms) = (pair[0].as_bytes()?, pair[1].text()?);
+            let args = [&b"HPEXPIREAT"[..], key, expires_at_ms.as_bytes(), b"FIELDS", b"1", field];
             Some(Request::for_key(key, *db, &args))
         });
         Ok(requests.collect())
@@ -317,7 +323,7 @@ impl Copier<'_> {
 }
 
 fn restore_request((db, key): &DbKey, dump: &Dump) -> Request {
-    let ttl = dump.ttl.to_string();
+    let ttl = dump.ttl_ms.to_string();
     let args = [&b"RESTORE"[..], key, ttl.as_bytes(), &dump.payload, b"REPLACE", b"ABSTTL"];
     Request::for_key(key, *db, &args[..args.len() - usize::from(!dump.is_absolute)])
 }

@@ -6,13 +6,13 @@ pub mod watch;
 use serde_json::json;
 
 use self::{
-    job::{Job, list},
+    job::{MigrationJob, list_jobs},
     watch::{format_duration, require_success, watch},
 };
 use crate::{
     args::{ClusterTarget, JobSelection, Jobs, JobsCommand},
     client::Client,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     naming::{shard_letter, short_id},
     output::{print_line, print_text},
     table::{format_bytes, format_count, format_table},
@@ -24,7 +24,7 @@ pub async fn run(args: &Jobs) -> CliResult {
         None => print_jobs(&args.target).await,
         Some(JobsCommand::List(target)) => print_jobs(target).await,
         Some(JobsCommand::Watch(watch_args)) => {
-            let (mut client, jobs) = open(&watch_args.target).await?;
+            let (mut client, jobs) = connect_and_list(&watch_args.target).await?;
             let ids = match &watch_args.ids[..] {
                 [] => active_ids(&jobs),
                 ids => resolve_ids(&jobs, ids)?,
@@ -43,14 +43,14 @@ pub async fn run(args: &Jobs) -> CliResult {
     }
 }
 
-async fn open(target: &ClusterTarget) -> CliResult<(Client, Vec<Job>)> {
+async fn connect_and_list(target: &ClusterTarget) -> CliResult<(Client, Vec<MigrationJob>)> {
     let mut client = Client::open(&target.node, target.access.password.as_deref()).await?;
-    let jobs = list(&mut client).await?;
+    let jobs = list_jobs(&mut client).await?;
     Ok((client, jobs))
 }
 
 async fn print_jobs(target: &ClusterTarget) -> CliResult {
-    let (mut client, jobs) = open(target).await?;
+    let (mut client, jobs) = connect_and_list(target).await?;
     if target.output.json {
         print_line(json!({ "jobs": jobs }));
     } else if jobs.is_empty() {
@@ -61,8 +61,9 @@ async fn print_jobs(target: &ClusterTarget) -> CliResult {
     Ok(())
 }
 
+/// Sends `CLUSTER MIGRATION <verb>` for each selected job. `past_tense` is the word for the output.
 async fn control_jobs(selection: &JobSelection, verb: &str, past_tense: &str) -> CliResult {
-    let (mut client, jobs) = open(&selection.target).await?;
+    let (mut client, jobs) = connect_and_list(&selection.target).await?;
     let ids = if selection.all { active_ids(&jobs) } else { resolve_ids(&jobs, &selection.ids)? };
     for id in &ids {
         client.call(&["CLUSTER", "MIGRATION", verb, "ID", id]).await?;
@@ -77,31 +78,31 @@ async fn control_jobs(selection: &JobSelection, verb: &str, past_tense: &str) ->
     Ok(())
 }
 
-fn active_ids(jobs: &[Job]) -> Vec<String> {
+fn active_ids(jobs: &[MigrationJob]) -> Vec<String> {
     jobs.iter().filter(|job| !job.has_ended()).map(|job| job.id.clone()).collect()
 }
 
 /// Resolves ID prefixes to job IDs. Each prefix must match exactly one job.
-fn resolve_ids(jobs: &[Job], names: &[String]) -> CliResult<Vec<String>> {
+fn resolve_ids(jobs: &[MigrationJob], names: &[String]) -> CliResult<Vec<String>> {
     let find = |name: &String| {
         let mut found = jobs.iter().filter(|job| job.id.starts_with(name.as_str()));
         match (found.next(), found.next()) {
             (Some(job), None) => Ok(job.id.clone()),
-            (None, _) => Err(Failure::refused(format!(
+            (None, _) => Err(CliError::aborted(format!(
                 "unknown job {name}; `cluster-cli jobs` lists the jobs"
             ))),
-            _ => Err(Failure::refused(format!("{name:?} is an ambiguous job ID prefix"))),
+            _ => Err(CliError::aborted(format!("{name:?} is an ambiguous job ID prefix"))),
         }
     };
     names.iter().map(find).collect()
 }
 
-fn format_jobs(jobs: &[Job], view: &View) -> String {
-    let name = |id: &str| {
+fn format_jobs(jobs: &[MigrationJob], view: &View) -> String {
+    let shard_name = |id: &str| {
         let index = view.shards.iter().position(|shard| shard.id == id);
         index.map_or_else(|| short_id(id).to_owned(), |index| shard_letter(index).to_string())
     };
-    let row = |job: &Job| {
+    let row = |job: &MigrationJob| {
         let speed = match job.seconds_left() {
             Some(seconds) => {
                 format!(
@@ -115,7 +116,7 @@ fn format_jobs(jobs: &[Job], view: &View) -> String {
         vec![
             short_id(&job.id).to_owned(),
             job.state.name().to_owned(),
-            format!("{} > {}", name(&job.source), name(&job.dest)),
+            format!("{} > {}", shard_name(&job.source), shard_name(&job.dest)),
             format_count(slot_count(&job.slots) as u64),
             format!("{}/{}", format_count(job.keys_sent), format_count(job.keys_total)),
             format_bytes(job.bytes_sent),

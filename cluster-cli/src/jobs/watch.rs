@@ -6,10 +6,10 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::{signal::ctrl_c, time::sleep};
 
-use super::job::{Job, JobState, list, total_slots};
+use super::job::{JobState, MigrationJob, list_jobs, total_slots};
 use crate::{
     client::Client,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     output::print_line,
     progress::Progress,
     table::{format_bytes, format_count},
@@ -19,18 +19,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Polls the given jobs until all have finished, and returns them. With `as_json`, prints one line
 /// per poll.
-pub async fn watch(client: &mut Client, ids: &[String], as_json: bool) -> CliResult<Vec<Job>> {
+pub async fn watch(
+    client: &mut Client,
+    ids: &[String],
+    as_json: bool,
+) -> CliResult<Vec<MigrationJob>> {
     let mut progress = Progress::new(as_json);
     let polling = async {
         loop {
-            let jobs = list(client).await?;
-            let jobs: Vec<Job> = jobs.into_iter().filter(|job| ids.contains(&job.id)).collect();
+            let jobs = list_jobs(client).await?;
+            let jobs: Vec<MigrationJob> =
+                jobs.into_iter().filter(|job| ids.contains(&job.id)).collect();
             progress.set_fraction(fraction_done(&jobs), summary(&jobs));
             if as_json {
                 print_line(json!({ "jobs": jobs }));
             }
             // The cluster drops old jobs from its history, but never an active one.
-            if jobs.iter().all(Job::has_ended) {
+            if jobs.iter().all(MigrationJob::has_ended) {
                 return Ok(jobs);
             }
             sleep(POLL_INTERVAL).await;
@@ -38,7 +43,7 @@ pub async fn watch(client: &mut Client, ids: &[String], as_json: bool) -> CliRes
     };
     let result = tokio::select! {
         result = polling => result,
-        _ = ctrl_c() => Err(Failure::unfinished(
+        _ = ctrl_c() => Err(CliError::unfinished(
             "the migration continues in the background; follow it with `cluster-cli jobs \
              watch`",
         )),
@@ -47,11 +52,11 @@ pub async fn watch(client: &mut Client, ids: &[String], as_json: bool) -> CliRes
     result
 }
 
-/// Fails if any of the finished jobs was cancelled.
-pub fn require_success(jobs: &[Job]) -> CliResult {
+/// Fails if any of the finished jobs was canceled.
+pub fn require_success(jobs: &[MigrationJob]) -> CliResult {
     let Some(job) = jobs.iter().find(|job| job.state == JobState::Cancelled) else { return Ok(()) };
     let reason = if job.last_error.is_empty() { "cancelled on request" } else { &job.last_error };
-    Err(Failure::unfinished(format!(
+    Err(CliError::unfinished(format!(
         "job {} ended without migrating its slots: {reason}; the source shard still serves \
          them",
         job.id
@@ -59,24 +64,25 @@ pub fn require_success(jobs: &[Job]) -> CliResult {
 }
 
 /// Returns the overall progress from 0 to 1, weighted by slot count.
-fn fraction_done(jobs: &[Job]) -> f64 {
-    let done = |job: &Job| job.fraction_done() * total_slots([job]) as f64;
+fn fraction_done(jobs: &[MigrationJob]) -> f64 {
+    let done = |job: &MigrationJob| job.fraction_done() * total_slots([job]) as f64;
     let total = total_slots(jobs) as f64;
     if total == 0.0 { 1.0 } else { jobs.iter().map(done).sum::<f64>() / total }
 }
 
+/// Formats the combined progress, such as
 /// `455/1,365 slots, 12,345/40,000 keys, 56.2 MiB/s, 34 s left`.
-pub fn summary(jobs: &[Job]) -> String {
-    let moved = jobs.iter().filter(|job| job.state == JobState::Moved);
-    let sum = |number: fn(&Job) -> u64| jobs.iter().map(number).sum::<u64>();
+pub fn summary(jobs: &[MigrationJob]) -> String {
+    let completed = jobs.iter().filter(|job| job.state == JobState::Completed);
+    let sum = |number: fn(&MigrationJob) -> u64| jobs.iter().map(number).sum::<u64>();
     let mut text = format!(
         "{}/{} slots, {}/{} keys",
-        format_count(total_slots(moved) as u64),
+        format_count(total_slots(completed) as u64),
         format_count(total_slots(jobs) as u64),
         format_count(sum(|job| job.keys_sent.min(job.keys_total))),
         format_count(sum(|job| job.keys_total)),
     );
-    let active: Vec<&Job> = jobs.iter().filter(|job| !job.has_ended()).collect();
+    let active: Vec<&MigrationJob> = jobs.iter().filter(|job| !job.has_ended()).collect();
     if active.is_empty() {
         return text;
     }
@@ -91,7 +97,7 @@ pub fn summary(jobs: &[Job]) -> String {
     text
 }
 
-/// `34 s`, `2:05 min`, `3:10 h`.
+/// Formats a duration as `34 s`, `2:05 min` or `3:10 h`.
 pub fn format_duration(seconds: u64) -> String {
     match seconds {
         0..60 => format!("{seconds} s"),
@@ -108,7 +114,7 @@ mod tests {
     #[test]
     fn jobs_are_summed() {
         let mut jobs = [job("a", "x", "y"), job("b", "x", "z")];
-        jobs[0].state = JobState::Moved;
+        jobs[0].state = JobState::Completed;
         jobs[0].keys_sent = 1000;
         assert_eq!(summary(&jobs), "100/200 slots, 1,500/2,000 keys, 10.0 MiB/s, 5 s left");
         assert_eq!(fraction_done(&jobs), 0.75);

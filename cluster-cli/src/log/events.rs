@@ -9,7 +9,7 @@ use crate::{
     args::Events,
     connection::{Connection, ReplyExt},
     endpoint::Endpoint,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     output::{eprint_line, try_print_line},
 };
 
@@ -26,22 +26,22 @@ pub async fn run(args: &Events) -> CliResult {
         Some(since) => Some(since.unix_ms(now_ms(&mut seed).await?)),
         None => None,
     };
-    let mut nodes = Nodes { password, since_ms, by_endpoint: BTreeMap::new() };
-    nodes.add_members(&mut seed).await?;
-    let mut merge = EventMerger::default();
-    let mut events = merge.merge(nodes.fetch_events().await);
+    let mut reader = ClusterReader { password, since_ms, by_endpoint: BTreeMap::new() };
+    reader.add_members(&mut seed).await?;
+    let mut merger = EventMerger::default();
+    let mut events = merger.merge(reader.fetch_events().await);
     if since_ms.is_none() {
         let excess = events.len().saturating_sub(DEFAULT_COUNT);
         events.drain(..excess);
     }
     loop {
         for event in &events {
-            let written = if args.json {
+            let result = if args.json {
                 try_print_line(event.to_json())
             } else {
                 try_print_line(event.to_line())
             };
-            if written.is_err() {
+            if result.is_err() {
                 return Ok(());
             }
         }
@@ -49,8 +49,8 @@ pub async fn run(args: &Events) -> CliResult {
             return Ok(());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        nodes.refresh_members().await;
-        events = merge.merge(nodes.fetch_events().await);
+        reader.refresh_members().await;
+        events = merger.merge(reader.fetch_events().await);
     }
 }
 
@@ -59,26 +59,27 @@ pub async fn now_ms(node: &mut Connection) -> CliResult<u64> {
     let time = node.call(&["TIME"]).await?;
     let part = |index: usize| time.items().get(index)?.text()?.parse::<u64>().ok();
     let ms = part(0).zip(part(1)).map(|(seconds, micros)| seconds * 1000 + micros / 1000);
-    ms.ok_or_else(|| Failure::refused("the node sent a malformed reply to TIME"))
+    ms.ok_or_else(|| CliError::aborted("the node sent a malformed reply to TIME"))
 }
 
-/// All nodes of the cluster, each with its read position.
-struct Nodes<'a> {
+/// Reads the event logs of all nodes of the cluster.
+struct ClusterReader<'a> {
     password: Option<&'a str>,
     since_ms: Option<u64>,
-    by_endpoint: BTreeMap<Endpoint, Node>,
+    by_endpoint: BTreeMap<Endpoint, NodeReader>,
 }
 
+/// The connection to one node, and the read position in its event log.
 #[derive(Default)]
-struct Node {
+struct NodeReader {
     connection: Option<Connection>,
-    /// The ID of the last event received.
+    /// The ID of the last event received: Unix milliseconds and sequence number.
     last_event_id: Option<(u64, u64)>,
     /// The last request failed, and that has been reported.
     is_unreachable: bool,
 }
 
-impl Nodes<'_> {
+impl ClusterReader<'_> {
     /// Adds the members of this node's view.
     async fn add_members(&mut self, node: &mut Connection) -> CliResult {
         for member in node.view().await?.members() {
@@ -106,12 +107,10 @@ impl Nodes<'_> {
         let (password, since_ms) = (self.password, self.since_ms);
         let requests = self.by_endpoint.iter_mut().map(async |(address, node)| {
             let result = node.fetch_events(address, password, since_ms).await;
-            if let Err(failure) = &result
+            if let Err(error) = &result
                 && !node.is_unreachable
             {
-                eprint_line(format_args!(
-                    "cluster-cli: skipping the events of {address}: {failure}"
-                ));
+                eprint_line(format_args!("cluster-cli: skipping the events of {address}: {error}"));
             }
             node.is_unreachable = result.is_err();
             result.unwrap_or_default()
@@ -120,7 +119,7 @@ impl Nodes<'_> {
     }
 }
 
-impl Node {
+impl NodeReader {
     async fn fetch_events(
         &mut self,
         address: &Endpoint,
@@ -138,7 +137,7 @@ impl Node {
         self.connection = Some(connection);
         let events = reply.items().iter().map(|event| Event::parse(event, address));
         let mut events = events.collect::<Option<Vec<_>>>().ok_or_else(|| {
-            Failure::refused(
+            CliError::aborted(
                 "cannot parse the reply to CLUSTER EVENTS; check that the node runs the same \
              release",
             )

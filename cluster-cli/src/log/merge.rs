@@ -73,6 +73,7 @@ impl Event {
 /// Drops events that another node has already reported.
 #[derive(Debug, Default)]
 pub struct EventMerger {
+    /// The time in Unix milliseconds and the deduplication key of each recent shared event.
     seen: VecDeque<(u64, Value)>,
 }
 
@@ -124,8 +125,8 @@ mod tests {
         let (lost, found) = (r#"{"event":"lost","node":"x"}"#, |ms: u64| {
             format!(r#"{{"event":"found","silent_ms":{ms}}}"#)
         });
-        let mut merge = EventMerger::default();
-        let unique = merge.merge(vec![
+        let mut merger = EventMerger::default();
+        let unique = merger.merge(vec![
             event(2, 1300, lost, true),
             event(1, 1000, lost, true),
             event(1, 5000, &found(4000), true),
@@ -134,7 +135,7 @@ mod tests {
         ]);
         assert_eq!(times(&unique), [1000, 5000, 20_000]);
         // One node reports the event late.
-        assert_eq!(times(&merge.merge(vec![event(2, 20_500, lost, true)])), [0; 0]);
+        assert_eq!(times(&merger.merge(vec![event(2, 20_500, lost, true)])), [0; 0]);
     }
 
     #[test]

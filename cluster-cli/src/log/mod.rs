@@ -7,7 +7,7 @@ mod segments;
 mod time;
 
 pub use self::{events::now_ms, time::TimeSpec};
-use crate::{args::LogCommand, failure::CliResult};
+use crate::{args::LogCommand, error::CliResult};
 
 pub async fn run(command: &LogCommand) -> CliResult {
     match command {

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::{
     args::Prune,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     output::print_line,
     progress::Progress,
     restore_plan::VerifiedBackup,
@@ -21,8 +21,8 @@ pub fn run(args: &Prune) -> CliResult {
     backup.plan().require_complete()?;
     for shard in backup.manifest.shards {
         let archive = Archive::new(Arc::new(RealDisk), &args.archive, &shard.shard);
-        let pruned = archive.prune(shard.index);
-        removed += pruned.map_err(|error| Failure::unfinished(error.to_string()))?;
+        let result = archive.prune(shard.index);
+        removed += result.map_err(|error| CliError::unfinished(error.to_string()))?;
     }
     if args.output.json {
         print_line(json!({ "removed": removed }));

@@ -16,7 +16,7 @@ use super::time;
 use crate::{
     args::{Segments, Verify},
     connection::ReplyExt,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     output::print_line,
     table::pluralize,
 };
@@ -28,14 +28,14 @@ const ARG_BYTES_MAX: usize = 200;
 
 /// Prints the existing entries.
 pub fn print(args: &Segments) -> CliResult {
-    read(&mut open(&args.dir)?, |item| print_item(&item, args))
+    read_new_items(&mut open_log(&args.dir)?, |item| print_item(&item, args))
 }
 
 /// Prints the existing entries and then new ones, until Ctrl-C.
 pub async fn follow(args: &Segments) -> CliResult {
-    let mut tail = open(&args.dir)?;
+    let mut tail = open_log(&args.dir)?;
     loop {
-        read(&mut tail, |item| print_item(&item, args))?;
+        read_new_items(&mut tail, |item| print_item(&item, args))?;
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -43,7 +43,7 @@ pub async fn follow(args: &Segments) -> CliResult {
 /// Validates every record, as a node does at startup.
 pub fn verify(args: &Verify) -> CliResult {
     let (mut count, mut first, mut last) = (0, None, None);
-    read(&mut open(&args.dir)?, |item| {
+    read_new_items(&mut open_log(&args.dir)?, |item| {
         if let LogItem::Record(record) = item {
             count += 1;
             first.get_or_insert(record.index);
@@ -64,18 +64,18 @@ pub fn verify(args: &Verify) -> CliResult {
 }
 
 /// Opens the log, given either a data directory or the log directory itself.
-fn open(dir: &Path) -> CliResult<LogTail> {
-    let inner: PathBuf = dir.join("aof");
-    let dir = if inner.is_dir() { inner } else { dir.to_owned() };
+fn open_log(dir: &Path) -> CliResult<LogTail> {
+    let aof_dir: PathBuf = dir.join("aof");
+    let dir = if aof_dir.is_dir() { aof_dir } else { dir.to_owned() };
     if dir.is_dir() {
         Ok(LogTail::new(Arc::new(RealDisk), &dir))
     } else {
-        Err(Failure::refused(format!("{}: no such directory", dir.display())))
+        Err(CliError::aborted(format!("{}: no such directory", dir.display())))
     }
 }
 
-fn read(tail: &mut LogTail, visit: impl FnMut(LogItem)) -> CliResult {
-    tail.read(visit).map_err(|error| Failure::refused(error.to_string()))
+fn read_new_items(tail: &mut LogTail, visit: impl FnMut(LogItem)) -> CliResult {
+    tail.read(visit).map_err(|error| CliError::aborted(error.to_string()))
 }
 
 fn print_item(item: &LogItem, args: &Segments) {
@@ -148,15 +148,15 @@ fn parse_commands(mut payload: &[u8]) -> Vec<Vec<Vec<u8>>> {
 
 /// Formats a command as it would be typed, truncating long arguments.
 fn format_command(args: &[Vec<u8>]) -> String {
-    let arg = |arg: &Vec<u8>| {
-        let prefix = &arg[..arg.len().min(ARG_BYTES_MAX)];
+    let arg = |format_arg: &Vec<u8>| {
+        let prefix = &format_arg[..format_arg.len().min(ARG_BYTES_MAX)];
         let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
         let text = if !prefix.is_empty() && prefix.iter().all(is_plain) {
             String::from_utf8_lossy(prefix).into_owned()
         } else {
             format!("\"{}\"", prefix.escape_ascii())
         };
-        let omitted = arg.len() - prefix.len();
+        let omitted = format_arg.len() - prefix.len();
         if omitted > 0 { format!("{text}… ({omitted} more bytes)") } else { text }
     };
     args.iter().map(arg).collect::<Vec<_>>().join(" ")

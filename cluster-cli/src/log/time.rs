@@ -41,14 +41,14 @@ impl FromStr for TimeSpec {
 
 fn parse_duration_ms(text: &str) -> Option<u64> {
     let (unit_index, unit) = text.char_indices().next_back()?;
-    let ms = match unit {
+    let unit_ms = match unit {
         's' => 1000,
         'm' => 60 * 1000,
         'h' => 60 * 60 * 1000,
         'd' => DAY_MS,
         _ => return None,
     };
-    text[..unit_index].parse::<u64>().ok()?.checked_mul(ms)
+    text[..unit_index].parse::<u64>().ok()?.checked_mul(unit_ms)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::{
     client::Client,
     connection::ReplyExt,
     endpoint::Endpoint,
-    failure::CliResult,
+    error::CliResult,
     naming::{matches_id, matches_node},
     view::{Member, View},
 };
@@ -38,8 +38,8 @@ impl DepartingNode {
 #[derive(Clone, Debug)]
 pub struct Departure {
     pub node: DepartingNode,
-    /// The position that its shard had in the view, which determines the letter.
-    pub shard_position: usize,
+    /// The index that its shard had in `CLUSTER SHARDS`, which determines the shard's letter.
+    pub shard_index: usize,
     /// The ID of the node that replaces it; empty if there is none.
     pub successor: String,
     /// Whether a Raft group of the answering node still has it as a member.
@@ -54,7 +54,7 @@ impl Departure {
         let address = Address::new(&host, text("port")?.parse().ok()?);
         Some(Self {
             node: DepartingNode { id: text("id")?, address, shard: text("shard")? },
-            shard_position: text("shard-position")?.parse().ok()?,
+            shard_index: text("shard-position")?.parse().ok()?,
             successor: text("successor")?,
             is_raft_member: text("raft-member")? != "0",
         })
@@ -97,7 +97,7 @@ impl Departures {
     }
 
     /// The ID of the shard that is named by its ID or by a node that has been removed from it.
-    pub fn shard_named<'a>(&'a self, name: &str, view: &'a View) -> Option<&'a str> {
+    pub fn resolve_shard_id<'a>(&'a self, name: &str, view: &'a View) -> Option<&'a str> {
         let by_id = || self.removed(view).find(|it| matches_id(name, &it.node.shard));
         self.removed_node(name, view).or_else(by_id).map(|departure| departure.node.shard.as_str())
     }

@@ -1,8 +1,9 @@
 //! Adds empty nodes to a running cluster.
 //!
-//! The cluster records the node and returns an invitation, which `cluster-cli` passes to the node.
-//! The shard's leader then replicates its state to the node, and promotes it to voter once it has
-//! caught up. Every step is idempotent, so an interrupted command can be rerun.
+//! The cluster records the node and returns an *invitation*: the cluster's plan (its nodes, shards
+//! and secret), encrypted for that node. `cluster-cli` passes it to the node. The shard's leader
+//! then replicates its state to the node, and promotes it to voter once it has caught up. Every
+//! step is idempotent, so an interrupted command can be rerun.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::{
     connection::{Connection, ReplyExt},
     create::{fetch_plan_key, send_sealed_plan},
     diagnostics::{ClusterStatus, info_number},
-    failure::{CliResult, Code, Failure},
+    error::{CliError, CliResult, ErrorCode},
     output::eprint_line,
     progress::Progress,
     table::format_count,
@@ -40,20 +41,21 @@ pub async fn invite(client: &mut Client, node: &NewNode, target: JoinTarget<'_>)
     if node.has_joined() {
         return Ok(());
     }
-    if let Some(warning) = node.lost_writes() {
+    if let Some(warning) = node.lost_writes_warning() {
         eprint_line(format_args!("warning: {warning}"));
     }
-    deliver_plan(client, node, target).await.map_err(|failure| {
-        Failure::unfinished(format!(
-            "{} was added to the cluster but did not accept its invitation ({failure}); run \
+    deliver_invitation(client, node, target).await.map_err(|error| {
+        CliError::unfinished(format!(
+            "{} was added to the cluster but did not accept its invitation ({error}); run \
              the command again",
             node.address
         ))
     })
 }
 
-/// Gets a plan for the node from the cluster and hands it over, retrying transient failures.
-pub async fn deliver_plan(
+/// Gets an invitation for the node from the cluster and sends it to the node, retrying transient
+/// errors.
+pub async fn deliver_invitation(
     client: &mut Client,
     node: &NewNode,
     target: JoinTarget<'_>,
@@ -77,8 +79,8 @@ pub async fn deliver_plan(
     loop {
         match try_deliver(client, node, &command).await {
             Ok(()) => return Ok(()),
-            Err(failure) if is_permanent(&failure) || Instant::now() >= deadline => {
-                return Err(failure);
+            Err(error) if is_permanent(&error) || Instant::now() >= deadline => {
+                return Err(error);
             }
             Err(_) => sleep(backoff.next_delay()).await,
         }
@@ -87,16 +89,16 @@ pub async fn deliver_plan(
 
 /// Whether a retry is pointless. A new shard rejects members for a moment, until its first leader
 /// is recorded in the topology.
-fn is_permanent(failure: &Failure) -> bool {
-    failure.code == Code::Refused
-        && !failure.to_string().contains("has not elected its first leader")
+fn is_permanent(error: &CliError) -> bool {
+    error.code == ErrorCode::Aborted
+        && !error.to_string().contains("has not elected its first leader")
 }
 
-/// Gets an invitation sealed for the node from the cluster, and sends it to the node.
-async fn try_deliver(client: &mut Client, node: &NewNode, invite: &[&str]) -> CliResult {
+/// Gets an invitation encrypted for the node from the cluster, and sends it to the node.
+async fn try_deliver(client: &mut Client, node: &NewNode, invite_command: &[&str]) -> CliResult {
     let mut new_node = Connection::open(&node.endpoint(), client.password()).await?;
     let key = fetch_plan_key(&mut new_node).await?;
-    let invitation = client.call(&[invite, &["KEY", &key]].concat()).await?;
+    let invitation = client.call(&[invite_command, &["KEY", &key]].concat()).await?;
     send_sealed_plan(&mut new_node, &invitation.text().unwrap_or_default()).await
 }
 
@@ -127,10 +129,10 @@ pub async fn wait_until_joined(
                 progress.set_fraction((done / nodes.len() as f64).min(0.99), &text);
                 text
             }
-            Err(failure) => failure.to_string(),
+            Err(error) => error.to_string(),
         };
         if Instant::now() >= deadline {
-            return Err(Failure::unfinished(format!(
+            return Err(CliError::unfinished(format!(
                 "not all nodes caught up in time ({reason}); they continue in the \
                  background, see `cluster-cli status`"
             )));

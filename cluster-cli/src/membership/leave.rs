@@ -10,7 +10,7 @@ use crate::{
     client::Client,
     connection::Connection,
     diagnostics::{info_number, parse_info},
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     progress::Progress,
 };
 
@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Removes the nodes one at a time. The cluster rejects a removal that would cost a shard its
 /// quorum. When this returns, the nodes can be shut down.
-pub async fn forget(
+pub async fn forget_nodes(
     client: &mut Client,
     nodes: &[DepartingNode],
     timeout: Duration,
@@ -35,23 +35,24 @@ pub async fn forget(
     Ok(())
 }
 
+/// Sends `CLUSTER FORGET`, retrying while the node's shard is finishing a migration.
 async fn send_forget(client: &mut Client, node: &DepartingNode, timeout: Duration) -> CliResult {
     let deadline = Instant::now() + timeout;
     let mut backoff = crate::retry::backoff();
     loop {
-        let Err(failure) = client.call(&["CLUSTER", "FORGET", &node.id]).await else {
+        let Err(error) = client.call(&["CLUSTER", "FORGET", &node.id]).await else {
             return Ok(());
         };
-        let reason = failure.to_string();
+        let reason = error.to_string();
         if reason.contains("forget myself") {
             // The client reached the departing node itself, under another address.
             client.rotate_node();
         } else if !reason.contains("takes part in a migration") {
-            // Only a migration that has just been decided is worth waiting for.
-            return Err(failure);
+            // Any other error is permanent.
+            return Err(error);
         }
         if Instant::now() >= deadline {
-            return Err(failure);
+            return Err(error);
         }
         sleep(backoff.next_delay()).await;
     }
@@ -67,10 +68,10 @@ async fn wait_until_removed(
         let reason = match is_fully_removed(client, node).await {
             Ok(true) => return Ok(()),
             Ok(false) => "the remaining nodes may still need its vote".to_owned(),
-            Err(failure) => failure.to_string(),
+            Err(error) => error.to_string(),
         };
         if Instant::now() >= deadline {
-            return Err(Failure::unfinished(format!(
+            return Err(CliError::unfinished(format!(
                 "the removal of {} is not complete, so keep it running ({reason}); the \
                  cluster continues in the background, see `cluster-cli status`",
                 node.address
@@ -80,8 +81,9 @@ async fn wait_until_removed(
     }
 }
 
-/// Whether no Raft group needs the node any more. A node that cannot be asked may be dead, but it
-/// may as well be slow or have refused the login, so then the remaining nodes are asked instead.
+/// Whether no Raft group needs the node any more. If the node cannot be queried, it may be dead,
+/// but it may also be slow or have rejected the credentials, so the remaining nodes are queried
+/// instead.
 async fn is_fully_removed(client: &mut Client, node: &DepartingNode) -> CliResult<bool> {
     let view = client.view().await?;
     if view.shard_index_of(&node.id).is_some() {
@@ -113,6 +115,7 @@ async fn is_fully_removed(client: &mut Client, node: &DepartingNode) -> CliResul
     result
 }
 
+/// Queries the departing node itself whether its removal is complete, so that it could be reset.
 async fn is_released(client: &Client, node: &DepartingNode) -> CliResult<bool> {
     let mut connection = Connection::open(&node.endpoint(), client.password()).await?;
     let info = parse_info(&connection.call(&["CLUSTER", "INFO"]).await?);

@@ -21,19 +21,19 @@ pub use self::shards::{add_shard, remove_shard};
 use self::{
     departures::{DepartingNode, Departures},
     join::{JoinTarget, invite, wait_until_joined},
-    leave::forget,
+    leave::forget_nodes,
     placement::{FailureDomain, colocation_penalty, place_nodes},
 };
 use crate::{
     address::Address,
     args::{AddNode, ChangeOptions, RemoveNode},
-    candidate::{JoinState, NewNode, inspect_joining, while_restarting},
+    candidate::{JoinState, NewNode, inspect_joining, retry_while_restarting},
     client::Client,
     confirm::confirm,
     connection::{Connection, ReplyExt},
     diagnostics::parse_info,
     endpoint::Endpoint,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     naming::{ResolveName, matches_node, shard_letter},
     output::{eprint_line, print_line},
     progress::Progress,
@@ -47,9 +47,9 @@ pub async fn add_node(args: &AddNode) -> CliResult {
     let mut client = connect(options).await?;
     let view = client.view().await?;
     let nodes = inspect_joining(&args.nodes, client.password(), &view).await?;
-    // A node that an earlier, interrupted run has invited keeps its shard.
+    // A node that an earlier, interrupted run has added keeps its shard.
     let current_shard = |node: &NewNode| view.shard_index_of(&node.id());
-    let placements = if let Some(shard) = &args.shard {
+    let shard_indexes = if let Some(shard) = &args.shard {
         let index = view.resolve_shard(shard)?;
         nodes.iter().try_for_each(|node| require_not_in_other_shard(node, index, &view))?;
         vec![index; nodes.len()]
@@ -57,24 +57,25 @@ pub async fn add_node(args: &AddNode) -> CliResult {
         let chosen = nodes.iter().zip(choose_shards(&nodes, &view));
         chosen.map(|(node, placement)| current_shard(node).unwrap_or(placement)).collect()
     };
-    let mut plan = Plan::default();
-    for (node, position) in nodes.iter().zip(&placements) {
-        plan.step(format!("{} joins shard {}", node.address, shard_letter(*position)));
+    let mut plan = ChangePlan::default();
+    for (node, shard_index) in nodes.iter().zip(&shard_indexes) {
+        plan.add_step(format!("{} joins shard {}", node.address, shard_letter(*shard_index)));
     }
-    let joining = nodes.iter().zip(&placements).filter(|(node, _)| current_shard(node).is_none());
+    let joining =
+        nodes.iter().zip(&shard_indexes).filter(|(node, _)| current_shard(node).is_none());
     let sizes = sizes_after(&view, &joining.map(|(_, placement)| *placement).collect::<Vec<_>>());
-    if let Some((position, size)) = sizes.iter().find(|(_, size)| *size > SHARD_MEMBERS_MAX) {
-        return Err(Failure::refused(format!(
+    if let Some((shard_index, size)) = sizes.iter().find(|(_, size)| *size > SHARD_MEMBERS_MAX) {
+        return Err(CliError::aborted(format!(
             "shard {} would have {size} nodes; at most {SHARD_MEMBERS_MAX} are possible",
-            shard_letter(*position)
+            shard_letter(*shard_index)
         )));
     }
     plan.note_even_sizes(&sizes);
     if !plan.confirm(options)? {
         return Ok(());
     }
-    for (node, position) in nodes.iter().zip(&placements) {
-        invite(&mut client, node, JoinTarget::Shard(&view.shards[*position].id)).await?;
+    for (node, shard_index) in nodes.iter().zip(&shard_indexes) {
+        invite(&mut client, node, JoinTarget::Shard(&view.shards[*shard_index].id)).await?;
     }
     wait_unless_detached(&mut client, &nodes, args.timeout, options).await?;
     let (count, verb) = (
@@ -98,24 +99,24 @@ pub async fn remove_node(args: &RemoveNode) -> CliResult {
             nodes.push(node);
         }
     }
-    let mut plan = Plan::default();
+    let mut plan = ChangePlan::default();
     let mut leaving: BTreeMap<usize, usize> = BTreeMap::new();
     for node in &nodes {
         if let Some(shard_index) = view.shard_index_of(&node.id) {
             *leaving.entry(shard_index).or_default() += 1;
-            plan.step(format!(
+            plan.add_step(format!(
                 "{} leaves shard {} permanently",
                 node.address,
                 shard_letter(shard_index)
             ));
         } else {
-            plan.step(format!("{} has already been removed", node.address));
+            plan.add_step(format!("{} has already been removed", node.address));
         }
     }
     for (shard_index, count) in leaving {
         let shard = &view.shards[shard_index];
         if count == shard.members.len() && !shard.slots.is_empty() {
-            return Err(Failure::refused(format!(
+            return Err(CliError::aborted(format!(
                 "shard {} owns slots and would have no node left; use `cluster-cli remove-shard`",
                 shard_letter(shard_index)
             )));
@@ -125,7 +126,7 @@ pub async fn remove_node(args: &RemoveNode) -> CliResult {
     if !plan.confirm(options)? {
         return Ok(());
     }
-    forget(&mut client, &nodes, args.timeout, options).await?;
+    forget_nodes(&mut client, &nodes, args.timeout, options).await?;
     print_done(
         options,
         &format!(
@@ -145,14 +146,14 @@ fn resolve_departing(name: &str, view: &View, departures: &Departures) -> CliRes
     }
 }
 
-/// Rejects a node that is already a member of a shard other than the one at `position`.
-fn require_not_in_other_shard(node: &NewNode, position: usize, view: &View) -> CliResult {
+/// Rejects a node that is already a member of a shard other than the one at `target_index`.
+fn require_not_in_other_shard(node: &NewNode, target_index: usize, view: &View) -> CliResult {
     match view.shard_index_of(&node.id()) {
-        Some(shard_index) if shard_index != position => Err(Failure::refused(format!(
+        Some(shard_index) if shard_index != target_index => Err(CliError::aborted(format!(
             "{} is a member of shard {} and cannot join shard {}; specify an empty node",
             node.address,
             shard_letter(shard_index),
-            shard_letter(position)
+            shard_letter(target_index)
         ))),
         _ => Ok(()),
     }
@@ -161,19 +162,19 @@ fn require_not_in_other_shard(node: &NewNode, position: usize, view: &View) -> C
 /// Connects through `--node`, even if an earlier run of the command has removed that node.
 async fn connect(options: &ChangeOptions) -> CliResult<Client> {
     let password = options.access.password.as_deref();
-    let mut seed = while_restarting(async || {
+    let mut seed = retry_while_restarting(async || {
         Connection::open(&Endpoint::seed(options.node.address().clone()), password).await
     })
     .await?;
     let info = parse_info(&seed.call(&["CLUSTER", "INFO"]).await?);
     if JoinState::from_info(&info).awaits_join() {
-        return Err(Failure::refused(format!(
+        return Err(CliError::aborted(format!(
             "{} has not joined a cluster; specify a member with --node",
             options.node
         )));
     }
-    let failure = match Client::open(&options.node, password).await {
-        Err(failure) if failure.is_from_removed_node() => failure,
+    let error = match Client::open(&options.node, password).await {
+        Err(error) if error.is_from_removed_node() => error,
         result => return result,
     };
     let cluster_nodes = seed.call(&["CLUSTER", "NODES"]).await?.text().unwrap_or_default();
@@ -182,7 +183,7 @@ async fn connect(options: &ChangeOptions) -> CliResult<Client> {
             return Ok(client);
         }
     }
-    Err(failure)
+    Err(error)
 }
 
 /// The node in a line of `CLUSTER NODES`: `<id> <ip>:<port>@<bus port> ...`.
@@ -214,11 +215,14 @@ fn failure_domain(node: &NewNode) -> FailureDomain {
 
 /// Returns the index and resulting size of each shard that gains nodes.
 fn sizes_after(view: &View, placements: &[usize]) -> Vec<(usize, usize)> {
-    let joining =
-        |position: usize| placements.iter().filter(|placement| **placement == position).count();
-    let growing = (0..view.shards.len()).filter(|position| joining(*position) > 0);
+    let joining = |shard_index: usize| {
+        placements.iter().filter(|placement| **placement == shard_index).count()
+    };
+    let growing = (0..view.shards.len()).filter(|shard_index| joining(*shard_index) > 0);
     growing
-        .map(|position| (position, view.shards[position].members.len() + joining(position)))
+        .map(|shard_index| {
+            (shard_index, view.shards[shard_index].members.len() + joining(shard_index))
+        })
         .collect()
 }
 
@@ -248,21 +252,22 @@ fn print_done(options: &ChangeOptions, text: &str) {
 
 /// The steps that a command is about to take, for the confirmation prompt.
 #[derive(Debug, Default)]
-struct Plan {
+struct ChangePlan {
     steps: Vec<String>,
     notes: Vec<String>,
 }
 
-impl Plan {
-    fn step(&mut self, text: String) {
+impl ChangePlan {
+    fn add_step(&mut self, text: String) {
         self.steps.push(text);
     }
 
-    /// Adds a note for each shard that ends up with an even number of nodes.
+    /// Adds a note for each shard that ends up with an even number of nodes. `sizes` holds shard
+    /// indexes and node counts.
     fn note_even_sizes(&mut self, sizes: &[(usize, usize)]) {
-        for (position, size) in sizes.iter().filter(|(_, size)| size.is_multiple_of(2)) {
+        for (shard_index, size) in sizes.iter().filter(|(_, size)| size.is_multiple_of(2)) {
             let (letter, tolerated_failures) =
-                (shard_letter(*position), size.saturating_sub(1) / 2);
+                (shard_letter(*shard_index), size.saturating_sub(1) / 2);
             self.notes.push(format!(
                 "shard {letter} then has {size} nodes and survives the loss of {tolerated_failures}, no \
                  more than with one node fewer"

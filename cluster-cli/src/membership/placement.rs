@@ -39,29 +39,29 @@ pub fn place_nodes(new_nodes: &[FailureDomain], shards: &[Vec<FailureDomain>]) -
         sizes[smallest] += 1;
         placements.push(smallest);
     }
-    let total = |placements: &[usize]| -> usize {
-        let shard = |index: usize| {
+    let total_penalty = |placements: &[usize]| -> usize {
+        let shard_penalty = |index: usize| {
             let joining =
                 placements.iter().zip(new_nodes).filter(move |(placement, _)| **placement == index);
             colocation_penalty(shards[index].iter().chain(joining.map(|(_, domain)| domain)))
         };
-        (0..shards.len()).map(shard).sum()
+        (0..shards.len()).map(shard_penalty).sum()
     };
-    let mut penalty = total(&placements);
+    let mut penalty = total_penalty(&placements);
     loop {
-        let before = penalty;
+        let previous_penalty = penalty;
         for first in 0..placements.len() {
             for second in 0..first {
                 placements.swap(first, second);
-                let swapped = total(&placements);
-                if swapped < penalty {
-                    penalty = swapped;
+                let swapped_penalty = total_penalty(&placements);
+                if swapped_penalty < penalty {
+                    penalty = swapped_penalty;
                 } else {
                     placements.swap(first, second);
                 }
             }
         }
-        if penalty == before {
+        if penalty == previous_penalty {
             return placements;
         }
     }

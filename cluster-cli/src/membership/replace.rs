@@ -1,4 +1,5 @@
-//! `cluster-cli replace-node OLD NEW`.
+//! `cluster-cli replace-node OLD NEW`: adds the empty node NEW to the shard of OLD, and removes
+//! OLD.
 //!
 //! The pair is recorded in the topology first. A rerun then knows that NEW is a member because of
 //! this replacement, and which shard OLD belonged to after it has been removed.
@@ -6,14 +7,14 @@
 use quoris_topology::SHARD_MEMBERS_MAX;
 
 use super::{
-    DepartingNode, Departures, JoinTarget, Plan, connect, forget, invite, print_done,
+    ChangePlan, DepartingNode, Departures, JoinTarget, connect, forget_nodes, invite, print_done,
     require_not_in_other_shard, resolve_departing, wait_unless_detached,
 };
 use crate::{
     args::ReplaceNode,
     candidate::{NewNode, inspect_joining},
     client::Client,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     naming::{matches_node, shard_letter},
     view::View,
 };
@@ -27,7 +28,7 @@ pub async fn replace_node(args: &ReplaceNode) -> CliResult {
     let departures = Departures::fetch(&mut client).await?;
     let nodes = inspect_joining(std::slice::from_ref(&args.new), client.password(), &view).await?;
     let new = &nodes[0];
-    let (old, shard_index) = validate(&args.old, new, &view, &departures)?;
+    let (old, shard_index) = validate_replacement(&args.old, new, &view, &departures)?;
     let shard = &view.shards[shard_index];
     let is_old_member = view.shard_index_of(&old.id).is_some();
     let is_new_member = view.shard_index_of(&new.id()).is_some();
@@ -36,14 +37,14 @@ pub async fn replace_node(args: &ReplaceNode) -> CliResult {
     }
     let is_full = shard.members.len() >= SHARD_MEMBERS_MAX && !is_new_member;
     if is_full && !is_old_member {
-        return Err(Failure::refused(format!(
+        return Err(CliError::aborted(format!(
             "shard {} already has the maximum number of nodes",
             shard_letter(shard_index)
         )));
     }
-    let mut plan = Plan::default();
-    plan.step(format!("{} joins shard {} and catches up", args.new, shard_letter(shard_index)));
-    plan.step(format!("{} leaves it permanently", old.address));
+    let mut plan = ChangePlan::default();
+    plan.add_step(format!("{} joins shard {} and catches up", args.new, shard_letter(shard_index)));
+    plan.add_step(format!("{} leaves it permanently", old.address));
     if is_full {
         plan.notes.push(format!(
             "the shard has the maximum number of nodes, so {} leaves first",
@@ -57,7 +58,7 @@ pub async fn replace_node(args: &ReplaceNode) -> CliResult {
     client.call_if_known(&["CLUSTER", "SUCCESSOR", &old.id, &new.id()]).await?;
     let leaving = std::slice::from_ref(&old);
     if is_full {
-        forget(&mut client, leaving, timeout, options).await?;
+        forget_nodes(&mut client, leaving, timeout, options).await?;
     }
     invite(&mut client, new, JoinTarget::Shard(&shard.id)).await?;
     // If NEW has the address of OLD, then OLD is gone and has no vote to keep in the meantime.
@@ -71,15 +72,15 @@ pub async fn replace_node(args: &ReplaceNode) -> CliResult {
     if keeps_old {
         wait_unless_detached(&mut client, &nodes, timeout, options).await?;
     }
-    forget(&mut client, leaving, timeout, options).await?;
+    forget_nodes(&mut client, leaving, timeout, options).await?;
     wait_unless_detached(&mut client, &nodes, timeout, options).await?;
     let verb = if options.detach { "is replacing" } else { "has replaced" };
     print_done(options, &format!("{} {verb} {}", args.new, old.address));
     Ok(())
 }
 
-/// Returns the node that `name` stands for and the position of its shard, if `new` can replace it.
-fn validate(
+/// Returns the node that `name` identifies and the index of its shard, if `new` can replace it.
+fn validate_replacement(
     name: &str,
     new: &NewNode,
     view: &View,
@@ -96,14 +97,14 @@ fn validate(
     };
     let shard_index =
         view.shards.iter().position(|shard| shard.id == old.shard).ok_or_else(|| {
-            Failure::refused(format!("{name} and its shard have left the cluster"))
+            CliError::aborted(format!("{name} and its shard have left the cluster"))
         })?;
     require_not_in_other_shard(new, shard_index, view)?;
     if resumed.is_some() {
         return Ok((old, shard_index));
     }
     if view.shard_index_of(&new_id).is_some() {
-        return Err(Failure::refused(format!(
+        return Err(CliError::aborted(format!(
             "{} is already a member of shard {}; specify an empty node, or use `cluster-cli \
              remove-node`",
             new.address,
@@ -114,7 +115,7 @@ fn validate(
     let is_replaced =
         successor.is_some_and(|id| id.is_empty() || view.shard_index_of(id).is_some());
     if view.shard_index_of(&old.id).is_none() && is_replaced {
-        return Err(Failure::refused(format!(
+        return Err(CliError::aborted(format!(
             "{name} has already left the cluster; use `cluster-cli add-node`"
         )));
     }
@@ -134,7 +135,7 @@ async fn require_quorum(client: &mut Client, shard_index: usize, view: &View) ->
     if reports.len() * 2 > members.len() || has_leader {
         return Ok(());
     }
-    Err(Failure::refused(format!(
+    Err(CliError::aborted(format!(
         "only {} of the {} nodes of shard {} are reachable, so it has no quorum to admit a \
          node; see `cluster-cli doctor`",
         reports.len(),

@@ -1,17 +1,17 @@
 //! `cluster-cli add-shard` and `remove-shard`, including the slot migrations that they need.
 
 use super::{
-    DepartingNode, Departures, JoinTarget, Plan, colocation_penalty, connect, failure_domain,
-    forget, invite, print_done, require_not_in_other_shard, wait_unless_detached,
+    ChangePlan, DepartingNode, Departures, JoinTarget, colocation_penalty, connect, failure_domain,
+    forget_nodes, invite, print_done, require_not_in_other_shard, wait_unless_detached,
     wait_until_joined,
 };
 use crate::{
     args::{AddShard, ChangeOptions, RemoveShard},
     candidate::{NewNode, inspect_joining},
     client::Client,
-    failure::{CliResult, Code, Failure},
+    error::{CliError, CliResult, ErrorCode},
     jobs::{
-        job::list,
+        job::list_jobs,
         watch::{require_success, watch},
     },
     naming::{ResolveName, shard_letter},
@@ -19,13 +19,13 @@ use crate::{
     reshard::{
         PlanningState,
         balance::{Costs, Move, rebalance},
-        start::{describe, migrate},
+        migrate::{describe, migrate},
     },
     table::pluralize,
     view::{Member, Owners, Role, Shard, View},
 };
 
-/// The tolerated deviation from an even share.
+/// The tolerated deviation from an even share of the slots, as a fraction.
 const TOLERANCE: f64 = 0.0;
 
 /// Runs `add-shard`.
@@ -34,7 +34,7 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
     let PlanningState { mut client, view, owners } =
         PlanningState::fetch(connect(options).await?).await?;
     if !matches!(args.nodes.len(), 1 | 3 | 5) {
-        return Err(Failure::refused("a shard must have 1, 3 or 5 nodes"));
+        return Err(CliError::aborted("a shard must have 1, 3 or 5 nodes"));
     }
     let nodes = inspect_joining(&args.nodes, client.password(), &view).await?;
     // If an interrupted run has already added some of the nodes, continue with their shard.
@@ -43,7 +43,7 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
         nodes.iter().try_for_each(|node| require_not_in_other_shard(node, index, &view))?;
         let is_named = |member: &&Member| nodes.iter().any(|node| node.id() == member.id);
         if let Some(other) = view.shards[index].members.iter().find(|member| !is_named(member)) {
-            return Err(Failure::refused(format!(
+            return Err(CliError::aborted(format!(
                 "some of these nodes already form shard {} with {}; specify only empty nodes",
                 shard_letter(index),
                 other.address
@@ -58,11 +58,11 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
     let weights = vec![1.0; planned_view.shards.len()];
     let moves =
         if args.empty { vec![] } else { rebalance(&owners, &weights, &Costs::Even, TOLERANCE) };
-    let mut plan = Plan::default();
+    let mut plan = ChangePlan::default();
     let addresses: Vec<String> = args.nodes.iter().map(ToString::to_string).collect();
-    plan.step(format!("{} form shard {}", addresses.join(", "), shard_letter(index)));
+    plan.add_step(format!("{} form shard {}", addresses.join(", "), shard_letter(index)));
     if !moves.is_empty() {
-        plan.step(describe(&planned_view, &moves));
+        plan.add_step(describe(&planned_view, &moves));
     }
     if colocation_penalty(&nodes.iter().map(failure_domain).collect::<Vec<_>>()) > 0 {
         plan.notes.push("some of these nodes share a host or zone, and would fail together".into());
@@ -103,28 +103,28 @@ async fn move_slots(
     options: &ChangeOptions,
 ) -> CliResult<Client> {
     let running_job_ids = async |client: &mut Client| {
-        let jobs = list(client).await?.into_iter();
+        let jobs = list_jobs(client).await?.into_iter();
         let related =
             jobs.filter(|job| !job.has_ended() && (job.source == shard || job.dest == shard));
         CliResult::Ok(related.map(|job| job.id).collect::<Vec<_>>())
     };
     loop {
-        let earlier = running_job_ids(&mut client).await?;
-        if !earlier.is_empty() && !options.detach {
-            require_success(&watch(&mut client, &earlier, options.output.json).await?)?;
+        let running_ids = running_job_ids(&mut client).await?;
+        if !running_ids.is_empty() && !options.detach {
+            require_success(&watch(&mut client, &running_ids, options.output.json).await?)?;
         }
-        let cluster = PlanningState::fetch(client).await?;
-        client = cluster.client;
-        let moves = plan(&cluster.view, &cluster.owners);
+        let state = PlanningState::fetch(client).await?;
+        client = state.client;
+        let moves = plan(&state.view, &state.owners);
         let result = if moves.is_empty() {
             Ok(())
         } else {
-            migrate(&mut client, &cluster.view, &moves, options).await
+            migrate(&mut client, &state.view, &moves, options).await
         };
         // The last request of an interrupted run can take effect after this run has listed the
         // jobs.
         let may_have_raced =
-            result.as_ref().map_or_else(|failure| failure.code == Code::Refused, |()| true);
+            result.as_ref().map_or_else(|error| error.code == ErrorCode::Aborted, |()| true);
         if options.detach || !may_have_raced || running_job_ids(&mut client).await?.is_empty() {
             return result.map(|()| client);
         }
@@ -153,30 +153,31 @@ pub async fn remove_shard(args: &RemoveShard) -> CliResult {
         PlanningState::fetch(connect(options).await?).await?;
     let departures = Departures::fetch(&mut client).await?;
     let id = shard_to_remove(&args.shard, &view, &departures)?;
-    let mut plan = Plan::default();
+    let mut plan = ChangePlan::default();
     // An earlier run may have been waiting for the node that it removed last.
-    let last = departures.removed(&view).find(|departure| departure.node.shard == id);
-    let mut nodes: Vec<DepartingNode> = last.map(|last| last.node.clone()).into_iter().collect();
-    let size = if let Some(index) = view.shards.iter().position(|shard| shard.id == id) {
+    let last_removed = departures.removed(&view).find(|departure| departure.node.shard == id);
+    let mut nodes: Vec<DepartingNode> =
+        last_removed.map(|last| last.node.clone()).into_iter().collect();
+    let node_count = if let Some(index) = view.shards.iter().position(|shard| shard.id == id) {
         if view.shards.len() == 1 {
-            return Err(Failure::refused("cannot remove the only shard"));
+            return Err(CliError::aborted("cannot remove the only shard"));
         }
         let moves = plan_drain(&id, &view, &owners);
         if !moves.is_empty() {
-            plan.step(describe(&view, &moves));
+            plan.add_step(describe(&view, &moves));
         }
         // The leader is removed last, because it removes the others from the Raft group.
         let mut members: Vec<&Member> = view.shards[index].members.iter().collect();
         members.sort_by_key(|member| std::cmp::Reverse(member.role));
         let size = pluralize(members.len() as u64, "node");
-        plan.step(format!(
+        plan.add_step(format!(
             "then the {size} of shard {} leave the cluster permanently",
             shard_letter(index)
         ));
         nodes.extend(members.into_iter().map(DepartingNode::from_member));
         size
     } else {
-        plan.step(format!("shard {} has already been removed", args.shard));
+        plan.add_step(format!("shard {} has already been removed", args.shard));
         "its nodes".to_owned()
     };
     if !plan.confirm(options)? {
@@ -187,32 +188,34 @@ pub async fn remove_shard(args: &RemoveShard) -> CliResult {
     if options.detach {
         return Ok(());
     }
-    forget(&mut client, &nodes, args.timeout, options).await?;
+    forget_nodes(&mut client, &nodes, args.timeout, options).await?;
     print_done(
         options,
-        &format!("{size} removed; stop them, or run CLUSTER RESET to reuse them as empty nodes"),
+        &format!(
+            "{node_count} removed; stop them, or run CLUSTER RESET to reuse them as empty nodes"
+        ),
     );
     Ok(())
 }
 
-/// The ID of the shard that `name` stands for, which an earlier run may have removed in part or
+/// The ID of the shard that `name` identifies, which an earlier run may have removed in part or
 /// entirely.
 fn shard_to_remove(name: &str, view: &View, departures: &Departures) -> CliResult<String> {
     let found = view.resolve_shard(name).map(|position| view.shards[position].id.clone());
     let just_removed = departures.removed(view).next().filter(|last| {
         let is_removed = view.shards.iter().all(|shard| shard.id != last.node.shard);
-        is_removed && name == shard_letter(last.shard_position).to_string()
+        is_removed && name == shard_letter(last.shard_index).to_string()
     });
     match (found, just_removed) {
         (Ok(id), None) => Ok(id),
         // Letters shift when a shard is removed, so a rerun would remove the next shard as well.
-        (Ok(id), Some(_)) => Err(Failure::refused(format!(
+        (Ok(id), Some(_)) => Err(CliError::aborted(format!(
             "shard {name} has already been removed, and its letter has passed to shard {id}; to \
              remove that one too, name it by its ID or by one of its nodes"
         ))),
         (Err(_), Some(last)) => Ok(last.node.shard.clone()),
-        (Err(failure), None) => {
-            departures.shard_named(name, view).map(str::to_owned).ok_or(failure)
+        (Err(error), None) => {
+            departures.resolve_shard_id(name, view).map(str::to_owned).ok_or(error)
         }
     }
 }

@@ -28,12 +28,12 @@ use crate::{
     connection::Connection,
     create, diagnostics,
     endpoint::Endpoint,
-    failure::{CliResult, Code, Failure},
+    error::{CliError, CliResult, ErrorCode},
     membership,
     output::eprint_line,
     progress::Progress,
     reshard,
-    stop::ShutdownSignals,
+    signals::ShutdownSignals,
     view::View,
 };
 
@@ -50,17 +50,17 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn run(args: &Operate) -> CliResult {
     let shard_size = args.replicas + 1;
     if !matches!(shard_size, 1 | 3 | 5) || !args.nodes.len().is_multiple_of(shard_size) {
-        return Err(Failure::refused(format!(
+        return Err(CliError::aborted(format!(
             "{} nodes cannot be split into shards of {shard_size}; the shard size must be 1, 3 or \
              5 and divide the node count",
             args.nodes.len()
         )));
     }
-    let mut stop = ShutdownSignals::listen()?;
+    let mut signals = ShutdownSignals::listen()?;
     let controller = Controller { args, shard_size, resets_removed: true };
     tokio::select! {
         result = controller.run() => result,
-        () = stop.wait() => Ok(()),
+        () = signals.wait() => Ok(()),
     }
 }
 
@@ -77,7 +77,7 @@ enum IdleReason {
     /// The cluster is healthy, and has no member that it should not have.
     Done(String),
     /// The members are the intended ones, but the cluster is not healthy.
-    Unhealthy(Failure),
+    Unhealthy(CliError),
     /// The next step cannot be taken.
     Blocked(String),
 }
@@ -95,7 +95,7 @@ impl Controller<'_> {
                     continue;
                 }
                 Ok(Some(IdleReason::Done(text) | IdleReason::Blocked(text))) => text,
-                Ok(Some(IdleReason::Unhealthy(failure))) | Err(failure) => failure.to_string(),
+                Ok(Some(IdleReason::Unhealthy(error))) | Err(error) => error.to_string(),
             };
             if text != last_message {
                 eprint_line(&text);
@@ -108,7 +108,7 @@ impl Controller<'_> {
     async fn run_once(&mut self) -> CliResult {
         let mut deadline = Instant::now() + RETRY_TIMEOUT;
         let mut backoff = crate::retry::backoff();
-        let mut reported = String::new();
+        let mut last_message = String::new();
         let mut settle_deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
             match self.reconcile().await {
@@ -120,16 +120,16 @@ impl Controller<'_> {
                     eprint_line(text);
                     return Ok(());
                 }
-                Ok(Some(IdleReason::Blocked(text))) => return Err(Failure::unfinished(text)),
-                Ok(Some(IdleReason::Unhealthy(failure))) if Instant::now() >= settle_deadline => {
-                    return Err(failure);
+                Ok(Some(IdleReason::Blocked(text))) => return Err(CliError::unfinished(text)),
+                Ok(Some(IdleReason::Unhealthy(error))) if Instant::now() >= settle_deadline => {
+                    return Err(error);
                 }
-                Err(failure) if Instant::now() >= deadline => return Err(failure),
-                Ok(Some(IdleReason::Unhealthy(failure))) | Err(failure) => {
-                    let text = format!("retrying: {failure}");
-                    if text != reported {
+                Err(error) if Instant::now() >= deadline => return Err(error),
+                Ok(Some(IdleReason::Unhealthy(error))) | Err(error) => {
+                    let text = format!("retrying: {error}");
+                    if text != last_message {
                         eprint_line(&text);
-                        reported = text;
+                        last_message = text;
                     }
                     sleep(backoff.next_delay()).await;
                 }
@@ -146,30 +146,31 @@ impl Controller<'_> {
         if let Some(conflict) = cluster_conflict(&observed, &nodes) {
             return Ok(Some(IdleReason::Blocked(conflict)));
         }
-        let contact = contact_node(&observed, &nodes);
-        let waiting =
+        let seed = first_member(&observed, &nodes);
+        let wait_reason =
             match next_step(&observed, view.as_ref(), self.shard_size, self.resets_removed) {
                 Step::Done => None,
                 Step::Wait(reason) => Some(format!("waiting: {reason}")),
                 step => {
                     self.resets_removed |= matches!(step, Step::RemoveShard(_));
-                    execute(step, contact, &nodes, self.args).await?;
+                    execute(step, seed, &nodes, self.args).await?;
                     return Ok(None);
                 }
             };
-        self.resets_removed &= waiting.is_some() && view.is_none();
+        // Stop resetting removed nodes once a round finds a cluster and no step to take.
+        self.resets_removed &= wait_reason.is_some() && view.is_none();
         let has_only_intended_members =
             view.is_some_and(|view| view.members().all(|member| is_desired(member, &observed)));
-        let idle = match waiting {
+        let idle = match wait_reason {
             Some(reason) if !has_only_intended_members => IdleReason::Blocked(reason),
-            waiting => match require_healthy(&diagnostics::collect(contact, password).await?) {
+            waiting => match require_healthy(&diagnostics::collect(seed, password).await?) {
                 Ok(()) => IdleReason::Done(
                     waiting.unwrap_or("the cluster is in the desired state".into()),
                 ),
                 Err(unhealthy) => {
                     let waiting = waiting.map_or_else(String::new, |reason| format!("; {reason}"));
                     let text = format!("the cluster is not healthy: {unhealthy}{waiting}");
-                    IdleReason::Unhealthy(Failure::new(unhealthy.code, text))
+                    IdleReason::Unhealthy(CliError::new(unhealthy.code, text))
                 }
             },
         };
@@ -190,7 +191,7 @@ fn cluster_conflict(observed: &[ObservedNode], nodes: &[Endpoint]) -> Option<Str
 }
 
 /// Returns the first node that is a cluster member.
-fn contact_node<'a>(observed: &[ObservedNode], nodes: &'a [Endpoint]) -> &'a Endpoint {
+fn first_member<'a>(observed: &[ObservedNode], nodes: &'a [Endpoint]) -> &'a Endpoint {
     let member = observed.iter().position(|entry| matches!(entry.state, NodeState::Member(_)));
     &nodes[member.unwrap_or(0)]
 }
@@ -215,24 +216,25 @@ async fn observe(
     if !observed.iter().any(|entry| matches!(entry.state, NodeState::Member(_))) {
         return Ok((observed, None));
     }
-    let view = Client::open(contact_node(&observed, nodes), password).await?.view().await?;
+    let view = Client::open(first_member(&observed, nodes), password).await?.view().await?;
     Ok((observed, Some(view)))
 }
 
 async fn observe_node(node: &Endpoint, password: Option<&str>) -> CliResult<NodeState> {
-    let failure = match candidate::inspect_node(node, password).await {
+    let error = match candidate::inspect_node(node, password).await {
         Ok(new_node) => return Ok(classify(&new_node)),
-        Err(failure) => failure,
+        Err(error) => error,
     };
     if was_removed(node, password).await {
         Ok(NodeState::Removed)
-    } else if failure.code == Code::Refused {
-        Err(failure)
+    } else if error.code == ErrorCode::Aborted {
+        Err(error)
     } else {
-        Ok(NodeState::Unreachable(failure.to_string()))
+        Ok(NodeState::Unreachable(error.to_string()))
     }
 }
 
+/// Maps the result of an inspection to the node's state.
 fn classify(new_node: &NewNode) -> NodeState {
     let id = new_node.candidate.id.to_string();
     if new_node.has_joined() {
@@ -247,7 +249,7 @@ fn classify(new_node: &NewNode) -> NodeState {
 async fn was_removed(node: &Endpoint, password: Option<&str>) -> bool {
     let Ok(mut connection) = Connection::open(node, password).await else { return false };
     let reply = connection.call(&["CLUSTER", "SHARDS"]).await;
-    reply.is_err_and(|failure| failure.is_from_removed_node())
+    reply.is_err_and(|error| error.is_from_removed_node())
 }
 
 /// Resets a removed node and waits until it is back as an empty node.
@@ -261,7 +263,7 @@ async fn reset_node(node: &Endpoint, password: Option<&str>) -> CliResult {
         Ok(NodeState::Empty(_))
     ) {
         if Instant::now() >= deadline {
-            return Err(Failure::unfinished(format!(
+            return Err(CliError::unfinished(format!(
                 "{node} did not come back after CLUSTER RESET; see its log"
             )));
         }
@@ -271,12 +273,7 @@ async fn reset_node(node: &Endpoint, password: Option<&str>) -> CliResult {
 }
 
 /// Executes a step by running the corresponding subcommand.
-async fn execute(
-    step: Step,
-    contact: &Endpoint,
-    inspected: &[Endpoint],
-    args: &Operate,
-) -> CliResult {
+async fn execute(step: Step, seed: &Endpoint, inspected: &[Endpoint], args: &Operate) -> CliResult {
     let endpoint = |address: &Address| {
         let found = inspected.iter().find(|node| node.address() == address);
         found.expect("a step names only inspected nodes").clone()
@@ -285,7 +282,7 @@ async fn execute(
     let access = || AuthOptions { password: args.access.password.clone() };
     let confirmation = || ConfirmOptions { yes: true, dry_run: false };
     let options = || ChangeOptions {
-        node: contact.clone(),
+        node: seed.clone(),
         confirmation: confirmation(),
         detach: false,
         access: access(),
@@ -295,7 +292,7 @@ async fn execute(
     match step {
         Step::Form(nodes) => {
             let (password, mut progress) = (args.access.password.as_deref(), Progress::new(false));
-            let formed = create::form(
+            let result = create::form_cluster(
                 &endpoints(&nodes),
                 args.replicas,
                 password,
@@ -304,7 +301,7 @@ async fn execute(
             )
             .await;
             progress.finish();
-            formed.map(drop)
+            result.map(drop)
         }
         Step::Reset(node) => {
             eprint_line(format_args!("{node} was removed from its cluster; resetting it"));

@@ -102,7 +102,8 @@ pub fn next_step(
         };
     };
     let empty: Vec<&ObservedNode> = nodes.iter().filter(|node| node.is_empty()).collect();
-    // These were invited but have not accepted their plan. They may all be needed for a quorum.
+    // These nodes are in the topology but have not finished joining. They may all be needed for a
+    // quorum.
     let is_invited = |node: &&ObservedNode| matches!(&node.state, NodeState::Empty(id) if view.shard_index_of(id).is_some());
     let invited: Vec<Address> =
         nodes.iter().filter(is_invited).map(|node| node.address.clone()).collect();
@@ -168,9 +169,9 @@ fn scale_in(
     // An unreachable address could be this very member, recorded under another address.
     let is_known =
         |node: &ObservedNode| view.members().any(|member| member.address == node.address);
-    let unknown =
+    let unreachable_reason =
         nodes.iter().filter(|node| !is_known(node)).find_map(ObservedNode::unreachable_reason);
-    if let Some(reason) = unknown {
+    if let Some(reason) = unreachable_reason {
         return Some(Step::Wait(format!("{reason}; it may be {}", undesired.address)));
     }
     if view.shards.len() > desired_shards {
@@ -195,9 +196,9 @@ fn scale_out(
     empty: &[&ObservedNode],
     shard_size: usize,
 ) -> Option<Step> {
-    let missing = view.shards.iter().map(|shard| shard_size.saturating_sub(shard.members.len()));
+    let vacancies = view.shards.iter().map(|shard| shard_size.saturating_sub(shard.members.len()));
     let joining: Vec<Address> =
-        empty.iter().take(missing.sum()).map(|node| node.address.clone()).collect();
+        empty.iter().take(vacancies.sum()).map(|node| node.address.clone()).collect();
     if !joining.is_empty() {
         return Some(Step::Join(joining));
     }
@@ -218,8 +219,8 @@ mod tests {
     use super::*;
     use crate::diagnostics::fixture::healthy_view;
 
-    /// Builds one node per letter, at ports from 7000: member, empty, silent (unreachable),
-    /// removed, or `x` for standalone.
+    /// Builds one node per letter, at ports from 7000: `m` for a member, `e` for empty, `s` for
+    /// unreachable, `r` for removed, or `x` for standalone.
     fn observed_nodes(view: &View, states: &str) -> Vec<ObservedNode> {
         let node = |(port, letter): (u16, char)| {
             let address = Address::new("127.0.0.1", port);

@@ -46,17 +46,17 @@ pub struct Move {
 /// Plans the moves that give every shard its share by weight. Returns none if all shards are within
 /// `tolerance` (0.02 is 2%) of their shares.
 pub fn rebalance(owners: &Owners, weights: &[f64], costs: &Costs, tolerance: f64) -> Vec<Move> {
-    let loads = loads(owners, weights.len(), costs);
+    let loads = shard_loads(owners, weights.len(), costs);
     let shares = apportion(loads.iter().sum(), weights, &loads);
     let slack = |share: i64| (share as f64 * tolerance) as i64;
-    let is_close = |(load, share): (&i64, &i64)| {
+    let is_within_tolerance = |(load, share): (&i64, &i64)| {
         (load - share).abs() <= slack(*share).max(1) && (*share > 0 || *load == 0)
     };
-    if loads.iter().zip(&shares).all(is_close) {
+    if loads.iter().zip(&shares).all(is_within_tolerance) {
         return Vec::new();
     }
     // Measured costs never fit exactly; do not migrate many cheap slots for the last bit.
-    let spare = |share: &i64| match costs {
+    let allowed_excess = |share: &i64| match costs {
         Costs::Even => 0,
         Costs::Measured(_) => slack(*share) / weights.len() as i64,
     };
@@ -64,7 +64,7 @@ pub fn rebalance(owners: &Owners, weights: &[f64], costs: &Costs, tolerance: f64
         owners: owners.clone(),
         costs,
         excess: loads.iter().zip(&shares).map(|(load, share)| load - share).collect(),
-        spare: shares.iter().map(spare).collect(),
+        allowed_excess: shares.iter().map(allowed_excess).collect(),
         is_leaving: weights.iter().map(|weight| *weight == 0.0).collect(),
     }
     .plan()
@@ -72,14 +72,14 @@ pub fn rebalance(owners: &Owners, weights: &[f64], costs: &Costs, tolerance: f64
 
 /// Plans moving `count` slots to shard `to`, taken from the shards `from` in proportion to their
 /// slot counts.
-pub fn take_from(
+pub fn move_count(
     owners: &Owners,
     shard_count: usize,
     from: &[usize],
     to: usize,
     count: u16,
 ) -> Vec<Move> {
-    let loads = loads(owners, shard_count, &Costs::Even);
+    let loads = shard_loads(owners, shard_count, &Costs::Even);
     let weight_of = |index| if from.contains(&index) { loads[index] as f64 } else { 0.0 };
     let weights: Vec<f64> = (0..shard_count).map(weight_of).collect();
     let mut excess = apportion(count.into(), &weights, &loads);
@@ -88,14 +88,14 @@ pub fn take_from(
         owners: owners.clone(),
         costs: &Costs::Even,
         excess,
-        spare: vec![0; shard_count],
+        allowed_excess: vec![0; shard_count],
         is_leaving: vec![false; shard_count],
     }
     .plan()
 }
 
 /// Plans moving exactly these slots to shard `to`. Skips slots that it owns and unowned ones.
-pub fn assign(owners: &Owners, slots: &[SlotRange], to: usize) -> Vec<Move> {
+pub fn move_slots(owners: &Owners, slots: &[SlotRange], to: usize) -> Vec<Move> {
     let mut after = owners.clone();
     for (first, last) in slots {
         let range = &mut after[usize::from(*first)..=usize::from(*last)];
@@ -105,7 +105,7 @@ pub fn assign(owners: &Owners, slots: &[SlotRange], to: usize) -> Vec<Move> {
 }
 
 /// Sums the slot costs of each shard.
-fn loads(owners: &Owners, shard_count: usize, costs: &Costs) -> Vec<i64> {
+fn shard_loads(owners: &Owners, shard_count: usize, costs: &Costs) -> Vec<i64> {
     let mut loads = vec![0; shard_count];
     for (slot, owner) in owners.iter().enumerate() {
         if let Some(owner) = owner {
@@ -133,13 +133,14 @@ fn apportion(total: i64, weights: &[f64], loads: &[i64]) -> Vec<i64> {
     shares
 }
 
+/// A greedy planner that moves slots from shards above their share to shards below it.
 struct Planner<'a> {
     owners: Owners,
     costs: &'a Costs,
     /// Each shard's load above its share; negative for a deficit.
     excess: Vec<i64>,
     /// The excess that each shard may keep.
-    spare: Vec<i64>,
+    allowed_excess: Vec<i64>,
     /// Shards with weight 0, which must give up all slots.
     is_leaving: Vec<bool>,
 }
@@ -150,10 +151,10 @@ impl Planner<'_> {
         for from in 0..self.excess.len() {
             for slot in self.candidate_slots(from) {
                 let (cost, is_leaving) = (self.costs.cost(slot), self.is_leaving[from]);
-                if !is_leaving && self.excess[from] <= self.spare[from] {
+                if !is_leaving && self.excess[from] <= self.allowed_excess[from] {
                     break;
                 }
-                if !is_leaving && cost > self.excess[from] + self.spare[from] {
+                if !is_leaving && cost > self.excess[from] + self.allowed_excess[from] {
                     continue;
                 }
                 if let Some(to) = self.target_for(slot, is_leaving) {
@@ -168,15 +169,15 @@ impl Planner<'_> {
 
     /// Returns a shard's slots in the order in which they should be migrated.
     fn candidate_slots(&self, from: usize) -> Vec<u16> {
-        if !self.is_leaving[from] && self.excess[from] <= self.spare[from] {
+        if !self.is_leaving[from] && self.excess[from] <= self.allowed_excess[from] {
             return Vec::new();
         }
         let owned = (0..self.owners.len()).filter(|slot| self.owners[*slot] == Some(from));
         let mut runs = to_ranges(owned.map(|slot| slot as u16));
         runs.sort_by_key(|(first, last)| last - first);
         let in_order = |(first, last): SlotRange| -> Vec<u16> {
-            let before = first.checked_sub(1).and_then(|slot| self.owners[usize::from(slot)]);
-            if before.is_some_and(|owner| self.excess[owner] < 0) {
+            let left_owner = first.checked_sub(1).and_then(|slot| self.owners[usize::from(slot)]);
+            if left_owner.is_some_and(|owner| self.excess[owner] < 0) {
                 (first..=last).collect()
             } else {
                 (first..=last).rev().collect()
@@ -192,7 +193,7 @@ impl Planner<'_> {
     fn target_for(&self, slot: u16, is_forced: bool) -> Option<usize> {
         let cost = self.costs.cost(slot);
         let has_room = |index: &usize| {
-            !self.is_leaving[*index] && self.excess[*index] + cost <= self.spare[*index]
+            !self.is_leaving[*index] && self.excess[*index] + cost <= self.allowed_excess[*index]
         };
         let neighbors = [slot.checked_sub(1), slot.checked_add(1)].into_iter().flatten();
         let neighbors = neighbors.filter_map(|slot| *self.owners.get(usize::from(slot))?);
@@ -205,6 +206,7 @@ impl Planner<'_> {
     }
 }
 
+/// Groups the slots whose owner differs into one move per pair of shards.
 fn moves_between(before: &Owners, after: &Owners) -> Vec<Move> {
     let mut by_pair: BTreeMap<(usize, usize), Vec<u16>> = BTreeMap::new();
     for (slot, owners) in before.iter().zip(after).enumerate() {

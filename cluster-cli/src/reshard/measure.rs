@@ -11,14 +11,14 @@ use crate::{
     args::BalanceMetric,
     connection::{Connection, DEFAULT_TIMEOUT, ReplyExt, is_unknown_command, reply_error},
     endpoint::Endpoint,
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     view::{SLOT_COUNT, Shard, View},
 };
 
 const SLOT_STATS_COMMAND: [&str; 5] = ["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383"];
 
 /// Fetches the per-slot costs for a metric. Load is the CPU time spent within `during`.
-pub async fn costs(
+pub async fn measure_costs(
     view: &View,
     password: Option<&str>,
     metric: BalanceMetric,
@@ -36,8 +36,8 @@ pub async fn costs(
     }
     sleep(during).await;
     let after = slot_stats(view, password, field).await?;
-    let spent = after.iter().zip(&before).map(|(after, before)| after.saturating_sub(*before));
-    Ok(Costs::measured(spent.collect()))
+    let cpu_usec = after.iter().zip(&before).map(|(after, before)| after.saturating_sub(*before));
+    Ok(Costs::measured(cpu_usec.collect()))
 }
 
 /// Returns one `CLUSTER SLOT-STATS` field for every slot, from its shard's leader.
@@ -46,7 +46,7 @@ async fn slot_stats(view: &View, password: Option<&str>, field: &str) -> CliResu
     let queries = owners.map(async |shard| -> CliResult<_> {
         let leader = shard
             .leader()
-            .ok_or_else(|| Failure::refused("a shard has no leader; see `cluster-cli doctor`"))?;
+            .ok_or_else(|| CliError::aborted("a shard has no leader; see `cluster-cli doctor`"))?;
         Ok((shard, query_leader(&leader.endpoint(), password, shard, field).await?))
     });
     let mut values = vec![0; SLOT_COUNT];
@@ -60,6 +60,7 @@ async fn slot_stats(view: &View, password: Option<&str>, field: &str) -> CliResu
     Ok(values)
 }
 
+/// Returns pairs of slot and value.
 async fn query_leader(
     leader: &Endpoint,
     password: Option<&str>,
@@ -74,7 +75,7 @@ async fn query_leader(
         }
         Reply::Error(text) => Err(reply_error(leader, &SLOT_STATS_COMMAND, text)),
         _ => parse_slot_stats(&reply, field).ok_or_else(|| {
-            Failure::refused(format!(
+            CliError::aborted(format!(
                 "{leader} does not report {field} per slot; set cluster-slot-stats-enabled \
                  yes on it, or choose another --by"
             ))

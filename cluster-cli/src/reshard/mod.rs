@@ -3,14 +3,14 @@
 
 pub mod balance;
 pub mod measure;
-pub mod start;
+pub mod migrate;
 
-use self::{balance::Move, start::confirm_and_migrate};
+use self::{balance::Move, migrate::confirm_and_migrate};
 use crate::{
     args::{BalanceMetric, ChangeOptions, Rebalance, Reshard},
     client::Client,
-    failure::{CliResult, Failure},
-    jobs::job::list,
+    error::{CliError, CliResult},
+    jobs::job::list_jobs,
     naming::{ResolveName, shard_letter},
     output::print_line,
     view::{Owners, View, format_slots},
@@ -21,17 +21,17 @@ pub async fn reshard(args: &Reshard) -> CliResult {
     let PlanningState { mut client, view, owners } = PlanningState::open(&args.options).await?;
     let to = view.resolve_shard(&args.to)?;
     let moves = if let Some(slots) = &args.slots {
-        balance::assign(&owners, &slots.0, to)
+        balance::move_slots(&owners, &slots.0, to)
     } else {
         let count = args.count.expect("clap requires --count or --slots");
         let from = source_shards(&view, &args.from, to)?;
         let available = owners.iter().flatten().filter(|owner| from.contains(owner)).count();
         if usize::from(count) > available {
-            return Err(Failure::refused(format!(
+            return Err(CliError::aborted(format!(
                 "cannot migrate {count} slots: the source shards own only {available}"
             )));
         }
-        balance::take_from(&owners, view.shards.len(), &from, to, count)
+        balance::move_count(&owners, view.shards.len(), &from, to, count)
     };
     let nothing_to_do = "the target already owns these slots, or they are migrating to it";
     execute_or_report(&mut client, &view, &moves, &args.options, nothing_to_do).await
@@ -45,9 +45,9 @@ pub async fn rebalance(args: &Rebalance) -> CliResult {
         weights[view.resolve_shard(&weight.shard)?] = weight.weight;
     }
     if weights.iter().all(|weight| *weight == 0.0) {
-        return Err(Failure::refused("at least one shard must have a weight above 0"));
+        return Err(CliError::aborted("at least one shard must have a weight above 0"));
     }
-    let costs = measure::costs(&view, client.password(), args.by, args.during).await?;
+    let costs = measure::measure_costs(&view, client.password(), args.by, args.during).await?;
     let moves = balance::rebalance(&owners, &weights, &costs, args.threshold / 100.0);
     let balanced_message = match args.by {
         BalanceMetric::Slots => {
@@ -58,6 +58,7 @@ pub async fn rebalance(args: &Rebalance) -> CliResult {
     execute_or_report(&mut client, &view, &moves, &args.options, balanced_message).await
 }
 
+/// Runs the moves, or prints `nothing_to_do` if there are none.
 async fn execute_or_report(
     client: &mut Client,
     view: &View,
@@ -93,14 +94,14 @@ impl PlanningState {
     /// Fetches the topology and the active jobs. Fails if any slot has no owner.
     pub async fn fetch(mut client: Client) -> CliResult<Self> {
         let view = client.view().await?;
-        let gaps = view.uncovered();
+        let gaps = view.unowned_slots();
         if !gaps.is_empty() {
             let gaps = format_slots(&gaps);
-            return Err(Failure::refused(format!(
+            return Err(CliError::aborted(format!(
                 "no shard owns slots {gaps}; see `cluster-cli doctor`"
             )));
         }
-        let jobs = list(&mut client).await?;
+        let jobs = list_jobs(&mut client).await?;
         let mut owners = view.owners();
         for job in jobs.iter().filter(|job| !job.has_ended()) {
             let target = view.shards.iter().position(|shard| shard.id == job.dest);
@@ -112,6 +113,7 @@ impl PlanningState {
     }
 }
 
+/// Resolves the `--from` names to shard indexes. The default is all shards but the target.
 fn source_shards(view: &View, names: &[String], to: usize) -> CliResult<Vec<usize>> {
     if names.is_empty() {
         return Ok((0..view.shards.len()).filter(|index| *index != to).collect());
@@ -120,7 +122,7 @@ fn source_shards(view: &View, names: &[String], to: usize) -> CliResult<Vec<usiz
         names.iter().map(|name| view.resolve_shard(name)).collect::<CliResult<_>>()?;
     if indexes.contains(&to) {
         let letter = shard_letter(to);
-        return Err(Failure::refused(format!("shard {letter} cannot be both source and target")));
+        return Err(CliError::aborted(format!("shard {letter} cannot be both source and target")));
     }
     Ok(indexes)
 }

@@ -9,7 +9,7 @@ use tokio::{sync::mpsc::Sender, time::sleep};
 use crate::{
     connection::{Connection, DEFAULT_TIMEOUT, ReplyExt},
     endpoint::Endpoint,
-    failure::CliResult,
+    error::CliResult,
 };
 
 /// The pause between steps, which limits the scan to a few percent of the node's time.
@@ -47,11 +47,11 @@ pub async fn scan_loop(
     shard: String,
     address: Endpoint,
     password: Option<String>,
-    out: Sender<ScanUpdate>,
+    sender: Sender<ScanUpdate>,
 ) -> CliResult {
     let mut node = Connection::open(&address, password.as_deref()).await?;
     node.call(&["READONLY"]).await?;
-    let mut is_first = true;
+    let mut is_first_scan = true;
     loop {
         let mut scan = BigKeyScan::default();
         let mut cursor = "0".to_owned();
@@ -66,7 +66,9 @@ pub async fn scan_loop(
             scan.fraction =
                 if is_done { 1.0 } else { (seen as f64 / total.max(1) as f64).min(0.99) };
             // Keep showing the last complete scan until the next one finishes.
-            if (is_first || is_done) && out.send((shard.clone(), scan.clone())).await.is_err() {
+            if (is_first_scan || is_done)
+                && sender.send((shard.clone(), scan.clone())).await.is_err()
+            {
                 return Ok(());
             }
             if is_done {
@@ -74,12 +76,13 @@ pub async fn scan_loop(
             }
             sleep(STEP_DELAY).await;
         }
-        is_first = false;
+        is_first_scan = false;
         sleep(RESCAN_DELAY).await;
     }
 }
 
 impl BigKeyScan {
+    /// Queries the sizes of `keys` and merges the largest into `biggest`.
     async fn measure(&mut self, node: &mut Connection, keys: &[Reply]) -> CliResult {
         let keys: Vec<&[u8]> = keys.iter().filter_map(Reply::as_bytes).collect();
         let query_each = async |node: &mut Connection, command: &[&[u8]], keys: &[&[u8]]| {
@@ -90,14 +93,14 @@ impl BigKeyScan {
             node.pipeline(&requests, keys.len(), DEFAULT_TIMEOUT).await
         };
         let sizes = query_each(node, &[b"MEMORY", b"USAGE"], &keys).await?;
-        let smallest = if self.biggest.len() < BIG_KEYS_MAX {
+        let threshold_bytes = if self.biggest.len() < BIG_KEYS_MAX {
             0
         } else {
             self.biggest[BIG_KEYS_MAX - 1].bytes
         };
         let sizes = sizes.iter().map(|size| size.as_integer().unwrap_or(0) as u64);
         let mut big: Vec<(u64, &[u8])> =
-            sizes.zip(keys).filter(|(bytes, _)| *bytes > smallest).collect();
+            sizes.zip(keys).filter(|(bytes, _)| *bytes > threshold_bytes).collect();
         big.sort_by_key(|(bytes, _)| Reverse(*bytes));
         big.truncate(BIG_KEYS_MAX);
         let names: Vec<&[u8]> = big.iter().map(|(_, key)| *key).collect();

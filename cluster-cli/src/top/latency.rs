@@ -41,19 +41,19 @@ impl Histogram {
         for (name, counts) in &self.0 {
             let before = earlier.0.get(name).map_or(&[][..], Vec::as_slice);
             // Counts are cumulative, so a missing bucket has the count of the one below it.
-            let at_most = |limit: u64| {
+            let earlier_count = |limit: u64| {
                 before
                     .iter()
                     .rev()
                     .find(|(other, _)| *other <= limit)
                     .map_or(0, |(_, count)| *count)
             };
-            let mut below = 0;
+            let mut counted = 0;
             for (limit, count) in counts {
                 // Counts can decrease after `CONFIG RESETSTAT`.
-                let added = count.saturating_sub(at_most(*limit));
-                *distribution.0.entry(*limit).or_default() += added.saturating_sub(below);
-                below = below.max(added);
+                let added = count.saturating_sub(earlier_count(*limit));
+                *distribution.0.entry(*limit).or_default() += added.saturating_sub(counted);
+                counted = counted.max(added);
             }
         }
         distribution
@@ -73,11 +73,11 @@ impl Distribution {
         let total: u64 = self.0.values().sum();
         let rank = (total as f64 * quantile).ceil().max(1.0) as u64;
         let mut count = 0;
-        let reached = |(_, added): &(&u64, &u64)| {
+        let reaches_rank = |(_, added): &(&u64, &u64)| {
             count += **added;
             count >= rank
         };
-        self.0.iter().find(reached).map(|(limit, _)| *limit)
+        self.0.iter().find(reaches_rank).map(|(limit, _)| *limit)
     }
 }
 

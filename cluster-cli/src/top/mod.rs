@@ -35,7 +35,7 @@ use crate::{
     args::Top,
     diagnostics::{ClusterStatus, fetch_report},
     endpoint::{Endpoint, Identity},
-    failure::{CliResult, Failure},
+    error::{CliError, CliResult},
     findings::{diagnose, worst_severity},
     output::{print_line, print_text},
     status::summary_line,
@@ -57,7 +57,7 @@ pub async fn run(args: &Top) -> CliResult {
         return monitor.print_once(args).await;
     }
     let mut terminal = ratatui::try_init()
-        .map_err(|error| Failure::refused(format!("cannot initialize the terminal: {error}")))?;
+        .map_err(|error| CliError::aborted(format!("cannot initialize the terminal: {error}")))?;
     let result = monitor.run_interactive(&mut terminal).await;
     ratatui::restore();
     result
@@ -87,7 +87,9 @@ struct Monitor {
     password: Option<String>,
     model: Model,
     tasks: JoinSet<()>,
+    /// The expected identity and the sampling task of each address.
     samplers: BTreeMap<Address, (Identity, AbortHandle)>,
+    /// The big key scan of each shard, by shard ID.
     scanners: BTreeMap<String, AbortHandle>,
     samples: (Sender<SampleResult>, Receiver<SampleResult>),
     scans: (Sender<ScanUpdate>, Receiver<ScanUpdate>),
@@ -117,8 +119,8 @@ impl Monitor {
         let node = Endpoint::member(address.clone(), identity.clone());
         let task = sample_loop(node, self.password.clone(), self.interval, self.samples.0.clone());
         let task = self.tasks.spawn(task);
-        if let Some((_, earlier)) = self.samplers.insert(address.clone(), (identity, task)) {
-            earlier.abort();
+        if let Some((_, previous_task)) = self.samplers.insert(address.clone(), (identity, task)) {
+            previous_task.abort();
             self.model.forget(address);
         }
     }
@@ -163,7 +165,7 @@ impl Monitor {
     async fn print_once(&mut self, args: &Top) -> CliResult {
         let deadline = Instant::now() + self.interval * 10;
         let mut seed_samples = 0;
-        while seed_samples < 2 || !self.model.is_settled() {
+        while seed_samples < 2 || !self.model.has_rates() {
             tokio::select! {
                 Some(sample) = self.samples.1.recv() => {
                     seed_samples += usize::from(sample.0 == *args.node);
@@ -173,9 +175,9 @@ impl Monitor {
                 () = tokio::time::sleep_until(deadline) => break,
             }
         }
-        self.model.advance();
+        self.model.end_interval();
         let screen = build_screen(&self.model)
-            .ok_or_else(|| Failure::unreachable("no node of the cluster is reachable"))?;
+            .ok_or_else(|| CliError::unreachable("no node of the cluster is reachable"))?;
         if args.output.json {
             print_line(json!({
                 "summary": screen.summary,
@@ -194,7 +196,7 @@ impl Monitor {
 
     async fn run_interactive(&mut self, terminal: &mut ratatui::DefaultTerminal) -> CliResult {
         let io_error =
-            |error: std::io::Error| Failure::refused(format!("terminal I/O failed: {error}"));
+            |error: std::io::Error| CliError::aborted(format!("terminal I/O failed: {error}"));
         let mut events = EventStream::new();
         let mut ticker = interval(self.interval);
         let mut screen = Screen { summary: "connecting to the nodes".into(), ..Screen::default() };
@@ -214,7 +216,7 @@ impl Monitor {
                 Some(sample) = self.samples.1.recv() => self.on_sample(sample),
                 Some(scan) = self.scans.1.recv() => self.model.record_scan(scan),
                 _ = ticker.tick() => {
-                    self.model.advance();
+                    self.model.end_interval();
                     if !screen.is_paused && let Some(latest) = build_screen(&self.model) {
                         let (order, scroll_offset) = (screen.order, screen.scroll_offset);
                         screen = Screen { order, scroll_offset, ..latest };

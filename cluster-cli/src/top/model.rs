@@ -19,7 +19,7 @@ use crate::{
 /// The number of points kept for the throughput sparkline.
 const HISTORY_LEN: usize = 200;
 
-/// One node.
+/// One row of the node table.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Row {
     /// The node's address.
@@ -29,8 +29,7 @@ pub struct Row {
     /// Leader or follower.
     pub role: Option<Role>,
     /// Whether the node is reachable.
-    #[serde(rename = "reachable")]
-    pub answers: bool,
+    pub reachable: bool,
     /// Commands per second.
     pub operations: u64,
     /// Median command latency in microseconds.
@@ -42,7 +41,7 @@ pub struct Row {
     pub cpu_percent: u64,
     /// Replication lag in log entries.
     pub lag_entries: Option<u64>,
-    /// Connections.
+    /// The number of client connections.
     pub clients: u64,
 }
 
@@ -69,29 +68,31 @@ pub struct Totals {
     pub bytes_in: u64,
     /// Network output in bytes per second.
     pub bytes_out: u64,
-    /// Connections.
+    /// The number of client connections.
     pub clients: u64,
 }
 
 /// The latest samples of all nodes and the big key scans of all shards.
 #[derive(Debug, Default)]
 pub struct Model {
-    nodes: BTreeMap<Address, Node>,
+    nodes: BTreeMap<Address, NodeSamples>,
+    /// By shard ID.
     scans: BTreeMap<String, BigKeyScan>,
     /// Commands per second in the cluster, the newest last.
     pub history: VecDeque<u64>,
 }
 
+/// A node's last two samples. `current` holds the error if the node is unreachable.
 #[derive(Debug)]
-struct Node {
+struct NodeSamples {
     previous: Option<Sample>,
     current: Result<Sample, String>,
 }
 
 impl Model {
     pub fn record_sample(&mut self, (address, sample): SampleResult) {
-        let last = self.nodes.remove(&address).and_then(|node| node.current.ok());
-        self.nodes.insert(address, Node { previous: last, current: sample });
+        let previous = self.nodes.remove(&address).and_then(|node| node.current.ok());
+        self.nodes.insert(address, NodeSamples { previous, current: sample });
     }
 
     /// Drops the samples of a node that is no longer a member.
@@ -105,20 +106,21 @@ impl Model {
     }
 
     /// Ends an interval and appends its throughput to the history.
-    pub fn advance(&mut self) {
+    pub fn end_interval(&mut self) {
         self.history.push_back(self.totals().operations);
         let excess = self.history.len().saturating_sub(HISTORY_LEN);
         self.history.drain(..excess);
     }
 
     /// Whether every node has two samples or is unreachable.
-    pub fn is_settled(&self) -> bool {
+    pub fn has_rates(&self) -> bool {
         self.nodes.values().all(|node| node.current.is_err() || node.previous.is_some())
     }
 
     /// Builds the cluster status from the latest samples. Returns `None` while no node responds.
     pub fn cluster_status(&self) -> Option<ClusterStatus> {
-        let latest = |node: &Node| node.current.as_ref().ok().map(|sample| sample.report.clone());
+        let latest =
+            |node: &NodeSamples| node.current.as_ref().ok().map(|sample| sample.report.clone());
         let first = self.nodes.values().find_map(latest)?;
         let member_report = |member: &Member| {
             let node = self.nodes.get(&member.address)?;
@@ -153,7 +155,7 @@ impl Model {
         };
         let Some(node) = self.nodes.get(&member.address) else { return row };
         let Ok(current) = &node.current else { return row };
-        row.answers = true;
+        row.reachable = true;
         row.memory_bytes = current.report.memory_bytes;
         row.clients = info_number(&current.report.server_info, "connected_clients").unwrap_or(0);
         let Some(previous) = &node.previous else { return row };
@@ -193,7 +195,10 @@ impl Model {
         let mut has_slot_stats = false;
         for node in self.nodes.values() {
             let (Some(previous), Ok(current)) = (&node.previous, &node.current) else { continue };
-            let (Some(earlier), Some(slots)) = (&previous.slots, &current.slots) else { continue };
+            let (Some(earlier), Some(slots)) = (&previous.slot_cpu_usec, &current.slot_cpu_usec)
+            else {
+                continue;
+            };
             has_slot_stats = true;
             let earlier: BTreeMap<u16, u64> = earlier.iter().copied().collect();
             let seconds = current
@@ -201,11 +206,12 @@ impl Model {
                 .requested_at
                 .duration_since(previous.report.requested_at)
                 .as_secs_f64();
-            for (slot, spent) in slots {
-                let spent = spent.saturating_sub(earlier.get(slot).copied().unwrap_or(*spent));
+            for (slot, cpu_usec) in slots {
+                let cpu_usec =
+                    cpu_usec.saturating_sub(earlier.get(slot).copied().unwrap_or(*cpu_usec));
                 let owner = owners.get(usize::from(*slot)).copied().flatten();
-                if let Some(owner) = owner.filter(|_| spent > 0) {
-                    let cpu_percent = spent as f64 / seconds / 10_000.0;
+                if let Some(owner) = owner.filter(|_| cpu_usec > 0) {
+                    let cpu_percent = cpu_usec as f64 / seconds / 10_000.0;
                     hot.push(HotSlot { slot: *slot, shard: shard_letter(owner), cpu_percent });
                 }
             }
@@ -265,13 +271,16 @@ pub mod fixture {
                     .server_info
                     .insert("used_cpu_user".into(), format!("{}", second as f64 * 0.4));
                 let slots = Some(vec![(index as u16 * 3000, second * 20_000)]);
-                let sample =
-                    Sample { report, latency: super::super::latency::Histogram::default(), slots };
+                let sample = Sample {
+                    report,
+                    latency: super::super::latency::Histogram::default(),
+                    slot_cpu_usec: slots,
+                };
                 let has_failed = index == 5 && second == 1;
                 let latest = if has_failed { Err("no answer".into()) } else { Ok(sample) };
                 model.record_sample((node.member.address, latest));
             }
-            model.advance();
+            model.end_interval();
         }
         let key = BigKey { bytes: 12 << 20, kind: "hash".into(), name: "carts".into() };
         model.record_scan(("one".into(), BigKeyScan { fraction: 1.0, biggest: vec![key] }));
@@ -289,11 +298,11 @@ mod tests {
         let status = model.cluster_status().expect("five nodes responded");
         let rows = model.rows(&status);
         assert_eq!((rows[0].operations, rows[0].cpu_percent), (100_000, 40));
-        assert_eq!((rows[5].answers, rows[5].shard), (false, 'B'));
+        assert_eq!((rows[5].reachable, rows[5].shard), (false, 'B'));
         let totals = model.totals();
         assert_eq!((totals.operations, totals.clients), (400_000, 250));
         assert_eq!(model.history, [0, 400_000]);
-        assert!(model.is_settled());
+        assert!(model.has_rates());
     }
 
     #[test]

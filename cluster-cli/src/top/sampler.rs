@@ -15,7 +15,7 @@ use crate::{
     connection::Connection,
     diagnostics::{NodeReport, query_report},
     endpoint::Endpoint,
-    failure::CliResult,
+    error::CliResult,
     reshard::measure,
 };
 
@@ -30,18 +30,18 @@ pub struct Sample {
     /// The cumulative command latencies since the node started.
     pub latency: Histogram,
     /// The cumulative CPU time per slot in microseconds, if the node collects it.
-    pub slots: Option<Vec<(u16, u64)>>,
+    pub slot_cpu_usec: Option<Vec<(u16, u64)>>,
 }
 
 /// A node's address with its sample or the error.
 pub type SampleResult = (Address, Result<Sample, String>);
 
-/// Sends one sample per interval to `out`.
+/// Sends one sample per interval to `sender`.
 pub async fn sample_loop(
     address: Endpoint,
     password: Option<String>,
     period: Duration,
-    out: Sender<SampleResult>,
+    sender: Sender<SampleResult>,
 ) {
     let mut ticker = interval(period);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -49,11 +49,11 @@ pub async fn sample_loop(
     loop {
         ticker.tick().await;
         let sample = take_sample(&mut connection, &address, password.as_deref()).await;
-        let sample = sample.map_err(|failure| {
+        let sample = sample.map_err(|error| {
             connection = None;
-            failure.to_string()
+            error.to_string()
         });
-        if out.send((address.address().clone(), sample)).await.is_err() {
+        if sender.send((address.address().clone(), sample)).await.is_err() {
             return;
         }
     }
@@ -70,9 +70,9 @@ async fn take_sample(
     };
     let report = query_report(node, address).await?;
     let latency = Histogram::parse(&node.call_raw(&["LATENCY", "HISTOGRAM"]).await?);
-    let slots = match node.call_raw(&HOT_SLOTS_COMMAND).await? {
+    let slot_cpu_usec = match node.call_raw(&HOT_SLOTS_COMMAND).await? {
         Reply::Error(_) => None,
         reply => measure::parse_slot_stats(&reply, "cpu-usec"),
     };
-    Ok(Sample { report, latency, slots })
+    Ok(Sample { report, latency, slot_cpu_usec })
 }

@@ -125,8 +125,8 @@ impl Screen {
             format!(
                 "{} operations/s, p50 {}, p99 {}",
                 format_count(totals.operations),
-                with_unit(totals.p50_us),
-                with_unit(totals.p99_us)
+                format_ms_with_unit(totals.p50_us),
+                format_ms_with_unit(totals.p99_us)
             ),
             format!(
                 "{}/s in, {}/s out, {} clients",
@@ -167,7 +167,7 @@ impl Screen {
         self.order.sort(&mut rows);
         let visible_rows = usize::from(area.height).saturating_sub(1);
         let first = self.scroll_offset.min(rows.len().saturating_sub(visible_rows));
-        let rows = rows[first..].iter().map(draw_node);
+        let rows = rows[first..].iter().map(node_row);
         Table::new(rows, widths).header(TableRow::new(cells).style(HEADING)).render(area, buffer);
     }
 
@@ -215,10 +215,10 @@ fn draw_lines(lines: Vec<Line<'_>>, area: Rect, buffer: &mut Buffer) {
     }
 }
 
-fn draw_node(row: &Row) -> TableRow<'static> {
+fn node_row(row: &Row) -> TableRow<'static> {
     let right = |text: String| Cell::from(Line::from(text).right_aligned());
     let name = [Cell::from(row.node.clone()), Cell::from(row.shard.to_string())];
-    if !row.answers {
+    if !row.reachable {
         let status = [Cell::from("no answer")];
         return TableRow::new(name.into_iter().chain(status)).style(Style::new().red().bold());
     }
@@ -229,8 +229,8 @@ fn draw_node(row: &Row) -> TableRow<'static> {
     let lag = row.lag_entries.map_or_else(String::new, format_count);
     let numbers = [
         format_count(row.operations),
-        milliseconds(row.p50_us),
-        milliseconds(row.p99_us),
+        format_ms(row.p50_us),
+        format_ms(row.p99_us),
         format_bytes(row.memory_bytes),
         format!("{} %", row.cpu_percent),
         lag,
@@ -239,13 +239,13 @@ fn draw_node(row: &Row) -> TableRow<'static> {
     TableRow::new(cells).style(style)
 }
 
-fn with_unit(microseconds: Option<u64>) -> String {
+fn format_ms_with_unit(microseconds: Option<u64>) -> String {
     let unit = if microseconds.is_some() { " ms" } else { "" };
-    milliseconds(microseconds) + unit
+    format_ms(microseconds) + unit
 }
 
 /// Formats microseconds as milliseconds, with two decimals below 10 ms.
-fn milliseconds(microseconds: Option<u64>) -> String {
+fn format_ms(microseconds: Option<u64>) -> String {
     match microseconds {
         None => "-".into(),
         Some(us @ 0..10_000) => format!("{:.2}", us as f64 / 1000.0),
@@ -312,7 +312,7 @@ mod tests {
 
     #[test]
     fn durations_are_formatted_compactly() {
-        let texts = [None, Some(66), Some(9999), Some(12_345)].map(milliseconds);
+        let texts = [None, Some(66), Some(9999), Some(12_345)].map(format_ms);
         assert_eq!(texts, ["-", "0.07", "10.00", "12"]);
     }
 }

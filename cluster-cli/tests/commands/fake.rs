@@ -18,7 +18,7 @@ use tokio::{
 
 use crate::fake_migrations::{FakeJob, transfer_slots};
 
-/// How a fake node responds to a plan.
+/// How a fake node responds to a plan, the bootstrap configuration sent with `CLUSTER FORM`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlanBehavior {
     /// Accepts the plan and replies.
@@ -31,7 +31,9 @@ pub enum PlanBehavior {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The plan that each node has accepted, which also serves as its topology.
     plans: BTreeMap<NodeId, Plan>,
+    /// By shard ID.
     leaders: BTreeMap<String, NodeId>,
     behaviors: BTreeMap<NodeId, PlanBehavior>,
     ports: BTreeMap<NodeId, u16>,
@@ -54,7 +56,7 @@ impl FakeNodes {
         let state = Arc::new(Mutex::new(State::default()));
         let (mut tasks, mut ports) = (Vec::new(), Vec::new());
         for (index, behavior) in behaviors.iter().enumerate() {
-            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind a port");
             let port = listener.local_addr().expect("the listener is bound").port();
             let id = NodeId::new([index as u8 + 1; 20]);
             let mut shared = state.lock().expect("the state lock is not poisoned");
@@ -95,7 +97,10 @@ impl FakeNodes {
         self.state.lock().expect("the state lock is not poisoned").killed.push(id);
         self.tasks[index].abort();
         let result = (&mut self.tasks[index]).await;
-        assert!(result.is_err_and(|error| error.is_cancelled()), "the node served until now");
+        assert!(
+            result.is_err_and(|error| error.is_cancelled()),
+            "the node must run until it is killed"
+        );
     }
 }
 
@@ -112,7 +117,7 @@ pub async fn cluster_cli(arguments: &[&str]) -> Output {
 }
 
 /// Returns standard output followed by standard error.
-pub fn text(output: &Output) -> String {
+pub fn output_text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
 }
 
@@ -161,12 +166,12 @@ impl State {
             ["PING"] => "+PONG\r\n".into(),
             ["CLUSTER", "MYID"] => bulk(&id.to_string()),
             ["CLUSTER", "INFO"] => bulk("cluster_current_epoch:1\r\n"),
-            ["CLUSTER", "SHARDS"] => self.shards(id),
-            ["CLUSTER", "HEALTH"] => bulk(&self.health(id)),
+            ["CLUSTER", "SHARDS"] => self.shards_reply(id),
+            ["CLUSTER", "HEALTH"] => bulk(&self.health_json(id)),
             ["CLUSTER", "EVENTS", ..] => format!(
                 "*2\r\n{}{}",
-                event(1000, false, "started", self.ports[&id]),
-                event(2000 + u64::from(id.as_bytes()[0]), true, "node-lost", 9)
+                encode_event(1000, false, "started", self.ports[&id]),
+                encode_event(2000 + u64::from(id.as_bytes()[0]), true, "node-lost", 9)
             ),
             ["CLUSTER", "FAILOVER"] => {
                 let shard = self.plans[&id].node(id).expect("the node is in its own plan").shard;
@@ -186,7 +191,7 @@ impl State {
                 self.invite(id, node, port, bus_port, target)
             }
             ["CLUSTER", "FORGET", node] => {
-                let node: NodeId = node.parse().expect("an id");
+                let node: NodeId = node.parse().expect("the node ID is valid");
                 self.update_plans(|plan| {
                     plan.nodes.retain(|other| other.id != node);
                     plan.shards.iter_mut().for_each(|shard| shard.members.retain(|it| *it != node));
@@ -221,7 +226,7 @@ impl State {
 
     /// Every leader with a quorum replicates to all running members. The last running node that is
     /// not drained leads the topology group.
-    fn health(&self, id: NodeId) -> String {
+    fn health_json(&self, id: NodeId) -> String {
         let group = |leader: NodeId, members: &[NodeId]| {
             let running: Vec<_> =
                 members.iter().filter(|member| !self.killed.contains(member)).collect();
@@ -241,14 +246,15 @@ impl State {
         json!({ "shard": shard.unwrap_or(json!({})), "topology": topology }).to_string()
     }
 
+    /// Handles `CLUSTER FORM`. Returns `None` to close the connection without a reply.
     fn form(&mut self, id: NodeId, sealed: &str) -> Option<String> {
         assert!(!sealed.contains("secret"), "the plan must not be sent in plaintext");
         let plan =
-            plan_key(id).decode_plan(sealed.as_bytes()).expect("the tool sends a valid plan");
-        assert!(plan.secret.is_some(), "a cluster made by the tool has a secret");
+            plan_key(id).decode_plan(sealed.as_bytes()).expect("cluster-cli sends a valid plan");
+        assert!(plan.secret.is_some(), "the plan must contain a cluster secret");
         let behavior = self.behaviors[&id];
         if behavior == PlanBehavior::Reject {
-            return Some("-ERR I would rather not\r\n".into());
+            return Some("-ERR plan rejected\r\n".into());
         }
         for shard in &plan.shards {
             self.leaders.entry(shard.id.to_string()).or_insert(shard.members[0]);
@@ -279,7 +285,7 @@ impl State {
                 self.update_plans(|plan| transfer_slots(plan, &job));
             }
         }
-        let moves: String = self.jobs.iter().map(|job| map(&job.fields())).collect();
+        let moves: String = self.jobs.iter().map(|job| encode_map(&job.fields())).collect();
         format!("*{}\r\n{moves}", self.jobs.len())
     }
 
@@ -296,7 +302,7 @@ impl State {
             ["NEWSHARD", "KEY", key] => ("ee".repeat(20), key),
             _ => panic!("unexpected arguments {target:?}"),
         };
-        let number = |text: &str| text.parse::<u16>().expect("a port");
+        let number = |text: &str| text.parse::<u16>().expect("the port is valid");
         let invitee = json!({
             "id": node, "host": "127.0.0.1", "port": number(port), "bus_port": number(bus_port),
             "shard": shard,
@@ -319,18 +325,18 @@ impl State {
         bulk(&self.plans[&id].seal_for(key, [7; 32]).expect("the plan key is valid"))
     }
 
-    fn shards(&self, id: NodeId) -> String {
+    fn shards_reply(&self, id: NodeId) -> String {
         let Some(plan) = self.plans.get(&id) else {
-            let all =
-                [SlotRange::new(0, Slot::new(16383).expect("a slot").number()).expect("a range")];
-            return format!("*1\r\n{}", shard("", &all, &[(id, self.ports[&id], true)]));
+            let all = [SlotRange::new(0, Slot::new(16383).expect("the slot is valid").number())
+                .expect("the range is valid")];
+            return format!("*1\r\n{}", encode_shard("", &all, &[(id, self.ports[&id], true)]));
         };
         let shards = plan.shards.iter().map(|planned| {
             let leader = self.leaders[&planned.id.to_string()];
             let members = planned.members.iter();
             let members: Vec<_> =
                 members.map(|member| (*member, self.ports[member], *member == leader)).collect();
-            shard(&planned.id.to_string(), &planned.slots, &members)
+            encode_shard(&planned.id.to_string(), &planned.slots, &members)
         });
         format!("*{}\r\n{}", plan.shards.len(), shards.collect::<String>())
     }
@@ -345,7 +351,7 @@ fn bulk(text: &str) -> String {
 }
 
 /// Encodes one element of a `CLUSTER EVENTS` reply. Shared events are reported by several nodes.
-fn event(at_ms: u64, is_shared: bool, name: &str, port: u16) -> String {
+fn encode_event(at_ms: u64, is_shared: bool, name: &str, port: u16) -> String {
     let json = format!(r#"{{"event":"{name}","node":{port},"silent_ms":{at_ms}}}"#);
     let (id, shared) = (format!("{at_ms}-0"), u8::from(is_shared));
     let texts = [("id", id), ("text", format!("{name} {port}")), ("json", json)];
@@ -353,12 +359,14 @@ fn event(at_ms: u64, is_shared: bool, name: &str, port: u16) -> String {
     format!("*10\r\n{texts}{}:{at_ms}\r\n{}:{shared}\r\n", bulk("time"), bulk("shared"))
 }
 
-fn map(fields: &[(&str, String)]) -> String {
+fn encode_map(fields: &[(&str, String)]) -> String {
     let args: String = fields.iter().map(|(name, value)| bulk(name) + &bulk(value)).collect();
     format!("*{}\r\n{args}", fields.len() * 2)
 }
 
-fn shard(id: &str, slots: &[SlotRange], members: &[(NodeId, u16, bool)]) -> String {
+/// Encodes one element of a `CLUSTER SHARDS` reply. A member is its ID, its port and whether it is
+/// the leader.
+fn encode_shard(id: &str, slots: &[SlotRange], members: &[(NodeId, u16, bool)]) -> String {
     let bounds = slots.iter().flat_map(|range| [range.start().number(), range.end().number()]);
     let bounds = bounds.map(|bound| format!(":{bound}\r\n")).collect::<Vec<_>>().concat();
     let node = |(id, port, is_leader): &(NodeId, u16, bool)| {

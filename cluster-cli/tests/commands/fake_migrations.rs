@@ -1,4 +1,4 @@
-//! Simulated slot migrations, which only edit the fake cluster's plan.
+//! Simulated slot migrations, which only edit the fake cluster's topology (its `Plan`).
 
 use quoris_topology::{Plan, ShardId, Slot, SlotRange};
 
@@ -13,7 +13,7 @@ pub struct FakeJob {
     keys_sent: u64,
 }
 
-const KEYS: u64 = 100;
+const KEYS_PER_JOB: u64 = 100;
 
 impl FakeJob {
     /// Parses `SLOTSRANGE first last … NODE id …` into one job per target, with IDs starting at
@@ -24,12 +24,16 @@ impl FakeJob {
             let [bounds @ .., "NODE", node] = block else {
                 panic!("unexpected arguments {args:?}")
             };
-            let node = plan.node(node.parse().expect("an id")).expect("a node of the cluster");
-            let slot = |arg: &str| arg.parse::<u16>().expect("a slot");
+            let node = plan
+                .node(node.parse().expect("the node ID is valid"))
+                .expect("the node is a member");
+            let slot = |arg: &str| arg.parse::<u16>().expect("the slot is a number");
             let (bounds, []) = bounds.as_chunks::<2>() else { panic!("half a range in {args:?}") };
             let slots: Vec<SlotRange> = bounds
                 .iter()
-                .map(|[first, last]| SlotRange::new(slot(first), slot(last)).expect("a range"))
+                .map(|[first, last]| {
+                    SlotRange::new(slot(first), slot(last)).expect("the range is valid")
+                })
                 .collect();
             let first = slots[0].start();
             let owns = |slots: &[SlotRange], slot| slots.iter().any(|range| range.contains(slot));
@@ -51,8 +55,8 @@ impl FakeJob {
         if self.state != "streaming" {
             return false;
         }
-        self.keys_sent += KEYS / 5;
-        if self.keys_sent < KEYS {
+        self.keys_sent += KEYS_PER_JOB / 5;
+        if self.keys_sent < KEYS_PER_JOB {
             return false;
         }
         self.state = "moved";
@@ -79,7 +83,7 @@ impl FakeJob {
             ("dest", self.to.to_string()),
             ("state", self.state.into()),
             ("attempt", "1".into()),
-            ("keys_total", KEYS.to_string()),
+            ("keys_total", KEYS_PER_JOB.to_string()),
             ("keys_sent", self.keys_sent.to_string()),
             ("bytes_sent", (self.keys_sent * 1000).to_string()),
             ("bytes_per_second", "1000".into()),

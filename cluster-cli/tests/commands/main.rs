@@ -1,25 +1,29 @@
 //! Runs the `cluster-cli` binary against fake nodes, and checks its output, exit codes and handling
 //! of failures.
+//!
+//! The exit codes are 1 for an unavailable cluster, 2 for a usage error, 3 for an unreachable node,
+//! 4 for a rejected command, 5 for an incomplete one and 6 for a degraded cluster. A *plan* is the
+//! bootstrap configuration that `create` sends to each node.
 
 mod fake;
 mod fake_migrations;
 mod scaling;
 
-use fake::{FakeNodes, PlanBehavior, cluster_cli, text};
+use fake::{FakeNodes, PlanBehavior, cluster_cli, output_text};
 use serde_json::Value;
 
-fn json(output: &std::process::Output) -> Value {
+fn stdout_json(output: &std::process::Output) -> Value {
     serde_json::from_slice(&output.stdout)
-        .unwrap_or_else(|error| panic!("{error}: {}", text(output)))
+        .unwrap_or_else(|error| panic!("{error}: {}", output_text(output)))
 }
 
 #[tokio::test]
 async fn empty_nodes_become_one_cluster() {
     let nodes = FakeNodes::start(&[PlanBehavior::Accept; 6]).await;
     let output = nodes.create(&["--replicas", "2"]).await;
-    assert_eq!(output.status.code(), Some(0), "{}", text(&output));
+    assert_eq!(output.status.code(), Some(0), "{}", output_text(&output));
     assert_eq!(nodes.formed_count(), 6);
-    let status = json(&cluster_cli(&["status", "--json", &nodes.address(3)]).await);
+    let status = stdout_json(&cluster_cli(&["status", "--json", &nodes.address(3)]).await);
     assert_eq!(status["state"], "ok");
     assert_eq!(status["shards"].as_array().map(Vec::len), Some(2));
     assert_eq!(status["shards"][0]["nodes"][0]["memory_bytes"], 1_048_576);
@@ -28,13 +32,13 @@ async fn empty_nodes_become_one_cluster() {
 #[tokio::test]
 async fn a_second_create_changes_nothing_and_succeeds() {
     let nodes = FakeNodes::start(&[PlanBehavior::Accept; 3]).await;
-    let first = json(&nodes.create(&["--json"]).await);
+    let first = stdout_json(&nodes.create(&["--json"]).await);
     assert_eq!(first["formed"], true);
     let second = nodes.create(&["--json"]).await;
     assert_eq!(second.status.code(), Some(0));
-    assert_eq!(json(&second)["formed"], false);
-    let other_shape = nodes.create(&["--replicas", "0"]).await;
-    assert_eq!(other_shape.status.code(), Some(4), "{}", text(&other_shape));
+    assert_eq!(stdout_json(&second)["formed"], false);
+    let other_shard_size = nodes.create(&["--replicas", "0"]).await;
+    assert_eq!(other_shard_size.status.code(), Some(4), "{}", output_text(&other_shard_size));
 }
 
 #[tokio::test]
@@ -46,7 +50,7 @@ async fn disconnect_after_accepting_plan_is_retried() {
     ])
     .await;
     let output = nodes.create(&[]).await;
-    assert_eq!(output.status.code(), Some(0), "{}", text(&output));
+    assert_eq!(output.status.code(), Some(0), "{}", output_text(&output));
     assert_eq!(nodes.formed_count(), 3);
 }
 
@@ -55,15 +59,16 @@ async fn node_that_rejects_plan_is_reported() {
     let nodes =
         FakeNodes::start(&[PlanBehavior::Accept, PlanBehavior::Reject, PlanBehavior::Accept]).await;
     let output = nodes.create(&[]).await;
-    assert_eq!(output.status.code(), Some(5), "{}", text(&output));
-    let printed = text(&output);
-    assert!(
-        printed.contains(&nodes.address(1)) && printed.contains("I would rather not"),
-        "{printed}"
-    );
+    assert_eq!(output.status.code(), Some(5), "{}", output_text(&output));
+    let printed = output_text(&output);
+    assert!(printed.contains(&nodes.address(1)) && printed.contains("plan rejected"), "{printed}");
     let rerun = nodes.create(&[]).await;
-    assert_eq!(rerun.status.code(), Some(4), "{}", text(&rerun));
-    assert!(text(&rerun).contains("but some of them have not received it"), "{}", text(&rerun));
+    assert_eq!(rerun.status.code(), Some(4), "{}", output_text(&rerun));
+    assert!(
+        output_text(&rerun).contains("but some of them have not received it"),
+        "{}",
+        output_text(&rerun)
+    );
 }
 
 #[tokio::test]
@@ -72,11 +77,15 @@ async fn create_needs_confirmation_and_dry_run_changes_nothing() {
     let addresses = [nodes.address(0), nodes.address(1), nodes.address(2)];
     let [a, b, c] = addresses.each_ref().map(String::as_str);
     let unconfirmed = cluster_cli(&["create", a, b, c]).await;
-    assert_eq!(unconfirmed.status.code(), Some(4), "{}", text(&unconfirmed));
-    assert!(text(&unconfirmed).contains("add --yes"), "{}", text(&unconfirmed));
+    assert_eq!(unconfirmed.status.code(), Some(4), "{}", output_text(&unconfirmed));
+    assert!(output_text(&unconfirmed).contains("add --yes"), "{}", output_text(&unconfirmed));
     let dry = cluster_cli(&["create", a, b, c, "--dry-run", "--json"]).await;
-    assert_eq!(dry.status.code(), Some(0), "{}", text(&dry));
-    assert!(json(&dry)["secret"].is_null(), "the secret must not be printed: {}", text(&dry));
+    assert_eq!(dry.status.code(), Some(0), "{}", output_text(&dry));
+    assert!(
+        stdout_json(&dry)["secret"].is_null(),
+        "the secret must not be printed: {}",
+        output_text(&dry)
+    );
     assert_eq!(nodes.formed_count(), 0);
 }
 
@@ -88,13 +97,13 @@ async fn check_distinguishes_degraded_from_broken() {
     assert_eq!(check(&nodes.address(0)).await.status.code(), Some(0));
     nodes.kill(2).await;
     let degraded = check(&nodes.address(0)).await;
-    assert_eq!(degraded.status.code(), Some(6), "{}", text(&degraded));
-    assert!(text(&degraded).contains(&nodes.address(2)), "{}", text(&degraded));
+    assert_eq!(degraded.status.code(), Some(6), "{}", output_text(&degraded));
+    assert!(output_text(&degraded).contains(&nodes.address(2)), "{}", output_text(&degraded));
     nodes.kill(1).await;
     let broken = check(&nodes.address(0)).await;
-    assert_eq!(broken.status.code(), Some(1), "{}", text(&broken));
+    assert_eq!(broken.status.code(), Some(1), "{}", output_text(&broken));
     let unreachable = check(&nodes.address(1)).await;
-    assert_eq!(unreachable.status.code(), Some(3), "{}", text(&unreachable));
+    assert_eq!(unreachable.status.code(), Some(3), "{}", output_text(&unreachable));
 }
 
 #[tokio::test]
@@ -102,10 +111,10 @@ async fn failover_promotes_follower_and_rejects_leader() {
     let nodes = FakeNodes::start(&[PlanBehavior::Accept; 3]).await;
     nodes.create(&[]).await;
     let failover = cluster_cli(&["failover", "--yes", "--json", &nodes.address(1)]).await;
-    assert_eq!(failover.status.code(), Some(0), "{}", text(&failover));
-    assert_eq!(json(&failover)["previous_leader"], nodes.address(0));
+    assert_eq!(failover.status.code(), Some(0), "{}", output_text(&failover));
+    assert_eq!(stdout_json(&failover)["previous_leader"], nodes.address(0));
     let rerun = cluster_cli(&["failover", "--yes", &nodes.address(1)]).await;
-    assert_eq!(rerun.status.code(), Some(4), "{}", text(&rerun));
+    assert_eq!(rerun.status.code(), Some(4), "{}", output_text(&rerun));
 }
 
 #[tokio::test]
@@ -116,10 +125,12 @@ async fn log_events_merges_and_deduplicates() {
         cluster_cli(&[&["log", "events", &nodes.address(0)], options].concat()).await
     };
     let output = events(&["--json"]).await;
-    assert_eq!(output.status.code(), Some(0), "{}", text(&output));
-    let lines = text(&output);
-    let printed_events: Vec<Value> =
-        lines.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    assert_eq!(output.status.code(), Some(0), "{}", output_text(&output));
+    let lines = output_text(&output);
+    let printed_events: Vec<Value> = lines
+        .lines()
+        .map(|line| serde_json::from_str(line).expect("each line is valid JSON"))
+        .collect();
     let names: Vec<_> = printed_events.iter().map(|event| &event["details"]["event"]).collect();
     assert_eq!(names, ["started", "started", "started", "node-lost"]);
     assert_eq!(printed_events[3]["time"], "1970-01-01T00:00:02.001Z");
@@ -128,9 +139,14 @@ async fn log_events_merges_and_deduplicates() {
     nodes.kill(2).await;
     let address = nodes.address(0);
     let output = cluster_cli(&["log", "events", &address]).await;
-    assert_eq!(output.status.code(), Some(0), "{}", text(&output));
-    assert_eq!(String::from_utf8_lossy(&output.stdout).lines().count(), 3, "{}", text(&output));
-    assert!(text(&output).contains(&format!("skipping the events of {}", nodes.address(2))));
+    assert_eq!(output.status.code(), Some(0), "{}", output_text(&output));
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout).lines().count(),
+        3,
+        "{}",
+        output_text(&output)
+    );
+    assert!(output_text(&output).contains(&format!("skipping the events of {}", nodes.address(2))));
 }
 
 #[tokio::test]
@@ -139,13 +155,13 @@ async fn closed_stdout_is_not_an_error() {
     let tool = env!("CARGO_BIN_EXE_cluster-cli");
     let mut command = tokio::process::Command::new("bash");
     let output = command.args(["-c", script, tool]).output().await.expect("failed to run bash");
-    assert_eq!(output.status.code(), Some(0), "{}", text(&output));
-    assert_eq!(text(&output).lines().count(), 1, "{}", text(&output));
+    assert_eq!(output.status.code(), Some(0), "{}", output_text(&output));
+    assert_eq!(output_text(&output).lines().count(), 1, "{}", output_text(&output));
 }
 
 #[tokio::test]
 async fn errors_are_one_line() {
     let output = cluster_cli(&["ping", "127.0.0.1:1"]).await;
     assert_eq!(output.status.code(), Some(3));
-    assert_eq!(text(&output).lines().count(), 1, "{}", text(&output));
+    assert_eq!(output_text(&output).lines().count(), 1, "{}", output_text(&output));
 }

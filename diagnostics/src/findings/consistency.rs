@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::Finding;
 use crate::status::ClusterStatus;
 
+/// Runs both checks.
 pub fn check(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings = check_topology(status);
     findings.extend(check_divergence(status));
@@ -61,7 +62,7 @@ fn check_divergence(status: &ClusterStatus) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::texts, *};
+    use super::{super::finding_lines, *};
     use crate::status::fixture::{healthy_view, status_from_view};
 
     #[test]
@@ -74,7 +75,7 @@ mod tests {
             info.insert("cluster_replicas_diverged".into(), ids[1].clone());
             info.insert("cluster_replicas_undecided".into(), String::new());
         }
-        let actual = texts(&check(&status));
+        let actual = finding_lines(&check(&status));
         let expected = "degraded: 127.0.0.1:7001 has diverged from the other replicas of its shard";
         assert_eq!(actual, [expected]);
         for node_status in &mut status.nodes[..3] {
@@ -82,7 +83,7 @@ mod tests {
             info.insert("cluster_replicas_diverged".into(), String::new());
             info.insert("cluster_replicas_undecided".into(), ids.join(","));
         }
-        let actual = texts(&check(&status));
+        let actual = finding_lines(&check(&status));
         assert_eq!(actual, ["degraded: replicas 127.0.0.1:7000 and 127.0.0.1:7001 have diverged"]);
     }
 
@@ -94,7 +95,7 @@ mod tests {
         assert_eq!(check(&status), [], "member order is irrelevant");
         let stale = status.nodes[4].report.as_mut().expect("the node responded");
         stale.view.shards[0].slots = vec![(0, 8190)];
-        let actual = texts(&check(&status));
+        let actual = finding_lines(&check(&status));
         assert!(actual[0].starts_with("degraded: 127.0.0.1:7004 disagrees with"), "{actual:?}");
     }
 }

@@ -2,19 +2,22 @@
 
 use super::Finding;
 use crate::{
-    job::{Job, JobState},
+    job::{JobState, MigrationJob},
     naming::short_id,
     table::pluralize,
     view::slot_count,
 };
 
-/// Reports active jobs that are paused or have restarted. `contact` is the node to name in
+/// Reports active jobs that are paused or have restarted. `seed_node` is the node to name in
 /// suggested commands.
-pub fn check_jobs(jobs: &[Job], contact: &str) -> Vec<Finding> {
-    jobs.iter().filter(|job| !job.has_ended()).filter_map(|job| check_job(job, contact)).collect()
+pub fn check_migrations(jobs: &[MigrationJob], seed_node: &str) -> Vec<Finding> {
+    jobs.iter()
+        .filter(|job| !job.has_ended())
+        .filter_map(|job| check_migration(job, seed_node))
+        .collect()
 }
 
-fn check_job(job: &Job, contact: &str) -> Option<Finding> {
+fn check_migration(job: &MigrationJob, seed_node: &str) -> Option<Finding> {
     let id = short_id(&job.id);
     let name = format!("migration {id} ({})", pluralize(slot_count(&job.slots) as u64, "slot"));
     if job.state == JobState::Paused {
@@ -22,7 +25,7 @@ fn check_job(job: &Job, contact: &str) -> Option<Finding> {
             format!("{name} is paused"),
             "The source shard still serves the slots. Resume or cancel the migration.",
         );
-        return Some(finding.with_fix(format_args!("jobs resume {id} --node {contact}")));
+        return Some(finding.with_fix(format_args!("jobs resume {id} --node {seed_node}")));
     }
     (job.attempt > 1).then(|| {
         let reason = match job.last_error.as_str() {
@@ -34,13 +37,13 @@ fn check_job(job: &Job, contact: &str) -> Option<Finding> {
             "The migration continues automatically and no data is lost. If it never finishes, \
              check the shard whose leader keeps changing.",
         )
-        .with_fix(format_args!("jobs watch {id} --node {contact}"))
+        .with_fix(format_args!("jobs watch {id} --node {seed_node}"))
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::texts, *};
+    use super::{super::finding_lines, *};
     use crate::job::fixture::job;
 
     #[test]
@@ -49,9 +52,9 @@ mod tests {
             [job("a", "x", "y"), job("b", "x", "y"), job("c", "x", "y"), job("d", "x", "y")];
         jobs[1].state = JobState::Paused;
         jobs[2].attempt = 3;
-        (jobs[3].attempt, jobs[3].state) = (2, JobState::Moved);
+        (jobs[3].attempt, jobs[3].state) = (2, JobState::Completed);
         assert_eq!(
-            texts(&check_jobs(&jobs, "n:1")),
+            finding_lines(&check_migrations(&jobs, "n:1")),
             [
                 "advice: migration b (100 slots) is paused",
                 "advice: migration c (100 slots) has restarted (attempt 3): a leader changed",

@@ -12,9 +12,9 @@ use std::cmp::Reverse;
 
 use serde::Serialize;
 
-pub use self::jobs::check_jobs;
+pub use self::jobs::check_migrations;
 pub use self::nodes::shard_time_ahead;
-use crate::{health::Group, status::ClusterStatus};
+use crate::{health::GroupStatus, status::ClusterStatus};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -79,7 +79,7 @@ pub fn worst_severity(findings: &[Finding]) -> Option<Severity> {
     severities.max().filter(|severity| *severity > Severity::Advice)
 }
 
-/// Runs all checks except [`check_jobs`] and returns the findings, most severe first.
+/// Runs all checks except [`check_migrations`] and returns the findings, most severe first.
 pub fn diagnose(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(raft::check(status));
@@ -97,8 +97,8 @@ pub fn diagnose(status: &ClusterStatus) -> Vec<Finding> {
 /// Whether every Raft group can commit. Otherwise commands that move nodes or slots would fail, and
 /// must not be recommended.
 pub fn accepts_changes(status: &ClusterStatus) -> bool {
-    let shards = status.view.shards.iter().map(|shard| Group::shard(status, shard));
-    shards.chain([Group::topology(status)]).all(|group| group.committer().is_some())
+    let shards = status.view.shards.iter().map(|shard| GroupStatus::shard(status, shard));
+    shards.chain([GroupStatus::topology(status)]).all(|group| group.confirmed_leader().is_some())
 }
 
 /// Sorts findings by descending severity. The sort is stable.
@@ -108,7 +108,7 @@ pub fn sort(findings: &mut [Finding]) {
 
 /// The findings as lines, for tests.
 #[cfg(test)]
-fn texts(findings: &[Finding]) -> Vec<String> {
+fn finding_lines(findings: &[Finding]) -> Vec<String> {
     let line = |finding: &Finding| format!("{}: {}", finding.severity.name(), finding.text);
     findings.iter().map(line).collect()
 }

@@ -12,7 +12,7 @@ use crate::{
 /// Expiration uses the leader's clock, so a larger skew would be noticeable after a failover.
 const CLOCK_SKEW_MAX_US: i64 = 1_000_000;
 
-/// A clock or a shard's time that is off by more than this degrades the cluster.
+/// A clock, or a shard's replicated clock, that is off by more than this degrades the cluster.
 const CLOCK_DEGRADED_US: i64 = 60_000_000;
 
 /// A few thousand entries take about a second to apply. A larger lag means that the follower cannot
@@ -22,6 +22,7 @@ const LAG_ENTRIES_MAX: u64 = 10_000;
 /// The fraction of `maxmemory`, or else of system memory, above which a node is reported.
 const MEMORY_FULL_RATIO: f64 = 0.9;
 
+/// The used fraction of a disk at which it is reported.
 const DISK_FULL_RATIO: f64 = 0.9;
 
 /// Checks every node that responded.
@@ -58,6 +59,7 @@ fn check_last_snapshot(member: &Member, report: &NodeReport) -> Option<Finding> 
 
 /// Nodes on one host usually share a disk, so equal-sized disks on a host are reported once.
 fn check_disk_space(status: &ClusterStatus) -> Vec<Finding> {
+    // (host, total bytes) -> (least free bytes, nodes).
     let mut disks: BTreeMap<(&str, u64), (u64, Vec<&Member>)> = BTreeMap::new();
     for member in status.view.members() {
         let Some(report) = status.report(&member.id) else { continue };
@@ -131,12 +133,14 @@ fn clock_severity(offset_us: i64) -> Severity {
     if offset_us.abs() > CLOCK_DEGRADED_US { Severity::Degraded } else { Severity::Advice }
 }
 
-/// Returns a finding for a shard whose time is so far ahead that it would expire keys on arrival.
+/// Returns a finding for a shard whose replicated clock is so far ahead that it would expire keys
+/// on arrival.
 pub fn shard_time_ahead(status: &ClusterStatus) -> Option<Finding> {
     let check = |member: &Member| check_shard_time(member, status.report(&member.id)?);
     status.view.members().filter_map(check).find(|finding| finding.severity == Severity::Degraded)
 }
 
+/// Compares the shard's replicated clock, by which keys expire, with its leader's wall clock.
 fn check_shard_time(member: &Member, report: &NodeReport) -> Option<Finding> {
     // Only a leader reports skew. On a follower, a slow clock would look like shard time being
     // ahead.
@@ -156,6 +160,7 @@ fn check_shard_time(member: &Member, report: &NodeReport) -> Option<Finding> {
     })
 }
 
+/// Reports the nodes whose wall clock differs from the median of all nodes.
 fn check_clocks(status: &ClusterStatus) -> Vec<Finding> {
     let Some(instant) = status.reports().map(|report| report.requested_at).min() else {
         return Vec::new();
@@ -203,7 +208,7 @@ fn check_releases(status: &ClusterStatus) -> Option<Finding> {
 mod tests {
     use std::time::Duration;
 
-    use super::{super::texts, *};
+    use super::{super::finding_lines, *};
     use crate::status::fixture::{healthy_view, status_from_view};
 
     fn findings_with_info(fields: &[(&str, &str)]) -> Vec<String> {
@@ -212,7 +217,7 @@ mod tests {
         report
             .server_info
             .extend(fields.iter().map(|(name, value)| ((*name).into(), (*value).into())));
-        texts(&check(&status))
+        finding_lines(&check(&status))
     }
 
     #[test]
@@ -250,7 +255,7 @@ mod tests {
             report.server_info.insert("quoris_disk_free_bytes".into(), (100 - index).to_string());
         }
         let expected = "advice: the disk of 4 nodes on 127.0.0.1 has 97 B left of 1.0 KiB";
-        assert_eq!(texts(&check(&status)), [expected]);
+        assert_eq!(finding_lines(&check(&status)), [expected]);
     }
 
     #[test]
@@ -265,7 +270,7 @@ mod tests {
             let time = 1_000_000_000 + 1_000_000 * index as i64 + offset_us;
             report.server_info.insert("server_time_usec".into(), time.to_string());
         }
-        let actual = texts(&check(&status));
+        let actual = finding_lines(&check(&status));
         assert_eq!(actual, ["advice: the clock of 127.0.0.1:7004 is 2.5 s behind the other nodes"]);
     }
 
@@ -277,7 +282,7 @@ mod tests {
         let follower = "ip=127.0.0.1,port=7002,state=online,offset=5000,lag=9";
         leader.server_info.insert("slave1".into(), follower.into());
         leader.version = "0.0.9".into();
-        let actual = texts(&check(&status));
+        let actual = finding_lines(&check(&status));
         assert_eq!(
             actual,
             [

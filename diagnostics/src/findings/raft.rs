@@ -1,10 +1,11 @@
-//! Whether every Raft group can commit and every replica receives its log; see [`crate::health`].
+//! Checks that every Raft group can commit and that every replica receives its log; see
+//! [`crate::health`].
 
 use std::collections::BTreeMap;
 
 use super::Finding;
 use crate::{
-    health::{Group, local_fault},
+    health::{GroupStatus, local_fault},
     naming::shard_letter,
     status::ClusterStatus,
     view::{Member, Shard},
@@ -20,7 +21,7 @@ const BUS_HINT: &str = "Check that the announced bus ports are open between the 
 
 /// Evaluates the shards, the topology group and the bus.
 pub fn check(status: &ClusterStatus) -> Vec<Finding> {
-    let topology = Group::topology(status);
+    let topology = GroupStatus::topology(status);
     let mut findings = Vec::new();
     for (index, shard) in status.view.shards.iter().enumerate() {
         findings.extend(check_shard(
@@ -30,13 +31,20 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
             status,
         ));
     }
-    if let Some((_, leader)) = topology.committer() {
-        findings.extend(leader.is_reconfiguring.then(|| reconfiguring("the topology group")));
+    if let Some((_, leader)) = topology.confirmed_leader() {
+        findings
+            .extend(leader.is_reconfiguring.then(|| reconfiguring_finding("the topology group")));
     } else {
         let effect = "Shards with a quorum still serve their keys, but nodes, slots, users and \
                       functions cannot be changed.";
         let voters: Vec<&str> = topology.voters().iter().map(String::as_str).collect();
-        findings.push(cannot_commit("the topology group", effect, &topology, &voters, status));
+        findings.push(cannot_commit_finding(
+            "the topology group",
+            effect,
+            &topology,
+            &voters,
+            status,
+        ));
     }
     findings.extend(check_bus(status));
     findings
@@ -45,12 +53,12 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
 fn check_shard(
     name: &str,
     shard: &Shard,
-    topology: &Group<'_>,
+    topology: &GroupStatus<'_>,
     status: &ClusterStatus,
 ) -> Vec<Finding> {
-    let group = Group::shard(status, shard);
+    let group = GroupStatus::shard(status, shard);
     let mut findings = Vec::new();
-    if let Some((leader, state)) = group.committer() {
+    if let Some((leader, state)) = group.confirmed_leader() {
         let health = status.health(&leader.id).expect("the leader has reported the commit");
         if let Some(reason) = health.unavailable.as_ref().or(health.rejects_writes.as_ref()) {
             findings.push(Finding::broken(
@@ -58,14 +66,14 @@ fn check_shard(
                 "The shard has a quorum. Writes resume as soon as that condition ends.",
             ));
         }
-        findings.extend(state.is_reconfiguring.then(|| reconfiguring(name)));
+        findings.extend(state.is_reconfiguring.then(|| reconfiguring_finding(name)));
     } else {
         let mut voters: Vec<&str> = group.voters().iter().map(String::as_str).collect();
         if voters.is_empty() {
             voters.extend(shard.members.iter().map(|member| member.id.as_str()));
         }
         let effect = "Its keys can be neither read nor written.";
-        findings.push(cannot_commit(name, effect, &group, &voters, status));
+        findings.push(cannot_commit_finding(name, effect, &group, &voters, status));
     }
     let members = shard.members.iter();
     findings.extend(members.filter_map(|it| check_member(it, name, &group, topology, status)));
@@ -73,10 +81,10 @@ fn check_shard(
 }
 
 /// Explains why no member of a group has proved that it can commit.
-fn cannot_commit(
+fn cannot_commit_finding(
     name: &str,
     effect: &str,
-    group: &Group<'_>,
+    group: &GroupStatus<'_>,
     voters: &[&str],
     status: &ClusterStatus,
 ) -> Finding {
@@ -86,7 +94,7 @@ fn cannot_commit(
     let restart = if unreachable.is_empty() {
         String::new()
     } else {
-        let nodes = addresses(status, &unreachable);
+        let nodes = format_addresses(status, &unreachable);
         format!("Restart these nodes with their data directories: {nodes}. ")
     };
     if size > 0 && reachable * 2 <= size {
@@ -103,10 +111,10 @@ fn cannot_commit(
         None if !group.is_known() => format!("no node of {name} reports its Raft state"),
         None => format!("{name} has no leader"),
         Some(leader) if status.health(leader).is_none() => {
-            format!("the leader of {name}, {}, is unreachable", addresses(status, &[leader]))
+            format!("the leader of {name}, {}, is unreachable", format_addresses(status, &[leader]))
         }
         Some(leader) => {
-            format!("the leader of {name}, {}, cannot commit", addresses(status, &[leader]))
+            format!("the leader of {name}, {}, cannot commit", format_addresses(status, &[leader]))
         }
     };
     let advice = "After a failure, an election takes about twice cluster-node-timeout. If this \
@@ -114,7 +122,7 @@ fn cannot_commit(
     Finding::broken(text, format!("{effect} {advice} {restart}{BUS_HINT}"))
 }
 
-fn reconfiguring(name: &str) -> Finding {
+fn reconfiguring_finding(name: &str) -> Finding {
     Finding::degraded(
         format!("a membership change of {name} is still in progress"),
         "A node votes once it is reachable and has caught up. Until then the group may tolerate fewer \
@@ -126,8 +134,8 @@ fn reconfiguring(name: &str) -> Finding {
 fn check_member(
     member: &Member,
     shard_name: &str,
-    shard: &Group<'_>,
-    topology: &Group<'_>,
+    shard: &GroupStatus<'_>,
+    topology: &GroupStatus<'_>,
     status: &ClusterStatus,
 ) -> Option<Finding> {
     let (id, address) = (&member.id, &member.address);
@@ -142,13 +150,13 @@ fn check_member(
                 return Some(Finding::degraded(text, format!("{advice} Error: {error}")));
             }
             // Replacing a node needs a quorum in its shard and in the topology group.
-            if shard.committer().is_none() || topology.committer().is_none() {
+            if shard.confirmed_leader().is_none() || topology.confirmed_leader().is_none() {
                 let advice = "Restart it with its data directory.";
                 return Some(Finding::degraded(text, format!("{advice} Error: {error}")));
             }
             let advice = "Restart it, or replace it with an empty node if it is permanently lost.";
             let command =
-                format!("replace-node {address} NEW:PORT --node {}", status.contact_address());
+                format!("replace-node {address} NEW:PORT --node {}", status.suggested_seed());
             let finding = Finding::degraded(text, format!("{advice} Error: {error}"));
             return Some(finding.with_fix(command));
         }
@@ -171,8 +179,9 @@ fn check_member(
             "It cannot take over from its leader meanwhile. If this persists, see the node's log.",
         ));
     }
-    let misses = |group: &Group<'_>| group.committer().is_some() && !group.replicates_to(id);
-    let log = match (misses(shard), misses(topology)) {
+    let is_not_replicating =
+        |group: &GroupStatus<'_>| group.confirmed_leader().is_some() && !group.replicates_to(id);
+    let log = match (is_not_replicating(shard), is_not_replicating(topology)) {
         (true, true) => "the logs of its shard and of the topology group",
         (true, false) => "the log of its shard",
         (false, true) => "the log of the topology group",
@@ -202,7 +211,7 @@ fn check_bus(status: &ClusterStatus) -> Vec<Finding> {
         targets_by_sources.entry(sources).or_default().push(target);
     }
     let finding = |(sources, targets): (Vec<&str>, Vec<&str>)| {
-        let (sources, targets) = (addresses(status, &sources), targets.join(", "));
+        let (sources, targets) = (format_addresses(status, &sources), targets.join(", "));
         Finding::degraded(
             format!("the cluster bus at {targets} is unreachable from {sources}"),
             format!("Elections and topology changes need connections both ways. {BUS_HINT}"),
@@ -212,7 +221,7 @@ fn check_bus(status: &ClusterStatus) -> Vec<Finding> {
 }
 
 /// Formats the client addresses of some nodes as an abbreviated list.
-fn addresses(status: &ClusterStatus, ids: &[&str]) -> String {
+fn format_addresses(status: &ClusterStatus, ids: &[&str]) -> String {
     let address = |id: &&str| match status.node(id) {
         Some(node_status) => node_status.member.address.to_string(),
         None => format!("the removed node {id}"),
@@ -226,7 +235,7 @@ fn addresses(status: &ClusterStatus, ids: &[&str]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::texts, *};
+    use super::{super::finding_lines, *};
     use crate::{
         health::{NodeHealth, UnreachablePeer},
         status::fixture::{healthy_view, status_from_view},
@@ -242,7 +251,7 @@ mod tests {
     fn findings_after(node: usize, change: impl FnOnce(&mut NodeHealth)) -> Vec<String> {
         let mut status = status_from_view(healthy_view());
         change(health(&mut status, node));
-        texts(&check(&status))
+        finding_lines(&check(&status))
     }
 
     #[test]
@@ -250,7 +259,10 @@ mod tests {
         let mut view = healthy_view();
         view.shards[1].members[2].id = "silent".into();
         let findings = check(&status_from_view(view));
-        assert_eq!(texts(&findings), ["degraded: 127.0.0.1:7005 of shard B is unreachable"]);
+        assert_eq!(
+            finding_lines(&findings),
+            ["degraded: 127.0.0.1:7005 of shard B is unreachable"]
+        );
         let command = "cluster-cli replace-node 127.0.0.1:7005 NEW:PORT --node 127.0.0.1:7000";
         assert_eq!(findings[0].command.as_deref(), Some(command));
     }
@@ -265,7 +277,7 @@ mod tests {
         let lost = "has lost its quorum: 1 of 3 voters are reachable";
         let expected =
             ["shard A", "the topology group"].map(|group| format!("broken: {group} {lost}"));
-        assert_eq!(texts(&findings)[..2], expected);
+        assert_eq!(finding_lines(&findings)[..2], expected);
         assert!(findings[1].explanation.contains("127.0.0.1:7001, 127.0.0.1:7002."));
         assert!(findings.iter().all(|finding| finding.command.is_none()), "{findings:?}");
     }
@@ -281,10 +293,13 @@ mod tests {
         );
         let mut view = healthy_view();
         view.shards[1].members[0].role = Role::Follower;
-        assert_eq!(texts(&check(&status_from_view(view))), ["broken: shard B has no leader"]);
+        assert_eq!(
+            finding_lines(&check(&status_from_view(view))),
+            ["broken: shard B has no leader"]
+        );
         let mut view = healthy_view();
         view.shards[1].members[0].id = "silent".into();
-        let actual = texts(&check(&status_from_view(view)));
+        let actual = finding_lines(&check(&status_from_view(view)));
         assert_eq!(actual[0], "broken: the leader of shard B, 127.0.0.1:7003, is unreachable");
     }
 
@@ -301,7 +316,7 @@ mod tests {
         assert_eq!(status.view.shards[1].leader().map(|leader| &leader.id), Some(&ids[4]));
         let expected =
             "degraded: 127.0.0.1:7003 of shard B is not replicating the log of its shard";
-        assert_eq!(texts(&check(&status)), [expected]);
+        assert_eq!(finding_lines(&check(&status)), [expected]);
     }
 
     #[test]

@@ -32,7 +32,7 @@ fn check_size(index: usize, shard: &Shard, status: &ClusterStatus) -> Option<Fin
         return None;
     };
     let text = format!("shard {letter} has {}", pluralize(size as u64, "node"));
-    let command = format!("add-node NEW:PORT --shard {letter} --node {}", status.contact_address());
+    let command = format!("add-node NEW:PORT --shard {letter} --node {}", status.suggested_seed());
     Some(Finding::advice(text, explanation).with_fix(command))
 }
 
@@ -42,8 +42,8 @@ fn check_placement(index: usize, shard: &Shard, status: &ClusterStatus) -> Optio
     let host = |member: &Member| Some(member.address.host.clone());
     let zone = |member: &Member| (!member.zone.is_empty()).then(|| member.zone.clone());
     let find_concentration = |kind: &str, domain_of: &dyn Fn(&Member) -> Option<String>| {
-        let cluster_counts = count(status.view.members().filter_map(domain_of));
-        let shard_counts = count(shard.members.iter().filter_map(domain_of));
+        let cluster_counts = count_by_name(status.view.members().filter_map(domain_of));
+        let shard_counts = count_by_name(shard.members.iter().filter_map(domain_of));
         let size = shard.members.len();
         let (name, nodes) = shard_counts.into_iter().max_by_key(|(_, nodes)| *nodes)?;
         let is_concentrated = cluster_counts.len() > 1 && nodes > 1 && (size - nodes) * 2 <= size;
@@ -58,7 +58,7 @@ fn check_placement(index: usize, shard: &Shard, status: &ClusterStatus) -> Optio
     );
     Some(finding.with_fix(format_args!(
         "replace-node OLD:PORT NEW:PORT --node {}",
-        status.contact_address()
+        status.suggested_seed()
     )))
 }
 
@@ -74,26 +74,26 @@ fn check_leader_balance(status: &ClusterStatus) -> Option<Finding> {
     let transfers = status.view.shards.iter().filter_map(|shard| {
         let busy = shard.leader()?;
         let followers = shard.members.iter().filter(|it| status.is_replicating(&it.id));
-        let idle = followers.min_by_key(|member| leaders[&host(member)])?;
-        let difference = leaders[&host(busy)] - leaders[&host(idle)];
-        (difference >= 2).then_some((difference, busy, idle))
+        let candidate = followers.min_by_key(|member| leaders[&host(member)])?;
+        let difference = leaders[&host(busy)] - leaders[&host(candidate)];
+        (difference >= 2).then_some((difference, busy, candidate))
     });
-    let (_, busy, idle) = transfers.max_by_key(|(difference, ..)| *difference)?;
+    let (_, busy, candidate) = transfers.max_by_key(|(difference, ..)| *difference)?;
     let finding = Finding::advice(
         format!(
             "leaders are unbalanced: host {} leads {}, host {} leads {}",
             busy.address.host,
             pluralize(leaders[&host(busy)] as u64, "shard"),
-            idle.address.host,
-            leaders[&host(idle)]
+            candidate.address.host,
+            leaders[&host(candidate)]
         ),
         "Leaders do most of the work. A leadership transfer delays clients by a few \
          milliseconds.",
     );
-    Some(finding.with_fix(format_args!("failover {}", idle.address)))
+    Some(finding.with_fix(format_args!("failover {}", candidate.address)))
 }
 
-fn count(names: impl Iterator<Item = String>) -> BTreeMap<String, usize> {
+fn count_by_name(names: impl Iterator<Item = String>) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     names.for_each(|name| *counts.entry(name).or_default() += 1);
     counts
@@ -101,7 +101,7 @@ fn count(names: impl Iterator<Item = String>) -> BTreeMap<String, usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::texts, *};
+    use super::{super::finding_lines, *};
     use crate::status::fixture::{healthy_view, status_from_view};
 
     #[test]
@@ -109,7 +109,7 @@ mod tests {
         let mut view = healthy_view();
         view.shards[1].members.pop();
         let findings = check(&status_from_view(view));
-        assert_eq!(texts(&findings), ["advice: shard B has 2 nodes"]);
+        assert_eq!(finding_lines(&findings), ["advice: shard B has 2 nodes"]);
         assert!(findings[0].explanation.starts_with("It survives the loss of 0,"));
     }
 
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn host_holding_a_quorum_is_reported() {
-        let actual = texts(&check(&on_hosts(["a", "b", "c", "b", "b", "c"])));
+        let actual = finding_lines(&check(&on_hosts(["a", "b", "c", "b", "b", "c"])));
         assert_eq!(actual, ["advice: shard B has 2 of its 3 nodes in host b"]);
     }
 
@@ -131,7 +131,7 @@ mod tests {
     fn unbalanced_leaders_are_reported() {
         let findings = check(&on_hosts(["a", "b", "c", "a", "b", "c"]));
         assert_eq!(
-            texts(&findings),
+            finding_lines(&findings),
             ["advice: leaders are unbalanced: host a leads 2 shards, host b leads 0"]
         );
         assert_eq!(findings[0].command.as_deref(), Some("cluster-cli failover b:7004"));

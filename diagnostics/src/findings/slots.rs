@@ -13,7 +13,7 @@ use crate::{
 const IMBALANCE_MAX: f64 = 0.1;
 
 pub fn check(status: &ClusterStatus) -> Vec<Finding> {
-    let gaps = status.view.uncovered();
+    let gaps = status.view.unowned_slots();
     if !gaps.is_empty() {
         return vec![Finding::broken(
             format!("no shard owns slots {}", format_slots(&gaps)),
@@ -34,12 +34,12 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
         "Slots are unevenly distributed. If that is not intended, rebalance them. Use `--by \
          keys`, `bytes` or `load` to balance by something other than slot count.",
     );
-    vec![finding.with_fix(format_args!("rebalance --node {}", status.contact_address()))]
+    vec![finding.with_fix(format_args!("rebalance --node {}", status.suggested_seed()))]
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::texts, *};
+    use super::{super::finding_lines, *};
     use crate::status::fixture::{healthy_view, status_from_view};
 
     #[test]
@@ -47,7 +47,7 @@ mod tests {
         let mut view = healthy_view();
         view.shards[1].slots = vec![(8192, 9999), (10001, 16380)];
         let findings = check(&status_from_view(view));
-        assert_eq!(texts(&findings), ["broken: no shard owns slots 10000, 16381-16383"]);
+        assert_eq!(finding_lines(&findings), ["broken: no shard owns slots 10000, 16381-16383"]);
     }
 
     #[test]
@@ -55,7 +55,7 @@ mod tests {
         let mut view = healthy_view();
         (view.shards[0].slots, view.shards[1].slots) = (vec![(0, 16382)], vec![(16383, 16383)]);
         let findings = check(&status_from_view(view));
-        assert_eq!(texts(&findings), ["advice: shard B has 1 slot of 16384"]);
+        assert_eq!(finding_lines(&findings), ["advice: shard B has 1 slot of 16384"]);
         let command = findings[0].command.as_deref();
         assert_eq!(command, Some("cluster-cli rebalance --node 127.0.0.1:7000"));
     }

@@ -62,7 +62,7 @@ pub(crate) struct Api {
     token_source: TokenSource,
     sessions: Mutex<BTreeMap<String, Session>>,
     /// Limits the TCP connections to other nodes.
-    outbound: Semaphore,
+    outbound_permits: Semaphore,
 }
 
 struct Session {
@@ -107,12 +107,16 @@ fn as_json<S: Serializer>(replies: &Vec<Reply>, serializer: S) -> Result<S::Ok, 
 }
 
 impl Api {
-    pub(crate) fn new(registry: NodeRegistry, token_source: TokenSource, outbound: usize) -> Self {
+    pub(crate) fn new(
+        registry: NodeRegistry,
+        token_source: TokenSource,
+        outbound_max: usize,
+    ) -> Self {
         Api {
             registry,
             token_source,
             sessions: Mutex::default(),
-            outbound: Semaphore::new(outbound),
+            outbound_permits: Semaphore::new(outbound_max),
         }
     }
 
@@ -290,19 +294,19 @@ impl Api {
             };
             reports.insert(node.id, report);
         }
-        let source_id = local_ids.iter().chain(reports.keys()).find(|id| {
+        let responding_id = local_ids.iter().chain(reports.keys()).find(|id| {
             reports.get(*id).is_some_and(|report: &Result<NodeReport, String>| report.is_ok())
         });
-        let Some(local_id) = source_id.cloned() else {
+        let Some(seed_id) = responding_id.cloned() else {
             let error = reports.into_values().find_map(Result::err);
             let text = error.unwrap_or_else(|| "No node is running in this process.".to_owned());
             return error_response(StatusCode::SERVICE_UNAVAILABLE, &text);
         };
-        let status = ClusterStatus::from_reports(&local_id, reports);
+        let status = ClusterStatus::from_reports(&seed_id, reports);
         let mut document = status_json(&status, &jobs);
         let info = status.reports().map(|report| (&report.id, &report.server_info));
         document["info"] = info.map(|(id, info)| (id.clone(), json!(info))).collect();
-        document["local_node"] = json!(local_id);
+        document["local_node"] = json!(seed_id);
         json_response(&document)
     }
 
@@ -356,7 +360,7 @@ impl Api {
             let address = member.address.as_deref();
             let address =
                 address.ok_or("the node only accepts TLS clients; open its own dashboard")?;
-            let permit = timeout(time_limit, self.outbound.acquire()).await;
+            let permit = timeout(time_limit, self.outbound_permits.acquire()).await;
             let _permit = permit.map_err(|_| "too many concurrent dashboard requests")?;
             let Member { id, cluster, shard, .. } = member.clone();
             let member = Endpoint::member(address.parse()?, Identity { cluster, shard, node: id });
@@ -379,7 +383,7 @@ impl Api {
             let directives = group.directives.iter();
             let rows = directives
                 .map(|directive| {
-                    (directive.name, reference::cells(directive), directive.is_node_local)
+                    (directive.name, reference::table_cells(directive), directive.is_node_local)
                 })
                 .collect::<Vec<_>>();
             (group.title, rows)

@@ -60,7 +60,7 @@ impl Connection {
     }
 
     /// Moves the connection to the authenticated set, waiting for a free slot.
-    pub(crate) async fn promote(&self) {
+    pub(crate) async fn mark_authenticated(&self) {
         let permit = Arc::clone(&self.connections.authenticated).acquire_owned().await;
         let _ = self.permit.set(permit.expect("the semaphore is never closed"));
         self.connections.queue().remove(self.id);

@@ -21,8 +21,8 @@ pub(crate) struct Json<'a>(pub(crate) &'a Reply);
 impl Serialize for Json<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.0 {
-            Reply::Simple(text) => tagged(serializer, "status", text),
-            Reply::Error(text) => tagged(serializer, "error", text),
+            Reply::Simple(text) => serialize_tagged(serializer, "status", text),
+            Reply::Error(text) => serialize_tagged(serializer, "error", text),
             Reply::Integer(number) if number.unsigned_abs() <= SAFE_INTEGER_MAX => {
                 serializer.serialize_i64(*number)
             }
@@ -38,7 +38,7 @@ impl Serialize for Json<'_> {
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
                 serializer.collect_seq(items.iter().map(Json))
             }
-            Reply::Map(pairs) => tagged(serializer, "map", &Pairs(pairs)),
+            Reply::Map(pairs) => serialize_tagged(serializer, "map", &Pairs(pairs)),
             Reply::Attributed(_, reply) => Json(reply).serialize(serializer),
         }
     }
@@ -56,7 +56,8 @@ impl Serialize for Pairs<'_> {
     }
 }
 
-fn tagged<S: Serializer>(
+/// Serializes `{tag: value}`.
+fn serialize_tagged<S: Serializer>(
     serializer: S,
     tag: &str,
     value: &(impl Serialize + ?Sized),

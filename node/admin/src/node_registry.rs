@@ -95,6 +95,7 @@ pub(crate) enum NodeStatus<T> {
 #[derive(Clone, Default)]
 pub struct NodeRegistry(Arc<Mutex<Nodes>>);
 
+/// By port; `None` while the node is not running.
 type Nodes = BTreeMap<u16, Option<RunningNode>>;
 
 #[derive(Clone)]
@@ -222,24 +223,24 @@ impl Registration {
         while let Some(query) = self.queries.recv().await {
             // The requester may have timed out, so send errors are ignored.
             match query {
-                NodeQuery::Metrics { requester: by, response_tx: answer } => {
-                    if !answer.is_closed() {
+                NodeQuery::Metrics { requester: by, response_tx } => {
+                    if !response_tx.is_closed() {
                         let authorized =
                             by.map_or(Ok(()), |requester| requester.authorize(&gateway));
-                        let _ = answer.send(authorized.map(|()| gateway.metrics()));
+                        let _ = response_tx.send(authorized.map(|()| gateway.metrics()));
                     }
                 }
-                NodeQuery::AcceptsHost { host, user, response_tx: answer } => {
-                    let _ = answer.send(gateway.accepts_host(&host, &user));
+                NodeQuery::AcceptsHost { host, user, response_tx } => {
+                    let _ = response_tx.send(gateway.accepts_host(&host, &user));
                 }
-                NodeQuery::Readiness { exclude, response_tx: answer } => {
-                    let id = &gateway.identity.node;
-                    let _ = answer.send(readiness(id, &gateway.health(), exclude));
+                NodeQuery::Readiness { exclude, response_tx } => {
+                    let id = &gateway.identity.node_id;
+                    let _ = response_tx.send(readiness(id, &gateway.health(), exclude));
                 }
-                NodeQuery::Members { response_tx: answer } => {
-                    let _ = answer.send(gateway.members());
+                NodeQuery::Members { response_tx } => {
+                    let _ = response_tx.send(gateway.members());
                 }
-                NodeQuery::Client { stream, peer } => gateway.admit(stream, peer),
+                NodeQuery::Client { stream, peer } => gateway.serve_in_memory(stream, peer),
             }
         }
     }

@@ -55,7 +55,7 @@ struct AppState {
 /// bound addresses.
 ///
 /// An address paired with `true` is optional and is skipped if it cannot be bound. Inbound and
-/// outbound connections together use at most `descriptors` file descriptors.
+/// outbound connections together use at most `fd_limit` file descriptors.
 ///
 /// # Errors
 /// Fails if a required address cannot be bound, or the runtime or thread cannot be created.
@@ -67,7 +67,7 @@ pub fn serve(
     addresses: &[(IpAddr, bool)],
     port: u16,
     registry: &NodeRegistry,
-    descriptors: usize,
+    fd_limit: usize,
     token_source: TokenSource,
 ) -> io::Result<Vec<SocketAddr>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -80,21 +80,21 @@ pub fn serve(
         }
     }
     let bound = listeners.iter().map(TcpListener::local_addr).collect();
-    let outbound = (descriptors / 3).max(1);
+    let outbound = (fd_limit / 3).max(1);
     let state = Arc::new(AppState {
         registry: registry.clone(),
         api: Arc::new(Api::new(registry.clone(), token_source, outbound)),
-        connections: Connections::new(descriptors.saturating_sub(outbound)),
+        connections: Connections::new(fd_limit.saturating_sub(outbound)),
     });
     for listener in listeners {
-        runtime.spawn(accept(listener, Arc::clone(&state)));
+        runtime.spawn(accept_loop(listener, Arc::clone(&state)));
     }
     let thread = std::thread::Builder::new().name("admin".to_owned());
     thread.spawn(move || runtime.block_on(std::future::pending::<()>()))?;
     bound
 }
 
-async fn accept(mut listener: TcpListener, state: Arc<AppState>) {
+async fn accept_loop(mut listener: TcpListener, state: Arc<AppState>) {
     loop {
         let Ok((stream, peer)) = Tcp::accept(&mut listener).await else {
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
@@ -143,22 +143,26 @@ async fn route_request(
     match request.uri().path() {
         path if path.starts_with("/api/") && request.method() == Method::POST => {
             let (status, json) = handle_api_request(request, peer, connection, &state.api).await;
-            reply(status, "application/json", json)
+            build_response(status, "application/json", json)
         }
-        _ if !is_get => reply(StatusCode::METHOD_NOT_ALLOWED, TEXT_PLAIN, "method not allowed\n"),
-        _ if csrf::is_cross_origin(request.headers()) => {
-            reply(StatusCode::FORBIDDEN, TEXT_PLAIN, "cross-origin requests are not allowed\n")
+        _ if !is_get => {
+            build_response(StatusCode::METHOD_NOT_ALLOWED, TEXT_PLAIN, "method not allowed\n")
         }
+        _ if csrf::is_cross_origin(request.headers()) => build_response(
+            StatusCode::FORBIDDEN,
+            TEXT_PLAIN,
+            "cross-origin requests are not allowed\n",
+        ),
         "/metrics" => {
             let credentials = basic_auth_credentials(&request);
             let host = csrf::dns_name(request.headers()).map(str::to_owned);
-            metrics(&state.registry, &Requester { peer: peer.ip(), host, credentials }).await
+            handle_metrics(&state.registry, &Requester { peer: peer.ip(), host, credentials }).await
         }
-        "/healthz" => reply(StatusCode::OK, TEXT_PLAIN, "ok\n"),
-        "/readyz" => readiness(&state.registry, request.uri().query()).await,
+        "/healthz" => build_response(StatusCode::OK, TEXT_PLAIN, "ok\n"),
+        "/readyz" => handle_readiness(&state.registry, request.uri().query()).await,
         path => match assets::find(path) {
-            Some((content_type, content)) => reply(StatusCode::OK, content_type, content),
-            None => reply(StatusCode::NOT_FOUND, TEXT_PLAIN, "not found\n"),
+            Some((content_type, content)) => build_response(StatusCode::OK, content_type, content),
+            None => build_response(StatusCode::NOT_FOUND, TEXT_PLAIN, "not found\n"),
         },
     }
 }
@@ -182,7 +186,7 @@ async fn handle_api_request(
         if let Err(response) = api.check_host(host, &user).await {
             return response;
         }
-        connection.promote().await;
+        connection.mark_authenticated().await;
         body_bytes_max = BODY_BYTES_MAX;
     }
     let body = timeout(BODY_TIMEOUT, Limited::new(body, body_bytes_max).collect()).await;
@@ -203,14 +207,14 @@ async fn handle_api_request(
     }
 }
 
-async fn metrics(registry: &NodeRegistry, requester: &Requester) -> HttpResponse {
+async fn handle_metrics(registry: &NodeRegistry, requester: &Requester) -> HttpResponse {
     let mut nodes = Vec::new();
     for (port, node_status) in registry.metrics(Some(requester)).await {
         match node_status {
             NodeStatus::Responded(Ok(samples)) => nodes.push((port, samples)),
             NodeStatus::Responded(Err(Denied::Credentials)) => return unauthorized(),
             NodeStatus::Responded(Err(Denied::Host)) => {
-                return reply(
+                return build_response(
                     StatusCode::FORBIDDEN,
                     TEXT_PLAIN,
                     format!("{}\n", csrf::HOST_DENIED),
@@ -220,18 +224,18 @@ async fn metrics(registry: &NodeRegistry, requester: &Requester) -> HttpResponse
             NodeStatus::NotRunning | NodeStatus::Unresponsive => {}
         }
     }
-    reply(StatusCode::OK, exposition::CONTENT_TYPE, exposition::render(nodes))
+    build_response(StatusCode::OK, exposition::CONTENT_TYPE, exposition::render(nodes))
 }
 
 fn unauthorized() -> HttpResponse {
     let text = "authentication required: use the credentials of a user who may run INFO\n";
-    let mut reply = reply(StatusCode::UNAUTHORIZED, TEXT_PLAIN, text);
+    let mut response = build_response(StatusCode::UNAUTHORIZED, TEXT_PLAIN, text);
     let scheme = "Basic realm=\"quoris\"".parse().expect("valid header value");
-    reply.headers_mut().insert(WWW_AUTHENTICATE, scheme);
-    reply
+    response.headers_mut().insert(WWW_AUTHENTICATE, scheme);
+    response
 }
 
-async fn readiness(registry: &NodeRegistry, query: Option<&str>) -> HttpResponse {
+async fn handle_readiness(registry: &NodeRegistry, query: Option<&str>) -> HttpResponse {
     let has = |parameter| query.unwrap_or_default().split('&').any(|param| param == parameter);
     let exclude = Exclusions { topology: has("exclude=topology"), writes: has("exclude=writes") };
     let (mut text, mut status) = (String::new(), StatusCode::OK);
@@ -246,18 +250,22 @@ async fn readiness(registry: &NodeRegistry, query: Option<&str>) -> HttpResponse
         }
         let _ = writeln!(text, "{port}: {}", error.as_deref().unwrap_or("ready"));
     }
-    reply(status, TEXT_PLAIN, text)
+    build_response(status, TEXT_PLAIN, text)
 }
 
-fn reply(status: StatusCode, content_type: &'static str, text: impl Into<Bytes>) -> HttpResponse {
-    let reply = Response::builder()
+fn build_response(
+    status: StatusCode,
+    content_type: &'static str,
+    body: impl Into<Bytes>,
+) -> HttpResponse {
+    let builder = Response::builder()
         .status(status)
         .header(CONTENT_TYPE, content_type)
         .header(CACHE_CONTROL, "no-store")
         .header(CONTENT_SECURITY_POLICY, assets::SECURITY_POLICY)
         .header(REFERRER_POLICY, "no-referrer")
         .header(X_CONTENT_TYPE_OPTIONS, "nosniff");
-    reply.body(Full::new(text.into())).expect("all headers are valid")
+    builder.body(Full::new(body.into())).expect("all headers are valid")
 }
 
 /// Parses the user name and password of HTTP basic authentication.

@@ -57,8 +57,8 @@ impl ReplyBuffer {
     /// blank lines as keepalives while it writes the RDB file for a replica.
     pub fn next_line(&mut self) -> Option<String> {
         loop {
-            let mut allowed = self.unread().iter().take(self.limit_bytes.saturating_add(1));
-            let end = allowed.position(|byte| *byte == b'\n')?;
+            let mut within_limit = self.unread().iter().take(self.limit_bytes.saturating_add(1));
+            let end = within_limit.position(|byte| *byte == b'\n')?;
             let line = self.take(end + 1).trim_ascii();
             if !line.is_empty() {
                 return Some(String::from_utf8_lossy(line).into_owned());

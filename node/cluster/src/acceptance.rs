@@ -1,4 +1,5 @@
-//! Validates and durably accepts a cluster plan.
+//! Validates and durably accepts a bootstrap plan: the nodes, shards and slots of a new cluster, or
+//! of the running cluster that this node is invited to join.
 //!
 //! The node must be empty, and no client may write to it between that check and its restart. The
 //! caller is responsible for both; see `CLUSTER FORM`.
@@ -6,7 +7,7 @@
 use quoris_env::event_log::Event;
 use quoris_topology::Plan;
 
-use super::{Cluster, FormationError, formation};
+use super::{BootstrapConfigError, Cluster, bootstrap_config};
 
 /// Whether a valid plan still has to be accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +20,7 @@ pub enum PlanState {
 #[derive(Debug, thiserror::Error)]
 #[error("failed to store the plan: {cause}")]
 pub struct AcceptPlanError {
-    cause: FormationError,
+    cause: BootstrapConfigError,
     /// The plan may or may not be on disk. The node must stop, because the next start might wipe
     /// any write that it accepts from now on.
     pub is_in_doubt: bool,
@@ -31,7 +32,7 @@ impl Cluster {
     /// # Errors
     /// Returns the reason for rejecting the plan, as the text of an error reply.
     pub fn check_plan(&self, plan: &Plan) -> Result<PlanState, String> {
-        let me = self.formation.me();
+        let me = self.bootstrap_config.node_id();
         if plan.node(me).is_none() {
             return Err(format!("this node ({me}) is not part of the plan"));
         }
@@ -52,7 +53,7 @@ impl Cluster {
         }
         // A joining node receives the cluster's users. A new cluster would start without any, and
         // unprotected.
-        let is_new = self.formation.is_standalone() && self.accepted_plan.borrow().is_none();
+        let is_new = self.bootstrap_config.is_standalone() && self.accepted_plan.borrow().is_none();
         if is_new && plan.invitee.is_none() && self.topology().user_version() > 0 {
             return Err(
                 "users or passwords have been changed on this node and would be lost in the new \
@@ -64,10 +65,10 @@ impl Cluster {
         let accepted = self.accepted_plan.borrow();
         let current = match &*accepted {
             Some(accepted) => accepted,
-            None if self.formation.is_standalone() && self.is_single_node() => {
+            None if self.bootstrap_config.is_standalone() && self.is_single_node() => {
                 return Ok(PlanState::New);
             }
-            None => self.formation.plan(),
+            None => self.bootstrap_config.plan(),
         };
         // Two invitations to the same cluster differ if the topology changed in between.
         let are_invitations = current.invitee.is_some() && plan.invitee.is_some();
@@ -87,8 +88,8 @@ impl Cluster {
     /// Returns an error if the plan file cannot be written; see [`AcceptPlanError::is_in_doubt`].
     pub fn accept_plan(&self, plan: Plan) -> Result<(), AcceptPlanError> {
         let (disk, dir) = (&*self.disk, &*self.dir);
-        if let Err(error) = formation::accept(disk, dir, &plan) {
-            let rollback = formation::delete_record(disk, dir);
+        if let Err(error) = bootstrap_config::store_plan(disk, dir, &plan) {
+            let rollback = bootstrap_config::delete_file(disk, dir);
             if let Err(rollback_error) = &rollback {
                 tracing::error!(%error, %rollback_error, "failed to store the plan and to roll it back");
             }

@@ -49,12 +49,15 @@ pub struct Addresses(Arc<Mutex<BTreeMap<RaftId, Entry>>>);
 /// All addresses are `host:port`.
 #[derive(Clone, Debug, Default)]
 struct Entry {
+    /// The address in the topology.
     recorded: Option<String>,
+    /// The address in the node's latest ping or reply.
     announced: Option<String>,
     /// The node's bind addresses and the source address of its pings, with its announced port.
     observed: Vec<String>,
     /// Addresses at which other nodes reach it, newest first.
     relayed: VecDeque<String>,
+    /// A tested address that is used instead of the preferred one.
     fallback: Option<String>,
     /// Whether the latest ping was answered. `None` before the first.
     is_reachable: Option<bool>,
@@ -71,13 +74,13 @@ impl Entry {
 }
 
 impl Addresses {
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<RaftId, Entry>> {
+    fn lock_entries(&self) -> MutexGuard<'_, BTreeMap<RaftId, Entry>> {
         self.0.lock().expect("the mutex is not poisoned")
     }
 
     /// Takes the addresses from `topology`, and drops nodes that were never part of it.
     pub fn record(&self, topology: &Topology) {
-        let mut entries = self.entries();
+        let mut entries = self.lock_entries();
         let mut previous = std::mem::take(&mut *entries);
         for node in topology.nodes() {
             let raft_id = node.id.raft_id();
@@ -93,14 +96,14 @@ impl Addresses {
 
     /// Stores the address that `node` announces.
     pub(super) fn set_announced(&self, node: RaftId, address: &Address) {
-        self.entries().entry(node).or_default().announced = bus_address(address);
+        self.lock_entries().entry(node).or_default().announced = bus_address(address);
     }
 
     /// Stores other hosts at which `node` may listen on `port`. Returns whether they have changed.
     pub(super) fn set_observed(&self, node: RaftId, hosts: &[IpAddr], port: u16) -> bool {
         let observed: Vec<_> =
             hosts.iter().map(|host| host_port(&host.to_string(), port)).collect();
-        let mut entries = self.entries();
+        let mut entries = self.lock_entries();
         let entry = entries.entry(node).or_default();
         let has_changed = entry.observed != observed;
         entry.observed = observed;
@@ -109,7 +112,7 @@ impl Addresses {
 
     /// Stores an address at which another node reaches `node`. Returns whether it is new.
     pub(super) fn add_relayed(&self, node: RaftId, address: String) -> bool {
-        let mut entries = self.entries();
+        let mut entries = self.lock_entries();
         let Some(entry) = entries.get_mut(&node) else { return false };
         let is_new = !entry.relayed.contains(&address);
         if is_new {
@@ -120,22 +123,22 @@ impl Addresses {
     }
 
     pub(super) fn set_reachable(&self, node: RaftId, is_reachable: bool) {
-        self.entries().entry(node).or_default().is_reachable = Some(is_reachable);
+        self.lock_entries().entry(node).or_default().is_reachable = Some(is_reachable);
     }
 
     /// Whether `node` answered the latest ping. `None` before the first.
     pub(super) fn is_reachable(&self, node: RaftId) -> Option<bool> {
-        self.entries().get(&node)?.is_reachable
+        self.lock_entries().get(&node)?.is_reachable
     }
 
     pub(super) fn preferred(&self, node: RaftId) -> Option<String> {
-        self.entries().get(&node)?.preferred().cloned()
+        self.lock_entries().get(&node)?.preferred().cloned()
     }
 
     /// The addresses worth testing: all alternatives if the current address has failed, and
     /// otherwise the preferred address if a fallback is in use.
     pub(super) fn candidates(&self, node: RaftId) -> Vec<String> {
-        let entries = self.entries();
+        let entries = self.lock_entries();
         let Some(entry) = entries.get(&node) else { return Vec::new() };
         let alternatives = entry.recorded.iter().chain(&entry.observed).chain(&entry.relayed);
         let alternatives = alternatives.filter(|_| entry.is_reachable == Some(false));
@@ -150,15 +153,15 @@ impl Addresses {
 
     /// Sends the traffic for `node` to `address`, at which it has just answered.
     pub(super) fn switch_to(&self, node: RaftId, address: String) {
-        if let Some(entry) = self.entries().get_mut(&node) {
+        if let Some(entry) = self.lock_entries().get_mut(&node) {
             entry.fallback = Some(address).filter(|address| Some(address) != entry.preferred());
         }
     }
 
     /// Drops a fallback that has become the preferred address, so that it cannot mask the next
-    /// move.
+    /// address change.
     pub(super) fn drop_redundant_fallback(&self, node: RaftId) {
-        if let Some(entry) = self.entries().get_mut(&node)
+        if let Some(entry) = self.lock_entries().get_mut(&node)
             && entry.fallback.as_ref() == entry.preferred()
         {
             entry.fallback = None;
@@ -168,7 +171,7 @@ impl Addresses {
 
 impl AddressBook for Addresses {
     fn bus_address(&self, node: RaftId) -> Option<String> {
-        self.entries().get(&node)?.current().cloned()
+        self.lock_entries().get(&node)?.current().cloned()
     }
 }
 

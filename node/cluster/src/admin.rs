@@ -47,11 +47,12 @@ impl Admin for ClusterAdmin {
         self.0.on_ping(from, source, &payload)
     }
 
-    fn on_foreign_ping(&self, cluster_id: &str) {
+    /// Handles a ping from another cluster that expects one of its members at this address.
+    fn on_ping_from_other_cluster(&self, cluster_id: &str) {
         if let Ok(cluster) = cluster_id.parse()
-            && let Err(error) = self.0.claim(cluster)
+            && let Err(error) = self.0.record_claim(cluster)
         {
-            tracing::error!(%error, "failed to store the claim");
+            tracing::error!(%error, "failed to store that a cluster expects a member at this address");
         }
     }
 

@@ -27,26 +27,27 @@ const QUIET_PERIOD_FACTOR: u32 = 10;
 #[derive(PartialEq)]
 struct BalanceInputs {
     leaders: LeaderHints,
-    /// Nodes that are reachable and not drained.
+    /// Nodes that are reachable and not drained for maintenance.
     eligible: BTreeSet<NodeId>,
 }
 
 /// Background task that transfers this shard's leadership when that improves the balance.
 pub(super) async fn balance_leaders(cluster: Rc<Cluster>, group: GroupHandle) {
-    let mut last = (cluster.balance_inputs(), Instant::now());
+    // The current inputs, and when they last changed.
+    let mut stable_since = (cluster.balance_inputs(), Instant::now());
     loop {
         sleep(CHECK_INTERVAL).await;
         let inputs = cluster.balance_inputs();
-        if inputs != last.0 {
-            last = (inputs, Instant::now());
+        if inputs != stable_since.0 {
+            stable_since = (inputs, Instant::now());
         }
         let options = cluster.options();
         let is_stable =
-            last.1.elapsed() >= cluster.timing().failure_timeout() * QUIET_PERIOD_FACTOR;
+            stable_since.1.elapsed() >= cluster.timing().failure_timeout() * QUIET_PERIOD_FACTOR;
         if !options.balances_leaders || !is_stable || !group.is_leader() {
             continue;
         }
-        let Some(successor) = cluster.balance_target(&last.0) else { continue };
+        let Some(successor) = cluster.balance_target(&stable_since.0) else { continue };
         let skew = group.clock_skew(cluster.clock.unix_ms());
         if skew.is_some_and(|skew| skew.is_outlier(successor.raft_id())) {
             // A leader with a skewed clock would transfer leadership back immediately.
@@ -56,7 +57,7 @@ pub(super) async fn balance_leaders(cluster: Rc<Cluster>, group: GroupHandle) {
         if let Err(error) = group.transfer_leader(successor.raft_id()).await {
             tracing::info!(to = %successor, %error, "failed to transfer leadership");
         }
-        last.1 = Instant::now();
+        stable_since.1 = Instant::now();
     }
 }
 
@@ -66,11 +67,12 @@ impl Cluster {
         let is_eligible = |node: &NodeId| {
             health.unresponsive_for(*node, now).is_zero() && self.may_lead(node.raft_id())
         };
-        let mut fit: BTreeSet<NodeId> = self.peer_ids().into_iter().filter(is_eligible).collect();
+        let mut eligible: BTreeSet<NodeId> =
+            self.peer_ids().into_iter().filter(is_eligible).collect();
         if !self.is_drained() {
-            fit.insert(self.formation.me());
+            eligible.insert(self.bootstrap_config.node_id());
         }
-        BalanceInputs { leaders: self.hints.borrow().clone(), eligible: fit }
+        BalanceInputs { leaders: self.hints.borrow().clone(), eligible }
     }
 
     /// Returns the new leader if the next transfer in the cluster concerns this node's shard.
@@ -78,6 +80,6 @@ impl Cluster {
         let leader_of = |shard: &_| inputs.leaders.leader_of(shard);
         let may_lead = |node| inputs.eligible.contains(&node);
         let (shard, successor) = next_leader_transfer(&self.topology(), leader_of, may_lead)?;
-        (shard == self.formation.shard().id).then_some(successor)
+        (shard == self.bootstrap_config.shard().id).then_some(successor)
     }
 }

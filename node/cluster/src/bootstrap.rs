@@ -1,4 +1,4 @@
-//! Bootstraps the Raft groups of a plan.
+//! Bootstraps the Raft groups of a cluster's bootstrap plan (its initial nodes, shards and slots).
 //!
 //! The plan assigns each group to exactly one node: the first node bootstraps the topology group
 //! with the planned voters, and the first member of each shard bootstraps that shard with all its
@@ -16,13 +16,13 @@ impl Cluster {
     /// # Errors
     /// Returns an error if a group's storage fails.
     pub(super) async fn bootstrap_groups(&self, shard: &GroupHandle) -> Result<(), GroupError> {
-        let formation = self.formation();
-        if formation.bootstraps_shard() {
-            bootstrap_group(shard, &formation.shard().members).await?;
+        let config = self.bootstrap_config();
+        if config.bootstraps_shard() {
+            bootstrap_group(shard, &config.shard().members).await?;
         }
         let topology = self.topology_group().expect("the group was started");
-        if formation.bootstraps_topology() {
-            bootstrap_group(&topology, &formation.plan().topology_voters).await?;
+        if config.bootstraps_topology() {
+            bootstrap_group(&topology, &config.plan().topology_voters).await?;
         }
         Ok(())
     }

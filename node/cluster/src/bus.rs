@@ -23,10 +23,10 @@ impl BusListeners {
         transport: &T,
         addresses: &[(IpAddr, bool)],
         port: u16,
-        bus: impl Fn() -> Bus,
+        new_bus: impl Fn() -> Bus,
     ) -> Result<Self, (SocketAddr, io::Error)> {
-        let (close, closed) = watch::channel(false);
-        let mut endpoints = JoinSet::new();
+        let (shutdown, shutdown_signal) = watch::channel(false);
+        let mut servers = JoinSet::new();
         for (address, is_optional) in addresses {
             let address = SocketAddr::new(*address, port);
             let listener = match transport.bind(address).await {
@@ -34,22 +34,22 @@ impl BusListeners {
                 Err(_) if *is_optional => continue,
                 Err(error) => return Err((address, error)),
             };
-            let bus = bus();
-            let mut closed = closed.clone();
-            endpoints.spawn_local(async move {
-                let closed = async move {
+            let bus = new_bus();
+            let mut shutdown_signal = shutdown_signal.clone();
+            servers.spawn_local(async move {
+                let shutdown_requested = async move {
                     // A dropped sender also means shutdown.
-                    let _ = closed.wait_for(|closed| *closed).await;
+                    let _ = shutdown_signal.wait_for(|closed| *closed).await;
                 };
-                if let Err(error) = bus.serve::<T>(listener, closed).await {
+                if let Err(error) = bus.serve::<T>(listener, shutdown_requested).await {
                     tracing::error!(%address, %error, "cluster bus listener stopped");
                 }
             });
         }
-        Ok(Self { shutdown: close, servers: endpoints })
+        Ok(Self { shutdown, servers })
     }
 
-    /// Stops listening and waits up to `limit` for in-flight requests.
+    /// Stops listening and waits up to `grace_period` for in-flight requests.
     pub async fn close(mut self, grace_period: Duration) {
         self.shutdown.send_replace(true);
         let drained = async { while self.servers.join_next().await.is_some() {} };

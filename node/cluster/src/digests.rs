@@ -148,7 +148,8 @@ mod tests {
     }
 
     /// Case name, number of voters, reports and expected result.
-    type Row = (&'static str, RaftId, &'static [(RaftId, u64, &'static str)], DigestComparison);
+    type TestCase =
+        (&'static str, RaftId, &'static [(RaftId, u64, &'static str)], DigestComparison);
 
     #[test]
     fn digest_of_voter_quorum_wins() {
@@ -160,7 +161,7 @@ mod tests {
                 undecided: undecided.to_vec(),
             }
         };
-        let table: [Row; 10] = [
+        let table: [TestCase; 10] = [
             ("nothing is known", 3, &[], comparison(0, &[], &[], &[])),
             ("one has reported", 3, &[(2, 7, "a")], comparison(7, &[], &[], &[])),
             (
@@ -171,7 +172,7 @@ mod tests {
             ),
             ("two are enough", 3, &[(2, 7, "a"), (3, 7, "a")], comparison(7, &[2, 3], &[], &[])),
             (
-                "this one is wrong",
+                "this node has diverged",
                 3,
                 &[(1, 7, "b"), (2, 7, "a"), (3, 7, "a")],
                 comparison(7, &[2, 3], &[1], &[]),
@@ -179,7 +180,7 @@ mod tests {
             ("not yet decided", 3, &[(1, 7, "b"), (2, 7, "a")], comparison(7, &[], &[], &[2, 1])),
             ("two cannot decide", 2, &[(1, 7, "a"), (2, 7, "b")], comparison(7, &[], &[], &[1, 2])),
             (
-                "another entry",
+                "reports for another index are ignored",
                 3,
                 &[(1, 7, "a"), (2, 8, "b"), (3, 8, "b")],
                 comparison(7, &[], &[], &[]),

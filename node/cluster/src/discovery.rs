@@ -41,9 +41,10 @@ pub(super) struct Discovery {
 }
 
 /// Rate limits for testing candidates, per node.
-pub(super) type Searches = BTreeMap<RaftId, Search>;
+pub(super) type AddressSearches = BTreeMap<RaftId, AddressSearch>;
 
-pub(super) struct Search {
+/// The state of the search for one peer's address.
+pub(super) struct AddressSearch {
     is_running: bool,
     not_before: Instant,
     backoff: Backoff,
@@ -132,7 +133,7 @@ impl Cluster {
         for (node, address) in &discovery.relayed {
             if self.addresses.add_relayed(*node, address.clone()) {
                 self.reset_search_backoff(*node);
-                self.search(*node);
+                self.start_search(*node);
             }
         }
     }
@@ -141,11 +142,11 @@ impl Cluster {
     pub(super) fn on_ping_outcome(self: &Rc<Self>, node: RaftId, is_answered: bool) {
         self.addresses.set_reachable(node, is_answered);
         self.addresses.drop_redundant_fallback(node);
-        self.search(node);
+        self.start_search(node);
     }
 
     fn reset_search_backoff(&self, node: RaftId) {
-        if let Some(search) = self.searches.borrow_mut().get_mut(&node) {
+        if let Some(search) = self.address_searches.borrow_mut().get_mut(&node) {
             search.backoff.reset();
             search.not_before = Instant::now();
         }
@@ -174,9 +175,9 @@ impl Cluster {
     }
 
     /// Starts testing the candidates of `node`, if it has any and the backoff allows it.
-    fn search(self: &Rc<Self>, node: RaftId) {
+    fn start_search(self: &Rc<Self>, node: RaftId) {
         let (candidates, now) = (self.addresses.candidates(node), Instant::now());
-        let mut searches = self.searches.borrow_mut();
+        let mut searches = self.address_searches.borrow_mut();
         if searches.get(&node).is_some_and(|search| search.is_running) {
             return;
         }
@@ -187,7 +188,7 @@ impl Cluster {
         let search = searches.entry(node).or_insert_with(|| {
             let interval = self.timing().ping_interval();
             let backoff = self.backoff(interval, interval * 4);
-            Search { is_running: false, not_before: now, backoff }
+            AddressSearch { is_running: false, not_before: now, backoff }
         });
         if now < search.not_before {
             return;
@@ -196,7 +197,7 @@ impl Cluster {
         let cluster = Rc::clone(self);
         self.tasks.spawn(async move {
             cluster.test_candidates(node, candidates).await;
-            if let Some(search) = cluster.searches.borrow_mut().get_mut(&node) {
+            if let Some(search) = cluster.address_searches.borrow_mut().get_mut(&node) {
                 search.is_running = false;
             }
         });
@@ -205,20 +206,26 @@ impl Cluster {
     async fn test_candidates(&self, node: RaftId, candidates: Vec<String>) {
         let timing = self.timing();
         let test = |address| Box::pin(self.test_address(node, address, timing.handshake_timeout()));
-        let Ok((mut found, _)) = select_ok(candidates.into_iter().map(test)).await else { return };
+        let Ok((mut working_address, _)) = select_ok(candidates.into_iter().map(test)).await else {
+            return;
+        };
         // The node may have been restarting when its preferred address failed.
-        if let Some(preferred) = self.addresses.preferred(node).filter(|it| *it != found) {
+        if let Some(preferred) = self
+            .addresses
+            .preferred(node)
+            .filter(|preferred_address| *preferred_address != working_address)
+        {
             match self.test_address(node, preferred, timing.rpc_timeout()).await {
-                Ok(preferred) => found = preferred,
+                Ok(preferred) => working_address = preferred,
                 Err(preferred) => tracing::warn!(
                     node = format_args!("{node:016x}"),
                     announced = preferred,
-                    fallback = found,
+                    fallback = working_address,
                     "peer is unreachable at its announced bus address"
                 ),
             }
         }
-        self.addresses.switch_to(node, found);
+        self.addresses.switch_to(node, working_address);
         self.peers().retry_now(node);
     }
 

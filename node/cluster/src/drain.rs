@@ -33,12 +33,12 @@ pub(super) struct DrainState {
 
 impl Cluster {
     pub fn is_drained(&self) -> bool {
-        *self.drained.local.borrow()
+        *self.drain_state.local.borrow()
     }
 
     /// Sets or clears the drain flag, and notifies all peers if it changed.
     pub fn set_drained(self: &Rc<Self>, is_drained: bool) {
-        if self.drained.local.send_replace(is_drained) == is_drained {
+        if self.drain_state.local.send_replace(is_drained) == is_drained {
             return;
         }
         for node in self.peer_ids() {
@@ -48,7 +48,7 @@ impl Cluster {
 
     /// Records the drain flag from a peer's ping.
     pub(super) fn set_peer_drained(&self, node: NodeId, is_drained: bool) {
-        let mut drained_peers = self.drained.peers.borrow_mut();
+        let mut drained_peers = self.drain_state.peers.borrow_mut();
         if is_drained {
             drained_peers.insert(node);
         } else {
@@ -59,7 +59,7 @@ impl Cluster {
     /// Whether a peer is eligible for a leadership transfer, that is, has not reported being
     /// drained.
     pub fn may_lead(&self, node: RaftId) -> bool {
-        let drained_peers = self.drained.peers.borrow();
+        let drained_peers = self.drain_state.peers.borrow();
         !drained_peers.iter().any(|drained| drained.raft_id() == node)
     }
 
@@ -83,17 +83,19 @@ impl Cluster {
 
 /// Background task that keeps a drained node from leading `group`.
 pub(super) async fn enforce_drain(cluster: Rc<Cluster>, group: GroupHandle) {
-    let mut drain_flag = cluster.drained.local.subscribe();
+    let mut drain_flag = cluster.drain_state.local.subscribe();
+    // A drained node *abstains* (does not campaign) while the group has had a leader recently.
     let (mut leader_seen_at, mut is_abstaining) = (Instant::now(), false);
     let leaderless_timeout = cluster.timing().leaderless_timeout();
-    let mut has_logged = false;
+    let mut has_logged_failure = false;
     loop {
         let is_drained = *drain_flag.borrow_and_update();
         // `group.leader()` does not prove contact: a follower remembers a dead leader until an
         // election.
         let leader_contact =
             if group.is_leader() { Some(Instant::now()) } else { group.last_leader_contact() };
-        leader_seen_at = leader_contact.map_or(leader_seen_at, |at| at.max(leader_seen_at));
+        leader_seen_at =
+            leader_contact.map_or(leader_seen_at, |contact_at| contact_at.max(leader_seen_at));
         let should_abstain = is_drained && leader_seen_at.elapsed() < leaderless_timeout;
         if should_abstain != is_abstaining && !cluster.is_removed() {
             group.set_campaign_disabled(should_abstain);
@@ -108,11 +110,11 @@ pub(super) async fn enforce_drain(cluster: Rc<Cluster>, group: GroupHandle) {
         if group.is_leader()
             && group.has_other_voters()
             && let Err(error) = group.transfer_to_best_voter(|node| cluster.may_lead(node)).await
-            && !std::mem::replace(&mut has_logged, true)
+            && !std::mem::replace(&mut has_logged_failure, true)
         {
             tracing::info!(group = %group.group(), %error, "drained node could not transfer leadership");
         }
-        has_logged &= group.is_leader();
+        has_logged_failure &= group.is_leader();
         sleep(CHECK_INTERVAL).await;
     }
 }

@@ -19,6 +19,7 @@ const FAILED_ROUNDS_MIN: u32 = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FailedPeer {
+    /// The number of ping rounds in which the peer was found to have failed.
     rounds: u32,
     /// When the peer last responded, in Unix milliseconds.
     last_seen_ms: u64,
@@ -26,7 +27,8 @@ pub(super) struct FailedPeer {
 
 pub(super) type FailedPeers = BTreeMap<NodeId, FailedPeer>;
 
-/// Records a group's losses and recoveries for as long as the node runs.
+/// Records when this node loses or recovers its state in a Raft group, for as long as the node
+/// runs.
 pub(super) async fn record_integrity_events(cluster: Rc<Cluster>, group: GroupHandle) {
     let (mut events, mut recorded_count) = (group.integrity_events(), 0);
     loop {
@@ -56,7 +58,7 @@ pub(super) async fn record_integrity_events(cluster: Rc<Cluster>, group: GroupHa
 impl Cluster {
     /// Logs that this node has been elected and is ready to serve its shard.
     pub(super) fn record_election(&self, group: &GroupHandle, term: u64) {
-        let me = self.formation.me();
+        let me = self.bootstrap_config.node_id();
         let address = self.address();
         let last_contact = group.last_leader_contact();
         self.event_log.record(Event::LeaderElected {
@@ -64,7 +66,7 @@ impl Cluster {
                 id: me.to_string(),
                 address: format!("{}:{}", address.host, address.port),
             },
-            shard: self.formation.shard().id,
+            shard: self.bootstrap_config.shard().id,
             term,
             leaderless_ms: last_contact.map(|at| (Instant::now() - at).as_millis() as u64),
         });
@@ -76,7 +78,7 @@ impl Cluster {
         let now_ms = self.clock.unix_ms();
         let mut failed_peers = self.failed_peers.borrow_mut();
         failed_peers.retain(|node, _| topology.node(*node).is_some());
-        for node in topology.nodes().filter(|node| node.id != self.formation.me()) {
+        for node in topology.nodes().filter(|node| node.id != self.bootstrap_config.node_id()) {
             let health = self.health_of(node.id);
             if health.liveness == Liveness::Failed {
                 let failure = failed_peers

@@ -1,4 +1,4 @@
-//! Plans for tests.
+//! Node IDs, addresses and bootstrap plans for tests.
 
 use quoris_topology::{Address, ClusterId, NodeId, Plan, PlanOptions, Secret, ShardId};
 
@@ -26,5 +26,5 @@ pub fn plan(nodes: u8) -> Plan {
         },
     };
     let nodes = (1..=nodes).map(|number| (node(number), address(number))).collect();
-    Plan::new(nodes, options).expect("whole shards of three")
+    Plan::new(nodes, options).expect("the nodes form whole shards of three")
 }

@@ -27,10 +27,12 @@ struct Peer {
     ping_sent_ms: u64,
     /// The last ping failed.
     last_ping_failed: bool,
+    /// The peer's last reported replication offset.
     offset: u64,
     /// Since when the inbound and outbound links have been up, in Unix milliseconds.
     inbound_since_ms: Option<u64>,
     outbound_since_ms: Option<u64>,
+    /// The groups that the peer reports leading without a quorum.
     quorum_loss: QuorumLoss,
 }
 
@@ -50,7 +52,7 @@ impl FailureDetector {
     /// Records an outgoing ping. Returns `false` if one is already outstanding, in which case the
     /// caller must not send another.
     pub fn begin_ping(&mut self, node: NodeId, now: Timestamp) -> bool {
-        let peer = self.peer(node, now);
+        let peer = self.peer_entry(node, now);
         if peer.ping_sent_ms != 0 {
             return false;
         }
@@ -61,7 +63,7 @@ impl FailureDetector {
 
     /// Records a pong from a peer whose replication offset is `offset`.
     pub fn on_pong(&mut self, node: NodeId, offset: u64, now: Timestamp) {
-        let peer = self.peer(node, now);
+        let peer = self.peer_entry(node, now);
         peer.mark_seen(offset, now);
         peer.ping_sent_ms = 0;
         peer.outbound_since_ms.get_or_insert(now.unix_ms);
@@ -69,7 +71,7 @@ impl FailureDetector {
     }
 
     pub fn on_ping_failed(&mut self, node: NodeId, now: Timestamp) {
-        let peer = self.peer(node, now);
+        let peer = self.peer_entry(node, now);
         peer.last_ping_failed = true;
         peer.ping_sent_ms = 0;
         (peer.inbound_since_ms, peer.outbound_since_ms) = (None, None);
@@ -77,7 +79,7 @@ impl FailureDetector {
 
     /// Records an incoming ping, which proves liveness just like a pong.
     pub fn on_ping_received(&mut self, node: NodeId, offset: u64, now: Timestamp) {
-        let peer = self.peer(node, now);
+        let peer = self.peer_entry(node, now);
         peer.mark_seen(offset, now);
         peer.inbound_since_ms.get_or_insert(now.unix_ms);
         self.pings[RECEIVED] += 1;
@@ -111,10 +113,10 @@ impl FailureDetector {
 
     /// Records in which groups the node reports that it leads without a quorum.
     pub fn set_quorum_loss(&mut self, node: NodeId, loss: QuorumLoss, now: Timestamp) {
-        self.peer(node, now).quorum_loss = loss;
+        self.peer_entry(node, now).quorum_loss = loss;
     }
 
-    /// The node's last such report.
+    /// Returns the groups that the node last reported leading without a quorum.
     pub fn quorum_loss(&self, node: NodeId) -> Option<&QuorumLoss> {
         self.by_id.get(&node).map(|peer| &peer.quorum_loss)
     }
@@ -161,7 +163,7 @@ impl FailureDetector {
         self.by_id.retain(|node, _| is_known(*node));
     }
 
-    fn peer(&mut self, node: NodeId, now: Timestamp) -> &mut Peer {
+    fn peer_entry(&mut self, node: NodeId, now: Timestamp) -> &mut Peer {
         self.by_id.entry(node).or_insert(Peer {
             seen_at: now.at,
             pong_received_ms: 0,
@@ -191,6 +193,7 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(15);
 
+    /// Returns a function that maps seconds since the start of the test to a timestamp.
     fn clock() -> impl Fn(u64) -> Timestamp {
         let start = Instant::now();
         move |seconds| Timestamp {

@@ -4,50 +4,50 @@ use quoris_consensus::{GroupId, RaftId};
 use quoris_env::Entropy;
 use quoris_storage::{Meta, MetaError};
 
-use super::Formation;
+use super::BootstrapConfig;
 
 const HASH_SEED_KEY: &[u8] = b"node/hash-seed";
 
 /// The IDs of a node, its cluster and its shard, as 40 hex digits each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    pub node: String,
-    pub cluster: String,
-    pub shard: String,
+    pub node_id: String,
+    pub cluster_id: String,
+    pub shard_id: String,
     /// The secret seed for hashing keys, shared by all nodes of the cluster.
     pub hash_seed: [u8; 16],
 }
 
 impl Identity {
-    /// Takes the IDs from the node's formation. A standalone node loads or generates its own hash
-    /// seed.
+    /// Takes the IDs from the node's bootstrap configuration. A standalone node loads or generates
+    /// its own hash seed in the metadata store.
     ///
     /// # Errors
     /// Returns an error if the metadata cannot be read or written.
     pub fn load(
-        formation: &Formation,
+        bootstrap_config: &BootstrapConfig,
         meta: &dyn Meta,
         entropy: &dyn Entropy,
     ) -> Result<Self, MetaError> {
-        let hash_seed = match formation.hash_seed() {
-            Some(shared) => shared,
+        let hash_seed = match bootstrap_config.hash_seed() {
+            Some(cluster_seed) => cluster_seed,
             None => load_or_create_seed(meta, entropy)?,
         };
         Ok(Identity {
-            node: formation.me().to_string(),
-            cluster: formation.cluster_id(),
-            shard: formation.shard().id.to_string(),
+            node_id: bootstrap_config.node_id().to_string(),
+            cluster_id: bootstrap_config.cluster_id(),
+            shard_id: bootstrap_config.shard().id.to_string(),
             hash_seed,
         })
     }
 
     pub fn raft_id(&self) -> RaftId {
-        raft_id(&self.node)
+        raft_id(&self.node_id)
     }
 
     /// Returns the ID of the shard's Raft group.
     pub fn shard_group(&self) -> GroupId {
-        GroupId(self.shard.clone())
+        GroupId(self.shard_id.clone())
     }
 }
 

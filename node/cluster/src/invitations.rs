@@ -1,9 +1,10 @@
 //! Adds and removes nodes: `CLUSTER INVITE` and `CLUSTER FORGET`.
 //!
-//! Both only change the topology, so any node can propose them. The group leaders do the rest
-//! ([`members`](super::members)). An invitation is derived from the topology, so a lost one can be
-//! requested again. An unused invitation leaves an unreachable node in the topology, which can be
-//! forgotten like any other.
+//! Both only change the topology, so any node can propose them. The Raft group leaders then
+//! reconcile their configurations with it ([`members`](super::members)). An *invitation* is a
+//! [`Plan`] that describes the current nodes, shards and slots to the joining node. It is derived
+//! from the topology, so a lost one can be requested again. An unused invitation leaves an
+//! unreachable node in the topology, which can be forgotten like any other.
 
 use std::rc::Rc;
 
@@ -70,11 +71,11 @@ impl Cluster {
         };
         self.commit_change(&change).await?;
         self.wait_for_topology(|topology| topology.node(node).is_some()).await?;
-        let secret = Secret(self.formation.secret().reveal().to_owned());
+        let secret = Secret(self.bootstrap_config.secret().reveal().to_owned());
         let plan = Plan::invitation(
             &self.topology(),
             node,
-            (secret, self.formation.is_bus_encrypted()),
+            (secret, self.bootstrap_config.is_bus_encrypted()),
             hash_seed,
         );
         plan.ok_or_else(|| format!("node {node} was removed in the meantime"))
@@ -83,9 +84,9 @@ impl Cluster {
     /// The plan that formed the cluster, if `node` is in it but seems not to have received it. That
     /// needs no quorum, which a cluster whose creation was interrupted may not have.
     fn bootstrap_plan_for(&self, node: NodeId) -> Option<Plan> {
-        let plan = self.formation.plan();
+        let plan = self.bootstrap_config.plan();
         let is_planned = plan.invitee.is_none() && plan.node(node).is_some();
-        let is_missing = node != self.formation.me() && !self.has_seen_peer(node);
+        let is_missing = node != self.bootstrap_config.node_id() && !self.has_seen_peer(node);
         (is_planned && is_missing && self.topology().node(node).is_some()).then(|| plan.clone())
     }
 
@@ -110,7 +111,7 @@ impl Cluster {
         let shard = topology.shard(existing.shard).expect("a node has a shard");
         if !topology.slots_of(shard.id).is_empty() {
             // Ping again, because a member may have failed since the last round.
-            let me = self.formation.me();
+            let me = self.bootstrap_config.node_id();
             let others = shard.members.iter().filter(|member| **member != me);
             join_all(others.map(|member| ping(Rc::clone(self), *member))).await;
             self.check_quorum_without(shard, node).map_err(ForgetError::Rejected)?;
@@ -123,7 +124,7 @@ impl Cluster {
     /// Records `local_host` as this node's host if it has none. A standalone node may not know its
     /// address, but joining nodes need it.
     async fn ensure_host_recorded(&self, local_host: String) -> Result<(), String> {
-        let me = self.formation.me();
+        let me = self.bootstrap_config.node_id();
         let mut address = self.address();
         if !address.host.is_empty() {
             return Ok(());
@@ -140,7 +141,8 @@ impl Cluster {
     fn check_quorum_without(&self, shard: &Shard, node: NodeId) -> Result<(), String> {
         let is_reachable = |member: &NodeId| {
             let health = self.health_of(*member);
-            let was_seen = *member == self.formation.me() || health.pong_received_ms > 0;
+            let was_seen =
+                *member == self.bootstrap_config.node_id() || health.pong_received_ms > 0;
             was_seen && health.liveness == Liveness::Alive
         };
         let voters = self.voters_of(shard);
@@ -168,7 +170,8 @@ impl Cluster {
     /// Returns a shard's voters according to the local Raft group or the shard's leader. Falls back
     /// to all members.
     fn voters_of(&self, shard: &Shard) -> Vec<NodeId> {
-        let local_group = self.shard_group().filter(|_| shard.id == self.formation.shard().id);
+        let local_group =
+            self.shard_group().filter(|_| shard.id == self.bootstrap_config.shard().id);
         let voters = match local_group {
             Some(group) => Some(group.watch().borrow().voters.clone()),
             None => self.shard_voters.borrow().get(&shard.id).cloned(),

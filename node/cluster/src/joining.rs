@@ -10,13 +10,14 @@
 //!   arrives either as a ping with the secret from `cluster-secret-file`, or as `CLUSTER CLAIM` on
 //!   the client port, which needs the same permissions as `SHUTDOWN`.
 //!
-//! Writes accepted before a claim are preserved when the node joins; see [`super::formation`].
+//! Writes accepted before a claim are preserved when the node joins; see
+//! [`super::bootstrap_config`].
 
 use quoris_env::event_log::Event;
 use quoris_storage::MetaError;
 use quoris_topology::{Change, ClusterId, Node, NodeId, Topology};
 
-use super::{Cluster, RoutingChange, formation};
+use super::{Cluster, RoutingChange, bootstrap_config};
 
 const NOT_JOINED: &str = "CLUSTERDOWN This node has not joined its cluster yet";
 const REMOVED: &str = "CLUSTERDOWN This node was removed from its cluster";
@@ -30,7 +31,7 @@ pub enum JoinState {
     Waiting,
     /// It has never joined one, and this cluster expects a member at its address.
     Claimed(ClusterId),
-    /// It has accepted a plan, or invited another node.
+    /// It has accepted a bootstrap plan or an invitation, or has invited another node.
     Joined,
 }
 
@@ -49,9 +50,9 @@ impl JoinState {
 impl Cluster {
     /// Whether this node belongs to a cluster.
     pub fn join_state(&self) -> JoinState {
-        if !self.formation.is_standalone() || self.topology.borrow().has_had_peers() {
+        if !self.bootstrap_config.is_standalone() || self.topology.borrow().has_had_peers() {
             JoinState::Joined
-        } else if let Some(cluster) = self.claim.get() {
+        } else if let Some(cluster) = self.claimed_by.get() {
             JoinState::Claimed(cluster)
         } else if self.options.borrow().requires_join {
             JoinState::Waiting
@@ -85,7 +86,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If the claim cannot be stored. The node stops serving nevertheless.
-    pub fn claim(&self, cluster: ClusterId) -> Result<(), MetaError> {
+    pub fn record_claim(&self, cluster: ClusterId) -> Result<(), MetaError> {
         let is_unclaimed = matches!(self.join_state(), JoinState::Standalone | JoinState::Waiting);
         if !is_unclaimed || !self.options().is_enabled || self.accepted_plan.borrow().is_some() {
             return Ok(());
@@ -107,15 +108,15 @@ impl Cluster {
         self.set_claim(None)
     }
 
-    /// The members that do not answer pings and that this node is responsible for claiming: those
-    /// of its own shard, and all others if it is a leader.
+    /// The members that do not answer pings and to whose addresses this node should send a claim:
+    /// those of its own shard, and all others if it is a leader.
     pub fn unresponsive_members(&self) -> Vec<Node> {
         if self.is_removed() {
             return Vec::new();
         }
         let (topology, health) = (self.topology(), self.health.borrow());
         let is_leader = self.shard_group().is_some_and(|group| group.is_leader());
-        let shard = self.formation.shard().id;
+        let shard = self.bootstrap_config.shard().id;
         let monitored = topology.nodes().filter(|node| is_leader || node.shard == shard);
         monitored.filter(|node| health.is_unresponsive(node.id)).cloned().collect()
     }
@@ -135,15 +136,15 @@ impl Cluster {
     /// Otherwise cluster clients would send every command here.
     pub(super) fn topology_without_slots(&self) -> Topology {
         let mut topology = Topology::clone(&self.topology());
-        let shard = self.formation.shard().id;
+        let shard = self.bootstrap_config.shard().id;
         topology.apply(Change::ReleaseSlots { shard, slots: topology.slots_of(shard) });
         topology
     }
 
     fn set_claim(&self, cluster: Option<ClusterId>) -> Result<(), MetaError> {
-        self.claim.set(cluster);
+        self.claimed_by.set(cluster);
         self.refresh_join_state();
         self.notify_routing_change(RoutingChange::Topology);
-        formation::store_claim(&*self.meta, cluster)
+        bootstrap_config::store_claim(&*self.meta, cluster)
     }
 }

@@ -1,5 +1,5 @@
 //! Tracks shard leaders from three sources: the local shard group, announcements by other leaders,
-//! and the topology.
+//! and the topology. The first two yield *hints*, which are kept outside the replicated state.
 //!
 //! A new leader notifies all nodes immediately, because clients are waiting. It also proposes
 //! [`Change::SetLeader`] until that commits, for the nodes that missed the announcement. Either can
@@ -38,10 +38,10 @@ impl Cluster {
     /// Updates the leader hint from the local shard group. A newly elected leader counts even
     /// before it is ready; its clients wait for that.
     fn on_raft_state(&self, raft_state: &RaftState) {
-        let shard = self.formation().shard().id;
+        let shard = self.bootstrap_config().shard().id;
         let term = Term(raft_state.term);
         let leader = match raft_state.role {
-            Role::Leader => Some(self.formation().me()),
+            Role::Leader => Some(self.bootstrap_config().node_id()),
             _ => raft_state.leader.and_then(|leader| self.node_id(leader)),
         };
         match leader {
@@ -58,8 +58,8 @@ impl Cluster {
     /// Announces to all peers, and records in the topology, that this node leads its shard in
     /// `term`.
     async fn announce(self: Rc<Self>, group: GroupHandle, term: u64) {
-        let shard = self.formation().shard().id;
-        let me = self.formation().me();
+        let shard = self.bootstrap_config().shard().id;
+        let me = self.bootstrap_config().node_id();
         for node in self.peer_ids() {
             let shard = group.group().clone();
             let announcement = Announcement { shard, leader: me.raft_id(), term };

@@ -3,10 +3,11 @@
 //!
 //! # Bootstrap and membership changes
 //!
-//! A new node is a single-node cluster. `CLUSTER FORM` gives it a plan, which it stores in a file
-//! and adopts by restarting in place (`formation`). The first node of the plan and the first member
-//! of each shard bootstrap the Raft groups (`bootstrap`). `cluster-cli create` only has to deliver
-//! the same plan to every node; the rest follows from the plan, even across crashes.
+//! A new node is a single-node cluster. `CLUSTER FORM` gives it a bootstrap *plan* (the initial
+//! nodes, shards and slots), which it stores in a file and adopts by restarting in place
+//! (`bootstrap_config`). The first node of the plan and the first member of each shard bootstrap
+//! the Raft groups (`bootstrap`). `cluster-cli create` only has to deliver the same plan to every
+//! node; the rest follows from the plan, even across crashes.
 //!
 //! Later, nodes join by invitation and are removed permanently (`invitations`). Both only change
 //! the topology. The group leaders then reconcile their Raft configurations with it (`members`),
@@ -34,6 +35,7 @@ mod addresses;
 mod admin;
 mod balance;
 mod bootstrap;
+mod bootstrap_config;
 mod bus;
 mod digests;
 mod discovery;
@@ -41,7 +43,6 @@ mod drain;
 mod events;
 #[cfg(test)]
 pub mod fixture;
-mod formation;
 mod health;
 mod identity;
 mod invitations;
@@ -87,10 +88,10 @@ use tokio::time::Instant;
 pub use self::acceptance::{AcceptPlanError, PlanState};
 pub use self::addresses::Addresses;
 pub use self::admin::ClusterAdmin;
+pub use self::bootstrap_config::{BootstrapConfig, BootstrapConfigError};
 pub use self::bus::BusListeners;
 pub use self::digests::DigestComparison;
 use self::digests::DigestReports;
-pub use self::formation::{Formation, FormationError};
 use self::health::Timestamp;
 pub use self::identity::{Identity, raft_id};
 pub use self::invitations::{ForgetError, ShardChoice};
@@ -119,7 +120,7 @@ pub enum RoutingChange {
 
 /// This node's view of its cluster. Confined to the node thread.
 pub struct Cluster {
-    formation: Formation,
+    bootstrap_config: BootstrapConfig,
     options: RefCell<Rc<ClusterOptions>>,
     clock: Rc<dyn Clock>,
     meta: Arc<dyn Meta>,
@@ -131,32 +132,34 @@ pub struct Cluster {
     accepted_plan: RefCell<Option<Plan>>,
     /// The latest applied topology or, until the group applies one, the stored copy or the plan.
     topology: RefCell<Rc<Topology>>,
+    /// Whether the topology group has applied the plan on this node since it started.
     is_formed: Cell<bool>,
-    /// See [`Cluster::update_coverage`].
+    /// Whether all commands get `CLUSTERDOWN`; see [`Cluster::update_coverage`].
     is_down: Cell<bool>,
     removal: Removal,
     /// The cluster that expects a member at this node's address; see [`joining`].
-    claim: Cell<Option<ClusterId>>,
+    claimed_by: Cell<Option<ClusterId>>,
     /// Derived from [`Cluster::join_state`], because every batch of commands checks it.
     awaits_join: Cell<bool>,
     own_address: RefCell<OwnAddress>,
     hints: RefCell<LeaderHints>,
     health: RefCell<health::FailureDetector>,
     /// The epoch at which the topology voters were last found to be optimal.
-    voters_checked_at: Cell<Option<Epoch>>,
+    voters_checked_epoch: Cell<Option<Epoch>>,
     /// The voters of each shard, as reported by its leader.
     shard_voters: RefCell<BTreeMap<ShardId, BTreeSet<RaftId>>>,
     versions: Versions,
     /// The ACL version that each peer last reported.
     peer_user_versions: RefCell<BTreeMap<NodeId, u64>>,
+    /// The latest state digest of each replica of this shard.
     digests: RefCell<DigestReports>,
     /// The progress of each slot migration.
     progress: RefCell<BTreeMap<JobId, MigrationProgress>>,
     addresses: Addresses,
-    searches: RefCell<discovery::Searches>,
+    address_searches: RefCell<discovery::AddressSearches>,
     /// The peers that were unreachable when the current round of pings began.
     unreachable: RefCell<Vec<RaftId>>,
-    drained: drain::DrainState,
+    drain_state: drain::DrainState,
     redis_replicas: redis_replicas::RedisReplicaState,
     /// Failed peers, tracked for the event log.
     failed_peers: RefCell<events::FailedPeers>,
@@ -164,11 +167,13 @@ pub struct Cluster {
     pending_proposals: PendingProposals,
     peers: consensus::Peers,
     groups: RefCell<Option<Groups>>,
+    /// Signals changes of the topology or the cluster configuration.
     changes: watch::Sender<()>,
     on_routing_change: OnceCell<Box<dyn Fn(RoutingChange)>>,
     tasks: Tasks,
 }
 
+/// The two Raft groups that every node is a member of.
 #[derive(Clone)]
 struct Groups {
     shard: GroupHandle,
@@ -183,25 +188,25 @@ impl Cluster {
     /// # Errors
     /// Returns an error if the metadata cannot be read or written.
     pub fn new<T: Transport>(
-        formation: Formation,
+        bootstrap_config: BootstrapConfig,
         options: ClusterOptions,
         (addresses, peers): (Addresses, consensus::Peers),
         engine_version: u32,
         env: &Env<T>,
     ) -> Result<Rc<Self>, MetaError> {
         let meta = Arc::clone(&env.meta);
-        let topology = formation.initial_topology(&*meta)?;
+        let topology = bootstrap_config.initial_topology(&*meta)?;
         let own_address = OwnAddress::load(&*meta, &options.address)?;
-        let removal = Removal::new(formation::was_removed(&*meta)?);
+        let removal = Removal::new(bootstrap_config::was_removed(&*meta)?);
         addresses.record(&topology);
         let versions = Versions::load(engine_version, &*meta)?;
-        versions.negotiate(formation.me(), &topology);
-        let claim = formation::stored_claim(&*meta)?;
-        if let Some(path) = formation.preserved_writes() {
+        versions.negotiate(bootstrap_config.node_id(), &topology);
+        let claimed_by = bootstrap_config::stored_claim(&*meta)?;
+        if let Some(path) = bootstrap_config.preserved_writes() {
             env.event_log.record(Event::WritesLost { path: path.display().to_string() });
         }
         let cluster = Rc::new(Self {
-            formation,
+            bootstrap_config,
             options: RefCell::new(Rc::new(options)),
             clock: Rc::clone(&env.clock),
             meta,
@@ -213,21 +218,21 @@ impl Cluster {
             is_formed: Cell::new(false),
             is_down: Cell::new(false),
             removal,
-            claim: Cell::new(claim),
+            claimed_by: Cell::new(claimed_by),
             awaits_join: Cell::new(false),
             own_address: RefCell::new(own_address),
             hints: RefCell::default(),
             health: RefCell::default(),
-            voters_checked_at: Cell::default(),
+            voters_checked_epoch: Cell::default(),
             shard_voters: RefCell::default(),
             versions,
             peer_user_versions: RefCell::default(),
             digests: RefCell::default(),
             progress: RefCell::default(),
             addresses,
-            searches: RefCell::default(),
+            address_searches: RefCell::default(),
             unreachable: RefCell::default(),
-            drained: drain::DrainState::default(),
+            drain_state: drain::DrainState::default(),
             redis_replicas: redis_replicas::RedisReplicaState::default(),
             failed_peers: RefCell::default(),
             event_log: Rc::clone(&env.event_log),
@@ -321,8 +326,8 @@ impl Cluster {
     }
 
     /// Returns the node's identity and the plan by which it joined its cluster.
-    pub fn formation(&self) -> &Formation {
-        &self.formation
+    pub fn bootstrap_config(&self) -> &BootstrapConfig {
+        &self.bootstrap_config
     }
 
     /// Returns the current cluster configuration, including `CONFIG SET` changes.
@@ -360,7 +365,7 @@ impl Cluster {
     }
 
     pub fn raft_id(&self) -> RaftId {
-        self.formation.raft_id()
+        self.bootstrap_config.raft_id()
     }
 
     /// Returns the topology group, or `None` before `start` and after `stop`.
@@ -373,7 +378,7 @@ impl Cluster {
     }
 
     fn cluster_id(&self) -> String {
-        self.formation.cluster_id()
+        self.bootstrap_config.cluster_id()
     }
 
     /// Sets the encryption mode of the cluster bus.
@@ -398,7 +403,7 @@ impl Cluster {
 
     /// A freshly seeded backoff with other bounds.
     pub fn backoff(&self, initial: Duration, max: Duration) -> Backoff {
-        Backoff::new(initial, max, self.peers.seed())
+        Backoff::new(initial, max, self.peers.next_seed())
     }
 
     fn peers(&self) -> &consensus::Peers {
@@ -411,7 +416,7 @@ impl Cluster {
     }
 
     fn peer_ids(&self) -> Vec<NodeId> {
-        let me = self.formation.me();
+        let me = self.bootstrap_config.node_id();
         self.topology().nodes().map(|node| node.id).filter(|node| *node != me).collect()
     }
 
@@ -449,8 +454,8 @@ impl Cluster {
         let version = |topology: &Topology| {
             (topology.epoch(), topology.user_version(), topology.function_version())
         };
-        let has_local_node =
-            applied.node(self.formation.me()).is_some() || applied.was_removed(self.raft_id());
+        let has_local_node = applied.node(self.bootstrap_config.node_id()).is_some()
+            || applied.was_removed(self.raft_id());
         !has_local_node || version(applied) < version(&self.topology())
     }
 
@@ -465,8 +470,8 @@ impl Cluster {
         self.health.borrow_mut().retain(|node| topology.node(node).is_some());
         self.shard_voters.borrow_mut().retain(|shard, _| topology.shard(*shard).is_some());
         self.peer_user_versions.borrow_mut().retain(|node, _| topology.node(*node).is_some());
-        self.versions.negotiate(self.formation.me(), topology);
-        if let Err(error) = formation::store_topology(&*self.meta, topology) {
+        self.versions.negotiate(self.bootstrap_config.node_id(), topology);
+        if let Err(error) = bootstrap_config::store_topology(&*self.meta, topology) {
             tracing::warn!(%error, "failed to store the topology for the next start");
         }
         let previous = self.topology.replace(Rc::new(topology.clone()));

@@ -30,7 +30,7 @@ const VOTER_REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn reconcile_shard_members(cluster: Rc<Cluster>, group: GroupHandle) {
     reconcile(&cluster, &group, |cluster| {
         let topology = cluster.topology();
-        let shard = topology.shard(cluster.formation().shard().id)?;
+        let shard = topology.shard(cluster.bootstrap_config().shard().id)?;
         let voters = shard.members.iter().map(NodeId::raft_id).collect();
         Some(DesiredMembership {
             voters,
@@ -58,6 +58,8 @@ pub(super) async fn reconcile_topology_members(cluster: Rc<Cluster>) {
     .await;
 }
 
+/// While this node leads `group`, changes its configuration step by step until it matches
+/// `desired`.
 async fn reconcile(
     cluster: &Rc<Cluster>,
     group: &GroupHandle,
@@ -66,12 +68,13 @@ async fn reconcile(
     let mut raft_state = group.watch();
     let mut topology_changes = cluster.changes();
     let started_at = Instant::now();
-    let mut leadership = (0, started_at);
+    // The term in which this node last became leader, and when.
+    let mut term_and_start = (0, started_at);
     loop {
         topology_changes.borrow_and_update();
         let state = raft_state.borrow_and_update().clone();
-        if state.is_ready && leadership.0 != state.term {
-            leadership = (state.term, Instant::now());
+        if state.is_ready && term_and_start.0 != state.term {
+            term_and_start = (state.term, Instant::now());
         }
         let desired = if cluster.is_removed() {
             let since_contact = group
@@ -83,9 +86,9 @@ async fn reconcile(
                 state.is_ready || since_contact < cluster.timing().leaderless_timeout(),
             );
             // Nodes that were removed earlier are not valid successors either.
-            let me = cluster.formation().me().raft_id();
+            let me = cluster.bootstrap_config().node_id().raft_id();
             let topology = cluster.topology();
-            Some(DesiredMembership::without(&state, |node| {
+            Some(DesiredMembership::current_without(&state, |node| {
                 node == me || topology.was_removed(node)
             }))
         } else {
@@ -94,7 +97,7 @@ async fn reconcile(
         let desired = desired.filter(|_| state.is_ready);
         let mut made_progress = false;
         if let Some(desired) = desired.filter(|desired| !desired.is_met(&state)) {
-            match group.reconcile_membership(&desired, leadership.1).await {
+            match group.reconcile_membership(&desired, term_and_start.1).await {
                 Ok(Some(step)) => {
                     tracing::info!(group = %group.group(), %step, "changed group membership");
                     made_progress = true;
@@ -116,8 +119,8 @@ async fn reconcile(
     }
 }
 
-/// Background task of the topology group's leader: commits the plan of a new cluster and revises
-/// the topology voters.
+/// Background task of the topology group's leader: commits the bootstrap plan of a new cluster and
+/// revises the topology voters.
 pub(super) async fn maintain_topology(cluster: Rc<Cluster>) {
     let Some(group) = cluster.topology_group() else { return };
     let mut raft_state = group.watch();
@@ -149,14 +152,14 @@ impl Cluster {
     fn next_maintenance_change(&self) -> Option<Change> {
         if !self.is_formed() {
             // A node that leads before the first entry is the one that bootstrapped the group.
-            return Some(Change::form(self.formation().plan()));
+            return Some(Change::form(self.bootstrap_config().plan()));
         }
         let (topology, now) = (self.topology(), Instant::now());
         let health = self.health.borrow();
         let is_alive =
             |node| health.unresponsive_for(node, now) < self.timing().voter_replacement_timeout();
         // Revising the voters is expensive in a large cluster, so skip it if nothing changed.
-        let is_checked = self.voters_checked_at.get() == Some(topology.epoch());
+        let is_checked = self.voters_checked_epoch.get() == Some(topology.epoch());
         if is_checked && topology.voters().iter().all(|voter| is_alive(*voter)) {
             return None;
         }
@@ -164,7 +167,7 @@ impl Cluster {
         if voters != topology.voters() {
             return Some(Change::SetVoters { voters });
         }
-        self.voters_checked_at.set(Some(topology.epoch()));
+        self.voters_checked_epoch.set(Some(topology.epoch()));
         None
     }
 

@@ -1,4 +1,4 @@
-//! Cluster support for slot migration: streams to the target shard, and job progress.
+//! Cluster support for slot migration jobs: streams to the target shard, and job progress.
 
 use std::io;
 
@@ -14,8 +14,9 @@ use super::Cluster;
 /// A job's progress as reported by its source leader. Carried in pings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MigrationProgress {
+    /// The number of the transfer attempt, which increases whenever the job restarts.
     pub attempt: u32,
-    /// The slots are sealed, so their clients are waiting for the decision.
+    /// The source has stopped serving the slots, so their clients wait for the ownership change.
     pub is_sealed: bool,
     /// The estimated number of keys to send.
     pub keys_total: u64,
@@ -56,7 +57,7 @@ impl Cluster {
         self.hints.borrow().leader_of(shard)
     }
 
-    /// Builds the change for a migration step, stamped with the current time.
+    /// Builds the topology change for a migration step, with the current time.
     pub fn migration_step(&self, id: JobId, step: Step) -> Change {
         Change::AdvanceMigration { id, step, at_ms: self.clock.unix_ms() }
     }
@@ -86,7 +87,7 @@ impl Cluster {
         if !self.is_leader() {
             return Vec::new();
         }
-        let (topology, own_shard) = (self.topology(), self.formation().shard().id);
+        let (topology, own_shard) = (self.topology(), self.bootstrap_config().shard().id);
         let own_jobs = topology.migrations().iter().filter(|job| job.from == own_shard);
         own_jobs.filter_map(|job| Some((job.id, self.progress_of(job.id)?))).collect()
     }

@@ -79,7 +79,7 @@ impl LocalAddress {
 
     /// The address that the topology should have. `recorded` is what it has now, and `changed` are
     /// the parts whose configuration has changed since then (`None` if that is unknown). All other
-    /// parts keep their recorded values, which may be translated.
+    /// parts keep their recorded values, which may be translated by NAT.
     pub(super) fn resolve(
         &self,
         changed: Option<&BTreeSet<AddressPart>>,
@@ -120,15 +120,15 @@ mod tests {
     #[test]
     fn only_changed_parts_override_recorded_address() {
         let recorded = local("192.0.2.1", 30000).to_address();
-        let last = local("", 7000).to_address();
+        let baseline = local("", 7000).to_address();
         let table = [
-            ("nothing has changed", local("", 7000), Some(&last), ("192.0.2.1", 30000)),
-            ("another port", local("", 7001), Some(&last), ("192.0.2.1", 7001)),
-            ("announced host", local("10.0.0.1", 7000), Some(&last), ("10.0.0.1", 30000)),
+            ("nothing has changed", local("", 7000), Some(&baseline), ("192.0.2.1", 30000)),
+            ("another port", local("", 7001), Some(&baseline), ("192.0.2.1", 7001)),
+            ("announced host", local("10.0.0.1", 7000), Some(&baseline), ("10.0.0.1", 30000)),
             ("first time", local("", 7000), None, ("192.0.2.1", 7000)),
         ];
-        for (name, current, last, (host, port)) in table {
-            let changed = last.map(|last| current.changes_since(last));
+        for (name, current, baseline, (host, port)) in table {
+            let changed = baseline.map(|last| current.changes_since(last));
             let resolved = current.resolve(changed.as_ref(), Some(&recorded));
             assert_eq!((resolved.host.as_str(), resolved.port), (host, port), "{name}");
             assert_eq!(resolved.bus_port, port + 10_000, "{name}");

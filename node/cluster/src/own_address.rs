@@ -18,7 +18,7 @@ use quoris_topology::{Address, Change, Node};
 use tokio::time::Instant;
 
 use super::options::{AddressPart, LocalAddress};
-use super::{Cluster, formation};
+use super::{Cluster, bootstrap_config};
 
 /// Metadata key of [`OwnAddress::changed`].
 const CHANGED_KEY: &[u8] = b"cluster/address-changes";
@@ -36,7 +36,7 @@ pub(super) struct OwnAddress {
 
 impl OwnAddress {
     pub(super) fn load(meta: &dyn Meta, local: &LocalAddress) -> Result<Self, MetaError> {
-        let baseline = formation::last_local_address(meta)?;
+        let baseline = bootstrap_config::last_local_address(meta)?;
         let changed = meta.get(CHANGED_KEY)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let changed = changed.unwrap_or_default();
         let mut own_address =
@@ -57,14 +57,17 @@ impl OwnAddress {
         if self.changed.len() == previous_count {
             return Ok(());
         }
-        meta.put_durable(CHANGED_KEY, &serde_json::to_vec(&self.changed).expect("a list of names"))
+        meta.put_durable(
+            CHANGED_KEY,
+            &serde_json::to_vec(&self.changed).expect("the address parts serialize as JSON"),
+        )
     }
 
     /// Makes `local` the baseline, now that the topology reflects it.
     fn set_baseline(&mut self, meta: &dyn Meta, local: Address) -> Result<(), MetaError> {
         self.discovered = None;
         if self.baseline.as_ref() != Some(&local) {
-            formation::store_local_address(meta, &local)?;
+            bootstrap_config::store_local_address(meta, &local)?;
             self.baseline = Some(local);
         }
         if !self.changed.is_empty() {
@@ -91,7 +94,7 @@ pub(super) async fn sync_recorded_address(cluster: Rc<Cluster>) {
             let must_propose = !cluster.own_address.borrow().changed.is_empty()
                 && proposed.as_ref() != Some(&address);
             if must_propose || !is_recorded() {
-                let node = cluster.formation().me();
+                let node = cluster.bootstrap_config().node_id();
                 let change = Change::SetAddress { node, address: address.clone() };
                 cluster
                     .propose_with_retry(&change, || {
@@ -128,7 +131,7 @@ impl Cluster {
     }
 
     fn recorded_address(&self) -> Option<Address> {
-        self.topology().node(self.formation.me()).map(Node::address)
+        self.topology().node(self.bootstrap_config.node_id()).map(Node::address)
     }
 
     /// A peer has reached this node at the IP address `dialed`, or by name if `None`.
@@ -136,7 +139,10 @@ impl Cluster {
         let local = &self.options().address;
         let announced = self.address().host.parse::<IpAddr>().ok().filter(|_| local.host.is_none());
         let mut own_address = self.own_address.borrow_mut();
-        let Some((dialed, announced)) = dialed.zip(announced).filter(|(a, b)| a != b) else {
+        let Some((dialed, announced)) = dialed
+            .zip(announced)
+            .filter(|(dialed_host, announced_host)| dialed_host != announced_host)
+        else {
             own_address.dialed_elsewhere_since = None;
             return;
         };
@@ -166,7 +172,7 @@ mod tests {
     fn a_change_is_remembered_after_a_restart_with_the_former_configuration() {
         let meta = DiskMeta::open(MemoryDisk::new().mount(), Path::new("meta")).unwrap();
         let local_at = |port| LocalAddress { port, bus_port: 17000, ..LocalAddress::default() };
-        formation::store_local_address(&meta, &local_at(7000).to_address()).unwrap();
+        bootstrap_config::store_local_address(&meta, &local_at(7000).to_address()).unwrap();
         OwnAddress::load(&meta, &local_at(7001)).unwrap();
 
         let mut own_address = OwnAddress::load(&meta, &local_at(7000)).unwrap();

@@ -29,14 +29,15 @@ struct PingPayload {
     discovery: Discovery,
     /// The sender's shard, or its former shard if it was removed.
     shard: Option<ShardId>,
-    /// The sender's replication offset; 0 if it has no data.
+    /// The sender's replication offset (its applied log index plus one); 0 if it has no data.
     applied: u64,
     /// The sender's term, if it is its shard's leader.
     leader_term: Option<Term>,
     /// The shard's voters, if the sender is its leader.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     voters: BTreeSet<RaftId>,
-    /// The newest engine version that the sender supports.
+    /// The newest engine version (the version of the replicated command semantics) that the sender
+    /// supports.
     engine_version: u32,
     /// The known engine versions of the other members of the sender's shard.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -134,7 +135,7 @@ impl Cluster {
 
     fn on_ping_failed(&self, node: NodeId, now: Timestamp) {
         self.health.borrow_mut().on_ping_failed(node, now);
-        self.forget_notice(node);
+        self.discard_removal_notice(node);
     }
 
     pub(super) fn encode_ping(
@@ -155,7 +156,7 @@ impl Cluster {
         let payload = PingPayload {
             address,
             discovery,
-            shard: Some(self.formation.shard().id),
+            shard: Some(self.bootstrap_config.shard().id),
             applied,
             leader_term,
             voters,
@@ -206,7 +207,7 @@ impl Cluster {
             self.record_leader_hint(shard, node, term);
             self.shard_voters.borrow_mut().insert(shard, voters);
         }
-        if shard == Some(self.formation.shard().id) {
+        if shard == Some(self.bootstrap_config.shard().id) {
             self.learn_relayed_versions(shard_versions);
             self.on_peer_digest(node.raft_id(), verified);
             if is_followed {

@@ -1,4 +1,5 @@
-//! Collects this node's [`NodeHealth`] from its two Raft groups and the bus.
+//! Collects this node's [`NodeHealth`] for `CLUSTER HEALTH`, from its two Raft groups (its shard
+//! and the topology group) and the cluster bus.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -29,7 +30,7 @@ impl Cluster {
     /// peers.
     pub fn raft_health(&self) -> NodeHealth {
         let topology = self.topology();
-        let shard = topology.shard(self.formation.shard().id);
+        let shard = topology.shard(self.bootstrap_config.shard().id);
         let shard_voters = shard.iter().flat_map(|shard| &shard.members).map(NodeId::raft_id);
         let topology_voters = topology.voters().iter().map(NodeId::raft_id);
         NodeHealth {
@@ -48,7 +49,7 @@ impl Cluster {
     /// and tests bus connections. Takes at most two seconds.
     pub async fn probe_health(self: &Rc<Self>) -> NodeHealth {
         let probe = async |group: Option<GroupHandle>| {
-            let members = group?.probe(PROBE_TIMEOUT).await?;
+            let members = group?.probe_replication(PROBE_TIMEOUT).await?;
             Some(members.into_iter().map(|member| self.member_name(member)).collect())
         };
         let (shard, topology, unreachable) = tokio::join!(
@@ -73,14 +74,14 @@ impl Cluster {
         &self,
         group: Option<GroupHandle>,
         desired_voters: &BTreeSet<RaftId>,
-        select_group: fn(&QuorumLoss) -> bool,
+        has_lost_quorum: fn(&QuorumLoss) -> bool,
     ) -> GroupHealth {
         let Some(group) = group else { return GroupHealth::default() };
         let raft_state = group.watch().borrow().clone();
         let leader = group.live_leader();
         let has_quorum = match leader.and_then(|leader| self.node_id(leader)) {
             _ if group.is_leader() => group.has_quorum(),
-            Some(leader) => !self.health.borrow().quorum_loss(leader).is_some_and(select_group),
+            Some(leader) => !self.health.borrow().quorum_loss(leader).is_some_and(has_lost_quorum),
             None => false,
         };
         GroupHealth {
@@ -102,9 +103,9 @@ impl Cluster {
         let topology = self.topology();
         let is_reachable = |node: NodeId| self.health.borrow().is_reachable(node);
         let topology_leader = self.topology_group().and_then(|group| group.leader());
-        let others = || topology.nodes().filter(|node| node.id != self.formation.me());
+        let others = || topology.nodes().filter(|node| node.id != self.bootstrap_config.node_id());
         let to_ping = others().filter(|node| {
-            node.shard == self.formation.shard().id
+            node.shard == self.bootstrap_config.shard().id
                 || Some(node.id.raft_id()) == topology_leader
                 || !is_reachable(node.id)
         });

@@ -12,7 +12,7 @@ use super::Cluster;
 impl Cluster {
     /// Maps each peer to whether it is in this node's shard.
     pub fn pubsub_peers(&self) -> BTreeMap<RaftId, bool> {
-        let (topology, me) = (self.topology(), self.formation.me());
+        let (topology, me) = (self.topology(), self.bootstrap_config.node_id());
         let own_shard = topology.node(me).map(|node| node.shard);
         let others = topology.nodes().filter(|node| node.id != me);
         others.map(|node| (node.id.raft_id(), Some(node.shard) == own_shard)).collect()

@@ -16,7 +16,7 @@ use quoris_consensus::{GroupHandle, RaftId};
 use quoris_topology::{NodeId, ShardId};
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, FormationError, RoutingChange, formation};
+use super::{BootstrapConfigError, Cluster, RoutingChange, bootstrap_config};
 
 /// Tells a removed node about its removal, in the reply to its ping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,8 +37,8 @@ pub(super) struct Removal {
 
 impl Removal {
     /// Restores the state from the persisted flag.
-    pub(super) fn new(is_known: bool) -> Self {
-        Self { is_removed: Cell::new(is_known), notices: RefCell::default() }
+    pub(super) fn new(is_removed: bool) -> Self {
+        Self { is_removed: Cell::new(is_removed), notices: RefCell::default() }
     }
 }
 
@@ -56,22 +56,22 @@ impl Cluster {
         let is_shard_peer = |node: &NodeId| {
             self.shard_group().is_some_and(|group| group.has_member(node.raft_id()))
         };
-        let is_disbanded = notices.values().any(|notice| notice.is_disbanded);
-        let is_counted = notices
+        let is_shard_removed = notices.values().any(|notice| notice.is_disbanded);
+        let is_still_member = notices
             .iter()
-            .any(|(node, notice)| notice.is_counted && !(is_disbanded && is_shard_peer(node)));
+            .any(|(node, notice)| notice.is_counted && !(is_shard_removed && is_shard_peer(node)));
         let has_peers = self.shard_group().is_some_and(|group| group.has_other_voters());
-        let is_confirmed = is_disbanded || !has_peers || notices.keys().any(is_shard_peer);
-        self.is_removed() && !notices.is_empty() && !is_counted && is_confirmed
+        let is_confirmed = is_shard_removed || !has_peers || notices.keys().any(is_shard_peer);
+        self.is_removed() && !notices.is_empty() && !is_still_member && is_confirmed
     }
 
     /// Marks the node to be wiped and given a new ID at its next start.
     ///
     /// # Errors
-    /// Returns an error if the formation file cannot be written. The reset may or may not happen
-    /// then.
-    pub fn schedule_reset(&self) -> Result<(), FormationError> {
-        formation::schedule_reset(&*self.disk, &self.dir, self.formation.plan())
+    /// Returns an error if the bootstrap configuration file cannot be written. The reset may or may
+    /// not happen then.
+    pub fn schedule_reset(&self) -> Result<(), BootstrapConfigError> {
+        bootstrap_config::schedule_reset(&*self.disk, &self.dir, self.bootstrap_config.plan())
     }
 
     /// Builds the notice for a removed node that has sent a ping.
@@ -91,14 +91,14 @@ impl Cluster {
     pub(super) fn on_removal_notice(&self, from: NodeId, notice: Option<RemovalNotice>) {
         let Some(notice) = notice else {
             // The peer does not know of the removal, possibly because it was removed too.
-            return self.forget_notice(from);
+            return self.discard_removal_notice(from);
         };
         self.removal.notices.borrow_mut().insert(from, notice);
         self.on_removed();
     }
 
     /// Discards a peer's notice, for example because it stopped responding.
-    pub(super) fn forget_notice(&self, peer: NodeId) {
+    pub(super) fn discard_removal_notice(&self, peer: NodeId) {
         self.removal.notices.borrow_mut().remove(&peer);
     }
 
@@ -106,9 +106,9 @@ impl Cluster {
         if self.removal.is_removed.replace(true) {
             return;
         }
-        let (me, cluster) = (self.formation.me(), self.cluster_id());
+        let (me, cluster) = (self.bootstrap_config.node_id(), self.cluster_id());
         tracing::warn!(node = %me, %cluster, "this node was removed from its cluster and no longer serves data; run CLUSTER RESET to reuse it");
-        if let Err(error) = formation::store_removal(&*self.meta) {
+        if let Err(error) = bootstrap_config::store_removal(&*self.meta) {
             tracing::error!(%error, "failed to store the node's removal");
         }
         self.stop_campaigning();

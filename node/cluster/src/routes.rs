@@ -38,7 +38,7 @@ impl Cluster {
     /// Whether this node's shard owns the slot.
     pub fn owns(&self, slot: Slot) -> bool {
         let topology = self.topology.borrow();
-        let own_shard = topology.node(self.formation.me()).map(|node| node.shard);
+        let own_shard = topology.node(self.bootstrap_config.node_id()).map(|node| node.shard);
         let owner = topology.shard_of(slot).map(|shard| shard.id);
         owner.is_some()
             && owner == own_shard
@@ -55,7 +55,7 @@ impl Cluster {
         }
         let topology = self.topology.borrow();
         let hints = self.hints.borrow();
-        let me = self.formation.me();
+        let me = self.bootstrap_config.node_id();
         let routing = Routing::new(&topology, &hints, me, self.options().preferred_endpoint, tls);
         match routing.down_if(self.is_down.get()).route(slot, is_leader, readonly) {
             quoris_topology::Route::Local => Route::Local,
@@ -72,7 +72,7 @@ impl Cluster {
     pub fn client_address(&self, node: RaftId, tls: bool) -> Option<(String, u16)> {
         let topology = self.topology.borrow();
         let node = topology.node_by_raft_id(node)?;
-        if node.id == self.formation.me() {
+        if node.id == self.bootstrap_config.node_id() {
             return None;
         }
         Some((node.endpoint(self.options().preferred_endpoint).to_owned(), node.client_port(tls)))

@@ -1,8 +1,8 @@
 //! Adapts [`Topology`] to the Raft state machine interface.
 //!
-//! Each entry is an encoded [`Change`]. If it was proposed on this node, the entry's tag identifies
-//! the caller that waits for the result. A callback notifies the node whenever the topology
-//! changes.
+//! Each entry is an encoded [`Change`]. If it was proposed on this node, the entry's *tag*, a
+//! node-local proposal ID, identifies the caller that waits for the result. A callback notifies the
+//! node whenever the topology changes.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -67,13 +67,13 @@ pub struct TopologyMachine {
 impl TopologyMachine {
     /// Creates an empty state machine. `on_change` is called with the topology after it changes,
     /// and must not call back into the group.
-    pub fn new(pending: PendingProposals, changed: impl Fn(&Topology) + 'static) -> Self {
+    pub fn new(pending: PendingProposals, on_change: impl Fn(&Topology) + 'static) -> Self {
         Self {
             topology: Topology::unformed(),
             applied: None,
             pending,
             is_dirty: false,
-            on_change: Box::new(changed),
+            on_change: Box::new(on_change),
         }
     }
 }
@@ -152,6 +152,8 @@ mod tests {
         machine.apply(Committed { position, stamp, tag, payload: &payload });
     }
 
+    /// Returns a state machine, its pending proposals, and the epochs passed to its callback so
+    /// far.
     fn observed_machine() -> (TopologyMachine, PendingProposals, Rc<RefCell<Vec<Epoch>>>) {
         let pending = PendingProposals::default();
         let seen = Rc::new(RefCell::new(Vec::new()));
@@ -177,7 +179,7 @@ mod tests {
 
     #[test]
     fn callback_runs_once_per_batch_and_after_restore() {
-        let (mut machine, _, seen) = observed_machine();
+        let (mut machine, _, notified_epochs) = observed_machine();
         let plan = fixture::plan(3);
         apply_entry(&mut machine, 1, None, &Change::form(&plan));
         let [first_leader, second_leader] = [fixture::node(1), fixture::node(2)].map(|id| {
@@ -186,18 +188,18 @@ mod tests {
         });
         apply_entry(&mut machine, 2, None, &first_leader);
         machine.apply_done();
-        assert_eq!(*seen.borrow(), [Epoch(2)]);
+        assert_eq!(*notified_epochs.borrow(), [Epoch(2)]);
         // A second leader in one term is refused, so nothing has changed.
         apply_entry(&mut machine, 3, None, &second_leader);
         machine.apply_done();
-        assert_eq!(seen.borrow().len(), 1);
+        assert_eq!(notified_epochs.borrow().len(), 1);
 
         let mut snapshot = BufferLoader::default();
         assert_eq!(machine.begin_snapshot(&mut snapshot.0), SnapshotProgress::Complete);
-        let (mut restored, _, seen) = observed_machine();
+        let (mut restored, _, notified_epochs) = observed_machine();
         restored.restore(machine.applied(), Box::new(snapshot)).unwrap();
         assert_eq!(restored.applied(), machine.applied());
         assert_eq!(restored.topology, machine.topology);
-        assert_eq!(*seen.borrow(), [Epoch(2)]);
+        assert_eq!(*notified_epochs.borrow(), [Epoch(2)]);
     }
 }

@@ -52,7 +52,7 @@ impl Cluster {
 
     /// Returns the shard's leader, or `None` if that is this node or is unknown.
     pub fn primary(&self) -> Option<Primary> {
-        let leader = self.leader().filter(|leader| *leader != self.formation.me())?;
+        let leader = self.leader().filter(|leader| *leader != self.bootstrap_config.node_id())?;
         let health = self.health_of(leader);
         let topology = self.topology();
         let node = topology.node(leader)?;
@@ -69,8 +69,10 @@ impl Cluster {
     pub fn replicas(&self) -> Vec<Replica> {
         let topology = self.topology();
         let status = self.shard_group().map(|group| group.status());
-        let members = topology.shard_of_node(self.formation.me()).map(|shard| &shard.members);
-        let others = members.into_iter().flatten().filter(|node| **node != self.formation.me());
+        let members =
+            topology.shard_of_node(self.bootstrap_config.node_id()).map(|shard| &shard.members);
+        let others =
+            members.into_iter().flatten().filter(|node| **node != self.bootstrap_config.node_id());
         let replicas = others.filter_map(|id| {
             let node = topology.node(*id)?;
             let health = self.health_of(*id);
@@ -88,17 +90,17 @@ impl Cluster {
     /// Returns the leader of this node's shard, if known.
     pub fn leader(&self) -> Option<NodeId> {
         if self.is_leader() {
-            return Some(self.formation.me());
+            return Some(self.bootstrap_config.node_id());
         }
         let topology = self.topology();
-        let shard = topology.shard_of_node(self.formation.me())?;
+        let shard = topology.shard_of_node(self.bootstrap_config.node_id())?;
         self.hints.borrow().leader_of(shard)
     }
 
     /// Returns the local failure detector's view of a node.
     pub fn health_of(&self, node: NodeId) -> PeerHealth {
         let now = self.now();
-        if node == self.formation.me() {
+        if node == self.bootstrap_config.node_id() {
             return PeerHealth {
                 is_connected: true,
                 offset: self.advertised_offset(),
@@ -123,7 +125,7 @@ impl Cluster {
     /// # Errors
     /// Returns an error if the leader is unreachable or rejects the request.
     pub async fn request_leadership(&self, leader: NodeId) -> std::io::Result<()> {
-        let (cluster_id, group) = (self.cluster_id(), self.formation.shard_group());
+        let (cluster_id, group) = (self.cluster_id(), self.bootstrap_config.shard_group());
         self.peers()
             .request_leader_transfer(leader.raft_id(), &cluster_id, &group, self.raft_id())
             .await
@@ -147,7 +149,7 @@ impl Cluster {
         render(&View {
             topology,
             hints,
-            myself: self.formation.me(),
+            myself: self.bootstrap_config.node_id(),
             preferred: self.options().preferred_endpoint,
             tls,
             health: &|node| self.health_of(node),

@@ -1,4 +1,5 @@
-//! Tracks which nodes have received a change of users.
+//! Tracks which nodes have received a change to the ACL users. Each change increments the ACL
+//! version, which peers report in their pings.
 
 use std::rc::Rc;
 

@@ -1,4 +1,5 @@
-//! Negotiates a shard's engine version: the newest one that all its members support.
+//! Negotiates a shard's engine version, which determines how log entries are executed. A shard uses
+//! the newest version that all its members support.
 //!
 //! Members report their version in pings. A member that has never reported one is assumed to have
 //! the oldest, so a node that was down during an upgrade can still apply the log.
@@ -87,7 +88,7 @@ impl Cluster {
 
     /// Returns the known engine versions of the other members of this node's shard.
     pub(super) fn shard_versions(&self) -> Vec<(NodeId, u32)> {
-        let (topology, shard) = (self.topology(), self.formation.shard().id);
+        let (topology, shard) = (self.topology(), self.bootstrap_config.shard().id);
         let is_member = |id: NodeId| topology.node(id).is_some_and(|node| node.shard == shard);
         let peer_versions = self.versions.by_peer.borrow();
         peer_versions
@@ -100,7 +101,9 @@ impl Cluster {
     /// Adopts relayed versions, but only for members whose version is still unknown.
     pub(super) fn learn_relayed_versions(&self, versions: Vec<(NodeId, u32)>) {
         for (node, version) in versions {
-            if node != self.formation.me() && !self.versions.by_peer.borrow().contains_key(&node) {
+            if node != self.bootstrap_config.node_id()
+                && !self.versions.by_peer.borrow().contains_key(&node)
+            {
                 self.learn_version(node, version);
             }
         }
@@ -109,7 +112,7 @@ impl Cluster {
     /// Records and persists a peer's engine version.
     pub(super) fn learn_version(&self, node: NodeId, version: u32) {
         if self.versions.set_peer(node, version) {
-            self.versions.negotiate(self.formation.me(), &self.topology());
+            self.versions.negotiate(self.bootstrap_config.node_id(), &self.topology());
             if let Err(error) = self.versions.store(&*self.meta) {
                 tracing::warn!(%error, "failed to store the engine versions of peers");
             }

@@ -39,7 +39,7 @@ impl BufferLimits {
     }
 
     /// Returns a copy updated from `args`, which holds groups of `<class> <hard> <soft> <seconds>`.
-    pub(super) fn updated(&self, args: &[&str]) -> Result<BufferLimits, String> {
+    pub(super) fn with_updates(&self, args: &[&str]) -> Result<BufferLimits, String> {
         let mut limits = *self;
         let (groups, []) = args.as_chunks::<4>() else {
             return Err("Wrong number of arguments in buffer limit configuration.".into());

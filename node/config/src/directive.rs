@@ -48,7 +48,7 @@ pub enum Kind {
         check: fn(&str) -> Result<(), String>,
     },
     /// A list of arguments.
-    Words {
+    List {
         default: &'static [&'static str],
         /// Validates the arguments and returns their normalized form, or an error message.
         check: fn(&[&str]) -> Result<Vec<String>, String>,
@@ -64,7 +64,7 @@ pub enum Kind {
 impl Kind {
     /// Returns whether the value may consist of several arguments.
     pub fn is_multi_arg(&self) -> bool {
-        matches!(self, Kind::Words { .. } | Kind::Choices { .. } | Kind::BufferLimits)
+        matches!(self, Kind::List { .. } | Kind::Choices { .. } | Kind::BufferLimits)
     }
 }
 
@@ -161,7 +161,7 @@ impl Directive {
             && self.effect == Effect::Applies
             && !self.sensitive
             && !self.is_node_local
-            && !matches!(self.kind, Kind::Text { .. } | Kind::Words { .. })
+            && !matches!(self.kind, Kind::Text { .. } | Kind::List { .. })
             && !DEPLOYMENT_PREFIXES.iter().any(|prefix| self.name.starts_with(prefix))
     }
 
@@ -180,6 +180,7 @@ pub(super) const fn flag(name: &'static str, default: bool, summary: &'static st
     Directive::new(name, Kind::Bool { default }, summary)
 }
 
+/// Declares an integer directive with the inclusive range `min..=max`.
 pub(super) const fn integer(
     name: &'static str,
     (min, max): (i64, i64),
@@ -189,6 +190,7 @@ pub(super) const fn integer(
     Directive::new(name, Kind::Integer { min, max, default }, summary)
 }
 
+/// Declares a directive whose value is a size in bytes.
 pub(super) const fn memory(
     name: &'static str,
     (min, max): (i64, i64),
@@ -215,6 +217,7 @@ pub(super) const fn text(
     Directive::new(name, Kind::Text { default, check: |_| Ok(()) }, summary)
 }
 
+/// Declares a directive of a kind that has no constructor of its own.
 pub(super) const fn special(name: &'static str, kind: Kind, summary: &'static str) -> Directive {
     Directive::new(name, kind, summary)
 }

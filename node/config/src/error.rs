@@ -14,11 +14,11 @@ pub struct ConfigError {
 impl ConfigError {
     /// Returns the error for a command-line argument that does not belong to a flag.
     pub(crate) fn unexpected_argument(argument: &str) -> Self {
-        let error = format!(
+        let message = format!(
             "unexpected argument '{argument}': expected a configuration file followed by \
              --directive flags, see --help"
         );
-        ConfigError { origin: Origin::Flags, message: error }
+        ConfigError { origin: Origin::Flags, message }
     }
 }
 
@@ -97,7 +97,7 @@ impl fmt::Display for RewriteError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RewriteError::NoFile => f.write_str("ERR The server is running without a config file"),
-            RewriteError::Io(error) => write!(f, "ERR Rewriting config file: {error}"),
+            RewriteError::Io(message) => write!(f, "ERR Rewriting config file: {message}"),
         }
     }
 }
@@ -105,7 +105,7 @@ impl fmt::Display for RewriteError {
 impl std::error::Error for RewriteError {}
 
 impl From<io::Error> for RewriteError {
-    fn from(error: io::Error) -> Self {
-        RewriteError::Io(error)
+    fn from(message: io::Error) -> Self {
+        RewriteError::Io(message)
     }
 }

@@ -15,12 +15,12 @@ impl Config {
         let mut found: Vec<(String, String)> = Vec::new();
         let mut add = |name: &str, index: usize| {
             if !found.iter().any(|(known, _)| known.eq_ignore_ascii_case(name)) {
-                found.push((name.into(), DIRECTIVES[index].print(&self.values[index])));
+                found.push((name.into(), DIRECTIVES[index].format_value(&self.values[index])));
             }
         };
         for pattern in patterns {
             if !pattern.contains(['*', '?', '[']) {
-                if let Some(index) = table::find(pattern) {
+                if let Some(index) = table::find_index(pattern) {
                     add(pattern, index);
                 }
                 continue;

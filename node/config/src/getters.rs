@@ -42,7 +42,7 @@ getters! {
     /// 0 if the admin port is disabled.
     admin_port -> u16 = number("admin-port") => |n| n as u16;
     /// Addresses as configured, including `*` and the `-` prefix of optional addresses.
-    bind -> &[String] = words("bind");
+    bind -> &[String] = list("bind");
     /// `None` disables keepalive probes.
     tcp_keepalive -> Option<Duration> = number("tcp-keepalive") => seconds;
     /// `None` if idle clients are never disconnected.
@@ -85,7 +85,7 @@ getters! {
     cluster_require_join -> bool = flag("cluster-require-join");
     cluster_secret_file -> Option<&Path> = text("cluster-secret-file") => path;
     cluster_node_timeout -> Duration = number("cluster-node-timeout") => milliseconds;
-    /// `None` disables periodic verification.
+    /// Interval between replica consistency checks; `None` disables them.
     verify_period -> Option<Duration> = number("verify-period") => seconds;
     /// `None` for no limit.
     migration_max_bytes_per_sec -> Option<u64> =
@@ -169,9 +169,9 @@ getters! {
     /// Zero disables `BUSY` replies.
     busy_reply_threshold -> Duration = number("busy-reply-threshold") => milliseconds;
     latency_tracking -> bool = flag("latency-tracking");
-    cluster_slot_stats_enabled -> bool = words("cluster-slot-stats-enabled") => |words: &[String]| words != ["no"];
+    cluster_slot_stats_enabled -> bool = list("cluster-slot-stats-enabled") => |args: &[String]| args != ["no"];
     latency_tracking_info_percentiles -> Vec<f64> =
-        words("latency-tracking-info-percentiles") => percentiles;
+        list("latency-tracking-info-percentiles") => percentiles;
     notify_keyspace_events -> KeyspaceEvents =
         number("notify-keyspace-events") => KeyspaceEvents::from_bits;
 
@@ -255,9 +255,9 @@ fn text(value: &Value) -> &str {
     }
 }
 
-fn words(value: &Value) -> &[String] {
+fn list(value: &Value) -> &[String] {
     match value {
-        Value::Words(words) => words,
+        Value::List(args) => args,
         other => unreachable!("expected a list value, found {other:?}"),
     }
 }
@@ -285,6 +285,6 @@ fn milliseconds(number: i64) -> Duration {
     Duration::from_millis(number as u64)
 }
 
-fn percentiles(words: &[String]) -> Vec<f64> {
-    words.iter().filter_map(|word| parse_double(word.as_bytes())).collect()
+fn percentiles(args: &[String]) -> Vec<f64> {
+    args.iter().filter_map(|arg| parse_double(arg.as_bytes())).collect()
 }

@@ -50,7 +50,7 @@ impl Config {
     }
 
     /// Returns the client ports of all nodes in this process, or `None` if it runs a single node.
-    pub fn host_ports(&self) -> Option<RangeInclusive<u16>> {
+    pub fn process_ports(&self) -> Option<RangeInclusive<u16>> {
         let first = self.main_port().wrapping_sub(self.node_index);
         (self.nodes() > 1).then(|| first..=first + (self.nodes() - 1))
     }
@@ -105,7 +105,7 @@ impl Config {
 
     /// Returns whether the directive is a client port in a multi-node process, where one node
     /// cannot change it alone.
-    pub(super) fn is_sequential_port(&self, index: usize) -> bool {
+    pub(super) fn is_shared_client_port(&self, index: usize) -> bool {
         CLIENT_PORTS.contains(&index) && self.nodes() > 1
     }
 }

@@ -28,7 +28,6 @@
 //! ```
 
 mod buffer_limits;
-mod checks;
 mod choices;
 mod directive;
 mod error;
@@ -44,6 +43,7 @@ mod set;
 mod suggest;
 pub mod table;
 mod users;
+mod validators;
 mod value;
 
 use std::path::{Path, PathBuf};
@@ -56,7 +56,7 @@ pub use choices::{
 pub use directive::{Directive, Effect, Kind, Mutability};
 pub use error::{ConfigError, RewriteError, SetError};
 pub use keyspace_events::KeyspaceEvents;
-pub use load::{Flag, flags, flags_from_env};
+pub use load::{Flag, flags_from_env, parse_flags};
 pub use set::{Change, ChangedDirective};
 pub use suggest::nearest;
 use table::DIRECTIVES;
@@ -81,6 +81,7 @@ pub struct Config {
     file: Option<PathBuf>,
     notices: Vec<String>,
     users: Vec<ConfiguredUser>,
+    /// The `[old, new]` name pairs of `rename-command`.
     renamed_commands: Vec<[String; 2]>,
     /// Zero-based position of this node within its process.
     node_index: u16,
@@ -118,7 +119,9 @@ impl Config {
 
     /// Returns the formatted value of a directive if it was set explicitly at startup.
     pub fn explicit_value(&self, name: &str) -> Option<String> {
-        table::find(name).filter(|index| self.explicit[*index]).and_then(|_| self.print(name))
+        table::find_index(name)
+            .filter(|index| self.explicit[*index])
+            .and_then(|_| self.format_value(name))
     }
 
     /// Overrides the local value of a directive with the shard's replicated value. Returns `true`
@@ -127,7 +130,8 @@ impl Config {
     /// # Panics
     /// Panics if the directive does not exist or the value is invalid for it.
     pub fn apply_replicated(&mut self, name: &str, value: &str) -> bool {
-        let index = table::find(name).expect("a replicated setting must be a known directive");
+        let index =
+            table::find_index(name).expect("a replicated setting must be a known directive");
         let value = DIRECTIVES[index].parse(&[value], &self.values[index]);
         let value = value.expect("a replicated setting was validated when it was set");
         let has_changed = self.values[index] != value;
@@ -136,8 +140,8 @@ impl Config {
     }
 
     /// Formats the value of a directive as `CONFIG GET` does. Returns `None` for an unknown name.
-    pub fn print(&self, name: &str) -> Option<String> {
-        table::find(name).map(|index| DIRECTIVES[index].print(&self.values[index]))
+    pub fn format_value(&self, name: &str) -> Option<String> {
+        table::find_index(name).map(|index| DIRECTIVES[index].format_value(&self.values[index]))
     }
 }
 

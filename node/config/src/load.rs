@@ -50,11 +50,11 @@ impl Config {
         loader.seen_in_source.fill(false);
         for flag in flags {
             let args: Vec<&str> = flag.args.iter().map(String::as_str).collect();
-            if !loader.config.add_line(&flag.name, &args, &flag.origin)? {
+            if !loader.config.try_add_non_directive(&flag.name, &args, &flag.origin)? {
                 loader.set_directive(&flag.name, &args, &flag.origin)?;
             }
         }
-        loader.finish()
+        loader.into_config()
     }
 
     /// Builds a configuration from command-line arguments such as `["--port", "7000"]`.
@@ -62,7 +62,7 @@ impl Config {
     /// # Errors
     /// See [`Config::load`].
     pub fn from_flags(arguments: &[&str]) -> Result<Config, ConfigError> {
-        Config::load(None, &flags(arguments.iter().copied())?)
+        Config::load(None, &parse_flags(arguments.iter().copied())?)
     }
 }
 
@@ -73,7 +73,7 @@ impl Config {
 ///
 /// # Errors
 /// Fails if the first argument is not a flag.
-pub fn flags<'a>(arguments: impl Iterator<Item = &'a str>) -> Result<Vec<Flag>, ConfigError> {
+pub fn parse_flags<'a>(arguments: impl Iterator<Item = &'a str>) -> Result<Vec<Flag>, ConfigError> {
     let mut flags: Vec<Flag> = Vec::new();
     for argument in arguments {
         let has_value = |flag: &Flag| !flag.args.is_empty();
@@ -106,13 +106,13 @@ pub fn flags_from_env(variables: &[(String, String)]) -> Result<Vec<Flag>, Confi
         let origin = Origin::Environment(variable.clone());
         let is_multi_arg =
             table::lookup(&name).is_none_or(|directive| directive.kind.is_multi_arg());
-        let words = if is_multi_arg && !value.is_empty() {
+        let args = if is_multi_arg && !value.is_empty() {
             split_args(value)
         } else {
             Some(vec![value.clone()])
         };
-        let Some(words) = words else { return fail(origin, "unbalanced quotes") };
-        flags.push(Flag { name, args: words, origin });
+        let Some(args) = args else { return fail(origin, "unbalanced quotes") };
+        flags.push(Flag { name, args, origin });
     }
     Ok(flags)
 }
@@ -156,7 +156,7 @@ impl Loader {
             let Some((name, args)) = args.split_first() else { continue };
             if name.eq_ignore_ascii_case("include") {
                 self.include(args, &origin, depth)?;
-            } else if !self.config.add_line(name, args, &origin)? {
+            } else if !self.config.try_add_non_directive(name, args, &origin)? {
                 let index = self.set_directive(name, args, &origin)?;
                 self.config.included[index] = depth > 0;
             }
@@ -184,14 +184,14 @@ impl Loader {
         args: &[&str],
         origin: &Origin,
     ) -> Result<usize, ConfigError> {
-        let Some(index) = table::find(name) else {
+        let Some(index) = table::find_index(name) else {
             return fail(origin.clone(), unknown_directive_message(name));
         };
         let directive = &DIRECTIVES[index];
         let current = &self.config.values[index];
-        let accumulates = matches!(directive.kind, Kind::Words { accumulates: true, .. });
+        let accumulates = matches!(directive.kind, Kind::List { accumulates: true, .. });
         let value = match (current, accumulates && self.seen_in_source[index] && args != [""]) {
-            (Value::Words(existing), true) => {
+            (Value::List(existing), true) => {
                 let args: Vec<&str> =
                     existing.iter().map(String::as_str).chain(args.iter().copied()).collect();
                 directive.parse(&args, current)
@@ -232,7 +232,8 @@ impl Loader {
         Ok(())
     }
 
-    fn finish(mut self) -> Result<Config, ConfigError> {
+    /// Reads the secret files, collects notices about ignored directives and makes `dir` absolute.
+    fn into_config(mut self) -> Result<Config, ConfigError> {
         self.read_secret_files()?;
         for (index, origin) in self.origins.iter().enumerate() {
             let directive = &DIRECTIVES[index];
@@ -299,6 +300,6 @@ fn absolute(path: &Path) -> Result<PathBuf, ConfigError> {
     })
 }
 
-pub(super) fn fail<T>(origin: Origin, error: impl Into<String>) -> Result<T, ConfigError> {
-    Err(ConfigError { origin, message: error.into() })
+pub(super) fn fail<T>(origin: Origin, message: impl Into<String>) -> Result<T, ConfigError> {
+    Err(ConfigError { origin, message: message.into() })
 }

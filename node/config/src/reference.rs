@@ -53,7 +53,7 @@ pub fn markdown() -> String {
         page.push_str("| Directive | Value | Default | Can be set while | Description |\n");
         page.push_str("|---|---|---|---|---|\n");
         for directive in group.directives {
-            let cells = cells(directive).map(|cell| cell.replace('|', "\\|"));
+            let cells = table_cells(directive).map(|cell| cell.replace('|', "\\|"));
             let _ = writeln!(page, "| {} |", cells.join(" | "));
         }
     }
@@ -98,11 +98,11 @@ fn write_comment(text: &mut String, comment: &str) {
 
 /// Returns a directive's row in the reference table as Markdown: names, value syntax, default,
 /// mutability and description.
-pub fn cells(directive: &Directive) -> [String; 5] {
+pub fn table_cells(directive: &Directive) -> [String; 5] {
     [
         names(directive),
         value_syntax(&directive.kind),
-        default(directive),
+        default_text(directive),
         mutability_label(directive.mutability).into(),
         summary(directive),
     ]
@@ -124,7 +124,7 @@ pub fn help() -> String {
         for directive in directives {
             let value = value_syntax(&directive.kind);
             let _ = writeln!(text, "  --{} {value}", directive.name);
-            let default = default(directive).replace('`', "");
+            let default = default_text(directive).replace('`', "");
             let summary = directive.summary.replace('`', "");
             let _ = writeln!(text, "      {summary} Default: {default}.");
         }
@@ -151,9 +151,9 @@ fn value_syntax(kind: &Kind) -> String {
         Kind::Memory { min, .. } => format!("bytes, {} or more", print_memory(min)),
         Kind::MemoryOrPercent { .. } => "bytes or percent".into(),
         Kind::Octal { .. } => "octal number".into(),
-        Kind::Choice { keywords: of, .. } | Kind::Choices { keywords: of, .. } => of.join("|"),
+        Kind::Choice { keywords, .. } | Kind::Choices { keywords, .. } => keywords.join("|"),
         Kind::Text { .. } => "string".into(),
-        Kind::Words { .. } => "list".into(),
+        Kind::List { .. } => "list".into(),
         Kind::BufferLimits => "class hard soft seconds".into(),
         Kind::KeyspaceEvents => "letters".into(),
     }
@@ -169,11 +169,11 @@ fn range(min: i64, max: i64) -> String {
     }
 }
 
-fn default(directive: &Directive) -> String {
+fn default_text(directive: &Directive) -> String {
     let value = directive.default_value();
     let printed = match (&directive.kind, &value) {
         (Kind::Memory { .. }, super::Value::Number(bytes)) => print_memory(*bytes),
-        _ => directive.print(&value),
+        _ => directive.format_value(&value),
     };
     if printed.is_empty() { "empty".into() } else { format!("`{printed}`") }
 }
@@ -228,7 +228,7 @@ mod tests {
         let config = Config::load(Some(file.path()), &[]).expect("defaults are valid");
         let defaults = Config::from_flags(&[]).expect("an empty flag list is valid");
         for name in settings.iter().filter_map(|line| line.split(' ').next()) {
-            assert_eq!(config.print(name), defaults.print(name), "{name}");
+            assert_eq!(config.format_value(name), defaults.format_value(name), "{name}");
         }
     }
 }

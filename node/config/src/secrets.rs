@@ -40,7 +40,7 @@ pub fn read_password(path: &Path) -> io::Result<String> {
 
 /// The secrets on a node's command line: values of sensitive directives, and password rules of
 /// users.
-pub fn in_flags(arguments: &[String]) -> Vec<&str> {
+pub fn find_in_flags(arguments: &[String]) -> Vec<&str> {
     let (mut secrets, mut flag) = (Vec::new(), "");
     let mut is_secret_next = false;
     for argument in arguments {

@@ -83,14 +83,14 @@ impl Config {
         let mut indexes = Vec::with_capacity(pairs.len());
         for (name, _) in pairs {
             let name = String::from_utf8_lossy(name).into_owned();
-            let Some(index) = table::find(&name) else { return Err(SetError::Unknown(name)) };
+            let Some(index) = table::find_index(&name) else { return Err(SetError::Unknown(name)) };
             let reason = match DIRECTIVES[index].mutability {
                 Mutability::Immutable => "can't set immutable config",
                 Mutability::Protected if !self.enable_protected_configs().allows(is_local) => {
                     "can't set protected config"
                 }
                 _ if indexes.contains(&index) => "duplicate parameter",
-                _ if self.is_sequential_port(index) => {
+                _ if self.is_shared_client_port(index) => {
                     "the nodes of this process use consecutive ports: change the port in the \
                      configuration file"
                 }
@@ -117,8 +117,8 @@ impl Config {
         if let Effect::Ignored(reason) = directive.effect {
             change.notices.push(format!("{} has no effect: {reason}", directive.name));
         }
-        let before = std::mem::replace(&mut self.values[index], value);
-        change.changed.push(ChangedDirective { directive, index, previous: before });
+        let previous = std::mem::replace(&mut self.values[index], value);
+        change.changed.push(ChangedDirective { directive, index, previous });
     }
 }
 

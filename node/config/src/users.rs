@@ -73,14 +73,14 @@ impl Config {
     }
 
     /// Records a `user`, `role` or `rename-command` line. Returns `false` for any other line.
-    pub(super) fn add_line(
+    pub(super) fn try_add_non_directive(
         &mut self,
-        kind: &str,
+        keyword: &str,
         args: &[&str],
         origin: &Origin,
     ) -> Result<bool, ConfigError> {
-        let is_rename = kind.eq_ignore_ascii_case(RENAME_COMMAND);
-        match (PrincipalKind::from_keyword(kind.as_bytes()), args) {
+        let is_rename = keyword.eq_ignore_ascii_case(RENAME_COMMAND);
+        match (PrincipalKind::from_keyword(keyword.as_bytes()), args) {
             (None, _) if !is_rename => return Ok(false),
             (None, [old, new]) => self.renamed_commands.push([*old, *new].map(str::to_owned)),
             (Some(principal_kind), [name, rules @ ..]) => {
@@ -90,14 +90,14 @@ impl Config {
                     .any(|known| known.principal_kind == principal_kind && known.name == *name)
                 {
                     let error = format!(
-                        "Duplicate {kind} found. A {kind} can only be defined once in config files"
+                        "Duplicate {keyword} found. A {keyword} can only be defined once in config files"
                     );
-                    return fail(origin.clone(), format!("{kind} {name}: {error}"));
+                    return fail(origin.clone(), format!("{keyword} {name}: {error}"));
                 }
                 let rules = rules.iter().map(|rule| (*rule).to_owned()).collect();
                 self.users.push(ConfiguredUser { principal_kind, name: (*name).to_owned(), rules });
             }
-            _ => return fail(origin.clone(), format!("{kind}: wrong number of arguments")),
+            _ => return fail(origin.clone(), format!("{keyword}: wrong number of arguments")),
         }
         Ok(true)
     }

@@ -14,7 +14,7 @@ pub enum Value {
     Number(i64),
     Text(String),
     /// A list of arguments.
-    Words(Vec<String>),
+    List(Vec<String>),
     /// The limits of the three client classes.
     Limits(BufferLimits),
 }
@@ -28,13 +28,13 @@ impl Directive {
             | Kind::Memory { default, .. }
             | Kind::MemoryOrPercent { default }
             | Kind::Octal { default, .. } => Value::Number(default),
-            Kind::Choice { keywords: of, default } => {
-                Value::Number(default_keyword_index(of, default))
+            Kind::Choice { keywords, default } => {
+                Value::Number(default_keyword_index(keywords, default))
             }
-            Kind::Choices { default, .. } => Value::Words(vec![default.into()]),
+            Kind::Choices { default, .. } => Value::List(vec![default.into()]),
             Kind::Text { default, .. } => Value::Text(default.into()),
-            Kind::Words { default, .. } => {
-                Value::Words(default.iter().map(|arg| (*arg).into()).collect())
+            Kind::List { default, .. } => {
+                Value::List(default.iter().map(|arg| (*arg).into()).collect())
             }
             Kind::BufferLimits => Value::Limits(BufferLimits::default()),
             Kind::KeyspaceEvents => Value::Number(0),
@@ -53,10 +53,10 @@ impl Directive {
             if args == [""] {
                 args.clear();
             }
-            parse_many(&self.kind, &args, current)?
+            parse_multi_arg(&self.kind, &args, current)?
         } else {
             let [arg] = args else { return Err("wrong number of arguments".into()) };
-            parse_one(&self.kind, arg)?
+            parse_single_arg(&self.kind, arg)?
         };
         match self.effect {
             Effect::Rejected(reason) if value != self.default_value() => Err(reason.into()),
@@ -65,10 +65,12 @@ impl Directive {
     }
 
     /// Formats a value as `CONFIG GET` does.
-    pub fn print(&self, value: &Value) -> String {
+    pub fn format_value(&self, value: &Value) -> String {
         match (&self.kind, value) {
             (_, Value::Bool(flag)) => if *flag { "yes" } else { "no" }.into(),
-            (Kind::Choice { keywords: of, .. }, Value::Number(index)) => of[*index as usize].into(),
+            (Kind::Choice { keywords, .. }, Value::Number(index)) => {
+                keywords[*index as usize].into()
+            }
             (Kind::Octal { .. }, Value::Number(number)) => format!("{number:o}"),
             (Kind::MemoryOrPercent { .. }, Value::Number(number @ ..=-1)) => {
                 format!("{}%", -number)
@@ -78,13 +80,13 @@ impl Directive {
             }
             (_, Value::Number(number)) => number.to_string(),
             (_, Value::Text(text)) => text.clone(),
-            (_, Value::Words(args)) => args.join(" "),
+            (_, Value::List(args)) => args.join(" "),
             (_, Value::Limits(limits)) => limits.to_string(),
         }
     }
 }
 
-fn parse_one(kind: &Kind, arg: &str) -> Result<Value, String> {
+fn parse_single_arg(kind: &Kind, arg: &str) -> Result<Value, String> {
     match *kind {
         Kind::Bool { .. } => parse_bool(arg).map(Value::Bool),
         Kind::Integer { min, max, .. } => {
@@ -100,39 +102,39 @@ fn parse_one(kind: &Kind, arg: &str) -> Result<Value, String> {
         }
         Kind::MemoryOrPercent { .. } => parse_memory_or_percent(arg).map(Value::Number),
         Kind::Octal { max, .. } => parse_octal(arg, max).map(Value::Number),
-        Kind::Choice { keywords: of, .. } => Ok(Value::Number(parse_keyword(of, arg)?)),
+        Kind::Choice { keywords, .. } => Ok(Value::Number(parse_keyword(keywords, arg)?)),
         Kind::Text { check, .. } => {
             check(arg)?;
             Ok(Value::Text(arg.into()))
         }
         Kind::KeyspaceEvents => Ok(Value::Number(arg.parse::<KeyspaceEvents>()?.bits())),
-        Kind::Choices { .. } | Kind::Words { .. } | Kind::BufferLimits => {
-            unreachable!("multi-argument kinds are handled by parse_many")
+        Kind::Choices { .. } | Kind::List { .. } | Kind::BufferLimits => {
+            unreachable!("multi-argument kinds are handled by parse_multi_arg")
         }
     }
 }
 
-fn parse_many(kind: &Kind, args: &[&str], current: &Value) -> Result<Value, String> {
+fn parse_multi_arg(kind: &Kind, args: &[&str], current: &Value) -> Result<Value, String> {
     match *kind {
-        Kind::Choices { keywords: of, .. } => {
+        Kind::Choices { keywords, .. } => {
             if args.is_empty() {
-                parse_keyword(of, "")?;
+                parse_keyword(keywords, "")?;
             }
             let indexes: Result<Vec<i64>, String> =
-                args.iter().map(|arg| parse_keyword(of, arg)).collect();
+                args.iter().map(|arg| parse_keyword(keywords, arg)).collect();
             let mut indexes = indexes?;
             indexes.sort_unstable();
             indexes.dedup();
-            Ok(Value::Words(indexes.iter().map(|&index| of[index as usize].into()).collect()))
+            Ok(Value::List(indexes.iter().map(|&index| keywords[index as usize].into()).collect()))
         }
-        Kind::Words { check, .. } => check(args).map(Value::Words),
+        Kind::List { check, .. } => check(args).map(Value::List),
         Kind::BufferLimits => {
             let Value::Limits(limits) = current else {
                 unreachable!("the current value matches the directive's kind")
             };
-            limits.updated(args).map(Value::Limits)
+            limits.with_updates(args).map(Value::Limits)
         }
-        _ => unreachable!("single-argument kinds are handled by parse_one"),
+        _ => unreachable!("single-argument kinds are handled by parse_single_arg"),
     }
 }
 

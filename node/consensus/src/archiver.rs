@@ -2,8 +2,9 @@
 //!
 //! Every member with a configured archive directory takes part, and several may share one
 //! directory. A member reads the end of the archive from the directory before it writes, so it
-//! continues where any other member stopped ([`Archive`]). The members' delays are staggered, with
-//! the followers first and the leader last, so normally one follower does all the work.
+//! continues where any other member stopped ([`Archive`]). The members' delays are staggered by
+//! *rank*: the followers come first, in ID order, and the leader last, so normally one follower
+//! does all the work.
 //!
 //! Entries are archived when they fill a segment or when the oldest has waited for the maximum
 //! delay. File I/O runs off the node thread and reads the segment files without locking the log.
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quoris_backoff::Backoff;
-use quoris_storage::{Archive, LogError, Watermarks};
+use quoris_storage::{Archive, ArchiveWatermarks, LogError};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
@@ -58,7 +59,7 @@ pub struct ArchiveStatus {
 /// Publishes the archiver's status and accepts flush requests. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct ArchiveHandle {
-    progress: watch::Sender<ArchiveStatus>,
+    status: watch::Sender<ArchiveStatus>,
     /// Entries up to this index are archived without delay.
     flush_index: watch::Sender<Option<u64>>,
     wakeup: Arc<Notify>,
@@ -67,8 +68,8 @@ pub(crate) struct ArchiveHandle {
 
 impl ArchiveHandle {
     pub(crate) fn new(archive: Archive) -> Self {
-        let (progress, flush_index, wakeup) = Default::default();
-        ArchiveHandle { progress, flush_index, wakeup, archive }
+        let (status, flush_index, wakeup) = Default::default();
+        ArchiveHandle { status, flush_index, wakeup, archive }
     }
 
     /// Archives the entries up to `index` now. Returns when they are archived or an attempt has
@@ -86,11 +87,13 @@ impl ArchiveHandle {
             .await;
     }
 
+    /// Stores this node's watermarks, which prove how far the archive is complete while the shard
+    /// is idle.
     pub(crate) async fn write_watermarks(
         &self,
         offload: Offload,
         me: RaftId,
-        watermarks: Watermarks,
+        watermarks: ArchiveWatermarks,
     ) -> io::Result<()> {
         let archive = self.archive.clone();
         let write = move || archive.write_watermarks(&format!("{me:016x}"), &watermarks);
@@ -98,15 +101,15 @@ impl ArchiveHandle {
     }
 
     pub(crate) fn status(&self) -> ArchiveStatus {
-        *self.progress.borrow()
+        *self.status.borrow()
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<ArchiveStatus> {
-        self.progress.subscribe()
+        self.status.subscribe()
     }
 
     fn advance_to(&self, last: Option<u64>) {
-        self.progress.send_if_modified(|status| {
+        self.status.send_if_modified(|status| {
             let advanced = status.last < last;
             status.last = status.last.max(last);
             advanced
@@ -114,7 +117,7 @@ impl ArchiveHandle {
     }
 
     fn record_attempt(&self, is_failing: bool) {
-        self.progress.send_if_modified(|status| {
+        self.status.send_if_modified(|status| {
             status.failures += u64::from(is_failing);
             let changed = is_failing || status.is_failing;
             status.is_failing = is_failing;
@@ -144,9 +147,9 @@ impl Archiver {
         let (mut pending_since, mut backoff) =
             (None, Backoff::new(POLL_INTERVAL * 2, RETRY_DELAY_MAX, seed));
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
-            let outcome = self.archive_due_entries(&mut pending_since).await;
-            self.handle.record_attempt(outcome.is_err());
-            let delay = match outcome {
+            let result = self.archive_due_entries(&mut pending_since).await;
+            self.handle.record_attempt(result.is_err());
+            let delay = match result {
                 Ok(()) => {
                     backoff.reset();
                     POLL_INTERVAL
@@ -161,6 +164,8 @@ impl Archiver {
         }
     }
 
+    /// Copies applied entries to the archive if a flush was requested, or if this member's delay or
+    /// size threshold is reached.
     async fn archive_due_entries(&self, pending_since: &mut PendingSince) -> io::Result<()> {
         let (applied, rank) = self.applied_and_rank();
         let last_known = self.handle.status().last;
@@ -203,18 +208,18 @@ impl Archiver {
             }
             let (archive, log_dir, node) =
                 (self.handle.archive.clone(), self.log_dir.clone(), format!("{:016x}", self.me));
-            let (first, end) = (range.first, range.last);
+            let (first, range_last) = (range.first, range.last);
             let result = self.offload.run(move || archive.add(&log_dir, &range, &node)).await?;
             match result {
                 // The log was purged while it was being read.
-                Err(LogError::OutOfOrder { .. } | LogError::Segment { .. })
+                Err(LogError::OutOfOrder { .. } | LogError::InvalidSegment { .. })
                     if self.store.purged() >= Some(first) =>
                 {
                     break;
                 }
                 result => result?,
             }
-            last = Some(end);
+            last = Some(range_last);
             self.handle.advance_to(last);
         }
         if last >= applied {

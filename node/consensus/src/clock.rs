@@ -52,13 +52,13 @@ impl Deref for NodeClock {
 
 /// A follower's wall clock, read between two moments of the leader's boot time.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sample {
+pub(crate) struct ClockSample {
     pub(crate) unix_ms: u64,
     pub(crate) sent_at: Duration,
     pub(crate) received_at: Duration,
 }
 
-impl Sample {
+impl ClockSample {
     /// By how much the follower's clock is certainly ahead of `own_ms` at `now`; negative if
     /// behind. A slow reply widens the uncertainty instead of looking like skew.
     fn offset_ms(self, own_ms: u64, now: Duration) -> i64 {
@@ -71,15 +71,16 @@ impl Sample {
 
 /// The latest sample of each follower. All clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FollowerClocks(Arc<Mutex<BTreeMap<RaftId, Sample>>>);
+pub(crate) struct FollowerClocks(Arc<Mutex<BTreeMap<RaftId, ClockSample>>>);
 
 impl FollowerClocks {
-    pub(crate) fn record(&self, follower: RaftId, sample: Sample) {
+    pub(crate) fn record(&self, follower: RaftId, sample: ClockSample) {
         self.samples().insert(follower, sample);
     }
 
-    /// Compares the clocks of `voters` with that of the leader `me`, which shows `own_ms`.
-    pub(crate) fn compare(
+    /// Compares the clocks of `voters` with that of the leader `me`, which shows `own_ms` at boot
+    /// time `now`. Returns `None` until the clocks of a quorum are known.
+    pub(crate) fn skew_among(
         &self,
         me: RaftId,
         voters: &BTreeSet<RaftId>,
@@ -98,7 +99,7 @@ impl FollowerClocks {
         Some(ClockSkew { quorum_offset_ms, quorum, offsets })
     }
 
-    fn samples(&self) -> MutexGuard<'_, BTreeMap<RaftId, Sample>> {
+    fn samples(&self) -> MutexGuard<'_, BTreeMap<RaftId, ClockSample>> {
         self.0.lock().expect("the mutex is not poisoned")
     }
 }
@@ -111,6 +112,7 @@ impl FollowerClocks {
 pub struct ClockSkew {
     quorum_offset_ms: i64,
     quorum: usize,
+    /// Each voter's clock minus the leader's, in milliseconds, in descending order.
     offsets: Vec<(RaftId, i64)>,
 }
 
@@ -149,12 +151,12 @@ mod tests {
         for (voter, error_ms) in (1..).zip(errors_ms).skip(1) {
             if let Some(error_ms) = error_ms {
                 let unix_ms = NOW_MS.saturating_add_signed(*error_ms);
-                clocks.record(voter, Sample { unix_ms, sent_at: at, received_at: at });
+                clocks.record(voter, ClockSample { unix_ms, sent_at: at, received_at: at });
             }
         }
         let voters = (1..=errors_ms.len() as u64).collect();
         let own_ms = NOW_MS.saturating_add_signed(errors_ms[0]?) + 60_000;
-        clocks.compare(1, &voters, own_ms, at + Duration::from_mins(1))
+        clocks.skew_among(1, &voters, own_ms, at + Duration::from_mins(1))
     }
 
     #[test]
@@ -170,7 +172,7 @@ mod tests {
             (&[Some(HOUR_MS), Some(HOUR_MS), Some(0), Some(0), Some(0)], -HOUR_MS, &[1, 2]),
         ];
         for (errors_ms, correction_ms, outliers) in table {
-            let skew = skew(errors_ms).expect("a quorum has answered");
+            let skew = skew(errors_ms).expect("a quorum has replied");
             assert_eq!(skew.correction_ms(), correction_ms, "{errors_ms:?}");
             let actual: Vec<_> = (1..=5).filter(|voter| skew.is_outlier(*voter)).collect();
             assert_eq!(actual, outliers, "{errors_ms:?}");
@@ -181,7 +183,7 @@ mod tests {
     #[test]
     fn a_slow_reply_is_not_skew() {
         let received_at = Duration::from_secs(10);
-        let sample = Sample { unix_ms: NOW_MS, sent_at: Duration::ZERO, received_at };
+        let sample = ClockSample { unix_ms: NOW_MS, sent_at: Duration::ZERO, received_at };
         assert_eq!(sample.offset_ms(NOW_MS + 9000, received_at), 0);
         assert_eq!(sample.offset_ms(NOW_MS + 15_000, received_at), -5000);
     }

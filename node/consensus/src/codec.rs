@@ -15,7 +15,7 @@ use crate::types::{Batch, Entry, LogId, Membership, Stamp, StoredMembership, Vot
 
 /// A message that is incomplete or cannot be decoded.
 #[derive(Debug, Error)]
-pub(crate) enum Malformed {
+pub(crate) enum MalformedMessage {
     #[error("{0} is missing")]
     Missing(&'static str),
     #[error("unknown entry kind {0}")]
@@ -26,14 +26,14 @@ pub(crate) enum Malformed {
     Inconsistent(String),
 }
 
-impl From<Malformed> for std::io::Error {
-    fn from(error: Malformed) -> Self {
+impl From<MalformedMessage> for std::io::Error {
+    fn from(error: MalformedMessage) -> Self {
         Self::new(std::io::ErrorKind::InvalidData, error)
     }
 }
 
-impl From<Malformed> for tonic::Status {
-    fn from(error: Malformed) -> Self {
+impl From<MalformedMessage> for tonic::Status {
+    fn from(error: MalformedMessage) -> Self {
         Self::invalid_argument(error.to_string())
     }
 }
@@ -46,8 +46,8 @@ pub(crate) fn vote_to_wire(vote: &Vote) -> wire::Vote {
     }
 }
 
-pub(crate) fn vote_from_wire(vote: Option<wire::Vote>) -> Result<Vote, Malformed> {
-    let vote = vote.ok_or(Malformed::Missing("vote"))?;
+pub(crate) fn vote_from_wire(vote: Option<wire::Vote>) -> Result<Vote, MalformedMessage> {
+    let vote = vote.ok_or(MalformedMessage::Missing("vote"))?;
     Ok(if vote.committed {
         Vote::new_committed(vote.term, vote.node)
     } else {
@@ -74,14 +74,17 @@ pub(crate) fn membership_to_wire(membership: &Membership) -> wire::Membership {
 }
 
 #[expect(clippy::zero_sized_map_values, reason = "openraft's membership is a map to nodes")]
-pub(crate) fn membership_from_wire(wire: &wire::Membership) -> Result<Membership, Malformed> {
+pub(crate) fn membership_from_wire(
+    wire: &wire::Membership,
+) -> Result<Membership, MalformedMessage> {
     if wire.configs.is_empty() {
         return Ok(Membership::default());
     }
     let configs: Vec<BTreeSet<_>> =
         wire.configs.iter().map(|set| set.nodes.iter().copied().collect()).collect();
     let nodes: BTreeMap<_, _> = wire.nodes.iter().map(|id| (*id, EmptyNode::new())).collect();
-    Membership::new(configs, nodes).map_err(|error| Malformed::Inconsistent(error.to_string()))
+    Membership::new(configs, nodes)
+        .map_err(|error| MalformedMessage::Inconsistent(error.to_string()))
 }
 
 /// Encodes a membership and the log id of its entry for a snapshot header.
@@ -94,7 +97,9 @@ pub(crate) fn stored_membership_to_bytes(stored: &StoredMembership) -> Vec<u8> {
     header.encode_to_vec()
 }
 
-pub(crate) fn stored_membership_from_bytes(bytes: &[u8]) -> Result<StoredMembership, Malformed> {
+pub(crate) fn stored_membership_from_bytes(
+    bytes: &[u8],
+) -> Result<StoredMembership, MalformedMessage> {
     let header = wire::SnapshotHeader::decode(bytes)?;
     stored_membership_from_wire(header.membership_at, header.membership)
 }
@@ -102,13 +107,14 @@ pub(crate) fn stored_membership_from_bytes(bytes: &[u8]) -> Result<StoredMembers
 pub(crate) fn stored_membership_from_wire(
     log_id: Option<wire::LogId>,
     membership: Option<wire::Membership>,
-) -> Result<StoredMembership, Malformed> {
-    let membership = membership_from_wire(&membership.ok_or(Malformed::Missing("membership"))?)?;
+) -> Result<StoredMembership, MalformedMessage> {
+    let membership =
+        membership_from_wire(&membership.ok_or(MalformedMessage::Missing("membership"))?)?;
     Ok(StoredMembership::new(log_id.map(log_id_from_wire), membership))
 }
 
 pub(crate) fn entry_to_wire(entry: Entry) -> wire::Entry {
-    let mut out = wire::Entry {
+    let mut encoded = wire::Entry {
         term: entry.log_id.leader_id.term,
         index: entry.log_id.index,
         ..Default::default()
@@ -116,30 +122,30 @@ pub(crate) fn entry_to_wire(entry: Entry) -> wire::Entry {
     match entry.payload {
         EntryPayload::Blank => {}
         EntryPayload::Normal(batch) => {
-            out.set_kind(wire::entry::Kind::Batch);
-            out.now_ms = batch.stamp.now_ms;
-            out.seed = batch.stamp.seed;
-            out.engine_version = batch.stamp.engine_version;
-            out.payload = batch.payload;
+            encoded.set_kind(wire::entry::Kind::Batch);
+            encoded.now_ms = batch.stamp.now_ms;
+            encoded.seed = batch.stamp.seed;
+            encoded.engine_version = batch.stamp.engine_version;
+            encoded.payload = batch.payload;
         }
         EntryPayload::Membership(membership) => {
-            out.set_kind(wire::entry::Kind::Membership);
-            out.payload = membership_to_wire(&membership).encode_to_vec().into();
+            encoded.set_kind(wire::entry::Kind::Membership);
+            encoded.payload = membership_to_wire(&membership).encode_to_vec().into();
         }
     }
-    out
+    encoded
 }
 
-pub(crate) fn entry_from_wire(entry: wire::Entry) -> Result<Entry, Malformed> {
-    let kind =
-        wire::entry::Kind::try_from(entry.kind).map_err(|_| Malformed::UnknownKind(entry.kind))?;
+pub(crate) fn entry_from_wire(entry: wire::Entry) -> Result<Entry, MalformedMessage> {
+    let kind = wire::entry::Kind::try_from(entry.kind)
+        .map_err(|_| MalformedMessage::UnknownKind(entry.kind))?;
     let stamp =
         Stamp { now_ms: entry.now_ms, seed: entry.seed, engine_version: entry.engine_version };
     let payload = match kind {
         wire::entry::Kind::Blank => EntryPayload::Blank,
         wire::entry::Kind::Batch => EntryPayload::Normal(Batch { stamp, payload: entry.payload }),
         wire::entry::Kind::Membership => membership_payload(entry.payload)?,
-        wire::entry::Kind::BatchChunked => return Err(Malformed::Missing("payload")),
+        wire::entry::Kind::BatchChunked => return Err(MalformedMessage::Missing("payload")),
     };
     Ok(Entry { log_id: LogId::new_term_index(entry.term, entry.index), payload })
 }
@@ -157,7 +163,7 @@ pub(crate) fn entry_to_record(entry: Entry) -> Record {
     Record { index: entry.log_id.index, term: entry.log_id.leader_id.term, kind, stamp, payload }
 }
 
-pub(crate) fn entry_from_record(record: Record) -> Result<Entry, Malformed> {
+pub(crate) fn entry_from_record(record: Record) -> Result<Entry, MalformedMessage> {
     let payload = match record.kind {
         RecordKind::Blank => EntryPayload::Blank,
         RecordKind::Batch => {
@@ -168,7 +174,7 @@ pub(crate) fn entry_from_record(record: Record) -> Result<Entry, Malformed> {
     Ok(Entry { log_id: LogId::new_term_index(record.term, record.index), payload })
 }
 
-fn membership_payload(bytes: Bytes) -> Result<crate::types::Payload, Malformed> {
+fn membership_payload(bytes: Bytes) -> Result<crate::types::Payload, MalformedMessage> {
     let membership = wire::Membership::decode(bytes)?;
     Ok(EntryPayload::Membership(membership_from_wire(&membership)?))
 }
@@ -214,14 +220,14 @@ mod tests {
     #[test]
     fn malformed_messages_are_rejected() {
         let unknown = wire::Entry { kind: 9, ..Default::default() };
-        assert!(matches!(entry_from_wire(unknown), Err(Malformed::UnknownKind(9))));
+        assert!(matches!(entry_from_wire(unknown), Err(MalformedMessage::UnknownKind(9))));
         let mut garbage =
             wire::Entry { payload: Bytes::from_static(b"\xff"), ..Default::default() };
         garbage.set_kind(wire::entry::Kind::Membership);
-        assert!(matches!(entry_from_wire(garbage), Err(Malformed::Undecodable(_))));
+        assert!(matches!(entry_from_wire(garbage), Err(MalformedMessage::Undecodable(_))));
         let voter_without_node =
             wire::Membership { configs: vec![wire::VoterSet { nodes: vec![1] }], nodes: vec![] };
         assert!(membership_from_wire(&voter_without_node).is_err());
-        assert!(matches!(vote_from_wire(None), Err(Malformed::Missing("vote"))));
+        assert!(matches!(vote_from_wire(None), Err(MalformedMessage::Missing("vote"))));
     }
 }

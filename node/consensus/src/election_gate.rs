@@ -46,7 +46,8 @@ impl ElectionGate {
         self.0.campaign_disabled.store(disabled, Ordering::Relaxed);
     }
 
-    /// Whether the node has lost state and not caught up: see [`crate::integrity`].
+    /// Whether the node has lost or discarded part of its Raft state and has not caught up yet: see
+    /// [`crate::integrity`].
     pub(crate) fn is_recovering(&self) -> bool {
         self.0.is_recovering.load(Ordering::Relaxed)
     }

@@ -12,7 +12,7 @@ use crate::runtime::RngScope;
 use crate::timing::Durability;
 use crate::watchdog::StallWatchdog;
 
-/// Creates the [`Syncer`] of a shard's log for a durability level.
+/// Creates the [`Syncer`], which runs the fsyncs of a shard's log, for an `appendfsync` policy.
 pub type SyncerFactory = Arc<dyn Fn(Durability) -> io::Result<Syncer> + Send + Sync>;
 
 /// The resources that all groups of a node share. Cheap to clone.
@@ -32,7 +32,7 @@ pub struct GroupEnv {
     pub registry: Registry,
     /// The node's wall clock and boot clock.
     pub clock: NodeClock,
-    /// The node's randomness.
+    /// The node's seeded source of randomness, within which all calls into openraft must run.
     pub scope: RngScope,
     /// Sends heartbeats while the node thread is stalled. `None` in simulation.
     pub watchdog: Option<StallWatchdog>,
@@ -45,9 +45,9 @@ pub struct GroupEnv {
 pub fn sync_on_threads(durability: Durability) -> io::Result<Syncer> {
     const THREAD_NAME: &str = "quoris-log";
     match durability {
-        Durability::Always => Syncer::thread(THREAD_NAME),
+        Durability::Always => Syncer::always(THREAD_NAME),
         Durability::EverySec => Syncer::every_second(THREAD_NAME),
-        Durability::No => Syncer::background(THREAD_NAME),
+        Durability::No => Syncer::on_demand(THREAD_NAME),
     }
 }
 
@@ -58,7 +58,7 @@ pub fn sync_on_threads(durability: Durability) -> io::Result<Syncer> {
 pub fn sync_inline(durability: Durability) -> io::Result<Syncer> {
     Ok(match durability {
         Durability::Always => Syncer::inline(),
-        Durability::EverySec | Durability::No => Syncer::skip(),
+        Durability::EverySec | Durability::No => Syncer::inline_on_demand(),
     })
 }
 

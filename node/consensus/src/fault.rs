@@ -28,8 +28,8 @@ impl GroupFault {
         self.first_error.subscribe()
     }
 
-    /// Poisons the lease, records the error if it is the first, and returns it as the I/O error
-    /// that openraft expects.
+    /// Ends the leader lease permanently, records the error if it is the first, and returns it as
+    /// the I/O error that openraft expects.
     pub(crate) fn raise(
         &self,
         operation: &str,

@@ -35,7 +35,7 @@ use crate::clock::NodeClock;
 use crate::timing::Timing;
 use crate::types::{Raft, RaftId, TypeConfig, Vote};
 
-/// Terms are stored plus one, so that zero can mean "none".
+/// No term or no deadline. Terms are stored plus one, so that zero is free for this.
 const NONE: u64 = 0;
 
 /// The deadline of a sole voter, which needs no promises.
@@ -54,13 +54,16 @@ pub(crate) struct Lease(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     me: RaftId,
-    base: Instant,
+    created_at: Instant,
     /// When the lease ends, in nanoseconds of boot time.
     deadline: AtomicU64,
-    /// When `deadline` must be recomputed, in nanoseconds since `base`.
+    /// When `deadline` must be recomputed, in nanoseconds since `created_at`.
     cached_until: AtomicU64,
+    /// The term in which this node leads, plus one, or `NONE`.
     leader_term: AtomicU64,
+    /// The term in which the lease was revoked, plus one, or `NONE`.
     revoked_term: AtomicU64,
+    /// Set by a storage failure. The node never holds a lease again.
     poisoned: AtomicBool,
     /// The followers' promises in the term that this node leads.
     promises: Mutex<BTreeMap<RaftId, Promise>>,
@@ -68,6 +71,7 @@ struct Inner {
     timeout_changed: Notify,
 }
 
+/// A follower's promise not to vote, as the leader tracks it.
 #[derive(Clone, Copy, Debug, Default)]
 struct Promise {
     /// How long the leader may rely on it, in nanoseconds of boot time.
@@ -76,7 +80,7 @@ struct Promise {
     timeout: Duration,
 }
 
-/// A follower's acknowledgment of an append.
+/// A follower's acknowledgment of an append, which extends its promise.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Grant {
     pub(crate) follower: RaftId,
@@ -92,7 +96,7 @@ impl Lease {
     pub(crate) fn new(me: RaftId) -> Self {
         Self(Arc::new(Inner {
             me,
-            base: Instant::now(),
+            created_at: Instant::now(),
             deadline: AtomicU64::new(NONE),
             cached_until: AtomicU64::new(NONE),
             leader_term: AtomicU64::new(NONE),
@@ -106,17 +110,17 @@ impl Lease {
     /// Whether reads that have already arrived may be served. `now` only ages the cached deadline.
     #[inline]
     pub(crate) fn is_valid(&self, raft: &Raft, clock: &NodeClock, now: Instant) -> bool {
-        let now = nanos(now.saturating_duration_since(self.0.base));
+        let now = nanos(now.saturating_duration_since(self.0.created_at));
         let is_cached = now < self.0.cached_until.load(Ordering::Relaxed);
         if is_cached && self.is_unexpired(|| clock.boot_time()) {
             return true;
         }
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        if !self.is_ready(&metrics) {
+        if !self.has_applied_own_term(&metrics) {
             return false;
         }
-        self.renew(metrics.membership_config.membership().get_joint_config());
+        self.recompute_deadline(metrics.membership_config.membership().get_joint_config());
         self.0.cached_until.store(now + nanos(CACHE_LIFETIME), Ordering::Relaxed);
         self.is_unexpired(|| clock.boot_time())
     }
@@ -129,7 +133,7 @@ impl Lease {
 
     /// Whether this node leads and has applied an entry of its own term. Until then its state may
     /// lack writes that the previous leader acknowledged.
-    pub(crate) fn is_ready(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
+    pub(crate) fn has_applied_own_term(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
         let Some(term) = self.leader_term() else { return false };
         metrics.running_state.is_ok()
             && metrics.vote == Vote::new_committed(term, self.0.me)
@@ -138,7 +142,7 @@ impl Lease {
 
     /// Recomputes the deadline. During a membership change, each of the two voter sets needs a
     /// majority.
-    fn renew(&self, voter_sets: &[BTreeSet<RaftId>]) {
+    fn recompute_deadline(&self, voter_sets: &[BTreeSet<RaftId>]) {
         let promises = self.promises();
         let quorum_deadline = |voters: &BTreeSet<RaftId>| {
             let until = |voter: &RaftId| match promises.get(voter) {
@@ -152,7 +156,7 @@ impl Lease {
         // Once a removed leader's last follower is the sole voter, it elects itself without delay.
         let is_voter = voter_sets.iter().all(|voters| voters.contains(&self.0.me));
         let deadline = voter_sets.iter().map(quorum_deadline).min();
-        let deadline = deadline.filter(|_| is_voter && self.is_allowed());
+        let deadline = deadline.filter(|_| is_voter && self.is_unrevoked_leader());
         self.0.deadline.store(deadline.unwrap_or(NONE), Ordering::Relaxed);
     }
 
@@ -187,7 +191,7 @@ impl Lease {
     }
 
     /// Whether this node leads and has not revoked its lease in this term.
-    fn is_allowed(&self) -> bool {
+    fn is_unrevoked_leader(&self) -> bool {
         let term_plus_one = self.0.leader_term.load(Ordering::Relaxed);
         term_plus_one != NONE && term_plus_one != self.0.revoked_term.load(Ordering::Relaxed)
     }
@@ -249,7 +253,7 @@ mod tests {
 
     fn deadline_ms(lease: &Lease, voter_sets: &[&[RaftId]]) -> u64 {
         let sets: Vec<_> = voter_sets.iter().map(|set| set.iter().copied().collect()).collect();
-        lease.renew(&sets);
+        lease.recompute_deadline(&sets);
         lease.0.deadline.load(Ordering::Relaxed) / 1_000_000
     }
 

@@ -3,8 +3,8 @@
 //! A node is a member of two Raft groups: its shard, whose log holds client commands, and the
 //! topology group, whose log holds cluster membership and slot ownership. Both use the same
 //! integration with openraft and differ in where the log is stored. This crate knows nothing about
-//! commands or RESP: an entry is a [`Stamp`] and an opaque payload, which a [`StateMachine`]
-//! interprets.
+//! commands or RESP: an entry is a [`Stamp`] (the leader's timestamp, random seed and engine
+//! version) and an opaque payload, which a [`StateMachine`] interprets.
 //!
 //! # Write path
 //!
@@ -14,7 +14,7 @@
 //! parallel. An entry is committed once a quorum has persisted it, which with
 //! [`Durability::Always`] means after `fdatasync`. The leader then applies it, and the followers do
 //! so when they learn the commit index. On the proposing node, [`StateMachine::apply`] receives the
-//! proposal's tag, so the clients can be answered.
+//! proposal's *tag*, an ID chosen by the proposer, so the clients can be answered.
 //!
 //! A proposal can also fail. Its outcome is [`NotAppended`] if it provably never got an index: this
 //! node was not the leader, the term had changed since the batch was built, or the lease had
@@ -26,8 +26,9 @@
 //!
 //! The leader serves reads from its local state, which is correct only while no other node can be
 //! leader. With every acknowledgment, a follower promises not to elect another leader for its own
-//! `election_max`, and reports that duration. Acknowledgments from a quorum therefore give the
-//! leader a *lease*, counted from the time at which it *sent* the request.
+//! maximum election timeout (`election_max`), and reports that duration. Acknowledgments from a
+//! quorum therefore give the leader a *lease*, counted from the time at which it *sent* the
+//! request.
 //! [`GroupHandle::can_read`] checks the lease against the clock, and [`GroupHandle::renew_lease`]
 //! confirms leadership with a quorum.
 //!

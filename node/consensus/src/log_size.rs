@@ -27,7 +27,8 @@ const ENTRY_OVERHEAD_BYTES: u64 = 48;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CompactionTask {
     Snapshot,
-    /// Purges the log through `upto`, once openraft knows of the snapshot at index `snapshot`.
+    /// Purges the log through index `upto`, once openraft knows of the snapshot at index
+    /// `snapshot`.
     Purge {
         upto: u64,
         snapshot: u64,
@@ -46,7 +47,8 @@ pub(crate) struct LogSizeTracker {
     snapshot_bytes: u64,
     /// Bytes by which the first snapshot is taken early. Zero afterwards.
     stagger_bytes: u64,
-    /// Log indexes, each with the value of `applied_bytes` after that entry.
+    /// Possible purge positions: log indexes, each with the value of `applied_bytes` after that
+    /// entry.
     checkpoints: VecDeque<(u64, u64)>,
     tasks: mpsc::Sender<CompactionTask>,
 }
@@ -64,19 +66,19 @@ pub struct CompactionLimits {
 impl LogSizeTracker {
     pub(crate) fn new(
         me: RaftId,
-        sizes: watch::Receiver<CompactionLimits>,
-        due: mpsc::Sender<CompactionTask>,
+        limits: watch::Receiver<CompactionLimits>,
+        tasks: mpsc::Sender<CompactionTask>,
     ) -> Self {
         let checkpoints = VecDeque::new();
         Self {
             me,
             applied_bytes: 0,
             bytes_at_last_snapshot: 0,
-            limits: sizes,
+            limits,
             snapshot_bytes: 0,
             stagger_bytes: 0,
             checkpoints,
-            tasks: due,
+            tasks,
         }
     }
 
@@ -84,8 +86,8 @@ impl LogSizeTracker {
         self.limits.borrow().snapshot_after.max(SNAPSHOT_RATIO * self.snapshot_bytes)
     }
 
-    /// Counts an applied entry.
-    pub(crate) fn add(&mut self, index: u64, payload_bytes: usize) {
+    /// Counts an applied entry, and requests a snapshot if one is due.
+    pub(crate) fn record_applied(&mut self, index: u64, payload_bytes: usize) {
         self.applied_bytes += ENTRY_OVERHEAD_BYTES + payload_bytes as u64;
         let spacing = self.limits.borrow().snapshot_after / CHECKPOINTS_PER_SNAPSHOT;
         if self.checkpoints.back().is_none_or(|(_, bytes)| self.applied_bytes - bytes >= spacing) {
@@ -164,15 +166,15 @@ mod tests {
         let (sender, mut tasks) = mpsc::channel(4);
         let mut tracker = LogSizeTracker::new(1, watch::channel(limits_mib(10)).1, sender);
         let payload_bytes = (1 << 20) - ENTRY_OVERHEAD_BYTES as usize;
-        (1..10).for_each(|index| tracker.add(index, payload_bytes));
+        (1..10).for_each(|index| tracker.record_applied(index, payload_bytes));
         assert_eq!(next_task(&mut tasks), None);
-        tracker.add(10, payload_bytes);
+        tracker.record_applied(10, payload_bytes);
         assert_eq!(next_task(&mut tasks), Some(CompactionTask::Snapshot));
         tracker.on_snapshot_saved(10, 20 << 20);
         assert_eq!(next_task(&mut tasks), None, "the whole log is retained");
-        (11..50).for_each(|index| tracker.add(index, payload_bytes));
+        (11..50).for_each(|index| tracker.record_applied(index, payload_bytes));
         assert_eq!(next_task(&mut tasks), None);
-        tracker.add(50, payload_bytes);
+        tracker.record_applied(50, payload_bytes);
         assert_eq!(next_task(&mut tasks), Some(CompactionTask::Snapshot));
         tracker.on_snapshot_saved(50, 20 << 20);
         assert_eq!(next_task(&mut tasks), Some(CompactionTask::Purge { upto: 30, snapshot: 50 }));
@@ -188,7 +190,7 @@ mod tests {
             tracker.stagger(&membership);
             let payload_bytes = (1 << 20) - ENTRY_OVERHEAD_BYTES as usize;
             (1..100).find(|index| {
-                tracker.add(*index, payload_bytes);
+                tracker.record_applied(*index, payload_bytes);
                 next_task(&mut tasks).is_some()
             })
         });

@@ -70,7 +70,8 @@ pub trait StateMachine: 'static {
         SnapshotProgress::Replaced
     }
 
-    /// Whether the snapshot bytes produced so far end in the middle of a record.
+    /// Whether the snapshot bytes produced so far end in the middle of a serialized item, such as a
+    /// large value.
     fn is_inside_record(&self) -> bool {
         false
     }

@@ -34,6 +34,7 @@ const APPLY_TIME_SLICE: Duration = Duration::from_millis(1);
 /// Approximate size of the chunks passed to the snapshot writer.
 const CHUNK_BYTES: usize = 1 << 18;
 
+/// Pause after each chunk, which leaves the node thread to other work.
 const CHUNK_PAUSE: Duration = Duration::from_millis(1);
 
 /// Poll interval while the state machine reports [`SnapshotProgress::Busy`].
@@ -48,6 +49,8 @@ pub(crate) fn snapshot_backoff(seed: u64) -> Backoff {
 /// only used on the node thread.
 pub struct MachineAdapter {
     state: SendWrapper<Rc<State>>,
+    /// The tags (proposer-chosen IDs) of this node's committed proposals, passed on with their
+    /// entries.
     tags: CommittedTags,
     cache_retention: LogCacheRetention,
     fault: GroupFault,
@@ -110,7 +113,7 @@ impl MachineAdapter {
     }
 
     /// Restores the state machine from the newest intact snapshot. A corrupt snapshot is
-    /// quarantined if the log reaches back to the previous one.
+    /// quarantined (set aside) if the log reaches back to the previous one.
     ///
     /// `purged` is the last purged index. `log_bytes` returns the size of the log after an index.
     ///
@@ -166,7 +169,7 @@ impl MachineAdapter {
     ) -> io::Result<anyhow::Result<()>> {
         let (loader, snapshots) =
             (self.state.machine.borrow().loader(), self.state.snapshots.clone());
-        let decoded = match snapshots.read(data, loader, load_progress).await? {
+        let decoded = match snapshots.load(data, loader, load_progress).await? {
             Ok(decoded) => decoded,
             Err(corruption) => return Ok(Err(corruption)),
         };
@@ -186,7 +189,7 @@ impl MachineAdapter {
         Ok(Ok(()))
     }
 
-    fn apply_one(&mut self, entry: Entry) {
+    fn apply_entry(&mut self, entry: Entry) {
         let state = &**self.state;
         let position = entry.log_id.into();
         match entry.payload {
@@ -195,12 +198,12 @@ impl MachineAdapter {
                 let payload = &batch.payload;
                 let committed = Committed { position, stamp: batch.stamp, tag, payload };
                 state.machine.borrow_mut().apply(committed);
-                state.log_size.borrow_mut().add(entry.log_id.index, payload.len());
+                state.log_size.borrow_mut().record_applied(entry.log_id.index, payload.len());
             }
             EntryPayload::Blank => {
                 state.machine.borrow_mut().skip(position);
-                // Health probes can be all that an idle group's log consists of.
-                state.log_size.borrow_mut().add(entry.log_id.index, 0);
+                // The log of an idle group may consist only of blank entries from health probes.
+                state.log_size.borrow_mut().record_applied(entry.log_id.index, 0);
             }
             EntryPayload::Membership(membership) => {
                 self.cache_retention.set_membership(&membership);
@@ -217,7 +220,7 @@ impl MachineAdapter {
 
 impl RaftStateMachine<TypeConfig> for MachineAdapter {
     type SnapshotData = SnapshotData;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = IncrementalSnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.state.applied.get(), self.state.membership.borrow().clone()))
@@ -231,7 +234,7 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             poll_fn(|cx| self.state.machine.borrow_mut().poll_ready(cx)).await;
-            self.apply_one(entry);
+            self.apply_entry(entry);
             let reason = self.state.machine.borrow().fatal_error();
             if let Some(reason) = reason {
                 return Err(self.fault.raise("apply the log", io::Error::other(reason)));
@@ -249,8 +252,8 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder { state: SendWrapper::new(Rc::downgrade(&self.state)) }
+    async fn get_snapshot_builder(&mut self) -> IncrementalSnapshotBuilder {
+        IncrementalSnapshotBuilder { state: SendWrapper::new(Rc::downgrade(&self.state)) }
     }
 
     async fn install_snapshot(
@@ -301,7 +304,7 @@ fn invalid_data(corruption: &anyhow::Error) -> io::Error {
 }
 
 /// Writes a snapshot incrementally, interleaved with the node's other work.
-pub struct Builder {
+pub struct IncrementalSnapshotBuilder {
     state: SendWrapper<Weak<State>>,
 }
 
@@ -312,23 +315,23 @@ enum SnapshotBuildError {
     Failed(io::Error),
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for IncrementalSnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     /// Retries with backoff until a snapshot is written. A failure does not stop the group, because
     /// the log is still intact.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         loop {
-            let state = SendWrapper::new(self.state.upgrade().ok_or_else(stopped)?);
+            let state = SendWrapper::new(self.state.upgrade().ok_or_else(group_stopped_error)?);
             let tracker = state.snapshot_tracker.clone();
             tracker.on_started();
-            let outcome = SendWrapper::new(write_snapshot(&state)).await;
+            let result = SendWrapper::new(write_snapshot(&state)).await;
             let delay = state.snapshot_backoff.borrow_mut().next_delay();
-            if !matches!(outcome, Err(SnapshotBuildError::Failed(_))) {
+            if !matches!(result, Err(SnapshotBuildError::Failed(_))) {
                 state.snapshot_backoff.borrow_mut().reset();
             }
             drop(state);
-            match outcome {
+            match result {
                 Ok(snapshot) => {
                     tracker.on_completed();
                     return Ok(snapshot);
@@ -344,10 +347,12 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     }
 }
 
-fn stopped() -> io::Error {
+fn group_stopped_error() -> io::Error {
     io::Error::other("the group has stopped")
 }
 
+/// Serializes the state machine in chunks and stores the snapshot. A chunk is written when it is
+/// full, or early when it completes an item that was split across chunks, as the verifier requires.
 async fn write_snapshot(state: &State) -> Result<Snapshot, SnapshotBuildError> {
     if state.applied.get().is_none() {
         // The snapshot of an empty log is not stored.
@@ -369,7 +374,8 @@ async fn write_snapshot(state: &State) -> Result<Snapshot, SnapshotBuildError> {
     };
     let last = meta.last_log_id.expect("an entry has been applied");
     let verifier = state.machine.borrow().verifier();
-    let mut writer = state.snapshots.begin(&meta, verifier).map_err(SnapshotBuildError::Failed)?;
+    let mut sink =
+        state.snapshots.begin_write(&meta, verifier).map_err(SnapshotBuildError::Failed)?;
     let mut is_record_split = false;
     loop {
         let is_inside_record = state.machine.borrow().is_inside_record();
@@ -378,8 +384,7 @@ async fn write_snapshot(state: &State) -> Result<Snapshot, SnapshotBuildError> {
             SnapshotProgress::More if chunk.len() < CHUNK_BYTES && !ends_split_record => {}
             SnapshotProgress::More | SnapshotProgress::Complete => {
                 state.snapshot_tracker.on_written(chunk.len());
-                writer
-                    .write(&mut chunk, is_inside_record)
+                sink.write(&mut chunk, is_inside_record)
                     .await
                     .map_err(SnapshotBuildError::Failed)?;
                 is_record_split = is_inside_record;
@@ -395,7 +400,7 @@ async fn write_snapshot(state: &State) -> Result<Snapshot, SnapshotBuildError> {
         tokio::task::yield_now().await;
         progress = state.machine.borrow_mut().continue_snapshot(&mut chunk);
     }
-    let data = writer.finish().await.map_err(SnapshotBuildError::Failed)?;
+    let data = sink.finish().await.map_err(SnapshotBuildError::Failed)?;
     state.snapshots.persist(&meta, &data).map_err(SnapshotBuildError::Failed)?;
     state.log_size.borrow_mut().on_snapshot_saved(last.index, data.len());
     Ok(Snapshot { meta, snapshot: data })

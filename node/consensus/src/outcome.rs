@@ -1,4 +1,7 @@
-//! Outcomes of proposals that are not applied on this node under their tag.
+//! Reports what became of proposals that this node did not apply.
+//!
+//! A proposal is identified by its *tag*, an ID that the proposer chose. On success, the state
+//! machine receives the tag with the entry. Otherwise the tag is reported with an [`Outcome`].
 //!
 //! Clients rely on the distinction between the two outcomes: only a proposal that provably never
 //! reached the log may be retried. openraft returns `ForwardToLeader` before it assigns a log
@@ -17,7 +20,7 @@ use openraft::raft::responder::Responder;
 
 use crate::types::{LogId, RaftId, TypeConfig};
 
-/// The outcome of a proposal that was not applied under its tag.
+/// The outcome of a proposal whose tag never reached the state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The proposal never reached any log and may be retried, at the leader if one is known.
@@ -30,9 +33,8 @@ pub enum Outcome {
     Unknown,
 }
 
-/// Receives every outcome that is not an apply, with the proposal's tag. Called
-/// on the node thread, and never from within
-/// [`GroupHandle::propose`](crate::GroupHandle::propose).
+/// Receives the tag and outcome of every proposal that did not succeed. Called on the node thread,
+/// and never from within [`GroupHandle::propose`](crate::GroupHandle::propose).
 pub type OutcomeCallback = Arc<dyn Fn(u64, Outcome) + Send + Sync>;
 
 /// `(index, tag)` pairs of committed entries that have not been applied yet, in log order.
@@ -131,7 +133,7 @@ mod tests {
 
     type Result = ClientWriteResult<TypeConfig>;
 
-    fn outcome_of(finish: impl FnOnce(ProposalResponder<Result>)) -> Vec<(u64, Outcome)> {
+    fn outcomes_after(finish: impl FnOnce(ProposalResponder<Result>)) -> Vec<(u64, Outcome)> {
         let outcomes = Arc::new(Mutex::new(Vec::new()));
         let on_outcome: OutcomeCallback = {
             let outcomes = Arc::clone(&outcomes);
@@ -155,7 +157,7 @@ mod tests {
             (forward(Some(1), ForwardReason::NotLeader), None),
         ];
         for (error, leader) in rejections {
-            let outcomes = outcome_of(|responder| {
+            let outcomes = outcomes_after(|responder| {
                 responder.on_complete(Err(ClientWriteError::ForwardToLeader(error)))
             });
             assert_eq!(outcomes, [(9, Outcome::NotAppended { leader })]);
@@ -166,9 +168,9 @@ mod tests {
     fn discarded_entry_and_dropped_responder_are_unknown() {
         let discarded =
             ClientWriteError::LogEntryDiscarded(forward(Some(2), ForwardReason::NotLeader));
-        let outcomes = outcome_of(|responder| responder.on_complete(Err(discarded)));
+        let outcomes = outcomes_after(|responder| responder.on_complete(Err(discarded)));
         assert_eq!(outcomes, [(9, Outcome::Unknown)]);
-        assert_eq!(outcome_of(drop), [(9, Outcome::Unknown)]);
+        assert_eq!(outcomes_after(drop), [(9, Outcome::Unknown)]);
     }
 
     #[test]

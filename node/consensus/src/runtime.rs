@@ -127,13 +127,13 @@ impl AsyncRuntime for YieldingRuntime {
 /// Deterministic source of seeds for a node's Raft tasks.
 #[derive(Clone, Debug)]
 pub struct RngScope {
-    next: Arc<AtomicU64>,
+    state: Arc<AtomicU64>,
 }
 
 impl RngScope {
     /// Equal seeds yield equal sequences.
     pub fn new(seed: u64) -> Self {
-        Self { next: Arc::new(AtomicU64::new(seed)) }
+        Self { state: Arc::new(AtomicU64::new(seed)) }
     }
 
     /// Returns the next pseudo-random number.
@@ -141,7 +141,7 @@ impl RngScope {
         // SplitMix64: the odd increment visits all 2^64 states, and the mixing decorrelates
         // consecutive ones.
         const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
-        let z = self.next.fetch_add(STEP, Ordering::Relaxed);
+        let z = self.state.fetch_add(STEP, Ordering::Relaxed);
         let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         z ^ (z >> 31)

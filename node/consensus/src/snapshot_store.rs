@@ -16,7 +16,7 @@ use quoris_storage::{Meta, SnapshotError, SnapshotFile, SnapshotWriter, Snapshot
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use crate::codec::{self, Malformed};
+use crate::codec::{self, MalformedMessage};
 use crate::env::Offload;
 use crate::load_progress::LoadProgress;
 use crate::types::{GroupId, LogId, SnapshotMeta};
@@ -25,7 +25,7 @@ use crate::types::{GroupId, LogId, SnapshotMeta};
 /// reaches back far enough.
 const RETAINED_FILES: usize = 2;
 
-/// Size of one read when a snapshot is sent.
+/// Size of one read when a snapshot is sent to a follower.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Capacity of the writer thread's queue. It applies backpressure when the disk is slower than the
@@ -81,13 +81,13 @@ impl SnapshotData {
     }
 
     /// Returns the raw bytes at `offset` for a transfer. Empty at the end.
-    pub(crate) fn chunk(&self, offset: u64) -> io::Result<Bytes> {
+    pub(crate) fn read_chunk(&self, offset: u64) -> io::Result<Bytes> {
         match self {
             Self::Bytes(bytes) => {
                 let end = bytes.len().min(offset as usize + CHUNK_BYTES);
                 Ok(bytes.slice(offset as usize..end))
             }
-            Self::File(file) => Ok(file.chunk(offset, CHUNK_BYTES)?),
+            Self::File(file) => Ok(file.read_chunk(offset, CHUNK_BYTES)?),
         }
     }
 }
@@ -104,7 +104,8 @@ pub trait SnapshotLoader: Any + Send {
 /// Verifies chunk by chunk, on the writer thread, that a snapshot would load. A snapshot that fails
 /// is discarded, so the log is not purged.
 pub trait SnapshotVerifier: Send {
-    /// Consumes the next chunk. A record that spans several chunks ends at a chunk boundary.
+    /// Consumes the next chunk. `is_inside_record` says that it ends in the middle of a serialized
+    /// item. An item that spans several chunks ends at a chunk boundary.
     ///
     /// # Errors
     /// Returns the error that loading the snapshot would give.
@@ -131,7 +132,9 @@ impl SnapshotLoader for BufferLoader {
 /// Storage for a group's snapshots. Cheap to clone.
 #[derive(Clone)]
 pub(crate) enum SnapshotStore {
+    /// A directory of snapshot files, for a shard.
     Files { snapshots: Snapshots, group: GroupId, offload: Offload },
+    /// A single value in the metadata store, for the topology group.
     Meta { meta: Arc<dyn Meta>, key: Vec<u8> },
 }
 
@@ -152,7 +155,7 @@ impl SnapshotStore {
     }
 
     /// Starts writing a snapshot.
-    pub(crate) fn begin(
+    pub(crate) fn begin_write(
         &self,
         meta: &SnapshotMeta,
         verifier: Option<Box<dyn SnapshotVerifier>>,
@@ -167,7 +170,7 @@ impl SnapshotStore {
             term: last.leader_id.term,
             membership: codec::stored_membership_to_bytes(&meta.last_membership).into(),
         };
-        let writer = VerifyingWriter { file: snapshots.begin(&meta)?, verifier };
+        let writer = VerifyingWriter { file: snapshots.begin_write(&meta)?, verifier };
         if *offload == Offload::Inline {
             let (writer, snapshots) = (Box::new(writer), snapshots.clone());
             return Ok(SnapshotSink::Inline { writer, snapshots });
@@ -184,9 +187,11 @@ impl SnapshotStore {
     pub(crate) fn persist(&self, meta: &SnapshotMeta, snapshot: &SnapshotData) -> io::Result<()> {
         match (self, snapshot) {
             (Self::Meta { meta: store, key }, SnapshotData::Bytes(bytes)) => {
-                Ok(store.put_durable(key, &encode(meta, bytes))?)
+                Ok(store.put_durable(key, &encode_for_meta_store(meta, bytes))?)
             }
-            (Self::Files { snapshots, .. }, SnapshotData::File(file)) => Ok(snapshots.adopt(file)?),
+            (Self::Files { snapshots, .. }, SnapshotData::File(file)) => {
+                Ok(snapshots.import(file)?)
+            }
             _ => Err(io::Error::other("snapshot does not match the group's storage kind")),
         }
     }
@@ -204,7 +209,7 @@ impl SnapshotStore {
                 Ok(Some((meta, SnapshotData::File(file))))
             }
             Self::Meta { meta, key } => match meta.get(key)? {
-                Some(value) => Ok(Some(decode(value.into())?)),
+                Some(value) => Ok(Some(decode_from_meta_store(value.into())?)),
                 None => Ok(None),
             },
         }
@@ -220,7 +225,7 @@ impl SnapshotStore {
         }
     }
 
-    /// Lists the files that were quarantined as corrupt.
+    /// Lists the files that were quarantined (set aside) as corrupt.
     pub(crate) fn quarantined(&self) -> io::Result<Vec<PathBuf>> {
         match self {
             Self::Files { snapshots, .. } => Ok(snapshots.quarantined()?),
@@ -241,7 +246,7 @@ impl SnapshotStore {
 
     /// Feeds a snapshot to `loader`, off the node thread if possible. The inner error means that
     /// the snapshot is corrupt.
-    pub(crate) async fn read(
+    pub(crate) async fn load(
         &self,
         snapshot: &SnapshotData,
         mut loader: Box<dyn SnapshotLoader>,
@@ -258,11 +263,11 @@ impl SnapshotStore {
 
 /// Destination of a snapshot that is being written.
 pub(crate) enum SnapshotSink {
+    /// A buffer, for the metadata store.
     Bytes(Vec<u8>),
-    Inline {
-        writer: Box<VerifyingWriter>,
-        snapshots: Snapshots,
-    },
+    /// A file that is written on the calling thread.
+    Inline { writer: Box<VerifyingWriter>, snapshots: Snapshots },
+    /// A file that is written by another thread.
     Thread {
         chunks: mpsc::Sender<WriterMessage>,
         writer_task: JoinHandle<io::Result<SnapshotFile>>,
@@ -291,7 +296,7 @@ impl SnapshotSink {
                 let chunk = WriterMessage::Bytes { bytes: std::mem::take(chunk), is_inside_record };
                 if chunks.send(chunk).await.is_err() {
                     // The thread ends early only on an error.
-                    return Err(writer_task.await?.err().unwrap_or_else(stopped));
+                    return Err(writer_task.await?.err().unwrap_or_else(writer_stopped_error));
                 }
             }
         }
@@ -303,7 +308,7 @@ impl SnapshotSink {
         match self {
             Self::Bytes(bytes) => Ok(SnapshotData::Bytes(bytes.into())),
             Self::Inline { writer, snapshots } => {
-                Ok(SnapshotData::File(finish(*writer, &snapshots)?))
+                Ok(SnapshotData::File(finish_and_prune(*writer, &snapshots)?))
             }
             Self::Thread { chunks, writer_task } => {
                 // If the thread has failed, its result carries the error.
@@ -314,7 +319,7 @@ impl SnapshotSink {
     }
 }
 
-fn stopped() -> io::Error {
+fn writer_stopped_error() -> io::Error {
     io::Error::other("the snapshot writer thread has stopped")
 }
 
@@ -336,11 +341,11 @@ fn write_all(
             Some(WriterMessage::End) => break,
             None => {
                 writer.file.abandon()?;
-                return Err(stopped());
+                return Err(writer_stopped_error());
             }
         }
     }
-    finish(writer, snapshots)
+    finish_and_prune(writer, snapshots)
 }
 
 /// A snapshot file that is being written, and its verification.
@@ -362,7 +367,8 @@ fn verification_error(error: &anyhow::Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot would not load: {error:#}"))
 }
 
-fn finish(writer: VerifyingWriter, snapshots: &Snapshots) -> io::Result<SnapshotFile> {
+/// Completes the verification and the file, then deletes old snapshots.
+fn finish_and_prune(writer: VerifyingWriter, snapshots: &Snapshots) -> io::Result<SnapshotFile> {
     if let Some(Err(error)) = writer.verifier.map(SnapshotVerifier::finish) {
         writer.file.abandon()?;
         return Err(verification_error(&error));
@@ -373,7 +379,7 @@ fn finish(writer: VerifyingWriter, snapshots: &Snapshots) -> io::Result<Snapshot
 }
 
 /// Encodes a snapshot for the metadata store: a length-delimited header followed by the state.
-fn encode(meta: &SnapshotMeta, snapshot: &Bytes) -> Vec<u8> {
+fn encode_for_meta_store(meta: &SnapshotMeta, snapshot: &Bytes) -> Vec<u8> {
     let header = wire::SnapshotHeader {
         last: meta.last_log_id.map(codec::log_id_to_wire),
         membership_at: meta.last_membership.log_id().map(codec::log_id_to_wire),
@@ -386,10 +392,12 @@ fn encode(meta: &SnapshotMeta, snapshot: &Bytes) -> Vec<u8> {
     value
 }
 
-fn decode(mut value: Bytes) -> Result<(SnapshotMeta, SnapshotData), Malformed> {
+fn decode_from_meta_store(
+    mut value: Bytes,
+) -> Result<(SnapshotMeta, SnapshotData), MalformedMessage> {
     let header = wire::SnapshotHeader::decode_length_delimited(&mut value)?;
     if header.total_bytes != value.len() as u64 {
-        return Err(Malformed::Missing("part of the snapshot"));
+        return Err(MalformedMessage::Missing("part of the snapshot"));
     }
     let meta = SnapshotMeta {
         last_log_id: header.last.map(codec::log_id_from_wire),

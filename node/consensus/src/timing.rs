@@ -1,4 +1,5 @@
-//! Every timeout and retry policy of the cluster, derived from `cluster-node-timeout`.
+//! Every timeout and retry policy of the cluster, derived from `cluster-node-timeout` (the *node
+//! timeout*, which equals `election_max`).
 //!
 //! Raft's timers are fixed fractions of the node timeout. The other timeouts grow with it but have
 //! a lower bound, because a short node timeout does not make handshakes or disks faster. Retry
@@ -67,10 +68,10 @@ impl Timing {
         }
     }
 
-    /// How long a leader relies on a follower's promise not to vote for `granted`. The margin
-    /// allows the leader's clock to run up to 10 % slower than the follower's. The leader's own
-    /// timeout is an upper bound, so that an isolated leader stops serving reads when its operator
-    /// expects it to.
+    /// How long a leader relies on a follower's promise, of duration `granted`, not to vote. The
+    /// margin allows the leader's clock to run up to 10 % slower than the follower's. The leader's
+    /// own timeout is an upper bound, so that an isolated leader stops serving reads when its
+    /// operator expects it to.
     pub fn lease_for(&self, granted: Duration) -> Duration {
         granted.min(self.election_max) * 9 / 10
     }
@@ -121,8 +122,8 @@ impl Timing {
         Keepalive { interval: self.ping_interval() * 3, timeout: self.at_least(3000, 1) }
     }
 
-    /// Between two pings to the same node. Pings also spread addresses and leader hints, so the
-    /// interval does not grow with the node timeout.
+    /// Interval between two pings to the same node. Pings also spread addresses and leader hints,
+    /// so the interval does not grow with the node timeout.
     pub fn ping_interval(&self) -> Duration {
         Duration::from_secs(1)
     }

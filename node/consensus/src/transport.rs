@@ -37,7 +37,7 @@ pub struct Tcp;
 
 /// See [`Tcp::reserve_descriptors_from`]. Global because the descriptor table belongs to the
 /// process.
-static FIRST_RESERVED: AtomicUsize = AtomicUsize::new(usize::MAX);
+static FIRST_RESERVED_DESCRIPTOR: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 impl Tcp {
     /// Reserves the descriptor numbers from `first` up to the process's limit for files.
@@ -46,12 +46,12 @@ impl Tcp {
     /// when all others are in use. Such a connection is closed at once, whatever its kind or
     /// direction.
     pub fn reserve_descriptors_from(first: usize) {
-        FIRST_RESERVED.store(first, Ordering::Relaxed);
+        FIRST_RESERVED_DESCRIPTOR.store(first, Ordering::Relaxed);
     }
 }
 
 fn has_reserved_descriptor(stream: &TcpStream) -> bool {
-    stream.as_raw_fd() as usize >= FIRST_RESERVED.load(Ordering::Relaxed)
+    stream.as_raw_fd() as usize >= FIRST_RESERVED_DESCRIPTOR.load(Ordering::Relaxed)
 }
 
 impl Transport for Tcp {
@@ -108,7 +108,8 @@ mod tests {
 
     #[tokio::test]
     async fn ipv4_and_ipv6_can_bind_the_same_port() {
-        let ipv4_listener = Tcp.bind((Ipv4Addr::UNSPECIFIED, 0).into()).await.expect("a free port");
+        let ipv4_listener =
+            Tcp.bind((Ipv4Addr::UNSPECIFIED, 0).into()).await.expect("a port is free");
         let port = ipv4_listener.local_addr().expect("the listener is bound").port();
         // IPv6 may be unavailable on this machine, but the port must not be in use.
         match Tcp.bind((Ipv6Addr::UNSPECIFIED, port).into()).await {

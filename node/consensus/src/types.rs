@@ -57,10 +57,10 @@ pub const ENTRY_BYTES_MAX: usize = 2 << 30;
 /// A batch to be appended to the log.
 #[derive(Clone, Debug)]
 pub struct Proposal {
-    /// Returned with the entry when it is applied on this node, or with the
-    /// [`Outcome`](crate::Outcome) otherwise. Neither replicated nor stored.
+    /// An ID chosen by the proposer. Returned with the entry when it is applied on this node, or
+    /// with the [`Outcome`](crate::Outcome) otherwise. Neither replicated nor stored.
     pub tag: u64,
-    /// Time and randomness for the batch, chosen by the leader.
+    /// The timestamp, random seed and engine version for the batch, chosen by the leader.
     pub stamp: Stamp,
     /// The commands. Opaque to this crate.
     pub payload: Bytes,
@@ -70,7 +70,7 @@ pub struct Proposal {
 #[derive(Clone, Copy, Debug)]
 pub struct Committed<'a> {
     pub position: LogPosition,
-    /// The leader's stamp.
+    /// The timestamp, random seed and engine version that the leader chose.
     pub stamp: Stamp,
     /// The tag of the proposal. `None` if another node proposed the entry, or this node did before
     /// a restart.

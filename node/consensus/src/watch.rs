@@ -29,7 +29,7 @@ struct Endpoints {
     receivers: usize,
     /// The most recently assigned receiver id.
     last_id: u64,
-    /// The receivers that wait for a value.
+    /// The id and waker of each receiver that waits for a value.
     waiting: Vec<(u64, Waker)>,
     /// An empty vector that is swapped with `waiting` to reuse its allocation.
     spare: Vec<(u64, Waker)>,
@@ -75,7 +75,7 @@ impl<T> Shared<T> {
         self.endpoints().spare = woken;
     }
 
-    fn receiver(self: &Arc<Self>, seen_version: u64) -> Receiver<T> {
+    fn new_receiver(self: &Arc<Self>, seen_version: u64) -> Receiver<T> {
         let mut endpoints = self.endpoints();
         endpoints.receivers += 1;
         endpoints.last_id += 1;
@@ -113,7 +113,7 @@ pub struct Receiver<T> {
 
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Self {
-        self.shared.receiver(self.seen_version)
+        self.shared.new_receiver(self.seen_version)
     }
 }
 
@@ -155,7 +155,7 @@ impl watch::Watch for Watch {
         let version = AtomicU64::new(0);
         let shared = Shared { value: RwLock::new(init), version, endpoints: Mutex::new(endpoints) };
         let sender = Sender(Arc::new(shared));
-        let receiver = sender.0.receiver(0);
+        let receiver = sender.0.new_receiver(0);
         (sender, receiver)
     }
 }
@@ -184,7 +184,7 @@ impl<T: OptionalSend + OptionalSync> watch::WatchSender<Watch, T> for Sender<T> 
     }
 
     fn subscribe(&self) -> Receiver<T> {
-        self.0.receiver(self.0.version())
+        self.0.new_receiver(self.0.version())
     }
 }
 

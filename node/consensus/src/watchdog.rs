@@ -6,7 +6,7 @@
 //! heartbeats over its own connections. They carry the leader's vote, but no entries and no commit
 //! index. This is always safe: a heartbeat only postpones elections, it does not extend the
 //! leader's lease because the replies are ignored, and followers reject one from an earlier term.
-//! The watchdog stops after `stall_max`, so a hung node loses its leadership.
+//! The watchdog gives up once a stall exceeds `stall_max`, so a hung node loses its leadership.
 //!
 //! Followers stall too while they apply a slow write. A node thread that detects its own stall
 //! suspends campaigning briefly, so that it can first read the heartbeats that are queued in its
@@ -54,8 +54,8 @@ struct ThreadArgs {
 }
 
 struct Shared {
-    base: Instant,
-    /// Time of the last tick, in nanoseconds since `base`.
+    created_at: Instant,
+    /// Time of the last tick, in nanoseconds since `created_at`.
     last_tick: AtomicU64,
     stall_max_ms: AtomicU64,
     is_stopped: AtomicBool,
@@ -83,7 +83,7 @@ impl StallWatchdog {
         let interval = timing.heartbeat.min(Timing::default().heartbeat);
         let args = ThreadArgs { peers: peers.clone(), interval };
         Self(Arc::new(Shared {
-            base: Instant::now(),
+            created_at: Instant::now(),
             last_tick: AtomicU64::new(0),
             stall_max_ms: AtomicU64::new(stall_max.as_millis() as u64),
             is_stopped: AtomicBool::new(false),
@@ -144,13 +144,13 @@ impl Shared {
     }
 
     fn tick(&self) {
-        let now = self.base.elapsed().as_nanos() as u64;
+        let now = self.created_at.elapsed().as_nanos() as u64;
         self.last_tick.store(now, Ordering::Relaxed);
     }
 
     fn since_last_tick(&self) -> Duration {
         let tick = Duration::from_nanos(self.last_tick.load(Ordering::Relaxed));
-        self.base.elapsed().saturating_sub(tick)
+        self.created_at.elapsed().saturating_sub(tick)
     }
 
     fn set_campaigns_allowed(&self, allowed: bool) {
@@ -170,7 +170,7 @@ impl Drop for StopGuard {
     }
 }
 
-/// Runs on the node thread.
+/// Runs on the node thread: records ticks, and suspends campaigning after a stall.
 async fn tick_loop(guard: StopGuard) {
     let mut paused_until = None;
     loop {
@@ -188,7 +188,7 @@ async fn tick_loop(guard: StopGuard) {
     }
 }
 
-/// Runs on the watchdog thread.
+/// Runs on the watchdog thread: sends heartbeats every `interval` during a stall.
 async fn watchdog_loop(shared: Arc<Shared>, peers: Peers, interval: Duration) {
     let mut last_sent = Instant::now();
     let mut in_flight = BTreeMap::<RaftId, Arc<Semaphore>>::new();
@@ -213,7 +213,9 @@ async fn watchdog_loop(shared: Arc<Shared>, peers: Peers, interval: Duration) {
 }
 
 async fn send_heartbeat(peers: Peers, heartbeat: Heartbeat, _permit: OwnedSemaphorePermit) {
-    let Ok(mut client) = peers.raft(heartbeat.route.to, TrafficClass::Control) else { return };
+    let Ok(mut client) = peers.raft_client(heartbeat.route.to, TrafficClass::Control) else {
+        return;
+    };
     let request = wire::AppendRequest {
         route: Some(heartbeat.route),
         vote: Some(heartbeat.vote),

@@ -16,7 +16,7 @@ use crate::common::{Setup, TIMEOUT, run};
 fn setup(dir: &TempDir, backlog_bytes: u64) -> Setup {
     let max_delay = Duration::from_millis(100);
     let archive = ArchiveOptions { dir: dir.path().join("archive"), max_delay, backlog_bytes };
-    Setup { real: true, archive: Some(archive), ..Setup::default() }
+    Setup { uses_real_disk: true, archive: Some(archive), ..Setup::default() }
 }
 
 fn archive(dir: &TempDir) -> Archive {
@@ -24,16 +24,16 @@ fn archive(dir: &TempDir) -> Archive {
 }
 
 /// Returns the archived batches, and asserts that the indexes are contiguous.
-fn batches(archive: &Archive) -> Vec<Bytes> {
+fn archived_batches(archive: &Archive) -> Vec<Bytes> {
     if archive.segments().unwrap().is_empty() {
         return Vec::new();
     }
-    let (mut batches, mut next) = (Vec::new(), 0);
+    let (mut batches, mut next_index) = (Vec::new(), 0);
     let mut tail = LogTail::new(Arc::new(RealDisk), archive.dir());
     let result = tail.read(|item| {
         let LogItem::Record(record) = item else { panic!("{item:?}") };
-        assert_eq!(record.index, next);
-        next += 1;
+        assert_eq!(record.index, next_index);
+        next_index += 1;
         if record.kind == RecordKind::Batch {
             batches.push(record.payload);
         }
@@ -64,15 +64,16 @@ fn every_entry_is_archived_once_across_leader_changes() {
         for _ in 0..3 {
             cluster.write_many("entry ", 100).await;
             count += 100;
-            wait_until("everything is archived", || batches(&archive).len() == count).await;
+            wait_until("everything is archived", || archived_batches(&archive).len() == count)
+                .await;
             let leader = cluster.leader().await.id;
             cluster.kill(leader).await;
             cluster.write_many("without one ", 50).await;
             count += 50;
             cluster.restart(leader).await;
         }
-        wait_until("everything is archived", || batches(&archive).len() == count).await;
-        assert_eq!(batches(&archive), cluster.wait_for_agreement(count).await);
+        wait_until("everything is archived", || archived_batches(&archive).len() == count).await;
+        assert_eq!(archived_batches(&archive), cluster.wait_for_agreement(count).await);
     });
 }
 
@@ -98,7 +99,7 @@ fn purge_waits_for_the_archive_up_to_the_backlog_limit() {
         assert_eq!((take_snapshot().await > first, purged()), (true, 0));
         fs::create_dir(dir.path().join("archive")).unwrap();
         wait_until("the log is purged", || purged() >= first).await;
-        assert_eq!(batches(&archive(&dir)).len(), 110);
+        assert_eq!(archived_batches(&archive(&dir)).len(), 110);
         assert!(!node.group.archive_status().unwrap().is_failing);
 
         fs::rename(dir.path().join("archive"), dir.path().join("gone")).unwrap();

@@ -17,26 +17,26 @@ const PAYLOAD: &str = "this payload must not be readable on the wire";
 
 /// A TCP transport that records all bytes sent.
 #[derive(Clone, Default)]
-struct Tapped(Arc<Mutex<Vec<u8>>>);
+struct TappedTransport(Arc<Mutex<Vec<u8>>>);
 
-struct TappedStream(TcpStream, Tapped);
+struct TappedStream(TcpStream, TappedTransport);
 
-impl Tapped {
+impl TappedTransport {
     fn contains(&self, text: &str) -> bool {
         let bytes = self.0.lock().unwrap();
         bytes.windows(text.len()).any(|window| window == text.as_bytes())
     }
 }
 
-impl Transport for Tapped {
+impl Transport for TappedTransport {
     type Stream = TappedStream;
-    type Listener = (TcpListener, Tapped);
+    type Listener = (TcpListener, TappedTransport);
 
     async fn connect(&self, address: &str) -> io::Result<TappedStream> {
         Ok(TappedStream(Tcp.connect(address).await?, self.clone()))
     }
 
-    async fn bind(&self, address: SocketAddr) -> io::Result<(TcpListener, Tapped)> {
+    async fn bind(&self, address: SocketAddr) -> io::Result<(TcpListener, TappedTransport)> {
         Ok((Tcp.bind(address).await?, self.clone()))
     }
 
@@ -76,11 +76,11 @@ impl AsyncWrite for TappedStream {
 }
 
 /// Replaces a node by one whose connections are tapped.
-async fn tap(cluster: &mut Cluster, id: u64) -> Tapped {
-    let tapped = Tapped::default();
+async fn restart_tapped(cluster: &mut Cluster, id: u64) -> TappedTransport {
+    let tapped = TappedTransport::default();
     cluster.kill(id).await;
     let listener = tapped.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
-    cluster.book.0.lock().unwrap().insert(id, listener.0.local_addr().unwrap());
+    cluster.address_book.0.lock().unwrap().insert(id, listener.0.local_addr().unwrap());
     let node = cluster.configs[&id]
         .start_with_transport(&tapped, listener, RecordingMachine::default())
         .await;
@@ -95,7 +95,7 @@ fn entries_are_readable_on_the_wire_only_without_tls() {
             let mut cluster = Cluster::start(3, Setup { encryption, ..Setup::default() }).await;
             let mut taps = Vec::new();
             for id in 1..=3 {
-                taps.push(tap(&mut cluster, id).await);
+                taps.push(restart_tapped(&mut cluster, id).await);
             }
             cluster.write(PAYLOAD).await;
             cluster.wait_for_agreement(1).await;
@@ -128,10 +128,11 @@ fn peer_without_the_secret_fails_the_handshake() {
         let setup = Setup { encryption: Encryption::Required, ..Setup::default() };
         let cluster = Cluster::start(3, setup.clone()).await;
         for secret in [Secret::new("wrong-horse"), None] {
-            let outsider = NodeConfig::new(9, &cluster.book, &Setup { secret, ..setup.clone() });
+            let outsider =
+                NodeConfig::new(9, &cluster.address_book, &Setup { secret, ..setup.clone() });
             outsider.env().peers.ping(9, 1, CLUSTER).await.unwrap_err();
         }
-        let address = cluster.book.0.lock().unwrap()[&1];
+        let address = cluster.address_book.0.lock().unwrap()[&1];
         // Both an HTTP/2 preface and a bogus TLS record are rejected.
         for bytes in [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &[0x16; 100]] {
             let mut outsider = TcpStream::connect(address).await.unwrap();

@@ -32,8 +32,8 @@ impl Transport for MemoryNetwork {
     }
 
     async fn bind(&self, address: SocketAddr) -> io::Result<Self::Listener> {
-        let (connect, listener) = unbounded_channel();
-        self.0.lock().unwrap().insert(address, connect);
+        let (sender, listener) = unbounded_channel();
+        self.0.lock().unwrap().insert(address, sender);
         Ok(listener)
     }
 
@@ -53,14 +53,14 @@ struct Cluster {
 
 impl Cluster {
     async fn start() -> Cluster {
-        let (book, setup) = (TestAddressBook::default(), Setup::default());
+        let (address_book, setup) = (TestAddressBook::default(), Setup::default());
         let configs: BTreeMap<_, _> =
-            (1..=3).map(|id| (id, NodeConfig::new(id, &book, &setup))).collect();
+            (1..=3).map(|id| (id, NodeConfig::new(id, &address_book, &setup))).collect();
         let mut cluster =
             Cluster { network: MemoryNetwork::default(), configs, nodes: BTreeMap::new() };
         for id in 1..=3 {
             let address = ([127, 0, 0, 1], 1000 + id as u16).into();
-            book.0.lock().unwrap().insert(id, address);
+            address_book.0.lock().unwrap().insert(id, address);
             cluster.start_node(id).await;
         }
         cluster.nodes[&1].group.initialize(BTreeSet::from([1, 2, 3])).await.unwrap();
@@ -68,7 +68,7 @@ impl Cluster {
     }
 
     fn address(&self, id: RaftId) -> SocketAddr {
-        self.configs[&id].book.0.lock().unwrap()[&id]
+        self.configs[&id].address_book.0.lock().unwrap()[&id]
     }
 
     async fn start_node(&mut self, id: RaftId) {

@@ -25,10 +25,10 @@ fn transfer_waits_for_in_flight_writes() {
             assert!(futures::poll!(&mut transfer).is_pending());
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        let second = old_leader.group.transfer_leader(target).await;
+        let second_transfer = old_leader.group.transfer_leader(target).await;
         assert!(
-            matches!(second, Err(GroupError::Refused(_))),
-            "only one transfer may run: {second:?}"
+            matches!(second_transfer, Err(GroupError::Refused(_))),
+            "only one transfer may run: {second_transfer:?}"
         );
         let result = transfer.await;
         assert!(matches!(result, Err(GroupError::Refused(_))), "{result:?}");

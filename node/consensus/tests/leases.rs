@@ -22,8 +22,8 @@ struct Candidate {
 }
 
 impl Candidate {
-    async fn connect(book: &TestAddressBook, to: RaftId) -> Self {
-        let address = book.0.lock().unwrap()[&to];
+    async fn connect(address_book: &TestAddressBook, to: RaftId) -> Self {
+        let address = address_book.0.lock().unwrap()[&to];
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         Self { client: RaftClient::new(endpoint.connect().await.unwrap()), to }
     }
@@ -32,9 +32,9 @@ impl Candidate {
         &self,
         term: u64,
         status: &GroupStatus,
-        transfer: bool,
+        is_transfer: bool,
     ) -> Request<wire::VoteRequest> {
-        let last = status.applied.expect("something has been applied");
+        let last = status.applied.expect("the node has applied an entry");
         let route = wire::Route {
             cluster_id: CLUSTER.to_owned(),
             group_id: "shard".to_owned(),
@@ -45,7 +45,7 @@ impl Candidate {
             route: Some(route),
             vote: Some(wire::Vote { term, node: 77, committed: false }),
             last: Some(wire::LogId { term: last.term, index: last.index + 1000 }),
-            leadership_transfer: transfer,
+            leadership_transfer: is_transfer,
         });
         request.metadata_mut().insert("quoris-secret", SECRET.parse().unwrap());
         request
@@ -55,9 +55,9 @@ impl Candidate {
         &mut self,
         term: u64,
         status: &GroupStatus,
-        transfer: bool,
+        is_transfer: bool,
     ) -> Result<wire::VoteReply, Status> {
-        let request = self.vote_request(term, status, transfer);
+        let request = self.vote_request(term, status, is_transfer);
         Ok(self.client.vote(request).await?.into_inner())
     }
 }
@@ -77,13 +77,13 @@ fn restarted_node_does_not_vote_while_its_lease_may_be_valid() {
         cluster.nodes[&follower].wait_for_applied(1).await;
         let status = cluster.nodes[&follower].group.status();
         let term = status.raft_state.term;
-        // With all nodes down, no leader renews the promise.
+        // With all nodes down, no leader renews the follower's promise not to vote.
         for id in 1..=3 {
             cluster.kill(id).await;
         }
         let started_at = Instant::now();
         cluster.restart(follower).await;
-        let mut candidate = Candidate::connect(&cluster.book, follower).await;
+        let mut candidate = Candidate::connect(&cluster.address_book, follower).await;
         let error = candidate.vote(term + 10, &status, false).await.unwrap_err();
         assert_eq!(error.code(), Code::Unavailable);
         let pre_vote = candidate.vote_request(term + 10, &status, false);
@@ -97,7 +97,7 @@ fn restarted_node_does_not_vote_while_its_lease_may_be_valid() {
             }
         };
         assert!(started_at.elapsed() >= slow_setup().timing.election_max);
-        assert!(reply.granted, "the node votes once the quarantine has ended");
+        assert!(reply.granted, "the node votes once any lease that it granted has expired");
     });
 }
 
@@ -113,7 +113,7 @@ fn restarted_node_votes_in_a_leadership_transfer() {
             cluster.kill(id).await;
         }
         cluster.restart(follower).await;
-        let mut candidate = Candidate::connect(&cluster.book, follower).await;
+        let mut candidate = Candidate::connect(&cluster.address_book, follower).await;
         let reply = candidate.vote(status.raft_state.term + 10, &status, true).await.unwrap();
         assert!(reply.granted);
     });
@@ -129,7 +129,7 @@ fn follower_rejects_votes_while_the_leader_is_alive() {
         follower.wait_for_applied(1).await;
         let status = follower.group.status();
         let term = status.raft_state.term;
-        let mut candidate = Candidate::connect(&cluster.book, follower.id).await;
+        let mut candidate = Candidate::connect(&cluster.address_book, follower.id).await;
         let reply = candidate.vote(term + 10, &status, false).await.unwrap();
         assert!(!reply.granted);
         assert!(leader.group.is_leader());
@@ -179,9 +179,11 @@ fn transfer_revokes_the_lease_before_notifying_followers() {
 #[test]
 fn new_leader_serves_no_reads_before_applying_its_own_entry() {
     run(async {
-        let book = TestAddressBook::default();
-        let config = NodeConfig::new(1, &book, &Setup::default());
+        let address_book = TestAddressBook::default();
+        let config = NodeConfig::new(1, &address_book, &Setup::default());
         let handle: Rc<RefCell<Option<GroupHandle>>> = Rc::default();
+        // For each entry without commands: its term, `is_leader()` and `can_read()` while it is
+        // applied.
         let observations: Rc<RefCell<Vec<(u64, bool, bool)>>> = Rc::default();
         let machine = {
             let (handle, observations) = (Rc::clone(&handle), Rc::clone(&observations));
@@ -195,7 +197,7 @@ fn new_leader_serves_no_reads_before_applying_its_own_entry() {
             machine.on_skip = Some(Box::new(on_skip));
             machine
         };
-        let node = config.start_with(machine).await;
+        let node = config.start_with_machine(machine).await;
         *handle.borrow_mut() = Some(node.group.clone());
         node.group.initialize(BTreeSet::from([1])).await.unwrap();
         let ready = node.wait_for_state("is ready", |state| state.is_ready).await;
@@ -217,7 +219,7 @@ fn a_leader_that_votes_for_another_has_no_lease() {
         let now = Instant::now();
         assert!(leader.group.can_read(now));
         let status = leader.group.status();
-        let mut candidate = Candidate::connect(&cluster.book, leader.id).await;
+        let mut candidate = Candidate::connect(&cluster.address_book, leader.id).await;
         // Only a vote request for a leadership transfer is granted.
         let term = status.raft_state.term;
         let reply = candidate.vote(term + 10, &status, false).await.unwrap();

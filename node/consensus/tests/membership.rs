@@ -30,13 +30,13 @@ async fn converge_to(cluster: &Cluster, voters: &[RaftId], written: &mut usize) 
 }
 
 #[test]
-fn a_group_grows_loses_replaces_and_shrinks_while_it_writes() {
+fn membership_can_grow_replace_a_dead_node_and_shrink_under_writes() {
     run(async {
         let setup = Setup { snapshot_log_bytes: 20_000, ..Setup::default() };
         let mut cluster = Cluster::start(1, setup.clone()).await;
         let mut written = 0;
         for id in 2..=6 {
-            let config = NodeConfig::new(id, &cluster.book, &setup);
+            let config = NodeConfig::new(id, &cluster.address_book, &setup);
             cluster.configs.insert(id, config);
         }
         for id in 2..=3 {
@@ -51,13 +51,13 @@ fn a_group_grows_loses_replaces_and_shrinks_while_it_writes() {
         for id in 5..=6 {
             cluster.restart(id).await;
         }
-        let five: Vec<RaftId> = (1..=6).filter(|id| *id != dead).collect();
-        converge_to(&cluster, &five, &mut written).await;
+        let five_voters: Vec<RaftId> = (1..=6).filter(|id| *id != dead).collect();
+        converge_to(&cluster, &five_voters, &mut written).await;
         // The current leader is removed too.
         let leader = cluster.leader().await.id;
-        let last = five.iter().copied().find(|id| *id != leader).unwrap();
-        converge_to(&cluster, &[last], &mut written).await;
-        for id in five.into_iter().filter(|id| *id != last) {
+        let sole_voter = five_voters.iter().copied().find(|id| *id != leader).unwrap();
+        converge_to(&cluster, &[sole_voter], &mut written).await;
+        for id in five_voters.into_iter().filter(|id| *id != sole_voter) {
             cluster.kill(id).await;
         }
         cluster.write("last").await;

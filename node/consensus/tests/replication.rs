@@ -15,7 +15,7 @@ use tonic::Code;
 use tonic::transport::Endpoint;
 
 use crate::common::cluster::Cluster;
-use crate::common::{CLUSTER, Kind, NodeConfig, Setup, TestAddressBook, run};
+use crate::common::{CLUSTER, NodeConfig, Setup, TestAddressBook, TestLogKind, run};
 
 #[test]
 fn a_killed_leader_is_replaced_and_catches_up_when_it_returns() {
@@ -35,9 +35,9 @@ fn a_killed_leader_is_replaced_and_catches_up_when_it_returns() {
 
 #[test]
 fn acknowledged_entries_survive_power_failure_of_all_nodes() {
-    for log in [Kind::Segments, Kind::Meta] {
+    for log_kind in [TestLogKind::Segments, TestLogKind::Meta] {
         run(async move {
-            let mut cluster = Cluster::start(3, Setup { log, ..Setup::default() }).await;
+            let mut cluster = Cluster::start(3, Setup { log_kind, ..Setup::default() }).await;
             cluster.write_many("a", 30).await;
             for id in 1..=3 {
                 cluster.kill(id).await;
@@ -53,7 +53,7 @@ fn acknowledged_entries_survive_power_failure_of_all_nodes() {
 }
 
 #[test]
-fn batches_in_flight_are_applied_in_order_and_answered_under_their_tags() {
+fn pipelined_batches_are_applied_in_order_and_each_gets_its_result() {
     run(async {
         let cluster = Cluster::start(3, Setup::default()).await;
         let leader = cluster.leader().await;
@@ -106,9 +106,9 @@ fn only_a_shard_with_followers_keeps_its_log_in_memory() {
 
 #[test]
 fn the_log_is_compacted_by_bytes_and_a_far_behind_follower_gets_the_snapshot() {
-    for log in [Kind::Segments, Kind::Meta] {
+    for log_kind in [TestLogKind::Segments, TestLogKind::Meta] {
         run(async move {
-            let setup = Setup { log, snapshot_log_bytes: 20_000, ..Setup::default() };
+            let setup = Setup { log_kind, snapshot_log_bytes: 20_000, ..Setup::default() };
             let mut cluster = Cluster::start(3, setup).await;
             cluster.write("first").await;
             let follower = 1 + cluster.leader().await.id % 3;
@@ -135,7 +135,7 @@ fn the_log_is_compacted_by_bytes_and_a_far_behind_follower_gets_the_snapshot() {
             let entries = cluster.wait_for_agreement(count).await;
             assert_eq!(entries.first(), Some(&Bytes::from("first")));
             assert_eq!(entries.last(), Some(&Bytes::from("last")));
-            assert!(cluster.nodes[&follower].machine.borrow().restored > 0);
+            assert!(cluster.nodes[&follower].machine.borrow().restore_count > 0);
 
             // The installed snapshot survives a restart.
             cluster.kill(follower).await;
@@ -148,9 +148,14 @@ fn the_log_is_compacted_by_bytes_and_a_far_behind_follower_gets_the_snapshot() {
 
 #[test]
 fn group_replicates_on_real_disks_with_threads() {
-    for log in [Kind::Segments, Kind::Meta] {
+    for log_kind in [TestLogKind::Segments, TestLogKind::Meta] {
         run(async move {
-            let setup = Setup { log, real: true, snapshot_log_bytes: 2000, ..Setup::default() };
+            let setup = Setup {
+                log_kind,
+                uses_real_disk: true,
+                snapshot_log_bytes: 2000,
+                ..Setup::default()
+            };
             let mut cluster = Cluster::start(3, setup).await;
             cluster.write_many("a", 50).await;
             for durability in [Durability::No, Durability::EverySec, Durability::Always] {
@@ -176,14 +181,15 @@ fn unauthenticated_peer_is_rejected() {
         let cluster = Cluster::start(3, Setup::default()).await;
         let wrong_secrets = [Secret::new("wrong-horse"), None];
         for secret in wrong_secrets {
-            let outsider = NodeConfig::new(9, &cluster.book, &Setup { secret, ..Setup::default() });
+            let outsider =
+                NodeConfig::new(9, &cluster.address_book, &Setup { secret, ..Setup::default() });
             let env = outsider.env();
             for node in 1..=3 {
                 let error = env.peers.ping(9, node, CLUSTER).await.unwrap_err();
                 assert!(error.to_string().contains("Unauthenticated"), "{error}");
             }
         }
-        let address = cluster.book.0.lock().unwrap()[&1];
+        let address = cluster.address_book.0.lock().unwrap()[&1];
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         let mut candidate = RaftClient::new(endpoint.connect().await.unwrap());
         let error = candidate.vote(VoteRequest::default()).await.unwrap_err();
@@ -197,13 +203,16 @@ fn unauthenticated_peer_is_rejected() {
 #[test]
 fn a_node_without_a_secret_has_no_peers() {
     run(async {
-        let book = TestAddressBook::default();
+        let address_book = TestAddressBook::default();
         let standalone =
-            NodeConfig::new(1, &book, &Setup { secret: None, ..Setup::default() }).start().await;
+            NodeConfig::new(1, &address_book, &Setup { secret: None, ..Setup::default() })
+                .start()
+                .await;
         standalone.group.initialize(BTreeSet::from([1])).await.unwrap();
         standalone.wait_for_state("leads", |state| state.is_ready).await;
         for secret in [None, Secret::new("anything")] {
-            let outsider = NodeConfig::new(2, &book, &Setup { secret, ..Setup::default() }).env();
+            let outsider =
+                NodeConfig::new(2, &address_book, &Setup { secret, ..Setup::default() }).env();
             let error = outsider.peers.ping(2, 1, CLUSTER).await.unwrap_err();
             assert!(error.to_string().contains("Unauthenticated"), "{error}");
         }
@@ -217,11 +226,11 @@ fn node_with_new_address_is_reconnected() {
         cluster.write("before").await;
         let follower = 1 + cluster.leader().await.id % 3;
         cluster.kill(follower).await;
-        let old_address = cluster.book.0.lock().unwrap()[&follower];
+        let old_address = cluster.address_book.0.lock().unwrap()[&follower];
         // Another process takes the old address and never responds.
         let _other_listener = tokio::net::TcpListener::bind(old_address).await.unwrap();
         cluster.restart(follower).await;
-        assert_ne!(cluster.book.0.lock().unwrap()[&follower], old_address);
+        assert_ne!(cluster.address_book.0.lock().unwrap()[&follower], old_address);
         cluster.write("after").await;
         cluster.wait_for_agreement(2).await;
     });
@@ -233,7 +242,7 @@ fn members_can_be_added_and_removed() {
         let mut cluster = Cluster::start(1, Setup::default()).await;
         cluster.write_many("a", 10).await;
         for id in [2, 3] {
-            let config = NodeConfig::new(id, &cluster.book, &Setup::default());
+            let config = NodeConfig::new(id, &cluster.address_book, &Setup::default());
             cluster.configs.insert(id, config);
             cluster.restart(id).await;
             cluster.nodes[&1].group.add_learner(id).await.unwrap();
@@ -242,18 +251,18 @@ fn members_can_be_added_and_removed() {
             .wait_for_state("follows node 1", |state| state.leader == Some(1))
             .await;
         assert_eq!(learner.role, Role::Learner);
-        let three = BTreeSet::from([1, 2, 3]);
-        cluster.nodes[&1].group.change_voters(three.clone(), true).await.unwrap();
+        let three_voters = BTreeSet::from([1, 2, 3]);
+        cluster.nodes[&1].group.change_voters(three_voters.clone(), true).await.unwrap();
         cluster.write("three").await;
-        cluster.nodes[&3].wait_for_state("votes", |state| state.voters == three).await;
+        cluster.nodes[&3].wait_for_state("votes", |state| state.voters == three_voters).await;
 
         // The leader is removed, and another node is elected.
-        let two = BTreeSet::from([2, 3]);
-        cluster.nodes[&1].group.change_voters(two.clone(), false).await.unwrap();
+        let two_voters = BTreeSet::from([2, 3]);
+        cluster.nodes[&1].group.change_voters(two_voters.clone(), false).await.unwrap();
         let successor = cluster.nodes[&2].wait_for_state("sees a new leader", |state| {
             state.leader.is_some_and(|leader| leader != 1)
         });
-        assert_eq!(successor.await.voters, two);
+        assert_eq!(successor.await.voters, two_voters);
         assert!(!cluster.nodes[&1].group.can_read(Instant::now()));
         cluster.kill(1).await;
         cluster.write("two").await;
@@ -357,8 +366,8 @@ fn peers_forward_proposals_and_announce_leaders() {
         assert_eq!(unknown, Err(ProposeError::Unknown));
         let result = peers.propose(2, "another", &shard, Bytes::from("plan")).await;
         assert_eq!(result, Err(ProposeError::NotAppended { leader: None }));
-        let hint = Announcement { shard, leader: 1, term: 7 };
-        peers.announce(3, CLUSTER, hint.clone()).await.unwrap();
-        assert_eq!(*cluster.nodes[&3].announced.borrow(), [hint]);
+        let announcement = Announcement { shard, leader: 1, term: 7 };
+        peers.announce(3, CLUSTER, announcement.clone()).await.unwrap();
+        assert_eq!(*cluster.nodes[&3].announcements.borrow(), [announcement]);
     });
 }

@@ -38,7 +38,7 @@ async fn take_snapshot(node: &Node, retained_bytes: u64) {
 }
 
 /// Creates a stopped node with two snapshots, one entry before each and one after both.
-async fn with_two_snapshots(retained_bytes: u64) -> NodeConfig {
+async fn stopped_node_with_two_snapshots(retained_bytes: u64) -> NodeConfig {
     let (config, node) = start_single_node(retained_bytes).await;
     for entry in ["one", "two"] {
         node.propose(entry).await.unwrap();
@@ -66,21 +66,21 @@ fn corrupt_newest_snapshot(config: &NodeConfig) -> PathBuf {
 #[test]
 fn corrupt_snapshot_falls_back_to_previous_if_log_reaches_back() {
     run(async {
-        let config = with_two_snapshots(u64::MAX).await;
-        let damaged = corrupt_newest_snapshot(&config);
+        let config = stopped_node_with_two_snapshots(u64::MAX).await;
+        let corrupt_path = corrupt_newest_snapshot(&config);
         let node = config.start().await;
         node.wait_for_applied(3).await;
         assert_eq!(node.machine.borrow().entries, ["one", "two", "three"]);
-        assert!(!snapshot_files(&config).contains(&damaged));
-        assert!(snapshot_files(&config).contains(&damaged.with_extension("rdb.damaged")));
+        assert!(!snapshot_files(&config).contains(&corrupt_path));
+        assert!(snapshot_files(&config).contains(&corrupt_path.with_extension("rdb.damaged")));
     });
 }
 
 #[test]
 fn startup_fails_if_log_does_not_reach_previous_snapshot() {
     run(async {
-        let config = with_two_snapshots(0).await;
-        let damaged = corrupt_newest_snapshot(&config);
+        let config = stopped_node_with_two_snapshots(0).await;
+        let corrupt_path = corrupt_newest_snapshot(&config);
         let before = snapshot_files(&config);
         // Trying again changes nothing.
         for _ in 0..2 {
@@ -89,7 +89,7 @@ fn startup_fails_if_log_does_not_reach_previous_snapshot() {
             let result =
                 GroupHandle::start(config.options(), machine, on_outcome, &config.env()).await;
             let Err(GroupError::Gap(error)) = result else { panic!("the group must not start") };
-            assert!(error.starts_with(&damaged.display().to_string()), "{error}");
+            assert!(error.starts_with(&corrupt_path.display().to_string()), "{error}");
             assert!(error.contains("does not reach back"), "{error}");
             assert_eq!(snapshot_files(&config), before);
         }

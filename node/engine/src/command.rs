@@ -256,27 +256,27 @@ impl CommandTable {
             commands,
         };
         for id in 0..table.commands.len() {
-            let packed = pack(table.commands[id].spec.name.as_bytes());
-            let mut bucket = table.bucket_of(packed);
+            let packed_name = pack_name(table.commands[id].spec.name.as_bytes());
+            let mut bucket = table.first_bucket(packed_name);
             while table.buckets[bucket].1 != 0 {
                 bucket = (bucket + 1) & (table.buckets.len() - 1);
             }
-            table.buckets[bucket] = (packed, id as u16 + 1);
+            table.buckets[bucket] = (packed_name, id as u16 + 1);
         }
         table
     }
 
     #[inline]
     pub fn find(&self, name: &[u8]) -> Option<(CommandId, &'static Command)> {
-        let packed = pack(name);
-        let mut bucket = self.bucket_of(packed);
+        let packed_name = pack_name(name);
+        let mut bucket = self.first_bucket(packed_name);
         loop {
-            let (found, id) = self.buckets[bucket];
+            let (bucket_name, id) = self.buckets[bucket];
             if id == 0 {
                 return None;
             }
             let command = self.commands[id as usize - 1];
-            if found == packed
+            if bucket_name == packed_name
                 && (name.len() <= 16 && command.spec.name.len() == name.len()
                     || name.eq_ignore_ascii_case(command.spec.name.as_bytes()))
             {
@@ -291,7 +291,7 @@ impl CommandTable {
     ///
     /// # Errors
     /// Returns Redis's error for an unknown command or subcommand, or a wrong number of arguments.
-    pub fn check(&self, args: &Args<'_>) -> Result<(CommandId, &'static Command)> {
+    pub fn resolve_checked(&self, args: &Args<'_>) -> Result<(CommandId, &'static Command)> {
         let Some((id, command)) = self.find(&args[0]) else { return Err(unknown_command(args)) };
         let Run::Container(subcommands) = command.run else {
             if !command.spec.accepts(args.len()) {
@@ -302,21 +302,21 @@ impl CommandTable {
         let Some(subcommand_name) = args.try_get(1) else {
             return Err(CommandError::arity(command.spec.name));
         };
-        let Some(found) = find_subcommand(subcommands, subcommand_name) else {
+        let Some(subcommand) = find_subcommand(subcommands, subcommand_name) else {
             return Err(CommandError::unknown_subcommand(command.spec.name, subcommand_name));
         };
-        if !found.spec.accepts(args.len()) {
-            let name = format!("{}|{}", command.spec.name, found.spec.name);
+        if !subcommand.spec.accepts(args.len()) {
+            let name = format!("{}|{}", command.spec.name, subcommand.spec.name);
             return Err(CommandError::arity(&name));
         }
-        Ok((id, found))
+        Ok((id, subcommand))
     }
 
     /// Returns whether the key specifications of a request cover argument `arg_index`. ACL and slot
     /// checks see only those arguments, so a handler must not access any other as a key. Internal
     /// commands are exempt.
     pub(crate) fn declares_key(&self, args: &Args<'_>, arg_index: usize) -> bool {
-        let Ok((_, command)) = self.check(args) else { return false };
+        let Ok((_, command)) = self.resolve_checked(args) else { return false };
         let specs = command.spec.key_specs.iter().flatten();
         let mut located =
             specs.filter_map(|spec| spec.locate(args.len(), |index| args.get(index)).ok());
@@ -333,9 +333,10 @@ impl CommandTable {
         self.commands.iter().copied()
     }
 
+    /// Returns the bucket at which linear probing for a name starts.
     #[inline]
-    fn bucket_of(&self, packed: u128) -> usize {
-        let mixed = (packed as u64 ^ ((packed >> 64) as u64).rotate_left(29))
+    fn first_bucket(&self, packed_name: u128) -> usize {
+        let mixed = (packed_name as u64 ^ ((packed_name >> 64) as u64).rotate_left(29))
             .wrapping_mul(0x9e37_79b9_7f4a_7c15);
         (mixed >> 32) as usize & (self.buckets.len() - 1)
     }
@@ -359,7 +360,7 @@ fn unknown_command(args: &Args<'_>) -> CommandError {
 
 /// Packs the first 16 bytes of a name, in lowercase, into an integer.
 #[inline]
-fn pack(name: &[u8]) -> u128 {
+fn pack_name(name: &[u8]) -> u128 {
     let mut bytes = [0u8; 16];
     let len = name.len().min(16);
     bytes[..len].copy_from_slice(&name[..len]);

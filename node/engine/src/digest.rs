@@ -36,24 +36,24 @@ impl Engine {
 
     /// Serializes the replicated state other than keys, as input to the digest.
     pub(crate) fn digest_metadata(&self) -> Vec<u8> {
-        let mut state = self.last_stamp.now_ms.to_le_bytes().to_vec();
+        let mut metadata = self.last_stamp.now_ms.to_le_bytes().to_vec();
         self.scripting.save(&mut |name, value| {
-            state.extend_from_slice(name.as_bytes());
-            state.extend_from_slice(value);
+            metadata.extend_from_slice(name.as_bytes());
+            metadata.extend_from_slice(value);
         });
         for source in self.scripting.functions.sources() {
-            state.extend_from_slice(&source.len().to_le_bytes());
-            state.extend_from_slice(source);
+            metadata.extend_from_slice(&source.len().to_le_bytes());
+            metadata.extend_from_slice(source);
         }
-        state.extend_from_slice(self.keyspace.slots().to_text().as_bytes());
+        metadata.extend_from_slice(self.keyspace.slots().to_text().as_bytes());
         if let Some(stream) = &self.replication_stream {
-            state.extend_from_slice(stream.to_text().as_bytes());
+            metadata.extend_from_slice(stream.to_text().as_bytes());
         }
-        for (name, value) in self.settings.fields() {
-            state.extend_from_slice(name.as_bytes());
-            state.extend_from_slice(&value.to_le_bytes());
+        for (name, value) in self.settings.snapshot_fields() {
+            metadata.extend_from_slice(name.as_bytes());
+            metadata.extend_from_slice(&value.to_le_bytes());
         }
-        state
+        metadata
     }
 
     /// Computes the digest of a slot across all databases. An empty slot has digest 0.
@@ -70,10 +70,10 @@ impl Engine {
 }
 
 /// Combines the sum of the entry digests with the remaining state.
-fn finalize(sum: u128, state: &[u8]) -> u128 {
+fn finalize(sum: u128, metadata: &[u8]) -> u128 {
     let mut hasher = SipHasher13::new();
     hasher.write(&sum.to_le_bytes());
-    hasher.write(state);
+    hasher.write(metadata);
     hasher.finish128().as_u128()
 }
 
@@ -91,7 +91,8 @@ pub(crate) fn entry_digest(db: u16, entry: &Entry, buffer: &mut Vec<u8>) -> u128
 #[derive(Debug)]
 pub(crate) struct DigestAccumulator {
     /// The replicated state other than keys.
-    state: Vec<u8>,
+    metadata: Vec<u8>,
+    /// Wrapping sum of the digests of the finished records.
     sum: u128,
     /// Hashes the current record.
     hasher: SipHasher13,
@@ -100,8 +101,8 @@ pub(crate) struct DigestAccumulator {
 }
 
 impl DigestAccumulator {
-    pub(crate) fn new(state: Vec<u8>) -> Self {
-        DigestAccumulator { state, sum: 0, hasher: SipHasher13::new(), hashed_len: 0 }
+    pub(crate) fn new(metadata: Vec<u8>) -> Self {
+        DigestAccumulator { metadata, sum: 0, hasher: SipHasher13::new(), hashed_len: 0 }
     }
 
     /// Starts a record at the current end of `buffer`.
@@ -126,6 +127,6 @@ impl DigestAccumulator {
 
     /// Returns the digest of the whole state. Valid once every record has been written.
     pub(crate) fn digest(&self) -> u128 {
-        finalize(self.sum, &self.state)
+        finalize(self.sum, &self.metadata)
     }
 }

@@ -89,8 +89,8 @@ pub enum Effect {
     },
     /// The replicated settings changed.
     Settings,
-    /// The function libraries were synchronized with a cluster-wide record, or the request that
-    /// asked for them was recorded.
+    /// The shard applied a new version of the cluster-wide function libraries, or recorded the
+    /// client request that caused such a change.
     Functions,
     /// Replicas must compare their state digests as of this entry.
     Verify,
@@ -122,18 +122,19 @@ pub struct Effects {
     pub replication: ReplicationBuffer,
     /// The command at which a [replay](crate::REPLAY) stopped, and its error.
     pub replay_error: Option<String>,
-    /// Bytes charged to the entry's budget; see [`crate::growth`].
+    /// Bytes charged to the entry's memory budget; see [`crate::growth`].
     pub charged: u64,
     /// The shard's running total of charged bytes before the entry.
     pub(crate) charged_before: u64,
-    /// Bytes left in the entry's budget, if it has one.
+    /// Bytes left in the entry's memory budget, if it has one.
     pub(crate) budget: Option<u64>,
     /// The shard is at a hard memory limit, and `budget` is only the minimum that every entry gets.
     pub(crate) is_memory_exhausted: bool,
-    /// The memory limit of its scripts in bytes, if the leader has set one.
+    /// The memory limit of the entry's scripts in bytes, if the leader has set one.
     pub(crate) script_memory_limit: Option<usize>,
-    /// The new shard time, if the entry set the clock back.
+    /// The new value of the shard's replicated clock, if the entry set it back.
     pub time_reset_ms: Option<u64>,
+    /// What the current command has recorded about how to propagate it to Redis replicas.
     pub(crate) notes: PropagationNotes,
     /// The keys read by the last command, if it was a script.
     pub(crate) script_reads: Vec<Vec<u8>>,
@@ -144,11 +145,11 @@ pub struct Effects {
 }
 
 impl Effects {
-    /// Starts a replication stream after this entry (`Some`) or stops it (`None`). Does nothing if
-    /// the stream is already in that state.
-    pub(crate) fn switch_replication(&mut self, name: Option<String>) {
-        if name.is_some() != self.replication.is_enabled() {
-            self.replication.switch(name);
+    /// Starts a replication stream with this name after this entry (`Some`) or stops it (`None`).
+    /// Does nothing if the stream is already in that state.
+    pub(crate) fn switch_replication(&mut self, stream_name: Option<String>) {
+        if stream_name.is_some() != self.replication.is_enabled() {
+            self.replication.switch(stream_name);
             self.list.push(Effect::ReplicationStream);
         }
     }

@@ -1,4 +1,7 @@
 //! The [`Engine`]: applies log entries and executes reads.
+//!
+//! Every entry carries a [`Stamp`]: the time, random seed and engine version that the leader chose
+//! for it.
 
 use core::cell::RefCell;
 
@@ -184,11 +187,11 @@ impl Engine {
             table: &self.table,
             db: params.db,
             now_ms: params.now_ms.max(self.last_stamp.now_ms),
-            expiry_ms: params.expiry_ms.max(self.last_stamp.now_ms),
+            expiry_cutoff_ms: params.expiry_cutoff_ms.max(self.last_stamp.now_ms),
             version: VERSION,
             rng: RefCell::new(Rng::new(params.seed)),
             lookups: &self.lookups,
-            touches: params.touches,
+            updates_access: params.updates_access,
             in_script: false,
         };
         let Run::Read(handler) = command.run else {
@@ -229,9 +232,9 @@ impl Engine {
 
     /// Computes the slot and hash of a key, for [`Args::with_prepared_key`] and prefetching.
     #[inline]
-    pub fn prepare(&self, word: usize, key: &[u8]) -> PreparedKey {
+    pub fn prepare_key(&self, arg_index: usize, key: &[u8]) -> PreparedKey {
         let Key { slot, hash, .. } = self.keyspace.key(key);
-        PreparedKey { arg_index: word as u32, slot, hash }
+        PreparedKey { arg_index: arg_index as u32, slot, hash }
     }
 
     /// Returns the state of the replication stream for Redis replicas, if it is enabled.
@@ -241,7 +244,7 @@ impl Engine {
 
     /// Sets the Raft term of the entries that follow.
     #[inline]
-    pub fn enter_term(&mut self, term: u64) {
+    pub fn set_term(&mut self, term: u64) {
         self.term = term;
     }
 
@@ -301,7 +304,7 @@ impl Engine {
         match self.keyspace.database(db).get(&self.keyspace.key(key)) {
             None => KeyState::Missing,
             Some(entry) => match entry.expire_at_ms() {
-                Some(at) if at <= now_ms => KeyState::Expired,
+                Some(at_ms) if at_ms <= now_ms => KeyState::Expired,
                 expire_at_ms => KeyState::Live { expire_at_ms },
             },
         }
@@ -330,11 +333,11 @@ pub struct ReadParams {
     pub now_ms: u64,
     /// Keys, fields and members that expire at or before this time are hidden. Zero selects the
     /// last applied stamp, the only time at which an expiry can no longer be undone.
-    pub expiry_ms: u64,
+    pub expiry_cutoff_ms: u64,
     /// Seed for commands with random replies.
     pub seed: u64,
     /// Whether the read updates the keys' LRU/LFU metadata.
-    pub touches: bool,
+    pub updates_access: bool,
 }
 
 /// A partly applied entry that has released its borrow of the engine.

@@ -4,6 +4,10 @@
 //! candidates, as Redis does. Access times and frequencies are known only to the node that serves
 //! the reads. The leader therefore selects the victims and proposes a `quoris.evict` entry, which
 //! every replica applies identically.
+//!
+//! Reading a sampled entry costs a cache miss, so LRU and LFU first shortlist the sample by
+//! [`EvictionRank`], a coarse recency or frequency class that is stored in the hash table itself.
+//! Keys marked with `BLESS` ("blessed" keys) are never evicted.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -46,7 +50,7 @@ pub struct EvictionPolicy {
 
 impl EvictionPolicy {
     /// Selects the victims from a sample.
-    fn choose<'a>(
+    fn select_victims<'a>(
         self,
         sample: &mut Vec<(u16, &'a Entry)>,
         now_ms: u64,
@@ -64,7 +68,7 @@ impl EvictionPolicy {
         for (position, (_, entry)) in sample.iter().enumerate().skip(victim_count) {
             match self.order {
                 EvictionOrder::Lfu => rank_by_frequency(entry, now_ms),
-                _ if needs_rerank => entry.set_rank(EvictionRank::of_position(position, count)),
+                _ if needs_rerank => entry.set_rank(EvictionRank::from_position(position, count)),
                 _ => {}
             }
         }
@@ -98,8 +102,8 @@ impl EvictionPolicy {
                 return true;
             }
         }
-        let first = rng.below(sample.len());
-        sample.rotate_left(first);
+        let offset = rng.below(sample.len());
+        sample.rotate_left(offset);
         sample.truncate(victim_count * CANDIDATES_PER_VICTIM);
         false
     }
@@ -116,7 +120,7 @@ impl EvictionPolicy {
 }
 
 fn rank_by_frequency(entry: &Entry, now_ms: u64) {
-    entry.set_rank(EvictionRank::of_frequency(frequency(entry.access(), now_ms)));
+    entry.set_rank(EvictionRank::from_frequency(frequency(entry.access(), now_ms)));
 }
 
 /// The keys selected by one call to [`Engine::find_victims`].
@@ -159,7 +163,7 @@ impl Engine {
                     continue;
                 }
             }
-            for (db, entry) in policy.choose(&mut sample, now_ms, rng) {
+            for (db, entry) in policy.select_victims(&mut sample, now_ms, rng) {
                 if victims.bytes >= bytes {
                     break;
                 }
@@ -195,12 +199,12 @@ impl Engine {
         if total == 0 {
             return;
         }
-        let mut nth = rng.below(total);
+        let mut key_index = rng.below(total);
         let chosen = self.databases().find(|(_, database)| {
             let len = count_evictable(database, policy);
-            let is_within = nth < len;
-            nth = nth.saturating_sub(len);
-            is_within
+            let contains_index = key_index < len;
+            key_index = key_index.saturating_sub(len);
+            contains_index
         });
         if let Some((db, database)) = chosen {
             let random_below = &mut |end| rng.below(end);
@@ -231,10 +235,10 @@ mod tests {
     const NOW_MS: u64 = 5_000_000;
 
     /// Creates keys whose access times are one second apart. Every tenth key has a TTL.
-    fn engine_with_keys(keys: usize) -> Engine {
+    fn engine_with_keys(key_count: usize) -> Engine {
         let mut engine = Engine::new(Settings::default(), Seeds { hash: [3; 16] });
         engine.last_stamp = Stamp { now_ms: NOW_MS, ..Stamp::default() };
-        for n in 0..keys {
+        for n in 0..key_count {
             let name = format!("key:{n}");
             let key = engine.keyspace.key(name.as_bytes());
             let expire_at_ms = n.is_multiple_of(10).then_some(NOW_MS + 1000 + n as u64);
@@ -245,8 +249,9 @@ mod tests {
         engine
     }
 
-    fn victim_numbers(engine: &Engine, order: EvictionOrder, only_expiring: bool) -> Vec<usize> {
-        let policy = EvictionPolicy { order, volatile_only: only_expiring, samples_per_victim: 15 };
+    /// Selects 4000 bytes of victims and returns the number `n` of each `key:n`.
+    fn victim_numbers(engine: &Engine, order: EvictionOrder, volatile_only: bool) -> Vec<usize> {
+        let policy = EvictionPolicy { order, volatile_only, samples_per_victim: 15 };
         let (mut rng, mut work) = (Rng::new(1), WorkBudget::with_limit(20_000));
         let victims = engine.find_victims(policy, 4000, NOW_MS, &mut rng, &mut work);
         assert!(victims.bytes >= 4000 && work.used() <= 21_000, "{victims:?}");
@@ -323,12 +328,9 @@ mod tests {
             let key = engine.keyspace.key(name.as_bytes());
             assert!(engine.keyspace.database_mut(0).bless(&key, true));
         }
-        for only_expiring in [false, true] {
-            let policy = EvictionPolicy {
-                order: EvictionOrder::Lru,
-                volatile_only: only_expiring,
-                samples_per_victim: 5,
-            };
+        for volatile_only in [false, true] {
+            let policy =
+                EvictionPolicy { order: EvictionOrder::Lru, volatile_only, samples_per_victim: 5 };
             let (mut rng, mut work) = (Rng::new(2), WorkBudget::with_limit(1000));
             let victims = engine.find_victims(policy, 1, NOW_MS, &mut rng, &mut work);
             assert!(victims.keys.is_empty() && victims.is_exhausted);

@@ -25,16 +25,16 @@ pub struct Expired {
 }
 
 impl Engine {
-    /// Returns whether an entry stamped `now_ms` might expire anything in database `db`. There are
-    /// no false negatives.
+    /// Returns whether a log entry with timestamp `now_ms` might expire anything in database `db`.
+    /// There are no false negatives.
     pub fn has_pending_expiry(&self, db: u16, now_ms: u64) -> bool {
         now_ms > self.last_stamp.now_ms
             && db < self.keyspace.database_count()
             && self.keyspace.database(db).may_have_any_expired(now_ms)
     }
 
-    /// Returns whether an entry stamped `now_ms` might expire `key` or one of its fields or
-    /// members. There are no false negatives.
+    /// Returns whether a log entry with timestamp `now_ms` might expire `key` or one of its fields
+    /// or members. There are no false negatives.
     pub fn key_has_pending_expiry(&self, db: u16, key: &[u8], now_ms: u64) -> bool {
         let applied_ms = self.last_stamp.now_ms;
         if now_ms <= applied_ms || db >= self.keyspace.database_count() {
@@ -44,7 +44,7 @@ impl Engine {
         database.may_have_expired(key.slot, now_ms)
             && database.get(&key).is_some_and(|entry| match entry.expire_at_ms() {
                 Some(at_ms) if at_ms <= now_ms => at_ms > applied_ms,
-                _ => entry.earliest_deadline_ms().is_some_and(|at_ms| at_ms <= now_ms),
+                _ => entry.earliest_element_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms),
             })
     }
 

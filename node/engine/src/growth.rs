@@ -1,7 +1,7 @@
 //! Bounds on commands whose cost is not proportional to the size of their request.
 //!
 //! `SETBIT k 4294967295 1` allocates 512 MiB, and `COPY` as much as its source holds. Such a
-//! command declares a [`Growth`] and is checked twice:
+//! command declares a [`MemoryGrowth`] and is checked twice:
 //!
 //! 1. Before proposing it, the leader compares an [`Estimate`] with the memory that it has left.
 //! 2. When the entry is applied, the handler charges the allocation to the entry's budget before it
@@ -43,7 +43,7 @@ pub(crate) const REPEATED_ARGS_MIN: usize = 16;
 
 /// How the memory that a write allocates relates to its request.
 #[derive(Clone, Copy, Debug)]
-pub enum Growth {
+pub enum MemoryGrowth {
     /// Proportional to the size of the request. The command needs no budget.
     Proportional,
     /// Extends the string at argument 1 to the length returned; `None` if the request is invalid.
@@ -72,33 +72,33 @@ impl Engine {
     }
 
     /// Estimates what a write would allocate beyond the size of its request.
-    pub fn estimate(&self, db: u16, command: &Command, args: &Args<'_>) -> Estimate {
-        let entry = |index| find_entry(&self.keyspace, db, args.get(index));
+    pub fn estimate_growth(&self, db: u16, command: &Command, args: &Args<'_>) -> Estimate {
+        let entry_at_arg = |index| find_entry(&self.keyspace, db, args.get(index));
         let exact = |bytes: usize| Estimate { min: bytes as u64, max: bytes as u64 };
         match command.spec.growth {
-            Growth::Proportional | Growth::Unknown => Estimate::default(),
-            Growth::ExtendsString(end_offset) => {
-                let len = match entry(1).map(Entry::value) {
+            MemoryGrowth::Proportional | MemoryGrowth::Unknown => Estimate::default(),
+            MemoryGrowth::ExtendsString(end_offset) => {
+                let len = match entry_at_arg(1).map(Entry::value) {
                     None => 0,
                     Some(ValueRef::String(string)) => string.len(),
                     Some(_) => return Estimate::default(),
                 };
                 exact(end_offset(&self.settings, args).map_or(0, |end| end.saturating_sub(len)))
             }
-            Growth::CopiesSource => {
+            MemoryGrowth::CopiesSource => {
                 let sizes =
-                    source_key_indexes(command, args).filter_map(entry).map(|source| match source
-                        .value()
-                    {
-                        ValueRef::String(string) => string.len(),
-                        _ if command.spec.group == Group::Bitmap => 0,
-                        _ => crate::inspect::memory_bytes(source),
+                    source_key_indexes(command, args).filter_map(entry_at_arg).map(|source| {
+                        match source.value() {
+                            ValueRef::String(string) => string.len(),
+                            _ if command.spec.group == Group::Bitmap => 0,
+                            _ => crate::inspect::memory_bytes(source),
+                        }
                     });
                 exact(sizes.max().unwrap_or(0))
             }
-            Growth::SubsetOfSources => {
+            MemoryGrowth::SubsetOfSources => {
                 // The estimate only paces writes, so it must stay cheaper than the command.
-                let sampled = source_key_indexes(command, args).take(64).filter_map(entry);
+                let sampled = source_key_indexes(command, args).take(64).filter_map(entry_at_arg);
                 let sizes = sampled.map(|source| match source.value() {
                     // Measuring a sorted set visits its whole tree.
                     ValueRef::SortedSet(set) if set.len() > 4096 => set.len() * 128,
@@ -117,8 +117,9 @@ fn find_entry<'k>(keyspace: &'k Keyspace, db: u16, name: &[u8]) -> Option<&'k En
 /// Returns the argument indexes of the keys that a command only reads.
 fn source_key_indexes(command: &Command, args: &Args<'_>) -> impl Iterator<Item = usize> {
     let specs = command.spec.key_specs.iter().flatten();
-    let read = specs.filter(|spec| spec.access.or_default(command.is_write()) == KeyAccess::READ);
-    read.filter_map(|spec| spec.locate(args.len(), |index| args.get(index)).ok()).flatten()
+    let read_specs =
+        specs.filter(|spec| spec.access.or_default(command.is_write()) == KeyAccess::READ);
+    read_specs.filter_map(|spec| spec.locate(args.len(), |index| args.get(index)).ok()).flatten()
 }
 
 /// The cost of visiting a whole value, in the units of [`crate::WorkBudget`].
@@ -176,7 +177,7 @@ impl SizeMeter {
         self.bytes <= self.limit
     }
 
-    /// The bytes counted.
+    /// Returns the number of bytes counted.
     ///
     /// # Errors
     /// `-OOM` if they exceed the limit.
@@ -187,7 +188,7 @@ impl SizeMeter {
 
 impl WriteCx<'_> {
     /// Bytes left in the entry's budget; `usize::MAX` if it has none.
-    pub(crate) fn budget(&self) -> usize {
+    pub(crate) fn memory_budget(&self) -> usize {
         self.effects
             .budget
             .map_or(usize::MAX, |remaining| usize::try_from(remaining).unwrap_or(usize::MAX))
@@ -223,7 +224,7 @@ impl WriteCx<'_> {
     /// # Errors
     /// `-OOM` if the sum of `sizes` exceeds the budget.
     pub(crate) fn check_transient(&self, mut sizes: impl Iterator<Item = usize>) -> Result {
-        let mut meter = SizeMeter::new(self.budget());
+        let mut meter = SizeMeter::new(self.memory_budget());
         let fits = self.effects.budget.is_none() || sizes.all(|bytes| meter.add(bytes));
         if fits { Ok(()) } else { Err(OUT_OF_MEMORY) }
     }

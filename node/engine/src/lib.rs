@@ -2,9 +2,8 @@
 //!
 //! Each entry of a shard's Raft log holds a [`Stamp`] (time, random seed and engine version) and a
 //! batch of commands. [`Engine::begin_entry`] starts applying an entry, [`EntryApplier::run`]
-//! executes
-//! its commands one by one and writes their replies, and [`EntryApplier::finish`] returns the
-//! [`Effects`] that the caller must carry out (wake blocked clients, publish messages, send
+//! executes its commands one by one and writes their replies, and [`EntryApplier::finish`] returns
+//! the [`Effects`] that the caller must carry out (wake blocked clients, publish messages, send
 //! keyspace notifications). The engine performs no I/O itself. [`Engine::read`] executes read-only
 //! commands outside the log.
 //!

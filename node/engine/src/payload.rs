@@ -1,6 +1,6 @@
 //! Applies the payload of a log entry on a replica that did not propose it.
 //!
-//! Commands are parsed in small groups so that their keys can be prefetched before the first one
+//! Commands are parsed in small batches so that their keys can be prefetched before the first one
 //! runs. A follower suffers the same cache misses as the leader.
 
 use alloc::string::String;
@@ -39,11 +39,11 @@ impl EntryApplier<'_> {
     /// Panics if the payload is not a sequence of complete RESP commands.
     pub fn run_payload(&mut self, payload: &[u8]) -> Result<usize, UnknownCommand> {
         let mut reader = PayloadReader::new(payload);
-        let (mut discarded_reply, mut failed) = (Vec::new(), 0);
+        let (mut discarded_reply, mut failure_count) = (Vec::new(), 0);
         let (mut is_replay, mut in_transaction) = (false, false);
-        while reader.read_group(self.engine())? {
+        while reader.read_batch(self.engine())? {
             reader.prefetch(self.engine());
-            for parsed_command in &reader.group {
+            for parsed_command in &reader.batch {
                 discarded_reply.clear();
                 let mut reply = Writer::new(&mut discarded_reply, Protocol::Resp2);
                 // A command that fails here failed on the leader in the same way.
@@ -54,13 +54,13 @@ impl EntryApplier<'_> {
                     &mut reply,
                 );
                 if let Err(error) = result {
-                    failed += 1;
+                    failure_count += 1;
                     if is_replay {
                         self.fail_replay(describe_failure(&reader.args(parsed_command), &error));
                         if in_transaction {
                             self.end_atomic();
                         }
-                        return Ok(failed);
+                        return Ok(failure_count);
                     }
                 }
             }
@@ -80,7 +80,7 @@ impl EntryApplier<'_> {
                 None => {}
             }
         }
-        Ok(failed)
+        Ok(failure_count)
     }
 }
 
@@ -95,17 +95,17 @@ fn describe_failure(args: &Args<'_>, error: &CommandError) -> String {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnknownCommand(pub String);
 
-/// Splits a payload into groups of commands.
+/// Splits a payload into batches of up to [`PREFETCH_BATCH`] commands.
 struct PayloadReader<'p> {
     payload: &'p [u8],
     /// Offset of the next command.
     offset: usize,
     /// The selected database.
     db: u16,
-    /// Argument spans of the commands in `group`.
+    /// Argument spans of the commands in `batch`.
     spans: Vec<Span>,
-    group: Vec<ParsedCommand>,
-    /// The marker that follows `group`, if the caller needs to handle it.
+    batch: Vec<ParsedCommand>,
+    /// The marker that follows `batch`, if the caller needs to handle it.
     marker: Option<Marker>,
 }
 
@@ -120,7 +120,9 @@ enum Marker {
 struct ParsedCommand {
     command: &'static Command,
     db: u16,
+    /// Offset of the command in the payload.
     start: usize,
+    /// The command's range within [`PayloadReader::spans`].
     spans: core::ops::Range<usize>,
     prepared: Option<PreparedKey>,
 }
@@ -132,7 +134,7 @@ impl<'p> PayloadReader<'p> {
             offset: 0,
             db: 0,
             spans: Vec::new(),
-            group: Vec::new(),
+            batch: Vec::new(),
             marker: None,
         }
     }
@@ -143,16 +145,16 @@ impl<'p> PayloadReader<'p> {
             .with_prepared_key(parsed_command.prepared)
     }
 
-    /// Parses the next group of commands. Returns false at the end of the payload.
-    fn read_group(&mut self, engine: &Engine) -> Result<bool, UnknownCommand> {
+    /// Parses the next batch of commands. Returns false at the end of the payload.
+    fn read_batch(&mut self, engine: &Engine) -> Result<bool, UnknownCommand> {
         let mut parser = RequestParser::default();
         let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
         let (mut spans, mut unquoted) = (Vec::new(), Vec::new());
         self.spans.clear();
-        self.group.clear();
+        self.batch.clear();
         self.marker = None;
         while self.offset < self.payload.len()
-            && self.group.len() < PREFETCH_BATCH
+            && self.batch.len() < PREFETCH_BATCH
             && self.marker.is_none()
         {
             let start = self.offset;
@@ -179,31 +181,31 @@ impl<'p> PayloadReader<'p> {
                     first_key_index(&command.spec).and_then(|at| Some((at, args.try_get(at)?)));
                 let first_span = self.spans.len();
                 self.spans.extend_from_slice(&spans);
-                self.group.push(ParsedCommand {
+                self.batch.push(ParsedCommand {
                     command,
                     db: self.db,
                     start,
                     spans: first_span..self.spans.len(),
-                    prepared: key.map(|(index, key)| engine.prepare(index, key)),
+                    prepared: key.map(|(index, key)| engine.prepare_key(index, key)),
                 });
             }
         }
-        Ok(!self.group.is_empty() || self.marker.is_some())
+        Ok(!self.batch.is_empty() || self.marker.is_some())
     }
 
     fn prefetch(&self, engine: &Engine) {
-        if self.group.len() < 2 {
+        if self.batch.len() < 2 {
             return;
         }
-        let mut upcoming = [None; PREFETCH_BATCH];
-        for (parsed_command, upcoming) in self.group.iter().zip(&mut upcoming) {
-            *upcoming = PrefetchTarget::new(
+        let mut targets = [None; PREFETCH_BATCH];
+        for (parsed_command, target) in self.batch.iter().zip(&mut targets) {
+            *target = PrefetchTarget::new(
                 parsed_command.db,
                 parsed_command.command.spec.group,
                 &self.args(parsed_command),
             );
         }
-        engine.prefetch(&upcoming);
+        engine.prefetch(&targets);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Prefetches the memory that a group of commands will access, before the first of them runs.
+//! Prefetches the memory that a batch of commands will access, before the first of them runs.
 //!
 //! A command on a member of a large collection can take up to eight dependent cache misses, each as
 //! expensive as about a hundred instructions:
@@ -45,39 +45,39 @@ impl<'a> PrefetchTarget<'a> {
 impl Engine {
     /// Prefetches the memory that up to [`PREFETCH_BATCH`] commands will access.
     pub fn prefetch(&self, upcoming: &[Option<PrefetchTarget<'_>>]) {
-        let databases = self.keyspace.database_count();
-        let targets = || upcoming.iter().flatten().filter(|target| target.db < databases);
+        let database_count = self.keyspace.database_count();
+        let targets = || upcoming.iter().flatten().filter(|target| target.db < database_count);
         for target in targets() {
             self.keyspace.database(target.db).prefetch_table(target.key.slot);
         }
-        let (mut found, mut len) = ([None; PREFETCH_BATCH], 0);
+        let (mut member_lookups, mut len) = ([None; PREFETCH_BATCH], 0);
         for target in targets() {
             let entry =
                 self.keyspace.database(target.db).prefetch_entry(target.key.slot, target.key.hash);
             if let (Some(entry), Some(member), true) = (entry, target.member, len < PREFETCH_BATCH)
             {
-                found[len] = Some((entry, member));
+                member_lookups[len] = Some((entry, member));
                 len += 1;
             }
         }
         if len > 0 {
-            prefetch_members(&found[..len]);
+            prefetch_members(&member_lookups[..len]);
         }
     }
 }
 
 /// Runs the prefetch rounds inside hashes and sets whose entries were already prefetched.
-fn prefetch_members(found: &[Option<(&Entry, &[u8])>]) {
-    let found = || found.iter().flatten();
-    found().for_each(|(entry, _)| entry.value().prefetch());
-    found().for_each(|(entry, _)| match entry.value() {
+fn prefetch_members(member_lookups: &[Option<(&Entry, &[u8])>]) {
+    let member_lookups = || member_lookups.iter().flatten();
+    member_lookups().for_each(|(entry, _)| entry.value().prefetch());
+    member_lookups().for_each(|(entry, _)| match entry.value() {
         ValueRef::Set(set) => set.prefetch(),
         ValueRef::Hash(hash) => hash.prefetch(),
         _ => {}
     });
     let mut lookups: [Option<LookupPrefetch<'_>>; PREFETCH_BATCH] =
         [const { None }; PREFETCH_BATCH];
-    for ((entry, member), lookup) in found().zip(&mut lookups) {
+    for ((entry, member), lookup) in member_lookups().zip(&mut lookups) {
         *lookup = match entry.value() {
             ValueRef::Set(set) => set.begin_lookup(member),
             ValueRef::Hash(hash) => hash.begin_lookup(member),
@@ -133,20 +133,20 @@ mod tests {
         let mut rng = Rng::new(3);
         for _ in 0..1000 {
             // A payload begins in database 0.
-            let (mut all, mut select) = (Vec::new(), Vec::new());
+            let (mut batch_payload, mut select) = (Vec::new(), Vec::new());
             for _ in 0..40 {
                 let command = random_command(&mut rng);
-                all.extend_from_slice(&command);
+                batch_payload.extend_from_slice(&command);
                 if command[8..].starts_with(b"SELECT") {
                     select = command;
                 } else {
                     apply(&mut unbatched, &[select.as_slice(), &command].concat());
                 }
             }
-            apply(&mut batched, &all);
+            apply(&mut batched, &batch_payload);
         }
-        let keys = unbatched.keyspace().database(0).len();
-        assert!(keys > 4, "only {keys} keys remain");
+        let key_count = unbatched.keyspace().database(0).len();
+        assert!(key_count > 4, "only {key_count} keys remain");
         assert_eq!(unbatched.digest(), batched.digest());
     }
 }

@@ -1,4 +1,4 @@
-//! Deterministic random numbers: `SplitMix64`, seeded by the log entry's stamp.
+//! Deterministic random numbers: `SplitMix64`, with the seed that the leader put in the log entry.
 //!
 //! Source: Steele, Lea, Flood, "Fast splittable pseudorandom number generators", OOPSLA 2014.
 

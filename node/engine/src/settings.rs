@@ -7,24 +7,24 @@
 
 use alloc::string::{String, ToString};
 
-/// Replicated configuration: compact-encoding thresholds, size limits and script restrictions.
+/// Replicated configuration: listpack and intset thresholds, size limits and script restrictions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct Settings {
     /// `hash-max-listpack-entries`: fields.
-    pub hash_compact_entries: u32,
+    pub hash_listpack_entries: u32,
     /// `hash-max-listpack-value`: bytes of a field or value.
-    pub hash_compact_value: u32,
+    pub hash_listpack_value: u32,
     /// `set-max-intset-entries`: members.
     pub set_intset_entries: u32,
     /// `set-max-listpack-entries`: members.
-    pub set_compact_entries: u32,
+    pub set_listpack_entries: u32,
     /// `set-max-listpack-value`: bytes of a member.
-    pub set_compact_value: u32,
+    pub set_listpack_value: u32,
     /// `zset-max-listpack-entries`: members.
-    pub sorted_set_compact_entries: u32,
+    pub zset_listpack_entries: u32,
     /// `zset-max-listpack-value`: bytes of a member.
-    pub sorted_set_compact_value: u32,
+    pub zset_listpack_value: u32,
     /// `list-max-listpack-size`: elements per node if positive, a size class of bytes if negative.
     pub list_node_size: i32,
     /// `stream-node-max-bytes`: bytes per stream node; 0 selects the maximum.
@@ -56,13 +56,13 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Settings {
-            hash_compact_entries: 512,
-            hash_compact_value: 64,
+            hash_listpack_entries: 512,
+            hash_listpack_value: 64,
             set_intset_entries: 512,
-            set_compact_entries: 128,
-            set_compact_value: 64,
-            sorted_set_compact_entries: 128,
-            sorted_set_compact_value: 64,
+            set_listpack_entries: 128,
+            set_listpack_value: 64,
+            zset_listpack_entries: 128,
+            zset_listpack_value: 64,
             list_node_size: -2,
             stream_node_bytes: 4096,
             stream_node_entries: 100,
@@ -81,15 +81,15 @@ impl Default for Settings {
 
 impl Settings {
     /// Returns all settings as name-value pairs. The names are part of the snapshot format.
-    pub(crate) fn fields(&self) -> [(&'static str, u64); 19] {
+    pub(crate) fn snapshot_fields(&self) -> [(&'static str, u64); 19] {
         [
-            ("hash-compact-entries", self.hash_compact_entries.into()),
-            ("hash-compact-value", self.hash_compact_value.into()),
+            ("hash-compact-entries", self.hash_listpack_entries.into()),
+            ("hash-compact-value", self.hash_listpack_value.into()),
             ("set-intset-entries", self.set_intset_entries.into()),
-            ("set-compact-entries", self.set_compact_entries.into()),
-            ("set-compact-value", self.set_compact_value.into()),
-            ("sorted-set-compact-entries", self.sorted_set_compact_entries.into()),
-            ("sorted-set-compact-value", self.sorted_set_compact_value.into()),
+            ("set-compact-entries", self.set_listpack_entries.into()),
+            ("set-compact-value", self.set_listpack_value.into()),
+            ("sorted-set-compact-entries", self.zset_listpack_entries.into()),
+            ("sorted-set-compact-value", self.zset_listpack_value.into()),
             ("list-node-size", u64::from(self.list_node_size as u32)),
             ("stream-node-bytes", self.stream_node_bytes),
             ("stream-node-entries", self.stream_node_entries),
@@ -105,18 +105,18 @@ impl Settings {
         ]
     }
 
-    /// Sets one of [`Settings::fields`]. Returns `None` if the value is out of range. Unknown
-    /// names, written by a newer version, are ignored.
-    pub(crate) fn set_field(&mut self, name: &str, value: u64) -> Option<()> {
+    /// Sets one of [`Settings::snapshot_fields`]. Returns `None` if the value is out of range.
+    /// Unknown names, written by a newer version, are ignored.
+    pub(crate) fn set_snapshot_field(&mut self, name: &str, value: u64) -> Option<()> {
         let value_u32 = u32::try_from(value).ok();
         match name {
-            "hash-compact-entries" => self.hash_compact_entries = value_u32?,
-            "hash-compact-value" => self.hash_compact_value = value_u32?,
+            "hash-compact-entries" => self.hash_listpack_entries = value_u32?,
+            "hash-compact-value" => self.hash_listpack_value = value_u32?,
             "set-intset-entries" => self.set_intset_entries = value_u32?,
-            "set-compact-entries" => self.set_compact_entries = value_u32?,
-            "set-compact-value" => self.set_compact_value = value_u32?,
-            "sorted-set-compact-entries" => self.sorted_set_compact_entries = value_u32?,
-            "sorted-set-compact-value" => self.sorted_set_compact_value = value_u32?,
+            "set-compact-entries" => self.set_listpack_entries = value_u32?,
+            "set-compact-value" => self.set_listpack_value = value_u32?,
+            "sorted-set-compact-entries" => self.zset_listpack_entries = value_u32?,
+            "sorted-set-compact-value" => self.zset_listpack_value = value_u32?,
             "list-node-size" => self.list_node_size = value_u32? as i32,
             "stream-node-bytes" => self.stream_node_bytes = value,
             "stream-node-entries" => self.stream_node_entries = value,
@@ -162,20 +162,20 @@ impl Settings {
     /// Internal setting (`yes` or `no`) through which `DEBUG` sets `allow_denied_script_commands`.
     pub const ALLOW_DENIED_SCRIPT_COMMANDS: &'static str = "scripts-call-all";
 
-    /// The name of [`Settings::sync_incomplete`] (`yes`, `no`).
+    /// Internal setting (`yes` or `no`) that sets [`Settings::sync_incomplete`].
     pub const SYNC_INCOMPLETE: &'static str = "sync-incomplete";
 
     /// Changes one of [`Settings::NAMES`] or an internal setting. Returns false and changes nothing
     /// if the name is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> bool {
         let target = match name {
-            "hash-max-listpack-entries" => &mut self.hash_compact_entries,
-            "hash-max-listpack-value" => &mut self.hash_compact_value,
+            "hash-max-listpack-entries" => &mut self.hash_listpack_entries,
+            "hash-max-listpack-value" => &mut self.hash_listpack_value,
             "set-max-intset-entries" => &mut self.set_intset_entries,
-            "set-max-listpack-entries" => &mut self.set_compact_entries,
-            "set-max-listpack-value" => &mut self.set_compact_value,
-            "zset-max-listpack-entries" => &mut self.sorted_set_compact_entries,
-            "zset-max-listpack-value" => &mut self.sorted_set_compact_value,
+            "set-max-listpack-entries" => &mut self.set_listpack_entries,
+            "set-max-listpack-value" => &mut self.set_listpack_value,
+            "zset-max-listpack-entries" => &mut self.zset_listpack_entries,
+            "zset-max-listpack-value" => &mut self.zset_listpack_value,
             "list-max-listpack-size" => {
                 return assign(&mut self.list_node_size, value.parse().ok());
             }
@@ -228,8 +228,8 @@ impl Settings {
     pub fn get(&self, name: &str) -> Option<String> {
         Some(match name {
             "databases" => self.databases.to_string(),
-            "hash-max-listpack-entries" => self.hash_compact_entries.to_string(),
-            "hash-max-listpack-value" => self.hash_compact_value.to_string(),
+            "hash-max-listpack-entries" => self.hash_listpack_entries.to_string(),
+            "hash-max-listpack-value" => self.hash_listpack_value.to_string(),
             "hll-sparse-max-bytes" => self.hyperloglog_sparse_bytes_max.to_string(),
             "list-max-listpack-size" => self.list_node_size.to_string(),
             "proto-max-bulk-len" => self.string_bytes_max.to_string(),
@@ -237,15 +237,16 @@ impl Settings {
             "set-max-intset-entries" => self.set_intset_entries.to_string(),
             "stream-node-max-bytes" => self.stream_node_bytes.to_string(),
             "stream-node-max-entries" => self.stream_node_entries.to_string(),
-            "set-max-listpack-entries" => self.set_compact_entries.to_string(),
-            "set-max-listpack-value" => self.set_compact_value.to_string(),
-            "zset-max-listpack-entries" => self.sorted_set_compact_entries.to_string(),
-            "zset-max-listpack-value" => self.sorted_set_compact_value.to_string(),
+            "set-max-listpack-entries" => self.set_listpack_entries.to_string(),
+            "set-max-listpack-value" => self.set_listpack_value.to_string(),
+            "zset-max-listpack-entries" => self.zset_listpack_entries.to_string(),
+            "zset-max-listpack-value" => self.zset_listpack_value.to_string(),
             _ => return None,
         })
     }
 }
 
+/// Stores `value` in `target` if there is one, and returns whether it did.
 fn assign<T>(target: &mut T, value: Option<T>) -> bool {
     match value {
         Some(value) => {
@@ -292,6 +293,6 @@ mod tests {
     fn thresholds_saturate_at_32_bits() {
         let mut settings = Settings::default();
         assert!(settings.set("hash-max-listpack-value", "9223372036854775807"));
-        assert_eq!(settings.hash_compact_value, u32::MAX);
+        assert_eq!(settings.hash_listpack_value, u32::MAX);
     }
 }

@@ -2,8 +2,9 @@
 //!
 //! Replicas stay identical only if they all apply an entry in the same way. During a rolling
 //! upgrade some replicas run the previous release, and any of them may become leader. The leader
-//! therefore stamps each entry with the newest version that all replicas support, and code that
-//! changes a command's behavior checks that version with `supports` on its context:
+//! therefore writes the newest version that all replicas support into each entry's
+//! [`Stamp`](crate::Stamp), and code that changes a command's behavior checks that version with
+//! `supports` on its context:
 //!
 //! - A request that both releases accept behaves as in the older release.
 //! - A request that only the newer release accepts is rejected with [`UPGRADE_PENDING`]. A new
@@ -45,9 +46,9 @@ pub const fn is_obsolete(version: u32) -> bool {
     1 < version && version < BASELINE
 }
 
-/// The stream for Redis replicas has `SELECT` inside `MULTI`, and plain pops for `LMPOP` and
-/// `ZMPOP`. The stream's offset is replicated state, so its bytes must not change for older
-/// entries.
+/// The replication stream for Redis replicas puts `SELECT` inside `MULTI`, and propagates `LMPOP`
+/// and `ZMPOP` as single-key pops. The stream's offset is replicated state, so its bytes must not
+/// change for older entries.
 pub const PLAIN_REPLICATION_COMMANDS: u32 = 7;
 /// Entries can replay the writes of a Redis master or AOF: see [`crate::REPLAY`].
 pub const REDIS_REPLAY: u32 = 7;
@@ -56,7 +57,7 @@ pub const REDIS_REPLAY: u32 = 7;
 /// accepts every stream that commands can produce.
 pub const RESOURCE_LIMITS: u32 = 7;
 
-/// An operator can set the shard's time back.
+/// An operator can set the shard's replicated clock back.
 pub const TIME_RESET: u32 = 7;
 /// `RESTORE-CHUNKS` and `quoris.config` exist.
 pub const BACKUP_COMMANDS: u32 = 7;

@@ -2,10 +2,10 @@
 //! does not declare (a debug assertion), memory stays within the limits, and every state can be
 //! loaded.
 //!
-//! `SEEDS` and `FROM` select the seeds.
+//! The environment variables `FROM` and `SEEDS` set the first random seed and the number of seeds.
 
 use quoris_engine::slots::SlotSet;
-use quoris_engine::snapshot::Checker;
+use quoris_engine::snapshot::SnapshotChecker;
 use quoris_engine::spec::{Flags, Group};
 use quoris_engine::{Engine, Rng, Slot, WorkBudget};
 
@@ -15,7 +15,10 @@ use crate::support::payload::with_footer;
 use crate::support::reply::Reply;
 use crate::support::session::Session;
 
+/// The key names that the request generator uses. Only the first three are given values, and `g` is
+/// also a consumer group name.
 const KEYS: [&str; 7] = ["a", "b", "c", "{t}d", "{t}e", "f", "g"];
+// Boundary values for each kind of argument, separated by whitespace.
 const INTEGERS: &str = "0 1 -1 63 64 255 4096 65535 86400 2147483647 2147483648 -2147483648 \
     4294967295 4294967296 281474976710655 281474976710656 9007199254740993 9223372036854775 \
     4611686018427387904 9223372036854775806 9223372036854775807 -9223372036854775807 \
@@ -29,15 +32,16 @@ const TEXTS: &str =
 /// The allocation budget of one request, in bytes.
 const LIMIT_BYTES: usize = 1 << 20;
 
-fn seeds(default: u64) -> std::ops::Range<u64> {
-    let number = |name, fallback| {
-        std::env::var(name).map_or(fallback, |text| text.parse().expect("a number"))
+fn seed_range(default_count: u64) -> std::ops::Range<u64> {
+    let env_number = |name, fallback| {
+        std::env::var(name)
+            .map_or(fallback, |text| text.parse().expect("the variable should be a number"))
     };
-    let from = number("FROM", 0);
-    from..from + number("SEEDS", default)
+    let first_seed = env_number("FROM", 0);
+    first_seed..first_seed + env_number("SEEDS", default_count)
 }
 
-/// Prints the seed and the last requests if the test fails.
+/// The seed and the requests run so far. Prints the seed and the last requests if the test fails.
 struct History(u64, Vec<String>);
 
 impl Drop for History {
@@ -66,7 +70,7 @@ fn run_line(session: &mut Session, line: &str) -> Reply {
     session.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
 }
 
-/// Commands that give the keys values of the type that a group works on.
+/// Returns commands that give the keys values of the type that a command group works on.
 fn setup_commands(group: Group, value: &str) -> Vec<String> {
     let lines: &[&str] = match group {
         Group::Stream => &[
@@ -102,10 +106,10 @@ fn setup_commands(group: Group, value: &str) -> Vec<String> {
 fn boundary_request(engine: &Engine, group: Group, rng: &mut Rng) -> Vec<String> {
     let mut candidates = commands(engine);
     let any_group = rng.below(8) == 0;
-    candidates.retain(|(_, it)| {
-        !it.spec.flags.has(Flags::INTERNAL)
-            && it.spec.name != "pfselftest"
-            && (any_group || it.spec.group == group)
+    candidates.retain(|(_, candidate)| {
+        !candidate.spec.flags.has(Flags::INTERNAL)
+            && candidate.spec.name != "pfselftest"
+            && (any_group || candidate.spec.group == group)
     });
     let (container, command) = candidates[rng.below(candidates.len())];
     let mut args = request(command, container, rng);
@@ -137,6 +141,8 @@ fn boundary_request(engine: &Engine, group: Group, rng: &mut Rng) -> Vec<String>
     args
 }
 
+/// The command group to test, chosen by seed. Streams are listed three times to test them more
+/// often.
 const GROUPS: [Group; 12] = [
     Group::Stream,
     Group::String,
@@ -164,8 +170,10 @@ fn assert_dumps_restore(session: &mut Session, copy: &mut Session) {
 /// Checks that a snapshot, `DUMP` and slot migration each reproduce the state.
 fn assert_round_trips(session: &mut Session) {
     let slots: SlotSet = KEYS.iter().map(|key| Slot::of_key(key.as_bytes())).collect();
-    let digests = |it: &Session| slots.iter().map(|s| it.engine.slot_digest(s)).collect::<Vec<_>>();
-    let (mut checker, mut chunk) = (Checker::new(usize::MAX), Vec::new());
+    let digests = |replica: &Session| {
+        slots.iter().map(|slot| replica.engine.slot_digest(slot)).collect::<Vec<_>>()
+    };
+    let (mut checker, mut chunk) = (SnapshotChecker::new(usize::MAX), Vec::new());
     session.engine.begin_snapshot(true);
     while {
         chunk.clear();
@@ -180,6 +188,7 @@ fn assert_round_trips(session: &mut Session) {
 
     assert_dumps_restore(session, &mut Session::new(1));
 
+    // Migrate the slots to an empty engine, as attempt 1 of an arbitrary migration job.
     let mut target = Session::new(1);
     let (job, mut source) = ("07".repeat(20), Session::new(1));
     source.engine = Engine::restore(&session.engine.snapshot()).expect("the snapshot is valid");
@@ -200,16 +209,17 @@ fn assert_round_trips(session: &mut Session) {
 
 #[test]
 fn every_reachable_state_can_be_saved_and_loaded() {
-    for seed in seeds(24) {
+    for seed in seed_range(24) {
         let (mut rng, mut history) = (Rng::new(seed), History(seed, Vec::new()));
         let (mut session, group) = (Session::new(1), GROUPS[seed as usize % GROUPS.len()]);
         run_line(&mut session, "quoris.setting proto-max-bulk-len 400000");
         if rng.below(2) == 0 {
-            let small = "stream-node-max-entries 2 hash-max-listpack-entries 1 \
+            let small_encoding_limits = "stream-node-max-entries 2 hash-max-listpack-entries 1 \
                 set-max-intset-entries 1 zset-max-listpack-entries 1 list-max-listpack-size 1";
-            run_line(&mut session, &format!("quoris.setting {small}"));
+            run_line(&mut session, &format!("quoris.setting {small_encoding_limits}"));
         }
         if rng.below(3) == 0 {
+            // Also exercise the replication stream for Redis replicas.
             run_line(&mut session, &format!("quoris.feed {}", "ab".repeat(20)));
         }
         let mut copy = Session::new(1);
@@ -236,20 +246,23 @@ fn every_reachable_state_can_be_saved_and_loaded() {
 
 #[test]
 fn streams_with_deleted_entries_out_of_order_can_be_loaded_and_used() {
-    let lowered = "XDEL a 3-0,XSETID a 3-0 MAXDELETEDID 1-0,XSETID a 2-0";
-    let emptied = "XDEL a 3-0,XTRIM a MINID 3-0";
-    let wrapped = "XGROUP SETID a g 1-0 ENTRIESREAD 9223372036854775807,\
+    let lower_last_id = "XDEL a 3-0,XSETID a 3-0 MAXDELETEDID 1-0,XSETID a 2-0";
+    let empty_stream = "XDEL a 3-0,XTRIM a MINID 3-0";
+    let overflow_entries_read = "XGROUP SETID a g 1-0 ENTRIESREAD 9223372036854775807,\
         XSETID a 3-0 ENTRIESADDED 9223372036854775807,XGROUP SETID a g 1-0 ENTRIESREAD 9223372036854775807,\
         XREADGROUP GROUP g g STREAMS a >";
-    for entries in [100, 3] {
-        for (lines, next) in [
-            (lowered.to_owned(), "2-5"),
-            (emptied.to_owned(), "4-0"),
-            (format!("{emptied},XSETID a 3-0 MAXDELETEDID 0-1,XSETID a 0-1"), "0-2"),
-            (wrapped.to_owned(), "4-0"),
+    for node_max_entries in [100, 3] {
+        for (lines, next_id) in [
+            (lower_last_id.to_owned(), "2-5"),
+            (empty_stream.to_owned(), "4-0"),
+            (format!("{empty_stream},XSETID a 3-0 MAXDELETEDID 0-1,XSETID a 0-1"), "0-2"),
+            (overflow_entries_read.to_owned(), "4-0"),
         ] {
             let mut session = Session::new(1);
-            run_line(&mut session, &format!("quoris.setting stream-node-max-entries {entries}"));
+            run_line(
+                &mut session,
+                &format!("quoris.setting stream-node-max-entries {node_max_entries}"),
+            );
             for line in setup_commands(Group::Stream, "7")
                 .iter()
                 .map(String::as_str)
@@ -258,10 +271,10 @@ fn streams_with_deleted_entries_out_of_order_can_be_loaded_and_used() {
                 assert!(!matches!(run_line(&mut session, line), Reply::Error(_)), "{line}");
             }
             assert_round_trips(&mut session);
-            run_line(&mut session, &format!("XADD a {next} x y"));
+            run_line(&mut session, &format!("XADD a {next_id} x y"));
             assert_round_trips(&mut session);
             assert_eq!(
-                run_line(&mut session, &format!("XDEL a {next}")),
+                run_line(&mut session, &format!("XDEL a {next_id}")),
                 Reply::Integer(1),
                 "{lines}"
             );
@@ -273,10 +286,13 @@ fn streams_with_deleted_entries_out_of_order_can_be_loaded_and_used() {
 fn checker_rejects_corrupt_records_and_skips_oversized_ones() {
     // A set with a repeated member.
     let corrupt = b"\x02\x01k\x02\x01a\x01a";
-    assert!(Checker::new(100).push(corrupt, false).is_err());
-    assert!(Checker::new(100).push(&corrupt[..6], false).is_err(), "a record that never ends");
+    assert!(SnapshotChecker::new(100).push(corrupt, false).is_err());
+    assert!(
+        SnapshotChecker::new(100).push(&corrupt[..6], false).is_err(),
+        "a truncated final record should be rejected"
+    );
     for (buffer_bytes, passes) in [(100, false), (7, true)] {
-        let mut checker = Checker::new(buffer_bytes);
+        let mut checker = SnapshotChecker::new(buffer_bytes);
         checker.push(&corrupt[..6], true).expect("a partial record is accepted");
         assert_eq!(checker.push(&corrupt[6..], false).is_ok(), passes);
         assert!(checker.push(corrupt, false).is_err(), "the next record is checked");
@@ -295,7 +311,7 @@ fn run_limited(session: &mut Session, history: &mut History, args: &[String]) ->
 #[test]
 fn no_command_allocates_much_more_than_its_limit() {
     let value = "v".repeat(100_000);
-    for seed in seeds(12) {
+    for seed in seed_range(12) {
         let (mut rng, mut history) = (Rng::new(seed), History(seed, Vec::new()));
         let (mut session, group) = (Session::new(1), GROUPS[seed as usize % GROUPS.len()]);
         for step in 0..200 {
@@ -313,7 +329,8 @@ fn no_command_allocates_much_more_than_its_limit() {
                 if let Some(count) = args.iter_mut().find(|arg| matches!(&***arg, "1" | "2" | "3"))
                     && rng.below(2) == 0
                 {
-                    *count = (count.parse::<usize>().expect("a digit") + 300).to_string();
+                    *count =
+                        (count.parse::<usize>().expect("the count is 1, 2 or 3") + 300).to_string();
                 }
                 args.extend(tail.iter().cycle().take(300 * tail.len()).cloned());
             }
@@ -378,7 +395,7 @@ fn amplifying_writes_fail_without_a_change_when_the_budget_is_exhausted() {
     assert!(reply.contains("at most 16 MiB"), "{reply}");
     assert_eq!(session.engine.content_digest(), digest);
 
-    // The running total survives a snapshot, or replicas would decide differently.
+    // The running total of charged bytes survives a snapshot, or replicas would decide differently.
     run_line(&mut session, "SETRANGE d 900000 x");
     session.restart();
     assert_eq!(session.engine.charged_bytes(), 900_001);
@@ -389,8 +406,8 @@ fn repeating_a_large_source_is_rejected() {
     let mut session = Session::new(1);
     let members: Vec<String> = (0..4000).map(|n| n.to_string()).collect();
     run_line(&mut session, &format!("SADD s {}", members.join(" ")));
-    for head in ["SUNION", "SUNIONSTORE d", "ZUNIONSTORE d 10000"] {
-        let reply = run_line(&mut session, &format!("{head}{}", " s".repeat(10_000)));
-        assert_eq!(reply, Reply::Error("ERR value is out of range".into()), "{head}");
+    for command in ["SUNION", "SUNIONSTORE d", "ZUNIONSTORE d 10000"] {
+        let reply = run_line(&mut session, &format!("{command}{}", " s".repeat(10_000)));
+        assert_eq!(reply, Reply::Error("ERR value is out of range".into()), "{command}");
     }
 }

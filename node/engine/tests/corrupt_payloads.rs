@@ -16,7 +16,8 @@ const ATTEMPTS: usize = 400;
 /// The largest single allocation allowed for a corrupted payload of a few kilobytes.
 const ALLOCATION_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Commands that create a value at `k`, and a command that reads the whole value.
+/// Commands that create a value at `k`, and a command that reads the whole value. `<300>` expands
+/// to 300 elements, and `<300n>` to 300 score-member pairs.
 const VALUES: &[(&[&str], &str)] = &[
     (&["SET k 12345"], "GET k"),
     (&["SET k text"], "GET k"),
@@ -144,7 +145,10 @@ fn corrupted_payloads_are_rejected_or_usable() {
     for (commands, read) in VALUES {
         let Some(value) = dump_payload(commands) else { continue };
         let mut session = Session::new(1);
-        assert!(try_restore(value.clone(), &mut session), "an undamaged payload: {commands:?}");
+        assert!(
+            try_restore(value.clone(), &mut session),
+            "the uncorrupted payload should restore: {commands:?}"
+        );
         run_line(&mut session, read);
         let (mut rng, mut accepted) = (Rng::new(value.len() as u64), 0);
         for _ in 0..ATTEMPTS {
@@ -153,7 +157,7 @@ fn corrupted_payloads_are_rejected_or_usable() {
                 exercise(&mut session);
             }
         }
-        assert!(accepted < ATTEMPTS, "some corruption is detected: {commands:?}");
+        assert!(accepted < ATTEMPTS, "some corruption should be detected: {commands:?}");
     }
 }
 
@@ -179,7 +183,10 @@ fn truncated_payloads_are_rejected() {
         let Some(value) = dump_payload(commands) else { continue };
         let mut session = Session::new(1);
         for len in 0..value.len() {
-            assert!(!try_restore(value[..len].to_vec(), &mut session), "{commands:?} cut at {len}");
+            assert!(
+                !try_restore(value[..len].to_vec(), &mut session),
+                "{commands:?} truncated to {len} bytes should be rejected"
+            );
         }
     }
 }

@@ -1,4 +1,8 @@
 //! One test for each determinism rule that keeps replicas identical.
+//!
+//! A `Session` drives one engine. Each write is applied as a Raft log entry whose "stamp"
+//! (timestamp, random seed and engine version) comes from the session's fields. `restart` restores
+//! the engine from its own snapshot.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +12,7 @@ use crate::support::reply::Reply;
 use crate::support::session::{START_MS, Session};
 
 fn run_line(session: &mut Session, line: &str) -> String {
-    session.line(line, false).trim_end().to_string()
+    session.run_line(line, false).trim_end().to_string()
 }
 
 #[test]
@@ -29,9 +33,9 @@ fn time_does_not_go_backwards_with_the_clock() {
     session.now_ms = START_MS + 200;
     run_line(&mut session, "SET b 1 PX 100");
     session.now_ms = START_MS;
-    assert_eq!(run_line(&mut session, "GET a"), "(nil)", "a read");
-    assert_eq!(run_line(&mut session, "PTTL b"), "(integer) 100", "a read");
-    assert_eq!(run_line(&mut session, "APPEND a x"), "(integer) 1", "an entry");
+    assert_eq!(run_line(&mut session, "GET a"), "(nil)", "in a read");
+    assert_eq!(run_line(&mut session, "PTTL b"), "(integer) 100", "in a read");
+    assert_eq!(run_line(&mut session, "APPEND a x"), "(integer) 1", "in a write");
 }
 
 #[test]
@@ -101,10 +105,12 @@ fn scan_returns_stable_keys_while_tables_resize() {
         let Reply::Array(parts) = session.call(&[b"SCAN", &cursor, b"COUNT", b"50"]) else {
             panic!("SCAN returns an array");
         };
-        let [Reply::Bulk(next), Reply::Array(keys)] = &parts[..] else { panic!("cursor and keys") };
+        let [Reply::Bulk(next), Reply::Array(keys)] = &parts[..] else {
+            panic!("a scan reply should hold a cursor and keys")
+        };
         for key in keys {
             let Reply::Bulk(key) = key else { panic!("keys are bulk strings") };
-            seen_keys.insert(String::from_utf8(key.clone()).expect("a readable key"));
+            seen_keys.insert(String::from_utf8(key.clone()).expect("the key should be UTF-8"));
         }
         cursor.clone_from(next);
         if cursor == b"0" {
@@ -112,7 +118,10 @@ fn scan_returns_stable_keys_while_tables_resize() {
         }
         let number =
             std::str::from_utf8(&cursor).ok().and_then(|digits| digits.parse::<u64>().ok());
-        assert!(number.expect("a number") < 1 << 53, "the cursor fits in a double");
+        assert!(
+            number.expect("the cursor should be a number") < 1 << 53,
+            "the cursor fits in a double"
+        );
         round += 1;
         for n in 0..200 {
             let key = format!("{{t}}comes:{}", n + 200 * (round % 20));
@@ -122,7 +131,11 @@ fn scan_returns_stable_keys_while_tables_resize() {
         }
     }
     seen_keys.retain(|key| key.contains("stays:"));
-    assert_eq!(seen_keys.len(), 4000, "every key that existed throughout the scan");
+    assert_eq!(
+        seen_keys.len(),
+        4000,
+        "every key that existed throughout the scan should be returned"
+    );
 }
 
 #[test]
@@ -136,7 +149,9 @@ fn clusterscan_pages_through_slot_then_advances() {
         let Reply::Array(parts) = session.call(&[b"CLUSTERSCAN", &cursor, b"COUNT", b"20"]) else {
             panic!("CLUSTERSCAN returns an array");
         };
-        let [Reply::Bulk(next), Reply::Array(keys)] = &parts[..] else { panic!("cursor and keys") };
+        let [Reply::Bulk(next), Reply::Array(keys)] = &parts[..] else {
+            panic!("a scan reply should hold a cursor and keys")
+        };
         seen_keys.extend(keys.iter().map(|key| format!("{key:?}")));
         cursor.clone_from(next);
         steps += 1;
@@ -147,7 +162,7 @@ fn clusterscan_pages_through_slot_then_advances() {
 
 #[test]
 fn settings_are_part_of_the_state() {
-    let settings = Settings { hash_compact_entries: 2, ..Settings::default() };
+    let settings = Settings { hash_listpack_entries: 2, ..Settings::default() };
     let mut session = Session::new(1);
     session.engine = Engine::new(settings.clone(), quoris_engine::Seeds { hash: [4; 16] });
     session.restart();
@@ -157,7 +172,7 @@ fn settings_are_part_of_the_state() {
 }
 
 #[test]
-fn the_last_stamp_survives_a_snapshot() {
+fn last_entry_timestamp_survives_snapshot() {
     let mut session = Session::new(1);
     run_line(&mut session, "SET a 1 PX 100");
     session.restart();
@@ -217,7 +232,8 @@ fn write_to_removed_database_is_deterministic() {
     assert_eq!(run_line(&mut baseline, "SET a 1"), "OK");
     assert_eq!(run_line(&mut baseline, "quoris.setting databases 4"), "OK");
     let mut restored = Session::new(1);
-    restored.engine = Engine::restore(&baseline.engine.snapshot()).expect("a valid snapshot");
+    restored.engine =
+        Engine::restore(&baseline.engine.snapshot()).expect("the snapshot should load");
     for session in [&mut baseline, &mut restored] {
         session.db = 9;
         assert_eq!(run_line(session, "SET b 2"), "OK");
@@ -228,7 +244,7 @@ fn write_to_removed_database_is_deterministic() {
     assert_eq!(baseline.engine.digest(), restored.engine.digest());
     // A read in a database that no longer exists returns an error.
     restored.engine =
-        Engine::restore(&Session::new(1).engine.snapshot()).expect("a valid snapshot");
+        Engine::restore(&Session::new(1).engine.snapshot()).expect("the snapshot should load");
     restored.db = 40;
     assert!(run_line(&mut restored, "GET b").contains("out of range"));
 }

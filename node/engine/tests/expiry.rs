@@ -50,16 +50,16 @@ fn finds_hashes_with_expired_fields_until_purged() {
     for n in 0..50_u64 {
         session.db = (n % 2) as u16;
         let (key, at_ms) = (format!("hash:{n}"), (start_ms + 1 + n).to_string());
-        let fields = [b"HSETEX", key.as_bytes(), b"PXAT", at_ms.as_bytes(), b"FIELDS", b"1"];
-        session.call(&[&fields[..], &[b"gone", b"v"]].concat());
+        let hsetex_prefix = [b"HSETEX", key.as_bytes(), b"PXAT", at_ms.as_bytes(), b"FIELDS", b"1"];
+        session.call(&[&hsetex_prefix[..], &[b"gone", b"v"]].concat());
         session.call(&[b"HSET", key.as_bytes(), b"stays", b"v"]);
     }
     // Special cases: a removed TTL, a renamed key, and a large hash.
-    session.line("SELECT 0", false);
-    session.line("HPERSIST hash:0 FIELDS 1 gone", false);
-    session.line("RENAME hash:2 moved", false);
+    session.run_line("SELECT 0", false);
+    session.run_line("HPERSIST hash:0 FIELDS 1 gone", false);
+    session.run_line("RENAME hash:2 moved", false);
     for n in 0..5000 {
-        session.line(&format!("HSETEX big PX 10 FIELDS 1 field:{n} v"), false);
+        session.run_line(&format!("HSETEX big PX 10 FIELDS 1 field:{n} v"), false);
     }
     session.restart();
     session.now_ms = start_ms + 20;
@@ -72,7 +72,7 @@ fn finds_hashes_with_expired_fields_until_purged() {
         for (db, key) in expired.keys {
             session.db = db;
             session.call(&[b"quoris.expire", &key]);
-            found.insert((db, String::from_utf8(key).expect("a readable key")));
+            found.insert((db, String::from_utf8(key).expect("the key should be UTF-8")));
         }
         if expired.is_complete && !std::mem::take(&mut has_more_fields) {
             break;
@@ -83,19 +83,19 @@ fn finds_hashes_with_expired_fields_until_purged() {
     expected.extend([(0, "moved".to_string()), (0, "big".to_string())]);
     assert_eq!(found, expected);
     session.db = 0;
-    assert_eq!(session.line("EXISTS big", false), "(integer) 0\n");
-    assert_eq!(session.line("HKEYS moved", false), "1) \"stays\"\n");
-    assert_eq!(session.line("HLEN hash:20", false), "(integer) 2\n");
+    assert_eq!(session.run_line("EXISTS big", false), "(integer) 0\n");
+    assert_eq!(session.run_line("HKEYS moved", false), "1) \"stays\"\n");
+    assert_eq!(session.run_line("HLEN hash:20", false), "(integer) 2\n");
 }
 
 #[test]
 fn search_handles_swapdb_and_flushdb() {
     let mut session = Session::new(1);
     for n in 0..2000 {
-        session.line(&format!("SET {{t}}{n} v PX {}", 10 + n % 10), false);
+        session.run_line(&format!("SET {{t}}{n} v PX {}", 10 + n % 10), false);
     }
-    session.line("SWAPDB 0 3", false);
-    session.line("SET other v PX 10", false);
+    session.run_line("SWAPDB 0 3", false);
+    session.run_line("SET other v PX 10", false);
     session.now_ms += 100;
     let now_ms = session.now_ms;
     let count_expired = |session: &mut Session| {
@@ -107,6 +107,6 @@ fn search_handles_swapdb_and_flushdb() {
     };
     assert_eq!(count_expired(&mut session), (1, 2000, 2001));
     session.db = 3;
-    session.line("FLUSHDB", false);
+    session.run_line("FLUSHDB", false);
     assert_eq!(count_expired(&mut session), (1, 0, 1));
 }

@@ -6,7 +6,7 @@ use quoris_engine::{Engine, Seeds, Settings};
 use crate::support::reply::Reply;
 use crate::support::session::Session;
 
-fn session(sparse_bytes_max: u64) -> Session {
+fn session_with_sparse_limit(sparse_bytes_max: u64) -> Session {
     let mut session = Session::new(1);
     let settings =
         Settings { hyperloglog_sparse_bytes_max: sparse_bytes_max, ..Settings::default() };
@@ -16,7 +16,7 @@ fn session(sparse_bytes_max: u64) -> Session {
 
 #[test]
 fn becomes_dense_above_limit_with_same_count() {
-    let (mut small, mut large) = (session(100), session(3000));
+    let (mut small, mut large) = (session_with_sparse_limit(100), session_with_sparse_limit(3000));
     for number in 0..60_u32 {
         let element = number.to_le_bytes();
         for session in [&mut small, &mut large] {

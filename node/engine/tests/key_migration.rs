@@ -2,10 +2,12 @@
 
 use crate::support::session::Session;
 
+/// Runs the internal command that deletes `key` if it still has this digest.
 fn delete_migrated(session: &mut Session, key: &str, digest: u128) -> String {
-    session.line(&format!("quoris.departed {key} {digest:032x}"), false)
+    session.run_line(&format!("quoris.departed {key} {digest:032x}"), false)
 }
 
+/// Returns the hash of the key that `MIGRATE` records when it sends the key.
 fn digest(session: &Session, key: &str) -> u128 {
     let dump = session.engine.dump_for_migrate(session.db, key.as_bytes(), session.now_ms);
     dump.expect("the key exists").digest
@@ -15,16 +17,16 @@ fn digest(session: &Session, key: &str) -> u128 {
 fn migrated_key_is_deleted_only_if_unchanged() {
     let mut session = Session::new(1);
     for change in ["RPUSH key d", "LPUSH key d", "PEXPIRE key 100", "COPY other key REPLACE"] {
-        session.line("DEL key", false);
-        session.line("RPUSH key a b c", false);
-        session.line("RPUSH other a b d", false);
+        session.run_line("DEL key", false);
+        session.run_line("RPUSH key a b c", false);
+        session.run_line("RPUSH other a b d", false);
         let old_digest = digest(&session, "key");
-        session.line(change, false);
+        session.run_line(change, false);
         assert_eq!(delete_migrated(&mut session, "key", old_digest), "(integer) 0\n", "{change}");
-        assert_eq!(session.line("EXISTS key", false), "(integer) 1\n", "{change}");
+        assert_eq!(session.run_line("EXISTS key", false), "(integer) 1\n", "{change}");
         let new_digest = digest(&session, "key");
         assert_eq!(delete_migrated(&mut session, "key", new_digest), "(integer) 1\n", "{change}");
-        assert_eq!(session.line("EXISTS key", false), "(integer) 0\n", "{change}");
+        assert_eq!(session.run_line("EXISTS key", false), "(integer) 0\n", "{change}");
     }
     assert_eq!(delete_migrated(&mut session, "key", 0), "(integer) 0\n");
 }
@@ -33,7 +35,7 @@ fn migrated_key_is_deleted_only_if_unchanged() {
 fn key_digest_survives_snapshot_restore() {
     let mut session = Session::new(1);
     for line in ["HSET hash f 1 g 2", "HDEL hash f", "SADD set 1 2 x", "ZADD zset 2 b 1 a"] {
-        session.line(line, false);
+        session.run_line(line, false);
     }
     for key in ["hash", "set", "zset"] {
         let old_digest = digest(&session, key);
@@ -45,7 +47,7 @@ fn key_digest_survives_snapshot_restore() {
 #[test]
 fn expired_key_is_not_migrated() {
     let mut session = Session::new(1);
-    session.line("SET key v PX 10", false);
+    session.run_line("SET key v PX 10", false);
     session.now_ms += 10;
     assert_eq!(session.engine.dump_for_migrate(0, b"key", session.now_ms), None);
     assert!(!session.engine.is_live(0, b"key", session.now_ms));

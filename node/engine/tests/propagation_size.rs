@@ -1,5 +1,6 @@
-//! The replication stream for a change to a large collection is proportional to the change, not to
-//! the collection, so that propagation cannot stall the node.
+//! The replication stream that is sent to Redis replicas grows in proportion to a change, not to
+//! the size of the changed collection, so that propagation cannot stall the node. `quoris.feed`
+//! enables the stream.
 
 use quoris_engine::{Engine, Rng, Run};
 
@@ -39,7 +40,8 @@ const EXEMPT: [&str; 22] = [
     "load",
 ];
 
-fn run(session: &mut Session, line: &str) -> usize {
+/// Runs a command that must succeed, and returns how many bytes it added to the replication stream.
+fn run_and_measure(session: &mut Session, line: &str) -> usize {
     let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
     let reply = session.call(&args).render();
     assert!(!reply.starts_with("(error)"), "{line}: {reply}");
@@ -59,7 +61,7 @@ fn populated_session() -> Session {
             format!("SETBIT f {} 1", n * 100),
             format!("HSET g field-that-expires-{n} {n}"),
         ] {
-            run(&mut session, &line);
+            run_and_measure(&mut session, &line);
         }
     }
     for line in [
@@ -70,7 +72,7 @@ fn populated_session() -> Session {
         "HPEXPIRE g 1000 FIELDS 1 field-that-expires-0",
         "quoris.feed f",
     ] {
-        run(&mut session, line);
+        run_and_measure(&mut session, line);
     }
     session
 }
@@ -92,7 +94,7 @@ fn propagation_is_proportional_to_the_change() {
             let allowed = OVERHEAD_BYTES + 4 * (args.concat().len() + reply.len());
             assert!(propagated.len() <= allowed, "{args:?} propagates {} bytes", propagated.len());
             if !propagated.is_empty() {
-                session.engine = Engine::restore(&snapshot).expect("a valid snapshot");
+                session.engine = Engine::restore(&snapshot).expect("the snapshot should load");
             }
         }
     }
@@ -114,7 +116,7 @@ fn expiry_and_trimming_propagate_only_removed_elements() {
         "COPY a {t}e",
         "RENAME b c",
     ] {
-        let propagated = run(&mut session, line);
+        let propagated = run_and_measure(&mut session, line);
         assert!(propagated < 1000, "{line} propagates {propagated} bytes");
     }
 }

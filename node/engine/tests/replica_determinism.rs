@@ -2,8 +2,9 @@
 //!
 //! Random requests, generated from the specs of all commands, run on engines that differ only in
 //! ways that must have no effect: one is restored from its snapshot at random points, one has a
-//! different hash seed, one has oversized hash tables, and one applies entry payloads as a follower
-//! does. Replies, digests, later random choices and the replication stream must all agree.
+//! different hash seed, one has oversized hash tables, and one applies log entry payloads as a
+//! follower does. Replies, digests, later random choices and the replication stream for Redis
+//! replicas, which `quoris.feed` enables, must all agree.
 
 use proptest::prelude::*;
 use quoris_engine::keyspace::DefragCursor;
@@ -17,9 +18,12 @@ use crate::support::session::Session;
 /// One request, and the time that passes before it.
 #[derive(Clone, Copy, Debug)]
 struct Step {
+    /// Selects the command, modulo the number of commands.
     command: usize,
+    /// Seeds the generation of the arguments.
     seed: u64,
     pause_ms: u64,
+    /// Whether to first restore one engine from its snapshot and defragment another.
     restart: bool,
 }
 
@@ -162,7 +166,7 @@ proptest! {
                     offset += arg.len() as u32;
                 }
                 let args = quoris_engine::Args::new(&bytes, &spans);
-                let Ok((_, command)) = applying.engine().table().check(&args) else { continue };
+                let Ok((_, command)) = applying.engine().table().resolve_checked(&args) else { continue };
                 if !matches!(command.run, Run::Write(_)) {
                     continue;
                 }
@@ -182,7 +186,7 @@ proptest! {
             prop_assert_eq!(follower.digest(), leader.engine.digest());
             leader.now_ms += 1500;
         }
-        let restored = Engine::restore(&follower.snapshot()).expect("a valid snapshot");
+        let restored = Engine::restore(&follower.snapshot()).expect("the snapshot should load");
         prop_assert_eq!(restored.digest(), leader.engine.digest());
     }
 }

@@ -5,6 +5,8 @@ use quoris_engine::{Args, Engine, Interests, Run, Seeds, Settings, Stamp};
 use quoris_resp::{Protocol, Writer, encode_command, split_words};
 use quoris_script::LuaHost;
 
+/// The internal command that sets the ACL user of the following scripts: `al`, with two selectors.
+/// Without arguments, `quoris.user` lifts the restrictions.
 const LIMITED_USER: &str =
     r#"quoris.user al "~a* %R~r* &news -@all +get +set +publish" "~b -@all +incr""#;
 
@@ -14,7 +16,7 @@ fn engine() -> Engine {
     engine
 }
 
-/// Applies the lines as one entry on a leader and on a follower, compares their digests, and
+/// Applies the lines as one log entry on a leader and on a follower, compares their digests, and
 /// returns the last reply.
 fn apply_entry(lines: &[&str]) -> String {
     let (mut leader, mut follower) = (engine(), engine());
@@ -22,17 +24,18 @@ fn apply_entry(lines: &[&str]) -> String {
     let mut applier = leader.begin_entry(Stamp::default(), Interests::default());
     for line in lines {
         let (mut spans, mut bytes) = (Vec::new(), Vec::new());
-        split_words(line.as_bytes(), &mut spans, &mut bytes).expect("balanced quotes");
+        split_words(line.as_bytes(), &mut spans, &mut bytes)
+            .expect("the line should have balanced quotes");
         encode_command(&mut payload, spans.iter().map(|span| span.of(&bytes)));
         let args = Args::new(&bytes, &spans);
-        let command = applier.engine().resolve(&args).expect("a command of the engine");
+        let command = applier.engine().resolve(&args).expect("the engine should know the command");
         assert!(matches!(command.run, Run::Write(_)), "{line}");
         output.clear();
         let _ = applier.run(0, command, args, &mut Writer::new(&mut output, Protocol::Resp2));
     }
     applier.finish();
     let mut applier = follower.begin_entry(Stamp::default(), Interests::default());
-    applier.run_payload(&payload).expect("known commands");
+    applier.run_payload(&payload).expect("the payload should hold only known commands");
     applier.finish();
     assert_eq!(leader.digest(), follower.digest(), "{lines:?}");
     String::from_utf8(output).expect("the reply is UTF-8")

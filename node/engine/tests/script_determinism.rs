@@ -13,7 +13,7 @@ use quoris_script::LuaHost;
 use crate::support::reply::Reply;
 use crate::support::session::Session;
 
-/// A small step budget, so that infinite loops end quickly.
+/// A small limit on Lua instructions per script, so that infinite loops end quickly.
 const STEP_BUDGET: u32 = 50_000;
 
 /// Statements: `$k` is a key, `$n` a small number, `$e` an expression, `$b` a block.
@@ -71,24 +71,24 @@ const EXPRESSIONS: &[&str] = &[
 ];
 
 /// Generates a random script.
-fn script(rng: &mut Rng) -> String {
+fn random_script(rng: &mut Rng) -> String {
     let mut text = "local r, t = {}, {} ".to_owned();
     for _ in 0..=rng.below(6) {
-        statement(rng, &mut text, 0);
+        append_random_statement(rng, &mut text, 0);
     }
     text.push_str(" return r");
     text
 }
 
-fn statement(rng: &mut Rng, text: &mut String, depth: u32) {
+fn append_random_statement(rng: &mut Rng, text: &mut String, depth: u32) {
     // The last five statements abort the script and are chosen rarely.
     let count = if rng.below(12) == 0 { STATEMENTS.len() } else { STATEMENTS.len() - 5 };
     let template = STATEMENTS[rng.below(count)];
-    expand(rng, template, text, depth);
+    expand_template(rng, template, text, depth);
     text.push(' ');
 }
 
-fn expand(rng: &mut Rng, template: &str, text: &mut String, depth: u32) {
+fn expand_template(rng: &mut Rng, template: &str, text: &mut String, depth: u32) {
     let mut parts = template.split('$');
     text.push_str(parts.next().expect("split yields at least one part"));
     for part in parts {
@@ -98,9 +98,9 @@ fn expand(rng: &mut Rng, template: &str, text: &mut String, depth: u32) {
             "n" => write!(text, "{}", 1 + rng.below(5)).expect("writing to a String cannot fail"),
             "e" => {
                 let template = EXPRESSIONS[rng.below(EXPRESSIONS.len())];
-                expand(rng, template, text, depth);
+                expand_template(rng, template, text, depth);
             }
-            _ if depth < 3 => statement(rng, text, depth + 1),
+            _ if depth < 3 => append_random_statement(rng, text, depth + 1),
             _ => {}
         }
         text.push_str(rest);
@@ -111,7 +111,7 @@ fn install_script_host(session: &mut Session) {
     session.engine.set_script_host(Box::new(LuaHost::new().with_budget(STEP_BUDGET)));
 }
 
-fn run(session: &mut Session, script: &str) -> Reply {
+fn eval(session: &mut Session, script: &str) -> Reply {
     session.call(&[b"EVAL", script.as_bytes(), b"1", b"{t}0", b"argument"])
 }
 
@@ -120,7 +120,7 @@ fn random_command_replies(session: &mut Session) -> Vec<Reply> {
     let script = "local r = {} for i = 0, 3 do for _, c in ipairs{'SPOP', 'SRANDMEMBER', 'HRANDFIELD', \
         'ZRANDMEMBER', 'LPOP'} do r[#r + 1] = redis.pcall(c, '{t}' .. i) end end \
         r[#r + 1] = redis.call('RANDOMKEY') return r";
-    (0..5).map(|_| run(session, script)).collect()
+    (0..5).map(|_| eval(session, script)).collect()
 }
 
 proptest! {
@@ -142,7 +142,7 @@ proptest! {
         }
         replicas[3].seed = 1;
         for (seed, is_restart, pause_ms) in seeds {
-            let script = script(&mut Rng::new(seed));
+            let script = random_script(&mut Rng::new(seed));
             if is_restart {
                 replicas[1].restart();
                 install_script_host(&mut replicas[1]);
@@ -150,7 +150,7 @@ proptest! {
             let mut replies = Vec::new();
             for replica in &mut replicas {
                 replica.now_ms += pause_ms;
-                replies.push(run(replica, &script));
+                replies.push(eval(replica, &script));
             }
             prop_assert_eq!(&replies[1], &replies[0], "after a restart: {}", &script);
             prop_assert_eq!(&replies[2], &replies[0], "another seed: {}", &script);
@@ -175,7 +175,7 @@ fn budget_exhaustion_is_independent_of_interpreter_history() {
         replicas[1].restart();
         install_script_host(&mut replicas[1]);
         let script = format!("while true do redis.call('RPUSH', 'list{count}', 3) end");
-        let replies = replicas.each_mut().map(|replica| run(replica, &script));
+        let replies = replicas.each_mut().map(|replica| eval(replica, &script));
         assert_eq!(replies[0], replies[1]);
         let [first, second] = replicas.each_mut().map(|replica| replica.engine.digest());
         assert_eq!(first, second, "after {count} scripts");

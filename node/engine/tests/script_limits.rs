@@ -5,7 +5,7 @@ use quoris_script::LuaHost;
 
 use crate::support::session::Session;
 
-/// A small step budget, so that the tests exhaust it quickly.
+/// A small limit on Lua instructions per script, so that the tests exhaust it quickly.
 const STEP_BUDGET: u32 = 1_000_000;
 
 const BUDGET_ERROR: &str =
@@ -16,18 +16,18 @@ const MEMORY_ERROR: &str = "(error) ERR The script needs more memory than a scri
 fn session(hash_seed: u8, earlier_scripts: &[&str]) -> Session {
     let mut session = Session::new(hash_seed);
     session.engine.set_script_host(Box::new(LuaHost::new().with_budget(STEP_BUDGET)));
-    earlier_scripts.iter().for_each(|script| drop(run(&mut session, script)));
+    earlier_scripts.iter().for_each(|script| drop(eval(&mut session, script)));
     session
 }
 
-fn run(session: &mut Session, script: &str) -> String {
+fn eval(session: &mut Session, script: &str) -> String {
     let reply = session.call(&[b"EVAL", script.as_bytes(), b"1", b"k"]);
     reply.render()
 }
 
 /// Runs each script on two replicas with different interpreter histories and checks the reply
 /// prefix. Each script first increments a counter.
-fn check(scripts: &[(&str, &str)]) {
+fn assert_reply_prefixes(scripts: &[(&str, &str)]) {
     let mut replicas = [
         session(7, &[]),
         session(7, &["return string.rep('x', 1000000)", "return cjson.decode('[[1]]')[1]"]),
@@ -35,7 +35,7 @@ fn check(scripts: &[(&str, &str)]) {
     for (script, prefix) in scripts {
         let script = format!("redis.call('INCR', 'n') {script}");
         let replies: Vec<String> =
-            replicas.iter_mut().map(|replica| run(replica, &script)).collect();
+            replicas.iter_mut().map(|replica| eval(replica, &script)).collect();
         let excerpt = &replies[0][..replies[0].len().min(200)];
         assert!(replies[0].starts_with(prefix), "{script}: {excerpt}");
         assert_eq!(replies[0], replies[1], "{script}");
@@ -47,13 +47,13 @@ fn check(scripts: &[(&str, &str)]) {
             format!("\"{}\"", scripts.len()),
             "every script incremented the counter once"
         );
-        assert_eq!(run(replica, "return 'unharmed'").trim_end(), "\"unharmed\"");
+        assert_eq!(eval(replica, "return 'unharmed'").trim_end(), "\"unharmed\"");
     }
 }
 
 #[test]
 fn backtracking_patterns_exhaust_the_budget() {
-    check(&[
+    assert_reply_prefixes(&[
         ("return string.find(('a'):rep(5000), '.-.-.-.-.-b')", BUDGET_ERROR),
         ("return string.match(('a'):rep(5000), ('a*'):rep(20) .. 'b')", BUDGET_ERROR),
         ("return string.gsub(('a'):rep(5000), '(.-)(.-)(.-)b', '%1')", BUDGET_ERROR),
@@ -91,12 +91,12 @@ fn expensive_builtins_are_metered() {
     let scripts: Vec<String> =
         scripts.iter().map(|s| format!("{table_setup}{string_setup}{s}")).collect();
     let scripts: Vec<(&str, &str)> = scripts.iter().map(|s| (s.as_str(), BUDGET_ERROR)).collect();
-    check(&scripts);
+    assert_reply_prefixes(&scripts);
 }
 
 #[test]
 fn nested_tables_are_bounded_when_serialized() {
-    check(&[
+    assert_reply_prefixes(&[
         ("local t = {} for i = 1, 999 do t = {t} end return #cjson.encode(t)", "(integer) 2000"),
         (
             "local t = {} t[1] = t return cjson.encode(t)",
@@ -127,7 +127,7 @@ fn nested_tables_are_bounded_when_serialized() {
 
 #[test]
 fn call_depth_is_bounded() {
-    check(&[
+    assert_reply_prefixes(&[
         ("local function f() pcall(f) end f() return 1", "(integer) 1"),
         ("local function f() return coroutine.wrap(f)() end return f()", "(error) ERR user_script"),
         (
@@ -151,7 +151,7 @@ fn call_depth_is_bounded() {
 
 #[test]
 fn memory_is_bounded() {
-    check(&[
+    assert_reply_prefixes(&[
         ("local s = 'x' while true do s = s .. s end", MEMORY_ERROR),
         (
             "local s = ('x'):rep(60000000) return redis.call('SET', 'a', s, s, s, s, s)",

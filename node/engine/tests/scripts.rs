@@ -1,4 +1,5 @@
-//! Runs the command scripts in `tests/scripts/<family>/<command>`.
+//! Runs the command scripts in `tests/scripts/<family>/<command>`. These are golden files of
+//! requests and expected replies, not Lua scripts.
 //!
 //! Scripts use the format of the `goldenscript` crate: commands after a prompt, a `---` separator,
 //! the replies as `redis-cli` prints them, and a blank line.
@@ -13,8 +14,8 @@
 //! ```
 //!
 //! Arguments are split as in `redis-cli`, so `"\xff\n"` is two bytes. A session starts in database
-//! 0, in RESP2, at 1700000000000 ms, and seeds its entries with 1, 2, 3 and so on. These directives
-//! change that:
+//! 0, in RESP2, at 1700000000000 ms, and gives its log entries the random seeds 1, 2, 3 and so on.
+//! These directives change that:
 //!
 //! * `> @now 1000`, `> @now +500`: set or advance the clock, in milliseconds;
 //! * `> @seed 7`, `> @db 3`, `> @resp3`, `> @resp2`;
@@ -31,9 +32,9 @@
 //! replies and on the digest after every command.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test -p quoris-engine scripts::` rewrites the expected replies;
-//! review the diff. `SCRIPT=strings/set` runs the scripts whose path contains that text. The scripts
-//! are also compared with Redis 8.8, except those that set the clock, show effects or are marked
-//! `@quoris-only`.
+//! review the diff. `SCRIPT=strings/set` runs the scripts whose path contains that text. The
+//! scripts are also compared with Redis 8.8, except those that set the clock, show effects or are
+//! marked `@quoris-only`.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -63,7 +64,7 @@ impl RunMode {
 }
 
 /// Runs one script in one mode.
-struct Script {
+struct ScriptRunner {
     mode: RunMode,
     session: Session,
     /// Reply and digest of each command.
@@ -72,15 +73,15 @@ struct Script {
     expected: Vec<(String, u128)>,
 }
 
-impl Script {
+impl ScriptRunner {
     fn new(mode: RunMode) -> Self {
         let hash_seed = if mode == RunMode::OtherSeed { 99 } else { 7 };
         let session = Session::new(hash_seed);
-        Script { mode, session, outcomes: Vec::new(), expected: Vec::new() }
+        ScriptRunner { mode, session, outcomes: Vec::new(), expected: Vec::new() }
     }
 }
 
-impl Runner for Script {
+impl Runner for ScriptRunner {
     type Command = Command;
 
     fn run(&mut self, command: &Command, context: &Context) -> Result<String, Box<dyn Error>> {
@@ -88,7 +89,7 @@ impl Runner for Script {
         if self.mode == RunMode::Snapshots {
             self.session.restart();
         }
-        let mut output = self.session.line(&command.name, context.tags.contains("sorted"));
+        let mut output = self.session.run_line(&command.name, context.tags.contains("sorted"));
         let digest = self.session.engine.digest();
         if let Some((reply, expected_digest)) = self.expected.get(self.outcomes.len()) {
             assert_eq!(
@@ -106,14 +107,14 @@ impl Runner for Script {
 }
 
 /// All script files, by path.
-fn scripts() -> Vec<PathBuf> {
+fn script_paths() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let filter = std::env::var("SCRIPT").unwrap_or_default();
     let mut paths = Vec::new();
     for family in std::fs::read_dir(root).expect("tests/scripts exists") {
-        let family = family.expect("a readable folder").path();
-        let files = std::fs::read_dir(family).expect("tests/scripts holds folders only");
-        paths.extend(files.map(|file| file.expect("a readable file").path()));
+        let family = family.expect("failed to read a directory entry").path();
+        let files = std::fs::read_dir(family).expect("tests/scripts should hold only directories");
+        paths.extend(files.map(|file| file.expect("failed to read a directory entry").path()));
     }
     paths.retain(|path| path.to_string_lossy().contains(&filter));
     paths.sort();
@@ -122,17 +123,17 @@ fn scripts() -> Vec<PathBuf> {
 }
 
 /// Runs one script in all modes and panics on any difference.
-fn check(path: &Path) {
-    let input = std::fs::read_to_string(path).expect("a readable script");
-    let mut baseline = Script::new(RunMode::Plain);
-    goldenscript::run(&mut baseline, path).expect("a script that can be read");
+fn check_script(path: &Path) {
+    let input = std::fs::read_to_string(path).expect("failed to read the script");
+    let mut baseline = ScriptRunner::new(RunMode::Plain);
+    goldenscript::run(&mut baseline, path).expect("failed to run the script");
 
     for mode in [RunMode::Snapshots, RunMode::OtherSeed] {
-        let mut rerun = Script::new(mode);
+        let mut rerun = ScriptRunner::new(mode);
         rerun.expected.clone_from(&baseline.outcomes);
         let actual =
             goldenscript::generate(&mut rerun, &input).expect("the script ran in plain mode");
-        let expected = std::fs::read_to_string(path).expect("a readable script");
+        let expected = std::fs::read_to_string(path).expect("failed to read the script");
         assert_eq!(expected, actual, "{} {mode:?}", path.display());
     }
 }
@@ -140,8 +141,8 @@ fn check(path: &Path) {
 #[test]
 fn scripts_match_expected_replies_in_all_modes() {
     let mut failed = Vec::new();
-    for path in scripts() {
-        if std::panic::catch_unwind(|| check(&path)).is_err() {
+    for path in script_paths() {
+        if std::panic::catch_unwind(|| check_script(&path)).is_err() {
             failed.push(path);
         }
     }
@@ -150,8 +151,16 @@ fn scripts_match_expected_replies_in_all_modes() {
 
 /// Runs the same scripts against a real Redis.
 mod oracle {
-    use super::{Command, Context, Error, Runner, scripts};
+    use super::{Command, Context, Error, Runner, script_paths};
     use crate::support::server::{Product, Server};
+
+    /// Scripts whose replies differ from those of Redis 8.8 on purpose, with the reason.
+    const KNOWN_DIFFERENCES: [(&str, &str); 4] = [
+        ("functions/dump", "payloads have the oldest RDB version that can hold them"),
+        ("keys/dump", "payloads have the oldest RDB version that can hold them"),
+        ("keys/clusterscan", "only Valkey has the command"),
+        ("strings/set", "the limit of embstr is 44 bytes, whatever the length of the key"),
+    ];
 
     struct Oracle(Server);
 
@@ -176,9 +185,9 @@ mod oracle {
     }
 
     /// Excludes seed-dependent and node-local replies from the comparison.
-    struct Unseeded<R>(R);
+    struct SkipNonPortable<R>(R);
 
-    impl<R: Runner<Command = Command>> Runner for Unseeded<R> {
+    impl<R: Runner<Command = Command>> Runner for SkipNonPortable<R> {
         type Command = Command;
 
         fn run(&mut self, command: &Command, context: &Context) -> Result<String, Box<dyn Error>> {
@@ -191,7 +200,7 @@ mod oracle {
     #[test]
     fn replies_match_real_redis() {
         let mut differing = 0;
-        for path in scripts() {
+        for path in script_paths() {
             let input = std::fs::read_to_string(&path).expect("a readable script");
             if ["@now", "@effects", "@quoris-only"]
                 .iter()
@@ -200,12 +209,13 @@ mod oracle {
                 continue;
             }
             let oracle = Oracle(Server::start(Product::Redis8, &[], None));
-            let expected = goldenscript::generate(&mut Unseeded(oracle), &input)
+            let expected = goldenscript::generate(&mut SkipNonPortable(oracle), &input)
                 .expect("failed to run the script");
-            let mut actual = Unseeded(super::Script::new(super::RunMode::Plain));
+            let mut actual = SkipNonPortable(super::ScriptRunner::new(super::RunMode::Plain));
             let actual =
                 goldenscript::generate(&mut actual, &input).expect("failed to run the script");
-            if actual != expected {
+            let is_known = KNOWN_DIFFERENCES.iter().any(|(name, _)| path.ends_with(name));
+            if (actual != expected) != is_known {
                 differing += 1;
                 eprintln!("=== {}", path.display());
                 for (actual_line, expected_line) in

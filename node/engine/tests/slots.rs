@@ -1,4 +1,9 @@
 //! Slot migration between two engines, concurrent with random commands.
+//!
+//! The target "stages" the slots: it imports chunks that the source exports, hidden from clients.
+//! The source then "seals" the slots, which rejects all access, and sends the rest. Finally the
+//! target "serves" the slots and the source "drops" them, after which their keys are purged in the
+//! background. Keys tagged `{crowd}` put many keys into one slot.
 
 use proptest::prelude::*;
 use quoris_engine::slots::SlotSet;
@@ -9,6 +14,7 @@ use crate::support::generate::{commands, request};
 use crate::support::reply::Reply;
 use crate::support::session::Session;
 
+/// The migration job ID. Commands take it in hexadecimal, as `07` repeated.
 const JOB: [u8; 20] = [7; 20];
 /// The keys that random requests use.
 const KEYS: [&str; 7] = ["a", "b", "c", "{t}d", "{t}e", "f", "g"];
@@ -19,7 +25,7 @@ fn run(session: &mut Session, args: &[String]) -> Reply {
 }
 
 fn run_line(session: &mut Session, line: &str) -> String {
-    session.line(line, false).trim_end().to_string()
+    session.run_line(line, false).trim_end().to_string()
 }
 
 /// Applies a slot state change and returns the reply.
@@ -58,7 +64,7 @@ fn run_batched(
 
 /// Creates values large enough to be exported in several chunks, at the keys that random requests
 /// use.
-fn fill(run: &mut impl FnMut(&[String]), count: usize) {
+fn create_large_values(run: &mut impl FnMut(&[String]), count: usize) {
     let mut run_text = |line: &str| run(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
     run_text(&format!("SETRANGE {{t}}e {} end", 300 * count));
     for n in 0..count {
@@ -101,9 +107,9 @@ impl Migration {
         let mut rng = Rng::new(seed);
         let mut slots = slots_of(KEYS.into_iter().filter(|_| rng.below(2) == 0));
         slots.insert(Slot::of_key(b"{crowd}"));
-        let [source, target, follower, whole] = [3, 3, 3, 3].map(Session::new);
+        let [source, target, follower, reference] = [3, 3, 3, 3].map(Session::new);
         let (attempt, is_sealed) = (0, false);
-        Migration { source, target, follower, reference: whole, slots, attempt, is_sealed, rng }
+        Migration { source, target, follower, reference, slots, attempt, is_sealed, rng }
     }
 
     /// Runs a request on the source and, unless it is rejected there, on the reference engine.
@@ -141,7 +147,7 @@ impl Migration {
     }
 
     /// Applies a slot state change on the target and its follower.
-    fn change_target(&mut self, transition: &str) {
+    fn change_target_slots(&mut self, transition: &str) {
         for session in [&mut self.target, &mut self.follower] {
             assert_eq!(change_slots(session, transition, self.attempt, &self.slots), "OK");
         }
@@ -149,7 +155,7 @@ impl Migration {
 
     fn begin_attempt(&mut self) {
         self.attempt += 1;
-        self.change_target("stage");
+        self.change_target_slots("stage");
         self.source.engine.begin_export(JOB, self.slots.clone());
     }
 
@@ -183,13 +189,14 @@ impl Migration {
             assert_eq!(change_slots(&mut self.source, "serve", self.attempt, &self.slots), "OK");
             self.is_sealed = false;
         }
-        self.change_target("drop");
+        self.change_target_slots("drop");
         self.begin_attempt();
     }
 
-    fn finish(&mut self) {
+    /// Sends the remaining chunks and hands the slots over to the target.
+    fn complete_handover(&mut self) {
         while !self.send_chunk() {}
-        self.change_target("serve");
+        self.change_target_slots("serve");
         assert_eq!(change_slots(&mut self.source, "drop", self.attempt, &self.slots), "OK");
         self.source.engine.end_export(JOB);
     }
@@ -204,14 +211,14 @@ impl Migration {
             assert_eq!(owner.engine.slot_digest(slot), self.reference.engine.slot_digest(slot));
             assert_eq!(non_owner.engine.slot_digest(slot), 0, "{slot:?} has exactly one owner");
         }
-        restart(&mut self.follower);
+        purge_and_restart(&mut self.follower);
         assert_eq!(self.follower.engine.digest(), self.target.engine.digest());
     }
 }
 
 /// Purges dropped slots and then restarts the engine, so that its counters match those of the
 /// restored engine.
-fn restart(session: &mut Session) {
+fn purge_and_restart(session: &mut Session) {
     session.engine.snapshot();
     while !session.engine.purge(&mut WorkBudget::with_limit(10)) {}
     session.restart();
@@ -220,8 +227,8 @@ fn restart(session: &mut Session) {
 /// Loads an engine from an incrementally written snapshot.
 fn restore(body: &[u8]) -> Engine {
     let mut loader = Loader::headerless();
-    loader.push(body).expect("a snapshot");
-    loader.finish().expect("a complete snapshot")
+    loader.push(body).expect("the snapshot should be valid");
+    loader.finish().expect("the snapshot should be complete")
 }
 
 proptest! {
@@ -235,7 +242,7 @@ proptest! {
     fn source_and_target_together_match_unmigrated_engine(seed: u64) {
         let mut migration = Migration::new(seed);
         if migration.rng.below(2) == 0 {
-            fill(&mut |args| migration.run(args), 1500);
+            create_large_values(&mut |args| migration.run(args), 1500);
         }
         let small_keys = (0..2000).flat_map(|n| [format!("{{crowd}}{n}"), n.to_string()]);
         migration.run(&std::iter::once("MSET".to_owned()).chain(small_keys).collect::<Vec<_>>());
@@ -249,11 +256,11 @@ proptest! {
             match migration.rng.below(200) {
                 0 => migration.interrupt(),
                 1 => {
-                    restart(&mut migration.source);
+                    purge_and_restart(&mut migration.source);
                     snapshot = None;
                     migration.interrupt();
                 }
-                2 | 3 => restart(&mut migration.target),
+                2 | 3 => purge_and_restart(&mut migration.target),
                 4..30 if snapshot.is_none() => {
                     snapshot = Some((migration.source.engine.digest(), Vec::new()));
                     migration.source.engine.begin_snapshot(false);
@@ -276,7 +283,7 @@ proptest! {
         if !migration.is_sealed {
             migration.seal();
         }
-        migration.finish();
+        migration.complete_handover();
         if let Some((digest, mut body)) = snapshot {
             while migration.source.engine.write_snapshot(&mut body) {
                 migration.source.engine.purge(&mut WorkBudget::with_limit(100));
@@ -290,9 +297,9 @@ proptest! {
 #[test]
 fn large_values_migrate_in_bounded_steps() {
     const COUNT: usize = 20_000;
-    const STEP: usize = 500;
+    const WORK_PER_STEP: usize = 500;
     let mut migration = Migration::new(1);
-    fill(&mut |args| drop(run(&mut migration.source, args)), COUNT);
+    create_large_values(&mut |args| drop(run(&mut migration.source, args)), COUNT);
     let slots = slots_of(KEYS.into_iter().chain(["{crowd}"]));
     for session in [&mut migration.target, &mut migration.follower] {
         assert_eq!(change_slots(session, "stage", 1, &slots), "OK");
@@ -300,7 +307,7 @@ fn large_values_migrate_in_bounded_steps() {
     migration.source.engine.begin_export(JOB, slots.clone());
     let (mut steps, mut max_work) = (0, 0);
     loop {
-        let (mut chunk, mut work) = (Vec::new(), WorkBudget::with_limit(STEP));
+        let (mut chunk, mut work) = (Vec::new(), WorkBudget::with_limit(WORK_PER_STEP));
         let exported = migration
             .source
             .engine
@@ -317,7 +324,10 @@ fn large_values_migrate_in_bounded_steps() {
         }
     }
     assert!(steps > 200, "{steps} steps");
-    assert!(max_work < STEP + 2600, "a step of {max_work}: more than one part over the limit");
+    assert!(
+        max_work < WORK_PER_STEP + 2600,
+        "a step did {max_work} units of work, too far over the limit"
+    );
     for slot in slots.iter() {
         let digests = [&migration.source, &migration.target].map(|it| it.engine.slot_digest(slot));
         assert_eq!(digests[0], digests[1]);
@@ -345,7 +355,7 @@ fn frequently_modified_large_value_waits_for_seal() {
         }
         (exported, chunk.len())
     };
-    let mut waits = 0;
+    let mut empty_chunk_count = 0;
     for n in 0..200 {
         run_line(&mut source, &format!("SADD a another-{n}"));
         let (exported, len) = send(&mut source);
@@ -353,10 +363,10 @@ fn frequently_modified_large_value_waits_for_seal() {
         if len == 0 {
             assert_eq!((exported.keys_left, exported.is_first_pass_done), (1, true));
             assert_eq!(exported.bytes_held, exported.bytes_left);
-            waits += 1;
+            empty_chunk_count += 1;
         }
     }
-    assert!(waits > 150, "the value is not resent repeatedly: {waits}");
+    assert!(empty_chunk_count > 150, "the value is not resent repeatedly: {empty_chunk_count}");
     assert_eq!(change_slots(&mut source, "seal", 1, &slots), "OK");
     while send(&mut source).0.keys_left > 0 {}
     let slot = Slot::of_key(b"a");
@@ -459,7 +469,7 @@ fn staged_keys_are_invisible() {
 }
 
 #[test]
-fn unpacked_snapshot_omits_staged_keys() {
+fn snapshot_converted_to_commands_omits_staged_keys() {
     let (mut source, mut target) = (Session::new(1), Session::new(2));
     run_line(&mut source, "SET a 1");
     run_line(&mut target, "SET b 2");
@@ -470,8 +480,8 @@ fn unpacked_snapshot_omits_staged_keys() {
     source.engine.export(JOB, &mut chunk, &mut WorkBudget::with_limit(1000));
     import(&mut target, 1, &chunk);
     let (mut converter, mut requests) = (RdbToCommands::default(), Vec::new());
-    converter.push(&target.engine.snapshot(), &mut requests).expect("a valid snapshot");
-    converter.finish(&mut requests).expect("a complete snapshot");
+    converter.push(&target.engine.snapshot(), &mut requests).expect("the snapshot should be valid");
+    converter.finish(&mut requests).expect("the snapshot should be complete");
     let requests = String::from_utf8_lossy(&requests);
     assert!(requests.contains("\r\nb\r\n") && !requests.contains("\r\na\r\n"), "{requests}");
 }
@@ -495,7 +505,10 @@ fn dropped_slots_are_purged_in_bounded_steps() {
             break;
         }
     }
-    assert!(steps > 50 && max_work < 200, "{steps} steps, the longest of {max_work}");
+    assert!(
+        steps > 50 && max_work < 200,
+        "{steps} steps, the largest with {max_work} units of work"
+    );
     let database = session.engine.keyspace().database(0);
     assert_eq!((database.len(), database.expiring_len(), database.entry_bytes()), (0, 0, 0));
 }

@@ -1,4 +1,7 @@
 //! Incremental snapshots and digests capture a point in time, regardless of concurrent writes.
+//!
+//! A digest is a hash of the engine's whole state. Keys tagged `{crowd}` put many keys into one
+//! slot.
 
 use proptest::prelude::*;
 use quoris_engine::snapshot::{Loader, RdbToCommands};
@@ -116,7 +119,7 @@ proptest! {
                 mutate_randomly(&mut session, &mut rng);
             }
             prop_assert!(round > 0 || steps > 50, "{} steps are too few for a meaningful test", steps);
-            let restored = restore(&body).expect("a snapshot");
+            let restored = restore(&body).expect("the snapshot should load");
             prop_assert_eq!(restored.digest(), expected_digest);
         }
     }
@@ -151,12 +154,12 @@ fn digests_and_snapshots_can_alternate() {
         session.engine.begin_digest();
         assert_eq!(finish_digest(&mut session.engine), expected_digest);
         let snapshot = session.engine.snapshot();
-        let mut restored = Engine::restore(&snapshot).expect("a snapshot");
+        let mut restored = Engine::restore(&snapshot).expect("the snapshot should load");
         restored.begin_digest();
         assert_eq!(
             finish_digest(&mut restored),
             expected_digest,
-            "another layout, the same digest"
+            "a restored engine should have the same digest"
         );
     }
 }
@@ -193,28 +196,34 @@ fn corrupt_or_truncated_snapshot_is_rejected() {
 }
 
 #[test]
-fn unpacked_requests_reproduce_snapshot() {
+fn snapshot_converted_to_commands_reproduces_state() {
     let mut session = populated_session();
     run(&mut session, &["SELECT".into(), "3".into()]);
     run(&mut session, &["SET".into(), "a".into(), "1".into(), "EX".into(), "9".into()]);
     let (mut converter, mut requests, mut count) = (RdbToCommands::default(), Vec::new(), 0);
     let snapshot = session.engine.snapshot();
     for chunk in snapshot.chunks(1013) {
-        count += converter.push(chunk, &mut requests).expect("a valid snapshot");
+        count += converter.push(chunk, &mut requests).expect("the snapshot should be valid");
     }
-    count += converter.finish(&mut requests).expect("a complete snapshot");
-    assert_eq!(converter.position(), snapshot.len() as u64, "including the checksum");
+    count += converter.finish(&mut requests).expect("the snapshot should be complete");
+    assert_eq!(
+        converter.position(),
+        snapshot.len() as u64,
+        "the position should include the checksum"
+    );
     assert!(count > 16_000, "{count} requests");
     let mut copy = Session::new(3);
     let mut applying = copy.engine.begin_entry(session.engine.last_stamp(), Interests::default());
-    applying.run_payload(&requests).expect("known commands");
+    applying.run_payload(&requests).expect("the payload should hold only known commands");
     applying.finish();
     for slot in Slot::all() {
         let digests = (copy.engine.slot_digest(slot), session.engine.slot_digest(slot));
         assert_eq!(digests.0, digests.1, "{slot:?}");
     }
     let mut truncated = RdbToCommands::default();
-    truncated.push(&snapshot[..snapshot.len() / 2], &mut requests).expect("a valid prefix");
+    truncated
+        .push(&snapshot[..snapshot.len() / 2], &mut requests)
+        .expect("a prefix of the snapshot should be accepted");
     assert_eq!(truncated.finish(&mut requests), Err(RdbError::Truncated));
 }
 
@@ -226,5 +235,5 @@ fn full_snapshot_cancels_incremental_snapshot() {
     session.engine.write_snapshot(&mut Vec::new());
     let snapshot = session.engine.snapshot();
     assert!(!session.engine.is_writing_snapshot());
-    assert_eq!(Engine::restore(&snapshot).expect("a snapshot").digest(), digest);
+    assert_eq!(Engine::restore(&snapshot).expect("the snapshot should load").digest(), digest);
 }

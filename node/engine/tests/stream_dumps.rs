@@ -1,8 +1,7 @@
 //! Transfers streams between the engine and a real Redis with `DUMP` and `RESTORE`.
 //!
-//! Redis 7.0 has no consumer active
-//! time and cannot load the 7.2 format, so payloads sent to it are first converted to the older
-//! format.
+//! Redis 7.0 has no consumer active time and cannot load the 7.2 format, so payloads sent to it are
+//! first converted to the older format.
 
 use quoris_engine::Rng;
 
@@ -11,6 +10,10 @@ use crate::support::server::{Product, Server};
 use crate::support::session::Session;
 
 const CONSUMERS: [&str; 2] = ["alice", "bobby"];
+
+fn call_server(server: &mut Server, line: &str) -> Reply {
+    server.call(&line.split(' ').collect::<Vec<_>>())
+}
 
 fn run_line(session: &mut Session, line: &str) -> Reply {
     session.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
@@ -43,9 +46,9 @@ fn random_stream_commands(rng: &mut Rng) -> Vec<String> {
 const QUERIES: [&str; 4] =
     ["XRANGE s - +", "XREVRANGE s + - COUNT 7", "XINFO STREAM s", "XPENDING s g"];
 
-fn compare(session: &mut Session, oracle: &mut Server, seed: u64) {
+fn assert_same_stream(session: &mut Session, server: &mut Server, seed: u64) {
     for query in QUERIES {
-        let (mut actual, mut expected) = (run_line(session, query), oracle.inline(query));
+        let (mut actual, mut expected) = (run_line(session, query), call_server(server, query));
         if let (Reply::Array(actual), Reply::Array(expected)) = (&mut actual, &mut expected) {
             // The radix tree node count is specific to Redis's implementation.
             let is_node_count = |reply: &Reply| *reply == Reply::Bulk(b"radix-tree-nodes".to_vec());
@@ -58,7 +61,8 @@ fn compare(session: &mut Session, oracle: &mut Server, seed: u64) {
     }
 }
 
-/// Converts a Quoris payload to the Redis 7.0 format.
+/// Converts a Quoris payload to the Redis 7.0 format: stream type 19, no consumer active times, and
+/// RDB version 10.
 fn to_redis_7_0_format(payload: &[u8]) -> Vec<u8> {
     let mut bytes = payload[..payload.len() - 10].to_vec();
     assert_eq!(bytes[0], 21, "the RDB stream type of Redis 7.2");
@@ -76,37 +80,42 @@ fn to_redis_7_0_format(payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-fn bulk(reply: Reply) -> Vec<u8> {
+fn expect_bulk(reply: Reply) -> Vec<u8> {
     match reply {
         Reply::Bulk(bytes) => bytes,
-        other => panic!("a payload, not {other:?}"),
+        other => panic!("expected a bulk string, got {other:?}"),
     }
 }
 
 #[test]
 fn streams_round_trip_through_redis() {
-    let mut oracle = Server::start(Product::Redis7, &[], None);
+    let mut server = Server::start(Product::Redis7, &[], None);
     for seed in 0..60 {
         let mut rng = Rng::new(seed);
         let mut session = Session::new(1);
-        oracle.inline("FLUSHALL");
+        call_server(&mut server, "FLUSHALL");
         for line in random_stream_commands(&mut rng) {
-            let (actual, expected) = (run_line(&mut session, &line), oracle.inline(&line));
+            let (actual, expected) =
+                (run_line(&mut session, &line), call_server(&mut server, &line));
             assert_eq!(actual, expected, "seed {seed}: {line}");
         }
-        compare(&mut session, &mut oracle, seed);
-        let payload = bulk(oracle.inline("DUMP s"));
+        assert_same_stream(&mut session, &mut server, seed);
+        let payload = expect_bulk(call_server(&mut server, "DUMP s"));
         session.call(&[b"RESTORE", b"s", b"0", &payload, b"REPLACE"]);
-        compare(&mut session, &mut oracle, seed);
-        let payload = to_redis_7_0_format(&bulk(run_line(&mut session, "DUMP s")));
-        let reply = oracle.call(&[&b"RESTORE"[..], b"s", b"0", &payload, b"REPLACE"]);
+        assert_same_stream(&mut session, &mut server, seed);
+        let payload = to_redis_7_0_format(&expect_bulk(run_line(&mut session, "DUMP s")));
+        let reply = server.call(&[&b"RESTORE"[..], b"s", b"0", &payload, b"REPLACE"]);
         assert_eq!(reply, Reply::Simple("OK".into()), "seed {seed}");
-        compare(&mut session, &mut oracle, seed);
+        assert_same_stream(&mut session, &mut server, seed);
         // Node boundaries are preserved, so approximate trimming still agrees.
         for max_len in [180, 90, 20, 0] {
             let line = format!("XTRIM s MAXLEN ~ {max_len}");
-            assert_eq!(run_line(&mut session, &line), oracle.inline(&line), "seed {seed}: {line}");
+            assert_eq!(
+                run_line(&mut session, &line),
+                call_server(&mut server, &line),
+                "seed {seed}: {line}"
+            );
         }
-        compare(&mut session, &mut oracle, seed);
+        assert_same_stream(&mut session, &mut server, seed);
     }
 }

@@ -53,9 +53,9 @@ pub struct Env<T: Transport> {
     pub clock: Rc<dyn Clock>,
     pub entropy: Rc<dyn Entropy>,
     pub event_log: Rc<dyn EventLog>,
-    /// Creates the syncer of the shard's log.
+    /// Creates the worker that fsyncs the shard's log.
     pub syncers: SyncerFactory,
-    /// Where snapshot files are written.
+    /// Runs blocking work, such as writing snapshot files, off the node thread where possible.
     pub offload: Offload,
     /// The highest engine version that the node supports. The simulation lowers it to model older
     /// releases.
@@ -85,15 +85,15 @@ impl Exit {
 
 /// Handle for stopping a node. Clones refer to the same node.
 #[derive(Clone, Debug)]
-pub struct Stop(watch::Sender<Option<Exit>>);
+pub struct StopHandle(watch::Sender<Option<Exit>>);
 
-impl Default for Stop {
+impl Default for StopHandle {
     fn default() -> Self {
-        Stop(watch::channel(None).0)
+        StopHandle(watch::channel(None).0)
     }
 }
 
-impl Stop {
+impl StopHandle {
     /// Requests that the node stop. Only the first request takes effect.
     pub fn request(&self, exit: Exit) {
         self.0.send_if_modified(|current| {

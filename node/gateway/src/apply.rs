@@ -2,6 +2,11 @@
 //!
 //! Its commands write their replies directly to the output buffers of the sessions that sent them,
 //! which is why this loop is here and not in [`quoris_shard`].
+//!
+//! A batch holds the commands (items) of one log entry, grouped by client. They run through the
+//! engine with the entry's [`Stamp`], the timestamp and random seed that the leader assigned. An
+//! item that borrows the engine itself, such as `INFO` in a transaction, runs *detached*: the entry
+//! is suspended around it.
 
 use std::rc::Rc;
 
@@ -21,12 +26,17 @@ use crate::observe::ExecutedCommand;
 use crate::scripts::ReadOnlyVariant;
 use crate::session::{CloseState, Session};
 use crate::tracking::Writers;
-use crate::transactions::run_node;
+use crate::transactions::run_queued_node_command;
 
-/// Runs a batch that this node proposed, and appends the replies to its sessions' outputs.
-pub(crate) fn run(gateway: &Rc<Gateway>, stamp: Stamp, batch: &Batch) -> (Effects, Writers) {
+/// Runs a batch that this node proposed, and appends the replies to its sessions' outputs. Returns
+/// the effects of the entry and, for client-side caching, which client caused them.
+pub(crate) fn apply_batch(
+    gateway: &Rc<Gateway>,
+    stamp: Stamp,
+    batch: &Batch,
+) -> (Effects, Writers) {
     let now = Instant::now();
-    let (now_ms, timer) = (gateway.shard.ms_at(now), CommandTimer::new(gateway, now));
+    let (now_ms, timer) = (gateway.shard.time_ms_at(now), CommandTimer::new(gateway, now));
     let mut runner = BatchRunner { gateway, batch, now_ms, timer, exec: None, internal_cursor: 0 };
     let mut engine = gateway.shard.engine.borrow_mut();
     let mut applier = engine.begin_entry(stamp, gateway.shard.interests.get());
@@ -40,7 +50,7 @@ pub(crate) fn run(gateway: &Rc<Gateway>, stamp: Stamp, batch: &Batch) -> (Effect
                 prefetch(gateway, applier.engine(), batch, items);
             }
             let (item, reply_start) = (&batch.items[index], output.len());
-            runner.run_internal(&mut applier, index);
+            runner.run_internal_commands(&mut applier, index);
             if gateway.tracking.is_on() {
                 gateway.tracking.begin_item(applier.effect_count());
             }
@@ -48,7 +58,7 @@ pub(crate) fn run(gateway: &Rc<Gateway>, stamp: Stamp, batch: &Batch) -> (Effect
                 applier.begin_atomic();
             }
             let detached = match runner.detached_kind(item) {
-                None => runner.run(&mut applier, item, &range.session, &mut output),
+                None => runner.run_item(&mut applier, item, &range.session, &mut output),
                 detached => detached,
             };
             if let Some(detached) = detached {
@@ -78,8 +88,8 @@ pub(crate) fn run(gateway: &Rc<Gateway>, stamp: Stamp, batch: &Batch) -> (Effect
         }
     }
     runner.timer.flush();
-    if let Some(received) = batch.received_at {
-        let latency = runner.timer.last_read().saturating_duration_since(received);
+    if let Some(received_at) = batch.received_at {
+        let latency = runner.timer.last_read_at().saturating_duration_since(received_at);
         gateway.stats.record_commit(batch.items.len() as u64, latency);
     }
     gateway.tracking.end_items();
@@ -93,7 +103,7 @@ fn prefetch(gateway: &Gateway, engine: &Engine, batch: &Batch, items: &[Item]) {
     }
     let mut upcoming = [None; PREFETCH_BATCH];
     for (item, upcoming) in items.iter().zip(&mut upcoming) {
-        let group = gateway.registry.entry(item.number).command.spec.group;
+        let group = gateway.registry.entry(item.command_index).command.spec.group;
         *upcoming = PrefetchTarget::new(item.db, group, &batch.args(item));
     }
     engine.prefetch(&upcoming);
@@ -131,17 +141,20 @@ struct ExecProgress<'a> {
 }
 
 impl<'a> BatchRunner<'a> {
-    /// Runs the internal commands that precede an item, as the other replicas do from the payload.
+    /// Runs the internal commands (added by the gateway, without a client or reply) that precede
+    /// item `index`, as the other replicas do from the payload.
     #[inline]
-    fn run_internal(&mut self, applier: &mut EntryApplier<'_>, index: usize) {
-        while let Some((_, caller)) = self
+    fn run_internal_commands(&mut self, applier: &mut EntryApplier<'_>, index: usize) {
+        while let Some((_, internal_item)) = self
             .batch
-            .internal
+            .internal_commands
             .get(self.internal_cursor)
             .filter(|(before, _)| *before as usize == index)
         {
-            let (command, args) =
-                (self.gateway.registry.entry(caller.number).command, self.batch.args(caller));
+            let (command, args) = (
+                self.gateway.registry.entry(internal_item.command_index).command,
+                self.batch.args(internal_item),
+            );
             let mut discarded = Vec::new();
             let mut reply = Writer::new(&mut discarded, Protocol::Resp2);
             // Internal commands cannot fail, and a failure would be the same on every replica.
@@ -153,7 +166,7 @@ impl<'a> BatchRunner<'a> {
     /// Returns how to run `item` if it is known in advance to need the entry suspended.
     #[inline]
     fn detached_kind(&self, item: &Item) -> Option<Detached> {
-        let is_script = || self.gateway.registry.entry(item.number).read_variant.is_some();
+        let is_script = || self.gateway.registry.entry(item.command_index).read_variant.is_some();
         match item.kind {
             ItemKind::Node => Some(Detached::Node),
             ItemKind::Read if is_script() => Some(Detached::Script(ReadOnlyReason::Declared)),
@@ -164,14 +177,14 @@ impl<'a> BatchRunner<'a> {
     /// Runs an item inside the entry. Returns `Some` if it turns out that it must run detached
     /// instead.
     #[inline]
-    fn run(
+    fn run_item(
         &mut self,
         applier: &mut EntryApplier<'_>,
         item: &Item,
         session: &Rc<Session>,
         output: &mut Vec<u8>,
     ) -> Option<Detached> {
-        let entry = self.gateway.registry.entry(item.number);
+        let entry = self.gateway.registry.entry(item.command_index);
         let reply_start = output.len();
         let mut reply = Writer::new(output, session.protocol.get());
         let args = self.batch.args(item);
@@ -182,7 +195,7 @@ impl<'a> BatchRunner<'a> {
         let mut reply_info = None;
         let result = match item.kind {
             ItemKind::Write | ItemKind::BlockedWrite => {
-                self.timer.before(entry);
+                self.timer.before_command(entry);
                 if entry.read_variant.is_some() {
                     self.gateway.monitor_script(session, entry, args, item.db);
                     self.gateway.enter_script(session);
@@ -200,7 +213,7 @@ impl<'a> BatchRunner<'a> {
             // The connection is closing, so the reply would be discarded.
             ItemKind::Read if session.close_state() == CloseState::Now => return None,
             ItemKind::Read | ItemKind::BlockedRead => {
-                self.timer.before(entry);
+                self.timer.before_command(entry);
                 let mut reply = reply.with_limit(self.gateway.shard.output_bytes_max());
                 applier.read(self.read_params(item, session), entry.command, args, &mut reply)
             }
@@ -214,24 +227,27 @@ impl<'a> BatchRunner<'a> {
             }
             ItemKind::Node => unreachable!("node commands run while the entry is suspended"),
         };
-        let time =
-            if is_retry { Some(self.timer.after_retry(entry)) } else { self.timer.after(entry) };
-        let executed = ExecutedCommand { session, entry, args, db: item.db, time };
+        let duration = if is_retry {
+            Some(self.timer.after_retry(entry))
+        } else {
+            self.timer.after_command(entry)
+        };
+        let executed = ExecutedCommand { session, entry, args, db: item.db, duration };
         if entry.has(Flags::BLOCKING) && self.exec.is_none() {
-            let found = match item.kind {
+            let is_served = match item.kind {
                 ItemKind::Read | ItemKind::BlockedRead => {
                     result.is_ok() && !is_null_reply(&output[reply_start..])
                 }
                 _ => !applier.would_block(),
             };
             let stays_blocked = if is_retry {
-                self.after_retry(session, &executed, found)
+                self.after_retry(session, &executed, is_served)
             } else {
                 self.after_first_attempt(
                     applier.engine(),
                     session,
                     &executed,
-                    (found, result.is_err()),
+                    (is_served, result.is_err()),
                 )
             };
             if stays_blocked {
@@ -240,9 +256,9 @@ impl<'a> BatchRunner<'a> {
             }
         }
         if let Some(reply_info) = reply_info {
-            self.gateway.count_script(item.number, &result, reply_info);
+            self.gateway.count_script(item.command_index, &result, reply_info);
         } else if let Err(error) = result {
-            self.gateway.stats.record_failed(item.number);
+            self.gateway.stats.record_failed(item.command_index);
             self.gateway.count_error(&error);
         }
         if session.tracks_reads.get() && item.kind == ItemKind::Write {
@@ -256,7 +272,7 @@ impl<'a> BatchRunner<'a> {
 
     /// Returns the context of a read. Reads inside a transaction use the entry's timestamp.
     fn read_params(&self, item: &Item, session: &Session) -> ReadParams {
-        let entry = self.gateway.registry.entry(item.number);
+        let entry = self.gateway.registry.entry(item.command_index);
         let now_ms = if self.exec.is_some() { 0 } else { self.now_ms };
         self.gateway.read_params(session, entry, item.db, now_ms)
     }
@@ -266,15 +282,15 @@ impl<'a> BatchRunner<'a> {
         &self,
         session: &Rc<Session>,
         executed: &ExecutedCommand<'_>,
-        found: bool,
+        is_served: bool,
     ) -> bool {
-        if found {
+        if is_served {
             self.gateway.after_blocked_command(executed);
             self.gateway.resume_blocked_client(session);
         } else {
             self.gateway.on_attempt_failed(session);
         }
-        !found
+        !is_served
     }
 
     /// Handles the first attempt of a blocking command. Returns `true` if the client blocks, in
@@ -284,15 +300,15 @@ impl<'a> BatchRunner<'a> {
         engine: &Engine,
         session: &Rc<Session>,
         executed: &ExecutedCommand<'_>,
-        (found, failed): (bool, bool),
+        (is_served, failed): (bool, bool),
     ) -> bool {
         let (entry, args, db) = (executed.entry, executed.args, executed.db);
-        let wants_to_block = !found && !failed && may_block(entry, &args);
+        let wants_to_block = !is_served && !failed && may_block(entry, &args);
         let blocks = wants_to_block && session.close_state() == CloseState::Open;
         let early_end = self.gateway.finish_first_attempt(session);
         if blocks {
             // The slow log check happens when the client is served.
-            self.gateway.after_command(&ExecutedCommand { time: None, ..*executed });
+            self.gateway.after_command(&ExecutedCommand { duration: None, ..*executed });
             let now = (engine, Instant::now(), self.gateway.expiry_ms(self.now_ms));
             self.gateway.block_client(session, Waiter::new(entry, &args, db, now), early_end);
         }
@@ -307,16 +323,16 @@ impl<'a> BatchRunner<'a> {
         session: &Rc<Session>,
         output: &mut Vec<u8>,
     ) {
-        let entry = self.gateway.registry.entry(item.number);
+        let entry = self.gateway.registry.entry(item.command_index);
         let args = self.batch.args(item);
         match detached {
             Detached::Node => {
-                self.timer.before(entry);
-                run_node(self.gateway, session, entry, args, output);
+                self.timer.before_command(entry);
+                run_queued_node_command(self.gateway, session, entry, args, output);
             }
             Detached::Script(reason) => {
                 if reason != ReadOnlyReason::NeedsNodeState {
-                    self.timer.before(entry);
+                    self.timer.before_command(entry);
                     self.gateway.monitor_script(session, entry, args, item.db);
                 }
                 let command = entry.read_variant.expect("the command is a script");
@@ -325,8 +341,14 @@ impl<'a> BatchRunner<'a> {
                 self.gateway.read_script(session, (entry, variant), params, args, output);
             }
         }
-        let time = self.timer.after(entry);
-        self.gateway.after_command(&ExecutedCommand { session, entry, args, db: item.db, time });
+        let duration = self.timer.after_command(entry);
+        self.gateway.after_command(&ExecutedCommand {
+            session,
+            entry,
+            args,
+            db: item.db,
+            duration,
+        });
     }
 
     /// Completes the reply that starts at `reply_start`. The `EXEC` reply ends with that of its
@@ -339,8 +361,9 @@ impl<'a> BatchRunner<'a> {
         output: &mut Vec<u8>,
         reply_start: usize,
     ) {
-        let (entry, args) = (self.gateway.registry.entry(item.number), self.batch.args(item));
-        let executed = ExecutedCommand { session, entry, args, db: item.db, time: None };
+        let (entry, args) =
+            (self.gateway.registry.entry(item.command_index), self.batch.args(item));
+        let executed = ExecutedCommand { session, entry, args, db: item.db, duration: None };
         self.gateway.record_reply_size(output.len() - reply_start, &executed);
         if let ItemKind::Exec(count) = item.kind {
             self.exec = Some(ExecProgress { exec_item: item, reply_start, remaining: count });
@@ -352,7 +375,7 @@ impl<'a> BatchRunner<'a> {
         }
         if let Some(exec) = self.exec.take_if(|exec| exec.remaining == 0) {
             session.leave_exec();
-            let entry = self.gateway.registry.entry(exec.exec_item.number);
+            let entry = self.gateway.registry.entry(exec.exec_item.command_index);
             self.gateway.monitor_exec(session, entry, self.batch.args(exec.exec_item));
             apply_reply_mode(session, output, exec.reply_start);
         }

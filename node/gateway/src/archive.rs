@@ -2,7 +2,8 @@
 //!
 //! With `archive-dir`, the leader of a shard
 //!
-//! - writes [watermarks](Watermark), which prove that the archive of an idle shard is complete;
+//! - writes [watermarks](Watermark), pairs of a log index and a time, which prove that the archive
+//!   of an idle shard is complete;
 //! - logs the users and settings whenever they change, because they are not part of the shard's
 //!   state;
 //! - flushes the archive after a topology change, because a shard that has given its slots away may
@@ -15,7 +16,7 @@ use std::time::Duration;
 use quoris_config::Config;
 use quoris_config::table::DIRECTIVES;
 use quoris_engine::acl::RuleFormat;
-use quoris_storage::{Watermark, Watermarks};
+use quoris_storage::{ArchiveWatermark, ArchiveWatermarks};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::gateway::Gateway;
@@ -31,33 +32,39 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs until it is dropped. Returns at once without `archive-dir`.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
     if gateway.shard.group().archive_status().is_some() {
-        tokio::join!(write_watermarks(&gateway), log_config(&gateway), flush(&gateway));
+        tokio::join!(
+            write_watermarks(&gateway),
+            log_config(&gateway),
+            flush_after_topology_changes(&gateway)
+        );
     }
 }
 
 async fn write_watermarks(gateway: &Gateway) {
-    let (mut watermarks, mut is_failing) = (Vec::new(), false);
+    let (mut watermarks, mut was_failing) = (Vec::new(), false);
     loop {
-        let outcome = gateway.advance_watermark(&mut watermarks).await;
-        if let Err(error) = &outcome
-            && !is_failing
+        let result = gateway.advance_watermark(&mut watermarks).await;
+        if let Err(error) = &result
+            && !was_failing
         {
             tracing::warn!(%error, "failed to write the archive watermark");
         }
-        is_failing = outcome.is_err();
+        was_failing = result.is_err();
         sleep(WATERMARK_INTERVAL).await;
     }
 }
 
+/// Appends the users and settings to the log whenever they or the term change, while this node is
+/// the leader.
 async fn log_config(gateway: &Gateway) {
     let (group, mut changes) = (gateway.shard.group(), gateway.cluster().changes());
-    let mut logged = None;
+    let mut last_logged = None;
     loop {
         let current = Some((group.term(), gateway.users.version(), gateway.changed_settings()));
-        if group.is_leader() && gateway.shard.can_serve() && current != logged {
+        if group.is_leader() && gateway.shard.can_serve() && current != last_logged {
             let text = gateway.cluster_config();
             if timeout(STEP_TIMEOUT, gateway.shard.log_cluster_config(&text)).await == Ok(true) {
-                logged = current;
+                last_logged = current;
             }
         }
         if let Ok(Err(_)) = timeout(POLL_INTERVAL, changes.changed()).await {
@@ -66,7 +73,8 @@ async fn log_config(gateway: &Gateway) {
     }
 }
 
-async fn flush(gateway: &Gateway) {
+/// Flushes the archive repeatedly for [`FLUSH_PERIOD`] after each change of the topology epoch.
+async fn flush_after_topology_changes(gateway: &Gateway) {
     let (group, cluster) = (gateway.shard.group(), gateway.cluster());
     let (mut changes, mut epoch) = (cluster.changes(), cluster.topology().epoch());
     while changes.changed().await.is_ok() {
@@ -112,9 +120,12 @@ impl Gateway {
         group.status().applied.map(|applied| applied.index)
     }
 
-    /// Adds a watermark for the current time to `marks` and writes them, if this node is the
+    /// Adds a watermark for the current time to `watermarks` and writes them, if this node is the
     /// leader.
-    async fn advance_watermark(&self, watermarks: &mut Vec<Watermark>) -> std::io::Result<()> {
+    async fn advance_watermark(
+        &self,
+        watermarks: &mut Vec<ArchiveWatermark>,
+    ) -> std::io::Result<()> {
         let (group, time_ms) = (self.shard.group(), self.shard.now_ms());
         if !self.is_in_use() {
             return Ok(());
@@ -122,14 +133,16 @@ impl Gateway {
         let Some(index) = self.read_index().await else { return Ok(()) };
         // The new watermark is useless until its index is archived, so keep the newest usable one.
         let archived = group.archive_status().and_then(|status| status.last);
-        let usable =
-            watermarks.iter().rfind(|mark| mark.index < index && Some(mark.index) <= archived);
-        *watermarks = usable.copied().into_iter().chain([Watermark { index, time_ms }]).collect();
-        let cluster = self.identity.cluster.clone();
-        group.write_watermarks(Watermarks { cluster, marks: watermarks.clone() }).await
+        let usable = watermarks
+            .iter()
+            .rfind(|watermark| watermark.index < index && Some(watermark.index) <= archived);
+        *watermarks =
+            usable.copied().into_iter().chain([ArchiveWatermark { index, time_ms }]).collect();
+        let cluster = self.identity.cluster_id.clone();
+        group.write_watermarks(ArchiveWatermarks { cluster, marks: watermarks.clone() }).await
     }
 
-    /// The users and settings that belong into a backup, as lines:
+    /// The users and settings that a backup includes, as lines:
     ///
     /// ```text
     /// version <version of the user record>
@@ -151,8 +164,8 @@ impl Gateway {
     fn changed_settings(&self) -> String {
         let (config, defaults, mut text) = (self.config.borrow(), Config::default(), String::new());
         for directive in DIRECTIVES.iter().filter(|directive| directive.is_backed_up()) {
-            let value = config.print(directive.name);
-            if value != defaults.print(directive.name) {
+            let value = config.format_value(directive.name);
+            if value != defaults.format_value(directive.name) {
                 let _ = writeln!(text, "setting {} {}", directive.name, value.unwrap_or_default());
             }
         }

@@ -11,18 +11,18 @@ use crate::gateway::Gateway;
 use crate::node_error;
 use crate::session::Session;
 
-/// Sends error replies for the pending batch `tag`.
+/// Sends error replies for the pending batch whose proposal is identified by `tag`.
 pub(crate) fn fail_batch(gateway: &Gateway, tag: u64, failure: &Failure) {
     gateway.shard.proposal_failed(tag);
-    let Some(batch) = gateway.pending.borrow_mut().take(tag) else {
-        gateway.pending.borrow_mut().resolve_in_doubt(tag);
+    let Some(batch) = gateway.pending_batches.borrow_mut().take(tag) else {
+        gateway.pending_batches.borrow_mut().resolve_in_doubt(tag);
         return gateway.parked.resume_in_flight();
     };
     let mut start = 0;
     for range in &batch.client_ranges {
         let session = &*range.session;
-        let (tls, leader) = (session.is_encrypted.get(), failure.leader());
-        let leader = leader.and_then(|leader| gateway.routes().client_address(leader, tls));
+        let (uses_tls, leader) = (session.is_encrypted.get(), failure.leader());
+        let leader = leader.and_then(|leader| gateway.routes().client_address(leader, uses_tls));
         let mut output = gateway.take_output(session);
         let mut items = &batch.items[start..range.end as usize];
         while let [item, rest @ ..] = items {
@@ -56,25 +56,25 @@ pub(crate) fn fail_batch(gateway: &Gateway, tag: u64, failure: &Failure) {
                 queued.iter().find(|item| first_key_index(gateway, item).is_some()).unwrap_or(item);
             let error = {
                 let (args, key) = (batch.args(keyed_item), first_key_index(gateway, keyed_item));
-                failure.reply(item.kind, &args, key, leader.as_ref())
+                failure.error_reply(item.kind, &args, key, leader.as_ref())
             };
-            reject(gateway, session, &mut output, item, &error);
+            write_rejection(gateway, session, &mut output, item, &error);
         }
         gateway.restore_output(session, output);
         resume_after_batch(gateway, range);
         start = range.end as usize;
     }
-    gateway.pending.borrow_mut().reuse(batch);
+    gateway.pending_batches.borrow_mut().reuse(batch);
     gateway.parked.resume_in_flight();
     gateway.serve_ready_keys();
     gateway.flusher.wake();
 }
 
 fn first_key_index(gateway: &Gateway, item: &Item) -> Option<usize> {
-    gateway.registry.entry(item.number).keys.first()
+    gateway.registry.entry(item.command_index).keys.first()
 }
 
-fn reject(
+fn write_rejection(
     gateway: &Gateway,
     session: &Session,
     output: &mut Vec<u8>,
@@ -83,7 +83,7 @@ fn reject(
 ) {
     let reply_start = output.len();
     Writer::new(output, session.protocol.get()).error(error.as_str());
-    gateway.stats.record_rejected(item.number);
+    gateway.stats.record_rejected(item.command_index);
     gateway.count_error(error);
     apply_reply_mode(session, output, reply_start);
 }

@@ -1,4 +1,7 @@
 //! Detects standalone nodes at the addresses of unresponsive members and stops them from serving.
+//! Such a node is *claimed*: a former peer tells it that its address belongs to a member of a
+//! cluster.
+//!
 //!
 //! A member that lost its data directory has lost the cluster secret too, unless that comes from
 //! `cluster-secret-file`, so it cannot authenticate its former peers on the bus. They connect to
@@ -49,7 +52,7 @@ impl Gateway {
         let mut proofs =
             ports.into_iter().flat_map(|port| user.password_proofs(&proof_context(&args[2], port)));
         proofs.any(|proof| proof.as_bytes().ct_eq(&args[3]).into())
-            && user.permissions.check((entry.number, entry.command), args).is_ok()
+            && user.permissions.check((entry.command_index, entry.command), args).is_ok()
     }
 }
 
@@ -59,11 +62,11 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
     loop {
         let jitter = (gateway.entropy.next_u64() % 100) as f64 / 100.0;
         sleep(PROBE_INTERVAL.mul_f64(0.5 + jitter)).await;
-        answered_at.retain(|_, at: &mut Instant| at.elapsed() < ANSWERED_INTERVAL);
+        answered_at.retain(|_, instant: &mut Instant| instant.elapsed() < ANSWERED_INTERVAL);
         let mut members = gateway.cluster().unresponsive_members();
         members.retain(|member| member.port != 0 && !answered_at.contains_key(&member.id));
-        let outcomes = join_all(members.iter().map(|member| probe(&gateway, member))).await;
-        let answered = members.iter().zip(outcomes).filter(|(_, outcome)| outcome.is_ok());
+        let results = join_all(members.iter().map(|member| probe(&gateway, member))).await;
+        let answered = members.iter().zip(results).filter(|(_, result)| result.is_ok());
         answered_at.extend(answered.map(|(member, _)| (member.id, Instant::now())));
     }
 }
@@ -74,18 +77,18 @@ async fn probe(gateway: &Gateway, member: &Node) -> Result {
     let timeout = gateway.cluster().timing().rpc_timeout();
     let mut server = Target::connect(&gateway.dial, address, timeout, &[]).await?;
     // The member itself is still standalone between its invitation and its first start as a member.
-    let invited = (!gateway.cluster().has_seen_peer(member.id)).then(|| member.id.to_string());
-    let (id, cluster) = (server.call(&[b"CLUSTER", b"MYID"]).await?, &gateway.identity.cluster);
+    let invited_id = (!gateway.cluster().has_seen_peer(member.id)).then(|| member.id.to_string());
+    let (id, cluster) = (server.call(&[b"CLUSTER", b"MYID"]).await?, &gateway.identity.cluster_id);
     if id.as_error().is_some_and(|error| error.starts_with("NOAUTH")) {
         for proof in proofs_for(gateway, member) {
             let mut claim = vec![&b"CLUSTER"[..], b"CLAIM", cluster.as_bytes(), proof.as_bytes()];
-            claim.extend(invited.as_deref().map(str::as_bytes));
+            claim.extend(invited_id.as_deref().map(str::as_bytes));
             server.call(&claim).await?;
         }
         return Ok(());
     }
     let Some(id) = id.as_bytes().filter(|_| id.as_error().is_none()) else { return Ok(()) };
-    if invited.as_deref().map(str::as_bytes) != Some(id) {
+    if invited_id.as_deref().map(str::as_bytes) != Some(id) {
         server.call(&[b"CLUSTER", b"CLAIM", cluster.as_bytes()]).await?;
     }
     Ok(())
@@ -100,7 +103,7 @@ fn proofs_for(gateway: &Gateway, member: &Node) -> Vec<String> {
     if member.tls_port != 0 || has_secret_file {
         return Vec::new();
     }
-    let context = proof_context(gateway.identity.cluster.as_bytes(), member.port);
+    let context = proof_context(gateway.identity.cluster_id.as_bytes(), member.port);
     gateway.users.default().password_proofs(&context)
 }
 

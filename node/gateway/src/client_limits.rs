@@ -17,11 +17,11 @@ use crate::session::{CloseState, Session};
 /// Lower bound for `maxmemory-clients`; a smaller limit would evict every client.
 const CLIENT_MEMORY_LIMIT_MIN: u64 = 128 << 10;
 
-/// The limit on all clients together, in bytes, while the process has no headroom.
-const EXHAUSTED_LIMIT: usize = 16 << 20;
+/// The limit on all clients together, in bytes, while the process has no free memory (headroom).
+const LOW_MEMORY_CLIENT_BYTES_MAX: usize = 16 << 20;
 
 /// Bytes of messages that a subscriber may have pending while the process has no headroom.
-const EXHAUSTED_MESSAGE_BYTES: usize = 16 << 10;
+const LOW_MEMORY_MESSAGE_BYTES_MAX: usize = 16 << 10;
 
 impl Gateway {
     /// Records the client's current memory usage and evicts the largest clients if the total
@@ -40,11 +40,14 @@ impl Gateway {
     /// Closes the biggest clients, unauthenticated ones first, until their total is within
     /// `maxmemory-clients` and the memory of the process.
     pub(crate) fn evict_clients(&self) {
-        let is_exhausted = self.sessions.bytes() > EXHAUSTED_LIMIT && self.shard.headroom() == 0;
-        let limits =
-            self.client_memory_limit().into_iter().chain(is_exhausted.then_some(EXHAUSTED_LIMIT));
+        let is_low_on_memory = self.sessions.memory_bytes() > LOW_MEMORY_CLIENT_BYTES_MAX
+            && self.shard.headroom() == 0;
+        let limits = self
+            .client_memory_limit()
+            .into_iter()
+            .chain(is_low_on_memory.then_some(LOW_MEMORY_CLIENT_BYTES_MAX));
         let Some(limit) = limits.min() else { return };
-        if self.sessions.bytes() <= limit || !self.sessions.can_shrink() {
+        if self.sessions.memory_bytes() <= limit || !self.sessions.has_evictable_memory() {
             return;
         }
         let mut clients = self.sessions.list();
@@ -53,7 +56,7 @@ impl Gateway {
             (client.authenticated.get(), Reverse(client.memory_bytes.get()))
         });
         for client in clients {
-            if self.sessions.bytes() <= limit {
+            if self.sessions.memory_bytes() <= limit {
                 return;
             }
             self.evict_client(&client, client.memory_bytes.get());
@@ -97,7 +100,8 @@ impl Gateway {
     pub(crate) fn admit_message(&self, subscriber: &Session, bytes: usize) -> bool {
         self.shard.note_allocation(bytes);
         let pending = subscriber.output_bytes() + bytes;
-        let fits = pending <= EXHAUSTED_MESSAGE_BYTES || pending as u64 <= self.shard.headroom();
+        let fits =
+            pending <= LOW_MEMORY_MESSAGE_BYTES_MAX || pending as u64 <= self.shard.headroom();
         if !fits {
             self.evict_client(subscriber, pending);
         }
@@ -121,6 +125,7 @@ impl Gateway {
         self.config.borrow().client_query_buffer_limit().min(self.shard.request_bytes_max())
     }
 
+    /// `maxmemory-clients` in bytes. A negative setting is a percentage of `maxmemory`.
     fn client_memory_limit(&self) -> Option<usize> {
         let config = self.config.borrow();
         let limit = match config.maxmemory_clients() {

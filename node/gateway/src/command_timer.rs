@@ -1,4 +1,7 @@
 //! Times commands without reading the clock for each.
+//!
+//! Consecutive cheap commands share one clock reading, and the elapsed time is divided evenly among
+//! them. Other commands are timed individually.
 
 use std::time::Duration;
 
@@ -14,23 +17,31 @@ const GROUP_SIZE: usize = 16;
 /// Tracks the commands that have run since the clock was last read.
 pub(crate) struct CommandTimer<'a> {
     stats: &'a Stats,
-    since: Instant,
+    last_read_at: Instant,
     /// Time even cheap commands individually.
     time_individually: bool,
-    command_numbers: [u16; GROUP_SIZE],
+    /// The command table indexes of the commands that have not been timed yet; the first `len` are
+    /// valid.
+    command_indexes: [u16; GROUP_SIZE],
     len: usize,
 }
 
 impl<'a> CommandTimer<'a> {
-    /// Starts timing at `since`.
-    pub(crate) fn new(gateway: &'a Gateway, since: Instant) -> Self {
+    /// Starts timing at `started_at`.
+    pub(crate) fn new(gateway: &'a Gateway, started_at: Instant) -> Self {
         let (stats, time_individually) = (&gateway.stats, gateway.instruments.times_individually());
-        CommandTimer { stats, since, time_individually, command_numbers: [0; GROUP_SIZE], len: 0 }
+        CommandTimer {
+            stats,
+            last_read_at: started_at,
+            time_individually,
+            command_indexes: [0; GROUP_SIZE],
+            len: 0,
+        }
     }
 
     /// Call before a command runs.
     #[inline]
-    pub(crate) fn before(&mut self, entry: &CommandEntry) {
+    pub(crate) fn before_command(&mut self, entry: &CommandEntry) {
         if !entry.is_cheap && self.len > 0 {
             self.flush();
         }
@@ -38,8 +49,8 @@ impl<'a> CommandTimer<'a> {
 
     /// Call after a command has run. Returns its duration if it was timed individually.
     #[inline]
-    pub(crate) fn after(&mut self, entry: &CommandEntry) -> Option<Duration> {
-        self.command_numbers[self.len] = entry.number;
+    pub(crate) fn after_command(&mut self, entry: &CommandEntry) -> Option<Duration> {
+        self.command_indexes[self.len] = entry.command_index;
         self.len += 1;
         if self.len == GROUP_SIZE || self.time_individually || !entry.is_cheap {
             return self.flush();
@@ -55,15 +66,15 @@ impl<'a> CommandTimer<'a> {
     /// Adds the retry's duration to the command's total without counting a call, and returns it.
     pub(crate) fn after_retry(&mut self, entry: &CommandEntry) -> Duration {
         let now = Instant::now();
-        let time = now.saturating_duration_since(self.since);
-        self.stats.record_calls(entry.number, 0, time);
-        self.since = now;
-        time
+        let elapsed = now.saturating_duration_since(self.last_read_at);
+        self.stats.record_calls(entry.command_index, 0, elapsed);
+        self.last_read_at = now;
+        elapsed
     }
 
     /// When the clock was last read.
-    pub(crate) fn last_read(&self) -> Instant {
-        self.since
+    pub(crate) fn last_read_at(&self) -> Instant {
+        self.last_read_at
     }
 
     /// Divides the elapsed time among the untimed commands. Returns it if there was exactly one.
@@ -72,12 +83,12 @@ impl<'a> CommandTimer<'a> {
             return None;
         }
         let now = Instant::now();
-        let mean = now.saturating_duration_since(self.since) / self.len as u32;
-        for run in self.command_numbers[..self.len].chunk_by(|previous, next| previous == next) {
+        let mean = now.saturating_duration_since(self.last_read_at) / self.len as u32;
+        for run in self.command_indexes[..self.len].chunk_by(|previous, next| previous == next) {
             self.stats.record_calls(run[0], run.len() as u64, mean * run.len() as u32);
         }
         let is_single = self.len == 1;
-        self.since = now;
+        self.last_read_at = now;
         self.len = 0;
         is_single.then_some(mean)
     }

@@ -16,7 +16,7 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Runs periodic maintenance `hz` times per second until dropped.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
-    let mut last_second = Instant::now();
+    let mut last_slow_tasks_at = Instant::now();
     loop {
         // Read on every iteration, because `CONFIG SET` can change it.
         let hz = gateway.config.borrow().hz().clamp(1, 500);
@@ -25,7 +25,7 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
             continue;
         }
         let now = Instant::now();
-        gateway.sample(now);
+        gateway.sample_instruments(now);
         let latest_snapshot = gateway.shard.group().status().snapshot;
         let changes = gateway.shard.stats.changes.get();
         if gateway.shard.saves.detect_automatic_snapshot(
@@ -37,12 +37,12 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
             let event = Event::SnapshotTaken { index: position.index, duration_ms: None };
             gateway.event_log.record(event);
         }
-        if now - last_second >= Duration::from_secs(1) {
-            last_second = now;
+        if now - last_slow_tasks_at >= Duration::from_secs(1) {
+            last_slow_tasks_at = now;
             // Update the peak memory usage. Querying the allocator and kernel is too slow to do
             // more often.
             gateway.instruments.measure_memory(gateway.shard.unix_ms(now));
-            close_idle(&gateway);
+            close_idle_clients(&gateway);
             gateway.replication_cron();
             gateway.tls.reload_if_changed(&gateway.config.borrow());
         }
@@ -50,11 +50,11 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
 }
 
 /// Closes clients that have been idle for longer than `timeout`.
-fn close_idle(gateway: &Gateway) {
+fn close_idle_clients(gateway: &Gateway) {
     let Some(timeout) = gateway.config.borrow().timeout() else { return };
     let now_ms = gateway.shard.unix_ms(Instant::now());
     for session in gateway.sessions.list() {
-        let idle_ms = now_ms.saturating_sub(session.active_ms.get());
+        let idle_ms = now_ms.saturating_sub(session.last_active_ms.get());
         let receives_pushes =
             session.is_subscriber.get() || session.replica_link.borrow().is_some();
         let is_exempt = receives_pushes || session.park_reason() != ParkReason::NotParked;
@@ -65,7 +65,7 @@ fn close_idle(gateway: &Gateway) {
 }
 
 /// Reacts to leadership changes, and stops the node if its Raft group fails.
-pub(crate) async fn watch_group(gateway: Rc<Gateway>) {
+pub(crate) async fn watch_leadership(gateway: Rc<Gateway>) {
     let mut raft_state = gateway.shard.group().watch();
     let current_leader_term =
         || gateway.shard.group().is_leader().then(|| gateway.shard.group().term());
@@ -102,7 +102,7 @@ async fn redirect_blocked_to_new_leader(gateway: Rc<Gateway>) {
     let group = gateway.shard.group();
     let mut raft_state = group.watch();
     let deadline = Instant::now() + gateway.cluster().timing().leaderless_timeout();
-    while gateway.blocked_clients.need_leader() {
+    while gateway.blocked_clients.any_needs_leader() {
         if group.is_leader() {
             // Leader again: retry for any keys that were written in the meantime.
             gateway.signal_all_keys_ready();
@@ -111,7 +111,7 @@ async fn redirect_blocked_to_new_leader(gateway: Rc<Gateway>) {
         if Instant::now() >= deadline {
             return gateway.unblock_clients(|_, waiter| {
                 let reason = || UnblockReason::ErrorAndClose(node_error::UNBLOCKED_BY_ROLE_CHANGE);
-                (!waiter.is_readonly).then(reason)
+                (!waiter.is_follower_servable).then(reason)
             });
         }
         gateway.redirect_waiters();

@@ -37,12 +37,12 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
         if !gateway.config.borrow().activedefrag() {
             continue;
         }
-        let (unused, threshold) = fragmentation_and_threshold(&gateway);
-        residual_bytes = unused.min(residual_bytes);
-        if unused - residual_bytes > threshold && run_pass(&gateway).await {
+        let (fragmented_bytes, threshold) = fragmentation_and_threshold(&gateway);
+        residual_bytes = fragmented_bytes.min(residual_bytes);
+        if fragmented_bytes - residual_bytes > threshold && run_pass(&gateway).await {
             residual_bytes = fragmentation_and_threshold(&gateway).0;
             tracing::info!(
-                unused_bytes_before = unused,
+                unused_bytes_before = fragmented_bytes,
                 unused_bytes_after = residual_bytes,
                 "active defragmentation finished"
             );

@@ -1,5 +1,7 @@
 //! The flusher task. At the end of each event loop iteration it proposes the open batch and sends
 //! pending output, once for all connections.
+//! The open batch holds the writes that will become the next log entry.
+//!
 //!
 //! The first connection that has work for the task wakes it. The runtime polls tasks in wake order,
 //! so the flusher runs after all connections that were ready at that time.
@@ -22,8 +24,9 @@ use crate::session::{CloseState, Session};
 /// The sessions with pending output, and the flusher task's waker.
 #[derive(Default)]
 pub(crate) struct Flusher {
-    dirty: RefCell<Vec<Rc<Session>>>,
-    /// The other half of the double buffer.
+    dirty_sessions: RefCell<Vec<Rc<Session>>>,
+    /// An empty vector that is swapped with `dirty_sessions` during a flush, to reuse its
+    /// allocation.
     spare: RefCell<Vec<Rc<Session>>>,
     is_woken: Cell<bool>,
     waker: RefCell<Option<Waker>>,
@@ -35,14 +38,14 @@ impl Flusher {
     #[inline]
     pub(crate) fn mark_dirty(&self, session: &Rc<Session>) {
         if !session.dirty.replace(true) {
-            self.dirty.borrow_mut().push(Rc::clone(session));
+            self.dirty_sessions.borrow_mut().push(Rc::clone(session));
             self.wake();
         }
     }
 
     /// Whether no session has output scheduled.
     pub(crate) fn is_idle(&self) -> bool {
-        self.dirty.borrow().is_empty()
+        self.dirty_sessions.borrow().is_empty()
     }
 
     /// Schedules a flush at the end of this event loop iteration.
@@ -59,6 +62,7 @@ impl Flusher {
 /// Runs the flusher until dropped.
 pub(crate) fn run(gateway: Rc<Gateway>) -> impl Future<Output = ()> {
     let mut repoll = Box::pin(yield_now());
+    // While lingering, the batch waits for more clients and the task polls itself again.
     let mut is_lingering = false;
     let flushes = poll_fn(move |cx| {
         let flusher = &gateway.flusher;
@@ -80,7 +84,7 @@ pub(crate) fn run(gateway: Rc<Gateway>) -> impl Future<Output = ()> {
         }
         if is_woken {
             gateway.stats.event_loop_cycles.set(gateway.stats.event_loop_cycles.get() + 1);
-            send(&gateway);
+            send_output(&gateway);
         }
         if is_lingering {
             // The clients that the batch is waiting for may need this CPU core to send.
@@ -96,7 +100,8 @@ pub(crate) fn run(gateway: Rc<Gateway>) -> impl Future<Output = ()> {
 
 /// Decides whether to propose the open batch now.
 fn batch_decision(gateway: &Gateway) -> Decision {
-    let (mut open_batch, pending) = (gateway.open_batch.borrow_mut(), gateway.pending.borrow());
+    let (mut open_batch, pending) =
+        (gateway.open_batch.borrow_mut(), gateway.pending_batches.borrow());
     let (clients, bytes) = (open_batch.client_ranges.len(), open_batch.payload_bytes());
     if clients > 0 {
         open_batch.received_at.get_or_insert_with(Instant::now);
@@ -109,9 +114,12 @@ fn batch_decision(gateway: &Gateway) -> Decision {
     if clients == 0 || !(fsync_always || gateway.shard.has_followers()) {
         return Decision::Propose;
     }
-    let sessions = || pending.batches().map(|batch| batch.client_ranges.len()).sum();
-    let in_flight = (pending.len() > 0).then(sessions);
-    gateway.flusher.group_commit.decide(&BatchLoad { clients, bytes, in_flight }, Instant::now)
+    let count_clients = || pending.batches().map(|batch| batch.client_ranges.len()).sum();
+    let in_flight_clients = (pending.len() > 0).then(count_clients);
+    gateway
+        .flusher
+        .group_commit
+        .decide(&BatchLoad { clients, bytes, in_flight_clients }, Instant::now)
 }
 
 /// Proposes the open batch unless it is empty.
@@ -125,7 +133,7 @@ pub(crate) fn propose_batch_at(gateway: &Gateway, now_ms: u64) {
     if open_batch.is_empty() {
         return;
     }
-    let mut pending = gateway.pending.borrow_mut();
+    let mut pending = gateway.pending_batches.borrow_mut();
     gateway.flusher.group_commit.on_proposed(open_batch.client_ranges.len());
     gateway.shard.evict_for_batch(open_batch.payload_bytes(), open_batch.items.len());
     let payload = open_batch.close();
@@ -139,9 +147,9 @@ pub(crate) fn propose_batch_at(gateway: &Gateway, now_ms: u64) {
 
 /// Sends the output of all dirty sessions. Connection tasks send whatever their sockets do not
 /// accept now.
-fn send(gateway: &Gateway) {
+fn send_output(gateway: &Gateway) {
     let flusher = &gateway.flusher;
-    let mut dirty = flusher.dirty.replace(flusher.spare.take());
+    let mut dirty = flusher.dirty_sessions.replace(flusher.spare.take());
     for session in dirty.drain(..) {
         session.dirty.set(false);
         if session.close_state() == CloseState::Now {
@@ -153,11 +161,11 @@ fn send(gateway: &Gateway) {
             gateway.update_client_memory(&session);
             continue;
         }
-        gateway.stats.sends.set(gateway.stats.sends.get() + 1);
+        gateway.stats.socket_writes.set(gateway.stats.socket_writes.get() + 1);
         match session.send(&gateway.stats.bytes_out) {
             Poll::Ready(Ok(buffer)) => {
                 gateway.recycle_buffer(buffer);
-                session.resume();
+                session.wake_if_stalled();
                 if session.close_state() == CloseState::AfterReply {
                     session.kill();
                 }
@@ -174,17 +182,17 @@ fn send(gateway: &Gateway) {
 
 /// Closes the client if `bytes` of unsent output exceed its `client-output-buffer-limit`.
 pub(crate) fn enforce_output_limit(gateway: &Gateway, session: &Session, bytes: usize) {
-    if exceeds_limit(gateway, session, bytes as u64) {
+    if exceeds_output_limit(gateway, session, bytes as u64) {
         let client = session.id;
         tracing::warn!(client, bytes, "closing a client over its output buffer limit");
-        let closed = &gateway.stats.closed_for_output;
+        let closed = &gateway.stats.output_limit_disconnects;
         closed.set(closed.get() + 1);
         session.kill();
     }
 }
 
 /// Checks the hard and soft output buffer limits, and tracks since when the soft limit is exceeded.
-fn exceeds_limit(gateway: &Gateway, session: &Session, bytes: u64) -> bool {
+fn exceeds_output_limit(gateway: &Gateway, session: &Session, bytes: u64) -> bool {
     let class = if session.replica_link.borrow().is_some() {
         ClientClass::Replica
     } else if session.is_subscriber.get() {

@@ -1,5 +1,8 @@
 //! The gateway's implementation of [`Frontend`]: the callbacks through which the shard delivers
 //! committed entries and their effects.
+//!
+//! A `tag` identifies a proposal of this node, and is `None` for entries that another node
+//! proposed. A `stamp` is the timestamp and random seed that the leader assigned to an entry.
 
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -12,7 +15,7 @@ use quoris_engine::{EvictionOrder, EvictionPolicy, Settings, SlotSet, Stamp};
 use quoris_resp::Limits;
 use quoris_shard::{Frontend, MemoryLimit, ShardOptions};
 
-use crate::apply::run;
+use crate::apply::apply_batch;
 use crate::batch::ClientRange;
 use crate::flush;
 use crate::gateway::Gateway;
@@ -33,44 +36,47 @@ impl Frontend for Gateway {
     }
 
     fn data_bytes(&self) -> u64 {
-        self.instruments.process().allocated().saturating_sub(self.transient_bytes() as u64)
+        self.instruments.process().allocated_bytes().saturating_sub(self.transient_bytes() as u64)
     }
 
     fn available_bytes(&self) -> u64 {
-        self.instruments.process().available()
+        self.instruments.process().available_bytes()
     }
 
     fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.scripts.poll_idle(cx)
     }
 
-    /// A yielded script must see a stable state, and an upstream master controls its replica's
-    /// data.
+    /// False while a script has yielded (it must see a stable state), during a client pause, and
+    /// while replicating from a Redis master, which controls the data.
     fn allows_background_writes(&self) -> bool {
-        !self.scripts.is_running() && self.current_pause() == Pause::Off && !self.upstream.is_on()
+        !self.scripts.is_running()
+            && self.current_pause() == Pause::Off
+            && !self.upstream.is_replica()
     }
 
     /// Runs the entry if it is a pending batch of this node, and replies to its clients. Returns
     /// `false` if no batch with `tag` is pending.
     fn apply_client_batch(self: Rc<Self>, tag: u64, stamp: Stamp, position: LogPosition) -> bool {
         let gateway = &self;
-        let own_batch = gateway.pending.borrow_mut().take(tag);
+        let own_batch = gateway.pending_batches.borrow_mut().take(tag);
         let Some(batch) = own_batch else {
-            gateway.pending.borrow_mut().resolve_in_doubt(tag);
+            gateway.pending_batches.borrow_mut().resolve_in_doubt(tag);
             return false;
         };
-        let (effects, writers) = gateway.traced(&batch, position, || run(gateway, stamp, &batch));
+        let (effects, writers) =
+            gateway.traced(&batch, position, || apply_batch(gateway, stamp, &batch));
         if effects.charged > 0 {
             gateway.shard.record_growth(effects.charged);
         }
         handle_effects(gateway, effects, (Some(tag), stamp), &writers);
         for range in &batch.client_ranges {
-            range.session.last_write.set(Some(position.index));
+            range.session.last_write_index.set(Some(position.index));
             resume_after_batch(gateway, range);
         }
         let open_clients = gateway.open_batch.borrow().client_ranges.len();
         gateway.flusher.group_commit.on_applied(batch.client_ranges.len(), open_clients);
-        gateway.pending.borrow_mut().reuse(batch);
+        gateway.pending_batches.borrow_mut().reuse(batch);
         gateway.parked.resume_in_flight();
         gateway.flusher.wake();
         true
@@ -123,8 +129,8 @@ impl Frontend for Gateway {
         }
     }
 
-    fn record_latency(&self, event: &'static str, time: Duration) {
-        self.record_latency(event, time);
+    fn record_latency(&self, event: &'static str, duration: Duration) {
+        self.record_latency(event, duration);
     }
 }
 
@@ -134,7 +140,7 @@ impl Gateway {
     pub(crate) fn transient_bytes(&self) -> usize {
         let pre_image_bytes =
             self.shard.engine.try_borrow().map_or(0, |engine| engine.pre_image_bytes());
-        self.shard.log_memory_bytes() + self.sessions.bytes() + pre_image_bytes
+        self.shard.log_memory_bytes() + self.sessions.memory_bytes() + pre_image_bytes
     }
 }
 

@@ -15,9 +15,9 @@ use crate::registry::{CommandEntry, Handler, NodeCx, Outcome};
 
 const SCRIPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Returns the node handler that replaces an engine command that changes functions when there are
-/// several shards.
-pub(crate) fn handler(container: Option<&str>, name: &str) -> Option<Handler> {
+/// Returns the node handler for a `FUNCTION` subcommand that changes libraries. It replaces the
+/// engine's handler if [`Gateway::is_cluster_wide`] holds.
+pub(crate) fn cluster_wide_handler(container: Option<&str>, name: &str) -> Option<Handler> {
     let is_mutation = matches!(name, "delete" | "flush" | "load" | "restore");
     (container == Some("function") && is_mutation).then_some(change_functions as Handler)
 }
@@ -40,8 +40,8 @@ fn change_functions(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> 
         let spans = parse_spans(&request);
         let args = Args::new(&request, &spans);
         let wait_until_idle = async |deadline| wait_for_script_end(&gateway, deadline).await;
-        let plan = functions::change_functions(&gateway.shard, &args, wait_until_idle).await?;
-        gateway.reply(&session, |reply| plan.write_reply(reply));
+        let dry_run = functions::change_functions(&gateway.shard, &args, wait_until_idle).await?;
+        gateway.reply(&session, |reply| dry_run.write_reply(reply));
         Ok(())
     })))
 }

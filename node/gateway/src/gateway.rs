@@ -9,12 +9,12 @@ use quoris_config::{AppendFsync, Config};
 use quoris_consensus::{GroupHandle, Transport};
 use quoris_engine::{Interests, ReadParams, SlotSet};
 use quoris_env::event_log::EventLog;
-use quoris_env::{Clock, Entropy, Env, Exit, Stop};
+use quoris_env::{Clock, Entropy, Env, Exit, StopHandle};
 use quoris_resp::{Limits, Writer};
 use quoris_shard::Shard;
 use tokio::sync::watch;
 
-use crate::batch::{Batch, Pending};
+use crate::batch::{Batch, PendingBatches};
 use crate::blocking::BlockedClients;
 use crate::commands;
 use crate::connection::{Listeners, Ports, Tls, Unauthenticated};
@@ -28,7 +28,7 @@ use crate::observe::Instruments;
 use crate::parking::ParkedClients;
 use crate::psync::PsyncState;
 use crate::pubsub::{Hub, Kind, Publisher, Relay};
-use crate::registry::{CommandEntry, Registry, Renamed};
+use crate::registry::{CommandEntry, Registry, RenamedCommands};
 use crate::routes::Routes;
 use crate::scripts::Scripts;
 use crate::session::Session;
@@ -68,14 +68,20 @@ pub struct Gateway {
     pub entropy: Rc<dyn Entropy>,
     /// The features that need touched-key effects: a bit set of [`KeyEventConsumer`].
     key_event_consumers: Cell<u8>,
+    /// Clients that wait for a leader, a lease or the end of a pause.
     pub(crate) parked: ParkedClients,
+    /// The keys that clients `WATCH`.
     pub(crate) watches: Watches,
     pub(crate) blocked_clients: BlockedClients,
     pub(crate) notifications: Notifications,
     pub(crate) pubsub: Hub,
+    /// Client-side caching.
     pub(crate) tracking: Tracking,
+    /// Forwards pub/sub messages to other nodes.
     pub(crate) relay: Relay,
+    /// Redis replicas that replicate from this node.
     pub(crate) psync: PsyncState,
+    /// The Redis master that this node replicates from (`REPLICAOF`).
     pub(crate) upstream: Upstream,
     pub(crate) defrag: Defrag,
     pub(crate) scripts: Scripts,
@@ -88,11 +94,14 @@ pub struct Gateway {
     /// Scratch space for the commands that are parsed together.
     pub(crate) chunk: RefCell<Chunk>,
     pub(crate) read_buffer: RefCell<Box<[u8]>>,
+    /// Size limits for parsing requests.
     pub(crate) limits: Cell<Limits>,
     /// Whether reads update eviction metadata, which depends on `maxmemory-policy`.
     pub(crate) reads_touch_keys: Cell<bool>,
+    /// The commands that will be proposed as the next log entry.
     pub(crate) open_batch: RefCell<Batch>,
-    pub(crate) pending: RefCell<Pending>,
+    /// Batches that have been proposed but not yet applied.
+    pub(crate) pending_batches: RefCell<PendingBatches>,
     /// Random seed of the most recent read. Consecutive seeds produce unrelated sequences.
     read_seed: Cell<u64>,
     /// The slots that the topology assigns to this shard.
@@ -105,7 +114,7 @@ pub struct Gateway {
     pub(crate) is_leader_confirmed: Cell<bool>,
     routes: RefCell<Rc<dyn Routes>>,
     buffer_pool: RefCell<Vec<Vec<u8>>>,
-    stop: Stop,
+    stop: StopHandle,
 }
 
 /// A feature that needs to know which keys an entry touched.
@@ -130,7 +139,7 @@ pub struct GatewayParts {
     /// TLS configuration for client connections.
     pub tls: Tls,
     /// Stops the node.
-    pub stop: Stop,
+    pub stop: StopHandle,
 }
 
 impl Gateway {
@@ -142,10 +151,10 @@ impl Gateway {
         parts: GatewayParts,
         env: &Env<T>,
     ) -> Result<Rc<Self>, AclConfigError> {
-        let GatewayParts { config, identity, shard, listeners: doors, ports, tls, stop } = parts;
+        let GatewayParts { config, identity, shard, listeners, ports, tls, stop } = parts;
         let mut registry = Registry::new(commands::FAMILIES);
-        registry.renamed =
-            Renamed::new(config.renamed_commands(), registry.table()).map_err(AclConfigError)?;
+        registry.renamed = RenamedCommands::new(config.renamed_commands(), registry.table())
+            .map_err(AclConfigError)?;
         let scripts = Scripts::new(Rc::downgrade(&shard));
         scripts.attach(&mut shard.engine.borrow_mut(), registry.catalog());
         let users = Users::new(&config, &registry)?;
@@ -188,14 +197,14 @@ impl Gateway {
             scripts,
             flusher: Flusher::default(),
             dial: dial(&env.transport),
-            listeners: doors,
+            listeners,
             tls,
             unauthenticated: Unauthenticated::default(),
             chunk: RefCell::default(),
             read_buffer: RefCell::new(vec![0; READ_BUFFER_BYTES].into_boxed_slice()),
             limits: Cell::new(limits),
             open_batch: RefCell::default(),
-            pending: RefCell::default(),
+            pending_batches: RefCell::default(),
             buffer_pool: RefCell::default(),
         });
         let frontend = Rc::downgrade(&gateway);
@@ -219,10 +228,17 @@ impl Gateway {
         // `TOUCH` overrides `CLIENT NO-TOUCH`.
         let skips_touch = session.no_touch.get() && entry.command.spec.name != "touch";
         let touches = !skips_touch && self.reads_touch_keys.get();
-        ReadParams { db, now_ms, expiry_ms: self.expiry_ms(now_ms), seed, touches }
+        ReadParams {
+            db,
+            now_ms,
+            expiry_cutoff_ms: self.expiry_ms(now_ms),
+            seed,
+            updates_access: touches,
+        }
     }
 
-    /// The time by which a read at `now_ms` hides expired keys; see [`ReadParams::expiry_ms`].
+    /// The time by which a read at `now_ms` hides expired keys; see
+    /// [`ReadParams::expiry_cutoff_ms`].
     #[inline]
     pub(crate) fn expiry_ms(&self, now_ms: u64) -> u64 {
         if self.expires_by_local_clock() { now_ms } else { 0 }
@@ -232,7 +248,7 @@ impl Gateway {
     /// replica of a Redis server does, as in Redis: its master decides whether they are removed.
     #[inline]
     pub(crate) fn expires_by_local_clock(&self) -> bool {
-        self.upstream.is_on()
+        self.upstream.is_replica()
     }
 
     /// Sets whether `consumer` needs touched-key effects from the engine.
@@ -342,7 +358,7 @@ impl Gateway {
 
     pub(crate) fn close_on_query_buffer_limit(&self, session: &Session) {
         tracing::warn!(client = session.id, "closing a client over its query buffer limit");
-        self.stats.closed_for_input.set(self.stats.closed_for_input.get() + 1);
+        self.stats.query_limit_disconnects.set(self.stats.query_limit_disconnects.get() + 1);
         session.kill();
     }
 
@@ -361,7 +377,7 @@ impl Gateway {
 
     /// Whether no batch is open or in flight.
     pub(crate) fn is_idle(&self) -> bool {
-        self.open_batch.borrow().is_empty() && self.pending.borrow().len() == 0
+        self.open_batch.borrow().is_empty() && self.pending_batches.borrow().len() == 0
     }
 
     /// Whether the gateway is idle and no output is waiting for the flusher.

@@ -1,5 +1,8 @@
 //! Adaptive group commit: decides how long the open batch waits for more clients.
 //!
+//! A batch holds the client writes that become one log entry. It is open until it is proposed, and
+//! in flight from then until it is applied.
+//!
 //! A batch has a high fixed cost: an append on every node, a round trip to every follower, and
 //! wakeups in three processes. Closed-loop clients, which write again as soon as they get a reply,
 //! synchronize with the batches. Without a delay they split into two groups: the requests of one
@@ -56,7 +59,7 @@ pub(crate) struct BatchLoad {
     /// Payload size of the open batch.
     pub(crate) bytes: usize,
     /// Number of sessions in batches in flight; `None` if no batch is in flight.
-    pub(crate) in_flight: Option<usize>,
+    pub(crate) in_flight_clients: Option<usize>,
 }
 
 #[derive(Default)]
@@ -67,6 +70,7 @@ pub(crate) struct GroupCommit {
     clients_at_last_poll: Cell<usize>,
     /// When lingering started, and when the latest session joined.
     linger_times: Cell<Option<(Instant, Instant)>>,
+    /// Socket polls since the latest session joined.
     polls: Cell<u32>,
     /// Number of upcoming batches that skip lingering.
     backoff_batches: Cell<u32>,
@@ -75,10 +79,10 @@ pub(crate) struct GroupCommit {
 }
 
 impl GroupCommit {
-    /// Records that a batch was applied, so its `sessions` may write again. `open_clients` sessions
+    /// Records that a batch was applied, so its `clients` may write again. `open_clients` clients
     /// are already in the open batch.
-    pub(crate) fn on_applied(&self, sessions: usize, open_clients: usize) {
-        self.expected_clients.set(self.expected_clients.get().max(open_clients) + sessions);
+    pub(crate) fn on_applied(&self, clients: usize, open_clients: usize) {
+        self.expected_clients.set(self.expected_clients.get().max(open_clients) + clients);
     }
 
     /// Records that the open batch was proposed with `clients` sessions.
@@ -101,24 +105,24 @@ impl GroupCommit {
 
     /// Decides whether to propose the open batch now.
     pub(crate) fn decide(&self, load: &BatchLoad, now: impl Fn() -> Instant) -> Decision {
-        let BatchLoad { clients: joined, bytes, in_flight: in_flight_clients } = *load;
-        if joined == 0 || bytes >= BATCH_BYTES_TARGET || self.backoff_batches.get() > 0 {
+        let BatchLoad { clients, bytes, in_flight_clients } = *load;
+        if clients == 0 || bytes >= BATCH_BYTES_TARGET || self.backoff_batches.get() > 0 {
             return Decision::Propose;
         }
         if let Some(in_flight) = in_flight_clients {
-            return if joined + in_flight < LINGER_CLIENTS_MIN {
+            return if clients + in_flight < LINGER_CLIENTS_MIN {
                 Decision::Propose
             } else {
                 Decision::Defer
             };
         }
         let expected = self.expected_clients.get();
-        if expected < LINGER_CLIENTS_MIN || joined >= expected {
+        if expected < LINGER_CLIENTS_MIN || clients >= expected {
             return Decision::Propose;
         }
         let now = now();
         let (started_at, mut last_join_at) = self.linger_times.get().unwrap_or((now, now));
-        if joined != self.clients_at_last_poll.replace(joined) {
+        if clients != self.clients_at_last_poll.replace(clients) {
             last_join_at = now;
             self.polls.set(0);
         }
@@ -150,17 +154,17 @@ mod tests {
         }
 
         fn decide_idle(&self, clients: usize) -> Decision {
-            let load = BatchLoad { clients, bytes: clients, in_flight: None };
+            let load = BatchLoad { clients, bytes: clients, in_flight_clients: None };
             self.group_commit.decide(&load, || self.now.get())
         }
 
         fn decide_in_flight(&self, clients: usize, in_flight: usize) -> Decision {
-            let load = BatchLoad { clients, bytes: clients, in_flight: Some(in_flight) };
+            let load = BatchLoad { clients, bytes: clients, in_flight_clients: Some(in_flight) };
             self.group_commit.decide(&load, || self.now.get())
         }
 
         /// Replies to `sessions` clients, of which `returning` return before lingering times out.
-        fn round(&self, sessions: usize, returning: usize) {
+        fn run_round(&self, sessions: usize, returning: usize) {
             self.group_commit.on_applied(sessions, 0);
             self.decide_idle(returning);
             self.advance(LINGER_IDLE_TIMEOUT * 2);
@@ -226,7 +230,7 @@ mod tests {
     fn lingering_backs_off_when_clients_do_not_return() {
         let fixture = Fixture::new();
         for backoff in [1, 2, 4, 8, 16, 32, 64, 64] {
-            fixture.round(50, 10);
+            fixture.run_round(50, 10);
             for _ in 0..backoff {
                 fixture.group_commit.on_applied(50, 0);
                 assert_eq!(fixture.decide_idle(10), Decision::Propose);
@@ -235,7 +239,7 @@ mod tests {
             }
         }
         // One successful round resets the backoff.
-        fixture.round(50, 45);
+        fixture.run_round(50, 45);
         fixture.group_commit.on_applied(45, 0);
         assert_eq!(fixture.decide_idle(1), Decision::Linger);
     }
@@ -243,7 +247,8 @@ mod tests {
     #[test]
     fn large_batch_is_proposed_immediately() {
         let fixture = Fixture::new();
-        let load = BatchLoad { clients: 20, bytes: BATCH_BYTES_TARGET, in_flight: Some(20) };
+        let load =
+            BatchLoad { clients: 20, bytes: BATCH_BYTES_TARGET, in_flight_clients: Some(20) };
         let decision = fixture.group_commit.decide(&load, || fixture.now.get());
         assert_eq!(decision, Decision::Propose);
     }

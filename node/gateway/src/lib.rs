@@ -23,6 +23,15 @@
 //! failed batch gets an "outcome unknown" error. The gateway never retries on a client's behalf and
 //! never acknowledges a write before it is committed and applied.
 //!
+//! # Terms
+//!
+//! - A *batch* holds the commands that become one log entry. It is *open* while it collects
+//!   commands, and *pending* from its proposal until it is applied or fails.
+//! - A *tag* is the number that identifies a proposal of this node when its entry is applied.
+//! - A *stamp* is the timestamp and random seed that the leader assigns to an entry.
+//! - A *node command* is handled by the gateway (`CLIENT`, `INFO`) instead of the engine.
+//! - A client is *parked* while the gateway does not run its input.
+//!
 //! # Layout
 //!
 //! [`commands`] declares the commands that the node handles itself, one file per command group.

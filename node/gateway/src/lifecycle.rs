@@ -49,7 +49,7 @@ impl Gateway {
         tasks.spawn_local(blocking::run(Rc::clone(self)));
         tasks.spawn_local(claims::run(Rc::clone(self)));
         tasks.spawn_local(proposal_timeout::run(Rc::clone(self)));
-        tasks.spawn_local(cron::watch_group(Rc::clone(self)));
+        tasks.spawn_local(cron::watch_leadership(Rc::clone(self)));
         tasks.spawn_local(defrag::run(Rc::clone(self)));
         tasks.spawn_local(upstream::run(Rc::clone(self)));
         tasks.spawn_local(samples::run(Rc::clone(self)));
@@ -73,12 +73,13 @@ impl Gateway {
         let (started_ms, deadline) = (self.shard.unix_ms(started_at), started_at + DRAIN_TIMEOUT);
         let grace =
             if self.expects_requests(started_ms) { REDIRECT_GRACE_PERIOD } else { Duration::ZERO };
-        if self.successor().is_none() {
+        if self.other_leader().is_none() {
             self.pause(Pause::All(deadline));
         }
-        let mut last_activity = (self.stats.receives.get(), Instant::now());
+        // The count of socket reads, and when it last changed or work was last in progress.
+        let mut last_activity = (self.stats.socket_reads.get(), Instant::now());
         loop {
-            let (receives, now) = (self.stats.receives.get(), Instant::now());
+            let (receives, now) = (self.stats.socket_reads.get(), Instant::now());
             if receives != last_activity.0 || !self.is_drained() {
                 last_activity = (receives, now);
             }
@@ -92,7 +93,7 @@ impl Gateway {
     }
 
     /// Returns the shard's leader if it is another node.
-    fn successor(&self) -> Option<RaftId> {
+    fn other_leader(&self) -> Option<RaftId> {
         let leader = self.shard.status().raft_state.leader;
         leader.filter(|leader| *leader != self.cluster().raft_id())
     }
@@ -100,12 +101,12 @@ impl Gateway {
     /// Whether a recently active client has sent nothing since `started_ms`, and so has not been
     /// redirected to the new leader yet.
     fn expects_requests(&self, started_ms: u64) -> bool {
-        if self.successor().is_none() {
+        if self.other_leader().is_none() {
             return false;
         }
         let recent_ms = self.shard.unix_ms(Instant::now()).saturating_sub(ACTIVE_CLIENT_WINDOW_MS);
         let is_expected = |active_ms: u64| (recent_ms..started_ms).contains(&active_ms);
-        self.sessions.list().iter().any(|session| is_expected(session.active_ms.get()))
+        self.sessions.list().iter().any(|session| is_expected(session.last_active_ms.get()))
     }
 
     /// Stops listening and closes all connections. Waits for their tasks to end, because their

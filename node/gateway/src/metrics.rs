@@ -32,13 +32,13 @@ impl Gateway {
     /// Returns the cluster's nodes according to the local copy of the topology.
     pub fn members(&self) -> Vec<Member> {
         let topology = self.cluster().topology();
-        let member = |node: &Node| Member {
+        let to_member = |node: &Node| Member {
             id: node.id.to_string(),
-            cluster: self.identity.cluster.clone(),
+            cluster: self.identity.cluster_id.clone(),
             shard: node.shard.to_string(),
             address: (node.port != 0).then(|| host_and_port(&node.host, node.port)),
         };
-        topology.nodes().map(member).collect()
+        topology.nodes().map(to_member).collect()
     }
 
     /// All metrics of this node.
@@ -74,7 +74,7 @@ impl Gateway {
         let spans = [Span { start: 0, len: INFO.len() as u32 }];
         let request = Args::new(INFO, &spans);
         let entry = self.registry.find(&request).expect("INFO is registered");
-        user.permissions.check((entry.number, entry.command), &request).is_ok()
+        user.permissions.check((entry.command_index, entry.command), &request).is_ok()
     }
 
     /// This node's health for `/readyz`. Unlike `CLUSTER HEALTH`, this commits no entry.
@@ -104,7 +104,7 @@ impl Gateway {
             None
         } else if !shard.can_serve() {
             Some("is not ready to serve yet")
-        } else if self.upstream.is_on() {
+        } else if self.upstream.is_replica() {
             Some("is read-only until REPLICAOF NO ONE")
         } else if self.is_client_paused(true) {
             Some("is paused by CLIENT PAUSE")
@@ -120,12 +120,14 @@ impl Gateway {
         }
     }
 
-    /// Nodes that were added to a process by raising `nodes` can only form their shard once the
-    /// other processes have been restarted too, and a rolling update waits for readiness. So among
-    /// nodes that wait to join, only the first of a process counts.
+    /// Whether waiting to join makes this node unready. Nodes that were added to a process by
+    /// raising `nodes` can only create their shard once the other processes have been restarted
+    /// too, and a rolling update waits for readiness. So among nodes that wait to join, only the
+    /// first of a process counts.
     fn blocks_readiness_until_joined(&self) -> bool {
         let config = self.config.borrow();
-        let is_first = config.host_ports().is_none_or(|ports| *ports.start() == config.main_port());
+        let is_first =
+            config.process_ports().is_none_or(|ports| *ports.start() == config.main_port());
         self.cluster().awaits_join() && is_first
     }
 }

@@ -31,12 +31,13 @@ pub(crate) struct Notifications {
 impl Notifications {
     /// Whether `keymiss` events are enabled.
     #[inline]
-    pub(crate) fn has_misses(&self) -> bool {
+    pub(crate) fn is_keymiss_enabled(&self) -> bool {
         self.events.get().contains_any(KeyspaceEvents::KEY_MISS)
     }
 }
 
-const fn directive_class(class: EventClass) -> KeyspaceEvents {
+/// The `notify-keyspace-events` flag that enables `class`.
+const fn keyspace_event_flag(class: EventClass) -> KeyspaceEvents {
     match class {
         EventClass::Generic => KeyspaceEvents::GENERIC,
         EventClass::String => KeyspaceEvents::STRING,
@@ -69,7 +70,7 @@ impl Gateway {
 
     /// Publishes a keyspace event if its class is enabled.
     pub(crate) fn notify(&self, class: EventClass, event: &str, db: u16, key: &[u8]) {
-        self.publish_key_event(directive_class(class), event, db, key);
+        self.publish_key_event(keyspace_event_flag(class), event, db, key);
     }
 
     fn publish_key_event(&self, class: KeyspaceEvents, event: &str, db: u16, key: &[u8]) {
@@ -79,12 +80,12 @@ impl Gateway {
         }
         let channel = &mut *self.notifications.channel.borrow_mut();
         let event = event.as_bytes();
-        let forms = [
+        let channel_kinds = [
             (KeyspaceEvents::KEYSPACE, "keyspace", key, event),
             (KeyspaceEvents::KEYEVENT, "keyevent", event, key),
         ];
-        for (form, name, suffix, payload) in forms {
-            if events.contains_any(form) {
+        for (flag, name, suffix, payload) in channel_kinds {
+            if events.contains_any(flag) {
                 channel.clear();
                 write!(channel, "__{name}@{db}__:").expect("writing to a Vec cannot fail");
                 channel.extend_from_slice(suffix);

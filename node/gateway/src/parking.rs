@@ -31,14 +31,19 @@ pub enum Pause {
 /// Parked sessions, by reason.
 #[derive(Default)]
 pub(crate) struct ParkedClients {
+    /// Waiting for a `ReadIndex` round.
     lease: RefCell<Vec<Rc<Session>>>,
-    is_renewing: Cell<bool>,
+    is_renewing_lease: Cell<bool>,
+    /// Waiting for an entry that advances the shard's replicated clock, so that keys expire.
     expiry: RefCell<Vec<Rc<Session>>>,
     is_committing_time: Cell<bool>,
+    /// Waiting for a leader or a topology change.
     leaderless: RefCell<Vec<Rc<Session>>>,
     is_polling_leader: Cell<bool>,
     paused: RefCell<Vec<Rc<Session>>>,
+    /// Waiting for a batch in flight that may modify a watched key.
     in_flight: RefCell<Vec<Rc<Session>>>,
+    /// Waiting for another client's script.
     script: RefCell<Vec<Rc<Session>>>,
     pause: Cell<Pause>,
     /// Number of live [`WritePauseGuard`]s.
@@ -87,29 +92,29 @@ impl Gateway {
     /// Parks a connection and, if necessary, starts the task that will unpark it.
     pub(crate) fn park(self: &Rc<Self>, session: &Rc<Session>, reason: ParkReason) {
         session.park_reason.set(reason);
-        let waiting = Rc::clone(session);
+        let parked_session = Rc::clone(session);
         match reason {
             ParkReason::Lease => {
-                self.parked.lease.borrow_mut().push(waiting);
-                if !self.parked.is_renewing.replace(true) {
+                self.parked.lease.borrow_mut().push(parked_session);
+                if !self.parked.is_renewing_lease.replace(true) {
                     tokio::task::spawn_local(renew_lease(Rc::clone(self)));
                 }
             }
             ParkReason::Expiry => {
-                self.parked.expiry.borrow_mut().push(waiting);
+                self.parked.expiry.borrow_mut().push(parked_session);
                 if !self.parked.is_committing_time.replace(true) {
                     tokio::task::spawn_local(commit_time(Rc::clone(self)));
                 }
             }
             ParkReason::Leader => {
-                self.parked.leaderless.borrow_mut().push(waiting);
+                self.parked.leaderless.borrow_mut().push(parked_session);
                 if !self.parked.is_polling_leader.replace(true) {
                     tokio::task::spawn_local(poll_for_leader(Rc::clone(self)));
                 }
             }
-            ParkReason::Paused => self.parked.paused.borrow_mut().push(waiting),
-            ParkReason::InFlight => self.parked.in_flight.borrow_mut().push(waiting),
-            ParkReason::Script => self.parked.script.borrow_mut().push(waiting),
+            ParkReason::Paused => self.parked.paused.borrow_mut().push(parked_session),
+            ParkReason::InFlight => self.parked.in_flight.borrow_mut().push(parked_session),
+            ParkReason::Script => self.parked.script.borrow_mut().push(parked_session),
             ParkReason::NotParked
             | ParkReason::Batch
             | ParkReason::AsyncCommand
@@ -119,12 +124,12 @@ impl Gateway {
 
     /// `CLIENT PAUSE`. A new pause never shortens or weakens the current one.
     pub fn pause(self: &Rc<Self>, pause: Pause) {
-        let until = |pause| match pause {
+        let deadline_of = |pause| match pause {
             Pause::Off => None,
-            Pause::Writes(until) | Pause::All(until) => Some(until),
+            Pause::Writes(ends_at) | Pause::All(ends_at) => Some(ends_at),
         };
         let current = self.current_pause();
-        let Some(deadline) = until(current).max(until(pause)) else { return };
+        let Some(deadline) = deadline_of(current).max(deadline_of(pause)) else { return };
         let pauses_all = matches!(current, Pause::All(_)) || matches!(pause, Pause::All(_));
         self.parked.pause.set(if pauses_all {
             Pause::All(deadline)
@@ -188,17 +193,17 @@ async fn renew_lease(gateway: Rc<Gateway>) {
     loop {
         let waiting = gateway.parked.lease.take();
         if waiting.is_empty() {
-            gateway.parked.is_renewing.set(false);
+            gateway.parked.is_renewing_lease.set(false);
             return;
         }
         let group = gateway.shard.group();
-        let renewed =
+        let is_renewed =
             matches!(timeout(LEASE_RENEWAL_TIMEOUT, group.renew_lease()).await, Ok(Ok(())));
         for session in waiting {
             if session.park_reason() != ParkReason::Lease {
                 continue;
             }
-            if renewed {
+            if is_renewed {
                 session.read_index_confirmed.set(true);
                 session.unpark();
             } else {
@@ -208,7 +213,8 @@ async fn renew_lease(gateway: Rc<Gateway>) {
     }
 }
 
-/// Commits the shard's time, with one entry for all connections that are waiting by then.
+/// Commits an entry that advances the shard's replicated clock, one for all connections that are
+/// waiting by then.
 async fn commit_time(gateway: Rc<Gateway>) {
     loop {
         let waiting = gateway.parked.expiry.take();

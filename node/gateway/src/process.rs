@@ -45,7 +45,7 @@ pub struct CpuUse {
     pub thread_system: Duration,
 }
 
-/// [`Process::unauthenticated_reserve`] if there are enough file descriptors.
+/// The default of [`Process::unauthenticated_reserve`], used if there are enough file descriptors.
 pub const UNAUTHENTICATED_RESERVE: usize = 128;
 
 /// The process that hosts a node. If it hosts several, memory and CPU time are this node's share,
@@ -56,13 +56,13 @@ pub trait Process {
     }
 
     /// Returns the allocated bytes. Cheaper than [`Process::memory`].
-    fn allocated(&self) -> u64 {
+    fn allocated_bytes(&self) -> u64 {
         self.memory().allocated
     }
 
     /// Bytes that this node can still allocate before the process nears a limit of the operating
     /// system; `u64::MAX` if none is known.
-    fn available(&self) -> u64 {
+    fn available_bytes(&self) -> u64 {
         u64::MAX
     }
 
@@ -81,7 +81,7 @@ pub trait Process {
     }
 
     /// Returns the operating system's name, release and architecture.
-    fn system(&self) -> String {
+    fn os_description(&self) -> String {
         String::new()
     }
 
@@ -108,7 +108,7 @@ pub trait Process {
     fn purge(&self) {}
 
     /// Blocks the node thread, for `DEBUG SLEEP`.
-    fn sleep(&self, _time: Duration) {}
+    fn sleep(&self, _duration: Duration) {}
 
     /// Returns how many of the `requested` clients the file descriptor limit allows, after raising
     /// it if necessary.

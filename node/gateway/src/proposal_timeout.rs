@@ -20,7 +20,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Checks for timed-out proposals until dropped.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
-    // `recent_tags` holds the newest tag at each of the recent checks, oldest first.
+    // Proposals are numbered by increasing tags. `recent_tags` holds the newest tag at each of the
+    // recent checks, oldest first, so its front is the newest proposal that has timed out.
     let proposal_timeout = gateway.cluster().timing().leaderless_timeout();
     let mut recent_tags = VecDeque::from(vec![
         0;
@@ -29,23 +30,24 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
     ]);
     loop {
         sleep(CHECK_INTERVAL).await;
-        recent_tags.push_back(gateway.pending.borrow().newest_tag());
+        recent_tags.push_back(gateway.pending_batches.borrow().newest_tag());
         let cutoff_tag = recent_tags.pop_front().expect("an element was just pushed");
         if gateway.scripts.is_running() {
             // The proposals are waiting for the script, not for a quorum.
             continue;
         }
-        if gateway.pending.borrow().tags_up_to(cutoff_tag).is_empty() || has_quorum(&gateway).await
+        if gateway.pending_batches.borrow().tags_up_to(cutoff_tag).is_empty()
+            || has_quorum(&gateway).await
         {
             continue;
         }
-        let tags = gateway.pending.borrow().tags_up_to(cutoff_tag);
+        let tags = gateway.pending_batches.borrow().tags_up_to(cutoff_tag);
         if !tags.is_empty() {
             tracing::warn!(entries = tags.len(), "no quorum; outcome of pending writes is unknown");
         }
         for tag in tags {
             batch_failure::fail_batch(&gateway, tag, &Failure::Unknown);
-            gateway.pending.borrow_mut().mark_in_doubt(tag);
+            gateway.pending_batches.borrow_mut().mark_in_doubt(tag);
         }
     }
 }

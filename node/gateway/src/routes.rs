@@ -21,7 +21,7 @@ pub trait Routes {
 
     /// Decides where a command for `slot` runs. `is_leader`: this node leads its shard. `readonly`:
     /// the command is a read on a `READONLY` connection. `tls`: redirections use TLS ports.
-    fn decide(&self, slot: Slot, is_leader: bool, readonly: bool, tls: bool) -> Route;
+    fn route_slot(&self, slot: Slot, is_leader: bool, readonly: bool, tls: bool) -> Route;
 
     /// Returns a node's client address, with its TLS port if `tls` is set.
     fn client_address(&self, node: RaftId, tls: bool) -> Option<(String, u16)>;
@@ -36,7 +36,7 @@ impl Routes for Cluster {
         self.owns(slot)
     }
 
-    fn decide(&self, slot: Slot, is_leader: bool, readonly: bool, tls: bool) -> Route {
+    fn route_slot(&self, slot: Slot, is_leader: bool, readonly: bool, tls: bool) -> Route {
         self.route(slot, is_leader, readonly, tls)
     }
 

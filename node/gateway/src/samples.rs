@@ -17,12 +17,12 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
     let mut ticker = interval(PERIOD);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticker.tick().await;
-    let mut before = Counters::collect(&gateway);
+    let mut previous = Counters::collect(&gateway);
     loop {
         ticker.tick().await;
-        let now = Counters::collect(&gateway);
-        gateway.event_log.record_sample(build_sample(&gateway, &before, &now));
-        before = now;
+        let current = Counters::collect(&gateway);
+        gateway.event_log.record_sample(build_sample(&gateway, &previous, &current));
+        previous = current;
     }
 }
 
@@ -93,6 +93,8 @@ fn build_sample(gateway: &Gateway, before: &Counters, now: &Counters) -> Sample 
     }
 }
 
+/// In log entries: how far the slowest follower is behind on a leader, otherwise how many committed
+/// entries are not yet applied.
 fn replication_lag(gateway: &Gateway) -> u64 {
     let status = gateway.shard.group().status();
     let next_index = |index: Option<u64>| index.map_or(0, |index| index + 1);

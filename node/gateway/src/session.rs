@@ -2,6 +2,9 @@
 //!
 //! A session holds only state; the task that reads its socket is in [`crate::connection`]. Any
 //! holder of an `Rc<Session>` may append replies, kill the connection or unpark it.
+//!
+//! A session is *parked* while it may not run further commands (see [`ParkReason`]). The flusher is
+//! the task that sends the output of all sessions once per event loop iteration.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -17,7 +20,7 @@ use tokio::time::Instant;
 use crate::blocking::BlockState;
 use crate::commands::cluster::BackupTransfer;
 use crate::connection::{Socket, UnauthenticatedGuard};
-use crate::observe::traces::Parent;
+use crate::observe::traces::TraceParent;
 use crate::psync::ReplicaLink;
 use crate::pubsub::Subscriptions;
 use crate::tracking::ClientTracking;
@@ -32,7 +35,7 @@ const SENT_PREFIX_BYTES_MAX: usize = 64 * 1024;
 pub enum ParkReason {
     #[default]
     NotParked,
-    /// Its writes are waiting to be committed and applied.
+    /// Its writes are in a batch (a log entry) that is waiting to be committed and applied.
     Batch,
     /// A `ReadIndex` round is confirming that this node is still the leader.
     Lease,
@@ -101,7 +104,7 @@ pub struct Session {
     pub peer: SocketAddr,
     pub local: SocketAddr,
     /// When it connected, in milliseconds since the Unix epoch.
-    pub created_ms: u64,
+    pub created_at_ms: u64,
     /// The socket's file descriptor, or -1 if it has none.
     pub descriptor: Cell<i32>,
     /// The connection uses TLS.
@@ -116,7 +119,7 @@ pub struct Session {
     /// `CLIENT SETINFO LIB-VER`.
     pub library_version: RefCell<Vec<u8>>,
     /// `CLIENT SETINFO TRACEPARENT`.
-    pub(crate) trace_parent: Cell<Option<Parent>>,
+    pub(crate) trace_parent: Cell<Option<TraceParent>>,
     pub authenticated: Cell<bool>,
     /// Authenticated as a user without restrictions, so ACL checks are skipped.
     pub(crate) acl_unrestricted: Cell<bool>,
@@ -137,11 +140,11 @@ pub struct Session {
     /// `CLIENT REPLY`.
     pub reply_mode: Cell<ReplyMode>,
     /// Time of the last input, in milliseconds since the Unix epoch.
-    pub active_ms: Cell<u64>,
+    pub last_active_ms: Cell<u64>,
     /// The registry index of the last command.
     pub last_command: Cell<Option<u16>>,
     /// Commands run.
-    pub commands: Cell<u64>,
+    pub command_count: Cell<u64>,
     /// Bytes received.
     pub bytes_in: Cell<u64>,
     /// Size of the input being executed, whether it is in this session's buffer or the shared one.
@@ -149,8 +152,9 @@ pub struct Session {
     /// Bytes sent.
     pub bytes_out: Cell<u64>,
     /// The log index of its last write.
-    pub(crate) last_write: Cell<Option<u64>>,
+    pub(crate) last_write_index: Cell<Option<u64>>,
     pub(crate) park_reason: Cell<ParkReason>,
+    /// The command that has not replied yet; see [`ParkReason::AsyncCommand`].
     pub(crate) async_command: RefCell<Option<LocalBoxFuture<'static, Result>>>,
     /// Interrupts `WAIT` or `WAITAOF`, optionally with an error.
     pub(crate) unblock: Cell<Option<oneshot::Sender<Option<CommandError>>>>,
@@ -177,12 +181,13 @@ pub struct Session {
     /// A `ReadIndex` round confirmed leadership after this input arrived, so its reads are
     /// linearizable without a lease.
     pub(crate) read_index_confirmed: Cell<bool>,
-    /// Shard time was committed for this connection, so its next reads need no
-    /// [`ParkReason::Expiry`].
+    /// An entry that advances the shard's replicated clock was committed for this connection, so
+    /// its next reads need no [`ParkReason::Expiry`].
     pub(crate) time_committed: Cell<bool>,
     pub(crate) input: RefCell<Input>,
     /// The input buffer may contain complete commands.
     pub(crate) has_pending_commands: Cell<bool>,
+    /// Since when its output has exceeded the soft `client-output-buffer-limit`.
     pub(crate) soft_limit_since: Cell<Option<Instant>>,
     /// Its memory usage in bytes at the last update.
     pub(crate) memory_bytes: Cell<usize>,
@@ -194,7 +199,7 @@ pub struct Session {
     pub(crate) dirty: Cell<bool>,
     /// The socket did not accept all output; the connection task sends the rest.
     write_blocked: Cell<bool>,
-    /// The connection task is waiting for [`Session::resume`].
+    /// The connection task is waiting for [`Session::wake_if_stalled`].
     stalled: Cell<bool>,
     waker: RefCell<Option<Waker>>,
     socket: RefCell<Box<dyn Socket>>,
@@ -212,7 +217,7 @@ impl Session {
             id,
             peer,
             local,
-            created_ms: now_ms,
+            created_at_ms: now_ms,
             descriptor: Cell::new(-1),
             is_encrypted: Cell::new(false),
             db: Cell::new(0),
@@ -231,13 +236,13 @@ impl Session {
             no_evict: Cell::new(false),
             no_touch: Cell::new(false),
             reply_mode: Cell::default(),
-            active_ms: Cell::new(now_ms),
+            last_active_ms: Cell::new(now_ms),
             last_command: Cell::new(None),
-            commands: Cell::new(0),
+            command_count: Cell::new(0),
             bytes_in: Cell::new(0),
             running_bytes: Cell::new(0),
             bytes_out: Cell::new(0),
-            last_write: Cell::new(None),
+            last_write_index: Cell::new(None),
             park_reason: Cell::default(),
             async_command: RefCell::default(),
             unblock: Cell::default(),
@@ -333,18 +338,18 @@ impl Session {
     /// Lets the connection run commands again.
     pub(crate) fn unpark(&self) {
         self.park_reason.set(ParkReason::NotParked);
-        self.resume();
+        self.wake_if_stalled();
     }
 
     /// Wakes the task if it waits for something other than its socket.
-    pub(crate) fn resume(&self) {
+    pub(crate) fn wake_if_stalled(&self) {
         if self.stalled.replace(false) {
             self.wake();
         }
     }
 
-    /// Marks the task as waiting for [`Session::resume`].
-    pub(crate) fn stall(&self) {
+    /// Marks the task as waiting for [`Session::wake_if_stalled`].
+    pub(crate) fn mark_stalled(&self) {
         self.stalled.set(true);
     }
 
@@ -383,11 +388,11 @@ impl Session {
     }
 
     /// Writes as much output as the socket accepts. Once all of it is sent, returns the emptied
-    /// buffer for reuse. `total` counts the bytes sent by all sessions.
+    /// buffer for reuse. `total_bytes_out` counts the bytes sent by all sessions.
     pub(crate) fn poll_send(
         &self,
         cx: &mut Context<'_>,
-        total: &Cell<u64>,
+        total_bytes_out: &Cell<u64>,
     ) -> Poll<std::io::Result<Vec<u8>>> {
         let output = &mut *self.output.borrow_mut();
         let mut socket = self.socket.borrow_mut();
@@ -415,7 +420,7 @@ impl Session {
                     if output.sent > SENT_PREFIX_BYTES_MAX && output.sent > output.bytes.len() / 2 {
                         output.bytes.drain(..output.sent);
                         self.bytes_out.set(self.bytes_out.get() + output.sent as u64);
-                        total.set(total.get() + output.sent as u64);
+                        total_bytes_out.set(total_bytes_out.get() + output.sent as u64);
                         output.sent = 0;
                     }
                     return Poll::Pending;
@@ -424,7 +429,7 @@ impl Session {
         }
         self.write_blocked.set(false);
         self.bytes_out.set(self.bytes_out.get() + output.sent as u64);
-        total.set(total.get() + output.sent as u64);
+        total_bytes_out.set(total_bytes_out.get() + output.sent as u64);
         output.sent = 0;
         output.bytes.clear();
         Poll::Ready(Ok(std::mem::take(&mut output.bytes)))
@@ -441,10 +446,10 @@ impl Session {
     }
 
     /// Calls [`Session::poll_send`] from another task, with the connection task's waker.
-    pub(crate) fn send(&self, total: &Cell<u64>) -> Poll<std::io::Result<Vec<u8>>> {
+    pub(crate) fn send(&self, total_bytes_out: &Cell<u64>) -> Poll<std::io::Result<Vec<u8>>> {
         let waker = self.waker.borrow();
         let waker = waker.as_ref().unwrap_or(Waker::noop());
-        self.poll_send(&mut Context::from_waker(waker), total)
+        self.poll_send(&mut Context::from_waker(waker), total_bytes_out)
     }
 
     pub(crate) fn poll_read(
@@ -471,7 +476,7 @@ impl Session {
 
     /// Appends encoded bytes if the session already has an output buffer. Returns `false`
     /// otherwise.
-    pub(crate) fn append_raw(&self, bytes: &[u8]) -> bool {
+    pub(crate) fn try_append_raw(&self, bytes: &[u8]) -> bool {
         let output = &mut self.output.borrow_mut().bytes;
         let has_buffer = output.capacity() > 0;
         if has_buffer {

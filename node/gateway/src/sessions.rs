@@ -10,8 +10,8 @@ use crate::session::Session;
 #[derive(Default)]
 pub struct Sessions {
     by_id: RefCell<BTreeMap<u64, Rc<Session>>>,
-    next_id: Cell<u64>,
-    bytes: Cell<usize>,
+    last_id: Cell<u64>,
+    memory_bytes: Cell<usize>,
     /// Memory used by `CLIENT NO-EVICT` clients.
     no_evict_bytes: Cell<usize>,
 }
@@ -19,8 +19,8 @@ pub struct Sessions {
 impl Sessions {
     /// Allocates a client ID.
     pub(crate) fn next_id(&self) -> u64 {
-        self.next_id.set(self.next_id.get() + 1);
-        self.next_id.get()
+        self.last_id.set(self.last_id.get() + 1);
+        self.last_id.get()
     }
 
     pub(crate) fn insert(&self, session: &Rc<Session>) {
@@ -35,7 +35,8 @@ impl Sessions {
 
     /// Records that `session` now uses `bytes` of memory.
     pub(crate) fn set_memory_usage(&self, session: &Session, bytes: usize) {
-        self.bytes.set(self.bytes.get() - session.memory_bytes.replace(bytes) + bytes);
+        self.memory_bytes
+            .set(self.memory_bytes.get() - session.memory_bytes.replace(bytes) + bytes);
         let exempt_bytes = if session.no_evict.get() { bytes } else { 0 };
         self.no_evict_bytes.set(
             self.no_evict_bytes.get() - session.no_evict_bytes.replace(exempt_bytes) + exempt_bytes,
@@ -43,13 +44,13 @@ impl Sessions {
     }
 
     /// Returns the total memory usage of all clients.
-    pub fn bytes(&self) -> usize {
-        self.bytes.get()
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_bytes.get()
     }
 
     /// Whether evicting clients could free any memory.
-    pub(crate) fn can_shrink(&self) -> bool {
-        self.bytes.get() > self.no_evict_bytes.get()
+    pub(crate) fn has_evictable_memory(&self) -> bool {
+        self.memory_bytes.get() > self.no_evict_bytes.get()
     }
 
     pub fn len(&self) -> usize {

@@ -42,16 +42,16 @@ pub fn archive_options(config: &Config) -> Option<ArchiveOptions> {
 
 /// Returns the cluster options for a node whose client listeners are bound to `ports`.
 pub fn cluster_options(config: &Config, ports: Ports) -> ClusterOptions {
-    let owned = |text: Option<&str>| text.map(str::to_owned);
+    let to_owned = |text: Option<&str>| text.map(str::to_owned);
     // Port 0 stands for the port that the operating system assigned, if any.
     let or_actual = |configured: u16| if config.port() == 0 { ports.plain } else { configured };
     ClusterOptions {
         is_enabled: config.cluster_enabled(),
         requires_join: config.cluster_require_join(),
         address: LocalAddress {
-            host: owned(config.cluster_announce_ip()),
-            hostname: owned(config.cluster_announce_hostname()),
-            zone: owned(config.cluster_zone()),
+            host: to_owned(config.cluster_announce_ip()),
+            hostname: to_owned(config.cluster_announce_hostname()),
+            zone: to_owned(config.cluster_zone()),
             port: or_actual(config.announced_port()),
             bus_port: announced_bus_port(config, ports),
             tls_port: config.announced_tls_port(),
@@ -146,7 +146,7 @@ mod tests {
         let (config, settings) = (Config::default(), Settings::default());
         for name in Settings::NAMES {
             let Some(value) = settings.get(name) else { continue };
-            assert_eq!(config.print(name), Some(value), "{name}");
+            assert_eq!(config.format_value(name), Some(value), "{name}");
         }
     }
 

@@ -29,7 +29,7 @@ impl Histogram {
     /// Counts `count` samples of `nanos`.
     #[inline]
     pub fn record(&mut self, nanos: u64, count: u64) {
-        self.counts[bucket(nanos)] += count;
+        self.counts[bucket_index(nanos)] += count;
     }
 
     /// Adds the samples of `other`.
@@ -87,7 +87,7 @@ impl Histogram {
 }
 
 #[inline]
-fn bucket(nanos: u64) -> usize {
+fn bucket_index(nanos: u64) -> usize {
     let nanos = nanos.max(SUB_BUCKETS as u64);
     let octave = 63 - nanos.leading_zeros() as usize;
     let sub_bucket = (nanos >> (octave - 3)) as usize & (SUB_BUCKETS - 1);
@@ -108,7 +108,7 @@ pub struct CommandStats {
     /// Calls that ran.
     pub calls: u64,
     /// Total execution time.
-    pub nanos: u64,
+    pub total_nanos: u64,
     /// Calls refused before they ran.
     pub rejected: u64,
     /// Calls that ran and failed.
@@ -130,7 +130,7 @@ pub struct Stats {
     /// Commands run.
     pub commands_processed: Cell<u64>,
     /// ACL denials for commands, keys, channels and authentication.
-    pub(crate) denied: [Cell<u64>; 4],
+    pub(crate) acl_denials: [Cell<u64>; 4],
     /// Connections accepted.
     pub connections_received: Cell<u64>,
     pub full_resyncs: Cell<u64>,
@@ -144,15 +144,15 @@ pub struct Stats {
     /// Bytes sent to clients.
     pub bytes_out: Cell<u64>,
     /// Number of socket reads.
-    pub receives: Cell<u64>,
+    pub socket_reads: Cell<u64>,
     /// Number of socket writes.
-    pub sends: Cell<u64>,
+    pub socket_writes: Cell<u64>,
     /// Event loop iterations that had work for the flusher.
     pub event_loop_cycles: Cell<u64>,
     /// Clients closed because of `client-query-buffer-limit`.
-    pub closed_for_input: Cell<u64>,
+    pub query_limit_disconnects: Cell<u64>,
     /// Clients closed because of `client-output-buffer-limit`.
-    pub closed_for_output: Cell<u64>,
+    pub output_limit_disconnects: Cell<u64>,
     /// Clients closed because of `maxmemory-clients`.
     pub evicted_clients: Cell<u64>,
     /// Error replies.
@@ -162,19 +162,19 @@ pub struct Stats {
 }
 
 impl Stats {
-    pub(crate) fn new(commands: usize) -> Self {
+    pub(crate) fn new(command_count: usize) -> Self {
         let stats = Stats::default();
-        stats.commands.borrow_mut().resize_with(commands, CommandStats::default);
+        stats.commands.borrow_mut().resize_with(command_count, CommandStats::default);
         stats
     }
 
     /// Records `calls` calls with a total duration of `elapsed`.
-    pub fn record_calls(&self, number: u16, calls: u64, elapsed: Duration) {
+    pub fn record_calls(&self, command_index: u16, calls: u64, elapsed: Duration) {
         let nanos = elapsed.as_nanos() as u64;
         let mut commands = self.commands.borrow_mut();
-        let stats = &mut commands[number as usize];
+        let stats = &mut commands[command_index as usize];
         stats.calls += calls;
-        stats.nanos += nanos;
+        stats.total_nanos += nanos;
         if self.tracks_latency.get() {
             stats.latency.get_or_insert_default().record(nanos / calls.max(1), calls);
         }
@@ -189,13 +189,13 @@ impl Stats {
     }
 
     /// Counts a call that was refused before it ran.
-    pub fn record_rejected(&self, number: u16) {
-        self.commands.borrow_mut()[number as usize].rejected += 1;
+    pub fn record_rejected(&self, command_index: u16) {
+        self.commands.borrow_mut()[command_index as usize].rejected += 1;
     }
 
     /// Counts a call that ran and failed.
-    pub fn record_failed(&self, number: u16) {
-        self.commands.borrow_mut()[number as usize].failed += 1;
+    pub fn record_failed(&self, command_index: u16) {
+        self.commands.borrow_mut()[command_index as usize].failed += 1;
     }
 
     /// Counts an error reply by its code.
@@ -212,21 +212,21 @@ impl Stats {
 
     /// Visits the statistics of every command that has any.
     pub fn for_each_command(&self, mut visit: impl FnMut(u16, &CommandStats)) {
-        for (number, stats) in self.commands.borrow().iter().enumerate() {
+        for (command_index, stats) in self.commands.borrow().iter().enumerate() {
             if stats.calls + stats.rejected + stats.failed > 0 {
-                visit(number as u16, stats);
+                visit(command_index as u16, stats);
             }
         }
     }
 
     /// Returns the number of error replies with this code.
-    pub fn errors(&self, code: &str) -> u64 {
+    pub fn error_count(&self, code: &str) -> u64 {
         self.errors.borrow().get(code).copied().unwrap_or(0)
     }
 
     /// Returns the total execution time of all commands.
     pub fn commands_time(&self) -> Duration {
-        Duration::from_nanos(self.commands.borrow().iter().map(|stats| stats.nanos).sum())
+        Duration::from_nanos(self.commands.borrow().iter().map(|stats| stats.total_nanos).sum())
     }
 
     /// Visits the number of errors of each code, in the order of the codes.
@@ -250,16 +250,16 @@ impl Stats {
             &self.bytes_in,
             &self.bytes_out,
             &self.error_replies,
-            &self.receives,
-            &self.sends,
+            &self.socket_reads,
+            &self.socket_writes,
             &self.event_loop_cycles,
-            &self.closed_for_input,
-            &self.closed_for_output,
+            &self.query_limit_disconnects,
+            &self.output_limit_disconnects,
             &self.evicted_clients,
         ] {
             counter.set(0);
         }
-        self.denied.iter().for_each(|counter| counter.set(0));
+        self.acl_denials.iter().for_each(|counter| counter.set(0));
     }
 }
 
@@ -272,8 +272,11 @@ mod tests {
         for nanos in [8, 9, 100, 1_000, 123_456, 7_000_000_000] {
             let mut histogram = Histogram::default();
             histogram.record(nanos, 3);
-            let found = histogram.percentile(0.99);
-            assert!(found >= nanos && found <= nanos + nanos / 8 + 1, "{nanos} became {found}");
+            let percentile = histogram.percentile(0.99);
+            assert!(
+                percentile >= nanos && percentile <= nanos + nanos / 8 + 1,
+                "{nanos} became {percentile}"
+            );
         }
     }
 

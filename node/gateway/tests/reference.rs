@@ -56,7 +56,8 @@ fn every_command_belongs_to_a_section() {
 fn unsupported_commands_are_documented_as_rejected() {
     let all = commands();
     for name in ["failover", "module load", "cluster replicate", "cluster setslot"] {
-        let named = all.iter().find(|command| command.name == name).expect("a command");
+        let named =
+            all.iter().find(|command| command.name == name).expect("the command is declared");
         assert!(named.command.spec.redis_difference.contains("rejected"), "{name} lacks the note");
     }
 }

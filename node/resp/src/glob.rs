@@ -79,7 +79,7 @@ fn in_class(class: &[u8], byte: u8, case: Case) -> (bool, &[u8]) {
             }
             [b']', tail @ ..] => return (found != negated, tail),
             [from, b'-', to, tail @ ..] => {
-                let [from, to, byte] = [*from, *to, byte].map(|byte| fold(byte, case));
+                let [from, to, byte] = [*from, *to, byte].map(|byte| fold_case(byte, case));
                 found |= (from.min(to)..=from.max(to)).contains(&byte);
                 rest = tail;
             }
@@ -92,10 +92,10 @@ fn in_class(class: &[u8], byte: u8, case: Case) -> (bool, &[u8]) {
 }
 
 fn bytes_equal(left: u8, right: u8, case: Case) -> bool {
-    fold(left, case) == fold(right, case)
+    fold_case(left, case) == fold_case(right, case)
 }
 
-fn fold(byte: u8, case: Case) -> u8 {
+fn fold_case(byte: u8, case: Case) -> u8 {
     if case == Case::Insensitive { byte.to_ascii_lowercase() } else { byte }
 }
 

@@ -89,7 +89,7 @@ impl Reply {
     pub fn parse(buffer: &[u8]) -> Result<Option<(Reply, usize)>, ReplyError> {
         let Some(length) = ReplyScanner::default().scan(buffer)? else { return Ok(None) };
         let mut rest = &buffer[..length];
-        let reply = build(&mut rest)?;
+        let reply = build_reply(&mut rest)?;
         debug_assert!(rest.is_empty(), "the scanner and the builder agree on the length");
         Ok(Some((reply, length)))
     }
@@ -158,7 +158,7 @@ impl ReplyScanner {
                 return Ok(None);
             };
             self.position += length;
-            let children = frame.children();
+            let children = frame.child_count();
             if children > 0 {
                 if self.remaining.len() == DEPTH_MAX {
                     return Err(ReplyError::TooDeep);
@@ -212,7 +212,7 @@ impl<'a> Frame<'a> {
         let (line, header_end) = (&rest[..end], end + 3);
         let frame = match kind {
             b'$' | b'!' | b'=' => {
-                let Some(length) = count(kind, line)? else {
+                let Some(length) = parse_length(kind, line)? else {
                     return Ok(Some((Frame::Null, header_end)));
                 };
                 let body = &buffer[header_end..];
@@ -225,7 +225,7 @@ impl<'a> Frame<'a> {
                 }
                 return Ok(Some((Frame::Bulk(kind, &body[..length]), header_end + length + 2)));
             }
-            b'*' | b'%' | b'~' | b'>' | b'|' => match count(kind, line)? {
+            b'*' | b'%' | b'~' | b'>' | b'|' => match parse_length(kind, line)? {
                 Some(count) => Frame::Aggregate(kind, count),
                 None => Frame::Null,
             },
@@ -236,7 +236,7 @@ impl<'a> Frame<'a> {
     }
 
     /// How many replies belong to this one.
-    fn children(&self) -> u64 {
+    fn child_count(&self) -> u64 {
         match *self {
             Frame::Aggregate(b'%', pairs) => pairs * 2,
             // The attributed reply follows the attributes.
@@ -247,8 +247,9 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// Reads a length; minus one stands for null where RESP2 had it.
-fn count(kind: u8, line: &[u8]) -> Result<Option<u64>, ReplyError> {
+/// Parses the length of a bulk string or aggregate. Returns `None` for the RESP2 nulls `$-1` and
+/// `*-1`.
+fn parse_length(kind: u8, line: &[u8]) -> Result<Option<u64>, ReplyError> {
     match parse_i64(line) {
         Some(-1) if matches!(kind, b'$' | b'*') => Ok(None),
         // A quarter of the range leaves room to count keys and values of a map.
@@ -258,7 +259,7 @@ fn count(kind: u8, line: &[u8]) -> Result<Option<u64>, ReplyError> {
 }
 
 /// Builds the complete reply at the start of `rest`, and advances `rest` past it.
-fn build(rest: &mut &[u8]) -> Result<Reply, ReplyError> {
+fn build_reply(rest: &mut &[u8]) -> Result<Reply, ReplyError> {
     let (frame, length) = Frame::read(rest)?.expect("the scanner saw the whole reply");
     *rest = &rest[length..];
     match frame {
@@ -273,10 +274,10 @@ fn build(rest: &mut &[u8]) -> Result<Reply, ReplyError> {
         Frame::Aggregate(b'%', count) => Ok(Reply::Map(build_pairs(rest, count)?)),
         Frame::Aggregate(b'|', count) => {
             let attributes = build_pairs(rest, count)?;
-            Ok(Reply::Attributed(attributes, Box::new(build(rest)?)))
+            Ok(Reply::Attributed(attributes, Box::new(build_reply(rest)?)))
         }
         Frame::Aggregate(kind, count) => {
-            let elements = (0..count).map(|_| build(rest)).collect::<Result<_, _>>()?;
+            let elements = (0..count).map(|_| build_reply(rest)).collect::<Result<_, _>>()?;
             Ok(match kind {
                 b'~' => Reply::Set(elements),
                 b'>' => Reply::Push(elements),
@@ -287,7 +288,7 @@ fn build(rest: &mut &[u8]) -> Result<Reply, ReplyError> {
 }
 
 fn build_pairs(rest: &mut &[u8], count: u64) -> Result<Vec<(Reply, Reply)>, ReplyError> {
-    (0..count).map(|_| Ok((build(rest)?, build(rest)?))).collect()
+    (0..count).map(|_| Ok((build_reply(rest)?, build_reply(rest)?))).collect()
 }
 
 fn build_line(kind: u8, line: &[u8]) -> Result<Reply, ReplyError> {

@@ -175,9 +175,9 @@ impl RequestParser {
             match buffer.first() {
                 None => return Ok(Parsed::Incomplete),
                 Some(b'*') => {}
-                Some(_) => return inline(buffer, limits, spans, inline_args),
+                Some(_) => return parse_inline(buffer, limits, spans, inline_args),
             }
-            let Some((count, line_end)) = count_line(buffer, limits)? else {
+            let Some((count, line_end)) = parse_count_line(buffer, limits)? else {
                 return Ok(Parsed::Incomplete);
             };
             spans.clear();
@@ -187,10 +187,10 @@ impl RequestParser {
             self.remaining_args = Some(count);
             self.position = line_end;
         }
-        self.arguments(buffer, limits, spans)
+        self.parse_arguments(buffer, limits, spans)
     }
 
-    fn arguments(
+    fn parse_arguments(
         &mut self,
         buffer: &[u8],
         limits: &Limits,
@@ -198,7 +198,7 @@ impl RequestParser {
     ) -> Result<Parsed, ProtocolError> {
         let mut remaining = self.remaining_args.expect("only called inside a request");
         while remaining > 0 {
-            let Some((length, start)) = length_line(buffer, self.position, limits)? else {
+            let Some((length, start)) = parse_length_line(buffer, self.position, limits)? else {
                 self.remaining_args = Some(remaining);
                 return Ok(Parsed::Incomplete);
             };
@@ -219,13 +219,13 @@ impl RequestParser {
 
 /// Reads `*<count>\r\n` at the start of `buffer`. Returns the count and the offset after the line.
 #[inline]
-fn count_line(buffer: &[u8], limits: &Limits) -> Result<Option<(u32, usize)>, ProtocolError> {
-    let (count, length) = match short_number(&buffer[1..]) {
+fn parse_count_line(buffer: &[u8], limits: &Limits) -> Result<Option<(u32, usize)>, ProtocolError> {
+    let (count, length) = match parse_number_fast(&buffer[1..]) {
         Some((count, length)) => (i64::from(count), length),
-        None => match number_line(&buffer[1..], limits) {
-            NumberLine::Unfinished => return Ok(None),
+        None => match parse_number_line(&buffer[1..], limits) {
+            NumberLine::Incomplete => return Ok(None),
             NumberLine::TooLong => return Err(ProtocolError::LongCountLine),
-            NumberLine::Ended { number, length } => {
+            NumberLine::Complete { number, length } => {
                 (number.ok_or(ProtocolError::InvalidCount)?, length)
             }
         },
@@ -241,7 +241,7 @@ fn count_line(buffer: &[u8], limits: &Limits) -> Result<Option<(u32, usize)>, Pr
 
 /// Reads `$<length>\r\n` at `offset`. Returns the length and the offset after the line.
 #[inline]
-fn length_line(
+fn parse_length_line(
     buffer: &[u8],
     offset: usize,
     limits: &Limits,
@@ -249,19 +249,19 @@ fn length_line(
     let Some((&first, digits)) = buffer.get(offset..).and_then(<[u8]>::split_first) else {
         return Ok(None);
     };
-    let (bytes, length) = match short_number(digits) {
+    let (bytes, length) = match parse_number_fast(digits) {
         Some((bytes, length)) if first == b'$' => (i64::from(bytes), length),
         _ if first == b'\r' && !digits.is_empty() => {
             return Err(ProtocolError::ExpectedBulk(first));
         }
         // Like Redis, check the first byte only once the line is complete.
-        _ => match number_line(digits, limits) {
-            NumberLine::Unfinished => return Ok(None),
+        _ => match parse_number_line(digits, limits) {
+            NumberLine::Incomplete => return Ok(None),
             NumberLine::TooLong => return Err(ProtocolError::LongLengthLine),
-            NumberLine::Ended { .. } if first != b'$' => {
+            NumberLine::Complete { .. } if first != b'$' => {
                 return Err(ProtocolError::ExpectedBulk(first));
             }
-            NumberLine::Ended { number, length } => {
+            NumberLine::Complete { number, length } => {
                 (number.ok_or(ProtocolError::InvalidLength)?, length)
             }
         },
@@ -281,10 +281,11 @@ fn length_line(
 }
 
 /// The fast path for what every client sends: up to nine digits, no leading zero, and two bytes
-/// that end the line. `None` if it is anything else, or not all there.
+/// that end the line. Returns the number and the length of the line, or `None` for any other or
+/// incomplete input.
 #[inline(always)]
 #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
-fn short_number(line: &[u8]) -> Option<(u32, usize)> {
+fn parse_number_fast(line: &[u8]) -> Option<(u32, usize)> {
     let mut number = 0;
     for (digits, &byte) in line.iter().take(10).enumerate() {
         let digit = byte.wrapping_sub(b'0');
@@ -302,26 +303,30 @@ fn short_number(line: &[u8]) -> Option<(u32, usize)> {
 
 /// The result of parsing a length line on the slow path.
 enum NumberLine {
-    Unfinished,
+    Incomplete,
     TooLong,
-    Ended { number: Option<i64>, length: usize },
+    /// `number` is `None` if it is invalid. `length` includes the line ending.
+    Complete {
+        number: Option<i64>,
+        length: usize,
+    },
 }
 
 /// Reads a line up to its carriage return. Like Redis, skips the next byte without checking it.
 #[cold]
-fn number_line(line: &[u8], limits: &Limits) -> NumberLine {
+fn parse_number_line(line: &[u8], limits: &Limits) -> NumberLine {
     // The limit includes the type byte before the number. A line is rejected as soon as it exceeds
     // the limit, however the input was split into reads.
     let window = &line[..line.len().min(limits.line_bytes_max as usize)];
     match memchr::memchr(b'\r', window) {
         None if line.len() >= limits.line_bytes_max as usize => NumberLine::TooLong,
-        None => NumberLine::Unfinished,
-        Some(end) if line.len() < end + 2 => NumberLine::Unfinished,
-        Some(end) => NumberLine::Ended { number: parse_i64(&line[..end]), length: end + 2 },
+        None => NumberLine::Incomplete,
+        Some(end) if line.len() < end + 2 => NumberLine::Incomplete,
+        Some(end) => NumberLine::Complete { number: parse_i64(&line[..end]), length: end + 2 },
     }
 }
 
-fn inline(
+fn parse_inline(
     buffer: &[u8],
     limits: &Limits,
     spans: &mut Vec<Span>,

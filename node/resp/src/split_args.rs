@@ -36,8 +36,8 @@ fn parse_arg<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Prot
     loop {
         match rest {
             [] => return Ok(rest),
-            [b'"', tail @ ..] => return double_quoted(tail, out),
-            [b'\'', tail @ ..] => return single_quoted(tail, out),
+            [b'"', tail @ ..] => return parse_double_quoted(tail, out),
+            [b'\'', tail @ ..] => return parse_single_quoted(tail, out),
             [first, tail @ ..] => {
                 if matches!(*first, b' ' | b'\t' | b'\n' | b'\r') {
                     return Ok(tail);
@@ -49,7 +49,10 @@ fn parse_arg<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Prot
     }
 }
 
-fn double_quoted<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
+fn parse_double_quoted<'a>(
+    mut rest: &'a [u8],
+    out: &mut Vec<u8>,
+) -> Result<&'a [u8], ProtocolError> {
     loop {
         rest = match rest {
             [b'\\', b'x', high, low, tail @ ..]
@@ -69,7 +72,7 @@ fn double_quoted<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], 
                 });
                 tail
             }
-            [b'"', tail @ ..] => return after_quote(tail),
+            [b'"', tail @ ..] => return require_blank_after_quote(tail),
             [byte, tail @ ..] => {
                 out.push(*byte);
                 tail
@@ -79,14 +82,17 @@ fn double_quoted<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], 
     }
 }
 
-fn single_quoted<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
+fn parse_single_quoted<'a>(
+    mut rest: &'a [u8],
+    out: &mut Vec<u8>,
+) -> Result<&'a [u8], ProtocolError> {
     loop {
         rest = match rest {
             [b'\\', b'\'', tail @ ..] => {
                 out.push(b'\'');
                 tail
             }
-            [b'\'', tail @ ..] => return after_quote(tail),
+            [b'\'', tail @ ..] => return require_blank_after_quote(tail),
             [byte, tail @ ..] => {
                 out.push(*byte);
                 tail
@@ -96,7 +102,7 @@ fn single_quoted<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], 
     }
 }
 
-fn after_quote(rest: &[u8]) -> Result<&[u8], ProtocolError> {
+fn require_blank_after_quote(rest: &[u8]) -> Result<&[u8], ProtocolError> {
     match rest.first() {
         Some(byte) if !is_blank(*byte) => Err(ProtocolError::UnbalancedQuotes),
         _ => Ok(rest),

@@ -7,7 +7,7 @@ use crate::number::DoubleText;
 /// The protocol version that a connection chose with `HELLO`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
-    /// RESP2, what a connection speaks until it says `HELLO 3`.
+    /// RESP2, the default until a connection sends `HELLO 3`.
     #[default]
     Resp2,
     /// RESP3: maps, sets, doubles, booleans, nulls and pushes have types of their own.
@@ -131,7 +131,7 @@ impl<'a> Writer<'a> {
 
     /// A status reply; `text` has no line break.
     pub fn simple(&mut self, text: &str) {
-        self.line(b'+', text.as_bytes());
+        self.write_line(b'+', text.as_bytes());
     }
 
     /// An error reply: `text` begins with its code (`ERR …`). Line breaks become blanks, since
@@ -145,7 +145,7 @@ impl<'a> Writer<'a> {
     /// An integer reply.
     #[inline]
     pub fn integer(&mut self, value: i64) {
-        self.header(b':', value);
+        self.write_header(b':', value);
     }
 
     /// A count as an integer reply.
@@ -160,7 +160,7 @@ impl<'a> Writer<'a> {
         if !self.reserve(bytes.len() + 16) {
             return;
         }
-        self.push_line(b'$', itoa::Buffer::new().format(bytes.len() as i64).as_bytes());
+        self.write_line_unchecked(b'$', itoa::Buffer::new().format(bytes.len() as i64).as_bytes());
         self.out.extend_from_slice(bytes);
         self.out.extend_from_slice(b"\r\n");
     }
@@ -194,7 +194,7 @@ impl<'a> Writer<'a> {
     pub fn double(&mut self, value: f64) {
         let text = DoubleText::new(value);
         if self.is_resp3() {
-            self.line(b',', text.as_bytes());
+            self.write_line(b',', text.as_bytes());
         } else {
             self.bulk(text.as_bytes());
         }
@@ -216,7 +216,7 @@ impl<'a> Writer<'a> {
             return;
         }
         if self.is_resp3() {
-            self.header(b'=', text.len() as i64 + 4);
+            self.write_header(b'=', text.len() as i64 + 4);
             self.out.extend_from_slice(format.as_bytes());
             self.out.push(b':');
             self.out.extend_from_slice(text);
@@ -229,26 +229,26 @@ impl<'a> Writer<'a> {
     /// The header of an array of `len` replies.
     #[inline]
     pub fn array(&mut self, len: usize) {
-        self.header(b'*', len as i64);
+        self.write_header(b'*', len as i64);
     }
 
     /// The header of a map of `pairs` keys and values; twice as long an array in RESP2.
     pub fn map(&mut self, pairs: usize) {
         if self.is_resp3() {
-            self.header(b'%', pairs as i64);
+            self.write_header(b'%', pairs as i64);
         } else {
-            self.header(b'*', pairs as i64 * 2);
+            self.write_header(b'*', pairs as i64 * 2);
         }
     }
 
     /// The header of a set; an array in RESP2.
     pub fn set(&mut self, len: usize) {
-        self.header(if self.is_resp3() { b'~' } else { b'*' }, len as i64);
+        self.write_header(if self.is_resp3() { b'~' } else { b'*' }, len as i64);
     }
 
     /// The header of an out-of-band message; an array in RESP2.
     pub fn push(&mut self, len: usize) {
-        self.header(if self.is_resp3() { b'>' } else { b'*' }, len as i64);
+        self.write_header(if self.is_resp3() { b'>' } else { b'*' }, len as i64);
     }
 
     /// Starts an aggregate whose header is inserted when it is closed.
@@ -285,19 +285,20 @@ impl<'a> Writer<'a> {
     }
 
     #[inline]
-    fn header(&mut self, kind: u8, value: i64) {
-        self.line(kind, itoa::Buffer::new().format(value).as_bytes());
+    fn write_header(&mut self, kind: u8, value: i64) {
+        self.write_line(kind, itoa::Buffer::new().format(value).as_bytes());
     }
 
     #[inline]
-    fn line(&mut self, kind: u8, text: &[u8]) {
+    fn write_line(&mut self, kind: u8, text: &[u8]) {
         if self.reserve(text.len() + 3) {
-            self.push_line(kind, text);
+            self.write_line_unchecked(kind, text);
         }
     }
 
+    /// Appends a line without checking the limit.
     #[inline]
-    fn push_line(&mut self, kind: u8, text: &[u8]) {
+    fn write_line_unchecked(&mut self, kind: u8, text: &[u8]) {
         self.out.push(kind);
         self.out.extend_from_slice(text);
         self.out.extend_from_slice(b"\r\n");

@@ -1,5 +1,5 @@
-//! Argument helpers for host functions, and the parts of the `redis.*` API that do not execute
-//! commands.
+//! Argument helpers for host functions (Lua functions implemented in Rust), and the parts of the
+//! `redis.*` API that do not execute commands.
 
 use std::rc::Rc;
 
@@ -49,7 +49,7 @@ fn type_error(args: &MultiValue, index: usize, function: &str, kind: &str) -> St
 }
 
 /// Returns argument `index` (0-based) as a number. Numeric strings are converted.
-pub(crate) fn number(
+pub(crate) fn number_arg(
     args: &MultiValue,
     index: usize,
     function: &str,
@@ -65,17 +65,17 @@ pub(crate) fn number(
     found.ok_or_else(|| type_error(args, index, function, "number"))
 }
 
-/// Like [`number()`], but truncates the fraction.
-pub(crate) fn integer(
+/// Like [`number_arg`], but truncates the fraction.
+pub(crate) fn integer_arg(
     args: &MultiValue,
     index: usize,
     function: &str,
 ) -> core::result::Result<i64, String> {
-    number(args, index, function).map(|number| number as i64)
+    number_arg(args, index, function).map(|number| number as i64)
 }
 
 /// Returns argument `index` (0-based) as bytes. Numbers are converted to strings.
-pub(crate) fn text(
+pub(crate) fn string_arg(
     args: &MultiValue,
     index: usize,
     function: &str,
@@ -87,8 +87,8 @@ pub(crate) fn text(
 pub(crate) fn bytes_of(value: &Value) -> Option<Vec<u8>> {
     match value {
         Value::String(text) => Some(text.as_bytes().to_vec()),
-        Value::Integer(number) => Some(number::lua(*number as f64).into_bytes()),
-        Value::Number(number) => Some(number::lua(*number).into_bytes()),
+        Value::Integer(number) => Some(number::format_lua(*number as f64).into_bytes()),
+        Value::Number(number) => Some(number::format_lua(*number).into_bytes()),
         _ => None,
     }
 }
@@ -149,7 +149,7 @@ pub(crate) fn functions(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
                 Ok(ApiValue::Boolean(boolean)) => Value::Boolean(boolean),
                 Ok(ApiValue::String(text)) => Value::String(lua.create_string(text)?),
                 Err(message) => {
-                    let error = values::error(lua, format!("ERR {message}").as_bytes())?;
+                    let error = values::error_table(lua, format!("ERR {message}").as_bytes())?;
                     return Ok(HostReturn(false, error));
                 }
             };
@@ -160,12 +160,13 @@ pub(crate) fn functions(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     Ok(table)
 }
 
-/// Returns the `os` table. Its `clock` is deterministic: one second per 50 million steps.
-pub(crate) fn clock(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
+/// Returns the `os` table. Its `clock` is deterministic: one second per 50 million steps of the
+/// script's budget.
+pub(crate) fn os_table(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let table = lua.create_table()?;
     let meter = meter.clone();
     let raw = lua.create_function(move |_, ()| {
-        Ok(HostReturn(true, Value::Number(meter.used() as f64 / (STEPS_MAX as f64 / 2.0))))
+        Ok(HostReturn(true, Value::Number(meter.steps_used() as f64 / (STEPS_MAX as f64 / 2.0))))
     })?;
     table.raw_set("clock", raw)?;
     Ok(table)

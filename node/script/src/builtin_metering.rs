@@ -22,7 +22,7 @@ const PROCESSED_BYTES_PER_STEP: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i32)]
 enum CostModel {
-    /// Nothing else.
+    /// Only the results are charged.
     Results = 0,
     /// The size of its string arguments.
     Strings = 1,
@@ -45,6 +45,7 @@ pub(crate) fn wrap_metered(
     native: Function,
     cost_model: &str,
 ) -> Result<Function> {
+    // These names are the ones that `prelude.lua` passes.
     let cost_model = match cost_model {
         "results" => CostModel::Results,
         "texts" => CostModel::Strings,

@@ -22,9 +22,10 @@ const OPCODE_MASK: u8 = 0x3f;
 /// Returns whether the dumped function, or a function nested in it, assigns a global.
 pub(crate) fn sets_globals(dump: &[u8]) -> bool {
     let Some(code) = dump.strip_prefix(&HEADER) else { return true };
-    Reader(code).function().unwrap_or(true)
+    Reader(code).scan_function().unwrap_or(true)
 }
 
+/// The unread part of a dump. Its methods return `None` if the dump is malformed.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -34,52 +35,53 @@ impl<'a> Reader<'a> {
         Some(bytes)
     }
 
-    fn count(&mut self) -> Option<usize> {
+    fn read_count(&mut self) -> Option<usize> {
         let (count, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
         usize::try_from(i32::from_ne_bytes(*count)).ok()
     }
 
-    fn string(&mut self) -> Option<()> {
+    fn skip_string(&mut self) -> Option<()> {
         let (len, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
         self.take(usize::try_from(u64::from_ne_bytes(*len)).ok()?).map(drop)
     }
 
-    fn function(&mut self) -> Option<bool> {
-        self.string()?;
+    /// Reads one function with its nested functions. Returns whether any has a `SETGLOBAL`.
+    fn scan_function(&mut self) -> Option<bool> {
+        self.skip_string()?;
         self.take(2 * 4 + 4)?;
-        let count = self.count()?;
+        let count = self.read_count()?;
         let code = self.take(count.checked_mul(4)?)?;
-        let mut sets = code.chunks_exact(4).any(|instruction| {
+        let mut has_setglobal = code.chunks_exact(4).any(|instruction| {
             let number =
                 u32::from_ne_bytes(instruction.try_into().expect("an instruction has four bytes"));
             number as u8 & OPCODE_MASK == OP_SETGLOBAL
         });
-        for _ in 0..self.count()? {
-            self.constant()?;
+        for _ in 0..self.read_count()? {
+            self.skip_constant()?;
         }
-        for _ in 0..self.count()? {
-            sets |= self.function()?;
+        for _ in 0..self.read_count()? {
+            has_setglobal |= self.scan_function()?;
         }
-        let lines = self.count()?;
+        let lines = self.read_count()?;
         self.take(lines.checked_mul(4)?)?;
-        for _ in 0..self.count()? {
-            self.string()?;
+        for _ in 0..self.read_count()? {
+            self.skip_string()?;
             self.take(2 * 4)?;
         }
-        for _ in 0..self.count()? {
-            self.string()?;
+        for _ in 0..self.read_count()? {
+            self.skip_string()?;
         }
-        Some(sets)
+        Some(has_setglobal)
     }
 
-    fn constant(&mut self) -> Option<()> {
+    fn skip_constant(&mut self) -> Option<()> {
         match self.take(1)?[0] {
             0 => Some(()),
             1 => self.take(1).map(drop),
             3 => self.take(8).map(drop),
-            4 => self.string(),
+            4 => self.skip_string(),
             _ => None,
         }
     }

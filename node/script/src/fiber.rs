@@ -163,19 +163,19 @@ mod tests {
 
     /// Returns a fiber that counts to `end`, at 1,000 instructions per iteration, unless it is
     /// killed.
-    fn count(control: &Rc<FiberControl>, end: u32) -> Fiber<u32> {
+    fn counting_fiber(control: &Rc<FiberControl>, end: u32) -> Fiber<u32> {
         let fiber_control = Rc::clone(control);
         let work = move || (0..end).find(|_| fiber_control.tick(1000)).unwrap_or(end);
-        Fiber::start(control, work).expect("allocate a stack")
+        Fiber::start(control, work).expect("failed to allocate a stack")
     }
 
     #[test]
     fn fiber_yields_and_resumes() {
         let control = FiberControl::new(|steps| steps >= 3000);
-        let mut fiber = count(&control, 8);
+        let mut fiber = counting_fiber(&control, 8);
         assert_eq!((fiber.resume(), fiber.resume(), fiber.resume()), (None, None, Some(8)));
         assert!(!control.has_active_fiber());
-        assert_eq!(count(&control, 2).resume(), Some(2), "the stack is reusable");
+        assert_eq!(counting_fiber(&control, 2).resume(), Some(2), "the stack is reusable");
     }
 
     #[test]
@@ -187,11 +187,11 @@ mod tests {
     #[test]
     fn kill_ends_only_the_current_fiber() {
         let control = FiberControl::new(|_| true);
-        let mut fiber = count(&control, u32::MAX);
+        let mut fiber = counting_fiber(&control, u32::MAX);
         assert_eq!((fiber.resume(), fiber.resume()), (None, None));
         control.kill();
         assert_eq!(fiber.resume(), Some(1));
-        assert_eq!(count(&control, 1).resume(), None);
+        assert_eq!(counting_fiber(&control, 1).resume(), None);
     }
 
     #[test]
@@ -208,10 +208,10 @@ mod tests {
             while !fiber_control.tick(1) {}
             drop(drop_flag);
         };
-        let mut fiber = Fiber::start(&control, work).expect("allocate a stack");
+        let mut fiber = Fiber::start(&control, work).expect("failed to allocate a stack");
         assert!(fiber.resume().is_none() && !dropped.get());
         drop(fiber);
         assert!(dropped.get() && !control.has_active_fiber());
-        drop(count(&control, 1));
+        drop(counting_fiber(&control, 1));
     }
 }

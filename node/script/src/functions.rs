@@ -1,4 +1,5 @@
-//! Converts the prelude's list of the functions that a library registered.
+//! Converts the functions that a `FUNCTION LOAD` library registered from Lua tables, as built by
+//! `prelude.lua`, to the engine's type.
 
 use mlua::{LuaString, Result as LuaResult, Table, Value};
 use quoris_engine::scripting::{RegisteredFunction, ScriptFlags};
@@ -9,7 +10,7 @@ use crate::replies::string_field;
 
 const LOAD_TIMEOUT: &str = "ERR FUNCTION LOAD timeout";
 const TOO_LARGE: &str = "ERR the library needs more memory than a script may have";
-const UNKNOWN: &str = "ERR unknown error";
+const UNKNOWN_ERROR: &str = "ERR unknown error";
 
 /// Returns the registered functions, or the error message if the library failed to load.
 pub(crate) fn parse_registered(
@@ -25,12 +26,12 @@ pub(crate) fn parse_registered(
         }
         Outcome::Failed(Value::Table(error)) => Err(match string_field(error, "err") {
             Ok(Some(text)) => text.to_string_lossy(),
-            _ => UNKNOWN.into(),
+            _ => UNKNOWN_ERROR.into(),
         }),
         Outcome::Aborted(AbortReason::Steps) => Err(LOAD_TIMEOUT.into()),
         Outcome::Aborted(_) => Err(TOO_LARGE.into()),
         Outcome::Returned(_) | Outcome::ReturnedString(_) | Outcome::Failed(_) => {
-            Err(UNKNOWN.into())
+            Err(UNKNOWN_ERROR.into())
         }
     }
 }

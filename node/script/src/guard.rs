@@ -1,10 +1,10 @@
 //! Wraps a function that returns its errors in one that raises them.
 //!
-//! Host and prelude functions return `true` and their results, or `false` and an error. To a script
-//! they must behave like C functions: a string error is prefixed with the caller's source location,
-//! and a script that ends with `return redis.call(…)` still has its frame when the error is raised.
-//! A wrapper written in Lua would replace that frame through the tail call. `mlua` has no safe way
-//! to raise an arbitrary Lua value, so this module uses the C API.
+//! Functions implemented in Rust or in `prelude.lua` return `true` and their results, or `false`
+//! and an error. To a script they must behave like C functions: a string error is prefixed with the
+//! caller's source location, and a script that ends with `return redis.call(…)` still has its frame
+//! when the error is raised. A wrapper written in Lua would replace that frame through the tail
+//! call. `mlua` has no safe way to raise an arbitrary Lua value, so this module uses the C API.
 
 #![expect(unsafe_code, reason = "raising a Lua error leaves the function with longjmp")]
 

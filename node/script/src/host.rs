@@ -32,7 +32,7 @@ use crate::recorder::{Recorder, ReplyLog};
 use crate::replies::{self, ReplyConversionError, ReplyEncoder};
 
 const TOO_DEEP: CommandError = CommandError::fixed("ERR reached lua stack limit");
-const UNKNOWN: &str = "ERR unknown error";
+const UNKNOWN_ERROR: &str = "ERR unknown error";
 
 /// Runs the scripts of one engine.
 pub struct LuaHost {
@@ -58,8 +58,8 @@ impl LuaHost {
     /// Creates a host whose read-only scripts can be suspended when they run inside a
     /// [`Fiber`](crate::Fiber).
     pub fn with_fibers(control: &Rc<FiberControl>) -> Self {
-        let control = Some(Rc::clone(control));
-        Self::with_config(InterpreterConfig { budget: None, fiber_control: control })
+        let fiber_control = Some(Rc::clone(control));
+        Self::with_config(InterpreterConfig { budget: None, fiber_control })
     }
 
     fn with_config(config: InterpreterConfig) -> Self {
@@ -127,12 +127,12 @@ impl ScriptHost for LuaHost {
         let shared = self.shared();
         let outcome = shared.load(library).unwrap_or(Outcome::Aborted(AbortReason::Memory));
         if !matches!(outcome, Outcome::Aborted(AbortReason::Memory)) {
-            let loaded = functions::parse_registered(&outcome, limit);
+            let result = functions::parse_registered(&outcome, limit);
             drop(outcome);
             if shared.collect_if_needed().is_err() {
                 self.shared = None;
             }
-            return loaded;
+            return result;
         }
         self.shared = None;
         // The outcome refers to values inside the interpreter, which must outlive it.
@@ -152,9 +152,9 @@ impl ScriptHost for LuaHost {
         reply: &mut Writer<'_>,
     ) -> Result {
         self.reply_log.clear();
-        let LuaHost { shared, config: terms, reply_log: record, memory_limit } = self;
-        let mut recorder = Recorder::new(context, record, *memory_limit);
-        let shared = shared.get_or_insert_with(|| new_interpreter(false, terms, *memory_limit));
+        let LuaHost { shared, config, reply_log, memory_limit } = self;
+        let mut recorder = Recorder::new(context, reply_log, *memory_limit);
+        let shared = shared.get_or_insert_with(|| new_interpreter(false, config, *memory_limit));
         let outcome = shared.run(script, parameters, &mut recorder);
         let outcome = outcome.unwrap_or(Outcome::Aborted(AbortReason::Memory));
         if !matches!(outcome, Outcome::Aborted(AbortReason::Memory)) {
@@ -197,9 +197,9 @@ fn write_outcome(
             Ok(())
         }
         Outcome::Returned(value) => {
-            let (meter, mark) = (&*interpreter.meter, reply.mark());
+            let (meter, start_offset) = (&*interpreter.meter, reply.mark());
             let protocol = meter.protocol.get();
-            let mut encoder = ReplyEncoder { reply, protocol, meter, mark, context };
+            let mut encoder = ReplyEncoder { reply, protocol, meter, start_offset, context };
             encoder.write(value, 0).map_err(|error| match error {
                 ReplyConversionError::TooDeep => TOO_DEEP,
                 ReplyConversionError::Aborted => {
@@ -209,11 +209,11 @@ fn write_outcome(
             })
         }
         Outcome::Failed(Value::Table(error)) => {
-            let failure = script_error(script, error);
-            context.on_error_reply(failure.as_str(), replies::is_from_command(error));
-            Err(failure)
+            let command_error = script_error(script, error);
+            context.on_error_reply(command_error.as_str(), replies::is_from_command(error));
+            Err(command_error)
         }
-        Outcome::Failed(_) => Err(CommandError::fixed(UNKNOWN)),
+        Outcome::Failed(_) => Err(CommandError::fixed(UNKNOWN_ERROR)),
         Outcome::Aborted(abort_reason) => {
             Err(aborted_error(interpreter, script, Some(*abort_reason)))
         }
@@ -223,7 +223,7 @@ fn write_outcome(
 /// Formats a script's error table as `<text> script: <sha>, on <source>:<line>.`
 fn script_error(script: &Script, error: &Table) -> CommandError {
     let text = replies::string_field(error, "err").ok().flatten();
-    let text = text.map_or_else(|| UNKNOWN.into(), |text| text.to_string_lossy());
+    let text = text.map_or_else(|| UNKNOWN_ERROR.into(), |text| text.to_string_lossy());
     // Redis treats the message as a C string, which ends at the first NUL.
     let text = text.split('\0').next().unwrap_or_default();
     let source = replies::string_field(error, "source").ok().flatten();

@@ -1,5 +1,6 @@
-//! The Lua count hook, which runs every [`HOOK_PERIOD`] instructions. It charges the budget, lets a
-//! fiber yield, and collects garbage in a dedicated interpreter.
+//! The Lua count hook, which runs every [`HOOK_PERIOD`] instructions. It charges the script's step
+//! budget, lets a suspendable script yield, and collects garbage in a *dedicated* interpreter, one
+//! that was created for a single script (see [`crate::host`]).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -24,7 +25,7 @@ pub(crate) struct InstructionHook {
     /// The memory usage at the previous hook call.
     last_used_bytes: Cell<usize>,
     /// The total growth in memory usage during this script.
-    allocated: Cell<usize>,
+    allocated_bytes: Cell<usize>,
 }
 
 impl InstructionHook {
@@ -34,7 +35,7 @@ impl InstructionHook {
             fiber_control: RefCell::default(),
             collect_at: Cell::new(usize::MAX),
             last_used_bytes: Cell::new(0),
-            allocated: Cell::new(0),
+            allocated_bytes: Cell::new(0),
         }
     }
 
@@ -47,11 +48,11 @@ impl InstructionHook {
     }
 
     /// Resets the state for a new script. `used_bytes` is the interpreter's current memory usage.
-    pub(crate) fn begin(&self, control: Option<Rc<FiberControl>>, used_bytes: usize) {
+    pub(crate) fn reset(&self, control: Option<Rc<FiberControl>>, used_bytes: usize) {
         self.fiber_control.replace(control);
         self.collect_at.set(self.collect_threshold());
         self.last_used_bytes.set(used_bytes);
-        self.allocated.set(0);
+        self.allocated_bytes.set(0);
     }
 
     fn on_period(&self, lua: &Lua) -> Result<VmState> {
@@ -69,7 +70,7 @@ impl InstructionHook {
         Ok(VmState::Continue)
     }
 
-    /// Heap size in bytes below which a script's own interpreter collects no garbage.
+    /// Heap size in bytes below which a dedicated interpreter collects no garbage.
     fn collect_threshold(&self) -> usize {
         self.meter.memory_limit.get() / 2
     }
@@ -78,8 +79,8 @@ impl InstructionHook {
     /// memory usage is deterministic.
     fn account_memory(&self, lua: &Lua) -> Result<()> {
         let growth_bytes = lua.used_memory().saturating_sub(self.last_used_bytes.get());
-        self.allocated.set(self.allocated.get() + growth_bytes);
-        if self.allocated.get() > UNCHARGED_BYTES {
+        self.allocated_bytes.set(self.allocated_bytes.get() + growth_bytes);
+        if self.allocated_bytes.get() > UNCHARGED_BYTES {
             self.meter.charge_bytes(growth_bytes);
         }
         if lua.used_memory() > self.collect_at.get() {

@@ -1,4 +1,7 @@
 //! A sandboxed Lua interpreter with its cache of compiled scripts.
+//!
+//! The sandbox is built by the *prelude*, `prelude.lua`, from a table of Rust functions. An
+//! interpreter is either *shared* by all scripts or *dedicated* to one; see [`crate::host`].
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -56,10 +59,10 @@ pub(crate) struct Interpreter {
     config: InterpreterConfig,
     hook: Rc<InstructionHook>,
     /// The prelude's entry point for loading a library.
-    load: Function,
+    load_library: Function,
     compiled: BTreeMap<Sha, RegistryRef>,
     /// The most recently used entry of `compiled`.
-    latest: Option<(Sha, RegistryRef)>,
+    last_used: Option<(Sha, RegistryRef)>,
     compiled_bytes: usize,
     /// Memory usage after the last garbage collection.
     bytes_after_gc: usize,
@@ -80,7 +83,7 @@ impl Interpreter {
         let bridge = CommandBridge::new();
         bridge.install(&lua, &host)?;
         let prelude = lua.load(PRELUDE).set_name("=quoris");
-        let (sandbox, load, prelude): (Table, Function, Table) = prelude.call(host)?;
+        let (sandbox, load_library, prelude): (Table, Function, Table) = prelude.call(host)?;
         lua.set_globals(sandbox)?;
         let invoker = Invoker::new(&lua, &prelude)?;
         let hook = Rc::new(InstructionHook::new(&meter));
@@ -90,39 +93,40 @@ impl Interpreter {
             meter,
             config,
             hook,
-            load,
+            load_library,
             compiled: BTreeMap::new(),
-            latest: None,
+            last_used: None,
             compiled_bytes: 0,
             bytes_after_gc: 0,
             bridge,
             invoker,
         };
-        interpreter.collect()?;
+        interpreter.collect_garbage()?;
         Ok(interpreter)
     }
 
     /// Returns the compiled script, compiling it on a cache miss.
     pub(crate) fn compile(&mut self, script: &Script) -> Result<RegistryRef> {
-        if let Some((_, program)) = self.latest.filter(|(sha, _)| *sha == script.sha) {
+        if let Some((_, program)) = self.last_used.filter(|(sha, _)| *sha == script.sha) {
             return Ok(program);
         }
         let program = match self.compiled.get(&script.sha) {
             Some(program) => *program,
-            None => self.compile_new(script)?,
+            None => self.compile_and_cache(script)?,
         };
-        self.latest = Some((script.sha, program));
+        self.last_used = Some((script.sha, program));
         Ok(program)
     }
 
-    fn compile_new(&mut self, script: &Script) -> Result<RegistryRef> {
+    fn compile_and_cache(&mut self, script: &Script) -> Result<RegistryRef> {
         let name = if script.kind == ScriptKind::Eval { "@user_script" } else { "@user_function" };
         let chunk = self.lua.load(script.body()).set_name(name);
         let function = chunk.set_mode(ChunkMode::Text).into_function()?;
         if self.compiled_bytes > COMPILED_BYTES_MAX {
             self.clear_cache();
         }
-        // A library needs the proxy, because it sees different globals while loading than its
+        // A script that assigns no globals can bypass the read-only proxy of the globals table. A
+        // library always needs it, because it sees different globals while loading than its
         // functions see later.
         let bypass_proxy = script.kind == ScriptKind::Eval && !sets_globals(&function.dump(true));
         let reference = self.invoker.register(&self.lua, function, bypass_proxy)?;
@@ -134,7 +138,7 @@ impl Interpreter {
     fn clear_cache(&mut self) {
         self.compiled.values().for_each(|reference| self.invoker.release(*reference));
         self.compiled.clear();
-        (self.latest, self.compiled_bytes) = (None, 0);
+        (self.last_used, self.compiled_bytes) = (None, 0);
     }
 
     /// Runs a script or a library function. Its commands go through `recorder`.
@@ -145,23 +149,23 @@ impl Interpreter {
         recorder: &mut Recorder<'_>,
     ) -> Result<Outcome> {
         let program = self.compile(script)?;
-        let (writes, seed) = (recorder.context().writes(), recorder.context().seed());
+        let (may_write, seed) = (recorder.context().may_write(), recorder.context().seed());
         let control = self
             .config
             .fiber_control
             .as_ref()
-            .filter(|control| !writes && control.has_active_fiber());
+            .filter(|control| !may_write && control.has_active_fiber());
         let shard_budget = || i64::try_from(recorder.context().steps_max()).unwrap_or(i64::MAX);
         let budget_override = if control.is_some() { Some(i64::MAX) } else { self.config.budget };
         let budget = budget_override.unwrap_or_else(shard_budget);
-        self.meter.begin(seed, budget);
-        self.hook.begin(control.cloned(), self.lua.used_memory());
+        self.meter.reset(seed, budget);
+        self.hook.reset(control.cloned(), self.lua.used_memory());
         let allowed_bytes = self.allowed_bytes();
         let name = match &script.kind {
             ScriptKind::Function(name) => Some(&**name),
             ScriptKind::Eval | ScriptKind::Library => None,
         };
-        let invocation = Invocation { program, name, parameters, writes };
+        let invocation = Invocation { program, name, parameters, may_write };
         self.invoker.reset_hook_count();
         let sandbox = (&self.lua, &*self.meter, allowed_bytes);
         let result = self.bridge.run(&self.invoker, sandbox, &invocation, recorder);
@@ -182,14 +186,14 @@ impl Interpreter {
     /// Runs a library's body and returns the table of functions that it registered.
     pub(crate) fn load(&mut self, library: &Script) -> Result<Outcome> {
         let program = self.compile(library)?.function(&self.lua)?;
-        self.meter.begin(0, STEPS_MAX);
+        self.meter.reset(0, STEPS_MAX);
         self.meter.charge(STEPS_MAX - LOAD_STEPS_MAX);
-        self.hook.begin(None, self.lua.used_memory());
+        self.hook.reset(None, self.lua.used_memory());
         self.invoker.reset_hook_count();
         self.invoker.invalidate_prepared();
         let allowed_bytes = self.allowed_bytes();
         self.lua.set_memory_limit(self.lua.used_memory() + allowed_bytes)?;
-        let result = self.load.call::<(bool, Value)>(program);
+        let result = self.load_library.call::<(bool, Value)>(program);
         self.lua.set_memory_limit(0)?;
         Ok(match (self.meter.abort_reason(), result) {
             (Some(reason), _) => Outcome::Aborted(reason),
@@ -213,10 +217,10 @@ impl Interpreter {
     /// Collects garbage if enough has accumulated. Called between scripts.
     pub(crate) fn collect_if_needed(&mut self) -> Result<()> {
         let threshold = self.bytes_after_gc * 2 + GARBAGE_BYTES_MAX;
-        if self.lua.used_memory() > threshold { self.collect() } else { Ok(()) }
+        if self.lua.used_memory() > threshold { self.collect_garbage() } else { Ok(()) }
     }
 
-    fn collect(&mut self) -> Result<()> {
+    fn collect_garbage(&mut self) -> Result<()> {
         self.lua.gc_collect()?;
         self.lua.gc_stop();
         self.bytes_after_gc = self.lua.used_memory();
@@ -228,6 +232,7 @@ impl Interpreter {
 fn host_table(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let host = lua.create_table()?;
     let abort_meter = meter.clone();
+    // The prelude looks these functions up by their string keys.
     host.raw_set(
         "ended",
         lua.create_function(move |_, ()| Ok(abort_meter.abort_reason().is_some()))?,
@@ -237,6 +242,7 @@ fn host_table(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
         "charge",
         lua.create_function(move |_, steps: f64| Ok(charge_meter.charge(steps as i64)))?,
     )?;
+    // The prelude calls this when `tostring` gives an object a sequence number.
     let numbering_meter = meter.clone();
     host.raw_set(
         "numbers_objects",
@@ -265,6 +271,7 @@ fn host_table(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     host.raw_set("where", lua.create_function(|lua, ()| error_location(lua))?)?;
     host.raw_set("period", HOOK_PERIOD)?;
     host.raw_set("null", Value::NULL)?;
+    // `toll` wraps a Lua built-in so that its work is charged to the step budget.
     let builtin_meter = meter.clone();
     let wrap_builtin = move |lua: &Lua, (native, cost_model): (Function, String)| {
         wrap_metered(lua, &builtin_meter, native, &cost_model)
@@ -273,7 +280,7 @@ fn host_table(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     host.raw_set("string", strings::functions(lua, meter)?)?;
     host.raw_set("patterns", strings::primitives(lua, meter)?)?;
     host.raw_set("math", math::functions(lua, meter)?)?;
-    host.raw_set("os", api::clock(lua, meter)?)?;
+    host.raw_set("os", api::os_table(lua, meter)?)?;
     host.raw_set("api", api::functions(lua, meter)?)?;
     host.raw_set("guard", lua.create_function(guard)?)?;
     host.raw_set("libraries", libraries::create_all(lua, meter)?)?;

@@ -1,4 +1,5 @@
-//! Invokes a compiled script or a library function.
+//! Invokes a compiled script or a library function through entry points of the *prelude*, the Lua
+//! code that builds the sandbox.
 //!
 //! For a short script, setting up a call through `mlua` takes longer than the script itself.
 //! Scripts are therefore invoked with the raw Lua C API, by one protected call of [`trampoline`],
@@ -52,13 +53,16 @@ pub(crate) struct Invoker {
     state: *mut lua_State,
     trampoline: RegistryRef,
     error_handler: RegistryRef,
+    /// The prelude's `prepare`, which resets its per-script state and sets whether the script may
+    /// write.
     prepare: RegistryRef,
     globals: RegistryRef,
     /// The strings `KEYS` and `ARGV`.
     arg_table_names: [RegistryRef; 2],
     /// A registry slot used to pass a result from the raw stack to `mlua`.
     result_slot: RegistryRef,
-    /// The last `writes` flag passed to the prelude's `prepare`, or `None` if its state is unknown.
+    /// The last `may_write` flag passed to the prelude's `prepare`, or `None` if its state is
+    /// unknown.
     prepared_for_writes: Cell<Option<bool>>,
 }
 
@@ -70,7 +74,7 @@ pub(crate) struct Invocation<'a> {
     pub name: Option<&'a str>,
     pub parameters: ScriptParams<'a>,
     /// Whether the script may write.
-    pub writes: bool,
+    pub may_write: bool,
 }
 
 /// The argument of [`trampoline`]. It must not have a destructor.
@@ -118,18 +122,18 @@ impl Invoker {
                 ffi::lua_settop(state, 0);
             })?;
         }
-        let [result_slot, trap, prepare, trampoline_ref, globals, keys, values] =
+        let [result_slot, error_handler, prepare, trampoline_ref, globals, keys, argv] =
             references.map(RegistryRef);
-        let (names, writes) = ([keys, values], Cell::new(None));
+        let (arg_table_names, prepared_for_writes) = ([keys, argv], Cell::new(None));
         Ok(Invoker {
             state,
             trampoline: trampoline_ref,
-            error_handler: trap,
+            error_handler,
             prepare,
             globals,
-            arg_table_names: names,
+            arg_table_names,
             result_slot,
-            prepared_for_writes: writes,
+            prepared_for_writes,
         })
     }
 
@@ -182,8 +186,8 @@ impl Invoker {
         context: *mut RunContext<'static, 'static>,
         allowed_bytes: usize,
     ) -> Result<InvokeResult> {
-        let needs_prepare =
-            self.prepared_for_writes.replace(Some(invocation.writes)) != Some(invocation.writes);
+        let needs_prepare = self.prepared_for_writes.replace(Some(invocation.may_write))
+            != Some(invocation.may_write);
         let mut args = TrampolineArgs { invocation, context, allowed_bytes, needs_prepare };
         let state = self.state;
         // SAFETY: the Lua state lives as long as `self`. No Lua code is running, so the stack is
@@ -326,7 +330,7 @@ unsafe extern "C-unwind" fn trampoline(state: *mut lua_State) -> c_int {
         let invocation = args.invocation;
         if args.needs_prepare {
             ffi::lua_pushvalue(state, ffi::lua_upvalueindex(PREPARE));
-            ffi::lua_pushboolean(state, c_int::from(invocation.writes));
+            ffi::lua_pushboolean(state, c_int::from(invocation.may_write));
             ffi::lua_call(state, 1, 0);
             // Whether `prepare` runs depends on earlier scripts, so its instructions must not
             // count. Otherwise the script would exhaust its budget at a different instruction than

@@ -1,12 +1,13 @@
 //! The Lua runtime: executes scripts and functions for the engine, deterministically on every
 //! replica.
 //!
-//! Scripts run in Lua 5.1, as in Redis, inside a sandbox that [`prelude.lua`](../prelude.lua)
-//! builds. A script that may write is executed by every replica, so its behavior must not depend on
-//! anything that differs between replicas. The sources of nondeterminism are handled as follows:
+//! Scripts run in Lua 5.1, as in Redis, inside a sandbox that the *prelude*
+//! ([`prelude.lua`](../prelude.lua)) builds. A script that may write is executed by every replica,
+//! so its behavior must not depend on anything that differs between replicas. The sources of
+//! nondeterminism are handled as follows:
 //!
 //! * **Clock and randomness.** `TIME`, `math.random` and `os.clock` are derived from the log
-//!   entry's stamp and from the number of instructions executed.
+//!   entry's timestamp and random seed, and from the number of instructions executed.
 //! * **Addresses.** `tostring` of an object prints a sequence number instead of an address, and a
 //!   table that has objects as keys cannot be iterated. Lua 5.1 hashes strings and numbers by
 //!   value, so every other table has the same iteration order everywhere.

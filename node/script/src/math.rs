@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
-use crate::api::{HostReturn, bad_argument, integer, number};
+use crate::api::{HostReturn, bad_argument, integer_arg, number_arg};
 use crate::meter::Meter;
 
 type Unary = fn(f64) -> f64;
@@ -32,15 +32,16 @@ pub(crate) fn functions(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let table = lua.create_table()?;
     for (name, function) in UNARY {
         let raw = lua.create_function(move |lua, args: MultiValue| {
-            let result = number(&args, 0, name).map(|x| Value::Number(function(x)));
+            let result = number_arg(&args, 0, name).map(|x| Value::Number(function(x)));
             HostReturn::new(lua, result)
         })?;
         table.raw_set(name, raw)?;
     }
     for (name, function) in BINARY {
         let raw = lua.create_function(move |lua, args: MultiValue| {
-            let x = number(&args, 0, name);
-            let result = x.and_then(|x| Ok(Value::Number(function(x, number(&args, 1, name)?))));
+            let x = number_arg(&args, 0, name);
+            let result =
+                x.and_then(|x| Ok(Value::Number(function(x, number_arg(&args, 1, name)?))));
             HostReturn::new(lua, result)
         })?;
         table.raw_set(name, raw)?;
@@ -56,7 +57,7 @@ pub(crate) fn functions(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     table.raw_set(
         "randomseed",
         lua.create_function(move |lua, args: MultiValue| {
-            let seed = integer(&args, 0, "randomseed");
+            let seed = integer_arg(&args, 0, "randomseed");
             HostReturn::new(
                 lua,
                 seed.map(|seed| {
@@ -76,14 +77,14 @@ fn random(meter: &Meter, args: &MultiValue) -> core::result::Result<f64, String>
     match args.len() {
         0 => Ok(fraction),
         1 => {
-            let upper = integer(args, 0, "random")?;
+            let upper = integer_arg(args, 0, "random")?;
             if upper < 1 {
                 return Err(bad_argument(1, "random", "interval is empty"));
             }
             Ok(libm::floor(fraction * upper as f64) + 1.0)
         }
         2 => {
-            let (lower, upper) = (integer(args, 0, "random")?, integer(args, 1, "random")?);
+            let (lower, upper) = (integer_arg(args, 0, "random")?, integer_arg(args, 1, "random")?);
             if lower > upper {
                 return Err(bad_argument(2, "random", "interval is empty"));
             }

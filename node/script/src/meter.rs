@@ -46,8 +46,8 @@ pub(crate) struct Meter {
     random: Cell<u64>,
     /// The protocol selected with `redis.setresp`.
     pub protocol: Cell<Protocol>,
-    /// Whether `tostring` has numbered objects, in which case the prelude must be reset after the
-    /// script.
+    /// Whether `tostring` has assigned sequence numbers to objects in place of their addresses. The
+    /// numbering must then be reset after the script.
     pub has_numbered_objects: Cell<bool>,
     /// Whether the interpreter was created for this script alone, so that its memory usage is
     /// deterministic.
@@ -73,7 +73,7 @@ impl Meter {
     }
 
     /// Resets the state for a new script with `budget` steps.
-    pub(crate) fn begin(&self, seed: u64, budget: i64) {
+    pub(crate) fn reset(&self, seed: u64, budget: i64) {
         self.budget.set(budget);
         self.remaining.set(budget);
         self.abort_reason.set(None);
@@ -102,12 +102,12 @@ impl Meter {
     ///
     /// # Errors
     /// Fails if the script has been aborted.
-    pub(crate) fn step(&self) -> Result<(), &'static str> {
+    pub(crate) fn charge_step(&self) -> Result<(), &'static str> {
         if self.charge(1) { Err("budget") } else { Ok(()) }
     }
 
     /// Returns the number of steps used so far.
-    pub(crate) fn used(&self) -> i64 {
+    pub(crate) fn steps_used(&self) -> i64 {
         self.budget.get() - self.remaining.get()
     }
 

@@ -1,7 +1,7 @@
 //! Number formatting that matches C's `printf`.
 
 /// Formats `value` like `%.<precision>g`.
-pub(crate) fn general(value: f64, precision: usize) -> String {
+pub(crate) fn format_general(value: f64, precision: usize) -> String {
     if value.is_nan() {
         return if value.is_sign_negative() { "-nan".into() } else { "nan".into() };
     }
@@ -28,13 +28,13 @@ fn trim_trailing_zeros(digits: &str) -> &str {
 }
 
 /// Formats `value` like Lua's `tostring`.
-pub(crate) fn lua(value: f64) -> String {
-    general(value, 14)
+pub(crate) fn format_lua(value: f64) -> String {
+    format_general(value, 14)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::general;
+    use super::format_general;
 
     #[test]
     fn general_format_matches_printf() {
@@ -54,7 +54,7 @@ mod tests {
             (f64::INFINITY, 14, "inf"),
             (f64::NEG_INFINITY, 14, "-inf"),
         ] {
-            assert_eq!(general(value, precision), text);
+            assert_eq!(format_general(value, precision), text);
         }
     }
 }

@@ -42,6 +42,7 @@ pub(crate) struct Matcher<'a> {
     meter: &'a Meter,
     subject: &'a [u8],
     pattern: &'a [u8],
+    /// The start offset in the subject and the state of each capture.
     captures: [(usize, CaptureState); CAPTURES_MAX],
     capture_level: usize,
     depth: usize,
@@ -72,7 +73,7 @@ impl<'a> Matcher<'a> {
         for start in from..=self.subject.len() {
             self.capture_level = 0;
             self.depth = 0;
-            if let Some(end) = self.matches(start, 0)? {
+            if let Some(end) = self.match_at(start, 0)? {
                 self.flush_steps()?;
                 return Ok(Some((start, end)));
             }
@@ -91,7 +92,7 @@ impl<'a> Matcher<'a> {
 
     /// Returns the number of values that the last match yields. Without captures, the whole match
     /// is the only value.
-    pub(crate) fn len(&self) -> usize {
+    pub(crate) fn value_count(&self) -> usize {
         self.capture_level.max(1)
     }
 
@@ -129,7 +130,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches the pattern from `p` against the subject from `s`, and returns the end of the match.
-    fn matches(&mut self, s: usize, p: usize) -> MatchResult<Option<usize>> {
+    fn match_at(&mut self, s: usize, p: usize) -> MatchResult<Option<usize>> {
         if self.depth == DEPTH_MAX {
             return Err("pattern too complex");
         }
@@ -153,17 +154,17 @@ impl<'a> Matcher<'a> {
                     return Ok((s == self.subject.len()).then_some(s));
                 }
                 b'%' if self.pattern_byte(p + 1) == b'b' => {
-                    let Some(end) = self.balanced(s, p + 2)? else { return Ok(None) };
+                    let Some(end) = self.match_balanced(s, p + 2)? else { return Ok(None) };
                     (s, p) = (end, p + 4);
                     continue;
                 }
                 b'%' if self.pattern_byte(p + 1) == b'f' => {
-                    let Some(end) = self.frontier(s, p + 2)? else { return Ok(None) };
+                    let Some(end) = self.match_frontier(s, p + 2)? else { return Ok(None) };
                     p = end;
                     continue;
                 }
                 b'%' if self.pattern_byte(p + 1).is_ascii_digit() => {
-                    let Some(end) = self.back_reference(s, self.pattern_byte(p + 1))? else {
+                    let Some(end) = self.match_back_reference(s, self.pattern_byte(p + 1))? else {
                         return Ok(None);
                     };
                     (s, p) = (end, p + 2);
@@ -175,7 +176,7 @@ impl<'a> Matcher<'a> {
             match self.pattern_byte(end) {
                 b'?' => {
                     if self.matches_single(s, p, end)?
-                        && let Some(found) = self.matches(s + 1, end + 1)?
+                        && let Some(found) = self.match_at(s + 1, end + 1)?
                     {
                         return Ok(Some(found));
                     }
@@ -264,7 +265,7 @@ impl<'a> Matcher<'a> {
             last += 1;
         }
         for from in (s..=last).rev() {
-            if let Some(found) = self.matches(from, end + 1)? {
+            if let Some(found) = self.match_at(from, end + 1)? {
                 return Ok(Some(found));
             }
         }
@@ -273,7 +274,7 @@ impl<'a> Matcher<'a> {
 
     fn match_lazy(&mut self, mut s: usize, p: usize, end: usize) -> MatchResult<Option<usize>> {
         loop {
-            if let Some(found) = self.matches(s, end + 1)? {
+            if let Some(found) = self.match_at(s, end + 1)? {
                 return Ok(Some(found));
             }
             if !self.matches_single(s, p, end)? {
@@ -294,7 +295,7 @@ impl<'a> Matcher<'a> {
         }
         self.captures[self.capture_level] = (s, state);
         self.capture_level += 1;
-        let found = self.matches(s, p)?;
+        let found = self.match_at(s, p)?;
         if found.is_none() {
             self.capture_level -= 1;
         }
@@ -307,7 +308,7 @@ impl<'a> Matcher<'a> {
             .find(|index| self.captures[*index].1 == CaptureState::Open);
         let index = open.ok_or("invalid pattern capture")?;
         self.captures[index].1 = CaptureState::Closed(s - self.captures[index].0);
-        let found = self.matches(s, p)?;
+        let found = self.match_at(s, p)?;
         if found.is_none() {
             self.captures[index].1 = CaptureState::Open;
         }
@@ -315,7 +316,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches `%b()`. Returns the offset after the delimiter that closes the one at `s`.
-    fn balanced(&mut self, s: usize, p: usize) -> MatchResult<Option<usize>> {
+    fn match_balanced(&mut self, s: usize, p: usize) -> MatchResult<Option<usize>> {
         let (open, close) = (self.pattern_byte(p), self.pattern_byte(p + 1));
         if open == 0 || close == 0 {
             return Err("unbalanced pattern");
@@ -341,7 +342,7 @@ impl<'a> Matcher<'a> {
 
     /// Matches `%f[set]`. Returns the pattern offset after the set if `s` is a transition into the
     /// set.
-    fn frontier(&mut self, s: usize, p: usize) -> MatchResult<Option<usize>> {
+    fn match_frontier(&mut self, s: usize, p: usize) -> MatchResult<Option<usize>> {
         if self.pattern_byte(p) != b'[' {
             return Err("missing '[' after '%f' in pattern");
         }
@@ -354,7 +355,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches a back reference such as `%1`. Returns the subject offset after it.
-    fn back_reference(&mut self, s: usize, digit: u8) -> MatchResult<Option<usize>> {
+    fn match_back_reference(&mut self, s: usize, digit: u8) -> MatchResult<Option<usize>> {
         let index = usize::from(digit).wrapping_sub(usize::from(b'1'));
         if index >= self.capture_level || self.captures[index].1 == CaptureState::Open {
             return Err("invalid capture index");

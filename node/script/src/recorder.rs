@@ -1,4 +1,7 @@
 //! Records command replies, so that a script can be rerun without executing its commands twice.
+//!
+//! A script that allocates too much in the shared interpreter is stopped and rerun in a fresh one;
+//! see [`crate::host`].
 
 use std::ops::Range;
 

@@ -108,9 +108,9 @@ impl CommandBridge {
         invocation: &Invocation<'_>,
         recorder: &mut Recorder<'_>,
     ) -> Result<InvokeResult> {
-        let args = self.arg_buffer.take();
+        let arg_buffer = self.arg_buffer.take();
         let mut context =
-            RunContext { lua, meter, recorder, memory_limit: 0, arg_buffer: args, panic: None };
+            RunContext { lua, meter, recorder, memory_limit: 0, arg_buffer, panic: None };
         let context = ptr::from_mut(&mut context);
         self.context.set(context.cast());
         let result = invoker.run(lua, invocation, context.cast(), allowed_bytes);
@@ -166,8 +166,8 @@ unsafe extern "C-unwind" fn dispatch(state: *mut lua_State) -> c_int {
             push_error(state, NO_SCRIPT);
             ffi::lua_error(state);
         }
-        // In a dedicated interpreter the memory limit affects the result, so it is lifted while the
-        // reply is pushed and checked afterwards.
+        // In an interpreter dedicated to one script the memory limit affects the result, so it is
+        // lifted while the reply is pushed and checked afterwards.
         let is_dedicated = (*context).meter.is_dedicated;
         if is_dedicated {
             set_memory_limit((*context).lua, 0);
@@ -275,7 +275,7 @@ unsafe fn append_arg(
                 bytes.extend_from_slice(std::slice::from_raw_parts(text.cast(), len));
             }
             ffi::LUA_TNUMBER if uses_17_digit_numbers => {
-                let text = number::general(ffi::lua_tonumber(state, index), 17);
+                let text = number::format_general(ffi::lua_tonumber(state, index), 17);
                 bytes.extend_from_slice(text.as_bytes());
             }
             ffi::LUA_TNUMBER => append_number(ffi::lua_tonumber(state, index), bytes),

@@ -19,7 +19,7 @@ pub(crate) struct ReplyEncoder<'w, 'o> {
     /// Charged for every value, because a table that is referenced many times is written each time.
     pub meter: &'w Meter,
     /// The output offset at which the reply starts.
-    pub mark: usize,
+    pub start_offset: usize,
     /// Notified of error replies, for the error statistics.
     pub context: &'w dyn ScriptContext,
 }
@@ -41,7 +41,7 @@ type ConversionResult = core::result::Result<(), ReplyConversionError>;
 
 impl ReplyEncoder<'_, '_> {
     pub(crate) fn write(&mut self, value: &Value, depth: usize) -> ConversionResult {
-        if self.reply.mark() - self.mark > self.meter.memory_limit.get() {
+        if self.reply.mark() - self.start_offset > self.meter.memory_limit.get() {
             self.meter.abort(AbortReason::Memory);
         }
         if self.meter.charge(1) {
@@ -56,7 +56,7 @@ impl ReplyEncoder<'_, '_> {
             }
             Value::Boolean(true) => self.reply.integer(1),
             Value::Table(_) if depth == DEPTH_MAX => return Err(ReplyConversionError::TooDeep),
-            Value::Table(table) => self.table(table, depth)?,
+            Value::Table(table) => self.write_table(table, depth)?,
             _ => self.reply.null(),
         }
         Ok(())
@@ -64,14 +64,14 @@ impl ReplyEncoder<'_, '_> {
 
     /// Writes a table as an error, a status or a RESP3 type if it has the corresponding field, and
     /// otherwise as an array up to the first nil.
-    fn table(&mut self, table: &Table, depth: usize) -> ConversionResult {
+    fn write_table(&mut self, table: &Table, depth: usize) -> ConversionResult {
         if let Some(text) = string_field(table, "err")? {
-            self.text(b'-', &text.as_bytes());
+            self.write_c_string_line(b'-', &text.as_bytes());
             self.context.on_error_reply(&text.to_string_lossy(), is_from_command(table));
             return Ok(());
         }
         if let Some(text) = string_field(table, "ok")? {
-            self.text(b'+', &text.as_bytes());
+            self.write_c_string_line(b'+', &text.as_bytes());
             return Ok(());
         }
         let double = match table.raw_get("double")? {
@@ -84,26 +84,26 @@ impl ReplyEncoder<'_, '_> {
             return Ok(());
         }
         if let Value::Table(map) = table.raw_get("map")? {
-            return self.pairs(&map, true, depth);
+            return self.write_map_or_set(&map, true, depth);
         }
         if let Value::Table(set) = table.raw_get("set")? {
-            return self.pairs(&set, false, depth);
+            return self.write_map_or_set(&set, false, depth);
         }
         if let Some(digits) = string_field(table, "big_number")? {
-            self.big_number(&digits.as_bytes());
+            self.write_big_number(&digits.as_bytes());
             return Ok(());
         }
         if let Value::Table(verbatim) = table.raw_get("verbatim_string")?
             && let (Some(format), Some(text)) =
                 (string_field(&verbatim, "format")?, string_field(&verbatim, "string")?)
         {
-            self.verbatim(&format.as_bytes(), &text.as_bytes());
+            self.write_verbatim(&format.as_bytes(), &text.as_bytes());
             return Ok(());
         }
-        self.array(table, depth)
+        self.write_array(table, depth)
     }
 
-    fn array(&mut self, table: &Table, depth: usize) -> ConversionResult {
+    fn write_array(&mut self, table: &Table, depth: usize) -> ConversionResult {
         let header = self.reply.open();
         let mut len = 0;
         loop {
@@ -119,7 +119,7 @@ impl ReplyEncoder<'_, '_> {
     }
 
     /// Writes a table's keys and values as a map, or only its keys as a set.
-    fn pairs(&mut self, table: &Table, is_map: bool, depth: usize) -> ConversionResult {
+    fn write_map_or_set(&mut self, table: &Table, is_map: bool, depth: usize) -> ConversionResult {
         let header = self.reply.open();
         let mut len = 0;
         for pair in table.pairs::<Value, Value>() {
@@ -140,27 +140,27 @@ impl ReplyEncoder<'_, '_> {
 
     /// Writes a status or error line. Redis treats these as C strings, so the text ends at the
     /// first NUL.
-    fn text(&mut self, kind: u8, text: &[u8]) {
-        self.line(kind, text.split(|byte| *byte == 0).next().unwrap_or_default());
+    fn write_c_string_line(&mut self, kind: u8, text: &[u8]) {
+        self.write_line(kind, text.split(|byte| *byte == 0).next().unwrap_or_default());
     }
 
-    fn line(&mut self, kind: u8, text: &[u8]) {
+    fn write_line(&mut self, kind: u8, text: &[u8]) {
         self.reply.raw(&[kind]);
-        self.reply.raw(&one_line(text));
+        self.reply.raw(&replace_line_breaks(text));
         self.reply.raw(b"\r\n");
     }
 
-    fn big_number(&mut self, digits: &[u8]) {
+    fn write_big_number(&mut self, digits: &[u8]) {
         if self.reply.is_resp3() {
-            self.line(b'(', digits);
+            self.write_line(b'(', digits);
         } else {
-            self.reply.bulk(&one_line(digits));
+            self.reply.bulk(&replace_line_breaks(digits));
         }
     }
 
     /// Writes a verbatim string. The format is truncated or padded with spaces to three bytes, as
     /// in Redis.
-    fn verbatim(&mut self, format: &[u8], text: &[u8]) {
+    fn write_verbatim(&mut self, format: &[u8], text: &[u8]) {
         let mut letters = [b' '; 3];
         letters.iter_mut().zip(format).for_each(|(letter, byte)| *letter = *byte);
         match core::str::from_utf8(&letters) {
@@ -183,7 +183,7 @@ pub(crate) fn string_field(table: &Table, name: &str) -> Result<Option<LuaString
     })
 }
 
-fn one_line(text: &[u8]) -> Vec<u8> {
+fn replace_line_breaks(text: &[u8]) -> Vec<u8> {
     text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }).collect()
 }
 

@@ -1,14 +1,14 @@
 //! Metered replacements for the `string` functions that could run for a long time without executing
 //! Lua instructions.
 //!
-//! Functions that call back into the script have their loop in the prelude and only the matching
+//! Functions that call back into the script have their loop in `prelude.lua` and only the matching
 //! here, because the interpreter cannot be reentered from this code.
 
 use std::rc::Rc;
 
 use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 
-use crate::api::{integer, text};
+use crate::api::{integer_arg, string_arg};
 use crate::buffer::Buffer;
 use crate::libraries::{NativeFn, NativeResult, library};
 use crate::meter::Meter;
@@ -39,8 +39,8 @@ pub(crate) fn primitives(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
 
 /// `string.rep`. The size of the result is checked before it is allocated.
 fn rep(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
-    let unit = text(args, 0, "rep")?;
-    let times = usize::try_from(integer(args, 1, "rep")?).unwrap_or(0);
+    let unit = string_arg(args, 0, "rep")?;
+    let times = usize::try_from(integer_arg(args, 1, "rep")?).unwrap_or(0);
     if unit.len().saturating_mul(times) > meter.memory_limit.get() {
         return Err("not enough memory".into());
     }
@@ -54,10 +54,15 @@ fn single(value: Value) -> MultiValue {
 }
 
 /// Returns an argument as a Lua string, which avoids copying a long one.
-fn string(lua: &Lua, args: &MultiValue, index: usize, function: &str) -> NativeResult<LuaString> {
+fn lua_string_arg(
+    lua: &Lua,
+    args: &MultiValue,
+    index: usize,
+    function: &str,
+) -> NativeResult<LuaString> {
     match args.get(index) {
         Some(Value::String(text)) => Ok(text.clone()),
-        _ => Ok(lua.create_string(text(args, index, function)?)?),
+        _ => Ok(lua.create_string(string_arg(args, index, function)?)?),
     }
 }
 
@@ -72,7 +77,7 @@ fn start_offset(
     if args.get(index).is_none_or(Value::is_nil) {
         return Ok(0);
     }
-    let position = integer(args, index, function)?;
+    let position = integer_arg(args, index, function)?;
     let from = if position < 0 { position.saturating_add(len as i64 + 1) } else { position };
     Ok((from.max(1) - 1).min(len as i64) as usize)
 }
@@ -80,18 +85,19 @@ fn start_offset(
 /// `string.find` and `string.match`.
 fn search(lua: &Lua, meter: &Meter, args: &MultiValue, is_find: bool) -> NativeResult {
     let name = if is_find { "find" } else { "match" };
-    let (subject, pattern) = (string(lua, args, 0, name)?, string(lua, args, 1, name)?);
+    let (subject, pattern) =
+        (lua_string_arg(lua, args, 0, name)?, lua_string_arg(lua, args, 1, name)?);
     let (subject, pattern) = (&*subject.as_bytes(), &*pattern.as_bytes());
     let from = start_offset(args, 2, name, subject.len())?;
-    if is_find && (is_true(args.get(3)) || !is_special(pattern)) {
+    if is_find && (is_true(args.get(3)) || !has_special_chars(pattern)) {
         let found = memchr::memmem::find(&subject[from..], pattern);
         meter.charge_bytes(found.unwrap_or(subject.len() - from) + pattern.len());
         return Ok(found.map_or_else(
             || single(Value::Nil),
             |offset| {
                 MultiValue::from_iter([
-                    number(from + offset + 1),
-                    number(from + offset + pattern.len()),
+                    position_value(from + offset + 1),
+                    position_value(from + offset + pattern.len()),
                 ])
             },
         ));
@@ -101,8 +107,8 @@ fn search(lua: &Lua, meter: &Meter, args: &MultiValue, is_find: bool) -> NativeR
     let Some(bounds) = matcher.find(from, is_anchored)? else { return Ok(single(Value::Nil)) };
     let mut results = MultiValue::new();
     if is_find {
-        results.push_back(number(bounds.0 + 1));
-        results.push_back(number(bounds.1));
+        results.push_back(position_value(bounds.0 + 1));
+        results.push_back(position_value(bounds.1));
         if matcher.capture_count() == 0 {
             return Ok(results);
         }
@@ -116,7 +122,7 @@ fn is_true(value: Option<&Value>) -> bool {
 }
 
 /// Returns whether the pattern has a special character before its first NUL.
-fn is_special(pattern: &[u8]) -> bool {
+fn has_special_chars(pattern: &[u8]) -> bool {
     pattern.iter().take_while(|byte| **byte != 0).any(|byte| SPECIAL.contains(byte))
 }
 
@@ -127,7 +133,7 @@ fn strip_anchor(pattern: &[u8]) -> (&[u8], bool) {
     }
 }
 
-fn number(position: usize) -> Value {
+fn position_value(position: usize) -> Value {
     Value::Number(position as f64)
 }
 
@@ -138,10 +144,10 @@ fn push_captures(
     bounds: (usize, usize),
     results: &mut MultiValue,
 ) -> NativeResult<()> {
-    for index in 0..matcher.len() {
+    for index in 0..matcher.value_count() {
         results.push_back(match matcher.capture(index, bounds)? {
             Capture::Text(start, end) => Value::String(lua.create_string(&subject[start..end])?),
-            Capture::Position(position) => number(position),
+            Capture::Position(position) => position_value(position),
         });
     }
     Ok(())
@@ -150,36 +156,42 @@ fn push_captures(
 /// Takes a function's name followed by its arguments, and returns the first two arguments as
 /// strings.
 fn subject_and_pattern(lua: &Lua, _: &Meter, args: &MultiValue) -> NativeResult {
-    let name = text(args, 0, "?")?;
+    let name = string_arg(args, 0, "?")?;
     let name = String::from_utf8_lossy(&name);
     let call_args: MultiValue = args.iter().skip(1).take(2).cloned().collect();
-    let subject = string(lua, &call_args, 0, &name)?;
-    let pattern = string(lua, &call_args, 1, &name)?;
+    let subject = lua_string_arg(lua, &call_args, 0, &name)?;
+    let pattern = lua_string_arg(lua, &call_args, 1, &name)?;
     Ok(MultiValue::from_iter([Value::String(subject), Value::String(pattern)]))
 }
 
 /// Takes a subject, a pattern, a start position and whether `^` anchors. Returns the start, end and
 /// captures of the first match, or no values.
 fn scan(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
-    let (subject, pattern) = (string(lua, args, 0, "scan")?, string(lua, args, 1, "scan")?);
+    let (subject, pattern) =
+        (lua_string_arg(lua, args, 0, "scan")?, lua_string_arg(lua, args, 1, "scan")?);
     let (subject, pattern) = (&*subject.as_bytes(), &*pattern.as_bytes());
     let from = start_offset(args, 2, "scan", subject.len())?;
     let may_anchor = matches!(args.get(3), Some(Value::Boolean(true)));
     let (pattern, is_anchored) = if may_anchor { strip_anchor(pattern) } else { (pattern, false) };
     let mut matcher = Matcher::new(meter, subject, pattern);
     let Some(bounds) = matcher.find(from, is_anchored)? else { return Ok(MultiValue::new()) };
-    let mut results = MultiValue::from_iter([number(bounds.0 + 1), number(bounds.1 + 1)]);
+    let mut results =
+        MultiValue::from_iter([position_value(bounds.0 + 1), position_value(bounds.1 + 1)]);
     push_captures(lua, &matcher, subject, bounds, &mut results)?;
     Ok(results)
 }
 
 /// `string.gsub` with a string replacement.
 fn replace(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
-    let (subject, pattern) = (string(lua, args, 0, "gsub")?, string(lua, args, 1, "gsub")?);
+    let (subject, pattern) =
+        (lua_string_arg(lua, args, 0, "gsub")?, lua_string_arg(lua, args, 1, "gsub")?);
     let (subject, pattern) = (&*subject.as_bytes(), &*pattern.as_bytes());
-    let replacement = text(args, 2, "gsub")?;
-    let max_count =
-        if args.get(3).is_none_or(Value::is_nil) { i64::MAX } else { integer(args, 3, "gsub")? };
+    let replacement = string_arg(args, 2, "gsub")?;
+    let max_count = if args.get(3).is_none_or(Value::is_nil) {
+        i64::MAX
+    } else {
+        integer_arg(args, 3, "gsub")?
+    };
     let (pattern, is_anchored) = strip_anchor(pattern);
     let mut matcher = Matcher::new(meter, subject, pattern);
     let (mut out, mut offset, mut count) = (Buffer::new(meter), 0, 0_i64);
@@ -187,7 +199,7 @@ fn replace(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
         let Some(bounds) = matcher.find(offset, is_anchored)? else { break };
         count += 1;
         out.append(&subject[offset..bounds.0])?;
-        expand(&matcher, subject, bounds, &replacement, &mut out)?;
+        expand_replacement(&matcher, subject, bounds, &replacement, &mut out)?;
         offset = bounds.1;
         if bounds.1 == bounds.0 {
             out.append(subject.get(offset..=offset).unwrap_or_default())?;
@@ -206,7 +218,7 @@ fn replace(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
 }
 
 /// Appends the replacement for one match, expanding `%1` to a capture and `%0` to the whole match.
-fn expand(
+fn expand_replacement(
     matcher: &Matcher<'_>,
     subject: &[u8],
     bounds: (usize, usize),

@@ -14,14 +14,14 @@ use mlua::{Lua, Result, Value};
 
 /// Returns the error table `{err = text}`, marked so that it is not counted again in the error
 /// statistics.
-pub(crate) fn error(lua: &Lua, text: &[u8]) -> Result<Value> {
+pub(crate) fn error_table(lua: &Lua, text: &[u8]) -> Result<Value> {
     let table = lua.create_table_with_capacity(0, 2)?;
     table.raw_set("err", Value::String(lua.create_string(text)?))?;
     table.raw_set("ignore_error_stats_update", true)?;
     Ok(Value::Table(table))
 }
 
-/// Pushes the same table as [`error`].
+/// Pushes the same table as [`error_table`].
 ///
 /// # Safety
 /// The state must be valid. The function may raise a Lua error, so no frame between it and Lua may
@@ -52,14 +52,14 @@ pub(crate) unsafe fn push_string(state: *mut lua_State, text: &[u8]) {
 /// Same as for [`push_error`].
 pub(crate) unsafe fn push_reply(state: *mut lua_State, rest: &mut &[u8]) -> bool {
     let is_ok = rest.first() != Some(&b'-');
-    // SAFETY: `push` has the same requirements as this function.
-    unsafe { push(state, rest) };
+    // SAFETY: `push_value` has the same requirements as this function.
+    unsafe { push_value(state, rest) };
     is_ok
 }
 
 /// # Safety
 /// As for [`push_error`].
-unsafe fn push(state: *mut lua_State, rest: &mut &[u8]) {
+unsafe fn push_value(state: *mut lua_State, rest: &mut &[u8]) {
     let (kind, line) = next_line(rest);
     // SAFETY: the caller guarantees a valid state, and `luaL_checkstack` reserves the stack space
     // for each value.
@@ -67,24 +67,28 @@ unsafe fn push(state: *mut lua_State, rest: &mut &[u8]) {
         ffi::luaL_checkstack(state, 4, std::ptr::null());
         match kind {
             b'$' | b'*' if line == b"-1" => ffi::lua_pushboolean(state, 0),
-            b'$' => push_string(state, bulk(line, rest)),
-            b':' => ffi::lua_pushnumber(state, integer(line) as f64),
-            b'*' | b'>' => push_array(state, integer(line) as c_int, rest),
+            b'$' => push_string(state, take_bulk(line, rest)),
+            b':' => ffi::lua_pushnumber(state, parse_integer(line) as f64),
+            b'*' | b'>' => push_array(state, parse_integer(line) as c_int, rest),
             b'+' => push_wrapped(state, c"ok", || push_string(state, line)),
             b'-' => push_error(state, line),
             b'#' => ffi::lua_pushboolean(state, c_int::from(line == b"t")),
             b',' => push_wrapped(state, c"double", || ffi::lua_pushnumber(state, double(line))),
             b'(' => push_wrapped(state, c"big_number", || push_string(state, line)),
-            b'=' => {
-                push_wrapped(state, c"verbatim_string", || push_verbatim(state, bulk(line, rest)))
+            b'=' => push_wrapped(state, c"verbatim_string", || {
+                push_verbatim(state, take_bulk(line, rest))
+            }),
+            b'%' => {
+                push_wrapped(state, c"map", || push_map(state, parse_integer(line) as c_int, rest))
             }
-            b'%' => push_wrapped(state, c"map", || push_map(state, integer(line) as c_int, rest)),
-            b'~' => push_wrapped(state, c"set", || push_set(state, integer(line) as c_int, rest)),
+            b'~' => {
+                push_wrapped(state, c"set", || push_set(state, parse_integer(line) as c_int, rest))
+            }
             b'|' => {
                 // Scripts do not see attributes: discard this one and push the reply it annotates.
-                push_map(state, integer(line) as c_int, rest);
+                push_map(state, parse_integer(line) as c_int, rest);
                 ffi::lua_pop(state, 1);
-                push(state, rest);
+                push_value(state, rest);
             }
             // `_`, the null of RESP3.
             _ => ffi::lua_pushnil(state),
@@ -112,7 +116,7 @@ unsafe fn push_array(state: *mut lua_State, len: c_int, rest: &mut &[u8]) {
     unsafe {
         ffi::lua_createtable(state, len, 0);
         for index in 1..=len {
-            push(state, rest);
+            push_value(state, rest);
             ffi::lua_rawseti(state, -2, index.into());
         }
     }
@@ -126,8 +130,8 @@ unsafe fn push_map(state: *mut lua_State, pairs: c_int, rest: &mut &[u8]) {
         ffi::luaL_checkstack(state, 4, std::ptr::null());
         ffi::lua_createtable(state, 0, pairs);
         for _ in 0..pairs {
-            push(state, rest);
-            push(state, rest);
+            push_value(state, rest);
+            push_value(state, rest);
             ffi::lua_rawset(state, -3);
         }
     }
@@ -141,7 +145,7 @@ unsafe fn push_set(state: *mut lua_State, len: c_int, rest: &mut &[u8]) {
         ffi::luaL_checkstack(state, 4, std::ptr::null());
         ffi::lua_createtable(state, 0, len);
         for _ in 0..len {
-            push(state, rest);
+            push_value(state, rest);
             ffi::lua_pushboolean(state, 1);
             ffi::lua_rawset(state, -3);
         }
@@ -171,13 +175,13 @@ fn next_line<'a>(rest: &mut &'a [u8]) -> (u8, &'a [u8]) {
     (line[0], &line[1..])
 }
 
-fn bulk<'a>(line: &[u8], rest: &mut &'a [u8]) -> &'a [u8] {
-    let (bytes, tail) = rest.split_at(integer(line) as usize);
+fn take_bulk<'a>(line: &[u8], rest: &mut &'a [u8]) -> &'a [u8] {
+    let (bytes, tail) = rest.split_at(parse_integer(line) as usize);
     *rest = &tail[2..];
     bytes
 }
 
-fn integer(line: &[u8]) -> i64 {
+fn parse_integer(line: &[u8]) -> i64 {
     quoris_resp::parse_i64(line).expect("the engine writes valid integers")
 }
 

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     /// Allocates several blocks, because the first block of a page is always aligned.
-    fn blocks(layout: Layout) -> [*mut u8; 8] {
+    fn allocate_blocks(layout: Layout) -> [*mut u8; 8] {
         // SAFETY: the size is not zero.
         [(); 8].map(|()| unsafe { Allocator.alloc_zeroed(layout) })
     }
@@ -100,16 +100,22 @@ mod tests {
         for (align, size) in
             [1, 8, 16, 32, 4096].into_iter().flat_map(|a| (1..5000).map(move |s| (a, s)))
         {
-            let layout = Layout::from_size_align(size, align).expect("a small layout");
-            let larger = Layout::from_size_align(size + 24, align).expect("a small layout");
-            for block in blocks(layout) {
+            let layout = Layout::from_size_align(size, align).expect("the layout is valid");
+            let larger = Layout::from_size_align(size + 24, align).expect("the layout is valid");
+            for block in allocate_blocks(layout) {
                 // SAFETY: `block` has `size` bytes, and is released with the
                 // layout that it was last given.
                 unsafe {
-                    assert!(!block.is_null() && block.addr() % align == 0, "{size} at {align}");
+                    assert!(
+                        !block.is_null() && block.addr() % align == 0,
+                        "size={size} align={align}"
+                    );
                     block.add(size - 1).write(7);
                     let grown = Allocator.realloc(block, layout, larger.size());
-                    assert!(!grown.is_null() && grown.addr() % align == 0, "{size} at {align}");
+                    assert!(
+                        !grown.is_null() && grown.addr() % align == 0,
+                        "size={size} align={align}"
+                    );
                     assert_eq!(grown.add(size - 1).read(), 7);
                     Allocator.dealloc(grown, larger);
                 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quoris_config::{Config, ConfigError, flags, flags_from_env, reference};
+use quoris_config::{Config, ConfigError, flags_from_env, parse_flags, reference};
 pub use quoris_engine::REDIS_VERSION;
 
 use crate::replay::Replay;
@@ -45,7 +45,8 @@ pub fn parse(
         Some((first, rest)) if !first.starts_with('-') => (Some(Path::new(first)), rest),
         _ => (None, arguments),
     };
-    let flags = [flags_from_env(variables)?, flags(rest.iter().map(String::as_str))?].concat();
+    let flags =
+        [flags_from_env(variables)?, parse_flags(rest.iter().map(String::as_str))?].concat();
     Config::load(file, &flags).map(|config| Invocation::Run(Box::new(config)))
 }
 

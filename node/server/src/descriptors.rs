@@ -9,7 +9,8 @@ use quoris_consensus::{Tcp, UNAUTHENTICATED_MAX};
 use quoris_gateway::process::UNAUTHENTICATED_RESERVE;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Standard streams, the log file, the OTLP exporter and the event loops outside the nodes.
+/// Descriptors for the standard streams, the log file, the OTLP exporter and the event loops
+/// outside the nodes.
 const PROCESS_RESERVE: usize = 16;
 /// Connections of the admin port, inbound and outbound.
 const ADMIN_MAX: usize = 512;
@@ -19,10 +20,13 @@ const FILES_MAX: usize = 256;
 /// Per node: connections to and from peers, including unauthenticated ones.
 const BUS_MAX: usize = 1024;
 
-/// The shares, in descriptors. All but `admin` are per node.
+/// The shares of the descriptor limit. `files`, `bus`, `unauthenticated` and `clients` are per
+/// node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DescriptorBudget {
+    /// The soft `RLIMIT_NOFILE` that is divided.
     limit: usize,
+    /// The number of nodes in the process.
     nodes: usize,
     files: usize,
     /// Zero without an admin port.
@@ -49,7 +53,7 @@ impl DescriptorBudget {
     /// Returns [`TooFewDescriptors`] if the limit leaves no descriptor for clients.
     pub fn reserve(config: &Config) -> Result<Self, TooFewDescriptors> {
         let nodes = usize::from(config.nodes());
-        let budget = Self::acquire(nodes, config.admin_port() > 0, config.maxclients());
+        let budget = Self::raise_and_divide(nodes, config.admin_port() > 0, config.maxclients());
         if budget.clients == 0 {
             return Err(TooFewDescriptors { limit: budget.limit, nodes });
         }
@@ -58,10 +62,11 @@ impl DescriptorBudget {
 
     /// Returns the budget after trying to raise the limit to fit `maxclients` clients per node.
     pub(crate) fn with_maxclients(self, maxclients: usize) -> Self {
-        Self::acquire(self.nodes, self.admin > 0, maxclients)
+        Self::raise_and_divide(self.nodes, self.admin > 0, maxclients)
     }
 
-    fn acquire(nodes: usize, has_admin: bool, maxclients: usize) -> Self {
+    /// Raises the limit as far as needed, divides it, and reserves the share for files.
+    fn raise_and_divide(nodes: usize, has_admin: bool, maxclients: usize) -> Self {
         let per_node = maxclients + FILES_MAX + BUS_MAX + UNAUTHENTICATED_RESERVE;
         // Small values would scale the other shares down.
         let required = PROCESS_RESERVE + ADMIN_MAX + nodes * per_node.max(4 * BUS_MAX);

@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use quoris_cluster::FormationError;
+use quoris_cluster::BootstrapConfigError;
 use quoris_consensus::GroupError;
 use quoris_gateway::{AclConfigError, ListenError, TlsError};
 use quoris_storage::{IdentityError, MetaError};
@@ -33,7 +33,7 @@ pub enum StartError {
     Tls(#[from] TlsError),
     /// The node's cluster membership record could not be loaded.
     #[error(transparent)]
-    Formation(#[from] FormationError),
+    Formation(#[from] BootstrapConfigError),
     /// The cluster bus secret is unreadable or malformed.
     #[error("cluster-secret-file {path}: {reason}", path = path.display())]
     Secret { path: PathBuf, reason: String },
@@ -60,7 +60,7 @@ pub enum StartError {
     },
     /// The newest snapshot is corrupt, and the log does not reach back to an older one.
     #[error("{reason}. Nothing was deleted. {instructions}")]
-    Gap {
+    LogGap {
         /// The affected file and the kind of corruption.
         reason: String,
         /// Recovery instructions for the operator.

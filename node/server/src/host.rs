@@ -52,15 +52,15 @@ pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
         start_admin_server(&configs[0], &registry, descriptors.admin)?;
     }
     let exporter = start_otlp_exporter(&configs[0], logging, &registry)?;
-    let outcome = if let [config] = &configs[..] {
+    let result = if let [config] = &configs[..] {
         let process = SystemProcess::for_node(logging.clone(), Arena::create(), 1, descriptors);
         run_node(config, (process, &registry), shutdown_signal, || {})
     } else {
         Supervisor::run(configs, logging, &registry, descriptors)
     };
     // Flush the last log records, which give the reason for the exit.
-    exporter.into_iter().for_each(telemetry::ExporterHandle::finish);
-    outcome
+    exporter.into_iter().for_each(telemetry::ExporterHandle::shutdown);
+    result
 }
 
 /// Starts the OTLP exporter if `otlp-endpoint` is set.
@@ -129,9 +129,9 @@ fn run_node<S: Future<Output = ()> + 'static>(
             let gateway = Rc::clone(node.gateway());
             gateway.instruments.set_process(Rc::clone(&process));
             gateway.init_tracing();
-            tracing::info!(id = gateway.identity.node, addresses = ?node.addresses(), "ready");
+            tracing::info!(id = gateway.identity.node_id, addresses = ?node.addresses(), "ready");
             let port = gateway.ports.get().main();
-            let registration = registry.register(port, gateway.identity.node.clone());
+            let registration = registry.register(port, gateway.identity.node_id.clone());
             let admin_task =
                 tokio::task::spawn_local(registration.serve_queries(Rc::clone(&gateway)));
             on_ready();

@@ -58,7 +58,7 @@ impl Logging {
     /// Returns a [`LoggingError`] if the log file cannot be opened or a subscriber is already
     /// installed.
     pub fn start(config: &Config) -> Result<(Logging, WorkerGuard), LoggingError> {
-        let (subscriber, logging, guard) = build(config)?;
+        let (subscriber, logging, guard) = build_subscriber(config)?;
         tracing::subscriber::set_global_default(subscriber)
             .map_err(|_| LoggingError::AlreadyInitialized)?;
         Ok((logging, guard))
@@ -67,7 +67,7 @@ impl Logging {
     /// Applies a new `loglevel`.
     pub fn set_level(&self, level: LogLevel) {
         // Reloading fails only if the subscriber has been dropped.
-        let _ = self.filter.reload(targets(level));
+        let _ = self.filter.reload(level_filter(level));
     }
 
     /// Returns the OTLP export queue, or `None` if `otlp-endpoint` is not set.
@@ -78,9 +78,11 @@ impl Logging {
 
 type LoggingParts<S> = (S, Logging, WorkerGuard);
 
-fn build(config: &Config) -> Result<LoggingParts<impl Subscriber + Send + Sync>, LoggingError> {
-    let (writer, guard) = writer(config)?;
-    let (filter, handle) = reload::Layer::new(targets(config.loglevel()));
+fn build_subscriber(
+    config: &Config,
+) -> Result<LoggingParts<impl Subscriber + Send + Sync>, LoggingError> {
+    let (writer, guard) = open_writer(config)?;
+    let (filter, handle) = reload::Layer::new(level_filter(config.loglevel()));
     let layer = fmt::layer().with_writer(writer).with_ansi(false);
     let layer = match config.log_format() {
         LogFormat::Text => layer.boxed(),
@@ -97,7 +99,7 @@ fn build(config: &Config) -> Result<LoggingParts<impl Subscriber + Send + Sync>,
 
 /// Builds the filter for `level`. Dependencies are logged one level less verbosely than the Quoris
 /// crates.
-fn targets(level: LogLevel) -> Targets {
+fn level_filter(level: LogLevel) -> Targets {
     let (quoris_level, dependency_level) = match level {
         LogLevel::Debug => (LevelFilter::TRACE, LevelFilter::DEBUG),
         LogLevel::Verbose => (LevelFilter::DEBUG, LevelFilter::INFO),
@@ -112,7 +114,7 @@ fn targets(level: LogLevel) -> Targets {
         .with_default(dependency_level)
 }
 
-fn writer(config: &Config) -> Result<(NonBlocking, WorkerGuard), LoggingError> {
+fn open_writer(config: &Config) -> Result<(NonBlocking, WorkerGuard), LoggingError> {
     let Some(path) = config.logfile() else {
         return Ok(tracing_appender::non_blocking(io::stdout()));
     };
@@ -131,37 +133,40 @@ mod tests {
     use tracing::subscriber::with_default;
     use tracing::{debug, info, warn};
 
-    use super::{LogLevel, build};
+    use super::{LogLevel, build_subscriber};
     use quoris_config::Config;
 
     /// Runs `write` with a JSON log file and returns the parsed lines.
-    fn lines(flags: &[&str], write: impl FnOnce(&super::Logging)) -> Vec<serde_json::Value> {
-        let directory = tempfile::tempdir().expect("a directory");
+    fn logged_lines(flags: &[&str], write: impl FnOnce(&super::Logging)) -> Vec<serde_json::Value> {
+        let directory = tempfile::tempdir().expect("failed to create a temporary directory");
         let path = directory.path().join("log");
-        let file = ["--log-format", "json", "--logfile", path.to_str().expect("UTF-8")];
-        let config = Config::from_flags(&[&file[..], flags].concat()).expect("valid flags");
-        let (subscriber, logging, guard) = build(&config).expect("the file can be opened");
+        let file = ["--log-format", "json", "--logfile", path.to_str().expect("the path is UTF-8")];
+        let config = Config::from_flags(&[&file[..], flags].concat()).expect("the flags are valid");
+        let (subscriber, logging, guard) =
+            build_subscriber(&config).expect("the file can be opened");
         with_default(subscriber, || write(&logging));
         drop(guard);
-        let text = fs::read_to_string(&path).expect("a log");
-        text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
+        let text = fs::read_to_string(&path).expect("the log file is readable");
+        text.lines()
+            .map(|line| serde_json::from_str(line).expect("each log line is JSON"))
+            .collect()
     }
 
     #[test]
     fn log_file_respects_level() {
-        let lines = lines(&["--loglevel", "notice"], |logging| {
-            info!(target: "quoris_server", slot = 7, "kept");
-            debug!(target: "quoris_server", "too much");
-            info!(target: "openraft", "a library");
-            warn!(target: "openraft", "a grave library");
-            warn!(target: "openraft::replication", "again and again");
+        let lines = logged_lines(&["--loglevel", "notice"], |logging| {
+            info!(target: "quoris_server", slot = 7, "info message");
+            debug!(target: "quoris_server", "debug message");
+            info!(target: "openraft", "dependency info");
+            warn!(target: "openraft", "dependency warning");
+            warn!(target: "openraft::replication", "noisy warning");
             logging.set_level(LogLevel::Warning);
-            info!(target: "quoris_server", "not any more");
-            warn!(target: "quoris_server", "kept still");
+            info!(target: "quoris_server", "info after level change");
+            warn!(target: "quoris_server", "warning message");
         });
         let messages: Vec<&str> =
             lines.iter().filter_map(|line| line["message"].as_str()).collect();
-        assert_eq!(messages, ["kept", "a grave library", "kept still"]);
+        assert_eq!(messages, ["info message", "dependency warning", "warning message"]);
         assert_eq!(
             (lines[0]["slot"].as_i64(), lines[0]["level"].as_str()),
             (Some(7), Some("INFO"))
@@ -170,12 +175,14 @@ mod tests {
 
     #[test]
     fn records_are_queued_for_otlp_export() {
-        let config = Config::from_flags(&["--otlp-endpoint", "http://localhost"]).expect("valid");
-        let (subscriber, logging, _guard) = build(&config).expect("logging is initialized");
+        let config = Config::from_flags(&["--otlp-endpoint", "http://localhost"])
+            .expect("the flags are valid");
+        let (subscriber, logging, _guard) =
+            build_subscriber(&config).expect("logging is initialized");
         with_default(subscriber, || {
             let _node = tracing::error_span!("node", port = 7001).entered();
             info!(target: "quoris_server", slot = 7, name = "a b", "moved");
-            debug!(target: "quoris_server", "too much");
+            debug!(target: "quoris_server", "debug message");
         });
         let lines = logging.export_queue().expect("otlp-endpoint is set").take().records;
         let line = &lines[0];
@@ -187,8 +194,9 @@ mod tests {
 
     #[test]
     fn open_error_names_the_log_file() {
-        let config = Config::from_flags(&["--logfile", "/nonexistent/log"]).expect("valid flags");
-        let error = build(&config).err().expect("no such directory").to_string();
+        let config =
+            Config::from_flags(&["--logfile", "/nonexistent/log"]).expect("the flags are valid");
+        let error = build_subscriber(&config).err().expect("no such directory").to_string();
         assert!(error.starts_with("logfile: cannot open '/nonexistent/log': "), "{error}");
     }
 }

@@ -13,7 +13,7 @@ use quoris_env::Exit;
 use quoris_server::cli::{self, Invocation};
 use quoris_server::host;
 use quoris_server::logging::Logging;
-use quoris_storage::{RealDisk, contain_panics};
+use quoris_storage::{RealDisk, install_panic_isolation_hook};
 use rustix::fs::Mode;
 
 #[global_allocator]
@@ -21,10 +21,10 @@ static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 fn main() -> ExitCode {
     allocator::limit_libc_arenas();
-    contain_panics();
+    install_panic_isolation_hook();
     // Everything the process creates holds data or secrets.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    match start() {
+    match run() {
         Ok(Exit::Shutdown | Exit::Restart) => ExitCode::SUCCESS,
         Ok(Exit::Failed) => ExitCode::FAILURE,
         Err(error) => {
@@ -35,10 +35,10 @@ fn main() -> ExitCode {
     }
 }
 
-fn start() -> anyhow::Result<Exit> {
+fn run() -> anyhow::Result<Exit> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    secrets::mask_arguments(&secrets::in_flags(&arguments));
-    let text = |text: OsString| text.to_string_lossy().into_owned();
+    secrets::mask_arguments(&secrets::find_in_flags(&arguments));
+    let text = |to_string: OsString| to_string.to_string_lossy().into_owned();
     let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
     let config = match cli::parse(&arguments, &variables.collect::<Vec<_>>())? {
         Invocation::Run(config) => config,

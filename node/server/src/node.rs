@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use quoris_cluster::{
-    Addresses, BusListeners, Cluster, ClusterAdmin, ClusterOptions, Formation, Identity,
+    Addresses, BootstrapConfig, BusListeners, Cluster, ClusterAdmin, ClusterOptions, Identity,
 };
 use quoris_config::Config;
 use quoris_consensus as consensus;
@@ -21,15 +21,15 @@ use quoris_consensus::{
 };
 use quoris_engine::Seeds;
 use quoris_env::event_log::Event;
-use quoris_env::{Env, Exit, Stop};
+use quoris_env::{Env, Exit, StopHandle};
 use quoris_gateway::settings::{
     archive_options, bind_addresses, bus_encryption, cluster_bus_port, cluster_options,
     compaction_limits, durability, raft_timing,
 };
 use quoris_gateway::{Gateway, GatewayParts, Listeners, Ports, Tls};
 use quoris_shard::{
-    ImportError, Loading, PendingSettings, Reclaim, RedisFiles, Shard, ShardMachine,
-    ShardMigrationHandler, bytes_on_disk, empty_engine, import_rdb,
+    ImportError, LazyFree, Loading, PendingSettings, RedisFiles, Shard, ShardMachine,
+    ShardMigrationHandler, bytes_on_disk, empty_engine, import_redis_data,
 };
 use quoris_storage::{Disk, LogOptions, LostWrites, read_file};
 use tokio::task::JoinSet;
@@ -69,15 +69,16 @@ impl Node {
 
         let options = cluster_options(&config, ports);
         let (cluster, peers) = load_cluster(&config, options, env)?;
-        let formation = cluster.formation();
-        let secret = formation.secret().clone();
-        let identity = Identity::load(formation, &*env.meta, &*env.entropy)?;
+        // The persistent record of the node's cluster, its shard and the bus secret.
+        let bootstrap_config = cluster.bootstrap_config();
+        let secret = bootstrap_config.secret().clone();
+        let identity = Identity::load(bootstrap_config, &*env.meta, &*env.entropy)?;
         let (bus_port, timing) = (cluster_bus_port(&config, ports), raft_timing(&config));
-        let reclaim = Reclaim::start(env.offload).map_err(|source| {
+        let reclaim = LazyFree::start(env.offload).map_err(|source| {
             let operation = "start the thread that frees memory";
             StartError::System { operation, source }
         })?;
-        let stop = Stop::default();
+        let stop = StopHandle::default();
         let mut pending_settings =
             PendingSettings::new(|name| config.explicit_value(name), cluster.is_single_shard());
         if cluster.is_single_node() {
@@ -86,7 +87,7 @@ impl Node {
         let shard = Shard::new(quoris_shard::ShardParts {
             engine: empty_engine(identity.hash_seed),
             cluster: Rc::clone(&cluster),
-            reclaim,
+            lazy_free: reclaim,
             pending_settings,
             clock: Rc::clone(&env.clock),
             entropy: Rc::clone(&env.entropy),
@@ -107,7 +108,7 @@ impl Node {
             shard.sync_settings();
         }
         let watchdog = stall_watchdog(&gateway, &peers, env.offload);
-        let groups = consensus::GroupEnv {
+        let group_env = consensus::GroupEnv {
             disk: Arc::clone(&env.disk),
             meta: Arc::clone(&env.meta),
             syncers: Arc::clone(&env.syncers),
@@ -121,11 +122,11 @@ impl Node {
         let admission = Admission::with_limit(timing, bus_limit);
         let bus = BusListeners::open(&env.transport, &bind_addrs, bus_port, || Bus {
             secret: Some(secret.clone()),
-            groups: groups.registry.clone(),
+            groups: group_env.registry.clone(),
             admin: Rc::new(ClusterAdmin(Rc::clone(&cluster))),
             pubsub: Some(gateway.pubsub_handler()),
             migrations: Some(Rc::new(ShardMigrationHandler(Rc::downgrade(&shard)))),
-            peers: groups.peers.clone(),
+            peers: group_env.peers.clone(),
             admission: admission.clone(),
         });
         let bus = bus.await.map_err(|(address, source)| StartError::Bus { address, source })?;
@@ -136,7 +137,7 @@ impl Node {
         if gateway.shard.loading.begin(bytes_on_disk(&*env.disk, &dir, &redis_files)) {
             gateway.accept(std::mem::take(&mut bound));
         }
-        let group = match start_shard(&gateway, &groups).await {
+        let group = match start_shard(&gateway, &group_env).await {
             Ok(group) => group,
             Err(error) => {
                 tasks.shutdown().await;
@@ -145,8 +146,9 @@ impl Node {
             }
         };
         shard.set_group(group.clone());
-        let started = cluster.start(group, timing, &groups, gateway.cluster_change_handler()).await;
-        started.map_err(|source| {
+        let result =
+            cluster.start(group, timing, &group_env, gateway.cluster_change_handler()).await;
+        result.map_err(|source| {
             let dir = gateway.config.borrow().dir().to_owned();
             StartError::Topology { dir, source }
         })?;
@@ -203,10 +205,11 @@ impl Node {
     }
 }
 
-/// Repeats the report at every start, until an operator has dealt with the copy and removed it.
+/// Warns about each saved copy of acknowledged writes that the shard lost. The warning repeats at
+/// every start, until an operator removes the copy.
 fn warn_of_lost_writes<T: Transport>(env: &Env<T>) {
     let lost_writes = LostWrites::new(Arc::clone(&env.disk), env.data.path());
-    for path in lost_writes.list(LostWrites::ACKNOWLEDGED).unwrap_or_default() {
+    for path in lost_writes.list(LostWrites::ACKNOWLEDGED_PREFIX).unwrap_or_default() {
         tracing::warn!(
             path = %path.display(),
             "this node keeps acknowledged writes that its shard does not have; list them with \
@@ -223,23 +226,28 @@ fn load_cluster<T: Transport>(
 ) -> Result<(Rc<Cluster>, Peers), StartError> {
     let secret = configured_secret(config, &*env.disk)?;
     let local = options.address.to_address();
-    let formation =
-        Formation::load(&env.disk, &*env.meta, &env.data, &local, secret, &*env.entropy)?;
+    let bootstrap_config =
+        BootstrapConfig::load(&env.disk, &*env.meta, &env.data, &local, secret, &*env.entropy)?;
     let addresses = Addresses::default();
     let address_book = Arc::new(addresses.clone());
-    let encryption = bus_encryption(config, formation.is_bus_encrypted());
-    let tls = BusTls::new(Some(formation.secret()), encryption, env.offload);
+    let encryption = bus_encryption(config, bootstrap_config.is_bus_encrypted());
+    let tls = BusTls::new(Some(bootstrap_config.secret()), encryption, env.offload);
     let (transport, seed) = (env.transport.clone(), env.entropy.next_u64());
     let peers = Peers::new(
         transport,
         address_book,
-        Some(formation.secret()),
+        Some(bootstrap_config.secret()),
         tls,
         raft_timing(config),
         seed,
     );
-    let cluster =
-        Cluster::new(formation, options, (addresses, peers.clone()), env.engine_version, env)?;
+    let cluster = Cluster::new(
+        bootstrap_config,
+        options,
+        (addresses, peers.clone()),
+        env.engine_version,
+        env,
+    )?;
     Ok((cluster, peers))
 }
 
@@ -276,21 +284,27 @@ fn data_paths(gateway: &Gateway) -> (PathBuf, RedisFiles) {
     (files.dir.clone(), files)
 }
 
+/// Imports the Redis files of a new node, if any, and starts the shard's Raft group. A stop request
+/// cancels the loading.
 async fn start_shard(
     gateway: &Rc<Gateway>,
     env: &consensus::GroupEnv,
 ) -> Result<GroupHandle, StartError> {
     let (dir, redis_files) = data_paths(gateway);
     let state_machine = Rc::new(RefCell::new(ShardMachine::new(&gateway.shard)));
-    let (options, outcomes) = (group_options(gateway), gateway.proposal_failure_handler());
+    let (options, on_proposal_failure) =
+        (group_options(gateway), gateway.proposal_failure_handler());
     let seeds = Seeds { hash: gateway.identity.hash_seed };
     let start = async {
-        let imported = import_rdb(&gateway.shard, (&redis_files, seeds), &options, &env.disk).await;
+        let imported =
+            import_redis_data(&gateway.shard, (&redis_files, seeds), &options, &env.disk).await;
         imported.map_err(|ImportError { path, reason }| StartError::Import { path, reason })?;
-        Ok::<_, StartError>(GroupHandle::start(options, state_machine, outcomes, env).await)
+        Ok::<_, StartError>(
+            GroupHandle::start(options, state_machine, on_proposal_failure, env).await,
+        )
     };
     let mut stopped = gateway.stopped();
-    let started = tokio::select! {
+    let result = tokio::select! {
         biased;
         started = start => started?,
         _ = stopped.wait_for(Option::is_some) => {
@@ -298,9 +312,9 @@ async fn start_shard(
             return Err(StartError::Stopped);
         }
     };
-    started.map_err(|source| match source {
+    result.map_err(|source| match source {
         GroupError::Gap(error) => {
-            StartError::Gap { reason: error, instructions: recovery_instructions(gateway, &dir) }
+            StartError::LogGap { reason: error, instructions: recovery_instructions(gateway, &dir) }
         }
         source => StartError::Shard { dir, source },
     })
@@ -310,33 +324,33 @@ async fn start_shard(
 /// from any of them works if the local log reaches back to it.
 fn recovery_instructions(gateway: &Gateway, dir: &Path) -> String {
     let cluster = gateway.cluster();
-    let (topology, me) = (cluster.topology(), cluster.formation().me());
-    let members = topology.shard(cluster.formation().shard().id).map(|shard| &shard.members);
-    let others = members.into_iter().flatten().filter(|member| **member != me);
-    let others =
-        others.filter_map(|member| topology.node(*member).map(quoris_topology::Node::address));
-    let others: Vec<_> =
-        others.map(|address| format!("{}:{}", address.host, address.port)).collect();
-    if others.is_empty() {
+    let (topology, node_id) = (cluster.topology(), cluster.bootstrap_config().node_id());
+    let members = topology.shard(cluster.bootstrap_config().shard().id).map(|shard| &shard.members);
+    let peer_ids = members.into_iter().flatten().filter(|member| **member != node_id);
+    let peer_addresses =
+        peer_ids.filter_map(|member| topology.node(*member).map(quoris_topology::Node::address));
+    let peer_endpoints: Vec<_> =
+        peer_addresses.map(|address| format!("{}:{}", address.host, address.port)).collect();
+    if peer_endpoints.is_empty() {
         return format!("This node has no replica: restore {} from a backup", dir.display());
     }
     format!(
         "To rebuild this node from another one of its shard ({}), run cluster-cli repair {} {}, and start again",
-        others.join(", "),
+        peer_endpoints.join(", "),
         dir.display(),
-        others[0]
+        peer_endpoints[0]
     )
 }
 
 fn group_options(gateway: &Gateway) -> GroupOptions {
     let (config, cluster) = (gateway.config.borrow(), gateway.cluster());
     let topology = cluster.topology();
-    let shard = topology.shard(cluster.formation().shard().id);
+    let shard = topology.shard(cluster.bootstrap_config().shard().id);
     GroupOptions {
         data_dir: config.dir().to_owned(),
         has_replicas: shard.is_some_and(|shard| shard.members.len() > 1) || cluster.is_removed(),
         group: gateway.identity.shard_group(),
-        cluster_id: gateway.identity.cluster.clone(),
+        cluster_id: gateway.identity.cluster_id.clone(),
         raft_id: gateway.identity.raft_id(),
         timing: raft_timing(&config),
         durability: durability(&config),

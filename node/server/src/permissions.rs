@@ -10,10 +10,12 @@ use std::path::{Path, PathBuf};
 use quoris_config::Config;
 use rustix::process::geteuid;
 
-const GROUP_AND_OTHERS: u32 = 0o077;
-const STICKY: u32 = 0o1000;
+/// Bits of a file mode.
+const GROUP_AND_OTHERS_BITS: u32 = 0o077;
+const STICKY_BIT: u32 = 0o1000;
 
-/// The entries of a node's data directory, apart from the directories of further nodes.
+/// The entries of a node's data directory, apart from the `node-N` directories of a multi-node
+/// process.
 const DATA_DIR_ENTRIES: [&str; 10] = [
     "node.id",
     "lock",
@@ -31,10 +33,10 @@ const DATA_DIR_ENTRIES: [&str; 10] = [
 pub(crate) fn restrict_existing(config: &Config) {
     let archive = config.archive_dir();
     restrict_directory(config.dir(), |path, name| {
-        let is_node =
+        let is_node_dir =
             name.strip_prefix("node-").is_some_and(|number| number.parse::<u16>().is_ok());
         DATA_DIR_ENTRIES.contains(&name)
-            || is_node
+            || is_node_dir
             || archive.is_some_and(|archive| is_same_path(archive, path))
     });
     if let Some(archive) = archive {
@@ -47,7 +49,7 @@ pub(crate) fn restrict_existing(config: &Config) {
         && let Ok(metadata) = fs::symlink_metadata(path)
         && metadata.is_file()
     {
-        restrict(path, &metadata);
+        restrict_entry(path, &metadata);
     }
 }
 
@@ -56,23 +58,23 @@ pub(crate) fn restrict_existing(config: &Config) {
 /// directory.
 fn restrict_directory(dir: &Path, is_node_file: impl Fn(&Path, &str) -> bool) {
     let Ok(metadata) = fs::metadata(dir) else { return };
-    let mut is_shared = metadata.mode() & STICKY != 0;
+    let mut is_shared = metadata.mode() & STICKY_BIT != 0;
     for path in entries(dir) {
         // Follows a link: `aof`, for example, may lead to another disk.
         let Ok(metadata) = fs::metadata(&path) else { continue };
         if is_node_file(&path, &path.file_name().unwrap_or_default().to_string_lossy()) {
             restrict_tree(&path, &metadata);
         } else {
-            is_shared |= metadata.is_dir() && metadata.mode() & GROUP_AND_OTHERS != 0;
+            is_shared |= metadata.is_dir() && metadata.mode() & GROUP_AND_OTHERS_BITS != 0;
         }
     }
     if !is_shared {
-        restrict(dir, &metadata);
+        restrict_entry(dir, &metadata);
     }
 }
 
 fn restrict_tree(path: &Path, metadata: &Metadata) {
-    restrict(path, metadata);
+    restrict_entry(path, metadata);
     for entry in entries(path) {
         if let Ok(metadata) = fs::symlink_metadata(&entry)
             && !metadata.is_symlink()
@@ -82,13 +84,13 @@ fn restrict_tree(path: &Path, metadata: &Metadata) {
     }
 }
 
-/// Leaves files of other users alone: the node may depend on its group's access to them, as on a
-/// Kubernetes volume.
-fn restrict(path: &Path, metadata: &Metadata) {
-    if metadata.mode() & GROUP_AND_OTHERS == 0 || metadata.uid() != geteuid().as_raw() {
+/// Removes group and world access from one file or directory. Leaves files of other users alone:
+/// the node may depend on its group's access to them, as on a Kubernetes volume.
+fn restrict_entry(path: &Path, metadata: &Metadata) {
+    if metadata.mode() & GROUP_AND_OTHERS_BITS == 0 || metadata.uid() != geteuid().as_raw() {
         return;
     }
-    let mode = metadata.mode() & 0o7777 & !GROUP_AND_OTHERS;
+    let mode = metadata.mode() & 0o7777 & !GROUP_AND_OTHERS_BITS;
     if let Err(error) = fs::set_permissions(path, Permissions::from_mode(mode)) {
         tracing::warn!(path = %path.display(), %error, "failed to restrict permissions");
     }

@@ -81,15 +81,15 @@ impl SystemProcess {
 impl Process for SystemProcess {
     fn memory(&self) -> MemoryUse {
         use tikv_jemalloc_ctl::stats;
-        let allocated = self.allocated();
-        let total = kilobytes("/proc/meminfo", "MemTotal:") * 1024;
+        let allocated = self.allocated_bytes();
+        let total = read_kilobytes("/proc/meminfo", "MemTotal:") * 1024;
         if let Some(arena) = self.arena {
             let resident = arena.stat("resident");
             return MemoryUse {
                 allocated,
                 active: arena.stat("pactive") * PAGE_BYTES,
                 resident,
-                rss: if self.nodes == 1 { rss() } else { resident },
+                rss: if self.nodes == 1 { rss_bytes() } else { resident },
                 total,
             };
         }
@@ -98,12 +98,12 @@ impl Process for SystemProcess {
             allocated,
             active: bytes(stats::active::read()),
             resident: bytes(stats::resident::read()),
-            rss: rss(),
+            rss: rss_bytes(),
             total,
         }
     }
 
-    fn allocated(&self) -> u64 {
+    fn allocated_bytes(&self) -> u64 {
         use tikv_jemalloc_ctl::{epoch, stats};
         // Advancing the epoch refreshes jemalloc's statistics; on failure they are only stale.
         let _ = epoch::advance();
@@ -113,7 +113,7 @@ impl Process for SystemProcess {
         }
     }
 
-    fn available(&self) -> u64 {
+    fn available_bytes(&self) -> u64 {
         use tikv_jemalloc_ctl::{epoch, stats};
         let _ = epoch::advance();
         let bytes = |read: Result<usize, _>| read.map_or(0, |bytes: usize| bytes as u64);
@@ -123,15 +123,17 @@ impl Process for SystemProcess {
             (bytes(stats::mapped::read()) + bytes(stats::retained::read())).saturating_sub(active);
         let headroom_under = |resource, field| {
             let limit = getrlimit(resource).current?;
-            let mapped = kilobytes("/proc/self/status", field) * 1024;
+            let mapped = read_kilobytes("/proc/self/status", field) * 1024;
             // The reserve is larger than for physical memory: one failed mapping aborts the
             // process.
             Some((limit - limit / 4).saturating_sub(mapped.saturating_sub(reusable / 2)))
         };
-        let machine = Some(kilobytes("/proc/meminfo", "MemTotal:") * 1024).filter(|it| *it > 0);
-        let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let container = cgroup_limit(&groups, Path::new("/sys/fs/cgroup"));
-        let physical = [machine, container].map(|limit| Some(physical_headroom(limit?, active)));
+        let machine_limit =
+            Some(read_kilobytes("/proc/meminfo", "MemTotal:") * 1024).filter(|it| *it > 0);
+        let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let container_limit = cgroup_limit(&cgroups, Path::new("/sys/fs/cgroup"));
+        let physical =
+            [machine_limit, container_limit].map(|limit| Some(physical_headroom(limit?, active)));
         let mapped =
             [headroom_under(Resource::As, "VmSize:"), headroom_under(Resource::Data, "VmData:")];
         let headroom = physical.into_iter().chain(mapped).flatten().min();
@@ -156,7 +158,7 @@ impl Process for SystemProcess {
         std::process::id()
     }
 
-    fn system(&self) -> String {
+    fn os_description(&self) -> String {
         let line = |path| fs::read_to_string(path).unwrap_or_default().trim().to_owned();
         let (name, release) = (line("/proc/sys/kernel/ostype"), line("/proc/sys/kernel/osrelease"));
         format!("{name} {release} {}", std::env::consts::ARCH)
@@ -266,8 +268,8 @@ fn cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
     limits.min()
 }
 
-fn rss() -> u64 {
-    kilobytes("/proc/self/status", "VmRSS:") * 1024
+fn rss_bytes() -> u64 {
+    read_kilobytes("/proc/self/status", "VmRSS:") * 1024
 }
 
 fn disk_usage(directory: &Path) -> Option<DiskUse> {
@@ -277,7 +279,7 @@ fn disk_usage(directory: &Path) -> Option<DiskUse> {
 }
 
 /// Returns the value of `name` in a file of `name: number kB` lines, or 0 if it is missing.
-fn kilobytes(path: &str, name: &str) -> u64 {
+fn read_kilobytes(path: &str, name: &str) -> u64 {
     let text = fs::read_to_string(path).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     let number = line.and_then(|rest| rest.split_ascii_whitespace().next());
@@ -285,7 +287,7 @@ fn kilobytes(path: &str, name: &str) -> u64 {
 }
 
 /// The unit of CPU times in `/proc` (`USER_HZ` is 100).
-const TICK: Duration = Duration::from_millis(10);
+const CLOCK_TICK: Duration = Duration::from_millis(10);
 
 /// Reads the user and system CPU time from a `/proc` `stat` file.
 fn cpu_times(path: &str) -> (Duration, Duration) {
@@ -298,7 +300,7 @@ fn cpu_times(path: &str) -> (Duration, Duration) {
 fn parse_cpu_times(stat: &str) -> Option<(Duration, Duration)> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut fields = rest.split_ascii_whitespace().skip(11);
-    let mut time = || Some(TICK * fields.next()?.parse::<u32>().ok()?);
+    let mut time = || Some(CLOCK_TICK * fields.next()?.parse::<u32>().ok()?);
     Some((time()?, time()?))
 }
 
@@ -316,8 +318,8 @@ mod tests {
 
     #[test]
     fn reads_resident_set_size() {
-        assert!(kilobytes("/proc/self/status", "VmRSS:") > 0);
-        assert_eq!(kilobytes("/proc/self/status", "NoSuchThing:"), 0);
+        assert!(read_kilobytes("/proc/self/status", "VmRSS:") > 0);
+        assert_eq!(read_kilobytes("/proc/self/status", "NoSuchThing:"), 0);
     }
 
     #[test]

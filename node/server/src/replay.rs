@@ -1,11 +1,11 @@
-//! `quoris-node --replay BACKUP ARCHIVE UNTIL DIRECTORY [shard=ID] [index=N]`: the state of one
-//! shard at a point in time.
+//! `quoris-node --replay BACKUP ARCHIVE UNTIL DIRECTORY [shard=ID] [index=N]`: point-in-time
+//! recovery of one shard.
 //!
 //! Applies the [archived](quoris_storage::Archive) log to a backup file exactly as a replica would,
-//! and writes the result as a snapshot. The replay stops at the first entry stamped later than
-//! `UNTIL`, at the end of the archive, or at the first missing or damaged entry. It only reports
-//! where and why it stopped: `cluster-cli restore` combines the reports of all shards and decides
-//! whether they cover every slot.
+//! and writes the result as a snapshot. The replay stops at the first entry with a timestamp after
+//! `UNTIL` (the target time), at the end of the archive, or at the first missing or damaged entry.
+//! It only reports where and why it stopped: `cluster-cli restore` combines the reports of all
+//! shards and decides whether they cover every slot.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ const LOOKAHEAD_MS: u64 = 60_000;
 pub struct Replay {
     /// The shard's snapshot file in the backup.
     pub backup: PathBuf,
-    /// `archive-dir`.
+    /// The directory of the archived log (`archive-dir`).
     pub archive: PathBuf,
     /// Later entries are not applied; milliseconds since the Unix epoch.
     pub until_ms: u64,
@@ -51,9 +51,9 @@ pub struct Replay {
 pub struct ReplayReport {
     /// The snapshot of the resulting state.
     pub file: PathBuf,
-    /// The last applied entry.
+    /// The index of the last applied entry.
     pub index: u64,
-    /// The time of the last applied batch.
+    /// The Unix time of the last applied batch of writes.
     pub time_ms: u64,
     /// The time of the first batch after the target time, if the replay reached one.
     pub next_ms: Option<u64>,
@@ -61,8 +61,8 @@ pub struct ReplayReport {
     pub error: Option<String>,
     /// The applied entries that changed the migration state of slots.
     pub transitions: Vec<Transition>,
-    /// Migration attempts (`<job> <number>`) whose slots the shard staged shortly after the target
-    /// time.
+    /// Attempts of slot migrations (`<job> <number>`) whose slots this shard staged as the target,
+    /// within `LOOKAHEAD_MS` after the target time.
     pub staged_later: Vec<String>,
     /// The last record of users and settings among the applied entries.
     pub config: Option<Vec<u8>>,
@@ -116,16 +116,18 @@ impl Replay {
         );
         let archive = Archive::new(Arc::clone(disk), &self.archive, &state.meta.group);
         let mut report = ReplayReport::default();
-        let outcome = self.apply(&mut state, &archive, disk, &mut report);
+        let result = self.apply_archive(&mut state, &archive, disk, &mut report);
         if report.next_ms.is_none() {
-            report.error = outcome.err().map(|error| format!("{error:#}"));
+            report.error = result.err().map(|error| format!("{error:#}"));
         }
         let snapshots = Snapshots::open(Arc::clone(disk), &self.output_dir, &state.meta.group)?;
         let file = state.save(&snapshots)?.path().to_owned();
         Ok(ReplayReport { file, index: state.meta.index, time_ms: state.time_ms(), ..report })
     }
 
-    fn apply(
+    /// Applies the archived entries up to the target time, then scans the next `LOOKAHEAD_MS` of
+    /// log for staged migrations.
+    fn apply_archive(
         &self,
         state: &mut ReplayState,
         archive: &Archive,
@@ -133,9 +135,9 @@ impl Replay {
         report: &mut ReplayReport,
     ) -> anyhow::Result<()> {
         let end = archive.segments()?.iter().map(|segment| segment.last).max();
-        let end = end.map(|end| end.min(self.last_index.unwrap_or(u64::MAX)));
-        let Some(end) = end.filter(|end| *end >= state.next_index) else { return Ok(()) };
-        let mut outcome = Ok(());
+        let archived_end = end.map(|end| end.min(self.last_index.unwrap_or(u64::MAX)));
+        let Some(end) = archived_end.filter(|end| *end >= state.next_index) else { return Ok(()) };
+        let mut result = Ok(());
         let mut log = LogTail::starting_at(Arc::clone(disk), archive.dir(), state.next_index);
         log.read_while(|item| {
             let LogItem::Record(record) = item else { return true };
@@ -146,10 +148,10 @@ impl Replay {
             if self.last_index.is_some_and(|last| record.index > last) {
                 return false;
             }
-            outcome = self.step(state, &record, report);
-            outcome.is_ok()
+            result = self.replay_record(state, &record, report);
+            result.is_ok()
         })?;
-        outcome?;
+        result?;
         ensure!(
             report.next_ms.is_some() || state.next_index > end,
             "the last segment is truncated before entry {}",
@@ -158,7 +160,9 @@ impl Replay {
         Ok(())
     }
 
-    fn step(
+    /// Checks that `record` continues the log, and applies it unless it is a duplicate or later
+    /// than the target time.
+    fn replay_record(
         &self,
         state: &mut ReplayState,
         record: &Record,
@@ -187,7 +191,7 @@ impl Replay {
                 report.staged_later.extend(staged_attempt(&record.payload));
                 return Ok(());
             }
-            if state.apply(record)? {
+            if state.apply_batch(record)? {
                 let slot_states = state.engine.keyspace().slots().to_text();
                 report.transitions.push(Transition { index, time_ms: stamp.now_ms, slot_states });
             }
@@ -217,7 +221,7 @@ fn logged_config(payload: &[u8]) -> Option<&[u8]> {
 /// The shard state being rebuilt, without Raft or networking.
 struct ReplayState {
     engine: Engine,
-    /// The last applied entry.
+    /// The shard ID, and the index and term of the last applied entry.
     meta: SnapshotMeta,
     next_index: u64,
 }
@@ -246,17 +250,18 @@ impl ReplayState {
     }
 
     /// Applies a batch, and returns whether it changed the state of slots.
-    fn apply(&mut self, record: &Record) -> anyhow::Result<bool> {
+    fn apply_batch(&mut self, record: &Record) -> anyhow::Result<bool> {
         let Record { index, term, stamp, .. } = *record;
         let is_supported = stamp.engine_version <= ENGINE_VERSION;
-        ensure!(is_supported, "entry {index} is of a newer release: use its quoris-node");
+        ensure!(is_supported, "entry {index} was written by a newer release: use its quoris-node");
         ensure!(
             !is_obsolete(stamp.engine_version),
-            "entry {index} is of a build that is no longer supported: use its quoris-node"
+            "entry {index} was written by a build that is no longer supported: use its \
+             quoris-node"
         );
         let quoris_storage::Stamp { now_ms, seed, engine_version } = stamp;
         let stamp = Stamp { now_ms, seed, engine_version };
-        self.engine.enter_term(term);
+        self.engine.set_term(term);
         let mut applier = self.engine.begin_entry(stamp, Interests::default());
         if let Err(UnknownCommand(name)) = applier.run_payload(&record.payload) {
             bail!("entry {index} has a command {name:?} of a newer release: use its quoris-node");
@@ -265,7 +270,7 @@ impl ReplayState {
     }
 
     fn save(&mut self, snapshots: &Snapshots) -> anyhow::Result<SnapshotFile> {
-        let mut writer = snapshots.begin(&self.meta)?;
+        let mut writer = snapshots.begin_write(&self.meta)?;
         self.engine.begin_snapshot(false);
         let (mut chunk, mut has_more) = (Vec::new(), true);
         while has_more {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use crate::support::{Client, with_node};
 
 /// Sends `INFO` and returns the lines of the reply.
-async fn info(client: &mut Client, sections: &str) -> Vec<String> {
+async fn info_lines(client: &mut Client, sections: &str) -> Vec<String> {
     client.send(format!("INFO {sections}\r\n").as_bytes()).await;
     let text = client.read_bulk().await;
     text.split("\r\n").map(str::to_owned).collect()
@@ -97,7 +97,7 @@ fn client_info_has_redis_fields() {
         ] {
             assert!(
                 line.split_ascii_whitespace().any(|actual| actual == field),
-                "{field} in {line}"
+                "missing {field} in {line}"
             );
         }
     });
@@ -155,7 +155,7 @@ fn info_returns_requested_sections_without_duplicates() {
         client.expect("$-1\r\n+OK\r\n$1\r\n1\r\n").await;
         client.send(b"NOSUCH\r\n").await;
         client.expect("-ERR unknown command 'NOSUCH'\r\n").await;
-        let lines = info(&mut client, "everything").await;
+        let lines = info_lines(&mut client, "everything").await;
         let mut seen = BTreeSet::new();
         for line in lines.iter().filter(|line| !line.is_empty() && !line.starts_with('#')) {
             let (name, _) = line.split_once(':').unwrap_or_else(|| panic!("{line:?}"));
@@ -173,14 +173,14 @@ fn info_returns_requested_sections_without_duplicates() {
             "keyspace_misses:1",
             "db0:keys=1,expires=1,avg_ttl=0",
         ] {
-            assert!(lines.iter().any(|actual| actual == line), "{line} in {lines:?}");
+            assert!(lines.iter().any(|actual| actual == line), "missing {line} in {lines:?}");
         }
         let set = lines.iter().find(|line| line.starts_with("cmdstat_set:calls=1,usec="));
         assert!(set.is_some_and(|line| line.ends_with("rejected_calls=0,failed_calls=0")));
         let headings = |lines: &[String]| -> Vec<String> {
             lines.iter().filter(|line| line.starts_with('#')).cloned().collect()
         };
-        let filtered = info(&mut client, "keyspace CPU").await;
+        let filtered = info_lines(&mut client, "keyspace CPU").await;
         assert_eq!(headings(&filtered), ["# CPU", "# Keyspace"]);
         client.assert_reply("INFO nonsense", "$0\r\n\r\n").await;
     });
@@ -237,13 +237,13 @@ fn slowlog_redacts_secrets() {
         client.send(b"CONFIG SET requirepass secret\r\nAUTH secret\r\nSLOWLOG GET 2\r\n").await;
         client.expect("+OK\r\n+OK\r\n").await;
         // The entry's ID, timestamp and duration vary between runs and are not compared.
-        let mut seen = Vec::new();
+        let mut lines = Vec::new();
         for _ in 0..2 + 4 + 2 * 2 {
-            seen.push(client.read_line().await);
+            lines.push(client.read_line().await);
         }
-        assert_eq!(seen[0], "*2");
-        assert_eq!(seen[1], "*6");
-        assert_eq!(&seen[5..10], ["*2", "$4", "AUTH", "$10", "(redacted)"]);
+        assert_eq!(lines[0], "*2");
+        assert_eq!(lines[1], "*6");
+        assert_eq!(&lines[5..10], ["*2", "$4", "AUTH", "$10", "(redacted)"]);
     });
     with_node(&["--slowlog-log-slower-than", "-1"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
@@ -257,8 +257,8 @@ fn commandlog_records_large_requests_and_replies() {
     let sizes = ["--commandlog-request-larger-than", "40", "--commandlog-reply-larger-than", "20"];
     with_node(&sizes, async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        // The requests have 27 and 40 bytes, the replies 7 and 20, and the last one comes with a
-        // write.
+        // The `SET` requests have 27 and 40 bytes, and the `GET` replies 7 and 20. `GETDEL` adds a
+        // large reply to a write.
         client.send(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\nGET a\r\n").await;
         client.expect("+OK\r\n$1\r\n1\r\n").await;
         client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$13\r\n1234567890123\r\nGET b\r\n").await;
@@ -268,12 +268,12 @@ fn commandlog_records_large_requests_and_replies() {
         client.assert_reply("COMMANDLOG LEN LARGE-REPLY", ":2\r\n").await;
         client.assert_reply("COMMANDLOG LEN slow", ":0\r\n").await;
         client.send(b"COMMANDLOG GET -1 large-request\r\n").await;
-        let mut seen = Vec::new();
+        let mut lines = Vec::new();
         for _ in 0..2 + 3 + 1 + 2 * 3 + 4 {
-            seen.push(client.read_line().await);
+            lines.push(client.read_line().await);
         }
-        assert_eq!(seen[..3], ["*1", "*6", ":0"]);
-        assert_eq!(seen[4..8], [":40", "*3", "$3", "SET"]);
+        assert_eq!(lines[..3], ["*1", "*6", ":0"]);
+        assert_eq!(lines[4..8], [":40", "*3", "$3", "SET"]);
         client.assert_reply("COMMANDLOG RESET large-request", "+OK\r\n").await;
         client.assert_reply("COMMANDLOG GET 1 large-request", "*0\r\n").await;
         let types = "slow, large-request, large-reply";
@@ -317,9 +317,9 @@ fn debug_subcommands_work_when_enabled() {
         client.assert_reply("DEBUG DIGEST", &format!("+{zeros}\r\n")).await;
         client.send(b"RPUSH l a b\r\nRPUSH m a b\r\nDEBUG DIGEST-VALUE l m none\r\n").await;
         client.expect(":2\r\n:2\r\n*3\r\n").await;
-        let (l, m) = (client.read_line().await, client.read_line().await);
-        assert_eq!(l, m);
-        assert_ne!(l, format!("+{zeros}"));
+        let (first_digest, second_digest) = (client.read_line().await, client.read_line().await);
+        assert_eq!(first_digest, second_digest);
+        assert_ne!(first_digest, format!("+{zeros}"));
         client.expect(&format!("+{zeros}\r\n")).await;
         client.send(b"DEBUG DIGEST\r\nDEBUG RELOAD\r\nDEBUG LOADAOF\r\nDEBUG DIGEST\r\n").await;
         let before = client.read_line().await;
@@ -371,7 +371,8 @@ fn container_commands_have_help() {
         let mut client = Client::connect(&gateway).await;
         for name in ["CLIENT", "COMMAND", "CONFIG", "DEBUG", "LATENCY", "MEMORY", "SLOWLOG"] {
             client.send(format!("{name} HELP\r\n").as_bytes()).await;
-            let count: usize = client.read_line().await[1..].parse().expect("an array");
+            let count: usize =
+                client.read_line().await[1..].parse().expect("the reply is an array");
             let mut lines = Vec::new();
             for _ in 0..count {
                 lines.push(client.read_line().await);
@@ -421,7 +422,7 @@ fn values_deleted_in_transaction_are_freed_lazily() {
             client.assert_reply("DEL big", "+QUEUED\r\n").await;
             let deleted = i32::from(removal.starts_with("SET"));
             client.assert_reply("EXEC", &format!("*2\r\n{reply}\r\n:{deleted}\r\n")).await;
-            let memory = info(&mut client, "memory").await;
+            let memory = info_lines(&mut client, "memory").await;
             assert!(memory.contains(&format!("lazyfreed_objects:{}", index + 1)), "{removal}");
         }
     });
@@ -434,7 +435,7 @@ fn large_deleted_values_are_freed_lazily() {
         create_large_set(&mut client, "big").await;
         client.assert_reply("SADD small member", ":1\r\n").await;
         client.assert_reply("DEL big small", ":2\r\n").await;
-        let memory = info(&mut client, "memory").await;
+        let memory = info_lines(&mut client, "memory").await;
         // The test node frees inline, so no object is ever pending.
         assert!(memory.contains(&"lazyfree_pending_objects:0".to_owned()), "{memory:?}");
         assert!(memory.contains(&"lazyfreed_objects:1".to_owned()), "{memory:?}");
@@ -452,7 +453,7 @@ fn client_info_reports_traffic_and_watched_keys() {
         for field in ["watch=2", "tot-net-in=32", "tot-net-out=12", "tot-cmds=2"] {
             assert!(
                 line.split_ascii_whitespace().any(|actual| actual == field),
-                "{field} in {line}"
+                "missing {field} in {line}"
             );
         }
         let has_descriptor = |field: &str| {
@@ -467,7 +468,8 @@ fn no_touch_reads_preserve_idle_time() {
     with_node(&[], async |gateway| {
         let (mut client, mut other) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
-        let idle = |reply: String| reply[1..].parse::<i64>().expect("a number");
+        let parse_idle_time =
+            |reply: String| reply[1..].parse::<i64>().expect("the value is a number");
         let restore =
             r#"RESTORE key 0 "\x00\x01v\x0a\x00\x91\x08\xce\xb2\x19\x38\x8a\xce" IDLETIME 1000"#;
         client.send(format!("{restore}\r\n").as_bytes()).await;
@@ -479,7 +481,7 @@ fn no_touch_reads_preserve_idle_time() {
         }
         client.assert_reply("TOUCH key", ":1\r\n").await;
         other.send(b"OBJECT IDLETIME key\r\n").await;
-        assert!(idle(other.read_line().await) < 1000);
+        assert!(parse_idle_time(other.read_line().await) < 1000);
     });
 }
 
@@ -506,12 +508,12 @@ fn random_read_commands_vary_their_results() {
 fn config_set_rebinds_port_and_address() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        let before = gateway.ports.get().plain;
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let port = listener.local_addr().expect("a bound socket").port();
+        let old_port = gateway.ports.get().plain;
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("failed to bind a port");
+        let port = listener.local_addr().expect("the socket is bound").port();
         let port_in_use = "-ERR CONFIG SET failed (possibly related to argument 'port') - Unable to listen on this port. Check server logs.\r\n";
         client.assert_reply(&format!("CONFIG SET port {port}"), port_in_use).await;
-        assert_eq!(gateway.ports.get().plain, before);
+        assert_eq!(gateway.ports.get().plain, old_port);
         drop(listener);
         client.assert_reply(&format!("CONFIG SET port {port}"), "+OK\r\n").await;
         assert_eq!(gateway.ports.get().plain, port);
@@ -519,8 +521,8 @@ fn config_set_rebinds_port_and_address() {
         client.assert_reply("PING", "+PONG\r\n").await;
         let mut other = Client::connect(&gateway).await;
         other.assert_reply("PING", "+PONG\r\n").await;
-        let old = tokio::net::TcpStream::connect(("127.0.0.1", before)).await;
-        assert!(old.is_err(), "the old port is still open");
+        let result = tokio::net::TcpStream::connect(("127.0.0.1", old_port)).await;
+        assert!(result.is_err(), "the old port is still open");
         let bind_failed = "-ERR CONFIG SET failed (possibly related to argument 'bind') - Failed to bind to specified addresses.\r\n";
         client.assert_reply("CONFIG SET bind 192.0.2.1", bind_failed).await;
         client.assert_reply("CONFIG SET bind \"127.0.0.1 -::1\"", "+OK\r\n").await;
@@ -537,10 +539,10 @@ fn config_resetstat_resets_counters() {
         let mut client = Client::connect(&gateway).await;
         create_large_set(&mut client, "big").await;
         client.assert_reply("UNLINK big", ":1\r\n").await;
-        let memory = info(&mut client, "memory").await;
+        let memory = info_lines(&mut client, "memory").await;
         assert!(memory.contains(&"lazyfreed_objects:1".to_owned()), "{memory:?}");
         client.assert_reply("CONFIG RESETSTAT", "+OK\r\n").await;
-        let memory = info(&mut client, "memory").await;
+        let memory = info_lines(&mut client, "memory").await;
         assert!(memory.contains(&"lazyfreed_objects:0".to_owned()), "{memory:?}");
     });
 }

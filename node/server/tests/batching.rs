@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use quoris_env::Exit;
 
-use crate::support::{Client, run, start, test_env, with_node};
+use crate::support::{Client, run_local, start_node, test_env, with_node};
 
 #[test]
 fn pipelined_writes_share_one_log_entry() {
@@ -102,27 +102,27 @@ fn concurrent_connections_share_log_entries() {
 
 #[test]
 fn acknowledged_writes_survive_restart() {
-    run(async {
+    run_local(async {
         let env = test_env();
-        let running = start(&env, &[]).await;
+        let running = start_node(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.send(b"SELECT 2\r\nSET a 1\r\nINCR a\r\nSELECT 0\r\nRPUSH l x y\r\n").await;
         client.expect("+OK\r\n+OK\r\n:2\r\n+OK\r\n:2\r\n").await;
         running.gateway.stop(Exit::Restart);
-        assert_eq!(running.task.await.expect("no panic"), Exit::Restart);
+        assert_eq!(running.task.await.expect("the task does not panic"), Exit::Restart);
         assert_eq!(
             Rc::strong_count(&running.gateway),
             1,
             "a stopped node leaked a gateway reference"
         );
 
-        let running = start(&env, &[]).await;
+        let running = start_node(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.assert_reply("LRANGE l 0 -1", "*2\r\n$1\r\nx\r\n$1\r\ny\r\n").await;
         client.send(b"SELECT 2\r\nGET a\r\n").await;
         client.expect("+OK\r\n$1\r\n2\r\n").await;
         running.gateway.stop(Exit::Shutdown);
-        running.task.await.expect("no panic");
+        running.task.await.expect("the task does not panic");
     });
 }
 

@@ -7,7 +7,8 @@ use quoris_env::Exit;
 use quoris_gateway::ParkReason;
 
 use crate::support::{
-    Client, SplitRoutes, run, start, test_env, until_blocked, until_parked, with_node,
+    Client, SplitRoutes, run_local, start_node, test_env, wait_until_blocked, wait_until_parked,
+    with_node,
 };
 
 #[test]
@@ -47,7 +48,10 @@ fn timeouts_and_errors_match_redis() {
         client.send(b"HELLO 3\r\n").await;
         while client.read_line().await != "*0" {}
         client.assert_reply("BLPOP l 0.01", "_\r\n").await;
-        assert!(!gateway.shard.interests.get().touched, "no client is blocked");
+        assert!(
+            !gateway.shard.interests.get().touched,
+            "key events are still requested although no client is blocked"
+        );
     });
 }
 
@@ -58,7 +62,7 @@ fn push_serves_blocked_clients_in_fifo_order() {
         for count in 1..=3 {
             let mut client = Client::connect(&gateway).await;
             client.send(b"BLPOP l other 0\r\nPING\r\n").await;
-            until_blocked(&gateway, count).await;
+            wait_until_blocked(&gateway, count).await;
             clients.push(client);
         }
         let mut pusher = Client::connect(&gateway).await;
@@ -71,7 +75,7 @@ fn push_serves_blocked_clients_in_fifo_order() {
             1,
             "the push and the pops share one log entry"
         );
-        until_blocked(&gateway, 1).await;
+        wait_until_blocked(&gateway, 1).await;
         pusher.assert_reply("EXISTS l", ":0\r\n").await;
         // Earlier replies of a pipeline are flushed before the client blocks.
         let mut mixed = Client::connect(&gateway).await;
@@ -133,7 +137,7 @@ fn any_command_that_creates_key_unblocks_clients() {
                 (Client::connect(&gateway).await, Client::connect(&gateway).await);
             other.assert_reply("FLUSHALL", "+OK\r\n").await;
             client.send(format!("{blocking_command}\r\n").as_bytes()).await;
-            until_blocked(&gateway, 1).await;
+            wait_until_blocked(&gateway, 1).await;
             other.send(format!("{lines}\r\n").as_bytes()).await;
             client.expect(expected).await;
         }
@@ -146,9 +150,9 @@ fn chained_blmove_unblocks_next_client() {
         let (mut first, mut second) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
         first.send(b"BLMOVE a b LEFT LEFT 0\r\n").await;
-        until_blocked(&gateway, 1).await;
+        wait_until_blocked(&gateway, 1).await;
         second.send(b"BLPOP b 0\r\n").await;
-        until_blocked(&gateway, 2).await;
+        wait_until_blocked(&gateway, 2).await;
         let mut pusher = Client::connect(&gateway).await;
         pusher.assert_reply("RPUSH a v", ":1\r\n").await;
         first.expect("$1\r\nv\r\n").await;
@@ -166,7 +170,7 @@ fn wrong_type_is_reported_to_blocked_client() {
         client.assert_reply("BLPOP s 0", wrong_type).await;
         client.assert_reply("BLPOP none s 0", wrong_type).await;
         client.send(b"BLMOVE l s LEFT LEFT 0\r\n").await;
-        until_blocked(&gateway, 1).await;
+        wait_until_blocked(&gateway, 1).await;
         let mut pusher = Client::connect(&gateway).await;
         pusher.assert_reply("RPUSH l v", ":1\r\n").await;
         client.expect(wrong_type).await;
@@ -193,12 +197,12 @@ fn disconnected_client_pops_nothing() {
         pusher.assert_reply("CLIENT ID", ":1\r\n").await;
         let mut disconnected = Client::connect(&gateway).await;
         disconnected.send(b"BLPOP l 0\r\n").await;
-        until_blocked(&gateway, 1).await;
+        wait_until_blocked(&gateway, 1).await;
         drop(disconnected);
-        until_blocked(&gateway, 0).await;
+        wait_until_blocked(&gateway, 0).await;
         let mut killed = Client::connect(&gateway).await;
         killed.send(b"BLPOP l 0\r\n").await;
-        until_blocked(&gateway, 1).await;
+        wait_until_blocked(&gateway, 1).await;
         pusher.send(b"CLIENT KILL ID 3\r\nRPUSH l v\r\nLRANGE l 0 -1\r\n").await;
         pusher.expect(":1\r\n:1\r\n*1\r\n$1\r\nv\r\n").await;
         assert_eq!(killed.read_to_end().await, "");
@@ -217,7 +221,7 @@ fn client_unblock_wakes_blocked_client() {
             (" ERROR", "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"),
         ] {
             client.send(b"BLPOP l 0\r\nPING\r\n").await;
-            until_blocked(&gateway, 1).await;
+            wait_until_blocked(&gateway, 1).await;
             other.send(b"INFO clients\r\nCLIENT LIST ID 2\r\n").await;
             let info = other.read_bulk().await;
             assert!(info.contains("blocked_clients:1\r\n"), "{info}");
@@ -230,7 +234,7 @@ fn client_unblock_wakes_blocked_client() {
         let error = "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
         for (reason, reply) in [("", ":0\r\n"), (" ERROR", error)] {
             client.send(b"WAIT 1 0\r\nPING\r\n").await;
-            until_parked(&gateway, ParkReason::AsyncCommand, 1).await;
+            wait_until_parked(&gateway, ParkReason::AsyncCommand, 1).await;
             other.assert_reply(&format!("CLIENT UNBLOCK 2{reason}"), ":1\r\n").await;
             client.expect(reply).await;
             client.expect("+PONG\r\n").await;
@@ -254,9 +258,9 @@ fn blocked_client_is_redirected_when_slot_migrates() {
         let (mut redirected, mut unaffected) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
         redirected.send(b"BLPOP foo 0\r\n").await;
-        until_blocked(&gateway, 1).await;
+        wait_until_blocked(&gateway, 1).await;
         unaffected.send(b"BLPOP bar 0\r\n").await;
-        until_blocked(&gateway, 2).await;
+        wait_until_blocked(&gateway, 2).await;
         gateway.set_routes(Rc::new(SplitRoutes(8192)));
         redirected.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
         redirected.assert_reply("RPUSH bar v", ":1\r\n").await;
@@ -279,7 +283,7 @@ fn workers_receive_each_job_exactly_once() {
                     client.expect("*2\r\n$4\r\njobs\r\n").await;
                     match client.read_bulk().await.as_str() {
                         "end" => return jobs,
-                        job => jobs.push(job.parse::<usize>().expect("a number")),
+                        job => jobs.push(job.parse::<usize>().expect("the value is a number")),
                     }
                 }
             }));
@@ -296,47 +300,47 @@ fn workers_receive_each_job_exactly_once() {
             }));
         }
         for pusher in pushers {
-            pusher.await.expect("no panic");
+            pusher.await.expect("the task does not panic");
         }
         let mut client = Client::connect(&gateway).await;
         client.send(b"RPUSH jobs end end end end end end end end end end\r\n").await;
         client.read_line().await;
         let mut jobs = Vec::new();
         for worker in workers {
-            jobs.extend(worker.await.expect("no panic"));
+            jobs.extend(worker.await.expect("the task does not panic"));
         }
         jobs.sort_unstable();
-        assert!(jobs.into_iter().eq(0..JOBS), "a job was lost or came twice");
+        assert!(jobs.into_iter().eq(0..JOBS), "a job was lost or delivered twice");
         client.assert_reply("EXISTS jobs", ":0\r\n").await;
     });
 }
 
 #[test]
 fn log_replay_reproduces_blocking_pops() {
-    run(async {
+    run_local(async {
         let env = test_env();
-        let running = start(&env, &[]).await;
+        let running = start_node(&env, &[]).await;
         let mut waiting = Client::connect(&running.gateway).await;
         waiting.send(b"BLPOP l 0\r\n").await;
-        until_blocked(&running.gateway, 1).await;
+        wait_until_blocked(&running.gateway, 1).await;
         let mut client = Client::connect(&running.gateway).await;
         client.assert_reply("RPUSH l a b c", ":3\r\n").await;
         waiting.expect("*2\r\n$1\r\nl\r\n$1\r\na\r\n").await;
         waiting.send(b"BLPOP other 0\r\n").await;
-        until_blocked(&running.gateway, 1).await;
+        wait_until_blocked(&running.gateway, 1).await;
         running.gateway.stop(Exit::Restart);
-        running.task.await.expect("no panic");
+        running.task.await.expect("the task does not panic");
         assert_eq!(
             Rc::strong_count(&running.gateway),
             1,
             "a stopped node leaked a gateway reference"
         );
 
-        let running = start(&env, &[]).await;
+        let running = start_node(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.assert_reply("LRANGE l 0 -1", "*2\r\n$1\r\nb\r\n$1\r\nc\r\n").await;
         running.gateway.stop(Exit::Shutdown);
-        running.task.await.expect("no panic");
+        running.task.await.expect("the task does not panic");
     });
 }
 
@@ -345,16 +349,18 @@ fn failed_push_leaves_clients_blocked() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"BLPOP l 30\r\n").await;
-        until_blocked(&gateway, 1).await;
+        wait_until_blocked(&gateway, 1).await;
         let mut other = Client::connect(&gateway).await;
         other.assert_reply("SET l x", "+OK\r\n").await;
         let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
         other.assert_reply("RPUSH l v", wrong_type).await;
         other.assert_reply("PING", "+PONG\r\n").await;
-        until_blocked(&gateway, 1).await;
+        wait_until_blocked(&gateway, 1).await;
         other.send(b"DEL l\r\nRPUSH l v\r\n").await;
         let served = client.expect("*2\r\n$1\r\nl\r\n$1\r\nv\r\n");
-        tokio::time::timeout(Duration::from_secs(20), served).await.expect("served in time");
+        tokio::time::timeout(Duration::from_secs(20), served)
+            .await
+            .expect("the blocked client is served in time");
     });
 }
 
@@ -364,9 +370,9 @@ fn clients_blocked_on_other_type_are_skipped() {
         let (mut zset_client, mut list_client) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
         zset_client.send(b"BZPOPMIN k 0\r\n").await;
-        until_blocked(&gateway, 1).await;
+        wait_until_blocked(&gateway, 1).await;
         list_client.send(b"BLPOP k 0\r\n").await;
-        until_blocked(&gateway, 2).await;
+        wait_until_blocked(&gateway, 2).await;
         let mut other = Client::connect(&gateway).await;
         other.assert_reply("RPUSH k a b", ":2\r\n").await;
         list_client.expect("*2\r\n$1\r\nk\r\n$1\r\na\r\n").await;
@@ -390,9 +396,9 @@ fn blmovem_waits_for_enough_elements() {
         let (mut count_client, mut exact_client) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
         exact_client.send(b"BLMOVEM l m LEFT RIGHT 0 EXACTLY 3 BULK\r\n").await;
-        until_blocked(&gateway, 1).await;
+        wait_until_blocked(&gateway, 1).await;
         count_client.send(b"BLMOVEM l n LEFT RIGHT 0 COUNT 3 BULK\r\n").await;
-        until_blocked(&gateway, 2).await;
+        wait_until_blocked(&gateway, 2).await;
         let mut pusher = Client::connect(&gateway).await;
         pusher.assert_reply("RPUSH l a b", ":2\r\n").await;
         count_client.expect("*2\r\n$1\r\na\r\n$1\r\nb\r\n").await;

@@ -5,10 +5,12 @@ use std::rc::Rc;
 use quoris_env::Exit;
 use quoris_gateway::Gateway;
 
-use crate::support::{Client, SplitRoutes, run, start, test_env, until_blocked, with_node};
+use crate::support::{
+    Client, SplitRoutes, run_local, start_node, test_env, wait_until_blocked, with_node,
+};
 
 /// Encodes the `XREAD` reply for one stream whose entries each have the single field `f`.
-fn entries(key: &str, entries: &[(&str, &str)]) -> String {
+fn xread_reply(key: &str, entries: &[(&str, &str)]) -> String {
     let list: String = entries
         .iter()
         .map(|(id, value)| {
@@ -24,7 +26,7 @@ fn entries(key: &str, entries: &[(&str, &str)]) -> String {
 async fn blocked_client(gateway: &Gateway, line: &str, count: usize) -> Client {
     let mut client = Client::connect(gateway).await;
     client.send(format!("{line}\r\n").as_bytes()).await;
-    until_blocked(gateway, count).await;
+    wait_until_blocked(gateway, count).await;
     client
 }
 
@@ -39,13 +41,15 @@ fn blocking_read_returns_available_entries_immediately() {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("XADD s 1-1 f a", "$3\r\n1-1\r\n").await;
         client.assert_reply("XGROUP CREATE s g 0", OK).await;
-        let expected = entries("s", &[("1-1", "a")]);
+        let expected = xread_reply("s", &[("1-1", "a")]);
         client.assert_reply("XREAD BLOCK 0 STREAMS s 0", &expected).await;
         client.assert_reply("XREAD BLOCK 0 STREAMS s +", &expected).await;
         client.assert_reply("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", &expected).await;
         // Reading a consumer's pending entries never blocks, even if there are none.
         client.assert_reply("XREADGROUP GROUP g c BLOCK 0 STREAMS s 0", &expected).await;
-        client.assert_reply("XREADGROUP GROUP g d BLOCK 0 STREAMS s 0", &entries("s", &[])).await;
+        client
+            .assert_reply("XREADGROUP GROUP g d BLOCK 0 STREAMS s 0", &xread_reply("s", &[]))
+            .await;
         client.assert_reply("XREAD STREAMS s $", "*-1\r\n").await;
         client.assert_reply("XREADGROUP GROUP g c STREAMS s >", "*-1\r\n").await;
         client.send(b"XREADGROUP GROUP g c STREAMS s >\r\nPING\r\n").await;
@@ -58,17 +62,17 @@ fn timeouts_and_errors_match_redis() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
-        for start in ["XREAD", "XREADGROUP GROUP g c"] {
-            let id = if start == "XREAD" { "$" } else { ">" };
-            let mut line = async |timeout: &str, reply: &str| {
-                let line = format!("{start} BLOCK {timeout} STREAMS s {id}");
+        for command in ["XREAD", "XREADGROUP GROUP g c"] {
+            let id = if command == "XREAD" { "$" } else { ">" };
+            let mut assert_block_reply = async |timeout: &str, reply: &str| {
+                let line = format!("{command} BLOCK {timeout} STREAMS s {id}");
                 client.assert_reply(&line, reply).await;
             };
-            line("x", "-ERR timeout is not an integer or out of range\r\n").await;
-            line("1.5", "-ERR timeout is not an integer or out of range\r\n").await;
-            line("-1", "-ERR timeout is negative\r\n").await;
-            line("1", "*-1\r\n").await;
-            line("20", "*-1\r\n").await;
+            assert_block_reply("x", "-ERR timeout is not an integer or out of range\r\n").await;
+            assert_block_reply("1.5", "-ERR timeout is not an integer or out of range\r\n").await;
+            assert_block_reply("-1", "-ERR timeout is negative\r\n").await;
+            assert_block_reply("1", "*-1\r\n").await;
+            assert_block_reply("20", "*-1\r\n").await;
         }
         client
             .assert_reply(
@@ -86,7 +90,10 @@ fn timeouts_and_errors_match_redis() {
         while client.read_line().await != "*0" {}
         client.assert_reply("XREAD BLOCK 1 STREAMS s $", "_\r\n").await;
         client.assert_reply("XREADGROUP GROUP g c BLOCK 1 STREAMS s >", "_\r\n").await;
-        assert!(!gateway.shard.interests.get().touched, "no client is blocked");
+        assert!(
+            !gateway.shard.interests.get().touched,
+            "key events are still requested although no client is blocked"
+        );
     });
 }
 
@@ -106,21 +113,21 @@ fn entry_reaches_all_readers_and_one_consumer_per_group() {
         let mut late = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s 7-0", 5).await;
         let before = gateway.shard.stats.entries_proposed.get();
         producer.assert_reply("XADD s 2-0 f new", "$3\r\n2-0\r\n").await;
-        let new = entries("s", &[("2-0", "new")]);
+        let new_entry = xread_reply("s", &[("2-0", "new")]);
         for client in [&mut consumer_one, &mut reader] {
-            client.expect(&format!("{new}+PONG\r\n")).await;
+            client.expect(&format!("{new_entry}+PONG\r\n")).await;
         }
-        other.expect(&new).await;
+        other.expect(&new_entry).await;
         assert_eq!(
             gateway.shard.stats.entries_proposed.get() - before,
             1,
             "the XADD and the deliveries share one log entry"
         );
-        until_blocked(&gateway, 2).await;
+        wait_until_blocked(&gateway, 2).await;
         producer.assert_reply("XADD s 9-0 f last", "$3\r\n9-0\r\n").await;
-        let last = entries("s", &[("9-0", "last")]);
-        consumer_two.expect(&last).await;
-        late.expect(&last).await;
+        let last_entry = xread_reply("s", &[("9-0", "last")]);
+        consumer_two.expect(&last_entry).await;
+        late.expect(&last_entry).await;
         let pending = "*4\r\n:2\r\n$3\r\n2-0\r\n$3\r\n9-0\r\n*2\r\n*2\r\n$3\r\none\r\n$1\r\n1\r\n*2\r\n$3\r\ntwo\r\n$1\r\n1\r\n";
         producer.assert_reply("XPENDING s g", pending).await;
     });
@@ -142,15 +149,15 @@ fn multiple_entries_serve_consumers_in_fifo_order() {
             .await;
         producer.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n$3\r\n1-0\r\n$3\r\n2-0\r\n$3\r\n3-0\r\n").await;
         for (client, id, value) in [(0, "1-0", "a"), (1, "2-0", "b"), (2, "3-0", "c")] {
-            clients[client].expect(&entries("s", &[(id, value)])).await;
+            clients[client].expect(&xread_reply("s", &[(id, value)])).await;
         }
-        reader_of_all.expect(&entries("s", &[("1-0", "a"), ("2-0", "b"), ("3-0", "c")])).await;
-        until_blocked(&gateway, 1).await;
+        reader_of_all.expect(&xread_reply("s", &[("1-0", "a"), ("2-0", "b"), ("3-0", "c")])).await;
+        wait_until_blocked(&gateway, 1).await;
         // Blocked clients are served right after the XADD, before the pipelined DEL.
         let mut reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 2).await;
         producer.send(b"XADD s 4-0 f d\r\nDEL s\r\n").await;
-        reader.expect(&entries("s", &[("4-0", "d")])).await;
-        clients[3].expect(&entries("s", &[("4-0", "d")])).await;
+        reader.expect(&xread_reply("s", &[("4-0", "d")])).await;
+        clients[3].expect(&xread_reply("s", &[("4-0", "d")])).await;
     });
 }
 
@@ -161,14 +168,14 @@ fn dollar_id_is_resolved_when_client_blocks() {
         let mut client = Client::connect(&gateway).await;
         client.send(b"XADD s 5-0 f own\r\nXREAD BLOCK 0 STREAMS s $\r\nPING\r\n").await;
         client.expect("$3\r\n5-0\r\n").await;
-        until_blocked(&gateway, 1).await;
+        wait_until_blocked(&gateway, 1).await;
         // In a recreated stream, entries below the resolved ID do not unblock the client.
         producer.send(b"DEL s\r\nXADD s 3-0 f x\r\nXADD s 5-1 f y\r\n").await;
-        client.expect(&format!("{}+PONG\r\n", entries("s", &[("5-1", "y")]))).await;
+        client.expect(&format!("{}+PONG\r\n", xread_reply("s", &[("5-1", "y")]))).await;
         client.send(b"XREAD COUNT 1 BLOCK 0 STREAMS none s + $\r\n").await;
-        until_blocked(&gateway, 1).await;
+        wait_until_blocked(&gateway, 1).await;
         producer.send(b"XADD none 1-0 f z\r\n").await;
-        client.expect(&entries("none", &[("1-0", "z")])).await;
+        client.expect(&xread_reply("none", &[("1-0", "z")])).await;
     });
 }
 
@@ -187,7 +194,7 @@ fn blocked_read_returns_new_entries_of_all_streams() {
 
 #[test]
 fn any_command_that_creates_stream_unblocks_readers() {
-    let expected = entries("s", &[("1-0", "v")]);
+    let expected = xread_reply("s", &[("1-0", "v")]);
     let table = [
         "XADD o 1-0 f v\r\nRENAME o s",
         "XADD o 1-0 f v\r\nCOPY o s",
@@ -241,7 +248,7 @@ fn consumers_get_error_when_group_disappears() {
         other.send(b"FLUSHALL\r\nXADD s 1-0 f v\r\n").await;
         let mut reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 1).await;
         other.send(b"DEL s\r\nSET s x\r\nXADD s * f v\r\nDEL s\r\nXADD s 2-0 f v\r\n").await;
-        reader.expect(&entries("s", &[("2-0", "v")])).await;
+        reader.expect(&xread_reply("s", &[("2-0", "v")])).await;
     });
 }
 
@@ -259,13 +266,13 @@ fn unrelated_writes_propose_no_wakeup_entries() {
         let before = gateway.shard.stats.entries_proposed.get();
         other.assert_reply("XACK s g 1-0", ":1\r\n").await;
         other
-            .assert_reply("XREADGROUP GROUP h c STREAMS s >", &entries("s", &[("1-0", "v")]))
+            .assert_reply("XREADGROUP GROUP h c STREAMS s >", &xread_reply("s", &[("1-0", "v")]))
             .await;
         other.assert_reply("XGROUP DESTROY s h", ":1\r\n").await;
         other.assert_reply("XADD s 0-1 f v", "-ERR The ID specified in XADD is equal or smaller than the target stream top item\r\n").await;
         other.assert_reply("PING", "+PONG\r\n").await;
         assert_eq!(gateway.shard.stats.entries_proposed.get() - before, 4);
-        until_blocked(&gateway, 3).await;
+        wait_until_blocked(&gateway, 3).await;
         other.send(b"DEL s\r\nRPUSH s v\r\n").await;
         popper.expect("*2\r\n$1\r\ns\r\n$1\r\nv\r\n").await;
         drop((consumer, reader));
@@ -279,16 +286,16 @@ fn disconnected_client_receives_no_entries() {
         producer.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let line = "XREADGROUP GROUP g gone BLOCK 0 STREAMS s >";
         drop(blocked_client(&gateway, line, 1).await);
-        until_blocked(&gateway, 0).await;
+        wait_until_blocked(&gateway, 0).await;
         let killed = blocked_client(&gateway, line, 1).await;
         let unblocked = blocked_client(&gateway, line, 2).await;
-        let read = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 3).await;
+        let reader = blocked_client(&gateway, "XREAD BLOCK 0 STREAMS s $", 3).await;
         producer.send(b"CLIENT KILL ID 3\r\nCLIENT UNBLOCK 4 ERROR\r\nCLIENT UNBLOCK 5\r\n").await;
         producer.send(b"XADD s 1-0 f v\r\nXPENDING s g\r\n").await;
         producer.expect(":1\r\n:1\r\n:1\r\n$3\r\n1-0\r\n*4\r\n:0\r\n$-1\r\n$-1\r\n*-1\r\n").await;
         assert_eq!(killed.read_to_end().await, "");
         for (mut client, reply) in
-            [(unblocked, "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"), (read, "*-1\r\n")]
+            [(unblocked, "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"), (reader, "*-1\r\n")]
         {
             client.expect(reply).await;
             client.assert_reply("PING", "+PONG\r\n").await;
@@ -342,7 +349,7 @@ fn blocked_client_is_redirected_when_slot_migrates() {
         let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
         consumer.assert_reply("XREAD BLOCK 0 STREAMS foo bar $ $", cross_slot).await;
         consumer.assert_reply("XADD bar 1-0 f v", "$3\r\n1-0\r\n").await;
-        unaffected.expect(&entries("bar", &[("1-0", "v")])).await;
+        unaffected.expect(&xread_reply("bar", &[("1-0", "v")])).await;
     });
 }
 
@@ -367,7 +374,9 @@ fn consumers_receive_each_entry_exactly_once() {
                     client.expect("*2\r\n$1\r\nf\r\n").await;
                     match client.read_bulk().await.as_str() {
                         "end" => return received,
-                        number => received.push(number.parse::<usize>().expect("a number")),
+                        number => {
+                            received.push(number.parse::<usize>().expect("the value is a number"))
+                        }
                     }
                 }
             }));
@@ -384,43 +393,43 @@ fn consumers_receive_each_entry_exactly_once() {
             }));
         }
         for producer in producers {
-            producer.await.expect("no panic");
+            producer.await.expect("the task does not panic");
         }
         client.send("XADD s * f end\r\n".repeat(CONSUMERS).as_bytes()).await;
         let mut received = Vec::new();
         for task in tasks {
-            received.extend(task.await.expect("no panic"));
+            received.extend(task.await.expect("the task does not panic"));
         }
         received.sort_unstable();
-        assert!(received.into_iter().eq(0..ENTRIES), "an entry was lost or came twice");
+        assert!(received.into_iter().eq(0..ENTRIES), "an entry was lost or delivered twice");
     });
 }
 
 #[test]
 fn log_replay_reproduces_group_deliveries() {
-    run(async {
+    run_local(async {
         let env = test_env();
-        let running = start(&env, &[]).await;
+        let running = start_node(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let line = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >";
         let mut waiting = blocked_client(&running.gateway, line, 1).await;
         client.assert_reply("XADD s 1-0 f v", "$3\r\n1-0\r\n").await;
-        waiting.expect(&entries("s", &[("1-0", "v")])).await;
+        waiting.expect(&xread_reply("s", &[("1-0", "v")])).await;
         let _still_blocked = blocked_client(&running.gateway, line, 1).await;
         running.gateway.stop(Exit::Restart);
-        running.task.await.expect("no panic");
+        running.task.await.expect("the task does not panic");
         assert_eq!(
             Rc::strong_count(&running.gateway),
             1,
             "a stopped node leaked a gateway reference"
         );
 
-        let running = start(&env, &[]).await;
+        let running = start_node(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         let pending = "*4\r\n:1\r\n$3\r\n1-0\r\n$3\r\n1-0\r\n*1\r\n*2\r\n$1\r\nc\r\n$1\r\n1\r\n";
         client.assert_reply("XPENDING s g", pending).await;
         running.gateway.stop(Exit::Shutdown);
-        running.task.await.expect("no panic");
+        running.task.await.expect("the task does not panic");
     });
 }

@@ -27,7 +27,7 @@ fn reconnect_storm_is_served() {
                 .collect();
             let mut served = Vec::new();
             for client in connecting {
-                served.push(client.await.expect("a reply"));
+                served.push(client.await.expect("the client task does not panic"));
             }
             // Disconnect all clients at once.
             drop(served);
@@ -109,7 +109,11 @@ fn oversized_pipeline_output_closes_connection() {
             assert_eq!(large_client.read_to_end().await, "");
             client.assert_reply("GET b", "$1\r\n1\r\n").await;
             let stats = &gateway.stats;
-            assert_eq!(stats.evicted_clients.get() + stats.closed_for_output.get(), 1, "{limit:?}");
+            assert_eq!(
+                stats.evicted_clients.get() + stats.output_limit_disconnects.get(),
+                1,
+                "{limit:?}"
+            );
         });
     }
 }

@@ -10,7 +10,7 @@ use quoris_env::{Clock, Exit};
 use quoris_gateway::Gateway;
 use quoris_server::SystemClock;
 
-use crate::support::{Client, run, start, test_env, with_node};
+use crate::support::{Client, run_local, start_node, test_env, with_node};
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -29,19 +29,19 @@ impl Clock for OffsetClock {
 
 /// Waits until the node's cached time reflects the offset.
 async fn wait_for_clock_sync(gateway: &Gateway, clock: &OffsetClock) {
-    let is_near =
+    let is_synced =
         || gateway.shard.unix_ms(tokio::time::Instant::now()).abs_diff(clock.unix_ms()) < 1000;
-    while !is_near() {
+    while !is_synced() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
 #[test]
 fn keys_expire_after_clock_jumps_back() {
-    run(async {
+    run_local(async {
         let clock = Rc::new(OffsetClock(Cell::new(0)));
         let env = quoris_env::Env { clock: clock.clone(), ..test_env() };
-        let running = start(&env, &[]).await;
+        let running = start_node(&env, &[]).await;
         let gateway = Rc::clone(&running.gateway);
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET old 1 EX 60", "+OK\r\n").await;
@@ -69,42 +69,45 @@ fn keys_expire_after_clock_jumps_back() {
 
 /// Proposes an entry as another release would, and asserts that the node stops and gives `advice`.
 fn assert_entry_stops_node(engine_version: u32, payload: &'static [u8], advice: &str) {
-    run(async {
+    run_local(async {
         let env = test_env();
-        let running = start(&env, &[]).await;
+        let running = start_node(&env, &[]).await;
         let gateway = Rc::clone(&running.gateway);
         Client::connect(&gateway).await.assert_reply("SET a 1", "+OK\r\n").await;
+        // The stamp is the entry's metadata: timestamp, random seed and engine version.
         let stamp = Stamp { now_ms: SystemClock.unix_ms(), seed: 1, engine_version };
         let proposal = Proposal { tag: u64::MAX, stamp, payload: payload.into() };
         let group = gateway.shard.group();
         group.propose(proposal);
-        assert_eq!(running.task.await.expect("no panic"), Exit::Failed);
-        let fault = group.watch().borrow().fault.clone().expect("it says why");
+        assert_eq!(running.task.await.expect("the task does not panic"), Exit::Failed);
+        let fault =
+            group.watch().borrow().fault.clone().expect("the failed group reports its fault");
         assert!(fault.contains(advice), "{fault}");
     });
 }
 
-const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n2\r\n";
+const SET_REQUEST: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n2\r\n";
 
 #[test]
 fn node_stops_at_entry_from_newer_release() {
     let advice = "this release does not know: start a newer release";
-    assert_entry_stops_node(u32::MAX, SET, advice);
+    assert_entry_stops_node(u32::MAX, SET_REQUEST, advice);
     assert_entry_stops_node(1, b"*2\r\n$9\r\nQUORISATE\r\n$1\r\na\r\n", advice);
 }
 
 #[test]
 fn node_stops_at_entry_from_unsupported_build() {
+    // Engine versions from 2 up to `BASELINE` belong to builds that are no longer supported.
     for version in 2..BASELINE {
-        assert_entry_stops_node(version, SET, "no longer supported");
+        assert_entry_stops_node(version, SET_REQUEST, "no longer supported");
     }
 }
 
 #[test]
 fn new_command_is_rejected_until_all_nodes_are_upgraded() {
-    run(async {
+    run_local(async {
         let env = quoris_env::Env { engine_version: BASELINE, ..test_env() };
-        let running = start(&env, &[]).await;
+        let running = start_node(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
         client.send(b"RESTORE-CHUNKS {k}a 0 {k}b\r\n").await;

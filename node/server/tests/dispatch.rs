@@ -90,9 +90,9 @@ fn protected_mode_rejects_remote_clients() {
     with_node(&["--bind", "0.0.0.0"], async |gateway| {
         // A non-loopback source address counts as remote. Connecting a UDP socket finds one without
         // sending anything.
-        let socket = std::net::UdpSocket::bind(("0.0.0.0", 0)).expect("a free port");
+        let socket = std::net::UdpSocket::bind(("0.0.0.0", 0)).expect("failed to bind a port");
         let has_route = socket.connect(("192.0.2.1", 9)).is_ok();
-        let address = socket.local_addr().expect("a bound socket").ip();
+        let address = socket.local_addr().expect("the socket is bound").ip();
         if !has_route || address.is_loopback() {
             return skip("this machine has no address other than loopback");
         }

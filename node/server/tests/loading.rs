@@ -8,7 +8,7 @@ use quoris_consensus::Offload;
 use quoris_env::Exit;
 use quoris_storage::{Disk, DiskFile, DiskLock, OpenMode};
 
-use crate::support::{Client, free_port, run, start, test_env};
+use crate::support::{Client, free_port, run_local, start_node, test_env};
 
 const LOADING: &str = "-LOADING Redis is loading the dataset in memory\r\n";
 
@@ -21,13 +21,15 @@ struct Gate {
 
 impl Gate {
     fn open(&self) {
-        *self.is_open.lock().expect("no panic while held") = true;
+        *self.is_open.lock().expect("the lock is not poisoned") = true;
         self.opened.notify_all();
     }
 
     fn wait(&self) {
-        let is_open = self.is_open.lock().expect("no panic while held");
-        drop(self.opened.wait_while(is_open, |is_open| !*is_open).expect("no panic while held"));
+        let is_open = self.is_open.lock().expect("the lock is not poisoned");
+        drop(
+            self.opened.wait_while(is_open, |is_open| !*is_open).expect("the lock is not poisoned"),
+        );
     }
 }
 
@@ -105,10 +107,10 @@ impl DiskFile for SlowFile {
 
 #[test]
 fn clients_get_loading_error_during_snapshot_load() {
-    run(async {
+    run_local(async {
         const BYTES: usize = 17 << 20;
         let mut env = test_env();
-        let running = start(&env, &[]).await;
+        let running = start_node(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.send(format!("*3\r\n$3\r\nSET\r\n$3\r\nbig\r\n${BYTES}\r\n").as_bytes()).await;
         client.send(&vec![b'x'; BYTES]).await;
@@ -122,10 +124,9 @@ fn clients_get_loading_error_during_snapshot_load() {
         env.disk = Arc::new(SlowDisk(env.disk, Arc::clone(&gate)));
         env.offload = Offload::Threads;
         let port = free_port();
-        let starting =
-            tokio::task::spawn_local(
-                async move { start(&env, &["--port", &port.to_string()]).await },
-            );
+        let starting = tokio::task::spawn_local(async move {
+            start_node(&env, &["--port", &port.to_string()]).await
+        });
         let mut client = Client::connect_when_ready(port).await;
         for command in ["PING", "GET big", "SET a 1", "WATCH a", "FLUSHALL", "SAVE", "DBSIZE"] {
             client.assert_reply(command, LOADING).await;

@@ -11,7 +11,7 @@ const BUSY: &str =
     "-BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.\r\n";
 const KILLED: &str = "-ERR Script killed by user with SCRIPT KILL... script: \
     694a5fe1ddb97a4c6a1bf299d9537c7d3d0f84e7, on @user_script:1.\r\n";
-const ENDLESS: &[u8] = b"EVAL_RO \"while true do end\" 0\r\n";
+const INFINITE_LOOP: &[u8] = b"EVAL_RO \"while true do end\" 0\r\n";
 const NOT_BUSY: &str = "-NOTBUSY No scripts in execution right now.\r\n";
 /// Other clients wait indefinitely instead of receiving `-BUSY`.
 const NEVER_BUSY: &[&str] = &["--busy-reply-threshold", "0"];
@@ -39,7 +39,7 @@ fn clients_get_busy_until_script_is_killed() {
         let mut other = Client::connect(&gateway).await;
         other.assert_reply("SET a 1", "+OK\r\n").await;
         other.assert_reply("SCRIPT KILL", NOT_BUSY).await;
-        let mut client = start_script(&gateway, ENDLESS).await;
+        let mut client = start_script(&gateway, INFINITE_LOOP).await;
         for line in ["GET a", "SET a 2", "PING", "EVAL_RO \"return 1\" 0", "SHUTDOWN"] {
             other.assert_reply(line, BUSY).await;
         }
@@ -64,7 +64,7 @@ fn clients_wait_below_busy_threshold() {
     with_node(NEVER_BUSY, |gateway| async move {
         let (mut writer, mut reader) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
-        let mut client = start_script(&gateway, ENDLESS).await;
+        let mut client = start_script(&gateway, INFINITE_LOOP).await;
         writer.send(b"SET a 1\r\nGET a\r\n").await;
         reader.send(b"MULTI\r\nECHO x\r\nEXEC\r\n").await;
         reader.expect("+OK\r\n").await;
@@ -127,7 +127,7 @@ fn long_script_reads_consistent_state() {
 #[test]
 fn disconnect_kills_running_script() {
     with_node(NEVER_BUSY, |gateway| async move {
-        let client = start_script(&gateway, ENDLESS).await;
+        let client = start_script(&gateway, INFINITE_LOOP).await;
         let mut other = Client::connect(&gateway).await;
         other.send(b"SET a 1\r\n").await;
         drop(client);
@@ -139,7 +139,8 @@ fn disconnect_kills_running_script() {
 #[test]
 fn pipeline_continues_after_killed_script() {
     with_node(NEVER_BUSY, |gateway| async move {
-        let pipeline = [&b"SET a 1\r\n"[..], ENDLESS, b"CLIENT REPLY SKIP\r\nPING\r\nGET a\r\n"];
+        let pipeline =
+            [&b"SET a 1\r\n"[..], INFINITE_LOOP, b"CLIENT REPLY SKIP\r\nPING\r\nGET a\r\n"];
         let mut client = start_script(&gateway, &pipeline.concat()).await;
         client.expect("+OK\r\n").await;
         let mut killer = Client::connect(&gateway).await;
@@ -152,7 +153,7 @@ fn pipeline_continues_after_killed_script() {
 #[test]
 fn shutdown_nosave_interrupts_script() {
     with_node(NEVER_BUSY, |gateway| async move {
-        let client = start_script(&gateway, ENDLESS).await;
+        let client = start_script(&gateway, INFINITE_LOOP).await;
         let mut other = Client::connect(&gateway).await;
         other.send(b"SHUTDOWN NOSAVE\r\n").await;
         assert_eq!(other.read_to_end().await, "");
@@ -165,12 +166,12 @@ fn logged_and_queued_scripts_have_instruction_limit() {
     with_node(NEVER_BUSY, |gateway| async move {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("CONFIG SET script-steps-max 1000000", "+OK\r\n").await;
-        let result = "ERR The script ran for more than 1000000 instructions and was ended script: \
+        let error = "ERR The script ran for more than 1000000 instructions and was ended script: \
             694a5fe1ddb97a4c6a1bf299d9537c7d3d0f84e7";
-        client.assert_reply("EVAL \"while true do end\" 0", &format!("-{result}\r\n")).await;
+        client.assert_reply("EVAL \"while true do end\" 0", &format!("-{error}\r\n")).await;
         client.send(b"MULTI\r\n").await;
-        client.send(ENDLESS).await;
-        client.assert_reply("EXEC", &format!("+OK\r\n+QUEUED\r\n*1\r\n-{result}\r\n")).await;
+        client.send(INFINITE_LOOP).await;
+        client.assert_reply("EXEC", &format!("+OK\r\n+QUEUED\r\n*1\r\n-{error}\r\n")).await;
     });
 }
 
@@ -207,7 +208,7 @@ fn read_only_function_can_be_inspected_and_killed() {
                 &format!("*4\r\n$14\r\nrunning_script\r\n$-1\r\n{engines}"),
             )
             .await;
-        let mut eval = start_script(&gateway, ENDLESS).await;
+        let mut eval = start_script(&gateway, INFINITE_LOOP).await;
         other.assert_reply("FUNCTION STATS", BUSY).await;
         other.assert_reply("FUNCTION KILL", BUSY).await;
         other.assert_reply("SCRIPT KILL", "+OK\r\n").await;

@@ -27,14 +27,14 @@ impl Process for PerKeyUsage {
         let Some(gateway) = self.0.upgrade() else { return MemoryUse::default() };
         // The node subtracts log and client memory before comparing with the limit, so add them
         // here.
-        let not_counted = gateway.shard.log_memory_bytes() + gateway.sessions.bytes();
+        let not_counted = gateway.shard.log_memory_bytes() + gateway.sessions.memory_bytes();
         let allocated = gateway.shard.key_count() * 50 + not_counted;
         MemoryUse { allocated: allocated as u64, ..MemoryUse::default() }
     }
 }
 
 /// Sends a `SET` for each argument string, in pipelines of 50.
-async fn set(client: &mut Client, keys: impl Iterator<Item = String>) {
+async fn set_all(client: &mut Client, keys: impl Iterator<Item = String>) {
     let requests: Vec<_> = keys.map(|key| format!("SET {key}\r\n")).collect();
     for chunk in requests.chunks(50) {
         client.send(chunk.concat().as_bytes()).await;
@@ -56,13 +56,13 @@ async fn retry_until(client: &mut Client, request: &str, expected: &str) {
 #[test]
 fn noeviction_rejects_writes_with_oom() {
     with_node(&["--maxmemory", "100mb"], async |gateway| {
-        let used = Rc::new(Cell::new(0));
-        gateway.instruments.set_process(Rc::new(FixedUsage(Rc::clone(&used))));
+        let used_bytes = Rc::new(Cell::new(0));
+        gateway.instruments.set_process(Rc::new(FixedUsage(Rc::clone(&used_bytes))));
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
         client.assert_reply("MULTI", "+OK\r\n").await;
         client.assert_reply("SET b 1", "+QUEUED\r\n").await;
-        used.set(200 << 20);
+        used_bytes.set(200 << 20);
         let oom_line = OOM_REPLY.trim_end();
         let mut other = Client::connect(&gateway).await;
         retry_until(&mut other, "SET other 2", oom_line).await;
@@ -99,7 +99,7 @@ fn noeviction_rejects_writes_with_oom() {
             )
             .await;
         client.assert_reply("DEL a", ":1\r\n").await;
-        used.set(0);
+        used_bytes.set(0);
         retry_until(&mut client, "SET a 4", "+OK").await;
         client.assert_reply("INFO nothing", "$0\r\n\r\n").await;
     });
@@ -118,7 +118,7 @@ fn allkeys_lru_evicts_keys() {
             )
             .await;
         let mut client = Client::connect(&gateway).await;
-        set(&mut client, (0..1000).map(|n| format!("key:{n} value"))).await;
+        set_all(&mut client, (0..1000).map(|n| format!("key:{n} value"))).await;
         while gateway.shard.key_count() > 100 {
             tokio::task::yield_now().await;
         }
@@ -134,8 +134,8 @@ fn volatile_ttl_spares_persistent_keys() {
     with_node(&flags, async |gateway| {
         gateway.instruments.set_process(Rc::new(PerKeyUsage(Rc::downgrade(&gateway))));
         let mut client = Client::connect(&gateway).await;
-        set(&mut client, (0..40).map(|n| format!("kept:{n} value"))).await;
-        set(&mut client, (0..200).map(|n| format!("lent:{n} value EX {}", 1000 + n))).await;
+        set_all(&mut client, (0..40).map(|n| format!("kept:{n} value"))).await;
+        set_all(&mut client, (0..200).map(|n| format!("lent:{n} value EX {}", 1000 + n))).await;
         while gateway.shard.key_count() > 50 {
             tokio::task::yield_now().await;
         }

@@ -4,10 +4,10 @@ use quoris_env::Exit;
 use quoris_storage::MemoryDisk;
 use quoris_storage::disk::Fault;
 
-use crate::support::{Client, run, start, test_env_on, with_node};
+use crate::support::{Client, run_local, start_node, test_env_on, with_node};
 
 /// Returns a numeric field of `INFO persistence`.
-async fn field(client: &mut Client, name: &str) -> i64 {
+async fn persistence_field(client: &mut Client, name: &str) -> i64 {
     client.send(b"INFO persistence\r\n").await;
     let text = client.read_bulk().await;
     let value = text.split("\r\n").find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
@@ -16,8 +16,8 @@ async fn field(client: &mut Client, name: &str) -> i64 {
 
 /// Waits until no save or rewrite is in progress.
 async fn wait_until_idle(client: &mut Client) {
-    while field(client, "rdb_bgsave_in_progress").await > 0
-        || field(client, "aof_rewrite_in_progress").await > 0
+    while persistence_field(client, "rdb_bgsave_in_progress").await > 0
+        || persistence_field(client, "aof_rewrite_in_progress").await > 0
     {
         tokio::task::yield_now().await;
     }
@@ -28,19 +28,19 @@ fn save_replies_after_snapshot_is_written() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
-        assert_eq!(field(&mut client, "rdb_saves").await, 0);
-        assert_eq!(field(&mut client, "rdb_changes_since_last_save").await, 1);
+        assert_eq!(persistence_field(&mut client, "rdb_saves").await, 0);
+        assert_eq!(persistence_field(&mut client, "rdb_changes_since_last_save").await, 1);
         client.assert_reply("SAVE", "+OK\r\n").await;
-        assert_eq!(field(&mut client, "rdb_saves").await, 1);
-        assert_eq!(field(&mut client, "rdb_changes_since_last_save").await, 0);
-        let index = field(&mut client, "quoris_snapshot_index").await;
+        assert_eq!(persistence_field(&mut client, "rdb_saves").await, 1);
+        assert_eq!(persistence_field(&mut client, "rdb_changes_since_last_save").await, 0);
+        let index = persistence_field(&mut client, "quoris_snapshot_index").await;
         assert!(index > 0);
         client.assert_reply("SET a 2", "+OK\r\n").await;
         client.assert_reply("SAVE", "+OK\r\n").await;
-        assert!(field(&mut client, "quoris_snapshot_index").await > index);
+        assert!(persistence_field(&mut client, "quoris_snapshot_index").await > index);
         // Without new writes, SAVE reuses the existing snapshot.
         client.assert_reply("SAVE", "+OK\r\n").await;
-        assert_eq!(field(&mut client, "rdb_saves").await, 3);
+        assert_eq!(persistence_field(&mut client, "rdb_saves").await, 3);
         client.assert_reply("GET a", "$1\r\n2\r\n").await;
     });
 }
@@ -56,16 +56,16 @@ fn only_one_snapshot_runs_at_a_time() {
         client.expect("-ERR Background save already in progress\r\n").await;
         client.expect("+Background append only file rewriting scheduled\r\n").await;
         wait_until_idle(&mut client).await;
-        assert_eq!(field(&mut client, "rdb_saves").await, 1);
-        assert_eq!(field(&mut client, "aof_rewrites").await, 1);
+        assert_eq!(persistence_field(&mut client, "rdb_saves").await, 1);
+        assert_eq!(persistence_field(&mut client, "aof_rewrites").await, 1);
         client.send(b"BGREWRITEAOF\r\nBGREWRITEAOF\r\nBGSAVE\r\nBGSAVE schedule\r\n").await;
         client.expect("+Background append only file rewriting started\r\n").await;
         client.expect("-ERR Background append only file rewriting already in progress\r\n").await;
         client.expect("-ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to schedule a BGSAVE whenever possible.\r\n").await;
         client.expect("+Background saving scheduled\r\n").await;
         wait_until_idle(&mut client).await;
-        assert_eq!(field(&mut client, "rdb_saves").await, 2);
-        assert_eq!(field(&mut client, "aof_rewrites").await, 2);
+        assert_eq!(persistence_field(&mut client, "rdb_saves").await, 2);
+        assert_eq!(persistence_field(&mut client, "aof_rewrites").await, 2);
         client.assert_reply("BGSAVE now", "-ERR syntax error\r\n").await;
         client
             .assert_reply("SAVE now", "-ERR wrong number of arguments for 'save' command\r\n")
@@ -80,20 +80,20 @@ fn only_one_snapshot_runs_at_a_time() {
 fn lastsave_defaults_to_start_time() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        let started = (gateway.shard.started_ms / 1000) as i64;
-        client.assert_reply("LASTSAVE", &format!(":{started}\r\n")).await;
+        let started_at = (gateway.shard.started_ms / 1000) as i64;
+        client.assert_reply("LASTSAVE", &format!(":{started_at}\r\n")).await;
         client.assert_reply("SAVE", "+OK\r\n").await;
-        let saved = field(&mut client, "rdb_last_save_time").await;
-        assert!(saved >= started);
-        client.assert_reply("LASTSAVE", &format!(":{saved}\r\n")).await;
+        let saved_at = persistence_field(&mut client, "rdb_last_save_time").await;
+        assert!(saved_at >= started_at);
+        client.assert_reply("LASTSAVE", &format!(":{saved_at}\r\n")).await;
     });
 }
 
 #[test]
 fn save_reports_full_disk_and_recovers() {
-    run(async {
+    run_local(async {
         let disk = MemoryDisk::new();
-        let running = start(&test_env_on(&disk), &[]).await;
+        let running = start_node(&test_env_on(&disk), &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;
         disk.fail_writes(Fault::NoSpace, 1);

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use crate::support::{Client, SplitRoutes, with_node};
 
 /// Encodes a RESP2 array. Elements that start with `:` are integers.
-fn array(args: &[&str]) -> String {
+fn resp_array(args: &[&str]) -> String {
     let args: String = args
         .iter()
         .map(|element| match element.strip_prefix(':') {
@@ -17,9 +17,9 @@ fn array(args: &[&str]) -> String {
     format!("*{count}\r\n{args}")
 }
 
-/// Like [`array`], as a RESP3 push message.
-fn push(args: &[&str]) -> String {
-    array(args).replacen('*', ">", 1)
+/// Like [`resp_array`], as a RESP3 push message.
+fn resp_push(args: &[&str]) -> String {
+    resp_array(args).replacen('*', ">", 1)
 }
 
 #[test]
@@ -27,25 +27,28 @@ fn messages_reach_channels_and_patterns_in_order() {
     with_node(&[], async |gateway| {
         let mut subscriber = Client::connect(&gateway).await;
         let mut publisher = Client::connect(&gateway).await;
-        let confirmed =
-            [array(&["subscribe", "news", ":1"]), array(&["subscribe", "old", ":2"])].concat();
-        subscriber.assert_reply("SUBSCRIBE news old", &confirmed).await;
-        subscriber.assert_reply("PSUBSCRIBE n?w*", &array(&["psubscribe", "n?w*", ":3"])).await;
+        let confirmations =
+            [resp_array(&["subscribe", "news", ":1"]), resp_array(&["subscribe", "old", ":2"])]
+                .concat();
+        subscriber.assert_reply("SUBSCRIBE news old", &confirmations).await;
+        subscriber
+            .assert_reply("PSUBSCRIBE n?w*", &resp_array(&["psubscribe", "n?w*", ":3"]))
+            .await;
         publisher.assert_reply("PUBLISH news 1", ":2\r\n").await;
         publisher.assert_reply("PUBLISH newt 2", ":1\r\n").await;
         publisher.assert_reply("PUBLISH other 3", ":0\r\n").await;
         publisher.assert_reply("PUBLISH old 4", ":1\r\n").await;
         let messages = [
-            array(&["message", "news", "1"]),
-            array(&["pmessage", "n?w*", "news", "1"]),
-            array(&["pmessage", "n?w*", "newt", "2"]),
-            array(&["message", "old", "4"]),
+            resp_array(&["message", "news", "1"]),
+            resp_array(&["pmessage", "n?w*", "news", "1"]),
+            resp_array(&["pmessage", "n?w*", "newt", "2"]),
+            resp_array(&["message", "old", "4"]),
         ];
         subscriber.expect(&messages.concat()).await;
         let requests: Vec<String> = (0..1000).map(|n| format!("PUBLISH old {n}\r\n")).collect();
         publisher.send(requests.concat().as_bytes()).await;
         for n in 0..1000 {
-            subscriber.expect(&array(&["message", "old", &n.to_string()])).await;
+            subscriber.expect(&resp_array(&["message", "old", &n.to_string()])).await;
             publisher.expect(":1\r\n").await;
         }
     });
@@ -57,18 +60,18 @@ fn unsubscribe_confirms_each_channel() {
         let mut client = Client::connect(&gateway).await;
         let no_subscriptions = "*3\r\n$11\r\nunsubscribe\r\n$-1\r\n:0\r\n";
         client.assert_reply("UNSUBSCRIBE", no_subscriptions).await;
-        client.assert_reply("PUNSUBSCRIBE a", &array(&["punsubscribe", "a", ":0"])).await;
-        client.assert_reply("SUBSCRIBE b", &array(&["subscribe", "b", ":1"])).await;
-        client.assert_reply("SUBSCRIBE b", &array(&["subscribe", "b", ":1"])).await;
-        client.assert_reply("SUBSCRIBE a", &array(&["subscribe", "a", ":2"])).await;
-        client.assert_reply("SSUBSCRIBE s", &array(&["ssubscribe", "s", ":1"])).await;
+        client.assert_reply("PUNSUBSCRIBE a", &resp_array(&["punsubscribe", "a", ":0"])).await;
+        client.assert_reply("SUBSCRIBE b", &resp_array(&["subscribe", "b", ":1"])).await;
+        client.assert_reply("SUBSCRIBE b", &resp_array(&["subscribe", "b", ":1"])).await;
+        client.assert_reply("SUBSCRIBE a", &resp_array(&["subscribe", "a", ":2"])).await;
+        client.assert_reply("SSUBSCRIBE s", &resp_array(&["ssubscribe", "s", ":1"])).await;
         let confirmations =
-            [array(&["unsubscribe", "a", ":1"]), array(&["unsubscribe", "b", ":0"])];
+            [resp_array(&["unsubscribe", "a", ":1"]), resp_array(&["unsubscribe", "b", ":0"])];
         client.assert_reply("UNSUBSCRIBE", &confirmations.concat()).await;
         client.assert_reply("PUNSUBSCRIBE", "*3\r\n$12\r\npunsubscribe\r\n$-1\r\n:0\r\n").await;
         // The shard channel keeps the client in subscriber mode.
-        client.assert_reply("PING", &array(&["pong", ""])).await;
-        client.assert_reply("SUNSUBSCRIBE s", &array(&["sunsubscribe", "s", ":0"])).await;
+        client.assert_reply("PING", &resp_array(&["pong", ""])).await;
+        client.assert_reply("SUNSUBSCRIBE s", &resp_array(&["sunsubscribe", "s", ":0"])).await;
         client.assert_reply("PING", "+PONG\r\n").await;
         client.assert_reply("PUBSUB CHANNELS", "*0\r\n").await;
     });
@@ -78,7 +81,7 @@ fn unsubscribe_confirms_each_channel() {
 fn resp2_subscriber_is_limited_to_pubsub_commands() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.assert_reply("SUBSCRIBE a", &array(&["subscribe", "a", ":1"])).await;
+        client.assert_reply("SUBSCRIBE a", &resp_array(&["subscribe", "a", ":1"])).await;
         for (line, name) in [
             ("GET a", "get"),
             ("config GET maxclients", "config|get"),
@@ -90,15 +93,15 @@ fn resp2_subscriber_is_limited_to_pubsub_commands() {
             );
             client.assert_reply(line, &error).await;
         }
-        client.assert_reply("PING", &array(&["pong", ""])).await;
-        client.assert_reply("PING hi", &array(&["pong", "hi"])).await;
+        client.assert_reply("PING", &resp_array(&["pong", ""])).await;
+        client.assert_reply("PING hi", &resp_array(&["pong", "hi"])).await;
         client
             .assert_reply("PING a b", "-ERR wrong number of arguments for 'ping' command\r\n")
             .await;
         client.assert_reply("RESET", "+RESET\r\n").await;
         client.assert_reply("GET a", "$-1\r\n").await;
         client.assert_reply("PUBSUB NUMSUB a", "*2\r\n$1\r\na\r\n:0\r\n").await;
-        client.assert_reply("SUBSCRIBE a", &array(&["subscribe", "a", ":1"])).await;
+        client.assert_reply("SUBSCRIBE a", &resp_array(&["subscribe", "a", ":1"])).await;
         client.assert_reply("QUIT", "+OK\r\n").await;
     });
 }
@@ -110,20 +113,20 @@ fn resp3_pushes_messages_between_replies() {
         client.send(b"HELLO 3\r\n").await;
         client.send(b"SET a 1\r\n").await;
         while client.read_line().await != "+OK" {}
-        client.assert_reply("SUBSCRIBE a", &push(&["subscribe", "a", ":1"])).await;
+        client.assert_reply("SUBSCRIBE a", &resp_push(&["subscribe", "a", ":1"])).await;
         client.assert_reply("GET a", "$1\r\n1\r\n").await;
         // A message to itself follows the reply, as in Redis since 7.2.
-        let reply_and_message = [":1\r\n".to_owned(), push(&["message", "a", "x"])].concat();
+        let reply_and_message = [":1\r\n".to_owned(), resp_push(&["message", "a", "x"])].concat();
         client.assert_reply("PUBLISH a x", &reply_and_message).await;
-        client.assert_reply("UNSUBSCRIBE b", &push(&["unsubscribe", "b", ":1"])).await;
+        client.assert_reply("UNSUBSCRIBE b", &resp_push(&["unsubscribe", "b", ":1"])).await;
         client.assert_reply("PUNSUBSCRIBE", ">3\r\n$12\r\npunsubscribe\r\n_\r\n:1\r\n").await;
         client.assert_reply("PING", "+PONG\r\n").await;
         // CLIENT REPLY OFF does not suppress messages from other clients.
         client.send(b"CLIENT REPLY OFF\r\nPUBLISH a y\r\nSUBSCRIBE b\r\n").await;
         let mut publisher = Client::connect(&gateway).await;
-        client.expect(&push(&["subscribe", "b", ":2"])).await;
+        client.expect(&resp_push(&["subscribe", "b", ":2"])).await;
         publisher.assert_reply("PUBLISH b z", ":1\r\n").await;
-        client.expect(&push(&["message", "b", "z"])).await;
+        client.expect(&resp_push(&["message", "b", "z"])).await;
     });
 }
 
@@ -182,17 +185,17 @@ fn slow_subscriber_is_disconnected() {
         let mut slow = Client::connect(&gateway).await;
         let mut fast = Client::connect(&gateway).await;
         for client in [&mut slow, &mut fast] {
-            client.assert_reply("SUBSCRIBE a", &array(&["subscribe", "a", ":1"])).await;
+            client.assert_reply("SUBSCRIBE a", &resp_array(&["subscribe", "a", ":1"])).await;
         }
         let mut publisher = Client::connect(&gateway).await;
         let payload = "x".repeat(200_000);
-        let message = array(&["message", "a", &payload]);
+        let message = resp_array(&["message", "a", &payload]);
         let mut receivers = 2;
         // The socket buffers absorb several megabytes first.
         for _ in 0..2000 {
-            publisher.send(array(&["PUBLISH", "a", &payload]).as_bytes()).await;
+            publisher.send(resp_array(&["PUBLISH", "a", &payload]).as_bytes()).await;
             fast.expect(&message).await;
-            receivers = publisher.read_line().await[1..].parse().expect("a count");
+            receivers = publisher.read_line().await[1..].parse().expect("the reply is an integer");
             if receivers == 1 {
                 break;
             }
@@ -216,19 +219,22 @@ fn shard_channels_are_routed_by_slot() {
         subscriber.assert_reply("SSUBSCRIBE bar foo", cross_slot).await;
         subscriber.assert_reply("SSUBSCRIBE foo", moved).await;
         let confirmed =
-            [array(&["ssubscribe", "bar", ":1"]), array(&["ssubscribe", "{bar}1", ":2"])];
+            [resp_array(&["ssubscribe", "bar", ":1"]), resp_array(&["ssubscribe", "{bar}1", ":2"])];
         subscriber.assert_reply("SSUBSCRIBE bar {bar}1", &confirmed.concat()).await;
         publisher.assert_reply("SPUBLISH foo 1", moved).await;
         publisher.assert_reply("SPUBLISH bar 1", ":1\r\n").await;
         publisher.assert_reply("PUBLISH bar 2", ":0\r\n").await;
         publisher.assert_reply("SPUBLISH {bar}1 3", ":1\r\n").await;
-        let messages = [array(&["smessage", "bar", "1"]), array(&["smessage", "{bar}1", "3"])];
+        let messages =
+            [resp_array(&["smessage", "bar", "1"]), resp_array(&["smessage", "{bar}1", "3"])];
         subscriber.expect(&messages.concat()).await;
         // Regular channels are not routed by slot.
         publisher.assert_reply("PUBLISH foo 1", ":0\r\n").await;
         gateway.set_routes(Rc::new(SplitRoutes(5000)));
-        let confirmations =
-            [array(&["sunsubscribe", "bar", ":1"]), array(&["sunsubscribe", "{bar}1", ":0"])];
+        let confirmations = [
+            resp_array(&["sunsubscribe", "bar", ":1"]),
+            resp_array(&["sunsubscribe", "{bar}1", ":0"]),
+        ];
         subscriber.expect(&confirmations.concat()).await;
         subscriber.assert_reply("PING", "+PONG\r\n").await;
     });
@@ -240,8 +246,8 @@ fn own_shard_message_follows_spublish_reply() {
         let mut client = Client::connect(&gateway).await;
         client.send(b"HELLO 3\r\nECHO ready\r\n").await;
         while client.read_line().await != "ready" {}
-        client.assert_reply("SSUBSCRIBE a", &push(&["ssubscribe", "a", ":1"])).await;
-        let reply_and_message = [":1\r\n".to_owned(), push(&["smessage", "a", "x"])].concat();
+        client.assert_reply("SSUBSCRIBE a", &resp_push(&["ssubscribe", "a", ":1"])).await;
+        let reply_and_message = [":1\r\n".to_owned(), resp_push(&["smessage", "a", "x"])].concat();
         client.assert_reply("SPUBLISH a x", &reply_and_message).await;
     });
 }

@@ -4,7 +4,7 @@
 use crate::support::{Client, with_node};
 
 /// Sends each request and asserts its reply.
-async fn check(client: &mut Client, table: &[(&str, &str)]) {
+async fn assert_replies(client: &mut Client, table: &[(&str, &str)]) {
     for (request, expected) in table {
         client.assert_reply(request, &format!("{expected}\r\n")).await;
     }
@@ -15,7 +15,7 @@ fn replicaof_requires_empty_node() {
     const NOT_EMPTY: &str = "-ERR REPLICAOF requires an empty node: see FLUSHALL, FUNCTION FLUSH and cluster-cli import";
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        check(
+        assert_replies(
             &mut client,
             &[
                 ("REPLICAOF NO ONE", "+OK"),
@@ -32,7 +32,7 @@ fn replicaof_requires_empty_node() {
     });
     with_node(&["--cluster-enabled", "no"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        check(
+        assert_replies(
             &mut client,
             &[
                 ("REPLICAOF no one", "+OK"),
@@ -48,16 +48,16 @@ fn replicaof_requires_empty_node() {
 
 #[test]
 fn module_loading_is_rejected() {
-    const REFUSED: &str = "-ERR MODULE command not allowed. If the enable-module-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.";
+    const NOT_ALLOWED: &str = "-ERR MODULE command not allowed. If the enable-module-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.";
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        check(
+        assert_replies(
             &mut client,
             &[
                 ("MODULE LIST", "*0"),
-                ("MODULE LOAD /tmp/x.so", REFUSED),
-                ("MODULE LOADEX /tmp/x.so ARGS 1", REFUSED),
-                ("MODULE UNLOAD x", REFUSED),
+                ("MODULE LOAD /tmp/x.so", NOT_ALLOWED),
+                ("MODULE LOADEX /tmp/x.so ARGS 1", NOT_ALLOWED),
+                ("MODULE UNLOAD x", NOT_ALLOWED),
                 ("MODULE foo", "-ERR unknown subcommand 'foo'. Try MODULE HELP."),
                 ("MEMORY MALLOC-STATS", "$45\r\nStats not supported for the current allocator"),
             ],
@@ -71,7 +71,7 @@ fn fresh_node_has_only_default_user() {
     const NO_FILE: &str = "-ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users in the Redis configuration.";
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        check(
+        assert_replies(
             &mut client,
             &[
                 ("ACL WHOAMI", "$7\r\ndefault"),

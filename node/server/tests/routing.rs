@@ -23,7 +23,7 @@ impl Routes for SplitRoutes {
         self.has_leader && slot.number() < self.slot
     }
 
-    fn decide(&self, slot: Slot, is_leader: bool, _: bool, _: bool) -> Route {
+    fn route_slot(&self, slot: Slot, is_leader: bool, _: bool, _: bool) -> Route {
         match (slot.number() < self.slot, self.has_leader && is_leader) {
             (true, true) => Route::Local,
             (true, false) => Route::LeaderUnknown,

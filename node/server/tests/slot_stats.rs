@@ -2,8 +2,13 @@
 
 use crate::support::{Client, with_node};
 
-async fn integer(client: &mut Client) -> i64 {
-    client.read_line().await.trim_matches([':', '\r', '\n']).parse().expect("an integer")
+async fn read_integer(client: &mut Client) -> i64 {
+    client
+        .read_line()
+        .await
+        .trim_matches([':', '\r', '\n'])
+        .parse()
+        .expect("the reply is an integer")
 }
 
 /// Formats the statistics of one slot. Nondeterministic values are reduced to whether they are
@@ -14,7 +19,7 @@ async fn slot_stats(client: &mut Client, slot: u16) -> String {
     let mut fields = Vec::new();
     for varies in [false, true, false, false, true] {
         let name = client.read_bulk().await;
-        let number = integer(client).await;
+        let number = read_integer(client).await;
         let number = if varies { (number > 0).to_string() } else { number.to_string() };
         fields.push(format!("{name} {number}"));
     }
@@ -43,12 +48,12 @@ fn usage_is_attributed_to_key_slot() {
         client.expect("*2\r\n*2\r\n:12182\r\n*10\r\n").await;
         for _ in 0..5 {
             client.read_bulk().await;
-            integer(&mut client).await;
+            read_integer(&mut client).await;
         }
         client.expect("*2\r\n:5061\r\n*10\r\n").await;
         for _ in 0..5 {
             client.read_bulk().await;
-            integer(&mut client).await;
+            read_integer(&mut client).await;
         }
         client.assert_reply("CONFIG RESETSTAT", "+OK\r\n").await;
         let after = slot_stats(&mut client, 12182).await;

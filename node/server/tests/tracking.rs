@@ -11,10 +11,11 @@ async fn connect_resp3(gateway: &Gateway) -> (Client, i64) {
     let mut client = Client::connect(gateway).await;
     client.send(b"HELLO 3\r\nECHO ready\r\nCLIENT ID\r\n").await;
     while client.read_line().await != "ready" {}
-    let id = client.read_line().await[1..].parse().expect("a number");
+    let id = client.read_line().await[1..].parse().expect("the value is a number");
     (client, id)
 }
 
+/// Encodes the RESP3 push message that invalidates `keys`.
 fn invalidation(keys: &[&str]) -> String {
     let elements: String = keys.iter().map(|key| format!("${}\r\n{key}\r\n", key.len())).collect();
     format!(">2\r\n$10\r\ninvalidate\r\n*{}\r\n{elements}", keys.len())

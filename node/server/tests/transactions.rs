@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use quoris_env::Exit;
 
-use crate::support::{Client, SplitRoutes, run, start, test_env, with_node};
+use crate::support::{Client, SplitRoutes, run_local, start_node, test_env, with_node};
 
 #[test]
 fn queued_commands_commit_as_one_entry() {
@@ -177,28 +177,28 @@ fn client_list_shows_transaction_state() {
 
 #[test]
 fn log_replay_restores_transactions() {
-    run(async {
+    run_local(async {
         let env = test_env();
-        let running = start(&env, &[]).await;
+        let running = start_node(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.send(b"SELECT 2\r\nMULTI\r\nSET a 1\r\nINCR a\r\nSELECT 5\r\nSET a 5\r\nEXEC\r\nINCR a\r\n").await;
         client.expect("+OK\r\n+OK\r\n").await;
         client.expect(&"+QUEUED\r\n".repeat(4)).await;
         client.expect("*4\r\n+OK\r\n:2\r\n+OK\r\n+OK\r\n:6\r\n").await;
         running.gateway.stop(Exit::Restart);
-        running.task.await.expect("no panic");
+        running.task.await.expect("the task does not panic");
         assert_eq!(
             Rc::strong_count(&running.gateway),
             1,
             "a stopped node leaked a gateway reference"
         );
 
-        let running = start(&env, &[]).await;
+        let running = start_node(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.send(b"SELECT 2\r\nGET a\r\nSELECT 5\r\nGET a\r\n").await;
         client.expect("+OK\r\n$1\r\n2\r\n+OK\r\n$1\r\n6\r\n").await;
         running.gateway.stop(Exit::Shutdown);
-        running.task.await.expect("no panic");
+        running.task.await.expect("the task does not panic");
     });
 }
 

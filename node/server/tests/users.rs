@@ -5,7 +5,7 @@ use std::rc::Rc;
 use quoris_env::Exit;
 use quoris_gateway::Gateway;
 
-use crate::support::{Client, run, start, test_env, until_blocked, with_node};
+use crate::support::{Client, run_local, start_node, test_env, wait_until_blocked, with_node};
 
 const NO_KEY: &str = "-NOPERM No permissions to access a key\r\n";
 const NO_CHANNEL: &str = "-NOPERM No permissions to access a channel\r\n";
@@ -40,9 +40,9 @@ fn auth_switches_user_only_with_correct_password() {
 
         admin.assert_reply("CONFIG SET requirepass master", "+OK\r\n").await;
         admin.assert_reply("PING", "+PONG\r\n").await;
-        let mut late = Client::connect(&gateway).await;
-        late.assert_reply("PING", "-NOAUTH Authentication required.\r\n").await;
-        late.assert_reply("AUTH master", "+OK\r\n").await;
+        let mut new_client = Client::connect(&gateway).await;
+        new_client.assert_reply("PING", "-NOAUTH Authentication required.\r\n").await;
+        new_client.assert_reply("AUTH master", "+OK\r\n").await;
         admin.assert_reply("CONFIG SET requirepass \"\"", "+OK\r\n").await;
         Client::connect(&gateway).await.assert_reply("PING", "+PONG\r\n").await;
     });
@@ -141,9 +141,9 @@ fn blocked_client_is_rechecked_after_acl_change() {
     with_node(&[], async |gateway| {
         let (mut admin, mut al) = admin_and_user(&gateway, "~a ~b +blpop").await;
         al.send(b"BLPOP a b 0\r\n").await;
-        until_blocked(&gateway, 1).await;
+        wait_until_blocked(&gateway, 1).await;
         admin.assert_reply("ACL SETUSER al on", "+OK\r\n").await;
-        until_blocked(&gateway, 1).await;
+        wait_until_blocked(&gateway, 1).await;
         admin.assert_reply("ACL SETUSER al resetkeys ~a", "+OK\r\n").await;
         al.expect(NO_KEY).await;
         admin.assert_reply("RPUSH b 1", ":1\r\n").await;
@@ -169,10 +169,10 @@ fn deleted_user_is_disconnected() {
 
 #[test]
 fn stored_users_survive_restart_and_override_config() {
-    run(async {
+    run_local(async {
         let env = test_env();
         let flags = ["--user", "file", "on", "nopass", "+ping", "--user", "gone", "on", "nopass"];
-        let first = start(&env, &flags).await;
+        let first = start_node(&env, &flags).await;
         let mut admin = Client::connect(&first.gateway).await;
         admin.assert_reply("ACL SETUSER al on nopass +ping", "+OK\r\n").await;
         admin.assert_reply("ACL SETUSER file +acl|whoami", "+OK\r\n").await;
@@ -180,7 +180,7 @@ fn stored_users_survive_restart_and_override_config() {
         first.gateway.stop(Exit::Shutdown);
         first.task.await.expect("the node stops without a panic");
 
-        let second = start(&env, &flags).await;
+        let second = start_node(&env, &flags).await;
         let mut client = Client::connect(&second.gateway).await;
         client.assert_reply("ACL USERS", "*3\r\n$2\r\nal\r\n$7\r\ndefault\r\n$4\r\nfile\r\n").await;
         client.assert_reply("AUTH file x", "+OK\r\n").await;
@@ -195,8 +195,9 @@ fn aclfile_is_loaded_and_saved() {
     let dir = std::env::temp_dir().join(format!("quoris-users-{}", std::process::id()));
     std::fs::create_dir_all(&dir).expect("the temporary directory is writable");
     let path = dir.join("users.acl");
-    std::fs::write(&path, "user al on nopass +ping ~a (+get ~b)\n\n").expect("write file");
-    with_node(&["--aclfile", path.to_str().expect("text")], async |gateway| {
+    std::fs::write(&path, "user al on nopass +ping ~a (+get ~b)\n\n")
+        .expect("failed to write the file");
+    with_node(&["--aclfile", path.to_str().expect("the path is UTF-8")], async |gateway| {
         let mut admin = Client::connect(&gateway).await;
         admin.assert_reply("ACL USERS", "*2\r\n$2\r\nal\r\n$7\r\ndefault\r\n").await;
         admin.assert_reply("ACL SETUSER bo on nopass", "+OK\r\n").await;
@@ -207,7 +208,7 @@ fn aclfile_is_loaded_and_saved() {
         assert!(written.starts_with(al), "{written}");
         assert_eq!(written.lines().count(), 3);
 
-        std::fs::write(&path, "user bo on +nosuch\nuser\n").expect("write file");
+        std::fs::write(&path, "user bo on +nosuch\nuser\n").expect("failed to write the file");
         admin.send(b"ACL LOAD\r\n").await;
         let reply = admin.read_line().await;
         let name = path.display();
@@ -217,7 +218,7 @@ fn aclfile_is_loaded_and_saved() {
              previously active ACL rules was performed"
         );
         assert_eq!(reply, expected);
-        std::fs::write(&path, al).expect("write file");
+        std::fs::write(&path, al).expect("failed to write the file");
         admin.assert_reply("ACL LOAD", "+OK\r\n").await;
         admin.assert_reply("ACL USERS", "*2\r\n$2\r\nal\r\n$7\r\ndefault\r\n").await;
     });

@@ -8,7 +8,7 @@ use crate::support::{Client, with_node};
 
 /// Runs `before`, watches keys `a` and `b`, runs `concurrent` on another connection, and asserts
 /// whether `EXEC` aborts.
-async fn check_watch(gateway: &Rc<Gateway>, before: &str, concurrent: &str, aborts: bool) {
+async fn assert_watch_outcome(gateway: &Rc<Gateway>, before: &str, concurrent: &str, aborts: bool) {
     let (mut client, mut other) = (Client::connect(gateway).await, Client::connect(gateway).await);
     other.send(format!("FLUSHALL\r\n{before}\r\nECHO ready\r\n").as_bytes()).await;
     while other.read_line().await != "ready" {}
@@ -50,7 +50,7 @@ fn exec_aborts_if_watched_key_changed() {
     ];
     with_node(&["--databases", "4"], async |gateway| {
         for (before, concurrent, aborts) in table {
-            check_watch(&gateway, before, concurrent, aborts).await;
+            assert_watch_outcome(&gateway, before, concurrent, aborts).await;
         }
     });
 }
@@ -133,15 +133,15 @@ fn optimistic_increments_are_not_lost() {
             let gateway = Rc::clone(&gateway);
             tasks.push(tokio::task::spawn_local(async move {
                 let mut client = Client::connect(&gateway).await;
-                let mut done = 0;
-                while done < INCREMENTS_PER_CLIENT {
+                let mut committed = 0;
+                while committed < INCREMENTS_PER_CLIENT {
                     client.send(b"WATCH n\r\nGET n\r\n").await;
                     client.expect("+OK\r\n").await;
                     let header = client.read_line().await;
                     let value = if header == "$-1" {
                         0
                     } else {
-                        client.read_line().await.parse().expect("a number")
+                        client.read_line().await.parse().expect("the value is a number")
                     };
                     let next: u64 = value + 1;
                     client.send(format!("MULTI\r\nSET n {next}\r\nEXEC\r\n").as_bytes()).await;
@@ -150,7 +150,7 @@ fn optimistic_increments_are_not_lost() {
                         "*-1" => {}
                         "*1" => {
                             client.expect("+OK\r\n").await;
-                            done += 1;
+                            committed += 1;
                         }
                         other => panic!("unexpected EXEC reply: {other}"),
                     }
@@ -158,12 +158,15 @@ fn optimistic_increments_are_not_lost() {
             }));
         }
         for task in tasks {
-            task.await.expect("no panic");
+            task.await.expect("the task does not panic");
         }
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("GET n", "$3\r\n160\r\n").await;
         client.send(b"INFO clients\r\n").await;
         client.read_bulk().await;
-        assert!(!gateway.shard.interests.get().touched, "no client is watching a key");
+        assert!(
+            !gateway.shard.interests.get().touched,
+            "key events are still requested although no client watches a key"
+        );
     });
 }

@@ -19,11 +19,11 @@ use quoris_engine::growth::Estimate;
 use crate::Shard;
 use crate::frontend::MemoryLimit;
 
-/// The least distance between `maxmemory` and the ceiling, in bytes.
-const OVERSHOOT_MIN: u64 = 32 << 20;
+/// The minimum distance between `maxmemory` and the ceiling, in bytes.
+const OVERSHOOT_BYTES_MIN: u64 = 32 << 20;
 /// The limit on buffers in bytes when no headroom is left, so that clients can still read and
 /// delete.
-const BUFFER_MIN: u64 = 2 << 20;
+const BUFFER_BYTES_MIN: u64 = 2 << 20;
 /// Peak memory per byte of encoded topology. Its log grows to three times the size of its snapshot,
 /// and the log store, the metadata store and a compaction each hold copies of both.
 const TOPOLOGY_AMPLIFICATION: u64 = 24;
@@ -50,18 +50,20 @@ impl Headroom {
 pub enum Admission {
     /// Propose it.
     Admit,
-    /// Ask again when an entry in flight has been applied.
+    /// Retry when an entry in flight has been applied.
     Wait,
     /// Answer `-OOM`.
     Reject,
 }
 
 impl Shard {
-    /// Decides about a write. `reserved` is the sum of [`Estimate::max`] over the writes in flight.
+    /// Decides whether to propose a write, given an estimate of the bytes it allocates. `reserved`
+    /// is the sum of [`Estimate::max`] over the writes in flight.
     pub fn admit(&self, estimate: Estimate, reserved: u64) -> Admission {
         let (available, limit) = (self.writable_bytes(), self.frontend().options().memory);
         if estimate.min > available {
-            let fits_after_eviction = limit.is_some_and(|it| estimate.min <= overshoot(it));
+            let fits_after_eviction =
+                limit.is_some_and(|memory_limit| estimate.min <= overshoot(memory_limit));
             let should_wait = fits_after_eviction && self.eviction.in_flight_bytes() > 0;
             return if should_wait { Admission::Wait } else { Admission::Reject };
         }
@@ -101,16 +103,16 @@ impl Shard {
         below_ceiling.min(self.headroom() / 2)
     }
 
-    /// The most bytes of replies that one client may have buffered.
+    /// The maximum bytes of replies that one client may have buffered.
     #[inline]
     pub fn output_bytes_max(&self) -> usize {
-        (self.headroom() / 2).max(BUFFER_MIN) as usize
+        (self.headroom() / 2).max(BUFFER_BYTES_MIN) as usize
     }
 
-    /// The most bytes of one request or transaction. It is copied into the entry, the log record
-    /// and the keyspace.
+    /// The maximum size in bytes of one request or transaction. It is copied into the entry, the
+    /// log record and the keyspace.
     pub fn request_bytes_max(&self) -> usize {
-        (self.headroom() / 4).max(BUFFER_MIN) as usize
+        (self.headroom() / 4).max(BUFFER_BYTES_MIN) as usize
     }
 
     /// The memory limit for a script that starts now, in bytes.
@@ -118,7 +120,7 @@ impl Shard {
         quoris_engine::scripting::memory_limit(self.headroom())
     }
 
-    /// The most bytes that the verification of a snapshot may buffer for one value. The decoded
+    /// The maximum bytes that the verification of a snapshot may buffer for one value. The decoded
     /// value can be ten times as large, and counts towards `maxmemory` while it exists.
     pub(crate) fn snapshot_check_bytes_max(&self) -> usize {
         let limit = self.frontend().options().memory.map_or(u64::MAX, |limit| limit.bytes);
@@ -151,6 +153,7 @@ impl Shard {
     }
 }
 
+/// The distance between `maxmemory` and the ceiling, in bytes.
 fn overshoot(limit: MemoryLimit) -> u64 {
-    (limit.bytes / 2).max(OVERSHOOT_MIN)
+    (limit.bytes / 2).max(OVERSHOOT_BYTES_MIN)
 }

@@ -48,7 +48,7 @@ impl BackgroundTask {
 pub struct StepStats {
     pub steps: u64,
     /// Total duration.
-    pub time: Duration,
+    pub total_time: Duration,
     /// Duration of the longest step.
     pub time_max: Duration,
     /// Total units of work.
@@ -59,16 +59,16 @@ pub struct StepStats {
 
 /// Node thread usage of each background task, by name.
 #[derive(Debug, Default)]
-pub struct Budget {
+pub struct BackgroundStats {
     stats: RefCell<BTreeMap<&'static str, StepStats>>,
 }
 
-impl Budget {
+impl BackgroundStats {
     fn record(&self, task: &BackgroundTask, elapsed: Duration, units: usize) {
         let mut stats = self.stats.borrow_mut();
         let stats = stats.entry(task.name).or_default();
         stats.steps += 1;
-        stats.time += elapsed;
+        stats.total_time += elapsed;
         stats.time_max = stats.time_max.max(elapsed);
         stats.units += units as u64;
         stats.units_max = stats.units_max.max(units as u64);
@@ -98,7 +98,7 @@ impl Shard {
         let mut work = WorkBudget::with_limit(task.quota);
         let result = run(&mut work);
         let elapsed = started_at.elapsed();
-        self.budget.record(task, elapsed, work.used());
+        self.background_stats.record(task, elapsed, work.used());
         self.frontend().record_latency(task.name, elapsed);
         result
     }
@@ -111,16 +111,16 @@ mod tests {
     const SWEEPING: BackgroundTask = BackgroundTask::new("sweeping", 10);
 
     #[test]
-    fn budget_tracks_totals_and_maxima() {
-        let budget = Budget::default();
+    fn stats_track_totals_and_maxima() {
+        let background_stats = BackgroundStats::default();
         for (micros, units) in [(5, 3), (90, 8), (7, 20)] {
-            budget.record(&SWEEPING, Duration::from_micros(micros), units);
+            background_stats.record(&SWEEPING, Duration::from_micros(micros), units);
         }
         let mut actual = Vec::new();
-        budget.for_each(|name, stats| actual.push((name.to_owned(), *stats)));
+        background_stats.for_each(|name, stats| actual.push((name.to_owned(), *stats)));
         let expected = StepStats {
             steps: 3,
-            time: Duration::from_micros(102),
+            total_time: Duration::from_micros(102),
             time_max: Duration::from_micros(90),
             units: 31,
             units_max: 20,
@@ -132,6 +132,6 @@ mod tests {
     #[cfg(debug_assertions)]
     #[should_panic(expected = "a step of sweeping did 21 units of work; its quota is 10")]
     fn step_above_twice_its_quota_panics() {
-        Budget::default().record(&SWEEPING, Duration::ZERO, 21);
+        BackgroundStats::default().record(&SWEEPING, Duration::ZERO, 21);
     }
 }

@@ -30,7 +30,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The memory available to the process is measured again after this many checks.
 const CHECKS_PER_MEASUREMENT: u64 = 10;
 /// Pause between consecutive steps, in which clients are served.
-const PAUSE: Duration = Duration::from_millis(2);
+const STEP_PAUSE: Duration = Duration::from_millis(2);
 /// How long a measurement is reused while usage is well below the limit.
 const MEASUREMENT_TTL: Duration = Duration::from_millis(50);
 /// How long a measurement is reused when usage is near the limit.
@@ -52,23 +52,25 @@ const KEYS_PER_COMMAND: usize = 40;
 pub struct Eviction {
     measured_at: Cell<Option<Instant>>,
     /// Estimated bytes in use.
-    used: Cell<u64>,
+    used_bytes_estimate: Cell<u64>,
     /// Bytes to be freed by each eviction entry in flight.
     in_flight: RefCell<VecDeque<u64>>,
-    /// Bytes of evicted values that the reclaim thread may not have freed yet.
+    /// Bytes of evicted values that the lazy-free thread may not have freed yet.
     pending_free_bytes: Cell<u64>,
-    /// `None` until it has been determined for the current limit, leader and data.
+    /// Whether writes that need memory must be rejected. `None` until that has been determined for
+    /// the current limit, leader and data.
     is_full: Cell<Option<bool>>,
     pub(crate) headroom: Headroom,
 }
 
 impl Eviction {
-    /// A proposal with this tag has been applied or has failed.
+    /// Called when a proposal of this node has been applied or has failed. `tag` identifies its
+    /// kind.
     #[inline]
     pub(crate) fn on_proposal_done(&self, tag: Option<u64>) {
         if tag == Some(EVICTION) {
             let bytes = self.in_flight.borrow_mut().pop_front().unwrap_or(0);
-            self.used.set(self.used.get().saturating_sub(bytes));
+            self.used_bytes_estimate.set(self.used_bytes_estimate.get().saturating_sub(bytes));
             self.pending_free_bytes.set(self.pending_free_bytes.get() + bytes);
         }
     }
@@ -86,7 +88,9 @@ impl Shard {
     pub fn evict_for_batch(&self, bytes: usize, commands: usize) {
         self.note_allocation(bytes);
         if let Some(limit) = self.frontend().options().memory {
-            self.eviction.used.set(self.eviction.used.get() + bytes as u64);
+            self.eviction
+                .used_bytes_estimate
+                .set(self.eviction.used_bytes_estimate.get() + bytes as u64);
             self.evict_step(limit, STEP_KEYS + commands * KEYS_PER_COMMAND);
         } else {
             self.set_full(false);
@@ -96,11 +100,12 @@ impl Shard {
     /// Whether writes that need memory must be rejected.
     #[inline]
     pub fn is_out_of_memory(&self) -> bool {
-        self.eviction.is_full.get() != Some(false) && self.is_still_full()
+        self.eviction.is_full.get() != Some(false) && self.recheck_full()
     }
 
+    /// Tries to evict keys, and returns whether memory is still full. Always false on a follower.
     #[cold]
-    fn is_still_full(&self) -> bool {
+    fn recheck_full(&self) -> bool {
         if !self.is_leader() {
             return false;
         }
@@ -108,7 +113,8 @@ impl Shard {
         self.eviction.is_full.get() == Some(true)
     }
 
-    /// `at_maxmemory`: the data exceeds the limit, and no key can be evicted.
+    /// Records whether memory is full. `at_maxmemory` means that the data exceeds the limit and no
+    /// key can be evicted. Memory is also full if the process cannot allocate any more.
     fn set_full(&self, at_maxmemory: bool) {
         self.eviction.is_full.set(Some(at_maxmemory || self.headroom() == 0));
     }
@@ -117,7 +123,7 @@ impl Shard {
     pub fn memory_limit_changed(&self) {
         self.eviction.measured_at.set(None);
         self.eviction.is_full.set(None);
-        self.is_still_full();
+        self.recheck_full();
         // An earlier proposal of this setting may be in flight, and would override the applied
         // value.
         let is_in_flight = !self.eviction.in_flight.borrow().is_empty();
@@ -128,7 +134,7 @@ impl Shard {
     pub fn record_growth(&self, bytes: u64) {
         let eviction = &self.eviction;
         self.note_allocation(bytes as usize);
-        eviction.used.set(eviction.used.get() + bytes);
+        eviction.used_bytes_estimate.set(eviction.used_bytes_estimate.get() + bytes);
         eviction.is_full.set(None);
         if bytes > REMEASURE_THRESHOLD_BYTES {
             // It may have replaced as much as it stored.
@@ -168,20 +174,22 @@ impl Shard {
     /// applied.
     pub(crate) fn used_bytes(&self, limit: u64) -> u64 {
         let (eviction, now) = (&self.eviction, Instant::now());
-        let is_near_limit = eviction.used.get() > limit / 16 * 15;
+        let is_near_limit = eviction.used_bytes_estimate.get() > limit / 16 * 15;
         let ttl = if is_near_limit { MEASUREMENT_TTL_NEAR_LIMIT } else { MEASUREMENT_TTL };
         if eviction.measured_at.get().is_none_or(|measured_at| now - measured_at > ttl) {
             eviction.measured_at.set(Some(now));
-            if self.reclaim.pending() == 0 {
+            if self.lazy_free.pending() == 0 {
                 eviction.pending_free_bytes.set(0);
             }
             let bytes = self.frontend().data_bytes();
-            eviction.used.set(bytes.saturating_sub(eviction.pending_free_bytes.get()));
+            eviction
+                .used_bytes_estimate
+                .set(bytes.saturating_sub(eviction.pending_free_bytes.get()));
         }
-        eviction.used.get().saturating_sub(eviction.in_flight_bytes())
+        eviction.used_bytes_estimate.get().saturating_sub(eviction.in_flight_bytes())
     }
 
-    /// Proposes the out-of-memory setting if it differs from the replicated one or `always` is set.
+    /// Proposes the out-of-memory setting if it differs from the replicated one or `force` is set.
     fn replicate_oom_state(&self, force: bool) {
         let Some(is_full) = self.eviction.is_full.get() else { return };
         let Ok(engine) = self.engine.try_borrow() else { return };
@@ -211,7 +219,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         match shard.frontend().options().memory {
             Some(limit) => {
                 while shard.evict_step(limit, STEP_KEYS) {
-                    sleep(PAUSE).await;
+                    sleep(STEP_PAUSE).await;
                 }
             }
             None => shard.set_full(false),

@@ -19,7 +19,7 @@ use crate::tags::EXPIRY;
 /// Approximate maximum of keys and hash fields removed by one entry.
 const REMOVALS_MAX: usize = 1000;
 /// Pause between consecutive steps, in which clients are served.
-const PAUSE: Duration = Duration::from_millis(2);
+const STEP_PAUSE: Duration = Duration::from_millis(2);
 
 const SCAN_TASK: BackgroundTask = BackgroundTask::new("expire-cycle", 2000);
 const REMOVAL_TASK: BackgroundTask = BackgroundTask::new("expire-del", REMOVALS_MAX);
@@ -38,7 +38,8 @@ impl Default for Expiry {
 }
 
 impl Expiry {
-    /// A proposal with this tag has been applied or has failed.
+    /// Called when a proposal of this node has been applied or has failed. `tag` identifies its
+    /// kind.
     #[inline]
     pub(crate) fn on_proposal_done(&self, tag: Option<u64>) {
         if tag == Some(EXPIRY) {
@@ -67,14 +68,14 @@ pub(crate) async fn run(shard: Rc<Shard>) {
             if expired.is_complete && !std::mem::take(&mut has_more_fields) {
                 break;
             }
-            sleep(PAUSE).await;
+            sleep(STEP_PAUSE).await;
         }
     }
 }
 
 /// Removes everything that has expired at `now_ms`, even if active expiry is off. False if an entry
 /// was not committed.
-pub(crate) async fn remove_all(shard: &Shard, now_ms: u64) -> bool {
+pub(crate) async fn remove_all_expired(shard: &Shard, now_ms: u64) -> bool {
     let (mut cursor, mut found_expired) = (ExpiryCursor::default(), false);
     loop {
         let expired = shard.step(&SCAN_TASK, |work| {
@@ -96,12 +97,16 @@ pub(crate) async fn remove_all(shard: &Shard, now_ms: u64) -> bool {
                 return true;
             }
         }
-        sleep(PAUSE).await;
+        sleep(STEP_PAUSE).await;
     }
 }
 
 /// Applies an entry with `run`. An expiry entry is accounted as a background step.
-pub(crate) fn apply(shard: &Shard, tag: Option<u64>, run: impl FnOnce() -> Effects) -> Effects {
+pub(crate) fn apply_entry(
+    shard: &Shard,
+    tag: Option<u64>,
+    run: impl FnOnce() -> Effects,
+) -> Effects {
     if tag != Some(EXPIRY) {
         return run();
     }
@@ -123,10 +128,11 @@ pub(crate) fn may_remove_keys(shard: &Shard) -> bool {
     shard.is_leader() && shard.frontend().allows_background_writes()
 }
 
-/// Builds an entry payload: `SELECT db` and `command key…` for each run of keys of one database.
-pub(crate) fn removal_payload(command: &str, found: &[(u16, Vec<u8>)]) -> Bytes {
+/// Builds an entry payload from `(database, key)` pairs: `SELECT db` and `command key…` for each
+/// run of keys of one database.
+pub(crate) fn removal_payload(command: &str, db_keys: &[(u16, Vec<u8>)]) -> Bytes {
     let mut out = Vec::new();
-    for keys in found.chunk_by(|a, b| a.0 == b.0) {
+    for keys in db_keys.chunk_by(|a, b| a.0 == b.0) {
         let db = keys[0].0.to_string();
         encode_command(&mut out, [b"SELECT" as &[u8], db.as_bytes()].into_iter());
         let args: Vec<&[u8]> = std::iter::once(command.as_bytes())
@@ -144,8 +150,8 @@ mod tests {
     #[test]
     fn keys_of_one_database_are_removed_by_one_command() {
         let found = [(0, b"a".to_vec()), (0, b"b".to_vec()), (3, b"c".to_vec())];
-        let text =
-            String::from_utf8(removal_payload("quoris.expire", &found).to_vec()).expect("ASCII");
+        let text = String::from_utf8(removal_payload("quoris.expire", &found).to_vec())
+            .expect("the payload is ASCII");
         let expected = "*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n\
              *3\r\n$13\r\nquoris.expire\r\n$1\r\na\r\n$1\r\nb\r\n\
              *2\r\n$6\r\nSELECT\r\n$1\r\n3\r\n*2\r\n$13\r\nquoris.expire\r\n$1\r\nc\r\n";

@@ -1,4 +1,7 @@
 //! The interface through which a replica calls the client-facing part of the node.
+//!
+//! A *tag* is the node-local ID under which this node proposed a log entry. An entry's *stamp*
+//! holds its timestamp, random seed and engine version.
 
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -39,7 +42,8 @@ pub trait Frontend {
     /// The whole state was replaced by a snapshot.
     fn on_state_replaced(&self);
 
-    /// Retries parked requests, because a condition for serving them has changed.
+    /// Retries the client requests that are waiting, because a condition for serving them has
+    /// changed.
     fn retry_parked(&self);
 
     /// Copies the shard's replicated settings into the node's configuration. Returns the names of
@@ -57,7 +61,7 @@ pub trait Frontend {
     fn on_slots_migrated(&self, slots: &SlotSet);
 
     /// Records a sample for the latency monitor.
-    fn record_latency(&self, event: &'static str, time: Duration);
+    fn record_latency(&self, event: &'static str, elapsed: Duration);
 }
 
 /// The configuration directives that affect a replica.
@@ -67,7 +71,7 @@ pub struct ShardOptions {
     pub hz: u32,
     /// `rdbcompression`.
     pub compresses_snapshots: bool,
-    /// `verify-period`; `None` disables verification.
+    /// `verify-period`, the interval between replica consistency checks; `None` disables them.
     pub verify_period: Option<Duration>,
     /// `migration-max-bytes-per-sec`; none for no limit.
     pub migration_bytes_per_sec: Option<u64>,

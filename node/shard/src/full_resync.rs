@@ -32,7 +32,7 @@ pub struct ResyncSnapshot {
 }
 
 /// Result of one step of writing the file.
-enum Step {
+enum StepResult {
     More,
     Complete,
     /// The engine is borrowed. Retry later.
@@ -74,7 +74,7 @@ impl Shard {
             (Vec::with_capacity(CHUNK_BYTES * 5 / 4), Vec::new());
         let result = loop {
             let step = self.step_full_resync(&mut chunk, &mut trailing_commands);
-            let is_done = matches!(step, Step::Complete | Step::Replaced);
+            let is_done = matches!(step, StepResult::Complete | StepResult::Replaced);
             if is_done || chunk.len() >= CHUNK_BYTES {
                 // The traversal must run to its end even after a write error.
                 if let Ok(file_writer) = &mut writer
@@ -86,10 +86,10 @@ impl Shard {
                 sleep(CHUNK_PAUSE).await;
             }
             match step {
-                Step::More => yield_now().await,
-                Step::Busy => sleep(CHUNK_PAUSE).await,
-                Step::Complete => break Ok(()),
-                Step::Replaced => break Err(io::Error::other("the state has been replaced")),
+                StepResult::More => yield_now().await,
+                StepResult::Busy => sleep(CHUNK_PAUSE).await,
+                StepResult::Complete => break Ok(()),
+                StepResult::Replaced => break Err(io::Error::other("the state has been replaced")),
             }
         };
         self.is_writing_full_resync.set(false);
@@ -97,16 +97,16 @@ impl Shard {
         Ok(ResyncSnapshot { file: writer?.finish().await?, trailing_commands })
     }
 
-    fn step_full_resync(&self, chunk: &mut Vec<u8>, trailing_commands: &mut Vec<u8>) -> Step {
-        let Ok(mut engine) = self.engine.try_borrow_mut() else { return Step::Busy };
+    fn step_full_resync(&self, chunk: &mut Vec<u8>, trailing_commands: &mut Vec<u8>) -> StepResult {
+        let Ok(mut engine) = self.engine.try_borrow_mut() else { return StepResult::Busy };
         if !engine.is_writing_snapshot() {
-            return Step::Replaced;
+            return StepResult::Replaced;
         }
         let start_len = chunk.len();
         self.step(&RESYNC_TASK, |work| {
             let has_more = engine.write_full_resync(chunk, trailing_commands);
             work.charge_bytes(chunk.len() - start_len);
-            if has_more { Step::More } else { Step::Complete }
+            if has_more { StepResult::More } else { StepResult::Complete }
         })
     }
 }

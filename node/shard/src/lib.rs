@@ -18,10 +18,11 @@
 //! # Changing the state
 //!
 //! The state changes only by applying log entries. The leader calls [`Shard::propose`] with
-//! RESP-encoded commands and a [tag](tags) that identifies the entry when it is applied. The entry
-//! is stamped with the shard time and a seed, which are the only time and randomness that its
-//! commands see. Reads borrow the engine directly. Long-running work is split into steps with
-//! [`Shard::step`], because one thread serves all clients.
+//! RESP-encoded commands and a [tag](tags), a node-local proposal ID that identifies the entry when
+//! it is applied. The entry's header (its *stamp*) holds the shard's replicated time and a random
+//! seed, which are the only time and randomness that its commands see. Reads borrow the engine
+//! directly. Long-running work is split into steps with [`Shard::step`], because one thread serves
+//! all clients.
 //!
 //! # Clients
 //!
@@ -38,10 +39,10 @@ mod frontend;
 mod full_resync;
 pub mod functions;
 mod import;
+mod lazy_free;
 mod loading;
 mod machine;
 mod migration;
-mod reclaim;
 mod saves;
 mod settings;
 pub mod tags;
@@ -57,24 +58,24 @@ use quoris_consensus::{GroupHandle, GroupStatus, Proposal};
 pub use quoris_engine::VERSION as ENGINE_VERSION;
 use quoris_engine::{Engine, Interests, Rng};
 use quoris_env::event_log::EventLog;
-use quoris_env::{Clock, Entropy, Stop};
+use quoris_env::{Clock, Entropy, StopHandle};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 pub use self::admission::Admission;
-pub use self::budget::{BackgroundTask, Budget, StepStats};
+pub use self::budget::{BackgroundStats, BackgroundTask, StepStats};
 pub use self::eviction::Eviction;
 pub use self::expiry::Expiry;
 pub use self::frontend::{Frontend, MemoryLimit, ShardOptions};
 pub use self::full_resync::ResyncSnapshot;
 use self::functions::FunctionChanges;
-pub use self::import::{ImportError, RedisFiles, ReplicationImporter, import_rdb};
+pub use self::import::{ImportError, RedisFiles, ReplicationImporter, import_redis_data};
+pub use self::lazy_free::LazyFree;
 pub use self::loading::{Loading, LoadingStatus, bytes_on_disk};
 pub use self::machine::{ShardMachine, empty_engine};
 use self::migration::MigrationState;
 pub use self::migration::ShardMigrationHandler;
-pub use self::reclaim::Reclaim;
-pub use self::saves::{SaveJob, SaveKind, SaveStats, Saves};
+pub use self::saves::{SaveJob, SaveKind, SaveState, SaveStats};
 pub use self::settings::PendingSettings;
 pub use self::time::ResetTimeError;
 use self::time::ShardTime;
@@ -87,17 +88,17 @@ const CLOCK_CACHE_MS: u128 = 100;
 /// One replica of one shard. Confined to the node thread.
 pub struct Shard {
     pub engine: RefCell<Engine>,
-    /// The kinds of effects that the frontend needs from applied entries.
+    /// The kinds of effects, such as key events, that the frontend needs from applied entries.
     pub interests: Cell<Interests>,
     pub stats: ShardStats,
     /// Time that background tasks have spent on the node thread.
-    pub budget: Budget,
+    pub background_stats: BackgroundStats,
     /// Frees large values in the background.
-    pub reclaim: Reclaim,
+    pub lazy_free: LazyFree,
     pub expiry: Expiry,
     pub eviction: Eviction,
     /// State of `SAVE`, `BGSAVE` and `BGREWRITEAOF`.
-    pub saves: Saves,
+    pub saves: SaveState,
     /// Progress of loading the data at startup.
     pub loading: Loading,
     /// State of replica verification.
@@ -113,6 +114,7 @@ pub struct Shard {
     frontend: RefCell<Option<Weak<dyn Frontend>>>,
     function_changes: FunctionChanges,
     migration: MigrationState,
+    /// Whether a snapshot for the full resync of a Redis replica is being written.
     is_writing_full_resync: Cell<bool>,
     time: ShardTime,
     /// The error of the last failed entry that a [`ReplicationImporter`] proposed.
@@ -120,7 +122,8 @@ pub struct Shard {
     rng: RefCell<Rng>,
     clock: Rc<dyn Clock>,
     event_log: Rc<dyn EventLog>,
-    stop: Stop,
+    stop: StopHandle,
+    /// The last reading of the wall clock: when it was taken, and its Unix time in milliseconds.
     clock_anchor: Cell<(Instant, u64)>,
 }
 
@@ -130,15 +133,15 @@ pub struct ShardParts {
     pub engine: Engine,
     /// The cluster that the shard belongs to.
     pub cluster: Rc<Cluster>,
-    /// See [`Shard::reclaim`].
-    pub reclaim: Reclaim,
+    /// See [`Shard::lazy_free`].
+    pub lazy_free: LazyFree,
     /// See [`Shard::pending_settings`].
     pub pending_settings: PendingSettings,
     pub clock: Rc<dyn Clock>,
     pub entropy: Rc<dyn Entropy>,
     pub event_log: Rc<dyn EventLog>,
     /// Stops the node.
-    pub stop: Stop,
+    pub stop: StopHandle,
 }
 
 /// Statistics of a replica.
@@ -169,7 +172,7 @@ impl Shard {
         let ShardParts {
             engine,
             cluster,
-            reclaim,
+            lazy_free: reclaim,
             pending_settings,
             clock,
             entropy,
@@ -181,11 +184,11 @@ impl Shard {
             engine: RefCell::new(engine),
             interests: Cell::default(),
             stats: ShardStats::default(),
-            budget: Budget::default(),
-            reclaim,
+            background_stats: BackgroundStats::default(),
+            lazy_free: reclaim,
             expiry: Expiry::default(),
             eviction: Eviction::default(),
-            saves: Saves::new(now_ms),
+            saves: SaveState::new(now_ms),
             loading: Loading::new(),
             verifier: ReplicaVerifier::default(),
             pending_settings,
@@ -231,9 +234,9 @@ impl Shard {
         tasks.spawn_local(settings::run(Rc::clone(self)));
         tasks.spawn_local(functions::run(Rc::clone(self)));
         tasks.spawn_local(migration::run(Rc::clone(self)));
-        tasks.spawn_local(migration::purge(Rc::clone(self)));
+        tasks.spawn_local(migration::purge_dropped_slots(Rc::clone(self)));
         tasks.spawn_local(saves::run(Rc::clone(self)));
-        tasks.spawn_local(verify::digest(Rc::clone(self)));
+        tasks.spawn_local(verify::compute_digests(Rc::clone(self)));
         tasks.spawn_local(verify::run(Rc::clone(self)));
     }
 
@@ -321,10 +324,10 @@ impl Shard {
         unix_ms
     }
 
-    /// The engine version that new entries are stamped with, which gates changes of behavior. It is
-    /// the higher of the version that all members report and the highest version in the log. The
-    /// latter lets a leader that restarted while other members are down keep the version. It is
-    /// never below [`quoris_engine::version::BASELINE`].
+    /// The engine version in the header of new entries, which gates changes of behavior. It is the
+    /// higher of the version that all members report and the highest version in the log. The latter
+    /// lets a leader that restarted while other members are down keep the version. It is never
+    /// below [`quoris_engine::version::BASELINE`].
     pub fn engine_version(&self) -> u32 {
         if let Ok(engine) = self.engine.try_borrow() {
             let logged = engine.last_stamp().engine_version;
@@ -340,7 +343,7 @@ impl Shard {
 
     /// Like [`Shard::propose`], with a timestamp that [`Shard::now_ms`] has just returned.
     pub fn propose_at(&self, tag: u64, payload: Bytes, now_ms: u64) {
-        self.time.observe_stamp(now_ms);
+        self.time.observe_timestamp(now_ms);
         let seed = self.rng.borrow_mut().next_u64();
         let engine_version = self.engine_version();
         let stamp = quoris_consensus::Stamp { now_ms, seed, engine_version };

@@ -30,14 +30,15 @@ pub struct Loading {
     /// How much of the snapshot has been read.
     pub progress: LoadProgress,
     started_at: Cell<Instant>,
-    is_long: Cell<bool>,
+    /// Whether the data is too large for clients to wait until it is loaded.
+    is_large: Cell<bool>,
     rejects_commands: Cell<bool>,
     stage: Cell<Stage>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The group has not started yet.
+    /// The snapshot is being read. The Raft group has not started yet.
     Reading,
     /// The log is being applied up to this index, its end at startup.
     Applying(Option<u64>),
@@ -48,26 +49,31 @@ enum Stage {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LoadingStatus {
     /// Bytes to load.
-    pub total: u64,
+    pub total_bytes: u64,
     /// Bytes loaded so far.
-    pub loaded: u64,
+    pub loaded_bytes: u64,
     elapsed: Duration,
 }
 
 impl LoadingStatus {
     pub fn percent(&self) -> f64 {
-        if self.total == 0 { 100.0 } else { self.loaded as f64 * 100.0 / self.total as f64 }
+        if self.total_bytes == 0 {
+            100.0
+        } else {
+            self.loaded_bytes as f64 * 100.0 / self.total_bytes as f64
+        }
     }
 
     /// Estimated remaining time at the average rate so far.
     pub fn eta(&self) -> Duration {
-        let remaining_ratio = (self.total - self.loaded) as f64 / self.loaded.max(1) as f64;
+        let remaining_ratio =
+            (self.total_bytes - self.loaded_bytes) as f64 / self.loaded_bytes.max(1) as f64;
         Duration::try_from_secs_f64(remaining_ratio * self.elapsed.as_secs_f64())
             .unwrap_or(Duration::MAX)
     }
 
     fn megabytes_per_second(&self) -> f64 {
-        self.loaded as f64 / 1e6 / self.elapsed.as_secs_f64().max(0.001)
+        self.loaded_bytes as f64 / 1e6 / self.elapsed.as_secs_f64().max(0.001)
     }
 }
 
@@ -76,7 +82,7 @@ impl Loading {
         Loading {
             progress: LoadProgress::default(),
             started_at: Cell::new(Instant::now()),
-            is_long: Cell::new(false),
+            is_large: Cell::new(false),
             rejects_commands: Cell::new(false),
             stage: Cell::new(Stage::Reading),
         }
@@ -86,10 +92,10 @@ impl Loading {
     /// errors.
     pub fn begin(&self, bytes: u64) -> bool {
         self.progress.reset(bytes);
-        let is_long = bytes > SILENT_LOAD_BYTES_MAX;
-        self.is_long.set(is_long);
-        self.rejects_commands.set(is_long);
-        is_long
+        let is_large = bytes > SILENT_LOAD_BYTES_MAX;
+        self.is_large.set(is_large);
+        self.rejects_commands.set(is_large);
+        is_large
     }
 
     /// Restarts the timer, so that the rate of the next phase is measured separately.
@@ -110,21 +116,21 @@ impl Loading {
 
     /// Returns the progress, or `None` once loading is complete.
     pub fn status(&self, shard: &Shard) -> Option<LoadingStatus> {
-        let total = self.progress.total_bytes();
+        let total_bytes = self.progress.total_bytes();
         let group = shard.group.borrow();
-        let loaded = match (self.stage.get(), &*group) {
+        let loaded_bytes = match (self.stage.get(), &*group) {
             (Stage::Done, _) => return None,
             (Stage::Applying(end), Some(group)) => {
                 if is_applied(&group.status(), end) {
                     return None;
                 }
-                total.saturating_sub(group.unapplied_bytes())
+                total_bytes.saturating_sub(group.unapplied_bytes())
             }
             _ => self.progress.read_bytes(),
         };
         Some(LoadingStatus {
-            total,
-            loaded: loaded.min(total),
+            total_bytes,
+            loaded_bytes: loaded_bytes.min(total_bytes),
             elapsed: self.started_at.get().elapsed(),
         })
     }
@@ -143,20 +149,20 @@ impl Loading {
         let (mut reported_at, mut reported_bytes) = (Instant::now(), 0);
         while let Some(status) = loading.status(&shard) {
             // Without a leader, nothing is applied and there is no progress to report.
-            if reported_at.elapsed() >= REPORT_INTERVAL && status.loaded != reported_bytes {
-                (reported_at, reported_bytes) = (Instant::now(), status.loaded);
-                tracing::info!(percent = %format_args!("{:.0}", status.percent()), total_mb = status.total / 1_000_000, mb_per_sec = %format_args!("{:.0}", status.megabytes_per_second()), eta_secs = status.eta().as_secs(), "loading data");
+            if reported_at.elapsed() >= REPORT_INTERVAL && status.loaded_bytes != reported_bytes {
+                (reported_at, reported_bytes) = (Instant::now(), status.loaded_bytes);
+                tracing::info!(percent = %format_args!("{:.0}", status.percent()), total_mb = status.total_bytes / 1_000_000, mb_per_sec = %format_args!("{:.0}", status.megabytes_per_second()), eta_secs = status.eta().as_secs(), "loading data");
             }
             sleep(POLL_INTERVAL).await;
             if let Some(group) = &*shard.group.borrow() {
                 // A follower redirects clients to the leader, or parks them while there is none.
                 let serves_clients = group.is_leader() || !group.has_other_voters();
-                loading.rejects_commands.set(loading.is_long.get() && serves_clients);
+                loading.rejects_commands.set(loading.is_large.get() && serves_clients);
             }
         }
         loading.stage.set(Stage::Done);
         loading.rejects_commands.set(false);
-        if loading.is_long.get() {
+        if loading.is_large.get() {
             tracing::info!(elapsed = ?loading.started_at.get().elapsed(), "data loaded");
         }
     }
@@ -174,7 +180,7 @@ pub fn bytes_on_disk(disk: &dyn Disk, dir: &Path, redis: &RedisFiles) -> u64 {
     let log_bytes: u64 = file_sizes(disk, &dir.join("aof"), ".aof").iter().sum();
     let own_bytes =
         log_bytes + file_sizes(disk, &dir.join("snapshots"), ".rdb").last().copied().unwrap_or(0);
-    if own_bytes > 0 { own_bytes } else { redis.bytes(disk) }
+    if own_bytes > 0 { own_bytes } else { redis.data_set_bytes(disk) }
 }
 
 /// Returns the sizes of the files in `dir` whose names end with `suffix`.

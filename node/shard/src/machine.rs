@@ -1,4 +1,7 @@
-//! Applies the shard's log to the engine.
+//! Applies the shard's Raft log to the engine, and writes and loads its snapshots.
+//!
+//! Every entry has a *stamp* (its timestamp, random seed and engine version). An entry that this
+//! node proposed also has a *tag*, a node-local ID that tells which component is waiting for it.
 
 use std::any::Any;
 use std::rc::{Rc, Weak};
@@ -10,7 +13,7 @@ use quoris_consensus::{
     StateMachine,
 };
 use quoris_engine::effects::{Effect, Effects};
-use quoris_engine::snapshot::{Checker, Loader};
+use quoris_engine::snapshot::{Loader, SnapshotChecker};
 use quoris_engine::version::is_obsolete;
 use quoris_engine::{Engine, Seeds, Settings, Stamp, UnknownCommand};
 
@@ -81,8 +84,8 @@ impl StateMachine for ShardMachine {
         shard.expiry.on_proposal_done(entry.tag);
         shard.eviction.on_proposal_done(entry.tag);
         let stamp = to_engine_stamp(entry.stamp);
-        shard.time.observe_stamp(stamp.now_ms);
-        shard.engine.borrow_mut().enter_term(entry.position.term);
+        shard.time.observe_timestamp(stamp.now_ms);
+        shard.engine.borrow_mut().set_term(entry.position.term);
         if entry
             .tag
             .is_some_and(|tag| shard.frontend().apply_client_batch(tag, stamp, entry.position))
@@ -90,7 +93,7 @@ impl StateMachine for ShardMachine {
             return;
         }
         let mut result = Ok(0);
-        let mut effects = expiry::apply(&shard, entry.tag, || {
+        let mut effects = expiry::apply_entry(&shard, entry.tag, || {
             let mut engine = shard.engine.borrow_mut();
             let mut entry_cx = engine.begin_entry(stamp, shard.interests.get());
             result = entry_cx.run_payload(entry.payload);
@@ -168,7 +171,7 @@ impl StateMachine for ShardMachine {
     }
 
     fn verifier(&self) -> Option<Box<dyn SnapshotVerifier>> {
-        Some(Box::new(EngineVerifier(Checker::new(
+        Some(Box::new(EngineVerifier(SnapshotChecker::new(
             self.running_shard()?.snapshot_check_bytes_max(),
         ))))
     }
@@ -190,10 +193,10 @@ impl StateMachine for ShardMachine {
         restored.inherit_script_host(&mut shard.engine.borrow_mut());
         shard.time.reset(restored.last_stamp().now_ms);
         let old_engine = shard.engine.replace(restored);
-        shard.reclaim.free(vec![old_engine.into_garbage()]);
+        shard.lazy_free.free(vec![old_engine.into_garbage()]);
         shard.sync_settings();
         shard.function_changes.notify();
-        shard.slots_changed();
+        shard.on_slots_changed();
         shard.frontend().on_state_replaced();
         self.applied = position;
         Ok(())
@@ -214,7 +217,7 @@ impl SnapshotLoader for EngineLoader {
 }
 
 /// Validates a snapshot as it is written.
-struct EngineVerifier(Checker);
+struct EngineVerifier(SnapshotChecker);
 
 impl SnapshotVerifier for EngineVerifier {
     fn feed(&mut self, chunk: &[u8], is_inside_record: bool) -> anyhow::Result<()> {
@@ -247,12 +250,12 @@ impl Shard {
     /// Adds an entry's effects to the statistics, and frees the values that it removed.
     #[inline]
     pub fn record_effects(&self, effects: &mut Effects) {
-        let counts = &self.stats;
-        counts.changes.set(counts.changes.get() + effects.changes);
-        counts.expired_keys.set(counts.expired_keys.get() + effects.expired);
-        counts.expired_fields.set(counts.expired_fields.get() + effects.expired_fields);
-        counts.evicted_keys.set(counts.evicted_keys.get() + effects.evicted);
-        self.reclaim.free(std::mem::take(&mut effects.garbage));
+        let stats = &self.stats;
+        stats.changes.set(stats.changes.get() + effects.changes);
+        stats.expired_keys.set(stats.expired_keys.get() + effects.expired);
+        stats.expired_fields.set(stats.expired_fields.get() + effects.expired_fields);
+        stats.evicted_keys.set(stats.evicted_keys.get() + effects.evicted);
+        self.lazy_free.free(std::mem::take(&mut effects.garbage));
     }
 
     /// Handles an effect that concerns the replica itself. Effects for clients are ignored here.
@@ -261,7 +264,7 @@ impl Shard {
             Effect::Functions => self.function_changes.notify(),
             Effect::Verify => self.verifier.request(),
             Effect::Settings => settings::on_settings_changed(self, tag, stamp.now_ms),
-            Effect::Slots => self.slots_changed(),
+            Effect::Slots => self.on_slots_changed(),
             Effect::Touched { .. }
             | Effect::Ready { .. }
             | Effect::Flushed { .. }

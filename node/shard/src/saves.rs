@@ -52,10 +52,10 @@ struct NewestSnapshot {
 }
 
 /// State of a node's snapshot commands.
-pub struct Saves {
+pub struct SaveState {
     job: Cell<Option<SaveJob>>,
     scheduled: Cell<Option<SaveKind>>,
-    requested: Notify,
+    job_requested: Notify,
     finished_count: watch::Sender<u64>,
     save_stats: Cell<SaveStats>,
     rewrite_stats: Cell<SaveStats>,
@@ -65,13 +65,13 @@ pub struct Saves {
     changes_at_save: Cell<u64>,
 }
 
-impl Saves {
+impl SaveState {
     /// The start time counts as the time of the last save.
     pub fn new(started_ms: u64) -> Self {
-        Saves {
+        SaveState {
             job: Cell::default(),
             scheduled: Cell::default(),
-            requested: Notify::new(),
+            job_requested: Notify::new(),
             finished_count: watch::channel(0).0,
             save_stats: Cell::default(),
             rewrite_stats: Cell::default(),
@@ -94,7 +94,7 @@ impl Saves {
     /// Starts a snapshot. None may be in progress.
     pub fn begin(&self, kind: SaveKind) {
         self.job.set(Some(SaveJob { kind, started_at: Instant::now() }));
-        self.requested.notify_one();
+        self.job_requested.notify_one();
     }
 
     /// Schedules a snapshot to start after the current one.
@@ -172,7 +172,7 @@ impl Saves {
 pub(crate) async fn run(shard: Rc<Shard>) {
     let saves = &shard.saves;
     loop {
-        saves.requested.notified().await;
+        saves.job_requested.notified().await;
         let Some(job) = saves.job() else { continue };
         let changes = shard.stats.changes.get();
         if shard.take_snapshot().await {

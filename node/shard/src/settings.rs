@@ -53,6 +53,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// assert!(!pending("port", "7000", false).is_empty());
 /// ```
 pub struct PendingSettings {
+    /// The pending directives, as names and values.
     values: RefCell<Vec<(&'static str, String)>>,
     cleared: Notify,
 }
@@ -139,12 +140,12 @@ impl Shard {
     }
 }
 
-/// Handles a change of settings by an entry that was stamped at `stamped_ms`.
-pub(crate) fn on_settings_changed(shard: &Shard, tag: Option<u64>, stamped_ms: u64) {
+/// Handles a change of settings by an entry whose timestamp is `entry_time_ms` (Unix milliseconds).
+pub(crate) fn on_settings_changed(shard: &Shard, tag: Option<u64>, entry_time_ms: u64) {
     let changed_names = sync_config(shard);
     if tag == Some(SETTINGS) {
         shard.pending_settings.clear();
-    } else if stamped_ms > shard.started_ms {
+    } else if entry_time_ms > shard.started_ms {
         // A change made after this node read its file overrides the pending value.
         shard
             .pending_settings

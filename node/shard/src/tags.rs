@@ -1,4 +1,4 @@
-//! Tags that identify an entry to the node that proposed it.
+//! Tags: node-local proposal IDs that identify a log entry to the node that proposed it.
 //!
 //! Client batches are numbered from 1, and migration entries from the start of [`MIGRATION`]. Every
 //! other kind of internal entry has one fixed tag. A new kind takes the next free number counting

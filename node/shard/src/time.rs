@@ -2,7 +2,7 @@
 //!
 //! It follows the leader's wall clock, with three exceptions:
 //!
-//! - A leader whose clock disagrees with its quorum's never uses it. It stamps entries with the
+//! - A leader whose clock disagrees with its quorum's never uses it. It timestamps entries with the
 //!   [quorum clock](quoris_consensus::ClockSkew) and transfers leadership.
 //! - Shard time does not decrease. If it is ahead of the clock, because a majority of the clocks
 //!   was wrong, it advances at [`SLEW_NUMERATOR`]/[`SLEW_DENOMINATOR`] of real time until the clock
@@ -40,8 +40,8 @@ const SLEW_DENOMINATOR: u128 = 10;
 /// This node's view of shard time.
 #[derive(Debug, Default)]
 pub struct ShardTime {
-    /// The newest time that an entry was stamped with.
-    stamped_ms: Cell<u64>,
+    /// The newest timestamp of an entry, in Unix milliseconds.
+    newest_entry_ms: Cell<u64>,
     /// While shard time is ahead of the clock: a monotonic instant and the shard time at that
     /// instant.
     anchor: Cell<Option<(Instant, u64)>>,
@@ -75,12 +75,12 @@ impl Shard {
     /// Shard time at `now`, for reads. Never used as a timestamp: it may lag behind a clock
     /// correction.
     #[inline]
-    pub fn ms_at(&self, now: Instant) -> u64 {
+    pub fn time_ms_at(&self, now: Instant) -> u64 {
         self.time
             .time_at(now, self.unix_ms(now).saturating_add_signed(self.time.correction_ms.get()))
     }
 
-    /// Shard time at this moment, which an entry would be stamped with.
+    /// Shard time at this moment, which would be the timestamp of a new entry.
     pub fn now_ms(&self) -> u64 {
         let now = Instant::now();
         let local_ms = self.unix_ms(now);
@@ -89,7 +89,7 @@ impl Shard {
                 Some(skew) => skew.correction_ms(),
                 // A new leader can trust neither its clock nor the timestamps that it has applied,
                 // which a later entry may reset.
-                None => return local_ms.min(self.time.stamped_ms.get()),
+                None => return local_ms.min(self.time.newest_entry_ms.get()),
             },
             None => 0,
         };
@@ -136,16 +136,16 @@ impl Shard {
         // From here on entries carry the clock's time, so applied time stands still if it is ahead.
         let _guard = ResetGuard(&self.time);
         let term = self.group().term();
-        let check = |is_done: bool| {
-            let is_still_leader = is_done && self.is_leader() && self.group().term() == term;
+        let ensure_leader = |is_committed: bool| {
+            let is_still_leader = is_committed && self.is_leader() && self.group().term() == term;
             if is_still_leader { Ok(()) } else { Err(ResetTimeError::LeadershipLost) }
         };
-        check(self.commit_time().await)?;
+        ensure_leader(self.commit_time().await)?;
         let applied_ms = self.engine.borrow().last_stamp().now_ms;
         if applied_ms <= self.now_ms() {
             return Ok(0);
         }
-        check(expiry::remove_all(self, applied_ms).await)?;
+        ensure_leader(expiry::remove_all_expired(self, applied_ms).await)?;
         let (now_ms, mut payload) = (self.now_ms(), Vec::new());
         let args = ["quoris.resettime", &now_ms.to_string()];
         encode_command(&mut payload, args.into_iter().map(str::as_bytes));
@@ -157,8 +157,8 @@ impl Shard {
         Ok(back_ms)
     }
 
-    /// Prepares for keys from a shard whose time is `source_ms`: later entries are stamped no
-    /// earlier, so that a key that has expired there stays expired here.
+    /// Prepares for keys from a shard whose time is `source_ms`: later entries get no earlier
+    /// timestamp, so that a key that has expired there stays expired here.
     ///
     /// # Errors
     /// A message for the operator if the two times are too far apart. Accepting the keys would
@@ -175,7 +175,7 @@ impl Shard {
                 source_ms.abs_diff(local_ms)
             ));
         }
-        self.time.observe_stamp(source_ms);
+        self.time.observe_timestamp(source_ms);
         Ok(())
     }
 }
@@ -201,7 +201,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         }
         (was_skewed, was_ahead) = (is_skewed, is_ahead);
         let may_lead = |node| !skew.is_outlier(node) && cluster.may_lead(node);
-        if skew.is_outlier(cluster.formation().me().raft_id())
+        if skew.is_outlier(cluster.bootstrap_config().node_id().raft_id())
             && let Err(error) = group.transfer_to_best_voter(may_lead).await
         {
             tracing::debug!(%error, "failed to transfer leadership away from a skewed clock");
@@ -211,39 +211,39 @@ pub(crate) async fn run(shard: Rc<Shard>) {
 
 impl ShardTime {
     /// Records the timestamp of an entry.
-    pub fn observe_stamp(&self, ms: u64) {
-        self.stamped_ms.set(self.stamped_ms.get().max(ms));
+    pub fn observe_timestamp(&self, ms: u64) {
+        self.newest_entry_ms.set(self.newest_entry_ms.get().max(ms));
     }
 
     /// The applied state has this time, which may be earlier than that of previous entries.
     pub fn reset(&self, ms: u64) {
-        self.stamped_ms.set(ms);
+        self.newest_entry_ms.set(ms);
         self.anchor.set(None);
     }
 
     /// The shard's time at `now`, when this node's clock shows `clock_ms`.
     #[inline]
     pub fn time_at(&self, now: Instant, clock_ms: u64) -> u64 {
-        let is_ahead = clock_ms < self.stamped_ms.get() || self.anchor.get().is_some();
+        let is_ahead = clock_ms < self.newest_entry_ms.get() || self.anchor.get().is_some();
         if is_ahead { self.slewed_time_at(now, clock_ms) } else { clock_ms }
     }
 
     #[cold]
     fn slewed_time_at(&self, now: Instant, clock_ms: u64) -> u64 {
-        let stamped_ms = self.stamped_ms.get();
+        let newest_entry_ms = self.newest_entry_ms.get();
         let extrapolated = self.anchor.get().map_or(0, |(anchored_at, ms)| {
             let elapsed = now.saturating_duration_since(anchored_at).as_millis();
             ms + (elapsed * SLEW_NUMERATOR / SLEW_DENOMINATOR) as u64
         });
-        if clock_ms >= extrapolated.max(stamped_ms) {
+        if clock_ms >= extrapolated.max(newest_entry_ms) {
             self.anchor.set(None);
             return clock_ms;
         }
-        if extrapolated < stamped_ms {
-            // Another leader has stamped a later time.
-            self.anchor.set(Some((now, stamped_ms)));
+        if extrapolated < newest_entry_ms {
+            // Another leader has written a later timestamp.
+            self.anchor.set(Some((now, newest_entry_ms)));
         }
-        extrapolated.max(stamped_ms)
+        extrapolated.max(newest_entry_ms)
     }
 }
 
@@ -262,20 +262,20 @@ mod tests {
         let (time, start) = (ShardTime::default(), Instant::now());
         for ms in [0, 1, 500, HOUR_MS] {
             assert_eq!(time.time_at(after(start, ms), 7_000 + ms), 7_000 + ms);
-            time.observe_stamp(7_000 + ms);
+            time.observe_timestamp(7_000 + ms);
         }
     }
 
     #[test]
     fn shard_time_advances_slowly_until_the_clock_catches_up() {
         let (time, start) = (ShardTime::default(), Instant::now());
-        time.observe_stamp(HOUR_MS);
+        time.observe_timestamp(HOUR_MS);
         let shard_ms = |ms: u64| time.time_at(after(start, ms), ms);
         assert_eq!(shard_ms(0), HOUR_MS);
         assert_eq!(shard_ms(1000), HOUR_MS + 900);
-        // Frequent stamps do not accumulate rounding errors.
+        // Frequent timestamps do not accumulate rounding errors.
         for ms in 1001..2000 {
-            time.observe_stamp(shard_ms(ms));
+            time.observe_timestamp(shard_ms(ms));
         }
         assert_eq!(shard_ms(2000), HOUR_MS + 1800);
         assert_eq!(shard_ms(9 * HOUR_MS), HOUR_MS + 9 * HOUR_MS / 10 * 9);
@@ -286,21 +286,21 @@ mod tests {
     #[test]
     fn shard_time_is_monotonic_across_clock_and_leader_changes() {
         let (time, start) = (ShardTime::default(), Instant::now());
-        let (mut last, mut state) = (0, 1_u64);
+        let (mut last_ms, mut rng_state) = (0, 1_u64);
         for step in 0..100_000 {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let offset_ms = [0, 5, 300, 20_000][(state >> 40) as usize % 4];
+            rng_state = rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            let offset_ms = [0, 5, 300, 20_000][(rng_state >> 40) as usize % 4];
             let (now, clock_ms) = (after(start, step * 7), step * 7 + offset_ms);
-            if (state >> 33).is_multiple_of(16) {
-                // A stamp from another leader, which is at least as late as all earlier ones.
-                time.observe_stamp(last + offset_ms);
-                last += offset_ms;
+            if (rng_state >> 33).is_multiple_of(16) {
+                // A timestamp from another leader, which is at least as late as all earlier ones.
+                time.observe_timestamp(last_ms + offset_ms);
+                last_ms += offset_ms;
             }
             let shard_ms = time.time_at(now, clock_ms);
-            if state >> 50 & 1 == 0 {
-                assert!(shard_ms >= last, "{shard_ms} after {last}");
-                time.observe_stamp(shard_ms);
-                last = shard_ms;
+            if rng_state >> 50 & 1 == 0 {
+                assert!(shard_ms >= last_ms, "{shard_ms} after {last_ms}");
+                time.observe_timestamp(shard_ms);
+                last_ms = shard_ms;
             }
         }
     }

@@ -36,22 +36,22 @@ use crate::budget::BackgroundTask;
 use crate::tags::VERIFY;
 
 /// The marker entry.
-const PAYLOAD: &[u8] = b"*1\r\n$13\r\nquoris.verify\r\n";
+const MARKER_PAYLOAD: &[u8] = b"*1\r\n$13\r\nquoris.verify\r\n";
 
 /// One step of computing the digest.
-const DIGEST: BackgroundTask = BackgroundTask::new("state-digest", 10_000);
+const DIGEST_TASK: BackgroundTask = BackgroundTask::new("state-digest", 10_000);
 
 /// How often the digests received with pings are compared.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pause between the steps of a digest, which has lower priority than clients.
-const PAUSE: Duration = Duration::from_millis(1);
+const STEP_PAUSE: Duration = Duration::from_millis(1);
 
 /// Minimum time between a round that found a divergence and the follow-up round after the rebuild.
 const RECHECK_DELAY: Duration = Duration::from_secs(10);
 
 /// How often a diverged node checks whether it has caught up with the fetched snapshot.
-const CATCH_UP_POLL: Duration = Duration::from_millis(50);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// State of replica verification on this node.
 pub struct ReplicaVerifier {
@@ -121,37 +121,37 @@ impl Shard {
     /// Starts a verification round. Must be called on the leader.
     pub fn propose_verification(&self) {
         self.verifier.last_round_at.set(Instant::now());
-        self.propose(VERIFY, Bytes::from_static(PAYLOAD));
+        self.propose(VERIFY, Bytes::from_static(MARKER_PAYLOAD));
     }
 }
 
 /// Computes the requested digests. Runs until dropped.
-pub(crate) async fn digest(shard: Rc<Shard>) {
+pub(crate) async fn compute_digests(shard: Rc<Shard>) {
     let verifier = &shard.verifier;
     let mut buffer = Vec::new();
     loop {
         verifier.digest_started.notified().await;
         verifier.is_expedited.set(false);
         while let Some(index) = verifier.digest_index.get() {
-            step(&shard, index, &mut buffer);
+            step_digest(&shard, index, &mut buffer);
             if verifier.is_expedited.get() {
                 yield_now().await;
             } else {
-                sleep(PAUSE).await;
+                sleep(STEP_PAUSE).await;
             }
         }
         buffer = Vec::new();
     }
 }
 
-fn step(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
+fn step_digest(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
     // A paused script borrows the engine.
     let Ok(mut engine) = shard.engine.try_borrow_mut() else { return };
     if !engine.is_digesting() {
         // The state has been replaced as a whole.
         return shard.verifier.digest_index.set(None);
     }
-    let digest = shard.step(&DIGEST, |work| {
+    let digest = shard.step(&DIGEST_TASK, |work| {
         let digest = engine.continue_digest(buffer);
         work.charge_bytes(buffer.len());
         digest
@@ -202,18 +202,17 @@ fn is_leader_with_peers(group: &GroupHandle) -> bool {
 }
 
 fn report_divergence(shard: &Shard, comparison: &DigestComparison) {
-    let DigestComparison { index, diverged: diverged_nodes, undecided: undecided_nodes, .. } =
-        comparison;
+    let DigestComparison { index, diverged, undecided, .. } = comparison;
     let cluster = shard.cluster();
-    if !(diverged_nodes.is_empty() && undecided_nodes.is_empty()) {
+    if !(diverged.is_empty() && undecided.is_empty()) {
         cluster.record_divergence(comparison);
     }
-    if !diverged_nodes.is_empty() {
-        let diverged_nodes = cluster.format_node_ids(diverged_nodes);
-        tracing::error!(index, nodes = %diverged_nodes, "replica state differs from the shard's majority; it will be rebuilt automatically");
-    } else if !undecided_nodes.is_empty() {
-        let undecided_nodes = cluster.format_node_ids(undecided_nodes);
-        tracing::error!(index, nodes = %undecided_nodes, "replica states differ and no majority agrees");
+    if !diverged.is_empty() {
+        let diverged = cluster.format_node_ids(diverged);
+        tracing::error!(index, nodes = %diverged, "replica state differs from the shard's majority; it will be rebuilt automatically");
+    } else if !undecided.is_empty() {
+        let undecided = cluster.format_node_ids(undecided);
+        tracing::error!(index, nodes = %undecided, "replica states differ and no majority agrees");
     }
 }
 
@@ -257,7 +256,7 @@ async fn fetch_snapshot(group: &GroupHandle, matching_nodes: &[RaftId], mut back
         match group.fetch_snapshot(*node, min_index).await {
             Ok(index) => {
                 while applied_index() < index {
-                    sleep(CATCH_UP_POLL).await;
+                    sleep(CATCH_UP_POLL_INTERVAL).await;
                 }
                 return;
             }

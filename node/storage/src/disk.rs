@@ -15,6 +15,7 @@ use std::path::Path;
 pub use memory::{Fault, MemoryDisk};
 pub use real::RealDisk;
 
+/// Bytes that [`rewrite_in_place`] copies at a time.
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// Access and creation mode for [`Disk::open`].
@@ -112,7 +113,7 @@ pub trait DiskLock: Debug + Send + Sync {}
 /// Writes a whole file so that after a crash there is either the old content
 /// or the new, durable on return: temporary name, sync, rename, directory sync.
 pub(crate) fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    replace(disk, path, bytes, OpenMode::Truncate)
+    replace_with_mode(disk, path, bytes, OpenMode::Truncate)
 }
 
 /// Atomically replaces a file that holds a secret, with mode 0600. Durable on return.
@@ -125,10 +126,10 @@ pub fn replace_private_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::R
     if disk.exists(&temporary)? {
         disk.remove_file(&temporary)?;
     }
-    replace(disk, path, bytes, OpenMode::TruncatePrivate)
+    replace_with_mode(disk, path, bytes, OpenMode::TruncatePrivate)
 }
 
-fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8], mode: OpenMode) -> io::Result<()> {
+fn replace_with_mode(disk: &dyn Disk, path: &Path, bytes: &[u8], mode: OpenMode) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let file = disk.open(&temporary, mode)?;
     file.write_all_at(bytes, 0)?;
@@ -153,7 +154,7 @@ pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
 /// After a failed sync, the affected pages stay in the page cache and are marked clean. The next
 /// process can read them and a later sync skips them, but a power failure loses them (Rebello et
 /// al., "Can Applications Recover from fsync Failures?", USENIX ATC 2020).
-pub(crate) fn redirty(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
+pub(crate) fn rewrite_in_place(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
     let mut offset = range.start;
     while offset < range.end {
         let mut chunk = vec![0; (range.end - offset).min(CHUNK_BYTES) as usize];

@@ -5,9 +5,10 @@
 //! encoding.
 //!
 //! sled does not fully sync its writes and panics on some files left by a power failure. Nothing
-//! else is therefore stored in it, and callers must use it inside [`contained`](crate::contained).
-//! An unreadable database is quarantined: the store continues in `<dir>/<n + 1>/`, and the previous
-//! database is kept for inspection.
+//! else is therefore stored in it, and callers must use it inside
+//! [`run_isolated`](crate::run_isolated), which catches panics. An unreadable database is
+//! quarantined: the store continues in `<dir>/<n + 1>/`, and the previous database is kept for
+//! inspection.
 
 use std::fs;
 use std::io;

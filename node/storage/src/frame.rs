@@ -25,7 +25,7 @@ const CHUNK_BYTES: usize = 128 * 1024;
 /// The position of a frame: its file's number and its offset in that file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FramePosition {
-    pub file: u64,
+    pub file_number: u64,
     pub offset: u64,
 }
 
@@ -44,9 +44,9 @@ pub(crate) fn finish(buffer: &mut [u8], start: usize, position: FramePosition) {
     header[4..].copy_from_slice(&checksum(position, len, body).to_le_bytes());
 }
 
-/// Encodes the length field for a body of `body` bytes.
-pub(crate) fn encode_length(body: usize) -> [u8; 4] {
-    u32::try_from(body).expect("the caller bounds a body to u32").to_le_bytes()
+/// Encodes the length field for a body of `body_bytes`.
+pub(crate) fn encode_length(body_bytes: usize) -> [u8; 4] {
+    u32::try_from(body_bytes).expect("the caller limits a body to u32::MAX bytes").to_le_bytes()
 }
 
 /// Incremental checksum of a frame that is written in chunks.
@@ -57,7 +57,11 @@ impl FrameChecksum {
     /// optionally part of the body.
     pub fn begin(position: FramePosition, frame: &[u8]) -> FrameChecksum {
         let (header, body) = frame.split_at(HEADER_BYTES);
-        FrameChecksum(checksum(position, header[..4].try_into().expect("four bytes"), body))
+        FrameChecksum(checksum(
+            position,
+            header[..4].try_into().expect("the slice has four bytes"),
+            body,
+        ))
     }
 
     /// Adds more of the body.
@@ -73,21 +77,23 @@ impl FrameChecksum {
 
 fn checksum(position: FramePosition, len: [u8; 4], body: &[u8]) -> u32 {
     let mut prefix = [0; 20];
-    prefix[..8].copy_from_slice(&position.file.to_le_bytes());
+    prefix[..8].copy_from_slice(&position.file_number.to_le_bytes());
     prefix[8..16].copy_from_slice(&position.offset.to_le_bytes());
     prefix[16..].copy_from_slice(&len);
     crc32c::crc32c_append(crc32c::crc32c(&prefix), body)
 }
 
+/// Returns the body's length and the stored checksum.
 fn decode_header(bytes: &[u8]) -> (usize, u32) {
-    let read_u32 =
-        |pos: usize| u32::from_le_bytes(bytes[pos..pos + 4].try_into().expect("four bytes"));
+    let read_u32 = |pos: usize| {
+        u32::from_le_bytes(bytes[pos..pos + 4].try_into().expect("the slice has four bytes"))
+    };
     (read_u32(0) as usize, read_u32(4))
 }
 
 /// Result of [`Reader::next`].
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Step<'a> {
+pub(crate) enum ReadStep<'a> {
     /// A valid frame that starts at `offset`.
     Frame { offset: u64, body: &'a [u8] },
     /// The end of the file, right after a frame.
@@ -122,29 +128,29 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// Returns the I/O error if the read fails.
-    pub fn next(&mut self) -> io::Result<Step<'_>> {
+    pub fn next(&mut self) -> io::Result<ReadStep<'_>> {
         let remaining = self.end - self.offset;
         if remaining == 0 {
-            return Ok(Step::End);
+            return Ok(ReadStep::End);
         }
         if remaining < HEADER_BYTES as u64 {
-            return Ok(Step::Invalid("it is cut short"));
+            return Ok(ReadStep::Invalid("it is cut short"));
         }
         self.fill(HEADER_BYTES)?;
         let (len, expected) = decode_header(&self.buffer[self.start..]);
         let frame_len = HEADER_BYTES + len;
         if len == 0 || frame_len as u64 > remaining {
-            return Ok(Step::Invalid("its length is invalid"));
+            return Ok(ReadStep::Invalid("its length is invalid"));
         }
         self.fill(frame_len)?;
-        let position = FramePosition { file: self.file_number, offset: self.offset };
+        let position = FramePosition { file_number: self.file_number, offset: self.offset };
         let body = &self.buffer[self.start + HEADER_BYTES..self.start + frame_len];
         if checksum(position, (len as u32).to_le_bytes(), body) != expected {
-            return Ok(Step::Invalid("its checksum does not match"));
+            return Ok(ReadStep::Invalid("its checksum does not match"));
         }
         self.start += frame_len;
         self.offset += frame_len as u64;
-        Ok(Step::Frame { offset: position.offset, body })
+        Ok(ReadStep::Frame { offset: position.offset, body })
     }
 
     /// Makes `count` bytes from `offset` available in the buffer.
@@ -172,7 +178,7 @@ impl<'a> Reader<'a> {
 ///
 /// # Errors
 /// Returns the I/O error if the read fails.
-pub(crate) fn any_valid(
+pub(crate) fn has_valid_frame(
     file: &dyn DiskFile,
     file_number: u64,
     from: u64,
@@ -184,7 +190,7 @@ pub(crate) fn any_valid(
     Ok((0..bytes.len().saturating_sub(HEADER_BYTES)).any(|pos| {
         let (len, expected) = decode_header(&bytes[pos..]);
         let Some(body) = bytes[pos + HEADER_BYTES..].get(..len) else { return false };
-        let position = FramePosition { file: file_number, offset: from + pos as u64 };
+        let position = FramePosition { file_number, offset: from + pos as u64 };
         len > 0
             && plausible(position.offset, body)
             && checksum(position, (len as u32).to_le_bytes(), body) == expected

@@ -15,7 +15,8 @@ use crate::watermark::GroupWatermark;
 const ID_FILE: &str = "node.id";
 const LOCK_FILE: &str = "lock";
 
-/// Files and directories that only a node with an id creates. `meta` must come first.
+/// Files and directories that only a node with an id creates. `meta` must come first. `formation`
+/// is the cluster's bootstrap plan.
 const DATA_ENTRIES: [&str; 6] =
     ["meta", "aof", "snapshots", "formation", GroupWatermark::SHARD, GroupWatermark::TOPOLOGY];
 
@@ -44,7 +45,7 @@ pub enum IdentityError {
     },
     /// The directory has data but no `node.id`.
     #[error("{path}: there is data but no {ID_FILE} beside it; restore {ID_FILE} from a backup or choose an empty directory", path = path.display())]
-    Foreign {
+    MissingId {
         /// The first data file or directory found.
         path: PathBuf,
     },
@@ -127,7 +128,8 @@ impl DataDir {
         new_id: [u8; 20],
     ) -> Result<(), IdentityError> {
         let is_emptied = || {
-            let has_meta = disk.exists(&self.meta())? && !disk.list(&self.meta())?.is_empty();
+            let has_meta =
+                disk.exists(&self.meta_dir())? && !disk.list(&self.meta_dir())?.is_empty();
             Ok(!self.is_new && !has_meta && !self.has_state(disk)?)
         };
         if is_emptied().map_err(io_error("list the directory", &self.path))? {
@@ -137,8 +139,9 @@ impl DataDir {
         Ok(())
     }
 
-    /// The watermark files of the shard group and the topology group.
-    pub fn watermarks(&self) -> [PathBuf; 2] {
+    /// The files that record how far the logs of the shard group and the topology group have
+    /// advanced.
+    pub fn watermark_paths(&self) -> [PathBuf; 2] {
         [GroupWatermark::SHARD, GroupWatermark::TOPOLOGY].map(|name| self.path.join(name))
     }
 
@@ -152,16 +155,16 @@ impl DataDir {
     }
 
     /// The directory of the shard's log.
-    pub fn aof(&self) -> PathBuf {
+    pub fn aof_dir(&self) -> PathBuf {
         self.path.join("aof")
     }
 
     /// The directory of the metadata store.
-    pub fn meta(&self) -> PathBuf {
+    pub fn meta_dir(&self) -> PathBuf {
         self.path.join("meta")
     }
 
-    pub fn snapshots(&self) -> PathBuf {
+    pub fn snapshots_dir(&self) -> PathBuf {
         self.path.join("snapshots")
     }
 }
@@ -187,7 +190,7 @@ fn reject_data_without_id(disk: &dyn Disk, dir: &Path) -> Result<(), IdentityErr
     for name in DATA_ENTRIES {
         let path = dir.join(name);
         if disk.exists(&path).map_err(io_error("look for the file", &path))? {
-            return Err(IdentityError::Foreign { path });
+            return Err(IdentityError::MissingId { path });
         }
     }
     Ok(())

@@ -45,7 +45,6 @@
 //! assert_eq!(meta.get(b"vote").unwrap(), Some(b"7".to_vec()));
 //! ```
 
-mod contain;
 pub mod disk;
 pub mod event_store;
 mod frame;
@@ -53,12 +52,12 @@ pub mod identity;
 pub mod log;
 pub mod lost_writes;
 pub mod meta;
+mod panic_isolation;
 pub mod snapshots;
 pub mod sync;
 pub mod utc;
 pub mod watermark;
 
-pub use contain::{contain_panics, contained};
 pub use disk::{
     Disk, DiskFile, DiskLock, IoPressure, MemoryDisk, OpenMode, RealDisk, read_file,
     replace_private_file,
@@ -66,13 +65,14 @@ pub use disk::{
 pub use event_store::{EventStore, EventStoreError};
 pub use identity::{DataDir, IdentityError};
 pub use log::{
-    Archive, ArchivedSegment, Log, LogError, LogItem, LogOptions, LogRange, LogTail, Record,
-    RecordKind, Stamp, Watermark, Watermarks,
+    Archive, ArchiveWatermark, ArchiveWatermarks, ArchivedSegment, Log, LogError, LogItem,
+    LogOptions, LogRange, LogTail, Record, RecordKind, Stamp,
 };
-pub use lost_writes::{Discarded, LostWrites};
+pub use lost_writes::{DiscardedEntries, LostWrites};
 pub use meta::{Compaction, DiskMeta, Meta, MetaError, open_meta};
+pub use panic_isolation::{install_panic_isolation_hook, run_isolated};
 pub use snapshots::{
     PartialSnapshot, Preamble, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotWriter, Snapshots,
 };
 pub use sync::{PendingSync, SyncTicket, Syncer};
-pub use watermark::{GroupWatermark, Marks, Position, SavedVote};
+pub use watermark::{GroupWatermark, Position, SavedVote, WatermarkContents};

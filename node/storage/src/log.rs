@@ -15,7 +15,7 @@
 //!            0 if that was purged, 2^64-1  25     8   stamp: now, ms since 1970
 //!            if there was none             33     8   stamp: seed
 //! 36     8   its final length              41     4   stamp: engine version
-//! 44     4   flags: 1 relaxed, 2 recycled  45     4   unsynced bytes before the record
+//! 44     4   flags: 1 no fsync, 2 recycled 45     4   unsynced bytes before the record
 //! 48     4   CRC32C of bytes 0..48                    when it was written, at most
 //!                                                     2^32-1
 //!                                          49     ..  payload: commands as RESP
@@ -24,9 +24,11 @@
 //! A record's CRC32C covers, in this order: its segment's sequence number (8 bytes), its offset in
 //! the segment (8 bytes), its length field, and everything after byte 8.
 //!
-//! The kinds are 1 blank, 2 batch, 3 membership and 4 truncate, which discards `index` and all
-//! later records. Kind numbers are never reused: 5 was the purge mark of format 1, which is now
-//! stored in the file `purged` (module `mark`).
+//! A record's *stamp* is the time, random seed and engine version that the leader chose for the
+//! entry. The kinds are 1 blank, 2 batch, 3 membership and 4 truncate, which discards `index` and
+//! all later records. Kind numbers are never reused: 5 was the *purge mark* of format 1. That mark,
+//! the index and term of the last compacted entry, is now stored in the file `purged` (module
+//! `purge_mark`).
 //!
 //! # Truncation, purging and segment recycling
 //!
@@ -42,8 +44,9 @@
 //! # Syncs
 //!
 //! A segment is synced before the next one is created, and the next header records its final
-//! length, so a lost tail or a missing file is detected. In relaxed mode ([`Log::set_relaxed`])
-//! only the purge mark and truncations are synced, and the segment headers are flagged accordingly.
+//! length, so a lost tail or a missing file is detected. With fsync disabled
+//! ([`Log::set_fsync_disabled`]) only the purge mark and truncations are synced, and the segment
+//! headers are flagged accordingly.
 //!
 //! # Crash recovery
 //!
@@ -53,22 +56,24 @@
 //! been synced when it was written. The log ends at the first invalid record, unless a later record
 //! proves that it had been synced. Any other failed check is corruption of data that may have been
 //! acknowledged, and the log refuses to open: the node must be rebuilt from its peers rather than
-//! restart with entries missing. Relaxed segments at the end of the log are all treated like the
-//! last one, because a power failure can tear any of them.
+//! restart with entries missing. Segments at the end of the log that were written with fsync
+//! disabled are all treated like the last one, because a power failure can tear any of them.
 //!
 //! # Blocking
 //!
-//! An append does not wait for the disk. It writes to the page cache, and a [`SyncTicket`] performs
-//! the sync elsewhere. The ticket also writes large records (module `deferred_write`).
+//! An append does not wait for the disk. It writes to the page cache, and a [`SyncTicket`] (a
+//! *ticket*) performs the sync elsewhere. The ticket also writes large records (module
+//! `deferred_write`).
 
 mod archive;
+mod archive_watermark;
 mod cache;
 mod deferred_write;
 mod error;
 mod files;
 mod index;
-mod mark;
 mod purge;
+mod purge_mark;
 mod range;
 mod read;
 mod record;
@@ -76,13 +81,13 @@ mod recover;
 mod segment;
 mod tail;
 mod terms;
-mod watermark;
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use archive::{Archive, ArchivedSegment};
+pub use archive_watermark::{ArchiveWatermark, ArchiveWatermarks};
 pub(crate) use deferred_write::DeferredWrite;
 pub use error::LogError;
 pub use files::ObsoleteFiles;
@@ -91,12 +96,11 @@ pub use range::LogRange;
 pub use record::{Record, RecordKind, Stamp};
 pub(crate) use segment::SegmentFile;
 pub use tail::{LogItem, LogTail};
-pub use watermark::{Watermark, Watermarks};
 
 use self::cache::Cache;
-use self::index::{Index, Run};
-use self::mark::{MarkFile, PurgeMark};
-use self::record::{Kind, PAYLOAD_BYTES_MAX, RecordHeader};
+use self::index::{Run, SparseIndex};
+use self::purge_mark::{PurgeMark, PurgeMarkFile};
+use self::record::{PAYLOAD_BYTES_MAX, RecordHeader, StoredKind};
 use self::segment::{Segment, Spare};
 use crate::disk::Disk;
 use crate::frame::FramePosition;
@@ -145,20 +149,23 @@ pub struct Log {
     spares: VecDeque<Spare>,
     obsolete: ObsoleteFiles,
     next_sequence: u64,
-    index: Index,
+    index: SparseIndex,
     cache: Cache,
+    /// Index and term of the last record, or `purged` if no record follows that.
     last: Option<(u64, u64)>,
+    /// Index and term of the last purged record.
     purged: Option<(u64, u64)>,
-    purge_mark: MarkFile,
-    relaxed: bool,
+    purge_mark: PurgeMarkFile,
+    fsync_disabled: bool,
     /// Bytes of the largest record in the newest segment.
     largest_record_bytes: u64,
     buffer: Vec<u8>,
-    /// Bytes appended since opening. Ticket positions refer to this count.
-    written: u64,
-    /// Value of `written` after the last truncation.
-    written_at_truncation: u64,
+    /// The *append offset*: bytes appended since opening. Tickets measure their progress in it.
+    append_offset: u64,
+    /// Value of `append_offset` after the last truncation.
+    offset_at_truncation: u64,
     sync: Arc<SyncState>,
+    /// Counts truncations, so that a ticket from before one cannot raise the watermark.
     generation: Generation,
     /// The term starts of entries that have been purged since opening; see [`Log::term_starts`].
     purged_term_starts: Vec<Position>,
@@ -175,17 +182,17 @@ impl Drop for Log {
 impl Log {
     /// Opens the log in `dir`, creating the directory if needed. Truncates a torn tail and
     /// completes operations that a crash interrupted. The whole log is durable on return or, if its
-    /// last segment is relaxed, once a ticket has run.
+    /// last segment was written with fsync disabled, once a ticket has run.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Segment`] or [`LogError::Foreign`]
-    /// for a directory that is damaged or not a log, [`LogError::Io`].
+    /// [`LogError::Corrupt`], [`LogError::InvalidSegment`] or [`LogError::UnknownFile`] for a
+    /// directory that is damaged or not a log, [`LogError::Io`].
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, options: LogOptions) -> Result<Log, LogError> {
         let recovered = recover::recover(&disk, dir)?;
         let sync = Arc::new(SyncState::default());
-        let mut written = 0;
-        for segment in recovered.segments.iter().filter(|segment| segment.relaxed) {
-            written += segment.len;
+        let mut append_offset = 0;
+        for segment in recovered.segments.iter().filter(|segment| segment.fsync_disabled) {
+            append_offset += segment.len;
             sync.mark_dirty(&segment.file);
         }
         Ok(Log {
@@ -200,12 +207,12 @@ impl Log {
             cache: Cache::new(options.cache_bytes),
             last: recovered.last,
             purged: recovered.purged,
-            purge_mark: recovered.mark,
-            relaxed: false,
+            purge_mark: recovered.mark_file,
+            fsync_disabled: false,
             largest_record_bytes: 0,
             buffer: Vec::new(),
-            written,
-            written_at_truncation: if recovered.truncated { written } else { 0 },
+            append_offset,
+            offset_at_truncation: if recovered.has_unsynced_truncation { append_offset } else { 0 },
             sync,
             generation: Generation::default(),
             purged_term_starts: Vec::new(),
@@ -218,12 +225,12 @@ impl Log {
         self.was_torn
     }
 
-    /// Keeps `watermark` up to date from now on. To be called once, after it has been compared with
-    /// the log.
+    /// Keeps `watermark`, the separate record of the last durable entry, up to date from now on. To
+    /// be called once, after it has been compared with the log.
     ///
     /// # Errors
     /// [`LogError::Io`].
-    pub fn attach(&mut self, watermark: GroupWatermark) -> Result<(), LogError> {
+    pub fn attach_watermark(&mut self, watermark: GroupWatermark) -> Result<(), LogError> {
         self.generation = watermark.generation();
         if watermark.marks().durable.is_none() {
             self.sync_now()?;
@@ -232,7 +239,7 @@ impl Log {
             watermark.raise(Position { term, index });
         }
         assert!(self.sync.watermark.set(watermark).is_ok(), "a log has one watermark");
-        self.set_relaxed(self.relaxed);
+        self.set_fsync_disabled(self.fsync_disabled);
         Ok(())
     }
 
@@ -244,12 +251,12 @@ impl Log {
     /// leaves a prefix of the log. The log must not be open.
     ///
     /// # Errors
-    /// [`LogError::Foreign`] before anything is removed, [`LogError::Io`].
+    /// [`LogError::UnknownFile`] before anything is removed, [`LogError::Io`].
     pub fn wipe(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LogError> {
         disk.create_dir_all(dir).map_err(LogError::io("create the directory", dir))?;
         let files = recover::list_files(disk, dir)?;
         recover::remove_newest(&mut files.open(disk, dir)?, 0)?;
-        for name in files.spares.iter().map(String::as_str).chain([mark::FILE_NAME]) {
+        for name in files.spares.iter().map(String::as_str).chain([purge_mark::FILE_NAME]) {
             let path = dir.join(name);
             if disk.exists(&path).map_err(LogError::io("look for the file", &path))? {
                 disk.remove_file(&path).map_err(LogError::io("remove the file", &path))?;
@@ -258,23 +265,23 @@ impl Log {
         disk.sync_dir(dir).map_err(LogError::io("sync the directory", dir))
     }
 
-    /// Switches relaxed mode, which is off after opening. In relaxed mode segments are not synced
-    /// when they are rolled, so a power failure may lose everything that no ticket has synced. A
-    /// change starts a new segment; when leaving relaxed mode, only once nearly everything has been
-    /// synced.
-    pub fn set_relaxed(&mut self, relaxed: bool) {
-        self.relaxed = relaxed;
+    /// Disables or enables fsync, which is enabled after opening. While it is disabled, segments
+    /// are not synced when they are rolled, so a power failure may lose everything that no ticket
+    /// has synced. A change starts a new segment; when enabling fsync, only once nearly everything
+    /// has been synced.
+    pub fn set_fsync_disabled(&mut self, fsync_disabled: bool) {
+        self.fsync_disabled = fsync_disabled;
         if let Some(watermark) = self.sync.watermark.get() {
-            watermark.update(|marks| marks.is_relaxed = relaxed);
+            watermark.update(|marks| marks.fsync_disabled = fsync_disabled);
         }
     }
 
-    /// The last position, or the purged one if nothing comes after it.
+    /// Index and term of the last record, or of the last purged one if nothing comes after it.
     pub fn last(&self) -> Option<(u64, u64)> {
         self.last
     }
 
-    /// The last position that was purged.
+    /// Index and term of the last record that was purged.
     pub fn purged(&self) -> Option<(u64, u64)> {
         self.purged
     }
@@ -307,7 +314,7 @@ impl Log {
             return 0;
         }
         let start = self.index.find(next.max(self.first_index().unwrap_or(0)));
-        start.map_or(0, |(run, _)| newest.end() - run.position)
+        start.map_or(0, |(run, _)| newest.end_offset() - run.log_offset)
     }
 
     /// Bytes of the log after the purged position, to within 64 KiB.
@@ -328,18 +335,20 @@ impl Log {
         self.check_order(records)?;
         self.roll_if_due(first.index)?;
         let was_empty = self.last.is_none();
-        let Segment { sequence: file, len: mut offset, base, .. } = *self.newest();
+        let Segment { sequence, len: mut offset, start_offset: base, .. } = *self.newest();
         self.buffer.clear();
         let deferred_bytes = self.deferral_threshold();
         for record in records {
             let unsynced = self.unsynced_bytes() + self.buffer.len() as u64;
             if record.payload.len() >= deferred_bytes {
-                self.write(self.segments.len() - 1)?;
+                self.write_buffer(self.segments.len() - 1)?;
                 self.defer_write(record, unsynced);
                 continue;
             }
-            let position =
-                FramePosition { file, offset: self.newest().len + self.buffer.len() as u64 };
+            let position = FramePosition {
+                file_number: sequence,
+                offset: self.newest().len + self.buffer.len() as u64,
+            };
             record::encode(
                 &mut self.buffer,
                 &RecordHeader::from_record(record),
@@ -348,17 +357,23 @@ impl Log {
                 unsynced,
             );
         }
-        self.write(self.segments.len() - 1)?;
-        let written = self.sync.written_below();
+        self.write_buffer(self.segments.len() - 1)?;
+        let written_below = self.sync.written_below();
         for record in records {
             let Record { index, term, .. } = *record;
-            self.index.push(Run { index, term, segment: file, offset, position: base + offset });
+            self.index.push(Run {
+                index,
+                term,
+                segment: sequence,
+                offset,
+                log_offset: base + offset,
+            });
             offset += record.disk_bytes();
             self.largest_record_bytes = self.largest_record_bytes.max(record.disk_bytes());
-            self.cache.push(record.clone(), written);
+            self.cache.push(record.clone(), written_below);
             self.last = Some((index, term));
         }
-        if was_empty && self.relaxed && self.sync.watermark.get().is_some() {
+        if was_empty && self.fsync_disabled && self.sync.watermark.get().is_some() {
             // Even if nothing else is ever synced, the watermark then shows that there was a log.
             self.sync_now()?;
         }
@@ -395,7 +410,7 @@ impl Log {
         self.last = kept;
         self.index.truncate(first_removed);
         self.cache.truncate(first_removed);
-        self.remove_after(last_kept_segment)
+        self.remove_segments_after(last_kept_segment)
     }
 
     /// Purges the log through `index`, which a durable snapshot must cover and which may be beyond
@@ -422,18 +437,19 @@ impl Log {
             return Ok(None);
         }
         self.check_usable()?;
-        if self.written_at_truncation > self.sync.position() {
+        if self.offset_at_truncation > self.sync.synced_offset() {
             // Otherwise truncated records could reappear after a crash and contradict the purge
             // mark.
             self.sync_ticket().run().map_err(LogError::io("sync the segment", &self.dir))?;
         }
         let purges_all = self.last.is_none_or(|(last, _)| last <= index);
-        let covered = if purges_all {
+        let purged_segment_count = if purges_all {
             self.segments.len()
         } else {
-            recover::covered_count(&self.segments, index)
+            recover::purged_segment_count(&self.segments, index)
         };
-        let relaxed = self.segments.get(covered).is_some_and(|oldest| oldest.relaxed);
+        let fsync_disabled =
+            self.segments.get(purged_segment_count).is_some_and(|oldest| oldest.fsync_disabled);
         let mut starts = self.term_starts();
         let is_same_history = self.term_of(index) == Some(term);
         starts.retain(|start| is_same_history && start.index <= index);
@@ -448,10 +464,10 @@ impl Log {
         Ok(Some(Purge {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
-            file: self.purge_mark.clone(),
-            mark: PurgeMark { purged: (index, term), relaxed },
-            segments: self.segments.drain(..covered).collect(),
-            emptied_at: purges_all.then_some(self.written),
+            mark_file: self.purge_mark.clone(),
+            mark: PurgeMark { purged: (index, term), fsync_disabled },
+            segments: self.segments.drain(..purged_segment_count).collect(),
+            emptied_at: purges_all.then_some(self.append_offset),
         }))
     }
 
@@ -482,12 +498,13 @@ impl Log {
     /// Returns a ticket that makes everything appended so far durable when it is run.
     pub fn sync_ticket(&self) -> SyncTicket {
         let file = self.segments.last().map(|newest| newest.file.clone());
-        SyncTicket::new(file, self.written, self.sync.clone()).ending_at(self.last, self.generation)
+        SyncTicket::new(file, self.append_offset, self.sync.clone())
+            .with_last_entry(self.last, self.generation)
     }
 
     /// Bytes appended that no completed sync covers.
     pub fn unsynced_bytes(&self) -> u64 {
-        self.written - self.sync.position()
+        self.append_offset - self.sync.synced_offset()
     }
 
     fn newest(&self) -> &Segment {
@@ -519,37 +536,48 @@ impl Log {
     }
 
     fn write_truncation(&mut self, segment: usize, first_removed: u64) -> Result<(), LogError> {
-        let Segment { sequence: file, len: offset, .. } = self.segments[segment];
+        let Segment { sequence, len: offset, .. } = self.segments[segment];
         self.buffer.clear();
-        let mark = RecordHeader::control(Kind::Truncate, first_removed, 0);
+        let header = RecordHeader::control(StoredKind::Truncate, first_removed, 0);
         let unsynced = self.unsynced_bytes();
-        record::encode(&mut self.buffer, &mark, &[], FramePosition { file, offset }, unsynced);
-        self.write(segment)?;
-        self.written_at_truncation = self.written;
+        record::encode(
+            &mut self.buffer,
+            &header,
+            &[],
+            FramePosition { file_number: sequence, offset },
+            unsynced,
+        );
+        self.write_buffer(segment)?;
+        self.offset_at_truncation = self.append_offset;
         Ok(())
     }
 
     /// Reserves space for a record at the end of the newest segment, and queues its write.
     fn defer_write(&mut self, record: &Record, unsynced: u64) {
         let target = self.segments.last_mut().expect("the log has a segment to append to");
-        let position = FramePosition { file: target.sequence, offset: target.len };
+        let position = FramePosition { file_number: target.sequence, offset: target.len };
         target.len += record.disk_bytes();
-        self.written += record.disk_bytes();
+        self.append_offset += record.disk_bytes();
         let file = target.file.clone();
-        self.sync.defer_write(DeferredWrite::new(record, (file, position), unsynced, self.written));
+        self.sync.defer_write(DeferredWrite::new(
+            record,
+            (file, position),
+            unsynced,
+            self.append_offset,
+        ));
     }
 
     /// Writes the buffer to the end of a segment, and empties it.
-    fn write(&mut self, segment: usize) -> Result<(), LogError> {
+    fn write_buffer(&mut self, segment: usize) -> Result<(), LogError> {
         if self.buffer.is_empty() {
             return Ok(());
         }
         let target = &mut self.segments[segment];
         if let Err(error) = target.file.file.write_all_at(&self.buffer, target.len) {
-            return Err(self.fail("append to the segment", segment, error));
+            return Err(self.record_failure("append to the segment", segment, error));
         }
         target.len += self.buffer.len() as u64;
-        self.written += self.buffer.len() as u64;
+        self.append_offset += self.buffer.len() as u64;
         if self.buffer.capacity() > BUFFER_CAPACITY_MAX {
             self.buffer = Vec::new();
         }
@@ -557,7 +585,13 @@ impl Log {
         Ok(())
     }
 
-    fn fail(&self, action: &'static str, segment: usize, source: std::io::Error) -> LogError {
+    /// Makes the log unusable for writes after an I/O error in a segment, and returns the error.
+    fn record_failure(
+        &self,
+        action: &'static str,
+        segment: usize,
+        source: std::io::Error,
+    ) -> LogError {
         let error = LogError::io(action, self.segments[segment].path())(source);
         self.sync.fail(&error.to_string());
         error

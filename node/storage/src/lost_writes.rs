@@ -30,7 +30,7 @@ pub struct LostWrites {
 }
 
 /// The data that [`LostWrites::preserve`] copies.
-pub struct Discarded<'a> {
+pub struct DiscardedEntries<'a> {
     /// One sentence for the README that says why the entries are discarded.
     pub reason: &'a str,
     /// The index of the first entry.
@@ -41,12 +41,12 @@ pub struct Discarded<'a> {
     pub snapshot: Option<SnapshotFile>,
 }
 
-impl Discarded<'_> {
+impl DiscardedEntries<'_> {
     /// Whether any entry that `read` returns from the index `first` on matches.
     ///
     /// # Errors
     /// Returns the error of `read`.
-    pub fn any(
+    pub fn any_entry_matches(
         read: &dyn Fn(u64) -> io::Result<Vec<Record>>,
         mut first: u64,
         matches: impl Fn(&Record) -> bool,
@@ -64,7 +64,7 @@ impl Discarded<'_> {
 
 impl LostWrites {
     /// Name prefix of copies with acknowledged writes. Only an operator removes these.
-    pub const ACKNOWLEDGED: &str = "acknowledged-";
+    pub const ACKNOWLEDGED_PREFIX: &str = "acknowledged-";
 
     /// For the node whose data directory is `data_dir`. Nothing is created yet.
     pub fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
@@ -75,7 +75,7 @@ impl LostWrites {
     ///
     /// # Errors
     /// Returns the I/O error. The caller must then keep the original; calling again starts over.
-    pub fn preserve(&self, name: &str, discarded: &Discarded<'_>) -> io::Result<PathBuf> {
+    pub fn preserve(&self, name: &str, discarded: &DiscardedEntries<'_>) -> io::Result<PathBuf> {
         let dir = self.dir.join(name);
         if self.disk.exists(&dir.join(README_FILE))? {
             self.disk.sync_dir(&dir)?;
@@ -145,7 +145,7 @@ impl LostWrites {
     fn copy_snapshot(&self, snapshot: &SnapshotFile, to: &Path) -> io::Result<()> {
         let file = self.disk.open(to, OpenMode::Truncate)?;
         for offset in (0..snapshot.file_bytes()).step_by(CHUNK_BYTES) {
-            file.write_all_at(&snapshot.chunk(offset, CHUNK_BYTES)?, offset)?;
+            file.write_all_at(&snapshot.read_chunk(offset, CHUNK_BYTES)?, offset)?;
         }
         file.sync_data()
     }

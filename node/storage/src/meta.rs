@@ -81,7 +81,7 @@ pub fn open_meta(
     data: &DataDir,
     compaction: Compaction,
 ) -> Result<DiskMeta, MetaError> {
-    let dir = data.meta();
+    let dir = data.meta_dir();
     let (file, database) = (dir.join(disk::FILE_NAME), dir.join("db"));
     let io_error = |source| MetaError::Io {
         action: "inspect the directory",
@@ -96,7 +96,7 @@ pub fn open_meta(
             return Err(MetaError::Missing { path: file });
         }
     }
-    DiskMeta::open_with(Arc::clone(disk), &dir, compaction)
+    DiskMeta::open_with_compaction(Arc::clone(disk), &dir, compaction)
 }
 
 /// Keys and values, in ascending order of the key.

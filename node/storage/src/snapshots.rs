@@ -72,7 +72,7 @@ pub enum SnapshotError {
     Obsolete { path: PathBuf },
     /// The file holds the state of another group.
     #[error("{path}: a snapshot of group {found}, not of {expected}; move it away or choose another directory", path = path.display())]
-    Foreign {
+    WrongGroup {
         path: PathBuf,
         /// The group in the file.
         found: String,
@@ -97,7 +97,7 @@ impl From<SnapshotError> for io::Error {
             SnapshotError::Io { source, .. } => source.kind(),
             SnapshotError::Corrupt { .. }
             | SnapshotError::Obsolete { .. }
-            | SnapshotError::Foreign { .. } => io::ErrorKind::InvalidData,
+            | SnapshotError::WrongGroup { .. } => io::ErrorKind::InvalidData,
             SnapshotError::Gap { .. } => io::ErrorKind::InvalidInput,
         };
         io::Error::new(kind, error)
@@ -152,7 +152,7 @@ impl Snapshots {
     ///
     /// # Panics
     /// Panics if `meta` names a different group.
-    pub fn begin(&self, meta: &SnapshotMeta) -> Result<SnapshotWriter, SnapshotError> {
+    pub fn begin_write(&self, meta: &SnapshotMeta) -> Result<SnapshotWriter, SnapshotError> {
         assert_eq!(meta.group, self.group, "the snapshot must belong to this group");
         SnapshotWriter::begin(self.clone(), meta)
     }
@@ -171,7 +171,7 @@ impl Snapshots {
     /// and skipped.
     ///
     /// # Errors
-    /// [`SnapshotError::Foreign`], [`SnapshotError::Io`].
+    /// [`SnapshotError::WrongGroup`], [`SnapshotError::Io`].
     pub fn latest(&self) -> Result<Option<SnapshotFile>, SnapshotError> {
         for name in self.complete_names()?.iter().rev() {
             match self.open_file(name) {
@@ -199,27 +199,27 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Starts receiving a snapshot from a peer. `transfer` identifies the transfer; a leftover file
-    /// with the same id is discarded.
+    /// Starts receiving a snapshot from a peer. A leftover file with the same `transfer_id` is
+    /// discarded.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
-    pub fn receive(&self, transfer: u64) -> Result<PartialSnapshot, SnapshotError> {
-        PartialSnapshot::begin(self.clone(), transfer)
+    pub fn begin_receive(&self, transfer_id: u64) -> Result<PartialSnapshot, SnapshotError> {
+        PartialSnapshot::begin(self.clone(), transfer_id)
     }
 
     /// Copies `snapshot` into this directory, unless one for the same position is already there.
     ///
     /// # Errors
     /// [`SnapshotError::Io`], [`SnapshotError::Corrupt`].
-    pub fn adopt(&self, snapshot: &SnapshotFile) -> Result<(), SnapshotError> {
+    pub fn import(&self, snapshot: &SnapshotFile) -> Result<(), SnapshotError> {
         if self.complete_names()?.contains(&file_name(&snapshot.meta)) {
             return Ok(());
         }
-        let mut copy = self.receive(snapshot.checksum()?)?;
+        let mut copy = self.begin_receive(snapshot.checksum()?)?;
         while copy.received() < snapshot.len {
             let offset = copy.received();
-            copy.write(offset, &snapshot.chunk(offset, CHUNK_BYTES)?)?;
+            copy.write(offset, &snapshot.read_chunk(offset, CHUNK_BYTES)?)?;
         }
         copy.finish(snapshot.checksum()?).map(|_| ())
     }
@@ -244,7 +244,7 @@ impl Snapshots {
         let snapshot = SnapshotFile::read_header(file, path)?;
         if snapshot.meta.group != self.group {
             let (found, expected) = (snapshot.meta.group, self.group.clone());
-            return Err(SnapshotError::Foreign { path: path.to_owned(), found, expected });
+            return Err(SnapshotError::WrongGroup { path: path.to_owned(), found, expected });
         }
         Ok(snapshot)
     }
@@ -313,6 +313,7 @@ pub struct SnapshotFile {
     meta: SnapshotMeta,
     path: PathBuf,
     file: Arc<dyn DiskFile>,
+    /// Where the state begins in the file, after the header.
     state_offset: u64,
     len: u64,
 }
@@ -330,9 +331,8 @@ impl SnapshotFile {
     fn read_header(file: Arc<dyn DiskFile>, path: &Path) -> Result<SnapshotFile, SnapshotError> {
         let header =
             format::read_header(file.as_ref()).map_err(io_error("read the snapshot", path))?;
-        let Layout { meta, state_offset: state_at, len } =
-            header.map_err(|detail| corrupt(path, detail))?;
-        Ok(SnapshotFile { meta, path: path.to_owned(), file, state_offset: state_at, len })
+        let Layout { meta, state_offset, len } = header.map_err(|detail| corrupt(path, detail))?;
+        Ok(SnapshotFile { meta, path: path.to_owned(), file, state_offset, len })
     }
 
     pub fn meta(&self) -> &SnapshotMeta {
@@ -363,7 +363,7 @@ impl SnapshotFile {
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
-    pub fn chunk(&self, offset: u64, len: usize) -> Result<Bytes, SnapshotError> {
+    pub fn read_chunk(&self, offset: u64, len: usize) -> Result<Bytes, SnapshotError> {
         let remaining = self.len.saturating_sub(offset);
         let mut chunk = vec![0; remaining.min(len as u64) as usize];
         self.read(&mut chunk, offset)?;

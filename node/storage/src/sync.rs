@@ -4,6 +4,9 @@
 //! created. A [`Syncer`] runs tickets according to `appendfsync`. One `fdatasync` covers all
 //! tickets that are queued when it starts, so group commit needs no timer: the next batch
 //! accumulates while the current sync runs.
+//!
+//! Progress is measured in *append offsets*: bytes appended since the log was opened. A *deferred*
+//! record is one whose write the append has left to the next ticket.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,7 +21,8 @@ use crate::watermark::{Generation, GroupWatermark, Position};
 /// State shared by a log and its tickets.
 #[derive(Debug, Default)]
 pub(crate) struct SyncState {
-    synced: AtomicU64,
+    /// The append offset up to which the log is durable.
+    synced_offset: AtomicU64,
     failure: OnceLock<String>,
     /// Older segments with unsynced data, in log order.
     dirty: Mutex<Vec<Arc<SegmentFile>>>,
@@ -26,17 +30,17 @@ pub(crate) struct SyncState {
     deferred: Mutex<VecDeque<Arc<DeferredWrite>>>,
     /// Held while deferred records are written or dirty segments are synced.
     io_lock: Mutex<()>,
-    /// Raised after every sync, if the log has one.
+    /// The separate record of the last durable entry, if one is attached. Raised after every sync.
     pub watermark: OnceLock<GroupWatermark>,
 }
 
 impl SyncState {
-    pub fn position(&self) -> u64 {
-        self.synced.load(Ordering::Acquire)
+    pub fn synced_offset(&self) -> u64 {
+        self.synced_offset.load(Ordering::Acquire)
     }
 
-    pub fn advance_to(&self, position: u64) {
-        self.synced.fetch_max(position, Ordering::AcqRel);
+    pub fn advance_to(&self, offset: u64) {
+        self.synced_offset.fetch_max(offset, Ordering::AcqRel);
     }
 
     /// Makes the next ticket sync this file before the newest one.
@@ -64,12 +68,13 @@ impl SyncState {
         self.deferred().iter().map(|deferred| deferred.index).min().unwrap_or(u64::MAX)
     }
 
-    /// Returns the offset up to which segment `file`, of `len` bytes, is readable from `offset`:
-    /// the next deferred record or the end.
-    pub fn readable_until(&self, file: u64, offset: u64, len: u64) -> u64 {
+    /// Returns the file offset up to which the segment with this `sequence` number, of `len` bytes,
+    /// is readable from `offset`: the next deferred record or the end.
+    pub fn readable_until(&self, sequence: u64, offset: u64, len: u64) -> u64 {
         let deferred = self.deferred();
         let mut positions = deferred.iter().map(|deferred| deferred.position);
-        let next = positions.find(|position| position.file == file && position.offset >= offset);
+        let next = positions
+            .find(|position| position.file_number == sequence && position.offset >= offset);
         next.map_or(len, |position| position.offset)
     }
 
@@ -77,19 +82,19 @@ impl SyncState {
         self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the first deferred record that ends at or before `position`.
-    fn first_deferred_up_to(&self, position: u64) -> Option<Arc<DeferredWrite>> {
-        self.deferred().front().filter(|deferred| deferred.end <= position).cloned()
+    /// Returns the first deferred record that ends at or before `end_offset`.
+    fn first_deferred_up_to(&self, end_offset: u64) -> Option<Arc<DeferredWrite>> {
+        self.deferred().front().filter(|deferred| deferred.end_offset <= end_offset).cloned()
     }
 
-    /// Writes the deferred records up to `position`. A record is dequeued only after its write, so
-    /// an empty queue means that all are written.
-    fn write(&self, position: u64) -> io::Result<()> {
-        if self.first_deferred_up_to(position).is_none() {
+    /// Writes the deferred records up to `end_offset`. A record is dequeued only after its write,
+    /// so an empty queue means that all are written.
+    fn write_deferred(&self, end_offset: u64) -> io::Result<()> {
+        if self.first_deferred_up_to(end_offset).is_none() {
             return Ok(());
         }
         let _guard = self.io_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        while let Some(next) = self.first_deferred_up_to(position) {
+        while let Some(next) = self.first_deferred_up_to(end_offset) {
             next.write()?;
             self.deferred().pop_front_if(|deferred| Arc::ptr_eq(deferred, &next));
         }
@@ -130,24 +135,31 @@ impl SyncState {
 /// [`Log::sync_ticket`]: crate::Log::sync_ticket
 #[derive(Clone, Debug)]
 pub struct SyncTicket {
+    /// The newest segment, if there is one.
     file: Option<Arc<SegmentFile>>,
-    position: u64,
+    /// The append offset up to which the ticket makes the log durable.
+    end_offset: u64,
     state: Arc<SyncState>,
-    /// The last record that it covers, as `(index, term)`.
+    /// The last record that it covers, as `(index, term)`, and the log's truncation count when the
+    /// ticket was made. A later truncation keeps the ticket from raising the watermark.
     last: Option<((u64, u64), Generation)>,
 }
 
 impl SyncTicket {
     pub(crate) fn new(
         file: Option<Arc<SegmentFile>>,
-        position: u64,
+        end_offset: u64,
         state: Arc<SyncState>,
     ) -> SyncTicket {
-        SyncTicket { file, position, state, last: None }
+        SyncTicket { file, end_offset, state, last: None }
     }
 
     /// Makes this ticket raise the watermark to `last` when it has run.
-    pub(crate) fn ending_at(self, last: Option<(u64, u64)>, generation: Generation) -> SyncTicket {
+    pub(crate) fn with_last_entry(
+        self,
+        last: Option<(u64, u64)>,
+        generation: Generation,
+    ) -> SyncTicket {
         SyncTicket { last: last.map(|last| (last, generation)), ..self }
     }
 
@@ -161,7 +173,7 @@ impl SyncTicket {
             return Err(io::Error::other(detail.to_owned()));
         }
         let Some(file) = self.file.as_ref().filter(|_| !self.is_done()) else { return Ok(()) };
-        self.write()?;
+        self.write_deferred()?;
         match self.state.sync_dirty().and_then(|()| file.sync()) {
             Ok(()) => {
                 if let Some(watermark) = self.state.watermark.get()
@@ -169,7 +181,7 @@ impl SyncTicket {
                 {
                     watermark.raise_if_current(generation, Position { term, index });
                 }
-                self.state.advance_to(self.position);
+                self.state.advance_to(self.end_offset);
                 Ok(())
             }
             Err(error) => {
@@ -186,23 +198,23 @@ impl SyncTicket {
     /// As [`SyncTicket::run`].
     ///
     /// [`Log::append`]: crate::Log::append
-    pub fn write(&self) -> io::Result<()> {
+    pub fn write_deferred(&self) -> io::Result<()> {
         if let Some(detail) = self.state.failure() {
             return Err(io::Error::other(detail.to_owned()));
         }
-        self.state.write(self.position).inspect_err(|error| {
+        self.state.write_deferred(self.end_offset).inspect_err(|error| {
             self.state.fail(&format!("cannot write a large record: {error}"));
         })
     }
 
-    /// Whether there is nothing for [`SyncTicket::write`] to do.
+    /// Whether there is nothing for [`SyncTicket::write_deferred`] to do.
     fn is_written(&self) -> bool {
-        self.state.first_deferred_up_to(self.position).is_none()
+        self.state.first_deferred_up_to(self.end_offset).is_none()
     }
 
     /// Whether a sync has covered it already.
     pub fn is_done(&self) -> bool {
-        self.state.position() >= self.position
+        self.state.synced_offset() >= self.end_offset
     }
 
     fn is_same_log(&self, other: &SyncTicket) -> bool {
@@ -218,7 +230,9 @@ pub struct Syncer(Mode);
 
 impl std::fmt::Debug for Syncer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Syncer").field("is_relaxed", &self.is_relaxed()).finish_non_exhaustive()
+        f.debug_struct("Syncer")
+            .field("is_fsync_disabled", &self.is_fsync_disabled())
+            .finish_non_exhaustive()
     }
 }
 
@@ -234,16 +248,18 @@ impl PendingSync {
 
 #[derive(Clone)]
 enum Mode {
+    /// Syncs and completes on the calling thread.
     Inline,
-    Skip,
+    /// Completes once written, on the calling thread, and syncs only when forced.
+    InlineOnDemand,
     /// Completes when an external executor has run the sync.
     External(Arc<dyn Fn(PendingSync) + Send + Sync>),
     /// Completes after the sync.
-    Thread(Arc<Worker>),
+    Always(Arc<Worker>),
     /// Completes once written, syncs each second.
     EverySecond(Workers),
     /// Completes once written, syncs only when forced.
-    Background(Workers),
+    OnDemand(Workers),
 }
 
 /// Separate threads for syncs and for deferred writes, so that a write never waits behind a sync.
@@ -265,8 +281,8 @@ impl Syncer {
     ///
     /// # Errors
     /// If the operating system cannot start a thread.
-    pub fn thread(name: &str) -> io::Result<Syncer> {
-        Ok(Syncer(Mode::Thread(Worker::start(name, Duration::ZERO)?)))
+    pub fn always(name: &str) -> io::Result<Syncer> {
+        Ok(Syncer(Mode::Always(Worker::start(name, Duration::ZERO)?)))
     }
 
     /// For `appendfsync everysec`: callbacks run once the records are written, which is immediate
@@ -285,8 +301,8 @@ impl Syncer {
     ///
     /// # Errors
     /// If the operating system cannot start a thread.
-    pub fn background(name: &str) -> io::Result<Syncer> {
-        Ok(Syncer(Mode::Background(Workers::start(name, Duration::ZERO)?)))
+    pub fn on_demand(name: &str) -> io::Result<Syncer> {
+        Ok(Syncer(Mode::OnDemand(Workers::start(name, Duration::ZERO)?)))
     }
 
     /// Syncs and completes within `submit`: for the simulation, where there are
@@ -301,16 +317,16 @@ impl Syncer {
         Syncer(Mode::External(Arc::new(submit)))
     }
 
-    /// Completes at once and never syncs.
-    pub fn skip() -> Syncer {
-        Syncer(Mode::Skip)
+    /// Like [`Syncer::on_demand`], but without threads: for the simulation.
+    pub fn inline_on_demand() -> Syncer {
+        Syncer(Mode::InlineOnDemand)
     }
 
-    /// Whether this syncer never syncs unless forced. The value for [`Log::set_relaxed`].
+    /// Whether this syncer never syncs unless forced. The value for [`Log::set_fsync_disabled`].
     ///
-    /// [`Log::set_relaxed`]: crate::Log::set_relaxed
-    pub fn is_relaxed(&self) -> bool {
-        matches!(self.0, Mode::Skip | Mode::Background(_))
+    /// [`Log::set_fsync_disabled`]: crate::Log::set_fsync_disabled
+    pub fn is_fsync_disabled(&self) -> bool {
+        matches!(self.0, Mode::InlineOnDemand | Mode::OnDemand(_))
     }
 
     /// Submits a ticket. `callback` is called exactly once with the result, possibly on another
@@ -322,16 +338,16 @@ impl Syncer {
     ) {
         match &self.0 {
             Mode::Inline => callback(ticket.run()),
-            Mode::Skip => callback(ticket.write()),
+            Mode::InlineOnDemand => callback(ticket.write_deferred()),
             Mode::External(submit) => {
                 submit(PendingSync(Job::sync(ticket, Some(Box::new(callback)))))
             }
-            Mode::Thread(worker) => worker.submit(Job::sync(ticket, Some(Box::new(callback)))),
+            Mode::Always(worker) => worker.submit(Job::sync(ticket, Some(Box::new(callback)))),
             Mode::EverySecond(workers) => {
                 workers.syncs.submit(Job::sync(ticket.clone(), None));
-                workers.writes.write(ticket, callback);
+                workers.writes.submit_write(ticket, callback);
             }
-            Mode::Background(workers) => workers.writes.write(ticket, callback),
+            Mode::OnDemand(workers) => workers.writes.submit_write(ticket, callback),
         }
     }
 
@@ -343,12 +359,12 @@ impl Syncer {
         callback: impl FnOnce(io::Result<()>) + Send + 'static,
     ) {
         match &self.0 {
-            Mode::Inline | Mode::Skip => callback(ticket.run()),
+            Mode::Inline | Mode::InlineOnDemand => callback(ticket.run()),
             Mode::External(submit) => {
                 submit(PendingSync(Job::sync(ticket, Some(Box::new(callback)))))
             }
-            Mode::Thread(worker) => worker.submit(Job::sync(ticket, Some(Box::new(callback)))),
-            Mode::EverySecond(workers) | Mode::Background(workers) => {
+            Mode::Always(worker) => worker.submit(Job::sync(ticket, Some(Box::new(callback)))),
+            Mode::EverySecond(workers) | Mode::OnDemand(workers) => {
                 workers.syncs.submit(Job::sync(ticket, Some(Box::new(callback))));
             }
         }
@@ -389,7 +405,7 @@ impl Job {
     }
 
     fn run(&self) -> io::Result<()> {
-        if self.needs_sync { self.ticket.run() } else { self.ticket.write() }
+        if self.needs_sync { self.ticket.run() } else { self.ticket.write_deferred() }
     }
 }
 
@@ -405,7 +421,7 @@ impl Worker {
         let shared = Arc::new(Shared::default());
         let worker_shared = shared.clone();
         let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
-            while let Some(batch) = worker_shared.take(delay) {
+            while let Some(batch) = worker_shared.next_batch(delay) {
                 let count = batch.len();
                 run_batch(batch);
                 worker_shared.in_flight.fetch_sub(count, Ordering::Release);
@@ -414,6 +430,7 @@ impl Worker {
         Ok(Arc::new(Worker { shared, thread: Some(thread) }))
     }
 
+    /// Queues a job. Consecutive jobs of one log without callbacks are merged into the newest.
     fn submit(&self, job: Job) {
         let mut queue = self.shared.lock();
         match queue.waiting.last_mut() {
@@ -434,7 +451,11 @@ impl Worker {
 
     /// Calls `callback` once the ticket's records are written: immediately, unless a write is
     /// deferred or earlier jobs are in flight.
-    fn write(&self, ticket: SyncTicket, callback: impl FnOnce(io::Result<()>) + Send + 'static) {
+    fn submit_write(
+        &self,
+        ticket: SyncTicket,
+        callback: impl FnOnce(io::Result<()>) + Send + 'static,
+    ) {
         if self.shared.in_flight.load(Ordering::Acquire) == 0 && ticket.is_written() {
             return callback(Ok(()));
         }
@@ -447,7 +468,7 @@ impl Drop for Worker {
         self.shared.lock().closing = true;
         self.shared.wake.notify_one();
         let thread = self.thread.take().expect("the thread handle is taken only in drop");
-        // A completion may hold the last handle; a thread cannot wait for itself.
+        // A callback may hold the last handle; a thread cannot wait for itself.
         if thread.thread().id() != thread::current().id() {
             thread.join().expect("the sync thread must not panic");
         }
@@ -459,8 +480,8 @@ impl Shared {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for tickets, then for `delay`; `None` once closing and empty.
-    fn take(&self, delay: Duration) -> Option<Vec<Job>> {
+    /// Waits for jobs, then for `delay`, and takes them all. `None` once closing and empty.
+    fn next_batch(&self, delay: Duration) -> Option<Vec<Job>> {
         let is_idle = |queue: &mut Queue| queue.waiting.is_empty() && !queue.closing;
         let queue = self.wake.wait_while(self.lock(), is_idle);
         let mut queue = queue.unwrap_or_else(PoisonError::into_inner);
@@ -478,7 +499,7 @@ impl Shared {
 fn run_batch(batch: Vec<Job>) {
     let mut outcomes: Vec<io::Result<()>> = batch.iter().rev().map(Job::run).collect();
     for job in batch {
-        let outcome = outcomes.pop().expect("one outcome per ticket");
+        let outcome = outcomes.pop().expect("every job has a result");
         if let Some(callback) = job.callback {
             callback(outcome);
         }

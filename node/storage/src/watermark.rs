@@ -7,7 +7,7 @@
 //!  0     8   "QUORWMK\n"
 //!  8     8   sequence number; the valid slot with the highest one counts
 //! 16     8   flags: 1 has a vote, 2 the vote is committed, 4 has `durable`, 8 has `committed`,
-//!            16 relaxed, 32 recovering, 64 accepts loss
+//!            16 fsync disabled, 32 recovering, 64 accepts loss
 //! 24    16   vote: term, node
 //! 40    16   durable: term, index
 //! 56    16   committed: term, index
@@ -23,7 +23,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::disk::{Disk, DiskFile, OpenMode, parent, redirty};
+use crate::disk::{Disk, DiskFile, OpenMode, parent, rewrite_in_place};
 
 const MAGIC: [u8; 8] = *b"QUORWMK\n";
 const BODY_BYTES: usize = 72;
@@ -50,7 +50,7 @@ pub struct SavedVote {
 
 /// The contents of a watermark.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Marks {
+pub struct WatermarkContents {
     /// Grows with every write. The metadata store keeps a copy, which reveals an outdated file.
     pub sequence: u64,
     /// The last vote that was synced.
@@ -60,7 +60,7 @@ pub struct Marks {
     /// A position that was known to be committed.
     pub committed: Option<Position>,
     /// Entries are acknowledged before they are synced, so `durable` does not cover all of them.
-    pub is_relaxed: bool,
+    pub fsync_disabled: bool,
     /// State was lost, and the node has not caught up since.
     pub is_recovering: bool,
     /// An operator has allowed the next start to continue with the remaining data.
@@ -80,18 +80,19 @@ struct Inner {
     file: Box<dyn DiskFile>,
     state: Mutex<State>,
     /// Held during a sync, which must not delay callers that only raise the watermark.
-    synced: Mutex<Synced>,
+    synced: Mutex<LastSync>,
 }
 
 #[derive(Debug)]
 struct State {
-    marks: Marks,
+    marks: WatermarkContents,
     generation: Generation,
     is_closed: bool,
 }
 
+/// The slot and sequence number of the last synced write.
 #[derive(Debug)]
-struct Synced {
+struct LastSync {
     slot: u64,
     sequence: u64,
 }
@@ -102,7 +103,8 @@ impl GroupWatermark {
     /// The file name for the topology group.
     pub const TOPOLOGY: &str = "topology.watermark";
 
-    /// Opens or creates the file. Without a valid slot, the marks are the default, with sequence 0.
+    /// Opens or creates the file. Without a valid slot, the contents are the default, with sequence
+    /// 0.
     ///
     /// # Errors
     /// Returns the I/O error.
@@ -117,7 +119,7 @@ impl GroupWatermark {
             slots.extend(decode(&bytes).map(|marks| (slot, marks)));
         }
         if len > 0 {
-            redirty(file.as_ref(), 0..len)?;
+            rewrite_in_place(file.as_ref(), 0..len)?;
             file.sync_data()?;
         }
         disk.sync_dir(parent(path))?;
@@ -127,18 +129,18 @@ impl GroupWatermark {
         Ok(Self(Arc::new(Inner {
             file,
             state: Mutex::new(State { marks, generation: Generation(0), is_closed: false }),
-            synced: Mutex::new(Synced { slot: slot.unwrap_or(1), sequence: 0 }),
+            synced: Mutex::new(LastSync { slot: slot.unwrap_or(1), sequence: 0 }),
         })))
     }
 
     /// The current contents.
-    pub fn marks(&self) -> Marks {
+    pub fn marks(&self) -> WatermarkContents {
         self.state().marks
     }
 
-    /// Changes the marks without waiting for the disk. A failed write is ignored: the file then
+    /// Changes the contents without waiting for the disk. A failed write is ignored: the file then
     /// lags, which is safe, and the next [`GroupWatermark::sync`] writes everything again.
-    pub fn update(&self, change: impl FnOnce(&mut Marks)) {
+    pub fn update(&self, change: impl FnOnce(&mut WatermarkContents)) {
         self.update_locked(&mut self.state(), change);
     }
 
@@ -162,7 +164,7 @@ impl GroupWatermark {
         self.sync(|_| Ok(()))
     }
 
-    /// Makes the marks durable if they have changed, and then passes their sequence number to
+    /// Makes the contents durable if they have changed, and then passes their sequence number to
     /// `on_synced`.
     ///
     /// # Errors
@@ -175,10 +177,11 @@ impl GroupWatermark {
             return Ok(());
         }
         drop(state);
+        // Alternates between slots 1 and 2.
         let slot = 3 - synced.slot;
         self.0.file.write_all_at(&encode(&marks), slot * SLOT_STRIDE_BYTES)?;
         self.0.file.sync_data()?;
-        *synced = Synced { slot, sequence: marks.sequence };
+        *synced = LastSync { slot, sequence: marks.sequence };
         on_synced(marks.sequence)
     }
 
@@ -208,7 +211,7 @@ impl GroupWatermark {
         }
     }
 
-    fn update_locked(&self, state: &mut State, change: impl FnOnce(&mut Marks)) {
+    fn update_locked(&self, state: &mut State, change: impl FnOnce(&mut WatermarkContents)) {
         let before = state.marks;
         change(&mut state.marks);
         if state.marks != before && !state.is_closed {
@@ -222,18 +225,18 @@ impl GroupWatermark {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn synced(&self) -> MutexGuard<'_, Synced> {
+    fn synced(&self) -> MutexGuard<'_, LastSync> {
         self.0.synced.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn encode(marks: &Marks) -> [u8; SLOT_BYTES] {
+fn encode(marks: &WatermarkContents) -> [u8; SLOT_BYTES] {
     let flags = [
         marks.vote.is_some(),
         marks.vote.is_some_and(|vote| vote.is_committed),
         marks.durable.is_some(),
         marks.committed.is_some(),
-        marks.is_relaxed,
+        marks.fsync_disabled,
         marks.is_recovering,
         marks.accepts_loss,
     ];
@@ -255,19 +258,19 @@ fn encode(marks: &Marks) -> [u8; SLOT_BYTES] {
     slot
 }
 
-fn decode(slot: &[u8; SLOT_BYTES]) -> Option<Marks> {
+fn decode(slot: &[u8; SLOT_BYTES]) -> Option<WatermarkContents> {
     let checksum = crc32c::crc32c(&slot[..BODY_BYTES]).to_le_bytes();
     let word = |offset: usize| {
-        u64::from_le_bytes(slot[offset..offset + 8].try_into().expect("eight bytes"))
+        u64::from_le_bytes(slot[offset..offset + 8].try_into().expect("the slice has eight bytes"))
     };
     let flag = |bit: u64| word(16) & bit != 0;
     let position = |offset: usize| Position { term: word(offset), index: word(offset + 8) };
-    (slot[..8] == MAGIC && slot[BODY_BYTES..] == checksum).then(|| Marks {
+    (slot[..8] == MAGIC && slot[BODY_BYTES..] == checksum).then(|| WatermarkContents {
         sequence: word(8),
         vote: flag(1).then(|| SavedVote { term: word(24), node: word(32), is_committed: flag(2) }),
         durable: flag(4).then(|| position(40)),
         committed: flag(8).then(|| position(56)),
-        is_relaxed: flag(16),
+        fsync_disabled: flag(16),
         is_recovering: flag(32),
         accepts_loss: flag(64),
     })
@@ -305,12 +308,12 @@ mod tests {
 
     #[test]
     fn marks_survive_encoding() {
-        let marks = Marks {
+        let marks = WatermarkContents {
             sequence: 7,
             vote: Some(SavedVote { term: 3, node: u64::MAX, is_committed: false }),
             durable: Some(position_at(0)),
             is_recovering: true,
-            ..Marks::default()
+            ..WatermarkContents::default()
         };
         assert_eq!(decode(&encode(&marks)), Some(marks));
     }

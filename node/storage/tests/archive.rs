@@ -44,16 +44,16 @@ impl Fixture {
     }
 
     /// Archives the entries `from..=upto` in segments of about `bytes`.
-    fn add(&self, mut from: u64, upto: u64, bytes: u64) {
+    fn archive_entries(&self, mut from: u64, upto: u64, bytes: u64) {
         // Writes may have been deferred while the real disk was under pressure.
-        self.log.sync_ticket().write().unwrap();
+        self.log.sync_ticket().write_deferred().unwrap();
         while let Some(range) = self.log.archive_range(from, upto, bytes) {
             self.archive.add(&self.aof, &range, "n1").unwrap();
             from = range.last + 1;
         }
     }
 
-    fn archived(&self, from: u64) -> Vec<Record> {
+    fn archived_records(&self, from: u64) -> Vec<Record> {
         let mut records = Vec::new();
         let mut tail = LogTail::starting_at(self.disk.clone(), self.archive.dir(), from);
         let read = tail.read(|item| match item {
@@ -78,9 +78,9 @@ fn truncated_entries_are_not_archived() {
         fixture.log.truncate_after(19).unwrap();
         fixture.log.append(&records(20..50, 2)).unwrap();
         fixture.log.append(&records(50..60, 2)).unwrap();
-        fixture.add(0, 54, u64::MAX);
+        fixture.archive_entries(0, 54, u64::MAX);
         let expected = [records(0..20, 1), records(20..55, 2)].concat();
-        assert_eq!(fixture.archived(0), expected);
+        assert_eq!(fixture.archived_records(0), expected);
         assert_eq!(fixture.log.archive_range(60, 100, 1), None);
     });
 }
@@ -91,12 +91,12 @@ fn segments_are_contiguous_and_listed_in_the_manifest() {
         for first in (0..4000).step_by(50) {
             fixture.log.append(&records(first..first + 50, 1)).unwrap();
         }
-        fixture.add(0, 3999, 100_000);
+        fixture.archive_entries(0, 3999, 100_000);
         let segments = fixture.archive.segments().unwrap();
         assert!(segments.len() > 2, "{segments:?}");
         assert!(segments.windows(2).all(|pair| pair[0].last + 1 == pair[1].first));
-        assert_eq!(fixture.archived(0), records(0..4000, 1));
-        let tail_records = fixture.archived(3990);
+        assert_eq!(fixture.archived_records(0), records(0..4000, 1));
+        let tail_records = fixture.archived_records(3990);
         assert!(tail_records.len() < 4000 && tail_records.ends_with(&records(3990..4000, 1)));
         let manifest =
             read_file(&*fixture.disk, &fixture.archive.dir().join("manifest.txt")).unwrap();
@@ -117,15 +117,15 @@ fn segments_are_contiguous_and_listed_in_the_manifest() {
 fn overlapping_segments_are_deduplicated() {
     on_both_disks(|mut fixture| {
         fixture.log.append(&records(0..30, 1)).unwrap();
-        fixture.add(0, 9, u64::MAX);
-        fixture.add(0, 19, u64::MAX);
-        fixture.add(0, 14, u64::MAX);
+        fixture.archive_entries(0, 9, u64::MAX);
+        fixture.archive_entries(0, 19, u64::MAX);
+        fixture.archive_entries(0, 14, u64::MAX);
         let segments = fixture.archive.segments().unwrap();
         assert_eq!(
             segments.iter().map(|segment| (segment.first, segment.last)).collect::<Vec<_>>(),
             [(0, 19)]
         );
-        assert_eq!(fixture.archived(0), records(0..20, 1));
+        assert_eq!(fixture.archived_records(0), records(0..20, 1));
     });
 }
 
@@ -149,8 +149,8 @@ fn archiving_purged_entries_fails() {
 fn corruption_and_truncation_are_detected() {
     on_both_disks(|mut fixture| {
         fixture.log.append(&records(0..30, 1)).unwrap();
-        fixture.add(0, 9, u64::MAX);
-        fixture.add(10, 19, u64::MAX);
+        fixture.archive_entries(0, 9, u64::MAX);
+        fixture.archive_entries(10, 19, u64::MAX);
         let path = &fixture.archive.segments().unwrap()[0].path;
         let file = fixture.disk.open(path, OpenMode::ReadWrite).unwrap();
         let verify = || LogTail::new(fixture.disk.clone(), fixture.archive.dir()).read(|_| ());

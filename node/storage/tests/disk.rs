@@ -42,8 +42,9 @@ fn crash_keeps_a_possibly_torn_prefix_of_unsynced_writes() {
         "equal seeds must give equal outcomes"
     );
     let complete = b"synced-one-two";
-    let zeroed = |bytes: &[u8]| bytes.iter().rev().take_while(|byte| **byte == 0).count();
-    let is_prefix = |found: &[u8]| complete.starts_with(&found[..found.len() - zeroed(found)]);
+    let trailing_zeros = |bytes: &[u8]| bytes.iter().rev().take_while(|byte| **byte == 0).count();
+    let is_prefix =
+        |found: &[u8]| complete.starts_with(&found[..found.len() - trailing_zeros(found)]);
     for found in &outcomes {
         assert!(found.len() <= complete.len() && found.starts_with(b"synced"), "{found:?}");
     }
@@ -53,7 +54,7 @@ fn crash_keeps_a_possibly_torn_prefix_of_unsynced_writes() {
     assert!(outcomes.iter().any(|found| found == complete));
     assert!(outcomes.iter().any(|found| found == b"synced-one"));
     assert!(outcomes.iter().any(|found| found.starts_with(b"synced-o") && found.len() == 8));
-    assert!(outcomes.iter().any(|found| zeroed(found) > 0));
+    assert!(outcomes.iter().any(|found| trailing_zeros(found) > 0));
 }
 
 #[test]

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use quoris_storage::event_store::{RecordId, Series};
-use quoris_storage::{EventStore, EventStoreError, contained};
+use quoris_storage::{EventStore, EventStoreError, run_isolated};
 
-fn texts(series: &Series, since_ms: u64, count: usize) -> Vec<String> {
+fn newest_as_strings(series: &Series, since_ms: u64, count: usize) -> Vec<String> {
     let records = series.newest(since_ms, count).unwrap();
     records.into_iter().map(|(_, record)| String::from_utf8(record).unwrap()).collect()
 }
@@ -23,32 +23,32 @@ fn records_are_returned_in_time_order() {
     // The clock was set back.
     events.push(10, b"a").unwrap();
     events.push(300, b"d").unwrap();
-    assert_eq!(texts(&events, 0, 99), ["a", "b", "c", "d"]);
-    assert_eq!(texts(&events, 20, 99), ["b", "c", "d"]);
-    assert_eq!(texts(&events, 0, 2), ["c", "d"]);
-    assert_eq!(texts(&events, 301, 2), [""; 0]);
+    assert_eq!(newest_as_strings(&events, 0, 99), ["a", "b", "c", "d"]);
+    assert_eq!(newest_as_strings(&events, 20, 99), ["b", "c", "d"]);
+    assert_eq!(newest_as_strings(&events, 0, 2), ["c", "d"]);
+    assert_eq!(newest_as_strings(&events, 301, 2), [""; 0]);
     for at_ms in 400..403 {
         events.push(at_ms, b"e").unwrap();
     }
-    assert_eq!(texts(&events, 0, 99), ["c", "d", "e", "e", "e"]);
+    assert_eq!(newest_as_strings(&events, 0, 99), ["c", "d", "e", "e", "e"]);
     events.retain(|id| id.at_ms != 300).unwrap();
     drop((events, others, store));
 
     let store = EventStore::open(dir.path()).unwrap();
     let mut events = store.series("events", 4).unwrap();
-    assert_eq!(texts(&events, 0, 99), ["c", "e", "e", "e"]);
+    assert_eq!(newest_as_strings(&events, 0, 99), ["c", "e", "e", "e"]);
     events.push(500, b"f").unwrap();
-    assert_eq!(texts(&events, 0, 99), ["e", "e", "e", "f"]);
+    assert_eq!(newest_as_strings(&events, 0, 99), ["e", "e", "e", "f"]);
 }
 
-fn database(dir: &Path, number: u64) -> std::path::PathBuf {
+fn database_path(dir: &Path, number: u64) -> std::path::PathBuf {
     dir.join(number.to_string()).join("db")
 }
 
 /// Opens the store as the node does, quarantining an unreadable database.
 fn open(dir: &Path) -> EventStore {
     let path = dir.to_owned();
-    match contained("journal", move || EventStore::open(&path)) {
+    match run_isolated("journal", move || EventStore::open(&path)) {
         Ok(Ok(store)) => store,
         Ok(Err(EventStoreError::Database { .. })) | Err(_) => {
             EventStore::quarantine(dir).unwrap();
@@ -76,17 +76,17 @@ fn corrupt_database_is_quarantined_and_only_the_last_is_kept() {
         // sled records the file length only at the second opening, and then panics on a shorter
         // file.
         drop(EventStore::open(dir.path()).unwrap());
-        let file = fs::File::options().write(true).open(database(dir.path(), run)).unwrap();
+        let file = fs::File::options().write(true).open(database_path(dir.path(), run)).unwrap();
         file.set_len(file.metadata().unwrap().len() / 3).unwrap();
     }
     drop(open(dir.path()));
-    let exists = |number| database(dir.path(), number).exists();
+    let exists = |number| database_path(dir.path(), number).exists();
     assert_eq!([1, 2, 3, 4].map(exists), [false, false, true, true]);
 }
 
 #[test]
-fn a_panic_is_reported_and_a_result_returned() {
-    assert_eq!(contained("fine", || 7).unwrap(), 7);
-    let error = contained("not fine", || -> u32 { panic!("on purpose") }).unwrap_err();
+fn isolated_work_returns_its_result_or_its_panic() {
+    assert_eq!(run_isolated("fine", || 7).unwrap(), 7);
+    let error = run_isolated("not fine", || -> u32 { panic!("on purpose") }).unwrap_err();
     assert!(error.to_string().contains("panicked"), "{error}");
 }

@@ -77,7 +77,7 @@ fn data_without_an_identity_is_refused_and_other_files_are_not() {
         disk.remove_file(&dir.join("node.id")).unwrap();
         disk.create_dir_all(&dir.join("aof")).unwrap();
         let error = DataDir::open(disk, dir, ID).unwrap_err();
-        assert!(matches!(error, IdentityError::Foreign { ref path } if path.ends_with("aof")));
+        assert!(matches!(error, IdentityError::MissingId { ref path } if path.ends_with("aof")));
     });
 }
 

@@ -44,7 +44,7 @@ fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Log {
 /// Appends, and completes any writes that were deferred because the real disk was under pressure.
 fn append(log: &mut Log, records: &[Record]) {
     log.append(records).unwrap();
-    log.sync_ticket().write().unwrap();
+    log.sync_ticket().write_deferred().unwrap();
 }
 
 #[test]
@@ -151,9 +151,14 @@ fn purging_removes_covered_segments_and_is_remembered() {
         for record in records(0..30, 1) {
             append(&mut log, &[record]);
         }
+        // The number of files and the size of the log.
         let before = (disk.list(dir).unwrap().len(), log.bytes_since_purge());
         log.purge_to(19, 1).unwrap();
-        assert_eq!(disk.list(dir).unwrap().len(), before.0 + 1, "with the purge mark");
+        assert_eq!(
+            disk.list(dir).unwrap().len(),
+            before.0 + 1,
+            "the purge adds only the file that records it"
+        );
         log.take_obsolete().remove().unwrap();
         assert!(disk.list(dir).unwrap().len() < before.0);
         assert!(log.take_obsolete().is_empty());
@@ -171,7 +176,7 @@ fn purging_removes_covered_segments_and_is_remembered() {
     });
 }
 
-fn count(disk: &Arc<dyn Disk>, dir: &Path, extension: &str) -> usize {
+fn count_files(disk: &Arc<dyn Disk>, dir: &Path, extension: &str) -> usize {
     disk.list(dir).unwrap().iter().filter(|name| name.ends_with(extension)).count()
 }
 
@@ -184,19 +189,19 @@ fn purged_segments_are_recycled_up_to_the_limit_but_not_after_restart() {
         }
         log.purge_to(27, 1).unwrap();
         log.take_obsolete().remove().unwrap();
-        let spares = count(&disk, dir, ".spare");
+        let spares = count_files(&disk, dir, ".spare");
         assert!((2..=3).contains(&spares), "{spares} spare files");
         let files = disk.list(dir).unwrap().len();
         for record in records(30..39, 1) {
             append(&mut log, &[record]);
         }
-        assert!(count(&disk, dir, ".spare") < spares);
+        assert!(count_files(&disk, dir, ".spare") < spares);
         assert_eq!(disk.list(dir).unwrap().len(), files, "a spare file was recycled");
         assert_eq!(log.read(0, 100, usize::MAX).unwrap(), records(28..39, 1));
         drop(log);
         let log = open(&disk, dir);
         assert_eq!(log.read(0, 100, usize::MAX).unwrap(), records(28..39, 1));
-        assert_eq!(count(&disk, dir, ".spare"), 0);
+        assert_eq!(count_files(&disk, dir, ".spare"), 0);
     });
 }
 
@@ -209,8 +214,8 @@ fn stale_bytes_in_recycled_segment_are_not_a_torn_record() {
             log.purge_to(27, 1).unwrap();
             log.take_obsolete().remove().unwrap();
             // Stop at the first record in a recycled file, which stale records follow.
-            let (spares, mut next) = (count(&disk, dir, ".spare"), 30);
-            while count(&disk, dir, ".spare") == spares {
+            let (spares, mut next) = (count_files(&disk, dir, ".spare"), 30);
+            while count_files(&disk, dir, ".spare") == spares {
                 append(&mut log, &[record(next, 1)]);
                 next += 1;
             }
@@ -241,7 +246,7 @@ fn format_1_directory_is_rejected() {
 }
 
 #[test]
-fn purging_beyond_the_end_moves_the_log_there() {
+fn purging_beyond_the_end_continues_the_log_after_the_purged_index() {
     on_both_disks(|disk, dir| {
         let mut log = open(&disk, dir);
         append(&mut log, &records(0..5, 1));
@@ -260,7 +265,7 @@ fn purging_beyond_the_end_moves_the_log_there() {
 }
 
 #[test]
-fn an_empty_log_can_be_purged_ahead() {
+fn an_empty_log_can_be_purged_to_any_index() {
     on_both_disks(|disk, dir| {
         open(&disk, dir).purge_to(7, 2).unwrap();
         assert_eq!(open(&disk, dir).last(), Some((7, 2)));

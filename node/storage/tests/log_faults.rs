@@ -1,4 +1,6 @@
 //! Tests of the log under disk faults. After an I/O error, nothing more is acknowledged.
+//!
+//! Running a *ticket* syncs everything that had been appended when it was made.
 
 use std::io;
 use std::path::Path;
@@ -108,7 +110,7 @@ fn foreign_files_and_missing_segments_are_rejected_with_their_path() {
     assert!(error.contains(&names[2]) && error.contains("missing"), "{error}");
     disk.open(&dir.join("notes.txt"), OpenMode::CreateNew).unwrap();
     let error = Log::open(disk.mount(), dir, small).unwrap_err();
-    assert!(matches!(error, LogError::Foreign { ref path } if path.ends_with("notes.txt")));
+    assert!(matches!(error, LogError::UnknownFile { ref path } if path.ends_with("notes.txt")));
 }
 
 #[test]
@@ -134,7 +136,7 @@ fn one_sync_covers_all_earlier_tickets() {
 fn the_log_thread_completes_in_order_and_finishes_its_queue_when_dropped() {
     let disk = MemoryDisk::new();
     let mut log = open(&disk);
-    let syncer = Syncer::thread("log").unwrap();
+    let syncer = Syncer::always("log").unwrap();
     let (sender, receiver) = mpsc::channel();
     for index in 0..100 {
         log.append(&[record(index)]).unwrap();
@@ -158,7 +160,7 @@ fn failed_sync_is_reported_to_every_waiting_ticket() {
     let disk = MemoryDisk::new();
     let mut log = open(&disk);
     disk.fail_syncs(Fault::Io, 1);
-    let syncer = Syncer::thread("log").unwrap();
+    let syncer = Syncer::always("log").unwrap();
     let (sender, receiver) = mpsc::channel();
     for index in 0..5 {
         log.append(&[record(index)]).ok();
@@ -170,11 +172,11 @@ fn failed_sync_is_reported_to_every_waiting_ticket() {
 }
 
 #[test]
-fn a_completion_may_hold_the_last_handle_of_its_syncer() {
+fn a_callback_may_hold_the_last_handle_of_its_syncer() {
     let disk = MemoryDisk::new();
     let mut log = open(&disk);
     log.append(&[record(0)]).unwrap();
-    let syncer = Syncer::thread("log").unwrap();
+    let syncer = Syncer::always("log").unwrap();
     let (sender, receiver) = mpsc::channel();
     let last_handle = syncer.clone();
     syncer.submit(log.sync_ticket(), move |outcome| {
@@ -190,10 +192,10 @@ fn non_blocking_modes_complete_inline_and_differ_in_syncing() {
     let cases = [
         (Syncer::inline(), true),
         (Syncer::every_second("log").unwrap(), true),
-        (Syncer::background("log").unwrap(), false),
-        (Syncer::skip(), false),
+        (Syncer::on_demand("log").unwrap(), false),
+        (Syncer::inline_on_demand(), false),
     ];
-    for (syncer, syncs) in cases {
+    for (syncer, is_sync_expected) in cases {
         let mut log = open(&MemoryDisk::new());
         log.append(&[record(0)]).unwrap();
         let ticket = log.sync_ticket();
@@ -205,7 +207,7 @@ fn non_blocking_modes_complete_inline_and_differ_in_syncing() {
         });
         assert_eq!(receiver.try_recv(), Ok(current_thread), "{syncer:?}");
         drop(syncer);
-        assert_eq!(ticket.is_done(), syncs);
+        assert_eq!(ticket.is_done(), is_sync_expected);
     }
 }
 
@@ -214,10 +216,10 @@ fn callbacks_wait_for_earlier_deferred_writes() {
     const LARGE: usize = 3 << 20;
     let syncers = [
         Syncer::inline(),
-        Syncer::thread("log").unwrap(),
+        Syncer::always("log").unwrap(),
         Syncer::every_second("log").unwrap(),
-        Syncer::background("log").unwrap(),
-        Syncer::skip(),
+        Syncer::on_demand("log").unwrap(),
+        Syncer::inline_on_demand(),
     ];
     for syncer in syncers {
         let disk = MemoryDisk::new();
@@ -232,11 +234,11 @@ fn callbacks_wait_for_earlier_deferred_writes() {
             syncer.submit(log.sync_ticket(), move |outcome| {
                 outcome.unwrap();
                 let path = Path::new(DIR).join("00000000000000000000-0000000001.aof");
-                let (mut all, mut length_field) = (vec![0; LARGE], [0; 4]);
+                let (mut payload, mut length_field) = (vec![0; LARGE], [0; 4]);
                 let file = disk.open(&path, OpenMode::Read).unwrap();
                 file.read_exact_at(&mut length_field, 52).unwrap();
-                file.read_exact_at(&mut all, 52 + 49).unwrap();
-                assert!(length_field != [0; 4] && all.iter().all(|byte| *byte == 7));
+                file.read_exact_at(&mut payload, 52 + 49).unwrap();
+                assert!(length_field != [0; 4] && payload.iter().all(|byte| *byte == 7));
                 sender.send(index).unwrap();
             });
         }
@@ -254,7 +256,7 @@ fn a_large_record_that_cannot_be_written_stops_the_log() {
     log.append(&[record(0)]).unwrap();
     log.append(&[Record { payload: vec![7; 3 << 20].into(), ..record(1) }]).unwrap();
     disk.fail_writes(Fault::NoSpace, 1);
-    let syncer = Syncer::background("log").unwrap();
+    let syncer = Syncer::on_demand("log").unwrap();
     let (sender, receiver) = mpsc::channel();
     syncer.submit(log.sync_ticket(), move |outcome| sender.send(outcome.is_err()).unwrap());
     assert!(receiver.recv().unwrap());
@@ -276,7 +278,7 @@ fn failed_background_sync_fails_the_next_append() {
 }
 
 #[test]
-fn a_torn_record_with_a_copy_of_the_log_inside_is_still_a_torn_record() {
+fn torn_record_containing_a_copy_of_the_log_is_truncated() {
     let disk = MemoryDisk::new();
     let path = Path::new(DIR).join("00000000000000000000-0000000001.aof");
     let mut log = open(&disk);
@@ -323,7 +325,7 @@ fn a_wiped_log_stays_empty_and_a_foreign_directory_is_not_wiped() {
         assert_eq!(open(&disk).last(), None);
         disk.open(&Path::new(DIR).join("dump.rdb"), OpenMode::CreateNew).unwrap();
         let result = Log::wipe(&disk.mount(), Path::new(DIR));
-        assert!(matches!(result, Err(LogError::Foreign { .. })));
+        assert!(matches!(result, Err(LogError::UnknownFile { .. })));
     }
 }
 
@@ -348,8 +350,8 @@ fn records_recovered_after_a_failed_sync_survive_power_failure() {
     }
 }
 
-/// A purge mark read from the page cache must be made durable too, because recovery removes the
-/// segments that it covers.
+/// A purge mark (the record of the last purged entry) read from the page cache must be made durable
+/// too, because recovery removes the segments that it covers.
 #[test]
 fn purge_mark_recovered_after_a_failed_sync_survives_power_failure() {
     for seed in 0..20 {
@@ -368,7 +370,7 @@ fn purge_mark_recovered_after_a_failed_sync_survives_power_failure() {
 }
 
 /// A log of several segments whose purge up to 9 is not durable yet.
-fn half_purged(disk: &MemoryDisk) -> (Log, quoris_storage::log::Purge) {
+fn log_with_pending_purge(disk: &MemoryDisk) -> (Log, quoris_storage::log::Purge) {
     let options = LogOptions { segment_bytes: 400, ..LogOptions::default() };
     let mut log = Log::open(disk.mount(), Path::new(DIR), options).unwrap();
     for index in 0..20 {
@@ -376,11 +378,11 @@ fn half_purged(disk: &MemoryDisk) -> (Log, quoris_storage::log::Purge) {
         log.sync_ticket().run().unwrap();
     }
     let purge = log.begin_purge(9, 1).unwrap().expect("nothing has been purged");
-    assert!(!purge.is_urgent() && log.purged() == Some((9, 1)));
+    assert!(!purge.must_precede_append() && log.purged() == Some((9, 1)));
     (log, purge)
 }
 
-fn indexes(log: &Log) -> Vec<u64> {
+fn indexes_from_10(log: &Log) -> Vec<u64> {
     let records = log.read(10, u64::MAX, usize::MAX).unwrap();
     records.iter().map(|record| record.index).collect()
 }
@@ -389,25 +391,25 @@ fn indexes(log: &Log) -> Vec<u64> {
 fn crash_during_purge_keeps_all_later_records() {
     for seed in 0..60 {
         let disk = MemoryDisk::new();
-        let (mut log, purge) = half_purged(&disk);
+        let (mut log, purge) = log_with_pending_purge(&disk);
         log.append(&[record(20)]).unwrap();
         log.sync_ticket().run().unwrap();
         disk.cut_power_after(seed % 12);
         let purged = purge.run();
         let _ = log.end_purge(purged);
         disk.crash(seed);
-        assert_eq!(indexes(&open(&disk)), (10..=20).collect::<Vec<_>>(), "seed {seed}");
+        assert_eq!(indexes_from_10(&open(&disk)), (10..=20).collect::<Vec<_>>(), "seed {seed}");
     }
 }
 
 #[test]
 fn purge_of_a_closed_log_does_not_affect_the_reopened_log() {
     let disk = MemoryDisk::new();
-    let (log, purge) = half_purged(&disk);
+    let (log, purge) = log_with_pending_purge(&disk);
     drop(log);
-    let next = open(&disk);
+    let reopened = open(&disk);
     let _ = purge.run().unwrap();
-    assert_eq!(next.purged(), None);
-    drop(next);
-    assert_eq!(indexes(&open(&disk)), (10..20).collect::<Vec<_>>());
+    assert_eq!(reopened.purged(), None);
+    drop(reopened);
+    assert_eq!(indexes_from_10(&open(&disk)), (10..20).collect::<Vec<_>>());
 }

@@ -19,8 +19,8 @@ const OPTIONS: LogOptions =
 enum Op {
     Append {
         count: u8,
-        payload: u8,
-        next_term: bool,
+        payload_len: u8,
+        starts_new_term: bool,
     },
     /// Keeps `kept / 256` of the records.
     Truncate {
@@ -31,12 +31,12 @@ enum Op {
         parts: u8,
     },
     Sync,
-    Relax {
-        relaxed: bool,
+    SetFsyncDisabled {
+        is_disabled: bool,
     },
     /// Sets or clears I/O pressure on the disk.
-    Slow {
-        slow: bool,
+    SetSlow {
+        is_slow: bool,
     },
     Reopen,
     Crash {
@@ -56,14 +56,14 @@ enum Op {
 
 fn ops() -> impl Strategy<Value = Vec<Op>> {
     let op = prop_oneof![
-        6 => (1..6u8, 0..120u8, any::<bool>()).prop_map(|(count, payload, next_term)| {
-            Op::Append { count, payload, next_term }
+        6 => (1..6u8, 0..120u8, any::<bool>()).prop_map(|(count, payload_len, starts_new_term)| {
+            Op::Append { count, payload_len, starts_new_term }
         }),
         2 => any::<u8>().prop_map(|kept| Op::Truncate { kept }),
         2 => (0..140u8).prop_map(|parts| Op::Purge { parts }),
         2 => Just(Op::Sync),
-        1 => any::<bool>().prop_map(|relaxed| Op::Relax { relaxed }),
-        1 => any::<bool>().prop_map(|slow| Op::Slow { slow }),
+        1 => any::<bool>().prop_map(|is_disabled| Op::SetFsyncDisabled { is_disabled }),
+        1 => any::<bool>().prop_map(|is_slow| Op::SetSlow { is_slow }),
         1 => Just(Op::Reopen),
         1 => any::<u64>().prop_map(|seed| Op::Crash { seed }),
         1 => (0..12u8, any::<u64>()).prop_map(|(changes, seed)| Op::CutPower { changes, seed }),
@@ -78,6 +78,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Content {
     records: Vec<Record>,
+    /// Index and term of the last purged record.
     purged: Option<(u64, u64)>,
 }
 
@@ -118,8 +119,8 @@ struct Harness {
     /// The seed of the crash that follows once the power is out.
     crash_seed: Option<u64>,
     term: u64,
-    /// Whether relaxed mode has been used, so that reopening may not sync the log.
-    relaxed: bool,
+    /// Whether fsync has ever been disabled, so that reopening may not sync the log.
+    was_fsync_disabled: bool,
     /// Which of the possible states is the first since the last truncation.
     first_since_truncation: usize,
 }
@@ -136,25 +137,27 @@ impl Harness {
             current,
             crash_seed: None,
             term: 1,
-            relaxed: false,
+            was_fsync_disabled: false,
             first_since_truncation: 0,
         }
     }
 
     fn run(&mut self, op: &Op) {
         match *op {
-            Op::Append { count, payload, next_term } => self.append(count, payload, next_term),
+            Op::Append { count, payload_len, starts_new_term } => {
+                self.append(count, payload_len, starts_new_term)
+            }
             Op::Truncate { kept } => self.truncate(kept),
             Op::Purge { parts } => self.purge(parts),
             Op::Sync => {
                 let outcome = self.log.sync_ticket().run();
                 self.check_outcome(outcome.map_err(LogErrorOrIo::Io), true);
             }
-            Op::Relax { relaxed } => {
-                self.log.set_relaxed(relaxed);
-                self.relaxed |= relaxed;
+            Op::SetFsyncDisabled { is_disabled: relaxed } => {
+                self.log.set_fsync_disabled(relaxed);
+                self.was_fsync_disabled |= relaxed;
             }
-            Op::Slow { slow } => self.disk.set_slow(slow),
+            Op::SetSlow { is_slow: slow } => self.disk.set_slow(slow),
             Op::Reopen if self.crash_seed.is_none() => self.reopen(),
             Op::Crash { seed } => self.crash(seed),
             Op::CutPower { changes, seed } if self.crash_seed.is_none() => {
@@ -166,11 +169,11 @@ impl Harness {
         }
     }
 
-    fn append(&mut self, count: u8, payload: u8, next_term: bool) {
-        self.term += u64::from(next_term);
+    fn append(&mut self, count: u8, payload_len: u8, starts_new_term: bool) {
+        self.term += u64::from(starts_new_term);
         let first = self.current.last().map_or(0, |(last, _)| last + 1);
         let records: Vec<Record> = (first..first + u64::from(count))
-            .map(|index| record(index, self.term, payload))
+            .map(|index| record(index, self.term, payload_len))
             .collect();
         for record in &records {
             self.current.append(record.clone());
@@ -196,8 +199,8 @@ impl Harness {
     }
 
     fn purge(&mut self, parts: u8) {
-        let at = self.current.fraction_len(parts, 128);
-        let position = match self.current.records.get(at) {
+        let last_purged = self.current.fraction_len(parts, 128);
+        let position = match self.current.records.get(last_purged) {
             Some(record) => (record.index, record.term),
             None => (self.current.last().map_or(0, |(last, _)| last) + u64::from(parts), self.term),
         };
@@ -239,10 +242,10 @@ impl Harness {
 
     fn reopen(&mut self) {
         // A deferred record exists only in memory until a ticket writes it.
-        self.log.sync_ticket().write().unwrap();
+        self.log.sync_ticket().write_deferred().unwrap();
         self.log = Log::open(self.disk.mount(), Path::new(DIR), OPTIONS).unwrap();
         assert_eq!(Content::from_log(&self.log), self.current);
-        if !self.relaxed {
+        if !self.was_fsync_disabled {
             self.check_outcome(Ok(()), true);
         }
     }
@@ -311,14 +314,14 @@ enum LogErrorOrIo {
     Io(std::io::Error),
 }
 
-fn record(index: u64, term: u64, payload: u8) -> Record {
+fn record(index: u64, term: u64, payload_len: u8) -> Record {
     let kind = match index % 5 {
         0 => RecordKind::Blank,
         1 => RecordKind::Membership,
         _ => RecordKind::Batch,
     };
     let stamp = Stamp { now_ms: index * 10, seed: term, engine_version: 1 };
-    let payload = Bytes::from(vec![payload; usize::from(payload)]);
+    let payload = Bytes::from(vec![payload_len; usize::from(payload_len)]);
     Record { index, term, kind, stamp, payload }
 }
 
@@ -350,7 +353,7 @@ proptest! {
             log.sync_ticket().run().unwrap();
         }
         drop(log);
-        let files = files(&disk.mount());
+        let files = file_sizes(&disk.mount());
         let bytes: u64 = files.iter().map(|(_, len)| len).sum();
         let mut position = corrupt_at.index(bytes as usize) as u64;
         let last_record = bytes - records.last().unwrap().disk_bytes();
@@ -369,7 +372,7 @@ proptest! {
             Err(error) => {
                 prop_assert!(!in_last_record);
                 prop_assert!(
-                    matches!(error, LogError::Corrupt { .. } | LogError::Segment { .. }),
+                    matches!(error, LogError::Corrupt { .. } | LogError::InvalidSegment { .. }),
                     "{}", error
                 );
                 prop_assert!(error.to_string().contains(name), "{} in {}", error, name);
@@ -378,7 +381,7 @@ proptest! {
     }
 }
 
-fn files(disk: &Arc<dyn Disk>) -> Vec<(String, u64)> {
+fn file_sizes(disk: &Arc<dyn Disk>) -> Vec<(String, u64)> {
     let dir = Path::new(DIR);
     let names = disk.list(dir).unwrap();
     let len = |name: &String| disk.open(&dir.join(name), quoris_storage::OpenMode::Read)?.len();

@@ -16,10 +16,13 @@ const DIR: &str = "/data/meta";
 
 #[derive(Clone, Debug)]
 enum Op {
+    /// A key and the size of its value.
     Put(u8, u16),
     Delete(u8),
     Flush,
+    /// The seed that decides which unsynced data is lost.
     Crash(u64),
+    /// The number of disk changes until the power fails, and the seed of that crash.
     CutPower(u8, u64),
 }
 
@@ -145,8 +148,10 @@ fn store_is_an_ordered_map_that_survives_reopening() {
 #[test]
 fn writes_continue_during_background_compaction() {
     let directory = tempfile::tempdir().unwrap();
-    let open =
-        || DiskMeta::open_with(Arc::new(RealDisk), directory.path(), Compaction::Thread).unwrap();
+    let open = || {
+        DiskMeta::open_with_compaction(Arc::new(RealDisk), directory.path(), Compaction::Thread)
+            .unwrap()
+    };
     let mut expected = Pairs::new();
     for run in 0..3u8 {
         let meta = open();
@@ -236,7 +241,7 @@ fn missing_metadata_next_to_a_log_is_an_error() {
     let data = DataDir::open(&disk, Path::new("/data"), [7; 20]).unwrap();
     let start = || open_meta(&disk, &data, Compaction::Inline);
     drop(start().unwrap());
-    disk.create_dir_all(&data.aof()).unwrap();
+    disk.create_dir_all(&data.aof_dir()).unwrap();
     drop(start().unwrap());
     disk.remove_file(Path::new("/data/meta/meta.log")).unwrap();
     let error = start().unwrap_err();

@@ -25,7 +25,7 @@ fn open(disk: &MemoryDisk) -> Snapshots {
 }
 
 fn try_save(snapshots: &Snapshots, index: u64) -> Result<SnapshotFile, SnapshotError> {
-    let mut writer = snapshots.begin(&meta(index))?;
+    let mut writer = snapshots.begin_write(&meta(index))?;
     for chunk in payload(index).chunks(700) {
         writer.write(chunk)?;
     }
@@ -38,7 +38,7 @@ fn save(snapshots: &Snapshots, index: u64) -> SnapshotFile {
 
 fn assert_snapshot(snapshot: &SnapshotFile, index: u64) {
     assert_eq!(snapshot.meta(), &meta(index));
-    let contents = snapshot.chunk(0, usize::MAX).unwrap();
+    let contents = snapshot.read_chunk(0, usize::MAX).unwrap();
     assert_eq!(contents.len() as u64, snapshot.file_bytes());
     assert!(contents[..contents.len() - 8].ends_with(&payload(index)));
 }
@@ -117,12 +117,12 @@ fn interrupted_transfer_resumes() {
     let source = save(&open(&MemoryDisk::new()), 30);
     let disk = MemoryDisk::new();
     let snapshots = open(&disk);
-    let mut partial = snapshots.receive(1).unwrap();
+    let mut partial = snapshots.begin_receive(1).unwrap();
     let mut step = 0;
     while partial.received() < source.file_bytes() {
         step += 1;
         let offset = partial.received();
-        let chunk = source.chunk(offset, 4096).unwrap();
+        let chunk = source.read_chunk(offset, 4096).unwrap();
         match step % 3 {
             0 => drop(chunk),
             1 => partial.write(offset, &chunk).unwrap(),
@@ -140,7 +140,7 @@ fn interrupted_transfer_resumes() {
 #[test]
 fn a_transfer_that_is_short_altered_or_not_as_announced_is_refused() {
     let source = save(&open(&MemoryDisk::new()), 3);
-    let contents = source.chunk(0, usize::MAX).unwrap();
+    let contents = source.read_chunk(0, usize::MAX).unwrap();
     assert_eq!(contents.len() as u64, source.file_bytes());
     let mut altered = contents.to_vec();
     altered[90] ^= 1;
@@ -153,11 +153,11 @@ fn a_transfer_that_is_short_altered_or_not_as_announced_is_refused() {
         (&[], 0),
     ];
     for (bytes, checksum) in cases {
-        let mut partial = snapshots.receive(9).unwrap();
+        let mut partial = snapshots.begin_receive(9).unwrap();
         partial.write(0, bytes).unwrap();
         assert!(matches!(partial.finish(checksum), Err(SnapshotError::Corrupt { .. })));
     }
-    snapshots.receive(9).unwrap().abandon().unwrap();
+    snapshots.begin_receive(9).unwrap().abandon().unwrap();
     assert_eq!(disk.list(Path::new(DIR)).unwrap(), Vec::<String>::new());
 }
 

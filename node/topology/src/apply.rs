@@ -1,8 +1,12 @@
-//! The state machine of the topology group.
+//! The state machine of the topology group, the Raft group that replicates cluster metadata.
 //!
 //! A change is fully validated before any field is modified, so a rejected change has no effect.
 //! The result depends only on the topology and the change, so every node accepts and rejects the
 //! same changes.
+//!
+//! A shard's *position* is its index in [`Topology::shards`]. A *job* is a slot migration: it is
+//! *decided* once it has moved its slots or was cancelled, and *settled* once both its source and
+//! its target shard have cleaned up.
 
 use alloc::string::ToString;
 use alloc::sync::Arc;
@@ -36,7 +40,7 @@ impl Topology {
     /// Applies one entry of the topology group's log.
     pub fn apply(&mut self, change: Change) -> ChangeOutcome {
         let effect = match change {
-            Change::Form(plan) => self.form(&plan),
+            Change::Form(plan) => self.bootstrap(&plan),
             _ if self.cluster.is_none() => Err(ChangeError::NotFormed),
             Change::SetAddress { node, address } => self.set_address(node, address),
             Change::SetLeader { shard, node, term } => self.set_leader(shard, node, term),
@@ -67,7 +71,8 @@ impl Topology {
         }
     }
 
-    fn form(&mut self, plan: &Plan) -> Result<Effect, ChangeError> {
+    /// Initializes the topology with the plan's nodes, shards and slots.
+    fn bootstrap(&mut self, plan: &Plan) -> Result<Effect, ChangeError> {
         match self.cluster {
             Some(cluster) if cluster == plan.cluster_id => return Ok(NoChange),
             Some(_) => return Err(ChangeError::AlreadyFormed),
@@ -168,11 +173,13 @@ impl Topology {
             return Err(ChangeError::LastNode(id));
         }
         let position = self.shard_position(shard_id)?;
-        let is_last = self.shards[position].members == [id];
-        if is_last && (!self.slots_of(shard_id).is_empty() || self.has_active_migration(shard_id)) {
+        let is_last_member = self.shards[position].members == [id];
+        if is_last_member
+            && (!self.slots_of(shard_id).is_empty() || self.has_active_migration(shard_id))
+        {
             return Err(ChangeError::LastMember { node: id, shard: shard_id });
         }
-        if is_last {
+        if is_last_member {
             self.shards.remove(position);
             self.slots.remove_shard(position);
             self.settle_removed_shard(shard_id);
@@ -405,8 +412,8 @@ impl Topology {
                 continue;
             }
             self.slots.set(slot, position);
-            if let Some(changed) = position.or(previous_owner) {
-                self.shards[changed].config_epoch = epoch;
+            if let Some(changed_shard) = position.or(previous_owner) {
+                self.shards[changed_shard].config_epoch = epoch;
             }
             effect = ClientVisible;
         }

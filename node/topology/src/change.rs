@@ -1,4 +1,5 @@
-//! Log entries of the topology group and the results of applying them.
+//! Log entries of the topology group (the Raft group that replicates cluster metadata) and the
+//! results of applying them.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -22,7 +23,8 @@ use crate::users::{USERS_BYTES_MAX, UserChange};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Change {
-    /// Initializes the topology from a plan. Created by [`Change::form`].
+    /// Initializes the topology from a bootstrap plan: the initial nodes, shards and slots. Created
+    /// by [`Change::form`].
     Form(Box<Plan>),
     /// Records a node's current address.
     SetAddress { node: NodeId, address: Address },
@@ -76,7 +78,8 @@ pub enum Change {
         /// Unix time in milliseconds.
         at_ms: u64,
     },
-    /// Records that the source or target of a decided migration has cleaned up.
+    /// Records that the source or target shard has cleaned up after a migration completed or was
+    /// cancelled.
     SettleMigration { id: JobId, side: Side },
 }
 

@@ -8,9 +8,9 @@
 //! | format | adds |
 //! |---|---|
 //! | 1 | |
-//! | 2 | migrations with attempts |
-//! | 3 | users |
-//! | 4 | departures |
+//! | 2 | slot migrations |
+//! | 3 | ACL users |
+//! | 4 | departures (recently removed or replaced nodes) |
 //!
 //! The encoder writes the oldest format that can represent the value. A release can therefore share
 //! a cluster with its predecessor until a new feature is used.
@@ -114,6 +114,7 @@ impl Change {
         encode(self.min_format(), self)
     }
 
+    /// The oldest format that can represent this change.
     fn min_format(&self) -> u8 {
         match self {
             Self::StartMigrations { .. }
@@ -141,6 +142,7 @@ struct TopologySnapshot {
     cluster: Option<ClusterId>,
     epoch: Epoch,
     nodes: Vec<Node>,
+    /// The IDs of permanently removed nodes.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     removed: BTreeSet<NodeId>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -150,6 +152,7 @@ struct TopologySnapshot {
     slots: Vec<(SlotRange, usize)>,
     voters: Vec<NodeId>,
     migrations: Vec<Migration>,
+    /// Recent migrations that both shards have cleaned up after.
     finished: Vec<Migration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     functions: Option<Functions>,
@@ -246,10 +249,10 @@ impl Topology {
         let is_known = |voter| self.nodes.contains_key(voter);
         require(self.voters.iter().all(is_known), "a voter is unknown")?;
         require(self.finished.len() <= FINISHED_JOBS_MAX, "too many finished migrations")?;
-        self.find_job_inconsistency().map_or(Ok(()), |error| require(false, error))
+        self.find_migration_inconsistency().map_or(Ok(()), |error| require(false, error))
     }
 
-    fn find_job_inconsistency(&self) -> Option<&'static str> {
+    fn find_migration_inconsistency(&self) -> Option<&'static str> {
         let mut migrating = SlotMap::empty();
         for job in &self.migrations {
             if self.shard(job.from).is_none() || self.shard(job.to).is_none() {
@@ -263,9 +266,9 @@ impl Topology {
             }
         }
         let is_settled = |job: &Migration| job.is_settled();
-        let is_misfiled =
+        let is_in_wrong_list =
             self.migrations.iter().any(is_settled) || !self.finished.iter().all(is_settled);
-        is_misfiled.then_some("a migration is in the wrong list")
+        is_in_wrong_list.then_some("a migration is in the wrong list")
     }
 }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeHealth {
-    /// Why the node cannot serve its shard's data, whatever its role: "is loading its data".
+    /// Why the node cannot serve its shard's data in any role, for example "is loading its data".
     pub unavailable: Option<String>,
     /// Why the node, as leader, rejects or holds client writes although its log accepts entries.
     pub rejects_writes: Option<String>,
@@ -44,8 +44,9 @@ pub struct GroupHealth {
     pub lag_entries: u64,
     /// The error that stopped the group on this node.
     pub fault: Option<String>,
-    /// Present if the node has just committed and applied a no-op entry as leader: the members that
-    /// have written it to their logs, learners and the leader included.
+    /// The result of a write probe. Present if the node has just committed and applied a no-op
+    /// entry as leader; lists the members that have written that entry to their logs, including
+    /// learners and the leader.
     pub probe: Option<Vec<String>>,
 }
 

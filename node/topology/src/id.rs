@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn id_round_trips_through_hex() {
-        let id: NodeId = HEX.parse().expect("40 digits");
+        let id: NodeId = HEX.parse().expect("the ID has 40 hex digits");
         assert_eq!(id.to_string(), HEX);
         assert_eq!(HEX.to_uppercase().parse(), Ok(id));
         assert_eq!(id.raft_id(), 0x77fa_4b83_c0ec_e5b2);

@@ -30,6 +30,7 @@ pub fn next_leader_transfer(
     let leader_count = |node: NodeId| {
         host_of(node).map_or(0, |host| leader_counts.get(host).copied().unwrap_or(0))
     };
+    // The gain is the difference in leader count between the source and target machines.
     let mut best: Option<(usize, ShardId, NodeId)> = None;
     for shard in topology.shards() {
         let source_count = leader_count(leader_of(shard)?);

@@ -17,12 +17,12 @@
 //!
 //! # Cluster lifecycle
 //!
-//! A new node is a complete cluster: [`Plan::single_node`] describes one shard with one node that
-//! owns all slots. `cluster-cli create` builds a [`Plan`] from several such nodes with
-//! [`Plan::new`] and sends it to each of them, where it becomes the first entry of a new topology
-//! group ([`Change::form`]). After that, nodes announce their addresses ([`Change::SetAddress`]),
-//! leaders announce their election ([`Change::SetLeader`]), and slots move as described in
-//! [`migration`].
+//! A [`Plan`] describes the initial nodes, shards and slot ownership of a cluster. A new node is a
+//! complete cluster: [`Plan::single_node`] describes one shard with one node that owns all slots.
+//! `cluster-cli create` builds a plan from several such nodes with [`Plan::new`] and sends it to
+//! each of them, where it becomes the first entry of a new topology group ([`Change::form`]). After
+//! that, nodes announce their addresses ([`Change::SetAddress`]), leaders announce their election
+//! ([`Change::SetLeader`]), and slots move as described in [`migration`].
 //!
 //! A node joins by invitation ([`Plan::invitation`]): it is recorded first ([`Change::AddNode`],
 //! [`Change::AddShard`]) and notified afterwards. Removal is permanent ([`Change::RemoveNode`]),

@@ -9,7 +9,7 @@
 //!                │                                    ╎
 //!                └───────────▶ Cancelled ─────────────╎─────────▶ (settled)
 //!                                                     ╎
-//!  source     serves the slots,   Seal: from here     Drop: they are gone,
+//!  source     serves the slots,   Seal: from here     Drop: keys deleted,
 //!             sends keys with     clients wait, the   waiting clients get
 //!             their values        rest is sent        MOVED
 //!
@@ -24,11 +24,12 @@
 //! its attempt number, and actions of older attempts are ignored.
 //!
 //! **The decision** is a single entry, [`Step::Move`], which changes the owner and the epoch. The
-//! source leader proposes it when two conditions hold: its shard has *sealed* the slots for this
-//! attempt, and the target leader has confirmed that it has staged them and that all data up to the
-//! seal (possibly none) is committed in its shard. Both conditions hold until the job is decided or
-//! the next attempt starts, and after that the decision is rejected. It is therefore safe to
-//! propose it late, twice, or from a deposed leader.
+//! source leader proposes it when two conditions hold: its shard has *sealed* the slots (stopped
+//! serving them) for this attempt, and the target leader has confirmed that it has *staged* them
+//! (stores their keys hidden from clients) and that all data up to the seal (possibly none) is
+//! committed in its shard. Both conditions hold until the job is decided or the next attempt
+//! starts, and after that the decision is rejected. It is therefore safe to propose it late, twice,
+//! or from a deposed leader.
 //!
 //! **Settling.** Each side then cleans up through its own log and reports that. Migrated slots can
 //! be part of another job once both sides have settled.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{NodeId, ShardId};
 
-/// A node as the topology records it and as a [`Plan`](crate::Plan) lists it.
+/// A cluster member: its ID, address and shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Node {

@@ -4,8 +4,8 @@
 //! That could otherwise happen when a node has just lost leadership or has not yet noticed its
 //! election. In that case the leader is reported as unknown.
 //!
-//! Routing uses only the *topology*. The shard's own log decides whether it owns the slot, has
-//! sealed it or is still staging it; see [`migration`](crate::migration).
+//! Routing uses only the cluster *topology*. The shard's own log decides whether it owns the slot
+//! or is still handing it over or receiving it; see [`migration`](crate::migration).
 
 use core::fmt;
 
@@ -68,24 +68,25 @@ impl fmt::Display for Down {
 #[derive(Debug, Clone, Copy)]
 pub struct Routing<'a> {
     topology: &'a Topology,
+    /// Leader notifications that may be newer than the topology.
     hints: &'a LeaderHints,
     myself: Option<&'a Node>,
-    preferred: EndpointType,
-    tls: bool,
+    endpoint_type: EndpointType,
+    is_tls: bool,
     is_down: bool,
 }
 
 impl<'a> Routing<'a> {
-    /// Creates a router for the node `myself`. `tls` selects the port that redirects advertise.
+    /// Creates a router for the node `myself`. `is_tls` selects the port that redirects advertise.
     pub fn new(
         topology: &'a Topology,
         hints: &'a LeaderHints,
         myself: NodeId,
-        preferred: EndpointType,
-        tls: bool,
+        endpoint_type: EndpointType,
+        is_tls: bool,
     ) -> Self {
         let myself = topology.node(myself);
-        Self { topology, hints, myself, preferred, tls, is_down: false }
+        Self { topology, hints, myself, endpoint_type, is_tls, is_down: false }
     }
 
     /// Rejects every command while `down` is true. Used with `cluster-require-full-coverage` when a
@@ -117,8 +118,8 @@ impl<'a> Routing<'a> {
         match leader.filter(|leader| !self.is_myself(leader)) {
             Some(leader) => Route::Moved(Moved {
                 slot,
-                host: leader.endpoint(self.preferred),
-                port: leader.client_port(self.tls),
+                host: leader.endpoint(self.endpoint_type),
+                port: leader.client_port(self.is_tls),
             }),
             None => Route::LeaderUnknown(owner.id),
         }
@@ -128,7 +129,7 @@ impl<'a> Routing<'a> {
     /// announced its new one.
     fn is_myself(&self, other: &Node) -> bool {
         self.myself.is_some_and(|myself| {
-            let port = |node: &Node| node.client_port(self.tls);
+            let port = |node: &Node| node.client_port(self.is_tls);
             myself.id == other.id || (myself.host == other.host && port(myself) == port(other))
         })
     }

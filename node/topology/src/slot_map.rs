@@ -51,7 +51,10 @@ impl SlotMap {
             let extended = ranges
                 .pop_if(|(range, last)| *last == owner && range.end().index() + 1 == slot.index());
             let start = extended.map_or(slot, |(range, _)| range.start());
-            ranges.push(((start, slot).try_into().expect("slots ascend"), owner));
+            ranges.push((
+                (start, slot).try_into().expect("the slots are visited in ascending order"),
+                owner,
+            ));
         }
         ranges
     }
@@ -75,7 +78,7 @@ mod tests {
 
     #[test]
     fn slot_map_merges_adjacent_slots_and_skips_gaps() {
-        let slot = |number| Slot::new(number).expect("a slot");
+        let slot = |number| Slot::new(number).expect("the slot number is in range");
         let mut map = SlotMap::empty();
         assert!(map.ranges().is_empty());
         for (number, index) in [(0, 1), (1, 1), (2, 0), (4, 0), (16383, 2)] {
@@ -83,7 +86,7 @@ mod tests {
         }
         let debug_text = alloc::format!("{map:?}");
         assert!(debug_text.contains("SlotRange"), "{debug_text}");
-        let range = |start, end| SlotRange::new(start, end).expect("in order");
+        let range = |start, end| SlotRange::new(start, end).expect("the range is valid");
         assert_eq!(
             map.ranges(),
             [(range(0, 1), 1), (range(2, 2), 0), (range(4, 4), 0), (range(16383, 16383), 2)]

@@ -1,4 +1,5 @@
-//! The replicated cluster state and its accessors.
+//! The replicated cluster state (nodes, shards, slot ownership, migration jobs, function libraries
+//! and ACL users) and its accessors.
 //!
 //! These invariants are checked whenever a snapshot is decoded:
 //!
@@ -25,7 +26,7 @@ use crate::plan::Plan;
 use crate::slot_map::SlotMap;
 use crate::users::Users;
 
-/// The number of finished migration jobs kept as history.
+/// The number of finished slot migration jobs kept as history.
 pub const FINISHED_JOBS_MAX: usize = 64;
 
 /// A shard's membership, leader and versions.
@@ -66,18 +67,23 @@ impl Shard {
     }
 }
 
-/// The state of the topology group: everything that all nodes agree on.
+/// The state of the topology group, the cluster-wide Raft group: everything that all nodes agree
+/// on.
 ///
 /// Only [`Topology::apply`] modifies it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topology {
+    /// `None` until the bootstrap plan has been applied.
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) epoch: Epoch,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
+    /// The IDs of permanently removed nodes.
     pub(crate) removed: BTreeSet<NodeId>,
+    /// Recently removed or replaced nodes.
     pub(crate) departures: Vec<Departure>,
     pub(crate) shards: Vec<Shard>,
     pub(crate) slots: SlotMap,
+    /// The desired voters of the topology group.
     pub(crate) voters: Vec<NodeId>,
     pub(crate) migrations: Vec<Migration>,
     pub(crate) finished: Vec<Migration>,
@@ -110,8 +116,8 @@ impl Topology {
         }
     }
 
-    /// Builds the topology that a valid plan describes. Shards get consecutive config epochs
-    /// starting at 1, like the masters of a new Redis Cluster.
+    /// Builds the topology that a valid bootstrap plan describes. Shards get consecutive config
+    /// epochs starting at 1, like the masters of a new Redis Cluster.
     pub fn from_plan(plan: &Plan) -> Self {
         let mut topology = Self::unformed();
         topology.cluster = Some(plan.cluster_id);
@@ -210,12 +216,13 @@ impl Topology {
         &self.voters
     }
 
-    /// Returns the jobs that are not yet settled, oldest first.
+    /// Returns the migration jobs that are running or still being cleaned up, oldest first.
     pub fn migrations(&self) -> &[Migration] {
         &self.migrations
     }
 
-    /// Returns the last [`FINISHED_JOBS_MAX`] settled jobs, oldest first.
+    /// Returns the last [`FINISHED_JOBS_MAX`] jobs that both shards have cleaned up after, oldest
+    /// first.
     pub fn finished_migrations(&self) -> &[Migration] {
         &self.finished
     }
@@ -240,7 +247,7 @@ impl Topology {
         self.users().map_or(0, |users| users.version)
     }
 
-    /// Returns the job that currently locks the slot.
+    /// Returns the migration job that currently locks the slot against other jobs.
     pub fn migration_of(&self, slot: Slot) -> Option<&Migration> {
         let mut active = self.migrations.iter().filter(|job| job.locks_slots());
         active.find(|job| job.slots.iter().any(|range| range.contains(slot)))

@@ -1,11 +1,16 @@
 //! An exhaustive model check of the slot migration protocol.
 //!
 //! One slot with one value migrates between two shards. The model interleaves, in every possible
-//! order: client writes, a transfer in two pieces, broken streams, leader changes (the deposed
+//! order: client writes, a transfer in two chunks, broken streams, leader changes (the deposed
 //! leader keeps running for a while), cancellation, and topology proposals that commit late or
 //! never. [`explore`] visits every reachable state and checks that at most one shard serves the
 //! slot, that this shard has every acknowledged write, and that the job can still finish. The model
 //! uses the real [`Migration`] record and leader actions.
+//!
+//! In the protocol, the target *stages* the value (stores it hidden from clients) and the source
+//! *seals* the slot (stops serving it). The *decision* is the topology entry that transfers
+//! ownership, after which both shards *settle* (clean up). Each new source leader starts a new
+//! *attempt*.
 //!
 //! Mutants that each omit one part of the protocol verify that the checks can fail.
 
@@ -82,12 +87,12 @@ struct Sender {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Export {
     attempt: u32,
-    /// The version being sent, and how many of its pieces have been sent.
+    /// The version being sent, and how many of its chunks have been sent.
     version: u8,
     chunks_sent: u8,
     /// The number of chunks that the target has acknowledged.
     acked: u8,
-    /// Unacknowledged chunks, as version and piece, which may need to be resent.
+    /// Unacknowledged chunks, as version and chunk index, which may need to be resent.
     unacked: Vec<(u8, u8)>,
     /// How many unacknowledged chunks have been sent on the current stream.
     on_stream: u8,
@@ -98,14 +103,15 @@ struct Export {
 struct Target {
     slot_state: LocalSlotState,
     is_serving: bool,
-    /// The versions of the pieces that the value consists of.
+    /// The version of each chunk that the value consists of.
     value: Vec<u8>,
     /// The sequence number of the last chunk applied. `None` after a leader change.
     last_chunk: Option<u8>,
+    /// The leader's possibly stale copy of the job.
     view: Migration,
 }
 
-/// The number of pieces into which the value is split for the transfer.
+/// The number of chunks into which the value is split for the transfer.
 const CHUNKS: u8 = 2;
 
 /// Receives a mutation that produces a successor state.
@@ -259,11 +265,11 @@ impl Model {
     }
 
     fn source_steps(&self, mutant: Option<Mutant>, emit: Emit<'_>) {
-        let Source { slot_state: mark, leader, .. } = &self.source;
+        let Source { slot_state, leader, .. } = &self.source;
         let view = &leader.view;
         let reuses_attempt = mutant == Some(Mutant::ReuseOldAttempt) && view.attempt > 0;
         let owns_attempt = leader.export.is_some() || reuses_attempt;
-        match view.source_action(*mark, owns_attempt) {
+        match view.source_action(*slot_state, owns_attempt) {
             SourceAction::Begin => emit(&|model| {
                 let (attempt, reason) = (view.attempt + 1, String::new());
                 model.propose(Step::Begin { attempt, leader_token: leader.id, reason });
@@ -275,7 +281,7 @@ impl Model {
             }),
             SourceAction::Continue => {
                 let export = leader.export.as_ref().expect("the leader owns the attempt");
-                if *mark == LocalSlotState::None && export.has_sent(self.latest_version) {
+                if *slot_state == LocalSlotState::None && export.has_sent(self.latest_version) {
                     emit(&|model| model.source.slot_state = LocalSlotState::Sealed(view.attempt));
                 }
             }
@@ -286,7 +292,9 @@ impl Model {
             }),
             SourceAction::Wait | SourceAction::Done => {}
         }
-        if mutant == Some(Mutant::UnsealOnTimeout) && matches!(mark, LocalSlotState::Sealed(_)) {
+        if mutant == Some(Mutant::UnsealOnTimeout)
+            && matches!(slot_state, LocalSlotState::Sealed(_))
+        {
             emit(&|model| model.source.slot_state = LocalSlotState::None);
         }
         if mutant == Some(Mutant::DropEarly) && self.may_decide(leader, None) {
@@ -362,8 +370,8 @@ impl Model {
     }
 
     fn target_steps(&self, mutant: Option<Mutant>, emit: Emit<'_>) {
-        let Target { slot_state: mark, view, .. } = &self.target;
-        match view.target_action(*mark) {
+        let Target { slot_state, view, .. } = &self.target;
+        match view.target_action(*slot_state) {
             TargetAction::Stage => emit(&|model| {
                 let target = &mut model.target;
                 target.slot_state = LocalSlotState::Staged(view.attempt);
@@ -432,6 +440,7 @@ impl Target {
 /// Explores all reachable states breadth-first and returns their number.
 fn explore(budget: Budget, mutant: Option<Mutant>) -> Result<usize, String> {
     let mut states: IndexSet<Model, BuildHasherDefault<DefaultHasher>> = IndexSet::default();
+    // Edges are stored reversed, as `(to, from)` state indexes.
     let mut edges: Vec<(usize, usize)> = Vec::new();
     states.insert(Model::new(budget));
     let mut index = 0;
@@ -462,6 +471,7 @@ fn explore(budget: Budget, mutant: Option<Mutant>) -> Result<usize, String> {
     }
 }
 
+/// `failovers` are those of the source and of the target.
 const fn new_budget(writes: u8, failovers: (u8, u8), stream_failures: u8, cancels: u8) -> Budget {
     Budget {
         writes,

@@ -76,7 +76,7 @@ impl fmt::Display for Slot {
     }
 }
 
-/// `TABLES[k][b]` is the checksum of byte `b` followed by `k` zeros.
+/// `CRC_TABLES[k][b]` is the checksum of byte `b` followed by `k` zeros.
 static CRC_TABLES: [[u16; 256]; 8] = include!(concat!(env!("OUT_DIR"), "/crc16_tables.rs"));
 
 /// CRC16-CCITT (XMODEM), using slicing-by-8 because it runs for every command.

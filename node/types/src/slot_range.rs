@@ -94,8 +94,8 @@ mod tests {
         assert_eq!(SlotRange::new(0, 16383), Ok(SlotRange::ALL));
         assert_eq!(SlotRange::new(0, 16384), Err(InvalidSlot));
         assert_eq!(SlotRange::new(2, 1), Err(InvalidSlot));
-        assert_eq!(SlotRange::new(7, 7).expect("in order").to_string(), "7");
-        assert_eq!(SlotRange::new(7, 8).expect("in order").to_string(), "7-8");
+        assert_eq!(SlotRange::new(7, 7).expect("the range is valid").to_string(), "7");
+        assert_eq!(SlotRange::new(7, 8).expect("the range is valid").to_string(), "7-8");
         assert_eq!(usize::from(SlotRange::ALL.slot_count()), SLOT_COUNT);
     }
 }

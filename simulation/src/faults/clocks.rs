@@ -1,5 +1,6 @@
-//! Clock faults: skewed and jumping wall clocks, drifting boot clocks, and mismatched node
-//! timeouts. They may affect only when keys expire.
+//! Clock faults: skewed and jumping wall clocks, drifting boot clocks (the monotonic clocks that
+//! time leader leases), and mismatched node timeouts. They may change when keys expire, but must
+//! not break any other guarantee.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -27,22 +28,24 @@ struct ChangeTimeouts(Vec<Option<u64>>);
 /// lease. Its clock drifts, and its followers may restart with another timeout.
 #[derive(Debug)]
 struct IsolateLeader {
+    /// The drift of the leader's boot clock, in parts per thousand.
     drift: i32,
     followers_timeout_ms: Option<u64>,
+    /// The isolated nodes, kept for healing.
     leaders: RefCell<Vec<usize>>,
 }
 
 pub fn change_timeouts(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(ChangeTimeouts((0..spec.nodes()).map(|_| maybe_timeout(rng)).collect()))
+    Rc::new(ChangeTimeouts((0..spec.node_count()).map(|_| random_timeout_change(rng)).collect()))
 }
 
 pub fn isolate_leader(rng: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
-    let drift = signed_offset(rng, DRIFT_MAX) as i32;
-    let followers_timeout_ms = maybe_timeout(rng);
+    let drift = random_offset(rng, DRIFT_MAX) as i32;
+    let followers_timeout_ms = random_timeout_change(rng);
     Rc::new(IsolateLeader { drift, followers_timeout_ms, leaders: RefCell::default() })
 }
 
-fn maybe_timeout(rng: &mut Random) -> Option<u64> {
+fn random_timeout_change(rng: &mut Random) -> Option<u64> {
     rng.percent(60).then(|| TIMEOUTS_MS[pick_index(rng, TIMEOUTS_MS.len())])
 }
 
@@ -50,7 +53,7 @@ impl Fault for ChangeTimeouts {
     fn inject(&self, harness: &mut Harness) {
         for (node, timeout_ms) in self.0.iter().enumerate() {
             if let Some(timeout_ms) = timeout_ms {
-                harness.nodes.set_timeout(&mut harness.sim, node, *timeout_ms);
+                harness.nodes.restart_with_node_timeout(&mut harness.sim, node, *timeout_ms);
             }
         }
     }
@@ -64,7 +67,7 @@ impl Fault for IsolateLeader {
             if leaders.contains(&node) {
                 harness.nodes.set_drift(node, harness.sim.elapsed(), self.drift);
             } else if let Some(timeout_ms) = self.followers_timeout_ms {
-                harness.nodes.set_timeout(&mut harness.sim, node, timeout_ms);
+                harness.nodes.restart_with_node_timeout(&mut harness.sim, node, timeout_ms);
             }
         }
         self.leaders.replace(leaders);
@@ -82,37 +85,39 @@ struct Jump {
     offset_ms: i64,
 }
 
-/// Gives each node's wall clock a different offset, which is not healed.
+/// Gives each node's wall clock a different offset in milliseconds, which is not healed.
 #[derive(Debug)]
 struct Skew(Vec<i64>);
 
 pub fn jump(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     Rc::new(Jump {
-        node: pick_index(rng, spec.nodes()),
-        offset_ms: signed_offset(rng, JUMP_MAX_MS),
+        node: pick_index(rng, spec.node_count()),
+        offset_ms: random_offset(rng, JUMP_MAX_MS),
     })
 }
 
 pub fn skew(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Skew((0..spec.nodes()).map(|_| signed_offset(rng, SKEW_MAX_MS)).collect()))
+    Rc::new(Skew((0..spec.node_count()).map(|_| random_offset(rng, SKEW_MAX_MS)).collect()))
 }
 
-fn signed_offset(rng: &mut Random, max: u64) -> i64 {
+fn random_offset(rng: &mut Random, max: u64) -> i64 {
     rng.below(2 * max + 1) as i64 - max as i64
 }
 
 impl Fault for Jump {
     fn inject(&self, harness: &mut Harness) {
-        harness.nodes.set_clock(self.node, self.offset_ms);
+        harness.nodes.set_clock_offset(self.node, self.offset_ms);
     }
 
     fn heal(&self, harness: &mut Harness) {
-        harness.nodes.set_clock(self.node, 0);
+        harness.nodes.set_clock_offset(self.node, 0);
     }
 }
 
 impl Fault for Skew {
     fn inject(&self, harness: &mut Harness) {
-        (0..).zip(&self.0).for_each(|(node, offset_ms)| harness.nodes.set_clock(node, *offset_ms));
+        (0..)
+            .zip(&self.0)
+            .for_each(|(node, offset_ms)| harness.nodes.set_clock_offset(node, *offset_ms));
     }
 }

@@ -24,15 +24,15 @@ struct CrashFollower(usize);
 struct Kill(usize);
 
 pub fn crash_one(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Crash(vec![pick_index(rng, spec.nodes())]))
+    Rc::new(Crash(vec![pick_index(rng, spec.node_count())]))
 }
 
 pub fn crash_majority(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Crash(pick_nodes(rng, spec.nodes(), spec.nodes() / 2 + 1)))
+    Rc::new(Crash(pick_nodes(rng, spec.node_count(), spec.node_count() / 2 + 1)))
 }
 
 pub fn crash_all(_: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Crash((0..spec.nodes()).collect()))
+    Rc::new(Crash((0..spec.node_count()).collect()))
 }
 
 pub fn crash_leader(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
@@ -40,11 +40,11 @@ pub fn crash_leader(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
 }
 
 pub fn crash_follower(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(CrashFollower(pick_index(rng, spec.nodes())))
+    Rc::new(CrashFollower(pick_index(rng, spec.node_count())))
 }
 
 pub fn kill(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Kill(pick_index(rng, spec.nodes())))
+    Rc::new(Kill(pick_index(rng, spec.node_count())))
 }
 
 impl Fault for Crash {

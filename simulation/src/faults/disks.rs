@@ -35,11 +35,11 @@ struct Failing {
 #[derive(Debug)]
 struct Full(Vec<usize>);
 
-/// Every fsync on a node takes `sync`.
+/// Every fsync on a node takes `sync_latency`.
 #[derive(Debug)]
 struct Slow {
     node: usize,
-    sync: Duration,
+    sync_latency: Duration,
 }
 
 /// Crashes a node, flips a bit in one of its closed files and restarts it.
@@ -59,20 +59,20 @@ pub fn failing(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     ]);
     let error = *rng.choose(&[DiskFault::Io, DiskFault::NoSpace]);
     let count = *rng.choose(&[1, 2, u32::MAX]);
-    Rc::new(Failing { node: pick_index(rng, spec.nodes()), operation, error, count })
+    Rc::new(Failing { node: pick_index(rng, spec.node_count()), operation, error, count })
 }
 
 pub fn full(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    let count = 1 + rng.below(spec.nodes() as u64) as usize;
-    Rc::new(Full(pick_nodes(rng, spec.nodes(), count)))
+    let count = 1 + rng.below(spec.node_count() as u64) as usize;
+    Rc::new(Full(pick_nodes(rng, spec.node_count(), count)))
 }
 
 pub fn slow(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Slow { node: pick_index(rng, spec.nodes()), sync: rng.millis(20, 1500) })
+    Rc::new(Slow { node: pick_index(rng, spec.node_count()), sync_latency: rng.millis(20, 1500) })
 }
 
 pub fn bit_flip(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(BitFlip { node: pick_index(rng, spec.nodes()), seed: rng.next_u64() })
+    Rc::new(BitFlip { node: pick_index(rng, spec.node_count()), seed: rng.next_u64() })
 }
 
 impl Fault for Failing {
@@ -104,12 +104,12 @@ impl Fault for Full {
 
 impl Fault for Slow {
     fn inject(&self, harness: &mut Harness) {
-        harness.nodes.set_sync_time(self.node, Some(self.sync));
+        harness.nodes.set_sync_latency(self.node, Some(self.sync_latency));
         harness.nodes.disk(self.node).set_slow(true);
     }
 
     fn heal(&self, harness: &mut Harness) {
-        harness.nodes.set_sync_time(self.node, None);
+        harness.nodes.set_sync_latency(self.node, None);
         harness.nodes.disk(self.node).set_slow(false);
     }
 }

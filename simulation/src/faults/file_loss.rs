@@ -1,8 +1,8 @@
 //! Files that are lost or restored from an older copy, up to a whole data directory.
 //!
-//! The fault sets up the case in which a loss is fatal unless it is detected: one node misses
-//! writes, the other two acknowledge them, and then one of those two loses files while the other is
-//! down.
+//! The fault sets up the case in which an undetected loss destroys acknowledged writes: in a
+//! three-node shard, one node misses writes, the other two acknowledge them, and then one of those
+//! two (the victim) loses files while the other is down.
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -47,10 +47,11 @@ const LOSS_KINDS: [LossKind; 12] = [
     LossKind::TruncateSegment,
 ];
 
+/// Paths with their contents.
 type Files = Vec<(PathBuf, Vec<u8>)>;
 
 #[derive(Debug)]
-struct Loss {
+struct FileLoss {
     victim: usize,
     kind: LossKind,
     /// Chooses the segment and the length.
@@ -59,6 +60,7 @@ struct Loss {
     before: RefCell<Option<VictimState>>,
 }
 
+/// A node ID and that node's files.
 struct VictimState(String, Files);
 
 impl std::fmt::Debug for VictimState {
@@ -69,10 +71,10 @@ impl std::fmt::Debug for VictimState {
 
 pub fn lose_files(rng: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
     let (victim, kind) = (pick_index(rng, 3), *rng.choose(&LOSS_KINDS));
-    Rc::new(Loss { victim, kind, seed: rng.next_u64(), before: RefCell::default() })
+    Rc::new(FileLoss { victim, kind, seed: rng.next_u64(), before: RefCell::default() })
 }
 
-impl Fault for Loss {
+impl Fault for FileLoss {
     fn inject(&self, harness: &mut Harness) {
         // Two damaged nodes in one shard would need an operator's decision.
         let id = harness.nodes.member_id(self.victim);
@@ -81,7 +83,7 @@ impl Fault for Loss {
             return harness.nodes.restart_all(&mut harness.sim);
         };
         *self.before.borrow_mut() =
-            Some(VictimState(id, read_all(harness.nodes.disk(self.victim))));
+            Some(VictimState(id, read_all_files(harness.nodes.disk(self.victim))));
         harness.nodes.crash(&mut harness.sim, (self.victim + 1) % 3);
     }
 
@@ -90,7 +92,7 @@ impl Fault for Loss {
         let victim = self.victim;
         harness.nodes.kill(&mut harness.sim, victim);
         self.apply(harness.nodes.disk(victim), &files);
-        harness.nodes.wipe_if_refused(victim);
+        harness.nodes.wipe_if_start_fails(victim);
         harness.nodes.restart_all(&mut harness.sim);
         // The only intact copy stays down until the next fault.
         harness.nodes.crash(&mut harness.sim, (victim + 2) % 3);
@@ -99,10 +101,10 @@ impl Fault for Loss {
     }
 }
 
-impl Loss {
+impl FileLoss {
     fn apply(&self, disk: &MemoryDisk, before: &Files) {
         let mut rng = Random::new(self.seed);
-        let mut files = read_all(disk);
+        let mut files = read_all_files(disk);
         let has_prefix = |path: &Path, prefixes: &[&str]| {
             prefixes.iter().any(|prefix| path.starts_with(Path::new(DATA_DIR).join(prefix)))
         };
@@ -125,18 +127,19 @@ impl Loss {
         wipe(disk);
         for (path, bytes) in files {
             let dir = path.parent().expect("the file is below the data directory");
-            let written = disk.create_dir_all(dir).and_then(|()| {
+            let result = disk.create_dir_all(dir).and_then(|()| {
                 let file = disk.open(&path, OpenMode::CreateNew)?;
                 file.write_all_at(&bytes, 0)?;
                 file.sync_data()?;
                 disk.sync_dir(dir)
             });
-            written.expect("failed to write the file");
+            result.expect("failed to write the file");
         }
     }
 }
 
-/// Visits everything below `dir`, the contents of a directory before the directory itself.
+/// Visits everything below `dir`, the contents of a directory before the directory itself. The
+/// second argument of `visit` is whether the path is a directory.
 fn walk(disk: &MemoryDisk, dir: &Path, visit: &mut impl FnMut(&Path, bool)) {
     for path in disk.list(dir).unwrap_or_default().into_iter().map(|name| dir.join(name)) {
         walk(disk, &path, visit);
@@ -144,7 +147,7 @@ fn walk(disk: &MemoryDisk, dir: &Path, visit: &mut impl FnMut(&Path, bool)) {
     }
 }
 
-fn read_all(disk: &MemoryDisk) -> Files {
+fn read_all_files(disk: &MemoryDisk) -> Files {
     let mut files = Files::new();
     walk(disk, Path::new(DATA_DIR), &mut |path, is_dir| {
         if !is_dir {
@@ -160,25 +163,26 @@ fn read_all(disk: &MemoryDisk) -> Files {
 /// Empties the data directory durably.
 pub fn wipe(disk: &MemoryDisk) {
     walk(disk, Path::new(DATA_DIR), &mut |path, is_dir| {
-        let removed = if is_dir { disk.remove_dir(path) } else { disk.remove_file(path) };
-        removed.expect("failed to remove a listed file");
+        let result = if is_dir { disk.remove_dir(path) } else { disk.remove_file(path) };
+        result.expect("failed to remove a listed file");
     });
     disk.sync_dir(Path::new(DATA_DIR)).expect("failed to sync the data directory");
 }
 
-/// Replaces the member `old` if its node restarts with a new ID, as `cluster-cli operate` does.
-async fn replace_if_wiped(operator: &Operator, node: usize, old: &str) {
+/// Replaces the member `old_id` if its node restarts with a new ID, as `cluster-cli operate` does.
+async fn replace_if_wiped(operator: &Operator, node: usize, old_id: &str) {
     let id = retry_until_reply(async || operator.send_to(node, &["CLUSTER", "MYID"]).await).await;
     let id = id.as_str().expect("the node ID is valid UTF-8");
-    if id == old {
+    if id == old_id {
         return;
     }
     retry_until_reply(async || {
-        operator.send_to_any_except(node, &["CLUSTER", "FORGET", old]).await
+        operator.send_to_any_except(node, &["CLUSTER", "FORGET", old_id]).await
     })
     .await;
     let (ip, port, bus_port) = (operator.ip(node), PORT.to_string(), BUS_PORT.to_string());
     let invite = ["CLUSTER", "INVITE", id, &ip, &port, &bus_port];
+    // The reply is the plan: the cluster description that `CLUSTER FORM` needs to join.
     let plan = retry_until_reply(async || operator.send_to_any_except(node, &invite).await).await;
     let plan = plan.as_str().expect("the plan is valid UTF-8");
     retry_until_reply(async || operator.send_to(node, &["CLUSTER", "FORM", plan]).await).await;

@@ -15,7 +15,10 @@ struct TransferLeadership {
 }
 
 pub fn transfer(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(TransferLeadership { to: pick_index(rng, spec.nodes()), is_forced: rng.percent(30) })
+    Rc::new(TransferLeadership {
+        to: pick_index(rng, spec.node_count()),
+        is_forced: rng.percent(30),
+    })
 }
 
 impl Fault for TransferLeadership {

@@ -22,11 +22,11 @@ struct Add {
 struct Remove(usize);
 
 pub fn add(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Add { spare_index: pick_index(rng, spec.nodes()) })
+    Rc::new(Add { spare_index: pick_index(rng, spec.node_count()) })
 }
 
 pub fn remove(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Remove(pick_index(rng, spec.nodes())))
+    Rc::new(Remove(pick_index(rng, spec.node_count())))
 }
 
 impl Fault for Add {
@@ -42,6 +42,7 @@ impl Fault for Add {
             let ip = operator.ip(joining);
             let (port, bus_port) = (PORT.to_string(), BUS_PORT.to_string());
             let invite = ["CLUSTER", "INVITE", &id, &ip, &port, &bus_port];
+            // The reply is the plan: the cluster description that `CLUSTER FORM` needs to join.
             let Some(Reply::Bulk(plan)) = operator.send_to_any(&invite).await else { return };
             let plan = String::from_utf8(plan).expect("the plan is valid UTF-8");
             if operator.send_to(joining, &["CLUSTER", "FORM", &plan]).await.is_some() {

@@ -46,7 +46,8 @@ pub fn pause(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
 
 impl Fault for Start {
     fn inject(&self, harness: &mut Harness) {
-        let Some(request) = harness.nodes.topology().and_then(|topology| self.request(&topology))
+        let Some(request) =
+            harness.nodes.topology().and_then(|topology| self.build_command(&topology))
         else {
             return;
         };
@@ -59,7 +60,7 @@ impl Fault for Start {
 impl Start {
     /// Builds the `CLUSTER MIGRATESLOTS` command for the slots that are neither migrating nor
     /// already on the target. Returns `None` if there are none.
-    fn request(&self, topology: &Topology) -> Option<Vec<String>> {
+    fn build_command(&self, topology: &Topology) -> Option<Vec<String>> {
         let target = topology.shards().get(self.to)?;
         let is_eligible = |number: &u16| {
             let slot = Slot::new(*number).expect("the slot number is in range");
@@ -86,16 +87,16 @@ impl Fault for Cancel {
 
 impl Fault for Pause {
     fn inject(&self, harness: &mut Harness) {
-        control_all(harness, "PAUSE");
+        send_for_all_migrations(harness, "PAUSE");
     }
 
     fn heal(&self, harness: &mut Harness) {
-        control_all(harness, "RESUME");
+        send_for_all_migrations(harness, "RESUME");
     }
 }
 
 /// Sends `CLUSTER MIGRATION <subcommand>` for every migration that is not yet committed.
-pub fn control_all(harness: &mut Harness, subcommand: &'static str) {
+pub fn send_for_all_migrations(harness: &mut Harness, subcommand: &'static str) {
     let Some(topology) = harness.nodes.topology() else { return };
     for job in topology.migrations().iter().filter(|job| !job.is_decided()) {
         let id = job.id.to_string();

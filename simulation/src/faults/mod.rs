@@ -43,7 +43,7 @@ pub type Schedule = Vec<(Duration, FaultEvent)>;
 
 /// Generates a schedule of `count` lasting faults, with instantaneous events between and during
 /// them.
-pub fn schedule(
+pub fn random_schedule(
     rng: &mut Random,
     (profile, spec): (FaultProfile, ClusterSpec),
     count: usize,
@@ -51,12 +51,12 @@ pub fn schedule(
     let mut schedule = Schedule::new();
     for _ in 0..count {
         let fault = profile.random_fault(rng, spec);
-        for (pause, event) in [
+        for (delay, event) in [
             (rng.millis(200, 1400), FaultEvent::Inject(Rc::clone(&fault))),
             (rng.millis(100, 2400), FaultEvent::Heal(fault)),
         ] {
-            let mut remaining = pause;
-            for _ in 0..profile.events_per_pause() {
+            let mut remaining = delay;
+            for _ in 0..profile.events_per_interval_max() {
                 if rng.percent(40) {
                     remaining /= 2;
                     schedule.push((remaining, FaultEvent::Inject(profile.random_event(rng, spec))));
@@ -86,7 +86,8 @@ mod tests {
     use super::*;
 
     fn describe_schedule(seed: u64, profile: FaultProfile) -> Vec<String> {
-        let schedule = schedule(&mut Random::new(seed), (profile, profile.cluster_spec()), 6);
+        let schedule =
+            random_schedule(&mut Random::new(seed), (profile, profile.cluster_spec()), 6);
         schedule.iter().map(|event| format!("{event:?}")).collect()
     }
 

@@ -18,14 +18,14 @@ struct Partition(Vec<usize>);
 struct Delay(Vec<usize>);
 
 pub fn partition(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Partition(minority(rng, spec.nodes())))
+    Rc::new(Partition(pick_minority(rng, spec.node_count())))
 }
 
 pub fn delay(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Delay(minority(rng, spec.nodes())))
+    Rc::new(Delay(pick_minority(rng, spec.node_count())))
 }
 
-fn minority(rng: &mut Random, nodes: usize) -> Vec<usize> {
+fn pick_minority(rng: &mut Random, nodes: usize) -> Vec<usize> {
     let size = 1 + rng.below(((nodes - 1) / 2).max(1) as u64) as usize;
     pick_nodes(rng, nodes, size)
 }

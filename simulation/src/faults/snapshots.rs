@@ -13,12 +13,12 @@ use crate::random::Random;
 struct Snapshot(Vec<usize>);
 
 pub fn take(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    let count = 1 + rng.below(spec.nodes() as u64) as usize;
-    Rc::new(Snapshot(pick_nodes(rng, spec.nodes(), count)))
+    let count = 1 + rng.below(spec.node_count() as u64) as usize;
+    Rc::new(Snapshot(pick_nodes(rng, spec.node_count(), count)))
 }
 
 impl Fault for Snapshot {
     fn inject(&self, harness: &mut Harness) {
-        self.0.iter().for_each(|node| harness.nodes.snapshot(*node));
+        self.0.iter().for_each(|node| harness.nodes.trigger_snapshot(*node));
     }
 }

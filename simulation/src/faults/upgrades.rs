@@ -12,7 +12,7 @@ use crate::random::Random;
 struct Upgrade(usize);
 
 pub fn upgrade(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Upgrade(pick_index(rng, spec.nodes())))
+    Rc::new(Upgrade(pick_index(rng, spec.node_count())))
 }
 
 impl Fault for Upgrade {

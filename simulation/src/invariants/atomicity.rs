@@ -39,8 +39,8 @@ mod tests {
             client,
             key,
             invocation: Invocation::ReadLists,
-            called: 1,
-            returned: 2,
+            called_at: 1,
+            returned_at: 2,
             completion,
         }]
     }

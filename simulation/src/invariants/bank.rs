@@ -14,7 +14,7 @@ use crate::workload::bank::OVERDRAFT_MAX;
 /// Returns a description of the impossible balances.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     for (bank, operations) in by_key(history) {
-        let mut last = None;
+        let mut last_read = None;
         for operation in &operations {
             let Completion::Balances(balances) = &operation.completion else { continue };
             let total: i64 = balances.iter().sum();
@@ -22,10 +22,10 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
             if total != 0 || minimum < -OVERDRAFT_MAX {
                 return Err(format!("{bank}: total {total}, minimum {minimum}: {operation:?}"));
             }
-            last = Some((operation.called, balances));
+            last_read = Some((operation.called_at, balances));
         }
-        if let Some((called, balances)) = last {
-            check_final_balances(&operations, called, balances)
+        if let Some((called_at, balances)) = last_read {
+            check_final_balances(&operations, called_at, balances)
                 .map_err(|error| format!("{bank}: {error}"))?;
         }
     }
@@ -36,7 +36,7 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
 /// any subset of the indeterminate ones.
 fn check_final_balances(
     operations: &[&Operation],
-    called: u64,
+    called_at: u64,
     balances: &[i64],
 ) -> Result<(), String> {
     for (account, balance) in balances.iter().enumerate() {
@@ -49,7 +49,7 @@ fn check_final_balances(
                 _ => continue,
             };
             match operation.completion {
-                Completion::Ok if operation.returned < called => {
+                Completion::Ok if operation.returned_at < called_at => {
                     min += change;
                     max += change;
                 }
@@ -72,15 +72,29 @@ mod tests {
     use super::*;
 
     fn transfer(amount: i64, completion: Completion) -> Operation {
-        let returned = if completion == Completion::Unknown { u64::MAX } else { 2 };
+        let returned_at = if completion == Completion::Unknown { u64::MAX } else { 2 };
         let invocation = Invocation::Transfer { from: 0, to: 1, amount };
-        Operation { client: 0, key: "bank".into(), invocation, called: 1, returned, completion }
+        Operation {
+            client: 0,
+            key: "bank".into(),
+            invocation,
+            called_at: 1,
+            returned_at,
+            completion,
+        }
     }
 
     fn read(balances: &[i64]) -> Operation {
         let (invocation, completion) =
             (Invocation::ReadAccounts, Completion::Balances(balances.to_vec()));
-        Operation { client: 0, key: "bank".into(), invocation, called: 3, returned: 4, completion }
+        Operation {
+            client: 0,
+            key: "bank".into(),
+            invocation,
+            called_at: 3,
+            returned_at: 4,
+            completion,
+        }
     }
 
     #[test]

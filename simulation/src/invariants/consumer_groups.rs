@@ -32,7 +32,9 @@ struct Delivery<'a> {
     operation: &'a Operation,
     /// The minimum idle time of the claim in milliseconds, or `None` for a first delivery.
     idle_ms: Option<u64>,
+    /// When the request was sent, in milliseconds since the start of the run.
     from_ms: u64,
+    /// When the reply arrived. The delivery happened between `from_ms` and `until_ms`.
     until_ms: u64,
 }
 
@@ -47,9 +49,10 @@ fn check_group(operations: &[&Operation]) -> Result<(), String> {
     if !operations.iter().any(|op| matches!(op.invocation, Invocation::Deliver { .. })) {
         return Ok(());
     }
+    // Entries are identified by their unique value.
     let mut entries = BTreeMap::<u64, EntryHistory<'_>>::new();
     for operation in operations {
-        record(operation, &mut entries);
+        record_operation(operation, &mut entries);
         check_owners(operation)?;
     }
     entries.iter().try_for_each(|(value, entry)| {
@@ -58,7 +61,7 @@ fn check_group(operations: &[&Operation]) -> Result<(), String> {
     })
 }
 
-fn record<'a>(operation: &'a Operation, entries: &mut BTreeMap<u64, EntryHistory<'a>>) {
+fn record_operation<'a>(operation: &'a Operation, entries: &mut BTreeMap<u64, EntryHistory<'a>>) {
     let mut add_deliveries = |values: &[u64], idle_ms, from_ms, until_ms| {
         for value in values {
             let delivery = Delivery { operation, idle_ms, from_ms, until_ms };
@@ -124,7 +127,8 @@ fn check_deliveries(deliveries: &[Delivery<'_>]) -> Result<(), String> {
 }
 
 fn check_acknowledgements(entry: &EntryHistory<'_>) -> Result<(), String> {
-    let completion = |completion: Completion| move |op: &&&Operation| op.completion == completion;
+    let completion =
+        |completed_as: Completion| move |op: &&&Operation| op.completion == completed_as;
     let acknowledgements = entry.acknowledgements.iter();
     let successes =
         acknowledgements.clone().filter(completion(Completion::Acknowledged(true))).count();
@@ -136,7 +140,7 @@ fn check_acknowledgements(entry: &EntryHistory<'_>) -> Result<(), String> {
     }
     for ack in acknowledgements.filter(|op| matches!(op.completion, Completion::Acknowledged(_))) {
         let redelivery =
-            entry.deliveries.iter().find(|delivery| ack.returned < delivery.operation.called);
+            entry.deliveries.iter().find(|delivery| ack.returned_at < delivery.operation.called_at);
         if let Some(redelivery) = redelivery {
             return Err(format!("was redelivered after {ack:?}: {:?}", redelivery.operation));
         }
@@ -148,69 +152,77 @@ fn check_acknowledgements(entry: &EntryHistory<'_>) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn step(called: u64, invocation: Invocation, completion: Completion) -> Operation {
+    fn operation(called_at: u64, invocation: Invocation, completion: Completion) -> Operation {
         Operation {
             client: 0,
             key: "s".into(),
             invocation,
-            called,
-            returned: called + 1,
+            called_at,
+            returned_at: called_at + 1,
             completion,
         }
     }
 
     fn add() -> Operation {
-        step(1, Invocation::Append(7), Completion::Ok)
+        operation(1, Invocation::Append(7), Completion::Ok)
     }
 
-    fn deliver(called: u64, at_ms: u64) -> Operation {
+    fn deliver(called_at: u64, at_ms: u64) -> Operation {
         let completion = Completion::Delivered { values: vec![7], at_ms: at_ms + 5 };
-        step(called, Invocation::Deliver { at_ms }, completion)
+        operation(called_at, Invocation::Deliver { at_ms }, completion)
     }
 
-    fn claim(called: u64, at_ms: u64) -> Operation {
+    fn claim(called_at: u64, at_ms: u64) -> Operation {
         let completion = Completion::Delivered { values: vec![7], at_ms: at_ms + 5 };
-        step(called, Invocation::Claim { idle_ms: 300, at_ms }, completion)
+        operation(called_at, Invocation::Claim { idle_ms: 300, at_ms }, completion)
     }
 
-    fn acknowledge(called: u64, completion: Completion) -> Operation {
-        step(called, Invocation::Acknowledge(7), completion)
+    fn acknowledge(called_at: u64, completion: Completion) -> Operation {
+        operation(called_at, Invocation::Acknowledge(7), completion)
     }
 
-    const FIRST: Completion = Completion::Acknowledged(true);
-    const AGAIN: Completion = Completion::Acknowledged(false);
+    const FIRST_ACK: Completion = Completion::Acknowledged(true);
+    const REPEATED_ACK: Completion = Completion::Acknowledged(false);
 
     #[test]
     fn detects_duplicate_first_delivery() {
-        assert!(check(&[add(), deliver(3, 10), acknowledge(9, FIRST)]).is_ok());
-        assert!(check(&[add(), deliver(3, 10), deliver(5, 900), acknowledge(9, FIRST)]).is_err());
+        assert!(check(&[add(), deliver(3, 10), acknowledge(9, FIRST_ACK)]).is_ok());
+        assert!(
+            check(&[add(), deliver(3, 10), deliver(5, 900), acknowledge(9, FIRST_ACK)]).is_err()
+        );
     }
 
     #[test]
     fn detects_claim_before_idle_time() {
-        let claimed =
-            |at_ms| check(&[add(), deliver(3, 10), claim(5, at_ms), acknowledge(9, FIRST)]);
-        assert!(claimed(310).is_ok());
-        assert!(claimed(290).is_err());
-        let twice = |at_ms| {
-            check(&[add(), deliver(3, 10), claim(5, 400), claim(6, at_ms), acknowledge(9, FIRST)])
+        let check_claim_at =
+            |at_ms| check(&[add(), deliver(3, 10), claim(5, at_ms), acknowledge(9, FIRST_ACK)]);
+        assert!(check_claim_at(310).is_ok());
+        assert!(check_claim_at(290).is_err());
+        let check_second_claim_at = |at_ms| {
+            check(&[
+                add(),
+                deliver(3, 10),
+                claim(5, 400),
+                claim(6, at_ms),
+                acknowledge(9, FIRST_ACK),
+            ])
         };
-        assert!(twice(700).is_ok());
-        assert!(twice(410).is_err());
+        assert!(check_second_claim_at(700).is_ok());
+        assert!(check_second_claim_at(410).is_err());
     }
 
     #[test]
     fn detects_two_successful_acks() {
-        let completion = |left, right| {
+        let check_acks = |left, right| {
             check(&[add(), deliver(3, 10), acknowledge(5, left), acknowledge(7, right)])
         };
-        assert!(completion(FIRST, AGAIN).is_ok());
-        assert!(completion(FIRST, FIRST).is_err());
+        assert!(check_acks(FIRST_ACK, REPEATED_ACK).is_ok());
+        assert!(check_acks(FIRST_ACK, FIRST_ACK).is_err());
     }
 
     #[test]
     fn detects_redelivery_after_ack() {
-        for first in [FIRST, AGAIN] {
+        for first in [FIRST_ACK, REPEATED_ACK] {
             let unknown = acknowledge(5, Completion::Unknown);
             let ack = acknowledge(7, first);
             let history = [add(), deliver(3, 10), unknown, ack, claim(9, 900)];
@@ -222,10 +234,10 @@ mod tests {
     #[test]
     fn detects_entry_that_is_never_acknowledged() {
         assert!(
-            check(&[add(), step(3, Invocation::Deliver { at_ms: 1 }, Completion::Unknown)])
+            check(&[add(), operation(3, Invocation::Deliver { at_ms: 1 }, Completion::Unknown)])
                 .is_err()
         );
-        assert!(check(&[add(), deliver(3, 10), acknowledge(5, AGAIN)]).is_err());
+        assert!(check(&[add(), deliver(3, 10), acknowledge(5, REPEATED_ACK)]).is_err());
         assert!(check(&[add(), deliver(3, 10), acknowledge(5, Completion::Unknown)]).is_ok());
     }
 
@@ -237,8 +249,8 @@ mod tests {
             let completion = Completion::Pending { group: texts(group), consumers };
             let empty = Completion::Delivered { values: Vec::new(), at_ms: 1 };
             check(&[
-                step(1, Invocation::Deliver { at_ms: 1 }, empty),
-                step(3, Invocation::ReadPending, completion),
+                operation(1, Invocation::Deliver { at_ms: 1 }, empty),
+                operation(3, Invocation::ReadPending, completion),
             ])
         };
         assert!(check_pending(&["1-0", "2-0"], &[&["2-0"], &["1-0"]]).is_ok());

@@ -34,8 +34,8 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
 /// An operation reduced to what the search needs.
 #[derive(Clone, Copy, Debug)]
 struct Step {
-    called: u64,
-    returned: u64,
+    called_at: u64,
+    returned_at: u64,
     /// The value written, or for a read the value seen.
     effect: Effect,
     /// False if the outcome is unknown, in which case the search may omit the step.
@@ -75,7 +75,7 @@ impl Step {
     /// reads.
     fn from_operation(operation: &Operation) -> Option<Step> {
         let write = |value, may_expire| Effect::Write(Register { value: Some(value), may_expire });
-        let certain = operation.completion != Completion::Unknown;
+        let is_certain = operation.completion != Completion::Unknown;
         let effect = match (&operation.invocation, &operation.completion) {
             (Invocation::Write(value), Completion::Ok | Completion::Unknown) => {
                 write(*value, false)
@@ -89,10 +89,10 @@ impl Step {
             _ => return None,
         };
         Some(Step {
-            called: operation.called,
-            returned: operation.returned,
+            called_at: operation.called_at,
+            returned_at: operation.returned_at,
             effect,
-            is_certain: certain,
+            is_certain,
         })
     }
 }
@@ -107,10 +107,12 @@ fn is_linearizable(steps: &[Step]) -> bool {
     search(steps, &mut linearized, Register::default(), &mut Visited::default())
 }
 
+/// Returns whether the steps that are not yet in `linearized` can be ordered, starting from
+/// `state`. Tries each step that may come next and backtracks if the model rejects the rest.
 fn search(
     steps: &[Step],
     linearized: &mut Linearized,
-    value: Register,
+    state: Register,
     visited: &mut Visited,
 ) -> bool {
     let is_pending = |index: &usize| linearized[index / 64] & (1 << (index % 64)) == 0;
@@ -118,14 +120,14 @@ fn search(
     if remaining.iter().all(|index| !steps[*index].is_certain) {
         return true;
     }
-    if !visited.insert((linearized.clone(), value)) {
+    if !visited.insert((linearized.clone(), state)) {
         return false;
     }
     // The next step must have been called before the earliest remaining return.
     let first_return =
-        remaining.iter().map(|index| steps[*index].returned).min().unwrap_or(u64::MAX);
-    for index in remaining.into_iter().filter(|index| steps[*index].called < first_return) {
-        let Some(next) = steps[index].effect.apply(value) else { continue };
+        remaining.iter().map(|index| steps[*index].returned_at).min().unwrap_or(u64::MAX);
+    for index in remaining.into_iter().filter(|index| steps[*index].called_at < first_return) {
+        let Some(next) = steps[index].effect.apply(state) else { continue };
         linearized[index / 64] |= 1 << (index % 64);
         let found = search(steps, linearized, next, visited);
         linearized[index / 64] &= !(1 << (index % 64));
@@ -140,21 +142,21 @@ fn search(
 mod tests {
     use super::*;
 
-    fn step(
-        called: u64,
-        returned: u64,
+    fn operation(
+        called_at: u64,
+        returned_at: u64,
         invocation: Invocation,
         completion: Completion,
     ) -> Operation {
-        Operation { client: 0, key: "r".into(), invocation, called, returned, completion }
+        Operation { client: 0, key: "r".into(), invocation, called_at, returned_at, completion }
     }
 
-    fn write(called: u64, returned: u64, value: u64) -> Operation {
-        step(called, returned, Invocation::Write(value), Completion::Ok)
+    fn write(called_at: u64, returned_at: u64, value: u64) -> Operation {
+        operation(called_at, returned_at, Invocation::Write(value), Completion::Ok)
     }
 
-    fn read(called: u64, returned: u64, value: Option<u64>) -> Operation {
-        step(called, returned, Invocation::Read, Completion::Value(value))
+    fn read(called_at: u64, returned_at: u64, value: Option<u64>) -> Operation {
+        operation(called_at, returned_at, Invocation::Read, Completion::Value(value))
     }
 
     #[test]
@@ -188,7 +190,7 @@ mod tests {
 
     #[test]
     fn unknown_write_may_apply_at_most_once() {
-        let unknown = step(3, u64::MAX, Invocation::Write(2), Completion::Unknown);
+        let unknown = operation(3, u64::MAX, Invocation::Write(2), Completion::Unknown);
         let never = [write(1, 2, 1), unknown.clone(), read(4, 5, Some(1))];
         let late = [write(1, 2, 1), unknown.clone(), read(4, 5, Some(1)), read(6, 7, Some(2))];
         let undone =
@@ -200,9 +202,9 @@ mod tests {
     #[test]
     fn detects_expired_value_reappearing() {
         let history = |is_extended, last| {
-            let extend = step(3, 6, Invocation::Expire, Completion::Found(is_extended));
+            let extend = operation(3, 6, Invocation::Expire, Completion::Found(is_extended));
             [
-                step(1, 2, Invocation::WriteExpiring(1), Completion::Ok),
+                operation(1, 2, Invocation::WriteExpiring(1), Completion::Ok),
                 extend,
                 read(4, 5, None),
                 read(7, 8, last),
@@ -214,7 +216,7 @@ mod tests {
 
     #[test]
     fn detects_read_of_refused_write() {
-        let refused = step(1, 2, Invocation::Write(7), Completion::Refused);
+        let refused = operation(1, 2, Invocation::Write(7), Completion::Refused);
         assert!(check(&[refused, read(3, 4, Some(7))]).is_err());
     }
 }

@@ -36,32 +36,34 @@ fn check_list(operations: &[&Operation]) -> Result<(), String> {
             _ => None,
         })
         .collect();
-    let Some((last, elements)) = reads.last() else {
+    let Some((final_read, final_list)) = reads.last() else {
         return if appends.is_empty() { Ok(()) } else { Err("no final read".into()) };
     };
     for append in &appends {
-        check_append(append, elements, last.called)?;
+        check_append(append, final_list, final_read.called_at)?;
     }
-    for pair in elements.windows(2) {
+    for pair in final_list.windows(2) {
         check_order(pair, &appends)?;
     }
-    reads.iter().try_for_each(|read| check_read(read, elements, &appends, &reads))
+    reads.iter().try_for_each(|read| check_read(read, final_list, &appends, &reads))
 }
 
+/// Checks how often and where an append appears in the final list, which was read at logical time
+/// `read_at`.
 fn check_append(
     (value, append): &(u64, &Operation),
-    elements: &[u64],
+    final_list: &[u64],
     read_at: u64,
 ) -> Result<(), String> {
-    let seen = elements.iter().filter(|seen| *seen == value).count();
-    match (&append.completion, seen) {
+    let occurrences = final_list.iter().filter(|seen| *seen == value).count();
+    match (&append.completion, occurrences) {
         (Completion::Lengths(lengths), 1)
-            if elements.get(lengths[0] as usize - 1) == Some(value) => {}
+            if final_list.get(lengths[0] as usize - 1) == Some(value) => {}
         (Completion::Ok, 1) | (Completion::Unknown, 0 | 1) | (Completion::Refused, 0) => {}
-        (Completion::Lengths(_), 0) if append.returned > read_at => {}
-        (completion, seen) => {
+        (Completion::Lengths(_), 0) if append.returned_at > read_at => {}
+        (completion, occurrences) => {
             return Err(format!(
-                "append of {value} completed as {completion:?} but appears {seen} times"
+                "append of {value} completed as {completion:?} but appears {occurrences} times"
             ));
         }
     }
@@ -75,7 +77,7 @@ fn check_order(pair: &[u64], appends: &[(u64, &Operation)]) -> Result<(), String
     let (Some(first), Some(second)) = (find(pair[0]), find(pair[1])) else {
         return Err(format!("{pair:?} contains a value that was never appended"));
     };
-    if second.returned < first.called {
+    if second.returned_at < first.called_at {
         return Err(format!("{} precedes {}, whose append returned earlier", pair[0], pair[1]));
     }
     Ok(())
@@ -84,11 +86,11 @@ fn check_order(pair: &[u64], appends: &[(u64, &Operation)]) -> Result<(), String
 /// Checks that a read is a prefix of the final read, is not stale, and contains no later append.
 fn check_read(
     (read, seen): &(&Operation, &[u64]),
-    elements: &[u64],
+    final_list: &[u64],
     appends: &[(u64, &Operation)],
     reads: &[(&Operation, &[u64])],
 ) -> Result<(), String> {
-    if !elements.starts_with(seen) {
+    if !final_list.starts_with(seen) {
         return Err(format!(
             "the read of client {} is not a prefix of the final list",
             read.client
@@ -98,13 +100,13 @@ fn check_read(
         Completion::Lengths(lengths) => Some((*append, lengths[0] as usize)),
         _ => None,
     });
-    let known = appended.chain(reads.iter().map(|(read, seen)| (*read, seen.len())));
-    for (other, length) in known {
-        if other.returned < read.called && seen.len() < length {
+    let observed_lengths = appended.chain(reads.iter().map(|(read, seen)| (*read, seen.len())));
+    for (other, length) in observed_lengths {
+        if other.returned_at < read.called_at && seen.len() < length {
             return Err(format!("stale read: {read:?} after {other:?}"));
         }
         let is_append = matches!(other.invocation, Invocation::Append(_));
-        if is_append && read.returned < other.called && seen.len() >= length {
+        if is_append && read.returned_at < other.called_at && seen.len() >= length {
             return Err(format!("future read: {read:?} before {other:?}"));
         }
     }
@@ -115,13 +117,13 @@ fn check_read(
 mod tests {
     use super::*;
 
-    fn append(called: u64, returned: u64, value: u64, completion: Completion) -> Operation {
+    fn append(called_at: u64, returned_at: u64, value: u64, completion: Completion) -> Operation {
         Operation {
             client: 0,
             key: "l".into(),
             invocation: Invocation::Append(value),
-            called,
-            returned,
+            called_at,
+            returned_at,
             completion,
         }
     }
@@ -135,8 +137,8 @@ mod tests {
             client: 0,
             key: "l".into(),
             invocation: Invocation::ReadLists,
-            called: 100,
-            returned: 101,
+            called_at: 100,
+            returned_at: 101,
             completion: Completion::Lists(vec![list.to_vec()]),
         }
     }
@@ -186,13 +188,17 @@ mod tests {
 
     #[test]
     fn intermediate_reads_are_checked_against_final_read() {
-        let early = |called, list: &[u64]| Operation { called, returned: called + 1, ..read(list) };
+        let read_at = |called_at, list: &[u64]| Operation {
+            called_at,
+            returned_at: called_at + 1,
+            ..read(list)
+        };
         let (first, second) = (append(1, 2, 1, with_length(1)), append(5, 6, 2, with_length(2)));
         let check_with = |middle| check(&[first.clone(), middle, second.clone(), read(&[1, 2])]);
-        assert!(check_with(early(3, &[1])).is_ok());
-        assert!(check_with(early(3, &[])).is_err(), "a stale read");
-        assert!(check_with(early(3, &[1, 2])).is_err(), "a read from the future");
-        assert!(check_with(early(7, &[1])).is_err(), "a stale read after the last append");
-        assert!(check_with(early(7, &[2, 1])).is_err(), "another order");
+        assert!(check_with(read_at(3, &[1])).is_ok());
+        assert!(check_with(read_at(3, &[])).is_err(), "a stale read");
+        assert!(check_with(read_at(3, &[1, 2])).is_err(), "a read from the future");
+        assert!(check_with(read_at(7, &[1])).is_err(), "a stale read after the last append");
+        assert!(check_with(read_at(7, &[2, 1])).is_err(), "another order");
     }
 }

@@ -29,30 +29,30 @@ fn check_chain(operations: &[&Operation]) -> Result<(), String> {
         (Invocation::Move, Completion::Popped(Some((from, value)))) => Some((*from, *value, *op)),
         _ => None,
     });
-    let mut lists = BTreeMap::<usize, BTreeMap<u64, &Operation>>::new();
+    let mut moves_by_list = BTreeMap::<usize, BTreeMap<u64, &Operation>>::new();
     for (from, value, operation) in moves {
-        if let Some(before) = lists.entry(from).or_default().insert(value, operation) {
+        if let Some(before) = moves_by_list.entry(from).or_default().insert(value, operation) {
             return Err(format!("{value} was moved twice: {before:?}, {operation:?}"));
         }
     }
-    let last = operations.iter().rev().find_map(|op| match &op.completion {
+    let last_list = operations.iter().rev().find_map(|op| match &op.completion {
         Completion::Lists(lists) => Some(lists[0].as_slice()),
         _ => None,
     });
-    lists.values().try_for_each(|moves| check_order(moves, last.unwrap_or_default()))
+    moves_by_list.values().try_for_each(|moves| check_order(moves, last_list.unwrap_or_default()))
 }
 
 /// Checks that an item that definitely left a list before another also precedes it in the last
 /// list.
-fn check_order(moves: &BTreeMap<u64, &Operation>, last: &[u64]) -> Result<(), String> {
+fn check_order(moves: &BTreeMap<u64, &Operation>, last_list: &[u64]) -> Result<(), String> {
     let positions: BTreeMap<u64, usize> =
-        last.iter().enumerate().map(|(position, value)| (*value, position)).collect();
+        last_list.iter().enumerate().map(|(position, value)| (*value, position)).collect();
     for (value, early) in moves {
         let Some(position) = positions.get(value) else {
             return Err(format!("{value} did not arrive: {early:?}"));
         };
         let overtook = moves.iter().find(|(other, late)| {
-            early.returned < late.called
+            early.returned_at < late.called_at
                 && positions.get(other).is_some_and(|other_position| other_position < position)
         });
         if let Some((other, _)) = overtook {
@@ -66,42 +66,47 @@ fn check_order(moves: &BTreeMap<u64, &Operation>, last: &[u64]) -> Result<(), St
 mod tests {
     use super::*;
 
-    fn step(called: u64, invocation: Invocation, completion: Completion) -> Operation {
+    fn operation(called_at: u64, invocation: Invocation, completion: Completion) -> Operation {
         Operation {
             client: 0,
             key: "chain".into(),
             invocation,
-            called,
-            returned: called + 1,
+            called_at,
+            returned_at: called_at + 1,
             completion,
         }
     }
 
-    fn moved(called: u64, from: usize, value: u64) -> Operation {
-        step(called, Invocation::Move, Completion::Popped(Some((from, value))))
+    fn moved(called_at: u64, from: usize, value: u64) -> Operation {
+        operation(called_at, Invocation::Move, Completion::Popped(Some((from, value))))
     }
 
-    fn last(values: &[u64]) -> Operation {
-        step(99, Invocation::ReadLists, Completion::Lists(vec![values.to_vec()]))
+    fn final_read(values: &[u64]) -> Operation {
+        operation(99, Invocation::ReadLists, Completion::Lists(vec![values.to_vec()]))
     }
 
     #[test]
     fn detects_duplicate_move() {
-        assert!(check(&[moved(1, 0, 1), moved(3, 1, 1), last(&[1])]).is_ok());
-        assert!(check(&[moved(1, 0, 1), moved(3, 0, 1), last(&[1])]).is_err());
+        assert!(check(&[moved(1, 0, 1), moved(3, 1, 1), final_read(&[1])]).is_ok());
+        assert!(check(&[moved(1, 0, 1), moved(3, 0, 1), final_read(&[1])]).is_err());
     }
 
     #[test]
     fn detects_lost_item() {
-        assert!(check(&[moved(1, 0, 1), last(&[])]).is_err());
-        assert!(check(&[step(1, Invocation::Move, Completion::Unknown), last(&[])]).is_ok());
+        assert!(check(&[moved(1, 0, 1), final_read(&[])]).is_err());
+        assert!(
+            check(&[operation(1, Invocation::Move, Completion::Unknown), final_read(&[])]).is_ok()
+        );
     }
 
     #[test]
     fn detects_reordered_items() {
         let (first, second) = (moved(1, 0, 1), moved(3, 0, 2));
-        assert!(check(&[first.clone(), second.clone(), last(&[1, 2])]).is_ok());
-        assert!(check(&[first.clone(), second, last(&[2, 1])]).is_err());
-        assert!(check(&[first, moved(2, 0, 2), last(&[2, 1])]).is_ok(), "they overlap");
+        assert!(check(&[first.clone(), second.clone(), final_read(&[1, 2])]).is_ok());
+        assert!(check(&[first.clone(), second, final_read(&[2, 1])]).is_err());
+        assert!(
+            check(&[first, moved(2, 0, 2), final_read(&[2, 1])]).is_ok(),
+            "concurrent moves may have any order"
+        );
     }
 }

@@ -17,7 +17,7 @@ use crate::history::{Completion, Invocation, Operation};
 /// Returns a description of two overlapping holders or two misordered fencing tokens.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     for (key, operations) in by_key(history) {
-        check_holds(&holds(&operations)).map_err(|error| format!("{key}: {error}"))?;
+        check_holds(&lock_holds(&operations)).map_err(|error| format!("{key}: {error}"))?;
         check_fencing_tokens(&operations).map_err(|error| format!("{key}: {error}"))?;
     }
     Ok(())
@@ -37,8 +37,8 @@ impl Hold {
     }
 }
 
-fn holds(operations: &[&Operation]) -> Vec<Hold> {
-    let released = |token| {
+fn lock_holds(operations: &[&Operation]) -> Vec<Hold> {
+    let released_at = |token| {
         operations.iter().find_map(|operation| match operation.invocation {
             Invocation::Release { token: released_token, at_ms } if released_token == token => {
                 Some(at_ms)
@@ -48,7 +48,7 @@ fn holds(operations: &[&Operation]) -> Vec<Hold> {
     };
     let hold = |operation: &&Operation| match (&operation.invocation, &operation.completion) {
         (&Invocation::Acquire { token, until_ms }, &Completion::Acquired { from_ms }) => {
-            let until_ms = released(token).unwrap_or(until_ms).min(until_ms);
+            let until_ms = released_at(token).unwrap_or(until_ms).min(until_ms);
             Some(Hold { token, from_ms, until_ms })
         }
         _ => None,
@@ -75,8 +75,11 @@ fn check_fencing_tokens(operations: &[&Operation]) -> Result<(), String> {
     });
     let tokens: Vec<(u64, &Operation)> = tokens.collect();
     for (number, later) in &tokens {
-        let before = tokens.iter().filter(|(_, earlier)| earlier.returned < later.called);
-        if let Some((earlier_token, _)) = before.clone().find(|(earlier, _)| earlier >= number) {
+        let earlier_tokens =
+            tokens.iter().filter(|(_, earlier)| earlier.returned_at < later.called_at);
+        if let Some((earlier_token, _)) =
+            earlier_tokens.clone().find(|(earlier, _)| earlier >= number)
+        {
             return Err(format!("fencing token {number} was issued after {earlier_token}"));
         }
         if tokens.iter().filter(|(other, _)| other == number).count() > 1 {
@@ -90,19 +93,19 @@ fn check_fencing_tokens(operations: &[&Operation]) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn step(called: u64, invocation: Invocation, completion: Completion) -> Operation {
+    fn operation(called_at: u64, invocation: Invocation, completion: Completion) -> Operation {
         Operation {
             client: 0,
             key: "lock".into(),
             invocation,
-            called,
-            returned: called + 1,
+            called_at,
+            returned_at: called_at + 1,
             completion,
         }
     }
 
     fn held(token: u64, from_ms: u64, until_ms: u64) -> Operation {
-        step(1, Invocation::Acquire { token, until_ms }, Completion::Acquired { from_ms })
+        operation(1, Invocation::Acquire { token, until_ms }, Completion::Acquired { from_ms })
     }
 
     #[test]
@@ -113,7 +116,8 @@ mod tests {
 
     #[test]
     fn released_lock_can_be_reacquired() {
-        let release = step(5, Invocation::Release { token: 1, at_ms: 100 }, Completion::Unknown);
+        let release =
+            operation(5, Invocation::Release { token: 1, at_ms: 100 }, Completion::Unknown);
         assert!(check(&[held(1, 10, 400), held(2, 120, 500)]).is_err());
         assert!(check(&[held(1, 10, 400), release, held(2, 120, 500)]).is_ok());
     }
@@ -125,8 +129,8 @@ mod tests {
 
     #[test]
     fn detects_decreasing_or_duplicate_fencing_tokens() {
-        let issue_token = |called, number| {
-            step(called, Invocation::NextFencingToken, Completion::FencingToken(number))
+        let issue_token = |called_at, number| {
+            operation(called_at, Invocation::NextFencingToken, Completion::FencingToken(number))
         };
         assert!(check(&[issue_token(1, 1), issue_token(3, 2)]).is_ok());
         assert!(check(&[issue_token(1, 2), issue_token(3, 1)]).is_err());

@@ -31,6 +31,7 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
 struct Item<'a> {
     push: &'a Operation,
     queue: usize,
+    /// When the push was sent, in milliseconds since the start of the run.
     at_ms: u64,
     /// The operation that popped the item.
     pop: Option<&'a Operation>,
@@ -50,7 +51,7 @@ fn check_queues(operations: &[&Operation]) -> Result<(), String> {
         let Some(item) = item else {
             return Err(format!("{value} was never pushed to that queue: {pop:?}"));
         };
-        if item.push.completion == Completion::Refused || pop.returned < item.push.called {
+        if item.push.completion == Completion::Refused || pop.returned_at < item.push.called_at {
             return Err(format!("{pop:?} contradicts {:?}", item.push));
         }
         if item.pop.replace(pop).is_some() {
@@ -77,10 +78,11 @@ fn check_losses(operations: &[&Operation], items: &BTreeMap<u64, Item<'_>>) -> R
             _ => None,
         })
         .collect();
-    for (later, (pushed_ms, value)) in lost.iter().rev().enumerate() {
+    // Newest item first: it and the lost items pushed after it each need their own pop.
+    for (later_count, (pushed_ms, value)) in lost.iter().rev().enumerate() {
         let may_have_popped =
             unknown_pop_deadlines.iter().filter(|until_ms| *until_ms >= pushed_ms).count();
-        if may_have_popped <= later {
+        if may_have_popped <= later_count {
             let lost: Vec<u64> = lost.iter().map(|(_, value)| *value).collect();
             return Err(format!(
                 "{lost:?} are lost, and only {may_have_popped} unknown pops can have taken {value} \
@@ -98,8 +100,8 @@ fn check_order(items: &[Item<'_>]) -> Result<(), String> {
         let Some(early_pop) = early.pop else { continue };
         let overtaken = |late: &&Item<'_>| {
             early.queue == late.queue
-                && early.push.returned < late.push.called
-                && late.pop.is_some_and(|late_pop| late_pop.returned < early_pop.called)
+                && early.push.returned_at < late.push.called_at
+                && late.pop.is_some_and(|late_pop| late_pop.returned_at < early_pop.called_at)
         };
         if let Some(late) = items.iter().find(overtaken) {
             return Err(format!("{:?} overtook {early_pop:?}", late.pop));
@@ -112,25 +114,25 @@ fn check_order(items: &[Item<'_>]) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn step(called: u64, ask: Invocation, completion: Completion) -> Operation {
-        let returned = if completion == Completion::Unknown { u64::MAX } else { called + 1 };
-        Operation { client: 0, key: "q".into(), invocation: ask, called, returned, completion }
+    fn operation(called_at: u64, invocation: Invocation, completion: Completion) -> Operation {
+        let returned_at = if completion == Completion::Unknown { u64::MAX } else { called_at + 1 };
+        Operation { client: 0, key: "q".into(), invocation, called_at, returned_at, completion }
     }
 
-    fn push_invocation(called: u64, value: u64) -> Invocation {
-        Invocation::Push { queue: 0, value, at_ms: called * 100 }
+    fn push_invocation(called_at: u64, value: u64) -> Invocation {
+        Invocation::Push { queue: 0, value, at_ms: called_at * 100 }
     }
 
-    fn push(called: u64, value: u64) -> Operation {
-        step(called, push_invocation(called, value), Completion::Ok)
+    fn push(called_at: u64, value: u64) -> Operation {
+        operation(called_at, push_invocation(called_at, value), Completion::Ok)
     }
 
-    fn pop(called: u64, value: u64) -> Operation {
-        step(called, Invocation::Pop, Completion::Popped(Some((0, value))))
+    fn pop(called_at: u64, value: u64) -> Operation {
+        operation(called_at, Invocation::Pop, Completion::Popped(Some((0, value))))
     }
 
-    fn disconnected(called: u64, at_ms: u64) -> Operation {
-        step(called, Invocation::Pop, Completion::Disconnected { at_ms })
+    fn disconnected(called_at: u64, at_ms: u64) -> Operation {
+        operation(called_at, Invocation::Pop, Completion::Disconnected { at_ms })
     }
 
     #[test]
@@ -142,7 +144,7 @@ mod tests {
     #[test]
     fn detects_loss_unless_explained_by_unknown_pop() {
         assert!(check(&[push(1, 1)]).is_err());
-        for unknown in [step(3, Invocation::Pop, Completion::Unknown), disconnected(3, 1000)] {
+        for unknown in [operation(3, Invocation::Pop, Completion::Unknown), disconnected(3, 1000)] {
             assert!(check(&[push(1, 1), unknown.clone()]).is_ok());
             assert!(check(&[push(1, 1), push(1, 2), unknown]).is_err());
         }
@@ -160,10 +162,14 @@ mod tests {
     #[test]
     fn detects_items_that_were_never_pushed() {
         assert!(check(&[pop(3, 1)]).is_err());
-        assert!(check(&[step(1, push_invocation(1, 1), Completion::Refused), pop(3, 1)]).is_err());
-        assert!(check(&[step(1, push_invocation(1, 1), Completion::Unknown), pop(3, 1)]).is_ok());
+        assert!(
+            check(&[operation(1, push_invocation(1, 1), Completion::Refused), pop(3, 1)]).is_err()
+        );
+        assert!(
+            check(&[operation(1, push_invocation(1, 1), Completion::Unknown), pop(3, 1)]).is_ok()
+        );
         assert!(check(&[pop(1, 1), push(3, 1)]).is_err());
-        let elsewhere = step(3, Invocation::Pop, Completion::Popped(Some((1, 1))));
+        let elsewhere = operation(3, Invocation::Pop, Completion::Popped(Some((1, 1))));
         assert!(check(&[push(1, 1), elsewhere]).is_err());
     }
 

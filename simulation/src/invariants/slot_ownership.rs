@@ -3,8 +3,9 @@
 //! migrating.
 //!
 //! A shard owns a slot that it received at bootstrap or by migration for as long as its own log
-//! marks the slot as served. The checker runs after every simulation step and uses each shard's
-//! most advanced replica, because the others may lag.
+//! marks the slot as served. During a migration the slot is *staged* on the target, which receives
+//! its keys, and then *sealed* on the source, which stops serving it. The checker runs after every
+//! simulation step and uses each shard's most advanced replica, because the others may lag.
 //!
 //! Sources: ADR 22 on slot migration, and the "disjoint shards" invariant of the Verdi and
 //! `IronFleet` sharded key-value stores (Hawblitzel et al., "`IronFleet`: Proving Practical
@@ -68,11 +69,11 @@ impl SlotOwnership {
             return Ok(());
         }
         shard_slots.states = states.clone();
-        self.check()?;
+        self.check_single_owner()?;
         self.check_keys(shard, engine)
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check_single_owner(&self) -> Result<(), String> {
         for slot in Slot::all() {
             let owners = self.shards.iter().filter(|(_, shard_slots)| shard_slots.owns(slot));
             let owners: Vec<_> =
@@ -150,18 +151,18 @@ mod tests {
         Engine::new(Settings::default(), Seeds { hash: [1; 16] })
     }
 
-    fn run(engine: &mut Engine, line: &str) {
+    fn apply_command(engine: &mut Engine, line: &str) {
         let mut payload = Vec::new();
         let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
         encode_command(&mut payload, args.into_iter());
         let stamp = Stamp { now_ms: 1, seed: 1, engine_version: quoris_engine::VERSION };
-        let mut applying = engine.begin_entry(stamp, Interests::default());
-        assert_eq!(applying.run_payload(&payload).expect("the payload is valid"), 0, "{line}");
-        applying.finish();
+        let mut applier = engine.begin_entry(stamp, Interests::default());
+        assert_eq!(applier.run_payload(&payload).expect("the payload is valid"), 0, "{line}");
+        applier.finish();
     }
 
     fn transition_slots(engine: &mut Engine, transition: &str) {
-        run(engine, &format!("quoris.slots {transition} {} 1 100-200", "07".repeat(20)));
+        apply_command(engine, &format!("quoris.slots {transition} {} 1 100-200", "07".repeat(20)));
     }
 
     #[test]
@@ -198,7 +199,7 @@ mod tests {
     #[test]
     fn detects_keys_in_foreign_slot() {
         let (owners, mut engine) = (owners(), engine());
-        run(&mut engine, "set key value");
+        apply_command(&mut engine, "set key value");
         assert_eq!(owners.check_keys("one", &engine), Ok(()));
         let error = owners.check_keys("two", &engine).expect_err("the shard owns no slots");
         assert!(error.contains("1 keys of slot"), "{error}");

@@ -19,11 +19,11 @@ pub async fn run(context: &mut Context) {
         } else {
             sequence += 1;
             let value = context.unique_value(sequence);
-            let pending = context.call(&key, Invocation::Append(value));
+            let operation = context.record_invocation(&key, Invocation::Append(value));
             let outcome = client.request(&["RPUSH", &key, &value.to_string()]).await;
-            context.history.complete(&pending, completion_of(outcome, parse_lengths));
+            context.history.record_completion(&operation, completion_of(outcome, parse_lengths));
         }
-        context.pause().await;
+        context.think().await;
     }
 }
 
@@ -35,11 +35,12 @@ pub async fn finish(context: &mut Context) {
     }
 }
 
+/// Reads one list and returns whether a reply arrived.
 async fn read(context: &mut Context, client: &mut Client, key: &str) -> bool {
-    let pending = context.call(key, Invocation::ReadLists);
+    let operation = context.record_invocation(key, Invocation::ReadLists);
     let outcome = client.request(&["LRANGE", key, "0", "-1"]).await;
-    let is_read = matches!(outcome, Outcome::Reply(_));
-    let lists = |reply: &Reply| Completion::Lists(vec![parse_list(reply)]);
-    context.history.complete(&pending, completion_of(outcome, lists));
-    is_read
+    let has_reply = matches!(outcome, Outcome::Reply(_));
+    let to_completion = |reply: &Reply| Completion::Lists(vec![parse_list(reply)]);
+    context.history.record_completion(&operation, completion_of(outcome, to_completion));
+    has_reply
 }

@@ -23,7 +23,7 @@ pub async fn run(context: &mut Context) {
         } else {
             transfer(context, &mut client).await;
         }
-        context.pause().await;
+        context.think().await;
     }
 }
 
@@ -37,45 +37,46 @@ async fn transfer(context: &mut Context, client: &mut Client) {
     let from = context.rng.below(ACCOUNTS as u64) as usize;
     let to = (from + 1 + context.rng.below(ACCOUNTS as u64 - 1) as usize) % ACCOUNTS;
     let amount = 1 + context.rng.below(30) as i64;
-    let [source, target] = [account(from), account(to)];
+    let [source, target] = [account_key(from), account_key(to)];
     let Some(balances) = client.watch(&[&source, &target]).await else { return };
     let [source_balance, target_balance] =
-        [balance(&balances[0]) - amount, balance(&balances[1]) + amount];
+        [parse_balance(&balances[0]) - amount, parse_balance(&balances[1]) + amount];
     if source_balance < -OVERDRAFT_MAX {
         // If UNWATCH fails, the next EXEC is merely more likely to abort.
         client.request(&["UNWATCH"]).await;
         return;
     }
-    let pending = context.call(BANK, Invocation::Transfer { from, to, amount });
+    let operation = context.record_invocation(BANK, Invocation::Transfer { from, to, amount });
     let [source_balance, target_balance] = [source_balance.to_string(), target_balance.to_string()];
     let outcome = client
         .exec(&[&["SET", &source, &source_balance], &["SET", &target, &target_balance]])
         .await;
     let to_completion =
         |reply: &Reply| if *reply == Reply::Null { Completion::Refused } else { Completion::Ok };
-    context.history.complete(&pending, completion_of(outcome, to_completion));
+    context.history.record_completion(&operation, completion_of(outcome, to_completion));
 }
 
+/// Reads all balances in one transaction and returns whether a reply arrived.
 async fn read(context: &mut Context, client: &mut Client) -> bool {
-    let pending = context.call(BANK, Invocation::ReadAccounts);
-    let names: Vec<String> = (0..ACCOUNTS).map(account).collect();
+    let operation = context.record_invocation(BANK, Invocation::ReadAccounts);
+    let names: Vec<String> = (0..ACCOUNTS).map(account_key).collect();
     let gets: Vec<[&str; 2]> = names.iter().map(|name| ["GET", name.as_str()]).collect();
     let gets: Vec<&[&str]> = gets.iter().map(|get| &get[..]).collect();
     let outcome = client.transaction(&gets).await;
-    let is_read = matches!(outcome, Outcome::Reply(_));
-    let balances = |reply: &Reply| {
+    let has_reply = matches!(outcome, Outcome::Reply(_));
+    let to_completion = |reply: &Reply| {
         let replies = reply.as_slice().expect("EXEC returns an array when no key is watched");
-        Completion::Balances(replies.iter().map(balance).collect())
+        Completion::Balances(replies.iter().map(parse_balance).collect())
     };
-    context.history.complete(&pending, completion_of(outcome, balances));
-    is_read
+    context.history.record_completion(&operation, completion_of(outcome, to_completion));
+    has_reply
 }
 
-fn account(number: usize) -> String {
+fn account_key(number: usize) -> String {
     format!("{BANK}:{number}")
 }
 
-fn balance(reply: &Reply) -> i64 {
+fn parse_balance(reply: &Reply) -> i64 {
     match reply {
         Reply::Null => 0,
         reply => reply.as_str().and_then(|text| text.parse().ok()).expect("a balance is a number"),

@@ -10,7 +10,8 @@ use crate::history::{Completion, Invocation};
 
 /// All clients move to a new register this often, which keeps each history short enough to search.
 const GENERATION_MS: u64 = 400;
-/// A writer gives up early, so that it finds a new leader while the old one may still have readers.
+/// A writer times out early, so that it finds a new leader while the old one may still have
+/// readers.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// Writes on one connection and reads on another until `context.stop` is set.
@@ -19,7 +20,7 @@ pub async fn run(context: &mut Context) {
     tokio::join!(write(context), read(&mut reader));
 }
 
-fn key() -> String {
+fn current_key() -> String {
     format!("expiring:{}", now_ms() / GENERATION_MS)
 }
 
@@ -28,7 +29,7 @@ async fn write(context: &mut Context) {
     let mut sequence = 0;
     while !context.stop.get() {
         sequence += 1;
-        let (key, value) = (key(), context.unique_value(sequence));
+        let (key, value) = (current_key(), context.unique_value(sequence));
         // The TTL is close to the commit latency, so that keys expire while entries replicate.
         let (text, ttl_ms) = (value.to_string(), (5 + context.rng.below(40)).to_string());
         let (invocation, args) = match context.rng.below(5) {
@@ -36,7 +37,7 @@ async fn write(context: &mut Context) {
             1 | 2 => (Invocation::WriteExpiring(value), vec!["SET", &key, &text, "PX", &ttl_ms]),
             _ => (Invocation::Expire, vec!["PEXPIRE", &key, &ttl_ms]),
         };
-        let pending = context.call(&key, invocation);
+        let operation = context.record_invocation(&key, invocation);
         let completion =
             completion_of(client.request_with_timeout(&args, WRITE_TIMEOUT).await, |reply| {
                 match reply {
@@ -44,18 +45,18 @@ async fn write(context: &mut Context) {
                     _ => Completion::Ok,
                 }
             });
-        context.history.complete(&pending, completion);
-        context.pause().await;
+        context.history.record_completion(&operation, completion);
+        context.think().await;
     }
 }
 
 async fn read(context: &mut Context) {
     let mut client = context.connect();
     while !context.stop.get() {
-        let key = key();
-        let pending = context.call(&key, Invocation::Read);
+        let key = current_key();
+        let operation = context.record_invocation(&key, Invocation::Read);
         let outcome = client.request(&["GET", &key]).await;
-        context.history.complete(&pending, completion_of(outcome, parse_value));
-        context.pause().await;
+        context.history.record_completion(&operation, completion_of(outcome, parse_value));
+        context.think().await;
     }
 }

@@ -22,17 +22,17 @@ pub async fn run(context: &mut Context) {
         if acquire(context, &mut client, &lock, token).await {
             next_fencing_token(context, &mut client, &lock).await;
             // Sometimes work for longer than the TTL.
-            let work = context.rng.millis(0, TTL_MS * 5 / 4);
-            tokio::time::sleep(work).await;
+            let hold_time = context.rng.millis(0, TTL_MS * 5 / 4);
+            tokio::time::sleep(hold_time).await;
             release(context, &mut client, &lock, token).await;
         }
-        context.pause().await;
+        context.think().await;
     }
 }
 
 async fn acquire(context: &mut Context, client: &mut Client, lock: &str, token: u64) -> bool {
     let until_ms = now_ms() + TTL_MS;
-    let pending = context.call(lock, Invocation::Acquire { token, until_ms });
+    let operation = context.record_invocation(lock, Invocation::Acquire { token, until_ms });
     let (text, ttl) = (token.to_string(), TTL_MS.to_string());
     let outcome = client.request(&["SET", lock, &text, "NX", "PX", &ttl]).await;
     let to_completion = |reply: &Reply| match reply {
@@ -41,30 +41,30 @@ async fn acquire(context: &mut Context, client: &mut Client, lock: &str, token: 
     };
     let completion = completion_of(outcome, to_completion);
     let is_held = matches!(completion, Completion::Acquired { .. });
-    context.history.complete(&pending, completion);
+    context.history.record_completion(&operation, completion);
     is_held
 }
 
 async fn next_fencing_token(context: &mut Context, client: &mut Client, lock: &str) {
-    let fence = format!("{lock}:fence");
-    let pending = context.call(&fence, Invocation::NextFencingToken);
-    let outcome = client.request(&["INCR", &fence]).await;
-    let number = |reply: &Reply| {
+    let counter_key = format!("{lock}:fence");
+    let operation = context.record_invocation(&counter_key, Invocation::NextFencingToken);
+    let outcome = client.request(&["INCR", &counter_key]).await;
+    let to_completion = |reply: &Reply| {
         Completion::FencingToken(reply.as_integer().expect("INCR returns an integer") as u64)
     };
-    context.history.complete(&pending, completion_of(outcome, number));
+    context.history.record_completion(&operation, completion_of(outcome, to_completion));
 }
 
 /// Releases the lock. The client stops relying on it regardless of the outcome.
 async fn release(context: &mut Context, client: &mut Client, lock: &str, token: u64) {
-    let pending = context.call(lock, Invocation::Release { token, at_ms: now_ms() });
+    let operation = context.record_invocation(lock, Invocation::Release { token, at_ms: now_ms() });
     let text = token.to_string();
     let outcome = if context.rng.percent(50) {
         release_optimistically(client, lock, &text).await
     } else {
         client.request(&["DELEX", lock, "IFEQ", &text]).await
     };
-    context.history.complete(&pending, completion_of(outcome, |_| Completion::Ok));
+    context.history.record_completion(&operation, completion_of(outcome, |_| Completion::Ok));
 }
 
 async fn release_optimistically(client: &mut Client, lock: &str, token: &str) -> Outcome {

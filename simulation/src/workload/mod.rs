@@ -2,8 +2,8 @@
 
 pub mod append;
 pub mod bank;
+pub mod consumer_group;
 pub mod expiry;
-pub mod group;
 pub mod lock;
 pub mod queue;
 pub mod register;
@@ -87,7 +87,7 @@ impl Workload {
             Workload::Locks => lock::run(&mut context).await,
             Workload::Queues => queue::run(&mut context).await,
             Workload::Relays => relay::run(&mut context).await,
-            Workload::Groups => group::run(&mut context).await,
+            Workload::Groups => consumer_group::run(&mut context).await,
             Workload::Scripts => script::run(&mut context).await,
             Workload::Expiry => expiry::run(&mut context).await,
         }
@@ -95,7 +95,7 @@ impl Workload {
     }
 
     /// Drains queues and performs the final reads, after all faults are healed.
-    pub async fn finish(self, mut context: Context) {
+    pub async fn run_final_reads(self, mut context: Context) {
         match self {
             Workload::Registers | Workload::Locks | Workload::Expiry => {}
             Workload::Appends => append::finish(&mut context).await,
@@ -103,7 +103,7 @@ impl Workload {
             Workload::Bank => bank::finish(&mut context).await,
             Workload::Queues => queue::finish(&mut context).await,
             Workload::Relays => relay::finish(&mut context).await,
-            Workload::Groups => group::finish(&mut context).await,
+            Workload::Groups => consumer_group::finish(&mut context).await,
             Workload::Scripts => script::finish(&mut context).await,
         }
         context.running.set(context.running.get() - 1);
@@ -139,16 +139,16 @@ impl Context {
 
     /// Clones the context with an independent random generator, for a concurrent task of the same
     /// client.
-    fn fork(&mut self, part: u64) -> Context {
-        Context { rng: self.rng.fork(part), ..self.clone() }
+    fn fork(&mut self, stream: u64) -> Context {
+        Context { rng: self.rng.fork(stream), ..self.clone() }
     }
 
-    fn call(&self, key: &str, invocation: Invocation) -> PendingOperation {
-        self.history.call(self.client, key, invocation)
+    fn record_invocation(&self, key: &str, invocation: Invocation) -> PendingOperation {
+        self.history.record_invocation(self.client, key, invocation)
     }
 
     /// Sleeps for a random think time of up to 25 ms.
-    async fn pause(&mut self) {
+    async fn think(&mut self) {
         let pause = self.rng.millis(0, 25);
         tokio::time::sleep(pause).await;
     }
@@ -164,7 +164,7 @@ fn completion_of(outcome: Outcome, interpret: impl FnOnce(&Reply) -> Completion)
     match outcome {
         Outcome::Refused => Completion::Refused,
         Outcome::Unknown => Completion::Unknown,
-        Outcome::Reply(outcome) => interpret(&outcome),
+        Outcome::Reply(reply) => interpret(&reply),
     }
 }
 

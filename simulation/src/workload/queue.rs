@@ -25,6 +25,7 @@ struct QueueCommands {
     push: &'static str,
     blocking_pop: &'static str,
     pop: &'static str,
+    /// The end to pop from, as an argument of `BLMPOP`.
     side: &'static str,
 }
 
@@ -49,11 +50,12 @@ async fn produce(context: &mut Context) {
         let queue = context.rng.below(COMMANDS.len() as u64) as usize;
         sequence += 1;
         let value = context.unique_value(sequence);
-        let pending = context.call(QUEUES, Invocation::Push { queue, value, at_ms: now_ms() });
+        let operation =
+            context.record_invocation(QUEUES, Invocation::Push { queue, value, at_ms: now_ms() });
         let args = [COMMANDS[queue].push, &queue_key(queue), &value.to_string()];
         let outcome = client.request(&args).await;
-        context.history.complete(&pending, completion_of(outcome, |_| Completion::Ok));
-        context.pause().await;
+        context.history.record_completion(&operation, completion_of(outcome, |_| Completion::Ok));
+        context.think().await;
     }
 }
 
@@ -91,14 +93,14 @@ async fn pop(
     args: &[&str],
     client_timeout: Duration,
 ) -> bool {
-    let pending = context.call(QUEUES, Invocation::Pop);
+    let operation = context.record_invocation(QUEUES, Invocation::Pop);
     let outcome = client.request_with_timeout(args, client_timeout).await;
     let is_empty = outcome == Outcome::Reply(Reply::Null);
     let completion = match completion_of(outcome, |reply| parse_pop(args[1], reply)) {
         Completion::Unknown => Completion::Disconnected { at_ms: now_ms() },
         completion => completion,
     };
-    context.history.complete(&pending, completion);
+    context.history.record_completion(&operation, completion);
     is_empty
 }
 

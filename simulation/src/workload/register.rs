@@ -18,15 +18,17 @@ pub async fn run(context: &mut Context) {
         sequence += 1;
         if context.rng.percent(50) {
             let value = context.unique_value(sequence);
-            let pending = context.call(&key, Invocation::Write(value));
+            let operation = context.record_invocation(&key, Invocation::Write(value));
             let outcome = client.request(&["SET", &key, &value.to_string()]).await;
-            context.history.complete(&pending, completion_of(outcome, |_| Completion::Ok));
+            context
+                .history
+                .record_completion(&operation, completion_of(outcome, |_| Completion::Ok));
         } else {
-            let pending = context.call(&key, Invocation::Read);
+            let operation = context.record_invocation(&key, Invocation::Read);
             let outcome = client.request(&["GET", &key]).await;
-            context.history.complete(&pending, completion_of(outcome, parse_value));
+            context.history.record_completion(&operation, completion_of(outcome, parse_value));
         }
-        context.pause().await;
+        context.think().await;
     }
 }
 

@@ -39,10 +39,10 @@ async fn produce(context: &mut Context) {
     while !context.stop.get() {
         sequence += 1;
         let value = context.unique_value(sequence);
-        let pending = context.call(CHAIN, Invocation::Append(value));
+        let operation = context.record_invocation(CHAIN, Invocation::Append(value));
         let outcome = client.request(&["RPUSH", &list_key(0), &value.to_string()]).await;
-        context.history.complete(&pending, completion_of(outcome, |_| Completion::Ok));
-        context.pause().await;
+        context.history.record_completion(&operation, completion_of(outcome, |_| Completion::Ok));
+        context.think().await;
     }
 }
 
@@ -54,32 +54,37 @@ async fn move_items(context: &mut Context, from: usize) {
         let waits_for_reply = context.rng.percent(80);
         let client_timeout = if waits_for_reply { timeout + REPLY_GRACE } else { timeout / 2 };
         let seconds = timeout.as_secs_f64().to_string();
-        let pending = context.call(CHAIN, Invocation::Move);
+        let operation = context.record_invocation(CHAIN, Invocation::Move);
         let args = ["BLMOVE", &source, &target, "LEFT", "RIGHT", &seconds];
         let outcome = client.request_with_timeout(&args, client_timeout).await;
-        context.history.complete(&pending, completion_of(outcome, |reply| parse_move(from, reply)));
+        context
+            .history
+            .record_completion(&operation, completion_of(outcome, |reply| parse_move(from, reply)));
     }
 }
 
 /// Moves one item without blocking and returns whether the source was empty.
 async fn move_one(context: &mut Context, client: &mut Client, from: usize) -> bool {
-    let pending = context.call(CHAIN, Invocation::Move);
+    let operation = context.record_invocation(CHAIN, Invocation::Move);
     let args = ["LMOVE", &list_key(from), &list_key(from + 1), "LEFT", "RIGHT"];
     let outcome = client.request(&args).await;
     let is_empty = outcome == Outcome::Reply(Reply::Null);
-    context.history.complete(&pending, completion_of(outcome, |reply| parse_move(from, reply)));
+    context
+        .history
+        .record_completion(&operation, completion_of(outcome, |reply| parse_move(from, reply)));
     is_empty
 }
 
+/// Reads the last list and returns whether a reply arrived.
 async fn read(context: &mut Context, client: &mut Client) -> bool {
-    let pending = context.call(CHAIN, Invocation::ReadLists);
+    let operation = context.record_invocation(CHAIN, Invocation::ReadLists);
     let outcome = client.request(&["LRANGE", &list_key(LISTS - 1), "0", "-1"]).await;
-    let is_read = matches!(outcome, Outcome::Reply(_));
-    context.history.complete(
-        &pending,
+    let has_reply = matches!(outcome, Outcome::Reply(_));
+    context.history.record_completion(
+        &operation,
         completion_of(outcome, |reply| Completion::Lists(vec![parse_list(reply)])),
     );
-    is_read
+    has_reply
 }
 
 fn parse_move(from: usize, reply: &Reply) -> Completion {

@@ -12,6 +12,7 @@ use super::{Context, completion_of, parse_lengths, parse_list};
 use crate::client::{Client, Outcome};
 use crate::history::{Completion, Invocation};
 
+/// The number of list pairs.
 const PAIRS: u64 = 2;
 /// Appends to both lists, increments a counter, and stores a random number that must be equal on
 /// all replicas.
@@ -45,7 +46,7 @@ pub async fn run(context: &mut Context) {
             sequence += 1;
             append(context, &mut script_client, pair, sequence).await;
         }
-        context.pause().await;
+        context.think().await;
     }
 }
 
@@ -65,7 +66,7 @@ impl ScriptClient {
     }
 
     /// Runs a script on a pair of lists, usually by digest if the script is cached.
-    async fn call(
+    async fn run_script(
         &mut self,
         context: &mut Context,
         (script, pair): (&'static str, u64),
@@ -110,27 +111,28 @@ async fn load(client: &mut Client, script: &str) -> String {
 
 async fn append(context: &mut Context, script_client: &mut ScriptClient, pair: u64, sequence: u64) {
     let value = context.unique_value(sequence);
-    let pending = context.call(&name(pair), Invocation::Append(value));
-    let outcome = script_client.call(context, (APPEND, pair), &value.to_string()).await;
-    context.history.complete(&pending, completion_of(outcome, parse_lengths));
+    let operation = context.record_invocation(&hash_tag(pair), Invocation::Append(value));
+    let outcome = script_client.run_script(context, (APPEND, pair), &value.to_string()).await;
+    context.history.record_completion(&operation, completion_of(outcome, parse_lengths));
 }
 
+/// Reads both lists of a pair and returns whether a reply arrived.
 async fn read(context: &mut Context, script_client: &mut ScriptClient, pair: u64) -> bool {
-    let pending = context.call(&name(pair), Invocation::ReadLists);
-    let outcome = script_client.call(context, (READ, pair), "").await;
-    let is_read = matches!(outcome, Outcome::Reply(_));
-    let lists = |reply: &Reply| {
+    let operation = context.record_invocation(&hash_tag(pair), Invocation::ReadLists);
+    let outcome = script_client.run_script(context, (READ, pair), "").await;
+    let has_reply = matches!(outcome, Outcome::Reply(_));
+    let to_completion = |reply: &Reply| {
         let replies = reply.as_slice().expect("the script returns a table");
         Completion::Lists(replies.iter().map(parse_list).collect())
     };
-    context.history.complete(&pending, completion_of(outcome, lists));
-    is_read
+    context.history.record_completion(&operation, completion_of(outcome, to_completion));
+    has_reply
 }
 
-fn name(pair: u64) -> String {
+fn hash_tag(pair: u64) -> String {
     format!("{{script:{pair}}}")
 }
 
 fn keys(pair: u64) -> [String; 4] {
-    ["one", "other", "counter", "dice"].map(|key| format!("{}:{key}", name(pair)))
+    ["one", "other", "counter", "dice"].map(|key| format!("{}:{key}", hash_tag(pair)))
 }

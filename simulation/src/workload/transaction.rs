@@ -6,6 +6,7 @@ use super::{Context, completion_of, parse_lengths, parse_list};
 use crate::client::{Client, Outcome};
 use crate::history::{Completion, Invocation};
 
+/// The number of list pairs.
 const PAIRS: u64 = 2;
 
 /// Runs until `context.stop` is set.
@@ -20,7 +21,7 @@ pub async fn run(context: &mut Context) {
             sequence += 1;
             append(context, &mut client, &pair, sequence).await;
         }
-        context.pause().await;
+        context.think().await;
     }
 }
 
@@ -36,25 +37,26 @@ async fn append(context: &mut Context, client: &mut Client, pair: &str, sequence
     let value = context.unique_value(sequence);
     let text = value.to_string();
     let [first, second] = keys(pair);
-    let pending = context.call(pair, Invocation::Append(value));
+    let operation = context.record_invocation(pair, Invocation::Append(value));
     let outcome =
         client.transaction(&[&["RPUSH", &first, &text], &["RPUSH", &second, &text]]).await;
-    context.history.complete(&pending, completion_of(outcome, parse_lengths));
+    context.history.record_completion(&operation, completion_of(outcome, parse_lengths));
 }
 
+/// Reads both lists of a pair and returns whether a reply arrived.
 async fn read(context: &mut Context, client: &mut Client, pair: &str) -> bool {
     let [first, second] = keys(pair);
-    let pending = context.call(pair, Invocation::ReadLists);
+    let operation = context.record_invocation(pair, Invocation::ReadLists);
     let outcome = client
         .transaction(&[&["LRANGE", &first, "0", "-1"], &["LRANGE", &second, "0", "-1"]])
         .await;
-    let is_read = matches!(outcome, Outcome::Reply(_));
-    let lists = |reply: &Reply| {
+    let has_reply = matches!(outcome, Outcome::Reply(_));
+    let to_completion = |reply: &Reply| {
         let replies = reply.as_slice().expect("EXEC returns an array when no key is watched");
         Completion::Lists(replies.iter().map(parse_list).collect())
     };
-    context.history.complete(&pending, completion_of(outcome, lists));
-    is_read
+    context.history.record_completion(&operation, completion_of(outcome, to_completion));
+    has_reply
 }
 
 fn keys(pair: &str) -> [String; 2] {

@@ -35,7 +35,7 @@ fn fill(address: SocketAddr, keys: u64) -> Result<()> {
                 })
             })
             .collect();
-        fillers.into_iter().try_for_each(|filler| filler.join().expect("no panic"))
+        fillers.into_iter().try_for_each(|filler| filler.join().expect("the thread does not panic"))
     })
 }
 
@@ -46,12 +46,12 @@ pub fn run(options: BenchOptions) -> Result<()> {
     let leader = cluster.leaders()[0];
     let (address, follower) = (cluster.nodes[leader].address(), (leader + 1) % 3);
     cluster.nodes[follower].kill();
-    let started = Instant::now();
+    let fill_started_at = Instant::now();
     fill(address, keys)?;
-    let load_seconds = started.elapsed().as_secs_f64();
+    let load_seconds = fill_started_at.elapsed().as_secs_f64();
     println!("### A follower that missed {keys} keys of {VALUE_BYTES} bytes\n");
     println!("Loading them through the other two nodes took {load_seconds:.1} s.\n");
-    wait::until("the others have written their snapshots", || {
+    wait::until("the other nodes have written their snapshots", || {
         let is_idle = |node: &Node| {
             query(node.address(), "INFO persistence")
                 .is_ok_and(|info| text(&info).contains("rdb_bgsave_in_progress:0"))
@@ -64,7 +64,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
     thread::sleep(Duration::from_secs(2));
     let baseline_start = Instant::now();
     thread::sleep(Duration::from_secs(8));
-    let started = Instant::now();
+    let restarted_at = Instant::now();
     cluster.nodes[follower].restart();
     wait::until("the follower has caught up", || {
         let leader_index: u64 = info(address, "quoris_applied_index")?;
@@ -78,7 +78,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
         "| caught up after | writes | p50 | p99 | p99.9 | slowest |\n|---|---|---|---|---|---|"
     );
     for (name, range) in
-        [("before", [baseline_start, started]), ("meanwhile", [started, caught_up_at])]
+        [("before", [baseline_start, restarted_at]), ("meanwhile", [restarted_at, caught_up_at])]
     {
         let elapsed = (range[1] - range[0]).as_secs_f64();
         let elapsed = if name == "before" { String::new() } else { format!("{elapsed:.1} s") };

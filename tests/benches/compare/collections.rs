@@ -6,8 +6,8 @@
 
 use anyhow::Result;
 
-use crate::load::{self, Case, Kind, Load};
-use crate::requests::{Argument as _, Numbered, begin, request};
+use crate::load::{self, Case, Load, RequestKind};
+use crate::requests::{Argument as _, Numbered, append_array_header, request};
 use crate::servers::{self, Durability, Server};
 use crate::{BenchOptions, table};
 
@@ -52,7 +52,7 @@ const READS: &[Case] = &[
         encode: |out, random| request!(out, "SISMEMBER", "set", member(random)),
     },
     Case {
-        name: "GEOSEARCH, 10 of 10 k places",
+        name: "GEOSEARCH, 10 of 10 k points",
         reply_lines: 21,
         encode: |out, random| {
             let (x, y) = geo_point(random % GEO_POINTS);
@@ -125,7 +125,7 @@ const WRITES: &[Case] = &[
         name: "MSET of ten",
         reply_lines: 1,
         encode: |out, random| {
-            begin(out, 21);
+            append_array_header(out, 21);
             "MSET".append_to(out);
             for round in 0..10 {
                 small_key("string:", random.rotate_left(6 * round)).append_to(out);
@@ -156,11 +156,11 @@ pub fn run(options: BenchOptions) -> Result<()> {
     let quoris = servers::quoris(Durability::Memory);
     let redis = servers::redis(Durability::Memory)?;
     for server in [&quoris, &redis] {
-        fill(server)?;
+        create_large_collections(server)?;
     }
     for case in READS.iter().chain(WRITES) {
         let load = Load {
-            kind: Kind::Custom(case),
+            kind: RequestKind::Custom(case),
             connections: 50,
             pipeline: 16,
             value_bytes: 0,
@@ -178,7 +178,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
 }
 
 /// Creates the large collections.
-fn fill(server: &Server) -> Result<()> {
+fn create_large_collections(server: &Server) -> Result<()> {
     load::fill(server.address, ELEMENTS, |out, n| request!(out, "ZADD", "zset", n, member(n)))?;
     load::fill(server.address, ELEMENTS, |out, n| request!(out, "HSET", "hash", member(n), "v"))?;
     load::fill(server.address, ELEMENTS, |out, n| request!(out, "RPUSH", "list", member(n)))?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quoris_tests::client::{RespConnection, text};
 
-use crate::load::{self, Case, Kind, Load};
+use crate::load::{self, Case, Load, RequestKind};
 use crate::requests::{Numbered, request};
 use crate::servers::{self, Durability, Server};
 use crate::{BenchOptions, hit_rate, table};
@@ -47,7 +47,7 @@ fn throughput(options: BenchOptions) -> Result<()> {
         let quoris = servers::quoris(Durability::Memory);
         let redis = servers::redis(Durability::Memory)?;
         let load = |pipeline| Load {
-            kind: Kind::Custom(&SET),
+            kind: RequestKind::Custom(&SET),
             connections: 50,
             pipeline,
             value_bytes: VALUE.len(),
@@ -56,7 +56,7 @@ fn throughput(options: BenchOptions) -> Result<()> {
         let mut limits = Vec::new();
         for server in [&quoris, &redis] {
             limits.push(set_maxmemory(server.address, DATA_BYTES, policy)?);
-            fill(server, &load(16))?;
+            fill_until_evicting(server, &load(16))?;
         }
         for pipeline in if options.quick { &[16][..] } else { &[1, 16] } {
             let summaries = table::compare(&quoris, &redis, &load(*pipeline), options)?;
@@ -65,7 +65,7 @@ fn throughput(options: BenchOptions) -> Result<()> {
         let round = Duration::from_millis(options.round_ms) * options.rounds as u32;
         for (name, server, limit) in [("Quoris", &quoris, limits[0]), ("Redis", &redis, limits[1])]
         {
-            let Peak { data, resident } = peak(server, &load(16), round)?;
+            let Peak { data, resident } = measure_peak(server, &load(16), round)?;
             let percent_of_limit = |bytes: u64| bytes as f64 / limit as f64 * 100.0;
             peaks.push(format!(
                 "| {name}, {policy} | **{:.1} %** | {:.1} % |",
@@ -81,8 +81,7 @@ fn throughput(options: BenchOptions) -> Result<()> {
 }
 
 /// Sets the eviction policy, and `maxmemory` to the current usage plus `headroom_bytes`. Returns
-/// the
-/// limit.
+/// the limit.
 pub fn set_maxmemory(address: SocketAddr, headroom_bytes: u64, policy: &str) -> Result<u64> {
     let mut conn = RespConnection::connect(address)?;
     let bytes = data_bytes(&mut conn)? + headroom_bytes;
@@ -94,7 +93,7 @@ pub fn set_maxmemory(address: SocketAddr, headroom_bytes: u64, policy: &str) -> 
 }
 
 /// Writes until 100,000 keys have been evicted.
-fn fill(server: &Server, load: &Load) -> Result<()> {
+fn fill_until_evicting(server: &Server, load: &Load) -> Result<()> {
     let mut conn = RespConnection::connect(server.address)?;
     while query_info_field(&mut conn, "stats", "evicted_keys")? < 100_000 {
         load::run(server.address, load, Duration::from_millis(500))?;
@@ -112,7 +111,7 @@ struct Peak {
 }
 
 /// Samples a server's memory usage every 5 ms under load.
-fn peak(server: &Server, load: &Load, round: Duration) -> Result<Peak> {
+fn measure_peak(server: &Server, load: &Load, round: Duration) -> Result<Peak> {
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
         let sampler = scope.spawn(|| -> Result<Peak> {
@@ -124,25 +123,25 @@ fn peak(server: &Server, load: &Load, round: Duration) -> Result<Peak> {
             }
             Ok(peak)
         });
-        let measured = load::run(server.address, load, round);
+        let result = load::run(server.address, load, round);
         is_done.store(true, Relaxed);
-        measured?;
-        sampler.join().expect("no panic")
+        result?;
+        sampler.join().expect("the thread does not panic")
     })
 }
 
 /// Returns the memory that counts toward `maxmemory`.
 fn data_bytes(conn: &mut RespConnection) -> Result<u64> {
     let memory = text(&conn.call(&["INFO", "memory"])?);
-    let used = field(&memory, "used_memory")?;
-    Ok(used.saturating_sub(field(&memory, "mem_not_counted_for_evict")?))
+    let used = parse_info_field(&memory, "used_memory")?;
+    Ok(used.saturating_sub(parse_info_field(&memory, "mem_not_counted_for_evict")?))
 }
 
 fn query_info_field(conn: &mut RespConnection, section: &str, name: &str) -> Result<u64> {
-    field(&text(&conn.call(&["INFO", section])?), name)
+    parse_info_field(&text(&conn.call(&["INFO", section])?), name)
 }
 
-fn field(info: &str, name: &str) -> Result<u64> {
+fn parse_info_field(info: &str, name: &str) -> Result<u64> {
     let found = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     Ok(found.with_context(|| format!("INFO has no {name}"))?.trim().parse()?)
 }

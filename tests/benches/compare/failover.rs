@@ -17,14 +17,14 @@ pub fn run(options: BenchOptions) -> Result<()> {
     let rounds = if options.quick { 5 } else { 20 };
     let mut cluster = Cluster::start(1, 3, &quoris_arguments(Durability::Always));
     let addresses = cluster.addresses();
-    let mut writer = Writer { addresses, current: 0, written: 0, refused: 0 };
+    let mut writer = Writer { addresses, current: 0, written: 0, rejected: 0 };
     let transfer_outages: Result<Vec<_>> =
         (0..rounds).map(|_| transfer_leadership(&mut writer)).collect();
-    let refused = writer.refused;
+    let rejected = writer.rejected;
     report("`CLUSTER FAILOVER`", transfer_outages?, &writer)?;
-    println!("Writes rejected with an error other than `MOVED`: {refused}\n");
+    println!("Writes rejected with an error other than `MOVED`: {rejected}\n");
     let kill_outages: Result<Vec<_>> =
-        (0..rounds).map(|_| kill(&mut cluster, &mut writer)).collect();
+        (0..rounds).map(|_| kill_leader(&mut cluster, &mut writer)).collect();
     report("`kill -9` of a leader", kill_outages?, &writer)
 }
 
@@ -33,11 +33,12 @@ fn transfer_leadership(writer: &mut Writer) -> Result<Duration> {
     for _ in 0..100 {
         writer.write_until_ok()?;
     }
-    let (old, mut longest, mut last_write) = (writer.current, Duration::ZERO, Instant::now());
-    let successor = writer.addresses[(old + 1) % writer.addresses.len()];
+    let (old_leader, mut longest, mut last_write) =
+        (writer.current, Duration::ZERO, Instant::now());
+    let successor = writer.addresses[(old_leader + 1) % writer.addresses.len()];
     let reply = text(&query(successor, "CLUSTER FAILOVER")?);
     ensure!(reply == "OK", "{reply}");
-    while writer.current == old {
+    while writer.current == old_leader {
         writer.write_until_ok()?;
         longest = longest.max(last_write.elapsed());
         last_write = Instant::now();
@@ -46,7 +47,7 @@ fn transfer_leadership(writer: &mut Writer) -> Result<Duration> {
 }
 
 /// Kills the leader and returns the time until the next successful write.
-fn kill(cluster: &mut Cluster, writer: &mut Writer) -> Result<Duration> {
+fn kill_leader(cluster: &mut Cluster, writer: &mut Writer) -> Result<Duration> {
     for _ in 0..100 {
         writer.write_until_ok()?;
     }
@@ -81,9 +82,10 @@ struct Writer {
     addresses: Vec<SocketAddr>,
     /// The index in `addresses` of the node that receives the next write.
     current: usize,
+    /// The number of acknowledged writes, which is also the number of the next key.
     written: u64,
     /// The number of writes rejected with an error other than `MOVED`.
-    refused: u64,
+    rejected: u64,
 }
 
 impl Writer {
@@ -106,7 +108,7 @@ impl Writer {
 
     fn follow_redirect(&mut self, reply: &str) {
         let target = reply.strip_prefix("MOVED ").and_then(|rest| rest.split_whitespace().nth(1));
-        self.refused += u64::from(target.is_none());
+        self.rejected += u64::from(target.is_none());
         let target_index = target.and_then(|target| {
             self.addresses.iter().position(|address| address.to_string() == target)
         });

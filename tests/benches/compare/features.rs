@@ -12,36 +12,37 @@ use quoris_tests::ports::free_port;
 use quoris_tests::{subprocess, wait};
 use tempfile::TempDir;
 
-use crate::load::{Kind, Load, Measurement, populate};
+use crate::load::{Load, Measurement, RequestKind, populate};
 use crate::servers::{self, Durability, Server};
 use crate::{BenchOptions, table};
 
 const KEYS: u64 = 100_000;
-const TWENTY_RULES: &str = "resetkeys resetchannels -@all +@read +@write +@connection +@admin +info \
+const TWENTY_ACL_RULES: &str = "resetkeys resetchannels -@all +@read +@write +@connection +@admin +info \
      -keys -flushall -flushdb -sort -debug &news:* &chat:* ~cart:* ~user:* %R~shared:* ~job:* ~key:*";
 
 /// Runs the benchmarks and prints their tables.
 pub fn run(options: BenchOptions) -> Result<()> {
     servers::pin_load();
-    tls(options)?;
+    compare_tls(options)?;
     table::header_against("With a feature and without, at pipeline 16", "without");
-    let [with, without] = [(); 2].map(|()| servers::quoris(Durability::Memory));
+    let [with_feature, without_feature] = [(); 2].map(|()| servers::quoris(Durability::Memory));
     let compare = |case, kind| {
         let load = Load { kind, connections: 50, pipeline: 16, value_bytes: 3, keys: KEYS };
-        table::compare(&with, &without, &load, options)
+        table::compare(&with_feature, &without_feature, &load, options)
             .map(|summaries| table::row(case, &summaries))
     };
-    populate(with.address, KEYS, 3)?;
-    populate(without.address, KEYS, 3)?;
-    expect_ok(&with, &format!("ACL SETUSER default {TWENTY_RULES}"))?;
-    compare("GET by a user with 20 rules", Kind::Get)?;
-    expect_ok(&with, "ACL SETUSER default allkeys allchannels +@all")?;
+    populate(with_feature.address, KEYS, 3)?;
+    populate(without_feature.address, KEYS, 3)?;
+    expect_ok(&with_feature, &format!("ACL SETUSER default {TWENTY_ACL_RULES}"))?;
+    compare("GET by a user with 20 rules", RequestKind::Get)?;
+    expect_ok(&with_feature, "ACL SETUSER default allkeys allchannels +@all")?;
     // The replica shares a core with the load generator, so only the CPU time is meaningful.
-    let replica = Redis::start(&["--replicaof", "127.0.0.1", &with.address.port().to_string()]);
+    let replica =
+        Redis::start(&["--replicaof", "127.0.0.1", &with_feature.address.port().to_string()]);
     wait::until("the replica is online", || {
         info::<String>(replica.address(), "master_link_status").filter(|status| status == "up")
     });
-    compare("SET with a Redis replica attached", Kind::Set)?;
+    compare("SET with a Redis replica attached", RequestKind::Set)?;
     servers::unpin_load();
     println!();
     Ok(())
@@ -53,7 +54,7 @@ fn expect_ok(server: &Server, line: &str) -> Result<()> {
     Ok(())
 }
 
-fn tls(options: BenchOptions) -> Result<()> {
+fn compare_tls(options: BenchOptions) -> Result<()> {
     table::header("TLS, measured with redis-benchmark");
     let (dir, identity) = (TempDir::new()?, Authority::new("bench").issue("server"));
     let file = dir.path().join("server.pem");
@@ -70,8 +71,11 @@ fn tls(options: BenchOptions) -> Result<()> {
     }
     for (pipeline, requests) in [(1, 150_000), (16, 1_500_000)] {
         let summaries = table::compare_with(&quoris, &redis, options, |address| {
-            let port =
-                text(&query(address, "CONFIG GET tls-port")?.as_slice().context("a pair")?[1]);
+            let port = text(
+                &query(address, "CONFIG GET tls-port")?
+                    .as_slice()
+                    .context("CONFIG GET did not return an array")?[1],
+            );
             let line = format!(
                 "--tls --insecure --csv -t get -p {port} -r {KEYS} -P {pipeline} -n {requests}"
             );

@@ -80,14 +80,14 @@ fn replay_trace(
         let batch: Vec<CacheRequest> = (0..PIPELINE).map(|_| trace.next()).collect();
         clients.iter_mut().flatten().try_for_each(|client| client.send_batch(&batch))?;
         clients.iter_mut().flatten().try_for_each(Client::set_missing)?;
-        clients.iter_mut().flatten().try_for_each(Client::finish)?;
-        pace(started, number);
+        clients.iter_mut().flatten().try_for_each(Client::wait_for_sets)?;
+        sleep_until_next_batch(started, number);
     }
     Ok(())
 }
 
 /// Sleeps until the batch after batch `number` is due.
-fn pace(started: Instant, number: usize) {
+fn sleep_until_next_batch(started: Instant, number: usize) {
     let due =
         Duration::from_secs_f64(((number + 1) * PIPELINE) as f64 / REQUESTS_PER_SECOND as f64);
     thread::sleep(due.saturating_sub(started.elapsed()));
@@ -114,8 +114,8 @@ pub fn across_failover(options: BenchOptions) -> Result<()> {
                 let batch: Vec<CacheRequest> = (0..PIPELINE).map(|_| trace.next()).collect();
                 client.send_batch(&batch)?;
                 client.set_missing()?;
-                client.finish()?;
-                pace(started, number);
+                client.wait_for_sets()?;
+                sleep_until_next_batch(started, number);
             }
             Ok(client.hit_ratio())
         };
@@ -141,7 +141,7 @@ pub fn across_failover(options: BenchOptions) -> Result<()> {
 }
 
 fn accepts_writes(address: SocketAddr) -> bool {
-    let reply = quoris_tests::client::query(address, "SET who:leads you");
+    let reply = quoris_tests::client::query(address, "SET leader:probe 1");
     matches!(reply, Ok(Reply::Simple(_)))
 }
 
@@ -190,33 +190,33 @@ impl Client {
     fn send_batch(&mut self, batch: &[CacheRequest]) -> Result<()> {
         for request in batch {
             if request.is_write {
-                self.set(request.key);
+                self.queue_set(request.key);
             } else {
                 request!(&mut self.out, "GET", key(request.key));
                 self.expected_replies.push_back(ExpectedReply::Get(*request));
             }
         }
-        self.send()
+        self.flush()
     }
 
     /// Reads the replies and sets the keys that missed.
     fn set_missing(&mut self) -> Result<()> {
         let missing = self.read_replies()?;
-        missing.into_iter().for_each(|key| self.set(key));
-        self.send()
+        missing.into_iter().for_each(|key| self.queue_set(key));
+        self.flush()
     }
 
     /// Waits for the outstanding `SET` replies.
-    fn finish(&mut self) -> Result<()> {
+    fn wait_for_sets(&mut self) -> Result<()> {
         self.read_replies().map(drop)
     }
 
-    fn set(&mut self, number: u64) {
+    fn queue_set(&mut self, number: u64) {
         request!(&mut self.out, "SET", key(number), self.value.as_str());
         self.expected_replies.push_back(ExpectedReply::Set);
     }
 
-    fn send(&mut self) -> Result<()> {
+    fn flush(&mut self) -> Result<()> {
         self.connection.send_raw(&self.out)?;
         self.out.clear();
         Ok(())
@@ -228,7 +228,7 @@ impl Client {
         while let Some(expected) = self.expected_replies.pop_front() {
             let reply = self.connection.receive().context("read a reply")?;
             if let Some(error) = reply.as_error() {
-                bail!("the server answered {error}");
+                bail!("the server replied {error}");
             }
             if let ExpectedReply::Get(request) = expected {
                 let is_hit = reply.as_bytes().is_some();

@@ -39,15 +39,15 @@ pub fn run() -> Result<()> {
     println!("### Memory of {CONNECTIONS} idle connections: growth of the resident set\n");
     println!("| bytes for a connection | Quoris | Redis | ratio |\n|---|---|---|---|");
     for case in &CASES {
-        let quoris = per_connection(&servers::quoris(Durability::Memory), case)?;
-        let redis = per_connection(&servers::redis(Durability::Memory)?, case)?;
+        let quoris = bytes_per_connection(&servers::quoris(Durability::Memory), case)?;
+        let redis = bytes_per_connection(&servers::redis(Durability::Memory)?, case)?;
         println!("| {} | {quoris:.0} | {redis:.0} | **{:.2}×** |", case.name, quoris / redis);
     }
     println!();
     Ok(())
 }
 
-fn per_connection(server: &Server, case: &Case) -> Result<f64> {
+fn bytes_per_connection(server: &Server, case: &Case) -> Result<f64> {
     let mut control = RespConnection::connect(server.address)?;
     control.call(&["CONFIG", "SET", "maxclients", "12000"])?;
     let before = server.resident_bytes()?;
@@ -55,7 +55,7 @@ fn per_connection(server: &Server, case: &Case) -> Result<f64> {
     for number in 0..CONNECTIONS {
         let mut stream = TcpStream::connect(server.address).context("connect: see ulimit -n")?;
         stream.write_all((case.request)(number).as_bytes())?;
-        stream.read_exact(&mut vec![0; (case.reply_len)(number)]).context("no answer")?;
+        stream.read_exact(&mut vec![0; (case.reply_len)(number)]).context("no reply")?;
         idle.push(stream);
     }
     // Redis shrinks buffers that have been idle for two seconds.

@@ -17,7 +17,7 @@ use quoris_resp::Reply;
 
 /// Which command a case sends.
 #[derive(Clone, Copy, Debug)]
-pub enum Kind {
+pub enum RequestKind {
     /// `GET key`, where every key exists.
     Get,
     /// `SET key value`.
@@ -45,10 +45,10 @@ impl fmt::Debug for Case {
 /// The parameters of a load.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
-    pub kind: Kind,
+    pub kind: RequestKind,
     /// Open connections.
     pub connections: usize,
-    /// Commands in flight on each.
+    /// The number of commands in flight on each connection.
     pub pipeline: usize,
     /// Length of each value in bytes.
     pub value_bytes: usize,
@@ -87,7 +87,9 @@ impl Measurement {
 
 struct Connection {
     stream: TcpStream,
+    /// The encoded pipeline in flight.
     out: Vec<u8>,
+    /// The number of bytes of `out` that have been written.
     sent: usize,
     /// Lines of replies still to come for the pipeline in flight.
     remaining_lines: usize,
@@ -97,7 +99,7 @@ struct Connection {
 /// Stores every key once.
 pub fn populate(address: SocketAddr, keys: u64, value_bytes: usize) -> Result<()> {
     let value = vec![b'x'; value_bytes];
-    fill(address, keys, |out, key| encode(out, Kind::Set, key, &value))
+    fill(address, keys, |out, key| encode(out, RequestKind::Set, key, &value))
 }
 
 /// Sends the requests that `encode` generates for `0..count`, in pipelines of 512. Fails on an
@@ -140,13 +142,13 @@ pub fn run(address: SocketAddr, load: &Load, round: Duration) -> Result<Measurem
         let mut stream = TcpStream::from_std(blocking);
         let interest = Interest::READABLE | Interest::WRITABLE;
         poll.registry().register(&mut stream, Token(token), interest)?;
-        let started = Instant::now();
+        let now = Instant::now();
         connections.push(Connection {
             stream,
             out: Vec::new(),
             sent: 0,
             remaining_lines: 0,
-            sent_at: started,
+            sent_at: now,
         });
     }
     let mut generator = Generator::new(load);
@@ -169,9 +171,9 @@ impl Generator {
     fn new(load: &Load) -> Self {
         let value = vec![b'x'; load.value_bytes];
         let reply_lines = match load.kind {
-            Kind::Set => 1,
-            Kind::Get => 2,
-            Kind::Custom(case) => case.reply_lines,
+            RequestKind::Set => 1,
+            RequestKind::Get => 2,
+            RequestKind::Custom(case) => case.reply_lines,
         };
         Generator {
             load: *load,
@@ -183,6 +185,7 @@ impl Generator {
         }
     }
 
+    /// Runs the event loop for the warm-up and the round.
     fn drive(
         &mut self,
         poll: &mut Poll,
@@ -224,7 +227,7 @@ impl Generator {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(completed),
                 Err(error) => return Err(error.into()),
             };
-            check_reply(&self.buffer[..read])?;
+            fail_on_error_reply(&self.buffer[..read])?;
             let breaks = self.buffer[..read].iter().map(|byte| usize::from(*byte == b'\n'));
             let lines = breaks.sum();
             connection.remaining_lines = connection
@@ -252,8 +255,8 @@ impl Generator {
             self.rng_state ^= self.rng_state >> 7;
             self.rng_state ^= self.rng_state << 17;
             let number = match self.load.kind {
-                Kind::Custom(_) => self.rng_state,
-                Kind::Get | Kind::Set => self.rng_state % self.load.keys,
+                RequestKind::Custom(_) => self.rng_state,
+                RequestKind::Get | RequestKind::Set => self.rng_state % self.load.keys,
             };
             encode(&mut connection.out, self.load.kind, number, &self.value);
         }
@@ -263,9 +266,9 @@ impl Generator {
     }
 }
 
-fn check_reply(reply: &[u8]) -> Result<()> {
+fn fail_on_error_reply(reply: &[u8]) -> Result<()> {
     if reply[0] == b'-' {
-        bail!("the server answered {}", String::from_utf8_lossy(&reply[..reply.len().min(200)]));
+        bail!("the server replied {}", String::from_utf8_lossy(&reply[..reply.len().min(200)]));
     }
     Ok(())
 }
@@ -281,14 +284,14 @@ fn flush(connection: &mut Connection) -> Result<()> {
     Ok(())
 }
 
-fn encode(out: &mut Vec<u8>, kind: Kind, key: u64, value: &[u8]) {
+fn encode(out: &mut Vec<u8>, kind: RequestKind, key: u64, value: &[u8]) {
     let _ = match kind {
-        Kind::Custom(case) => {
+        RequestKind::Custom(case) => {
             (case.encode)(out, key);
             Ok(())
         }
-        Kind::Get => write!(out, "*2\r\n$3\r\nGET\r\n$16\r\nkey:{key:012}\r\n"),
-        Kind::Set => {
+        RequestKind::Get => write!(out, "*2\r\n$3\r\nGET\r\n$16\r\nkey:{key:012}\r\n"),
+        RequestKind::Set => {
             let _ = write!(out, "*3\r\n$3\r\nSET\r\n$16\r\nkey:{key:012}\r\n${}\r\n", value.len());
             out.extend_from_slice(value);
             write!(out, "\r\n")

@@ -81,7 +81,11 @@ fn main() -> Result<()> {
                    migration failover features sustained scale";
         suites = all.split_whitespace().map(str::to_owned).collect();
     }
-    println!("Machine: {}\nBaseline: {}\n", servers::machine(), servers::baseline_version()?);
+    println!(
+        "Machine: {}\nBaseline: {}\n",
+        servers::describe_machine(),
+        servers::baseline_version()?
+    );
     for suite in suites {
         match suite.as_str() {
             "single" => single::run(options)?,

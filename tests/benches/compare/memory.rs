@@ -79,15 +79,15 @@ const CASES: &[Case] = &[
 pub fn run(options: BenchOptions) -> Result<()> {
     println!("### Memory: growth of the resident set from 1 M to 2 M\n");
     println!("| bytes for | Quoris | Redis | ratio |\n|---|---|---|---|");
-    row(&PLAIN)?;
+    measure_case(&PLAIN)?;
     if !options.quick {
-        CASES.iter().try_for_each(row)?;
+        CASES.iter().try_for_each(measure_case)?;
     }
     println!();
     Ok(())
 }
 
-fn row(case: &Case) -> Result<()> {
+fn measure_case(case: &Case) -> Result<()> {
     let name = case.name;
     let quoris = bytes_per_element(&servers::quoris(Durability::Memory), case);
     let redis = bytes_per_element(&servers::redis(Durability::Memory)?, case)?;

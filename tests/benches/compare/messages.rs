@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::load::{self, Case, Kind, Load};
+use crate::load::{self, Case, Load, RequestKind};
 use crate::servers::{self, Durability, Server};
 use crate::{BenchOptions, blocking_latency, fan_out, table};
 
@@ -13,12 +13,12 @@ use crate::{BenchOptions, blocking_latency, fan_out, table};
 const KEYS: u64 = 100_000;
 
 /// Releases a lock if it still holds the token.
-const RELEASE: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then \
+const RELEASE_SCRIPT: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then \
     return redis.call('del', KEYS[1]) else return 0 end";
 const RELEASE_DIGEST: &str = "e9f69f2beb755be68b5e456ee2ce9aadfbc4ebf4";
 
 /// A typical session store update: ten commands on six keys.
-const SESSION: &str = "redis.call('SET', KEYS[1], ARGV[1]) \
+const SESSION_SCRIPT: &str = "redis.call('SET', KEYS[1], ARGV[1]) \
     redis.call('EXPIRE', KEYS[1], 100) \
     redis.call('HSET', KEYS[2], 'seen', ARGV[1]) \
     redis.call('HINCRBY', KEYS[2], 'visits', 1) \
@@ -95,7 +95,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
     }
     for case in CASES {
         let load = Load {
-            kind: Kind::Custom(case),
+            kind: RequestKind::Custom(case),
             connections: 50,
             pipeline: 16,
             value_bytes: 0,
@@ -119,7 +119,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
 
 /// Loads the scripts and creates the locks for the failing-check case.
 fn prepare(server: &Server) -> Result<()> {
-    for (script, digest) in [(RELEASE, RELEASE_DIGEST), (SESSION, SESSION_DIGEST)] {
+    for (script, digest) in [(RELEASE_SCRIPT, RELEASE_DIGEST), (SESSION_SCRIPT, SESSION_DIGEST)] {
         let reply = quoris_tests::client::RespConnection::connect(server.address)?
             .call(&["SCRIPT", "LOAD", script])?;
         ensure!(reply.as_str() == Some(digest), "the digest of a script is {reply:?}");

@@ -37,7 +37,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
     println!("| cluster | MB/s | p50 | p99 | slowest write | errors |\n|---|---|---|---|---|---|");
     let quoris = Cluster::start(3, 1, &quoris_arguments(Durability::Memory));
     let addresses = quoris.addresses();
-    row("Quoris", &addresses, keys, &|| {
+    measure_reshard("Quoris", &addresses, keys, &|| {
         let mut command = Command::new(binaries::cli());
         let [from, to] = [addresses[0].to_string(), addresses[1].to_string()];
         command.args(["reshard", "--yes", "--node", &from, "--to", &to]);
@@ -45,11 +45,11 @@ pub fn run(options: BenchOptions) -> Result<()> {
         command
     })?;
     drop(quoris);
-    let redis = Masters::start()?;
+    let redis = RedisCluster::start()?;
     let ids: Result<Vec<String>> =
         redis.addresses.iter().map(|node| Ok(text(&query(*node, "CLUSTER MYID")?))).collect();
     let ids = ids?;
-    row("Redis", &redis.addresses, keys, &|| {
+    measure_reshard("Redis", &redis.addresses, keys, &|| {
         let mut command = Command::new("redis-cli");
         command.args(["--cluster", "reshard", &redis.addresses[0].to_string(), "--cluster-yes"]);
         command.args(["--cluster-from", &ids[0], "--cluster-to", &ids[1]]);
@@ -60,7 +60,13 @@ pub fn run(options: BenchOptions) -> Result<()> {
     Ok(())
 }
 
-fn row(name: &str, nodes: &[SocketAddr], keys: u64, tool: &dyn Fn() -> Command) -> Result<()> {
+/// Fills a cluster, runs the reshard command under write load, and prints the table row.
+fn measure_reshard(
+    name: &str,
+    nodes: &[SocketAddr],
+    keys: u64,
+    reshard_command: &dyn Fn() -> Command,
+) -> Result<()> {
     let mut client = Client::new(nodes[0]);
     for key in 0..keys {
         let reply_text = client.set(&key_of(key))?;
@@ -72,14 +78,14 @@ fn row(name: &str, nodes: &[SocketAddr], keys: u64, tool: &dyn Fn() -> Command) 
     let clients: Vec<_> = (0..CLIENTS)
         .map(|first| {
             let (migrating_keys, stop, node) = (migrating_keys.clone(), stop.clone(), nodes[0]);
-            thread::spawn(move || write(node, &migrating_keys, first, &stop))
+            thread::spawn(move || write_until_stopped(node, &migrating_keys, first, &stop))
         })
         .collect();
     thread::sleep(Duration::from_secs(1));
     let baseline_start = Instant::now();
     thread::sleep(Duration::from_secs(5));
     let started = Instant::now();
-    let output = tool().stdin(Stdio::null()).output().context("start the tool")?;
+    let output = reshard_command().stdin(Stdio::null()).output().context("start the tool")?;
     let finished_at = Instant::now();
     thread::sleep(Duration::from_millis(200));
     stop.store(true, Ordering::Relaxed);
@@ -115,7 +121,7 @@ fn key_of(number: u64) -> String {
 }
 
 /// Writes until `stop` is set. Returns the latency samples and the number of errors.
-fn write(
+fn write_until_stopped(
     node: SocketAddr,
     keys: &[String],
     first: usize,
@@ -189,16 +195,16 @@ impl Client {
 }
 
 /// A Redis Cluster of three masters without replicas.
-struct Masters {
+struct RedisCluster {
     addresses: Vec<SocketAddr>,
     processes: Vec<Child>,
     dirs: Vec<TempDir>,
 }
 
-impl Masters {
-    fn start() -> Result<Masters> {
+impl RedisCluster {
+    fn start() -> Result<RedisCluster> {
         let mut masters =
-            Masters { addresses: Vec::new(), processes: Vec::new(), dirs: Vec::new() };
+            RedisCluster { addresses: Vec::new(), processes: Vec::new(), dirs: Vec::new() };
         for _ in 0..3 {
             let (dir, port, bus) = (TempDir::new()?, free_port(), free_port());
             let mut command = Command::new(servers::redis_program());
@@ -207,7 +213,7 @@ impl Masters {
             command.arg("--dir").arg(dir.path()).stdout(Stdio::null());
             masters.processes.push(command.spawn().context("start redis-server")?);
             let address = SocketAddr::from(([127, 0, 0, 1], port));
-            wait::until("redis-server answers", || query(address, "PING").ok());
+            wait::until("redis-server replies", || query(address, "PING").ok());
             masters.addresses.push(address);
             masters.dirs.push(dir);
         }
@@ -226,7 +232,7 @@ impl Masters {
     }
 }
 
-impl Drop for Masters {
+impl Drop for RedisCluster {
     fn drop(&mut self) {
         for process in &mut self.processes {
             let _ = process.kill();

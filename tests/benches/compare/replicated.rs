@@ -5,7 +5,7 @@
 
 use anyhow::Result;
 
-use crate::load::{Kind, Load, populate};
+use crate::load::{Load, RequestKind, populate};
 use crate::servers::{self, Durability};
 use crate::{BenchOptions, table};
 
@@ -28,7 +28,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
         populate(quoris.address, keys, 3)?;
         populate(redis.address, keys, 3)?;
         for (pipeline, connections) in [(1, 50), (16, 50), (1, 1), (1, 500)] {
-            let load = Load { kind: Kind::Set, connections, pipeline, value_bytes: 3, keys };
+            let load = Load { kind: RequestKind::Set, connections, pipeline, value_bytes: 3, keys };
             let summaries = table::compare(&quoris, &redis, &load, options)?;
             table::row(&format!("SET P{pipeline}, {connections} conn."), &summaries);
         }

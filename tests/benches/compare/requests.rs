@@ -7,7 +7,7 @@
 macro_rules! request {
     ($out:expr, $($word:expr),+ $(,)?) => {{
         let out: &mut Vec<u8> = $out;
-        $crate::requests::begin(out, [$(stringify!($word)),+].len());
+        $crate::requests::append_array_header(out, [$(stringify!($word)),+].len());
         $($crate::requests::Argument::append_to(&$word, out);)+
     }};
 }
@@ -24,20 +24,20 @@ pub trait Argument {
 
 impl Argument for &str {
     fn append_to(&self, out: &mut Vec<u8>) {
-        bulk(out, self.as_bytes());
+        append_bulk(out, self.as_bytes());
     }
 }
 
 impl Argument for u64 {
     fn append_to(&self, out: &mut Vec<u8>) {
         let mut digits = [0; 20];
-        bulk(out, decimal(&mut digits, *self, 1));
+        append_bulk(out, format_decimal(&mut digits, *self, 1));
     }
 }
 
 impl Argument for f64 {
     fn append_to(&self, out: &mut Vec<u8>) {
-        bulk(out, self.to_string().as_bytes());
+        append_bulk(out, self.to_string().as_bytes());
     }
 }
 
@@ -54,35 +54,35 @@ pub struct Numbered {
 impl Argument for Numbered {
     fn append_to(&self, out: &mut Vec<u8>) {
         let (mut digits, mut text, mut len) = ([0; 20], [0; NUMBERED_BYTES_MAX], 0);
-        let number = decimal(&mut digits, self.number, self.digits);
+        let number = format_decimal(&mut digits, self.number, self.digits);
         for part in [self.prefix.as_bytes(), number, self.suffix.as_bytes()] {
             text[len..len + part.len()].copy_from_slice(part);
             len += part.len();
         }
-        bulk(out, &text[..len]);
+        append_bulk(out, &text[..len]);
     }
 }
 
 /// Appends the array header of a request.
-pub fn begin(out: &mut Vec<u8>, args: usize) {
-    header(out, b'*', args);
+pub fn append_array_header(out: &mut Vec<u8>, args: usize) {
+    append_header(out, b'*', args);
 }
 
-fn bulk(out: &mut Vec<u8>, bytes: &[u8]) {
-    header(out, b'$', bytes.len());
+fn append_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
+    append_header(out, b'$', bytes.len());
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");
 }
 
-fn header(out: &mut Vec<u8>, kind: u8, len: usize) {
+fn append_header(out: &mut Vec<u8>, kind: u8, len: usize) {
     let mut digits = [0; 20];
     out.push(kind);
-    out.extend_from_slice(decimal(&mut digits, len as u64, 1));
+    out.extend_from_slice(format_decimal(&mut digits, len as u64, 1));
     out.extend_from_slice(b"\r\n");
 }
 
 /// Formats `number`, zero-padded to at least `min_digits` digits (at most 20).
-fn decimal(digits: &mut [u8; 20], mut number: u64, min_digits: usize) -> &[u8] {
+fn format_decimal(digits: &mut [u8; 20], mut number: u64, min_digits: usize) -> &[u8] {
     let mut first = digits.len();
     while number > 0 || digits.len() - first < min_digits {
         first -= 1;

@@ -28,8 +28,8 @@ pub fn run() -> Result<()> {
     let mut create = vec!["create", "--yes", "--replicas", "2"];
     create.extend(addresses.iter().map(String::as_str));
     let started = Instant::now();
-    let created = cli(&create);
-    ensure!(created.code == Some(0), "create failed: {}", created.stderr);
+    let output = cli(&create);
+    ensure!(output.code == Some(0), "create failed: {}", output.stderr);
     println!("| `create` | {:.1?} |", started.elapsed());
     on_every_key(&nodes, "SET {} before", "OK")?;
     println!("| every shard has accepted a write | {:.1?} |", started.elapsed());
@@ -83,6 +83,7 @@ fn retry(operation: &str, attempt: impl Fn() -> Result<()>) -> Result<()> {
     }
 }
 
+/// Measures the CPU usage of all nodes over five seconds, in cores.
 fn idle_cores(nodes: &[Node]) -> f64 {
     let cpu = || nodes.iter().filter_map(Node::pid).map(cpu_time_of).sum::<Duration>();
     let (before, started) = (cpu(), Instant::now());

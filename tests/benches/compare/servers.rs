@@ -57,7 +57,7 @@ impl Server {
     }
 
     /// CPU time that the process behind `address` has used so far, all threads.
-    pub fn cpu(&self) -> Duration {
+    pub fn cpu_time(&self) -> Duration {
         cpu_time_of(self.pid)
     }
 
@@ -86,7 +86,7 @@ fn redis_standalone(durability: Durability, pinned: bool) -> Result<Server> {
     let process =
         redis_process(port, dir.path().to_str().context("path")?, durability, None, pinned)?;
     let server = Server::from_redis(port, vec![process], vec![dir]);
-    wait::until("redis-server answers", || query(server.address, "PING").ok());
+    wait::until("redis-server replies", || query(server.address, "PING").ok());
     Ok(server)
 }
 
@@ -118,7 +118,7 @@ fn redis_process(
     port: u16,
     dir: &str,
     durability: Durability,
-    leader: Option<u16>,
+    master_port: Option<u16>,
     pinned: bool,
 ) -> Result<Child> {
     let launcher: &[&str] = if pinned { PIN_LAUNCHER } else { &[] };
@@ -131,7 +131,7 @@ fn redis_process(
         Durability::Memory => command.args(["--appendonly", "no"]),
         Durability::Always => command.args(["--appendonly", "yes", "--appendfsync", "always"]),
     };
-    if let Some(leader) = leader {
+    if let Some(leader) = master_port {
         command.args(["--replicaof", "127.0.0.1", &leader.to_string()]);
     }
     command.stdout(Stdio::null()).spawn().context("start redis-server (Debian: redis-server)")
@@ -176,6 +176,7 @@ pub fn unpin_load() {
     let _ = Command::new("taskset").args(["-p", "-c", "0,1", &pid]).stdout(Stdio::null()).status();
 }
 
+/// Returns the CPU time of all threads of a process.
 pub fn cpu_time_of(pid: u32) -> Duration {
     let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return Duration::ZERO };
     let nanos = threads.flatten().filter_map(|thread| {
@@ -186,7 +187,7 @@ pub fn cpu_time_of(pid: u32) -> Duration {
 }
 
 /// Describes the CPU and kernel for the report header.
-pub fn machine() -> String {
+pub fn describe_machine() -> String {
     let cpus = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpus.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or("\t: ?");
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use crate::load::{Kind, Load, populate};
+use crate::load::{Load, RequestKind, populate};
 use crate::servers::{self, Durability};
 use crate::{BenchOptions, table};
 
@@ -18,7 +18,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
             let redis = servers::redis(Durability::Memory)?;
             populate(quoris.address, keys, value_bytes)?;
             populate(redis.address, keys, value_bytes)?;
-            for kind in [Kind::Get, Kind::Set] {
+            for kind in [RequestKind::Get, RequestKind::Set] {
                 for (pipeline, connections) in [(1, 50), (16, 50), (64, 50), (1, 1), (1, 500)] {
                     let load = Load { kind, connections, pipeline, value_bytes, keys };
                     let summaries = table::compare(&quoris, &redis, &load, options)?;
@@ -43,8 +43,13 @@ pub fn sustained(options: BenchOptions) -> Result<()> {
     let (quoris, redis) =
         (servers::quoris(Durability::Memory), servers::redis(Durability::Memory)?);
     for pipeline in [64, 16, 1] {
-        let load =
-            Load { kind: Kind::Set, connections: 50, pipeline, value_bytes: 1024, keys: 100_000 };
+        let load = Load {
+            kind: RequestKind::Set,
+            connections: 50,
+            pipeline,
+            value_bytes: 1024,
+            keys: 100_000,
+        };
         let options = BenchOptions { rounds: 3, round_ms: 4 * options.round_ms, ..options };
         table::row(&format!("P{pipeline}"), &table::compare(&quoris, &redis, &load, options)?);
     }

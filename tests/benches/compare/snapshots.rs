@@ -24,16 +24,17 @@ pub fn run(options: BenchOptions) -> Result<()> {
         "| server | takes | memory | p50 | p99 | p99.9 | slowest |\n|---|---|---|---|---|---|---|"
     );
     for _ in 0..options.rounds.div_ceil(2) {
-        row("Quoris", &servers::quoris_unpinned(), keys)?;
-        row("Redis", &servers::redis_unpinned()?, keys)?;
+        measure_snapshot("Quoris", &servers::quoris_unpinned(), keys)?;
+        measure_snapshot("Redis", &servers::redis_unpinned()?, keys)?;
     }
     println!();
     Ok(())
 }
 
-fn row(name: &str, server: &Server, keys: u64) -> Result<()> {
+/// Fills a server, takes a snapshot under write load, and prints the table row.
+fn measure_snapshot(name: &str, server: &Server, keys: u64) -> Result<()> {
     load::populate(server.address, keys, 32)?;
-    wait::until("no snapshot is written", || (!is_saving(server)).then_some(()));
+    wait::until("no snapshot is in progress", || (!is_saving(server)).then_some(()));
     let resident = server.resident_bytes()? as f64;
     let load = SteadyLoad::start(server.address, CONNECTIONS, keys);
     thread::sleep(Duration::from_secs(2));

@@ -34,7 +34,8 @@ impl SteadyLoad {
     pub fn start(address: SocketAddr, connections: usize, keys: u64) -> SteadyLoad {
         let stop = Arc::new(AtomicBool::new(false));
         let stop_flag = stop.clone();
-        let writer = thread::spawn(move || write(address, connections, keys, &stop_flag));
+        let writer =
+            thread::spawn(move || write_until_stopped(address, connections, keys, &stop_flag));
         SteadyLoad { stop, writer }
     }
 
@@ -50,12 +51,12 @@ struct Connection {
     /// The scheduled times of the outstanding requests.
     scheduled_at: VecDeque<Instant>,
     /// The number of bytes received of the next reply.
-    partial: usize,
+    partial_reply_len: usize,
 }
 
 const OK_REPLY: &[u8] = b"+OK\r\n";
 
-fn write(
+fn write_until_stopped(
     address: SocketAddr,
     connections: usize,
     keys: u64,
@@ -69,7 +70,7 @@ fn write(
         blocking.set_nonblocking(true)?;
         let mut stream = TcpStream::from_std(blocking);
         poll.registry().register(&mut stream, Token(token), Interest::READABLE)?;
-        streams.push(Connection { stream, scheduled_at: VecDeque::new(), partial: 0 });
+        streams.push(Connection { stream, scheduled_at: VecDeque::new(), partial_reply_len: 0 });
     }
     let (mut samples, mut due, mut rng_state) = (Vec::new(), Instant::now(), 1u64);
     let mut out = Vec::new();
@@ -110,11 +111,11 @@ impl Connection {
                 Err(error) => return Err(error.into()),
             };
             for byte in &chunk[..read] {
-                if *byte != OK_REPLY[self.partial] {
-                    bail!("the server answered {}", String::from_utf8_lossy(&chunk[..read]));
+                if *byte != OK_REPLY[self.partial_reply_len] {
+                    bail!("the server replied {}", String::from_utf8_lossy(&chunk[..read]));
                 }
-                self.partial = (self.partial + 1) % OK_REPLY.len();
-                if self.partial == 0 {
+                self.partial_reply_len = (self.partial_reply_len + 1) % OK_REPLY.len();
+                if self.partial_reply_len == 0 {
                     let due = self
                         .scheduled_at
                         .pop_front()

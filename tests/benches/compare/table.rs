@@ -43,11 +43,11 @@ pub fn compare_with(
     let mut rounds: [Vec<(Measurement, Duration)>; 2] = [Vec::new(), Vec::new()];
     for _ in 0..options.rounds {
         for (server, rounds) in [subject, baseline].into_iter().zip(&mut rounds) {
-            let before = server.cpu();
-            let measured = round(server.address)?;
+            let before = server.cpu_time();
+            let measurement = round(server.address)?;
             // The CPU time includes the warm-up, which adds a fifth to the round.
-            let used = server.cpu().saturating_sub(before).mul_f64(1.0 / 1.2);
-            rounds.push((measured, used.div_f64(measured.requests.max(1) as f64)));
+            let cpu_time = server.cpu_time().saturating_sub(before).mul_f64(1.0 / 1.2);
+            rounds.push((measurement, cpu_time.div_f64(measurement.requests.max(1) as f64)));
         }
     }
     Ok(rounds.map(|rounds| Summary {

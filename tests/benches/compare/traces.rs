@@ -35,7 +35,8 @@ pub struct Trace<'a> {
     has_scans: bool,
     shifts_popularity: bool,
     rng_state: u64,
-    sent: u64,
+    /// The number of requests generated so far.
+    generated: u64,
 }
 
 impl Traces {
@@ -56,7 +57,7 @@ impl Traces {
             has_scans: false,
             shifts_popularity: false,
             rng_state,
-            sent: 0,
+            generated: 0,
         }
     }
 
@@ -73,8 +74,8 @@ impl Traces {
 
 impl Trace<'_> {
     pub fn next(&mut self) -> CacheRequest {
-        let number = self.sent;
-        self.sent += 1;
+        let number = self.generated;
+        self.generated += 1;
         if self.has_scans && number % SCAN_EVERY >= SCAN_EVERY - SCAN_LEN {
             return CacheRequest { key: (1 << 38) + number, is_write: false, is_counted: false };
         }

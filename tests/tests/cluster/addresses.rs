@@ -1,4 +1,4 @@
-//! Address changes: the cluster converges as long as some node stays where its peers know it.
+//! Address changes: the cluster converges as long as some node keeps its address.
 //!
 //! Nodes bind to different loopback addresses. Their outgoing connections come from 127.0.0.1, so a
 //! node's source address always differs from the one it listens on.
@@ -18,6 +18,7 @@ const TIMEOUT_ARGS: [&str; 2] = ["--cluster-node-timeout", "1000"];
 struct Location {
     /// The last byte of its loopback address.
     host: u8,
+    /// The client port and the bus port.
     ports: [u16; 2],
     announces_ip: bool,
     announces_hostname: bool,
@@ -62,6 +63,7 @@ impl Location {
 struct Shard {
     cluster: Cluster,
     locations: [Location; 3],
+    /// The number of writes so far, which makes each written value unique.
     writes: u64,
 }
 
@@ -116,7 +118,8 @@ impl Shard {
 #[test]
 fn two_of_three_nodes_restart_with_new_announced_addresses() {
     let mut shard = Shard::start(true);
-    // The node that stays misses a write, so one of the moved nodes must lead and find the other.
+    // The node that keeps its address misses a write, so one of the moved nodes must lead and find
+    // the other.
     let stationary = (shard.cluster.leaders()[0] + 1) % 3;
     shard.cluster.nodes[stationary].kill();
     let leader = shard.cluster.nodes[shard.cluster.leader_of("key")].address();
@@ -138,8 +141,9 @@ fn a_node_moves_to_a_new_bind_address_without_announcing_it() {
     shard.assert_converges();
 }
 
-/// The remaining node needs the removed one's vote to lead, and must reach it at its announced
-/// address although its pings come from another.
+/// A shard has two voters, `old` (`nodes[3]`) and `new` (`nodes[4]`), and `old` is removed while it
+/// is down. The shard can drop it only by electing a leader, which takes both nodes. So `new` must
+/// still reach `old` at its announced address, although the pings of `old` come from another one.
 #[test]
 fn a_removed_node_is_reached_until_its_shard_has_dropped_it() {
     let mut cluster = Shard::start(true).cluster;
@@ -148,23 +152,26 @@ fn a_removed_node_is_reached_until_its_shard_has_dropped_it() {
     let id = query_text(old.address(), "CLUSTER MYID");
     // In a shard without slots, a node can be removed while it is down.
     cluster.invite_at("127.0.0.5", old, "NEWSHARD");
-    let shard = wait::until("the node has joined", || {
+    let shard_id = wait::until("the node has joined", || {
         let old = cluster.nodes[3].address();
         let has_joined = text(&query(old, "CLUSTER NODES").ok()?).lines().count() == 4;
         has_joined.then(|| query_text(old, "CLUSTER MYSHARDID"))
     });
     let (new_id, port, bus_port) =
         (query_text(successor, "CLUSTER MYID"), successor.port(), new.bus_port());
-    let invite = format!("CLUSTER INVITE {new_id} 127.0.0.6 {port} {bus_port} SHARD {shard}");
+    let invite = format!("CLUSTER INVITE {new_id} 127.0.0.6 {port} {bus_port} SHARD {shard_id}");
     wait::until("the shard accepts members", || {
         query(seed, &invite).ok()?.as_error().is_none().then_some(())
     });
-    cluster.invite_at("127.0.0.6", new, &format!("SHARD {shard}"));
-    wait::until("both vote", || (info(successor, "quoris_voters") == Some(2)).then_some(()));
+    cluster.invite_at("127.0.0.6", new, &format!("SHARD {shard_id}"));
+    wait::until("both nodes are voters", || {
+        (info(successor, "quoris_voters") == Some(2)).then_some(())
+    });
 
-    // The probe leaves the old leader with the longer log, so only it can win the next election.
-    cluster.nodes[4].terminate().expect("send SIGTERM");
-    query(cluster.nodes[3].address(), "CLUSTER HEALTH").expect("the leader answers");
+    // `CLUSTER HEALTH` appends a log entry while `new` is down. That leaves `old` with the longer
+    // log, so only it can win the next election.
+    cluster.nodes[4].terminate().expect("failed to send SIGTERM");
+    query(cluster.nodes[3].address(), "CLUSTER HEALTH").expect("the leader replies");
     cluster.nodes[3].kill();
     wait::until("the node is removed", || {
         (query_text(seed, &format!("CLUSTER FORGET {id}")) == "OK").then_some(())
@@ -173,7 +180,7 @@ fn a_removed_node_is_reached_until_its_shard_has_dropped_it() {
     wait::until("the successor has applied the removal", || {
         (!query_text(successor, "CLUSTER NODES").contains(&id)).then_some(())
     });
-    cluster.nodes[4].terminate().expect("a child process");
+    cluster.nodes[4].terminate().expect("failed to send SIGTERM");
     cluster.nodes[3..].iter_mut().for_each(Node::restart);
     wait::until("the successor is the leader and only voter", || {
         let is_leader = info(successor, "role") == Some("master".to_owned());
@@ -182,14 +189,14 @@ fn a_removed_node_is_reached_until_its_shard_has_dropped_it() {
 }
 
 fn env_number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
+    std::env::var(name).map_or(default, |text| text.parse().expect("the value is a number"))
 }
 
-/// `SEEDS` and `FROM` select the runs.
+/// The environment variables `FROM` (the first seed) and `SEEDS` (their number) select the runs.
 #[test]
 fn random_address_changes_converge() {
-    let from = env_number("FROM", 1);
-    for seed in from..from + env_number("SEEDS", 1) {
+    let first_seed = env_number("FROM", 1);
+    for seed in first_seed..first_seed + env_number("SEEDS", 1) {
         println!("seed {seed}");
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut shard = Shard::start(rng.bool());
@@ -199,8 +206,11 @@ fn random_address_changes_converge() {
             rng.shuffle(&mut order);
             let ([stationary, a, b], before) = (order, shard.locations);
             let mut change = |index: usize, rng: &mut fastrand::Rng| {
-                let host =
-                    if rng.bool() { hosts.next().expect("endless") } else { before[index].host };
+                let host = if rng.bool() {
+                    hosts.next().expect("the range is unbounded")
+                } else {
+                    before[index].host
+                };
                 let mut location = Location::new(host, rng.bool());
                 location.announces_hostname = rng.bool();
                 if rng.bool() {

@@ -1,4 +1,6 @@
 //! Backup, restore into a different shard layout, and point-in-time recovery.
+//!
+//! Exit code of `cluster-cli` checked here: 4 (rejected, nothing changed).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,25 +17,27 @@ const KEYS: usize = 300;
 
 /// Cached connections to the shard leaders.
 #[derive(Default)]
-struct Leaders(BTreeMap<usize, RespConnection>);
+struct LeaderConnections(BTreeMap<usize, RespConnection>);
 
-impl Leaders {
+impl LeaderConnections {
+    /// Sends a command to the leader that owns its key, `args[1]`.
     fn call(&mut self, cluster: &Cluster, args: &[&str]) -> Reply {
         let leader = cluster.leader_of(args[1]);
-        let connect = || RespConnection::connect(cluster.nodes[leader].address()).expect("connect");
+        let connect =
+            || RespConnection::connect(cluster.nodes[leader].address()).expect("failed to connect");
         let reply = self.0.entry(leader).or_insert_with(connect).call(args);
-        reply.expect("a reply")
+        reply.expect("the server replies")
     }
 }
 
 #[test]
 fn backup_restores_into_different_shard_layout() {
-    let dir = TempDir::new().expect("a temp directory");
+    let dir = TempDir::new().expect("failed to create a temp directory");
     let path = dir.path().join("backup");
-    let path = path.to_str().expect("a UTF-8 path");
+    let path = path.to_str().expect("the path is UTF-8");
     let big = "v".repeat(3 << 20);
     let source = Cluster::start(2, 1, &[]);
-    let mut leaders = Leaders::default();
+    let mut leaders = LeaderConnections::default();
     for number in 0..KEYS {
         let args = ["SET", &format!("key:{number}"), &format!("value {number}")];
         assert_eq!(text(&leaders.call(&source, &args)), "OK");
@@ -50,7 +54,7 @@ fn backup_restores_into_different_shard_layout() {
     let address = target.nodes[1].address().to_string();
     let output = cli(&["restore", path, &address, "--json"]).success();
     assert!(output.contains(&format!("\"keys\":{}", KEYS + 2)), "{output}");
-    let mut leaders = Leaders::default();
+    let mut leaders = LeaderConnections::default();
     for number in 0..KEYS {
         let found = leaders.call(&target, &["GET", &format!("key:{number}")]);
         assert_eq!(text(&found), format!("value {number}"));
@@ -62,23 +66,26 @@ fn backup_restores_into_different_shard_layout() {
     let refused = cli(&["restore", path, &address]);
     assert_eq!(refused.code, Some(4), "the target is no longer empty: {refused:?}");
     let file = fs::read_dir(path).expect("the backup directory exists").find_map(|entry| {
-        let path = entry.expect("read file").path();
+        let path = entry.expect("failed to read a directory entry").path();
         path.extension().is_some_and(|extension| extension == "rdb").then_some(path)
     });
     let file = file.expect("the backup has an RDB file");
-    let mut bytes = fs::read(&file).expect("read file");
+    let mut bytes = fs::read(&file).expect("failed to read the file");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
-    fs::write(&file, bytes).expect("write file");
+    fs::write(&file, bytes).expect("failed to write the file");
     let refused = cli(&["restore", path, &address, "--replace", "--yes"]);
     assert!(refused.stderr.contains("damaged"), "{refused:?}");
 }
 
 /// Returns the cluster's `TIME` in milliseconds since the Unix epoch.
 pub fn now_ms(cluster: &Cluster) -> i64 {
-    let reply = query(cluster.nodes[0].address(), "TIME").expect("a reply");
-    let part = |index: usize| text(&reply.as_slice().expect("two numbers")[index]).parse::<i64>();
-    part(0).expect("seconds") * 1000 + part(1).expect("microseconds") / 1000
+    let reply = query(cluster.nodes[0].address(), "TIME").expect("the server replies");
+    let part = |index: usize| {
+        text(&reply.as_slice().expect("TIME returns an array")[index]).parse::<i64>()
+    };
+    part(0).expect("the seconds are a number") * 1000
+        + part(1).expect("the microseconds are a number") / 1000
 }
 
 /// Formats a time for `cluster-cli restore --until`.
@@ -101,12 +108,12 @@ fn wait_until_archived(cluster: &Cluster) {
 
 #[test]
 fn point_in_time_recovery_restores_exact_state() {
-    let dir = TempDir::new().expect("a temp directory");
-    let path = |name: &str| dir.path().join(name).to_str().expect("a UTF-8 path").to_owned();
+    let dir = TempDir::new().expect("failed to create a temp directory");
+    let path = |name: &str| dir.path().join(name).to_str().expect("the path is UTF-8").to_owned();
     let (backup, archive) = (path("backup"), path("archive"));
-    fs::create_dir(&archive).expect("create directory");
+    fs::create_dir(&archive).expect("failed to create the directory");
     let source = Cluster::start(2, 1, &["--archive-dir", &archive, "--archive-timeout", "1"]);
-    let mut leaders = Leaders::default();
+    let mut leaders = LeaderConnections::default();
     // The replay must reproduce random choices and script effects exactly.
     let script = "redis.call('SADD', KEYS[1], math.random(1, 1000000), redis.call('TIME')[2])
                   return redis.call('SPOP', KEYS[1])";
@@ -115,19 +122,19 @@ fn point_in_time_recovery_restores_exact_state() {
             let key = &format!("key:{number}");
             leaders.call(&source, &["APPEND", key, round]);
             let leader = source.nodes[source.leader_of(key)].address();
-            let mut conn = RespConnection::connect(leader).expect("connect");
+            let mut conn = RespConnection::connect(leader).expect("failed to connect");
             let set = format!("{{{key}}}:set");
-            let reply = conn.call(&["EVAL", script, "1", &set]).expect("a reply");
+            let reply = conn.call(&["EVAL", script, "1", &set]).expect("the server replies");
             assert!(reply.as_error().is_none(), "{reply:?}");
         }
     };
-    let state = |cluster: &Cluster| {
+    let read_state = |cluster: &Cluster| {
         let mut state = Vec::new();
         for number in 0..KEYS {
             let key = format!("key:{number}");
             let leader = cluster.nodes[cluster.leader_of(&key)].address();
             for command in [format!("GET {key}"), format!("SMEMBERS {{{key}}}:set")] {
-                state.push(query(leader, &command).expect("a reply"));
+                state.push(query(leader, &command).expect("the server replies"));
             }
         }
         state
@@ -136,18 +143,18 @@ fn point_in_time_recovery_restores_exact_state() {
     let address = source.nodes[0].address().to_string();
     cli(&["backup", &backup, &address]).success();
     write("behind ");
-    let (expected, target_ms) = (state(&source), now_ms(&source));
+    let (expected, target_ms) = (read_state(&source), now_ms(&source));
     wait::until("the clock has passed the target time", || {
         (now_ms(&source) > target_ms + 10).then_some(())
     });
     write("mistake ");
     for node in &source.nodes {
-        assert_eq!(text(&query(node.address(), "FLUSHALL").expect("a reply")), "OK");
+        assert_eq!(text(&query(node.address(), "FLUSHALL").expect("the server replies")), "OK");
     }
     wait_until_archived(&source);
     // A node that was slow to join may also have archived the log it had on its own.
     for node in &source.nodes {
-        let shard = text(&query(node.address(), "CLUSTER MYSHARDID").expect("a reply"));
+        let shard = text(&query(node.address(), "CLUSTER MYSHARDID").expect("the server replies"));
         assert!(dir.path().join("archive").join(shard).is_dir());
     }
     drop(source);
@@ -161,5 +168,5 @@ fn point_in_time_recovery_restores_exact_state() {
     let too_early = restore(target_ms - 1_000_000);
     assert!(too_early.stderr.contains("take an older backup"), "{too_early:?}");
     restore(target_ms).success();
-    assert!(state(&target) == expected, "the restored state differs");
+    assert!(read_state(&target) == expected, "the restored state differs");
 }

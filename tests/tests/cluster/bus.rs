@@ -29,9 +29,9 @@ const INCOMPLETE_HANDSHAKES: [&[u8]; 5] = [b"", b"\x16", b"x", b"PRI * HTTP", PR
 
 /// Adds a member whose bus port is the returned listener. Returns the invitation too.
 fn invite(inviter: &Node, id: &str, port: u16, placement: &str) -> (TcpListener, String) {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    listener.set_nonblocking(true).expect("a socket");
-    let bus_port = listener.local_addr().expect("a bound socket").port();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind a port");
+    listener.set_nonblocking(true).expect("failed to set the blocking mode");
+    let bus_port = listener.local_addr().expect("the socket is bound").port();
     let command = format!("CLUSTER INVITE {id} 127.0.0.1 {port} {bus_port} {placement}");
     let reply = wait::until("the invitation is recorded", || {
         query(inviter.address(), command.trim_end()).ok().filter(|reply| reply.as_error().is_none())
@@ -39,6 +39,7 @@ fn invite(inviter: &Node, id: &str, port: u16, placement: &str) -> (TcpListener,
     (listener, text(&reply))
 }
 
+/// Adds a member that is only a listening socket, and returns that socket.
 fn fake_peer(inviter: &Node, number: u8) -> TcpListener {
     invite(inviter, &format!("{number:02x}").repeat(20), free_port(), "NEWSHARD").0
 }
@@ -57,8 +58,8 @@ fn key_exchange_uses_x25519() {
     let mut stream = accept(&fake_peer(&node, 1));
     let mut acceptor = Acceptor::default();
     let accepted = loop {
-        assert_ne!(acceptor.read_tls(&mut stream).expect("a ClientHello"), 0);
-        if let Some(accepted) = acceptor.accept().expect("a valid ClientHello") {
+        assert_ne!(acceptor.read_tls(&mut stream).expect("failed to read the ClientHello"), 0);
+        if let Some(accepted) = acceptor.accept().expect("the ClientHello is valid") {
             break accepted;
         }
     };
@@ -91,7 +92,7 @@ fn concurrent_handshakes_are_limited() {
     // Eight for pings and eight for pub/sub. The next one waits for half the node timeout.
     wait::until("a 17th handshake starts", || {
         for (stream, _) in peers.iter().filter_map(|peer| peer.accept().ok()) {
-            stream.set_nonblocking(true).expect("a socket");
+            stream.set_nonblocking(true).expect("failed to set the blocking mode");
             streams.push(stream);
         }
         let has_hello = |stream: &&TcpStream| stream.peek(&mut [0]).is_ok_and(|count| count > 0);
@@ -101,7 +102,7 @@ fn concurrent_handshakes_are_limited() {
 }
 
 /// Forwards a connection after a delay that is longer than the timeouts of pings and heartbeats.
-fn forward_late(client: TcpStream, target: SocketAddr) -> io::Result<()> {
+fn forward_delayed(client: TcpStream, target: SocketAddr) -> io::Result<()> {
     fn copy(mut from: &TcpStream, mut to: &TcpStream) -> io::Result<()> {
         let _ = io::copy(&mut from, &mut to);
         to.shutdown(Shutdown::Both)
@@ -121,20 +122,24 @@ fn handshake_may_outlast_its_rpc() {
     let (leader, joiner) = (Node::start(TLS_ARGS), Node::start(TLS_ARGS));
     let id = query_text(joiner.address(), "CLUSTER MYID");
     let (proxy, invitation) = invite(&leader, &id, joiner.address().port(), "");
-    proxy.set_nonblocking(false).expect("a socket");
+    proxy.set_nonblocking(false).expect("failed to set the blocking mode");
     let target = bus_address(&joiner);
     thread::spawn(move || {
         for client in proxy.incoming().flatten() {
-            thread::spawn(move || forward_late(client, target));
+            thread::spawn(move || forward_delayed(client, target));
         }
     });
-    let mut conn = RespConnection::connect(joiner.address()).expect("connect");
-    assert_eq!(text(&conn.call(&["CLUSTER", "FORM", &invitation]).expect("a reply")), "OK");
+    let mut conn = RespConnection::connect(joiner.address()).expect("failed to connect");
+    assert_eq!(
+        text(&conn.call(&["CLUSTER", "FORM", &invitation]).expect("the server replies")),
+        "OK"
+    );
     wait::until("the new node is a voter", || {
         (info(leader.address(), "quoris_voters") == Some(2)).then_some(())
     });
 }
 
+/// Opens a connection that sends one of `INCOMPLETE_HANDSHAKES` and then stalls.
 fn stalled_connection(address: SocketAddr, number: usize) -> io::Result<TcpStream> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(30))?;
     stream.write_all(INCOMPLETE_HANDSHAKES[number % INCOMPLETE_HANDSHAKES.len()])?;
@@ -150,15 +155,16 @@ fn is_open(mut stream: &TcpStream) -> bool {
 }
 
 fn open_fd_count(node: &Node) -> usize {
-    let directory = format!("/proc/{}/fd", node.pid().expect("a running process"));
-    std::fs::read_dir(directory).expect("the node is our child").count()
+    let directory = format!("/proc/{}/fd", node.pid().expect("the node is running"));
+    std::fs::read_dir(directory).expect("failed to list the node's file descriptors").count()
 }
 
 #[test]
 fn unauthenticated_connections_are_limited_and_time_out() {
     let node = Node::start(&[]);
     let limit = open_fd_count(&node) + 200;
-    let connect = |number| stalled_connection(bus_address(&node), number).expect("a connection");
+    let connect =
+        |number| stalled_connection(bus_address(&node), number).expect("failed to connect");
     let mut streams: Vec<_> = (0..400).map(connect).collect();
     wait::until("the node has closed all connections", || {
         assert!(open_fd_count(&node) < limit, "{} file descriptors", open_fd_count(&node));
@@ -171,8 +177,8 @@ fn unauthenticated_connections_are_limited_and_time_out() {
 #[test]
 fn unauthenticated_input_is_bounded() {
     let node = Node::start(&[]);
-    let mut stream = TcpStream::connect(bus_address(&node)).expect("a connection");
-    stream.write_all(PREFACE).expect("an open connection");
+    let mut stream = TcpStream::connect(bus_address(&node)).expect("failed to connect");
+    stream.write_all(PREFACE).expect("the connection is open");
     // A frame of an unknown type, which HTTP/2 tells the receiver to skip.
     let frame = [&[0, 0x40, 0, 0xf0, 0, 0, 0, 0, 0][..], &[0; 0x4000]].concat();
     // 64 MiB is more than the kernel's socket buffers hold.

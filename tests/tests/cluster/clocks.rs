@@ -1,4 +1,7 @@
 //! Leases, expiry and elections with unequal timeouts, wrong clocks and drained nodes.
+//!
+//! *Shard time* is a shard's replicated clock: the timestamps of its log entries, by which keys
+//! expire. A *drained* node declines leadership.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -17,12 +20,18 @@ const TIMEOUT_FLAG: &str = "--cluster-node-timeout";
 const HOUR_MS: i64 = 3_600_000;
 const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 
-fn signal(node: &Node, signal: &str) {
-    let pid = node.pid().expect("a running process").to_string();
-    assert!(Command::new("kill").args([signal, &pid]).status().expect("kill runs").success());
+fn send_signal(node: &Node, signal: &str) {
+    let pid = node.pid().expect("the node is running").to_string();
+    assert!(
+        Command::new("kill").args([signal, &pid]).status().expect("failed to run kill").success()
+    );
 }
 
-fn with_fake_clocks(shards: usize, nodes: usize, timeout_ms: &str) -> (Cluster, Vec<FakeClock>) {
+fn cluster_with_fake_clocks(
+    shards: usize,
+    nodes: usize,
+    timeout_ms: &str,
+) -> (Cluster, Vec<FakeClock>) {
     let arguments = [TIMEOUT_FLAG, timeout_ms, "--enable-debug-command", "yes"];
     let (nodes, clocks) = (0..nodes).map(|_| FakeClock::start_node(&arguments)).unzip();
     (Cluster::bootstrap(shards, nodes), clocks)
@@ -38,7 +47,7 @@ fn set_clock(node: &Node, clock: &FakeClock, offset_ms: i64) {
 /// Transfers leadership of the only shard to node `index`.
 fn promote(cluster: &Cluster, index: usize) -> SocketAddr {
     let address = cluster.nodes[index].address();
-    wait::until("the node leads", || {
+    wait::until("the node is the leader", || {
         query_text(address, "CLUSTER FAILOVER");
         (cluster.leader_of("k") == index).then_some(address)
     })
@@ -56,37 +65,39 @@ fn write_to_any(nodes: &[Node], line: &str) -> SocketAddr {
 /// Sends inline commands, one per line, without waiting for the replies.
 fn send(address: SocketAddr, lines: &str) -> RespConnection {
     let mut conn = RespConnection::connect(address).expect("the node listens");
-    conn.send(format!("{lines}\r\n").as_bytes()).expect("the node reads");
+    conn.send(format!("{lines}\r\n").as_bytes()).expect("failed to send");
     conn
 }
 
-fn set_until_tomorrow() -> String {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("after 1970");
+/// Returns a `SET` command whose key expires in one day of true time.
+fn set_expiring_tomorrow() -> String {
+    let now =
+        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("the clock is after 1970");
     format!("SET k v EXAT {}", now.as_secs() + 86_400)
 }
 
 /// One shard whose first node has a much longer timeout than the others.
-fn with_mixed_timeouts() -> Cluster {
+fn cluster_with_mixed_timeouts() -> Cluster {
     let nodes = ["20000", "1000", "1000"].map(|timeout| Node::start(&[TIMEOUT_FLAG, timeout]));
     Cluster::bootstrap(1, nodes.into())
 }
 
 #[test]
 fn a_leader_with_a_longer_timeout_than_its_followers_serves_no_stale_read() {
-    let cluster = with_mixed_timeouts();
-    let old = promote(&cluster, 0);
+    let cluster = cluster_with_mixed_timeouts();
+    let old_leader = promote(&cluster, 0);
     write_to_any(&cluster.nodes, "SET k old");
-    let mut reader = RespConnection::connect(old).expect("the node listens");
-    reader.call(&["GET", "k"]).expect("a reply");
-    signal(&cluster.nodes[0], "-STOP");
+    let mut reader = RespConnection::connect(old_leader).expect("the node listens");
+    reader.call(&["GET", "k"]).expect("the server replies");
+    send_signal(&cluster.nodes[0], "-STOP");
     // Sent now, so that it is ready before the messages of the next leader are.
     reader.send(b"GET ").expect("the kernel buffers it");
     write_to_any(&cluster.nodes[1..], "SET k new");
-    cluster.nodes[1..].iter().for_each(|node| signal(node, "-STOP"));
+    cluster.nodes[1..].iter().for_each(|node| send_signal(node, "-STOP"));
     reader.send(b"k\r\n").expect("the kernel buffers it");
-    signal(&cluster.nodes[0], "-CONT");
+    send_signal(&cluster.nodes[0], "-CONT");
     // The read is redirected, or waits for a quorum for longer than the test does.
-    assert_eq!(query_text(old, "PING"), "PONG");
+    assert_eq!(query_text(old_leader, "PING"), "PONG");
     sleep(Duration::from_millis(500));
     let reply = reader.try_reply().expect("the connection is open");
     assert!(matches!(reply, None | Some(Reply::Error(_))), "{reply:?}");
@@ -94,7 +105,7 @@ fn a_leader_with_a_longer_timeout_than_its_followers_serves_no_stale_read() {
 
 #[test]
 fn a_leader_sends_heartbeats_as_often_as_its_followers_need_them() {
-    let cluster = with_mixed_timeouts();
+    let cluster = cluster_with_mixed_timeouts();
     // An overloaded machine can cause an election, but not every time.
     let keeps_leading = (0..4).any(|_| {
         let leader = promote(&cluster, 0);
@@ -111,7 +122,7 @@ fn followers_honor_lease_after_restart_with_shorter_timeout() {
     let leader = promote(&cluster, 0);
     let granted_after = Instant::now();
     assert_eq!(query_text(leader, "SET k old"), "OK");
-    signal(&cluster.nodes[0], "-STOP");
+    send_signal(&cluster.nodes[0], "-STOP");
     for follower in &mut cluster.nodes[1..] {
         follower.kill();
         follower.set_arguments(&[TIMEOUT_FLAG, "400"]);
@@ -124,11 +135,11 @@ fn followers_honor_lease_after_restart_with_shorter_timeout() {
 
 #[test]
 fn a_lease_expires_while_the_machine_is_suspended() {
-    let (cluster, clocks) = with_fake_clocks(1, 3, "10000");
+    let (cluster, clocks) = cluster_with_fake_clocks(1, 3, "10000");
     let leader = promote(&cluster, 0);
     assert_eq!(query_text(leader, "SET k v"), "OK");
     assert_eq!(query_text(leader, "GET k"), "v");
-    cluster.nodes[1..].iter().for_each(|node| signal(node, "-STOP"));
+    cluster.nodes[1..].iter().for_each(|node| send_signal(node, "-STOP"));
     clocks[0].set_suspended(HOUR_MS);
     let mut reader = send(leader, "GET k");
     assert_eq!(query_text(leader, "PING"), "PONG");
@@ -155,30 +166,35 @@ fn reads_do_not_see_an_expiry_that_a_replicating_write_prevents() {
         "MULTI\r\nEXEC XX k",
     ];
     let last_reply = |conn: &mut RespConnection, lines: &str| {
-        lines.lines().map(|_| conn.reply().expect("a reply")).last().expect("a command")
+        lines
+            .lines()
+            .map(|_| conn.reply().expect("the server replies"))
+            .last()
+            .expect("there is at least one command")
     };
     let cluster = Cluster::start(1, 3, &[TIMEOUT_FLAG, "10000"]);
     let leader = promote(&cluster, 0);
-    let write_for = |ttl: Duration| {
+    let write_with_ttl = |ttl: Duration| {
         let ms = ttl.as_millis();
         assert_eq!(query_text(leader, &format!("SET k v PX {ms}")), "OK");
         assert_eq!(query_text(leader, &format!("HSETEX h PX {ms} FIELDS 1 field v")), "1");
     };
-    write_for(Duration::from_hours(1));
+    write_with_ttl(Duration::from_hours(1));
     let expected = READS.map(|lines| last_reply(&mut send(leader, lines), lines));
 
-    let mut readers = wait::until("the writes were stamped before the deadline", || {
-        let ttl = Duration::from_secs(1);
-        write_for(ttl);
-        // The writes cannot commit until the followers continue.
-        cluster.nodes[1..].iter().for_each(|node| signal(node, "-STOP"));
-        let mut writer = send(leader, "PERSIST k\r\nHPERSIST h FIELDS 1 field");
-        sleep(ttl);
-        let readers = READS.map(|lines| send(leader, lines));
-        assert_eq!(query_text(leader, "PING"), "PONG");
-        cluster.nodes[1..].iter().for_each(|node| signal(node, "-CONT"));
-        (writer.reply().expect("a reply") == Reply::Integer(1)).then_some(readers)
-    });
+    let mut readers =
+        wait::until("the writes got their timestamps before the keys expired", || {
+            let ttl = Duration::from_secs(1);
+            write_with_ttl(ttl);
+            // The writes cannot commit until the followers continue.
+            cluster.nodes[1..].iter().for_each(|node| send_signal(node, "-STOP"));
+            let mut writer = send(leader, "PERSIST k\r\nHPERSIST h FIELDS 1 field");
+            sleep(ttl);
+            let readers = READS.map(|lines| send(leader, lines));
+            assert_eq!(query_text(leader, "PING"), "PONG");
+            cluster.nodes[1..].iter().for_each(|node| send_signal(node, "-CONT"));
+            (writer.reply().expect("the server replies") == Reply::Integer(1)).then_some(readers)
+        });
     for ((reader, lines), expected) in readers.iter_mut().zip(READS).zip(expected) {
         assert_eq!(last_reply(reader, lines), expected, "{lines}");
     }
@@ -186,7 +202,7 @@ fn reads_do_not_see_an_expiry_that_a_replicating_write_prevents() {
 
 #[test]
 fn an_expired_key_stays_expired_under_a_leader_with_a_slower_clock() {
-    let (cluster, clocks) = with_fake_clocks(1, 3, "2000");
+    let (cluster, clocks) = cluster_with_fake_clocks(1, 3, "2000");
     for node in &cluster.nodes {
         assert_eq!(query_text(node.address(), "DEBUG SET-ACTIVE-EXPIRE 0"), "OK");
     }
@@ -208,10 +224,10 @@ fn an_expired_key_stays_expired_under_a_leader_with_a_slower_clock() {
 
 #[test]
 fn a_follower_does_not_expire_keys_by_its_own_clock() {
-    let (cluster, clocks) = with_fake_clocks(1, 3, "2000");
+    let (cluster, clocks) = cluster_with_fake_clocks(1, 3, "2000");
     assert_eq!(query_text(promote(&cluster, 0), "SET k v EX 600"), "OK");
     let mut reader = RespConnection::connect(cluster.nodes[1].address()).expect("the node listens");
-    let mut call = |args: &[&str]| text(&reader.call(args).expect("a reply"));
+    let mut call = |args: &[&str]| text(&reader.call(args).expect("the server replies"));
     assert_eq!(call(&["READONLY"]), "OK");
     wait::until("the follower has the key", || (call(&["GET", "k"]) == "v").then_some(()));
     set_clock(&cluster.nodes[1], &clocks[1], HOUR_MS);
@@ -221,11 +237,11 @@ fn a_follower_does_not_expire_keys_by_its_own_clock() {
 
 #[test]
 fn a_leader_with_a_wrong_clock_does_not_move_shard_time_and_steps_down() {
-    let (cluster, clocks) = with_fake_clocks(1, 3, "2000");
+    let (cluster, clocks) = cluster_with_fake_clocks(1, 3, "2000");
     assert_eq!(query_text(promote(&cluster, 0), "SET session v EX 3600"), "OK");
     set_clock(&cluster.nodes[0], &clocks[0], YEAR_MS);
     write_to_any(&cluster.nodes, "SET other v");
-    let leader = write_to_any(&cluster.nodes, &set_until_tomorrow());
+    let leader = write_to_any(&cluster.nodes, &set_expiring_tomorrow());
     assert_ne!(
         query_text(leader, "EXISTS k session"),
         "0",
@@ -262,10 +278,12 @@ fn an_operator_resets_shard_time_without_reviving_expired_keys() {
     let restore = cli(&["restore", &backup, &address.to_string(), "--replace", "--yes"]);
     assert!(restore.stderr.contains("CLUSTER RESETTIME"), "{restore:#?}");
 
-    let rewound_ms: i64 = query_text(address, "CLUSTER RESETTIME").parse().expect("milliseconds");
+    let rewound_ms: i64 = query_text(address, "CLUSTER RESETTIME")
+        .parse()
+        .expect("the reply is a number of milliseconds");
     assert!(rewound_ms > YEAR_MS - HOUR_MS);
     for _ in ["after the reset", "after replaying the log"] {
-        write_to_any(std::slice::from_ref(&node), &set_until_tomorrow());
+        write_to_any(std::slice::from_ref(&node), &set_expiring_tomorrow());
         assert_eq!(query_text(address, "EXISTS k other"), "2");
         assert_eq!(query_text(address, "EXISTS expired h"), "0");
         assert!(ahead_ms() < HOUR_MS);
@@ -276,7 +294,7 @@ fn an_operator_resets_shard_time_without_reviving_expired_keys() {
 
 #[test]
 fn slots_do_not_move_to_a_shard_whose_time_would_expire_their_keys() {
-    let (cluster, clocks) = with_fake_clocks(2, 2, "2000");
+    let (cluster, clocks) = cluster_with_fake_clocks(2, 2, "2000");
     let source = cluster.leader_of("k");
     let (target, source_address) = (1 - source, cluster.nodes[source].address());
     let slot = query_text(source_address, "CLUSTER KEYSLOT k");
@@ -306,11 +324,11 @@ fn drained_voters_elect_a_leader_when_no_other_node_can() {
 }
 
 #[test]
-fn config_set_takes_effect_or_is_refused() {
+fn config_set_takes_effect_or_is_rejected() {
     let node = Node::start(&[]);
     let address = node.address();
-    let refusal = query_text(address, "CONFIG SET cluster-node-timeout 2000");
-    assert!(refusal.contains("can't set immutable config"), "{refusal}");
+    let reply = query_text(address, "CONFIG SET cluster-node-timeout 2000");
+    assert!(reply.contains("can't set immutable config"), "{reply}");
 
     for (directive, value) in [
         ("cluster-announce-hostname", "db.example"),

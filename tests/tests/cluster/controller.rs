@@ -1,4 +1,6 @@
 //! The controller (`cluster-cli operate`) reconciles the cluster with a node list under write load.
+//!
+//! Exit code of `cluster-cli` checked here: 4 (rejected, nothing changed).
 
 use quoris_tests::client::query;
 use quoris_tests::cluster::Cluster;
@@ -37,7 +39,7 @@ fn controller_reconciles_membership() {
     assert!(blocked.stderr.contains("is the node running?"), "{blocked:?}");
     let lost = &mut cluster.nodes[2];
     std::fs::remove_dir_all(lost.data_dir()).expect("the node has stopped");
-    std::fs::create_dir(lost.data_dir()).expect("create directory");
+    std::fs::create_dir(lost.data_dir()).expect("failed to create the directory");
     lost.restart();
     let mut nodes = reconcile(1, cluster.nodes).nodes;
     writer.wait_for_rounds(1);
@@ -55,8 +57,8 @@ fn controller_reconciles_membership() {
     let cluster = reconcile(1, remaining);
     for node in &nodes {
         wait::until("the node reports its removal", || {
-            let output = query(node.address(), "DBSIZE").ok()?;
-            output.as_error()?.contains("was removed").then_some(())
+            let reply = query(node.address(), "DBSIZE").ok()?;
+            reply.as_error()?.contains("was removed").then_some(())
         });
     }
     writer.finish().assert_present(&cluster);
@@ -69,8 +71,8 @@ fn controller_reconciles_membership() {
 #[test]
 fn controller_rejects_incomplete_shard() {
     let node = Node::start(&[]);
-    query(node.address(), "SET somebodys data").expect("a reply");
-    let refused = operate(&[node]);
-    assert_eq!(refused.code, Some(4), "{refused:?}");
-    assert!(refused.stderr.contains("1 nodes cannot be split into shards of 3"), "{refused:?}");
+    query(node.address(), "SET existing data").expect("the server replies");
+    let output = operate(&[node]);
+    assert_eq!(output.code, Some(4), "{output:?}");
+    assert!(output.stderr.contains("1 nodes cannot be split into shards of 3"), "{output:?}");
 }

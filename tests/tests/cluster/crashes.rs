@@ -17,10 +17,11 @@ const ROUNDS_PER_CHECK: u64 = 10;
 /// Waits until `node` has the same value for `key` as its leader.
 fn wait_for_catch_up(cluster: &Cluster, node: usize, key: &str) {
     let leader = cluster.nodes[cluster.leader_of(key)].address();
-    let mut conn = RespConnection::connect(cluster.nodes[node].address()).expect("connect");
-    conn.call(&["READONLY"]).expect("a reply");
+    let mut conn =
+        RespConnection::connect(cluster.nodes[node].address()).expect("failed to connect");
+    conn.call(&["READONLY"]).expect("the server replies");
     wait::until("the node has caught up", || {
-        let actual = conn.call(&["GET", key]).expect("a reply");
+        let actual = conn.call(&["GET", key]).expect("the server replies");
         let expected = query(leader, &format!("GET {key}")).ok()?;
         (!actual.is_null() && actual == expected).then_some(())
     });
@@ -29,18 +30,18 @@ fn wait_for_catch_up(cluster: &Cluster, node: usize, key: &str) {
 #[test]
 fn writes_survive_leader_crashes() {
     let cluster = &mut start_cluster();
-    let writer = Writer::start(cluster, "leaders die");
+    let writer = Writer::start(cluster, "leader crashes");
     for key in ["first", "second"] {
-        let dead = cluster.leader_of(key);
-        cluster.nodes[dead].kill();
+        let killed = cluster.leader_of(key);
+        cluster.nodes[killed].kill();
         writer.wait_for_rounds(2);
         let successor = cluster.leader_of(key);
-        assert_ne!(successor, dead);
+        assert_ne!(successor, killed);
         let reply =
             query(cluster.nodes[successor].address(), &format!("SET {key} while:it:was:away"));
-        assert_eq!(text(&reply.expect("a reply")), "OK");
-        cluster.nodes[dead].restart();
-        wait_for_catch_up(cluster, dead, key);
+        assert_eq!(text(&reply.expect("the server replies")), "OK");
+        cluster.nodes[killed].restart();
+        wait_for_catch_up(cluster, killed, key);
     }
     writer.finish().assert_present(cluster);
 }
@@ -48,14 +49,14 @@ fn writes_survive_leader_crashes() {
 #[test]
 fn writes_survive_crash_of_all_nodes() {
     let cluster = &mut start_cluster();
-    let writer = Writer::start(cluster, "everybody dies");
+    let writer = Writer::start(cluster, "before the crash");
     writer.wait_for_rounds(2);
     let written = writer.finish();
     cluster.nodes.iter_mut().for_each(quoris_tests::node::Node::kill);
     cluster.nodes.iter_mut().for_each(quoris_tests::node::Node::restart);
     cluster.wait_until_healthy();
     written.assert_present(cluster);
-    Writer::start(cluster, "everybody lives").finish().assert_present(cluster);
+    Writer::start(cluster, "after the restart").finish().assert_present(cluster);
 }
 
 #[test]
@@ -88,7 +89,7 @@ fn writes_survive_random_crashes() {
     for first in (0..rounds).step_by(ROUNDS_PER_CHECK as usize) {
         let writer = Writer::start(cluster, &format!("from round {first} on"));
         let last = rounds.min(first + ROUNDS_PER_CHECK);
-        (first..last).for_each(|_| kill_some(cluster, &mut rng));
+        (first..last).for_each(|_| crash_random_nodes(cluster, &mut rng));
         let written = writer.finish();
         written.assert_present(cluster);
         acknowledged += written.count();
@@ -101,7 +102,7 @@ fn writes_survive_random_crashes() {
 struct Xorshift(u64);
 
 impl Xorshift {
-    fn below(&mut self, limit: usize) -> usize {
+    fn random_below(&mut self, limit: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
@@ -110,17 +111,17 @@ impl Xorshift {
 }
 
 /// Kills one, two or three nodes at a random moment and restarts them.
-fn kill_some(cluster: &mut Cluster, rng: &mut Xorshift) {
-    grow_log(cluster, rng.below(120));
-    std::thread::sleep(Duration::from_millis(rng.below(30) as u64));
-    let (first, count) = (rng.below(3), 1 + rng.below(3));
-    let dead = (first..first + count).map(|index| index % 3);
-    dead.clone().for_each(|index| cluster.nodes[index].kill());
+fn crash_random_nodes(cluster: &mut Cluster, rng: &mut Xorshift) {
+    grow_log(cluster, rng.random_below(120));
+    std::thread::sleep(Duration::from_millis(rng.random_below(30) as u64));
+    let (first, count) = (rng.random_below(3), 1 + rng.random_below(3));
+    let killed = (first..first + count).map(|index| index % 3);
+    killed.clone().for_each(|index| cluster.nodes[index].kill());
     if count == 1 {
         // The log may advance so far that the killed node needs a snapshot.
-        grow_log(cluster, rng.below(240));
+        grow_log(cluster, rng.random_below(240));
     }
-    dead.for_each(|index| cluster.nodes[index].restart());
+    killed.for_each(|index| cluster.nodes[index].restart());
     cluster.wait_until_healthy();
 }
 

@@ -23,7 +23,7 @@ fn failover_is_reported_once() {
         .arg(cluster.nodes[observer].address().to_string())
         .stdout(Stdio::piped())
         .spawn();
-    let mut follow = follow.expect("cluster-cli was built");
+    let mut follow = follow.expect("failed to start cluster-cli");
 
     cluster.nodes[killed].kill();
     let unreachable_text = format!("{killed_address} is unreachable");
@@ -38,8 +38,8 @@ fn failover_is_reported_once() {
         1,
         "{history}"
     );
-    let next = cluster.nodes[cluster.leaders()[0]].address();
-    assert!(history.contains(&format!("{next} leads shard ")), "{history}");
+    let new_leader = cluster.nodes[cluster.leaders()[0]].address();
+    assert!(history.contains(&format!("{new_leader} leads shard ")), "{history}");
     let times: Vec<_> = history.lines().filter_map(|line| line.split(' ').next()).collect();
     assert!(times.is_sorted(), "{history}");
 
@@ -52,10 +52,10 @@ fn failover_is_reported_once() {
     let mut lines = std::io::BufRead::lines(std::io::BufReader::new(
         follow.stdout.take().expect("stdout is piped"),
     ));
-    let seen = lines.any(|line| line.expect("valid UTF-8").contains(&reachable_text));
+    let seen = lines.any(|line| line.expect("the text is UTF-8").contains(&reachable_text));
     assert!(seen, "the followed output ended early");
-    follow.kill().expect("a child process");
-    follow.wait().expect("a child process");
+    follow.kill().expect("failed to kill the process");
+    follow.wait().expect("failed to wait for the process");
 }
 
 #[test]
@@ -63,9 +63,9 @@ fn events_survive_restart() {
     let mut cluster = Cluster::start(1, 1, &[]);
     let node = &mut cluster.nodes[0];
     let address = node.address();
-    let call = |line: &str| text(&query(address, line).expect("a reply"));
+    let call = |line: &str| text(&query(address, line).expect("the server replies"));
     assert_eq!(call("CONFIG SET maxclients 777 requirepass secret"), "OK");
-    node.terminate().expect("send SIGTERM");
+    node.terminate().expect("failed to send SIGTERM");
     node.restart();
     // The password persists across the restart.
     let history = cli(&["log", "events", &address.to_string(), "--password", "secret"]).success();

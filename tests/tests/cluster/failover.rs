@@ -1,4 +1,6 @@
 //! Planned leadership transfers: failover, drain and graceful shutdown.
+//!
+//! Exit code of `cluster-cli` checked here: 4 (rejected, nothing changed).
 
 use quoris_tests::client::{query, text};
 use quoris_tests::subprocess::cli;
@@ -12,14 +14,14 @@ fn manual_failover_under_write_load() {
     let cluster = &mut start_cluster();
     let writer = Writer::start(cluster, "handed over");
     let key = "handed:over";
-    let old = cluster.leader_of(key);
-    let new = cluster.followers_of(key)[0];
-    let target = cluster.nodes[new].address().to_string();
+    let old_leader = cluster.leader_of(key);
+    let new_leader = cluster.followers_of(key)[0];
+    let target = cluster.nodes[new_leader].address().to_string();
     let output = cli(&["failover", "--yes", &target]).success();
     assert!(output.contains(&format!("{target} is now the leader for slots")), "{output}");
-    assert_eq!(cluster.leader_of(key), new);
+    assert_eq!(cluster.leader_of(key), new_leader);
     wait::until("the old leader redirects to the new one", || {
-        let reply = query(cluster.nodes[old].address(), &format!("GET {key}")).ok()?;
+        let reply = query(cluster.nodes[old_leader].address(), &format!("GET {key}")).ok()?;
         text(&reply).ends_with(&target).then_some(())
     });
     writer.wait_for_rounds(1);
@@ -34,9 +36,9 @@ fn repeated_failovers_cause_no_client_errors() {
     for _ in 0..9 {
         let successor = cluster.followers_of(key)[0];
         let address = cluster.nodes[successor].address();
-        wait::until("the follower leads", || {
+        wait::until("the follower is the leader", || {
             // The transfer can fail on a loaded machine, so it is retried.
-            query(address, "CLUSTER FAILOVER").expect("a reply");
+            query(address, "CLUSTER FAILOVER").expect("the server replies");
             (cluster.leader_of(key) == successor).then_some(())
         });
         writers.iter().for_each(|writer| writer.wait_for_rounds(1));
@@ -58,8 +60,8 @@ fn drained_node_cannot_lead_until_undrained() {
     assert_ne!(cluster.leader_of(key), node);
     let status = cli(&["status", &name]).success();
     assert!(status.contains("drained"), "{status}");
-    let refused = text(&query(address, "CLUSTER FAILOVER").expect("a reply"));
-    assert!(refused.starts_with("ERR This node is drained"), "{refused}");
+    let reply = text(&query(address, "CLUSTER FAILOVER").expect("the server replies"));
+    assert!(reply.starts_with("ERR This node is drained"), "{reply}");
     cli(&["drain", "--undo", "--yes", &name]).success();
     cli(&["failover", "--yes", &name]).success();
     assert_eq!(cluster.leader_of(key), node);
@@ -72,7 +74,7 @@ fn graceful_leader_shutdown_causes_no_client_errors() {
     let cluster = &mut start_cluster();
     let writer = Writer::start(cluster, "stopped");
     let leader = cluster.leader_of("stopped:key");
-    let status = cluster.nodes[leader].terminate().expect("send signal");
+    let status = cluster.nodes[leader].terminate().expect("failed to send SIGTERM");
     assert!(status.success(), "{status}");
     writer.wait_for_rounds(1);
     cluster.nodes[leader].restart();
@@ -85,7 +87,7 @@ fn graceful_leader_shutdown_causes_no_client_errors() {
 fn failover_to_current_leader_is_rejected() {
     let cluster = &mut start_cluster();
     let leader = cluster.nodes[cluster.leader_of("foo")].address();
-    let reply = query(leader, "CLUSTER FAILOVER").expect("a reply");
+    let reply = query(leader, "CLUSTER FAILOVER").expect("the server replies");
     assert_eq!(text(&reply), "ERR You should send CLUSTER FAILOVER to a replica");
     let result = cli(&["failover", "--yes", &leader.to_string()]);
     assert_eq!(result.code, Some(4), "{result:#?}");

@@ -1,7 +1,11 @@
 //! Health reporting: no tool or view calls a cluster healthy unless every shard and the topology
 //! group can commit and every replica is receiving the log.
 //!
-//! `SEEDS` and `FROM` in the environment choose the seeds of the generative test.
+//! The environment variables `FROM` (the first seed) and `SEEDS` (their number) select the runs of
+//! the randomized test.
+//!
+//! Exit codes of `cluster-cli` checked here: 1 (the cluster accepts no writes), 3 (a node is
+//! unreachable or authentication failed), 5 (incomplete), 6 (degraded).
 
 use std::io;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -106,27 +110,31 @@ fn wait_until_healthy(node: &Node) {
     assert!(healthy.is_some(), "{:#?}", cli_on("doctor", node));
 }
 
-fn dashboard(admin: u16, path: &str, request: &Value) -> Value {
-    let (_, login) = http::post_api(admin, "login", "", &json!({}));
+/// Logs in to the dashboard API on the admin port, posts `request` and returns the response body.
+fn dashboard_request(admin_port: u16, path: &str, request: &Value) -> Value {
+    let (_, login) = http::post_api(admin_port, "login", "", &json!({}));
     let session = login["session"].as_str().expect("no password is needed");
-    http::post_api(admin, path, &format!("Quoris-Session: {session}\r\n"), request).1
+    http::post_api(admin_port, path, &format!("Quoris-Session: {session}\r\n"), request).1
 }
 
-fn wait_for_readiness(admin: u16, path: &str, status: u16) {
+fn wait_for_readiness(admin_port: u16, path: &str, status: u16) {
     let expected = format!("HTTP/1.1 {status}");
-    let found = wait::try_until(|| http::get(admin, path, "").starts_with(&expected).then_some(()));
-    assert!(found.is_some(), "{}", http::get(admin, path, ""));
+    let found =
+        wait::try_until(|| http::get(admin_port, path, "").starts_with(&expected).then_some(()));
+    assert!(found.is_some(), "{}", http::get(admin_port, path, ""));
 }
 
-fn signal(node: &Node, signal: &str) {
+fn send_signal(node: &Node, signal: &str) {
     let pid = node.pid().expect("the node is running").to_string();
-    assert!(Command::new("kill").args([signal, &pid]).status().expect("kill runs").success());
+    assert!(
+        Command::new("kill").args([signal, &pid]).status().expect("failed to run kill").success()
+    );
 }
 
 /// Restarts a node with these arguments and a secret that its cluster does not know.
 fn restart_with_wrong_secret(node: &mut Node, arguments: &[&str]) {
     let file = node.dir().join("secret");
-    std::fs::write(&file, "not-the-secret-of-this-cluster\n").expect("write file");
+    std::fs::write(&file, "not-the-secret-of-this-cluster\n").expect("failed to write the file");
     let secret = ["--cluster-secret-file", file.to_str().expect("the path is UTF-8")];
     restart_with(node, &[arguments, &secret].concat());
 }
@@ -139,24 +147,27 @@ fn restart_with(node: &mut Node, arguments: &[&str]) {
 
 #[test]
 fn create_fails_and_all_views_report_a_firewalled_bus() {
-    let closed = [(); 3].map(|()| free_port().to_string());
+    let closed_ports = [(); 3].map(|()| free_port().to_string());
     let start = |port: &String| start_with_admin(&["--cluster-announce-bus-port", port]);
-    let (mut nodes, admins): (Vec<Node>, Vec<u16>) = closed.iter().map(start).unzip();
+    let (mut nodes, admin_ports): (Vec<Node>, Vec<u16>) = closed_ports.iter().map(start).unzip();
     // A slow machine can time out before the nodes have restarted as members; `create` can be
     // rerun.
     wait::until("create names the unreachable bus addresses", || {
         let create = cli_on_all(&["create", "--yes", "--timeout", "3"], &nodes);
         assert_ne!(create.code, Some(0), "{create:#?}");
-        closed.iter().all(|port| create.stderr.contains(&format!("127.0.0.1:{port}"))).then_some(())
+        closed_ports
+            .iter()
+            .all(|port| create.stderr.contains(&format!("127.0.0.1:{port}")))
+            .then_some(())
     });
-    for (node, admin) in nodes.iter().zip(&admins) {
+    for (node, admin_port) in nodes.iter().zip(&admin_ports) {
         let check = cli_on("check", node);
         assert!(matches!(check.code, Some(1 | 6)), "{check:#?}");
         assert!(!cli_on("status", node).stdout.contains("healthy"));
-        assert_ne!(dashboard(*admin, "status", &json!({}))["state"], "ok");
+        assert_ne!(dashboard_request(*admin_port, "status", &json!({}))["state"], "ok");
     }
     assert!(!cli_on_all(&["top", "--once"], &nodes[..1]).success().contains("healthy"));
-    wait_for_readiness(admins[1], "/readyz", 503);
+    wait_for_readiness(admin_ports[1], "/readyz", 503);
 
     // No node knows a working address of any other, so `create` has to reconnect them.
     for node in &mut nodes {
@@ -172,8 +183,8 @@ fn a_follower_with_another_secret_is_not_replicating() {
     let mut cluster = Cluster::start(1, 3, &TIMEOUT_ARGS);
     let leader = cluster.leaders()[0];
     let follower = (leader + 1) % 3;
-    let admin = free_port();
-    let arguments = [TIMEOUT_ARGS[0], TIMEOUT_ARGS[1], "--admin-port", &admin.to_string()];
+    let admin_port = free_port();
+    let arguments = [TIMEOUT_ARGS[0], TIMEOUT_ARGS[1], "--admin-port", &admin_port.to_string()];
     restart_with_wrong_secret(&mut cluster.nodes[follower], &arguments);
     let expected = format!("degraded: {} of shard A", cluster.nodes[follower].address());
     for node in &cluster.nodes {
@@ -183,33 +194,34 @@ fn a_follower_with_another_secret_is_not_replicating() {
             (check.code == Some(6) && check.stdout.contains(&expected)).then_some(())
         });
     }
-    assert!(http::get(admin, "/readyz", "").starts_with("HTTP/1.1 503"));
+    assert!(http::get(admin_port, "/readyz", "").starts_with("HTTP/1.1 503"));
     restart_with(&mut cluster.nodes[follower], &arguments);
     wait_until_healthy(&cluster.nodes[leader]);
-    wait_for_readiness(admin, "/readyz", 200);
+    wait_for_readiness(admin_port, "/readyz", 200);
 }
 
 #[test]
 fn doctor_names_the_nodes_that_restore_the_topology_quorum() {
-    let (nodes, admins): (Vec<Node>, Vec<u16>) = (0..9).map(|_| start_with_admin(&[])).unzip();
+    let (nodes, admin_ports): (Vec<Node>, Vec<u16>) = (0..9).map(|_| start_with_admin(&[])).unzip();
     let mut cluster = Cluster::bootstrap(3, nodes);
     // Three of the five voters of the topology group, one in each shard.
     let killed = cluster.leaders();
     for leader in &killed {
         cluster.nodes[*leader].kill();
     }
-    let survivor = (0..9).find(|node| !killed.contains(node)).expect("six are left");
+    let survivor = (0..9).find(|node| !killed.contains(node)).expect("six nodes survive");
     wait::until("the shards have new leaders", || (cluster.leaders().len() == 3).then_some(()));
     let doctor = cli_on_all(&["doctor", "--json"], &cluster.nodes[survivor..=survivor]);
     assert_eq!(doctor.code, Some(1), "{doctor:#?}");
     assert!(!doctor.stdout.contains("replace-node"), "{doctor:#?}");
-    let report: Value = serde_json::from_str(&doctor.stdout).expect("JSON");
-    let mut findings = report["findings"].as_array().expect("a list").iter().map(Value::to_string);
+    let report: Value = serde_json::from_str(&doctor.stdout).expect("the output is JSON");
+    let mut findings =
+        report["findings"].as_array().expect("the value is an array").iter().map(Value::to_string);
     let advice =
         findings.find(|finding| finding.contains("the topology group has lost its quorum"));
     let advice = advice.unwrap_or_else(|| panic!("{doctor:#?}"));
-    wait_for_readiness(admins[survivor], "/readyz", 503);
-    wait_for_readiness(admins[survivor], "/readyz?exclude=topology", 200);
+    wait_for_readiness(admin_ports[survivor], "/readyz", 503);
+    wait_for_readiness(admin_ports[survivor], "/readyz?exclude=topology", 200);
     for node in cluster.nodes.iter_mut().filter(|node| advice.contains(&node.address().to_string()))
     {
         node.restart();
@@ -219,7 +231,7 @@ fn doctor_names_the_nodes_that_restore_the_topology_quorum() {
 
 #[test]
 fn a_node_of_another_cluster_at_a_members_address_is_never_used() {
-    let backup = TempDir::new().expect("a temporary directory");
+    let backup = TempDir::new().expect("failed to create a temp directory");
     let backup = backup.path().to_str().expect("the path is UTF-8");
     let source = Node::start(&[]);
     for key in 0..100 {
@@ -227,12 +239,12 @@ fn a_node_of_another_cluster_at_a_members_address_is_never_used() {
     }
     cli(&["backup", backup, &source.address().to_string()]).success();
 
-    let (nodes, admins): (Vec<Node>, Vec<u16>) = (0..3).map(|_| start_with_admin(&[])).unzip();
+    let (nodes, admin_ports): (Vec<Node>, Vec<u16>) = (0..3).map(|_| start_with_admin(&[])).unzip();
     let (mut cluster, foreign_cluster) =
         (Cluster::bootstrap(1, nodes), Cluster::start(1, 3, &TIMEOUT_ARGS));
     let epoch = |cluster: &Cluster| {
         let status = cli_on_all(&["status", "--json"], &cluster.nodes[..1]).success();
-        serde_json::from_str::<Value>(&status).expect("JSON")["epoch"].as_u64()
+        serde_json::from_str::<Value>(&status).expect("the output is JSON")["epoch"].as_u64()
     };
     wait::until("the other cluster has the higher epoch", || {
         let follower = (foreign_cluster.leader_of("key") + 1) % 3;
@@ -240,10 +252,10 @@ fn a_node_of_another_cluster_at_a_members_address_is_never_used() {
         (epoch(&foreign_cluster) > epoch(&cluster)).then_some(())
     });
     let leader = cluster.leader_of("key");
-    let dead = (leader + 1) % 3;
-    cluster.nodes[dead].kill();
+    let killed = (leader + 1) % 3;
+    cluster.nodes[killed].kill();
     let foreign = foreign_cluster.nodes[foreign_cluster.leader_of("key")].address();
-    let _reuse = Proxy::start(cluster.nodes[dead].address().port(), foreign);
+    let _proxy = Proxy::start(cluster.nodes[killed].address().port(), foreign);
     let seed = cluster.nodes[leader].address();
 
     cli(&["restore", backup, &seed.to_string()]).success();
@@ -255,7 +267,11 @@ fn a_node_of_another_cluster_at_a_members_address_is_never_used() {
     let set = cli(&["config", "set", "timeout", "77", "--yes", "--node", &seed.to_string()]);
     assert_eq!(set.code, Some(3), "{set:#?}");
     let request = json!({ "nodes": ["*"], "commands": [["CONFIG", "SET", "timeout", "77"]] });
-    assert!(dashboard(admins[leader], "run", &request).to_string().contains("has cluster ID"));
+    assert!(
+        dashboard_request(admin_ports[leader], "run", &request)
+            .to_string()
+            .contains("has cluster ID")
+    );
     let operate = cli_on_all(&["operate", "--once"], &cluster.nodes);
     assert!(operate.stderr.contains("belong to different clusters"), "{operate:#?}");
     assert_eq!(operate.code, Some(5));
@@ -264,8 +280,8 @@ fn a_node_of_another_cluster_at_a_members_address_is_never_used() {
         query_text(foreign_cluster.nodes[foreign_cluster.leader_of("key")].address(), "DBSIZE"),
         "0"
     );
-    let timeout = query(foreign, "CONFIG GET timeout").expect("a reply");
-    assert_eq!(text(&timeout.as_slice().expect("a name and a value")[1]), "0");
+    let timeout = query(foreign, "CONFIG GET timeout").expect("the server replies");
+    assert_eq!(text(&timeout.as_slice().expect("CONFIG GET returns an array")[1]), "0");
 }
 
 #[test]
@@ -320,14 +336,14 @@ fn sampled_latency_includes_the_wait_for_the_commit() {
     let cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "5000"]);
     let leader = &cluster.nodes[cluster.leader_of("key")];
     let followers = || cluster.nodes.iter().filter(|node| node.pid() != leader.pid());
-    let mut client = RespConnection::connect(leader.address()).expect("connect");
+    let mut client = RespConnection::connect(leader.address()).expect("failed to connect");
     wait::until("a sample shows the stall", || {
-        followers().for_each(|node| signal(node, "-STOP"));
-        client.send(&b"SET key value\r\n".repeat(WRITES)).expect("send");
+        followers().for_each(|node| send_signal(node, "-STOP"));
+        client.send(&b"SET key value\r\n".repeat(WRITES)).expect("failed to send");
         std::thread::sleep(STALL);
-        followers().for_each(|node| signal(node, "-CONT"));
+        followers().for_each(|node| send_signal(node, "-CONT"));
         for _ in 0..WRITES {
-            client.reply().expect("a reply");
+            client.reply().expect("the server replies");
         }
         let samples = client.call(&["CLUSTER", "SAMPLES"]).ok()?;
         let fields = samples.as_slice()?.iter().filter_map(Reply::as_slice).flatten();
@@ -381,7 +397,7 @@ impl FaultyCluster {
         let arguments = Self::arguments(&bus_port);
         match (fault, is_on) {
             (Fault::Kill, true) => node.kill(),
-            (Fault::Suspend, _) => signal(node, if is_on { "-STOP" } else { "-CONT" }),
+            (Fault::Suspend, _) => send_signal(node, if is_on { "-STOP" } else { "-CONT" }),
             (Fault::WrongSecret, true) => restart_with_wrong_secret(node, &arguments),
             (Fault::BlockInboundBus, _) => proxy.set_blocked(is_on),
             (Fault::Restart, true) | (Fault::Kill | Fault::WrongSecret, false) => {
@@ -432,10 +448,11 @@ impl FaultyCluster {
 #[test]
 fn check_agrees_with_ground_truth_under_random_faults() {
     use Fault::{BlockInboundBus, Kill, Restart, Suspend, WrongSecret};
-    let number = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
+    let number =
+        |name| std::env::var(name).ok().map(|text| text.parse().expect("the value is a number"));
     // The default seeds include every kind of fault.
     let first: u64 = number("FROM").unwrap_or(7);
-    let mut subject = FaultyCluster::start();
+    let mut faulty_cluster = FaultyCluster::start();
     for seed in first..first + number("SEEDS").unwrap_or(6) {
         let mut rng = Rng::new(seed);
         let mut intact: Vec<usize> = (0..6).collect();
@@ -446,12 +463,12 @@ fn check_agrees_with_ground_truth_under_random_faults() {
         }
         eprintln!("seed {seed}: {faults:?}");
         for (node, fault) in &faults {
-            subject.set_fault(*node, *fault, true);
+            faulty_cluster.set_fault(*node, *fault, true);
         }
         let reachable = faults.iter().filter(|(_, fault)| !matches!(fault, Kill | Suspend));
         intact.extend(reachable.map(|(node, _)| *node));
         let seed_node = intact[rng.below(intact.len())];
-        let check = cli_on("check", &subject.cluster.nodes[seed_node]);
+        let check = cli_on("check", &faulty_cluster.cluster.nodes[seed_node]);
         match check.code {
             Some(0) => {
                 // Every other fault cuts a replica off; no need to wait for the ground truth to
@@ -460,16 +477,16 @@ fn check_agrees_with_ground_truth_under_random_faults() {
                     faults.iter().all(|(_, fault)| *fault == Restart),
                     "seed {seed}: {check:#?}"
                 );
-                subject.assert_healthy();
+                faulty_cluster.assert_healthy();
             }
-            // Degraded promises that every slot is served.
-            Some(6) => drop(subject.write_to_every_shard(&intact)),
+            // Degraded (exit code 6) promises that every slot is served.
+            Some(6) => drop(faulty_cluster.write_to_every_shard(&intact)),
             code => assert!(matches!(code, Some(1 | 3)), "seed {seed}: {check:#?}"),
         }
         for (node, fault) in faults {
-            subject.set_fault(node, fault, false);
+            faulty_cluster.set_fault(node, fault, false);
         }
-        wait_until_healthy(&subject.cluster.nodes[seed_node]);
-        subject.assert_healthy();
+        wait_until_healthy(&faulty_cluster.cluster.nodes[seed_node]);
+        faulty_cluster.assert_healthy();
     }
 }

@@ -16,10 +16,14 @@ const SHARDS: usize = 4;
 
 /// Returns the host of each node by shard, leader first.
 fn hosts_of_shards(node: SocketAddr) -> Vec<Vec<String>> {
-    let reply = query(node, "CLUSTER SLOTS").expect("a reply");
-    let shards =
-        reply.as_slice().expect("the reply is an array").iter().filter_map(|it| it.as_slice());
-    let host = |node: &quoris_resp::Reply| text(&node.as_slice().expect("a node is a list")[0]);
+    let reply = query(node, "CLUSTER SLOTS").expect("the server replies");
+    let shards = reply
+        .as_slice()
+        .expect("the reply is an array")
+        .iter()
+        .filter_map(|range| range.as_slice());
+    let host =
+        |node: &quoris_resp::Reply| text(&node.as_slice().expect("a node entry is an array")[0]);
     shards.map(|shard| shard[2..].iter().map(host).collect()).collect()
 }
 
@@ -51,7 +55,7 @@ fn cluster_survives_host_crash() {
     assert_eq!(shards.len(), SHARDS);
     for shard in &shards {
         let hosts: BTreeSet<&String> = shard.iter().collect();
-        assert_eq!(hosts.len(), HOSTS, "on one host: {shard:?}");
+        assert_eq!(hosts.len(), HOSTS, "a shard has several nodes on one host: {shard:?}");
     }
     let leaders: BTreeSet<&String> = shards.iter().map(|shard| &shard[0]).collect();
     assert_eq!(leaders.len(), HOSTS, "leaders are not spread: {shards:?}");
@@ -70,7 +74,7 @@ fn cluster_survives_host_crash() {
     });
     writer.wait_for_rounds(1);
     writer.finish().assert_present_via(connect_to(&addresses));
-    let status = hosts[0].terminate().expect("send signal");
+    let status = hosts[0].terminate().expect("failed to send SIGTERM");
     assert!(status.success(), "{status}");
 }
 
@@ -89,17 +93,20 @@ fn failed_node_does_not_affect_others_on_host() {
     drop(port_blocker);
     wait::until("the node is restarted", || is_alive(second).then_some(()));
 
-    let info = text(&query(second, "INFO server").expect("a reply"));
+    let info = text(&query(second, "INFO server").expect("the server replies"));
     let ports_line = format!("quoris_host_ports:{}-{}\r\n", first.port(), second.port());
     assert!(info.contains(&ports_line), "{info}");
-    assert_eq!(text(&query(first, "SET here only").expect("a reply")), "OK");
-    assert!(query(second, "GET here").expect("a reply").is_null(), "the nodes share no data");
+    assert_eq!(text(&query(first, "SET here only").expect("the server replies")), "OK");
+    assert!(
+        query(second, "GET here").expect("the server replies").is_null(),
+        "the nodes share no data"
+    );
 
     // SHUTDOWN stops only the node that receives it.
     query(first, "SHUTDOWN").expect_err("SHUTDOWN closes the connection");
     wait::until("the node has stopped", || (!is_alive(first)).then_some(()));
     assert!(is_alive(second));
-    let status = host.terminate().expect("send signal");
+    let status = host.terminate().expect("failed to send SIGTERM");
     assert!(status.success(), "{status}");
     assert!(host.log().contains(&format!("node{{port={}}}: ", second.port())), "{}", host.log());
 }

@@ -1,5 +1,8 @@
 //! Live migration from Redis with `cluster-cli import`: cutover, filtering, and rollback with
 //! `export`.
+//!
+//! Exit codes of `cluster-cli` checked here: 1 (`compare` found differences), 3 (a node is
+//! unreachable or authentication failed), 4 (rejected, nothing changed), 5 (incomplete).
 
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
@@ -23,14 +26,17 @@ const COUNTERS: usize = 50;
 fn start_writer(server: SocketAddr, tag: &str) -> (Receiver<()>, JoinHandle<Vec<i64>>) {
     let ((round_tx, round_rx), tag) = (channel(), tag.to_owned());
     let writer = spawn(move || {
-        let mut conn = RespConnection::connect(server).expect("connect");
+        let mut conn = RespConnection::connect(server).expect("failed to connect");
         let mut counters = vec![0; COUNTERS];
         let key = |name: &str| format!("{tag}{name}");
         let (one, other, list, copy) = (key("one"), key("other"), key("list"), key("copy"));
         let (union, z1, z2, scripted) = (key("union"), key("z1"), key("z2"), key("scripted"));
         for round in 1.. {
             for (number, last) in counters.iter_mut().enumerate() {
-                match conn.call(&["INCR", &key(&format!("counter:{number}"))]).expect("a reply") {
+                match conn
+                    .call(&["INCR", &key(&format!("counter:{number}"))])
+                    .expect("the server replies")
+                {
                     Reply::Integer(value) => *last = value,
                     Reply::Error(text) => {
                         assert!(text.starts_with("NOREPLICAS"), "{text}");
@@ -48,7 +54,7 @@ fn start_writer(server: SocketAddr, tag: &str) -> (Receiver<()>, JoinHandle<Vec<
                 &["EVAL", "redis.call('SET', KEYS[1], ARGV[1])", "1", &scripted, &new],
             ] {
                 // These writes may already be rejected by the cutover.
-                let _ = conn.call(args).expect("a reply");
+                let _ = conn.call(args).expect("the server replies");
             }
             let _ = round_tx.send(());
         }
@@ -63,9 +69,9 @@ fn query_owner(cluster: &Cluster, db: &str, args: &[&str]) -> Reply {
     let tag = args[1].split_once('{').and_then(|(_, rest)| rest.split_once('}'));
     let tag = tag.map_or(args[1], |(tag, _)| tag);
     let leader = cluster.nodes[cluster.leader_of(&format!("{{{tag}}}"))].address();
-    let mut conn = RespConnection::connect(leader).expect("connect");
-    conn.call(&["SELECT", db]).expect("a reply");
-    conn.call(args).expect("a reply")
+    let mut conn = RespConnection::connect(leader).expect("failed to connect");
+    conn.call(&["SELECT", db]).expect("the server replies");
+    conn.call(args).expect("the server replies")
 }
 
 /// Asserts that every acknowledged increment was applied exactly once.
@@ -77,12 +83,14 @@ fn assert_counters(cluster: &Cluster, tag: &str, counters: &[i64]) {
 }
 
 fn key_count(servers: impl Iterator<Item = SocketAddr>) -> i64 {
-    servers.filter_map(|server| query(server, "DBSIZE").expect("a reply").as_integer()).sum()
+    servers
+        .filter_map(|server| query(server, "DBSIZE").expect("the server replies").as_integer())
+        .sum()
 }
 
 fn assert_live_import(redis: &Redis) {
     let server = redis.address();
-    let send = |line: &str| query(server, line).expect("a reply");
+    let send = |line: &str| query(server, line).expect("the server replies");
     for number in 0..2000 {
         let reply = send(&format!("SET key:{number} {number}"));
         assert_eq!(text(&reply), "OK");
@@ -93,26 +101,26 @@ fn assert_live_import(redis: &Redis) {
     send("ZADD z2 3 b 4 c");
     send("XADD stream 1-1 field value");
     send("SET brief x EX 1000000");
-    let mut other = RespConnection::connect(server).expect("connect");
+    let mut other = RespConnection::connect(server).expect("failed to connect");
     for args in
         [&["SELECT", "5"][..], &["HSET", "hash", "field", "value"], &["SADD", "set", "1", "x"]]
     {
-        other.call(args).expect("a reply");
+        other.call(args).expect("the server replies");
     }
     let (round_rx, writer) = start_writer(server, "");
     round_rx.recv().expect("the writer completes a round");
 
     let cluster = Cluster::start(3, 1, &["--databases", "16"]);
-    let (old, new) = (server.to_string(), cluster.nodes[1].address().to_string());
-    let dry_run = cli(&["import", &old, &new, "--dry-run"]).success();
+    let (source, target) = (server.to_string(), cluster.nodes[1].address().to_string());
+    let dry_run = cli(&["import", &source, &target, "--dry-run"]).success();
     assert!(dry_run.contains("keys"), "{dry_run}");
-    let output = cli(&["import", &old, &new, "--cut-over", "--json"]).success();
+    let output = cli(&["import", &source, &target, "--cut-over", "--json"]).success();
     assert!(output.contains("\"cut_over\":true"), "{output}");
 
     let counters = writer.join().expect("the writer stops at the cutover");
     assert_counters(&cluster, "", &counters);
     let get = |db, args: &[&str]| query_owner(&cluster, db, args);
-    let mut redis_conn = RespConnection::connect(server).expect("connect");
+    let mut redis_conn = RespConnection::connect(server).expect("failed to connect");
     for args in [
         &["GET", "key:1234"][..],
         &["GET", "one"],
@@ -122,14 +130,14 @@ fn assert_live_import(redis: &Redis) {
         &["ZRANGE", "union", "0", "-1", "WITHSCORES"],
         &["XRANGE", "stream", "-", "+"],
     ] {
-        assert_eq!(get("0", args), redis_conn.call(args).expect("a reply"), "{args:?}");
+        assert_eq!(get("0", args), redis_conn.call(args).expect("the server replies"), "{args:?}");
     }
     assert_eq!(text(&get("5", &["HGET", "hash", "field"])), "value");
     assert!(get("0", &["TTL", "brief"]).as_integer().is_some_and(|ttl| ttl > 0));
     let imported_keys = key_count(cluster.nodes.iter().map(Node::address));
     assert_eq!(imported_keys, key_count([server].into_iter()), "the key counts must match");
 
-    let refused = cli(&["import", &old, &new]);
+    let refused = cli(&["import", &source, &target]);
     assert_eq!(refused.code, Some(4), "the cluster is not empty any more: {refused:?}");
 }
 
@@ -137,7 +145,7 @@ fn assert_live_import(redis: &Redis) {
 fn cutover_fails_if_the_source_stays_writable() {
     let redis = Redis::start(&[]);
     for line in ["SET k v", "ACL SETUSER default -config|set"] {
-        query(redis.address(), line).expect("a reply");
+        query(redis.address(), line).expect("the server replies");
     }
     let cluster = Cluster::start(1, 1, &[]);
     let (source, target) = (redis.address().to_string(), cluster.nodes[0].address().to_string());
@@ -150,33 +158,43 @@ fn cutover_fails_if_the_source_stays_writable() {
 fn import_filters_and_renames_keys() {
     let redis = Redis::start(&[]);
     let server = redis.address();
-    let mut redis_conn = RespConnection::connect(server).expect("connect");
+    let mut redis_conn = RespConnection::connect(server).expect("failed to connect");
     for args in [
         &["MSET", "user:1", "a", "user:tmp", "b", "other", "c"][..],
         &["SELECT", "5"],
         &["SET", "user:2", "d"],
     ] {
-        redis_conn.call(args).expect("a reply");
+        redis_conn.call(args).expect("the server replies");
     }
     let cluster = Cluster::start(1, 1, &["--databases", "16"]);
     let target = cluster.nodes[0].address();
     let selection = ["--match", "user:*", "--exclude", "*:tmp", "--rename", "user:=shop:"];
-    let (old, new) = (server.to_string(), target.to_string());
-    let command = ["import", &old, &new, "--database", "5=0", "--cut-over", "--json"];
+    let (source_address, target_address) = (server.to_string(), target.to_string());
+    let command =
+        ["import", &source_address, &target_address, "--database", "5=0", "--cut-over", "--json"];
     let output = cli(&[&command[..], &selection].concat()).success();
     assert!(output.contains("\"keys\":2,"), "{output}");
     assert!(output.contains("\"compared\":2,"), "{output}");
-    let values = query(target, "MGET shop:1 shop:2").expect("a reply");
+    let values = query(target, "MGET shop:1 shop:2").expect("the server replies");
     assert_eq!(values, Reply::Array(vec![Reply::Bulk("a".into()), Reply::Bulk("d".into())]));
-    assert_eq!(query(target, "DBSIZE").expect("a reply").as_integer(), Some(2));
+    assert_eq!(query(target, "DBSIZE").expect("the server replies").as_integer(), Some(2));
 
     let compare = || {
-        let command = ["compare", &old, &new, "--database", "5=0", "--rounds", "1", "--json"];
+        let command = [
+            "compare",
+            &source_address,
+            &target_address,
+            "--database",
+            "5=0",
+            "--rounds",
+            "1",
+            "--json",
+        ];
         cli(&[&command[..], &selection].concat())
     };
     let output = compare().success();
     assert!(output.contains("\"equal\":2"), "{output}");
-    query(target, "SET shop:2 changed").expect("a reply");
+    query(target, "SET shop:2 changed").expect("the server replies");
     let mismatch = compare();
     assert_eq!(mismatch.code, Some(1), "{mismatch:?}");
     assert!(mismatch.stdout.contains("{\"database\":5,\"key\":\"user:2\"}"), "{mismatch:?}");
@@ -189,8 +207,8 @@ fn export_keeps_redis_in_sync_for_rollback() {
     let source = cluster.nodes[0].address().to_string();
     let send = |args: &[&str]| {
         let leader = cluster.nodes[cluster.leader_of(&format!("{{{}}}", args[1]))].address();
-        let mut conn = RespConnection::connect(leader).expect("connect");
-        conn.call(args).expect("a reply")
+        let mut conn = RespConnection::connect(leader).expect("failed to connect");
+        conn.call(args).expect("the server replies")
     };
     for number in 0..1000 {
         send(&["SET", &format!("key:{number}"), &number.to_string()]);
@@ -199,14 +217,14 @@ fn export_keeps_redis_in_sync_for_rollback() {
     let (server, target) = (redis.address(), redis.address().to_string());
     let output = cli(&["export", &source, &target, "--once", "--json"]).success();
     assert!(output.contains("\"keys\":1000"), "{output}");
-    assert_eq!(text(&query(server, "GET key:77").expect("a reply")), "77");
+    assert_eq!(text(&query(server, "GET key:77").expect("the server replies")), "77");
     let refused = cli(&["export", &source, &target, "--once"]);
     assert_eq!(refused.code, Some(4), "the target is not empty: {refused:?}");
-    query(server, "FLUSHALL").expect("a reply");
+    query(server, "FLUSHALL").expect("the server replies");
 
     let mut follow = Command::new(binaries::cli());
     follow.args(["export", &source, &target]).stderr(Stdio::null()).stdout(Stdio::null());
-    let mut follow = follow.spawn().expect("cluster-cli was built");
+    let mut follow = follow.spawn().expect("failed to start cluster-cli");
     wait::until("all keys are copied", || {
         (query(server, "DBSIZE").ok()?.as_integer() == Some(1000)).then_some(())
     });
@@ -214,13 +232,15 @@ fn export_keeps_redis_in_sync_for_rollback() {
     send(&["DEL", "key:77"]);
     send(&["RPUSH", "key:list", "a", "b"]);
     wait::until("changes arrive", || {
-        let has = |line: &str, value: &str| text(&query(server, line).expect("a reply")) == value;
+        let has = |line: &str, value: &str| {
+            text(&query(server, line).expect("the server replies")) == value
+        };
         let is_equal =
             has("GET fresh", "1") && has("EXISTS key:77", "0") && has("LLEN key:list", "2");
         is_equal.then_some(())
     });
-    follow.kill().expect("a child process");
-    follow.wait().expect("a child process");
+    follow.kill().expect("failed to kill the process");
+    follow.wait().expect("failed to wait for the process");
 }
 
 #[test]
@@ -236,14 +256,16 @@ fn imports_newest_redis_under_write_load() {
 
 #[test]
 fn imports_redis_cluster_under_write_load() {
-    let old = RedisCluster::start();
-    let servers = || old.masters.iter().map(Redis::address);
-    let tags: Vec<String> = (0..3).map(|master| old.tag_of(master)).collect();
+    let redis_cluster = RedisCluster::start();
+    let servers = || redis_cluster.masters.iter().map(Redis::address);
+    let tags: Vec<String> = (0..3).map(|master| redis_cluster.hash_tag_of(master)).collect();
     let mut writers = Vec::new();
     for (server, tag) in servers().zip(&tags) {
-        let mut redis_conn = RespConnection::connect(server).expect("connect");
+        let mut redis_conn = RespConnection::connect(server).expect("failed to connect");
         for number in 0..500 {
-            redis_conn.call(&["SET", &format!("{tag}key:{number}"), "x"]).expect("a reply");
+            redis_conn
+                .call(&["SET", &format!("{tag}key:{number}"), "x"])
+                .expect("the server replies");
         }
         for (kind, name, values) in [
             ("SET", "turn:0", &["0"][..]),
@@ -251,7 +273,8 @@ fn imports_redis_cluster_under_write_load() {
             ("ZADD", "z1", &["1", "a"]),
         ] {
             let key = format!("{tag}{name}");
-            let reply = redis_conn.call(&[&[kind, &key], values].concat()).expect("a reply");
+            let reply =
+                redis_conn.call(&[&[kind, &key], values].concat()).expect("the server replies");
             assert!(reply.as_error().is_none(), "{reply:?}");
         }
         let (round_rx, writer) = start_writer(server, tag);
@@ -259,7 +282,8 @@ fn imports_redis_cluster_under_write_load() {
         writers.push(writer);
     }
     let cluster = Cluster::start(2, 1, &[]);
-    let (from, to) = (old.masters[1].address().to_string(), cluster.nodes[0].address().to_string());
+    let (from, to) =
+        (redis_cluster.masters[1].address().to_string(), cluster.nodes[0].address().to_string());
     let output = cli(&["import", &from, &to, "--cut-over", "--json"]).success();
     assert!(output.contains("\"cut_over\":true"), "{output}");
     for (writer, tag) in writers.into_iter().zip(&tags) {
@@ -273,8 +297,8 @@ fn imports_redis_cluster_under_write_load() {
 fn import_follows_swapdb() {
     let redis = Redis::start(&[]);
     let server = redis.address();
-    let mut redis_conn = RespConnection::connect(server).expect("connect");
-    let mut send = |args: &[&str]| redis_conn.call(args).expect("a reply");
+    let mut redis_conn = RespConnection::connect(server).expect("failed to connect");
+    let mut send = |args: &[&str]| redis_conn.call(args).expect("the server replies");
     send(&["MSET", "both", "0", "only-0", "0"]);
     send(&["SELECT", "1"]);
     send(&["MSET", "both", "1", "only-1", "1"]);
@@ -282,44 +306,48 @@ fn import_follows_swapdb() {
     let target = cluster.nodes[0].address();
     let mut follow = Command::new(binaries::cli());
     follow.args(["import", &server.to_string(), &target.to_string()]);
-    let mut follow =
-        follow.stderr(Stdio::null()).stdout(Stdio::null()).spawn().expect("cluster-cli was built");
+    let mut follow = follow
+        .stderr(Stdio::null())
+        .stdout(Stdio::null())
+        .spawn()
+        .expect("failed to start cluster-cli");
     wait::until("all keys are copied", || (key_count([target].into_iter()) == 2).then_some(()));
     send(&["SWAPDB", "0", "1"]);
     // This key moved from database 0 with the swap, so the importer must delete it from the right
     // one.
     send(&["DEL", "only-0"]);
     send(&["SET", "last", "1"]);
-    let mut conn = RespConnection::connect(target).expect("connect");
+    let mut conn = RespConnection::connect(target).expect("failed to connect");
     let mut keys = |db: &str| {
-        conn.call(&["SELECT", db]).expect("a reply");
-        let found = conn.call(&["KEYS", "*"]).expect("a reply");
-        let mut found: Vec<String> = found.as_slice().expect("an array").iter().map(text).collect();
+        conn.call(&["SELECT", db]).expect("the server replies");
+        let found = conn.call(&["KEYS", "*"]).expect("the server replies");
+        let mut found: Vec<String> =
+            found.as_slice().expect("the reply is an array").iter().map(text).collect();
         found.sort_unstable();
         found
     };
     wait::until("both databases match the source", || {
         (keys("0") == ["both", "only-1"] && keys("1") == ["both", "last"]).then_some(())
     });
-    assert_eq!(text(&query(target, "GET both").expect("a reply")), "1");
-    follow.kill().expect("a child process");
-    follow.wait().expect("a child process");
+    assert_eq!(text(&query(target, "GET both").expect("the server replies")), "1");
+    follow.kill().expect("failed to kill the process");
+    follow.wait().expect("failed to wait for the process");
 }
 
 #[test]
 fn import_rejects_replica_or_unauthenticated_source() {
     let cluster = Cluster::start(1, 1, &[]);
-    let new = cluster.nodes[0].address().to_string();
+    let target = cluster.nodes[0].address().to_string();
     let master = Redis::start(&["--requirepass", "secret"]);
     let port = master.address().port().to_string();
     let replica = Redis::start(&["--replicaof", "127.0.0.1", &port]);
-    let refused = cli(&["import", &replica.address().to_string(), &new]);
-    assert_eq!(refused.code, Some(4), "{refused:?}");
-    assert!(
-        refused.stderr.contains(&format!("specify its master, 127.0.0.1:{port}")),
-        "{refused:?}"
+    let output = cli(&["import", &replica.address().to_string(), &target]);
+    assert_eq!(output.code, Some(4), "{output:?}");
+    assert!(output.stderr.contains(&format!("specify its master, 127.0.0.1:{port}")), "{output:?}");
+    let output = cli(&["import", &master.address().to_string(), &target]);
+    assert_eq!(output.code, Some(3), "the source requires a password: {output:?}");
+    assert_eq!(
+        text(&query(cluster.nodes[0].address(), "DBSIZE").expect("the server replies")),
+        "0"
     );
-    let refused = cli(&["import", &master.address().to_string(), &new]);
-    assert_eq!(refused.code, Some(3), "the source requires a password: {refused:?}");
-    assert_eq!(text(&query(cluster.nodes[0].address(), "DBSIZE").expect("a reply")), "0");
 }

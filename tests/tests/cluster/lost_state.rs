@@ -15,14 +15,14 @@ use super::wiped::lost_writes;
 
 const ARGUMENTS: [&str; 4] = ["--cluster-node-timeout", "1000", "--aof-segment-size", "16kb"];
 
-/// A shard of three, and the indexes of its leader and its followers.
-fn shard(arguments: &[&str]) -> (Cluster, [usize; 3]) {
+/// Starts a three-node shard and returns it with the indexes of its leader and its followers.
+fn start_shard(arguments: &[&str]) -> (Cluster, [usize; 3]) {
     let cluster = Cluster::start(1, 3, &[&ARGUMENTS, arguments].concat());
     let leader = cluster.leader_of("key");
     (cluster, [0, 1, 2].map(|step| (leader + step) % 3))
 }
 
-fn set(cluster: &Cluster, value: &str) {
+fn set_key(cluster: &Cluster, value: &str) {
     wait::until("the write is acknowledged", || {
         let leader = cluster.nodes[cluster.leader_of("key")].address();
         (text(&query(leader, &format!("SET key {value}")).ok()?) == "OK").then_some(())
@@ -41,7 +41,7 @@ fn wait_for_value(node: &Node, value: &str) {
     });
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     assert!(
         Command::new("cp").arg("-r").args([from, to]).status().expect("failed to run cp").success()
     );
@@ -50,18 +50,19 @@ fn copy(from: &Path, to: &Path) {
 /// Keeps a copy of the data directory for [`roll_back`].
 fn save_copy(node: &Node) {
     let _ = fs::remove_dir_all(node.dir().join("old"));
-    copy(&node.data_dir(), &node.dir().join("old"));
+    copy_dir(&node.data_dir(), &node.dir().join("old"));
 }
 
 /// Replaces one directory of a stopped node with its saved copy; `""` means the whole data
 /// directory.
 fn roll_back(node: &Node, part: &str) {
-    fs::remove_dir_all(node.data_dir().join(part)).expect("remove directory");
-    copy(&node.dir().join("old").join(part), &node.data_dir().join(part));
+    fs::remove_dir_all(node.data_dir().join(part)).expect("failed to remove the directory");
+    copy_dir(&node.dir().join("old").join(part), &node.data_dir().join(part));
 }
 
 fn newest_segment(node: &Node) -> PathBuf {
-    let files = fs::read_dir(node.data_dir().join("aof")).expect("list directory").flatten();
+    let files =
+        fs::read_dir(node.data_dir().join("aof")).expect("failed to list the directory").flatten();
     let segments = files
         .map(|file| file.path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "aof"));
@@ -69,21 +70,23 @@ fn newest_segment(node: &Node) -> PathBuf {
 }
 
 fn remove_log(node: &Node) {
-    fs::remove_dir_all(node.data_dir().join("aof")).expect("remove directory");
+    fs::remove_dir_all(node.data_dir().join("aof")).expect("failed to remove the directory");
 }
 
 fn truncate_newest_segment(node: &Node) {
-    let bytes = fs::read(newest_segment(node)).expect("read file");
-    fs::write(newest_segment(node), &bytes[..bytes.len() - 3]).expect("write file");
+    let bytes = fs::read(newest_segment(node)).expect("failed to read the file");
+    fs::write(newest_segment(node), &bytes[..bytes.len() - 3]).expect("failed to write the file");
 }
 
-/// C misses a write; A and B acknowledge it; B loses it; B and C must not elect a leader.
+/// Checks that a node that lost data does not vote. Node `c` misses a write, `a` (the leader) and
+/// `b` acknowledge it, and `damage` makes `b` lose it. While `a` is down, `b` and `c` must not
+/// elect a leader.
 fn assert_no_lost_write(cluster: &mut Cluster, value: &str, damage: impl Fn(&Node)) {
     let a = cluster.leader_of("key");
     let (b, c) = ((a + 1) % 3, (a + 2) % 3);
     cluster.nodes[c].kill();
     save_copy(&cluster.nodes[b]);
-    set(cluster, value);
+    set_key(cluster, value);
     cluster.nodes[a].kill();
     cluster.nodes[b].kill();
     damage(&cluster.nodes[b]);
@@ -92,9 +95,9 @@ fn assert_no_lost_write(cluster: &mut Cluster, value: &str, damage: impl Fn(&Nod
     cluster.nodes[b].kill();
     cluster.nodes[b].restart();
     cluster.nodes[c].restart();
-    // A request waits for several election timeouts before it gets this answer.
-    let refusal = query_text(cluster.nodes[c].address(), "SET key overwritten");
-    assert!(refusal.starts_with("CLUSTERDOWN") || refusal.starts_with("MOVED"), "{refusal}");
+    // A request waits for several election timeouts before it gets this reply.
+    let reply = query_text(cluster.nodes[c].address(), "SET key overwritten");
+    assert!(reply.starts_with("CLUSTERDOWN") || reply.starts_with("MOVED"), "{reply}");
     assert!(
         query_text(cluster.nodes[b].address(), "INFO replication")
             .contains("quoris_role:recovering")
@@ -108,19 +111,19 @@ fn assert_no_lost_write(cluster: &mut Cluster, value: &str, damage: impl Fn(&Nod
 
 #[test]
 fn a_node_without_its_log_does_not_vote_until_it_has_caught_up() {
-    let (mut cluster, _) = shard(&[]);
+    let (mut cluster, _) = start_shard(&[]);
     assert_no_lost_write(&mut cluster, "first", remove_log);
     assert_no_lost_write(&mut cluster, "second", |node| roll_back(node, "aof"));
     assert_no_lost_write(&mut cluster, "third", truncate_newest_segment);
     // Any two nodes can elect a leader again.
     let leader = cluster.leader_of("key");
     cluster.nodes[leader].kill();
-    set(&cluster, "last");
+    set_key(&cluster, "last");
 }
 
 #[test]
 fn rolled_back_metadata_is_detected_in_both_groups() {
-    let (mut cluster, [leader, follower, _]) = shard(&[]);
+    let (mut cluster, [leader, follower, _]) = start_shard(&[]);
     save_copy(&cluster.nodes[follower]);
     // An election changes the shard's vote, and the new leader is recorded in the topology's log.
     let epoch = |node: &Node| {
@@ -131,7 +134,7 @@ fn rolled_back_metadata_is_detected_in_both_groups() {
     };
     let before = epoch(&cluster.nodes[follower]);
     cluster.nodes[leader].kill();
-    set(&cluster, "value");
+    set_key(&cluster, "value");
     wait::until("the topology changes", || {
         (epoch(&cluster.nodes[follower]) != before).then_some(())
     });
@@ -147,12 +150,12 @@ fn rolled_back_metadata_is_detected_in_both_groups() {
 
 #[test]
 fn the_leader_reveals_a_rollback_of_the_whole_directory() {
-    let (mut cluster, [_, follower, other]) = shard(&[]);
+    let (mut cluster, [_, follower, other]) = start_shard(&[]);
     cluster.nodes[follower].kill();
     save_copy(&cluster.nodes[follower]);
     cluster.nodes[follower].restart();
     cluster.nodes[other].kill();
-    set(&cluster, "value");
+    set_key(&cluster, "value");
     cluster.nodes[follower].kill();
     roll_back(&cluster.nodes[follower], "");
     cluster.nodes[follower].restart();
@@ -160,11 +163,13 @@ fn the_leader_reveals_a_rollback_of_the_whole_directory() {
     assert!(cluster.nodes[follower].log().contains("which it acknowledged"));
 }
 
+/// The `formation` file records which cluster the node belongs to.
 #[test]
 fn a_member_without_its_formation_file_refuses_to_start() {
     let mut cluster = Cluster::start(2, 1, &ARGUMENTS);
     cluster.nodes[0].kill();
-    fs::remove_file(cluster.nodes[0].data_dir().join("formation")).expect("remove file");
+    fs::remove_file(cluster.nodes[0].data_dir().join("formation"))
+        .expect("failed to remove the file");
     let result = cluster.nodes[0].run_until_exit();
     assert!(result.stderr.contains("formation: missing"), "{result:#?}");
 }
@@ -190,22 +195,22 @@ fn a_single_node_refuses_to_start_until_the_loss_is_accepted() {
 
 #[test]
 fn writes_that_the_majority_has_lost_are_preserved_across_a_restart() {
-    let (mut cluster, [ahead, followers @ ..]) = shard(&["--appendfsync", "no"]);
-    set(&cluster, "kept");
+    let (mut cluster, [ahead, followers @ ..]) = start_shard(&["--appendfsync", "no"]);
+    set_key(&cluster, "kept");
     for follower in followers {
         wait_for_value(&cluster.nodes[follower], "kept");
         save_copy(&cluster.nodes[follower]);
     }
     for number in 0..20 {
-        set(&cluster, &format!("lost-{number}"));
+        set_key(&cluster, &format!("lost-{number}"));
     }
     followers.into_iter().for_each(|follower| cluster.nodes[follower].kill());
-    cluster.nodes[ahead].terminate().expect("a running process");
+    cluster.nodes[ahead].terminate().expect("failed to send SIGTERM");
     for follower in followers {
         roll_back(&cluster.nodes[follower], "aof");
         cluster.nodes[follower].restart();
     }
-    set(&cluster, "new");
+    set_key(&cluster, "new");
 
     let node = &mut cluster.nodes[ahead];
     node.restart();

@@ -27,7 +27,7 @@ fn assert_replicas_equal(cluster: &Cluster, replicas: usize) {
 fn standalone_node_grows_into_shard_and_shrinks_again() {
     // Start from a standalone node that already has data.
     let first = Node::start(ARGUMENTS);
-    assert_eq!(text(&query(first.address(), "SET old here").expect("a reply")), "OK");
+    assert_eq!(text(&query(first.address(), "SET old here").expect("the server replies")), "OK");
     let mut cluster = Cluster::from_nodes(1, vec![first]);
     for _ in 0..2 {
         cluster.join(Node::start(ARGUMENTS), "");
@@ -36,11 +36,11 @@ fn standalone_node_grows_into_shard_and_shrinks_again() {
     assert_replicas_equal(&cluster, 3);
 
     // Replace a permanently failed node with an empty one.
-    let dead = cluster.leaders()[0];
-    cluster.nodes[dead].kill();
+    let killed = cluster.leaders()[0];
+    cluster.nodes[killed].kill();
     writer.wait_for_rounds(1);
     cluster.invite(Node::start(ARGUMENTS), "");
-    drop(cluster.forget(dead).expect("the dead node can be removed"));
+    drop(cluster.forget(killed).expect("the dead node can be removed"));
     cluster.wait_until_healthy();
     writer.wait_for_rounds(1);
     assert_replicas_equal(&cluster, 3);
@@ -49,10 +49,10 @@ fn standalone_node_grows_into_shard_and_shrinks_again() {
     let stopped = (cluster.leaders()[0] + 1) % 3;
     cluster.nodes[stopped].kill();
     let other = (0..3).find(|index| *index != stopped && !cluster.leaders().contains(index));
-    let refused = cluster
-        .forget(other.expect("one of three"))
+    let error = cluster
+        .forget(other.expect("the shard has another follower"))
         .expect_err("the removal would break the quorum");
-    assert!(refused.contains("would have no quorum"), "{refused}");
+    assert!(error.contains("would have no quorum"), "{error}");
     cluster.nodes[stopped].restart();
     cluster.wait_until_healthy();
 
@@ -67,9 +67,12 @@ fn standalone_node_grows_into_shard_and_shrinks_again() {
         cluster.wait_until_healthy();
     }
     writer.finish().assert_present(&cluster);
-    assert_eq!(text(&query(cluster.nodes[0].address(), "GET old").expect("a reply")), "here");
+    assert_eq!(
+        text(&query(cluster.nodes[0].address(), "GET old").expect("the server replies")),
+        "here"
+    );
 
-    let mut node = removed.pop().expect("two have left");
+    let mut node = removed.pop().expect("two nodes were removed");
     let reply_of = |node: &Node, line: &str| {
         text(&query(node.address(), line).unwrap_or(quoris_resp::Reply::Null))
     };
@@ -79,16 +82,16 @@ fn standalone_node_grows_into_shard_and_shrinks_again() {
     node.kill();
     node.restart();
     for command in ["GET old", "DBSIZE", "CLUSTER SLOTS", "SET old new"] {
-        let output = reply_of(&node, command);
-        assert!(output.starts_with("CLUSTERDOWN This node was removed"), "{command}: {output}");
+        let reply = reply_of(&node, command);
+        assert!(reply.starts_with("CLUSTERDOWN This node was removed"), "{command}: {reply}");
     }
     // After a reset, the node can join again.
     let id = reply_of(&node, "CLUSTER MYID");
     wait::until("the reset is accepted", || {
-        let output = reply_of(&node, "CLUSTER RESET");
+        let reply = reply_of(&node, "CLUSTER RESET");
         // The reset is rejected until the remaining members have completed the removal.
-        assert!(output == "OK" || output.starts_with("TRYAGAIN"), "{output}");
-        (output == "OK").then_some(())
+        assert!(reply == "OK" || reply.starts_with("TRYAGAIN"), "{reply}");
+        (reply == "OK").then_some(())
     });
     wait::until("the node has a new ID", || {
         let new_id = reply_of(&node, "CLUSTER MYID");
@@ -102,7 +105,7 @@ fn standalone_node_grows_into_shard_and_shrinks_again() {
 #[test]
 fn replaced_node_can_stop_immediately() {
     let mut old = Node::start(&[]);
-    assert_eq!(text(&query(old.address(), "SET key value").expect("a reply")), "OK");
+    assert_eq!(text(&query(old.address(), "SET key value").expect("the server replies")), "OK");
     // The second replacement requires the topology group to have survived the first.
     for _ in 0..2 {
         let new = Node::start(&[]);
@@ -147,7 +150,7 @@ fn membership_changes_survive_full_restart() {
         node.restart();
         assert!(
             query_text(node.address(), "KEYS *").starts_with("NOPERM"),
-            "even without a majority"
+            "ACL rules must apply even without a quorum"
         );
     }
     cluster.wait_until_healthy();
@@ -158,25 +161,26 @@ fn redis_cli_adds_and_deletes_node() {
     let first = Node::start(ARGUMENTS);
     let mut cluster = Cluster::from_nodes(1, vec![first]);
     let new = Node::start(ARGUMENTS);
-    let (host, joining) = (cluster.nodes[0].address().to_string(), new.address().to_string());
-    let output = run("redis-cli", &["--cluster", "add-node", &joining, &host], "").success();
+    let (seed, joining) = (cluster.nodes[0].address().to_string(), new.address().to_string());
+    let output = run("redis-cli", &["--cluster", "add-node", &joining, &seed], "").success();
     assert!(output.contains("New node added correctly"), "{output}");
     cluster = Cluster::from_nodes(2, vec![cluster.nodes.remove(0), new]);
-    wait::until("both know of two masters", || {
+    wait::until("both nodes list two masters", || {
         let has_two_masters = |node: &Node| {
             let nodes = text(&query(node.address(), "CLUSTER NODES").ok()?);
             (nodes.matches("master").count() == 2).then_some(())
         };
         cluster.nodes.iter().all(|node| has_two_masters(node).is_some()).then_some(())
     });
-    let id = text(&query(cluster.nodes[1].address(), "CLUSTER MYID").expect("a reply"));
-    let output = run("redis-cli", &["--cluster", "del-node", &host, &id], "").success();
+    let id = text(&query(cluster.nodes[1].address(), "CLUSTER MYID").expect("the server replies"));
+    let output = run("redis-cli", &["--cluster", "del-node", &seed, &id], "").success();
     assert!(output.contains("Sending CLUSTER RESET SOFT"), "{output}");
     wait::until("the node is standalone with a new ID", || {
         let nodes = text(&query(cluster.nodes[1].address(), "CLUSTER NODES").ok()?);
         (nodes.lines().count() == 1 && !nodes.contains(&id)).then_some(())
     });
-    let nodes = text(&query(cluster.nodes[0].address(), "CLUSTER NODES").expect("a reply"));
+    let nodes =
+        text(&query(cluster.nodes[0].address(), "CLUSTER NODES").expect("the server replies"));
     assert_eq!(nodes.lines().count(), 1, "{nodes}");
 }
 

@@ -1,5 +1,7 @@
 //! Backup, restore and point-in-time recovery: exit code 0 means that the data is complete and
 //! current.
+//!
+//! Exit codes of `cluster-cli` checked here: 4 (rejected, nothing changed), 5 (incomplete).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -30,9 +32,9 @@ struct BackupDir(TempDir);
 
 impl BackupDir {
     fn new() -> BackupDir {
-        let files = BackupDir(TempDir::new().unwrap());
-        fs::create_dir(files.path("archive")).unwrap();
-        files
+        let backup_dir = BackupDir(TempDir::new().unwrap());
+        fs::create_dir(backup_dir.path("archive")).unwrap();
+        backup_dir
     }
 
     fn path(&self, name: &str) -> String {
@@ -84,7 +86,7 @@ fn call(nodes: &[Node], db: u16, args: &[&str]) -> Reply {
 }
 
 /// Sets `count` keys of database 0, in a cluster whose topology is stable.
-fn fill(nodes: &[Node], count: usize, value: &str) -> Model {
+fn fill_keys(nodes: &[Node], count: usize, value: &str) -> Model {
     let keys: Vec<String> = (0..count).map(|number| format!("key:{number}")).collect();
     let mut requests = Vec::new();
     for key in &keys {
@@ -105,7 +107,7 @@ fn fill(nodes: &[Node], count: usize, value: &str) -> Model {
 }
 
 /// The strings in the first two databases of a node that owns all slots.
-fn contents(node: &Node) -> Model {
+fn read_contents(node: &Node) -> Model {
     let (mut conn, mut model) = (RespConnection::connect(node.address()).unwrap(), Model::new());
     for db in 0..2 {
         conn.call(&["SELECT", &db.to_string()]).unwrap();
@@ -123,10 +125,10 @@ fn key_count(nodes: &[Node]) -> i64 {
 /// The current time. All later writes have later timestamps.
 fn point_in_time(cluster: &Cluster) -> i64 {
     // A node's cached clock can be a millisecond or two off.
-    let after =
+    let wait_until_after =
         |ms: i64| wait::until("time passes", || Some(now_ms(cluster)).filter(|now| *now > ms));
-    let point = after(now_ms(cluster) + 5);
-    after(point + 5);
+    let point = wait_until_after(now_ms(cluster) + 5);
+    wait_until_after(point + 5);
     point
 }
 
@@ -142,7 +144,7 @@ fn add_shard(cluster: &mut Cluster, node: Node) {
 
 fn assert_refused(result: &ProcessOutput, expected: &str, target: &Node) {
     assert!(result.code == Some(4) && result.stderr.contains(expected), "{expected}: {result:#?}");
-    assert_eq!(contents(target), Model::new());
+    assert_eq!(read_contents(target), Model::new());
 }
 
 fn segments(dir: &Path) -> Vec<PathBuf> {
@@ -160,53 +162,53 @@ fn wait_until_archived(node: &Node) {
 
 #[test]
 fn point_in_time_recovery_follows_added_and_removed_shards() {
-    let files = BackupDir::new();
-    let mut cluster = Cluster::from_nodes(1, vec![files.archiving_node()]);
-    let first = fill(&cluster.nodes, 1000, "first");
-    files.backup("backup", &cluster.nodes[0]);
-    add_shard(&mut cluster, files.archiving_node());
-    let added = point_in_time(&cluster);
-    let second = fill(&cluster.nodes, 1000, "second");
+    let backup_dir = BackupDir::new();
+    let mut cluster = Cluster::from_nodes(1, vec![backup_dir.archiving_node()]);
+    let first = fill_keys(&cluster.nodes, 1000, "first");
+    backup_dir.backup("backup", &cluster.nodes[0]);
+    add_shard(&mut cluster, backup_dir.archiving_node());
+    let after_add_ms = point_in_time(&cluster);
+    let second = fill_keys(&cluster.nodes, 1000, "second");
     cluster.nodes.iter().for_each(wait_until_archived);
     let target = Node::start(&[]);
-    files.restore("backup", &target, Some(added), &[]).success();
-    assert_eq!(contents(&target).len(), 1000);
-    assert!(contents(&target) == first);
+    backup_dir.restore("backup", &target, Some(after_add_ms), &[]).success();
+    assert_eq!(read_contents(&target).len(), 1000);
+    assert!(read_contents(&target) == first);
 
     // The only shard of the backup leaves and is stopped at once.
     cluster.nodes.swap(0, 1);
     change_topology(&cluster, &["remove-shard", &address(&cluster.nodes[1])]).success();
     cluster.nodes.pop();
     assert_eq!(query_text(target.address(), "FLUSHALL"), "OK");
-    let (backup, archive) = (files.path("backup"), files.path("archive"));
+    let (backup, archive) = (backup_dir.path("backup"), backup_dir.path("archive"));
     cli(&["restore", &backup, &address(&target), "--until", "0s", "--archive", &archive]).success();
-    assert!(contents(&target) == second);
+    assert!(read_contents(&target) == second);
 }
 
 #[test]
 fn incomplete_archive_is_rejected_before_writing() {
-    let files = BackupDir::new();
-    let mut cluster = Cluster::from_nodes(1, vec![files.archiving_node()]);
-    files.backup("backup", &cluster.nodes[0]);
-    add_shard(&mut cluster, files.archiving_node());
+    let backup_dir = BackupDir::new();
+    let mut cluster = Cluster::from_nodes(1, vec![backup_dir.archiving_node()]);
+    backup_dir.backup("backup", &cluster.nodes[0]);
+    add_shard(&mut cluster, backup_dir.archiving_node());
     let mut model = Model::new();
     for value in ["one", "two", "three"] {
-        model = fill(&cluster.nodes, 50, value);
+        model = fill_keys(&cluster.nodes, 50, value);
         cluster.nodes.iter().for_each(wait_until_archived);
     }
     let until = point_in_time(&cluster);
-    let added = query_text(cluster.nodes[1].address(), "CLUSTER MYSHARDID");
+    let added_shard_id = query_text(cluster.nodes[1].address(), "CLUSTER MYSHARDID");
     for node in &mut cluster.nodes {
         node.terminate().unwrap();
     }
-    let (archive, target) = (files.path("archive"), Node::start(&[]));
-    let dir = Path::new(&archive).join(added);
-    let restore = |until| files.restore("backup", &target, Some(until), &[]);
+    let (archive, target) = (backup_dir.path("archive"), Node::start(&[]));
+    let dir = Path::new(&archive).join(added_shard_id);
+    let restore = |until| backup_dir.restore("backup", &target, Some(until), &[]);
 
     assert_refused(&restore(until + 3_600_000), "the archive ends with entry", &target);
-    fs::rename(&dir, files.path("elsewhere")).unwrap();
+    fs::rename(&dir, backup_dir.path("elsewhere")).unwrap();
     assert_refused(&restore(until), "does not cover slots", &target);
-    fs::rename(files.path("elsewhere"), &dir).unwrap();
+    fs::rename(backup_dir.path("elsewhere"), &dir).unwrap();
     let paths = segments(&dir);
     let middle = &paths[paths.len() - 2];
     for (path, keep) in [(&paths[0], None), (middle, None), (middle, Some(100))] {
@@ -218,31 +220,32 @@ fn incomplete_archive_is_rejected_before_writing() {
         assert_refused(&restore(until), dir.to_str().unwrap(), &target);
         fs::write(path, bytes).unwrap();
     }
-    let (last, moved_path) = (paths.last().unwrap(), files.path("aside"));
+    let (last, moved_path) = (paths.last().unwrap(), backup_dir.path("aside"));
     fs::rename(last, &moved_path).unwrap();
     assert_refused(&restore(until), "the archive ends with entry", &target);
     fs::rename(&moved_path, last).unwrap();
 
     // Another cluster, which shares the archive directory.
-    let other = Cluster::from_nodes(1, vec![files.archiving_node()]);
-    files.backup("other", &other.nodes[0]);
+    let other = Cluster::from_nodes(1, vec![backup_dir.archiving_node()]);
+    backup_dir.backup("other", &other.nodes[0]);
     let shard = query_text(other.nodes[0].address(), "CLUSTER MYSHARDID");
     let other_until = point_in_time(&other);
     drop(other);
     let _ = fs::remove_dir_all(Path::new(&archive).join(shard));
-    let foreign = files.restore("other", &target, Some(other_until), &[]);
+    let foreign = backup_dir.restore("other", &target, Some(other_until), &[]);
     assert_refused(&foreign, "another cluster", &target);
 
-    let verify = ["backup", "verify", &files.path("backup"), "--archive", &archive, "--until"];
+    let verify = ["backup", "verify", &backup_dir.path("backup"), "--archive", &archive, "--until"];
     cli(&[&verify[..], &[&format_time(until)]].concat()).success();
-    let partial = files.restore("backup", &target, Some(until + 3_600_000), &["--allow-partial"]);
+    let partial =
+        backup_dir.restore("backup", &target, Some(until + 3_600_000), &["--allow-partial"]);
     assert_eq!(partial.code, Some(5), "{partial:#?}");
-    assert_eq!(contents(&target), model);
+    assert_eq!(read_contents(&target), model);
 }
 
-/// Forwards connections to `node`. A request that contains `trigger` is held back until the sender
-/// that is delivered for it is dropped.
-fn proxy(
+/// Forwards connections to `node`. For each request that contains `trigger`, the returned receiver
+/// gets a sender, and the request is held back until that sender is dropped.
+fn start_pausing_proxy(
     listener: TcpListener,
     node: SocketAddr,
     trigger: &'static [u8],
@@ -273,13 +276,13 @@ fn proxy(
 
 #[test]
 fn backup_restarts_if_migration_finishes_before_snapshots() {
-    let (files, listener) = (BackupDir::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (backup_dir, listener) = (BackupDir::new(), TcpListener::bind("127.0.0.1:0").unwrap());
     let port = listener.local_addr().unwrap().port().to_string();
     let mut cluster =
         Cluster::from_nodes(1, vec![Node::start(&["--cluster-announce-port", &port])]);
-    let pauses = proxy(listener, cluster.nodes[0].address(), b"\r\nBACKUP\r\n");
-    let model = fill(&cluster.nodes, 1000, "value");
-    let (dir, seed) = (files.path("backup"), address(&cluster.nodes[0]));
+    let pauses = start_pausing_proxy(listener, cluster.nodes[0].address(), b"\r\nBACKUP\r\n");
+    let model = fill_keys(&cluster.nodes, 1000, "value");
+    let (dir, seed) = (backup_dir.path("backup"), address(&cluster.nodes[0]));
     let backup = thread::spawn(move || cli(&["backup", &dir, &seed]));
     let resume = wait::until("the backup asks for a snapshot", || pauses.try_recv().ok());
     add_shard(&mut cluster, Node::start(&[]));
@@ -287,23 +290,24 @@ fn backup_restarts_if_migration_finishes_before_snapshots() {
     backup.join().unwrap().success();
 
     let target = Node::start(&[]);
-    files.restore("backup", &target, None, &[]).success();
-    assert_eq!(contents(&target).len(), model.len());
-    cli(&["backup", "verify", &files.path("backup")]).success();
+    backup_dir.restore("backup", &target, None, &[]).success();
+    assert_eq!(read_contents(&target).len(), model.len());
+    cli(&["backup", "verify", &backup_dir.path("backup")]).success();
 }
 
 #[test]
 fn verify_and_restore_reject_a_damaged_backup() {
-    let (files, cluster, target) = (BackupDir::new(), Cluster::start(2, 1, &[]), Node::start(&[]));
-    let model = fill(&cluster.nodes, 100, "value");
+    let (backup_dir, cluster, target) =
+        (BackupDir::new(), Cluster::start(2, 1, &[]), Node::start(&[]));
+    let model = fill_keys(&cluster.nodes, 100, "value");
     call(&cluster.nodes, 15, &["SET", "key", "value"]);
-    files.backup("backup", &cluster.nodes[0]);
-    let dir = PathBuf::from(files.path("backup"));
+    backup_dir.backup("backup", &cluster.nodes[0]);
+    let dir = PathBuf::from(backup_dir.path("backup"));
     let assert_rejected = |expected: &str| {
-        assert_refused(&files.restore("backup", &target, None, &[]), expected, &target);
+        assert_refused(&backup_dir.restore("backup", &target, None, &[]), expected, &target);
         assert_refused(&cli(&["backup", "verify", dir.to_str().unwrap()]), expected, &target);
     };
-    let (manifest, manifest_path) = (files.manifest("backup"), dir.join("manifest.json"));
+    let (manifest, manifest_path) = (backup_dir.manifest("backup"), dir.join("manifest.json"));
     let mut incomplete = manifest.clone();
     incomplete["shards"].as_array_mut().unwrap().pop();
     fs::write(&manifest_path, incomplete.to_string()).unwrap();
@@ -320,21 +324,21 @@ fn verify_and_restore_reject_a_damaged_backup() {
         fs::write(&path, bytes).unwrap();
     }
     let small = Node::start(&["--databases", "4"]);
-    assert_refused(&files.restore("backup", &small, None, &[]), "database 15", &small);
+    assert_refused(&backup_dir.restore("backup", &small, None, &[]), "database 15", &small);
 
-    let mut old = manifest;
-    old["format"] = 1.into();
-    old.as_object_mut().unwrap().remove("config_crc64");
-    fs::write(&manifest_path, old.to_string()).unwrap();
-    let restored = files.restore("backup", &target, None, &[]);
+    let mut old_manifest = manifest;
+    old_manifest["format"] = 1.into();
+    old_manifest.as_object_mut().unwrap().remove("config_crc64");
+    fs::write(&manifest_path, old_manifest.to_string()).unwrap();
+    let restored = backup_dir.restore("backup", &target, None, &[]);
     assert!(restored.stderr.contains("no users"), "{restored:#?}");
     restored.success();
-    assert_eq!(contents(&target), model);
+    assert_eq!(read_contents(&target), model);
 }
 
 #[test]
 fn values_beyond_the_request_limits_are_restored() {
-    let (files, source) = (BackupDir::new(), [Node::start(&[])]);
+    let (backup_dir, source) = (BackupDir::new(), [Node::start(&[])]);
     let write = |args: &[&str]| call(&source, 3, args);
     for number in 0..6 {
         let element = &format!("{number}{}", "x".repeat(400 << 10));
@@ -350,11 +354,11 @@ fn values_beyond_the_request_limits_are_restored() {
     write(&["HEXPIRE", "hash", "100000", "FIELDS", "1", "2"]);
     write(&["EXPIRE", "set", "100000"]);
     write(&["BLESS", "SET", "zset", "NO-EVICT"]);
-    files.backup("backup", &source[0]);
+    backup_dir.backup("backup", &source[0]);
 
     let limits = ["--proto-max-bulk-len", "1mb", "--client-query-buffer-limit", "1mb"];
     let target = Cluster::start(2, 1, &limits);
-    files.restore("backup", &target.nodes[0], None, &[]).success();
+    backup_dir.restore("backup", &target.nodes[0], None, &[]).success();
     for command in [
         "GET string",
         "LRANGE a}{list 0 -1",
@@ -377,19 +381,19 @@ fn values_beyond_the_request_limits_are_restored() {
 
 #[test]
 fn users_roles_functions_and_settings_are_restored() {
-    let files = BackupDir::new();
-    let source = Cluster::from_nodes(1, vec![files.archiving_node()]);
+    let backup_dir = BackupDir::new();
+    let source = Cluster::from_nodes(1, vec![backup_dir.archiving_node()]);
     let run = |line: &str| call(&source.nodes, 0, &line.split(' ').collect::<Vec<_>>());
     run("ACL SETROLE reader +get ~app:* &news");
     run("ACL SETUSER alice on >secret role=reader (+set ~own:*)");
     run("CONFIG SET hash-max-listpack-entries 7 maxmemory-policy allkeys-lru slowlog-max-len 5");
     let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
     call(&source.nodes, 0, &["FUNCTION", "LOAD", library]);
-    files.backup("backup", &source.nodes[0]);
+    backup_dir.backup("backup", &source.nodes[0]);
 
     let target = Cluster::start(2, 1, &[]);
     assert_eq!(query_text(target.nodes[0].address(), "ACL SETROLE reader +@all ~*"), "OK");
-    files.restore("backup", &target.nodes[0], None, &[]).success();
+    backup_dir.restore("backup", &target.nodes[0], None, &[]).success();
     for command in [
         "ACL LIST",
         "FUNCTION LIST",
@@ -409,7 +413,7 @@ fn users_roles_functions_and_settings_are_restored() {
     run("ACL SETUSER alice resetpass >rotated");
     wait::until("the change is archived", || (index() > before).then_some(()));
     let (until, target) = (point_in_time(&source), Node::start(&["--requirepass", "target"]));
-    let restored = files.restore("backup", &target, Some(until), &["-a", "target"]);
+    let restored = backup_dir.restore("backup", &target, Some(until), &["-a", "target"]);
     assert!(restored.stderr.contains("user default was not restored"), "{restored:#?}");
     restored.success();
     assert_eq!(query_text(target.address(), "AUTH alice rotated"), "OK");
@@ -417,34 +421,35 @@ fn users_roles_functions_and_settings_are_restored() {
 
     // A target without a password gets that of the backup.
     run("ACL SETUSER default resetpass >source");
-    cli(&["backup", &files.path("locked"), &address(&source.nodes[0]), "-a", "source"]).success();
+    cli(&["backup", &backup_dir.path("locked"), &address(&source.nodes[0]), "-a", "source"])
+        .success();
     let target = Node::start(&[]);
-    files.restore("locked", &target, None, &[]).success();
+    backup_dir.restore("locked", &target, None, &[]).success();
     assert!(query_text(target.address(), "DBSIZE").starts_with("NOAUTH"));
     assert_eq!(query_text(target.address(), "AUTH source"), "OK");
 }
 
 #[test]
 fn restore_fails_if_target_evicts_keys() {
-    let (files, source) = (BackupDir::new(), [Node::start(&[])]);
-    fill(&source, 200, &"x".repeat(100 << 10));
-    files.backup("backup", &source[0]);
+    let (backup_dir, source) = (BackupDir::new(), [Node::start(&[])]);
+    fill_keys(&source, 200, &"x".repeat(100 << 10));
+    backup_dir.backup("backup", &source[0]);
     let target = [Node::start(&["--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"])];
-    let restored = files.restore("backup", &target[0], None, &[]);
+    let restored = backup_dir.restore("backup", &target[0], None, &[]);
     assert!(key_count(&target) < 200);
     assert!(restored.code == Some(5) && restored.stderr.contains("memory"), "{restored:#?}");
 }
 
 #[test]
 fn restore_survives_migration_and_node_loss() {
-    let (files, source) = (BackupDir::new(), [Node::start(&[])]);
-    fill(&source, 4000, &"x".repeat(2 << 10));
+    let (backup_dir, source) = (BackupDir::new(), [Node::start(&[])]);
+    fill_keys(&source, 4000, &"x".repeat(2 << 10));
     call(&source, 0, &["SET", "large", &"y".repeat(6 << 20)]);
-    files.backup("backup", &source[0]);
+    backup_dir.backup("backup", &source[0]);
     let mut target = Cluster::start(1, 3, &[]);
     target.invite(Node::start(&[]), "NEWSHARD");
     let leader = target.leader_of("key");
-    let (backup, seed) = (files.path("backup"), address(&target.nodes[leader]));
+    let (backup, seed) = (backup_dir.path("backup"), address(&target.nodes[leader]));
     let restore = thread::spawn(move || cli(&["restore", &backup, &seed]));
     let keys = |node: &Node| query(node.address(), "DBSIZE").ok()?.as_integer();
     wait::until("keys arrive", || (keys(&target.nodes[leader])? > 0).then_some(()));
@@ -458,70 +463,72 @@ fn restore_survives_migration_and_node_loss() {
     });
 }
 
-/// Random writes, topology changes, backups and restore points, compared with a model. `SEEDS` and
-/// `FROM` select more or other runs.
+/// Random writes, topology changes, backups and restore points, compared with a model. The
+/// environment variables `FROM` (the first seed) and `SEEDS` (their number) select the runs.
 #[test]
 fn random_histories_are_restored_exactly() {
     let number = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
-    let from = number("FROM").unwrap_or(1);
-    for seed in from..from + number("SEEDS").unwrap_or(1) {
+    let first_seed = number("FROM").unwrap_or(1);
+    for seed in first_seed..first_seed + number("SEEDS").unwrap_or(1) {
         println!("seed {seed}");
         Scenario::start(seed).run();
     }
 }
 
-/// Node 0 and 1 belong to a shard that is never removed; all others are shards of one node.
+/// One random history. Nodes 0 and 1 form a shard that is never removed; every other node is a
+/// shard of its own.
 struct Scenario {
     rng: Rng,
     files: BackupDir,
     cluster: Cluster,
     model: Model,
-    /// The state of each backup; its position is its name.
+    /// The expected state of each backup. A backup is named after its index.
     backups: Vec<Model>,
-    /// A time, the number of backups before it, and the state then.
-    points: Vec<(i64, usize, Model)>,
+    /// For each restore point: its Unix time in milliseconds, the number of backups before it, and
+    /// the expected state.
+    restore_points: Vec<(i64, usize, Model)>,
 }
 
 impl Scenario {
     fn start(seed: u64) -> Scenario {
-        let files = BackupDir::new();
-        let mut cluster = Cluster::from_nodes(1, vec![files.archiving_node()]);
-        cluster.join(files.archiving_node(), "");
-        let (model, backups, points) = Default::default();
-        Scenario { rng: Rng::new(seed), files, cluster, model, backups, points }
+        let backup_dir = BackupDir::new();
+        let mut cluster = Cluster::from_nodes(1, vec![backup_dir.archiving_node()]);
+        cluster.join(backup_dir.archiving_node(), "");
+        let (model, backups, restore_points) = Default::default();
+        Scenario { rng: Rng::new(seed), files: backup_dir, cluster, model, backups, restore_points }
     }
 
-    fn below(&mut self, bound: usize) -> usize {
+    fn random_below(&mut self, bound: usize) -> usize {
         (self.rng.next_u64() % bound as u64) as usize
     }
 
     fn run(mut self) {
-        self.write();
+        self.write_random_keys();
         self.backup();
         add_shard(&mut self.cluster, self.files.archiving_node());
         for _ in 0..8 {
-            self.change_topology();
-            self.write();
+            self.change_topology_randomly();
+            self.write_random_keys();
             self.record_restore_point();
         }
         let target = Node::start(&[]);
-        let check = |backup: usize, until: Option<i64>, expected: &Model| {
+        let assert_restores = |backup: usize, until: Option<i64>, expected: &Model| {
             assert_eq!(query_text(target.address(), "FLUSHALL"), "OK");
             self.files.restore(&backup.to_string(), &target, until, &[]).success();
-            assert_eq!(&contents(&target), expected, "backup {backup} until {until:?}");
+            assert_eq!(&read_contents(&target), expected, "backup {backup} until {until:?}");
         };
         for (backup, expected) in self.backups.iter().enumerate() {
-            check(backup, None, expected);
+            assert_restores(backup, None, expected);
         }
-        for (until, backups, expected) in &self.points {
-            check(self.rng.next_u64() as usize % backups, Some(*until), expected);
+        for (until, backups, expected) in &self.restore_points {
+            assert_restores(self.rng.next_u64() as usize % backups, Some(*until), expected);
         }
     }
 
-    fn write(&mut self) {
+    fn write_random_keys(&mut self) {
         for _ in 0..25 {
-            let (db, key) = (self.below(2) as u16, format!("key:{}", self.below(60)));
-            if self.below(4) == 0 {
+            let (db, key) = (self.random_below(2) as u16, format!("key:{}", self.random_below(60)));
+            if self.random_below(4) == 0 {
                 call(&self.cluster.nodes, db, &["DEL", &key]);
                 self.model.remove(&(db, key));
             } else {
@@ -538,19 +545,23 @@ impl Scenario {
     }
 
     fn record_restore_point(&mut self) {
-        self.points.push((point_in_time(&self.cluster), self.backups.len(), self.model.clone()));
+        self.restore_points.push((
+            point_in_time(&self.cluster),
+            self.backups.len(),
+            self.model.clone(),
+        ));
     }
 
-    fn change_topology(&mut self) {
-        let (choice, nodes) = (self.below(7), self.cluster.nodes.len());
+    fn change_topology_randomly(&mut self) {
+        let (choice, nodes) = (self.random_below(7), self.cluster.nodes.len());
         println!("topology change {choice} with {nodes} nodes");
         let start = now_ms(&self.cluster);
         let backups = self.backups.len();
         match choice {
             0 if nodes < 5 => add_shard(&mut self.cluster, self.files.archiving_node()),
             1 if nodes > 2 => {
-                let index = 2 + self.below(nodes - 2);
-                self.retry(&["remove-shard", &address(&self.cluster.nodes[index])]);
+                let index = 2 + self.random_below(nodes - 2);
+                self.retry_topology_change(&["remove-shard", &address(&self.cluster.nodes[index])]);
                 self.cluster.nodes.remove(index).terminate().unwrap();
             }
             2 => {
@@ -559,19 +570,28 @@ impl Scenario {
                 cli(&["failover", "--yes", &address(follower)]).success();
             }
             3 => {
-                let (index, new) = (1 + self.below(nodes - 1), self.files.archiving_node());
-                self.retry(&["replace-node", &address(&self.cluster.nodes[index]), &address(&new)]);
+                let (index, new) = (1 + self.random_below(nodes - 1), self.files.archiving_node());
+                self.retry_topology_change(&[
+                    "replace-node",
+                    &address(&self.cluster.nodes[index]),
+                    &address(&new),
+                ]);
                 self.cluster.nodes[index] = new;
             }
             _ => return self.reshard(),
         }
         // No client wrote meanwhile, so any time during the change has the same state.
-        let during = start + 5 + self.below((now_ms(&self.cluster) - start) as usize + 1) as i64;
-        self.points.push((during.min(point_in_time(&self.cluster)), backups, self.model.clone()));
+        let during =
+            start + 5 + self.random_below((now_ms(&self.cluster) - start) as usize + 1) as i64;
+        self.restore_points.push((
+            during.min(point_in_time(&self.cluster)),
+            backups,
+            self.model.clone(),
+        ));
     }
 
-    /// Topology changes are refused while the previous one is being cleaned up.
-    fn retry(&self, args: &[&str]) {
+    /// Retries a topology change, which is refused while the previous one is being cleaned up.
+    fn retry_topology_change(&self, args: &[&str]) {
         wait::until(args[0], || {
             let result = change_topology(&self.cluster, args);
             assert!(matches!(result.code, Some(0 | 4)), "{result:#?}");
@@ -581,24 +601,24 @@ impl Scenario {
 
     /// A backup and a restore point during a migration, which then finishes or is cancelled.
     fn reshard(&mut self) {
-        let rate = |nodes: &[Node], set_rate_limit: u64| {
+        let limit_migration_rate = |nodes: &[Node], bytes_per_sec: u64| {
             for node in nodes {
-                let line = format!("CONFIG SET migration-max-bytes-per-sec {set_rate_limit}");
+                let line = format!("CONFIG SET migration-max-bytes-per-sec {bytes_per_sec}");
                 assert_eq!(query_text(node.address(), &line), "OK");
             }
         };
-        rate(&self.cluster.nodes, 100);
-        let (first, to) = (self.below(12_000), self.below(self.cluster.nodes.len()));
+        limit_migration_rate(&self.cluster.nodes, 100);
+        let (first, to) = (self.random_below(12_000), self.random_below(self.cluster.nodes.len()));
         let (slots, to) = (format!("{first}-{}", first + 4000), address(&self.cluster.nodes[to]));
         // Refused if the shard has these slots already.
         change_topology(&self.cluster, &["reshard", "--detach", "--slots", &slots, "--to", &to]);
-        self.write();
+        self.write_random_keys();
         self.backup();
         self.record_restore_point();
-        if self.below(2) == 0 {
+        if self.random_below(2) == 0 {
             query_text(self.cluster.nodes[0].address(), "CLUSTER CANCELSLOTMIGRATIONS");
         }
-        rate(&self.cluster.nodes, 0);
+        limit_migration_rate(&self.cluster.nodes, 0);
         self.backup();
         wait::until("the migrations have ended", || {
             let jobs = migration::jobs(self.cluster.nodes[0].address());
@@ -610,24 +630,26 @@ impl Scenario {
 
 #[test]
 fn restore_fails_on_rename_collision() {
-    let (files, source) = (BackupDir::new(), Node::start(&[]));
+    let (backup_dir, source) = (BackupDir::new(), Node::start(&[]));
     assert_eq!(query_text(source.address(), "MSET a:1 first b:1 second"), "OK");
-    files.backup("backup", &source);
-    let collided = files.restore("backup", &Node::start(&[]), None, &["--rename", "a:=b:"]);
+    backup_dir.backup("backup", &source);
+    let collided = backup_dir.restore("backup", &Node::start(&[]), None, &["--rename", "a:=b:"]);
     assert_eq!(collided.code, Some(5), "{collided:#?}");
     assert!(collided.stderr.contains("would both become b:1"), "{collided:#?}");
     let target = Node::start(&[]);
-    files.restore("backup", &target, None, &["--rename", "a:=b:", "--rename", "b:=a:"]).success();
+    backup_dir
+        .restore("backup", &target, None, &["--rename", "a:=b:", "--rename", "b:=a:"])
+        .success();
     assert_eq!(query_text(target.address(), "GET b:1"), "first");
 }
 
 #[test]
 fn standalone_node_serves_after_restoring_cluster_backup() {
-    let files = BackupDir::new();
+    let backup_dir = BackupDir::new();
     let source = Cluster::start(2, 1, &["--cluster-require-join", "yes"]);
     call(&source.nodes, 0, &["SET", "key", "value"]);
-    files.backup("backup", &source.nodes[0]);
+    backup_dir.backup("backup", &source.nodes[0]);
     let target = Node::start(&[]);
-    files.restore("backup", &target, None, &[]).success();
+    backup_dir.restore("backup", &target, None, &[]).success();
     assert_eq!(query_text(target.address(), "GET key"), "value");
 }

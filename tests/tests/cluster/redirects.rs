@@ -13,19 +13,19 @@ const BAR: (&str, u16) = ("bar", 5061);
 const HELLO: (&str, u16) = ("hello", 866);
 
 fn connect(cluster: &Cluster, node: usize) -> RespConnection {
-    RespConnection::connect(cluster.nodes[node].address()).expect("connect")
+    RespConnection::connect(cluster.nodes[node].address()).expect("failed to connect")
 }
 
 /// Sends an inline request and returns the raw reply.
-fn raw(cluster: &Cluster, node: usize, request: &str) -> String {
+fn raw_reply(cluster: &Cluster, node: usize, request: &str) -> String {
     let mut conn = connect(cluster, node);
-    conn.send(format!("{request}\r\nQUIT\r\n").as_bytes()).expect("send");
-    let received = conn.read_to_end().expect("a reply");
-    let received = String::from_utf8(received).expect("valid UTF-8");
+    conn.send(format!("{request}\r\nQUIT\r\n").as_bytes()).expect("failed to send");
+    let received = conn.read_to_end().expect("the server replies");
+    let received = String::from_utf8(received).expect("the text is UTF-8");
     received.strip_suffix("+OK\r\n").expect("QUIT replies OK").to_owned()
 }
 
-fn moved(cluster: &Cluster, slot: u16, leader: usize) -> String {
+fn moved_error(cluster: &Cluster, slot: u16, leader: usize) -> String {
     format!("-MOVED {slot} {}\r\n", cluster.nodes[leader].address())
 }
 
@@ -34,13 +34,13 @@ fn non_leaders_redirect_to_leader() {
     let cluster = &mut start_cluster();
     for (key, slot) in [FOO, BAR, HELLO] {
         let leader = cluster.leader_of(key);
-        assert_eq!(raw(cluster, leader, &format!("SET {key} 1")), "+OK\r\n");
+        assert_eq!(raw_reply(cluster, leader, &format!("SET {key} 1")), "+OK\r\n");
         for node in (0..9).filter(|node| *node != leader) {
             for request in [format!("GET {key}"), format!("SET {key} 2")] {
-                assert_eq!(raw(cluster, node, &request), moved(cluster, slot, leader));
+                assert_eq!(raw_reply(cluster, node, &request), moved_error(cluster, slot, leader));
             }
         }
-        assert_eq!(raw(cluster, leader, &format!("GET {key}")), "$1\r\n1\r\n");
+        assert_eq!(raw_reply(cluster, leader, &format!("GET {key}")), "$1\r\n1\r\n");
     }
 }
 
@@ -49,13 +49,13 @@ fn multi_key_commands_require_one_slot() {
     let cluster = &mut start_cluster();
     let crossslot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
     for node in 0..9 {
-        assert_eq!(raw(cluster, node, "MGET foo bar"), crossslot);
-        assert_eq!(raw(cluster, node, "MSET {a}1 x {b}1 y"), crossslot);
+        assert_eq!(raw_reply(cluster, node, "MGET foo bar"), crossslot);
+        assert_eq!(raw_reply(cluster, node, "MSET {a}1 x {b}1 y"), crossslot);
     }
     let leader = cluster.leader_of("{tag}");
-    assert_eq!(raw(cluster, leader, "MSET {tag}a 1 {tag}b 2"), "+OK\r\n");
-    assert_eq!(raw(cluster, leader, "MGET {tag}b {tag}a"), "*2\r\n$1\r\n2\r\n$1\r\n1\r\n");
-    assert_eq!(raw(cluster, leader, "DEL {tag}a {tag}b"), ":2\r\n");
+    assert_eq!(raw_reply(cluster, leader, "MSET {tag}a 1 {tag}b 2"), "+OK\r\n");
+    assert_eq!(raw_reply(cluster, leader, "MGET {tag}b {tag}a"), "*2\r\n$1\r\n2\r\n$1\r\n1\r\n");
+    assert_eq!(raw_reply(cluster, leader, "DEL {tag}a {tag}b"), ":2\r\n");
 }
 
 #[test]
@@ -63,26 +63,27 @@ fn follower_serves_reads_after_readonly() {
     let cluster = &mut start_cluster();
     let (key, slot) = FOO;
     let leader = cluster.leader_of(key);
-    let reply = query(cluster.nodes[leader].address(), &format!("SET {key} read")).expect("OK");
+    let reply = query(cluster.nodes[leader].address(), &format!("SET {key} read"))
+        .expect("the request failed");
     assert_eq!(text(&reply), "OK");
     let followers = cluster.followers_of(key);
     assert_eq!(followers.len(), 2);
     for follower in followers {
         let mut conn = connect(cluster, follower);
-        assert_eq!(text(&conn.call(&["READONLY"]).expect("a reply")), "OK");
+        assert_eq!(text(&conn.call(&["READONLY"]).expect("the server replies")), "OK");
         wait::until("the follower has the write", || {
-            (text(&conn.call(&["GET", key]).expect("a reply")) == "read").then_some(())
+            (text(&conn.call(&["GET", key]).expect("the server replies")) == "read").then_some(())
         });
-        let to_leader = moved(cluster, slot, leader);
+        let to_leader = moved_error(cluster, slot, leader);
         let error = |reply: Reply| format!("-{}\r\n", text(&reply));
-        assert_eq!(error(conn.call(&["SET", key, "x"]).expect("a reply")), to_leader);
-        assert_eq!(text(&conn.call(&["READWRITE"]).expect("a reply")), "OK");
-        assert_eq!(error(conn.call(&["GET", key]).expect("a reply")), to_leader);
+        assert_eq!(error(conn.call(&["SET", key, "x"]).expect("the server replies")), to_leader);
+        assert_eq!(text(&conn.call(&["READWRITE"]).expect("the server replies")), "OK");
+        assert_eq!(error(conn.call(&["GET", key]).expect("the server replies")), to_leader);
     }
     for non_member in (0..9).filter(|node| !cluster.members_of(key).contains(node)) {
         let mut conn = connect(cluster, non_member);
-        conn.call(&["READONLY"]).expect("a reply");
-        let reply = conn.call(&["GET", key]).expect("a reply");
+        conn.call(&["READONLY"]).expect("the server replies");
+        let reply = conn.call(&["GET", key]).expect("the server replies");
         assert!(text(&reply).starts_with(&format!("MOVED {slot} ")), "{reply:?}");
     }
 }
@@ -91,7 +92,7 @@ fn follower_serves_reads_after_readonly() {
 fn follower_rejects_flush() {
     let cluster = &mut start_cluster();
     let follower = cluster.followers_of("foo")[0];
-    let refused = "-READONLY You can't write against a read only replica.\r\n";
-    assert_eq!(raw(cluster, follower, "FLUSHALL"), refused);
-    assert_eq!(raw(cluster, follower, "FLUSHDB"), refused);
+    let error = "-READONLY You can't write against a read only replica.\r\n";
+    assert_eq!(raw_reply(cluster, follower, "FLUSHALL"), error);
+    assert_eq!(raw_reply(cluster, follower, "FLUSHDB"), error);
 }

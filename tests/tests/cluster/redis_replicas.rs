@@ -4,16 +4,18 @@ use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
-use quoris_tests::replica_check::{RandomWrites, dump_keyspace, write};
+use quoris_tests::replica_check::{RandomWrites, dump_keyspace, send_fixed_writes};
 use quoris_tests::wait;
 
 use super::writer::Writer;
 
 const KEY: &str = "followed";
 
-fn follow(redis: &Redis, node: &Node) {
+/// Makes `redis` a replica of `node` and waits until it is online.
+fn replicate_from(redis: &Redis, node: &Node) {
     let port = node.address().port();
-    let reply = query(redis.address(), &format!("REPLICAOF 127.0.0.1 {port}")).expect("a reply");
+    let reply =
+        query(redis.address(), &format!("REPLICAOF 127.0.0.1 {port}")).expect("the server replies");
     // The reply has a suffix if it already replicates from this node.
     assert!(text(&reply).starts_with("OK"), "{reply:?}");
     wait::until("the replica is online", || {
@@ -23,9 +25,9 @@ fn follow(redis: &Redis, node: &Node) {
 }
 
 fn assert_converges(redis: &Redis, leader: &Node) {
-    let both = || (dump_keyspace(leader.address()), dump_keyspace(redis.address()));
+    let dump_both = || (dump_keyspace(leader.address()), dump_keyspace(redis.address()));
     let is_equal = |(expected, actual)| (expected == actual).then_some(());
-    assert!(wait::try_until(|| is_equal(both())).is_some(), "{:#?}", both());
+    assert!(wait::try_until(|| is_equal(dump_both())).is_some(), "{:#?}", dump_both());
 }
 
 /// Points the replica at each node in turn. It needs one full resync, and partial resyncs
@@ -34,21 +36,21 @@ fn assert_partial_resync_on_every_node(redis: &Redis) {
     let mut cluster = Cluster::start(1, 3, &["--databases", "16"]);
     let first = cluster.leader_of(KEY);
     let created = query(cluster.nodes[first].address(), "XGROUP CREATE stream group 0 MKSTREAM");
-    assert_eq!(text(&created.expect("a reply")), "OK");
-    write(cluster.nodes[first].address(), 5);
-    follow(redis, &cluster.nodes[first]);
+    assert_eq!(text(&created.expect("the server replies")), "OK");
+    send_fixed_writes(cluster.nodes[first].address(), 5);
+    replicate_from(redis, &cluster.nodes[first]);
 
     let writer = Writer::start(&cluster, KEY);
     cluster.nodes[first].kill();
     let second = cluster.leader_of(KEY);
-    follow(redis, &cluster.nodes[second]);
-    write(cluster.nodes[second].address(), 5);
+    replicate_from(redis, &cluster.nodes[second]);
+    send_fixed_writes(cluster.nodes[second].address(), 5);
     writer.wait_for_rounds(1);
     writer.finish().assert_present(&cluster);
     assert_converges(redis, &cluster.nodes[second]);
 
     let third = cluster.followers_of(KEY).into_iter().find(|index| *index != first);
-    let third = third.expect("there are three");
+    let third = third.expect("the shard has a third node");
     // A node waits only one second for entries that its replica already has, then starts a full
     // resync.
     let applied = |index: usize| {
@@ -56,14 +58,14 @@ fn assert_partial_resync_on_every_node(redis: &Redis) {
     };
     let target = applied(second);
     wait::until("the follower has caught up", || (applied(third) >= target).then_some(()));
-    follow(redis, &cluster.nodes[third]);
-    write(cluster.nodes[second].address(), 5);
+    replicate_from(redis, &cluster.nodes[third]);
+    send_fixed_writes(cluster.nodes[second].address(), 5);
     assert_converges(redis, &cluster.nodes[second]);
 
     cluster.nodes[first].restart();
     cluster.wait_until_healthy();
-    follow(redis, &cluster.nodes[first]);
-    write(cluster.nodes[cluster.leader_of(KEY)].address(), 5);
+    replicate_from(redis, &cluster.nodes[first]);
+    send_fixed_writes(cluster.nodes[cluster.leader_of(KEY)].address(), 5);
     assert_converges(redis, &cluster.nodes[cluster.leader_of(KEY)]);
 
     for node in [first, second, third] {
@@ -98,17 +100,17 @@ fn a_redis_replica_resumes_after_it_has_followed_through_a_leader_change() {
     let mut cluster = Cluster::start(1, 3, &["--databases", "16"]);
     let (leader, followers) = (cluster.leader_of(KEY), cluster.followers_of(KEY));
     let created = query(cluster.nodes[leader].address(), "XGROUP CREATE stream group 0 MKSTREAM");
-    assert_eq!(text(&created.expect("the node answers")), "OK");
-    follow(&redis, &cluster.nodes[followers[0]]);
-    write(cluster.nodes[leader].address(), 5);
+    assert_eq!(text(&created.expect("the node replies")), "OK");
+    replicate_from(&redis, &cluster.nodes[followers[0]]);
+    send_fixed_writes(cluster.nodes[leader].address(), 5);
     assert_converges(&redis, &cluster.nodes[leader]);
 
     cluster.nodes[leader].kill();
     let leader = &cluster.nodes[cluster.leader_of(KEY)];
-    write(leader.address(), 5);
+    send_fixed_writes(leader.address(), 5);
     assert_converges(&redis, leader);
-    query(redis.address(), "CLIENT KILL TYPE master").expect("Redis answers");
-    write(leader.address(), 5);
+    query(redis.address(), "CLIENT KILL TYPE master").expect("the request failed");
+    send_fixed_writes(leader.address(), 5);
     assert_converges(&redis, leader);
     let followed = cluster.nodes[followers[0]].address();
     assert_eq!(quoris_tests::client::info(followed, "sync_full"), Some(1));
@@ -118,14 +120,14 @@ fn a_redis_replica_resumes_after_it_has_followed_through_a_leader_change() {
 fn redis_replica_receives_published_messages() {
     let cluster = Cluster::start(2, 1, &[]);
     let redis = Redis::start(&[]);
-    follow(&redis, &cluster.nodes[0]);
-    let mut subscriber = RespConnection::connect(redis.address()).expect("connect");
-    subscriber.call(&["SUBSCRIBE", "news"]).expect("a reply");
+    replicate_from(&redis, &cluster.nodes[0]);
+    let mut subscriber = RespConnection::connect(redis.address()).expect("failed to connect");
+    subscriber.call(&["SUBSCRIBE", "news"]).expect("the server replies");
     for (node, message) in cluster.nodes.iter().zip(["one", "other"]) {
         // The first node may not have subscribed at the other one yet.
         wait::until("the subscriber receives the message", || {
-            query(node.address(), &format!("PUBLISH news {message}")).expect("a reply");
-            let received = subscriber.try_reply().expect("connect")?;
+            query(node.address(), &format!("PUBLISH news {message}")).expect("the server replies");
+            let received = subscriber.try_reply().expect("the connection is open")?;
             let received: Vec<String> = received.as_slice()?.iter().map(text).collect();
             (received == ["message", "news", message]).then_some(())
         });
@@ -141,29 +143,31 @@ const FAILOVERS: usize = 2;
 fn redis_and_valkey_replicas_survive_failovers() {
     let replicas = [Redis::start_newest(&[]), Redis::start_valkey(&[])];
     let mut cluster = Cluster::start(1, 3, &["--databases", "16"]);
-    let failovers =
-        std::env::var("FAILOVERS").map_or(FAILOVERS, |count| count.parse().expect("a number"));
+    let failovers = std::env::var("FAILOVERS")
+        .map_or(FAILOVERS, |count| count.parse().expect("the value is a number"));
     let mut writes = RandomWrites::new(1);
     for round in 0..failovers {
         let leader = cluster.leader_of(KEY);
         for (index, redis) in replicas.iter().enumerate() {
-            follow(redis, &cluster.nodes[(round + index) % 3]);
+            replicate_from(redis, &cluster.nodes[(round + index) % 3]);
         }
-        let mut conn = RespConnection::connect(cluster.nodes[leader].address()).expect("connect");
-        (0..20).for_each(|_| writes.send(&mut conn, 100).expect("a reply"));
+        let mut conn =
+            RespConnection::connect(cluster.nodes[leader].address()).expect("failed to connect");
+        (0..20).for_each(|_| writes.send(&mut conn, 100).expect("the server replies"));
         std::thread::scope(|scope| {
             let workload = scope.spawn(|| while writes.send(&mut conn, 10).is_ok() {});
             cluster.nodes[leader].kill();
-            workload.join().expect("no panic");
+            workload.join().expect("the thread does not panic");
         });
-        let next = cluster.leader_of(KEY);
-        let mut conn = RespConnection::connect(cluster.nodes[next].address()).expect("connect");
-        writes.send(&mut conn, 100).expect("a reply");
+        let new_leader = cluster.leader_of(KEY);
+        let mut conn = RespConnection::connect(cluster.nodes[new_leader].address())
+            .expect("failed to connect");
+        writes.send(&mut conn, 100).expect("the server replies");
         cluster.nodes[leader].restart();
         cluster.wait_until_healthy();
         for (index, redis) in replicas.iter().enumerate() {
             // Switch nodes, because the replica's master may have been killed.
-            follow(redis, &cluster.nodes[(round + index + 1) % 3]);
+            replicate_from(redis, &cluster.nodes[(round + index + 1) % 3]);
             assert_converges(redis, &cluster.nodes[cluster.leader_of(KEY)]);
         }
     }

@@ -7,19 +7,19 @@ use redis::{Commands as _, RedisResult};
 use super::start_cluster;
 use super::writer::connect;
 
-fn strings(cluster: &Cluster) {
+fn check_strings(cluster: &Cluster) {
     let mut connection = connect(cluster);
     for number in 0..300 {
         let reply: RedisResult<()> = connection.set(format!("rs:{number}"), number);
-        reply.expect("write succeeds");
+        reply.expect("the write succeeds");
     }
     for number in 0..300 {
-        let found: Option<u32> = connection.get(format!("rs:{number}")).expect("read succeeds");
+        let found: Option<u32> = connection.get(format!("rs:{number}")).expect("the read succeeds");
         assert_eq!(found, Some(number));
     }
 }
 
-fn pipelines(cluster: &Cluster) {
+fn check_pipelines(cluster: &Cluster) {
     let mut connection = connect(cluster);
     let mut pipe = cluster_pipe();
     for number in 0..200 {
@@ -30,14 +30,15 @@ fn pipelines(cluster: &Cluster) {
     assert_eq!(replies, (1000..1200).collect::<Vec<_>>());
 }
 
-fn collections(cluster: &Cluster) {
+fn check_collections(cluster: &Cluster) {
     let mut connection = connect(cluster);
-    let hash_added: usize = connection.hset("rs:hash", "field", "value").expect("write succeeds");
-    let zset_added: usize = connection.zadd("rs:board", "ann", 3.5).expect("write succeeds");
+    let hash_added: usize =
+        connection.hset("rs:hash", "field", "value").expect("the write succeeds");
+    let zset_added: usize = connection.zadd("rs:board", "ann", 3.5).expect("the write succeeds");
     assert_eq!((hash_added, zset_added), (1, 1));
-    let pairs: Vec<(String, String)> = connection.hgetall("rs:hash").expect("read succeeds");
+    let pairs: Vec<(String, String)> = connection.hgetall("rs:hash").expect("the read succeeds");
     assert_eq!(pairs, [("field".to_owned(), "value".to_owned())]);
-    let score: f64 = connection.zscore("rs:board", "ann").expect("read succeeds");
+    let score: f64 = connection.zscore("rs:board", "ann").expect("the read succeeds");
     assert_eq!(score, 3.5);
     let wrong_type: RedisResult<u32> = connection.incr("rs:hash", 1);
     assert_eq!(wrong_type.expect_err("INCR on a hash fails").code(), Some("WRONGTYPE"));
@@ -46,7 +47,7 @@ fn collections(cluster: &Cluster) {
 #[test]
 fn redis_rs_works_with_cluster() {
     let cluster = &mut start_cluster();
-    strings(cluster);
-    pipelines(cluster);
-    collections(cluster);
+    check_strings(cluster);
+    check_pipelines(cluster);
+    check_collections(cluster);
 }

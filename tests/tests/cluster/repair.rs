@@ -10,18 +10,19 @@ use super::snapshot::short_log_cluster;
 use super::writer::Writer;
 
 /// Returns the newest file with this extension.
-fn newest(dir: &Path, extension: &str) -> PathBuf {
-    let files =
-        fs::read_dir(dir).expect("list directory").map(|entry| entry.expect("read file").path());
+fn newest_file(dir: &Path, extension: &str) -> PathBuf {
+    let files = fs::read_dir(dir)
+        .expect("failed to list the directory")
+        .map(|entry| entry.expect("failed to read a directory entry").path());
     let files = files.filter(|path| path.extension().is_some_and(|actual| actual == extension));
     files.max().expect("a file has this extension")
 }
 
 fn flip_a_bit(path: &Path, offset_for: impl Fn(usize) -> usize) {
-    let mut bytes = fs::read(path).expect("read file");
+    let mut bytes = fs::read(path).expect("failed to read the file");
     let offset = offset_for(bytes.len());
     bytes[offset] ^= 1;
-    fs::write(path, bytes).expect("write file");
+    fs::write(path, bytes).expect("failed to write the file");
 }
 
 /// Corrupts a stopped follower, asserts that it refuses to start, repairs it, and returns the
@@ -34,12 +35,16 @@ fn corrupt_and_repair(cluster: &mut Cluster, damage: impl Fn(&Path)) -> String {
     cluster.nodes[follower].kill();
     let data = cluster.nodes[follower].data_dir();
     damage(&data);
-    let refused = cluster.nodes[follower].run_until_exit();
-    assert!(refused.stderr.contains("cluster-cli repair"), "{refused:?}");
-    let (dir, others) = (data.to_str().expect("valid UTF-8"), cluster.addresses());
-    let running = cli(&["repair", dir, &others[follower].to_string()]);
-    assert_ne!(running.code, Some(0), "the follower itself is down: {running:?}");
-    let output = cli(&["repair", dir, &others[leader].to_string()]).success();
+    let failed_start = cluster.nodes[follower].run_until_exit();
+    assert!(failed_start.stderr.contains("cluster-cli repair"), "{failed_start:?}");
+    let (dir, addresses) = (data.to_str().expect("the text is UTF-8"), cluster.addresses());
+    let repair_from_itself = cli(&["repair", dir, &addresses[follower].to_string()]);
+    assert_ne!(
+        repair_from_itself.code,
+        Some(0),
+        "the follower itself is down: {repair_from_itself:?}"
+    );
+    let output = cli(&["repair", dir, &addresses[leader].to_string()]).success();
     cluster.nodes[follower].restart();
     // The repaired node must count toward the quorum again.
     cluster.nodes[3 - leader - follower].kill();
@@ -47,8 +52,11 @@ fn corrupt_and_repair(cluster: &mut Cluster, damage: impl Fn(&Path)) -> String {
     cluster.nodes[3 - leader - follower].restart();
     cluster.wait_until_healthy();
     writer.finish().assert_present(cluster);
-    let busy = cli(&["repair", dir, &others[leader].to_string()]);
-    assert!(busy.stderr.contains("locked by a running node"), "{busy:?}");
+    let repair_while_running = cli(&["repair", dir, &addresses[leader].to_string()]);
+    assert!(
+        repair_while_running.stderr.contains("locked by a running node"),
+        "{repair_while_running:?}"
+    );
     output
 }
 
@@ -56,7 +64,7 @@ fn corrupt_and_repair(cluster: &mut Cluster, damage: impl Fn(&Path)) -> String {
 fn repairs_corrupt_snapshot() {
     let cluster = &mut short_log_cluster();
     let output = corrupt_and_repair(cluster, |data| {
-        flip_a_bit(&newest(&data.join("snapshots"), "rdb"), |len| len / 2);
+        flip_a_bit(&newest_file(&data.join("snapshots"), "rdb"), |len| len / 2);
     });
     assert!(!output.contains("damaged"), "{output}");
 }
@@ -66,7 +74,7 @@ fn repairs_corrupt_log() {
     let cluster = &mut short_log_cluster();
     let output = corrupt_and_repair(cluster, |data| {
         // Corrupt the first record, so that it cannot be mistaken for a torn tail.
-        flip_a_bit(&newest(&data.join("aof"), "aof"), |_| 110);
+        flip_a_bit(&newest_file(&data.join("aof"), "aof"), |_| 110);
     });
     assert!(output.contains("aof.damaged-"), "{output}");
 }

@@ -1,4 +1,6 @@
 //! Membership commands validate before they change anything, and can be interrupted and rerun.
+//!
+//! Exit code of `cluster-cli` checked here: 4 (rejected, nothing changed).
 
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
@@ -14,19 +16,19 @@ use super::wiped::wipe;
 
 const ARGUMENTS: &[&str] = &["--cluster-node-timeout", "1000"];
 
-fn name(node: &Node) -> String {
+fn address(node: &Node) -> String {
     node.address().to_string()
 }
 
-fn id(node: &Node) -> String {
-    wait::until("the node answers", || {
+fn node_id(node: &Node) -> String {
+    wait::until("the node replies", || {
         Some(text(&RespConnection::connect(node.address()).ok()?.call(&["CLUSTER", "MYID"]).ok()?))
     })
 }
 
 /// Waits until `observer` lists exactly these nodes as members.
 fn assert_members(observer: &Node, expected: &[&Node]) {
-    let expected: BTreeSet<String> = expected.iter().map(|node| id(node)).collect();
+    let expected: BTreeSet<String> = expected.iter().map(|node| node_id(node)).collect();
     wait::until("the cluster has the expected members", || {
         let listed = query_text(observer.address(), "CLUSTER NODES");
         let ids: BTreeSet<String> = listed.lines().map(|line| line[..40].to_owned()).collect();
@@ -38,14 +40,15 @@ fn assert_members(observer: &Node, expected: &[&Node]) {
 fn existing_member_cannot_be_added_or_replace_another() {
     let cluster = Cluster::start(2, 3, ARGUMENTS);
     let [own, other] = ["a", "b"].map(|key| cluster.members_of(key));
-    let [old, peer, foreign] = [own[0], own[1], other[0]].map(|index| name(&cluster.nodes[index]));
+    let [old, peer, foreign] =
+        [own[0], own[1], other[0]].map(|index| address(&cluster.nodes[index]));
     for command in [
         &["replace-node", &old, &foreign][..],
         &["replace-node", &old, &peer],
         &["replace-node", &old, &old],
         &["add-node", "--shard", &old, &foreign],
         &["add-shard", &foreign],
-        &["remove-node", &old, &peer, &name(&cluster.nodes[own[2]])],
+        &["remove-node", &old, &peer, &address(&cluster.nodes[own[2]])],
     ] {
         let result = cli(&[command, &["--yes", "--node", &peer]].concat());
         assert_eq!(result.code, Some(4), "{result:#?}");
@@ -58,7 +61,7 @@ fn replacing_a_node_by_itself_can_be_resumed() {
     let mut cluster = Cluster::start(1, 3, ARGUMENTS);
     wipe(&mut cluster.nodes[2]);
     cluster.nodes[2].restart();
-    let (seed, node) = (name(&cluster.nodes[0]), name(&cluster.nodes[2]));
+    let (seed, node) = (address(&cluster.nodes[0]), address(&cluster.nodes[2]));
     let command = ["replace-node", "--yes", "--node", &seed, &node, &node];
     cli(&[&command[..], &["--detach"]].concat()).success();
     cli(&command).success();
@@ -69,7 +72,8 @@ fn replacing_a_node_by_itself_can_be_resumed() {
 fn unresponsive_leaving_node_is_not_assumed_dead() {
     let mut cluster = Cluster::start(1, 3, ARGUMENTS);
     let leader = cluster.leader_of("key");
-    let (seed, other) = (name(&cluster.nodes[leader]), name(&cluster.nodes[(leader + 1) % 3]));
+    let (seed, other) =
+        (address(&cluster.nodes[leader]), address(&cluster.nodes[(leader + 1) % 3]));
     cli(&["remove-node", "--yes", "--node", &seed, &other]).success();
     // A node that is really dead does not keep the command waiting either.
     cluster.nodes[(leader + 1) % 3].kill();
@@ -77,7 +81,8 @@ fn unresponsive_leaving_node_is_not_assumed_dead() {
 
     // In a shard of two, the leaving node is needed until the very end.
     let leaving = &cluster.nodes[(leader + 2) % 3];
-    let (leaving_id, pid) = (id(leaving), leaving.pid().expect("a running process").to_string());
+    let (leaving_id, pid) =
+        (node_id(leaving), leaving.pid().expect("the node is running").to_string());
     let forget = format!("CLUSTER FORGET {leaving_id}");
     assert_eq!(query_text(cluster.nodes[leader].address(), &forget), "OK");
     assert!(
@@ -95,11 +100,11 @@ fn unresponsive_leaving_node_is_not_assumed_dead() {
     }
 }
 
-/// Kills a command at random moments.
+/// Kills a command at random moments. Holds the state of a random number generator.
 struct Interrupter(u64);
 
 impl Interrupter {
-    fn below(&mut self, bound: u64) -> u64 {
+    fn random_below(&mut self, bound: u64) -> u64 {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % bound
@@ -110,39 +115,39 @@ impl Interrupter {
         let args = [args, &["--yes"]].concat();
         for _ in 0..3 {
             // Most changes are made in the first moments, so short delays are favored.
-            let scale = 16 << self.below(7);
-            let delay = Duration::from_millis(self.below(scale));
+            let scale = 16 << self.random_below(7);
+            let delay = Duration::from_millis(self.random_below(scale));
             println!("{args:?} is killed after {delay:?}");
             let mut command = Command::new(binaries::cli());
             command.args(&args).stdout(Stdio::null()).stderr(Stdio::null());
-            let mut child = command.spawn().expect("cluster-cli was built");
+            let mut child = command.spawn().expect("failed to start cluster-cli");
             std::thread::sleep(delay);
-            child.kill().expect("a child process");
-            child.wait().expect("a child process");
+            child.kill().expect("failed to kill the process");
+            child.wait().expect("failed to wait for the process");
         }
         cli(&args).success();
         cli(&args).success();
     }
 }
 
-/// `SEEDS` sets the number of runs, and `FROM` the first seed.
+/// The environment variables `FROM` (the first seed) and `SEEDS` (their number) select the runs.
 #[test]
 #[expect(clippy::many_single_char_names, reason = "the nodes are named a to g")]
 fn every_membership_command_can_be_interrupted_and_rerun() {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let first = number("FROM").unwrap_or(1);
-    for seed in first..first + number("SEEDS").unwrap_or(1) {
+    let first_seed = number("FROM").unwrap_or(1);
+    for seed in first_seed..first_seed + number("SEEDS").unwrap_or(1) {
         println!("seed {seed}");
         let mut interrupter = Interrupter(seed);
         let mut nodes: Vec<Node> = (0..7).map(|_| Node::start(ARGUMENTS)).collect();
-        let names: Vec<String> = nodes.iter().map(name).collect();
-        let [a, b, c, d, e, f, g] = [0, 1, 2, 3, 4, 5, 6].map(|index| names[index].as_str());
-        let check = |nodes: &[Node], members: &[usize]| {
+        let addresses: Vec<String> = nodes.iter().map(address).collect();
+        let [a, b, c, d, e, f, g] = [0, 1, 2, 3, 4, 5, 6].map(|index| addresses[index].as_str());
+        let assert_member_indexes = |nodes: &[Node], members: &[usize]| {
             let expected: Vec<&Node> = members.iter().map(|index| &nodes[*index]).collect();
             assert_members(expected[0], &expected);
         };
         interrupter.run(&["create", a, b, c]);
-        check(&nodes, &[0, 1, 2]);
+        assert_member_indexes(&nodes, &[0, 1, 2]);
         wait::until("a key is written", || {
             nodes[..3]
                 .iter()
@@ -150,23 +155,24 @@ fn every_membership_command_can_be_interrupted_and_rerun() {
                 .then_some(())
         });
         interrupter.run(&["add-node", "--node", a, d, e]);
-        check(&nodes, &[0, 1, 2, 3, 4]);
-        // The shard is full, and the command enters through the node that it removes.
+        assert_member_indexes(&nodes, &[0, 1, 2, 3, 4]);
+        // The shard has the maximum of five members, and the command uses the node that it removes
+        // as its seed.
         interrupter.run(&["replace-node", "--node", a, a, f]);
-        check(&nodes, &[1, 2, 3, 4, 5]);
+        assert_member_indexes(&nodes, &[1, 2, 3, 4, 5]);
         interrupter.run(&["remove-node", "--node", b, d, e]);
-        check(&nodes, &[1, 2, 5]);
+        assert_member_indexes(&nodes, &[1, 2, 5]);
         for removed in [0, 3, 4] {
             nodes[removed].kill();
         }
         wipe(&mut nodes[2]);
         nodes[2].restart();
         interrupter.run(&["replace-node", "--node", b, c, c]);
-        check(&nodes, &[1, 2, 5]);
+        assert_member_indexes(&nodes, &[1, 2, 5]);
         interrupter.run(&["add-shard", "--node", b, g]);
-        check(&nodes, &[1, 2, 5, 6]);
+        assert_member_indexes(&nodes, &[1, 2, 5, 6]);
         interrupter.run(&["remove-shard", "--node", g, b]);
-        check(&nodes, &[6]);
+        assert_member_indexes(&nodes, &[6]);
         assert_eq!(query_text(nodes[6].address(), "GET key"), "value");
     }
 }

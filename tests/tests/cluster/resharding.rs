@@ -42,8 +42,8 @@ fn spawn_client(
         cluster.addresses().iter().map(|address| format!("redis://{address}")).collect();
     let progress = Arc::clone(progress);
     spawn(move || {
-        let client = ClusterClient::new(urls).expect("addresses");
-        let mut connection = client.get_connection().expect("connect");
+        let client = ClusterClient::new(urls).expect("the seed addresses are valid");
+        let mut connection = client.get_connection().expect("failed to connect");
         let mut number = 0;
         while !progress.is_stopped.load(Ordering::SeqCst) {
             number += 1;
@@ -53,7 +53,7 @@ fn spawn_client(
     })
 }
 
-fn move_to(cluster: &Cluster, slots: &str, target: usize) {
+fn migrate_and_wait(cluster: &Cluster, slots: &str, target: usize) {
     start_migration(cluster, slots, target);
     wait_until_moved(cluster);
 }
@@ -91,12 +91,12 @@ fn migration_causes_no_client_errors() {
         assert!(popped.is_none_or(|popped| popped == (queue, number)));
     });
     for _ in 0..3 {
-        move_to(&cluster, "0 8191", 1);
+        migrate_and_wait(&cluster, "0 8191", 1);
         progress.wait_for_rounds(200);
-        move_to(&cluster, "0 4095 12000 16383", 0);
+        migrate_and_wait(&cluster, "0 4095 12000 16383", 0);
         progress.wait_for_rounds(200);
-        move_to(&cluster, "4096 8191", 0);
-        move_to(&cluster, "12000 16383", 1);
+        migrate_and_wait(&cluster, "4096 8191", 0);
+        migrate_and_wait(&cluster, "12000 16383", 1);
     }
     progress.is_stopped.store(true, Ordering::SeqCst);
     for (name, client) in
@@ -110,7 +110,7 @@ fn migration_causes_no_client_errors() {
 fn empty_slot_is_served_after_migrating_back() {
     let cluster = Cluster::start(2, 1, &["--cluster-node-timeout", "5000"]);
     for target in [1, 0, 1, 0] {
-        move_to(&cluster, "3300 3300", target);
+        migrate_and_wait(&cluster, "3300 3300", target);
         wait::until("the target serves the slot", || {
             query(cluster.nodes[target].address(), "EXISTS b").ok()?.as_integer()
         });
@@ -136,7 +136,7 @@ fn migration_aborts_when_target_hits_maxmemory() {
 
 #[test]
 fn migration_survives_source_and_target_failover() {
-    const LARGE: usize = 300;
+    const LARGE_KEYS: usize = 300;
     let (source, target) = ("{bar}", "{foo}");
     let mut cluster = Cluster::start(
         2,
@@ -144,9 +144,9 @@ fn migration_survives_source_and_target_failover() {
         &["--cluster-node-timeout", "2000", "--migration-max-bytes-per-sec", "1mb"],
     );
     let mut connection = connect(&cluster);
-    for number in 0..LARGE {
+    for number in 0..LARGE_KEYS {
         let _: usize =
-            connection.setrange(format!("large:{number}"), 50_000, "x").expect("written");
+            connection.setrange(format!("large:{number}"), 50_000, "x").expect("SETRANGE succeeds");
     }
     let writer = Writer::start(&cluster, "moving");
     let successor = cluster.leader_of(target);
@@ -177,11 +177,12 @@ fn migration_survives_source_and_target_failover() {
     }
     control(&cluster, "RESUME");
     let job = wait_until_moved(&cluster);
-    let attempts = job.iter().find(|(name, _)| name == "attempt").expect("a reply");
-    assert!(attempts.1.parse::<u32>().expect("a number") > 1, "{job:?}");
+    let attempts =
+        job.iter().find(|(name, _)| name == "attempt").expect("the job has an attempt field");
+    assert!(attempts.1.parse::<u32>().expect("the value is a number") > 1, "{job:?}");
     writer.finish().assert_present(&cluster);
     let mut connection = connect(&cluster);
-    for number in 0..LARGE {
+    for number in 0..LARGE_KEYS {
         let length: usize = connection.strlen(format!("large:{number}")).expect("STRLEN succeeds");
         assert_eq!(length, 50_001, "large:{number}");
     }

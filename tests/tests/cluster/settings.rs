@@ -1,5 +1,7 @@
 //! Directives that affect command behavior are replicated per shard and override the nodes' own
 //! configuration.
+//!
+//! Exit code of `cluster-cli` checked here: 4 (rejected, nothing changed).
 
 use std::net::SocketAddr;
 
@@ -10,10 +12,10 @@ use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
-const NAME: &str = "hash-max-listpack-entries";
+const DIRECTIVE: &str = "hash-max-listpack-entries";
 
-fn setting(node: SocketAddr) -> Option<String> {
-    let reply = query(node, &format!("CONFIG GET {NAME}")).ok()?;
+fn directive_value(node: SocketAddr) -> Option<String> {
+    let reply = query(node, &format!("CONFIG GET {DIRECTIVE}")).ok()?;
     Some(text(&reply.as_slice()?[1]))
 }
 
@@ -26,7 +28,7 @@ fn encoding(node: SocketAddr, key: &str) -> Option<String> {
 
 fn wait_for_encoding(cluster: &Cluster, key: &str, expected: &str) {
     for address in cluster.addresses() {
-        wait::until("the replica has applied it", || {
+        wait::until("the replica has the key in the expected encoding", || {
             encoding(address, key).filter(|found| found == expected)
         });
     }
@@ -44,34 +46,41 @@ fn replicated_directive_overrides_local_config() {
     let entries = leader + 1;
     for address in cluster.addresses() {
         wait::until("the node reports the shard's value", || {
-            (setting(address)? == entries.to_string()).then_some(())
+            (directive_value(address)? == entries.to_string()).then_some(())
         });
     }
     let address = cluster.addresses()[leader];
     for fields in 1..=4 {
         let field = |field: usize| format!(" f{field} v");
         let args: String = (0..fields).map(field).collect();
-        let reply = query(address, &format!("HSET hash:{fields}{args}")).expect("a reply");
+        let reply =
+            query(address, &format!("HSET hash:{fields}{args}")).expect("the server replies");
         assert_eq!(reply, Reply::Integer(fields as i64));
         let expected = if fields <= entries { "listpack" } else { "hashtable" };
         wait_for_encoding(&cluster, &format!("hash:{fields}"), expected);
     }
 
     let follower = cluster.addresses()[(leader + 1) % 3];
-    let refused = query(follower, &format!("CONFIG SET {NAME} 9")).expect("a reply");
-    let refusal = refused.as_error().expect("a follower rejects the change").to_owned();
-    assert!(refusal.ends_with(&format!("set it on its leader, {address}")), "{refusal}");
-    assert_eq!(text(&query(address, &format!("CONFIG SET {NAME} 9")).expect("a reply")), "OK");
+    let refused =
+        query(follower, &format!("CONFIG SET {DIRECTIVE} 9")).expect("the server replies");
+    let error = refused.as_error().expect("a follower rejects the change").to_owned();
+    assert!(error.ends_with(&format!("set it on its leader, {address}")), "{error}");
+    assert_eq!(
+        text(&query(address, &format!("CONFIG SET {DIRECTIVE} 9")).expect("the server replies")),
+        "OK"
+    );
     for address in cluster.addresses() {
-        wait::until("the node has the new value", || (setting(address)? == "9").then_some(()));
+        wait::until("the node has the new value", || {
+            (directive_value(address)? == "9").then_some(())
+        });
     }
-    query(address, "HSET later a 1 b 2 c 3 d 4 e 5").expect("a reply");
+    query(address, "HSET later a 1 b 2 c 3 d 4 e 5").expect("the server replies");
     wait_for_encoding(&cluster, "later", "listpack");
 }
 
-fn value(node: SocketAddr, name: &str) -> String {
-    let reply = query(node, &format!("CONFIG GET {name}")).expect("a reply");
-    text(&reply.as_slice().expect("a name and a value")[1])
+fn config_get(node: SocketAddr, name: &str) -> String {
+    let reply = query(node, &format!("CONFIG GET {name}")).expect("the server replies");
+    text(&reply.as_slice().expect("CONFIG GET returns an array")[1])
 }
 
 #[test]
@@ -82,31 +91,34 @@ fn cli_config_set_is_all_or_nothing() {
     let address = cluster.addresses()[0].to_string();
     let config = |args: &[&str]| cli(&[&["config"], args, &["--node", &address]].concat());
 
-    config(&["set", "--yes", NAME, "7", "slowlog-max-len", "9"]).success();
+    config(&["set", "--yes", DIRECTIVE, "7", "slowlog-max-len", "9"]).success();
     for node in cluster.addresses() {
-        assert_eq!((value(node, NAME), value(node, "slowlog-max-len")), ("7".into(), "9".into()));
+        assert_eq!(
+            (config_get(node, DIRECTIVE), config_get(node, "slowlog-max-len")),
+            ("7".into(), "9".into())
+        );
     }
-    let refused = config(&["set", "--yes", "slowlog-max-len", "5", "dbfilename", "other.rdb"]);
-    assert_eq!(refused.code, Some(4), "{}", refused.stderr);
+    let rolled_back = config(&["set", "--yes", "slowlog-max-len", "5", "dbfilename", "other.rdb"]);
+    assert_eq!(rolled_back.code, Some(4), "{}", rolled_back.stderr);
     assert!(
-        refused.stderr.contains("the change was rolled back on all nodes"),
+        rolled_back.stderr.contains("the change was rolled back on all nodes"),
         "{}",
-        refused.stderr
+        rolled_back.stderr
     );
     for node in cluster.addresses() {
-        assert_eq!(value(node, "slowlog-max-len"), "9");
-        assert_eq!(value(node, "dbfilename"), "dump.rdb");
+        assert_eq!(config_get(node, "slowlog-max-len"), "9");
+        assert_eq!(config_get(node, "dbfilename"), "dump.rdb");
     }
     let misspelled = config(&["set", "--yes", "slowlog-max-length", "5"]);
     assert!(misspelled.stderr.contains("did you mean 'slowlog-max-len'"), "{}", misspelled.stderr);
     let per_node = config(&["set", "--yes", "port", "5"]);
     assert!(per_node.stderr.contains("port is a per-node directive"), "{}", per_node.stderr);
 
-    query(cluster.addresses()[1], "CONFIG SET slowlog-max-len 8").expect("a reply");
-    let output = config(&["get", "slowlog-max-len", NAME]).success();
-    let line = |parts: &[&str]| {
+    query(cluster.addresses()[1], "CONFIG SET slowlog-max-len 8").expect("the server replies");
+    let output = config(&["get", "slowlog-max-len", DIRECTIVE]).success();
+    let has_row = |parts: &[&str]| {
         output.lines().any(|line| line.split_whitespace().eq(parts.iter().copied()))
     };
-    assert!(line(&[NAME, "7", "all"]), "{output}");
-    assert!(line(&["slowlog-max-len", "8", &cluster.addresses()[1].to_string()]), "{output}");
+    assert!(has_row(&[DIRECTIVE, "7", "all"]), "{output}");
+    assert!(has_row(&["slowlog-max-len", "8", &cluster.addresses()[1].to_string()]), "{output}");
 }

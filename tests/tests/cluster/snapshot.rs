@@ -17,7 +17,7 @@ use quoris_tests::wait;
 use redis::cluster::ClusterConnection;
 use redis::{Commands as _, RedisResult};
 
-use super::blocking::{block, call, ids};
+use super::blocking::{block_client, call, entry_ids};
 use super::writer::connect;
 
 /// Starts a shard that snapshots and purges its log early. `CRASH_APPENDFSYNC=no` is for long runs
@@ -36,9 +36,9 @@ pub fn short_log_cluster() -> Cluster {
 
 /// Returns the log indexes in the file names: a segment's first record, or a snapshot's last.
 /// Ignores spare files awaiting reuse.
-fn indexes(directory: &Path) -> Vec<u64> {
+fn file_indexes(directory: &Path) -> Vec<u64> {
     let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
-    let names = entries.map(|entry| entry.expect("read file").file_name());
+    let names = entries.map(|entry| entry.expect("failed to read a directory entry").file_name());
     let digits = |name: String| {
         let (stem, extension) = name.split_once('.')?;
         (extension != "spare").then(|| stem.split('-').next()?.parse().ok())?
@@ -46,32 +46,32 @@ fn indexes(directory: &Path) -> Vec<u64> {
     names.filter_map(|name| digits(name.into_string().ok()?)).collect()
 }
 
-fn newest_record(node: &Node) -> u64 {
-    indexes(&node.data_dir().join("aof")).into_iter().max().unwrap_or_default()
+fn newest_segment_start(node: &Node) -> u64 {
+    file_indexes(&node.data_dir().join("aof")).into_iter().max().unwrap_or_default()
 }
 
-fn oldest_record(node: &Node) -> u64 {
-    indexes(&node.data_dir().join("aof")).into_iter().min().unwrap_or_default()
+fn oldest_segment_start(node: &Node) -> u64 {
+    file_indexes(&node.data_dir().join("aof")).into_iter().min().unwrap_or_default()
 }
 
 fn get(conn: &mut RespConnection, key: &str) -> String {
-    text(&conn.call(&["GET", key]).expect("a reply"))
+    text(&conn.call(&["GET", key]).expect("the server replies"))
 }
 
 /// Writes keys until the log of `node` starts well after `last_seen`. Returns the number of keys
 /// written.
-fn write_past(connection: &mut ClusterConnection, node: &Node, last_seen: u64) -> u64 {
+fn write_until_purged_past(connection: &mut ClusterConnection, node: &Node, last_seen: u64) -> u64 {
     let mut written = 0;
     wait::until("the log no longer reaches back to what the follower has", || {
-        write(connection, written..written + 50);
+        write_keys(connection, written..written + 50);
         written += 50;
-        (oldest_record(node) > last_seen + 100).then_some(())
+        (oldest_segment_start(node) > last_seen + 100).then_some(())
     });
     written
 }
 
-fn write(connection: &mut ClusterConnection, numbers: Range<u64>) {
-    let value = value();
+fn write_keys(connection: &mut ClusterConnection, numbers: Range<u64>) {
+    let value = large_value();
     for number in numbers {
         // Retry, because a loaded machine can trigger an election.
         wait::until("the write is acknowledged", || {
@@ -81,25 +81,25 @@ fn write(connection: &mut ClusterConnection, numbers: Range<u64>) {
     }
 }
 
-fn value() -> String {
+fn large_value() -> String {
     "v".repeat(20_000)
 }
 
 /// Writes enough data for every node to take snapshots.
 pub fn make_snapshots(cluster: &Cluster) {
-    write(&mut connect(cluster), 0..300);
+    write_keys(&mut connect(cluster), 0..300);
 }
 
 /// Sends a signal such as `-STOP` or `-CONT` to the node.
-fn signal(node: &Node, name: &str) {
-    let id = node.pid().expect("a running process").to_string();
+fn send_signal(node: &Node, name: &str) {
+    let id = node.pid().expect("the node is running").to_string();
     let status = Command::new("kill").args([name, &id]).status().expect("failed to run kill");
     assert!(status.success(), "{status}");
 }
 
 /// Waits for the reply to a blocked `XREAD` and returns its entry IDs.
 fn read_ids(conn: &mut RespConnection) -> Vec<String> {
-    ids(&conn.reply().expect("the blocked reader is served"))
+    entry_ids(&conn.reply().expect("the blocked reader is served"))
 }
 
 #[test]
@@ -109,58 +109,59 @@ fn snapshot_install_wakes_blocked_readers_on_follower() {
     let follower = &cluster.nodes[(leader + 1) % 3];
     let (mut connection, leader) = (connect(cluster), &cluster.nodes[leader]);
     for line in ["DEL s t r", "XADD s 1-1 f v", "XADD t 1-1 f v", "XADD r 1-1 f v"] {
-        query(leader.address(), line).expect("write succeeds");
+        query(leader.address(), line).expect("the write succeeds");
     }
-    let mut plain = RespConnection::connect(follower.address()).expect("connect");
+    let mut plain = RespConnection::connect(follower.address()).expect("failed to connect");
     call(&mut plain, "READONLY");
     wait::until("the follower has the streams", || {
         (call(&mut plain, "XLEN r") == Reply::Integer(1)).then_some(())
     });
-    let block_on_follower = |line: &str| block(follower.address(), &["READONLY"], line);
-    let mut by_snapshot = block_on_follower("XREAD BLOCK 0 STREAMS s none $ 0");
-    let mut by_all = block_on_follower("XREAD BLOCK 0 STREAMS s t $ $");
-    let mut later = block_on_follower("XREAD BLOCK 0 STREAMS t $");
-    let mut replaced = block_on_follower("XREAD BLOCK 0 STREAMS r $");
+    let block_on_follower = |line: &str| block_client(follower.address(), &["READONLY"], line);
+    let mut one_stream_reader = block_on_follower("XREAD BLOCK 0 STREAMS s none $ 0");
+    let mut two_stream_reader = block_on_follower("XREAD BLOCK 0 STREAMS s t $ $");
+    let mut unchanged_stream_reader = block_on_follower("XREAD BLOCK 0 STREAMS t $");
+    let mut deleted_stream_reader = block_on_follower("XREAD BLOCK 0 STREAMS r $");
 
-    signal(follower, "-STOP");
-    let last_seen = newest_record(follower);
+    send_signal(follower, "-STOP");
+    let last_seen = newest_segment_start(follower);
     // The first missed entries still reach the follower's socket buffer.
-    write(&mut connection, 0..100);
+    write_keys(&mut connection, 0..100);
     for line in ["XADD s 2-1 f v", "DEL r"] {
-        query(leader.address(), line).expect("write succeeds");
+        query(leader.address(), line).expect("the write succeeds");
     }
-    write_past(&mut connection, leader, last_seen);
-    signal(follower, "-CONT");
+    write_until_purged_past(&mut connection, leader, last_seen);
+    send_signal(follower, "-CONT");
 
-    assert_eq!(read_ids(&mut by_snapshot), ["2-1"]);
-    assert_eq!(read_ids(&mut by_all), ["2-1"]);
+    assert_eq!(read_ids(&mut one_stream_reader), ["2-1"]);
+    assert_eq!(read_ids(&mut two_stream_reader), ["2-1"]);
     let read = call(&mut plain, "XREAD COUNT 2 STREAMS s 1");
-    assert_eq!(ids(&read), ["1-1", "2-1"]);
-    let snapshots = indexes(&follower.data_dir().join("snapshots"));
+    assert_eq!(entry_ids(&read), ["1-1", "2-1"]);
+    let snapshots = file_indexes(&follower.data_dir().join("snapshots"));
     assert!(snapshots.iter().any(|index| *index > last_seen), "{snapshots:?}, {last_seen}");
     // Readers that the snapshot did not satisfy stay blocked until later writes.
     for line in ["XADD t 2-1 f v", "XADD r 9-1 f v"] {
-        query(leader.address(), line).expect("write succeeds");
+        query(leader.address(), line).expect("the write succeeds");
     }
-    assert_eq!(read_ids(&mut later), ["2-1"]);
-    assert_eq!(read_ids(&mut replaced), ["9-1"]);
+    assert_eq!(read_ids(&mut unchanged_stream_reader), ["2-1"]);
+    assert_eq!(read_ids(&mut deleted_stream_reader), ["9-1"]);
 }
 
 /// Overwrites a few keys with `megabytes` of data in total, and asserts that the leader's log stays
 /// below half that size.
 fn write_without_growth(cluster: &Cluster, leader: &Node, megabytes: u64) {
-    let (mut connection, value) = (connect(cluster), value());
+    let (mut connection, value) = (connect(cluster), large_value());
     let aof = leader.data_dir().join("aof");
-    let mut megabyte = redis::cluster::cluster_pipe();
+    let mut pipeline = redis::cluster::cluster_pipe();
     for number in 0..50 {
-        megabyte.set(format!("few:{number}"), &value).ignore();
+        pipeline.set(format!("few:{number}"), &value).ignore();
     }
     for written in 1..=megabytes {
         wait::until("the write is acknowledged", || {
-            let reply: RedisResult<()> = megabyte.query(&mut connection);
+            let reply: RedisResult<()> = pipeline.query(&mut connection);
             reply.ok()
         });
-        let files = fs::read_dir(&aof).expect("list directory").filter_map(Result::ok);
+        let files =
+            fs::read_dir(&aof).expect("failed to list the directory").filter_map(Result::ok);
         let bytes: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
         assert!(bytes < megabytes << 19, "{bytes} bytes after {written} MB");
     }
@@ -175,9 +176,9 @@ struct Throttler<'a> {
 impl Throttler<'_> {
     fn run(&self) {
         while !self.is_stopped.load(Ordering::Relaxed) {
-            signal(self.node, "-STOP");
+            send_signal(self.node, "-STOP");
             std::thread::sleep(Duration::from_millis(150));
-            signal(self.node, "-CONT");
+            send_signal(self.node, "-CONT");
             std::thread::sleep(Duration::from_millis(3));
         }
     }
@@ -189,26 +190,29 @@ fn stalled_or_slow_follower_does_not_grow_leader_log() {
     let cluster = &short_log_cluster();
     let leader = cluster.leaders()[0];
     let follower = &cluster.nodes[(leader + 1) % 3];
-    signal(follower, "-STOP");
+    send_signal(follower, "-STOP");
     write_without_growth(cluster, &cluster.nodes[leader], 60);
-    signal(follower, "-CONT");
+    send_signal(follower, "-CONT");
     let assert_replicates = |key: &str| {
-        let mut conn = RespConnection::connect(follower.address()).expect("connect");
-        conn.call(&["READONLY"]).expect("a reply");
+        let mut conn = RespConnection::connect(follower.address()).expect("failed to connect");
+        conn.call(&["READONLY"]).expect("the server replies");
         let leader = cluster.nodes[cluster.leaders()[0]].address();
-        assert_eq!(text(&query(leader, &format!("SET {key} 1")).expect("a reply")), "OK");
-        wait::until("the follower is back", || (get(&mut conn, key) == "1").then_some(()));
+        assert_eq!(
+            text(&query(leader, &format!("SET {key} 1")).expect("the server replies")),
+            "OK"
+        );
+        wait::until("the follower has caught up", || (get(&mut conn, key) == "1").then_some(()));
     };
     assert_replicates("stopped");
 
     let throttler = Throttler { node: follower, is_stopped: AtomicBool::new(false) };
     std::thread::scope(|scope| {
         scope.spawn(|| throttler.run());
-        let written = std::panic::catch_unwind(AssertUnwindSafe(|| {
+        let result = std::panic::catch_unwind(AssertUnwindSafe(|| {
             write_without_growth(cluster, &cluster.nodes[cluster.leaders()[0]], 60);
         }));
         throttler.is_stopped.store(true, Ordering::Relaxed);
-        written.unwrap_or_else(|failure| resume_unwind(failure));
+        result.unwrap_or_else(|failure| resume_unwind(failure));
     });
     assert_replicates("slowed");
 }
@@ -222,29 +226,31 @@ fn assert_catches_up_from_snapshot(cluster: &mut Cluster) {
     let leader = cluster.leaders()[0];
     let lagging = (leader + 1) % 3;
     let mut connection = connect(cluster);
-    let _: () = connection.set("before", 1).expect("write succeeds");
+    let _: () = connection.set("before", 1).expect("the write succeeds");
     cluster.nodes[lagging].kill();
-    let last_seen = newest_record(&cluster.nodes[lagging]);
-    let written = write_past(&mut connection, &cluster.nodes[leader], last_seen);
-    let value = value();
+    let last_seen = newest_segment_start(&cluster.nodes[lagging]);
+    let written = write_until_purged_past(&mut connection, &cluster.nodes[leader], last_seen);
+    let value = large_value();
 
     cluster.nodes[lagging].restart();
-    let mut conn = RespConnection::connect(cluster.nodes[lagging].address()).expect("connect");
-    conn.call(&["READONLY"]).expect("a reply");
+    let mut conn =
+        RespConnection::connect(cluster.nodes[lagging].address()).expect("failed to connect");
+    conn.call(&["READONLY"]).expect("the server replies");
     let last = format!("key:{}", written - 1);
     wait::until("the follower has everything", || (get(&mut conn, &last) == value).then_some(()));
     assert_eq!(get(&mut conn, "before"), "1");
     for number in 0..written {
         assert_eq!(get(&mut conn, &format!("key:{number}")), value, "key:{number}");
     }
-    let snapshots = indexes(&cluster.nodes[lagging].data_dir().join("snapshots"));
+    let snapshots = file_indexes(&cluster.nodes[lagging].data_dir().join("snapshots"));
     assert!(snapshots.iter().any(|index| *index > last_seen), "{snapshots:?}, {last_seen}");
 
     // The received snapshot is also used after a restart.
     cluster.nodes[lagging].kill();
     cluster.nodes[lagging].restart();
-    let mut conn = RespConnection::connect(cluster.nodes[lagging].address()).expect("connect");
-    conn.call(&["READONLY"]).expect("a reply");
+    let mut conn =
+        RespConnection::connect(cluster.nodes[lagging].address()).expect("failed to connect");
+    conn.call(&["READONLY"]).expect("the server replies");
     wait::until("the follower has all keys after the restart", || {
         (get(&mut conn, &last) == value).then_some(())
     });

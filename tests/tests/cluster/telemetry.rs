@@ -12,10 +12,10 @@ use quoris_tests::collector::Collector;
 use quoris_tests::node::Node;
 use quoris_tests::wait;
 
-const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
-const SPAN: &str = "00f067aa0ba902b7";
+const TRACE_ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+const SPAN_ID: &str = "00f067aa0ba902b7";
 
-fn string(value: Option<&AnyValue>) -> Option<&str> {
+fn string_value(value: Option<&AnyValue>) -> Option<&str> {
     match &value?.value {
         Some(any_value::Value::StringValue(text)) => Some(text),
         _ => None,
@@ -23,8 +23,8 @@ fn string(value: Option<&AnyValue>) -> Option<&str> {
 }
 
 fn wait_for_ready_line(collector: &Collector) {
-    wait::until("there are log lines", || {
-        collector.logs().into_iter().find(|line| string(line.body.as_ref()) == Some("ready"))
+    wait::until("the collector has the ready log line", || {
+        collector.logs().into_iter().find(|line| string_value(line.body.as_ref()) == Some("ready"))
     });
 }
 
@@ -33,8 +33,9 @@ fn start_tls_exporter(collector: &Collector, authority: &Authority) -> Node {
     let mut node = Node::prepare(&[], &[]);
     let [ca_file, headers_file] =
         ["ca.crt", "headers"].map(|name| node.dir().join(name).display().to_string());
-    fs::write(&ca_file, authority.certificate()).expect("it is writable");
-    fs::write(&headers_file, "Authorization=Bearer%20s3cr3t,x-team=db\n").expect("it is writable");
+    fs::write(&ca_file, authority.certificate()).expect("failed to write the file");
+    fs::write(&headers_file, "Authorization=Bearer%20s3cr3t,x-team=db\n")
+        .expect("failed to write the file");
     node.set_arguments(&[
         "--otlp-endpoint",
         collector.endpoint(),
@@ -77,25 +78,26 @@ fn collector_receives_traces_metrics_and_logs() {
     let arguments = ["--otlp-endpoint", collector.endpoint(), "--cluster-node-timeout", "2000"];
     let cluster = Cluster::start(1, 3, &arguments);
     let leader = cluster.leaders()[0];
-    let mut client = RespConnection::connect(cluster.addresses()[leader]).expect("connect");
-    let mut send = |args: &[&str]| text(&client.call(args).expect("a reply"));
+    let mut client =
+        RespConnection::connect(cluster.addresses()[leader]).expect("failed to connect");
+    let mut send = |args: &[&str]| text(&client.call(args).expect("the server replies"));
 
-    let refused = send(&["CLIENT", "SETINFO", "TRACEPARENT", "00-abc"]);
-    assert!(refused.starts_with("ERR traceparent must have"), "{refused}");
-    let parent = format!("00-{TRACE}-{SPAN}-01");
+    let error = send(&["CLIENT", "SETINFO", "TRACEPARENT", "00-abc"]);
+    assert!(error.starts_with("ERR traceparent must have"), "{error}");
+    let parent = format!("00-{TRACE_ID}-{SPAN_ID}-01");
     assert_eq!(send(&["CLIENT", "SETINFO", "TRACEPARENT", &parent]), "OK");
     assert_eq!(send(&["SET", "key", "value"]), "OK");
     assert_eq!(send(&["GET", "key"]), "value");
     assert_eq!(send(&["CLIENT", "SETINFO", "TRACEPARENT", ""]), "OK");
-    assert_eq!(send(&["INCR", "untold"]), "1");
+    assert_eq!(send(&["INCR", "untraced"]), "1");
 
     let trace_spans =
-        || collector.spans().into_iter().filter(|span| hex::encode(&span.trace_id) == TRACE);
+        || collector.spans().into_iter().filter(|span| hex::encode(&span.trace_id) == TRACE_ID);
     let find = |name: &str| trace_spans().find(|span| span.name == name);
     let set = wait::until("the write is traced", || find("SET"));
     let get = wait::until("the read is traced", || find("GET"));
-    assert_eq!(hex::encode(&set.parent_span_id), SPAN);
-    assert_eq!(hex::encode(&get.parent_span_id), SPAN);
+    assert_eq!(hex::encode(&set.parent_span_id), SPAN_ID);
+    assert_eq!(hex::encode(&get.parent_span_id), SPAN_ID);
     let steps: Vec<_> = trace_spans().filter(|span| span.parent_span_id == set.span_id).collect();
     let names: BTreeSet<_> = steps.iter().map(|span| span.name.as_str()).collect();
     // The two followers form a quorum, so the leader's own sync span may be missing.
@@ -112,7 +114,7 @@ fn collector_receives_traces_metrics_and_logs() {
             let Some(Data::Gauge(gauge)) = metric.data else { panic!("redis_up is not a gauge") };
             let point = &gauge.data_points[0];
             assert_eq!(point.value, Some(number_data_point::Value::AsDouble(1.0)));
-            string(point.attributes[0].value.as_ref()).map(str::to_owned)
+            string_value(point.attributes[0].value.as_ref()).map(str::to_owned)
         });
         (ports.collect::<BTreeSet<_>>().len() == 3).then_some(())
     });

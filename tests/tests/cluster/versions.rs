@@ -1,4 +1,5 @@
-//! An engine version that all nodes have supported stays enabled while a node is down.
+//! An engine version (the revision of command behavior, which a shard enables once all its nodes
+//! support it) stays enabled while a node is down.
 
 use quoris_tests::client::{query, text};
 use quoris_tests::cluster::Cluster;
@@ -18,20 +19,20 @@ fn engine_version_survives_restart_with_absent_node() {
     wait::until("all versions are known", || try_new_command(&cluster));
     // This write records the engine version in the log.
     let leader = cluster.nodes[cluster.leaders()[0]].address();
-    assert_eq!(text(&query(leader, "SET key 1").expect("a reply")), "OK");
+    assert_eq!(text(&query(leader, "SET key 1").expect("the server replies")), "OK");
     for node in &mut cluster.nodes {
         node.kill();
     }
     for node in &mut cluster.nodes[..2] {
         node.restart();
     }
-    wait::until("two are enough", || try_new_command(&cluster));
+    wait::until("the version is enabled with two of three nodes", || try_new_command(&cluster));
 }
 
 #[test]
 fn dead_node_disables_no_feature_after_restart() {
     let mut cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "2000"]);
-    // No write, so the shard's log does not record a revision.
+    // No write, so the shard's log does not record an engine version.
     for node in &mut cluster.nodes {
         node.kill();
     }

@@ -1,4 +1,6 @@
 //! Topology views: `CLUSTER SLOTS`, `NODES`, `SHARDS`, `INFO` and `cluster-cli status`.
+//!
+//! Exit code of `cluster-cli` checked here: 6 (degraded).
 
 use std::collections::BTreeSet;
 
@@ -11,7 +13,7 @@ use serde_json::Value;
 use super::start_cluster;
 
 fn query_node(cluster: &Cluster, node: usize, command: &str) -> Reply {
-    query(cluster.nodes[node].address(), command).expect("a reply")
+    query(cluster.nodes[node].address(), command).expect("the server replies")
 }
 
 fn elements(reply: &Reply) -> &[Reply] {
@@ -81,11 +83,13 @@ fn cluster_nodes_has_a_line_per_node() {
             assert_eq!((line[0].len(), line[7]), (40, "connected"), "{nodes}");
             assert_eq!(line[2].starts_with("myself,"), line[0] == my_id, "{nodes}");
         }
-        let ports = lines.iter().map(|line| line[1].split(['@', ',']).next().expect("a part"));
+        let addresses = lines
+            .iter()
+            .map(|line| line[1].split(['@', ',']).next().expect("the line has an address"));
         let expected_addresses: BTreeSet<String> =
             cluster.addresses().iter().map(ToString::to_string).collect();
         assert_eq!(
-            ports.map(str::to_owned).collect::<BTreeSet<_>>(),
+            addresses.map(str::to_owned).collect::<BTreeSet<_>>(),
             expected_addresses,
             "{nodes}"
         );
@@ -143,18 +147,19 @@ fn cli_reports_node_failure_and_recovery() {
     let cluster = &mut start_cluster();
     let follower = cluster.followers_of("some:key")[0];
     let seed = cluster.nodes[(follower + 1) % 9].address().to_string();
-    let status: Value =
-        serde_json::from_str(&cli(&["status", "--json", &seed]).success()).expect("JSON");
+    let status: Value = serde_json::from_str(&cli(&["status", "--json", &seed]).success())
+        .expect("the output is JSON");
     assert_eq!(status["state"], "ok", "{status:#}");
-    let shards = status["shards"].as_array().expect("a list");
+    let shards = status["shards"].as_array().expect("the value is an array");
     assert_eq!(shards.len(), 3, "{status:#}");
     for shard in shards {
-        let nodes = shard["nodes"].as_array().expect("a list");
+        let nodes = shard["nodes"].as_array().expect("the value is an array");
         assert_eq!(nodes.len(), 3, "{status:#}");
         assert_eq!(nodes.iter().filter(|node| node["role"] == "leader").count(), 1);
         assert!(nodes.iter().all(|node| node["reachable"] == true), "{status:#}");
     }
-    let slots = shards.iter().map(|shard| shard["slot_count"].as_u64().expect("a number"));
+    let slots =
+        shards.iter().map(|shard| shard["slot_count"].as_u64().expect("the value is a number"));
     assert_eq!(slots.sum::<u64>(), 16384);
     let table = cli(&["status", &seed]).success();
     assert!(table.starts_with("healthy: 3 shards, 9 nodes, "), "{table}");
@@ -163,8 +168,8 @@ fn cli_reports_node_failure_and_recovery() {
     cluster.nodes[follower].kill();
     let result = cli(&["check", &seed]);
     assert_eq!(result.code, Some(6), "{result:#?}");
-    let dead = cluster.nodes[follower].address().to_string();
-    assert!(result.stdout.contains(&dead), "{result:#?}");
+    let killed = cluster.nodes[follower].address().to_string();
+    assert!(result.stdout.contains(&killed), "{result:#?}");
     cluster.nodes[follower].restart();
     cluster.wait_until_healthy();
     cli(&["check", &seed]).success();

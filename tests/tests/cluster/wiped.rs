@@ -1,4 +1,8 @@
 //! A node that is meant for a cluster serves no data until it has joined.
+//!
+//! A node whose data directory was wiped starts as a standalone node. A former peer that finds it
+//! at a member's address *claims* it with `CLUSTER CLAIM`, after which it rejects data commands
+//! until it joins again.
 
 use std::fs;
 use std::io::Write as _;
@@ -13,6 +17,7 @@ use quoris_tests::wait;
 const TIMEOUT_FLAGS: [&str; 2] = ["--cluster-node-timeout", "1000"];
 const NOT_JOINED: &str = "CLUSTERDOWN This node has not joined its cluster yet";
 
+/// Kills the node and empties its data directory.
 pub(super) fn wipe(node: &mut Node) {
     node.kill();
     fs::remove_dir_all(node.data_dir()).expect("the node has stopped");
@@ -27,6 +32,7 @@ pub(super) fn lost_writes(node: &Node) -> String {
     copies.map(print).collect()
 }
 
+/// Runs the controller once and returns its stderr.
 fn operate(nodes: &[Node], options: &[&str]) -> String {
     let addresses: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
     let mut args = [&["operate", "--once"], options].concat();
@@ -45,7 +51,7 @@ fn require_join_blocks_data_until_node_joins() {
         assert_eq!(query_text(address, command), NOT_JOINED, "{command}");
     }
     assert!(query_text(address, "CLUSTER INFO").contains("cluster_state:fail"));
-    let slots = query(address, "CLUSTER SLOTS").expect("a reply");
+    let slots = query(address, "CLUSTER SLOTS").expect("the server replies");
     assert_eq!(slots.as_slice().map(<[_]>::len), Some(0));
 
     operate(&nodes, &["--replicas", "0"]);
@@ -71,7 +77,11 @@ fn a_wiped_node_is_claimed_and_its_writes_are_preserved() {
     });
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes[wiped].restart();
-    assert_eq!(query_text(address, "SET stray again"), NOT_JOINED, "the claim is durable");
+    assert_eq!(
+        query_text(address, "SET stray again"),
+        NOT_JOINED,
+        "the claim must survive a restart"
+    );
 
     peers.into_iter().for_each(|peer| cluster.nodes[peer].restart());
     let output = operate(&cluster.nodes, &[]);
@@ -87,7 +97,7 @@ fn a_wiped_node_is_claimed_and_its_writes_are_preserved() {
 
 #[test]
 fn a_claim_works_with_a_password_and_with_a_secret_file() {
-    let secret = tempfile::NamedTempFile::new().expect("a temporary file");
+    let secret = tempfile::NamedTempFile::new().expect("failed to create a temp file");
     fs::write(&secret, "0123456789abcdef0123456789abcdef")
         .expect("failed to write the secret file");
     let secret = secret.path().to_string_lossy();
@@ -97,8 +107,8 @@ fn a_claim_works_with_a_password_and_with_a_secret_file() {
         operate(&nodes, &["--replicas", "0", "--password", "word"]);
         wipe(&mut nodes[1]);
         nodes[1].restart();
-        let mut conn = RespConnection::connect(nodes[1].address()).expect("connect");
-        conn.call(&["AUTH", "word"]).expect("a reply");
+        let mut conn = RespConnection::connect(nodes[1].address()).expect("failed to connect");
+        conn.call(&["AUTH", "word"]).expect("the server replies");
         wait::until("the node is claimed", || {
             (text(&conn.call(&["GET", "key"]).ok()?) == NOT_JOINED).then_some(())
         });
@@ -110,8 +120,8 @@ fn a_claim_uses_the_current_password_and_does_not_reveal_it() {
     let start = || Node::start(&["--requirepass", "first-password"]);
     let mut nodes = [start(), start()];
     operate(&nodes, &["--replicas", "0", "--password", "first-password"]);
-    let mut admin = RespConnection::connect(nodes[0].address()).expect("connect");
-    admin.call(&["AUTH", "first-password"]).expect("a reply");
+    let mut admin = RespConnection::connect(nodes[0].address()).expect("failed to connect");
+    admin.call(&["AUTH", "first-password"]).expect("the server replies");
     wait::until("the password is changed", || {
         let rules = ["ACL", "SETUSER", "default", "resetpass", ">second-password"];
         (text(&admin.call(&rules).ok()?) == "OK").then_some(())
@@ -131,8 +141,8 @@ fn a_claim_uses_the_current_password_and_does_not_reveal_it() {
 
     nodes[1].set_arguments(&["--requirepass", "second-password"]);
     nodes[1].restart();
-    let mut conn = RespConnection::connect(nodes[1].address()).expect("connect");
-    conn.call(&["AUTH", "second-password"]).expect("a reply");
+    let mut conn = RespConnection::connect(nodes[1].address()).expect("failed to connect");
+    conn.call(&["AUTH", "second-password"]).expect("the server replies");
     wait::until("the node is claimed", || {
         (text(&conn.call(&["GET", "key"]).ok()?) == NOT_JOINED).then_some(())
     });
@@ -145,16 +155,16 @@ fn an_unauthenticated_peer_cannot_claim_a_node() {
     let node = &mut cluster.nodes[1];
     node.set_arguments(&["--requirepass", "other"]);
     node.restart();
-    let mut bus = TcpStream::connect(("127.0.0.1", node.bus_port())).expect("connect");
-    bus.write_all(b"\x16\x03\x01garbage").expect("an open connection");
+    let mut bus = TcpStream::connect(("127.0.0.1", node.bus_port())).expect("failed to connect");
+    bus.write_all(b"\x16\x03\x01garbage").expect("the connection is open");
     let claim = format!("CLUSTER CLAIM {}", "1".repeat(40));
     assert!(query_text(node.address(), &claim).starts_with("NOAUTH"));
     assert!(
         query_text(node.address(), &format!("{claim} {}", "0".repeat(64))).starts_with("NOAUTH")
     );
 
-    let mut conn = RespConnection::connect(node.address()).expect("connect");
-    let mut call = |args: &[&str]| text(&conn.call(args).expect("a reply"));
+    let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
+    let mut call = |args: &[&str]| text(&conn.call(args).expect("the server replies"));
     call(&["AUTH", "other"]);
     wait::until("the former peer has tried", || {
         let stats = call(&["INFO", "errorstats"]);

@@ -19,7 +19,9 @@ const COUNTERS: usize = 24;
 #[derive(Clone, Debug, Default)]
 pub struct AcknowledgedWrites {
     prefix: String,
+    /// The numbers of the keys whose `SET` was acknowledged.
     keys: Vec<u64>,
+    /// The number of acknowledged increments of each counter.
     counters: Vec<u64>,
     /// The errors that redis-rs returned after its own retries.
     errors: Vec<String>,
@@ -59,8 +61,9 @@ impl Writer {
 
     /// Like [`Writer::start`], with explicit seed nodes.
     pub fn start_at(addresses: Vec<SocketAddr>, prefix: &str) -> Writer {
-        let (rounds, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(u64::MAX)));
-        let shared = (Arc::clone(&rounds), Arc::clone(&stop));
+        let (rounds, stop_at_round) =
+            (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(u64::MAX)));
+        let shared = (Arc::clone(&rounds), Arc::clone(&stop_at_round));
         let prefix = prefix.to_owned();
         let thread = std::thread::spawn(move || {
             let mut written = AcknowledgedWrites {
@@ -70,7 +73,7 @@ impl Writer {
             };
             let (mut connection, mut number) = (connect_to(&addresses), 0);
             while shared.0.load(Ordering::SeqCst) < shared.1.load(Ordering::SeqCst) {
-                if written.round(&mut connection, &mut number) {
+                if written.write_round(&mut connection, &mut number) {
                     shared.0.fetch_add(1, Ordering::SeqCst);
                 } else {
                     // Reconnect, because redis-rs may not discover the new leader by itself.
@@ -79,7 +82,7 @@ impl Writer {
             }
             written
         });
-        let writer = Writer { rounds, stop_at_round: stop, thread };
+        let writer = Writer { rounds, stop_at_round, thread };
         writer.wait_for_rounds(1);
         writer
     }
@@ -97,19 +100,19 @@ impl Writer {
     pub fn finish(self) -> AcknowledgedWrites {
         self.stop_at_round.store(self.rounds.load(Ordering::SeqCst) + 2, Ordering::SeqCst);
         wait::until("the writer has finished", || self.thread.is_finished().then_some(()));
-        self.thread.join().expect("no panic")
+        self.thread.join().expect("the thread does not panic")
     }
 }
 
 impl AcknowledgedWrites {
     /// Increments every counter and sets as many new keys. Returns whether all writes were
     /// acknowledged.
-    fn round(&mut self, connection: &mut ClusterConnection, number: &mut u64) -> bool {
+    fn write_round(&mut self, connection: &mut ClusterConnection, number: &mut u64) -> bool {
         for counter in 0..COUNTERS {
             *number += 1;
             let key = self.key(*number);
             let set: RedisResult<()> = connection.set(&key, format!("{key} is here"));
-            let count: RedisResult<u64> = connection.incr(self.counter(counter), 1);
+            let count: RedisResult<u64> = connection.incr(self.counter_key(counter), 1);
             if set.is_ok() {
                 self.keys.push(*number);
             }
@@ -130,7 +133,7 @@ impl AcknowledgedWrites {
         format!("{}:key:{number}", self.prefix)
     }
 
-    fn counter(&self, number: usize) -> String {
+    fn counter_key(&self, number: usize) -> String {
         format!("{}:counter:{number}", self.prefix)
     }
 
@@ -141,7 +144,7 @@ impl AcknowledgedWrites {
 
     /// Asserts that no write failed.
     pub fn assert_no_errors(&self) -> &AcknowledgedWrites {
-        assert_eq!(self.errors, Vec::<String>::new(), "of {} writes", self.count());
+        assert_eq!(self.errors, Vec::<String>::new(), "errors in {} writes", self.count());
         self
     }
 
@@ -154,11 +157,11 @@ impl AcknowledgedWrites {
     pub fn assert_present_via(&self, mut connection: ClusterConnection) {
         for number in &self.keys {
             let key = self.key(*number);
-            let found: Option<String> = connection.get(&key).expect("a healthy cluster");
+            let found: Option<String> = connection.get(&key).expect("the read succeeds");
             assert_eq!(found, Some(format!("{key} is here")));
         }
         for (number, acknowledged) in self.counters.iter().enumerate() {
-            let found: u64 = connection.get(self.counter(number)).expect("a healthy cluster");
+            let found: u64 = connection.get(self.counter_key(number)).expect("the read succeeds");
             assert!(found >= *acknowledged, "counter {number}: {found} of {acknowledged}");
         }
     }

@@ -12,61 +12,61 @@ use serde_json::{Value, json};
 
 /// Starts a node and returns it with its admin port.
 fn start_node() -> (Node, u16) {
-    let admin = free_port();
-    (Node::start(&["--admin-port", &admin.to_string()]), admin)
+    let admin_port = free_port();
+    (Node::start(&["--admin-port", &admin_port.to_string()]), admin_port)
 }
 
 /// Logs in and returns the session header line.
-fn login(admin: u16, credentials: &Value) -> String {
-    let (status, response) = http::post_api(admin, "login", "", credentials);
+fn login(admin_port: u16, credentials: &Value) -> String {
+    let (status, response) = http::post_api(admin_port, "login", "", credentials);
     assert_eq!(status, 200, "{response}");
     format!("Quoris-Session: {}\r\n", response["session"].as_str().expect("there is a session"))
 }
 
-fn run(admin: u16, session: &str, request: &Value) -> Value {
-    let (status, response) = http::post_api(admin, "run", session, request);
+fn run_commands(admin_port: u16, session: &str, request: &Value) -> Value {
+    let (status, response) = http::post_api(admin_port, "run", session, request);
     assert_eq!(status, 200, "{response}");
     response
 }
 
 #[test]
 fn commands_run_as_logged_in_user() {
-    let (node, admin) = start_node();
+    let (node, admin_port) = start_node();
     for line in ["ACL SETUSER ann on >secret ~* +get +ping", "CONFIG SET requirepass word"] {
-        query(node.address(), line).expect("a reply");
+        query(node.address(), line).expect("the server replies");
     }
     for credentials in
         [json!({}), json!({"user": "ann", "password": "word"}), json!({"password": ""})]
     {
-        let (status, response) = http::post_api(admin, "login", "", &credentials);
+        let (status, response) = http::post_api(admin_port, "login", "", &credentials);
         assert_eq!((status, response.get("session")), (401, None), "{credentials}");
     }
-    let (status, _) = http::post_api(admin, "run", "", &json!({"commands": [["PING"]]}));
+    let (status, _) = http::post_api(admin_port, "run", "", &json!({"commands": [["PING"]]}));
     assert_eq!(status, 401, "without a session");
 
-    let session = login(admin, &json!({"user": "ann", "password": "secret"}));
+    let session = login(admin_port, &json!({"user": "ann", "password": "secret"}));
     let commands = json!({"commands": [["PING"], ["SET", "key", "value"], ["GET", "key"]]});
-    let response = run(admin, &session, &commands);
+    let response = run_commands(admin_port, &session, &commands);
     let denied = "NOPERM User ann has no permissions to run the 'set' command";
     assert_eq!(response[0]["replies"], json!([{"status": "PONG"}, {"error": denied}, null]));
 
     // Changing the password invalidates the session.
     let mut admin_conn =
-        quoris_tests::client::RespConnection::connect(node.address()).expect("connect");
-    admin_conn.call(&["AUTH", "word"]).expect("a reply");
-    admin_conn.call(&["ACL", "SETUSER", "ann", "resetpass", ">other"]).expect("a reply");
-    let (status, _) = http::post_api(admin, "run", &session, &commands);
+        quoris_tests::client::RespConnection::connect(node.address()).expect("failed to connect");
+    admin_conn.call(&["AUTH", "word"]).expect("the server replies");
+    admin_conn.call(&["ACL", "SETUSER", "ann", "resetpass", ">other"]).expect("the server replies");
+    let (status, _) = http::post_api(admin_port, "run", &session, &commands);
     assert_eq!(status, 401);
-    let session = login(admin, &json!({"user": "ann", "password": "other"}));
-    http::post_api(admin, "logout", &session, &json!({}));
-    assert_eq!(http::post_api(admin, "run", &session, &commands).0, 401);
+    let session = login(admin_port, &json!({"user": "ann", "password": "other"}));
+    http::post_api(admin_port, "logout", &session, &json!({}));
+    assert_eq!(http::post_api(admin_port, "run", &session, &commands).0, 401);
 }
 
 #[test]
 fn cross_site_requests_are_rejected() {
-    let (node, admin) = start_node();
+    let (node, admin_port) = start_node();
     let no_credentials = json!({});
-    let status = |headers: &str, body: &Value| http::post_api(admin, "login", headers, body).0;
+    let status = |headers: &str, body: &Value| http::post_api(admin_port, "login", headers, body).0;
     for headers in [
         "Origin: http://evil.example\r\n",
         "Sec-Fetch-Site: cross-site\r\n",
@@ -76,10 +76,10 @@ fn cross_site_requests_are_rejected() {
         assert_eq!(status(headers, &no_credentials), 403, "{headers}");
     }
     let plain_text = "Content-Type: text/plain\r\n";
-    let reply = http::request(admin, "POST /api/login", plain_text, "{}");
+    let reply = http::request(admin_port, "POST /api/login", plain_text, "{}");
     assert!(reply.starts_with("HTTP/1.1 403"), "{reply}");
     let preflight =
-        http::request(admin, "OPTIONS /api/login", "Origin: http://evil.example\r\n", "");
+        http::request(admin_port, "OPTIONS /api/login", "Origin: http://evil.example\r\n", "");
     assert!(
         preflight.starts_with("HTTP/1.1 405") && !preflight.contains("access-control"),
         "{preflight}"
@@ -87,33 +87,37 @@ fn cross_site_requests_are_rejected() {
 
     assert_eq!(status("Host: localhost:1\r\nOrigin: http://localhost:1\r\n", &no_credentials), 200);
     // A browser does not send the password on its own, so any host name is accepted with one.
-    query(node.address(), "CONFIG SET requirepass word").expect("a reply");
+    query(node.address(), "CONFIG SET requirepass word").expect("the server replies");
     assert_eq!(status("Host: node.example\r\n", &json!({"password": "word"})), 200);
 }
 
 #[test]
 fn api_connects_only_to_cluster_members() {
-    let admin = free_port();
-    let nodes = vec![Node::start(&["--admin-port", &admin.to_string()]), Node::start(&[])];
+    let admin_port = free_port();
+    let nodes = vec![Node::start(&["--admin-port", &admin_port.to_string()]), Node::start(&[])];
     let cluster = Cluster::bootstrap(2, nodes);
-    let session = login(admin, &json!({}));
-    let query_roles =
-        |nodes: Value| run(admin, &session, &json!({"nodes": nodes, "commands": [["ROLE"]]}));
+    let session = login(admin_port, &json!({}));
+    let query_roles = |nodes: Value| {
+        run_commands(admin_port, &session, &json!({"nodes": nodes, "commands": [["ROLE"]]}))
+    };
     assert_eq!(query_roles(json!(["*"])).as_array().map(Vec::len), Some(2));
 
-    let outsider = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = outsider.local_addr().expect("a bound socket").to_string();
+    let outsider = TcpListener::bind("127.0.0.1:0").expect("failed to bind a port");
+    let address = outsider.local_addr().expect("the socket is bound").to_string();
     assert_eq!(query_roles(json!([address, "0".repeat(40)])), json!([]));
     outsider.set_nonblocking(true).expect("failed to make the listener non-blocking");
     assert!(outsider.accept().is_err(), "the API connected to a non-member");
 
     // The API reports the same status as `cluster-cli status --json`.
-    let (status, report) = http::post_api(admin, "status", &session, &json!({}));
+    let (status, report) = http::post_api(admin_port, "status", &session, &json!({}));
     assert_eq!((status, &report["state"]), (200, &json!("ok")), "{report}");
-    let shards = report["shards"].as_array().expect("there are shards");
-    let ports = shards.iter().flat_map(|shard| shard["nodes"].as_array().expect("with nodes"));
-    let mut reported: Vec<_> =
-        ports.map(|node| node["address"].as_str().expect("a text")).collect();
+    let shards = report["shards"].as_array().expect("the report has a list of shards");
+    let reported_nodes = shards
+        .iter()
+        .flat_map(|shard| shard["nodes"].as_array().expect("a shard has a list of nodes"));
+    let mut reported: Vec<_> = reported_nodes
+        .map(|node| node["address"].as_str().expect("the address is a string"))
+        .collect();
     let mut addresses: Vec<_> = cluster.addresses().iter().map(ToString::to_string).collect();
     reported.sort_unstable();
     addresses.sort_unstable();

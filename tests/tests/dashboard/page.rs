@@ -9,8 +9,8 @@ use quoris_tests::ports::free_port;
 use quoris_tests::prerequisite::skip;
 use quoris_tests::program::{Program, javascript};
 
-/// Finds Chromium on `PATH`. Returns `None` if it is missing, or panics if `CI=true`.
-fn chromium() -> Option<PathBuf> {
+/// Finds Chromium on `PATH`. Returns `None` if it is missing.
+fn find_chromium() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let names = ["chromium", "chromium-browser", "google-chrome"];
     let candidates =
@@ -20,18 +20,18 @@ fn chromium() -> Option<PathBuf> {
 
 #[test]
 fn dashboard_shows_failover_and_recovery() {
-    let Some(program) = chromium() else {
+    let Some(program) = find_chromium() else {
         return skip("chromium is not on PATH");
     };
-    let admin: Vec<u16> = (0..3).map(|_| free_port()).collect();
+    let admin_ports: Vec<u16> = (0..3).map(|_| free_port()).collect();
     let start = |port: &u16| {
         let port = port.to_string();
         Node::start(&["--admin-port", &port, "--cluster-node-timeout", "2000"])
     };
-    let mut cluster = Cluster::bootstrap(1, admin.iter().map(start).collect());
+    let mut cluster = Cluster::bootstrap(1, admin_ports.iter().map(start).collect());
     let leader = cluster.leaders()[0];
     // Use the dashboard of a node that is not killed.
-    let port = admin[(leader + 1) % admin.len()];
+    let port = admin_ports[(leader + 1) % admin_ports.len()];
     let page = http::get(port, "/", "");
     assert!(
         page.contains("dashboard.js"),
@@ -40,8 +40,8 @@ fn dashboard_shows_failover_and_recovery() {
 
     let password = "tell nobody";
     let mut conn = quoris_tests::client::RespConnection::connect(cluster.nodes[leader].address())
-        .expect("connect");
-    conn.call(&["CONFIG", "SET", "requirepass", password]).expect("a reply");
+        .expect("failed to connect");
+    conn.call(&["CONFIG", "SET", "requirepass", password]).expect("the server replies");
     let mut command = javascript("tests/clients/dashboard.js");
     command.arg(program).arg(format!("http://127.0.0.1:{port}/")).arg(password);
     let mut browser = Program::start(command);

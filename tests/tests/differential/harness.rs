@@ -15,7 +15,7 @@ const POLLS_MAX: usize = 100_000;
 /// An argument with this prefix is replaced by the SHA1 digest of the rest.
 const DIGEST_PREFIX: &[u8] = b"sha1 of ";
 /// The kinds of push messages, which are not replies.
-const MESSAGES: [&[u8]; 4] = [b"message", b"pmessage", b"smessage", b"invalidate"];
+const MESSAGE_KINDS: [&[u8]; 4] = [b"message", b"pmessage", b"smessage", b"invalidate"];
 /// The keys that the grammar uses.
 const KEYS: [&str; 7] = ["l", "m", "s", "n", "z", "t", "h"];
 const DATABASES: [&str; 2] = ["0", "1"];
@@ -29,11 +29,11 @@ struct Connection {
 
 impl Connection {
     fn open(address: SocketAddr) -> Connection {
-        let mut wire = RespConnection::connect(address).expect("failed to connect");
-        let Ok(Reply::Integer(id)) = wire.call(&["CLIENT", "ID"]) else {
+        let mut conn = RespConnection::connect(address).expect("failed to connect");
+        let Ok(Reply::Integer(id)) = conn.call(&["CLIENT", "ID"]) else {
             panic!("CLIENT ID returns an integer")
         };
-        Connection { conn: wire, id: id.to_string(), pending_replies: 0 }
+        Connection { conn, id: id.to_string(), pending_replies: 0 }
     }
 
     /// Appends the available bytes to `received`. Returns false if the server closed the
@@ -61,14 +61,16 @@ pub fn is_message(reply: &Reply) -> bool {
         Reply::Array(parts) | Reply::Push(parts) => parts.first().and_then(Reply::as_bytes),
         _ => None,
     };
-    kind.is_some_and(|kind| MESSAGES.contains(&kind))
+    kind.is_some_and(|kind| MESSAGE_KINDS.contains(&kind))
 }
 
 /// The connections of a scenario to one server.
 pub struct Harness {
     address: SocketAddr,
+    /// An extra connection for polling, unblocking and reading the data.
     control: RespConnection,
     connections: Vec<Connection>,
+    /// The SHA1 digests by script.
     digests: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The bytes that each connection has received in the current step.
     received: Vec<Vec<u8>>,
@@ -76,14 +78,14 @@ pub struct Harness {
 
 impl Harness {
     /// Flushes the server and opens `count` connections.
-    pub fn new(address: SocketAddr, count: usize) -> Harness {
+    pub fn new(address: SocketAddr, connection_count: usize) -> Harness {
         let mut control = RespConnection::connect(address).expect("failed to connect");
         for line in ["FLUSHALL", "SCRIPT FLUSH", "FUNCTION FLUSH"] {
             let args: Vec<&str> = line.split(' ').collect();
-            assert_eq!(text(&control.call(&args).expect("a reply")), "OK");
+            assert_eq!(text(&control.call(&args).expect("the server replies")), "OK");
         }
-        let connections = (0..count).map(|_| Connection::open(address)).collect();
-        let received = vec![Vec::new(); count];
+        let connections = (0..connection_count).map(|_| Connection::open(address)).collect();
+        let received = vec![Vec::new(); connection_count];
         Harness { address, control, connections, digests: BTreeMap::new(), received }
     }
 
@@ -91,14 +93,14 @@ impl Harness {
     /// connection received.
     pub fn run_step(&mut self, step: &Step) -> Vec<Vec<u8>> {
         if self.connections[step.connection].pending_replies > 0 {
-            let mode = if step.with_error { "ERROR" } else { "TIMEOUT" };
+            let mode = if step.unblocks_with_error { "ERROR" } else { "TIMEOUT" };
             let id = self.connections[step.connection].id.clone();
             let reply = self.call(&["CLIENT", "UNBLOCK", &id, mode]);
             assert_eq!(reply, Reply::Integer(1), "the client was not blocked");
         } else {
             let mut bytes = Vec::new();
             for request in &step.requests {
-                let args: Vec<_> = request.iter().map(|arg| self.resolve(arg)).collect();
+                let args: Vec<_> = request.iter().map(|arg| self.resolve_digest(arg)).collect();
                 encode_command(&mut bytes, args.iter().map(Vec::as_slice));
             }
             let connection = &mut self.connections[step.connection];
@@ -106,7 +108,7 @@ impl Harness {
             // A closed connection is detected by the next read.
             let _ = connection.conn.send(&bytes);
         }
-        self.settle();
+        self.wait_until_quiescent();
         self.received
             .iter_mut()
             .map(|received| mask_hello_fields(std::mem::take(received)))
@@ -118,31 +120,32 @@ impl Harness {
         self.connections.iter().any(|connection| connection.pending_replies > 0)
     }
 
-    fn resolve(&mut self, arg: &[u8]) -> Vec<u8> {
+    /// Replaces an argument that starts with `DIGEST_PREFIX` with the script's digest.
+    fn resolve_digest(&mut self, arg: &[u8]) -> Vec<u8> {
         let Some(script) = arg.strip_prefix(DIGEST_PREFIX) else { return arg.to_vec() };
         if let Some(digest) = self.digests.get(script) {
             return digest.clone();
         }
         let script = std::str::from_utf8(script).expect("scripts are text");
         let hash = ["EVAL", "return redis.sha1hex(ARGV[1])", "0", script];
-        let digest = text(&self.control.call(&hash).expect("a reply")).into_bytes();
+        let digest = text(&self.control.call(&hash).expect("the server replies")).into_bytes();
         self.digests.insert(script.into(), digest.clone());
         digest
     }
 
     /// Waits for quiescence. Two writes through the log ensure that the step's writes and their
     /// follow-up effects have been applied.
-    fn settle(&mut self) {
+    fn wait_until_quiescent(&mut self) {
         for _ in 0..2 {
-            self.control.call(&["SET", "control", "x"]).expect("a reply");
+            self.control.call(&["SET", "control", "x"]).expect("the server replies");
         }
         // Each poll is a round trip, so no sleep is needed.
-        let is_settled = (0..POLLS_MAX).any(|_| self.is_settled());
-        assert!(is_settled, "the server did not become quiescent: {:?}", self.received);
+        let is_quiescent = (0..POLLS_MAX).any(|_| self.is_quiescent());
+        assert!(is_quiescent, "the server did not become quiescent: {:?}", self.received);
     }
 
-    fn is_settled(&mut self) -> bool {
-        let info = text(&self.control.call(&["INFO", "clients"]).expect("a reply"));
+    fn is_quiescent(&mut self) -> bool {
+        let info = text(&self.control.call(&["INFO", "clients"]).expect("the server replies"));
         let (_, rest) = info.split_once("blocked_clients:").expect("INFO has blocked_clients");
         let blocked = rest.lines().next().expect("the field has a value").parse::<usize>();
         for (connection, received) in self.connections.iter_mut().zip(&mut self.received) {
@@ -157,7 +160,7 @@ impl Harness {
     }
 
     /// Dumps all keys with their types, expiration times and contents.
-    pub fn state(&mut self) -> String {
+    pub fn dump_state(&mut self) -> String {
         let mut state = String::new();
         for db in DATABASES {
             self.call(&["SELECT", db]);
@@ -174,14 +177,14 @@ impl Harness {
                 };
                 let expiry = self.call(&["PEXPIRETIME", key]);
                 writeln!(state, "{db} {key} {kind} {expiry:?} {contents:?}")
-                    .expect("infallible write");
+                    .expect("writing to a String cannot fail");
             }
         }
         state
     }
 
     fn call(&mut self, args: &[&str]) -> Reply {
-        self.control.call(args).expect("a reply")
+        self.control.call(args).expect("the server replies")
     }
 }
 

@@ -51,8 +51,13 @@ impl Drop for SeedGuard {
 
 /// Runs `steps` on both servers. On a difference, returns the number of steps executed and a
 /// description.
-fn compare(servers: [SocketAddr; 2], count: usize, steps: &[Step]) -> Result<(), (usize, String)> {
-    let [mut quoris, mut reference] = servers.map(|address| harness::Harness::new(address, count));
+fn compare(
+    servers: [SocketAddr; 2],
+    connection_count: usize,
+    steps: &[Step],
+) -> Result<(), (usize, String)> {
+    let [mut quoris, mut reference] =
+        servers.map(|address| harness::Harness::new(address, connection_count));
     for (index, step) in steps.iter().enumerate() {
         // After SWAPDB, the order in which blocked clients are served depends on hash table order.
         if step.has_swapdb() && reference.has_blocked() {
@@ -61,7 +66,7 @@ fn compare(servers: [SocketAddr; 2], count: usize, steps: &[Step]) -> Result<(),
         let (quoris, reference) = (quoris.run_step(step), reference.run_step(step));
         let received = quoris.iter().zip(&reference).enumerate();
         let mismatches = received
-            .filter(|(_, (quoris, reference))| !tolerances::is_same(step, quoris, reference));
+            .filter(|(_, (quoris, reference))| !tolerances::is_equivalent(step, quoris, reference));
         let text: String = mismatches
             .map(|(index, (quoris, reference))| {
                 let (quoris, reference) = (quoris.escape_ascii(), reference.escape_ascii());
@@ -72,7 +77,7 @@ fn compare(servers: [SocketAddr; 2], count: usize, steps: &[Step]) -> Result<(),
             return Err((index + 1, text));
         }
     }
-    let (quoris, reference) = (quoris.state(), reference.state());
+    let (quoris, reference) = (quoris.dump_state(), reference.dump_state());
     if quoris == reference {
         return Ok(());
     }
@@ -89,21 +94,21 @@ fn every_connection_receives_same_bytes_as_from_redis() {
     let servers = [node.address(), redis.address()];
     let grammar = Grammar::parse(&[include_str!("grammar")]);
     let first = env_number("FROM").unwrap_or(1);
-    let (mut reported, mut failed) = (BTreeSet::new(), Vec::new());
+    let (mut reported, mut failed_seeds) = (BTreeSet::new(), Vec::new());
     for seed in first..first + env_number("SEEDS").unwrap_or(SEEDS) {
         let _guard = SeedGuard(seed);
-        let (count, steps) = generate(&grammar, seed);
-        let check = |steps: &[Step]| compare(servers, count, steps);
+        let (connection_count, steps) = generate(&grammar, seed);
+        let check = |steps: &[Step]| compare(servers, connection_count, steps);
         let Err(failure) = check(&steps) else { continue };
-        failed.push(seed);
+        failed_seeds.push(seed);
         if reported.len() == REPORTED_FAILURES_MAX {
             break;
         }
         let (steps, (_, text)) = shrink(steps, failure, check);
         let transcript: String = steps.iter().map(Step::to_string).collect();
         if reported.insert(steps.last().map(Step::to_string)) {
-            eprintln!("=== seed {seed}, {count} connections\n{transcript}{text}");
+            eprintln!("=== seed {seed}, {connection_count} connections\n{transcript}{text}");
         }
     }
-    assert!(failed.is_empty(), "different with these seeds: {failed:?}");
+    assert!(failed_seeds.is_empty(), "the servers differ for these seeds: {failed_seeds:?}");
 }

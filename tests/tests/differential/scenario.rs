@@ -6,7 +6,7 @@ use quoris_engine::Rng;
 
 use super::grammar::{Grammar, Request};
 
-const STEPS: usize = 60;
+const STEPS_PER_SCENARIO: usize = 60;
 /// The maximum number of reruns while removing steps.
 const ATTEMPTS_MAX: usize = 300;
 
@@ -18,7 +18,7 @@ pub struct Step {
     /// The requests. If the connection is blocked, it is unblocked instead.
     pub requests: Vec<Request>,
     /// Whether `CLIENT UNBLOCK` uses `ERROR` instead of `TIMEOUT`.
-    pub with_error: bool,
+    pub unblocks_with_error: bool,
 }
 
 impl Step {
@@ -32,7 +32,7 @@ impl Step {
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let unblock_mode = if self.with_error { "ERROR" } else { "TIMEOUT" };
+        let unblock_mode = if self.unblocks_with_error { "ERROR" } else { "TIMEOUT" };
         for (number, request) in self.requests.iter().enumerate() {
             let prompt = if number > 0 { "+" } else { ">" };
             let args: Vec<String> = request.iter().map(|arg| quote(arg)).collect();
@@ -54,7 +54,7 @@ pub fn generate(grammar: &Grammar, seed: u64) -> (usize, Vec<Step>) {
     let count = 3 + rng.below(3);
     let mut generators = vec![RequestGenerator::default(); count];
     let mut number = 0;
-    let steps = (0..STEPS).map(|_| {
+    let steps = (0..STEPS_PER_SCENARIO).map(|_| {
         let index = rng.below(count);
         let mut requests = generators[index].pipeline(grammar, &mut rng);
         // `#` stands for a number that must increase from request to request.
@@ -62,7 +62,7 @@ pub fn generate(grammar: &Grammar, seed: u64) -> (usize, Vec<Step>) {
             number += 1;
             *arg = number.to_string().into_bytes();
         }
-        Step { connection: index, requests, with_error: rng.below(2) == 0 }
+        Step { connection: index, requests, unblocks_with_error: rng.below(2) == 0 }
     });
     let steps = steps.collect();
     (count, steps)
@@ -90,10 +90,11 @@ impl RequestGenerator {
             // Redis 7.0 does not support conditional EXEC.
             request.truncate(1);
         }
-        let is = |name: &[u8]| request[0].eq_ignore_ascii_case(name);
-        if is(b"MULTI") {
+        let is_command = |name: &[u8]| request[0].eq_ignore_ascii_case(name);
+        if is_command(b"MULTI") {
             self.is_in_multi = true;
-        } else if [&b"EXEC"[..], b"DISCARD", b"RESET", b"QUIT"].iter().any(|name| is(name)) {
+        } else if [&b"EXEC"[..], b"DISCARD", b"RESET", b"QUIT"].iter().any(|name| is_command(name))
+        {
             self.is_in_multi = false;
         }
         request
@@ -113,7 +114,8 @@ impl RequestGenerator {
 /// The number of steps executed, and a description of the difference.
 type Failure = (usize, String);
 
-/// Shrinks a failing scenario by removing steps and then single requests.
+/// Shrinks a failing scenario. First removes runs of steps, halving their length from pass to pass,
+/// and then single requests. A removal is kept if the scenario still fails.
 pub fn shrink(
     mut steps: Vec<Step>,
     mut failure: Failure,

@@ -7,7 +7,7 @@ use super::harness::is_message;
 use super::scenario::Step;
 
 /// Returns whether a connection received the same bytes, or what Redis 7.2 would send instead.
-pub fn is_same(step: &Step, actual: &[u8], expected: &[u8]) -> bool {
+pub fn is_equivalent(step: &Step, actual: &[u8], expected: &[u8]) -> bool {
     let may_receive_own_message = || {
         let has_command =
             |name: &[u8]| step.requests.iter().any(|args| args[0].eq_ignore_ascii_case(name));

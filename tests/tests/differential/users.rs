@@ -61,7 +61,7 @@ const CATEGORIES: &[&str] = &[
     "nosuch",
 ];
 const PATTERNS: &[&str] = &["a", "b", "a*", "*", "*b", "a?", "", "[ab]*", "ab"];
-const OTHERS: &[&str] = &[
+const OTHER_RULES: &[&str] = &[
     "on",
     "off",
     "nopass",
@@ -138,27 +138,28 @@ const REQUESTS: &[&str] = &[
 struct RuleGenerator(u64);
 
 impl RuleGenerator {
-    fn below(&mut self, bound: usize) -> usize {
+    fn random_below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
         (self.0 >> 33) as usize % bound
     }
 
     fn pick(&mut self, candidates: &[&'static str]) -> &'static str {
-        candidates[self.below(candidates.len())]
+        candidates[self.random_below(candidates.len())]
     }
 
     fn rule(&mut self) -> String {
-        let sign = if self.below(3) == 0 { '-' } else { '+' };
-        match self.below(10) {
+        let sign = if self.random_below(3) == 0 { '-' } else { '+' };
+        match self.random_below(10) {
             0..3 => format!("{sign}{}", self.pick(COMMANDS)),
             3..5 => format!("{sign}@{}", self.pick(CATEGORIES)),
             5..7 => format!("{}{}", self.pick(&["~", "%R~", "%W~", "%rw~"]), self.pick(PATTERNS)),
             7 => format!("&{}", self.pick(PATTERNS)),
             8 => {
-                let rules: Vec<_> = (0..self.below(4)).map(|_| self.selector_rule()).collect();
+                let rules: Vec<_> =
+                    (0..self.random_below(4)).map(|_| self.selector_rule()).collect();
                 format!("({})", rules.join(" "))
             }
-            _ => self.pick(OTHERS).to_owned(),
+            _ => self.pick(OTHER_RULES).to_owned(),
         }
     }
 
@@ -171,7 +172,7 @@ impl RuleGenerator {
             format!("~{}", self.pick(PATTERNS)),
             format!("&{}", self.pick(PATTERNS)),
         ];
-        rules[self.below(rules.len())].clone()
+        rules[self.random_below(rules.len())].clone()
     }
 }
 
@@ -202,15 +203,19 @@ fn compare(node: &Node, server: &Redis, strictness: Strictness) {
     let seed = env_number("FROM").unwrap_or(1);
     let mut generator = RuleGenerator(seed);
     let [mut node_conn, mut server_conn] = [node.address(), server.address()]
-        .map(|address| RespConnection::connect(address).expect("connect"));
+        .map(|address| RespConnection::connect(address).expect("failed to connect"));
     let mut call_both = |args: &[&str]| {
-        [&mut node_conn, &mut server_conn].map(|conn| conn.call(args).expect("a reply"))
+        [&mut node_conn, &mut server_conn].map(|conn| conn.call(args).expect("the server replies"))
     };
     let mut history = Vec::new();
     for round in 0..env_number("RULES").unwrap_or(RULES) {
         let name = format!("user{}", round / RULES_PER_USER);
         let rule = generator.rule();
         if strictness == Strictness::Partial && rule.contains('@') && !rule.contains("@all") {
+            continue;
+        }
+        // Redis 7.0 accepts a key pattern without a permission (CVE-2024-51741).
+        if strictness == Strictness::Partial && (rule.contains("%~") || rule.ends_with('%')) {
             continue;
         }
         if round % RULES_PER_USER == 0 {

@@ -10,14 +10,14 @@ use quoris_tests::wait;
 
 #[test]
 fn prometheus_client_parses_metrics() {
-    let admin = free_port();
-    let node = Node::start(&["--admin-port", &admin.to_string()]);
+    let admin_port = free_port();
+    let node = Node::start(&["--admin-port", &admin_port.to_string()]);
     let port = node.address().port();
     for line in ["SET key value", "GET key", "GET none", "SET other value EX 1000", "GET"] {
-        query(node.address(), line).expect("a reply");
+        query(node.address(), line).expect("the server replies");
     }
     let mut reader = python("tests/clients/metrics.py");
-    reader.arg(format!("http://127.0.0.1:{admin}/metrics")).args([
+    reader.arg(format!("http://127.0.0.1:{admin_port}/metrics")).args([
         "redis_up",
         "redis_db_keys",
         "redis_db_keys_expiring",
@@ -28,7 +28,7 @@ fn prometheus_client_parses_metrics() {
         "redis_commands_latencies_usec_count",
         "quoris_is_leader",
     ]);
-    let output = reader.output().expect("Python runs");
+    let output = reader.output().expect("failed to run Python");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let expected = format!(
         "quoris_is_leader port={port} 1.0
@@ -51,20 +51,20 @@ redis_up port={port} 1.0"
 
 #[test]
 fn leader_that_rejects_writes_is_neither_healthy_nor_ready() {
-    let admin = free_port();
-    let node = Node::start(&["--admin-port", &admin.to_string()]);
-    let status = |path: &str| get(admin, path, "")[9..12].to_owned();
+    let admin_port = free_port();
+    let node = Node::start(&["--admin-port", &admin_port.to_string()]);
+    let status = |path: &str| get(admin_port, path, "")[9..12].to_owned();
     let check = || cli(&["check", &node.address().to_string()]).code;
     for (cause, remedy) in [
         ("CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0"),
         ("CLIENT PAUSE 600000 WRITE", "CLIENT UNPAUSE"),
         ("REPLICAOF 127.0.0.1 1", "REPLICAOF NO ONE"),
     ] {
-        query(node.address(), cause).expect("a reply");
+        query(node.address(), cause).expect("the server replies");
         assert_eq!(status("/readyz"), "503", "{cause}");
         assert_eq!(status("/readyz?exclude=topology&exclude=writes"), "200", "{cause}");
         assert_ne!(check(), Some(0), "{cause}");
-        query(node.address(), remedy).expect("a reply");
+        query(node.address(), remedy).expect("the server replies");
         wait::until("the node is ready", || (status("/readyz") == "200").then_some(()));
         assert_eq!(check(), Some(0), "{remedy}");
     }
@@ -72,18 +72,18 @@ fn leader_that_rejects_writes_is_neither_healthy_nor_ready() {
 
 #[test]
 fn only_health_checks_are_unauthenticated() {
-    let admin = free_port();
-    let node = Node::start(&["--admin-port", &admin.to_string()]);
+    let admin_port = free_port();
+    let node = Node::start(&["--admin-port", &admin_port.to_string()]);
     let port = node.address().port();
-    query(node.address(), "CONFIG SET requirepass secret").expect("a reply");
-    let status = |path: &str, header: &str| get(admin, path, header)[..12].to_owned();
+    query(node.address(), "CONFIG SET requirepass secret").expect("the server replies");
+    let status = |path: &str, header: &str| get(admin_port, path, header)[..12].to_owned();
     assert_eq!(status("/metrics", ""), "HTTP/1.1 401");
-    assert!(get(admin, "/metrics", "").contains("www-authenticate: Basic realm="));
+    assert!(get(admin_port, "/metrics", "").contains("www-authenticate: Basic realm="));
     // default:wrong, and default:secret.
     assert_eq!(status("/metrics", "Authorization: Basic ZGVmYXVsdDp3cm9uZw==\r\n"), "HTTP/1.1 401");
     assert_eq!(status("/metrics", "Authorization: Basic ZGVmYXVsdDpzZWNyZXQ=\r\n"), "HTTP/1.1 200");
     assert_eq!(status("/healthz", ""), "HTTP/1.1 200");
-    let readiness = get(admin, "/readyz", "");
+    let readiness = get(admin_port, "/readyz", "");
     assert!(readiness.starts_with("HTTP/1.1 200"), "{readiness}");
     assert!(readiness.ends_with(&format!("\r\n\r\n{port}: ready\n")), "{readiness}");
     assert_eq!(status("/nothing", ""), "HTTP/1.1 404");

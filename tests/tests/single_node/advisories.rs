@@ -48,10 +48,10 @@ const CASES: &[(&str, &str, &str)] = &[
 #[test]
 fn requests_from_advisories_get_ordinary_replies() {
     let node = Node::start(&[]);
-    let mut conn = RespConnection::connect(node.address()).expect("connect");
+    let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
     let mut call = |request: &str| match conn
         .call(&request.split('|').collect::<Vec<_>>())
-        .expect("the node answers")
+        .expect("the node replies")
     {
         reply @ (Reply::Integer(_) | Reply::Array(_)) => format!("{reply:?}"),
         reply => text(&reply),

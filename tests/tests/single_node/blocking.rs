@@ -75,11 +75,11 @@ struct Connection {
 
 impl Connection {
     fn open(address: SocketAddr) -> Connection {
-        let mut wire = RespConnection::connect(address).expect("failed to connect");
-        let Ok(Reply::Integer(id)) = wire.call(&["CLIENT", "ID"]) else {
+        let mut conn = RespConnection::connect(address).expect("failed to connect");
+        let Ok(Reply::Integer(id)) = conn.call(&["CLIENT", "ID"]) else {
             panic!("CLIENT ID returns an integer")
         };
-        Connection { conn: wire, id: id.to_string(), awaits_reply: false }
+        Connection { conn, id: id.to_string(), awaits_reply: false }
     }
 }
 
@@ -87,6 +87,7 @@ impl Connection {
 struct Harness {
     control: RespConnection,
     connections: Vec<Connection>,
+    /// The last value substituted for `#`.
     number: u64,
     transcript: Vec<String>,
 }
@@ -94,20 +95,20 @@ struct Harness {
 impl Harness {
     fn new(address: SocketAddr) -> Harness {
         let mut control = RespConnection::connect(address).expect("failed to connect");
-        control.call(&["FLUSHALL"]).expect("a reply");
+        control.call(&["FLUSHALL"]).expect("the server replies");
         for group in ["g", "h"] {
             let create = ["XGROUP", "CREATE", "t", group, "0", "MKSTREAM"];
-            control.call(&create).expect("a reply");
+            control.call(&create).expect("the server replies");
         }
         let connections = (0..CONNECTIONS).map(|_| Connection::open(address)).collect();
         Harness { control, connections, number: 1, transcript: Vec::new() }
     }
 
     /// Sends `request` on connection `index`, or unblocks the connection if it is blocked.
-    fn step(&mut self, index: usize, request: &str, with_error: bool) {
+    fn step(&mut self, index: usize, request: &str, unblocks_with_error: bool) {
         let client_id = self.connections[index].id.clone();
         if self.connections[index].awaits_reply {
-            let mode = if with_error { "ERROR" } else { "TIMEOUT" };
+            let mode = if unblocks_with_error { "ERROR" } else { "TIMEOUT" };
             let reply = self.control.call(&["CLIENT", "UNBLOCK", &client_id, mode]);
             self.transcript.push(format!("unblock {index}: {reply:?}"));
         } else {
@@ -122,7 +123,7 @@ impl Harness {
                 self.send(index, "EXEC");
             }
         }
-        self.settle();
+        self.wait_until_quiescent();
     }
 
     /// Sends one command and waits until it is answered or blocked.
@@ -133,24 +134,24 @@ impl Harness {
         self.connections[index]
             .conn
             .send(format!("{line}\r\n").as_bytes())
-            .expect("an open connection");
+            .expect("the connection is open");
         self.connections[index].awaits_reply = true;
-        self.settle();
+        self.wait_until_quiescent();
     }
 
     /// Waits until every connection has its reply or is blocked. Two writes through the log first
     /// ensure that the follow-up effects of earlier writes have been applied.
-    fn settle(&mut self) {
+    fn wait_until_quiescent(&mut self) {
         for _ in 0..2 {
-            self.control.call(&["SET", "control", "x"]).expect("a reply");
+            self.control.call(&["SET", "control", "x"]).expect("the server replies");
         }
         // Each poll is a round trip, so no sleep is needed.
-        let is_settled = (0..POLLS_MAX).any(|_| self.is_settled());
-        assert!(is_settled, "the server did not become quiescent: {:?}", self.transcript);
+        let is_quiescent = (0..POLLS_MAX).any(|_| self.is_quiescent());
+        assert!(is_quiescent, "the server did not become quiescent: {:?}", self.transcript);
     }
 
-    fn is_settled(&mut self) -> bool {
-        let info = text(&self.control.call(&["INFO", "clients"]).expect("a reply"));
+    fn is_quiescent(&mut self) -> bool {
+        let info = text(&self.control.call(&["INFO", "clients"]).expect("the server replies"));
         let (_, rest) = info.split_once("blocked_clients:").expect("INFO has blocked_clients");
         let blocked = rest.lines().next().expect("the field has a value").parse::<usize>();
         self.receive();
@@ -160,7 +161,7 @@ impl Harness {
 
     fn receive(&mut self) {
         for (index, connection) in self.connections.iter_mut().enumerate() {
-            if let Some(reply) = connection.conn.try_reply().expect("an open connection") {
+            if let Some(reply) = connection.conn.try_reply().expect("the connection is open") {
                 connection.awaits_reply = false;
                 self.transcript.push(format!("{index} gets {reply:?}"));
             }
@@ -174,9 +175,9 @@ fn compare(quoris: SocketAddr, redis: SocketAddr, seed: u64) {
     let (mut quoris, mut redis) = (Harness::new(quoris), Harness::new(redis));
     for _ in 0..STEPS {
         let (index, request) = (rng.below(CONNECTIONS), REQUESTS[rng.below(REQUESTS.len())]);
-        let with_error = rng.below(2) == 0;
+        let unblocks_with_error = rng.below(2) == 0;
         for harness in [&mut quoris, &mut redis] {
-            harness.step(index, request, with_error);
+            harness.step(index, request, unblocks_with_error);
             // The replies within one step can arrive in any order.
             harness.transcript.sort();
         }

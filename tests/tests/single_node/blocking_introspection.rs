@@ -36,7 +36,7 @@ fn split_args(line: &str) -> Vec<&str> {
 }
 
 fn blocked_clients(control: &mut RespConnection) -> String {
-    let info = text(&control.call(&["INFO", "clients"]).expect("a reply"));
+    let info = text(&control.call(&["INFO", "clients"]).expect("the server replies"));
     let (_, rest) = info.split_once("blocked_clients:").expect("INFO has blocked_clients");
     rest.lines().next().expect("the field has a value").to_owned()
 }
@@ -48,19 +48,19 @@ fn block_and_release(
     line: &str,
     release: &[&str],
 ) {
-    client.send(format!("{line}\r\n").as_bytes()).expect("an open connection");
+    client.send(format!("{line}\r\n").as_bytes()).expect("the connection is open");
     wait::until("the client is blocked", || (blocked_clients(control) == "1").then_some(()));
-    control.call(release).expect("a reply");
-    client.reply().expect("a reply");
+    control.call(release).expect("the server replies");
+    client.reply().expect("the server replies");
 }
 
 /// Returns the `MONITOR` output without times and addresses.
 fn read_monitor_output(monitor: &mut RespConnection) -> Vec<String> {
     let mut lines = Vec::new();
     loop {
-        let line = text(&monitor.reply().expect("a MONITOR line"));
-        let (head, command) = line.split_once("] ").expect("a MONITOR prefix");
-        let db = head.split_once('[').expect("a MONITOR prefix").1.split(' ').next();
+        let line = text(&monitor.reply().expect("a MONITOR line arrives"));
+        let (head, command) = line.split_once("] ").expect("the MONITOR line has a prefix");
+        let db = head.split_once('[').expect("the MONITOR line has a prefix").1.split(' ').next();
         if command == "\"PING\" \"end\"" {
             return lines;
         }
@@ -72,11 +72,11 @@ fn read_monitor_output(monitor: &mut RespConnection) -> Vec<String> {
 
 /// Returns the commands in the slow log, oldest first.
 fn slowlog(control: &mut RespConnection) -> Vec<Vec<String>> {
-    let reply = control.call(&["SLOWLOG", "GET", "-1"]).expect("a reply");
-    let entries = reply.as_slice().expect("a list").iter().rev();
+    let reply = control.call(&["SLOWLOG", "GET", "-1"]).expect("the server replies");
+    let entries = reply.as_slice().expect("the value is an array").iter().rev();
     let args = entries.map(|entry| match entry.as_slice() {
         Some([_, _, _, Reply::Array(args), ..]) => args.iter().map(text).collect::<Vec<_>>(),
-        _ => panic!("no entry: {entry:?}"),
+        _ => panic!("unexpected slow log entry: {entry:?}"),
     });
     // Redis 7.0 logs a command ended by CLIENT UNBLOCK without its arguments.
     let is_compared = |args: &Vec<String>| {
@@ -87,7 +87,7 @@ fn slowlog(control: &mut RespConnection) -> Vec<Vec<String>> {
 
 /// Returns the call counts of the blocking commands.
 fn call_counts(control: &mut RespConnection) -> Vec<String> {
-    let info = text(&control.call(&["INFO", "commandstats"]).expect("a reply"));
+    let info = text(&control.call(&["INFO", "commandstats"]).expect("the server replies"));
     let is_blocking =
         |line: &&str| line.starts_with("cmdstat_b") || line.starts_with("cmdstat_xread");
     let lines = info.lines().filter(is_blocking);
@@ -98,30 +98,35 @@ fn call_counts(control: &mut RespConnection) -> Vec<String> {
     calls
 }
 
+/// The `MONITOR` output, the slow log and the call counts.
 type Observations = (Vec<String>, Vec<Vec<String>>, Vec<String>);
 
 fn observe(address: SocketAddr) -> Observations {
-    let connect = || RespConnection::connect(address).expect("connect");
+    let connect = || RespConnection::connect(address).expect("failed to connect");
     let (mut control, mut client, mut monitor) = (connect(), connect(), connect());
-    let client_id = client.call(&["CLIENT", "ID"]).expect("a reply").as_integer().expect("an id");
-    control.call(&split_args("CONFIG SET slowlog-log-slower-than 0")).expect("a reply");
-    control.call(&split_args("CONFIG SET slowlog-max-len 10000")).expect("a reply");
-    control.call(&split_args("XGROUP CREATE t g $ MKSTREAM")).expect("a reply");
-    control.call(&split_args("XADD ready 5-1 f v")).expect("a reply");
-    control.call(&split_args("CONFIG RESETSTAT")).expect("a reply");
-    control.call(&split_args("SLOWLOG RESET")).expect("a reply");
-    monitor.call(&["MONITOR"]).expect("a reply");
+    let client_id = client
+        .call(&["CLIENT", "ID"])
+        .expect("the server replies")
+        .as_integer()
+        .expect("the ID is an integer");
+    control.call(&split_args("CONFIG SET slowlog-log-slower-than 0")).expect("the server replies");
+    control.call(&split_args("CONFIG SET slowlog-max-len 10000")).expect("the server replies");
+    control.call(&split_args("XGROUP CREATE t g $ MKSTREAM")).expect("the server replies");
+    control.call(&split_args("XADD ready 5-1 f v")).expect("the server replies");
+    control.call(&split_args("CONFIG RESETSTAT")).expect("the server replies");
+    control.call(&split_args("SLOWLOG RESET")).expect("the server replies");
+    monitor.call(&["MONITOR"]).expect("the server replies");
     for (line, serve) in SERVED {
         block_and_release(&mut client, &mut control, line, &split_args(serve));
     }
-    client.call(&split_args(NON_BLOCKING)).expect("a reply");
+    client.call(&split_args(NON_BLOCKING)).expect("the server replies");
     block_and_release(
         &mut client,
         &mut control,
         UNSERVED,
         &["CLIENT", "UNBLOCK", &client_id.to_string()],
     );
-    control.call(&["PING", "end"]).expect("a reply");
+    control.call(&["PING", "end"]).expect("the server replies");
     (read_monitor_output(&mut monitor), slowlog(&mut control), call_counts(&mut control))
 }
 

@@ -1,7 +1,7 @@
 //! Command metadata compared with redis-server 8.8: the reference tables used by the gateway's
 //! tests match its `COMMAND` reply, and `COMMAND DOCS` describes the same syntax.
 
-#[path = "../../../node/gateway/src/commands/command/described.rs"]
+#[path = "../../../node/gateway/src/commands/command/info_line.rs"]
 mod described;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,49 +36,51 @@ fn as_text(reply: &Reply) -> &str {
 }
 
 /// Describes every command and subcommand, except those of modules, in one line each.
-fn lines(server: SocketAddr) -> BTreeSet<String> {
-    let reply = query(server, "COMMAND").expect("a reply");
-    let mut rest: Vec<&Reply> = reply.as_slice().expect("a list").iter().collect();
+fn command_lines(server: SocketAddr) -> BTreeSet<String> {
+    let reply = query(server, "COMMAND").expect("the server replies");
+    let mut rest: Vec<&Reply> = reply.as_slice().expect("the value is an array").iter().collect();
     let mut lines = BTreeSet::new();
     while let Some(command) = rest.pop() {
-        let fields = command.as_slice().expect("fields");
-        let flags = fields[2].as_slice().expect("flags");
+        let fields = command.as_slice().expect("a command entry is an array");
+        let flags = fields[2].as_slice().expect("the flags are an array");
         if flags.iter().all(|flag| as_text(flag) != "module") {
             lines.insert(described::line(command));
         }
-        rest.extend(fields[9].as_slice().expect("subcommands"));
+        rest.extend(fields[9].as_slice().expect("the subcommands are an array"));
     }
     lines
 }
 
-fn name(line: &str) -> &str {
+fn command_name(line: &str) -> &str {
     line.split(' ').next().expect("a line starts with a name")
 }
 
 #[test]
 fn reference_tables_match_redis() {
     let redis = Redis::start_newest(&[]);
-    let lines = lines(redis.address());
-    let names: Vec<&str> = NAMES.lines().filter(|line| !line.starts_with('#')).map(name).collect();
-    assert_eq!(lines.iter().map(|line| name(line)).collect::<Vec<_>>(), names);
+    let lines = command_lines(redis.address());
+    let names: Vec<&str> =
+        NAMES.lines().filter(|line| !line.starts_with('#')).map(command_name).collect();
+    assert_eq!(lines.iter().map(|line| command_name(line)).collect::<Vec<_>>(), names);
     let table: BTreeSet<&str> = TABLE.lines().collect();
-    let table_names: BTreeSet<&str> = table.iter().map(|line| name(line)).collect();
-    let expected = lines.iter().map(String::as_str).filter(|line| table_names.contains(name(line)));
+    let table_names: BTreeSet<&str> = table.iter().map(|line| command_name(line)).collect();
+    let expected =
+        lines.iter().map(String::as_str).filter(|line| table_names.contains(command_name(line)));
     assert_eq!(table, expected.collect());
 }
 
 /// Looks up `key` in a flat array of keys and values.
-pub fn get<'r>(map: &'r Reply, key: &str) -> Option<&'r Reply> {
+pub fn map_get<'r>(map: &'r Reply, key: &str) -> Option<&'r Reply> {
     let mut pairs = map.as_slice()?.chunks(2);
     pairs.find(|pair| as_text(&pair[0]) == key).map(|pair| &pair[1])
 }
 
 /// Formats the syntax of an argument, ignoring its name.
 fn format_syntax(argument: &Reply) -> String {
-    let text = |key| get(argument, key).map(as_text);
-    let flags = get(argument, "flags").and_then(Reply::as_slice).unwrap_or_default();
+    let text = |key| map_get(argument, key).map(as_text);
+    let flags = map_get(argument, "flags").and_then(Reply::as_slice).unwrap_or_default();
     let has = |flag| flags.iter().any(|candidate| as_text(candidate) == flag);
-    let children = get(argument, "arguments").and_then(Reply::as_slice).unwrap_or_default();
+    let children = map_get(argument, "arguments").and_then(Reply::as_slice).unwrap_or_default();
     let inner: Vec<String> = children.iter().map(format_syntax).collect();
     let own_syntax = match text("type").expect("an argument has a type") {
         "pure-token" => String::new(),
@@ -96,15 +98,15 @@ fn format_syntax(argument: &Reply) -> String {
 
 /// Returns the syntax of every command and subcommand.
 fn command_syntaxes(server: SocketAddr) -> BTreeMap<String, String> {
-    let reply = query(server, "COMMAND DOCS").expect("a reply");
+    let reply = query(server, "COMMAND DOCS").expect("the server replies");
     let (mut rest, mut syntaxes) = (vec![&reply], BTreeMap::new());
     while let Some(map) = rest.pop() {
-        for pair in map.as_slice().expect("a map").chunks(2) {
-            let arguments = get(&pair[1], "arguments").and_then(Reply::as_slice);
+        for pair in map.as_slice().expect("the reply is an array").chunks(2) {
+            let arguments = map_get(&pair[1], "arguments").and_then(Reply::as_slice);
             let syntax: Vec<String> =
                 arguments.unwrap_or_default().iter().map(format_syntax).collect();
             syntaxes.insert(as_text(&pair[0]).to_owned(), syntax.join(" "));
-            rest.extend(get(&pair[1], "subcommands"));
+            rest.extend(map_get(&pair[1], "subcommands"));
         }
     }
     syntaxes

@@ -24,25 +24,25 @@ const SKIPPED_DIRECTIVES: [&str; 10] = [
 ];
 
 /// The names in backticks under a heading of the manual page.
-fn listed(heading: &str) -> BTreeSet<String> {
+fn listed_names(heading: &str) -> BTreeSet<String> {
     let page = fs::read_to_string(root().join("docs/reference/compatibility.md")).unwrap();
     let section = page.split("\n## ").find(|section| section.starts_with(heading));
     section.unwrap_or_default().split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
-fn set(conn: &mut RespConnection, name: &str, value: &str) -> String {
+fn config_set(conn: &mut RespConnection, name: &str, value: &str) -> String {
     text(&conn.call(&["CONFIG", "SET", name, value]).unwrap())
 }
 
-fn get(conn: &mut RespConnection, pattern: &str) -> BTreeMap<String, String> {
+fn config_get(conn: &mut RespConnection, pattern: &str) -> BTreeMap<String, String> {
     let reply = conn.call(&["CONFIG", "GET", pattern]).unwrap();
     reply.as_slice().unwrap().chunks(2).map(|pair| (text(&pair[0]), text(&pair[1]))).collect()
 }
 
 /// Values to try: some of every kind, and those that Redis's error messages name.
-fn candidates(redis: &mut RespConnection, name: &str) -> Vec<String> {
+fn candidate_values(redis: &mut RespConnection, name: &str) -> Vec<String> {
     let mut values = "yes no -1 0 1 1000 1mb 50% 2147483648".to_owned();
-    let error = set(redis, name, "-9223372036854775807");
+    let error = config_set(redis, name, "-9223372036854775807");
     if let Some((_, choices)) = error.split_once("following: ") {
         values = choices.replace(',', "");
     } else if let Some((_, range)) = error.split_once("between ") {
@@ -59,8 +59,9 @@ fn directive_values_match_or_are_listed() {
     let (node, server) = (Node::start(&[]), Redis::start_newest(&[]));
     let [mut quoris, mut reference] =
         [node.address(), server.address()].map(|address| RespConnection::connect(address).unwrap());
-    let (node_defaults, redis_defaults) = (get(&mut quoris, "*"), get(&mut reference, "*"));
-    let listed = listed("Directive values");
+    let (node_defaults, redis_defaults) =
+        (config_get(&mut quoris, "*"), config_get(&mut reference, "*"));
+    let listed = listed_names("Directive values");
     let mut unlisted = Vec::new();
     for (name, default) in &redis_defaults {
         if SKIPPED_DIRECTIVES.contains(&name.as_str())
@@ -73,21 +74,21 @@ fn directive_values_match_or_are_listed() {
                 .push(format!("{name}: default {:?}, not {default:?}", node_defaults.get(name)));
             continue;
         }
-        for value in candidates(&mut reference, name) {
-            if set(&mut reference, name, &value) == "OK" {
-                let actual = (set(&mut quoris, name, &value), get(&mut quoris, name));
-                if actual != ("OK".to_owned(), get(&mut reference, name)) {
+        for value in candidate_values(&mut reference, name) {
+            if config_set(&mut reference, name, &value) == "OK" {
+                let actual = (config_set(&mut quoris, name, &value), config_get(&mut quoris, name));
+                if actual != ("OK".to_owned(), config_get(&mut reference, name)) {
                     unlisted.push(format!("{name} {value}: {actual:?}"));
                 }
             }
         }
         for conn in [&mut quoris, &mut reference] {
-            set(conn, name, default);
+            config_set(conn, name, default);
         }
     }
     assert!(unlisted.is_empty(), "{unlisted:#?}");
     let events = "notify-keyspace-events";
-    assert_eq!(set(&mut quoris, events, "?"), set(&mut reference, events, "?"));
+    assert_eq!(config_set(&mut quoris, events, "?"), config_set(&mut reference, events, "?"));
 }
 
 #[test]
@@ -118,7 +119,7 @@ fn info_fields_match_or_are_listed() {
         }
         names
     });
-    let listed = listed("INFO fields");
+    let listed = listed_names("INFO fields");
     let unlisted: Vec<_> = reference
         .difference(&quoris)
         .filter(|(section, field)| !listed.contains(section) && !listed.contains(field))

@@ -11,9 +11,12 @@ use quoris_tests::oracle::Redis;
 fn all_redis_and_valkey_directives_are_known() {
     let node = Node::start(&[]);
     for server in [Redis::start_newest(&[]), Redis::start_valkey(&[])] {
-        let reference = query(server.address(), "CONFIG GET *").expect("a reply");
-        for name in reference.as_slice().expect("pairs").iter().step_by(2).map(text) {
-            let quoris = query(node.address(), &format!("CONFIG GET {name}")).expect("a reply");
+        let reference = query(server.address(), "CONFIG GET *").expect("the server replies");
+        for name in
+            reference.as_slice().expect("CONFIG GET returns an array").iter().step_by(2).map(text)
+        {
+            let quoris =
+                query(node.address(), &format!("CONFIG GET {name}")).expect("the server replies");
             assert_eq!(quoris.as_slice().map(<[_]>::len), Some(2), "{name}");
         }
     }
@@ -25,7 +28,7 @@ fn rename_command_matches_redis_and_does_not_affect_log() {
     let flags = lines.map(|[old, new]| ["--rename-command", old, new]).concat();
     let (mut node, redis) = (Node::start(&flags), Redis::start(&flags));
     let [mut quoris, mut reference] = [node.address(), redis.address()]
-        .map(|address| RespConnection::connect(address).expect("connect"));
+        .map(|address| RespConnection::connect(address).expect("failed to connect"));
     let requests = "UP n;up n;INCR n;DECR n;FLUSHALL x;CONFIG GET hz;SECRET GET hz;MULTI;UP n;EXEC;\
                     MULTI;FLUSHALL x;EXEC; x";
     for request in requests.split(';') {

@@ -1,4 +1,5 @@
-//! No request crashes a node or exhausts its memory, and all accepted writes survive a restart.
+//! No request crashes a node, exhausts its memory or bypasses ACL key checks, and all accepted
+//! writes survive a restart.
 
 use quoris_resp::{Reply, encode_command};
 use quoris_tests::client::{RespConnection, info, query_text, text};
@@ -36,7 +37,7 @@ fn used_memory(node: &Node) -> u64 {
 }
 
 /// Restarts a node and checks that it has the same keys.
-fn restart(node: &mut Node) {
+fn restart_and_check_key_count(node: &mut Node) {
     let keys = query_text(node.address(), "DBSIZE");
     node.kill();
     node.restart();
@@ -46,7 +47,7 @@ fn restart(node: &mut Node) {
 }
 
 #[test]
-fn streams_survive_a_snapshot_whatever_was_deleted() {
+fn streams_survive_snapshot_after_xdel_and_xsetid() {
     let mut node = Node::start(&[]);
     for (key, lines) in [
         ("x", ["XDEL x 3-0", "XSETID x 3-0 MAXDELETEDID 1-0", "XSETID x 2-0"]),
@@ -60,7 +61,7 @@ fn streams_survive_a_snapshot_whatever_was_deleted() {
         query_text(node.address(), "INCR n");
         assert_eq!(query_text(node.address(), "SAVE"), "OK");
     }
-    restart(&mut node);
+    restart_and_check_key_count(&mut node);
     assert!(!node.log().contains("damaged"), "{}", node.log());
     assert_eq!(query_text(node.address(), "XLEN x"), "2");
 }
@@ -119,7 +120,7 @@ fn eviction_frees_memory_for_pipeline() {
 }
 
 #[test]
-fn a_write_beyond_the_limit_of_the_process_is_not_proposed() {
+fn write_beyond_process_memory_limit_is_not_proposed() {
     for arguments in [&["--maxmemory", "50mb"][..], &[]] {
         let mut node = start_with_memory_limit(400, arguments);
         assert!(query_text(node.address(), "SETBIT b 4294967295 1").contains(OOM));
@@ -130,7 +131,7 @@ fn a_write_beyond_the_limit_of_the_process_is_not_proposed() {
         );
         let replies = pipeline(&node, (0..100).map(|n| format!("SETRANGE k:{n} 10000000 x")));
         assert!((30..100).contains(&oom_count(&replies)), "{}", oom_count(&replies));
-        restart(&mut node);
+        restart_and_check_key_count(&mut node);
     }
 }
 
@@ -145,7 +146,7 @@ fn a_lower_maxmemory_applies_to_the_next_write() {
 }
 
 #[test]
-fn replies_and_requests_stay_within_the_limit_of_the_process() {
+fn replies_and_requests_stay_within_process_memory_limit() {
     let mut node = start_with_memory_limit(400, &[]);
     query_text(node.address(), "SETRANGE k 10000000 x");
     assert!(query_text(node.address(), &format!("MGET{}", " k".repeat(50))).contains("OOM"));
@@ -165,7 +166,7 @@ fn replies_and_requests_stay_within_the_limit_of_the_process() {
     let mut conn = RespConnection::connect(node.address()).unwrap();
     conn.send(b"*3\r\n$3\r\nSET\r\n$1\r\nv\r\n$500000000\r\n").unwrap();
     assert!((0..500).any(|_| conn.send(&vec![b'x'; 1_000_000]).is_err()));
-    restart(&mut node);
+    restart_and_check_key_count(&mut node);
 }
 
 #[test]
@@ -214,7 +215,7 @@ fn acl_checks_keys_that_command_actually_uses() {
 }
 
 #[test]
-fn scripts_stay_within_the_memory_of_the_process() {
+fn scripts_stay_within_process_memory_limit() {
     const SHARED: &str = "local s, t = ('x'):rep(2e6), {} for i = 1, 120 do t[i] = s end";
     let mut node = start_with_memory_limit(400, &["--maxmemory", "50mb"]);
     let mut conn = RespConnection::connect(node.address()).unwrap();
@@ -244,7 +245,7 @@ fn scripts_stay_within_the_memory_of_the_process() {
         text(&conn.call(&["EVAL", "return #redis.call('get', 'k')", "0"]).unwrap()),
         "4000001"
     );
-    restart(&mut node);
+    restart_and_check_key_count(&mut node);
 }
 
 #[test]
@@ -254,12 +255,12 @@ fn a_library_that_outgrows_the_shared_interpreter_loads() {
                    redis.register_function('f', function() return 1 end)";
     let mut conn = RespConnection::connect(node.address()).unwrap();
     assert_eq!(text(&conn.call(&["FUNCTION", "LOAD", library]).unwrap()), "a");
-    restart(&mut node);
+    restart_and_check_key_count(&mut node);
 }
 
 /// Redis does not check `maxmemory` for these commands, although they keep their arguments.
 #[test]
-fn commands_without_denyoom_cannot_exhaust_the_process() {
+fn commands_without_denyoom_cannot_exhaust_memory() {
     for template in [
         "XREADGROUP GROUP g # STREAMS x >",
         "XAUTOCLAIM x g # 0 0",
@@ -273,8 +274,9 @@ fn commands_without_denyoom_cannot_exhaust_the_process() {
         pipeline(&node, ["XADD x 1-1 a b", "XGROUP CREATE x g 0"].map(str::to_owned));
         let mut conn = RespConnection::connect(node.address()).unwrap();
         for number in 0..300 {
-            let name = format!("{number}{}", "n".repeat(1 << 20));
-            let args: Vec<_> = template.split(' ').map(|arg| arg.replace('#', &name)).collect();
+            let large_argument = format!("{number}{}", "n".repeat(1 << 20));
+            let args: Vec<_> =
+                template.split(' ').map(|arg| arg.replace('#', &large_argument)).collect();
             let args: Vec<&str> = args.iter().map(String::as_str).collect();
             // Closing the connection is also a valid rejection.
             if !conn.call(&args).is_ok_and(|reply| reply.as_error().is_none()) {
@@ -290,7 +292,7 @@ fn commands_without_denyoom_cannot_exhaust_the_process() {
 }
 
 #[test]
-fn cluster_wide_records_cannot_exhaust_the_process() {
+fn acl_users_and_functions_cannot_exhaust_memory() {
     let library = "#!lua name=a\nredis.register_function('f', function() return 1 end) --@";
     for template in [
         &["ACL", "SETUSER", "u%", "~@"][..],
@@ -300,30 +302,31 @@ fn cluster_wide_records_cannot_exhaust_the_process() {
         let mut node = start_with_memory_limit(400, &["--appendfsync", "no"]);
         let mut conn = RespConnection::connect(node.address()).unwrap();
         for number in 0..40 {
-            let name = format!("{number}{}", "n".repeat(2_000_000));
-            let fill = |arg: &&str| arg.replace('%', &number.to_string()).replace('@', &name);
+            let large_argument = format!("{number}{}", "n".repeat(2_000_000));
+            let fill =
+                |arg: &&str| arg.replace('%', &number.to_string()).replace('@', &large_argument);
             let args: Vec<String> = template.iter().map(fill).collect();
             conn.call(&args.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
         }
-        restart(&mut node);
+        restart_and_check_key_count(&mut node);
         assert_eq!(query_text(node.address(), "SET k v"), "OK", "{template:?}");
     }
 }
 
 /// Each client stays within its own limits; only their sum exceeds the memory of the process.
 #[test]
-fn many_clients_cannot_exhaust_the_process() {
-    let name = "n".repeat(1_500_000);
+fn many_clients_cannot_exhaust_memory() {
+    let large_argument = "n".repeat(1_500_000);
     let encode = |args: &[&str]| {
         let mut request = Vec::new();
         encode_command(&mut request, args.iter().map(|arg| arg.as_bytes()));
         request
     };
     for (case, request) in [
-        ("incomplete request", encode(&["ECHO", &name])[..name.len()].to_vec()),
-        ("name", encode(&["CLIENT", "SETNAME", &name])),
-        ("blocked", encode(&["BLPOP", &name, "0"])),
-        ("transaction", [encode(&["MULTI"]), encode(&["GET", &name])].concat()),
+        ("incomplete request", encode(&["ECHO", &large_argument])[..large_argument.len()].to_vec()),
+        ("name", encode(&["CLIENT", "SETNAME", &large_argument])),
+        ("blocked", encode(&["BLPOP", &large_argument, "0"])),
+        ("transaction", [encode(&["MULTI"]), encode(&["GET", &large_argument])].concat()),
         ("unread replies", encode(&["GET", "large"])),
         ("subscriber", encode(&["SUBSCRIBE", "channel"])),
     ] {
@@ -335,7 +338,7 @@ fn many_clients_cannot_exhaust_the_process() {
         clients.iter_mut().for_each(|client| drop(client.send(&request)));
         if case == "subscriber" {
             clients.iter_mut().for_each(|client| drop(client.reply().unwrap()));
-            connect().call(&["PUBLISH", "channel", &name]).expect(case);
+            connect().call(&["PUBLISH", "channel", &large_argument]).expect(case);
         }
         wait::until(&format!("clients are evicted or rejected: {case}"), || {
             let count = |field| info::<u64>(node.address(), field).expect(case);

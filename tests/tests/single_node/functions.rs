@@ -13,9 +13,9 @@ const LIBRARY: &[u8] = b"#!lua name=mylib\nredis.register_function{function_name
 fn call(server: SocketAddr, args: &[&[u8]]) -> Reply {
     let mut request = Vec::new();
     encode_command(&mut request, args.iter().copied());
-    let mut conn = RespConnection::connect(server).expect("connect");
-    conn.send(&request).expect("send");
-    conn.reply().expect("a reply")
+    let mut conn = RespConnection::connect(server).expect("failed to connect");
+    conn.send(&request).expect("failed to send");
+    conn.reply().expect("the server replies")
 }
 
 fn bulk(reply: Reply) -> Vec<u8> {
@@ -33,8 +33,8 @@ fn function_dumps_are_interchangeable_with_redis() {
         assert_eq!(text(&call(from, &[b"FUNCTION", b"LOAD", LIBRARY])), "mylib");
         let payload = bulk(call(from, &[b"FUNCTION", b"DUMP"]));
         assert_eq!(text(&call(to, &[b"FUNCTION", b"RESTORE", &payload])), "OK");
-        let output = call(to, &[b"FCALL_RO", b"f", b"0", b"noir"]);
-        assert_eq!(bulk(output), b"caf\xe9 noir");
+        let reply = call(to, &[b"FCALL_RO", b"f", b"0", b"noir"]);
+        assert_eq!(bulk(reply), b"caf\xe9 noir");
         // redis-server compresses its dumps, so compare the libraries instead of the payloads.
         let [source_list, target_list] =
             [from, to].map(|at| call(at, &[b"FUNCTION", b"LIST", b"WITHCODE"]));
@@ -51,6 +51,6 @@ fn libraries_survive_restart() {
     assert_eq!(text(&call(node.address(), &[b"FUNCTION", b"LOAD", LIBRARY])), "mylib");
     node.kill();
     node.restart();
-    let output = call(node.address(), &[b"FCALL", b"f", b"0", b"au lait"]);
-    assert_eq!(bulk(output), b"caf\xe9 au lait");
+    let reply = call(node.address(), &[b"FCALL", b"f", b"0", b"au lait"]);
+    assert_eq!(bulk(reply), b"caf\xe9 au lait");
 }

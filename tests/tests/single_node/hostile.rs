@@ -1,6 +1,7 @@
 //! Unauthenticated peers can neither run commands nor exhaust resources, on any listener.
 //!
-//! `SEEDS` and `FROM` select the seeds of the generative test.
+//! The environment variables `FROM` (the first seed) and `SEEDS` (their number) select the runs of
+//! the randomized test.
 
 #![allow(clippy::disallowed_methods, reason = "drives real processes in real time")]
 
@@ -24,27 +25,27 @@ const FEW_DESCRIPTORS: [&str; 4] = ["unshare", "--map-root-user", "prlimit", "--
 /// A node with a password and every kind of listener.
 struct Target {
     node: Node,
-    admin: u16,
-    tls: u16,
+    admin_port: u16,
+    tls_port: u16,
 }
 
 impl Target {
     fn start(launcher: &[&str], arguments: &[&str]) -> Target {
-        let (admin, tls) = (free_port(), free_port());
+        let (admin_port, tls_port) = (free_port(), free_port());
         let mut node = Node::prepare(launcher, &[]);
         let identity = Authority::new("tests").issue("node");
         let (certificate, key) = (node.dir().join("node.crt"), node.dir().join("node.key"));
         fs::write(&certificate, identity.certificate).unwrap();
         fs::write(&key, identity.key).unwrap();
         let flags = format!(
-            "--bind 127.0.0.1 --requirepass {PASSWORD} --admin-port {admin} --tls-port {tls} \
+            "--bind 127.0.0.1 --requirepass {PASSWORD} --admin-port {admin_port} --tls-port {tls_port} \
              --tls-auth-clients no --tls-cert-file {} --tls-key-file {}",
             certificate.display(),
             key.display()
         );
         node.set_arguments(&[&flags.split(' ').collect::<Vec<_>>(), arguments].concat());
         node.restart();
-        Target { node, admin, tls }
+        Target { node, admin_port, tls_port }
     }
 
     fn port(&self) -> u16 {
@@ -61,7 +62,8 @@ impl Target {
         for path in ["/healthz", "/readyz"] {
             // Shorter than the header timeout, so that the test fails if the probe has to wait for
             // a connection slot.
-            let mut probe = send(self.admin, format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes());
+            let mut probe =
+                send(self.admin_port, format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes());
             probe.set_nonblocking(false).unwrap();
             probe.set_read_timeout(Some(Duration::from_secs(8))).unwrap();
             let mut reply = String::new();
@@ -99,7 +101,8 @@ fn probes_are_answered_during_keep_alive_and_slowloris_floods() {
         "GET /healthz HTTP/1.1\r\nHost: loc",
         "POST /api/login HTTP/1.1\r\nContent-Type: application/json\r\nContent-Length: 99\r\n\r\n{",
     ] {
-        let _flood: Vec<_> = (0..150).map(|_| send(target.admin, request.as_bytes())).collect();
+        let _flood: Vec<_> =
+            (0..150).map(|_| send(target.admin_port, request.as_bytes())).collect();
         target.assert_probes_answer();
     }
 }
@@ -107,7 +110,7 @@ fn probes_are_answered_during_keep_alive_and_slowloris_floods() {
 #[test]
 fn unauthenticated_connections_do_not_hold_client_slots() {
     let target = Target::start(&[], &["--maxclients", "3"]);
-    let ports = [target.port(), target.tls];
+    let ports = [target.port(), target.tls_port];
     let flood: Vec<_> = (0..200).map(|number| send(ports[number % 2], b"")).collect();
     let mut unauthenticated = RespConnection::connect(target.node.address()).unwrap();
     assert!(text(&unauthenticated.call(&["PING"]).unwrap()).starts_with("NOAUTH"));
@@ -157,12 +160,13 @@ fn unauthenticated_connections_cannot_accumulate_buffers() {
 
 #[test]
 fn a_foreign_host_name_needs_a_real_password_on_every_route() {
-    let admin = free_port();
-    let flags = ["--admin-port", &admin.to_string(), "--cluster-announce-hostname", "db.example"];
+    let admin_port = free_port();
+    let flags =
+        ["--admin-port", &admin_port.to_string(), "--cluster-announce-hostname", "db.example"];
     let node = Node::start(&flags);
     let foreign_host = "Host: evil.example\r\n";
-    let login = |headers: &str, body| http::post_api(admin, "login", headers, &body);
-    let metrics = |headers: &str| http::get(admin, "/metrics", headers)[9..12].to_owned();
+    let login = |headers: &str, body| http::post_api(admin_port, "login", headers, &body);
+    let metrics = |headers: &str| http::get(admin_port, "/metrics", headers)[9..12].to_owned();
 
     assert_eq!(login(foreign_host, json!({"password": "any"})).0, 403);
     assert_eq!(metrics(foreign_host), "403");
@@ -173,7 +177,10 @@ fn a_foreign_host_name_needs_a_real_password_on_every_route() {
     let session = login("", json!({})).1["session"].as_str().unwrap().to_owned();
     for path in ["run", "status", "directives"] {
         let headers = format!("{foreign_host}Quoris-Session: {session}\r\n");
-        assert_eq!(http::post_api(admin, path, &headers, &json!({"commands": [["PING"]]})).0, 403);
+        assert_eq!(
+            http::post_api(admin_port, path, &headers, &json!({"commands": [["PING"]]})).0,
+            403
+        );
     }
 
     assert_eq!(query_text(node.address(), "ACL SETUSER guest on nopass +@all"), "OK");
@@ -236,7 +243,7 @@ fn clients_probes_and_storage_keep_working_under_random_hostile_traffic() {
         println!("seed {seed}");
         let mut rng = Random(seed);
         let target = Target::start(&FEW_DESCRIPTORS, &["--aof-segment-size", "16kb"]);
-        let ports = [target.port(), target.tls, target.admin, target.node.bus_port()];
+        let ports = [target.port(), target.tls_port, target.admin_port, target.node.bus_port()];
         let mut client = target.login();
         assert_eq!(text(&client.call(&["SET", "canary", "1"]).unwrap()), "OK");
         let mut connections = VecDeque::new();

@@ -4,14 +4,14 @@ use quoris_tests::client::{RespConnection, info, query_text};
 use quoris_tests::node::Node;
 use quoris_tests::wait;
 
-/// 20 MB of strings, and as much in lists.
+/// A script that writes 20 MB of strings, and as much in lists.
 const FILL: &str = "local value = string.rep('x', 500) for i = 1, 40000 do
     redis.call('set', 's' .. i, value, 'ex', 100000) redis.call('rpush', 'l' .. i, value) end";
-/// Leaves a key on nearly every page.
-const THIN_OUT: &str =
+/// A script that deletes seven of eight keys, which leaves a key on nearly every page.
+const DELETE_MOST: &str =
     "for i = 1, 40000 do if i % 8 > 0 then redis.call('del', 's' .. i, 'l' .. i) end end";
 
-fn run(node: &Node, script: &str) {
+fn run_script(node: &Node, script: &str) {
     let reply =
         RespConnection::connect(node.address()).unwrap().call(&["EVAL", script, "0"]).unwrap();
     assert!(reply.is_null(), "{reply:?}");
@@ -24,7 +24,7 @@ fn info_field(node: &Node, field: &str) -> u64 {
 #[test]
 fn data_loaded_from_snapshot_counts_as_used_memory() {
     let mut node = Node::start(&[]);
-    run(&node, FILL);
+    run_script(&node, FILL);
     assert_eq!(query_text(node.address(), "SAVE"), "OK");
     node.kill();
     node.restart();
@@ -36,8 +36,8 @@ fn data_loaded_from_snapshot_counts_as_used_memory() {
 fn active_defrag_reduces_fragmentation() {
     let node =
         Node::start(&["--active-defrag-ignore-bytes", "1mb", "--enable-debug-command", "yes"]);
-    run(&node, FILL);
-    run(&node, THIN_OUT);
+    run_script(&node, FILL);
+    run_script(&node, DELETE_MOST);
     let (fragmented_bytes, digest) =
         (info_field(&node, "allocator_frag_bytes"), query_text(node.address(), "DEBUG DIGEST"));
     assert!(fragmented_bytes > 25_000_000, "{fragmented_bytes}");
@@ -53,6 +53,7 @@ fn active_defrag_reduces_fragmentation() {
 fn memory_usage_counts_the_value() {
     let node = Node::start(&[]);
     assert_eq!(query_text(node.address(), "SETRANGE key 9999 x"), "10000");
-    let bytes: u64 = query_text(node.address(), "MEMORY USAGE key").parse().expect("an integer");
+    let bytes: u64 =
+        query_text(node.address(), "MEMORY USAGE key").parse().expect("the reply is an integer");
     assert!(bytes >= 10_000, "{bytes}");
 }

@@ -28,8 +28,8 @@ fn call(conn: &mut RespConnection, line: &str) -> String {
 
 /// Returns a loopback port without a listener.
 fn closed_port() -> u16 {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    listener.local_addr().expect("a bound socket").port()
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("failed to bind a port");
+    listener.local_addr().expect("the socket is bound").port()
 }
 
 const VALUES: &[&str] = &[
@@ -50,23 +50,28 @@ fn migrate_preserves_values_and_ttls() {
     let port = target.address().port();
     call(&mut target_conn, "AUTH secret");
     call(&mut target_conn, "SELECT 3");
-    let mut names = Vec::new();
+    let mut dumps = Vec::new();
     for line in VALUES {
         call(&mut source_conn, line);
         let name = line.split(' ').nth(1).expect("the second argument is the key");
-        let payload = source_conn.call(&["DUMP", name]).expect("a reply");
-        names.push((name, payload));
+        let payload = source_conn.call(&["DUMP", name]).expect("the server replies");
+        dumps.push((name, payload));
     }
     call(&mut source_conn, "PEXPIREAT list 4000000000000");
-    let keys: Vec<&str> = names.iter().map(|(name, _)| *name).collect();
+    let keys: Vec<&str> = dumps.iter().map(|(name, _)| *name).collect();
     let line =
         format!("MIGRATE 127.0.0.1 {port} '' 3 5000 AUTH secret KEYS none {}", keys.join(" "));
     assert_eq!(call(&mut source_conn, &line), "OK");
-    for (name, payload) in &names {
+    for (name, payload) in &dumps {
         assert_eq!(call(&mut source_conn, &format!("EXISTS {name}")), "0", "{name}");
-        assert_eq!(target_conn.call(&["DUMP", name]).expect("a reply"), *payload, "{name}");
+        assert_eq!(
+            target_conn.call(&["DUMP", name]).expect("the server replies"),
+            *payload,
+            "{name}"
+        );
     }
-    let expire_at_ms: i64 = call(&mut target_conn, "PEXPIRETIME list").parse().expect("a number");
+    let expire_at_ms: i64 =
+        call(&mut target_conn, "PEXPIRETIME list").parse().expect("the value is a number");
     // MIGRATE transfers a relative TTL, so the expiration time shifts slightly.
     assert!((3_999_999_000_000..4_000_000_100_000).contains(&expire_at_ms), "{expire_at_ms}");
     assert_eq!(call(&mut target_conn, "PTTL string"), "-1");
@@ -154,8 +159,8 @@ fn concurrent_writes_are_neither_lost_nor_duplicated() {
     let (mut source_conn, mut target_conn) = (connect(address), connect(target.address()));
     let port = target.address().port();
     for db in 0..16 {
-        let output = call(&mut source_conn, &format!("MIGRATE 127.0.0.1 {port} counter {db} 5000"));
-        assert!(output == "OK" || output == "NOKEY", "{output}");
+        let reply = call(&mut source_conn, &format!("MIGRATE 127.0.0.1 {port} counter {db} 5000"));
+        assert!(reply == "OK" || reply == "NOKEY", "{reply}");
     }
     writer.join().expect("the writer thread panicked");
     let mut total: u64 = call(&mut source_conn, "GET counter").parse().unwrap_or(0);
@@ -175,7 +180,7 @@ fn migrate_is_rejected_in_transactions_and_scripts() {
     assert_eq!(call(&mut conn, "MIGRATE 127.0.0.1 1 a 0 1000"), "QUEUED");
     assert_eq!(call(&mut conn, "EXEC"), "ERR This command cannot be part of a transaction");
     let script = "return redis.pcall('migrate','127.0.0.1','1',KEYS[1],0,9).err";
-    let output = text(&conn.call(&["EVAL", script, "1", "a"]).expect("a reply"));
-    assert!(output.starts_with("ERR This Redis command is not allowed from script"), "{output}");
+    let reply = text(&conn.call(&["EVAL", script, "1", "a"]).expect("the server replies"));
+    assert!(reply.starts_with("ERR This Redis command is not allowed from script"), "{reply}");
     assert_eq!(call(&mut conn, "GET a"), "1");
 }

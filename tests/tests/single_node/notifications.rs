@@ -49,24 +49,26 @@ const READS: &[&str] = &[
     "GET n; MGET a n; HGET h f; LRANGE l 0 1; SMEMBERS s; ZRANGE z 0 1; EXISTS n m; TTL n; TYPE n; STRLEN n; OBJECT ENCODING n; SET a 1; GET a; HLEN n; SINTER n m; GETBIT n 1; PFCOUNT n; DUMP n",
 ];
 
-const END: &str = "__key_end__";
+/// A message on this channel marks the end of a sequence's notifications.
+const END_CHANNEL: &str = "__key_end__";
 
 /// Runs `sequence` and returns the notifications that the server published.
 fn events(address: SocketAddr, sequence: &str) -> Vec<String> {
     let mut client = RespConnection::connect(address).expect("failed to connect");
     let mut subscriber = RespConnection::connect(address).expect("failed to connect");
-    subscriber.call(&["PSUBSCRIBE", "__key*"]).expect("a confirmation");
+    subscriber.call(&["PSUBSCRIBE", "__key*"]).expect("the subscription is confirmed");
     for line in sequence.split("; ") {
         let args: Vec<&str> = line.split(' ').collect();
-        client.call(&args).expect("a reply");
+        client.call(&args).expect("the server replies");
     }
-    client.call(&["FLUSHALL"]).expect("a reply");
-    client.call(&["PUBLISH", END, ""]).expect("a reply");
+    client.call(&["FLUSHALL"]).expect("the server replies");
+    client.call(&["PUBLISH", END_CHANNEL, ""]).expect("the server replies");
     let mut seen = Vec::new();
     loop {
-        let message = subscriber.reply().expect("a message");
-        let parts: Vec<String> = message.as_slice().expect("an array").iter().map(text).collect();
-        if parts[2] == END {
+        let message = subscriber.reply().expect("a message arrives");
+        let parts: Vec<String> =
+            message.as_slice().expect("the reply is an array").iter().map(text).collect();
+        if parts[2] == END_CHANNEL {
             return seen;
         }
         seen.push(format!("{} {}", parts[2], parts[3]));
@@ -103,15 +105,16 @@ fn events_match_redis() {
 #[test]
 fn active_expiry_publishes_expired_events() {
     for (address, _server) in [start_redis(), start_node()] {
-        query(address, "CONFIG SET notify-keyspace-events Ex").expect("a reply");
+        query(address, "CONFIG SET notify-keyspace-events Ex").expect("the server replies");
         let mut subscriber = RespConnection::connect(address).expect("failed to connect");
-        subscriber.call(&["PSUBSCRIBE", "*"]).expect("a confirmation");
+        subscriber.call(&["PSUBSCRIBE", "*"]).expect("the subscription is confirmed");
         for line in ["SET a 1 PX 5", "HSET h f v", "PEXPIRE h 10"] {
-            query(address, line).expect("a reply");
+            query(address, line).expect("the server replies");
         }
         let mut keys = [0, 1].map(|_| {
-            let message = subscriber.reply().expect("a message");
-            let parts: Vec<_> = message.as_slice().expect("an array").iter().map(text).collect();
+            let message = subscriber.reply().expect("a message arrives");
+            let parts: Vec<_> =
+                message.as_slice().expect("the reply is an array").iter().map(text).collect();
             assert_eq!(parts[..3], ["pmessage", "*", "__keyevent@0__:expired"]);
             parts[3].clone()
         });

@@ -9,10 +9,10 @@ use quoris_tests::wait;
 /// data after a restart.
 fn assert_survives_crash(appendfsync: &str) {
     let mut node = Node::start(&["--appendfsync", appendfsync]);
-    let mut conn = RespConnection::connect(node.address()).expect("connect");
+    let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
     for number in 0..200 {
         let args = ["SET", &format!("key:{number}"), &format!("value {number}")];
-        assert_eq!(text(&conn.call(&args).expect("a reply")), "OK");
+        assert_eq!(text(&conn.call(&args).expect("the server replies")), "OK");
     }
     let commands: [&[&str]; 7] = [
         &["RPUSH", "list", "a", "b", "c"],
@@ -24,24 +24,24 @@ fn assert_survives_crash(appendfsync: &str) {
         &["INCRBY", "elsewhere", "41"],
     ];
     for command in commands {
-        let reply = conn.call(command).expect("a reply");
+        let reply = conn.call(command).expect("the server replies");
         assert!(reply.as_error().is_none(), "{command:?}: {reply:?}");
     }
     node.kill();
     node.restart();
 
-    let mut conn = RespConnection::connect(node.address()).expect("connect");
-    assert_eq!(conn.call(&["DBSIZE"]).expect("a reply"), Reply::Integer(204));
+    let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
+    assert_eq!(conn.call(&["DBSIZE"]).expect("the server replies"), Reply::Integer(204));
     for number in 0..200 {
-        let reply = conn.call(&["GET", &format!("key:{number}")]).expect("a reply");
+        let reply = conn.call(&["GET", &format!("key:{number}")]).expect("the server replies");
         assert_eq!(text(&reply), format!("value {number}"));
     }
     conn.send(b"LRANGE list 0 -1\r\nHGET hash field\r\nSCARD set\r\nZRANGE sorted 0 -1\r\n")
-        .expect("send");
-    conn.send(b"SELECT 3\r\nGET elsewhere\r\n").expect("send");
+        .expect("failed to send");
+    conn.send(b"SELECT 3\r\nGET elsewhere\r\n").expect("failed to send");
     let expected: &[u8] = b"*3\r\n$1\r\na\r\n$1\r\nb\r\n$1\r\nc\r\n$5\r\nvalue\r\n:2\r\n\
           *2\r\n$1\r\na\r\n$1\r\nb\r\n+OK\r\n$2\r\n42\r\n";
-    let received = conn.read_through(b"$2\r\n42\r\n").expect("a reply");
+    let received = conn.read_through(b"$2\r\n42\r\n").expect("the server replies");
     assert_eq!(received.escape_ascii().to_string(), expected.escape_ascii().to_string());
 }
 
@@ -65,7 +65,7 @@ fn keys_expire_across_restart() {
     let mut node = Node::start(&[]);
     let address = node.address();
     for command in ["SET brief 1 PX 1", "SET long 1 EX 10000", "SET forever 1"] {
-        assert_eq!(text(&query(address, command).expect("a reply")), "OK");
+        assert_eq!(text(&query(address, command).expect("the server replies")), "OK");
     }
     node.kill();
     node.restart();
@@ -75,19 +75,22 @@ fn keys_expire_across_restart() {
     wait::until("the expired key is deleted", || {
         (query(address, "DBSIZE").ok()? == Reply::Integer(2)).then_some(())
     });
-    let ttl = query(address, "TTL long").expect("a reply").as_integer().expect("a number");
+    let ttl = query(address, "TTL long")
+        .expect("the server replies")
+        .as_integer()
+        .expect("the value is a number");
     assert!((1..=10_000).contains(&ttl), "{ttl}");
-    assert_eq!(query(address, "TTL forever").expect("a reply"), Reply::Integer(-1));
+    assert_eq!(query(address, "TTL forever").expect("the server replies"), Reply::Integer(-1));
 }
 
 #[test]
 fn sigterm_exits_cleanly_and_keeps_data() {
     let mut node = Node::start(&[]);
-    assert_eq!(text(&query(node.address(), "SET a 1").expect("a reply")), "OK");
+    assert_eq!(text(&query(node.address(), "SET a 1").expect("the server replies")), "OK");
     let status = node.terminate().expect("the signal is sent");
     assert_eq!(status.code(), Some(0), "{}", node.log());
     node.restart();
-    assert_eq!(text(&query(node.address(), "GET a").expect("a reply")), "1");
+    assert_eq!(text(&query(node.address(), "GET a").expect("the server replies")), "1");
 }
 
 #[test]
@@ -100,11 +103,11 @@ fn log_is_purged_after_snapshot_without_data_loss() {
         "--repl-backlog-size",
         "0",
     ]);
-    let mut conn = RespConnection::connect(node.address()).expect("connect");
+    let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
     let aof = node.data_dir().join("aof");
     let oldest = || {
         let names = std::fs::read_dir(&aof).expect("the log directory exists");
-        let names = names.map(|entry| entry.expect("read file").path());
+        let names = names.map(|entry| entry.expect("failed to read a directory entry").path());
         names.filter(|path| path.extension().is_some_and(|extension| extension == "aof")).min()
     };
     let first = oldest();
@@ -112,7 +115,8 @@ fn log_is_purged_after_snapshot_without_data_loss() {
     let mut written = 0;
     wait::until("the first segment is purged", || {
         for _ in 0..50 {
-            let reply = conn.call(&["SET", &format!("key:{written}"), &value]).expect("a reply");
+            let reply =
+                conn.call(&["SET", &format!("key:{written}"), &value]).expect("the server replies");
             assert_eq!(text(&reply), "OK");
             written += 1;
         }
@@ -120,7 +124,10 @@ fn log_is_purged_after_snapshot_without_data_loss() {
     });
     node.kill();
     node.restart();
-    assert_eq!(query(node.address(), "DBSIZE").expect("a reply"), Reply::Integer(written));
+    assert_eq!(
+        query(node.address(), "DBSIZE").expect("the server replies"),
+        Reply::Integer(written)
+    );
     let last = format!("GET key:{}", written - 1);
-    assert_eq!(text(&query(node.address(), &last).expect("a reply")), value);
+    assert_eq!(text(&query(node.address(), &last).expect("the server replies")), value);
 }

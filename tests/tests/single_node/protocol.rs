@@ -28,7 +28,7 @@ fn send(conn: &mut RespConnection, bytes: &[u8], delivery: Delivery) {
     }
 }
 
-fn check(server: &str, address: SocketAddr, cases: &[Case], delivery: Delivery) {
+fn check_cases(server: &str, address: SocketAddr, cases: &[Case], delivery: Delivery) {
     for (request, reply, state) in cases {
         let context = format!("{server}, {delivery:?}: {}", request.escape_ascii());
         let mut conn = RespConnection::connect(address).expect("failed to connect");
@@ -50,13 +50,13 @@ fn check(server: &str, address: SocketAddr, cases: &[Case], delivery: Delivery) 
 /// Runs the cases on a fresh node and on a fresh Redis.
 fn check_both(cases: &[Case], arguments: &[&str]) {
     let redis = Redis::start_newest(arguments);
-    check("redis", redis.address(), cases, Delivery::Whole);
+    check_cases("redis", redis.address(), cases, Delivery::Whole);
     let node = Node::start(arguments);
-    check("node", node.address(), cases, Delivery::Whole);
+    check_cases("node", node.address(), cases, Delivery::Whole);
     let open_cases: Vec<Case> =
         cases.iter().copied().filter(|case| case.2 == ConnectionState::Open).collect();
     query(node.address(), "FLUSHALL").expect("FLUSHALL gets a reply");
-    check("node", node.address(), &open_cases, Delivery::ByteByByte);
+    check_cases("node", node.address(), &open_cases, Delivery::ByteByByte);
 }
 
 #[test]
@@ -92,9 +92,9 @@ fn overlong_line_is_rejected() {
     ];
     for (request, expected) in requests {
         for address in [redis.address(), node.address()] {
-            let mut conn = RespConnection::connect(address).expect("connect");
-            conn.send(&request).expect("send");
-            let reply = conn.read_to_end().expect("read to EOF");
+            let mut conn = RespConnection::connect(address).expect("failed to connect");
+            conn.send(&request).expect("failed to send");
+            let reply = conn.read_to_end().expect("failed to read to EOF");
             assert_eq!(String::from_utf8_lossy(&reply), expected);
         }
     }
@@ -103,22 +103,25 @@ fn overlong_line_is_rejected() {
 #[test]
 fn proto_max_bulk_len_is_enforced() {
     let node = Node::start(&["--proto-max-bulk-len", "1mb"]);
-    let mut conn = RespConnection::connect(node.address()).expect("connect");
+    let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
     let value = vec![b'v'; 1 << 20];
-    conn.send(b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$1048576\r\n").expect("send");
-    conn.send(&value).expect("send");
-    conn.send(b"\r\n").expect("send");
-    assert_eq!(text(&conn.reply().expect("a reply")), "OK");
-    conn.send(b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$1048577\r\n").expect("send");
-    let reply = conn.read_to_end().expect("read to EOF");
+    conn.send(b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$1048576\r\n").expect("failed to send");
+    conn.send(&value).expect("failed to send");
+    conn.send(b"\r\n").expect("failed to send");
+    assert_eq!(text(&conn.reply().expect("the server replies")), "OK");
+    conn.send(b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$1048577\r\n").expect("failed to send");
+    let reply = conn.read_to_end().expect("failed to read to EOF");
     assert_eq!(reply, b"-ERR Protocol error: invalid bulk length\r\n");
-    assert_eq!(query(node.address(), "STRLEN x").expect("a reply"), Reply::Integer(1 << 20));
+    assert_eq!(
+        query(node.address(), "STRLEN x").expect("the server replies"),
+        Reply::Integer(1 << 20)
+    );
 }
 
 #[test]
 fn long_pipeline_is_answered_in_order() {
     let node = Node::start(&[]);
-    let mut conn = RespConnection::connect(node.address()).expect("connect");
+    let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
     let mut request = Vec::new();
     let mut expected = Vec::new();
     for number in 0..2000 {
@@ -131,27 +134,27 @@ fn long_pipeline_is_answered_in_order() {
     }
     request.extend(b"PING last\r\n");
     expected.extend(b"$4\r\nlast\r\n");
-    conn.send(&request).expect("send");
-    let received = conn.read_through(b"$4\r\nlast\r\n").expect("a reply");
+    conn.send(&request).expect("failed to send");
+    let received = conn.read_through(b"$4\r\nlast\r\n").expect("the server replies");
     assert!(received == expected, "{}", String::from_utf8_lossy(&received));
 }
 
 #[test]
 fn half_closed_client_receives_replies() {
     let node = Node::start(&[]);
-    let mut conn = RespConnection::connect(node.address()).expect("connect");
-    conn.send(b"SET a 1\r\nGET a\r\nSET b 2\r\n").expect("send");
+    let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
+    conn.send(b"SET a 1\r\nGET a\r\nSET b 2\r\n").expect("failed to send");
     conn.shutdown_write().expect("failed to shut down the write side");
-    assert_eq!(conn.read_to_end().expect("read to EOF"), b"+OK\r\n$1\r\n1\r\n+OK\r\n");
-    assert_eq!(text(&query(node.address(), "GET b").expect("a reply")), "2");
+    assert_eq!(conn.read_to_end().expect("failed to read to EOF"), b"+OK\r\n$1\r\n1\r\n+OK\r\n");
+    assert_eq!(text(&query(node.address(), "GET b").expect("the server replies")), "2");
 }
 
 #[test]
 fn hello_switches_between_resp2_and_resp3() {
     let node = Node::start(&[]);
-    let mut conn = RespConnection::connect(node.address()).expect("connect");
-    conn.send(b"HSET h f v\r\nZADD z 1.5 a\r\n").expect("send");
-    assert_eq!(conn.read_through(b":1\r\n:1\r\n").expect("a reply"), b":1\r\n:1\r\n");
+    let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
+    conn.send(b"HSET h f v\r\nZADD z 1.5 a\r\n").expect("failed to send");
+    assert_eq!(conn.read_through(b":1\r\n:1\r\n").expect("the server replies"), b":1\r\n:1\r\n");
     let commands = b"HGETALL h\r\nGET none\r\nSMEMBERS none\r\nZSCORE z a\r\nPING last\r\n";
     let last = b"$4\r\nlast\r\n";
     for (version, expected) in [
@@ -159,15 +162,15 @@ fn hello_switches_between_resp2_and_resp3() {
         ("2", b"*2\r\n$1\r\nf\r\n$1\r\nv\r\n$-1\r\n*0\r\n$3\r\n1.5\r\n".as_slice()),
     ] {
         assert_hello(&mut conn, version);
-        conn.send(commands).expect("send");
-        let received = conn.read_through(last).expect("a reply");
+        conn.send(commands).expect("failed to send");
+        let received = conn.read_through(last).expect("the server replies");
         assert_eq!(received, [expected, last].concat(), "HELLO {version}");
     }
 }
 
 /// Sends `HELLO` and checks the fields that client libraries rely on.
 fn assert_hello(conn: &mut RespConnection, version: &str) {
-    let fields = match conn.call(&["HELLO", version]).expect("a reply") {
+    let fields = match conn.call(&["HELLO", version]).expect("the server replies") {
         Reply::Map(pairs) if version == "3" => pairs,
         Reply::Array(elements) if version == "2" => {
             elements.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()
@@ -178,6 +181,6 @@ fn assert_hello(conn: &mut RespConnection, version: &str) {
     assert_eq!(names, ["server", "version", "proto", "id", "mode", "role", "modules"]);
     assert_eq!(text(&fields[0].1), "redis");
     assert!(text(&fields[1].1).starts_with("8."), "{fields:?}");
-    assert_eq!(fields[2].1, Reply::Integer(version.parse().expect("a digit")));
+    assert_eq!(fields[2].1, Reply::Integer(version.parse().expect("the version is a number")));
     assert_eq!(text(&fields[5].1), "master");
 }

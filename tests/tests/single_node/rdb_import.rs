@@ -43,19 +43,19 @@ const READS: [&[&str]; 12] = [
 ];
 
 fn call_all(conn: &mut RespConnection, commands: &[&[&str]]) -> Vec<Reply> {
-    let replies = commands.iter().map(|args| conn.call(args).expect("a reply"));
+    let replies = commands.iter().map(|args| conn.call(args).expect("the server replies"));
     replies.inspect(|reply| assert!(reply.as_error().is_none(), "{reply:?}")).collect()
 }
 
 /// Returns an RDB file written by redis-server, and that server's replies to `READS`.
 fn redis_rdb_file() -> (Vec<u8>, Vec<Reply>) {
     let redis = Redis::start(&[]);
-    let mut conn = RespConnection::connect(redis.address()).expect("connect");
+    let mut conn = RespConnection::connect(redis.address()).expect("failed to connect");
     call_all(&mut conn, &WRITES);
     let replies = call_all(&mut conn, &READS);
     call_all(&mut conn, &[&["SAVE"]]);
-    let dir = conn.call(&["CONFIG", "GET", "dir"]).expect("a reply");
-    let dir = PathBuf::from(text(&dir.as_slice().expect("a name and a value")[1]));
+    let dir = conn.call(&["CONFIG", "GET", "dir"]).expect("the server replies");
+    let dir = PathBuf::from(text(&dir.as_slice().expect("CONFIG GET returns an array")[1]));
     (fs::read(dir.join("dump.rdb")).expect("failed to read the RDB file"), replies)
 }
 
@@ -64,21 +64,21 @@ fn new_node_imports_redis_rdb() {
     let (dump, expected) = redis_rdb_file();
     let mut node = Node::prepare(&[], &[]);
     let path = node.data_dir().join("dump.rdb");
-    fs::write(&path, &dump).expect("write file");
+    fs::write(&path, &dump).expect("failed to write the file");
     node.restart();
     let read_all = |node: &Node| {
-        let mut conn = RespConnection::connect(node.address()).expect("connect");
+        let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
         call_all(&mut conn, &[&["SELECT", "3"]]);
         call_all(&mut conn, &READS)
     };
     assert_eq!(read_all(&node), expected);
-    let ttl = query(node.address(), "TTL number").expect("a reply").as_integer();
+    let ttl = query(node.address(), "TTL number").expect("the server replies").as_integer();
     assert!(ttl.is_some_and(|ttl| (1..=100_000).contains(&ttl)), "{ttl:?}");
 
-    assert_eq!(text(&query(node.address(), "SET number 43").expect("a reply")), "OK");
+    assert_eq!(text(&query(node.address(), "SET number 43").expect("the server replies")), "OK");
     node.kill();
     node.restart();
-    assert_eq!(text(&query(node.address(), "GET number").expect("a reply")), "43");
+    assert_eq!(text(&query(node.address(), "GET number").expect("the server replies")), "43");
     assert!(node.log().contains("ignoring Redis data"), "{}", node.log());
     assert_eq!(fs::read(&path).expect("the RDB file still exists"), dump);
 }
@@ -87,7 +87,7 @@ fn new_node_imports_redis_rdb() {
 #[test]
 fn new_node_imports_redis_aof() {
     let redis = Redis::start(&["--appendonly", "yes"]);
-    let mut conn = RespConnection::connect(redis.address()).expect("connect");
+    let mut conn = RespConnection::connect(redis.address()).expect("failed to connect");
     let (before_rewrite, after_rewrite) = WRITES.split_at(6);
     call_all(&mut conn, before_rewrite);
     call_all(&mut conn, &[&["BGREWRITEAOF"]]);
@@ -97,8 +97,8 @@ fn new_node_imports_redis_aof() {
     });
     call_all(&mut conn, after_rewrite);
     let replies = call_all(&mut conn, &READS);
-    let dir = conn.call(&["CONFIG", "GET", "dir"]).expect("a reply");
-    let dir = PathBuf::from(text(&dir.as_slice().expect("a name and a value")[1]));
+    let dir = conn.call(&["CONFIG", "GET", "dir"]).expect("the server replies");
+    let dir = PathBuf::from(text(&dir.as_slice().expect("CONFIG GET returns an array")[1]));
 
     let read = |name: &str| {
         fs::read(dir.join("appendonlydir").join(name)).expect("failed to read the AOF part")
@@ -118,12 +118,12 @@ fn new_node_imports_redis_aof() {
     {
         let mut node = Node::prepare(&[], &[]);
         let aof_dir = node.data_dir().join("appendonlydir");
-        fs::create_dir(&aof_dir).expect("create directory");
+        fs::create_dir(&aof_dir).expect("failed to create the directory");
         for (name, bytes) in files {
-            fs::write(aof_dir.join(name), bytes).expect("write file");
+            fs::write(aof_dir.join(name), bytes).expect("failed to write the file");
         }
         node.restart();
-        let mut conn = RespConnection::connect(node.address()).expect("connect");
+        let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
         call_all(&mut conn, &[&["SELECT", "3"]]);
         assert_eq!(call_all(&mut conn, &READS), replies);
         assert!(node.log().contains("truncated write"), "{}", node.log());

@@ -1,15 +1,16 @@
-//! No command keeps its arguments in memory once the process has none left.
+//! No command retains its arguments on a full node, that is, one that has reached its process
+//! memory limit.
 //!
 //! The requests are generated from `COMMAND DOCS`, so a new command is covered without being
 //! listed. For every string argument of every command, a full node receives requests in which that
 //! argument is long and unique. They continue for as long as the node's memory grows, so a command
-//! that bypasses memory admission crashes it.
+//! that bypasses the check for free memory crashes it.
 
 use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::node::Node;
 
-use crate::single_node::command_table::get;
+use crate::single_node::command_table::map_get;
 use crate::single_node::fatal_requests::start_with_memory_limit;
 
 /// Commands that would stop the node, make it read-only or connect to another server.
@@ -21,7 +22,8 @@ const KEY: &str = "<key>";
 
 const REQUESTS_PER_ROUND: usize = 4;
 const INITIAL_ARGUMENT_BYTES: usize = 32 << 10;
-/// Below the size from which every request is admitted by its length.
+/// Below the size from which every request is checked against the free memory because of its length
+/// alone.
 const ARGUMENT_BYTES_MAX: usize = 512 << 10;
 
 /// Each request gets a key of its own, because it may rename, empty or delete it.
@@ -44,15 +46,19 @@ struct Argument<'r>(&'r Reply);
 
 impl<'r> Argument<'r> {
     fn children(self) -> impl Iterator<Item = Argument<'r>> {
-        get(self.0, "arguments").and_then(Reply::as_slice).unwrap_or_default().iter().map(Argument)
+        map_get(self.0, "arguments")
+            .and_then(Reply::as_slice)
+            .unwrap_or_default()
+            .iter()
+            .map(Argument)
     }
 
     fn field(self, name: &str) -> &'r str {
-        get(self.0, name).and_then(Reply::as_str).unwrap_or_default()
+        map_get(self.0, name).and_then(Reply::as_str).unwrap_or_default()
     }
 
     fn is_optional(self) -> bool {
-        let flags = get(self.0, "flags").and_then(Reply::as_slice).unwrap_or_default();
+        let flags = map_get(self.0, "flags").and_then(Reply::as_slice).unwrap_or_default();
         flags.iter().any(|flag| flag.as_str() == Some("optional"))
     }
 
@@ -75,13 +81,15 @@ impl<'r> Argument<'r> {
         if self.is_optional() && !self.contains(target) && !(with_flags && kind == "pure-token") {
             return;
         }
-        request.extend(get(self.0, "token").and_then(Reply::as_str));
+        request.extend(map_get(self.0, "token").and_then(Reply::as_str));
         match kind {
             _ if std::ptr::eq(self.0, target.0) => request.push(LONG),
             "pure-token" => {}
             "oneof" => {
                 let chosen = self.children().find(|child| child.contains(target));
-                let chosen = chosen.or_else(|| self.children().next()).expect("an alternative");
+                let chosen = chosen
+                    .or_else(|| self.children().next())
+                    .expect("a oneof argument has an alternative");
                 chosen.expand(target, with_flags, request);
             }
             "" | "block" => self.children().for_each(|it| it.expand(target, with_flags, request)),
@@ -99,12 +107,13 @@ impl<'r> Argument<'r> {
 /// Returns the data type and the arguments of every generated request.
 fn templates(docs: &Reply) -> Vec<(&str, Vec<&str>)> {
     let mut templates = Vec::new();
-    for pair in docs.as_slice().expect("a map").chunks(2) {
-        let (name, command) = (pair[0].as_str().expect("a name"), Argument(&pair[1]));
+    for pair in docs.as_slice().expect("the reply is an array").chunks(2) {
+        let (name, command) =
+            (pair[0].as_str().expect("the command name is a string"), Argument(&pair[1]));
         if EXCLUDED.contains(&name) {
             continue;
         }
-        templates.extend(get(command.0, "subcommands").into_iter().flat_map(self::templates));
+        templates.extend(map_get(command.0, "subcommands").into_iter().flat_map(self::templates));
         let data_type = TYPES.into_iter().find(|it| *it == command.field("group"));
         for target in command.strings() {
             for with_flags in [false, true] {
@@ -119,7 +128,7 @@ fn templates(docs: &Reply) -> Vec<(&str, Vec<&str>)> {
 }
 
 /// Starts a node with the keys of [`CREATE_KEYS`] and no memory left for writes.
-fn full_node() -> Node {
+fn start_full_node() -> Node {
     let node = start_with_memory_limit(400, &["--appendfsync", "no"]);
     let mut conn = RespConnection::connect(node.address()).unwrap();
     let created = conn.call(&["EVAL", CREATE_KEYS, "0", &KEYS_PER_TYPE.to_string()]).unwrap();
@@ -135,7 +144,7 @@ fn full_node() -> Node {
 
 #[test]
 fn no_command_retains_its_arguments_on_a_full_node() {
-    let node = full_node();
+    let node = start_full_node();
     let docs = query(node.address(), "COMMAND DOCS").unwrap();
     let templates = templates(&docs);
     assert!(templates.len() > 500, "{}", templates.len());

@@ -69,7 +69,7 @@ const SAME_REPLIES: &[&str] = &[
 ];
 
 /// Requests whose expected replies are those of Redis versions newer than 7.0.
-const NEWER_REPLIES: &[(&str, &str)] = &[
+const NEWER_REDIS_REPLIES: &[(&str, &str)] = &[
     ("EVAL \"return redis.call('blpop', KEYS[1], 0)\" 1 none", "$-1\r\n"),
     ("EVAL \"return redis.call('wait', 0, 0)\" 0", ":0\r\n"),
     ("EVAL \"return redis.call('xread', 'block', 0, 'streams', KEYS[1], '$')\" 1 none", "$-1\r\n"),
@@ -77,16 +77,16 @@ const NEWER_REPLIES: &[(&str, &str)] = &[
 ];
 
 fn call(client: &mut RespConnection, line: &str) -> Reply {
-    client.send(format!("{line}\r\n").as_bytes()).expect("an open connection");
-    client.reply().expect("a reply")
+    client.send(format!("{line}\r\n").as_bytes()).expect("the connection is open");
+    client.reply().expect("the server replies")
 }
 
 /// Returns the `MONITOR` output without times and addresses.
 fn read_monitor_output(monitor: &mut RespConnection) -> Vec<String> {
     let mut lines = Vec::new();
     loop {
-        let line = text(&monitor.reply().expect("a MONITOR line"));
-        let (head, command) = line.split_once("] ").expect("a MONITOR prefix");
+        let line = text(&monitor.reply().expect("a MONITOR line arrives"));
+        let (head, command) = line.split_once("] ").expect("the MONITOR line has a prefix");
         if command == "\"PING\" \"end\"" {
             return lines;
         }
@@ -97,20 +97,20 @@ fn read_monitor_output(monitor: &mut RespConnection) -> Vec<String> {
 
 /// Returns the commands in the slow log, oldest first.
 fn slowlog(client: &mut RespConnection) -> Vec<String> {
-    let reply = client.call(&["SLOWLOG", "GET", "-1"]).expect("a reply");
-    let entries = reply.as_slice().expect("a list").iter().rev();
+    let reply = client.call(&["SLOWLOG", "GET", "-1"]).expect("the server replies");
+    let entries = reply.as_slice().expect("the value is an array").iter().rev();
     let args = entries.map(|entry| match entry.as_slice() {
         Some([_, _, _, Reply::Array(args), ..]) => {
             args.iter().map(text).collect::<Vec<_>>().join(" ")
         }
-        _ => panic!("no entry: {entry:?}"),
+        _ => panic!("unexpected slow log entry: {entry:?}"),
     });
     args.collect()
 }
 
 /// Returns the counters of an `INFO` section without timings.
 fn counters(client: &mut RespConnection, section: &str) -> Vec<String> {
-    let info = text(&client.call(&["INFO", section]).expect("a reply"));
+    let info = text(&client.call(&["INFO", section]).expect("the server replies"));
     let lines = info.lines().filter(|line| line.contains("stat_")).map(|line| {
         let parts = line.split(',').filter(|part| !part.starts_with("usec"));
         parts.collect::<Vec<_>>().join(",")
@@ -120,15 +120,16 @@ fn counters(client: &mut RespConnection, section: &str) -> Vec<String> {
     lines
 }
 
+/// The `MONITOR` output, the slow log, the command counters and the error counters.
 type Observations = (Vec<String>, Vec<String>, Vec<String>, Vec<String>);
 
 fn observe(address: SocketAddr) -> Observations {
-    let connect = || RespConnection::connect(address).expect("connect");
+    let connect = || RespConnection::connect(address).expect("failed to connect");
     let (mut client, mut monitor) = (connect(), connect());
     call(&mut client, "CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 10000");
     call(&mut client, "CONFIG RESETSTAT");
     call(&mut client, "SLOWLOG RESET");
-    monitor.call(&["MONITOR"]).expect("a reply");
+    monitor.call(&["MONITOR"]).expect("the server replies");
     for line in OBSERVED_REQUESTS {
         call(&mut client, line);
     }
@@ -152,14 +153,14 @@ fn scripts_and_transactions_are_observed_as_in_redis() {
 fn server_commands_in_scripts_match_redis() {
     let debug = ["--enable-debug-command", "yes"];
     let (node, redis) = (Node::start(&debug), Redis::start(&debug));
-    let connect = |address| RespConnection::connect(address).expect("connect");
+    let connect = |address| RespConnection::connect(address).expect("failed to connect");
     let (mut node_conn, mut redis_conn) = (connect(node.address()), connect(redis.address()));
     for line in SAME_REPLIES {
         assert_eq!(call(&mut node_conn, line), call(&mut redis_conn, line), "{line}");
     }
-    for (line, expected) in NEWER_REPLIES {
-        node_conn.send(format!("{line}\r\n").as_bytes()).expect("an open connection");
-        let received = node_conn.read_through(b"\r\n").expect("a reply");
+    for (line, expected) in NEWER_REDIS_REPLIES {
+        node_conn.send(format!("{line}\r\n").as_bytes()).expect("the connection is open");
+        let received = node_conn.read_through(b"\r\n").expect("the server replies");
         assert_eq!(String::from_utf8_lossy(&received), *expected, "{line}");
     }
 }

@@ -5,7 +5,7 @@ use quoris_tests::client::{RespConnection, query_text, text};
 use quoris_tests::node::Node;
 
 /// Starts a node whose address space is limited, so that an unbounded allocation aborts it.
-fn limited_node() -> Node {
+fn start_memory_limited_node() -> Node {
     Node::start_with_launcher(&["prlimit", "--as=4000000000"], &["--enable-debug-command", "yes"])
 }
 
@@ -26,7 +26,7 @@ fn assert_error(reply: &Reply, expected: &str) {
 /// CVE-2025-46817.
 #[test]
 fn unpack_rejects_a_range_that_overflows() {
-    let mut node = limited_node();
+    let mut node = start_memory_limited_node();
     for range in [
         "0, 2147483647",
         "-2, 2147483647",
@@ -46,7 +46,7 @@ fn unpack_rejects_a_range_that_overflows() {
 #[test]
 fn library_functions_do_not_allocate_without_bound() {
     const SETUP: &str = "local s, t = ('x'):rep(1e7), {} for i = 1, 1000 do t[i] = s end ";
-    let node = limited_node();
+    let node = start_memory_limited_node();
     for script in [
         "return string.gsub(('x'):rep(1e6), '.+', ('%0'):rep(1e5))".to_owned(),
         format!("{SETUP} return struct.pack(('s'):rep(1000), unpack(t))"),
@@ -85,14 +85,14 @@ fn nested_coroutines_overflow_the_c_stack_with_no_memory_left() {
         for i = 26, 0, -1 do while count < 4999 and pcall(keep, pieces[i]) do end end
         coroutine.resume(threads[1])
         return 1";
-    let node = limited_node();
+    let node = start_memory_limited_node();
     eval(&node, script);
     assert_eq!(query_text(node.address(), "PING"), "PONG");
 }
 
 #[test]
 fn every_reply_type_converts_to_a_lua_value() {
-    let node = limited_node();
+    let node = start_memory_limited_node();
     assert_eq!(query_text(node.address(), "DEBUG SET-DISABLE-DENY-SCRIPTS 1"), "OK");
     let sample = |protocol: u8, kind: &str| {
         eval(
@@ -132,12 +132,14 @@ fn library_functions_survive_boundary_arguments() {
     const VALUES: &str = r"0, 1, -1, 0.5, 2^31 - 1, 2^31, -2^31, 2^32, 2^63, -2^63, 1e300, 1/0, 0/0,
         '', 'a', '2147483647', '\0', '%', '%0', '[', '(', '%b', '%99.99f', 'c0', 'i0', '!64i32', '\221',
         '[[', {}, {1, 2, 3}, {[2^31] = 1}, {{}}, true, cjson.null, type, function() end";
-    let node = limited_node();
+    let node = start_memory_limited_node();
     assert_eq!(query_text(node.address(), "CONFIG SET script-steps-max 1000000"), "OK");
     let names = eval(&node, NAMES);
-    let names: Vec<String> = names.as_slice().expect("a list").iter().map(text).collect();
+    let names: Vec<String> =
+        names.as_slice().expect("the value is an array").iter().map(text).collect();
     assert!(names.len() > 100, "{names:?}");
-    let seeds = std::env::var("SEEDS").map_or(1, |seeds| seeds.parse().expect("a number"));
+    let seeds =
+        std::env::var("SEEDS").map_or(1, |seeds| seeds.parse().expect("the value is a number"));
     for seed in 1..=seeds {
         // `insert` and `rep` do work in proportion to a numeric argument; other tests cover them.
         for name in names.iter().filter(|name| !["table.insert", "string.rep"].contains(&&***name))

@@ -1,4 +1,7 @@
 //! Other users of the machine can read neither a node's files nor its passwords.
+//!
+//! Exit codes of `cluster-cli` checked here: 2 (invalid command line), 3 (a node is unreachable or
+//! authentication failed).
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -100,8 +103,11 @@ fn an_unusable_password_file_is_an_error() {
         ("/dev/zero", "longer than 16 KiB"),
         (two_lines.path().to_str().unwrap(), "more than one line"),
     ] {
-        let node = Node::prepare(&[], &["--requirepass-file", file]).run_until_exit();
-        assert!(node.code == Some(1) && node.stderr.contains(error), "{node:?}");
+        let node_output = Node::prepare(&[], &["--requirepass-file", file]).run_until_exit();
+        assert!(
+            node_output.code == Some(1) && node_output.stderr.contains(error),
+            "{node_output:?}"
+        );
         let output = cli(&["ping", "--password-file", file, "127.0.0.1:1"]);
         assert!(output.code == Some(2) && output.stderr.contains(error), "{output:?}");
     }

@@ -7,7 +7,7 @@ use quoris_tests::node::Node;
 use quoris_tests::wait;
 
 fn call(node: &Node, line: &str) -> String {
-    match query(node.address(), line).expect("a reply") {
+    match query(node.address(), line).expect("the server replies") {
         Reply::Integer(number) => number.to_string(),
         other => text(&other),
     }
@@ -15,8 +15,8 @@ fn call(node: &Node, line: &str) -> String {
 
 /// Sends commands on one connection and returns the last reply.
 fn last_reply(node: &Node, lines: &[&[&str]]) -> String {
-    let mut conn = RespConnection::connect(node.address()).expect("connect");
-    let replies = lines.iter().map(|line| text(&conn.call(line).expect("a reply")));
+    let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
+    let replies = lines.iter().map(|line| text(&conn.call(line).expect("the server replies")));
     replies.last().expect("at least one command is given")
 }
 
@@ -68,7 +68,7 @@ fn lowering_databases_hides_no_keys() {
 fn an_encoding_limit_can_be_set_inside_a_transaction() {
     let mut node = Node::start(&[]);
     assert_eq!(call(&node, "ACL SETUSER limited on nopass ~* +@all -@admin +config"), "OK");
-    let mut conn = RespConnection::connect(node.address()).expect("connect");
+    let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
     for line in [
         "AUTH limited any",
         "MULTI",
@@ -78,13 +78,13 @@ fn an_encoding_limit_can_be_set_inside_a_transaction() {
         "CONFIG GET hash-max-listpack-entries",
         "HSET after a 1 b 2",
     ] {
-        conn.call(&line.split(' ').collect::<Vec<_>>()).expect("a reply");
+        conn.call(&line.split(' ').collect::<Vec<_>>()).expect("the server replies");
     }
-    let replies = conn.call(&["EXEC"]).expect("a reply");
+    let replies = conn.call(&["EXEC"]).expect("the server replies");
     let replies = replies.as_slice().expect("EXEC returns an array");
     assert_eq!(text(&replies[1]), "OK");
     assert!(text(&replies[2]).starts_with("ERR CONFIG SET failed"), "{replies:?}");
-    assert_eq!(text(&replies[3].as_slice().expect("a name and a value")[1]), "1");
+    assert_eq!(text(&replies[3].as_slice().expect("CONFIG GET returns an array")[1]), "1");
     node.kill();
     node.restart();
     assert_eq!(call(&node, "OBJECT ENCODING before"), "listpack");

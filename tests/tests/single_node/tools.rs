@@ -36,7 +36,7 @@ fn redis_cli_pipe_mode_works() {
     let requests = String::from_utf8(requests).expect("the requests are ASCII");
     let output = run("redis-cli", &["-p", &port_of(&node), "--pipe"], &requests).success();
     assert!(output.contains("errors: 0, replies: 500"), "{output}");
-    assert_eq!(text(&query(node.address(), "GET key499").expect("a reply")), "499");
+    assert_eq!(text(&query(node.address(), "GET key499").expect("the server replies")), "499");
 }
 
 #[test]
@@ -80,5 +80,5 @@ fn redis_benchmark_runs_default_suite() {
             output.lines().find(|line| line.starts_with(name) && line.contains("per second"));
         assert!(line.is_some(), "{name}: {output}");
     }
-    assert_eq!(text(&query(node.address(), "TYPE mylist").expect("a reply")), "list");
+    assert_eq!(text(&query(node.address(), "TYPE mylist").expect("the server replies")), "list");
 }

@@ -15,7 +15,7 @@ fn owners(runs: &[(usize, usize)]) -> Owners {
     owners
 }
 
-fn thirds() -> Owners {
+fn three_even_shards() -> Owners {
     owners(&[(5461, 0), (10923, 1), (SLOT_COUNT, 2)])
 }
 
@@ -42,13 +42,13 @@ fn format_moves(moves: &[Move]) -> Vec<String> {
 
 #[test]
 fn new_shard_gets_its_share_in_few_ranges() {
-    let moves = rebalance(&thirds(), &[1.0; 4], &Costs::Even, 0.02);
+    let moves = rebalance(&three_even_shards(), &[1.0; 4], &Costs::Even, 0.02);
     assert_eq!(format_moves(&moves), ["0>3 4096-5460", "1>3 5461-6826", "2>3 15019-16383"]);
 }
 
 #[test]
 fn balanced_cluster_needs_no_moves() {
-    assert_eq!(rebalance(&thirds(), &[1.0; 3], &Costs::Even, 0.0), []);
+    assert_eq!(rebalance(&three_even_shards(), &[1.0; 3], &Costs::Even, 0.0), []);
     let slightly_off = owners(&[(5500, 0), (10923, 1), (SLOT_COUNT, 2)]);
     assert_eq!(rebalance(&slightly_off, &[1.0; 3], &Costs::Even, 0.02), []);
     assert_eq!(
@@ -59,9 +59,9 @@ fn balanced_cluster_needs_no_moves() {
 
 #[test]
 fn zero_weight_empties_a_shard() {
-    let moves = rebalance(&thirds(), &[1.0, 0.0, 1.0], &Costs::Even, 0.02);
-    let after = apply_moves(&thirds(), &moves);
-    assert_eq!(loads(&after, 3, &Costs::Even), [8192, 0, 8192]);
+    let moves = rebalance(&three_even_shards(), &[1.0, 0.0, 1.0], &Costs::Even, 0.02);
+    let after = apply_moves(&three_even_shards(), &moves);
+    assert_eq!(shard_loads(&after, 3, &Costs::Even), [8192, 0, 8192]);
     assert!(
         moves.iter().all(|migration| migration.from == 1 && migration.slots.len() == 1),
         "{moves:?}"
@@ -71,8 +71,8 @@ fn zero_weight_empties_a_shard() {
 #[test]
 fn empty_slots_are_spread_evenly_when_balancing_by_keys() {
     let zero_costs = Costs::measured(vec![0; SLOT_COUNT]);
-    let moves = rebalance(&thirds(), &[1.0, 0.0, 1.0], &zero_costs, 0.02);
-    let after = loads(&apply_moves(&thirds(), &moves), 3, &Costs::Even);
+    let moves = rebalance(&three_even_shards(), &[1.0, 0.0, 1.0], &zero_costs, 0.02);
+    let after = shard_loads(&apply_moves(&three_even_shards(), &moves), 3, &Costs::Even);
     assert!(after[1] == 0 && (after[0] - after[2]).abs() < 8192 / 50, "{after:?}");
 }
 
@@ -101,18 +101,18 @@ fn one_slot_hotter_than_a_share_is_left_alone() {
 
 #[test]
 fn slots_are_taken_in_proportion() {
-    let moves = take_from(&thirds(), 3, &[0, 1], 2, 101);
+    let moves = move_count(&three_even_shards(), 3, &[0, 1], 2, 101);
     assert_eq!(
         moves.iter().map(|migration| slot_count(&migration.slots)).collect::<Vec<_>>(),
         [50, 51]
     );
-    let all = take_from(&thirds(), 3, &[0], 2, 5461);
+    let all = move_count(&three_even_shards(), 3, &[0], 2, 5461);
     assert_eq!(format_moves(&all), ["0>2 0-5460"]);
 }
 
 #[test]
 fn explicit_slots_move_from_their_owners() {
-    let moves = assign(&thirds(), &[(5460, 5461), (16383, 16383)], 2);
+    let moves = move_slots(&three_even_shards(), &[(5460, 5461), (16383, 16383)], 2);
     assert_eq!(format_moves(&moves), ["0>2 5460", "1>2 5461"]);
 }
 
@@ -132,8 +132,8 @@ proptest! {
         cuts.push((SLOT_COUNT, 4));
         let before = owners(&cuts);
         let moves = rebalance(&before, &weights, &Costs::Even, 0.0);
-        let loads_before = loads(&before, 5, &Costs::Even);
-        let loads_after = loads(&apply_moves(&before, &moves), 5, &Costs::Even);
+        let loads_before = shard_loads(&before, 5, &Costs::Even);
+        let loads_after = shard_loads(&apply_moves(&before, &moves), 5, &Costs::Even);
         for (index, load) in loads_after.iter().enumerate() {
             let share = SLOT_COUNT as f64 * weights[index] / weights.iter().sum::<f64>();
             prop_assert!((*load as f64 - share).abs() <= 1.0, "{loads_after:?} for {weights:?}");

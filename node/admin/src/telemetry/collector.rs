@@ -155,14 +155,17 @@ mod tests {
             ("http://[::1]:99", "http://[::1]:99"),
         ];
         for (endpoint, expected) in table {
-            assert_eq!(Collector::new(endpoint, None, "").expect("valid").to_string(), expected);
+            assert_eq!(
+                Collector::new(endpoint, None, "").expect("the endpoint is valid").to_string(),
+                expected
+            );
         }
     }
 
     #[test]
     fn header_values_are_trimmed_and_percent_decoded() {
-        let headers =
-            parse_headers("Authorization=Basic%20YQ==, x-team = a%2Cb c ,").expect("valid");
+        let headers = parse_headers("Authorization=Basic%20YQ==, x-team = a%2Cb c ,")
+            .expect("the headers are valid");
         assert_eq!(headers.len(), 2);
         assert_eq!(headers["authorization"], "Basic YQ==");
         assert_eq!(headers["x-team"], "a,b c");

@@ -53,7 +53,7 @@ pub struct ExporterHandle {
 
 impl ExporterHandle {
     /// Exports the queued logs and traces, subject to the request timeout, and joins the thread.
-    pub fn finish(self) {
+    pub fn shutdown(self) {
         // Both calls fail only if the thread has already ended.
         let _ = self.stop.send(());
         let _ = self.thread.join();
@@ -95,6 +95,7 @@ struct OtlpExporter {
     context: ExporterContext,
     queue: ExportQueue,
     registry: NodeRegistry,
+    /// The start of the exporter in Unix nanoseconds, from which counters accumulate.
     started_ns: u64,
     /// The error of the previous request without its digits, if it failed.
     last_error: Option<String>,
@@ -106,12 +107,12 @@ impl OtlpExporter {
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut ticks_until_metrics = 0;
         loop {
-            let is_last = tokio::select! {
+            let is_stopping = tokio::select! {
                 _ = &mut stopped => true,
                 _ = ticker.tick() => false,
             };
             self.export_queued().await;
-            if is_last {
+            if is_stopping {
                 return;
             }
             // Nodes that are still starting have no metrics, so retry at the next tick.
@@ -124,15 +125,15 @@ impl OtlpExporter {
     }
 
     async fn export_queued(&mut self) {
-        let ExportBatch { records: lines, traces, dropped: lost } = self.queue.take();
-        if lost > 0 {
+        let ExportBatch { records, traces, dropped } = self.queue.take();
+        if dropped > 0 {
             tracing::warn!(
-                dropped = lost,
+                dropped = dropped,
                 "telemetry queue overflowed; dropped log records and traces"
             );
         }
-        if !lines.is_empty() {
-            self.post("/v1/logs", &otlp::logs(&self.context, lines)).await;
+        if !records.is_empty() {
+            self.post("/v1/logs", &otlp::logs(&self.context, records)).await;
         }
         if !traces.is_empty() {
             self.post("/v1/traces", &otlp::traces(&self.context, traces)).await;

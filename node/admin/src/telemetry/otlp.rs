@@ -15,23 +15,23 @@ use opentelemetry_proto::tonic::metrics::v1::{
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, span::SpanKind};
 use quoris_gateway::metrics::{Kind, Sample, Value};
-use quoris_gateway::observe::traces::{Trace, TraceStep};
+use quoris_gateway::observe::traces::{Trace, TraceStage};
 
 use super::{ExporterContext, LogRecord};
 
 /// Builds the body of `POST /v1/logs`.
 pub(super) fn logs(context: &ExporterContext, lines: Vec<LogRecord>) -> ExportLogsServiceRequest {
-    let records = lines.into_iter().map(|line| logs::LogRecord {
-        time_unix_nano: line.time_ns,
-        severity_number: severity(line.level).into(),
-        severity_text: line.level.to_owned(),
-        body: Some(string(line.text)),
-        attributes: attributes(once(("target", line.target.to_owned())).chain(line.fields)),
+    let log_records = lines.into_iter().map(|record| logs::LogRecord {
+        time_unix_nano: record.time_ns,
+        severity_number: severity(record.level).into(),
+        severity_text: record.level.to_owned(),
+        body: Some(string_value(record.text)),
+        attributes: attributes(once(("target", record.target.to_owned())).chain(record.fields)),
         ..Default::default()
     });
-    let (resource, scope) = origin(context);
+    let (resource, scope) = resource_and_scope(context);
     let scope_logs =
-        vec![ScopeLogs { scope, log_records: records.collect(), ..Default::default() }];
+        vec![ScopeLogs { scope, log_records: log_records.collect(), ..Default::default() }];
     let resource_logs = vec![ResourceLogs { resource, scope_logs, ..Default::default() }];
     ExportLogsServiceRequest { resource_logs }
 }
@@ -49,7 +49,7 @@ fn severity(level: &str) -> SeverityNumber {
 /// Builds the body of `POST /v1/traces`.
 pub(super) fn traces(context: &ExporterContext, traces: Vec<Trace>) -> ExportTraceServiceRequest {
     let spans = traces.into_iter().flat_map(|trace| spans(context, trace)).collect();
-    let (resource, scope) = origin(context);
+    let (resource, scope) = resource_and_scope(context);
     let scope_spans = vec![ScopeSpans { scope, spans, ..Default::default() }];
     let resource_spans = vec![ResourceSpans { resource, scope_spans, ..Default::default() }];
     ExportTraceServiceRequest { resource_spans }
@@ -58,7 +58,7 @@ pub(super) fn traces(context: &ExporterContext, traces: Vec<Trace>) -> ExportTra
 /// Returns the span of a command, followed by a child span for each stage.
 fn spans(context: &ExporterContext, trace: Trace) -> Vec<Span> {
     let (trace_id, parent) = match trace.parent {
-        Some(parent) => (parent.trace.to_vec(), parent.span.to_vec()),
+        Some(parent) => (parent.trace_id.to_vec(), parent.span_id.to_vec()),
         None => ((context.random_bytes)()[..16].to_vec(), Vec::new()),
     };
     let name = trace.command.to_uppercase().replace('|', " ");
@@ -84,7 +84,7 @@ fn spans(context: &ExporterContext, trace: Trace) -> Vec<Span> {
         ..Default::default()
     };
     let mut spans = vec![span(&parent, &name, SpanKind::Server, trace.time_ns, attributes(attrs))];
-    for TraceStep { name, peer, time_ns } in trace.steps {
+    for TraceStage { name, peer, time_ns } in trace.stages {
         let kind = if peer.is_some() { SpanKind::Client } else { SpanKind::Internal };
         let attrs = attributes(peer.map(|peer| ("quoris.follower", peer)));
         spans.push(span(&spans[0].span_id, name, kind, time_ns, attrs));
@@ -138,7 +138,7 @@ pub(super) fn metrics(
         let (name, description) = (metric.name.to_owned(), metric.help.to_owned());
         Metric { name, description, data: Some(data), ..Default::default() }
     });
-    let (resource, scope) = origin(context);
+    let (resource, scope) = resource_and_scope(context);
     let scope_metrics =
         vec![ScopeMetrics { scope, metrics: metrics.collect(), ..Default::default() }];
     let resource_metrics = vec![ResourceMetrics { resource, scope_metrics, ..Default::default() }];
@@ -155,7 +155,9 @@ fn histogram_buckets(buckets: &[(f64, u64)]) -> HistogramDataPoint {
 }
 
 /// Returns the resource and the scope that every request carries.
-fn origin(context: &ExporterContext) -> (Option<Resource>, Option<InstrumentationScope>) {
+fn resource_and_scope(
+    context: &ExporterContext,
+) -> (Option<Resource>, Option<InstrumentationScope>) {
     let (name, version) = ("quoris".to_owned(), context.version.to_owned());
     let attributes = attributes([
         ("service.name", name.clone()),
@@ -169,19 +171,19 @@ fn origin(context: &ExporterContext) -> (Option<Resource>, Option<Instrumentatio
 fn attributes(pairs: impl IntoIterator<Item = (&'static str, String)>) -> Vec<KeyValue> {
     let attribute = |(key, value): (&str, String)| KeyValue {
         key: key.to_owned(),
-        value: Some(string(value)),
+        value: Some(string_value(value)),
         ..Default::default()
     };
     pairs.into_iter().map(attribute).collect()
 }
 
-fn string(text: String) -> AnyValue {
+fn string_value(text: String) -> AnyValue {
     AnyValue { value: Some(any_value::Value::StringValue(text)) }
 }
 
 #[cfg(test)]
 mod tests {
-    use quoris_gateway::observe::traces::Parent;
+    use quoris_gateway::observe::traces::TraceParent;
 
     use super::*;
 
@@ -196,15 +198,15 @@ mod tests {
 
     #[test]
     fn command_span_joins_client_trace_and_has_child_spans() {
-        let step = TraceStep { name: "replicate", peer: Some("b:1".to_owned()), time_ns: (2, 3) };
+        let step = TraceStage { name: "replicate", peer: Some("b:1".to_owned()), time_ns: (2, 3) };
         let trace = Trace {
-            parent: Some(Parent { trace: [1; 16], span: [2; 8] }),
+            parent: Some(TraceParent { trace_id: [1; 16], span_id: [2; 8] }),
             command: "config|get".to_owned(),
             db: 0,
             port: 7000,
             entry: Some((9, 2)),
             time_ns: (1, 4),
-            steps: vec![step],
+            stages: vec![step],
         };
         let request = traces(&context(), vec![trace]);
         let spans = &request.resource_spans[0].scope_spans[0].spans;

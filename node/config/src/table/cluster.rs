@@ -1,9 +1,9 @@
 //! Cluster directives: cluster bus, failure detection and advertised addresses.
 
 use super::Group;
-use crate::checks;
 use crate::choices::EndpointType;
 use crate::directive::{Directive, choice, flag, integer, memory, text};
+use crate::validators;
 
 pub(super) const GROUP: Group = Group {
     title: "Cluster",
@@ -12,6 +12,7 @@ pub(super) const GROUP: Group = Group {
     directives: DIRECTIVES,
 };
 
+/// The valid range of a port directive.
 const PORT: (i64, i64) = (0, 65535);
 
 const DIRECTIVES: &[Directive] = &[
@@ -88,10 +89,10 @@ const DIRECTIVES: &[Directive] = &[
         "IP address advertised to clients and other nodes. If empty, the address that they \
          observe is used.",
     )
-    .validated_by(checks::address)
+    .validated_by(validators::address)
     .node_local(),
     text("cluster-announce-hostname", "", "Host name advertised to clients.")
-        .validated_by(checks::hostname)
+        .validated_by(validators::hostname)
         .node_local(),
     text(
         "cluster-zone",
@@ -100,7 +101,7 @@ const DIRECTIVES: &[Directive] = &[
          group are spread across zones, and the zone is reported to clients.",
     )
     .alias("availability-zone")
-    .validated_by(checks::zone)
+    .validated_by(validators::zone)
     .node_local(),
     integer("cluster-announce-port", PORT, 0, "Client port to advertise; 0 means `port`.")
         .node_local(),

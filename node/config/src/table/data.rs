@@ -10,6 +10,7 @@ pub(super) const GROUP: Group = Group {
     directives: DIRECTIVES,
 };
 
+// Valid ranges of non-negative directives.
 const I32: (i64, i64) = (0, i32::MAX as i64);
 const I64: (i64, i64) = (0, i64::MAX);
 

@@ -1,8 +1,8 @@
 //! Redis and Valkey directives that Quoris ignores or rejects.
 
 use super::Group;
-use crate::checks;
 use crate::directive::{Directive, Kind, choice, flag, integer, memory, special, text};
+use crate::validators;
 
 pub(super) const GROUP: Group = Group {
     title: "Redis compatibility directives",
@@ -45,7 +45,7 @@ const DIRECTIVES: &[Directive] = &[
     // Snapshots.
     special(
         "save",
-        Kind::Words { default: &[], check: checks::save, accumulates: true },
+        Kind::List { default: &[], check: validators::save, accumulates: true },
         "Snapshot schedule, as pairs of seconds and changes.",
     )
     .ignored(SNAPSHOTS),
@@ -106,7 +106,7 @@ const DIRECTIVES: &[Directive] = &[
     // Replication.
     special(
         "replicaof",
-        Kind::Words { default: &[], check: checks::replica_of, accumulates: false },
+        Kind::List { default: &[], check: validators::replica_of, accumulates: false },
         "Master to replicate from.",
     )
     .alias("slaveof")
@@ -274,9 +274,9 @@ const DIRECTIVES: &[Directive] = &[
     .ignored(PROCESS),
     special(
         "oom-score-adj-values",
-        Kind::Words {
+        Kind::List {
             default: &["0", "200", "800"],
-            check: checks::oom_scores,
+            check: validators::oom_scores,
             accumulates: false,
         },
         "OOM killer scores for masters, replicas and child processes.",

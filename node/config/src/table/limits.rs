@@ -11,10 +11,11 @@ pub(super) const GROUP: Group = Group {
 };
 
 const MIB: i64 = 1 << 20;
+// Valid ranges of non-negative directives.
 const I32: (i64, i64) = (0, i32::MAX as i64);
 const I64: (i64, i64) = (0, i64::MAX);
 
-const FIXED_COUNTERS: &str = "the LFU counters always use the Redis defaults";
+const LFU_IGNORED_REASON: &str = "the LFU counters always use the Redis defaults";
 
 const DIRECTIVES: &[Directive] = &[
     memory(
@@ -57,9 +58,9 @@ const DIRECTIVES: &[Directive] = &[
         "Accuracy of eviction. For each eviction, twice this many keys are sampled.",
     ),
     integer("lfu-log-factor", I32, 10, "Logarithmic growth factor of the LFU counters.")
-        .ignored(FIXED_COUNTERS),
+        .ignored(LFU_IGNORED_REASON),
     integer("lfu-decay-time", I32, 1, "Decay period of the LFU counters in minutes.")
-        .ignored(FIXED_COUNTERS),
+        .ignored(LFU_IGNORED_REASON),
     integer(
         "maxclients",
         (1, u32::MAX as i64),

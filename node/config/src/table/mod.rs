@@ -93,11 +93,11 @@ const fn is_equal(a: &[u8], b: &[u8]) -> bool {
 }
 
 /// Returns the index of the directive with this name or alias, ignoring case.
-pub(super) fn find(name: &str) -> Option<usize> {
+pub(super) fn find_index(name: &str) -> Option<usize> {
     DIRECTIVES.iter().position(|directive| directive.has_name(name))
 }
 
 /// Returns the directive with this name or alias, ignoring case.
 pub fn lookup(name: &str) -> Option<&'static Directive> {
-    find(name).map(|index| &DIRECTIVES[index])
+    find_index(name).map(|index| &DIRECTIVES[index])
 }

@@ -1,9 +1,9 @@
 //! Directives for client listeners and authentication.
 
 use super::Group;
-use crate::checks;
 use crate::choices::Permission;
 use crate::directive::{Directive, Kind, choice, flag, integer, special, text};
+use crate::validators;
 
 pub(super) const GROUP: Group = Group {
     title: "Network and access",
@@ -11,6 +11,7 @@ pub(super) const GROUP: Group = Group {
     directives: DIRECTIVES,
 };
 
+// Valid ranges of directive values.
 const PORT: (i64, i64) = (0, 65535);
 const I32: (i64, i64) = (0, i32::MAX as i64);
 
@@ -18,7 +19,7 @@ const DIRECTIVES: &[Directive] = &[
     integer("port", PORT, 6379, "TCP port for client connections.").node_local(),
     special(
         "bind",
-        Kind::Words { default: &["*", "-::*"], check: checks::bind, accumulates: false },
+        Kind::List { default: &["*", "-::*"], check: validators::bind, accumulates: false },
         "Addresses to listen on. `*` means all addresses. A `-` prefix marks an address as \
          optional, so the node starts even if it is unavailable.",
     )

@@ -1,9 +1,9 @@
 //! Logs, statistics and notifications.
 
 use super::Group;
-use crate::checks;
 use crate::choices::{LogFormat, LogLevel};
 use crate::directive::{Directive, Kind, choice, flag, integer, special, text};
+use crate::validators;
 
 pub(super) const GROUP: Group = Group {
     title: "Logs and statistics",
@@ -11,6 +11,7 @@ pub(super) const GROUP: Group = Group {
     directives: DIRECTIVES,
 };
 
+/// The valid range of a non-negative directive.
 const I64: (i64, i64) = (0, i64::MAX);
 
 const DIRECTIVES: &[Directive] = &[
@@ -30,7 +31,7 @@ const DIRECTIVES: &[Directive] = &[
          OTLP/HTTP, such as `http://localhost:4318` or `https://example.com/otlp`. Empty \
          disables the export.",
     )
-    .validated_by(checks::otlp_endpoint)
+    .validated_by(validators::otlp_endpoint)
     .immutable(),
     text(
         "otlp-ca-cert-file",
@@ -110,9 +111,9 @@ const DIRECTIVES: &[Directive] = &[
     ),
     special(
         "latency-tracking-info-percentiles",
-        Kind::Words {
+        Kind::List {
             default: &["50", "99", "99.9"],
-            check: checks::percentiles,
+            check: validators::percentiles,
             accumulates: false,
         },
         "Percentiles reported by `INFO latencystats`.",

@@ -1,9 +1,9 @@
 //! Directives for the log, snapshots, archiving and replication with Redis.
 
 use super::Group;
-use crate::checks;
 use crate::choices::AppendFsync;
 use crate::directive::{Directive, choice, flag, integer, memory, text};
+use crate::validators;
 
 pub(super) const GROUP: Group = Group {
     title: "Persistence",
@@ -18,7 +18,7 @@ const GIB: i64 = 1 << 30;
 
 const DIRECTIVES: &[Directive] = &[
     text("dir", ".", "Data directory. Only one node can use it at a time.")
-        .validated_by(checks::directory)
+        .validated_by(validators::directory)
         .immutable()
         .node_local(),
     text(
@@ -26,7 +26,7 @@ const DIRECTIVES: &[Directive] = &[
         "dump.rdb",
         "Redis or Valkey RDB file in `dir` that a new node imports. Never written.",
     )
-    .validated_by(checks::file_name)
+    .validated_by(validators::file_name)
     .protected(),
     flag(
         "appendonly",

@@ -1,9 +1,9 @@
 //! TLS directives.
 
 use super::Group;
-use crate::checks;
 use crate::choices::{BusEncryption, TlsClientAuth};
 use crate::directive::{Directive, choice, flag, integer, text};
+use crate::validators;
 
 pub(super) const GROUP: Group = Group {
     title: "TLS",
@@ -14,6 +14,7 @@ pub(super) const GROUP: Group = Group {
 };
 
 const CLIENT_CERT_UNUSED: &str = "nodes authenticate each other with the cluster secret";
+// Valid ranges of directive values.
 const PORT: (i64, i64) = (0, 65535);
 const I32: (i64, i64) = (0, i32::MAX as i64);
 
@@ -63,13 +64,13 @@ const DIRECTIVES: &[Directive] = &[
         "",
         "Enabled TLS versions: `TLSv1.2`, `TLSv1.3` or both. Empty enables both.",
     )
-    .validated_by(checks::tls_protocols),
+    .validated_by(validators::tls_protocols),
     text(
         "tls-ciphersuites",
         "",
         "Colon-separated TLS 1.3 cipher suites in order of preference. Empty enables all.",
     )
-    .validated_by(checks::tls_ciphersuites),
+    .validated_by(validators::tls_ciphersuites),
     text("tls-ciphers", "", "TLS 1.2 cipher suites.")
         .ignored("TLS 1.2 always uses AEAD cipher suites with forward secrecy"),
     flag(

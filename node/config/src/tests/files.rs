@@ -1,4 +1,4 @@
-//! Loading from files and flags.
+//! Tests of loading the configuration from files and flags.
 
 use std::fs;
 use std::path::Path;
@@ -8,17 +8,17 @@ use crate::{Config, Flag};
 fn load(text: &str, flags: &[Flag]) -> Result<Config, String> {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = directory.path().join("quoris.conf");
-    fs::write(&path, text).expect("write the file");
+    fs::write(&path, text).expect("failed to write the file");
     Config::load(Some(&path), flags).map_err(|error| {
         // The directory has a random name.
         error.to_string().replace(&format!("{}/", directory.path().display()), "")
     })
 }
 
-fn flag(name: &str, words: &[&str]) -> Flag {
+fn flag(name: &str, args: &[&str]) -> Flag {
     Flag {
         name: name.into(),
-        args: words.iter().map(|arg| (*arg).into()).collect(),
+        args: args.iter().map(|arg| (*arg).into()).collect(),
         origin: crate::error::Origin::Flags,
     }
 }
@@ -31,11 +31,11 @@ fn parses_redis_conf_syntax() {
          client-output-buffer-limit normal 1 2 3\nclient-output-buffer-limit pubsub 4 5 6\n",
         &[flag("port", &["7001"])],
     )
-    .expect("a valid file");
+    .expect("the file is valid");
     assert_eq!(config.port(), 7001, "flags win");
     assert_eq!(config.proto_max_bulk_len(), 20 << 20, "the last line wins");
     assert_eq!(config.requirepass(), Some("a bA"));
-    assert_eq!(config.print("hash-max-listpack-entries").as_deref(), Some("7"));
+    assert_eq!(config.format_value("hash-max-listpack-entries").as_deref(), Some("7"));
     assert_eq!(config.bind(), ["127.0.0.1", "::1"]);
     let limits = config.client_output_buffer_limit().to_string();
     assert_eq!(limits, "normal 1 2 3 slave 268435456 67108864 60 pubsub 4 5 6");
@@ -45,18 +45,31 @@ fn parses_redis_conf_syntax() {
 #[test]
 fn save_lines_accumulate_within_a_source() {
     let file = "save 900 1\nsave 300 10 60 10000\n";
-    let print = |config: Config| config.print("save").expect("a directive");
-    assert_eq!(print(load(file, &[]).expect("valid")), "900 1 300 10 60 10000");
-    assert_eq!(print(load(file, &[flag("save", &["5", "5"])]).expect("valid")), "5 5");
-    assert_eq!(print(load(file, &[flag("save", &[""])]).expect("valid")), "");
-    assert_eq!(print(load("save 900 1\nsave \"\"\nsave 1 1\n", &[]).expect("valid")), "1 1");
+    let print = |config: Config| config.format_value("save").expect("the directive exists");
+    assert_eq!(
+        print(load(file, &[]).expect("the configuration is valid")),
+        "900 1 300 10 60 10000"
+    );
+    assert_eq!(
+        print(load(file, &[flag("save", &["5", "5"])]).expect("the configuration is valid")),
+        "5 5"
+    );
+    assert_eq!(print(load(file, &[flag("save", &[""])]).expect("the configuration is valid")), "");
+    assert_eq!(
+        print(load("save 900 1\nsave \"\"\nsave 1 1\n", &[]).expect("the configuration is valid")),
+        "1 1"
+    );
 }
 
 #[test]
 fn ignored_directives_warn_on_non_default_values() {
-    let config = load("save 900 1\nappendonly yes\nrdbchecksum no\n", &[]).expect("valid");
-    let notices: Vec<&str> =
-        config.notices().iter().map(|notice| notice.rsplit('/').next().expect("a part")).collect();
+    let config = load("save 900 1\nappendonly yes\nrdbchecksum no\n", &[])
+        .expect("the configuration is valid");
+    let notices: Vec<&str> = config
+        .notices()
+        .iter()
+        .map(|notice| notice.rsplit('/').next().expect("a split yields at least one part"))
+        .collect();
     assert_eq!(
         notices,
         [
@@ -133,12 +146,12 @@ fn errors_report_location_and_cause() {
             "quoris.conf:1: maxmemory-clients: percentage argument must be less or equal to 100",
         ),
     ] {
-        assert_eq!(load(text, &[]).expect_err("invalid"), expected, "{text}");
+        assert_eq!(load(text, &[]).expect_err("the configuration is invalid"), expected, "{text}");
     }
-    let error = load("", &[flag("prot", &["1"])]).expect_err("invalid");
+    let error = load("", &[flag("prot", &["1"])]).expect_err("the configuration is invalid");
     assert_eq!(error, "command line: unknown directive 'prot', did you mean 'port'?");
-    let error =
-        Config::load(Some(Path::new("/nonexistent/quoris.conf")), &[]).expect_err("no file");
+    let error = Config::load(Some(Path::new("/nonexistent/quoris.conf")), &[])
+        .expect_err("there is no configuration file");
     assert!(error.to_string().starts_with("/nonexistent/quoris.conf: cannot read"), "{error}");
 }
 
@@ -147,24 +160,26 @@ fn include_reads_other_files() {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let write = |name: &str, text: String| {
         let path = directory.path().join(name);
-        fs::write(&path, text).expect("write a file");
+        fs::write(&path, text).expect("failed to write the file");
         path
     };
     let base = directory.path().display();
     write("a.inc", "maxclients 5\nport 1\n".into());
     write("b.inc", "maxclients 6\n".into());
     let main = write("main.conf", format!("include {base}/*.inc\nport 2\ninclude {base}/*.none\n"));
-    let config = Config::load(Some(&main), &[]).expect("valid");
+    let config = Config::load(Some(&main), &[]).expect("the configuration is valid");
     assert_eq!((config.maxclients(), config.port()), (6, 2), "in order, and later lines win");
 
     let invalid_file = write("wrong.inc", "bogus 1\n".into());
     let main = write("main.conf", format!("include {}\n", invalid_file.display()));
-    let error = Config::load(Some(&main), &[]).expect_err("invalid").to_string();
+    let error =
+        Config::load(Some(&main), &[]).expect_err("the configuration is invalid").to_string();
     assert!(error.starts_with(&format!("{}:1: unknown", invalid_file.display())), "{error}");
 
     let recursive_file = directory.path().join("loop.conf");
     fs::write(&recursive_file, format!("include {}\n", recursive_file.display()))
-        .expect("write a file");
-    let error = Config::load(Some(&recursive_file), &[]).expect_err("a loop").to_string();
+        .expect("failed to write the file");
+    let error =
+        Config::load(Some(&recursive_file), &[]).expect_err("the file includes itself").to_string();
     assert!(error.ends_with("includes are nested too deeply"), "{error}");
 }

@@ -1,11 +1,11 @@
-//! Several nodes in one process.
+//! Tests of the per-node configurations of a process that runs several nodes.
 
 use std::fs;
 
 use crate::{Config, SetError};
 
 fn node_configs(flags: &[&str]) -> Result<Vec<Config>, String> {
-    let config = Config::from_flags(flags).expect("valid flags");
+    let config = Config::from_flags(flags).expect("the flags are valid");
     config.into_node_configs().map_err(|error| error.to_string())
 }
 
@@ -13,7 +13,7 @@ fn node_configs(flags: &[&str]) -> Result<Vec<Config>, String> {
 fn nodes_get_consecutive_ports_and_subdirectories() {
     let flags =
         ["--nodes", "3", "--port", "7000", "--dir", "/data", "--cluster-announce-port", "9000"];
-    let nodes = node_configs(&flags).expect("valid port ranges");
+    let nodes = node_configs(&flags).expect("the port ranges are valid");
     let actual: Vec<_> = nodes
         .iter()
         .map(|node| {
@@ -28,9 +28,9 @@ fn nodes_get_consecutive_ports_and_subdirectories() {
             (7002, 17002, 9002, "/data/node-3"),
         ]
     );
-    assert!(nodes.iter().all(|node| node.host_ports() == Some(7000..=7002)));
-    let with_bus_port =
-        node_configs(&["--nodes", "2", "--cluster-port", "8000"]).expect("valid port ranges");
+    assert!(nodes.iter().all(|node| node.process_ports() == Some(7000..=7002)));
+    let with_bus_port = node_configs(&["--nodes", "2", "--cluster-port", "8000"])
+        .expect("the port ranges are valid");
     assert_eq!(with_bus_port[1].bus_port(), 8001);
 }
 
@@ -39,7 +39,7 @@ fn single_node_config_is_unchanged() {
     let [node] = &node_configs(&["--port", "0"]).expect("a single node may use port 0")[..] else {
         panic!("expected one node")
     };
-    assert_eq!((node.port(), node.host_ports()), (0, None));
+    assert_eq!((node.port(), node.process_ports()), (0, None));
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn rejects_invalid_port_ranges() {
         ),
     ] {
         let flags = [&["--nodes", "2"][..], &flags].concat();
-        let error = node_configs(&flags).expect_err("invalid port ranges");
+        let error = node_configs(&flags).expect_err("the port ranges are invalid");
         assert_eq!(error, format!("command line: nodes: {expected}"));
     }
 }
@@ -64,12 +64,15 @@ fn any_node_rewrites_the_shared_file() {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = directory.path().join("quoris.conf");
     let old = "nodes 2\nport 7000\ndir \"/data\"\nmaxclients 5\n";
-    fs::write(&path, old).expect("write the file");
-    let config = Config::load(Some(&path), &[]).expect("a valid file");
-    let mut second =
-        config.into_node_configs().expect("valid port ranges").pop().expect("two nodes");
-    second.set(&[(b"maxclients", b"6")], true).expect("a valid value");
-    second.rewrite().expect("a rewrite");
+    fs::write(&path, old).expect("failed to write the file");
+    let config = Config::load(Some(&path), &[]).expect("the file is valid");
+    let mut second = config
+        .into_node_configs()
+        .expect("the port ranges are valid")
+        .pop()
+        .expect("there are two nodes");
+    second.set(&[(b"maxclients", b"6")], true).expect("the value is valid");
+    second.rewrite().expect("the rewrite succeeds");
     let new = fs::read_to_string(&path).expect("failed to read the file");
     assert_eq!(new, old.replace('5', "6"));
 

@@ -26,7 +26,7 @@ fn directive_names_are_unique() {
 fn defaults_round_trip_through_parse() {
     for directive in &DIRECTIVES {
         let value = directive.default_value();
-        let printed = directive.print(&value);
+        let printed = directive.format_value(&value);
         let name = directive.name;
         assert_eq!(directive.parse(&[&printed], &value).as_ref(), Ok(&value), "{name} {printed}");
     }
@@ -91,7 +91,7 @@ fn getters_return_configured_values() {
         "--dir",
         "data",
     ])
-    .expect("valid flags");
+    .expect("the flags are valid");
     assert_eq!((config.port(), config.bus_port()), (7000, 17000));
     assert_eq!((config.announced_port(), config.announced_bus_port()), (7999, 17000));
     assert_eq!(config.bind(), ["10.0.0.1", "-::1"]);

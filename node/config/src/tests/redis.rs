@@ -15,7 +15,10 @@ impl Redis {
     }
 
     fn request(&self, command: &[&str]) -> Reply {
-        RespConnection::connect(self.0.address()).expect("connect").call(command).expect("a reply")
+        RespConnection::connect(self.0.address())
+            .expect("failed to connect to Redis")
+            .call(command)
+            .expect("Redis replies")
     }
 }
 
@@ -145,7 +148,7 @@ const DIFFERENT_DEFAULTS: &[&str] = &[
     // Set by this test.
     "dir",
     "port",
-    "unixsocket",
+    "bind",
 ];
 
 #[test]
@@ -153,11 +156,15 @@ fn all_redis_directives_are_known() {
     let redis = Redis::start();
     let config = Config::default();
     let expected = redis.request(&["CONFIG", "GET", "*"]);
-    let expected: Vec<&str> =
-        expected.as_slice().expect("an array").iter().filter_map(Reply::as_str).collect();
+    let expected: Vec<&str> = expected
+        .as_slice()
+        .expect("the reply is an array")
+        .iter()
+        .filter_map(Reply::as_str)
+        .collect();
     assert!(expected.len() > 300, "names and values");
     for pair in expected.chunks(2) {
-        let actual = config.print(pair[0]);
+        let actual = config.format_value(pair[0]);
         assert!(actual.is_some(), "{} is unknown", pair[0]);
         if !DIFFERENT_DEFAULTS.contains(&pair[0]) {
             assert_eq!(actual.as_deref(), Some(pair[1]), "{}", pair[0]);

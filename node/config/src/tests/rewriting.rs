@@ -1,4 +1,4 @@
-//! `CONFIG REWRITE`.
+//! Tests of `CONFIG REWRITE`.
 
 use std::fs;
 
@@ -9,23 +9,23 @@ use crate::{Config, RewriteError};
 fn contents_after_rewrite(old: &str, pairs: &[(&str, &str)]) -> String {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = directory.path().join("quoris.conf");
-    fs::write(&path, old).expect("write the file");
-    let mut config = Config::load(Some(&path), &[]).expect("a valid file");
+    fs::write(&path, old).expect("failed to write the file");
+    let mut config = Config::load(Some(&path), &[]).expect("the file is valid");
     let pairs: Vec<(&[u8], &[u8])> =
         pairs.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
-    config.set(&pairs, true).expect("valid values");
-    config.rewrite().expect("a rewrite");
+    config.set(&pairs, true).expect("the values are valid");
+    config.rewrite().expect("the rewrite succeeds");
     let new = fs::read_to_string(&path).expect("failed to read the file");
     let reloaded = Config::load(Some(&path), &[]).expect("the rewritten file is valid");
     assert_eq!(reloaded.get(["*"]), config.get(["*"]), "the rewritten file preserves all values");
-    config.rewrite().expect("a second rewrite");
+    config.rewrite().expect("the second rewrite succeeds");
     assert_eq!(
         fs::read_to_string(&path).expect("failed to read the file"),
         new,
         "rewriting is idempotent"
     );
     assert_eq!(
-        fs::read_dir(directory.path()).expect("a directory").count(),
+        fs::read_dir(directory.path()).expect("the directory is readable").count(),
         1,
         "no temporary file remains"
     );
@@ -83,39 +83,40 @@ fn multi_line_directives_grow_and_shrink() {
 
 #[test]
 fn unknown_lines_become_comments() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = directory.path().join("quoris.conf");
-    fs::write(&path, "port 1\n").expect("write the file");
-    let config = Config::load(Some(&path), &[]).expect("a valid file");
-    fs::write(&path, "bogus 1\nrequirepass \"x\n").expect("edit the file");
-    config.rewrite().expect("a rewrite");
+    fs::write(&path, "port 1\n").expect("failed to write the file");
+    let config = Config::load(Some(&path), &[]).expect("the file is valid");
+    fs::write(&path, "bogus 1\nrequirepass \"x\n").expect("failed to edit the file");
+    config.rewrite().expect("the rewrite succeeds");
     let new = fs::read_to_string(&path).expect("failed to read the file");
     assert!(new.starts_with("# ??? bogus 1\n# ??? requirepass \"x\n# Generated"), "{new}");
-    fs::remove_file(&path).expect("remove the file");
-    config.rewrite().expect("a rewrite");
+    fs::remove_file(&path).expect("failed to remove the file");
+    config.rewrite().expect("the rewrite succeeds");
     assert!(path.exists());
 }
 
 #[test]
 fn overrides_values_from_included_files() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let (main, other) = (directory.path().join("main.conf"), directory.path().join("other.conf"));
-    fs::write(&other, "maxclients 5\nclient-output-buffer-limit normal 1 1 1\n").expect("write");
+    fs::write(&other, "maxclients 5\nclient-output-buffer-limit normal 1 1 1\n")
+        .expect("failed to write the file");
     let include = format!("include {}\n", other.display());
-    fs::write(&main, &include).expect("write");
-    let mut config = Config::load(Some(&main), &[]).expect("valid");
+    fs::write(&main, &include).expect("failed to write the file");
+    let mut config = Config::load(Some(&main), &[]).expect("the configuration is valid");
     let pairs: [(&[u8], &[u8]); 2] =
         [(b"maxclients", b"10000"), (b"client-output-buffer-limit", b"normal 0 0 0")];
-    config.set(&pairs, false).expect("valid");
-    config.rewrite().expect("a rewrite");
-    let reloaded = Config::load(Some(&main), &[]).expect("valid");
+    config.set(&pairs, false).expect("the configuration is valid");
+    config.rewrite().expect("the rewrite succeeds");
+    let reloaded = Config::load(Some(&main), &[]).expect("the configuration is valid");
     assert_eq!(reloaded.get(["*"]), config.get(["*"]));
-    assert!(fs::read_to_string(&main).expect("the file").starts_with(&include));
+    assert!(fs::read_to_string(&main).expect("failed to read the file").starts_with(&include));
 }
 
 #[test]
 fn fails_without_config_file() {
-    let error = Config::default().rewrite().expect_err("no file");
+    let error = Config::default().rewrite().expect_err("there is no configuration file");
     assert!(matches!(error, RewriteError::NoFile));
     assert_eq!(error.to_string(), "ERR The server is running without a config file");
 }

@@ -1,4 +1,4 @@
-//! `CONFIG GET` and `CONFIG SET`.
+//! Tests of `CONFIG GET` and `CONFIG SET`.
 
 use crate::{Config, SetError};
 
@@ -17,7 +17,7 @@ fn set_reports_changed_directives() {
     let pairs = [("MAXMEMORY", "10mb"), ("timeout", "0"), ("hash-max-ziplist-entries", "3")];
     assert_eq!(set(&mut config, &pairs), Ok(vec!["maxmemory", "hash-max-listpack-entries"]));
     assert_eq!(config.maxmemory(), 10 << 20);
-    assert_eq!(config.print("hash-max-listpack-entries").as_deref(), Some("3"));
+    assert_eq!(config.format_value("hash-max-listpack-entries").as_deref(), Some("3"));
     assert_eq!(set(&mut config, &[("maxmemory", "10240kb")]), Ok(vec![]), "the same value");
 }
 
@@ -41,7 +41,7 @@ fn set_is_atomic() {
 fn undo_restores_previous_values() {
     let mut config = Config::default();
     let pairs: [(&[u8], &[u8]); 2] = [(b"maxclients", b"7"), (b"timeout", b"9")];
-    let change = config.set(&pairs, false).expect("valid");
+    let change = config.set(&pairs, false).expect("the configuration is valid");
     assert!(change.includes("maxclients") && !change.includes("port"));
     config.undo(change);
     assert_eq!((config.maxclients(), config.timeout()), (10_000, None));
@@ -54,9 +54,9 @@ fn undo_restores_previous_values() {
 #[test]
 fn ignored_directive_is_stored_with_a_notice() {
     let mut config = Config::default();
-    let change = config.set(&[(b"save", b"60 1")], false).expect("valid");
+    let change = config.set(&[(b"save", b"60 1")], false).expect("the configuration is valid");
     assert_eq!(change.notices.len(), 1);
-    assert_eq!(config.print("save").as_deref(), Some("60 1"));
+    assert_eq!(config.format_value("save").as_deref(), Some("60 1"));
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn protected_directives_need_permission() {
         [("no", false, false), ("local", true, false), ("yes", true, true)]
     {
         let flags = ["--enable-protected-configs", permission];
-        let config = Config::from_flags(&flags).expect("valid");
+        let config = Config::from_flags(&flags).expect("the configuration is valid");
         assert_eq!(config.clone().set(&pair, true).is_ok(), local, "{permission}");
         assert_eq!(config.clone().set(&pair, false).is_ok(), remote, "{permission}");
     }
@@ -76,7 +76,7 @@ fn protected_directives_need_permission() {
 fn eviction_policy_error_matches_redis_8() {
     let result = Config::default().set(&[(b"maxmemory-policy", b"foo")], false);
     assert_eq!(
-        result.expect_err("unknown policy").to_string(),
+        result.expect_err("the policy is unknown").to_string(),
         "ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - argument(s) must be \
          one of the following: volatile-lru, volatile-lfu, volatile-random, volatile-ttl, volatile-lrm, \
          allkeys-lru, allkeys-lfu, allkeys-random, allkeys-lrm, noeviction"

@@ -1,4 +1,7 @@
 //! The accept loop of a bus listener, which enforces the limits of [`super::admission`].
+//!
+//! Until it has authenticated, each connection holds a [`Ticket`]: one of a limited number of
+//! slots, with a deadline.
 
 use std::convert::Infallible;
 use std::future::{poll_fn, ready};
@@ -25,7 +28,7 @@ pub(super) fn connections<T: Transport>(
     admission: Admission,
     read_limit: usize,
     backoff: Backoff,
-) -> impl futures::Stream<Item = Result<Accepted<T::Stream>, Infallible>> {
+) -> impl futures::Stream<Item = Result<AcceptedConnection<T::Stream>, Infallible>> {
     let admitted = stream::unfold((listener, backoff), move |(mut listener, mut backoff)| {
         let admission = admission.clone();
         async move {
@@ -49,25 +52,26 @@ pub(super) fn connections<T: Transport>(
     handshakes.buffer_unordered(usize::MAX).filter_map(|accepted| ready(accepted.map(Ok)))
 }
 
+/// Performs the TLS handshake, if any. Returns `None` if it fails or the ticket ends first.
 async fn handshake<S: Stream>(
     stream: S,
     mut ticket: Ticket,
     tls: BusTls,
     read_limit: usize,
-) -> Option<Accepted<S>> {
+) -> Option<AcceptedConnection<S>> {
     let caller = ticket.caller();
-    let wire = tokio::select! {
+    let bus_stream = tokio::select! {
         biased;
-        wire = tls.accept(stream, caller.source) => wire?,
-        _ = poll_fn(|cx| ticket.poll_outcome(cx)) => return None,
+        bus_stream = tls.accept(stream, caller.source) => bus_stream?,
+        _ = poll_fn(|cx| ticket.poll_authenticated(cx)) => return None,
     };
     // The TLS handshake has proved that the peer knows the secret.
-    let ticket = (!wire.is_encrypted()).then_some(ticket);
-    Some(Accepted { stream: wire, caller, ticket, read_limit })
+    let ticket = (!bus_stream.is_encrypted()).then_some(ticket);
+    Some(AcceptedConnection { stream: bus_stream, caller, ticket, read_limit })
 }
 
-/// An accepted connection.
-pub(super) struct Accepted<S> {
+/// An accepted connection, whose I/O is limited until it authenticates.
+pub(super) struct AcceptedConnection<S> {
     stream: BusStream<S>,
     caller: Arc<Caller>,
     /// `None` once the connection is authenticated.
@@ -76,20 +80,20 @@ pub(super) struct Accepted<S> {
     read_limit: usize,
 }
 
-impl<S> Accepted<S> {
+impl<S> AcceptedConnection<S> {
     /// Fails if the connection was evicted or did not authenticate in time.
     fn check_ticket(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if let Some(ticket) = &mut self.ticket
-            && let Poll::Ready(outcome) = ticket.poll_outcome(cx)
+            && let Poll::Ready(result) = ticket.poll_authenticated(cx)
         {
-            outcome?;
+            result?;
             self.ticket = None;
         }
         Ok(())
     }
 }
 
-impl<S> Connected for Accepted<S> {
+impl<S> Connected for AcceptedConnection<S> {
     type ConnectInfo = Arc<Caller>;
 
     fn connect_info(&self) -> Arc<Caller> {
@@ -97,7 +101,7 @@ impl<S> Connected for Accepted<S> {
     }
 }
 
-impl<S: Stream> AsyncRead for Accepted<S> {
+impl<S: Stream> AsyncRead for AcceptedConnection<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -122,7 +126,7 @@ impl<S: Stream> AsyncRead for Accepted<S> {
     }
 }
 
-impl<S: Stream> AsyncWrite for Accepted<S> {
+impl<S: Stream> AsyncWrite for AcceptedConnection<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

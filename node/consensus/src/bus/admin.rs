@@ -69,7 +69,7 @@ pub trait Admin: 'static {
 
     /// Called when an authenticated peer of another cluster expected a different node at this
     /// address.
-    fn on_foreign_ping(&self, cluster_id: &str) {
+    fn on_ping_from_other_cluster(&self, cluster_id: &str) {
         let _ = cluster_id;
     }
 
@@ -128,7 +128,7 @@ impl Service for AdminService {
         let wire::PingRequest { cluster_id, from, payload, to } = request.into_inner();
         self.check_cluster_id(&cluster_id).inspect_err(|_| {
             if to.is_some_and(|to| to != self.0.raft_id()) {
-                self.0.on_foreign_ping(&cluster_id);
+                self.0.on_ping_from_other_cluster(&cluster_id);
             }
         })?;
         let payload = self.0.ping(from, source, payload);

@@ -38,7 +38,9 @@ const EVICTION_GRACE: Duration = Duration::from_millis(50);
 pub struct Admission(Arc<Shared>);
 
 struct Shared {
+    /// Time that a connection has to authenticate.
     timeout: Duration,
+    /// One permit per ticket.
     slots: Arc<Semaphore>,
     /// Connections that may be evicted, oldest first.
     pending: Mutex<Vec<Arc<Caller>>>,
@@ -53,7 +55,8 @@ impl Shared {
         self.pending().retain(|other| !Arc::ptr_eq(other, caller));
     }
 
-    fn victim(&self) -> Option<Arc<Caller>> {
+    /// The oldest connection of the source address that has the most pending connections.
+    fn eviction_candidate(&self) -> Option<Arc<Caller>> {
         let pending = self.pending();
         let mut counts = BTreeMap::<IpAddr, usize>::new();
         for caller in pending.iter() {
@@ -99,7 +102,7 @@ impl Admission {
         if let Ok(slot) = Arc::clone(&self.0.slots).try_acquire_owned() {
             return slot;
         }
-        if let Some(victim) = self.0.victim() {
+        if let Some(victim) = self.0.eviction_candidate() {
             if let Ok(slot) = timeout_at(victim.accepted_at + EVICTION_GRACE, acquire()).await {
                 return slot.expect("the semaphore is never closed");
             }
@@ -145,7 +148,7 @@ impl Ticket {
 
     /// Ready with `Ok` once the connection is authenticated, and with an error if it must be
     /// closed.
-    pub(super) fn poll_outcome(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(super) fn poll_authenticated(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.caller.waker.register(cx.waker());
         if self.caller.is_authenticated.load(Ordering::Relaxed) {
             return Poll::Ready(Ok(()));
@@ -175,10 +178,10 @@ mod tests {
         let mut peer = admission.admit([10, 0, 0, 1].into()).await;
         for _ in 0..UNAUTHENTICATED_MAX * 4 {
             let mut ticket = admission.admit([10, 0, 0, 2].into()).await;
-            tokio::spawn(async move { poll_fn(|cx| ticket.poll_outcome(cx)).await });
+            tokio::spawn(async move { poll_fn(|cx| ticket.poll_authenticated(cx)).await });
             assert!(admission.0.pending().len() <= UNAUTHENTICATED_MAX);
         }
-        let outcome = poll_fn(|cx| peer.poll_outcome(cx)).await;
-        assert_eq!(outcome.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        let result = poll_fn(|cx| peer.poll_authenticated(cx)).await;
+        assert_eq!(result.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }

@@ -26,23 +26,23 @@ pub trait MigrationHandler: 'static {
     -> ChunkAckStream;
 }
 
-pub(super) struct Service {
+pub(super) struct MigrationService {
     pub(super) handler: SendWrapper<Rc<dyn MigrationHandler>>,
     pub(super) admin: SendWrapper<Rc<dyn super::Admin>>,
     /// Becomes true when the bus shuts down.
     pub(super) closed: watch::Receiver<bool>,
 }
 
-type Outbound = Pin<Box<dyn Stream<Item = Result<wire::ChunkAck, Status>> + Send>>;
+type AckResponseStream = Pin<Box<dyn Stream<Item = Result<wire::ChunkAck, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl MigrationRpc for Service {
-    type TransferStream = Outbound;
+impl MigrationRpc for MigrationService {
+    type TransferStream = AckResponseStream;
 
     async fn transfer(
         &self,
         request: Request<Streaming<wire::MigrationChunk>>,
-    ) -> Result<Response<Outbound>, Status> {
+    ) -> Result<Response<AckResponseStream>, Status> {
         let mut inbound = request.into_inner();
         let first = inbound.message().await?;
         let header = self.check_header(first.and_then(|first| first.header))?;
@@ -56,7 +56,7 @@ impl MigrationRpc for Service {
     }
 }
 
-impl Service {
+impl MigrationService {
     fn check_header(
         &self,
         header: Option<wire::MigrationHeader>,

@@ -97,15 +97,16 @@ impl Bus {
         let migration = self.migrations.map(|migrations| {
             let (migrations, admin) = (SendWrapper::new(migrations), Rc::clone(&self.admin));
             let admin = SendWrapper::new(admin);
-            let service = migration::Service { handler: migrations, admin, closed: closed.clone() };
+            let service =
+                migration::MigrationService { handler: migrations, admin, closed: closed.clone() };
             let server = MigrationServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
             InterceptedService::new(server, authenticator.clone())
         });
         let admin = AdminServer::new(admin::AdminService(SendWrapper::new(self.admin)))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let messages = self.pubsub.map(|messages| {
-            let service = pubsub::Service { handler: SendWrapper::new(messages), closed };
+        let pubsub = self.pubsub.map(|messages| {
+            let service = pubsub::PubSubService { handler: SendWrapper::new(messages), closed };
             let server = PubSubServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
             InterceptedService::new(server, authenticator.clone())
         });
@@ -123,7 +124,7 @@ impl Bus {
             .layer(add_responder_header)
             .add_service(InterceptedService::new(raft, authenticator.clone()))
             .add_service(InterceptedService::new(admin, authenticator))
-            .add_optional_service(messages)
+            .add_optional_service(pubsub)
             .add_optional_service(migration)
             .serve_with_incoming_shutdown(connections, shutdown_signal)
             .await

@@ -31,22 +31,22 @@ pub trait PubSubHandler: 'static {
     fn accept(&self, from: RaftId, batches: PublishStream) -> InterestStream;
 }
 
-pub(super) struct Service {
+pub(super) struct PubSubService {
     pub(super) handler: SendWrapper<Rc<dyn PubSubHandler>>,
     /// Becomes true when the bus shuts down.
     pub(super) closed: watch::Receiver<bool>,
 }
 
-type Outbound = Pin<Box<dyn Stream<Item = Result<wire::Interest, Status>> + Send>>;
+type InterestResponseStream = Pin<Box<dyn Stream<Item = Result<wire::Interest, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl PubSubRpc for Service {
-    type RelayStream = Outbound;
+impl PubSubRpc for PubSubService {
+    type RelayStream = InterestResponseStream;
 
     async fn relay(
         &self,
         request: Request<Streaming<wire::PublishBatch>>,
-    ) -> Result<Response<Outbound>, Status> {
+    ) -> Result<Response<InterestResponseStream>, Status> {
         let mut inbound = request.into_inner();
         let first = inbound.message().await?;
         let from = self.check_hello(first.and_then(|first| first.hello))?;
@@ -60,7 +60,7 @@ impl PubSubRpc for Service {
     }
 }
 
-impl Service {
+impl PubSubService {
     fn check_hello(&self, hello: Option<wire::Hello>) -> Result<RaftId, Status> {
         let Some(wire::Hello { cluster_id, from, to }) = hello else {
             return Err(Status::invalid_argument(

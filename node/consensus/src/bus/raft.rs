@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Member, Registry};
-use crate::codec::{self, Malformed};
+use crate::codec::{self, MalformedMessage};
 use crate::network::{Snapshot, chunking, snapshot};
 use crate::types::{LogId, SnapshotMeta, TypeConfig, Vote, supersedes};
 
@@ -33,19 +33,19 @@ pub(super) struct RaftService {
     pub(super) closed: watch::Receiver<bool>,
 }
 
-type Replies = Pin<Box<dyn Stream<Item = Result<wire::AppendReply, Status>> + Send>>;
+type AppendReplyStream = Pin<Box<dyn Stream<Item = Result<wire::AppendReply, Status>> + Send>>;
 
-type Chunks = Pin<Box<dyn Stream<Item = Result<wire::SnapshotChunk, Status>> + Send>>;
+type SnapshotChunkStream = Pin<Box<dyn Stream<Item = Result<wire::SnapshotChunk, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl Raft for RaftService {
-    type AppendStreamStream = Replies;
-    type FetchSnapshotStream = Chunks;
+    type AppendStreamStream = AppendReplyStream;
+    type FetchSnapshotStream = SnapshotChunkStream;
 
     async fn append_stream(
         &self,
         request: Request<Streaming<wire::AppendRequest>>,
-    ) -> Result<Response<Replies>, Status> {
+    ) -> Result<Response<AppendReplyStream>, Status> {
         let mut inbound = request.into_inner();
         let first = inbound.message().await?;
         let mut first =
@@ -54,21 +54,25 @@ impl Raft for RaftService {
         check_against_leader(&member, codec::vote_from_wire(first.vote)?, first.view.take())
             .await?;
         let messages = stream::once(async { Ok(first) }).chain(inbound);
-        let Member { raft, scope, unregistered, lease, clock, .. } = member.clone();
+        let Member { raft, scope, unregistered, lease_duration, clock, .. } = member.clone();
         let requests = chunking::reassemble(messages).map(move |request| {
             member.leader_contact.record();
-            let request = decode_append(request?)?;
+            let request = decode_append_request(request?)?;
             member.integrity.observe_commit(request.vote, request.leader_commit);
             let entries = request.entries.iter().map(|entry| entry.log_id);
-            check_history(&member, request.vote, request.prev_log_id.into_iter().chain(entries))?;
+            check_applied_not_superseded(
+                &member,
+                request.vote,
+                request.prev_log_id.into_iter().chain(entries),
+            )?;
             Ok(request)
         });
         let requests = requests.scan((), until_error);
         let replies = async_stream::try_stream! {
             let results = scope.run(async { raft.stream_append(requests) }).await;
             for await result in results {
-                let result = result.map_err(|fatal| stopped(&fatal))?;
-                yield encode_append(&result, lease, clock.unix_ms());
+                let result = result.map_err(|fatal| group_stopped_status(&fatal))?;
+                yield encode_append_reply(&result, lease_duration, clock.unix_ms());
             }
         };
         let replies = replies
@@ -83,7 +87,7 @@ impl Raft for RaftService {
     ) -> Result<Response<wire::VoteReply>, Status> {
         let (member, request) = self.admit_vote_request(request.into_inner())?;
         let reply = member.scope.run(member.raft.vote(request)).await;
-        Ok(Response::new(vote_reply(&reply.map_err(unavailable)?)))
+        Ok(Response::new(encode_vote_reply(&reply.map_err(unavailable)?)))
     }
 
     async fn pre_vote(
@@ -92,9 +96,10 @@ impl Raft for RaftService {
     ) -> Result<Response<wire::VoteReply>, Status> {
         let (member, request) = self.admit_vote_request(request.into_inner())?;
         let reply = member.scope.run(member.raft.pre_vote(request)).await;
-        Ok(Response::new(vote_reply(&reply.map_err(unavailable)?)))
+        Ok(Response::new(encode_vote_reply(&reply.map_err(unavailable)?)))
     }
 
+    /// Reports how much of a snapshot has already arrived, so that the leader can resume there.
     async fn find_snapshot(
         &self,
         request: Request<wire::SnapshotHeader>,
@@ -126,11 +131,12 @@ impl Raft for RaftService {
                 header.membership.take(),
             )?,
         };
-        check_history(&member, vote, meta.last_log_id.into_iter())?;
+        check_applied_not_superseded(&member, vote, meta.last_log_id.into_iter())?;
         let snapshot = member.snapshot_receiver.receive(&header, &mut inbound).await?;
         let snapshot = openraft::Snapshot { meta, snapshot };
         let install = member.raft.install_full_snapshot(vote, snapshot);
-        let response = member.scope.run(install).await.map_err(|fatal| stopped(&fatal))?;
+        let response =
+            member.scope.run(install).await.map_err(|fatal| group_stopped_status(&fatal))?;
         let vote = Some(codec::vote_to_wire(&response.vote));
         Ok(Response::new(wire::SnapshotReply { vote }))
     }
@@ -150,28 +156,31 @@ impl Raft for RaftService {
             request.last.map(codec::log_id_from_wire),
         );
         let result = member.scope.run(member.raft.handle_transfer_leader(transfer)).await;
-        let reply = match result.map_err(|fatal| stopped(&fatal))? {
+        let reply = match result.map_err(|fatal| group_stopped_status(&fatal))? {
             Ok(()) => wire::TransferLeaderReply { accepted: true, reason: String::new() },
             Err(error) => wire::TransferLeaderReply { accepted: false, reason: error.to_string() },
         };
         Ok(Response::new(reply))
     }
 
+    /// Sends a snapshot to a member that needs to replace its diverged state.
     async fn fetch_snapshot(
         &self,
         request: Request<wire::FetchSnapshotRequest>,
-    ) -> Result<Response<Chunks>, Status> {
+    ) -> Result<Response<SnapshotChunkStream>, Status> {
         let wire::FetchSnapshotRequest { route, index } = request.into_inner();
         let member = self.groups.find(route.clone())?;
         let newest = member.scope.run(snapshot_covering(&member, index)).await?;
-        let header = snapshot::header(route.unwrap_or_default(), None, &newest);
+        let header = snapshot::build_header(route.unwrap_or_default(), None, &newest);
         let header = header.map_err(|error| Status::internal(error.to_string()))?;
         let offload = member.snapshot_receiver.store().offload();
-        let chunks = snapshot::chunks(header, newest.snapshot, offload).map(Ok);
+        let chunks = snapshot::chunk_stream(header, newest.snapshot, offload).map(Ok);
         Ok(Response::new(Box::pin(chunks.take_until(wait_until_true(member.unregistered)))))
     }
 }
 
+/// Compares this node's log with the leader's summary of its own (`view`), to detect entries that
+/// either side has lost.
 async fn check_against_leader(
     member: &Member,
     leader: Vote,
@@ -191,7 +200,7 @@ fn refuse_if_recovering(member: &Member) -> Result<(), Status> {
 ///
 /// Raft rules this out unless a quorum loses entries that it has acknowledged. openraft does not
 /// recheck entries that it knows to be committed, and would continue with a diverged state.
-fn check_history(
+fn check_applied_not_superseded(
     member: &Member,
     leader: Vote,
     mut entries: impl Iterator<Item = LogId>,
@@ -226,7 +235,9 @@ async fn snapshot_covering(member: &Member, index: u64) -> Result<Snapshot, Stat
         let wait = raft.wait(Some(SNAPSHOT_POLL_INTERVAL));
         match wait.applied_index_at_least(Some(index), "the index is applied").await {
             // A snapshot in progress may be too old. The next iteration then triggers another.
-            Ok(_) => raft.trigger().snapshot().await.map_err(|fatal| stopped(&fatal))?,
+            Ok(_) => {
+                raft.trigger().snapshot().await.map_err(|fatal| group_stopped_status(&fatal))?
+            }
             Err(WaitError::Timeout(..)) => continue,
             Err(WaitError::ShuttingDown) => {
                 return Err(Status::unavailable("the group has stopped"));
@@ -236,14 +247,17 @@ async fn snapshot_covering(member: &Member, index: u64) -> Result<Snapshot, Stat
             metrics.snapshot.is_some_and(|snapshot| snapshot.index >= index)
         };
         // The next iteration checks the result.
-        let _ = raft.wait(Some(SNAPSHOT_POLL_INTERVAL)).metrics(has_snapshot, "a snapshot").await;
+        let _ = raft
+            .wait(Some(SNAPSHOT_POLL_INTERVAL))
+            .metrics(has_snapshot, "a snapshot covers the index")
+            .await;
     }
 }
 
 impl RaftService {
-    /// Decodes a vote request, or rejects it while this node is recovering or quarantined. A
-    /// restarted node must not vote until any lease that it granted has expired, except in a
-    /// leadership transfer.
+    /// Decodes a vote request, or rejects it while this node is recovering from lost state or is
+    /// quarantined. The quarantine follows a restart: the node must not vote until any lease that
+    /// it granted has expired, except in a leadership transfer.
     fn admit_vote_request(
         &self,
         request: wire::VoteRequest,
@@ -255,16 +269,16 @@ impl RaftService {
                 "this node has restarted and earlier leases may still be valid",
             ));
         }
-        let mut vote = VoteRequest::new(
+        let mut decoded = VoteRequest::new(
             codec::vote_from_wire(request.vote)?,
             request.last.map(codec::log_id_from_wire),
         );
-        vote.leadership_transfer = request.leadership_transfer;
-        Ok((member, vote))
+        decoded.leadership_transfer = request.leadership_transfer;
+        Ok((member, decoded))
     }
 }
 
-fn vote_reply(reply: &VoteResponse<TypeConfig>) -> wire::VoteReply {
+fn encode_vote_reply(reply: &VoteResponse<TypeConfig>) -> wire::VoteReply {
     wire::VoteReply {
         vote: Some(codec::vote_to_wire(&reply.vote)),
         granted: reply.vote_granted,
@@ -272,8 +286,10 @@ fn vote_reply(reply: &VoteResponse<TypeConfig>) -> wire::VoteReply {
     }
 }
 
-fn decode_append(request: wire::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
-    let entries: Result<_, Malformed> =
+fn decode_append_request(
+    request: wire::AppendRequest,
+) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+    let entries: Result<_, MalformedMessage> =
         request.entries.into_iter().map(codec::entry_from_wire).collect();
     Ok(AppendEntriesRequest {
         vote: codec::vote_from_wire(request.vote)?,
@@ -294,9 +310,9 @@ fn until_error<T>(_: &mut (), request: Result<T, Status>) -> std::future::Ready<
     })
 }
 
-fn encode_append(
+fn encode_append_reply(
     result: &StreamAppendResult<TypeConfig>,
-    lease: Duration,
+    lease_duration: Duration,
     unix_ms: u64,
 ) -> wire::AppendReply {
     use wire::append_reply::{Matched, Result as Outcome};
@@ -307,7 +323,7 @@ fn encode_append(
         }
         Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(codec::vote_to_wire(vote)),
     };
-    let lease_ms = u32::try_from(lease.as_millis()).unwrap_or(u32::MAX);
+    let lease_ms = u32::try_from(lease_duration.as_millis()).unwrap_or(u32::MAX);
     wire::AppendReply { result: Some(outcome), lease_ms, unix_ms }
 }
 
@@ -316,7 +332,7 @@ pub(super) async fn wait_until_true(mut flag: watch::Receiver<bool>) {
     let _ = flag.wait_for(|is_true| *is_true).await;
 }
 
-fn stopped(fatal: &Fatal<TypeConfig>) -> Status {
+fn group_stopped_status(fatal: &Fatal<TypeConfig>) -> Status {
     Status::unavailable(format!("the group has stopped: {fatal}"))
 }
 

@@ -29,18 +29,19 @@ impl fmt::Debug for Registry {
     }
 }
 
-/// This node as a member of one group.
+/// This node as a member of one group: everything that the bus needs to serve the group's calls.
 #[derive(Clone)]
 pub(crate) struct Member {
     pub(crate) cluster_id: String,
     pub(crate) me: RaftId,
     pub(crate) raft: Raft,
     pub(crate) election_gate: ElectionGate,
-    /// The lease that this node grants with each acknowledgment.
-    pub(crate) lease: Duration,
+    /// How long this node promises not to vote, with each acknowledgment.
+    pub(crate) lease_duration: Duration,
     pub(crate) clock: NodeClock,
     pub(crate) scope: RngScope,
     pub(crate) snapshot_receiver: SnapshotReceiver,
+    /// Detects lost or rolled-back Raft state.
     pub(crate) integrity: Arc<Integrity>,
     pub(crate) leader_contact: LeaderContact,
     pub(crate) fault: GroupFault,
@@ -65,14 +66,14 @@ impl Registry {
     pub(crate) fn register(
         &self,
         group: GroupId,
-        member: impl FnOnce(watch::Receiver<bool>) -> Member,
+        make_member: impl FnOnce(watch::Receiver<bool>) -> Member,
     ) -> Option<Registration> {
         let mut groups = self.0.lock().expect("the mutex is not poisoned");
         if groups.contains_key(&group) {
             return None;
         }
         let (unregister, unregistered) = watch::channel(false);
-        groups.insert(group.clone(), member(unregistered));
+        groups.insert(group.clone(), make_member(unregistered));
         Some(Registration { registry: self.clone(), group, unregister })
     }
 

@@ -23,17 +23,17 @@ const WRITE_BYTES: usize = 1 << 20;
 #[derive(Clone)]
 pub(crate) struct SnapshotReceiver {
     snapshots: SnapshotStore,
-    partial: Arc<Mutex<Option<Partial>>>,
+    partial: Arc<Mutex<Option<PartialTransfer>>>,
 }
 
 /// A partially received file. A thread may still be writing to it after its connection has closed.
 #[derive(Clone)]
-struct Partial {
+struct PartialTransfer {
     id: SnapshotId,
     file: Arc<SyncMutex<Option<PartialSnapshot>>>,
 }
 
-impl Partial {
+impl PartialTransfer {
     /// Calls `f` with the locked file, which is `None` once it has been finished or abandoned.
     fn with_file<T>(
         &self,
@@ -80,7 +80,7 @@ impl SnapshotReceiver {
         let partial = self.partial.lock().await;
         let matching =
             partial.as_ref().filter(|partial| partial.id == SnapshotId::from_header(header));
-        matching.map_or(0, Partial::received_bytes)
+        matching.map_or(0, PartialTransfer::received_bytes)
     }
 
     /// Receives the rest of a snapshot. A file is added to this node's snapshots.
@@ -93,27 +93,27 @@ impl SnapshotReceiver {
             return receive_in_memory(header, inbound).await;
         };
         let mut current = self.partial.lock().await;
-        let of = SnapshotId::from_header(header);
-        let is_resumable = current.as_ref().is_some_and(|partial| partial.id == of);
+        let id = SnapshotId::from_header(header);
+        let is_resumable = current.as_ref().is_some_and(|partial| partial.id == id);
         if !is_resumable || header.offset == 0 {
             if let Some(previous) = current.take() {
                 previous.with_file(|file| file.take().map_or(Ok(()), PartialSnapshot::abandon))?;
             }
-            let file = snapshots.receive(of.checksum);
+            let file = snapshots.begin_receive(id.checksum);
             let file = file.map_err(|error| Status::internal(error.to_string()))?;
-            *current = Some(Partial { id: of, file: Arc::new(SyncMutex::new(Some(file))) });
+            *current = Some(PartialTransfer { id, file: Arc::new(SyncMutex::new(Some(file))) });
         }
         let partial = current.clone().expect("a partial file was just set");
         let mut received = header.offset;
-        tracing::info!(total_bytes = of.total_bytes, offset = received, "receiving a snapshot");
+        tracing::info!(total_bytes = id.total_bytes, offset = received, "receiving a snapshot");
         loop {
-            let data = next_data(inbound).await?;
+            let data = read_buffered(inbound).await?;
             if data.is_empty() {
                 break;
             }
             let (partial, offset) = (partial.clone(), received);
             received += data.len() as u64;
-            if received > of.total_bytes {
+            if received > id.total_bytes {
                 return Err(Status::invalid_argument("more bytes than announced"));
             }
             let write = move || {
@@ -123,12 +123,12 @@ impl SnapshotReceiver {
             };
             offload.run(write).await??;
         }
-        if received != of.total_bytes {
+        if received != id.total_bytes {
             return Err(Status::aborted("fewer bytes than announced"));
         }
         *current = None;
         let finish = move || {
-            partial.with_file(|file| file.take().map(|file| file.finish(of.checksum)).transpose())
+            partial.with_file(|file| file.take().map(|file| file.finish(id.checksum)).transpose())
         };
         let file = offload.run(finish).await??;
         file.map(SnapshotData::File)
@@ -137,7 +137,7 @@ impl SnapshotReceiver {
 }
 
 /// Reads chunks until at least [`WRITE_BYTES`] have arrived or the stream ends. Empty at the end.
-async fn next_data(inbound: &mut Streaming<wire::SnapshotChunk>) -> Result<Vec<u8>, Status> {
+async fn read_buffered(inbound: &mut Streaming<wire::SnapshotChunk>) -> Result<Vec<u8>, Status> {
     let mut bytes = Vec::new();
     while bytes.len() < WRITE_BYTES
         && let Some(chunk) = inbound.message().await?
@@ -159,7 +159,7 @@ async fn receive_in_memory(
     }
     let mut bytes = Vec::new();
     loop {
-        let data = next_data(inbound).await?;
+        let data = read_buffered(inbound).await?;
         if data.is_empty() {
             break;
         }

@@ -13,8 +13,8 @@ use crate::codec;
 use crate::types::{LogId, Membership, StoredMembership};
 
 impl GroupOptions {
-    /// Whether the disk holds a watermark, log or snapshot of this group. Always true for a group
-    /// in the metadata store.
+    /// Whether the disk holds a log, a snapshot or a watermark file (the record of how far the log
+    /// had advanced) of this group. Always true for a group in the metadata store.
     ///
     /// # Errors
     /// Returns the I/O error if the directories cannot be read.
@@ -27,7 +27,7 @@ impl GroupOptions {
             // Incomplete files left by a crash do not count.
             let is_complete = |name: &String| {
                 let extension = Path::new(name).extension();
-                !extension.is_some_and(|it| it == "tmp" || it == "partial")
+                !extension.is_some_and(|suffix| suffix == "tmp" || suffix == "partial")
             };
             if disk.exists(dir)? && disk.list(dir)?.iter().any(is_complete) {
                 return Ok(true);
@@ -52,7 +52,7 @@ impl GroupOptions {
         let membership = Membership::new_with_defaults(vec![voters], []);
         let membership = StoredMembership::new(Some(first), membership);
         let snapshots = Snapshots::open(Arc::clone(disk), snapshot_dir, &self.group.0)?;
-        Ok(snapshots.begin(&SnapshotMeta {
+        Ok(snapshots.begin_write(&SnapshotMeta {
             group: self.group.0.clone(),
             index: first.index,
             term: first.leader_id.term,

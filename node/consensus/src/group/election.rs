@@ -1,4 +1,8 @@
-//! The election quarantine after a restart; see [`crate::election_gate`].
+//! The election quarantine after a restart.
+//!
+//! With every acknowledgment, a follower *promises* not to vote for some time, which grants the
+//! leader its lease. A restarted node neither votes nor campaigns until any such promise has
+//! expired; see [`crate::election_gate`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -36,7 +40,7 @@ pub(super) async fn lift_quarantine_after(
 
 /// After a restart with a shorter timeout: once the leases granted under the previous one have
 /// expired, records the new one, so that the next restart does not wait for them again.
-pub(super) async fn shorten_promise(
+pub(super) async fn record_shorter_promise(
     vote_store: VoteStore,
     promised: Duration,
     timeout: Duration,

@@ -11,7 +11,8 @@ use crate::lease::Lease;
 use crate::timing::Timing;
 use crate::types::Raft;
 
-/// Runs until the group stops.
+/// Sends heartbeats at the rate that the voter with the shortest timeout needs, until the group
+/// stops.
 pub(super) async fn run(
     raft: Raft,
     lease: Lease,
@@ -19,16 +20,16 @@ pub(super) async fn run(
     mut state: watch::Receiver<RaftState>,
 ) {
     loop {
-        let shortest = {
+        let shortest_timeout = {
             let state = state.borrow_and_update();
             if state.role == Role::Stopped {
                 return;
             }
             lease.shortest_timeout(&state.voters)
         };
-        let shorter =
-            shortest.filter(|timeout| timeout.as_millis() < timing.election_max.as_millis());
-        let interval = shorter.map(|timeout| Timing::for_timeout(timeout).heartbeat);
+        let shorter_than_own = shortest_timeout
+            .filter(|timeout| timeout.as_millis() < timing.election_max.as_millis());
+        let interval = shorter_than_own.map(|timeout| Timing::for_timeout(timeout).heartbeat);
         tokio::select! {
             biased;
             changed = state.changed() => if changed.is_err() { return },

@@ -54,14 +54,14 @@ impl LeaderProbe {
         options: &GroupOptions,
         env: &GroupEnv,
         raft: &Raft,
-        (contact, election_gate): (&LeaderContact, &ElectionGate),
+        (leader_contact, election_gate): (&LeaderContact, &ElectionGate),
     ) -> Self {
         Self {
             me: options.raft_id,
             raft: raft.clone(),
             peers: env.peers.clone(),
             timing: options.timing,
-            leader_contact: contact.clone(),
+            leader_contact: leader_contact.clone(),
             election_gate: election_gate.clone(),
         }
     }
@@ -71,20 +71,22 @@ impl LeaderProbe {
         let probe_after = self.timing.heartbeat.mul_f64(MISSED_HEARTBEATS);
         loop {
             let current = state.borrow_and_update().clone();
-            let contact = self.leader_contact.last();
-            let (Some(leader), Some(contact)) = (self.monitored_leader(&current), contact) else {
+            let last_contact = self.leader_contact.last();
+            let (Some(leader), Some(last_contact)) =
+                (self.monitored_leader(&current), last_contact)
+            else {
                 if current.role == Role::Stopped || state.changed().await.is_err() {
                     return;
                 }
                 continue;
             };
-            if contact.elapsed() < probe_after {
-                sleep_until(contact + probe_after).await;
-            } else if Instant::now() < self.probe_deadline(contact)
+            if last_contact.elapsed() < probe_after {
+                sleep_until(last_contact + probe_after).await;
+            } else if Instant::now() < self.probe_deadline(last_contact)
                 && self.refuses_connections(leader).await
             {
                 tracing::info!(leader = %format_args!("{leader:016x}"), "the leader's address refuses connections");
-                self.campaign_in_slots(&current, contact, &mut state).await;
+                self.campaign_in_slots(&current, last_contact, &mut state).await;
             } else {
                 sleep(self.timing.heartbeat).await;
             }
@@ -98,12 +100,12 @@ impl LeaderProbe {
     }
 
     /// The time after which only the regular election timer applies.
-    fn probe_deadline(&self, contact: Instant) -> Instant {
-        contact + self.timing.election_max * 2
+    fn probe_deadline(&self, last_contact: Instant) -> Instant {
+        last_contact + self.timing.election_max * 2
     }
 
     async fn refuses_connections(&self, leader: RaftId) -> bool {
-        let refused = timeout(self.timing.heartbeat, self.peers.is_refused(leader)).await;
+        let refused = timeout(self.timing.heartbeat, self.peers.refuses_connections(leader)).await;
         refused.unwrap_or(false)
     }
 
@@ -112,15 +114,15 @@ impl LeaderProbe {
     async fn campaign_in_slots(
         &self,
         initial: &RaftState,
-        contact: Instant,
+        last_contact: Instant,
         state: &mut watch::Receiver<RaftState>,
     ) {
         let candidates = initial.voters.iter().filter(|voter| Some(**voter) != initial.leader);
         let candidates: Vec<_> = candidates.collect();
         let rank = candidates.iter().position(|voter| **voter == self.me).unwrap_or(0);
-        let lease_expires_at = contact + self.timing.election_max;
-        while Instant::now() < self.probe_deadline(contact)
-            && self.leader_contact.last() == Some(contact)
+        let lease_expires_at = last_contact + self.timing.election_max;
+        while Instant::now() < self.probe_deadline(last_contact)
+            && self.leader_contact.last() == Some(last_contact)
         {
             let delay =
                 lease_expires_at.saturating_duration_since(Instant::now()).max(RETRY_INTERVAL);

@@ -40,10 +40,10 @@ use crate::types::RaftId;
 const LAG_BYTES_MAX: u64 = 8 << 20;
 
 /// A member that has not responded for this many election timeouts is not ready.
-const UNRESPONSIVE_TIMEOUTS: u32 = 3;
+const UNRESPONSIVE_ELECTION_TIMEOUTS: u32 = 3;
 
 /// A member that has not responded for this many election timeouts is considered lost.
-const LOST_TIMEOUTS: u32 = 30;
+const LOST_ELECTION_TIMEOUTS: u32 = 30;
 
 /// The membership that a group should converge to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,7 +57,10 @@ pub struct DesiredMembership {
 impl DesiredMembership {
     /// Returns the current membership without the nodes for which `is_leaving` is true. If no voter
     /// remains, the learners become the voters.
-    pub fn without(state: &RaftState, is_leaving: impl Fn(RaftId) -> bool) -> DesiredMembership {
+    pub fn current_without(
+        state: &RaftState,
+        is_leaving: impl Fn(RaftId) -> bool,
+    ) -> DesiredMembership {
         let remaining = |nodes: &BTreeSet<RaftId>| -> BTreeSet<RaftId> {
             nodes.iter().copied().filter(|node| !is_leaving(*node)).collect()
         };
@@ -175,13 +178,13 @@ impl GroupHandle {
             })
         };
         let is_responsive = |node: &RaftId| {
-            since_last_ack(node).is_some_and(|time| time < timeout * UNRESPONSIVE_TIMEOUTS)
+            since_last_ack(node).is_some_and(|time| time < timeout * UNRESPONSIVE_ELECTION_TIMEOUTS)
         };
         let is_ready =
             |node: &RaftId| *node == self.0.me || (is_responsive(node) && is_caught_up(node));
         let is_lost = |node: &RaftId| {
             let since_last_ack = since_last_ack(node).unwrap_or_else(|| leader_since.elapsed());
-            *node != self.0.me && since_last_ack > timeout * LOST_TIMEOUTS
+            *node != self.0.me && since_last_ack > timeout * LOST_ELECTION_TIMEOUTS
         };
         let members = || membership.nodes().map(|(node, _)| *node);
         MembershipView {
@@ -195,6 +198,7 @@ impl GroupHandle {
     }
 }
 
+/// Chooses the most urgent step toward `desired`, or `None` if none is needed or safe now.
 fn next_step(current: &MembershipView, desired: &DesiredMembership) -> Option<MembershipStep> {
     if current.is_joint {
         return Some(MembershipStep::LeaveJoint);
@@ -224,6 +228,9 @@ fn next_step(current: &MembershipView, desired: &DesiredMembership) -> Option<Me
 }
 
 /// Computes the next set of voters. The leader stays a voter until it has transferred leadership.
+///
+/// If some desired voters are not ready, every number of promotions is tried, with and without the
+/// lost voters, and the set with the highest fault tolerance wins.
 fn next_voters(current: &MembershipView, desired: &DesiredMembership) -> BTreeSet<RaftId> {
     let is_retained = |node: &&RaftId| desired.voters.contains(node) || **node == current.me;
     let retained: BTreeSet<RaftId> = current.voters.iter().filter(is_retained).copied().collect();
@@ -285,7 +292,7 @@ mod tests {
             ("new member", view(&[1], &[], &[1]), &[1, 2], Some(MembershipStep::AddLearner(2))),
             ("learner is lagging", view(&[1], &[2], &[1]), &[1, 2], None),
             ("learner has caught up", view(&[1], &[2], &[1, 2]), &[1, 2], set_voters(&[1, 2])),
-            ("two would be worse than one", view(&[1], &[2, 3], &[1, 2]), &[1, 2, 3], None),
+            ("two voters are no better than one", view(&[1], &[2, 3], &[1, 2]), &[1, 2, 3], None),
             (
                 "both learners are ready",
                 view(&[1], &[2, 3], &[1, 2, 3]),
@@ -293,14 +300,24 @@ mod tests {
                 set_voters(&[1, 2, 3]),
             ),
             (
-                "three of five",
+                "four ready of five: only three vote",
                 view(&[1], &[2, 3, 4, 5], &[1, 2, 3, 4]),
                 &[1, 2, 3, 4, 5],
                 set_voters(&[1, 2, 3]),
             ),
             ("a dead voter is kept", view(&[1, 2, 3], &[4], &[1, 2, 4]), &[1, 2, 3, 4], None),
-            ("or replaced", view(&[1, 2, 3], &[4], &[1, 2, 4]), &[1, 2, 4], set_voters(&[1, 2, 4])),
-            ("or removed", view(&[1, 2, 3], &[], &[1, 2]), &[1, 2], set_voters(&[1, 2])),
+            (
+                "a dead voter is replaced",
+                view(&[1, 2, 3], &[4], &[1, 2, 4]),
+                &[1, 2, 4],
+                set_voters(&[1, 2, 4]),
+            ),
+            (
+                "a dead voter is removed",
+                view(&[1, 2, 3], &[], &[1, 2]),
+                &[1, 2],
+                set_voters(&[1, 2]),
+            ),
             (
                 "a demoted voter is removed",
                 view(&[1, 2], &[3], &[1, 2, 3]),
@@ -354,10 +371,10 @@ mod tests {
         let current = view(&[1, 2], &[3], &[1, 2, 3]);
         let leaving = DesiredMembership { learners: set(&[3]), ..voters(&[2]) };
         assert_eq!(next_step(&current, &leaving), Some(MembershipStep::TransferLeader(2)));
-        let invited = DesiredMembership { absent: set(&[2]), ..voters(&[1, 2, 3]) };
+        let with_absent = DesiredMembership { absent: set(&[2]), ..voters(&[1, 2, 3]) };
         let current = view(&[1], &[], &[1]);
         assert_eq!(
-            next_step(&current, &invited),
+            next_step(&current, &with_absent),
             Some(MembershipStep::AddLearner(3)),
             "node 2 is absent"
         );
@@ -395,9 +412,9 @@ mod tests {
                 MembershipStep::LeaveJoint => self.view.is_joint = false,
                 MembershipStep::AddLearner(node) => drop(self.view.learners.insert(*node)),
                 MembershipStep::SetVoters(voters) => {
-                    let desired_members: BTreeSet<_> =
+                    let members: BTreeSet<_> =
                         self.view.voters.union(&self.view.learners).copied().collect();
-                    self.view.learners = desired_members.difference(voters).copied().collect();
+                    self.view.learners = members.difference(voters).copied().collect();
                     self.view.voters.clone_from(voters);
                 }
                 MembershipStep::TransferLeader(target) => self.view.me = *target,

@@ -1,16 +1,16 @@
 //! [`GroupHandle`], the server's interface to one Raft group.
 
 mod bootstrap;
-pub(crate) mod compact;
+pub(crate) mod compaction;
 mod election;
 mod export;
+mod fetch_snapshot;
+mod health;
 mod heartbeats;
 mod leader_probe;
 mod membership;
 mod options;
-mod probe;
 mod proposer;
-mod rebuild;
 mod stall_heartbeats;
 mod status;
 mod transfer;
@@ -113,7 +113,7 @@ struct Inner {
     compaction_limits: watch::Sender<crate::CompactionLimits>,
     archive: Option<ArchiveHandle>,
     registration: Mutex<Option<Registration>>,
-    fetcher: rebuild::SnapshotFetcher,
+    fetcher: fetch_snapshot::SnapshotFetcher,
     /// Disk and directory for snapshots that are exported for a full resync.
     export_dir: Option<(Arc<dyn Disk>, PathBuf)>,
 }
@@ -125,7 +125,7 @@ impl GroupHandle {
 
     /// Queues a batch for the log and returns immediately. The batch is appended only if this node
     /// is still the leader of the current term, so decisions based on the leader's applied state
-    /// remain valid if it commits. The result is reported under the proposal's tag, to
+    /// remain valid if it commits. The result is reported with the proposal's ID (its `tag`), to
     /// [`StateMachine::apply`](crate::StateMachine::apply) or as an [`Outcome`](crate::Outcome).
     pub fn propose(&self, proposal: Proposal) {
         let (term, queued_at) = (self.0.lease.leader_term(), Instant::now());
@@ -155,7 +155,8 @@ impl GroupHandle {
         self.0.election_gate.is_recovering()
     }
 
-    /// All losses and recoveries since the group started; the list only grows.
+    /// Subscribes to the list of state losses and recoveries since the group started. It only
+    /// grows.
     pub fn integrity_events(&self) -> watch::Receiver<Vec<IntegrityEvent>> {
         self.0.integrity.events()
     }
@@ -166,7 +167,8 @@ impl GroupHandle {
         state.voters.contains(&node) || state.learners.contains(&node)
     }
 
-    /// Whether this node knows a membership of the group.
+    /// Whether this node knows any membership of the group. False until the group is initialized or
+    /// a leader has replicated its membership here.
     pub fn has_members(&self) -> bool {
         !self.0.raft_state.borrow().voters.is_empty()
     }
@@ -210,7 +212,7 @@ impl GroupHandle {
         let Inner { raft, lease, me, clock, follower_clocks, .. } = &*self.0;
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        if !lease.is_ready(&metrics) {
+        if !lease.has_applied_own_term(&metrics) {
             return None;
         }
         // During a membership change, only the old voters are certain to have answered.
@@ -218,7 +220,7 @@ impl GroupHandle {
         if voters.iter().eq([me]) {
             return Some(ClockSkew::default());
         }
-        follower_clocks.compare(*me, voters, own_ms, clock.boot_time())
+        follower_clocks.skew_among(*me, voters, own_ms, clock.boot_time())
     }
 
     /// Changes for how long the node thread may be busy before this node stops sending heartbeats.
@@ -300,7 +302,7 @@ impl GroupHandle {
     /// [`GroupError::Stopped`].
     pub async fn trigger_snapshot(&self) -> Result<(), GroupError> {
         self.0.snapshot_tracker.retry_now();
-        self.0.scope.run(self.0.raft.trigger().snapshot()).await.map_err(stopped)
+        self.0.scope.run(self.0.raft.trigger().snapshot()).await.map_err(stopped_error)
     }
 
     pub fn snapshot_status(&self) -> SnapshotStatus {
@@ -331,11 +333,15 @@ impl GroupHandle {
         }
     }
 
-    /// Replaces this member's watermarks in the archive, if there is one.
+    /// Replaces this member's watermarks in the archive, if there is one. They prove how far the
+    /// archive is complete while the shard is idle.
     ///
     /// # Errors
     /// The I/O error of the archive.
-    pub async fn write_watermarks(&self, watermarks: quoris_storage::Watermarks) -> io::Result<()> {
+    pub async fn write_watermarks(
+        &self,
+        watermarks: quoris_storage::ArchiveWatermarks,
+    ) -> io::Result<()> {
         let Some(archive) = &self.0.archive else { return Ok(()) };
         archive.write_watermarks(self.0.offload, self.0.me, watermarks).await
     }
@@ -391,6 +397,7 @@ impl GroupHandle {
         self.0.integrity.close();
     }
 
+    /// Confirms leadership according to `policy`, and waits until the read index has been applied.
     async fn linearize(&self, policy: ReadPolicy) -> Result<(), NotLeader> {
         let read = async {
             let linearizer = self.0.raft.get_read_linearizer(policy).await?;
@@ -420,7 +427,7 @@ impl GroupHandle {
                 Err(self.not_leader(forward.leader_id).into())
             }
             Err(RaftError::APIError(error)) => Err(GroupError::Refused(error.to_string())),
-            Err(RaftError::Fatal(fatal)) => Err(stopped(fatal)),
+            Err(RaftError::Fatal(fatal)) => Err(stopped_error(fatal)),
         }
     }
 
@@ -429,6 +436,6 @@ impl GroupHandle {
     }
 }
 
-fn stopped(fatal: impl std::fmt::Display) -> GroupError {
+fn stopped_error(fatal: impl std::fmt::Display) -> GroupError {
     GroupError::Stopped(fatal.to_string())
 }

@@ -12,10 +12,10 @@ use openraft::{Config, SnapshotPolicy};
 use quoris_storage::{Disk, GroupWatermark, Log, LogOptions, LostWrites, Snapshots};
 use tokio::sync::{mpsc, watch};
 
-use super::compact::{Compactor, ReplicationCutoff, start_archiver};
+use super::compaction::{Compactor, ReplicationCutoff, start_archiver};
+use super::fetch_snapshot::SnapshotFetcher;
 use super::leader_probe::LeaderProbe;
 use super::proposer::Proposer;
-use super::rebuild::SnapshotFetcher;
 use super::stall_heartbeats::StallHeartbeats;
 use super::status::{self, RaftState};
 use super::transfer::LeaderTransfer;
@@ -27,7 +27,7 @@ use crate::clock::FollowerClocks;
 use crate::election_gate::ElectionGate;
 use crate::env::GroupEnv;
 use crate::fault::GroupFault;
-use crate::integrity::{self, Integrity, ViewSource, check_at_startup};
+use crate::integrity::{self, Integrity, LeaderViewSource, check_at_startup};
 use crate::lease::Lease;
 use crate::log::{AsyncMeta, MetaLogStore, SegmentStore, VoteStore};
 use crate::log_size::{CompactionLimits, LogSizeTracker};
@@ -54,7 +54,8 @@ pub struct GroupOptions {
     pub log: LogKind,
     /// Snapshot threshold and log retention.
     pub compaction: CompactionLimits,
-    /// The node's data directory, for the watermark and for discarded entries.
+    /// The node's data directory. It holds the watermark file, which records how far the log and
+    /// vote have advanced, and copies of entries that a new leader overwrote.
     pub data_dir: PathBuf,
     /// Whether other nodes keep the group's log. If not, the group refuses to start after losing
     /// state.
@@ -171,31 +172,26 @@ impl GroupHandle {
         let longest_lease = parts.vote_store.extend_promise(timeout).await;
         let longest_lease = longest_lease.map_err(storage_error("record the lease duration"))?;
         let tags = CommittedTags::default();
-        let StorageParts {
-            lease,
-            fault,
-            store,
-            snapshot_store: images,
-            cache_retention: audience,
-            vote_store: ballot,
-        } = parts;
+        let StorageParts { lease, fault, store, snapshot_store, cache_retention, vote_store } =
+            parts;
         let (task_sender, tasks) = mpsc::channel(COMPACTION_TASKS_MAX);
-        let sizes = watch::Sender::new(options.compaction);
-        let log_size = LogSizeTracker::new(options.raft_id, sizes.subscribe(), task_sender);
+        let compaction_limits = watch::Sender::new(options.compaction);
+        let log_size =
+            LogSizeTracker::new(options.raft_id, compaction_limits.subscribe(), task_sender);
         let mut adapter = MachineAdapter::new(
             machine,
             tags.clone(),
             log_size,
-            images.clone(),
-            audience,
+            snapshot_store.clone(),
+            cache_retention,
             fault.clone(),
             snapshot_backoff(env.scope.next_seed()),
         );
         adapter.recover(store.purged(), |index| store.bytes_after(index)).await?;
-        let startup =
-            check_at_startup(&options, (&store, adapter.applied()), (&*env.meta, &ballot));
-        let startup = startup.await?;
-        let vote = ballot.read().map_err(storage_error("read the vote"))?;
+        let startup_check =
+            check_at_startup(&options, (&store, adapter.applied()), (&*env.meta, &vote_store));
+        let startup = startup_check.await?;
+        let vote = vote_store.read().map_err(storage_error("read the vote"))?;
         let snapshot_tracker = adapter.snapshot_tracker();
         let cutoff = ReplicationCutoff::default();
         let follower_clocks = FollowerClocks::default();
@@ -215,27 +211,27 @@ impl GroupHandle {
             group: options.group.clone(),
             raft: raft.clone(),
             store: store.clone(),
-            snapshots: images.clone(),
+            snapshots: snapshot_store.clone(),
             meta: env.meta.clone(),
-            watermark: ballot.watermark().clone(),
+            watermark: vote_store.watermark().clone(),
             lost_writes: LostWrites::new(env.disk.clone(), &options.data_dir),
             election_gate: election_gate.clone(),
             fault: fault.clone(),
             offload: env.offload,
-            state: integrity::State::new(startup),
+            state: integrity::IntegrityState::new(startup),
         });
         let leader_contact = LeaderContact::default();
         let fetcher = SnapshotFetcher {
             cluster_id: options.cluster_id.clone(),
             peers: env.peers.clone(),
-            receiver: SnapshotReceiver::new(images),
+            receiver: SnapshotReceiver::new(snapshot_store),
         };
         let registration = env.registry.register(options.group.clone(), |unregistered| Member {
             cluster_id: options.cluster_id.clone(),
             me: options.raft_id,
             raft: raft.clone(),
             election_gate: election_gate.clone(),
-            lease: timeout,
+            lease_duration: timeout,
             clock: env.clock.clone(),
             scope: env.scope.clone(),
             snapshot_receiver: fetcher.receiver.clone(),
@@ -288,8 +284,8 @@ impl GroupHandle {
             heartbeats::run(raft.clone(), lease.clone(), options.timing, raft_state.clone());
         tokio::spawn(env.scope.run(extra_heartbeats));
         if longest_lease > timeout {
-            tokio::spawn(election::shorten_promise(
-                ballot,
+            tokio::spawn(election::record_shorter_promise(
+                vote_store,
                 longest_lease,
                 timeout,
                 raft_state.clone(),
@@ -319,7 +315,7 @@ impl GroupHandle {
             leader_contact,
             transfer: LeaderTransfer::default(),
             snapshot_tracker,
-            compaction_limits: sizes,
+            compaction_limits,
             archive: archive_handle,
             registration: Mutex::new(Some(registration)),
             fetcher,
@@ -349,10 +345,10 @@ async fn open_storage(options: &GroupOptions, env: &GroupEnv) -> Result<StorageP
                 (env.syncers)(options.durability).map_err(storage_error("start the log thread"))?;
             let snapshots = Snapshots::open(env.disk.clone(), snapshot_dir, &group.0)
                 .map_err(storage_error("open the snapshots"))?;
-            let threads = (syncer, env.offload);
+            let syncer_and_offload = (syncer, env.offload);
             let store = SegmentStore::new(
                 log,
-                threads,
+                syncer_and_offload,
                 vote_store.clone(),
                 cache_retention.clone(),
                 fault.clone(),
@@ -380,7 +376,7 @@ async fn start_raft(
     store: &LogStore,
     adapter: MachineAdapter,
 ) -> Result<(Raft, BTreeSet<RaftId>), GroupError> {
-    let views = ViewSource::new(store.clone());
+    let views = LeaderViewSource::new(store.clone());
     let network = NetworkFactory {
         views: views.clone(),
         cluster_id: options.cluster_id.clone(),
@@ -406,10 +402,10 @@ async fn start_raft(
             build_raft(options.raft_id, config, network, log.clone(), adapter).await
         }
     }?;
-    views.connect(&raft);
+    views.attach_raft(&raft);
     let voters =
         raft.with_raft_state(|state| state.membership_state.effective().voter_ids().collect());
-    let voters = voters.await.map_err(super::stopped)?;
+    let voters = voters.await.map_err(super::stopped_error)?;
     Ok((raft, voters))
 }
 

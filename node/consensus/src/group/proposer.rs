@@ -1,4 +1,7 @@
 //! The task that submits a group's proposals to openraft in order.
+//!
+//! A proposal carries a *tag*, the ID under which its outcome is reported, and a *stamp*, the
+//! timestamp, random seed and engine version with which every replica executes it.
 
 use std::time::Duration;
 
@@ -23,7 +26,7 @@ const FOLLOWER_BYTES_PER_SECOND: f64 = 100e6;
 
 /// How long a proposal waits for an unresponsive quorum, in election timeouts. Followers that can
 /// reach each other have elected a new leader by then.
-const QUORUM_WAIT_TIMEOUTS: u32 = 5;
+const QUORUM_WAIT_ELECTION_TIMEOUTS: u32 = 5;
 
 /// A proposal, its creation time, and the term that this node led at that time.
 pub(super) struct QueuedProposal {
@@ -36,6 +39,7 @@ pub(super) struct Proposer {
     me: RaftId,
     timing: Timing,
     raft: Raft,
+    /// Hands the tags of committed proposals to the state machine.
     tags: CommittedTags,
     on_outcome: OutcomeCallback,
 }
@@ -59,7 +63,7 @@ impl Proposer {
     /// Runs until all handles of the group are dropped.
     pub(super) async fn run(self, mut proposals: mpsc::UnboundedReceiver<QueuedProposal>) {
         let mut previous_bytes = 0;
-        while let Some(QueuedProposal { term, queued_at: at, proposal }) = proposals.recv().await {
+        while let Some(QueuedProposal { term, queued_at, proposal }) = proposals.recv().await {
             let Some(term) = term else {
                 let leader = self.known_leader();
                 (self.on_outcome)(proposal.tag, Outcome::NotAppended { leader });
@@ -71,7 +75,9 @@ impl Proposer {
                 let processing_time =
                     Duration::from_secs_f64(previous_bytes as f64 / FOLLOWER_BYTES_PER_SECOND);
                 self.wait_for_lease(
-                    at + self.timing.election_max * QUORUM_WAIT_TIMEOUTS + processing_time,
+                    queued_at
+                        + self.timing.election_max * QUORUM_WAIT_ELECTION_TIMEOUTS
+                        + processing_time,
                 )
                 .await;
             }

@@ -1,4 +1,6 @@
 //! Keeps the watchdog's heartbeats for a group consistent with the group's leadership.
+//!
+//! The watchdog is a thread that sends a leader's heartbeats while the node thread is stalled.
 
 use quoris_proto::raft as wire;
 

@@ -124,8 +124,8 @@ pub(super) async fn publish_state(
     stall_heartbeats: StallHeartbeats,
     raft_state: watch::Sender<RaftState>,
 ) {
-    let mut server = raft.server_metrics();
-    let mut data = raft.data_metrics();
+    let mut server_metrics = raft.server_metrics();
+    let mut data_metrics = raft.data_metrics();
     let mut faults = fault.watch();
     loop {
         let state = RaftState::from_raft(&raft, &lease, faults.borrow_and_update().clone());
@@ -142,8 +142,8 @@ pub(super) async fn publish_state(
         }
         tokio::select! {
             // openraft drops the sender when it stops.
-            changed = server.changed() => if changed.is_err() { break },
-            changed = data.changed(), if waits_for_apply => if changed.is_err() { break },
+            changed = server_metrics.changed() => if changed.is_err() { break },
+            changed = data_metrics.changed(), if waits_for_apply => if changed.is_err() { break },
             _ = faults.changed() => {}
         }
     }

@@ -20,17 +20,17 @@ use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, sleep};
 
-use super::{GroupError, GroupHandle, stopped};
+use super::{GroupError, GroupHandle, stopped_error};
 use crate::types::RaftId;
 
 /// Time for the target to catch up, in election timeouts. Clients are not blocked meanwhile.
-const CATCH_UP_TIMEOUTS: u32 = 12;
+const CATCH_UP_ELECTION_TIMEOUTS: u32 = 12;
 
 /// Time for which new writes are held while in-flight writes drain, in election timeouts.
-const HOLD_TIMEOUTS: u32 = 1;
+const HOLD_ELECTION_TIMEOUTS: u32 = 1;
 
 /// Time for the target to be elected, in election timeouts.
-const ELECTION_TIMEOUTS: u32 = 5;
+const TAKEOVER_ELECTION_TIMEOUTS: u32 = 5;
 
 /// Maximum replication lag of the target at which writes start being held.
 const LAG_BYTES_MAX: u64 = 1 << 20;
@@ -41,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const NONE: u64 = 0;
 
 /// Returns true if no client is waiting for an in-flight write.
-type IsIdle = Box<dyn Fn() -> bool + Send + Sync>;
+type IdleCheck = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// State of an outgoing leadership transfer.
 #[derive(Default)]
@@ -49,7 +49,7 @@ pub(super) struct LeaderTransfer {
     in_progress: AtomicBool,
     /// The term in which new writes are held, plus one.
     held_term: AtomicU64,
-    is_idle: OnceLock<IsIdle>,
+    is_idle: OnceLock<IdleCheck>,
 }
 
 /// Guard that resumes writes when dropped, unless the transfer has become irrevocable.
@@ -120,21 +120,26 @@ impl GroupHandle {
         };
         let timeout = self.0.timing.election_max;
         let error = || format!("{to:016x} is lagging or unreachable");
-        self.wait_as_leader(timeout * CATCH_UP_TIMEOUTS, term, || self.can_take_over(to), error)
-            .await?;
+        self.wait_as_leader(
+            timeout * CATCH_UP_ELECTION_TIMEOUTS,
+            term,
+            || self.is_nearly_caught_up(to),
+            error,
+        )
+        .await?;
         self.0.transfer.held_term.store(term + 1, Ordering::Relaxed);
-        let is_ready = || self.0.transfer.is_idle() && self.is_caught_up(to);
+        let is_ready = || self.0.transfer.is_idle() && self.has_whole_log(to);
         let error = || "timed out waiting for in-flight writes".to_owned();
-        self.wait_as_leader(timeout * HOLD_TIMEOUTS, term, is_ready, error).await?;
+        self.wait_as_leader(timeout * HOLD_ELECTION_TIMEOUTS, term, is_ready, error).await?;
         guard.is_irrevocable = true;
         // The lease must end before the followers are released from their promises.
         self.0.lease.revoke();
         self.0.stall_heartbeats.clear();
-        self.0.scope.run(self.0.raft.trigger().transfer_leader(to)).await.map_err(stopped)?;
+        self.0.scope.run(self.0.raft.trigger().transfer_leader(to)).await.map_err(stopped_error)?;
         let new_leader = state.wait_for(|current| {
             current.term > initial.term && current.leader.is_some_and(|leader| leader != self.0.me)
         });
-        match tokio::time::timeout(timeout * ELECTION_TIMEOUTS, new_leader).await {
+        match tokio::time::timeout(timeout * TAKEOVER_ELECTION_TIMEOUTS, new_leader).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(GroupError::Stopped("during a leadership transfer".to_owned())),
             Err(_) => refuse("no new leader was elected in time".to_owned()),
@@ -158,11 +163,11 @@ impl GroupHandle {
         if candidates().next().is_none() {
             return refuse("no other voter is eligible for leadership".to_owned());
         }
-        let limit = self.0.timing.election_max * CATCH_UP_TIMEOUTS;
-        let is_any_ready = || candidates().any(|node| self.can_take_over(node));
+        let limit = self.0.timing.election_max * CATCH_UP_ELECTION_TIMEOUTS;
+        let is_any_ready = || candidates().any(|node| self.is_nearly_caught_up(node));
         let error = || "all eligible voters are lagging or unreachable".to_owned();
         self.wait_as_leader(limit, term, is_any_ready, error).await?;
-        let ready = candidates().filter(|node| self.can_take_over(*node));
+        let ready = candidates().filter(|node| self.is_nearly_caught_up(*node));
         let target = ready.max_by_key(|node| self.match_index(*node));
         let target = target.or_else(|| candidates().next()).expect("a candidate was found above");
         self.transfer_leader(target).await
@@ -190,7 +195,7 @@ impl GroupHandle {
     }
 
     /// Whether `node` acknowledges heartbeats and lags by at most [`LAG_BYTES_MAX`].
-    fn can_take_over(&self, node: RaftId) -> bool {
+    fn is_nearly_caught_up(&self, node: RaftId) -> bool {
         let acked_at = {
             let metrics = self.0.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -209,7 +214,7 @@ impl GroupHandle {
     }
 
     /// Whether `node` has replicated the whole log.
-    fn is_caught_up(&self, node: RaftId) -> bool {
+    fn has_whole_log(&self, node: RaftId) -> bool {
         let last = self.0.raft.metrics().borrow_watched().last_log_index;
         self.match_index(node) >= last
     }

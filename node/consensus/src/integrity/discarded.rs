@@ -1,7 +1,8 @@
 //! Preserves entries before a new leader overwrites them.
 //!
 //! Raft only overwrites uncommitted entries, unless a majority has lost committed ones. A node
-//! knows exactly what is committed while it runs, but after a crash only up to its watermark. So:
+//! knows exactly what is committed while it runs, but after a crash only up to the commit index in
+//! its watermark file. The entries are copied to a directory whose name depends on what is known:
 //!
 //! | the first discarded entry | copy | afterwards |
 //! |---|---|---|
@@ -13,7 +14,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use quoris_storage::{Discarded, LostWrites, Position, RecordKind};
+use quoris_storage::{DiscardedEntries, LostWrites, Position, RecordKind};
 
 use super::{Integrity, IntegrityEvent};
 use crate::group::LogStore;
@@ -34,8 +35,9 @@ struct Divergence {
     is_exact: bool,
 }
 
-/// Compares two results of `Log::term_starts`. The own log ends at `last`.
-fn divergence(own: &[Position], last: u64, leader: &[Position]) -> Option<Divergence> {
+/// Finds the first difference between two logs, each given as the first position of every term
+/// (`Log::term_starts`). This node's log, `own`, ends at index `last`.
+fn find_divergence(own: &[Position], last: u64, leader: &[Position]) -> Option<Divergence> {
     let term_at = |starts: &[Position], index| {
         starts.iter().rfind(|start| start.index <= index).map(|start| start.term)
     };
@@ -53,20 +55,21 @@ impl Integrity {
         let LogStore::Segments(store) = &self.store else { return Ok(()) };
         let (own, last) = store.with_log(|log| (log.term_starts(), log.last()));
         let Some((last, last_term)) = last else { return Ok(()) };
-        let Some(divergence) = divergence(&own, last, leader) else { return Ok(()) };
+        let Some(divergence) = find_divergence(&own, last, leader) else { return Ok(()) };
         let first = divergence.index;
         let term = own.iter().rfind(|start| start.index <= first).map_or(0, |start| start.term);
         // Whether a position in this log is at or after the first discarded entry. A position from
         // a log that was replaced earlier has a lower term.
-        let reaches =
+        let reaches_discarded =
             |end: Option<Position>| end.is_some_and(|end| end.index >= first && end.term >= term);
         self.record_applied();
-        let is_applied = reaches(self.applied());
-        let were_committed = reaches(self.watermark.marks().committed);
-        if !were_committed && !reaches(self.state.last_at_startup) {
+        let is_applied = reaches_discarded(self.applied());
+        let were_committed = reaches_discarded(self.watermark.marks().committed);
+        if !were_committed && !reaches_discarded(self.state.last_at_startup) {
             return Ok(());
         }
-        let prefix = if were_committed { LostWrites::ACKNOWLEDGED } else { UNCONFIRMED_PREFIX };
+        let prefix =
+            if were_committed { LostWrites::ACKNOWLEDGED_PREFIX } else { UNCONFIRMED_PREFIX };
         let name = format!("{prefix}term-{last_term:010}-entries-{first}-{last}");
         let copied = self.copy_discarded(store, name, (divergence, last), were_committed).await;
         let path = copied.map_err(|error| self.fault.raise("preserve discarded entries", error))?;
@@ -119,7 +122,7 @@ impl Integrity {
         let copy = move || {
             let read = |from| Ok(store.with_log(|log| log.read(from, last + 1, READ_BATCH_BYTES))?);
             let is_write = |record: &quoris_storage::Record| record.kind == RecordKind::Batch;
-            if !were_committed && !Discarded::any(&read, first, is_write)? {
+            if !were_committed && !DiscardedEntries::any_entry_matches(&read, first, is_write)? {
                 return Ok(None);
             }
             let reason = format!(
@@ -127,7 +130,7 @@ impl Integrity {
                 divergence.index,
                 if divergence.is_exact { "" } else { ", and possibly earlier ones" }
             );
-            let discarded = Discarded { reason: &reason, first, read: &read, snapshot };
+            let discarded = DiscardedEntries { reason: &reason, first, read: &read, snapshot };
             let path = lost_writes.preserve(&name, &discarded)?;
             lost_writes.prune(UNCONFIRMED_PREFIX, UNCONFIRMED_COPIES_MAX)?;
             Ok(Some(path))
@@ -143,7 +146,7 @@ mod tests {
     use super::*;
 
     /// The term starts of a log, given as the term of each entry, that is purged below `from`.
-    fn starts(terms: &[u64], from: usize) -> Vec<Position> {
+    fn term_starts(terms: &[u64], from: usize) -> Vec<Position> {
         let entries = terms.iter().zip(0..).skip(from);
         let mut starts: Vec<_> =
             entries.map(|(term, index)| Position { term: *term, index }).collect();
@@ -166,7 +169,7 @@ mod tests {
             };
             let (own, leader) = (log(&own_tail), log(&leader_tail));
             let from = (purged.0 % own.len(), purged.1 % leader.len());
-            let actual = divergence(&starts(&own, from.0), own.len() as u64 - 1, &starts(&leader, from.1));
+            let actual = find_divergence(&term_starts(&own, from.0), own.len() as u64 - 1, &term_starts(&leader, from.1));
             let first = common.len().max(from.0).max(from.1);
             prop_assert_eq!(actual.map(|point| point.index), (first < own.len()).then_some(first as u64));
             prop_assert!(actual.is_none_or(|point| !point.is_exact || point.index == common.len() as u64));

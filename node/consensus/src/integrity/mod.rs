@@ -5,12 +5,14 @@
 //! enters *recovery*: it follows a leader and acknowledges entries, but neither votes nor campaigns
 //! until it has applied an entry that the leader committed in its own term, and everything it is
 //! known to have had before. The flag is stored in the [`GroupWatermark`], so it survives restarts.
+//! That *watermark* is a separate file that records how far the log and the vote had advanced.
 //!
 //! A loss is detected in two ways:
 //!
 //! - At startup, by comparing the log, the vote and the watermark with each other ([`startup`]).
-//! - By the leader, which opens every stream with the last entry that this node has acknowledged to
-//!   it. That catches a consistent rollback of the whole directory, as long as that leader lives.
+//! - By the leader, which opens every stream with its *view*: the last entry that this node has
+//!   acknowledged to it, and the first index of each term in its log. That catches a consistent
+//!   rollback of the whole directory, as long as that leader lives.
 //!
 //! The opposite case is a node that has entries which a majority has lost ([`discarded`]).
 
@@ -29,7 +31,7 @@ use quoris_storage::{GroupWatermark, LostWrites, Meta, Position};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
-pub(crate) use self::startup::{Startup, check_at_startup};
+pub(crate) use self::startup::{StartupCheck, check_at_startup};
 use crate::codec;
 use crate::election_gate::ElectionGate;
 use crate::env::Offload;
@@ -74,11 +76,11 @@ pub(crate) struct Integrity {
     pub(crate) election_gate: ElectionGate,
     pub(crate) fault: GroupFault,
     pub(crate) offload: Offload,
-    pub(crate) state: State,
+    pub(crate) state: IntegrityState,
 }
 
 /// The mutable part of [`Integrity`].
-pub(crate) struct State {
+pub(crate) struct IntegrityState {
     target: Mutex<RecoveryTarget>,
     recovery_started: Notify,
     /// The last term whose leader's log has been compared with this node's.
@@ -96,8 +98,8 @@ struct RecoveryTarget {
     committed: Option<Position>,
 }
 
-impl State {
-    pub(crate) fn new(startup: Startup) -> Self {
+impl IntegrityState {
+    pub(crate) fn new(startup: StartupCheck) -> Self {
         let loss_event = startup.loss.map(|reason| IntegrityEvent::StateLost { reason });
         Self {
             target: Mutex::new(RecoveryTarget { last_known: startup.last_known, committed: None }),
@@ -128,10 +130,17 @@ impl Integrity {
         let Some(view) = view else { return Ok(()) };
         // On a task of its own, so that a stream that breaks does not abandon a copy half-way.
         let this = Arc::clone(self);
-        tokio::spawn(async move { this.compare(leader.leader_id.term, view).await }).await?
+        tokio::spawn(async move { this.compare_with_view(leader.leader_id.term, view).await })
+            .await?
     }
 
-    async fn compare(self: Arc<Self>, term: u64, view: wire::LeaderView) -> io::Result<()> {
+    /// Starts recovery if the log lacks an acknowledged entry. Once per term, also preserves the
+    /// entries that the leader will overwrite.
+    async fn compare_with_view(
+        self: Arc<Self>,
+        term: u64,
+        view: wire::LeaderView,
+    ) -> io::Result<()> {
         let mut compared_term = self.state.compared_term.lock().await;
         let local_state = self.raft.with_raft_state(|state| {
             (state.vote_ref().leader_id.term, state.log_ids.last().copied())
@@ -140,9 +149,9 @@ impl Integrity {
         if term < own_term {
             return Ok(());
         }
-        let position_of = |id| position(codec::log_id_from_wire(id));
+        let position_of = |id| to_position(codec::log_id_from_wire(id));
         if let Some(last_known) = view.acknowledged.map(position_of)
-            && last.map(position) < Some(last_known)
+            && last.map(to_position) < Some(last_known)
         {
             self.begin_recovery(last_known).await?;
         }
@@ -162,7 +171,7 @@ impl Integrity {
         }
         // Until a leader has committed an entry of its own term, its commit index may be too low.
         let term = leader.leader_id.term;
-        let commit = commit.map(position).filter(|commit| commit.term == term);
+        let commit = commit.map(to_position).filter(|commit| commit.term == term);
         let is_current = term >= self.raft.metrics().borrow_watched().current_term;
         let mut target = self.target();
         if is_current
@@ -220,7 +229,7 @@ impl Integrity {
         self.set_recovering(true);
         self.state.recovery_started.notify_one();
         let reason = format!("the log lacks entry {}, which it acknowledged", last_known.index);
-        log_loss(&self.group, &reason);
+        log_state_loss(&self.group, &reason);
         self.report(IntegrityEvent::StateLost { reason });
         let synced = self.sync_watermark().await;
         synced.map_err(|error| self.fault.raise("write the watermark", error))
@@ -248,7 +257,7 @@ impl Integrity {
     }
 
     fn applied(&self) -> Option<Position> {
-        self.raft.metrics().borrow_watched().last_applied.map(position)
+        self.raft.metrics().borrow_watched().last_applied.map(to_position)
     }
 
     fn record_applied(&self) {
@@ -276,18 +285,18 @@ impl Integrity {
 
 /// Builds the [`wire::LeaderView`] with which a leader opens a stream.
 #[derive(Clone)]
-pub(crate) struct ViewSource {
+pub(crate) struct LeaderViewSource {
     store: LogStore,
     metrics: Arc<OnceLock<crate::watch::Receiver<RaftMetrics<TypeConfig>>>>,
 }
 
-impl ViewSource {
+impl LeaderViewSource {
     pub(crate) fn new(store: LogStore) -> Self {
         Self { store, metrics: Arc::default() }
     }
 
-    /// The network is built before the Raft instance that uses it.
-    pub(crate) fn connect(&self, raft: &Raft) {
+    /// Supplies the Raft instance, which is created after the network that holds this source.
+    pub(crate) fn attach_raft(&self, raft: &Raft) {
         self.metrics.get_or_init(|| raft.metrics());
     }
 
@@ -303,8 +312,9 @@ impl ViewSource {
             let last;
             (starts, last) = log.with_log(|log| (log.term_starts(), log.last()));
             // A new leader may not have appended the first entry of its term yet.
-            let old_end = last.filter(|(_, last_term)| *last_term < term);
-            starts.extend(old_end.map(|(index, _)| Position { term, index: index + 1 }));
+            let last_of_earlier_term = last.filter(|(_, last_term)| *last_term < term);
+            starts
+                .extend(last_of_earlier_term.map(|(index, _)| Position { term, index: index + 1 }));
         }
         let to_wire = |Position { term, index }| wire::LogId { term, index };
         wire::LeaderView {
@@ -314,7 +324,7 @@ impl ViewSource {
     }
 }
 
-pub(crate) fn position(id: LogId) -> Position {
+pub(crate) fn to_position(id: LogId) -> Position {
     Position { term: id.leader_id.term, index: id.index }
 }
 
@@ -327,7 +337,7 @@ fn sync_watermark(watermark: &GroupWatermark, meta: &dyn Meta, group: &GroupId) 
     watermark.sync(|sequence| Ok(meta.put(&sequence_key(group), &sequence.to_le_bytes())?))
 }
 
-fn log_loss(group: &GroupId, reason: &str) {
+fn log_state_loss(group: &GroupId, reason: &str) {
     tracing::error!(
         %group,
         reason,

@@ -1,16 +1,19 @@
 //! Detects at startup that a part of the data directory is missing or older than the rest.
+//!
+//! The log, the snapshot and the vote are compared with the *watermark*, a separate file that
+//! records how far they had advanced.
 
 use std::io;
 
-use quoris_storage::{GroupWatermark, Marks, Meta, Position};
+use quoris_storage::{GroupWatermark, Meta, Position, WatermarkContents};
 
-use super::{log_loss, position, sequence_key, sync_watermark};
+use super::{log_state_loss, sequence_key, sync_watermark, to_position};
 use crate::group::{GroupError, GroupOptions, LogStore};
 use crate::log::VoteStore;
 use crate::types::{LogId, Vote};
 
 /// The outcome of [`check_at_startup`].
-pub(crate) struct Startup {
+pub(crate) struct StartupCheck {
     /// Why the node starts in recovery, if it does.
     pub(crate) loss: Option<String>,
     /// The last entry that the node is known to have stored.
@@ -22,21 +25,24 @@ pub(crate) struct Startup {
 /// The on-disk state of one group.
 #[derive(Clone, Copy, Debug, Default)]
 struct StoredState {
-    marks: Marks,
+    /// The contents of the watermark file.
+    marks: WatermarkContents,
     /// The sequence number that the metadata store has for the watermark; 0 for none.
     sequence: u64,
     vote: Option<Vote>,
     /// The end of the log, which may be a purged position.
-    log: Option<Position>,
-    /// Whether `log` is an entry that was appended, as opposed to a purged position.
+    log_end: Option<Position>,
+    /// Whether `log_end` is an entry that was appended, as opposed to a purged position.
     has_entries: bool,
+    /// Whether the log ended in an incomplete record when it was opened.
     was_torn: bool,
+    /// The last position in the newest snapshot.
     snapshot: Option<Position>,
 }
 
 impl StoredState {
     fn last(&self) -> Option<Position> {
-        self.log.max(self.snapshot)
+        self.log_end.max(self.snapshot)
     }
 
     /// The vote in the watermark, if the metadata store has an older one.
@@ -47,15 +53,17 @@ impl StoredState {
         (rank < Some((saved.term, saved.is_committed))).then(|| vote(saved.term, saved.node))
     }
 
-    fn loss(&self) -> Option<String> {
-        let Marks { durable, .. } = self.marks;
+    /// Describes the first inconsistency that shows that state was lost, if there is one.
+    fn describe_loss(&self) -> Option<String> {
+        let WatermarkContents { durable, .. } = self.marks;
         let term = self.vote.map_or(0, |vote| vote.leader_id.term);
-        let is_vote_behind = self.has_entries && self.log.is_some_and(|log| log.term > term);
+        let is_vote_behind = self.has_entries && self.log_end.is_some_and(|log| log.term > term);
         let followed_a_leader = self.vote.is_some_and(|vote| vote.committed && term > 0);
         // In a directory written before watermarks existed, only the vote shows that there was a
         // log.
         let had_log = if self.marks.sequence == 0 { followed_a_leader } else { durable.is_some() };
-        let has_exact_mark = self.marks.sequence > 0 && !self.marks.is_relaxed;
+        // With fsync disabled, `durable` does not cover all acknowledged entries.
+        let has_exact_mark = self.marks.sequence > 0 && !self.marks.fsync_disabled;
         Some(if self.marks.sequence < self.sequence {
             "the watermark file is missing or older than the metadata".to_owned()
         } else if self.lost_vote().is_some() || is_vote_behind {
@@ -64,7 +72,7 @@ impl StoredState {
             let end = |last: Position| format!("ends at entry {}", last.index);
             let end = self.last().map_or_else(|| "is missing".to_owned(), end);
             format!("the log {end}, but entry {} had been synced", synced.index)
-        } else if had_log && self.log.is_none() && !has_exact_mark {
+        } else if had_log && self.log_end.is_none() && !has_exact_mark {
             "the log is missing".to_owned()
         } else if self.marks.is_recovering {
             "it had not caught up after an earlier loss when it stopped".to_owned()
@@ -76,17 +84,19 @@ impl StoredState {
     /// Whether the only loss is a last record that is incomplete. Redis starts in that case too
     /// (`aof-load-truncated`).
     fn lacks_only_torn_record(&self) -> bool {
-        let next = self.log.map(|last| last.index + 1);
-        let without_record =
-            StoredState { marks: Marks { durable: self.log, ..self.marks }, ..*self };
+        let next_index = self.log_end.map(|last| last.index + 1);
+        let without_record = StoredState {
+            marks: WatermarkContents { durable: self.log_end, ..self.marks },
+            ..*self
+        };
         self.was_torn
-            && self.marks.durable.map(|synced| synced.index) == next
-            && without_record.loss().is_none()
+            && self.marks.durable.map(|synced| synced.index) == next_index
+            && without_record.describe_loss().is_none()
     }
 }
 
 /// Compares the log, the newest snapshot, the vote and the watermark. Restores a lost vote, records
-/// the outcome in the watermark, and attaches that to the log.
+/// the outcome in the watermark, and attaches the watermark to the log.
 ///
 /// # Errors
 /// [`GroupError::LostState`] if state is lost and no other node can have it.
@@ -94,12 +104,12 @@ pub(crate) async fn check_at_startup(
     options: &GroupOptions,
     (store, snapshot): (&LogStore, Option<LogId>),
     (meta, vote_store): (&dyn Meta, &VoteStore),
-) -> Result<Startup, GroupError> {
+) -> Result<StartupCheck, GroupError> {
     let storage_error = |source| GroupError::Storage { operation: "check for lost state", source };
     let watermark = vote_store.watermark();
     let stored =
         read_stored_state(options, (store, snapshot), (meta, vote_store)).map_err(storage_error)?;
-    let mut loss = stored.loss();
+    let mut loss = stored.describe_loss();
     if let Some(reason) = loss.take_if(|_| {
         let is_accepted =
             stored.marks.accepts_loss && (options.has_replicas || stored.last().is_some());
@@ -111,7 +121,7 @@ pub(crate) async fn check_at_startup(
         if !options.has_replicas {
             return Err(GroupError::LostState(reason.clone()));
         }
-        log_loss(&options.group, reason);
+        log_state_loss(&options.group, reason);
     }
     let is_recovering = loss.is_some();
     let prepared = async {
@@ -124,12 +134,12 @@ pub(crate) async fn check_at_startup(
         sync_watermark(watermark, meta, &options.group)?;
         // Without its last vote, the node could acknowledge entries of a deposed leader.
         if let Some(vote) = stored.lost_vote() {
-            vote_store.restore(&vote).await?;
+            vote_store.persist(&vote).await?;
         }
         attach_watermark(store, watermark)
     };
     prepared.await.map_err(storage_error)?;
-    Ok(Startup {
+    Ok(StartupCheck {
         last_known: stored.marks.durable.filter(|_| is_recovering),
         last: stored.last(),
         loss,
@@ -142,29 +152,31 @@ fn read_stored_state(
     (meta, vote_store): (&dyn Meta, &VoteStore),
 ) -> io::Result<StoredState> {
     let sequence = meta.get(&sequence_key(&options.group))?.and_then(|bytes| bytes.try_into().ok());
-    let (log, has_entries, was_torn) = match store {
+    let (log_end, has_entries, was_torn) = match store {
         LogStore::Segments(store) => store.with_log(|log| {
             let last = log.last().map(|(index, term)| Position { term, index });
             (last, log.first_index().is_some(), log.was_torn())
         }),
-        LogStore::Meta(store) => (store.last().map(position), false, false),
+        LogStore::Meta(store) => (store.last().map(to_position), false, false),
     };
     Ok(StoredState {
         marks: vote_store.watermark().marks(),
         sequence: sequence.map_or(0, u64::from_le_bytes),
         vote: vote_store.read()?,
-        log,
+        log_end,
         has_entries,
         was_torn,
-        snapshot: snapshot.map(position),
+        snapshot: snapshot.map(to_position),
     })
 }
 
 fn attach_watermark(store: &LogStore, watermark: &GroupWatermark) -> io::Result<()> {
     match store {
-        LogStore::Segments(store) => store.with_log(|log| log.attach(watermark.clone()))?,
+        LogStore::Segments(store) => {
+            store.with_log(|log| log.attach_watermark(watermark.clone()))?
+        }
         LogStore::Meta(store) => {
-            store.last().into_iter().for_each(|id| watermark.raise(position(id)))
+            store.last().into_iter().for_each(|id| watermark.raise(to_position(id)))
         }
     }
     Ok(())
@@ -180,46 +192,59 @@ mod tests {
     fn every_inconsistency_is_a_loss_and_every_crash_state_is_not() {
         let at = |term, index| Some(Position { term, index });
         let vote = Some(SavedVote { term: 3, node: 1, is_committed: true });
-        let marks = Marks { sequence: 9, vote, durable: at(3, 20), ..Marks::default() };
+        let marks = WatermarkContents {
+            sequence: 9,
+            vote,
+            durable: at(3, 20),
+            ..WatermarkContents::default()
+        };
         let vote = Some(Vote::new_committed(3, 1));
         let intact = StoredState {
             marks,
             sequence: 8,
             vote,
-            log: at(3, 20),
+            log_end: at(3, 20),
             has_entries: true,
             ..StoredState::default()
         };
-        let no_log = StoredState { log: None, has_entries: false, ..intact };
-        let old_release = |stored| StoredState { marks: Marks::default(), sequence: 0, ..stored };
+        let no_log = StoredState { log_end: None, has_entries: false, ..intact };
+        let without_watermark =
+            |stored| StoredState { marks: WatermarkContents::default(), sequence: 0, ..stored };
         let covered = StoredState { snapshot: at(3, 20), ..no_log };
         let table = [
             ("a new directory", StoredState::default(), false),
             ("intact", intact, false),
-            ("the watermark lags", StoredState { log: at(3, 25), ..intact }, false),
+            ("the watermark lags", StoredState { log_end: at(3, 25), ..intact }, false),
             ("a newer vote", StoredState { vote: Some(Vote::new(4, 2)), ..intact }, false),
             ("the snapshot covers the log", covered, false),
-            ("an old release", old_release(intact), false),
+            ("an old release", without_watermark(intact), false),
             ("no log", no_log, true),
-            ("no log in an old release", old_release(no_log), true),
+            ("no log in an old release", without_watermark(no_log), true),
             (
                 "no unsynced log",
-                StoredState { marks: Marks { is_relaxed: true, ..marks }, ..covered },
+                StoredState {
+                    marks: WatermarkContents { fsync_disabled: true, ..marks },
+                    ..covered
+                },
                 true,
             ),
-            ("a shorter log", StoredState { log: at(3, 19), ..intact }, true),
-            ("a longer log of an older term", StoredState { log: at(2, 30), ..intact }, true),
+            ("a shorter log", StoredState { log_end: at(3, 19), ..intact }, true),
+            ("a longer log of an older term", StoredState { log_end: at(2, 30), ..intact }, true),
             ("an older vote", StoredState { vote: Some(Vote::new(3, 1)), ..intact }, true),
-            ("no vote in an old release", old_release(StoredState { vote: None, ..intact }), true),
+            (
+                "no vote in an old release",
+                without_watermark(StoredState { vote: None, ..intact }),
+                true,
+            ),
             ("an older watermark", StoredState { sequence: 10, ..intact }, true),
             (
                 "recovering",
-                StoredState { marks: Marks { is_recovering: true, ..marks }, ..intact },
+                StoredState { marks: WatermarkContents { is_recovering: true, ..marks }, ..intact },
                 true,
             ),
         ];
         for (name, stored, is_loss) in table {
-            assert_eq!(stored.loss().is_some(), is_loss, "{name}");
+            assert_eq!(stored.describe_loss().is_some(), is_loss, "{name}");
         }
     }
 }

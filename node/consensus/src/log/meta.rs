@@ -1,5 +1,6 @@
 //! The topology group's log: a few small entries in the metadata store, all of which are also held
-//! in memory.
+//! in memory. The group's *watermark*, a separate record of the last durable entry, is kept in
+//! step.
 //!
 //! The key `raft/<group>/log/<index, 8 bytes big-endian>` holds an entry in its protobuf encoding,
 //! and `raft/<group>/purged` holds the last purged log id.
@@ -15,10 +16,10 @@ use openraft::{LogState, OptionalSend, RaftLogReader};
 use prost::Message;
 use quoris_proto::raft as wire;
 
-use super::{AsyncMeta, LogBounds, VoteStore, clamp};
-use crate::codec::{self, Malformed};
+use super::{AsyncMeta, LogBounds, VoteStore, clamp_range};
+use crate::codec::{self, MalformedMessage};
 use crate::fault::GroupFault;
-use crate::integrity::position;
+use crate::integrity::to_position;
 use crate::types::{Entry, GroupId, LogId, TypeConfig, Vote};
 
 /// A log store backed by the metadata store. Cheap to clone.
@@ -41,7 +42,7 @@ struct CachedLog {
 }
 
 impl CachedLog {
-    fn last(&self) -> Option<u64> {
+    fn last_index(&self) -> Option<u64> {
         self.entries.keys().next_back().copied()
     }
 }
@@ -61,16 +62,16 @@ impl MetaLogStore {
         let meta = &store.meta;
         let mut cached = CachedLog::default();
         for (_, bytes) in meta.scan(format!("{prefix}log/").as_bytes())? {
-            let entry = wire::Entry::decode(&bytes[..]).map_err(Malformed::from)?;
+            let entry = wire::Entry::decode(&bytes[..]).map_err(MalformedMessage::from)?;
             let entry = codec::entry_from_wire(entry)?;
             cached.entries.insert(entry.log_id.index, entry);
         }
         if let Some(bytes) = meta.get(format!("{prefix}purged").as_bytes())? {
-            let purged = wire::LogId::decode(&bytes[..]).map_err(Malformed::from)?;
+            let purged = wire::LogId::decode(&bytes[..]).map_err(MalformedMessage::from)?;
             cached.purged = Some(codec::log_id_from_wire(purged));
         }
         let bounds = LogBounds::default();
-        bounds.set_last(cached.last());
+        bounds.set_last(cached.last_index());
         let cached = Mutex::new(cached);
         Ok(Self(Arc::new(Inner { store, prefix, cached, bounds, vote_store, fault })))
     }
@@ -89,23 +90,23 @@ impl MetaLogStore {
         self.0.cached.lock().expect("the mutex is not poisoned")
     }
 
-    fn key(&self, index: u64) -> Vec<u8> {
+    fn entry_key(&self, index: u64) -> Vec<u8> {
         let mut key = format!("{}log/", self.0.prefix).into_bytes();
         key.extend_from_slice(&index.to_be_bytes());
         key
     }
 
-    async fn write(&self, entries: &[Entry]) -> io::Result<()> {
+    async fn write_entries(&self, entries: &[Entry]) -> io::Result<()> {
         for entry in entries {
             let bytes = codec::entry_to_wire(entry.clone()).encode_to_vec();
-            self.0.store.meta.put(&self.key(entry.log_id.index), &bytes)?;
+            self.0.store.meta.put(&self.entry_key(entry.log_id.index), &bytes)?;
         }
         self.0.store.flush().await
     }
 
-    async fn delete(&self, indexes: impl Iterator<Item = u64>) -> io::Result<()> {
+    async fn delete_entries(&self, indexes: impl Iterator<Item = u64>) -> io::Result<()> {
         for index in indexes {
-            self.0.store.meta.delete(&self.key(index))?;
+            self.0.store.meta.delete(&self.entry_key(index))?;
         }
         self.0.store.flush().await
     }
@@ -119,7 +120,7 @@ impl RaftLogReader<TypeConfig> for MetaLogStore {
         let cached = self.cached();
         let first = cached.entries.keys().next().copied().unwrap_or(0);
         let end = cached.entries.keys().next_back().map_or(0, |last| last + 1);
-        let range = clamp(&range, first..end);
+        let range = clamp_range(&range, first..end);
         Ok(cached.entries.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 
@@ -150,31 +151,31 @@ impl RaftLogStorage<TypeConfig> for MetaLogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<_> = entries.into_iter().collect();
-        let written = self.write(&entries).await;
+        let written = self.write_entries(&entries).await;
         written.map_err(|error| self.0.fault.raise("append to the log", error))?;
         if let Some(last) = entries.last() {
-            self.0.vote_store.watermark().raise(position(last.log_id));
+            self.0.vote_store.watermark().raise(to_position(last.log_id));
         }
         let indexed = entries.into_iter().map(|entry| (entry.log_id.index, entry));
         let mut cached = self.cached();
         cached.entries.extend(indexed);
-        self.0.bounds.set_last(cached.last());
+        self.0.bounds.set_last(cached.last_index());
         drop(cached);
         callback.io_completed(Ok(()));
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        let lowered = self.0.vote_store.watermark().lower(last.map(position));
+        let lowered = self.0.vote_store.watermark().lower(last.map(to_position));
         lowered.map_err(|error| self.0.fault.raise("lower the watermark", error))?;
         let truncated = {
             let mut cached = self.cached();
             let truncated = cached.entries.split_off(&last.map_or(0, |id| id.index + 1));
-            self.0.bounds.set_last(cached.last());
+            self.0.bounds.set_last(cached.last_index());
             truncated
         };
         // Delete from the end, so that a crash leaves no gap.
-        let deleted = self.delete(truncated.into_keys().rev()).await;
+        let deleted = self.delete_entries(truncated.into_keys().rev()).await;
         deleted.map_err(|error| self.0.fault.raise("truncate the log", error))
     }
 
@@ -189,10 +190,10 @@ impl RaftLogStorage<TypeConfig> for MetaLogStore {
         let purged_key = format!("{}purged", self.0.prefix);
         let purged = async {
             self.0.store.meta.put(purged_key.as_bytes(), &bytes)?;
-            self.delete(removed.into_keys()).await
+            self.delete_entries(removed.into_keys()).await
         };
         purged.await.map_err(|error| self.0.fault.raise("purge the log", error))?;
-        self.0.vote_store.watermark().raise(position(upto));
+        self.0.vote_store.watermark().raise(to_position(upto));
         Ok(())
     }
 }

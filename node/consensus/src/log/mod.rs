@@ -47,8 +47,8 @@ impl LogBounds {
         index < self.start.load(Ordering::Relaxed)
     }
 
-    fn set_first(&self, first: u64) {
-        self.start.store(first, Ordering::Relaxed);
+    fn set_start(&self, start: u64) {
+        self.start.store(start, Ordering::Relaxed);
     }
 
     /// The last index plus one.
@@ -62,7 +62,7 @@ impl LogBounds {
 }
 
 /// Intersects `requested` with `available`. The resulting half-open range may be empty.
-fn clamp(
+fn clamp_range(
     requested: &impl RangeBounds<u64>,
     available: std::ops::Range<u64>,
 ) -> std::ops::Range<u64> {

@@ -13,7 +13,7 @@ use quoris_storage::log::{ObsoleteFiles, Purge, Purged};
 use quoris_storage::{Log, LogError, LogRange, Syncer};
 use tokio::sync::oneshot;
 
-use super::{LogBounds, VoteStore, clamp};
+use super::{LogBounds, VoteStore, clamp_range};
 use crate::cache_retention::LogCacheRetention;
 use crate::codec;
 use crate::env::Offload;
@@ -34,7 +34,7 @@ const LARGE_ENTRY_BYTES: usize = 1 << 20;
 /// A large entry stays cached for at least this long, and until it has been applied.
 const LARGE_ENTRY_RETENTION: Duration = Duration::from_secs(1);
 
-/// A shard's log, vote store and syncer. Cheap to clone.
+/// A shard's log, its vote store, and the syncer that runs the log's fsyncs. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct SegmentStore(Arc<Inner>);
 
@@ -58,7 +58,7 @@ impl SegmentStore {
         fault: GroupFault,
     ) -> Self {
         let (bounds, timeline) = (LogBounds::default(), EntryTimeline::default());
-        log.set_relaxed(syncer.is_relaxed());
+        log.set_fsync_disabled(syncer.is_fsync_disabled());
         bounds.set_last(log.last().map(|(index, _)| index));
         let (log, syncer) = (Mutex::new(log), Mutex::new(syncer));
         Self(Arc::new(Inner {
@@ -104,7 +104,7 @@ impl SegmentStore {
 
     /// Replaces the syncer, starting with the next append.
     pub(crate) fn set_syncer(&self, syncer: Syncer) {
-        self.log().set_relaxed(syncer.is_relaxed());
+        self.log().set_fsync_disabled(syncer.is_fsync_disabled());
         *self.0.syncer.lock().expect("the mutex is not poisoned") = syncer;
     }
 
@@ -112,12 +112,12 @@ impl SegmentStore {
     pub(crate) async fn sync(&self) -> io::Result<()> {
         let ticket = self.log().sync_ticket();
         let syncer = self.0.syncer.lock().expect("the mutex is not poisoned").clone();
-        let (sender, result) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         syncer.force(ticket, move |outcome| {
             // The caller may have stopped waiting.
             let _ = sender.send(outcome);
         });
-        let outcome = result.await.map_err(io::Error::other).flatten();
+        let outcome = receiver.await.map_err(io::Error::other).flatten();
         outcome.map_err(|error| self.0.fault.raise("sync the log", error))
     }
 
@@ -139,7 +139,7 @@ impl SegmentStore {
     fn available_range(&self, requested: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
         let log = self.log();
         let end = log.last().map_or(0, |(index, _)| index + 1);
-        clamp(requested, log.first_index().unwrap_or(end)..end)
+        clamp_range(requested, log.first_index().unwrap_or(end)..end)
     }
 }
 
@@ -168,7 +168,7 @@ impl RaftLogReader<TypeConfig> for SegmentStore {
         // replication stream that it has abandoned. That stream would send any entries returned
         // here as if there were no gap.
         if range.start > start {
-            self.0.bounds.set_first(range.start);
+            self.0.bounds.set_start(range.start);
             return Ok(Vec::new());
         }
         if range.is_empty() { Ok(Vec::new()) } else { self.read(range.start, range.end) }
@@ -205,10 +205,10 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let log = self.log();
-        let position = |(index, term)| LogId::new_term_index(term, index);
+        let to_log_id = |(index, term)| LogId::new_term_index(term, index);
         Ok(LogState {
-            last_purged_log_id: log.purged().map(position),
-            last_log_id: log.last().map(position),
+            last_purged_log_id: log.purged().map(to_log_id),
+            last_log_id: log.last().map(to_log_id),
         })
     }
 
@@ -261,9 +261,9 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
         let pending = pending.map_err(|error| self.0.fault.raise("purge the log", error))?;
         match pending {
             None => Ok(()),
-            Some(purge) if purge.is_urgent() => self.0.end_purge(purge.run()),
+            Some(purge) if purge.must_precede_append() => self.0.end_purge(purge.run()),
             Some(purge) => {
-                tokio::spawn(finish_purge(Arc::downgrade(&self.0), purge, self.0.offload));
+                tokio::spawn(purge_in_background(Arc::downgrade(&self.0), purge, self.0.offload));
                 Ok(())
             }
         }
@@ -271,6 +271,7 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
 }
 
 impl Inner {
+    /// Records the result of a purge in the log, and schedules the removal of the purged segments.
     fn end_purge(&self, purged: Result<Purged, LogError>) -> io::Result<()> {
         let mut log = self.log.lock().expect("the mutex is not poisoned");
         let result = log.end_purge(purged);
@@ -284,7 +285,7 @@ impl Inner {
 }
 
 /// Makes a purge durable off the node thread.
-async fn finish_purge(store: Weak<Inner>, purge: Purge, offload: Offload) {
+async fn purge_in_background(store: Weak<Inner>, purge: Purge, offload: Offload) {
     // If the node is stopping, the next start completes the purge.
     let Ok(purged) = offload.run(move || purge.run()).await else { return };
     if let Some(store) = store.upgrade() {

@@ -13,7 +13,7 @@ use openraft::{EntryPayload, RaftLogReader};
 use quoris_storage::{DiskMeta, GroupWatermark, Log, LogOptions, MemoryDisk, Snapshots, Syncer};
 use tokio::sync::mpsc;
 
-use super::{AsyncMeta, MetaLogStore, SegmentStore, VoteStore, clamp};
+use super::{AsyncMeta, MetaLogStore, SegmentStore, VoteStore, clamp_range};
 use crate::cache_retention::LogCacheRetention;
 use crate::env::Offload;
 use crate::fault::GroupFault;
@@ -78,7 +78,7 @@ impl StoreParts {
         Self { disk, meta, group, vote_store, fault }
     }
 
-    fn segments(&self) -> SegmentStore {
+    fn segment_store(&self) -> SegmentStore {
         let options = LogOptions {
             segment_bytes: 1024,
             spare_bytes: 4096,
@@ -95,13 +95,13 @@ impl StoreParts {
         )
     }
 
-    fn meta_log(&self) -> MetaLogStore {
+    fn meta_log_store(&self) -> MetaLogStore {
         let (vote_store, fault) = (self.vote_store.clone(), self.fault.clone());
         let async_meta = AsyncMeta { meta: self.meta.clone(), offload: Offload::Inline };
         MetaLogStore::open(async_meta, &self.group, vote_store, fault).unwrap()
     }
 
-    fn machine(&self, snapshots: SnapshotStore) -> MachineAdapter {
+    fn machine_adapter(&self, snapshots: SnapshotStore) -> MachineAdapter {
         let log_size = LogSizeTracker::new(
             1,
             tokio::sync::watch::channel(CompactionLimits { snapshot_after: u64::MAX, retained: 0 })
@@ -128,9 +128,12 @@ impl StoreBuilder<TypeConfig, SegmentStore, MachineAdapter> for SegmentStoreBuil
         let parts = StoreParts::open(&MemoryDisk::new());
         let dir = Path::new("snapshots");
         let snapshots = Snapshots::open(parts.disk.clone(), dir, &parts.group.0).unwrap();
-        let machine =
-            parts.machine(SnapshotStore::in_files(snapshots, parts.group.clone(), Offload::Inline));
-        Ok(((), parts.segments(), machine))
+        let machine = parts.machine_adapter(SnapshotStore::in_files(
+            snapshots,
+            parts.group.clone(),
+            Offload::Inline,
+        ));
+        Ok(((), parts.segment_store(), machine))
     }
 }
 
@@ -139,8 +142,9 @@ struct MetaStoreBuilder;
 impl StoreBuilder<TypeConfig, MetaLogStore, MachineAdapter> for MetaStoreBuilder {
     async fn build(&self) -> Result<((), MetaLogStore, MachineAdapter), StorageError<TypeConfig>> {
         let parts = StoreParts::open(&MemoryDisk::new());
-        let machine = parts.machine(SnapshotStore::in_meta(parts.meta.clone(), &parts.group));
-        Ok(((), parts.meta_log(), machine))
+        let machine =
+            parts.machine_adapter(SnapshotStore::in_meta(parts.meta.clone(), &parts.group));
+        Ok(((), parts.meta_log_store(), machine))
     }
 }
 
@@ -189,14 +193,14 @@ where
 
 #[tokio::test]
 async fn a_synced_log_survives_a_crash() {
-    assert_survives_crash(StoreParts::segments).await;
-    assert_survives_crash(StoreParts::meta_log).await;
+    assert_survives_crash(StoreParts::segment_store).await;
+    assert_survives_crash(StoreParts::meta_log_store).await;
 }
 
 #[tokio::test]
 async fn reads_are_chunked_without_splitting_entries() {
     use futures::StreamExt;
-    let mut store = StoreParts::open(&MemoryDisk::new()).segments();
+    let mut store = StoreParts::open(&MemoryDisk::new()).segment_store();
     let written: Vec<_> = (0..6).map(|index| entry(1, index, 700 << 10)).collect();
     store.append(written.clone(), IOFlushed::noop()).await.unwrap();
     let chunk = store.limited_get_log_entries(0, 6).await.unwrap();
@@ -209,7 +213,7 @@ async fn reads_are_chunked_without_splitting_entries() {
 async fn sync_failure_raises_a_fault() {
     let disk = MemoryDisk::new();
     let parts = StoreParts::open(&disk);
-    let mut store = parts.segments();
+    let mut store = parts.segment_store();
     store.append([entry(1, 0, 10)], IOFlushed::noop()).await.unwrap();
     let fault = parts.fault.watch();
     assert_eq!(*fault.borrow(), None);
@@ -223,9 +227,9 @@ async fn sync_failure_raises_a_fault() {
 
 #[test]
 fn clamp_intersects_ranges() {
-    assert_eq!(clamp(&(2..5), 0..9), 2..5);
-    assert_eq!(clamp(&(2..=5), 4..6), 4..6);
-    assert_eq!(clamp(&(..), 4..6), 4..6);
-    assert!(clamp(&(0..3), 4..6).is_empty());
-    assert!(clamp(&(7..), 4..6).is_empty());
+    assert_eq!(clamp_range(&(2..5), 0..9), 2..5);
+    assert_eq!(clamp_range(&(2..=5), 4..6), 4..6);
+    assert_eq!(clamp_range(&(..), 4..6), 4..6);
+    assert!(clamp_range(&(0..3), 4..6).is_empty());
+    assert!(clamp_range(&(7..), 4..6).is_empty());
 }

@@ -13,14 +13,15 @@ use crate::fault::GroupFault;
 use crate::lease::Lease;
 use crate::types::{GroupId, Vote};
 
-/// Stores a group's vote and the longest lease that this node may have granted.
+/// Stores a group's vote and its *promise*: the longest lease that this node may have granted.
 #[derive(Clone)]
 pub(crate) struct VoteStore {
     store: AsyncMeta,
-    key: Vec<u8>,
+    vote_key: Vec<u8>,
     promise_key: Vec<u8>,
     lease: Lease,
     fault: GroupFault,
+    /// Holds a second copy of the vote, so that its loss can be detected.
     watermark: GroupWatermark,
 }
 
@@ -33,7 +34,7 @@ impl VoteStore {
         watermark: GroupWatermark,
     ) -> Self {
         let key = |name: &str| format!("raft/{group}/{name}").into_bytes();
-        Self { store, key: key("vote"), promise_key: key("promise"), lease, fault, watermark }
+        Self { store, vote_key: key("vote"), promise_key: key("promise"), lease, fault, watermark }
     }
 
     pub(crate) fn watermark(&self) -> &GroupWatermark {
@@ -41,8 +42,8 @@ impl VoteStore {
     }
 
     pub(crate) fn read(&self) -> io::Result<Option<Vote>> {
-        let Some(bytes) = self.store.meta.get(&self.key)? else { return Ok(None) };
-        let vote = wire::Vote::decode(&bytes[..]).map_err(codec::Malformed::from)?;
+        let Some(bytes) = self.store.meta.get(&self.vote_key)? else { return Ok(None) };
+        let vote = wire::Vote::decode(&bytes[..]).map_err(codec::MalformedMessage::from)?;
         Ok(Some(codec::vote_from_wire(Some(vote))?))
     }
 
@@ -72,14 +73,14 @@ impl VoteStore {
     /// entries, because a node that forgets it could vote twice in a term.
     pub(crate) async fn save(&self, vote: &Vote) -> io::Result<()> {
         self.lease.on_save_vote(vote);
-        self.restore(vote).await
+        self.persist(vote).await
     }
 
     /// Stores a vote durably without updating the lease.
-    pub(crate) async fn restore(&self, vote: &Vote) -> io::Result<()> {
+    pub(crate) async fn persist(&self, vote: &Vote) -> io::Result<()> {
         let bytes = codec::vote_to_wire(vote).encode_to_vec();
         let written = async {
-            self.store.meta.put(&self.key, &bytes)?;
+            self.store.meta.put(&self.vote_key, &bytes)?;
             self.store.flush().await
         };
         written.await.map_err(|error| self.fault.raise("write the vote", error))?;

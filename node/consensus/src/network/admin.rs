@@ -28,7 +28,7 @@ impl Peers {
             group_id: group.0.clone(),
             payload,
         };
-        let Ok(mut client) = self.admin(target) else {
+        let Ok(mut client) = self.admin_client(target) else {
             return Err(ProposeError::NotAppended { leader: None });
         };
         match client.propose(request).await {
@@ -54,7 +54,7 @@ impl Peers {
             leader: announcement.leader,
             term: announcement.term,
         };
-        self.admin(target)?.announce(request).await.map_err(|status| rpc_error(&status))?;
+        self.admin_client(target)?.announce(request).await.map_err(|status| rpc_error(&status))?;
         Ok(())
     }
 
@@ -82,10 +82,11 @@ impl Peers {
             cluster_id: cluster_id.to_owned(),
             from: me,
             payload,
-            // Naming the target claims a standalone node at its address.
-            to: (!self.is_tentative()).then_some(target),
+            // Naming the target tells a standalone node at that address that this cluster counts it
+            // as a member, for example after its data was wiped.
+            to: (!self.is_candidate_address()).then_some(target),
         };
-        let reply = self.admin(target)?.ping(request).await;
+        let reply = self.admin_client(target)?.ping(request).await;
         let reply = reply.map_err(|status| rpc_error(&status))?.into_inner();
         if reply.node == target {
             return Ok(reply.payload);
@@ -107,7 +108,7 @@ impl Peers {
     ) -> io::Result<()> {
         let (cluster_id, group_id) = (cluster_id.to_owned(), group.0.clone());
         let request = wire::RequestTransferRequest { cluster_id, group_id, to };
-        let reply = self.admin(target)?.request_transfer(request).await;
+        let reply = self.admin_client(target)?.request_transfer(request).await;
         let reply = reply.map_err(|status| rpc_error(&status))?.into_inner();
         let refusal = || io::Error::new(io::ErrorKind::PermissionDenied, reply.reason);
         if reply.accepted { Ok(()) } else { Err(refusal()) }

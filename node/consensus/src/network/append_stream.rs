@@ -22,8 +22,8 @@ use tonic::{Response, Status, Streaming};
 
 use super::chunking;
 use super::peers::AuthChannel;
-use crate::clock::{FollowerClocks, NodeClock, Sample};
-use crate::codec::{self, Malformed};
+use crate::clock::{ClockSample, FollowerClocks, NodeClock};
+use crate::codec::{self, MalformedMessage};
 use crate::lease::{Grant, Lease};
 use crate::timing::Timing;
 use crate::types::{RaftId, TypeConfig};
@@ -40,6 +40,7 @@ pub(super) struct AppendStream {
     replies: Replies,
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
+    /// Number of the current session.
     session: u64,
     follower: RaftId,
     acks: AckRecorder,
@@ -63,7 +64,7 @@ impl AckRecorder {
         }
         let unix_ms = reply.unix_ms;
         let received_at = self.clock.boot_time();
-        self.follower_clocks.record(follower, Sample { unix_ms, sent_at, received_at });
+        self.follower_clocks.record(follower, ClockSample { unix_ms, sent_at, received_at });
     }
 }
 
@@ -73,11 +74,12 @@ enum Replies {
     Open(Pin<Box<Streaming<wire::AppendReply>>>),
 }
 
+/// A request that has not been answered yet.
 struct InFlight {
     session: u64,
     bytes: usize,
     term: u64,
-    /// Boot time.
+    /// The leader's boot time when it sent the request.
     sent_at: Duration,
 }
 
@@ -116,10 +118,12 @@ impl AppendStream {
     }
 
     /// Whether a request of this session is still unanswered.
-    pub(super) fn is_busy(&self) -> bool {
+    pub(super) fn awaits_reply(&self) -> bool {
         self.in_flight.back().is_some_and(|last| last.session == self.session)
     }
 
+    /// Queues a request. The stream's first request also carries `route` and the result of `view`,
+    /// the leader's summary of its log.
     pub(super) fn send(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -128,7 +132,7 @@ impl AppendStream {
     ) -> Result<(), Status> {
         let route = self.is_first_request().then(|| route.clone());
         let (term, sent_at) = (request.vote.leader_id.term, self.acks.clock.boot_time());
-        let mut request = encode(request, route);
+        let mut request = encode_request(request, route);
         if self.is_first_request() {
             request.view = view();
         }
@@ -142,16 +146,18 @@ impl AppendStream {
     }
 
     /// Returns the next reply of this session. Cancel safe.
-    pub(super) async fn reply(&mut self) -> Result<StreamAppendResult<TypeConfig>, Status> {
+    pub(super) async fn next_session_reply(
+        &mut self,
+    ) -> Result<StreamAppendResult<TypeConfig>, Status> {
         loop {
-            let reply = self.next_reply().await?;
+            let reply = self.next_wire_reply().await?;
             let request = self
                 .in_flight
                 .pop_front()
                 .ok_or_else(|| Status::internal("received a reply without a request"))?;
             self.in_flight_bytes -= request.bytes;
             self.acks.record(self.follower, &request, &reply);
-            let result = decode(reply)?;
+            let result = decode_reply(reply)?;
             if request.session == self.session {
                 return Ok(result);
             }
@@ -162,7 +168,7 @@ impl AppendStream {
         }
     }
 
-    async fn next_reply(&mut self) -> Result<wire::AppendReply, Status> {
+    async fn next_wire_reply(&mut self) -> Result<wire::AppendReply, Status> {
         if let Replies::Pending(call) = &mut self.replies {
             self.replies = Replies::Open(Box::pin(call.await?.into_inner()));
         }
@@ -178,7 +184,7 @@ impl AppendStream {
     }
 }
 
-fn encode(
+fn encode_request(
     request: AppendEntriesRequest<TypeConfig>,
     route: Option<wire::Route>,
 ) -> wire::AppendRequest {
@@ -192,9 +198,11 @@ fn encode(
     }
 }
 
-fn decode(reply: wire::AppendReply) -> Result<StreamAppendResult<TypeConfig>, Malformed> {
+fn decode_reply(
+    reply: wire::AppendReply,
+) -> Result<StreamAppendResult<TypeConfig>, MalformedMessage> {
     use wire::append_reply::Result as Outcome;
-    Ok(match reply.result.ok_or(Malformed::Missing("result"))? {
+    Ok(match reply.result.ok_or(MalformedMessage::Missing("result"))? {
         Outcome::Matched(matched) => Ok(matched.last.map(codec::log_id_from_wire)),
         Outcome::Conflict(log_id) => {
             Err(StreamAppendError::Conflict(codec::log_id_from_wire(log_id)))

@@ -78,19 +78,19 @@ async fn read_chunked_payloads(
 }
 
 async fn read_payload(
-    announced: u64,
+    announced_bytes: u64,
     messages: &mut (impl Stream<Item = Result<wire::AppendRequest, Status>> + Unpin),
 ) -> Result<Bytes, Status> {
-    if announced > ENTRY_BYTES_MAX as u64 {
+    if announced_bytes > ENTRY_BYTES_MAX as u64 {
         return Err(Status::invalid_argument("the entry exceeds the size limit"));
     }
-    let announced = announced as usize;
+    let announced_bytes = announced_bytes as usize;
     // Untouched pages of the allocation use no physical memory.
-    let mut payload = Vec::with_capacity(announced);
-    while payload.len() < announced {
+    let mut payload = Vec::with_capacity(announced_bytes);
+    while payload.len() < announced_bytes {
         let message = messages.next().await;
         let chunk = message.ok_or_else(|| Status::aborted("fewer bytes than announced"))??.chunk;
-        if chunk.is_empty() || chunk.len() > announced - payload.len() {
+        if chunk.is_empty() || chunk.len() > announced_bytes - payload.len() {
             return Err(Status::invalid_argument("the chunk does not match the announced size"));
         }
         payload.extend_from_slice(&chunk);
@@ -143,17 +143,17 @@ mod tests {
     async fn unannounced_chunk_ends_the_stream() {
         let messages: Vec<_> = stream::iter(requests()).flat_map(split).collect().await;
         let chunk = |len| wire::AppendRequest { chunk: vec![1; len].into(), ..Default::default() };
-        let announced = |bytes_to_follow| {
+        let announcement = |bytes_to_follow| {
             let mut entry = wire::Entry { bytes_to_follow, ..Default::default() };
             entry.set_kind(wire::entry::Kind::BatchChunked);
             wire::AppendRequest { entries: vec![entry], ..Default::default() }
         };
         let invalid_cases = [
             vec![chunk(1)],
-            vec![announced(3), chunk(4)],
-            vec![announced(3), chunk(2), announced(0)],
-            vec![announced(3), chunk(2)],
-            vec![announced(u64::MAX), chunk(2)],
+            vec![announcement(3), chunk(4)],
+            vec![announcement(3), chunk(2), announcement(0)],
+            vec![announcement(3), chunk(2)],
+            vec![announcement(u64::MAX), chunk(2)],
         ];
         for invalid in invalid_cases {
             let count = invalid.len();

@@ -58,9 +58,9 @@ impl<T: Transport> Dialer<T> {
             pin!(with_timeout(timing.handshake_timeout(), self.tls.connect(stream, address)));
         // A frozen peer accepts TCP connections but never replies. Its handshake continues without
         // the permit, so that it does not keep this node from reaching healthy peers.
-        let first_try = timeout(timing.handshake_slot_timeout(), &mut handshake).await;
+        let result_with_permit = timeout(timing.handshake_slot_timeout(), &mut handshake).await;
         drop(permit);
-        let stream = match first_try {
+        let stream = match result_with_permit {
             Ok(result) => result?,
             Err(_) => handshake.await?,
         };

@@ -36,6 +36,7 @@ struct Connection {
     established_at: Instant,
 }
 
+/// The connection to one peer for one traffic class.
 pub(super) struct Link {
     target: RaftId,
     class: TrafficClass,
@@ -121,7 +122,7 @@ impl Link {
             state.connection = result.as_ref().ok().cloned();
         }
         if result.is_ok() && self.class == TrafficClass::Control {
-            peers.retry_classes(self.target, |class| class != TrafficClass::Control);
+            peers.retry_now_for_classes(self.target, |class| class != TrafficClass::Control);
         }
         Ok(result?)
     }

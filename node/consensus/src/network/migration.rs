@@ -24,7 +24,7 @@ impl Peers {
         let first =
             wire::MigrationChunk { header: Some(header), ..wire::MigrationChunk::default() };
         let outbound = stream::once(std::future::ready(first)).chain(chunks);
-        let response = self.migration(target)?.transfer(outbound).await;
+        let response = self.migration_client(target)?.transfer(outbound).await;
         let response = response.map_err(|status| rpc_error(&status))?;
         let acks = response.into_inner();
         let acks = acks.take_while(|item| std::future::ready(item.is_ok()));

@@ -35,8 +35,8 @@ use self::pacer::Pacer;
 use self::peers::{Peers, TrafficClass};
 use crate::codec;
 use crate::env::Offload;
-use crate::group::compact::ReplicationCutoff;
-use crate::integrity::ViewSource;
+use crate::group::compaction::ReplicationCutoff;
+use crate::integrity::LeaderViewSource;
 use crate::lease::Lease;
 use crate::log::LogBounds;
 use crate::snapshot_store::SnapshotData;
@@ -61,11 +61,13 @@ pub(crate) struct NetworkFactory {
     pub(crate) log_bounds: LogBounds,
     pub(crate) timeline: EntryTimeline,
     pub(crate) cutoff: ReplicationCutoff,
-    pub(crate) views: ViewSource,
+    pub(crate) views: LeaderViewSource,
 }
 
 impl NetworkFactory {
-    /// `None` once this node has been deposed, because its log may have changed since.
+    /// The summary of this leader's log with which it opens a stream, so that `follower` can detect
+    /// lost entries. `None` once this node has been deposed, because its log may have changed
+    /// since.
     fn leader_view(&self, vote: &Vote, follower: RaftId) -> Option<wire::LeaderView> {
         let term = self.lease.leader_term().filter(|term| *term == vote.leader_id.term)?;
         Some(self.views.view(term, follower))
@@ -105,21 +107,24 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    fn append_stream(&mut self, class: TrafficClass) -> Result<&mut AppendStream, RpcError> {
-        let appends = self.stream.get_mut().expect("never locked");
-        if appends.is_none() || self.class != class {
-            let client = self.factory.peers.raft(self.target, class).map_err(unreachable)?;
-            *appends = Some(AppendStream::open(client, self.target, self.factory.acks.clone()));
+    /// Returns the append stream for `class`, opening a new one if necessary.
+    fn stream_for(&mut self, class: TrafficClass) -> Result<&mut AppendStream, RpcError> {
+        let append_stream =
+            self.stream.get_mut().expect("the mutex is never locked, so it is not poisoned");
+        if append_stream.is_none() || self.class != class {
+            let client = self.factory.peers.raft_client(self.target, class).map_err(unreachable)?;
+            *append_stream =
+                Some(AppendStream::open(client, self.target, self.factory.acks.clone()));
             self.class = class;
         }
-        Ok(appends.as_mut().expect("the stream was opened above"))
+        Ok(append_stream.as_mut().expect("the stream was opened above"))
     }
 
     fn close_stream(&mut self) {
-        *self.stream.get_mut().expect("never locked") = None;
+        *self.stream.get_mut().expect("the mutex is never locked, so it is not poisoned") = None;
     }
 
-    fn vote_request(&self, request: &VoteRequest<TypeConfig>) -> wire::VoteRequest {
+    fn encode_vote_request(&self, request: &VoteRequest<TypeConfig>) -> wire::VoteRequest {
         wire::VoteRequest {
             route: Some(self.route.clone()),
             vote: Some(codec::vote_to_wire(&request.vote)),
@@ -139,38 +144,40 @@ fn status_to_rpc_error(status: &Status) -> RpcError {
     RPCError::Unreachable(Unreachable::from_string(reason))
 }
 
-fn vote_response(reply: wire::VoteReply) -> Result<VoteResponse<TypeConfig>, RpcError> {
+fn decode_vote_reply(reply: wire::VoteReply) -> Result<VoteResponse<TypeConfig>, RpcError> {
     let vote = codec::vote_from_wire(reply.vote)
         .map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))?;
     Ok(VoteResponse::new(vote, reply.last.map(codec::log_id_from_wire), reply.granted))
 }
 
 /// One `stream_append` call from openraft, served by the long-lived append stream.
-struct Session<'a, S> {
+struct AppendSession<'a, S> {
     network: &'a mut Network,
+    /// The requests from openraft. `None` once they have ended.
     input: Option<S>,
+    /// Decides when to take the next request, so that commit indexes are sent along with entries.
     pacer: Pacer,
     /// The first index that the follower is not known to have. `None` before the first request.
     next_index: Option<u64>,
     is_done: bool,
 }
 
-enum Event {
+enum SessionEvent {
     /// The entries that the follower needs next are about to be purged.
     CutOff,
     Reply(Result<StreamAppendResult<TypeConfig>, Status>),
     Request(Option<AppendEntriesRequest<TypeConfig>>),
 }
 
-impl<S> Session<'_, S>
+impl<S> AppendSession<'_, S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
-    async fn next(mut self) -> Option<(AppendResult, Self)> {
+    async fn next_result(mut self) -> Option<(AppendResult, Self)> {
         if self.is_done {
             return None;
         }
-        let result = match self.exchange().await? {
+        let result = match self.send_until_reply().await? {
             Ok(result) => {
                 if let Ok(matched) = &result {
                     if let Some(last) = matched {
@@ -195,23 +202,26 @@ where
     }
 
     /// Sends requests until a reply arrives. Returns `None` once all requests have been answered.
-    async fn exchange(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, Status>> {
+    async fn send_until_reply(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, Status>> {
         let Network { stream: stream_slot, route, factory, class, .. } = &mut *self.network;
-        let appends = stream_slot.get_mut().expect("never locked").as_mut()?;
+        let append_stream = stream_slot
+            .get_mut()
+            .expect("the mutex is never locked, so it is not poisoned")
+            .as_mut()?;
         loop {
-            if self.input.is_none() && !appends.is_busy() {
+            if self.input.is_none() && !append_stream.awaits_reply() {
                 return None;
             }
             // Heartbeats do not read the log, so the cutoff does not apply.
             let needed_index = self.next_index.filter(|_| *class == TrafficClass::Entries);
             let cut_off = pin!(factory.cutoff.wait_until_cut_off(needed_index));
-            match next_event(cut_off, appends, self.input.as_mut(), &mut self.pacer).await {
-                Event::CutOff => {
+            match next_event(cut_off, append_stream, self.input.as_mut(), &mut self.pacer).await {
+                SessionEvent::CutOff => {
                     let reason = "the follower is lagging and blocks log purging";
                     return Some(Err(Status::aborted(reason)));
                 }
-                Event::Reply(reply) => return Some(reply),
-                Event::Request(Some(request)) => {
+                SessionEvent::Reply(reply) => return Some(reply),
+                SessionEvent::Request(Some(request)) => {
                     let next = request.prev_log_id.map_or(0, |log_id| log_id.index + 1);
                     if *class == TrafficClass::Entries && factory.log_bounds.is_purged(next) {
                         return Some(Err(Status::aborted(
@@ -222,45 +232,47 @@ where
                     self.next_index.get_or_insert(next);
                     let vote = request.vote;
                     let view = || factory.leader_view(&vote, route.to);
-                    if let Err(status) = appends.send(request, route, view) {
+                    if let Err(status) = append_stream.send(request, route, view) {
                         return Some(Err(status));
                     }
-                    if appends.is_catching_up() {
+                    if append_stream.is_catching_up() {
                         // Reading a whole window from the segments without yielding would delay
                         // clients.
                         tokio::task::yield_now().await;
                     }
                 }
-                Event::Request(None) => self.input = None,
+                SessionEvent::Request(None) => self.input = None,
             }
         }
     }
 }
 
+/// Waits for the cutoff, a reply or, if the stream has capacity, a request, in that order of
+/// priority.
 async fn next_event<S>(
     mut cut_off: Pin<&mut impl Future<Output = ()>>,
-    appends: &mut AppendStream,
+    append_stream: &mut AppendStream,
     mut input: Option<&mut S>,
     pacer: &mut Pacer,
-) -> Event
+) -> SessionEvent
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
-    let (has_capacity, is_busy) = (appends.has_capacity(), appends.is_busy());
-    let mut reply = pin!(appends.reply());
+    let (has_capacity, is_busy) = (append_stream.has_capacity(), append_stream.awaits_reply());
+    let mut reply = pin!(append_stream.next_session_reply());
     let event = poll_fn(|cx| {
         if cut_off.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Event::CutOff);
+            return Poll::Ready(SessionEvent::CutOff);
         }
         if let Poll::Ready(reply) = reply.as_mut().poll(cx) {
-            return Poll::Ready(Event::Reply(reply));
+            return Poll::Ready(SessionEvent::Reply(reply));
         }
         if let Some(input) = &mut input
             && has_capacity
             && pacer.should_poll(cx, is_busy)
         {
             match input.poll_next_unpin(cx) {
-                Poll::Ready(request) => return Poll::Ready(Event::Request(request)),
+                Poll::Ready(request) => return Poll::Ready(SessionEvent::Request(request)),
                 Poll::Pending => pacer.on_pending(),
             }
         }
@@ -298,21 +310,21 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let is_single = input.size_hint().1 == Some(1);
         let class = if is_single { TrafficClass::Control } else { TrafficClass::Entries };
         Box::pin(async move {
-            match self.append_stream(class) {
-                Ok(appends) => appends.begin_session(),
+            match self.stream_for(class) {
+                Ok(append_stream) => append_stream.begin_session(),
                 // openraft backs off only while it is polled for a request, so take one before
                 // failing.
                 Err(error) => return Ok(input.take(1).map(move |_| Err(error.clone())).boxed()),
             }
             let pacer = Pacer::new(self.factory.log_bounds.clone());
-            let session = Session {
+            let session = AppendSession {
                 network: self,
                 input: Some(input),
                 pacer,
                 next_index: None,
                 is_done: false,
             };
-            Ok(stream::unfold(session, Session::next).boxed())
+            Ok(stream::unfold(session, AppendSession::next_result).boxed())
         })
     }
 
@@ -321,11 +333,14 @@ impl RaftNetworkV2<TypeConfig> for Network {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let message = self.vote_request(&request);
-        let mut client =
-            self.factory.peers.raft(self.target, TrafficClass::Control).map_err(unreachable)?;
+        let message = self.encode_vote_request(&request);
+        let mut client = self
+            .factory
+            .peers
+            .raft_client(self.target, TrafficClass::Control)
+            .map_err(unreachable)?;
         let reply = client.vote(message).await;
-        vote_response(reply.map_err(|status| status_to_rpc_error(&status))?.into_inner())
+        decode_vote_reply(reply.map_err(|status| status_to_rpc_error(&status))?.into_inner())
     }
 
     async fn pre_vote(
@@ -333,11 +348,14 @@ impl RaftNetworkV2<TypeConfig> for Network {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let message = self.vote_request(&request);
-        let mut client =
-            self.factory.peers.raft(self.target, TrafficClass::Control).map_err(unreachable)?;
+        let message = self.encode_vote_request(&request);
+        let mut client = self
+            .factory
+            .peers
+            .raft_client(self.target, TrafficClass::Control)
+            .map_err(unreachable)?;
         let reply = client.pre_vote(message).await;
-        vote_response(reply.map_err(|status| status_to_rpc_error(&status))?.into_inner())
+        decode_vote_reply(reply.map_err(|status| status_to_rpc_error(&status))?.into_inner())
     }
 
     async fn full_snapshot(
@@ -347,18 +365,21 @@ impl RaftNetworkV2<TypeConfig> for Network {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let mut client =
-            self.factory.peers.raft(self.target, TrafficClass::Snapshots).map_err(unreachable)?;
+        let mut client = self
+            .factory
+            .peers
+            .raft_client(self.target, TrafficClass::Snapshots)
+            .map_err(unreachable)?;
         let read_error = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
-        let mut header =
-            snapshot::header(self.route.clone(), Some(&vote), &snapshot).map_err(read_error)?;
+        let mut header = snapshot::build_header(self.route.clone(), Some(&vote), &snapshot)
+            .map_err(read_error)?;
         header.view = self.factory.leader_view(&vote, self.target);
         let data = snapshot.snapshot;
         let offload = self.factory.offload;
         let send = async {
             let progress = client.find_snapshot(header.clone()).await?;
             header.offset = progress.into_inner().received;
-            client.install_snapshot(snapshot::chunks(header, data, offload)).await
+            client.install_snapshot(snapshot::chunk_stream(header, data, offload)).await
         };
         let reply = tokio::select! {
             reply = send => reply,
@@ -383,8 +404,11 @@ impl RaftNetworkV2<TypeConfig> for Network {
             to_node: *request.to_node_id(),
             last: request.last_log_id().copied().map(codec::log_id_to_wire),
         };
-        let mut client =
-            self.factory.peers.raft(self.target, TrafficClass::Control).map_err(unreachable)?;
+        let mut client = self
+            .factory
+            .peers
+            .raft_client(self.target, TrafficClass::Control)
+            .map_err(unreachable)?;
         let reply = client.transfer_leader(message).await;
         let reply = reply.map_err(|status| status_to_rpc_error(&status))?.into_inner();
         if reply.accepted {

@@ -25,7 +25,7 @@ use crate::types::TypeConfig;
 /// but short for a reader on a follower.
 const COMMIT_DELAY: Duration = Duration::from_millis(1);
 
-/// Pacing state of one session.
+/// Pacing state of one replication session: a run of append requests from openraft to one follower.
 pub(super) struct Pacer {
     log_bounds: LogBounds,
     /// The last sent index plus one.
@@ -41,8 +41,9 @@ impl Pacer {
         Self { log_bounds, next_index: 0, is_drained: false, commit_timer: None }
     }
 
-    /// Whether to poll openraft for a request now. If not, the task is woken by the timer, by a
-    /// reply, or by openraft when there are new entries.
+    /// Whether to poll openraft for a request now. `is_busy` says that a request is still
+    /// unanswered. If the result is false, the task is woken by the timer, by a reply, or by
+    /// openraft when there are new entries.
     pub(super) fn should_poll(&mut self, cx: &mut Context<'_>, is_busy: bool) -> bool {
         if !self.is_drained || self.log_bounds.end() > self.next_index {
             return true;
@@ -79,11 +80,11 @@ mod tests {
     use crate::types::{Entry, LogId, Vote};
 
     fn request(entries: std::ops::Range<u64>) -> AppendEntriesRequest<TypeConfig> {
-        let at = |index| LogId::new_term_index(1, index);
-        let entry = |index| Entry { log_id: at(index), payload: EntryPayload::Blank };
+        let log_id = |index| LogId::new_term_index(1, index);
+        let entry = |index| Entry { log_id: log_id(index), payload: EntryPayload::Blank };
         AppendEntriesRequest {
             vote: Vote::new_committed(1, 1),
-            prev_log_id: entries.start.checked_sub(1).map(at),
+            prev_log_id: entries.start.checked_sub(1).map(log_id),
             leader_commit: None,
             entries: entries.map(entry).collect(),
         }

@@ -64,7 +64,7 @@ struct Inner {
     credentials: Credentials,
     address_book: Arc<dyn AddressBook>,
     /// See [`Peers::at_address`].
-    is_tentative: bool,
+    is_candidate_address: bool,
     dialer: Arc<dyn Dial>,
     timing: Timing,
     /// Seeds the jitter of backoffs.
@@ -89,7 +89,7 @@ impl Peers {
             tls,
             credentials: Credentials::new(secret),
             address_book,
-            is_tentative: false,
+            is_candidate_address: false,
             timing,
             scope: RngScope::new(seed),
             links: Mutex::default(),
@@ -108,12 +108,16 @@ impl Peers {
         self.with_address_book(Arc::new(FixedAddress(address)), true)
     }
 
-    fn with_address_book(&self, address_book: Arc<dyn AddressBook>, is_tentative: bool) -> Self {
+    fn with_address_book(
+        &self,
+        address_book: Arc<dyn AddressBook>,
+        is_candidate_address: bool,
+    ) -> Self {
         Self(Arc::new(Inner {
             tls: self.0.tls.clone(),
             credentials: self.0.credentials.clone(),
             address_book,
-            is_tentative,
+            is_candidate_address,
             dialer: Arc::clone(&self.0.dialer),
             timing: self.0.timing,
             scope: self.0.scope.clone(),
@@ -122,8 +126,8 @@ impl Peers {
     }
 
     /// Whether the address is only a candidate, at which an unrelated node may be running.
-    pub(super) fn is_tentative(&self) -> bool {
-        self.0.is_tentative
+    pub(super) fn is_candidate_address(&self) -> bool {
+        self.0.is_candidate_address
     }
 
     pub fn tls(&self) -> &BusTls {
@@ -136,27 +140,31 @@ impl Peers {
     }
 
     /// A new seed for a [`Backoff`].
-    pub fn seed(&self) -> u64 {
+    pub fn next_seed(&self) -> u64 {
         self.0.scope.next_seed()
     }
 
     /// A freshly seeded [`Timing::retry_backoff`].
     pub fn retry_backoff(&self) -> Backoff {
-        self.0.timing.retry_backoff(self.seed())
+        self.0.timing.retry_backoff(self.next_seed())
     }
 
     /// A freshly seeded [`Timing::background_backoff`].
     pub fn background_backoff(&self) -> Backoff {
-        self.0.timing.background_backoff(self.seed())
+        self.0.timing.background_backoff(self.next_seed())
     }
 
     /// Skips the reconnect delays for `target`. Call it when that node has contacted this one or
     /// its address has changed.
     pub fn retry_now(&self, target: RaftId) {
-        self.retry_classes(target, |_| true);
+        self.retry_now_for_classes(target, |_| true);
     }
 
-    pub(super) fn retry_classes(&self, target: RaftId, is_selected: impl Fn(TrafficClass) -> bool) {
+    pub(super) fn retry_now_for_classes(
+        &self,
+        target: RaftId,
+        is_selected: impl Fn(TrafficClass) -> bool,
+    ) {
         let links = self.0.links.lock().expect("the mutex is not poisoned");
         for (class, link) in links.get(&target).into_iter().flatten() {
             if is_selected(*class) {
@@ -166,13 +174,13 @@ impl Peers {
     }
 
     /// Whether a TCP connection to `target` is refused, which means that no process listens there.
-    pub(crate) async fn is_refused(&self, target: RaftId) -> bool {
+    pub(crate) async fn refuses_connections(&self, target: RaftId) -> bool {
         let Ok(address) = self.address(target) else { return false };
         let result = self.0.dialer.probe(&address).await;
         result.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
-    pub(crate) fn raft(
+    pub(crate) fn raft_client(
         &self,
         target: RaftId,
         class: TrafficClass,
@@ -182,19 +190,22 @@ impl Peers {
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    pub(crate) fn admin(&self, target: RaftId) -> io::Result<AdminClient<AuthChannel>> {
+    pub(crate) fn admin_client(&self, target: RaftId) -> io::Result<AdminClient<AuthChannel>> {
         Ok(AdminClient::with_origin(self.channel(target, TrafficClass::Control)?, origin())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    pub(super) fn pubsub(&self, target: RaftId) -> io::Result<PubSubClient<AuthChannel>> {
+    pub(super) fn pubsub_client(&self, target: RaftId) -> io::Result<PubSubClient<AuthChannel>> {
         let client =
             PubSubClient::with_origin(self.channel(target, TrafficClass::PubSub)?, origin());
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    pub(super) fn migration(&self, target: RaftId) -> io::Result<MigrationClient<AuthChannel>> {
+    pub(super) fn migration_client(
+        &self,
+        target: RaftId,
+    ) -> io::Result<MigrationClient<AuthChannel>> {
         Ok(MigrationClient::with_origin(self.channel(target, TrafficClass::Migration)?, origin())
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }

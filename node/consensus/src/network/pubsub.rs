@@ -26,7 +26,7 @@ impl Peers {
         let hello = Some(wire::Hello { cluster_id, from: me, to: target });
         let first = wire::PublishBatch { hello, ..wire::PublishBatch::default() };
         let outbound = stream::once(std::future::ready(first)).chain(batches);
-        let response = self.pubsub(target)?.relay(outbound).await;
+        let response = self.pubsub_client(target)?.relay(outbound).await;
         let response = response.map_err(|status| rpc_error(&status))?;
         let interests = response.into_inner();
         let interests = interests.take_while(|item| std::future::ready(item.is_ok()));

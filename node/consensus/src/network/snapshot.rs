@@ -13,12 +13,12 @@ use crate::env::Offload;
 use crate::snapshot_store::SnapshotData;
 use crate::types::Vote;
 
-/// Small enough for many to fit the stream's window.
+/// Size of one message. Small enough for many to fit the stream's window.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Builds the header of a transfer. `vote` is the leader's vote, or `None` if the receiver is
 /// fetching the snapshot.
-pub(crate) fn header(
+pub(crate) fn build_header(
     route: wire::Route,
     vote: Option<&Vote>,
     snapshot: &Snapshot,
@@ -39,13 +39,13 @@ pub(crate) fn header(
 
 /// Streams the header and then the snapshot from `header.offset`. A read error ends the stream
 /// early, which the receiver detects from the size.
-pub(crate) fn chunks(
+pub(crate) fn chunk_stream(
     header: wire::SnapshotHeader,
     snapshot: SnapshotData,
     offload: Offload,
 ) -> impl Stream<Item = wire::SnapshotChunk> + Send + 'static {
     let reads = stream::unfold((snapshot, header.offset), move |(snapshot, offset)| async move {
-        let result = offload.run(move || (snapshot.chunk(offset), snapshot)).await;
+        let result = offload.run(move || (snapshot.read_chunk(offset), snapshot)).await;
         match result {
             Ok((Ok(bytes), snapshot)) if !bytes.is_empty() => {
                 let offset = offset + bytes.len() as u64;

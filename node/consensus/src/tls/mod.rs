@@ -26,7 +26,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub(crate) use self::keys::BusKeys;
 pub(crate) use self::stream::BusStream;
-use self::stream::{Peeked, Revocation};
+use self::stream::{CloseSignal, Peeked};
 use crate::bus::Secret;
 use crate::env::Offload;
 
@@ -54,8 +54,8 @@ struct Inner {
     /// `None` for a node without a cluster secret, which has no peers.
     keys: Option<BusKeys>,
     encryption: RwLock<Encryption>,
-    /// The outgoing connections, which are closed when `encryption` changes.
-    outgoing: Mutex<Vec<Weak<Revocation>>>,
+    /// Handles that close the outgoing connections when `encryption` changes.
+    outgoing: Mutex<Vec<Weak<CloseSignal>>>,
     offload: Offload,
     thread: OnceLock<Option<HandshakeThread>>,
     /// Peers whose handshake failure has been logged.
@@ -83,7 +83,7 @@ impl BusTls {
             *current = encryption;
             let outgoing =
                 std::mem::take(&mut *self.0.outgoing.lock().expect("the mutex is not poisoned"));
-            outgoing.iter().filter_map(Weak::upgrade).for_each(|connection| connection.revoke());
+            outgoing.iter().filter_map(Weak::upgrade).for_each(|connection| connection.close());
         }
     }
 
@@ -104,11 +104,11 @@ impl BusTls {
     }
 
     async fn try_connect<S: Stream>(&self, stream: S) -> io::Result<BusStream<S>> {
-        let revocation = Arc::new(Revocation::default());
+        let close_signal = Arc::new(CloseSignal::default());
         {
             let mut outgoing = self.0.outgoing.lock().expect("the mutex is not poisoned");
             outgoing.retain(|connection| connection.strong_count() > 0);
-            outgoing.push(Arc::downgrade(&revocation));
+            outgoing.push(Arc::downgrade(&close_signal));
         }
         let peeked = Peeked::new(stream, None);
         let keys = self.0.keys.as_ref().filter(|_| self.encryption() != Encryption::Off);
@@ -124,7 +124,7 @@ impl BusTls {
                 )
             }
         };
-        Ok(bus_stream.revocable(revocation))
+        Ok(bus_stream.with_close_signal(close_signal))
     }
 
     /// Accepts a TLS or plaintext connection. Returns `None` if it is rejected. The accept loop
@@ -153,9 +153,9 @@ impl BusTls {
     }
 
     async fn try_accept<S: Stream>(&self, mut stream: S) -> io::Result<BusStream<S>> {
-        let first = stream.read_u8().await?;
-        let peeked = Peeked::new(stream, Some(first));
-        if first != TLS_HANDSHAKE_BYTE {
+        let first_byte = stream.read_u8().await?;
+        let peeked = Peeked::new(stream, Some(first_byte));
+        if first_byte != TLS_HANDSHAKE_BYTE {
             let is_refused = self.encryption() == Encryption::Required;
             let message = "the peer did not use TLS";
             let plaintext_error = || io::Error::new(io::ErrorKind::InvalidData, message);

@@ -14,22 +14,22 @@ use super::Stream;
 
 /// Lets another task close an outgoing connection.
 #[derive(Default)]
-pub(super) struct Revocation {
-    is_revoked: AtomicBool,
+pub(super) struct CloseSignal {
+    is_closed: AtomicBool,
     reader: AtomicWaker,
 }
 
-impl Revocation {
-    pub(super) fn revoke(&self) {
-        self.is_revoked.store(true, Ordering::Relaxed);
+impl CloseSignal {
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
         self.reader.wake();
     }
 }
 
-/// A plaintext or TLS stream whose reads fail once it is revoked.
+/// A plaintext or TLS stream whose reads fail once its close signal is set.
 pub(crate) struct BusStream<S> {
     kind: Kind<S>,
-    revocation: Option<Arc<Revocation>>,
+    close_signal: Option<Arc<CloseSignal>>,
 }
 
 enum Kind<S> {
@@ -39,19 +39,19 @@ enum Kind<S> {
 
 impl<S: Stream> BusStream<S> {
     pub(super) fn plain(stream: Peeked<S>) -> Self {
-        Self { kind: Kind::Plain(stream), revocation: None }
+        Self { kind: Kind::Plain(stream), close_signal: None }
     }
 
     pub(super) fn encrypted(stream: TlsStream<Peeked<S>>) -> Self {
-        Self { kind: Kind::Encrypted(Box::new(stream)), revocation: None }
+        Self { kind: Kind::Encrypted(Box::new(stream)), close_signal: None }
     }
 
     pub(crate) fn is_encrypted(&self) -> bool {
         matches!(self.kind, Kind::Encrypted(_))
     }
 
-    pub(super) fn revocable(self, revocation: Arc<Revocation>) -> Self {
-        Self { revocation: Some(revocation), ..self }
+    pub(super) fn with_close_signal(self, close_signal: Arc<CloseSignal>) -> Self {
+        Self { close_signal: Some(close_signal), ..self }
     }
 }
 
@@ -71,9 +71,9 @@ impl<S: Stream> AsyncRead for BusStream<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(revocation) = &self.revocation {
-            revocation.reader.register(cx.waker());
-            if revocation.is_revoked.load(Ordering::Relaxed) {
+        if let Some(close_signal) = &self.close_signal {
+            close_signal.reader.register(cx.waker());
+            if close_signal.is_closed.load(Ordering::Relaxed) {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
             }
         }
@@ -116,13 +116,13 @@ impl<S: Stream> AsyncWrite for BusStream<S> {
 
 /// A stream that replays its first byte, if that was consumed to detect TLS.
 pub(super) struct Peeked<S> {
-    first: Option<u8>,
+    first_byte: Option<u8>,
     stream: S,
 }
 
 impl<S> Peeked<S> {
-    pub(super) fn new(stream: S, first: Option<u8>) -> Self {
-        Self { first, stream }
+    pub(super) fn new(stream: S, first_byte: Option<u8>) -> Self {
+        Self { first_byte, stream }
     }
 }
 
@@ -133,9 +133,9 @@ impl<S: Stream> AsyncRead for Peeked<S> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if buf.remaining() > 0
-            && let Some(first) = self.first.take()
+            && let Some(first_byte) = self.first_byte.take()
         {
-            buf.put_slice(&[first]);
+            buf.put_slice(&[first_byte]);
             return Poll::Ready(Ok(()));
         }
         Pin::new(&mut self.stream).poll_read(cx, buf)

@@ -11,15 +11,16 @@ use crate::common::{Node, NodeConfig, Setup, TIMEOUT, TestAddressBook};
 pub struct Cluster {
     pub configs: BTreeMap<RaftId, NodeConfig>,
     pub nodes: BTreeMap<RaftId, Node>,
-    pub book: TestAddressBook,
+    pub address_book: TestAddressBook,
 }
 
 impl Cluster {
     /// Starts `size` nodes, numbered from 1, and waits for a leader.
     pub async fn start(size: u64, setup: Setup) -> Self {
-        let book = TestAddressBook::default();
-        let configs = (1..=size).map(|id| (id, NodeConfig::new(id, &book, &setup))).collect();
-        let mut cluster = Self { configs, nodes: BTreeMap::new(), book };
+        let address_book = TestAddressBook::default();
+        let configs =
+            (1..=size).map(|id| (id, NodeConfig::new(id, &address_book, &setup))).collect();
+        let mut cluster = Self { configs, nodes: BTreeMap::new(), address_book };
         for id in 1..=size {
             cluster.restart(id).await;
         }
@@ -29,6 +30,7 @@ impl Cluster {
         cluster
     }
 
+    /// Starts the node `id` from its configuration and disk, whether or not it has run before.
     pub async fn restart(&mut self, id: RaftId) {
         let node = self.configs[&id].start().await;
         self.nodes.insert(id, node);

@@ -37,12 +37,12 @@ pub fn run(test: impl Future<Output = ()> + 'static) {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build().unwrap();
     LocalSet::new().block_on(&runtime, async {
-        tokio::time::timeout(TIMEOUT * 4, test).await.expect("the test timed out");
+        tokio::time::timeout(TIMEOUT * 4, test).await.expect("the test finishes in time");
     });
 }
 
 /// Waits until the watched value satisfies `condition`. Panics after [`TIMEOUT`].
-pub async fn until<T>(
+pub async fn wait_until<T>(
     receiver: &mut watch::Receiver<T>,
     description: &str,
     condition: impl FnMut(&T) -> bool,
@@ -59,14 +59,16 @@ pub struct RecordingMachine {
     pub entries: Vec<Bytes>,
     applied: Option<LogPosition>,
     /// The number of snapshots restored.
-    pub restored: u32,
-    waiting: Waiting,
-    pub length: watch::Sender<usize>,
+    pub restore_count: u32,
+    waiters: Waiters,
+    /// Publishes the number of applied batches.
+    pub entry_count: watch::Sender<usize>,
     /// Called when a no-op or membership entry is applied.
     pub on_skip: Option<Box<dyn FnMut(LogPosition)>>,
 }
 
-type Waiting = Rc<RefCell<BTreeMap<u64, oneshot::Sender<Result<LogPosition, Outcome>>>>>;
+/// The callers that wait for a proposal's result, by the proposal's ID (its tag).
+type Waiters = Rc<RefCell<BTreeMap<u64, oneshot::Sender<Result<LogPosition, Outcome>>>>>;
 
 impl StateMachine for RecordingMachine {
     fn applied(&self) -> Option<LogPosition> {
@@ -78,7 +80,7 @@ impl StateMachine for RecordingMachine {
         assert_eq!(entry.stamp, stamp_of(entry.payload), "the stamp is unchanged");
         self.applied = Some(entry.position);
         self.entries.push(entry.payload.clone());
-        let waiter = entry.tag.and_then(|tag| self.waiting.borrow_mut().remove(&tag));
+        let waiter = entry.tag.and_then(|tag| self.waiters.borrow_mut().remove(&tag));
         if let Some(waiter) = waiter {
             let _ = waiter.send(Ok(entry.position));
         }
@@ -92,7 +94,7 @@ impl StateMachine for RecordingMachine {
     }
 
     fn apply_done(&mut self) {
-        self.length.send_replace(self.entries.len());
+        self.entry_count.send_replace(self.entries.len());
     }
 
     fn begin_snapshot(&mut self, out: &mut Vec<u8>) -> SnapshotProgress {
@@ -123,13 +125,14 @@ impl StateMachine for RecordingMachine {
             bytes = rest;
         }
         self.applied = position;
-        self.restored += 1;
-        self.length.send_replace(self.entries.len());
+        self.restore_count += 1;
+        self.entry_count.send_replace(self.entries.len());
         Ok(())
     }
 }
 
-/// A stamp that can be checked against its payload.
+/// Derives an entry's stamp (timestamp, seed and engine version) from its payload, so that the
+/// state machine can check that it arrived unchanged.
 pub fn stamp_of(payload: &[u8]) -> Stamp {
     Stamp { now_ms: payload.len() as u64, seed: u64::from(payload[0]), engine_version: 1 }
 }
@@ -146,7 +149,7 @@ impl AddressBook for TestAddressBook {
 /// Echoes topology proposals and records announcements.
 pub struct EchoAdmin {
     pub me: RaftId,
-    pub announced: Rc<RefCell<Vec<Announcement>>>,
+    pub announcements: Rc<RefCell<Vec<Announcement>>>,
 }
 
 impl Admin for EchoAdmin {
@@ -169,7 +172,7 @@ impl Admin for EchoAdmin {
     }
 
     fn announce(&self, announcement: Announcement) {
-        self.announced.borrow_mut().push(announcement);
+        self.announcements.borrow_mut().push(announcement);
     }
 }
 
@@ -179,19 +182,20 @@ pub struct Setup {
     pub secret: Option<Secret>,
     pub encryption: Encryption,
     pub timing: Timing,
-    pub log: Kind,
+    pub log_kind: TestLogKind,
+    /// Bytes of log after which a snapshot is taken.
     pub snapshot_log_bytes: u64,
     /// Bytes of log retained after a snapshot.
     pub retained_bytes: u64,
     pub cache_bytes: usize,
-    pub watchdog: bool,
+    pub has_watchdog: bool,
     /// Use a real disk and the same threads as production.
-    pub real: bool,
+    pub uses_real_disk: bool,
     pub archive: Option<ArchiveOptions>,
 }
 
 #[derive(Clone, Copy)]
-pub enum Kind {
+pub enum TestLogKind {
     Segments,
     Meta,
 }
@@ -202,12 +206,12 @@ impl Default for Setup {
             secret: Secret::new(SECRET),
             encryption: Encryption::Off,
             timing: Timing::default(),
-            log: Kind::Segments,
+            log_kind: TestLogKind::Segments,
             snapshot_log_bytes: u64::MAX,
             retained_bytes: 0,
             cache_bytes: 1024,
-            watchdog: false,
-            real: false,
+            has_watchdog: false,
+            uses_real_disk: false,
             archive: None,
         }
     }
@@ -233,8 +237,8 @@ pub struct Node {
     pub machine: Rc<RefCell<RecordingMachine>>,
     pub peers: Peers,
     pub registry: Registry,
-    pub announced: Rc<RefCell<Vec<Announcement>>>,
-    waiting: Waiting,
+    pub announcements: Rc<RefCell<Vec<Announcement>>>,
+    waiters: Waiters,
     next_tag: std::cell::Cell<u64>,
     bus: tokio::task::JoinHandle<()>,
     stop: oneshot::Sender<()>,
@@ -246,21 +250,27 @@ pub struct NodeConfig {
     pub id: RaftId,
     pub disk: MemoryDisk,
     pub dir: Arc<tempfile::TempDir>,
-    pub book: TestAddressBook,
+    pub address_book: TestAddressBook,
     pub setup: Setup,
 }
 
 impl NodeConfig {
-    pub fn new(id: RaftId, book: &TestAddressBook, setup: &Setup) -> Self {
+    pub fn new(id: RaftId, address_book: &TestAddressBook, setup: &Setup) -> Self {
         let dir = Arc::new(tempfile::tempdir().unwrap());
-        Self { id, disk: MemoryDisk::new(), dir, book: book.clone(), setup: setup.clone() }
+        Self {
+            id,
+            disk: MemoryDisk::new(),
+            dir,
+            address_book: address_book.clone(),
+            setup: setup.clone(),
+        }
     }
 
     pub async fn start(&self) -> Node {
-        self.start_with(RecordingMachine::default()).await
+        self.start_with_machine(RecordingMachine::default()).await
     }
 
-    pub async fn start_with(&self, machine: RecordingMachine) -> Node {
+    pub async fn start_with_machine(&self, machine: RecordingMachine) -> Node {
         let listener = self.bind().await;
         self.start_with_transport(&Tcp, listener, machine).await
     }
@@ -273,13 +283,13 @@ impl NodeConfig {
         mut machine: RecordingMachine,
     ) -> Node {
         let env = self.env_with_transport(transport);
-        let waiting = Waiting::default();
-        machine.waiting = Rc::clone(&waiting);
+        let waiters = Waiters::default();
+        machine.waiters = Rc::clone(&waiters);
         let machine = Rc::new(RefCell::new(machine));
         let on_outcome = {
-            let waiting = send_wrapper::SendWrapper::new(Rc::clone(&waiting));
+            let waiters = send_wrapper::SendWrapper::new(Rc::clone(&waiters));
             Arc::new(move |tag, outcome| {
-                if let Some(waiter) = waiting.borrow_mut().remove(&tag) {
+                if let Some(waiter) = waiters.borrow_mut().remove(&tag) {
                     let _ = waiter.send(Err(outcome));
                 }
             })
@@ -287,8 +297,8 @@ impl NodeConfig {
         let group = GroupHandle::start(self.options(), Rc::clone(&machine), on_outcome, &env);
         let group = group.await.unwrap();
 
-        let announced = Rc::default();
-        let admin = Rc::new(EchoAdmin { me: self.id, announced: Rc::clone(&announced) });
+        let announcements = Rc::default();
+        let admin = Rc::new(EchoAdmin { me: self.id, announcements: Rc::clone(&announcements) });
         let (stop, stopped) = oneshot::channel::<()>();
         let (secret, groups) = (self.setup.secret.clone(), env.registry.clone());
         let (peers, admission) = (env.peers.clone(), Admission::new(self.setup.timing));
@@ -300,8 +310,8 @@ impl NodeConfig {
             machine,
             peers: env.peers,
             registry: env.registry,
-            announced,
-            waiting,
+            announcements,
+            waiters,
             next_tag: std::cell::Cell::new(1),
             bus: tokio::task::spawn_local(async { serving.await.unwrap() }),
             stop,
@@ -310,13 +320,13 @@ impl NodeConfig {
 
     /// Binds the node's previous address if it is free, and a new one otherwise.
     async fn bind(&self) -> TcpListener {
-        let previous = self.book.0.lock().unwrap().get(&self.id).copied();
+        let previous = self.address_book.0.lock().unwrap().get(&self.id).copied();
         let address = previous.unwrap_or_else(|| ([127, 0, 0, 1], 0).into());
         let listener = match Tcp.bind(address).await {
             Ok(listener) => listener,
             Err(_) => Tcp.bind(([127, 0, 0, 1], 0).into()).await.unwrap(),
         };
-        self.book.0.lock().unwrap().insert(self.id, listener.local_addr().unwrap());
+        self.address_book.0.lock().unwrap().insert(self.id, listener.local_addr().unwrap());
         listener
     }
 
@@ -327,27 +337,29 @@ impl NodeConfig {
     fn env_with_transport<T: Transport>(&self, transport: &T) -> GroupEnv {
         let secret = self.setup.secret.as_ref();
         let tls = BusTls::new(secret, self.setup.encryption, Offload::Threads);
-        let book = Arc::new(self.book.clone());
-        let peers = Peers::new(transport.clone(), book, secret, tls, self.setup.timing, self.id);
+        let address_book = Arc::new(self.address_book.clone());
+        let peers =
+            Peers::new(transport.clone(), address_book, secret, tls, self.setup.timing, self.id);
         let watchdog = self
             .setup
-            .watchdog
+            .has_watchdog
             .then(|| StallWatchdog::new(&peers, self.setup.timing, Duration::from_secs(5)));
-        let (disk, meta): (Arc<dyn Disk>, Arc<dyn Meta>) = if self.setup.real {
+        let (disk, meta): (Arc<dyn Disk>, Arc<dyn Meta>) = if self.setup.uses_real_disk {
             let disk: Arc<dyn Disk> = Arc::new(RealDisk);
             let dir = self.dir.path().join("meta");
-            let meta = DiskMeta::open_with(disk.clone(), &dir, Compaction::Thread).unwrap();
+            let meta =
+                DiskMeta::open_with_compaction(disk.clone(), &dir, Compaction::Thread).unwrap();
             (disk, Arc::new(meta))
         } else {
             let disk = self.disk.mount();
             (disk.clone(), Arc::new(DiskMeta::open(disk, Path::new("meta")).unwrap()))
         };
-        let real = self.setup.real;
+        let uses_real_disk = self.setup.uses_real_disk;
         GroupEnv {
             meta,
             disk,
-            syncers: if real { Arc::new(sync_on_threads) } else { Arc::new(sync_inline) },
-            offload: if real { Offload::Threads } else { Offload::Inline },
+            syncers: if uses_real_disk { Arc::new(sync_on_threads) } else { Arc::new(sync_inline) },
+            offload: if uses_real_disk { Offload::Threads } else { Offload::Inline },
             peers,
             registry: Registry::new(),
             clock: NodeClock::new(Rc::new(TestClock(tokio::time::Instant::now()))),
@@ -357,13 +369,13 @@ impl NodeConfig {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        if self.setup.real { self.dir.path().join(name) } else { name.into() }
+        if self.setup.uses_real_disk { self.dir.path().join(name) } else { name.into() }
     }
 
     pub fn options(&self) -> GroupOptions {
-        let log = match self.setup.log {
-            Kind::Meta => LogKind::Meta,
-            Kind::Segments => LogKind::Segments {
+        let log = match self.setup.log_kind {
+            TestLogKind::Meta => LogKind::Meta,
+            TestLogKind::Segments => LogKind::Segments {
                 log_dir: self.path("aof"),
                 snapshot_dir: self.path("snapshots"),
                 options: LogOptions {
@@ -398,10 +410,12 @@ impl Node {
         let payload = payload.into();
         let tag = self.next_tag.replace(self.next_tag.get() + 1);
         let (waiter, outcome) = oneshot::channel();
-        self.waiting.borrow_mut().insert(tag, waiter);
+        self.waiters.borrow_mut().insert(tag, waiter);
         self.group.propose(Proposal { tag, stamp: stamp_of(&payload), payload });
         let outcome = tokio::time::timeout(TIMEOUT, outcome).await;
-        outcome.expect("the proposal timed out").expect("the waiter was dropped")
+        outcome
+            .expect("the proposal completes in time")
+            .expect("the result is sent before the waiter is dropped")
     }
 
     pub async fn wait_for_state(
@@ -410,14 +424,19 @@ impl Node {
         condition: impl FnMut(&RaftState) -> bool,
     ) -> RaftState {
         let mut receiver = self.group.watch();
-        until(&mut receiver, &format!("node {} {description}", self.id), condition).await;
+        wait_until(&mut receiver, &format!("node {} {description}", self.id), condition).await;
         receiver.borrow().clone()
     }
 
     /// Waits until the node has applied at least `entries` batches.
     pub async fn wait_for_applied(&self, entries: usize) {
-        let mut receiver = self.machine.borrow().length.subscribe();
-        until(&mut receiver, &format!("node {} has {entries}", self.id), |n| *n >= entries).await;
+        let mut receiver = self.machine.borrow().entry_count.subscribe();
+        wait_until(
+            &mut receiver,
+            &format!("node {} has applied {entries} batches", self.id),
+            |n| *n >= entries,
+        )
+        .await;
     }
 
     /// Simulates a power failure. Unsynced data may be lost.

@@ -36,8 +36,10 @@ impl CatalogEntry {
 /// The catalog numbers assigned to a top-level command.
 #[derive(Clone, Copy)]
 enum Numbering {
+    /// A command without subcommands.
     Single(u16),
-    /// The subcommands are numbered from here, in declaration order.
+    /// A container (a command such as `CONFIG` that has subcommands) that cannot run by itself.
+    /// Its subcommands are numbered from here, in declaration order.
     Subcommands(u16),
     /// Like `Subcommands`, but the container is also executable and has the preceding number.
     ContainerAndSubcommands(u16),
@@ -59,7 +61,7 @@ impl CommandCatalog {
         let (mut numbering, mut entries) = (Vec::new(), Vec::new());
         for (command, runs_alone) in commands {
             let first = entries.len() as u16;
-            let Run::Container(subs) = command.run else {
+            let Run::Container(subcommands) = command.run else {
                 numbering.push(Numbering::Single(first));
                 entries.push(CatalogEntry { container: None, command });
                 continue;
@@ -71,7 +73,9 @@ impl CommandCatalog {
                 numbering.push(Numbering::Subcommands(first));
             }
             entries.extend(
-                subs.iter().map(|sub| CatalogEntry { container: Some(command), command: sub }),
+                subcommands
+                    .iter()
+                    .map(|sub| CatalogEntry { container: Some(command), command: sub }),
             );
         }
         CommandCatalog { table, numbering, entries }
@@ -108,11 +112,10 @@ impl CommandCatalog {
                 Some((first - 1, false))
             }
             Numbering::Subcommands(first) | Numbering::ContainerAndSubcommands(first) => {
-                let Run::Container(subs) = command.run else { return None };
-                let subcommand = args.try_get(1)?;
-                let is_match =
-                    |sub: &Command| subcommand.eq_ignore_ascii_case(sub.spec.name.as_bytes());
-                Some((first + subs.iter().position(is_match)? as u16, false))
+                let Run::Container(subcommands) = command.run else { return None };
+                let name = args.try_get(1)?;
+                let is_match = |sub: &Command| name.eq_ignore_ascii_case(sub.spec.name.as_bytes());
+                Some((first + subcommands.iter().position(is_match)? as u16, false))
             }
         }
     }
@@ -133,26 +136,33 @@ impl CommandCatalog {
         if command.spec.flags.has(Flags::INTERNAL) {
             return None;
         }
-        let (first, subs): (u16, &[Command]) = match (self.numbering[id.0 as usize], &command.run) {
-            (Numbering::Subcommands(first), Run::Container(subs)) => (first, subs),
-            (Numbering::ContainerAndSubcommands(first), Run::Container(subs)) => (first - 1, subs),
-            (
-                Numbering::Single(first)
-                | Numbering::Subcommands(first)
-                | Numbering::ContainerAndSubcommands(first),
-                _,
-            ) => (first, &[]),
-        };
-        let Some(subcommand) = parts.next() else {
+        let (first, subcommands): (u16, &[Command]) =
+            match (self.numbering[id.0 as usize], &command.run) {
+                (Numbering::Subcommands(first), Run::Container(subcommands)) => {
+                    (first, subcommands)
+                }
+                (Numbering::ContainerAndSubcommands(first), Run::Container(subcommands)) => {
+                    (first - 1, subcommands)
+                }
+                (
+                    Numbering::Single(first)
+                    | Numbering::Subcommands(first)
+                    | Numbering::ContainerAndSubcommands(first),
+                    _,
+                ) => (first, &[]),
+            };
+        let Some(subcommand_name) = parts.next() else {
             let runs_alone = !matches!(self.numbering[id.0 as usize], Numbering::Subcommands(_));
-            let count = subs.len() as u16 + u16::from(runs_alone);
+            let count = subcommands.len() as u16 + u16::from(runs_alone);
             return Some(RuleTarget {
                 numbers: first..first + count,
-                has_subcommands: !subs.is_empty(),
+                has_subcommands: !subcommands.is_empty(),
             });
         };
-        let index =
-            subs.iter().position(|sub| subcommand.eq_ignore_ascii_case(sub.spec.name))? as u16;
+        let index = subcommands
+            .iter()
+            .position(|sub| subcommand_name.eq_ignore_ascii_case(sub.spec.name))?
+            as u16;
         let number = first
             + index
             + u16::from(matches!(
@@ -165,6 +175,7 @@ impl CommandCatalog {
 
 /// The commands that a rule refers to.
 pub(super) struct RuleTarget {
+    /// Their catalog numbers.
     pub(super) numbers: core::ops::Range<u16>,
     pub(super) has_subcommands: bool,
 }

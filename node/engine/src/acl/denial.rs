@@ -20,7 +20,7 @@ pub enum Denial {
 
 impl Denial {
     /// Formats the message for the denied client, which omits key and channel names.
-    pub fn explain(self, user: &[u8], command: &CatalogEntry) -> String {
+    pub fn message(self, user: &[u8], command: &CatalogEntry) -> String {
         match self {
             Self::Command => format!(
                 "User {} has no permissions to run the '{}' command",
@@ -33,9 +33,9 @@ impl Denial {
     }
 
     /// Formats the message for an administrator, which includes the key or channel name.
-    pub fn explain_verbose(self, user: &[u8], command: &CatalogEntry, args: &Args<'_>) -> String {
+    pub fn verbose_message(self, user: &[u8], command: &CatalogEntry, args: &Args<'_>) -> String {
         let (index, kind) = match self {
-            Self::Command => return self.explain(user, command),
+            Self::Command => return self.message(user, command),
             Self::Key(index) => (index, "key"),
             Self::Channel(index) => (index, "channel"),
         };

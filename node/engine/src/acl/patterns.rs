@@ -9,11 +9,11 @@ use quoris_resp::glob::{self, Case};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pattern {
     pub(super) text: Vec<u8>,
-    shape: Shape,
+    kind: PatternKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shape {
+enum PatternKind {
     /// No wildcards.
     Literal,
     /// A literal followed by a single trailing `*`.
@@ -24,24 +24,24 @@ enum Shape {
 impl Pattern {
     pub(super) fn new(text: &[u8]) -> Self {
         let is_special = |byte: &u8| matches!(byte, b'*' | b'?' | b'[' | b'\\');
-        let shape = match text.iter().position(is_special) {
-            None => Shape::Literal,
-            Some(index) if text[index..] == *b"*" => Shape::Prefix,
-            Some(_) => Shape::Glob,
+        let kind = match text.iter().position(is_special) {
+            None => PatternKind::Literal,
+            Some(index) if text[index..] == *b"*" => PatternKind::Prefix,
+            Some(_) => PatternKind::Glob,
         };
-        Pattern { text: text.to_vec(), shape }
+        Pattern { text: text.to_vec(), kind }
     }
 
     #[inline]
     pub(super) fn matches(&self, text: &[u8]) -> bool {
-        match self.shape {
-            Shape::Literal => self.text == text,
+        match self.kind {
+            PatternKind::Literal => self.text == text,
             // Most mismatches are in the first byte, so a loop beats calling `memcmp`.
-            Shape::Prefix => {
+            PatternKind::Prefix => {
                 let prefix = &self.text[..self.text.len() - 1];
                 prefix.len() <= text.len() && prefix.iter().zip(text).all(|(a, b)| a == b)
             }
-            Shape::Glob => glob::matches(&self.text, text, Case::Sensitive),
+            PatternKind::Glob => glob::matches(&self.text, text, Case::Sensitive),
         }
     }
 }
@@ -111,7 +111,7 @@ pub(super) struct KeyPattern {
 impl KeyPattern {
     /// Formats the pattern as a rule. `~*` parses as `allkeys`, which discards other patterns, so
     /// [`RuleFormat::Exact`] writes a full-access `*` as `%RW~*`.
-    pub(super) fn rule(&self, rule_format: RuleFormat) -> Vec<u8> {
+    pub(super) fn to_rule(&self, rule_format: RuleFormat) -> Vec<u8> {
         let looks_like_allkeys = self.access == Access::FULL && self.pattern.text == b"*";
         let prefix = if rule_format == RuleFormat::Exact && looks_like_allkeys {
             "%RW~"

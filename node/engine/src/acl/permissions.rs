@@ -38,15 +38,15 @@ impl Permissions {
     }
 
     /// Whether nothing is denied.
-    pub fn is_unlimited(&self) -> bool {
-        self.selectors().any(Selector::is_unlimited)
+    pub fn is_unrestricted(&self) -> bool {
+        self.selectors().any(Selector::is_unrestricted)
     }
 
     /// Applies one ACL rule. `all_channels` is the initial channel permission of a new selector.
     ///
     /// # Errors
     /// Returns why the rule is invalid. The permissions are unchanged in that case.
-    pub fn apply(
+    pub fn apply_rule(
         &mut self,
         rule: &[u8],
         catalog: &CommandCatalog,
@@ -56,7 +56,7 @@ impl Permissions {
             self.additional.clear();
             return Ok(());
         }
-        let [b'(', rules @ .., b')'] = rule else { return self.root.apply(rule, catalog) };
+        let [b'(', rules @ .., b')'] = rule else { return self.root.apply_rule(rule, catalog) };
         let mut selector = Selector::new(all_channels);
         let (mut spans, mut unquoted) = (Vec::new(), Vec::new());
         // As in Redis, unbalanced quotes yield an empty selector.
@@ -64,7 +64,7 @@ impl Permissions {
             spans.clear();
         }
         for span in &spans {
-            selector.apply(span.of(&unquoted), catalog)?;
+            selector.apply_rule(span.of(&unquoted), catalog)?;
         }
         self.additional.push(selector);
         Ok(())
@@ -79,7 +79,7 @@ impl Permissions {
     pub fn forbid(&mut self, command: &str, catalog: &CommandCatalog) {
         let rule = [b"-", command.as_bytes()].concat();
         for selector in core::iter::once(&mut self.root).chain(&mut self.additional) {
-            let _ = selector.apply(&rule, catalog);
+            let _ = selector.apply_rule(&rule, catalog);
         }
     }
 
@@ -119,7 +119,9 @@ impl Permissions {
         (number, command): (u16, &Command),
         args: &Args<'_>,
     ) -> Result {
-        let Some(error) = crate::commands::reads_by_pattern(command, args) else { return Ok(()) };
+        let Some(error) = crate::commands::sort_pattern_acl_error(command, args) else {
+            return Ok(());
+        };
         let allows = |selector: &Selector| {
             selector.reads_all_keys() && selector.check((number, command), args).is_ok()
         };
@@ -142,7 +144,7 @@ impl Permissions {
         let parse = |text: &[u8]| {
             let mut selector = Selector::new(false);
             for rule in text.split(|byte| *byte == b' ').filter(|rule| !rule.is_empty()) {
-                let _ = selector.apply(rule, catalog);
+                let _ = selector.apply_rule(rule, catalog);
             }
             selector
         };

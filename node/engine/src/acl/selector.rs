@@ -32,7 +32,7 @@ pub struct Selector {
     begins_with_all: bool,
     /// The command rules applied since then, in order: `+get`, `-@write`.
     rules: Vec<String>,
-    /// Commands that are allowed only with this first argument.
+    /// Commands that are allowed only with a given first argument: catalog number and argument.
     first_args: Vec<(u16, String)>,
     all_keys: bool,
     keys: Vec<KeyPattern>,
@@ -57,7 +57,7 @@ impl Selector {
     }
 
     /// Whether nothing is denied.
-    pub fn is_unlimited(&self) -> bool {
+    pub fn is_unrestricted(&self) -> bool {
         self.all_commands && self.all_keys && self.all_channels
     }
 
@@ -65,21 +65,25 @@ impl Selector {
     ///
     /// # Errors
     /// Returns why the rule is invalid. The selector is unchanged in that case.
-    pub fn apply(&mut self, rule: &[u8], catalog: &CommandCatalog) -> Result<(), AclParseError> {
-        let is = |keyword: &str| rule.eq_ignore_ascii_case(keyword.as_bytes());
-        if is("allkeys") || is("~*") {
+    pub fn apply_rule(
+        &mut self,
+        rule: &[u8],
+        catalog: &CommandCatalog,
+    ) -> Result<(), AclParseError> {
+        let is_rule = |keyword: &str| rule.eq_ignore_ascii_case(keyword.as_bytes());
+        if is_rule("allkeys") || is_rule("~*") {
             (self.all_keys, self.keys) = (true, Vec::new());
-        } else if is("resetkeys") {
+        } else if is_rule("resetkeys") {
             (self.all_keys, self.keys) = (false, Vec::new());
-        } else if is("allchannels") || is("&*") {
+        } else if is_rule("allchannels") || is_rule("&*") {
             (self.all_channels, self.channels) = (true, Vec::new());
-        } else if is("resetchannels") {
+        } else if is_rule("resetchannels") {
             (self.all_channels, self.channels) = (false, Vec::new());
-        } else if is("alldbs") {
+        } else if is_rule("alldbs") {
             // Valkey writes this for every user. All databases are always accessible here.
-        } else if is("allcommands") || is("+@all") {
+        } else if is_rule("allcommands") || is_rule("+@all") {
             self.reset_commands(true, catalog);
-        } else if is("nocommands") || is("-@all") {
+        } else if is_rule("nocommands") || is_rule("-@all") {
             self.reset_commands(false, catalog);
         } else {
             return match rule {
@@ -141,13 +145,13 @@ impl Selector {
         name: &str,
         catalog: &CommandCatalog,
     ) -> Result<(), AclParseError> {
-        if UNSUPPORTED_NAMES.split(' ').any(|absent| absent == name) {
+        if UNSUPPORTED_NAMES.split(' ').any(|unsupported| unsupported == name) {
             // Only recorded, below.
         } else if let Some(category) = name.strip_prefix('@') {
             let category = Categories::by_name(category).ok_or(AclParseError::UnknownName)?;
             for (number, listed) in catalog.entries().iter().enumerate() {
                 if listed.is_in(category) {
-                    self.set(number as u16, allow, catalog);
+                    self.set_command_allowed(number as u16, allow, catalog);
                 }
             }
         } else if let Some((command, first_arg)) = name.rsplit_once('|').filter(|_| allow) {
@@ -158,22 +162,22 @@ impl Selector {
                 return Err(AclParseError::Syntax);
             } else if target.has_subcommands {
                 let target = catalog.resolve_rule(name).ok_or(AclParseError::UnknownName)?;
-                target.numbers.for_each(|number| self.set(number, true, catalog));
+                target.numbers.for_each(|number| self.set_command_allowed(number, true, catalog));
             } else {
-                let entry = (target.numbers.start, first_arg.to_owned());
-                if !self.first_args.contains(&entry) {
-                    self.first_args.push(entry);
+                let first_arg_rule = (target.numbers.start, first_arg.to_owned());
+                if !self.first_args.contains(&first_arg_rule) {
+                    self.first_args.push(first_arg_rule);
                 }
             }
         } else {
             let target = catalog.resolve_rule(name).ok_or(AclParseError::UnknownName)?;
-            target.numbers.for_each(|number| self.set(number, allow, catalog));
+            target.numbers.for_each(|number| self.set_command_allowed(number, allow, catalog));
         }
         self.record_rule(allow, name);
         Ok(())
     }
 
-    fn set(&mut self, number: u16, allow: bool, catalog: &CommandCatalog) {
+    fn set_command_allowed(&mut self, number: u16, allow: bool, catalog: &CommandCatalog) {
         self.commands.resize(catalog.len().div_ceil(WORD_BITS), 0);
         let (word, bit) = (usize::from(number) / WORD_BITS, 1 << (usize::from(number) % WORD_BITS));
         if allow {
@@ -258,7 +262,7 @@ impl Selector {
     }
 
     /// Formats the command rules: `-@all +get`.
-    pub fn commands(&self) -> String {
+    pub fn format_commands(&self) -> String {
         let mut text = String::from(if self.begins_with_all { "+@all" } else { "-@all" });
         for rule in &self.rules {
             text.push(' ');
@@ -268,19 +272,19 @@ impl Selector {
     }
 
     /// Formats the key rules: `~a* %R~b*`.
-    pub fn keys(&self, rule_format: RuleFormat) -> Vec<u8> {
+    pub fn format_keys(&self, rule_format: RuleFormat) -> Vec<u8> {
         if self.all_keys {
             return b"~*".to_vec();
         }
         self.keys
             .iter()
-            .map(|key_pattern| key_pattern.rule(rule_format))
+            .map(|key_pattern| key_pattern.to_rule(rule_format))
             .collect::<Vec<_>>()
             .join(&b' ')
     }
 
     /// Formats the channel rules: `&a* &b`.
-    pub fn channels(&self) -> Vec<u8> {
+    pub fn format_channels(&self) -> Vec<u8> {
         if self.all_channels {
             return b"&*".to_vec();
         }
@@ -290,11 +294,11 @@ impl Selector {
 
     /// Formats the rules that recreate this selector.
     pub fn describe(&self, rule_format: RuleFormat) -> Vec<u8> {
-        self.describe_with(&self.commands(), rule_format)
+        self.describe_with_commands(&self.format_commands(), rule_format)
     }
 
-    fn describe_with(&self, commands: &str, rule_format: RuleFormat) -> Vec<u8> {
-        let (keys, channels) = (self.keys(rule_format), self.channels());
+    fn describe_with_commands(&self, commands: &str, rule_format: RuleFormat) -> Vec<u8> {
+        let (keys, channels) = (self.format_keys(rule_format), self.format_channels());
         let reset: &[u8] = if self.all_channels { b"" } else { b"resetchannels" };
         let parts = [&keys, reset, &channels, commands.as_bytes()];
         parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(&b' ')
@@ -309,7 +313,8 @@ impl Selector {
                 .get(number / WORD_BITS)
                 .is_some_and(|word| word >> (number % WORD_BITS) & 1 == 1)
         };
-        let mut commands = self.commands()[..5].to_owned();
+        // Start from `+@all` or `-@all` and list the commands that differ from it.
+        let mut commands = self.format_commands()[..5].to_owned();
         // A rule for a container also covers its subcommands, so each of them must follow
         // explicitly.
         let mut last_container = None;
@@ -332,6 +337,6 @@ impl Selector {
             let name = catalog.entries()[usize::from(*number)].command.spec.name;
             let _ = write!(commands, " +{name}|{first_arg}");
         }
-        self.describe_with(&commands, RuleFormat::Exact)
+        self.describe_with_commands(&commands, RuleFormat::Exact)
     }
 }

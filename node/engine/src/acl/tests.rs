@@ -12,24 +12,26 @@ use crate::spec::{Arg, Channels, Flags, Group, Spec, string};
 
 /// Stand-ins for commands that the node declares.
 static NODE_COMMANDS: [Command; 4] = {
-    const fn node(name: &'static str, channels: Channels, flags: Flags) -> Command {
+    const fn node_command(name: &'static str, channels: Channels, flags: Flags) -> Command {
         const ARGS: &[Arg] = &[string("x").multiple()];
         let spec = Spec::new(name, Group::PubSub, "1.0.0", "").args(ARGS);
         Command { spec: spec.channels(channels).flags(flags), run: Run::Node }
     }
     [
-        node("publish", Channels::One, Flags::PUBSUB.or(Flags::FAST)),
-        node("subscribe", Channels::All, Flags::PUBSUB),
-        node("psubscribe", Channels::Patterns, Flags::PUBSUB),
-        node("auth", Channels::None, Flags::NO_AUTH),
+        node_command("publish", Channels::One, Flags::PUBSUB.or(Flags::FAST)),
+        node_command("subscribe", Channels::All, Flags::PUBSUB),
+        node_command("psubscribe", Channels::Patterns, Flags::PUBSUB),
+        node_command("auth", Channels::None, Flags::NO_AUTH),
     ]
 };
 
 fn catalog() -> CommandCatalog {
-    let engine = FAMILIES.iter().copied().flatten();
+    let engine_commands = FAMILIES.iter().copied().flatten();
     // Treat OBJECT as a container that also runs without a subcommand, like COMMAND.
     let runs_alone = |command: &Command| command.spec.name == "object";
-    CommandCatalog::new(engine.chain(&NODE_COMMANDS).map(|command| (command, runs_alone(command))))
+    CommandCatalog::new(
+        engine_commands.chain(&NODE_COMMANDS).map(|command| (command, runs_alone(command))),
+    )
 }
 
 fn parse_rules(rules: &str, catalog: &CommandCatalog) -> Result<Permissions, AclParseError> {
@@ -37,10 +39,13 @@ fn parse_rules(rules: &str, catalog: &CommandCatalog) -> Result<Permissions, Acl
     // A selector is a single rule although it contains spaces.
     let mut rest = rules;
     while !rest.is_empty() {
-        let end =
-            if rest.starts_with('(') { rest.find(')').map(|at| at + 1) } else { rest.find(' ') };
+        let end = if rest.starts_with('(') {
+            rest.find(')').map(|index| index + 1)
+        } else {
+            rest.find(' ')
+        };
         let (rule, tail) = rest.split_at(end.unwrap_or(rest.len()));
-        permissions.apply(rule.as_bytes(), catalog, false)?;
+        permissions.apply_rule(rule.as_bytes(), catalog, false)?;
         rest = tail.trim_start();
     }
     Ok(permissions)
@@ -54,7 +59,11 @@ fn describe(permissions: &Permissions) -> String {
     texts.join(" | ")
 }
 
-fn check(permissions: &Permissions, line: &str, catalog: &CommandCatalog) -> Result<(), String> {
+fn check_request(
+    permissions: &Permissions,
+    line: &str,
+    catalog: &CommandCatalog,
+) -> Result<(), String> {
     let (mut spans, mut unquoted) = (Vec::new(), Vec::new());
     split_words(line.as_bytes(), &mut spans, &mut unquoted)
         .expect("the command line splits into arguments");
@@ -62,7 +71,7 @@ fn check(permissions: &Permissions, line: &str, catalog: &CommandCatalog) -> Res
     let (number, _) = catalog.find(&args).expect("the command is in the catalog");
     let entry = &catalog.entries()[usize::from(number)];
     let result = permissions.check((number, entry.command), &args);
-    result.map_err(|denial| denial.explain_verbose(b"al", entry, &args))?;
+    result.map_err(|denial| denial.verbose_message(b"al", entry, &args))?;
     permissions
         .check_pattern_options((number, entry.command), &args)
         .map_err(|error| error.to_string())
@@ -104,40 +113,40 @@ fn rules_are_normalized_like_redis() {
 #[test]
 fn invalid_rules_are_rejected_without_changes() {
     let catalog = catalog();
-    let before = parse_rules("+get ~a &b (+set)", &catalog).unwrap();
-    let all = parse_rules("+get ~* &*", &catalog).unwrap();
+    let restricted = parse_rules("+get ~a &b (+set)", &catalog).unwrap();
+    let unrestricted = parse_rules("+get ~* &*", &catalog).unwrap();
     for (original, rule, expected) in [
-        (&before, "foo", AclParseError::Syntax),
-        (&before, ")", AclParseError::Syntax),
-        (&before, "(", AclParseError::Syntax),
-        (&before, "(foo)", AclParseError::Syntax),
-        (&before, "(clearselectors)", AclParseError::Syntax),
-        (&before, "(+get +nosuch)", AclParseError::UnknownName),
-        (&before, "+", AclParseError::UnknownName),
-        (&before, "-", AclParseError::UnknownName),
-        (&before, "+@", AclParseError::UnknownName),
-        (&before, "+nosuch", AclParseError::UnknownName),
-        (&before, "-nosuch", AclParseError::UnknownName),
-        (&before, "+@nosuch", AclParseError::UnknownName),
-        (&before, "-@nosuch", AclParseError::UnknownName),
-        (&before, "+object|nosuch", AclParseError::UnknownName),
-        (&before, "-get|a", AclParseError::UnknownName),
-        (&before, "+get|a|b", AclParseError::UnknownName),
-        (&before, "+quoris.expire", AclParseError::UnknownName),
-        (&before, "+object|", AclParseError::Syntax),
-        (&before, "+get|", AclParseError::Syntax),
-        (&before, "+object|freq|a", AclParseError::FirstArgOfSubcommand),
-        (&before, "%~a", AclParseError::Syntax),
-        (&before, "%X~a", AclParseError::Syntax),
-        (&before, "%RR~a", AclParseError::Syntax),
-        (&before, "~a b", AclParseError::Syntax),
-        (&before, "&a b", AclParseError::Syntax),
-        (&all, "~a", AclParseError::AllKeys),
-        (&all, "%R~a", AclParseError::AllKeys),
-        (&all, "&a", AclParseError::AllChannels),
+        (&restricted, "foo", AclParseError::Syntax),
+        (&restricted, ")", AclParseError::Syntax),
+        (&restricted, "(", AclParseError::Syntax),
+        (&restricted, "(foo)", AclParseError::Syntax),
+        (&restricted, "(clearselectors)", AclParseError::Syntax),
+        (&restricted, "(+get +nosuch)", AclParseError::UnknownName),
+        (&restricted, "+", AclParseError::UnknownName),
+        (&restricted, "-", AclParseError::UnknownName),
+        (&restricted, "+@", AclParseError::UnknownName),
+        (&restricted, "+nosuch", AclParseError::UnknownName),
+        (&restricted, "-nosuch", AclParseError::UnknownName),
+        (&restricted, "+@nosuch", AclParseError::UnknownName),
+        (&restricted, "-@nosuch", AclParseError::UnknownName),
+        (&restricted, "+object|nosuch", AclParseError::UnknownName),
+        (&restricted, "-get|a", AclParseError::UnknownName),
+        (&restricted, "+get|a|b", AclParseError::UnknownName),
+        (&restricted, "+quoris.expire", AclParseError::UnknownName),
+        (&restricted, "+object|", AclParseError::Syntax),
+        (&restricted, "+get|", AclParseError::Syntax),
+        (&restricted, "+object|freq|a", AclParseError::FirstArgOfSubcommand),
+        (&restricted, "%~a", AclParseError::Syntax),
+        (&restricted, "%X~a", AclParseError::Syntax),
+        (&restricted, "%RR~a", AclParseError::Syntax),
+        (&restricted, "~a b", AclParseError::Syntax),
+        (&restricted, "&a b", AclParseError::Syntax),
+        (&unrestricted, "~a", AclParseError::AllKeys),
+        (&unrestricted, "%R~a", AclParseError::AllKeys),
+        (&unrestricted, "&a", AclParseError::AllChannels),
     ] {
         let mut changed = original.clone();
-        assert_eq!(changed.apply(rule.as_bytes(), &catalog, false), Err(expected), "{rule}");
+        assert_eq!(changed.apply_rule(rule.as_bytes(), &catalog, false), Err(expected), "{rule}");
         assert_eq!(&changed, original, "{rule}");
     }
 }
@@ -188,11 +197,11 @@ fn one_selector_must_allow_the_whole_request() {
     ] {
         let permissions =
             parse_rules(rules, &catalog).unwrap_or_else(|error| panic!("{rules}: {error}"));
-        assert_eq!(check(&permissions, line, &catalog), expected, "{rules}: {line}");
+        assert_eq!(check_request(&permissions, line, &catalog), expected, "{rules}: {line}");
         // A replica that decodes the permissions from the log reaches the same decision.
         let texts = permissions.encode(&catalog);
         let decoded = Permissions::decode(texts.iter().map(Vec::as_slice), &catalog);
-        assert_eq!(check(&decoded, line, &catalog), expected, "{rules}, decoded: {line}");
+        assert_eq!(check_request(&decoded, line, &catalog), expected, "{rules}, decoded: {line}");
     }
 }
 

@@ -17,7 +17,7 @@ const TIMEOUT_MS_MAX: f64 = i64::MAX as f64;
 ///
 /// # Errors
 /// Fails if the timeout is not a number, is negative, or ends after `i64::MAX` milliseconds.
-pub fn timeout(arg: &[u8], now_ms: u64) -> Result<Option<u64>> {
+pub fn parse_timeout(arg: &[u8], now_ms: u64) -> Result<Option<u64>> {
     let seconds = options::double(arg).map_err(|_| TIMEOUT_NOT_FLOAT)?;
     let millis = libm::ceil(seconds * 1000.0);
     if millis >= TIMEOUT_MS_MAX {
@@ -37,8 +37,8 @@ pub fn timeout(arg: &[u8], now_ms: u64) -> Result<Option<u64>> {
 /// keys, otherwise its position in the command's spec.
 pub fn timeout_index(spec: &Spec, args: &Args<'_>) -> usize {
     let position = spec.args.iter().position(|arg| arg.kind == ArgKind::Double).unwrap_or(0);
-    let is_fixed = spec.args[..position].iter().all(|arg| !arg.multiple);
-    if is_fixed { position + 1 } else { args.len() - 1 }
+    let has_fixed_position = spec.args[..position].iter().all(|arg| !arg.multiple);
+    if has_fixed_position { position + 1 } else { args.len() - 1 }
 }
 
 /// Returns how many elements a key needs before a blocked request can be served: 1, unless
@@ -75,7 +75,7 @@ mod tests {
         ];
         for (arg, expected) in table {
             let text = core::str::from_utf8(arg).unwrap_or_default();
-            assert_eq!(timeout(arg, 1_700_000_000_000), expected, "{text}");
+            assert_eq!(parse_timeout(arg, 1_700_000_000_000), expected, "{text}");
         }
     }
 }

@@ -1,4 +1,8 @@
-//! The internal command that gives an entry its allocation budget; see [`crate::growth`].
+//! The internal command that limits how much memory the remaining commands of a log entry may
+//! allocate.
+//!
+//! Commands that can allocate far more than their request size "charge" those bytes to a replicated
+//! running total, and fail with `-OOM` once the budget is exhausted; see [`crate::growth`].
 
 use quoris_resp::Writer;
 
@@ -13,6 +17,9 @@ use crate::version::RESOURCE_LIMITS;
 pub(super) const COMMANDS: &[Command] = &[BUDGET];
 
 /// `QUORIS.BUDGET total [script-memory-limit]`
+///
+/// `total` is the value in bytes that the running total may reach. The budget is the difference,
+/// but at least [`BUDGET_MIN`].
 const BUDGET: Command = Command {
     spec: Spec::new(
         "quoris.budget",
@@ -27,13 +34,14 @@ const BUDGET: Command = Command {
 };
 
 fn budget(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let total = u64::try_from(options::integer(args.get(1))?).unwrap_or(0);
-    let limit = args.try_get(2).map(options::integer).transpose()?;
-    cx.effects.script_memory_limit = limit.and_then(|bytes| usize::try_from(bytes).ok());
-    let charged = cx.effects.charged_before + cx.effects.charged;
-    let remaining = total.saturating_sub(charged);
-    cx.effects.budget = Some(remaining.max(BUDGET_MIN));
-    cx.effects.is_memory_exhausted = remaining < BUDGET_MIN;
+    let total_bytes_max = u64::try_from(options::integer(args.get(1))?).unwrap_or(0);
+    let script_memory_limit = args.try_get(2).map(options::integer).transpose()?;
+    cx.effects.script_memory_limit =
+        script_memory_limit.and_then(|bytes| usize::try_from(bytes).ok());
+    let charged_bytes = cx.effects.charged_before + cx.effects.charged;
+    let remaining_bytes = total_bytes_max.saturating_sub(charged_bytes);
+    cx.effects.budget = Some(remaining_bytes.max(BUDGET_MIN));
+    cx.effects.is_memory_exhausted = remaining_bytes < BUDGET_MIN;
     reply.ok();
     Ok(())
 }

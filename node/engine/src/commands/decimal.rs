@@ -86,7 +86,7 @@ impl Decimal {
     }
 
     /// Returns the difference, or `None` if it is infinite or NaN.
-    pub fn minus(self, other: Decimal) -> Option<Decimal> {
+    pub fn subtract(self, other: Decimal) -> Option<Decimal> {
         let negated = match other {
             Decimal::Exact(scaled) => scaled.checked_neg().map(Decimal::Exact),
             Decimal::Approximate(_) => None,
@@ -106,7 +106,7 @@ fn parse_fixed_point(text: &[u8]) -> Option<i128> {
     let mut scaled: i128 = 0;
     // The power of ten by which the digits read so far must still be scaled.
     let mut shift = DECIMAL_PLACES.checked_add(exponent)?;
-    let (mut after_point, mut rounded) = (false, false);
+    let (mut after_point, mut has_rounded) = (false, false);
     for &byte in mantissa {
         match byte {
             b'.' => after_point = true,
@@ -114,8 +114,8 @@ fn parse_fixed_point(text: &[u8]) -> Option<i128> {
                 let digit = i128::from(byte - b'0');
                 if after_point && shift <= 0 {
                     // Past the 17th place, only the first digit affects rounding.
-                    scaled = scaled.checked_add(i128::from(!rounded && digit >= 5))?;
-                    rounded = true;
+                    scaled = scaled.checked_add(i128::from(!has_rounded && digit >= 5))?;
+                    has_rounded = true;
                     continue;
                 }
                 scaled = scaled.checked_mul(10)?.checked_add(digit)?;
@@ -148,8 +148,10 @@ mod tests {
     use super::*;
 
     fn sum(left: &str, right: &str) -> String {
-        let left = Decimal::parse(left.as_bytes()).expect("a number");
-        left.add(Decimal::parse(right.as_bytes()).expect("a number")).expect("finite").format()
+        let left = Decimal::parse(left.as_bytes()).expect("the left operand should parse");
+        left.add(Decimal::parse(right.as_bytes()).expect("the right operand should parse"))
+            .expect("the sum should be finite")
+            .format()
     }
 
     #[test]

@@ -51,12 +51,12 @@ pub fn sample_indexes(
 /// Returns the size limit of a reply that may repeat elements, which equals the maximum string
 /// length. Without it, a small request for many copies of a long element could exhaust the node's
 /// memory.
-pub fn repeated_bytes_max(settings: &Settings) -> usize {
+pub fn repeating_reply_bytes_max(settings: &Settings) -> usize {
     usize::try_from(settings.string_bytes_max).unwrap_or(usize::MAX)
 }
 
 /// Returns whether the reply that began at `start` exceeds `max_bytes` or the writer's own limit.
-pub fn exceeds(reply: &Writer<'_>, start: usize, max_bytes: usize) -> bool {
+pub fn exceeds_size_limit(reply: &Writer<'_>, start: usize, max_bytes: usize) -> bool {
     reply.is_truncated() || reply.mark() - start > max_bytes
 }
 
@@ -66,6 +66,7 @@ pub const REPEAT_NOTE: &str =
 
 /// Limits the size of a reply when the request names the same key or element repeatedly.
 pub struct RepeatGuard {
+    /// Offset in the output buffer at which the reply begins.
     start: usize,
     max_bytes: usize,
 }
@@ -73,7 +74,7 @@ pub struct RepeatGuard {
 impl RepeatGuard {
     /// Starts measuring at the writer's current position.
     pub fn new(reply: &Writer<'_>, settings: &Settings) -> Self {
-        RepeatGuard { start: reply.mark(), max_bytes: repeated_bytes_max(settings) }
+        RepeatGuard { start: reply.mark(), max_bytes: repeating_reply_bytes_max(settings) }
     }
 
     /// Checks the size of the reply so far. The limit applies only if `names` contains duplicates.
@@ -93,12 +94,14 @@ impl RepeatGuard {
         if reply.mark() - self.start <= self.max_bytes {
             Ok(())
         } else {
-            self.check_duplicates(names)
+            self.reject_duplicates(names)
         }
     }
 
+    /// Fails if `names` contains duplicates. Lifts the limit, so that this runs at most once per
+    /// reply.
     #[cold]
-    fn check_duplicates<'a>(&mut self, names: impl ExactSizeIterator<Item = &'a [u8]>) -> Result {
+    fn reject_duplicates<'a>(&mut self, names: impl ExactSizeIterator<Item = &'a [u8]>) -> Result {
         let count = names.len();
         self.max_bytes = usize::MAX;
         let distinct: BTreeSet<&[u8]> = names.collect();
@@ -118,7 +121,7 @@ impl RepeatGuard {
 /// visited element is returned again, which Redis also allows. All replicas have the same order, so
 /// a scan can continue after a failover.
 ///
-/// As in Redis, a compactly encoded collection is returned in one call.
+/// As in Redis, a collection with a compact encoding (listpack or intset) is returned in one call.
 pub fn scan_range(cursor: u64, count: usize, len: usize, is_compact: bool) -> (Range<usize>, u64) {
     if is_compact {
         return (0..len, 0);

@@ -39,7 +39,7 @@ impl TimeUnit {
             ("exat", TimeUnit::UnixSeconds),
             ("pxat", TimeUnit::UnixMilliseconds),
         ];
-        ALL.iter().find(|(name, _)| is(arg, name)).map(|(_, unit)| *unit)
+        ALL.iter().find(|(command_name, _)| is(arg, command_name)).map(|(_, unit)| *unit)
     }
 
     /// Whether the time counts from the Unix epoch.
@@ -61,9 +61,14 @@ impl TimeUnit {
 /// outside the `EXPIRE` family require.
 ///
 /// # Errors
-/// `ERR value is not an integer …` or `ERR invalid expire time in '<name>' command`.
-pub fn positive_time(text: &[u8], unit: TimeUnit, now_ms: u64, name: &str) -> Result<u64> {
+/// `ERR value is not an integer …` or `ERR invalid expire time in '<command_name>' command`.
+pub fn parse_positive_expire_time(
+    text: &[u8],
+    unit: TimeUnit,
+    now_ms: u64,
+    command_name: &str,
+) -> Result<u64> {
     let value = integer(text)?;
     let at_ms = unit.to_unix_ms(value, now_ms).filter(|_| value > 0);
-    at_ms.map(|time_ms| time_ms as u64).ok_or_else(|| CommandError::invalid_expire(name))
+    at_ms.map(|time_ms| time_ms as u64).ok_or_else(|| CommandError::invalid_expire(command_name))
 }

@@ -92,7 +92,7 @@ const EXPIRE_TIME_MS_MAX: i64 = ((1 << 48) - 2) >> 2;
 /// # Errors
 /// Fails if the keyword is missing or the count is invalid or does not match.
 pub fn first_part_index<T: PartSyntax>(args: &Args<'_>) -> Result<usize> {
-    const FIRST: usize = 4;
+    const FIRST_PART_INDEX: usize = 4;
     if !is(args.get(2), T::KEYWORD) {
         return Err(T::KEYWORD_MISSING);
     }
@@ -100,8 +100,8 @@ pub fn first_part_index<T: PartSyntax>(args: &Args<'_>) -> Result<usize> {
     if count < 1 {
         return Err(T::COUNT_NOT_POSITIVE);
     }
-    let matches = usize::try_from(count).ok() == args.len().checked_sub(FIRST);
-    if matches { Ok(FIRST) } else { Err(T::COUNT_MISMATCH) }
+    let count_matches = usize::try_from(count).ok() == args.len().checked_sub(FIRST_PART_INDEX);
+    if count_matches { Ok(FIRST_PART_INDEX) } else { Err(T::COUNT_MISMATCH) }
 }
 
 /// Parses the part count at `index` and returns the argument range of the parts, each of which has
@@ -115,12 +115,12 @@ pub fn part_range(
     args_per_part: usize,
     not_positive: &CommandError,
 ) -> Result<Range<usize>> {
-    const TOO_FEW: CommandError = CommandError::fixed("ERR wrong number of arguments");
+    const TOO_FEW_ARGS: CommandError = CommandError::fixed("ERR wrong number of arguments");
     let count = options::integer_or(args.get(index), not_positive.clone())?;
     let count = i32::try_from(count).ok().filter(|count| *count > 0);
     let first = index + 1;
     let end = first + count.ok_or_else(|| not_positive.clone())? as usize * args_per_part;
-    if end <= args.len() { Ok(first..end) } else { Err(TOO_FEW) }
+    if end <= args.len() { Ok(first..end) } else { Err(TOO_FEW_ARGS) }
 }
 
 /// Returns the `ERR unknown argument` reply.
@@ -131,15 +131,20 @@ pub fn unknown_argument(arg: &[u8]) -> CommandError {
 /// Parses an expiration time into Unix milliseconds. The result may be in the past.
 ///
 /// # Errors
-/// Fails if the value is not an integer, is negative or is too large. `name` is the command name
-/// for the error text.
-pub fn parse_expire_time(text: &[u8], unit: TimeUnit, now_ms: u64, name: &str) -> Result<u64> {
+/// Fails if the value is not an integer, is negative or is too large. `command_name` appears in the
+/// error text.
+pub fn parse_expire_time(
+    text: &[u8],
+    unit: TimeUnit,
+    now_ms: u64,
+    command_name: &str,
+) -> Result<u64> {
     let value = options::integer(text)?;
     if value < 0 {
         return Err(NEGATIVE_TIME);
     }
     let at_ms = unit.to_unix_ms(value, now_ms).filter(|at_ms| *at_ms <= EXPIRE_TIME_MS_MAX);
-    at_ms.map(|at_ms| at_ms as u64).ok_or_else(|| CommandError::invalid_expire(name))
+    at_ms.map(|at_ms| at_ms as u64).ok_or_else(|| CommandError::invalid_expire(command_name))
 }
 
 // Status codes that are returned for each part.
@@ -170,12 +175,12 @@ impl Condition {
     }
 
     /// A part without a TTL is treated as expiring later than any other.
-    fn holds(self, old: Option<u64>, new: u64) -> bool {
+    fn is_met(self, current_ms: Option<u64>, requested_ms: u64) -> bool {
         match self {
-            Condition::Nx => old.is_none(),
-            Condition::Xx => old.is_some(),
-            Condition::Gt => old.is_some_and(|old| old < new),
-            Condition::Lt => old.is_none_or(|old| old > new),
+            Condition::Nx => current_ms.is_none(),
+            Condition::Xx => current_ms.is_some(),
+            Condition::Gt => current_ms.is_some_and(|old| old < requested_ms),
+            Condition::Lt => current_ms.is_none_or(|old| old > requested_ms),
         }
     }
 }
@@ -212,8 +217,8 @@ fn parse_condition_and_parts<T: PartSyntax>(
     Ok((condition, part_args.ok_or(missing)?))
 }
 
-/// Sets the expiration time of parts and replies with a status code for each. `name` is the command
-/// name.
+/// Sets the expiration time of parts and replies with a status code for each. A time in the past
+/// deletes the part.
 ///
 /// # Errors
 /// Returns `WRONGTYPE` or an argument error.
@@ -222,19 +227,21 @@ pub fn expire<T: PartSyntax>(
     args: Args<'_>,
     reply: &mut Writer<'_>,
     unit: TimeUnit,
-    name: &str,
+    command_name: &str,
 ) -> Result {
     let (key, now_ms) = (cx.key(&args, 1), cx.now_ms());
     cx.get::<T>(&key)?;
-    let at_ms = parse_expire_time(args.get(2), unit, cx.stamp_ms(), name)?;
+    let at_ms = parse_expire_time(args.get(2), unit, cx.stamp_ms(), command_name)?;
     let (condition, part_args) = parse_condition_and_parts::<T>(&args)?;
+    // Engine versions below `BASELINE` accept only `[condition] keyword count part…`, in that
+    // order.
     let is_legacy_syntax = part_args == (5 + usize::from(condition.is_some())..args.len());
     if !is_legacy_syntax && !cx.supports(BASELINE) {
         return Err(UPGRADE_PENDING);
     }
     let part_args = args.range(part_args);
     reply.array(part_args.len());
-    let seed = cx.hasher().seed();
+    let hash_seed = cx.hasher().seed();
     let Some(collection) = cx.expiring_mut::<T>(&key, part_args.clone())? else {
         part_args.for_each(|_| reply.integer(NO_PART));
         return Ok(());
@@ -243,7 +250,9 @@ pub fn expire<T: PartSyntax>(
     for part in part_args {
         let code = match collection.deadline_ms(part, now_ms) {
             None => NO_PART,
-            Some(old) if condition.is_some_and(|condition| !condition.holds(old, at_ms)) => {
+            Some(current_ms)
+                if condition.is_some_and(|condition| !condition.is_met(current_ms, at_ms)) =>
+            {
                 CONDITION_NOT_MET
             }
             Some(_) if at_ms <= now_ms => {
@@ -252,7 +261,7 @@ pub fn expire<T: PartSyntax>(
                 DELETED
             }
             Some(_) => {
-                collection.set_deadline(part, Some(at_ms), seed);
+                collection.set_deadline(part, Some(at_ms), hash_seed);
                 changed = true;
                 UPDATED
             }
@@ -260,8 +269,8 @@ pub fn expire<T: PartSyntax>(
         reply.integer(code);
     }
     if changed || deleted {
-        let [expire, _, remove] = T::EVENTS;
-        cx.record_change(&key, T::CLASS, if deleted { remove } else { expire });
+        let [expire_event, _, remove_event] = T::EVENTS;
+        cx.record_change(&key, T::CLASS, if deleted { remove_event } else { expire_event });
         cx.remove_if_empty::<T>(&key);
         cx.track_element_expiry(&key);
     }
@@ -281,7 +290,7 @@ pub fn persist<T: PartSyntax>(
     cx.get::<T>(&key)?;
     let first = first_part_index::<T>(&args)?;
     reply.array(args.len() - first);
-    let seed = cx.hasher().seed();
+    let hash_seed = cx.hasher().seed();
     let Some(collection) = cx.expiring_mut::<T>(&key, args.from(first))? else {
         args.from(first).for_each(|_| reply.integer(NO_PART));
         return Ok(());
@@ -292,7 +301,7 @@ pub fn persist<T: PartSyntax>(
             None => NO_PART,
             Some(None) => NO_TTL,
             Some(Some(_)) => {
-                collection.set_deadline(part, None, seed);
+                collection.set_deadline(part, None, hash_seed);
                 changed = true;
                 UPDATED
             }
@@ -320,7 +329,9 @@ pub fn reply_ttls<T: PartSyntax>(
     reply.array(args.len() - first);
     for part in args.from(first) {
         reply.integer(
-            match collection.and_then(|collection| collection.deadline_ms(part, cx.expiry_ms())) {
+            match collection
+                .and_then(|collection| collection.deadline_ms(part, cx.expiry_cutoff_ms()))
+            {
                 None => NO_PART,
                 Some(None) => NO_TTL,
                 Some(Some(at_ms)) => convert(at_ms, cx.now_before(at_ms)) as i64,
@@ -336,16 +347,17 @@ mod tests {
 
     #[test]
     fn expire_times_are_range_checked() {
-        const TOO_FAR: CommandError = CommandError::fixed("ERR invalid expire time in 'x' command");
+        const TIME_TOO_LARGE: CommandError =
+            CommandError::fixed("ERR invalid expire time in 'x' command");
         for (text, unit, expected) in [
             ("0", TimeUnit::UnixSeconds, Ok(0)),
             ("10", TimeUnit::Seconds, Ok(11_000)),
             ("10", TimeUnit::Milliseconds, Ok(1010)),
             ("70368744177663", TimeUnit::UnixMilliseconds, Ok(70_368_744_177_663)),
-            ("70368744177664", TimeUnit::UnixMilliseconds, Err(TOO_FAR)),
-            ("70368744177663", TimeUnit::Milliseconds, Err(TOO_FAR)),
+            ("70368744177664", TimeUnit::UnixMilliseconds, Err(TIME_TOO_LARGE)),
+            ("70368744177663", TimeUnit::Milliseconds, Err(TIME_TOO_LARGE)),
             ("70368744177", TimeUnit::UnixSeconds, Ok(70_368_744_177_000)),
-            ("9223372036854775807", TimeUnit::Seconds, Err(TOO_FAR)),
+            ("9223372036854775807", TimeUnit::Seconds, Err(TIME_TOO_LARGE)),
             ("-1", TimeUnit::Seconds, Err(NEGATIVE_TIME)),
         ] {
             assert_eq!(

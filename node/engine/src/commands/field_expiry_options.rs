@@ -14,7 +14,7 @@ use crate::version::{BASELINE, UPGRADE_PENDING};
 /// The error of `HSETEX` and `SADDEX` for conflicting expiration options.
 pub const ONE_EXPIRY_OR_KEEPTTL: CommandError =
     CommandError::fixed("ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified");
-const NO_TIME: CommandError = CommandError::fixed("ERR missing expire time");
+const MISSING_EXPIRE_TIME: CommandError = CommandError::fixed("ERR missing expire time");
 
 /// The keywords and error replies that differ between these commands.
 pub struct OptionSyntax {
@@ -25,7 +25,7 @@ pub struct OptionSyntax {
     pub args_per_part: usize,
     /// The options that require all parts or no parts to exist, and the error for giving more than
     /// one.
-    pub existence: Option<([&'static str; 2], CommandError)>,
+    pub existence_options: Option<([&'static str; 2], CommandError)>,
     /// The option that replaces a time (`KEEPTTL` or `PERSIST`), its effect, and the error for
     /// conflicting expiration options.
     pub no_time_option: (&'static str, Expiry, CommandError),
@@ -62,7 +62,7 @@ impl Options {
                 if expiry.is_some() {
                     return Err(expiry_conflict.clone());
                 }
-                let text = args.try_get(index).ok_or(NO_TIME)?;
+                let text = args.try_get(index).ok_or(MISSING_EXPIRE_TIME)?;
                 index += 1;
                 Expiry::At(parse_expire_time(text, unit, cx.stamp_ms(), syntax.command)?)
             } else if is(arg, syntax.keyword) {
@@ -77,9 +77,9 @@ impl Options {
                 part_args = Some(range);
                 continue;
             } else {
-                let (must_exist, conflict) =
-                    syntax.existence_option(arg).ok_or_else(|| unknown_argument(arg))?;
-                if exist.replace(must_exist).is_some() {
+                let (is_required, conflict) =
+                    syntax.parse_existence_option(arg).ok_or_else(|| unknown_argument(arg))?;
+                if exist.replace(is_required).is_some() {
                     return Err(conflict);
                 }
                 continue;
@@ -89,6 +89,7 @@ impl Options {
             }
         }
         let part_args = part_args.ok_or_else(|| CommandError::arity(syntax.command))?;
+        // Engine versions below `BASELINE` accept no options after the parts.
         if part_args.end < args.len() && !cx.supports(BASELINE) {
             return Err(UPGRADE_PENDING);
         }
@@ -99,8 +100,8 @@ impl Options {
 impl OptionSyntax {
     /// Parses an existence option. Returns whether the parts must exist, and the error to use if
     /// the option is repeated.
-    fn existence_option(&self, arg: &[u8]) -> Option<(bool, CommandError)> {
-        let ([all, none], conflict) = self.existence.as_ref()?;
+    fn parse_existence_option(&self, arg: &[u8]) -> Option<(bool, CommandError)> {
+        let ([all, none], conflict) = self.existence_options.as_ref()?;
         let must_exist = is(arg, all);
         (must_exist || is(arg, none)).then(|| (must_exist, conflict.clone()))
     }

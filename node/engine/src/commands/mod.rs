@@ -2,7 +2,11 @@
 //! commands.
 //!
 //! Each file holds command declarations followed by their handlers. Data layout belongs in
-//! `crate::types`. Script tests are in `tests/scripts/<family>/`, named after the command.
+//! `crate::types`. Tests are text files of requests and expected replies in
+//! `tests/scripts/<family>/`, named after the command.
+//!
+//! Write handlers run on every replica when a Raft log entry, which holds a batch of commands, is
+//! applied. Internal commands (`quoris.*`) are proposed by the shard leader itself.
 
 mod bitmaps;
 pub mod blocking;
@@ -33,7 +37,9 @@ mod strings;
 mod time;
 mod verify;
 
-pub use self::keys::{FLUSH_MODE, check_flush_mode, check_slots, reads_by_pattern};
+pub use self::keys::{
+    FLUSH_MODE, check_flush_mode, check_sort_pattern_slots, sort_pattern_acl_error,
+};
 pub use self::scripts::read_only_variant;
 use crate::command::Command;
 

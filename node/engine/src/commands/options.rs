@@ -47,7 +47,7 @@ pub fn double(text: &[u8]) -> Result<f64> {
 
 /// Parses a range bound as leniently as Redis does with `strtod`: an empty string is 0, leading
 /// whitespace is skipped, and overflow yields infinity.
-pub fn bound(text: &[u8]) -> Option<f64> {
+pub fn range_bound(text: &[u8]) -> Option<f64> {
     if text.is_empty() { Some(0.0) } else { parse_double(text.trim_ascii_start()) }
 }
 
@@ -72,14 +72,14 @@ pub fn cursor(text: &[u8]) -> Result<u64> {
         return u64::try_from(number).map_err(|_| INVALID_CURSOR);
     }
     let text = text.trim_ascii_start();
-    let (negative, digits) = match text {
+    let (is_negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),
         [b'+', rest @ ..] => (false, rest),
         _ => (false, text),
     };
     let parsed = core::str::from_utf8(digits).ok().and_then(|text| text.parse::<u64>().ok());
     let number = parsed.filter(|_| digits[0].is_ascii_digit()).ok_or(INVALID_CURSOR)?;
-    Ok(if negative { number.wrapping_neg() } else { number })
+    Ok(if is_negative { number.wrapping_neg() } else { number })
 }
 
 /// Parses an integer that can be negated, which excludes `i64::MIN`.
@@ -87,12 +87,12 @@ pub fn cursor(text: &[u8]) -> Result<u64> {
 /// # Errors
 /// Fails if the text is not an integer or is out of range.
 pub fn negatable_integer(text: &[u8]) -> Result<i64> {
-    const RANGE: CommandError = CommandError::fixed(
+    const NOT_NEGATABLE: CommandError = CommandError::fixed(
         "ERR value is out of range, value must between -9223372036854775807 and \
          9223372036854775807",
     );
     match integer(text)? {
-        i64::MIN => Err(RANGE),
+        i64::MIN => Err(NOT_NEGATABLE),
         count => Ok(count),
     }
 }
@@ -103,8 +103,8 @@ pub fn negatable_integer(text: &[u8]) -> Result<i64> {
 ///
 /// # Errors
 /// `ERR value is out of range`.
-pub fn sample_count(negative: i64) -> Result<usize> {
-    let count = negative.unsigned_abs();
+pub fn sample_count(negative_count: i64) -> Result<usize> {
+    let count = negative_count.unsigned_abs();
     if count > SAMPLES_MAX { Err(OUT_OF_RANGE) } else { Ok(count as usize) }
 }
 
@@ -126,14 +126,14 @@ impl<'a> ScanOptions<'a> {
     /// # Errors
     /// Returns a syntax error, or an integer error for an invalid count.
     pub fn parse(args: &Args<'a>, index: usize) -> Result<ScanOptions<'a>> {
-        ScanOptions::parse_with(args, index, |_| false)
+        ScanOptions::parse_with_flags(args, index, |_| false)
     }
 
     /// Like [`Self::parse`], but also accepts the valueless flags that `is_flag` recognizes.
     ///
     /// # Errors
     /// Returns a syntax error, or an integer error for an invalid count.
-    pub fn parse_with(
+    pub fn parse_with_flags(
         args: &Args<'a>,
         index: usize,
         mut is_flag: impl FnMut(&[u8]) -> bool,
@@ -144,6 +144,9 @@ impl<'a> ScanOptions<'a> {
             if is_flag(arg) {
                 index += 1;
                 continue;
+            }
+            if is(arg, "novalues") {
+                return Err(CommandError::fixed("ERR NOVALUES option can only be used in HSCAN"));
             }
             let value = args.try_get(index + 1).ok_or(SYNTAX)?;
             if is(arg, "count") {

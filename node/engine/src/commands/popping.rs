@@ -17,7 +17,7 @@ const INVALID_COUNT: CommandError = CommandError::fixed("ERR count should be gre
 ///
 /// # Errors
 /// Fails if the count is not a non-negative integer.
-pub fn count(args: &Args<'_>) -> Result<Option<usize>> {
+pub fn parse_count(args: &Args<'_>) -> Result<Option<usize>> {
     let Some(text) = args.try_get(2) else { return Ok(None) };
     let count = options::integer_or(text, MUST_BE_POSITIVE)?;
     usize::try_from(count).map(Some).map_err(|_| MUST_BE_POSITIVE)
@@ -82,7 +82,7 @@ pub fn pop_first_or_block(
     mut pop: impl FnMut(&mut WriteCx<'_>, &Key<'_>, &mut Writer<'_>) -> Result<bool>,
 ) -> Result {
     let last = args.len() - 1;
-    blocking::timeout(args.get(last), cx.now_ms())?;
+    blocking::parse_timeout(args.get(last), cx.now_ms())?;
     for index in 1..last {
         let key = cx.key(args, index);
         let popped = pop(cx, &key, reply);
@@ -108,7 +108,7 @@ pub fn multi_pop_or_block(
     args: &Args<'_>,
     pop: impl FnOnce(&mut WriteCx<'_>) -> Result<bool>,
 ) -> Result {
-    blocking::timeout(args.get(1), cx.now_ms())?;
+    blocking::parse_timeout(args.get(1), cx.now_ms())?;
     let popped = pop(cx);
     if !matches!(popped, Ok(true)) {
         cx.mark_would_block();

@@ -10,14 +10,14 @@ use crate::context::WriteCx;
 use crate::error::{Result, SYNTAX};
 use crate::spec::{Flags, Group, Spec, string};
 
-pub(super) const COMMANDS: &[Command] = &[FEED, PROPAGATE];
+pub(super) const COMMANDS: &[Command] = &[SWITCH_STREAM, PROPAGATE];
 
 const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
 
-/// quoris.feed [name]
+/// `QUORIS.FEED [name]`
 ///
 /// Starts the replication stream with the given name, or stops it if the name is omitted.
-const FEED: Command = Command {
+const SWITCH_STREAM: Command = Command {
     spec: Spec::new(
         "quoris.feed",
         Group::Server,
@@ -26,10 +26,12 @@ const FEED: Command = Command {
     )
     .args(&[string("name").optional()])
     .flags(FLAGS),
-    run: Run::Write(feed),
+    run: Run::Write(switch_stream),
 };
 
-/// quoris.tell arg [arg …]
+/// `QUORIS.TELL arg [arg …]`
+///
+/// Forwards the arguments to Redis replicas as one command, without executing it.
 const PROPAGATE: Command = Command {
     spec: Spec::new(
         "quoris.tell",
@@ -42,7 +44,7 @@ const PROPAGATE: Command = Command {
     run: Run::Write(propagate),
 };
 
-fn feed(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+fn switch_stream(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let name = args.try_get(1).map(|name| core::str::from_utf8(name).map_err(|_| SYNTAX));
     cx.effects.switch_replication(name.transpose()?.map(String::from));
     reply.ok();

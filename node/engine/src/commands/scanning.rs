@@ -22,12 +22,12 @@ pub const fn spec(name: &'static str, group: Group, summary: &'static str) -> Sp
 pub fn write<'a>(
     reply: &mut Writer<'_>,
     next_cursor: u64,
-    found: impl Iterator<Item = (Element<'a>, Option<Element<'a>>)>,
+    items: impl Iterator<Item = (Element<'a>, Option<Element<'a>>)>,
 ) {
     reply.array(2);
     reply.bulk(itoa::Buffer::new().format(next_cursor).as_bytes());
     let (array, mut len) = (reply.open(), 0);
-    for (element, value) in found {
+    for (element, value) in items {
         elements::write(reply, element);
         len += 1;
         if let Some(value) = value {

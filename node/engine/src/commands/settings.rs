@@ -11,21 +11,21 @@ use crate::error::{CommandError, Result, SYNTAX};
 use crate::settings::Settings;
 use crate::spec::{Flags, Group, Spec, block, string};
 
-pub(super) const COMMANDS: &[Command] = &[SETTING, CONFIG];
+pub(super) const COMMANDS: &[Command] = &[CHANGE_SETTINGS, RECORD_CONFIG];
 
 /// `QUORIS.SETTING name value [name value ...]`
-const SETTING: Command = Command {
+const CHANGE_SETTINGS: Command = Command {
     spec: Spec::new("quoris.setting", Group::Server, "0.1.0", "Changes replicated settings.")
         .args(&[block("setting", &[string("name"), string("value")]).multiple()])
         .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
-    run: Run::Write(setting),
+    run: Run::Write(change_settings),
 };
 
-/// QUORIS.CONFIG text
+/// `QUORIS.CONFIG text`
 ///
 /// Changes nothing. It carries the users and settings of the cluster into the archived log, where
 /// point-in-time recovery reads them.
-const CONFIG: Command = Command {
+const RECORD_CONFIG: Command = Command {
     spec: Spec::new("quoris.config", Group::Server, "0.1.0", "Records users and settings.")
         .args(&[string("text")])
         .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
@@ -40,14 +40,15 @@ const DATABASES_IN_USE: CommandError = CommandError::fixed(
 );
 
 /// Applies all settings atomically.
-fn setting(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+fn change_settings(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut settings = cx.settings().clone();
     let mut pairs = args.from(1);
     while let Some(name) = pairs.next() {
         let value = pairs.next().ok_or(SYNTAX)?;
-        set(&mut settings, name, value)?;
+        set_by_name(&mut settings, name, value)?;
     }
     let keyspace = cx.keyspace_mut();
+    // Keys staged by an incoming slot migration count too.
     if (settings.databases..keyspace.database_count())
         .any(|db| keyspace.database(db).len_with_staged() > 0)
     {
@@ -60,7 +61,7 @@ fn setting(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     Ok(())
 }
 
-fn set(settings: &mut Settings, name: &[u8], value: &[u8]) -> Result {
+fn set_by_name(settings: &mut Settings, name: &[u8], value: &[u8]) -> Result {
     let invalid = || {
         let name = alloc::string::String::from_utf8_lossy(name);
         CommandError::text(format!("ERR unknown replicated setting '{name}' or invalid value"))

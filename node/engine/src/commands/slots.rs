@@ -1,4 +1,7 @@
 //! Internal commands that leaders propose for slot migration; see [`crate::slots`].
+//!
+//! `job` and `attempt` identify one attempt of a migration job. A "staged" slot is being imported
+//! and is not yet served to clients.
 
 use quoris_resp::Writer;
 
@@ -9,14 +12,14 @@ use crate::error::{CommandError, NOT_INTEGER, Result, SYNTAX};
 use crate::slots::{MigrationAttempt, SlotChange, SlotSet, import};
 use crate::spec::{Flags, Group, Spec, integer, string};
 
-pub(super) const COMMANDS: &[Command] = &[SLOTS, IMPORT];
+pub(super) const COMMANDS: &[Command] = &[CHANGE_SLOTS, IMPORT];
 
 const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
 
-/// quoris.slots change job attempt first-last [first-last …]
+/// `QUORIS.SLOTS change job attempt first-last [first-last …]`
 ///
 /// Changes all slots atomically. Slots that this attempt has already changed are left as they are.
-const SLOTS: Command = Command {
+const CHANGE_SLOTS: Command = Command {
     spec: Spec::new(
         "quoris.slots",
         Group::Server,
@@ -25,10 +28,10 @@ const SLOTS: Command = Command {
     )
     .args(&[string("change"), string("job"), integer("attempt"), string("range").multiple()])
     .flags(FLAGS),
-    run: Run::Write(slots),
+    run: Run::Write(change_slots),
 };
 
-/// quoris.import job attempt chunk
+/// `QUORIS.IMPORT job attempt chunk`
 const IMPORT: Command = Command {
     spec: Spec::new(
         "quoris.import",
@@ -43,7 +46,7 @@ const IMPORT: Command = Command {
 
 const BAD_RANGE: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 
-fn slots(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+fn change_slots(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let change = SlotChange::parse(args.get(1)).ok_or(SYNTAX)?;
     let attempt = MigrationAttempt::parse(args.get(2), args.get(3)).ok_or(NOT_INTEGER)?;
     let mut slots = SlotSet::default();
@@ -63,7 +66,7 @@ fn slots(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 fn import_chunk(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let attempt = MigrationAttempt::parse(args.get(1), args.get(2)).ok_or(NOT_INTEGER)?;
     let clock = cx.clock();
-    let records = import(cx.keyspace, cx.settings, clock, attempt, args.get(3))?;
-    reply.count(records);
+    let record_count = import(cx.keyspace, cx.settings, clock, attempt, args.get(3))?;
+    reply.count(record_count);
     Ok(())
 }

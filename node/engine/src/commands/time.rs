@@ -1,4 +1,5 @@
-//! The internal command behind `CLUSTER RESETTIME`: the only way for a shard's time to decrease.
+//! The internal command behind `CLUSTER RESETTIME`. It is the only way to set back a shard's
+//! replicated clock, which advances with the timestamps of its log entries.
 
 use quoris_resp::Writer;
 
@@ -10,10 +11,10 @@ use crate::spec::{Flags, Group, Spec, integer};
 
 pub(super) const COMMANDS: &[Command] = &[RESET_TIME];
 
-/// quoris.resettime unix-time-milliseconds
+/// `QUORIS.RESETTIME unix-time-milliseconds`
 ///
-/// Takes effect at the end of the entry. The leader must have removed everything that has expired,
-/// which would otherwise become visible again.
+/// Takes effect at the end of the log entry. The leader must have removed everything that has
+/// expired, which would otherwise become visible again.
 const RESET_TIME: Command = Command {
     spec: Spec::new("quoris.resettime", Group::Server, "0.1.0", "Sets the shard's time back.")
         .args(&[integer("unix-time-milliseconds")])
@@ -22,8 +23,8 @@ const RESET_TIME: Command = Command {
 };
 
 fn reset_time(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let now_ms = u64::try_from(options::integer(args.get(1))?).map_err(|_| NOT_INTEGER)?;
-    cx.effects.time_reset_ms = Some(now_ms.min(cx.now_ms()));
+    let target_ms = u64::try_from(options::integer(args.get(1))?).map_err(|_| NOT_INTEGER)?;
+    cx.effects.time_reset_ms = Some(target_ms.min(cx.now_ms()));
     reply.ok();
     Ok(())
 }

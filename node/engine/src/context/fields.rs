@@ -1,4 +1,7 @@
 //! Access to hashes and sets that hides expired fields and members.
+//!
+//! An element's *deadline* is its expiration time in milliseconds since the Unix epoch. A
+//! collection is *timed* while it uses a representation that stores deadlines.
 
 use alloc::vec::Vec;
 
@@ -100,7 +103,7 @@ impl<'e> ReadCx<'e> {
     /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn fields(&self, key: &Key<'_>) -> Result<Option<Fields<'e>>> {
-        Ok(self.get::<Hash>(key)?.map(|hash| hash.at(self.expiry_ms())))
+        Ok(self.get::<Hash>(key)?.map(|hash| hash.at(self.expiry_cutoff_ms())))
     }
 
     /// Returns the unexpired members of the set at `key`.
@@ -109,7 +112,7 @@ impl<'e> ReadCx<'e> {
     /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn members(&self, key: &Key<'_>) -> Result<Option<Members<'e>>> {
-        Ok(self.get::<Set>(key)?.map(|set| set.at(self.expiry_ms())))
+        Ok(self.get::<Set>(key)?.map(|set| set.at(self.expiry_cutoff_ms())))
     }
 }
 
@@ -167,8 +170,10 @@ impl WriteCx<'_> {
                 return self.get_mut::<T>(key);
             }
         }
+        let clock = self.clock();
         let entry =
             self.keyspace.database_mut(self.db).get_mut(key).expect("the key was just found");
+        entry.mark_used(clock);
         entry.collection_mut().map(Some).ok_or(WRONG_TYPE)
     }
 
@@ -190,14 +195,15 @@ impl WriteCx<'_> {
                 return self.get_or_new::<T>(key);
             }
         }
+        let clock = self.clock();
         let entry =
             self.keyspace.database_mut(self.db).get_mut(key).expect("the key was just found");
+        entry.mark_used(clock);
         entry.collection_mut().ok_or(WRONG_TYPE)
     }
 
     /// Removes those of `elements` that have expired, and up to `limit` others, from the hash or
-    /// set
-    /// at `key`. Deletes the key if it becomes empty. Returns the number removed.
+    /// set at `key`. Deletes the key if it becomes empty. Returns the number removed.
     pub fn expire_elements<'a, T: Expiring>(
         &mut self,
         key: &Key<'_>,

@@ -4,9 +4,9 @@
 //! expired at the log entry's time. A [`WriteCx`] also deletes an expired key before modifying or
 //! replacing it.
 //!
-//! Invariant: every result depends only on the applied entries and the stamp. The exception is a
-//! [`ReadCx`] outside the log, which carries the caller's clock and seed. That clock does not hide
-//! keys.
+//! Invariant: every result depends only on the applied entries and the current entry's
+//! [`Stamp`](crate::Stamp) (time, random seed and engine version). The exception is a [`ReadCx`]
+//! outside the log, which carries the caller's clock and seed. That clock does not hide keys.
 
 mod fields;
 mod read;

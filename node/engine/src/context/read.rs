@@ -18,12 +18,12 @@ pub struct ReadCx<'e> {
     pub(crate) table: &'e CommandTable,
     pub(crate) db: u16,
     pub(crate) now_ms: u64,
-    pub(crate) expiry_ms: u64,
+    pub(crate) expiry_cutoff_ms: u64,
     pub(crate) version: u32,
     pub(crate) rng: RefCell<Rng>,
     pub(crate) lookups: &'e LookupStats,
     /// Whether lookups update the keys' LRU/LFU metadata.
-    pub(crate) touches: bool,
+    pub(crate) updates_access: bool,
     /// Whether a script has called the command.
     pub(crate) in_script: bool,
 }
@@ -55,14 +55,14 @@ impl<'e> ReadCx<'e> {
     }
 
     /// Keys and elements that expire at or before this time are hidden.
-    pub fn expiry_ms(&self) -> u64 {
-        self.expiry_ms
+    pub fn expiry_cutoff_ms(&self) -> u64 {
+        self.expiry_cutoff_ms
     }
 
     /// Returns the time from which to compute the TTL of a visible key or element. It is always
-    /// before `deadline_ms`, even if the reader's clock has passed that.
-    pub fn now_before(&self, deadline_ms: u64) -> u64 {
-        self.now_ms.min(deadline_ms.saturating_sub(1))
+    /// before `expire_at_ms`, even if the reader's clock has passed that.
+    pub fn now_before(&self, expire_at_ms: u64) -> u64 {
+        self.now_ms.min(expire_at_ms.saturating_sub(1))
     }
 
     /// Returns whether the behavior of engine `version` is enabled; see [`crate::version`].
@@ -106,7 +106,7 @@ impl<'e> ReadCx<'e> {
 
     /// Returns whether an entry is visible to clients, that is, not expired.
     pub fn is_live(&self, entry: &Entry) -> bool {
-        entry.expire_at_ms().is_none_or(|expire_at_ms| expire_at_ms > self.expiry_ms)
+        entry.expire_at_ms().is_none_or(|expire_at_ms| expire_at_ms > self.expiry_cutoff_ms)
     }
 
     /// Looks up an unexpired key, and updates the hit statistics and LRU/LFU metadata.
@@ -117,7 +117,7 @@ impl<'e> ReadCx<'e> {
             return None;
         };
         self.lookups.hits.set(self.lookups.hits.get() + 1);
-        if self.touches {
+        if self.updates_access {
             entry.mark_used(self.clock());
         }
         Some(entry)

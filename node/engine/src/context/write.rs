@@ -1,4 +1,6 @@
 //! The context of write command handlers, which run while a log entry is applied.
+//!
+//! The *stamp* is the time, random seed and engine version that the leader chose for the entry.
 
 use quoris_resp::Writer;
 
@@ -205,9 +207,9 @@ impl WriteCx<'_> {
 
     /// Like [`WriteCx::put`], but sends the `new` notification even if the key existed.
     pub fn put_as_new(&mut self, key: &Key<'_>, value: Value, expiry: Expiry) {
-        let replaces = self.entry(key).is_some();
+        let existed = self.entry(key).is_some();
         self.put(key, value, expiry);
-        if replaces {
+        if existed {
             self.notify(EventClass::New, "new", key);
         }
     }
@@ -219,7 +221,7 @@ impl WriteCx<'_> {
     }
 
     /// Stores a string without trying the integer encoding.
-    pub fn put_text(&mut self, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {
+    pub fn put_bytes(&mut self, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {
         self.store(key, Content::String(StringRef::Bytes(bytes)), expiry);
     }
 
@@ -236,7 +238,7 @@ impl WriteCx<'_> {
     /// Returns `WRONGTYPE` if the key holds another type.
     pub fn grow_string(&mut self, key: &Key<'_>, len: usize) -> Result<&mut [u8]> {
         if self.string(key)?.is_none() {
-            self.put_text(key, b"", Expiry::Clear);
+            self.put_bytes(key, b"", Expiry::Clear);
         } else if let Some(entry) = self.entry(key) {
             entry.mark_used(self.clock());
         }
@@ -266,18 +268,18 @@ impl WriteCx<'_> {
     pub(crate) fn set_lru_or_lfu(
         &mut self,
         key: &Key<'_>,
-        idle: Option<u64>,
+        idle_seconds: Option<u64>,
         frequency: Option<u8>,
     ) {
         let clock = self.clock();
         if let Some(entry) = self.keyspace.database_mut(self.db).get_mut(key)
-            && let Some(record) = clock.encode(idle, frequency)
+            && let Some(access) = clock.encode(idle_seconds, frequency)
         {
-            entry.set_access(record);
+            entry.set_access(access);
         }
     }
 
-    /// Returns whether a key is exempt from eviction.
+    /// Returns whether a key is exempt from eviction (`BLESS`).
     pub(crate) fn is_blessed(&self, key: &Key<'_>) -> bool {
         let database = self.keyspace.database(self.db);
         database.blessed_len() > 0 && database.get(key).is_some_and(Entry::is_blessed)
@@ -290,8 +292,8 @@ impl WriteCx<'_> {
 
     /// Removes a key's TTL and returns whether it had one.
     pub fn persist(&mut self, key: &Key<'_>) -> bool {
-        let expires = self.entry(key).is_some_and(|entry| entry.expire_at_ms().is_some());
-        expires && self.set_expiry(key, None)
+        let has_ttl = self.entry(key).is_some_and(|entry| entry.expire_at_ms().is_some());
+        has_ttl && self.set_expiry(key, None)
     }
 
     /// Returns a deep copy of a key's value, and its expiration time.
@@ -350,11 +352,11 @@ impl WriteCx<'_> {
     /// Deletes the key if its collection is empty, and returns whether it did.
     pub fn remove_if_empty<T: Collection>(&mut self, key: &Key<'_>) -> bool {
         let value = self.keyspace.database(self.db).get(key).map(Entry::value);
-        let empty = value.and_then(T::in_ref).is_some_and(Collection::is_empty);
-        if empty {
+        let is_empty = value.and_then(T::in_ref).is_some_and(Collection::is_empty);
+        if is_empty {
             self.remove_emptied(key);
         }
-        empty
+        is_empty
     }
 
     /// Removes a key whose collection has become empty.
@@ -412,8 +414,8 @@ impl WriteCx<'_> {
     }
 
     /// Adds to the count of evicted keys.
-    pub fn count_evicted(&mut self, keys: u64) {
-        self.effects.evicted += keys;
+    pub fn count_evicted(&mut self, count: u64) {
+        self.effects.evicted += count;
     }
 
     /// Records a change that does not affect blocked clients, `WATCH` or client-side caches.
@@ -460,11 +462,11 @@ impl WriteCx<'_> {
     #[inline]
     pub fn delete_if_expired(&mut self, key: &Key<'_>) -> bool {
         let database = self.keyspace.database(self.db);
-        database.may_have_expired(key.slot, self.now_ms) && self.delete_expired(key)
+        database.may_have_expired(key.slot, self.now_ms) && self.look_up_and_delete_expired(key)
     }
 
     #[cold]
-    fn delete_expired(&mut self, key: &Key<'_>) -> bool {
+    fn look_up_and_delete_expired(&mut self, key: &Key<'_>) -> bool {
         let found = self.keyspace.database(self.db).get(key);
         let expired = found.is_some_and(|entry| !self.is_live(entry));
         if expired {

@@ -1,9 +1,12 @@
 //! `FUNCTION LOAD`, `DELETE`, `FLUSH` and `RESTORE`: parsing and execution.
+//!
+//! In a sharded cluster, a load or delete may already have arrived through the topology group. The
+//! client's own request then succeeds once instead of failing; see [`super`].
 
 use alloc::format;
 use alloc::string::String;
 
-use super::library::Header;
+use super::library::LibraryHeader;
 use super::{Functions, Library};
 use crate::command::Args;
 use crate::error::{CommandError, Result};
@@ -34,12 +37,12 @@ pub(crate) enum Change<'a> {
     Load { source: &'a [u8], replace: bool },
     Delete { name: &'a [u8] },
     Flush,
-    Restore { payload: &'a [u8], policy: Policy },
+    Restore { payload: &'a [u8], policy: RestorePolicy },
 }
 
 /// How `FUNCTION RESTORE` treats existing libraries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Policy {
+pub(crate) enum RestorePolicy {
     /// Deletes all of them.
     Flush,
     /// Fails on a name collision.
@@ -63,21 +66,21 @@ impl<'a> Change<'a> {
     /// # Errors
     /// Returns Redis's error for an invalid option.
     pub(crate) fn parse(args: &Args<'a>) -> Result<Self> {
-        let is = |word: &str| args[1].eq_ignore_ascii_case(word.as_bytes());
-        if is("load") {
-            return Self::load(args);
+        let is_subcommand = |word: &str| args[1].eq_ignore_ascii_case(word.as_bytes());
+        if is_subcommand("load") {
+            return Self::parse_load(args);
         }
-        if is("delete") {
+        if is_subcommand("delete") {
             return Ok(Change::Delete { name: args.get(2) });
         }
-        if is("flush") {
-            return Self::flush(args);
+        if is_subcommand("flush") {
+            return Self::parse_flush(args);
         }
-        assert!(is("restore"), "no other subcommand changes functions");
-        Self::restore(args)
+        assert!(is_subcommand("restore"), "no other subcommand changes functions");
+        Self::parse_restore(args)
     }
 
-    fn load(args: &Args<'a>) -> Result<Self> {
+    fn parse_load(args: &Args<'a>) -> Result<Self> {
         let last = args.len() - 1;
         let mut replace = false;
         for option in args.from(2).take(last - 2) {
@@ -90,7 +93,7 @@ impl<'a> Change<'a> {
         Ok(Change::Load { source: args.get(last), replace })
     }
 
-    fn flush(args: &Args<'a>) -> Result<Self> {
+    fn parse_flush(args: &Args<'a>) -> Result<Self> {
         if args.len() > 3 {
             return Err(CommandError::bad_subcommand("FUNCTION", args.get(1)));
         }
@@ -101,14 +104,14 @@ impl<'a> Change<'a> {
         if is_valid { Ok(Change::Flush) } else { Err(FLUSH_OPTIONS) }
     }
 
-    fn restore(args: &Args<'a>) -> Result<Self> {
+    fn parse_restore(args: &Args<'a>) -> Result<Self> {
         if args.len() > 4 {
             return Err(CommandError::bad_subcommand("FUNCTION", args.get(1)));
         }
         let policy = match args.try_get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
-            None | Some(b"append") => Policy::Append,
-            Some(b"replace") => Policy::Replace,
-            Some(b"flush") => Policy::Flush,
+            None | Some(b"append") => RestorePolicy::Append,
+            Some(b"replace") => RestorePolicy::Replace,
+            Some(b"flush") => RestorePolicy::Flush,
             Some(_) => return Err(BAD_POLICY),
         };
         Ok(Change::Restore { payload: args.get(2), policy })
@@ -140,13 +143,13 @@ impl Functions {
         replace: bool,
         host: &mut dyn ScriptHost,
     ) -> Result<ChangeReply> {
-        let header = Header::parse(source)?;
+        let header = LibraryHeader::parse(source)?;
         let name = String::from(header.name());
         if !replace && self.libraries.contains_key(&name) {
-            if !self.is_preloaded(&name, source) {
+            if !self.is_load_awaiting_request(&name, source) {
                 return Err(CommandError::text(format!("ERR Library '{name}' already exists")));
             }
-            self.preloaded.remove(&name);
+            self.loads_awaiting_request.remove(&name);
         } else {
             self.install(header.load(host)?)?;
         }
@@ -155,7 +158,7 @@ impl Functions {
 
     fn delete(&mut self, name: &[u8]) -> Result {
         let name = core::str::from_utf8(name).map_err(|_| NOT_FOUND)?;
-        let found = self.uninstall(name) || self.predeleted.remove(name);
+        let found = self.uninstall(name) || self.deletes_awaiting_request.remove(name);
         if found { Ok(()) } else { Err(NOT_FOUND) }
     }
 
@@ -166,19 +169,19 @@ impl Functions {
     fn restore_payload(
         &mut self,
         payload: &[u8],
-        policy: Policy,
+        policy: RestorePolicy,
         host: &mut dyn ScriptHost,
     ) -> Result {
         let restored = read_payload(payload, host)?;
-        if policy == Policy::Flush {
+        if policy == RestorePolicy::Flush {
             self.clear();
         }
         for library in restored.libraries() {
             let name = &library.name;
-            if policy != Policy::Append || !self.libraries.contains_key(name) {
+            if policy != RestorePolicy::Append || !self.libraries.contains_key(name) {
                 continue;
             }
-            if !self.is_preloaded(name, &library.source) {
+            if !self.is_load_awaiting_request(name, &library.source) {
                 return Err(CommandError::text(format!("ERR Library {name} already exists")));
             }
         }

@@ -41,14 +41,14 @@ pub(crate) struct Function {
 }
 
 /// Library source with a parsed shebang line: `#!lua name=library`.
-pub(crate) struct Header<'a> {
+pub(crate) struct LibraryHeader<'a> {
     name: String,
     source: &'a [u8],
     /// Offset of the end of the shebang line.
     body_offset: usize,
 }
 
-impl<'a> Header<'a> {
+impl<'a> LibraryHeader<'a> {
     /// Parses the shebang line.
     ///
     /// # Errors
@@ -81,7 +81,7 @@ impl<'a> Header<'a> {
         check_name(name)?;
         check_engine(&tokens[0][2..])?;
         let name = String::from_utf8_lossy(name).into_owned();
-        Ok(Header { name, source, body_offset })
+        Ok(LibraryHeader { name, source, body_offset })
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -95,9 +95,9 @@ impl<'a> Header<'a> {
     pub(crate) fn load(self, host: &mut dyn ScriptHost) -> Result<Library> {
         let source: Rc<[u8]> = self.source.into();
         let sha = Sha::digest(&source);
-        let script = |part, flags| {
+        let script = |kind, flags| {
             let (source, body_offset) = (Rc::clone(&source), self.body_offset);
-            Rc::new(Script { sha, source, body_offset, flags, kind: part })
+            Rc::new(Script { sha, source, body_offset, flags, kind })
         };
         let program = script(ScriptKind::Library, ScriptFlags::NONE);
         let load_error = |action: &str, reason: String| {
@@ -112,8 +112,8 @@ impl<'a> Header<'a> {
         }
         let functions =
             registered.into_iter().map(|RegisteredFunction { name, description, flags }| {
-                let part = ScriptKind::Function(name.as_str().into());
-                Function { name, description, script: script(part, flags) }
+                let kind = ScriptKind::Function(name.as_str().into());
+                Function { name, description, script: script(kind, flags) }
             });
         Ok(Library { functions: functions.collect(), name: self.name, source })
     }

@@ -10,20 +10,20 @@
 //!
 //! # Clusters with several shards
 //!
-//! All shards have the same libraries. The topology group stores them as a versioned record, and
+//! All shards have the same libraries. The topology group stores them with a version number, and
 //! each shard's leader catches up with [`Functions::sync_to_version`]. Cluster-aware clients send
-//! `FUNCTION LOAD` to every shard, as Redis Cluster requires. They must not get an "already exists"
-//! error just because the record arrived first. Two sets of names handle this:
+//! `FUNCTION LOAD` and `FUNCTION DELETE` to every shard, as Redis Cluster requires, so the change
+//! can reach a shard through the topology group before the client's own request does. That request
+//! must not fail with "already exists" or "not found". Two sets of library names handle this race:
 //!
-//! ```text
-//! preloaded   loaded through another shard: loading identical source here succeeds once
-//! predeleted  deleted through another shard: deleting it here succeeds once
-//! ```
+//! - `loads_awaiting_request`: loaded through another shard. Loading identical source here succeeds
+//!   once.
+//! - `deletes_awaiting_request`: deleted through another shard. Deleting it here succeeds once.
 
 mod change;
+mod dry_run;
 mod library;
 mod persist;
-mod plan;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::rc::Rc;
@@ -31,13 +31,13 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 pub(crate) use self::change::{Change, ChangeReply};
+pub use self::dry_run::FunctionDryRun;
 pub(crate) use self::library::Library;
-pub use self::plan::FunctionPlan;
 use crate::error::Result;
 use crate::scripting::{Script, ScriptHost};
 
-/// Maximum number of names kept in `predeleted`.
-const PREDELETED_MAX: usize = 1000;
+/// Maximum number of names kept in `deletes_awaiting_request`.
+const DELETES_AWAITING_REQUEST_MAX: usize = 1000;
 
 /// The libraries of a shard.
 #[derive(Clone, Debug, Default)]
@@ -47,10 +47,10 @@ pub(crate) struct Functions {
     by_name: BTreeMap<String, Rc<Script>>,
     /// Sources restored from a snapshot, waiting for a script host to load them.
     pending_sources: Vec<Vec<u8>>,
-    /// Version of the cluster-wide record, or 0 if none was adopted.
+    /// Version of the cluster-wide library set that this shard has applied, or 0 if none.
     version: u64,
-    preloaded: BTreeSet<String>,
-    predeleted: BTreeSet<String>,
+    loads_awaiting_request: BTreeSet<String>,
+    deletes_awaiting_request: BTreeSet<String>,
 }
 
 impl Functions {
@@ -74,7 +74,7 @@ impl Functions {
         loaded.chain(self.pending_sources.iter().map(Vec::as_slice))
     }
 
-    /// Returns the version of the adopted cluster-wide record.
+    /// Returns the version of the cluster-wide library set that this shard has applied.
     pub(crate) fn version(&self) -> u64 {
         self.version
     }
@@ -112,7 +112,7 @@ impl Functions {
         for function in &library.functions {
             self.by_name.insert(function.name.to_ascii_lowercase(), Rc::clone(&function.script));
         }
-        self.predeleted.remove(&library.name);
+        self.deletes_awaiting_request.remove(&library.name);
         self.libraries.insert(library.name.clone(), Rc::new(library));
         Ok(())
     }
@@ -123,15 +123,16 @@ impl Functions {
         for function in &library.functions {
             self.by_name.remove(&function.name.to_ascii_lowercase());
         }
-        self.preloaded.remove(name);
+        self.loads_awaiting_request.remove(name);
         true
     }
 
     /// Returns whether this exact library was loaded through another shard and not yet requested
     /// here.
-    fn is_preloaded(&self, name: &str, source: &[u8]) -> bool {
-        let same = self.libraries.get(name).is_some_and(|library| *library.source == *source);
-        same && self.preloaded.contains(name)
+    fn is_load_awaiting_request(&self, name: &str, source: &[u8]) -> bool {
+        let has_same_source =
+            self.libraries.get(name).is_some_and(|library| *library.source == *source);
+        has_same_source && self.loads_awaiting_request.contains(name)
     }
 
     /// Whether both hold the same libraries.
@@ -139,10 +140,9 @@ impl Functions {
         self.sources().eq(other.sources())
     }
 
-    /// Replaces the libraries with `version` of the cluster-wide record. Returns false if that
+    /// Replaces the libraries with `version` of the cluster-wide library set. Returns false if that
     /// version or a later one is already installed. `is_local_origin` means that the change came
-    /// from a
-    /// client of this shard.
+    /// from a client of this shard.
     ///
     /// # Errors
     /// Fails without changes if a library does not load.
@@ -156,15 +156,22 @@ impl Functions {
         if version <= self.version {
             return Ok(false);
         }
-        let mut next =
-            Functions { version, predeleted: self.predeleted.clone(), ..Self::default() };
+        let mut next = Functions {
+            version,
+            deletes_awaiting_request: self.deletes_awaiting_request.clone(),
+            ..Self::default()
+        };
         for source in sources {
-            let header = library::Header::parse(source)?;
+            let header = library::LibraryHeader::parse(source)?;
             let existing =
                 self.libraries.get(header.name()).filter(|existing| *existing.source == *source);
             let name = header.name().into();
-            if if existing.is_some() { self.preloaded.contains(&name) } else { !is_local_origin } {
-                next.preloaded.insert(name);
+            if if existing.is_some() {
+                self.loads_awaiting_request.contains(&name)
+            } else {
+                !is_local_origin
+            } {
+                next.loads_awaiting_request.insert(name);
             }
             next.install(match existing {
                 Some(existing) => Library::clone(existing),
@@ -173,29 +180,29 @@ impl Functions {
         }
         let deleted = self.libraries.keys().filter(|name| !next.libraries.contains_key(*name));
         if is_local_origin {
-            deleted.for_each(|name| _ = next.predeleted.remove(name));
+            deleted.for_each(|name| _ = next.deletes_awaiting_request.remove(name));
         } else {
-            next.predeleted.extend(deleted.cloned());
+            next.deletes_awaiting_request.extend(deleted.cloned());
         }
-        while next.predeleted.len() > PREDELETED_MAX {
-            next.predeleted.pop_first();
+        while next.deletes_awaiting_request.len() > DELETES_AWAITING_REQUEST_MAX {
+            next.deletes_awaiting_request.pop_first();
         }
         *self = next;
         Ok(true)
     }
 
     /// Clears the cluster synchronization state but keeps the libraries.
-    pub(crate) fn leave_cluster(&mut self) {
+    pub(crate) fn reset_cluster_state(&mut self) {
         self.version = 0;
-        self.preloaded.clear();
-        self.predeleted.clear();
+        self.loads_awaiting_request.clear();
+        self.deletes_awaiting_request.clear();
     }
 
     /// Records that a client has now sent this shard the load or delete for these libraries.
     pub(crate) fn mark_requested<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>) {
         for name in names.filter_map(|name| core::str::from_utf8(name).ok()) {
-            self.preloaded.remove(name);
-            self.predeleted.remove(name);
+            self.loads_awaiting_request.remove(name);
+            self.deletes_awaiting_request.remove(name);
         }
     }
 }

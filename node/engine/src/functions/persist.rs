@@ -2,21 +2,24 @@
 //!
 //! ```text
 //! 0xF5 source                    one per library, in Redis's format, ordered by name
-//! quoris-functions-version       version of the cluster-wide record, in decimal
-//! quoris-functions-unasked       one name in `preloaded`
-//! quoris-functions-departed      one name in `predeleted`
+//! quoris-functions-version       version of the cluster-wide library set, in decimal
+//! quoris-functions-unasked       one name in `loads_awaiting_request`
+//! quoris-functions-departed      one name in `deletes_awaiting_request`
 //! ```
+//!
+//! The last two list libraries that were loaded or deleted through another shard before this shard
+//! received the client's request; see [`super`].
 
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 
-use super::{Functions, library::Header};
+use super::{Functions, library::LibraryHeader};
 use crate::rdb::{FUNCTION, RdbError, save_string};
 use crate::scripting::ScriptHost;
 
 const VERSION: &str = "quoris-functions-version";
-const PRELOADED: &str = "quoris-functions-unasked";
-const PREDELETED: &str = "quoris-functions-departed";
+const LOAD_AWAITING_REQUEST: &str = "quoris-functions-unasked";
+const DELETE_AWAITING_REQUEST: &str = "quoris-functions-departed";
 
 impl Functions {
     /// Appends a record for each library.
@@ -32,8 +35,12 @@ impl Functions {
         if self.version > 0 {
             emit(VERSION, self.version.to_string().as_bytes());
         }
-        self.preloaded.iter().for_each(|name| emit(PRELOADED, name.as_bytes()));
-        self.predeleted.iter().for_each(|name| emit(PREDELETED, name.as_bytes()));
+        self.loads_awaiting_request
+            .iter()
+            .for_each(|name| emit(LOAD_AWAITING_REQUEST, name.as_bytes()));
+        self.deletes_awaiting_request
+            .iter()
+            .for_each(|name| emit(DELETE_AWAITING_REQUEST, name.as_bytes()));
     }
 
     /// Loads an auxiliary field. Returns false if the field is not about functions.
@@ -41,15 +48,15 @@ impl Functions {
     /// # Errors
     /// Fails if the value is not in the format that [`Functions::save_fields`] writes.
     pub(crate) fn load_field(&mut self, name: &str, value: &[u8]) -> Result<bool, RdbError> {
-        const BAD: RdbError = RdbError::Corrupt("function metadata field");
-        if !matches!(name, VERSION | PRELOADED | PREDELETED) {
+        const CORRUPT: RdbError = RdbError::Corrupt("function metadata field");
+        if !matches!(name, VERSION | LOAD_AWAITING_REQUEST | DELETE_AWAITING_REQUEST) {
             return Ok(false);
         }
-        let value = core::str::from_utf8(value).map_err(|_| BAD)?;
+        let value = core::str::from_utf8(value).map_err(|_| CORRUPT)?;
         match name {
-            VERSION => self.version = value.parse().map_err(|_| BAD)?,
-            PRELOADED => _ = self.preloaded.insert(String::from(value)),
-            _ => _ = self.predeleted.insert(String::from(value)),
+            VERSION => self.version = value.parse().map_err(|_| CORRUPT)?,
+            LOAD_AWAITING_REQUEST => _ = self.loads_awaiting_request.insert(String::from(value)),
+            _ => _ = self.deletes_awaiting_request.insert(String::from(value)),
         }
         Ok(true)
     }
@@ -65,12 +72,12 @@ impl Functions {
     /// Panics if a library fails to load. It loaded when its log entry was applied, so continuing
     /// without it would make this replica diverge.
     pub(crate) fn load_pending(&mut self, host: &mut dyn ScriptHost) {
-        let preloaded = core::mem::take(&mut self.preloaded);
+        let loads_awaiting_request = core::mem::take(&mut self.loads_awaiting_request);
         for source in core::mem::take(&mut self.pending_sources) {
-            let loaded = Header::parse(&source).and_then(|header| header.load(host));
+            let loaded = LibraryHeader::parse(&source).and_then(|header| header.load(host));
             let installed = loaded.and_then(|library| self.install(library));
             installed.expect("a previously loaded library must load again");
         }
-        self.preloaded = preloaded;
+        self.loads_awaiting_request = loads_awaiting_request;
     }
 }

@@ -4,6 +4,9 @@
 //! database ── bound per slot ── slot ── bound per part ── part ── expiry hint per entry
 //! ```
 //!
+//! A *part* is one of the small tables into which a large slot is split. An *expiry hint* is an
+//! approximate expiration time in the entry's pointer, which can be read without a cache miss.
+//!
 //! Each level holds a lower bound on the expiration times below it. A scan skips everything that
 //! cannot be due, examines at most one table part needlessly, and rarely reads an entry that has
 //! not expired. Its cost is proportional to what it finds, regardless of the number of keys, their
@@ -52,6 +55,7 @@ pub(crate) struct ExpiryScan<'a> {
     /// Approximate number of keys and fields that may still be found.
     pub remaining: usize,
     pub work: &'a mut WorkBudget,
+    /// The expired keys, and the keys with expired elements, found so far.
     pub found: Vec<Vec<u8>>,
     /// A hash had more expired fields than `remaining` allowed.
     pub has_more_fields: bool,
@@ -62,7 +66,7 @@ impl Database {
     /// negatives.
     #[inline]
     pub fn may_have_expired(&self, slot: Slot, now_ms: u64) -> bool {
-        self.expiry_bounds.at(slot.index()) <= now_ms
+        self.expiry_bounds.get(slot.index()) <= now_ms
     }
 
     /// Returns whether any entry may have expired at `now_ms`. There are no false negatives.
@@ -107,7 +111,7 @@ impl Database {
             if slot != cursor.slot {
                 *cursor = ExpiryScanCursor { slot, part: 0 };
             }
-            let since_ms = self.expiry_bounds.at(slot);
+            let since_ms = self.expiry_bounds.get(slot);
             let Some(earliest_ms) = self.slots[slot].scan_expired(&mut cursor.part, since_ms, scan)
             else {
                 return false;
@@ -138,7 +142,7 @@ impl SlotTable {
             if scan.is_exhausted() {
                 return None;
             }
-            let since_ms = parts.expiry_bounds.at(next);
+            let since_ms = parts.expiry_bounds.get(next);
             let earliest_ms = scan.scan_table(parts.table_mut(next), since_ms)?;
             parts.expiry_bounds.set(next, earliest_ms);
             *part = next + 1;
@@ -159,7 +163,7 @@ impl ExpiryScan<'_> {
         let window = ExpiryWindow::between(since_ms, self.now_ms);
         let mut earliest_ms = u64::MAX;
         for entry in table.iter_mut() {
-            let next_ms = match window.next_ms(entry.expiry_hint()) {
+            let next_ms = match window.next_due_ms(entry.expiry_hint()) {
                 Some(next_ms) => next_ms,
                 None => self.check_entry(entry)?,
             };
@@ -180,15 +184,16 @@ impl ExpiryScan<'_> {
             if self.remaining == 0 || self.work.is_exhausted() && !self.found.is_empty() {
                 return None;
             }
-            let fields = match entry.value() {
+            let expired_fields = match entry.value() {
                 ValueRef::Hash(hash) => hash.expired_len(self.now_ms, self.remaining),
                 _ => 0,
             };
-            self.work.charge(fields / HINTS_PER_UNIT);
-            self.has_more_fields |= fields == self.remaining;
+            self.work.charge(expired_fields / HINTS_PER_UNIT);
+            self.has_more_fields |= expired_fields == self.remaining;
             let key = entry.key();
-            self.remaining =
-                self.remaining.saturating_sub(fields.max(1) + key.len() / KEY_BYTES_PER_RESULT);
+            self.remaining = self
+                .remaining
+                .saturating_sub(expired_fields.max(1) + key.len() / KEY_BYTES_PER_RESULT);
             self.work.charge_bytes(key.len().min(KEY_BYTES_CHARGED_MAX));
             self.found.push(key.to_vec());
         }

@@ -62,11 +62,11 @@ impl Fixture {
                 has_more_fields: false,
             };
             let is_complete = self.database.scan_expired(&mut cursor, &mut scan);
-            let step = core::mem::take(&mut scan.found);
-            assert!(step.len() <= limit);
+            let step_keys = core::mem::take(&mut scan.found);
+            assert!(step_keys.len() <= limit);
             total_work += work.used();
             assert!(work.used() <= budget + 1000, "{} units in a step of {budget}", work.used());
-            for key in step {
+            for key in step_keys {
                 let name = String::from_utf8(key).expect("keys are UTF-8");
                 self.remove(&name);
                 assert!(found.insert(name), "a removed key is not found again");
@@ -78,10 +78,8 @@ impl Fixture {
     }
 
     fn expired_keys(&self) -> BTreeSet<String> {
-        let due = self
-            .model
-            .iter()
-            .filter(|(_, deadline)| deadline.is_some_and(|deadline| deadline <= self.now_ms));
+        let due =
+            self.model.iter().filter(|(_, at_ms)| at_ms.is_some_and(|at_ms| at_ms <= self.now_ms));
         due.map(|(name, _)| name.clone()).collect()
     }
 }
@@ -132,8 +130,8 @@ fn scan_cost_in_large_slot_is_proportional_to_results() {
     let (mut found, mut work) = (0, 0);
     for _ in 0..200 {
         fixture.now_ms += 100;
-        let (step, units) = fixture.full_scan(1000, 2000);
-        found += step.len();
+        let (step_keys, units) = fixture.full_scan(1000, 2000);
+        found += step_keys.len();
         work += units;
     }
     assert_eq!(found, 20_000);
@@ -179,7 +177,12 @@ fn hash_is_found_when_its_first_field_expires() {
         (Fixture::new(), HashLimits::new(&Settings::default(), &KeyHasher::new([0; 16])));
     let mut hash = Hash::default();
     (0..20_000_u64).for_each(|n| {
-        hash.put(format!("field:{n}").as_bytes(), b"v", Expiry::At(START_MS + n), &limits);
+        hash.insert_with_expiry(
+            format!("field:{n}").as_bytes(),
+            b"v",
+            Expiry::At(START_MS + n),
+            &limits,
+        );
     });
     let key = Key::new(b"hash", &fixture.hasher);
     let content = Content::Owned(Value::Hash(alloc::boxed::Box::new(hash)));

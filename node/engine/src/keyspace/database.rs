@@ -1,4 +1,7 @@
 //! A numbered database: one hash table per slot.
+//!
+//! The keys of a slot that is being imported from another shard are *staged*: they are stored here
+//! but hidden from clients. *Blessed* keys (`BLESS`) are exempt from eviction.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -32,9 +35,9 @@ pub struct Database {
     /// Per-slot lower bound on the next expiration; see [`super::active_expire`]. Allocated with
     /// the first TTL.
     pub(super) expiry_bounds: MinTree,
-    keys: usize,
-    keys_expiring: usize,
-    keys_blessed: usize,
+    key_count: usize,
+    expiring_count: usize,
+    blessed_count: usize,
     /// Memory used by entries, excluding the elements of collections.
     entry_bytes: usize,
     /// Entries whose mark differs from this one have not been saved yet; see [`super::saving`].
@@ -43,6 +46,7 @@ pub struct Database {
     pub(super) hooks: Option<Box<WriteHooks>>,
     /// The slots that are not served, if there are any.
     pub(super) unserved: Option<Arc<UnservedSlots>>,
+    /// Tables of emptied slots whose entries have not been freed yet.
     pub(super) detached: Detached,
 }
 
@@ -58,14 +62,14 @@ impl Database {
     /// Returns the number of keys, including expired ones. Like the other methods, it excludes keys
     /// staged by a slot import unless stated otherwise.
     pub fn len(&self) -> usize {
-        let Some(unserved) = &self.unserved else { return self.keys };
-        self.keys
+        let Some(unserved) = &self.unserved else { return self.key_count };
+        self.key_count
             - unserved.staged.iter().map(|slot| self.slot_len_with_staged(slot)).sum::<usize>()
     }
 
     /// Returns the number of keys, including staged ones.
     pub(crate) fn len_with_staged(&self) -> usize {
-        self.keys
+        self.key_count
     }
 
     pub fn is_empty(&self) -> bool {
@@ -75,31 +79,31 @@ impl Database {
     /// Returns the number of keys with a TTL. It is approximate during a slot migration.
     pub fn expiring_len(&self) -> usize {
         if self.unserved.is_none() {
-            self.keys_expiring
+            self.expiring_count
         } else {
-            self.keys_expiring.min(self.len())
+            self.expiring_count.min(self.len())
         }
     }
 
     /// Returns the number of keys that are exempt from eviction.
     pub fn blessed_len(&self) -> usize {
-        self.keys_blessed
+        self.blessed_count
     }
 
     /// Sets whether a key is exempt from eviction. Returns false if it is missing or unchanged.
     pub(crate) fn bless(&mut self, key: &Key<'_>, blessed: bool) -> bool {
-        if !blessed && self.keys_blessed == 0 {
+        if !blessed && self.blessed_count == 0 {
             return false;
         }
         let Some(entry) = self.get_mut(key).filter(|entry| entry.is_blessed() != blessed) else {
             return false;
         };
         entry.set_blessed(blessed);
-        self.keys_blessed = self.keys_blessed + usize::from(blessed) - usize::from(!blessed);
+        self.blessed_count = self.blessed_count + usize::from(blessed) - usize::from(!blessed);
         true
     }
 
-    /// How many keys a slot holds, expired ones included.
+    /// Returns the number of keys in a slot, including expired ones.
     pub fn slot_len(&self, slot: Slot) -> usize {
         if self.is_staged(slot) { 0 } else { self.slot_len_with_staged(slot) }
     }
@@ -122,8 +126,8 @@ impl Database {
 
     /// Returns the memory used by the tables. Visits all slots.
     pub fn table_bytes(&self) -> usize {
-        let tables: usize = self.slots.iter().map(SlotTable::allocated).sum();
-        tables + self.expiry_bounds.allocated() + self.slots.capacity() * size_of::<SlotTable>()
+        let tables: usize = self.slots.iter().map(SlotTable::heap_bytes).sum();
+        tables + self.expiry_bounds.heap_bytes() + self.slots.capacity() * size_of::<SlotTable>()
     }
 
     /// Fetches the header of a slot's table into the cache.
@@ -138,7 +142,7 @@ impl Database {
     /// the bucket is read, and the CPU can overlap several such reads.
     #[inline]
     pub fn prefetch_entry(&self, slot: Slot, hash: u64) -> Option<&Entry> {
-        let entry = self.slots.get(slot.index())?.part(hash).find(hash, |_| true)?;
+        let entry = self.slots.get(slot.index())?.part_for_hash(hash).find(hash, |_| true)?;
         prefetch(entry.byte_ptr(0));
         Some(entry)
     }
@@ -218,7 +222,7 @@ impl Database {
         }
         if expired && entry.is_blessed() {
             entry.set_blessed(false);
-            self.keys_blessed -= 1;
+            self.blessed_count -= 1;
         }
         let due_ms = entry.due_ms();
         self.entry_bytes = self.entry_bytes + entry.allocated_bytes() - old_bytes;
@@ -238,9 +242,9 @@ impl Database {
         }
         entry.set_mark(self.snapshot_mark);
         self.update_expiring_count(None, entry.expire_at_ms());
-        self.keys_blessed += usize::from(entry.is_blessed());
+        self.blessed_count += usize::from(entry.is_blessed());
         self.lower_expiry_bound(key, entry.refresh_expiry_hint());
-        self.keys += 1;
+        self.key_count += 1;
         self.group_lens[key.slot.index() / GROUP_LEN] += 1;
         self.entry_bytes += entry.allocated_bytes();
         self.slots[key.slot.index()].insert(key.hash, entry, hasher)
@@ -277,7 +281,7 @@ impl Database {
     /// Subtracts `keys` removed from `slot` from the key counts.
     #[inline]
     pub(super) fn subtract_keys(&mut self, slot: Slot, keys: usize) {
-        self.keys -= keys;
+        self.key_count -= keys;
         self.group_lens[slot.index() / GROUP_LEN] -= keys;
     }
 
@@ -285,7 +289,7 @@ impl Database {
     #[inline]
     pub(super) fn subtract_entry(&mut self, entry: &Entry) {
         self.update_expiring_count(entry.expire_at_ms(), None);
-        self.keys_blessed -= usize::from(entry.is_blessed());
+        self.blessed_count -= usize::from(entry.is_blessed());
         self.entry_bytes -= entry.allocated_bytes();
     }
 
@@ -322,17 +326,17 @@ impl Database {
     /// Updates the count of keys with a TTL after an expiration time changed.
     #[inline]
     fn update_expiring_count(&mut self, previous: Option<u64>, new: Option<u64>) {
-        self.keys_expiring =
-            self.keys_expiring + usize::from(new.is_some()) - usize::from(previous.is_some());
+        self.expiring_count =
+            self.expiring_count + usize::from(new.is_some()) - usize::from(previous.is_some());
     }
 
     /// Iterates over the entries of a slot in unspecified order.
-    pub fn slot(&self, slot: Slot) -> impl Iterator<Item = &Entry> {
+    pub fn slot_entries(&self, slot: Slot) -> impl Iterator<Item = &Entry> {
         let is_visible = !self.is_staged(slot);
         is_visible.then(|| self.slot_with_staged(slot)).into_iter().flatten()
     }
 
-    /// Like [`Database::slot`], but includes staged entries.
+    /// Like [`Database::slot_entries`], but includes staged entries.
     pub(crate) fn slot_with_staged(&self, slot: Slot) -> impl Iterator<Item = &Entry> {
         self.slots.get(slot.index()).into_iter().flat_map(SlotTable::iter)
     }
@@ -359,17 +363,17 @@ impl Database {
         hasher: &KeyHasher,
         visit: &mut dyn FnMut(&'a Entry) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        let mut visible = self.occupied().filter(|(slot, _)| !self.is_staged(*slot));
+        let mut visible = self.occupied_tables().filter(|(slot, _)| !self.is_staged(*slot));
         visible.try_for_each(|(_, table)| table.walk(0, hasher, &mut |_, entry| visit(entry)))
     }
 
     /// Iterates over all entries, including staged ones, in unspecified order.
     pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
-        self.occupied().flat_map(|(_, table)| table.iter())
+        self.occupied_tables().flat_map(|(_, table)| table.iter())
     }
 
     /// The tables that are not empty, with their slots.
-    fn occupied(&self) -> impl Iterator<Item = (Slot, &SlotTable)> {
+    fn occupied_tables(&self) -> impl Iterator<Item = (Slot, &SlotTable)> {
         let groups = self.slots.chunks(GROUP_LEN).zip(&self.group_lens).enumerate();
         let tables = groups.filter(|(_, (_, keys))| **keys > 0).flat_map(|(group, (tables, _))| {
             let first = group * GROUP_LEN;
@@ -383,7 +387,7 @@ impl Database {
     /// [`Database::len`].
     pub(super) fn slot_of_nth(&self, mut index: usize) -> Option<usize> {
         if self.unserved.as_ref().is_some_and(|unserved| !unserved.staged.is_empty()) {
-            let mut visible = self.occupied().filter(|(slot, _)| !self.is_staged(*slot));
+            let mut visible = self.occupied_tables().filter(|(slot, _)| !self.is_staged(*slot));
             let found = visible.find(|(_, table)| consume_index(&mut index, table.len()));
             return found.map(|(slot, _)| slot.index());
         }
@@ -399,9 +403,9 @@ impl Database {
 
 /// Returns true if `index` is below `len`. Otherwise subtracts `len` from it.
 fn consume_index(index: &mut usize, len: usize) -> bool {
-    let within = *index < len;
-    if !within {
+    let is_within = *index < len;
+    if !is_within {
         *index -= len;
     }
-    within
+    is_within
 }

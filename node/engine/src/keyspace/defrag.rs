@@ -22,6 +22,7 @@ const WORK_UNITS_PER_MOVE: usize = 4;
 pub struct DefragCursor {
     db: usize,
     slot: usize,
+    /// Index of the sub-table within the slot; a large slot is split into several.
     part: usize,
     bucket: usize,
 }

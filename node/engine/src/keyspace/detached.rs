@@ -65,14 +65,15 @@ impl Database {
             work.charge(1 + entries.len());
             for entry in entries {
                 self.subtract_entry(&entry);
-                garbage.extend(Garbage::of_entry(entry));
+                garbage.extend(Garbage::from_entry(entry));
             }
         }
         true
     }
 
-    /// Moves the unsaved entries of one detached table to the snapshot's pre-images. Returns the
-    /// number of entries visited, or `None` if there is no such table.
+    /// Moves the entries of one detached table that the snapshot has not saved yet to its
+    /// pre-images (the old entries that it keeps). Returns the number of entries visited, or `None`
+    /// if there is no such table.
     pub(super) fn save_detached(&mut self) -> Option<usize> {
         let mut table = self.detached.unsaved.pop()?;
         let (len, mark) = (table.len(), self.snapshot_mark);
@@ -100,8 +101,8 @@ impl Database {
 }
 
 impl Keyspace {
-    /// Empties `slots` in all databases.
-    pub(crate) fn empty_slots(&mut self, slots: &SlotSet) {
+    /// Empties `slots` in all databases by detaching their tables.
+    pub(crate) fn detach_slots(&mut self, slots: &SlotSet) {
         for database in &mut self.databases {
             slots.iter().for_each(|slot| database.detach(slot));
         }

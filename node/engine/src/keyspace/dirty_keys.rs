@@ -24,7 +24,7 @@ type Keys = BTreeSet<Box<[u8]>>;
 pub(super) struct DirtyKeys {
     /// The tracked slots, if any.
     slots: Option<SlotSet>,
-    changed: BTreeMap<Slot, Keys>,
+    keys_by_slot: BTreeMap<Slot, Keys>,
 }
 
 impl DirtyKeys {
@@ -33,7 +33,7 @@ impl DirtyKeys {
         if !self.slots.as_ref().is_some_and(|slots| slots.contains(key.slot)) {
             return;
         }
-        let keys = self.changed.entry(key.slot).or_default();
+        let keys = self.keys_by_slot.entry(key.slot).or_default();
         if !keys.contains(key.bytes) {
             keys.insert(key.bytes.into());
         }
@@ -57,23 +57,24 @@ impl Database {
     /// Clears the dirty flag of a key that is about to be sent.
     pub(crate) fn clear_dirty(&mut self, key: &Key<'_>) {
         let Some(hooks) = &mut self.hooks else { return };
-        let changed = &mut hooks.dirty.changed;
-        if let Some(keys) = changed.get_mut(&key.slot) {
+        let keys_by_slot = &mut hooks.dirty.keys_by_slot;
+        if let Some(keys) = keys_by_slot.get_mut(&key.slot) {
             keys.remove(key.bytes);
             if keys.is_empty() {
-                changed.remove(&key.slot);
+                keys_by_slot.remove(&key.slot);
             }
         }
     }
 
     /// Returns whether a key was modified since [`Database::clear_dirty`].
     pub(crate) fn is_dirty(&self, key: &Key<'_>) -> bool {
-        let changed = self.hooks.as_ref().and_then(|hooks| hooks.dirty.changed.get(&key.slot));
-        changed.is_some_and(|keys| keys.contains(key.bytes))
+        let keys_by_slot =
+            self.hooks.as_ref().and_then(|hooks| hooks.dirty.keys_by_slot.get(&key.slot));
+        keys_by_slot.is_some_and(|keys| keys.contains(key.bytes))
     }
 
-    /// Calls `visit` with the entries of a slot in position order, starting at `from`, until it
-    /// breaks.
+    /// Calls `visit` with the entries of a slot in the order of their positions (48 bits of the key
+    /// hash), starting at position `from`, until it breaks.
     pub(crate) fn walk_from<'a>(
         &'a self,
         slot: Slot,
@@ -89,7 +90,7 @@ impl Database {
 
     fn untrack_dirty_slots(&mut self, slots: &SlotSet) {
         let Some(hooks) = &mut self.hooks else { return };
-        hooks.dirty.changed.retain(|slot, _| !slots.contains(*slot));
+        hooks.dirty.keys_by_slot.retain(|slot, _| !slots.contains(*slot));
         if let Some(tracked) = &mut hooks.dirty.slots {
             slots.iter().for_each(|slot| {
                 tracked.remove(slot);
@@ -104,7 +105,7 @@ impl Database {
     /// Iterates over the slots that have dirty keys.
     fn dirty_keys(&self) -> impl Iterator<Item = (Slot, &Keys)> {
         let hooks = self.hooks.iter();
-        hooks.flat_map(|hooks| hooks.dirty.changed.iter().map(|(slot, keys)| (*slot, keys)))
+        hooks.flat_map(|hooks| hooks.dirty.keys_by_slot.iter().map(|(slot, keys)| (*slot, keys)))
     }
 }
 
@@ -123,14 +124,17 @@ impl Keyspace {
         (0..).zip(&mut self.databases).find_map(|(db, database)| {
             let (slot, _) = database.dirty_keys().find(|(slot, _)| slots.contains(*slot))?;
             let hooks = database.hooks.as_mut()?;
-            Some((db, hooks.dirty.changed.remove(&slot)?))
+            Some((db, hooks.dirty.keys_by_slot.remove(&slot)?))
         })
     }
 
     /// Counts the dirty keys in `slots`.
     pub(crate) fn dirty_len(&self, slots: &SlotSet) -> u64 {
-        let changed = self.databases.iter().flat_map(Database::dirty_keys);
-        changed.filter(|(slot, _)| slots.contains(*slot)).map(|(_, keys)| keys.len() as u64).sum()
+        let keys_by_slot = self.databases.iter().flat_map(Database::dirty_keys);
+        keys_by_slot
+            .filter(|(slot, _)| slots.contains(*slot))
+            .map(|(_, keys)| keys.len() as u64)
+            .sum()
     }
 
     /// Counts the keys in `slots` across all databases.

@@ -16,7 +16,7 @@
 /// Number of bits that count ticks.
 const TICK_BITS: u32 = 14;
 const TICK_MASK: u64 = (1 << TICK_BITS) - 1;
-const SET_FLAG: u16 = 1 << 15;
+const EXPIRES_FLAG: u16 = 1 << 15;
 const FAR_FLAG: u16 = 1 << 14;
 /// Base-2 logarithm of the tick length in milliseconds.
 const NEAR_TICK_SHIFT: u32 = 7;
@@ -32,7 +32,7 @@ impl ExpiryHint {
     pub(super) fn at(due_ms: Option<u64>) -> ExpiryHint {
         match due_ms {
             None => ExpiryHint(0),
-            Some(at_ms) => ExpiryHint(SET_FLAG | (at_ms >> NEAR_TICK_SHIFT & TICK_MASK) as u16),
+            Some(at_ms) => ExpiryHint(EXPIRES_FLAG | (at_ms >> NEAR_TICK_SHIFT & TICK_MASK) as u16),
         }
     }
 
@@ -41,7 +41,7 @@ impl ExpiryHint {
     pub(super) fn relative_to(now_ms: u64, due_ms: Option<u64>) -> ExpiryHint {
         match due_ms {
             Some(at_ms) if at_ms.saturating_sub(now_ms) >> NEAR_TICK_SHIFT >= TICK_MASK => {
-                ExpiryHint(SET_FLAG | FAR_FLAG | (at_ms >> FAR_TICK_SHIFT & TICK_MASK) as u16)
+                ExpiryHint(EXPIRES_FLAG | FAR_FLAG | (at_ms >> FAR_TICK_SHIFT & TICK_MASK) as u16)
             }
             _ => Self::at(due_ms),
         }
@@ -58,34 +58,36 @@ pub(super) struct ExpiryWindow {
 /// An [`ExpiryWindow`] in ticks of one resolution.
 #[derive(Clone, Copy, Debug)]
 struct TickWindow {
-    now: u64,
-    ticks: u64,
+    /// The current time, in ticks since the Unix epoch.
+    now_tick: u64,
+    /// Length of the window, which ends at `now_tick`.
+    len_ticks: u64,
 }
 
 impl ExpiryWindow {
     /// Covers `since_ms..=now_ms`. No remaining entry may expire before `since_ms`.
     pub(super) fn between(since_ms: u64, now_ms: u64) -> ExpiryWindow {
-        let span = |shift: u32| {
-            let now = now_ms >> shift;
-            TickWindow { now, ticks: now.saturating_sub(since_ms >> shift) }
+        let tick_window = |shift: u32| {
+            let now_tick = now_ms >> shift;
+            TickWindow { now_tick, len_ticks: now_tick.saturating_sub(since_ms >> shift) }
         };
-        ExpiryWindow { near: span(NEAR_TICK_SHIFT), far: span(FAR_TICK_SHIFT) }
+        ExpiryWindow { near: tick_window(NEAR_TICK_SHIFT), far: tick_window(FAR_TICK_SHIFT) }
     }
 
     /// Returns `None` if the hint is due within the window, otherwise the next time it will be due.
     #[inline]
-    pub(super) fn next_ms(&self, hint: ExpiryHint) -> Option<u64> {
-        if hint.0 & SET_FLAG == 0 {
+    pub(super) fn next_due_ms(&self, hint: ExpiryHint) -> Option<u64> {
+        if hint.0 & EXPIRES_FLAG == 0 {
             return Some(u64::MAX);
         }
-        let (span, shift) = if hint.0 & FAR_FLAG == 0 {
+        let (window, shift) = if hint.0 & FAR_FLAG == 0 {
             (self.near, NEAR_TICK_SHIFT)
         } else {
             (self.far, FAR_TICK_SHIFT)
         };
-        let ticks_ago = span.now.wrapping_sub(hint.0.into()) & TICK_MASK;
-        let is_not_due = ticks_ago > span.ticks;
-        is_not_due.then(|| (span.now + TICK_MASK + 1 - ticks_ago) << shift)
+        let ticks_ago = window.now_tick.wrapping_sub(hint.0.into()) & TICK_MASK;
+        let is_not_due = ticks_ago > window.len_ticks;
+        is_not_due.then(|| (window.now_tick + TICK_MASK + 1 - ticks_ago) << shift)
     }
 }
 
@@ -106,7 +108,7 @@ mod tests {
             let (mut since_ms, mut now_ms) = (start_ms, start_ms);
             loop {
                 now_ms += 1 + rng.below(span_ms / 64) as u64;
-                let bound_ms = match ExpiryWindow::between(since_ms, now_ms).next_ms(hint) {
+                let bound_ms = match ExpiryWindow::between(since_ms, now_ms).next_due_ms(hint) {
                     Some(next_ms) => {
                         assert!(now_ms < next_ms && next_ms <= due_ms);
                         next_ms
@@ -129,7 +131,7 @@ mod tests {
     #[test]
     fn hint_without_expiry_is_never_due() {
         assert_eq!(
-            ExpiryWindow::between(0, u64::MAX).next_ms(ExpiryHint::at(None)),
+            ExpiryWindow::between(0, u64::MAX).next_due_ms(ExpiryHint::at(None)),
             Some(u64::MAX)
         );
     }

@@ -25,24 +25,24 @@ pub struct Garbage {
 enum Payload {
     Entry { _entry: Entry },
     Databases { _databases: Vec<Database> },
-    Part { _part: Box<dyn Removed> },
+    Elements { _elements: Box<dyn Removed> },
 }
 
 impl Garbage {
     /// Wraps a removed entry if it is slow to free, otherwise drops it.
-    pub(super) fn of_entry(entry: Entry) -> Option<Garbage> {
+    pub(super) fn from_entry(entry: Entry) -> Option<Garbage> {
         is_slow_to_free(entry.value())
             .then(|| Garbage { _payload: Payload::Entry { _entry: entry } })
     }
 
     /// Wraps removed elements if they are slow to free, otherwise drops them.
     #[inline]
-    pub(super) fn of_elements(part: impl Removed) -> Option<Garbage> {
-        let is_slow = part.allocation_count() > INLINE_FREE_ALLOCATIONS_MAX;
-        is_slow.then(|| Garbage { _payload: Payload::Part { _part: Box::new(part) } })
+    pub(super) fn from_elements(elements: impl Removed) -> Option<Garbage> {
+        let is_slow = elements.allocation_count() > INLINE_FREE_ALLOCATIONS_MAX;
+        is_slow.then(|| Garbage { _payload: Payload::Elements { _elements: Box::new(elements) } })
     }
 
-    pub(super) fn of_databases(databases: Vec<Database>) -> Garbage {
+    pub(super) fn from_databases(databases: Vec<Database>) -> Garbage {
         Garbage { _payload: Payload::Databases { _databases: databases } }
     }
 }

@@ -1,4 +1,4 @@
-//! The header word of an entry. See [`super::layout`] for a diagram.
+//! The 64-bit header word of a keyspace entry. See [`super::layout`] for a diagram.
 
 use super::usage;
 
@@ -38,7 +38,8 @@ const EXPIRY_FLAG: u64 = 1 << 4;
 const LONG_KEY_FLAG: u64 = 1 << 5;
 /// The string was modified in place, so `OBJECT ENCODING` reports `raw`.
 const RAW_FLAG: u64 = 1 << 6;
-/// The snapshot mark; see [`super::saving`].
+/// The snapshot mark, which tells whether the snapshot in progress has saved the entry; see
+/// [`super::saving`].
 const MARK_FLAG: u64 = 1 << 7;
 /// Position of the 24 bits of LRU/LFU metadata.
 const ACCESS_SHIFT: u32 = 8;
@@ -50,25 +51,25 @@ const INLINE_MASK: u64 = (1 << 12) - 1;
 
 impl Header {
     /// Returns the header for an inline string with at least `capacity` bytes.
-    pub(super) fn for_inline(key_len: usize, capacity: usize, expires: bool) -> Header {
-        let base = Self::base(Kind::Inline, key_len, expires);
-        let used = base.key_offset() + key_len + capacity;
-        let capacity = capacity + used.next_multiple_of(WORD_BYTES) - used;
+    pub(super) fn for_inline(key_len: usize, capacity: usize, has_expiry: bool) -> Header {
+        let base = Self::base(Kind::Inline, key_len, has_expiry);
+        let used_bytes = base.key_offset() + key_len + capacity;
+        let capacity = capacity + used_bytes.next_multiple_of(WORD_BYTES) - used_bytes;
         assert!(capacity as u64 <= INLINE_MASK, "inline capacity must fit in 12 bits");
         Header(base.0 | (capacity as u64) << INLINE_CAPACITY_SHIFT)
     }
 
     /// The header of an entry with a value word.
-    pub(super) fn for_value_word(kind: Kind, key_len: usize, expires: bool) -> Header {
-        Self::base(kind, key_len, expires)
+    pub(super) fn for_value_word(kind: Kind, key_len: usize, has_expiry: bool) -> Header {
+        Self::base(kind, key_len, has_expiry)
     }
 
-    fn base(kind: Kind, key_len: usize, expires: bool) -> Header {
+    fn base(kind: Kind, key_len: usize, has_expiry: bool) -> Header {
         let key_bits = match u8::try_from(key_len) {
             Ok(len) => u64::from(len) << KEY_LEN_SHIFT,
             Err(_) => LONG_KEY_FLAG,
         };
-        Header(kind as u64 | key_bits | if expires { EXPIRY_FLAG } else { 0 })
+        Header(kind as u64 | key_bits | if has_expiry { EXPIRY_FLAG } else { 0 })
     }
 
     #[inline]

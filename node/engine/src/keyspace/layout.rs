@@ -13,6 +13,9 @@
 //!   │ length of the inline value 12 │ inline capacity 12
 //! ```
 //!
+//! The flags: *blessed* exempts the key from eviction, *mark* tells whether the snapshot in
+//! progress has saved the entry, and *access* is the LRU/LFU metadata.
+//!
 //! A table holds only the 8-byte pointer, so a lookup costs one cache miss for the entry. The
 //! pointer's spare bits hold an approximate expiration time ([`super::expiry_hint`]). A small value
 //! is overwritten in place by one of similar size. A string that was modified in place is *raw* in
@@ -21,8 +24,7 @@
 //! This is one of the two modules that may use `unsafe`. Its invariants:
 //!
 //! - `Entry::ptr` owns an 8-byte-aligned allocation of `Header::size` bytes that starts with a
-//!   valid
-//!   header.
+//!   valid header.
 //! - The words that the header declares are initialized, and so are the key and value bytes.
 //! - A pointer word owns a box of the type that the kind names.
 //! - No reference to the header word is ever created, so it may be written through a shared entry.
@@ -218,7 +220,7 @@ impl Entry {
     /// Returns the earliest expiration time of the key or any of its elements.
     #[inline]
     pub(super) fn due_ms(&self) -> Option<u64> {
-        match (self.expire_at_ms(), self.earliest_deadline_ms()) {
+        match (self.expire_at_ms(), self.earliest_element_expiry_ms()) {
             (Some(key), Some(field)) => Some(key.min(field)),
             (key, field) => key.or(field),
         }
@@ -356,7 +358,7 @@ impl Entry {
         let header = self.header();
         let heap_bytes = match self.value() {
             ValueRef::String(_) if header.kind() == Kind::HeapString => {
-                // SAFETY: a big string's word owns a vector.
+                // SAFETY: the value word of a `HeapString` owns a vector.
                 size_of::<Vec<u8>>() + unsafe { (**self.value_word::<*mut Vec<u8>>()).capacity() }
             }
             ValueRef::String(_) => 0,
@@ -477,7 +479,7 @@ impl Entry {
 
     /// Returns the earliest expiration time of any hash field or set member.
     #[inline]
-    pub fn earliest_deadline_ms(&self) -> Option<u64> {
+    pub fn earliest_element_expiry_ms(&self) -> Option<u64> {
         match self.value() {
             ValueRef::Hash(hash) => hash.earliest_ms(),
             ValueRef::Set(set) => set.earliest_ms(),
@@ -505,13 +507,13 @@ impl Entry {
                 // SAFETY: the kind says that the word is an integer.
                 unsafe { self.value_word::<i64>().write(*value) }
             }
-            _ => return Some(self.rebuild(content)),
+            _ => return Some(self.replace_value(content)),
         }
         None
     }
 
     /// Replaces the value in a new allocation and returns the old entry.
-    pub(super) fn rebuild(&mut self, content: Content<'_>) -> Entry {
+    pub(super) fn replace_value(&mut self, content: Content<'_>) -> Entry {
         let mut new = Entry::new(self.key(), content, self.expire_at_ms());
         new.set_blessed(self.is_blessed());
         new.set_access(self.access());
@@ -526,7 +528,7 @@ impl Entry {
         self.set_raw(true);
         let header = self.header();
         if header.kind() == Kind::HeapString {
-            // SAFETY: a big string's word owns a vector.
+            // SAFETY: the value word of a `HeapString` owns a vector.
             let bytes = unsafe { &mut **self.value_word::<*mut Vec<u8>>() };
             if len > bytes.capacity() {
                 // Doubling a large string would allocate far more than the write was admitted for.

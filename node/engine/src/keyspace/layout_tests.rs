@@ -14,7 +14,7 @@ struct Model {
     string: Vec<u8>,
 }
 
-fn check(entry: &Entry, model: &Model) {
+fn assert_matches_model(entry: &Entry, model: &Model) {
     assert_eq!(entry.key(), model.key);
     assert_eq!(entry.expire_at_ms(), model.expire_at_ms);
     let ValueRef::String(string) = entry.value() else { panic!("expected a string") };
@@ -65,9 +65,9 @@ fn mutate(entry: &mut Entry, model: &mut Model, rng: &mut Rng) {
             assert!(entry.is_raw());
         }
         _ => {
-            let record = rng.next_u64() as u32 & usage::ACCESS_MASK;
-            entry.set_access(record);
-            assert_eq!(entry.access(), record);
+            let access = rng.next_u64() as u32 & usage::ACCESS_MASK;
+            entry.set_access(access);
+            assert_eq!(entry.access(), access);
         }
     }
 }
@@ -82,10 +82,10 @@ fn string_entry_matches_model() {
             let content = Content::String(StringRef::from_bytes(&model.string));
             let mut entry = Entry::new(&model.key, content, None);
             for _ in 0..40 {
-                check(&entry, &model);
+                assert_matches_model(&entry, &model);
                 mutate(&mut entry, &mut model, &mut rng);
             }
-            check(&entry, &model);
+            assert_matches_model(&entry, &model);
             match entry.into_value() {
                 Value::String(StringValue::Bytes(bytes)) => assert_eq!(bytes, model.string),
                 Value::String(StringValue::Integer(value)) => {

@@ -37,7 +37,7 @@ impl MinTree {
 
     /// Returns the time at `index`, or `u64::MAX` if it is out of range.
     #[inline]
-    pub(super) fn at(&self, index: usize) -> u64 {
+    pub(super) fn get(&self, index: usize) -> u64 {
         self.levels.first().and_then(|times| times.get(index)).copied().unwrap_or(u64::MAX)
     }
 
@@ -49,7 +49,7 @@ impl MinTree {
     /// Appends a leaf.
     pub(super) fn push(&mut self, at_ms: u64) {
         let mut index = self.levels.first().map_or(0, Vec::len);
-        let last = index;
+        let leaf = index;
         for level in &mut self.levels {
             if index == level.len() {
                 level.push(u64::MAX);
@@ -57,7 +57,7 @@ impl MinTree {
             index /= FANOUT;
         }
         self.add_levels();
-        self.lower(last, at_ms);
+        self.lower(leaf, at_ms);
     }
 
     /// Sets the time at `index` to `at_ms` if that is earlier.
@@ -76,9 +76,9 @@ impl MinTree {
         self.levels[0][index] = at_ms;
         for parent_level in 1..self.levels.len() {
             index /= FANOUT;
-            let below = &self.levels[parent_level - 1];
-            let end = below.len().min((index + 1) * FANOUT);
-            self.levels[parent_level][index] = min_time(&below[index * FANOUT..end]);
+            let children = &self.levels[parent_level - 1];
+            let end = children.len().min((index + 1) * FANOUT);
+            self.levels[parent_level][index] = min_time(&children[index * FANOUT..end]);
         }
     }
 
@@ -106,7 +106,7 @@ impl MinTree {
     }
 
     /// Returns the heap memory used, in bytes.
-    pub(super) fn allocated(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         self.levels.iter().map(|level| level.capacity() * size_of::<u64>()).sum()
     }
 
@@ -154,9 +154,9 @@ mod tests {
                 }
                 let (from, now_ms) = (rng.below(model.len() + 1), rng.below(1000) as u64 / 10);
                 let expected = (from..model.len()).find(|&i| model[i] <= now_ms);
-                assert_eq!(tree.next_due(from, now_ms), expected, "of {len} from {from}");
+                assert_eq!(tree.next_due(from, now_ms), expected, "len={len} from={from}");
                 assert_eq!(tree.min(), min_time(&model));
-                assert_eq!(tree.at(index), model[index]);
+                assert_eq!(tree.get(index), model[index]);
             }
         }
     }

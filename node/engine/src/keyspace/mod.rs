@@ -10,6 +10,9 @@
 //! The tables stay small enough that resizing causes no noticeable pause. Counting or listing a
 //! slot needs no search, and migration, snapshots and digests work slot by slot.
 //!
+//! *Garbage* is removed data that is slow to free, which the caller drops off the node thread.
+//! *Saving* refers to the incremental snapshot in progress.
+//!
 //! The keyspace has no clock. Callers pass in the time when they check for expiration.
 
 mod active_expire;
@@ -26,7 +29,6 @@ mod min_tree;
 mod prefetch;
 mod random_key;
 mod rank;
-mod rebuild;
 mod sample;
 mod saving;
 mod scan;
@@ -35,6 +37,7 @@ mod table;
 mod tagged_ptr;
 pub mod usage;
 mod value;
+mod value_builder;
 mod write_hooks;
 
 pub(crate) use active_expire::{ExpiryScan, ExpiryScanCursor};
@@ -45,17 +48,18 @@ pub use key::{Key, KeyHasher};
 pub use layout::Entry;
 pub(crate) use prefetch::{prefetch, prefetch_whole};
 pub(crate) use rank::{EvictionRank, retain_candidates};
-pub use rebuild::ValueBuilder;
 pub use value::{
     Collection, Content, StringRef, StringValue, Value, ValueKind, ValueMut, ValueRef,
 };
+pub use value_builder::ValueBuilder;
 
 use alloc::vec::Vec;
 
 use crate::slots::SlotStates;
 use crate::types::Removed;
 
-/// Once an entry has this much garbage, further flushed databases are dropped at once.
+/// Once a log entry has queued this many items of garbage, further flushed databases are dropped
+/// immediately.
 const GARBAGE_MAX: usize = 16;
 
 /// The TTL update to apply when a key's value is replaced.
@@ -85,7 +89,7 @@ pub struct Keyspace {
     /// Large values removed since the last `take_garbage`.
     garbage: Vec<Garbage>,
     /// Flushed databases that the snapshot in progress still needs.
-    cleared: Vec<Database>,
+    flushed: Vec<Database>,
     /// Which slots are served.
     slots: SlotStates,
     /// Number of database flushes and swaps so far.
@@ -96,8 +100,8 @@ impl Keyspace {
     /// Creates `databases` empty databases.
     pub fn new(databases: u16, hasher: KeyHasher) -> Self {
         let databases = (0..databases).map(|_| Database::default()).collect();
-        let (garbage, cleared, slots) = (Vec::new(), Vec::new(), SlotStates::default());
-        Keyspace { hasher, databases, garbage, cleared, slots, flush_epoch: 0 }
+        let (garbage, flushed, slots) = (Vec::new(), Vec::new(), SlotStates::default());
+        Keyspace { hasher, databases, garbage, flushed, slots, flush_epoch: 0 }
     }
 
     /// Computes slot and hash of a key.
@@ -196,31 +200,32 @@ impl Keyspace {
     /// Frees a removed entry, or queues it as garbage if it is large.
     #[inline]
     pub fn discard(&mut self, entry: Entry) {
-        self.garbage.extend(Garbage::of_entry(entry));
+        self.garbage.extend(Garbage::from_entry(entry));
     }
 
     /// Frees elements removed from a value, or queues them as garbage if they are large.
     #[inline]
     pub fn discard_elements(&mut self, elements: impl Removed) {
-        self.garbage.extend(Garbage::of_elements(elements));
+        self.garbage.extend(Garbage::from_elements(elements));
     }
 
-    /// Removes all keys of a database, except those staged by a slot import.
+    /// Removes all keys of a database, except those that a slot import has received but not yet
+    /// made visible ("staged").
     pub fn clear(&mut self, db: u16) {
         self.flush_epoch += 1;
         if self.is_any_staged() {
             return self.detach_visible(db);
         }
-        let new = Database::with_unserved(self.slots.unserved());
-        let database = core::mem::replace(self.database_mut(db), new);
-        if database.saved_as().is_some() {
-            self.cleared.push(database);
+        let empty = Database::with_unserved(self.slots.unserved());
+        let database = core::mem::replace(self.database_mut(db), empty);
+        if database.snapshot_db_number().is_some() {
+            self.flushed.push(database);
         } else if self.garbage.len() >= GARBAGE_MAX {
             // Even one key costs a table per slot, so repeated flushes in one entry must not pile
             // up.
             drop(database);
         } else if !database.was_never_used() {
-            self.garbage.push(Garbage::of_databases(alloc::vec![database]));
+            self.garbage.push(Garbage::from_databases(alloc::vec![database]));
         }
     }
 
@@ -231,8 +236,8 @@ impl Keyspace {
     }
 
     pub(crate) fn into_garbage(mut self) -> Garbage {
-        self.databases.append(&mut self.cleared);
-        Garbage::of_databases(self.databases)
+        self.databases.append(&mut self.flushed);
+        Garbage::from_databases(self.databases)
     }
 
     /// Starts a point-in-time snapshot of all databases; see [`saving`].
@@ -247,14 +252,14 @@ impl Keyspace {
     pub(crate) fn unsaved_databases(
         &mut self,
     ) -> (impl Iterator<Item = &mut Database>, &KeyHasher) {
-        let databases = self.databases.iter_mut().chain(&mut self.cleared);
-        (databases.filter(|database| database.saved_as().is_some()), &self.hasher)
+        let databases = self.databases.iter_mut().chain(&mut self.flushed);
+        (databases.filter(|database| database.snapshot_db_number().is_some()), &self.hasher)
     }
 
     /// Moves flushed databases that have been saved to the garbage queue.
-    pub(crate) fn release_cleared(&mut self) {
-        let saved = self.cleared.extract_if(.., |database| database.saved_as().is_none());
-        self.garbage.extend(saved.map(|database| Garbage::of_databases(alloc::vec![database])));
+    pub(crate) fn release_flushed(&mut self) {
+        let saved = self.flushed.extract_if(.., |database| database.snapshot_db_number().is_none());
+        self.garbage.extend(saved.map(|database| Garbage::from_databases(alloc::vec![database])));
     }
 
     /// Returns the memory used by entries and tables, excluding the elements of collections.

@@ -1,9 +1,9 @@
 //! Deterministic selection of a random key.
 //!
-//! All replicas must select the same key whatever their table layout, so the selection follows key
-//! hash order. Sorting all keys of a large slot would take linear time. The hash space is instead
-//! split into equal ranges; one range is picked at random, then one key within it. Hashes are
-//! uniform enough that the bias is a few percent at most.
+//! All replicas must select the same key whatever their table layout, so the selection follows the
+//! order of *positions* (48 bits of the key hash). Sorting all keys of a large slot would take
+//! linear time. The hash space is instead split into equal ranges; one range is picked at random,
+//! then one key within it. Hashes are uniform enough that the bias is a few percent at most.
 
 use alloc::vec::Vec;
 
@@ -26,15 +26,20 @@ impl Database {
     ) -> Option<&Entry> {
         let table = &self.slots[self.slot_of_nth(random_below(self.len()))?];
         let bits = (table.len() / RANGE_LEN).checked_ilog2().unwrap_or(0);
-        let range = random_below(1 << bits) as u64;
-        let width = POSITION_BITS - bits;
-        let mut keys = table.entries_in_range(range << width, (range + 1) << width, hasher, filter);
+        let range_index = random_below(1 << bits) as u64;
+        let range_width_bits = POSITION_BITS - bits;
+        let mut keys = table.entries_in_range(
+            range_index << range_width_bits,
+            (range_index + 1) << range_width_bits,
+            hasher,
+            filter,
+        );
         if keys.is_empty() {
             return None;
         }
-        let chosen = random_below(keys.len());
+        let index = random_below(keys.len());
         let (_, (_, entry), _) =
-            keys.select_nth_unstable_by(chosen, |(a_position, a), (b_position, b)| {
+            keys.select_nth_unstable_by(index, |(a_position, a), (b_position, b)| {
                 a_position.cmp(b_position).then_with(|| a.key().cmp(b.key()))
             });
         Some(entry)
@@ -53,14 +58,14 @@ impl SlotTable {
     ) -> Vec<(u64, &Entry)> {
         let (mut found, mut next) = (Vec::new(), Some(from));
         while let Some(start) = next.filter(|&start| start < end) {
-            let (table, following) = self.part_from(start);
+            let (table, next_start) = self.part_at_position(start);
             for entry in table.iter().filter(|entry| filter(entry)) {
                 let position = position(hasher.hash(entry.key()));
                 if (from..end).contains(&position) {
                     found.push((position, entry));
                 }
             }
-            next = following;
+            next = next_start;
         }
         found
     }
@@ -92,7 +97,7 @@ mod tests {
         let hasher = KeyHasher::new([7; 16]);
         for len in [1, 10, 1000] {
             let database = single_slot(0..len, &hasher);
-            let (mut rng, mut chosen) = (Rng::new(1), BTreeMap::new());
+            let (mut rng, mut pick_counts) = (Rng::new(1), BTreeMap::new());
             for _ in 0..len * 15 {
                 let mut visited = 0;
                 let entry = database.random_entry(&hasher, &mut |end| rng.below(end), &mut |_| {
@@ -100,11 +105,11 @@ mod tests {
                     true
                 });
                 assert!(visited <= 2000, "visited {visited} of {len} keys");
-                *chosen.entry(entry.expect("there are keys").key()).or_insert(0) += 1;
+                *pick_counts.entry(entry.expect("there are keys").key()).or_insert(0) += 1;
             }
-            assert_eq!(chosen.len(), len, "every key is selected at least once");
+            assert_eq!(pick_counts.len(), len, "every key is selected at least once");
             assert!(
-                chosen.values().all(|&count| count < 45),
+                pick_counts.values().all(|&count| count < 45),
                 "no key is selected three times as often as expected"
             );
         }

@@ -29,14 +29,14 @@ impl EvictionRank {
     const COUNT: usize = EvictionRank::LAST.0 as usize + 1;
 
     /// Maps an LFU counter (see [`super::usage`]; 5 for a new entry) to a rank.
-    pub(crate) fn of_frequency(counter: u8) -> EvictionRank {
+    pub(crate) fn from_frequency(counter: u8) -> EvictionRank {
         let exceeded =
             [5, 6, 7, 9, 14, 29, 79].into_iter().filter(|&threshold| counter > threshold).count();
         EvictionRank(EvictionRank::LAST.0 - exceeded as u8)
     }
 
     /// Returns the rank for `position` among `count` entries sorted by eviction priority.
-    pub(crate) fn of_position(position: usize, count: usize) -> EvictionRank {
+    pub(crate) fn from_position(position: usize, count: usize) -> EvictionRank {
         EvictionRank(EvictionRank::LAST.0 - (position * EvictionRank::COUNT / count) as u8)
     }
 }
@@ -47,13 +47,13 @@ pub(crate) fn retain_candidates(sample: &mut Vec<(u16, &Entry)>, min_count: usiz
     for (_, entry) in &*sample {
         counts[usize::from(entry.rank().0)] += 1;
     }
-    let (mut steps, mut found) = (0, counts[usize::from(EvictionRank::LAST.0)]);
-    while found < min_count.min(sample.len()) {
-        steps += 1;
-        found += counts[usize::from(EvictionRank::LAST.0 - steps)];
+    let (mut aging, mut candidates) = (0, counts[usize::from(EvictionRank::LAST.0)]);
+    while candidates < min_count.min(sample.len()) {
+        aging += 1;
+        candidates += counts[usize::from(EvictionRank::LAST.0 - aging)];
     }
     sample.retain(|(_, entry)| {
-        let rank = EvictionRank((entry.rank().0 + steps).min(EvictionRank::LAST.0));
+        let rank = EvictionRank((entry.rank().0 + aging).min(EvictionRank::LAST.0));
         entry.set_rank(rank);
         rank == EvictionRank::LAST
     });

@@ -26,14 +26,16 @@ impl Database {
         visit: &mut dyn FnMut(&'a Entry),
     ) -> usize {
         let is_sparse = volatile_only && self.expiring_len() < self.len() / SPARSE_TTL_RATIO;
-        let Some(first) = self.slot_of_nth(random_below(self.len().max(1))) else { return 0 };
+        let Some(first_slot) = self.slot_of_nth(random_below(self.len().max(1))) else { return 0 };
         let (mut found, mut visited) = (0, 0);
-        let mut next = if is_sparse { random_below(self.slots.len()) } else { first };
+        // Visit consecutive slots from a random one, wrapping around at most once. `next` is not
+        // reduced modulo the slot count, so that it can be compared with `end`.
+        let mut next = if is_sparse { random_below(self.slots.len()) } else { first_slot };
         let end = next + self.slots.len();
         while found < count && next < end {
             let index = next % self.slots.len();
             next += 1;
-            if is_sparse && self.expiry_bounds.at(index) == u64::MAX {
+            if is_sparse && self.expiry_bounds.get(index) == u64::MAX {
                 // No key in this slot has a TTL: skip to the next slot that has one.
                 let next_with_ttl = self.expiry_bounds.next_due(index, u64::MAX - 1);
                 next = next_with_ttl.map_or(next - index - 1 + self.slots.len(), |target| {
@@ -47,7 +49,9 @@ impl Database {
             {
                 continue;
             }
-            let (part, _) = self.slots[index].part_from(random_below(1 << POSITION_BITS) as u64);
+            // A large slot is split into parts. Take one of them at random.
+            let (part, _) =
+                self.slots[index].part_at_position(random_below(1 << POSITION_BITS) as u64);
             for entry in part {
                 if !volatile_only || entry.has_expiry_hint() {
                     found += 1;

@@ -33,10 +33,11 @@ const PRE_IMAGE_BATCH_DIVISOR: usize = 32;
 #[derive(Debug)]
 pub(super) struct SaveProgress {
     /// The database's number when the snapshot started.
-    number: u16,
-    /// The next slot to save, and the position within it.
+    db: u16,
+    /// The next slot to save.
     slot: usize,
-    from: u64,
+    /// The position (48 bits of the key hash) within `slot` from which to continue.
+    position: u64,
     pub(super) pre_images: PreImages,
 }
 
@@ -89,7 +90,7 @@ impl SaveProgress {
         if entry.mark() == mark {
             return entry.overwrite(content);
         }
-        let replaced = entry.rebuild(content);
+        let replaced = entry.replace_value(content);
         entry.set_mark(mark);
         self.keep_deleted(replaced, mark)
     }
@@ -107,17 +108,17 @@ impl SaveProgress {
 impl Database {
     /// Starts a snapshot. [`Database::save_part`] and [`Database::take_pre_images`] will yield
     /// every current entry in its current state.
-    pub(crate) fn begin_saving(&mut self, number: u16) {
+    pub(crate) fn begin_saving(&mut self, db: u16) {
         assert!(self.saving().is_none(), "one snapshot is taken at a time");
         self.snapshot_mark = !self.snapshot_mark;
         self.detached.release_unsaved();
         self.hooks_or_default().saving =
-            Some(SaveProgress { number, slot: 0, from: 0, pre_images: PreImages::default() });
+            Some(SaveProgress { db, slot: 0, position: 0, pre_images: PreImages::default() });
     }
 
     /// Returns the database number recorded by the snapshot in progress, if any.
-    pub(crate) fn saved_as(&self) -> Option<u16> {
-        self.saving().map(|saving| saving.number)
+    pub(crate) fn snapshot_db_number(&self) -> Option<u16> {
+        self.saving().map(|saving| saving.db)
     }
 
     /// Calls `save` with the unsaved entries of the next table part. If `save` breaks, that entry
@@ -131,7 +132,7 @@ impl Database {
         let saving = self.hooks.as_mut()?.saving.as_mut()?;
         while let Some(table) = self.slots.get(saving.slot) {
             if table.len() > 0 {
-                let (part, next) = table.part_from(saving.from);
+                let (part, next) = table.part_at_position(saving.position);
                 let mut lookahead = part.iter().skip(PREFETCH_DISTANCE);
                 let flow = part.iter().try_for_each(|entry| {
                     if let Some(upcoming) = lookahead.next() {
@@ -145,7 +146,7 @@ impl Database {
                 });
                 if flow.is_continue() {
                     saving.slot += usize::from(next.is_none());
-                    saving.from = next.unwrap_or(0);
+                    saving.position = next.unwrap_or(0);
                 }
                 return Some(part.len());
             }
@@ -184,12 +185,12 @@ impl Database {
     }
 
     /// Returns the live entry of a key if it is unsaved, and hence unmodified.
-    pub(crate) fn unsaved(&self, key: &[u8], hasher: &KeyHasher) -> Option<&Entry> {
+    pub(crate) fn unsaved_entry(&self, key: &[u8], hasher: &KeyHasher) -> Option<&Entry> {
         self.get(&Key::new(key, hasher)).filter(|entry| entry.mark() != self.snapshot_mark)
     }
 
     pub(crate) fn mark_saved(&self, key: &[u8], hasher: &KeyHasher) {
-        if let Some(entry) = self.unsaved(key, hasher) {
+        if let Some(entry) = self.unsaved_entry(key, hasher) {
             entry.set_mark(self.snapshot_mark);
         }
     }

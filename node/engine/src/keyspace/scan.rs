@@ -4,9 +4,10 @@
 //! cursor, from the lowest bit: slot 14 │ high bits of the position 24
 //! ```
 //!
-//! The slot is in the low bits, where cluster-aware clients expect it. Many clients store the
-//! cursor in a double, which is exact only up to 2^53, so it holds just a prefix of the position.
-//! Keys that share this prefix are returned in the same call.
+//! A key's *position* is 48 bits of its hash, and a slot is scanned in position order. The slot is
+//! in the low bits, where cluster-aware clients expect it. Many clients store the cursor in a
+//! double, which is exact only up to 2^53, so it holds just a prefix of the position. Keys that
+//! share this prefix are returned in the same call.
 
 use core::ops::ControlFlow;
 
@@ -32,8 +33,8 @@ impl Database {
         visit: &mut dyn FnMut(&'a Entry),
     ) -> u64 {
         let mut remaining = count;
-        let (first, mut from) = (cursor % SLOT_COUNT as u64, cursor / SLOT_COUNT as u64);
-        for slot in first as usize..self.slots.len() {
+        let (first_slot, mut from) = (cursor % SLOT_COUNT as u64, cursor / SLOT_COUNT as u64);
+        for slot in first_slot as usize..self.slots.len() {
             if let Some(next) = self.scan_slot(slot, from, &mut remaining, hasher, visit) {
                 return next * SLOT_COUNT as u64 + slot as u64;
             }
@@ -43,8 +44,7 @@ impl Database {
     }
 
     /// Scans one slot from the position prefix `from`, decrementing `remaining` for each entry.
-    /// Returns
-    /// the prefix to continue from if entries remain.
+    /// Returns the prefix to continue from if entries remain.
     pub fn scan_slot<'a>(
         &'a self,
         slot: usize,
@@ -53,7 +53,7 @@ impl Database {
         hasher: &KeyHasher,
         visit: &mut dyn FnMut(&'a Entry),
     ) -> Option<u64> {
-        let (mut last, mut next) = (None, None);
+        let (mut last_prefix, mut next_prefix) = (None, None);
         // Mask off bits that no valid cursor has.
         let from = (from << OMITTED_BITS) & ((1 << POSITION_BITS) - 1);
         if Slot::new(slot as u16).is_some_and(|slot| self.is_staged(slot)) {
@@ -61,15 +61,15 @@ impl Database {
         }
         let _ = self.slots.get(slot)?.walk(from, hasher, &mut |position, entry| {
             let prefix = position >> OMITTED_BITS;
-            if *remaining == 0 && last != Some(prefix) {
-                next = Some(prefix);
+            if *remaining == 0 && last_prefix != Some(prefix) {
+                next_prefix = Some(prefix);
                 return ControlFlow::Break(());
             }
-            last = Some(prefix);
+            last_prefix = Some(prefix);
             *remaining = remaining.saturating_sub(1);
             visit(entry);
             ControlFlow::Continue(())
         });
-        next
+        next_prefix
     }
 }

@@ -1,4 +1,8 @@
 //! Keyspace operations for slots that are not served; see [`crate::slots`].
+//!
+//! During a migration, a slot is *sealed* on the source shard (its keys are still stored but no
+//! longer served) and *staged* on the target shard (its keys are being imported and are hidden from
+//! clients).
 
 use alloc::sync::Arc;
 
@@ -55,7 +59,7 @@ impl Keyspace {
         self.set_slots(states);
         let changed = changed?;
         if matches!(change, SlotChange::Stage | SlotChange::Drop) {
-            self.empty_slots(&changed);
+            self.detach_slots(&changed);
         }
         Ok(!changed.is_empty())
     }
@@ -63,7 +67,7 @@ impl Keyspace {
     /// Resets all slots to served and drops the keys of incomplete imports.
     pub(crate) fn reset_migrations(&mut self) {
         if let Some(unserved) = self.slots.unserved().cloned() {
-            self.empty_slots(&unserved.staged);
+            self.detach_slots(&unserved.staged);
         }
         self.set_slots(SlotStates::default());
     }

@@ -53,10 +53,11 @@ pub(super) enum SlotTable {
 #[derive(Debug)]
 pub(super) struct Parts {
     /// Number of leading position bits that index the directory.
-    bits: u32,
-    /// Which part holds the positions that begin with the index.
+    directory_bits: u32,
+    /// Maps the leading bits of a position to the index of its part in `list`.
     directory: Vec<u32>,
     list: Vec<Part>,
+    /// Number of entries in all parts.
     len: usize,
     /// Per-part lower bound on the next expiration; see [`super::active_expire`].
     pub(super) expiry_bounds: MinTree,
@@ -65,7 +66,7 @@ pub(super) struct Parts {
 #[derive(Debug)]
 struct Part {
     /// How many leading bits all positions in it share.
-    bits: u32,
+    prefix_bits: u32,
     table: HashTable<Entry>,
 }
 
@@ -91,25 +92,25 @@ impl SlotTable {
     }
 
     /// The bytes that the table itself occupies.
-    pub(super) fn allocated(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         match self {
             SlotTable::One(table) => table.allocation_size(),
-            SlotTable::Many(parts) => parts.allocated(),
+            SlotTable::Many(parts) => parts.heap_bytes(),
         }
     }
 
     /// The table that holds a hash.
     #[inline]
-    pub(super) fn part(&self, hash: u64) -> &HashTable<Entry> {
+    pub(super) fn part_for_hash(&self, hash: u64) -> &HashTable<Entry> {
         match self {
             SlotTable::One(table) => table,
-            SlotTable::Many(parts) => &parts.list[parts.part_of(position(hash))].table,
+            SlotTable::Many(parts) => &parts.list[parts.part_index(position(hash))].table,
         }
     }
 
     #[inline]
     pub(super) fn find(&self, hash: u64, key: &[u8]) -> Option<&Entry> {
-        self.part(hash).find(hash, |entry| entry.key() == key)
+        self.part_for_hash(hash).find(hash, |entry| entry.key() == key)
     }
 
     /// Finds the location of a key, valid until the table changes.
@@ -118,7 +119,7 @@ impl SlotTable {
         let (part, table) = match self {
             SlotTable::One(table) => (0, table),
             SlotTable::Many(parts) => {
-                let part = parts.part_of(position(hash));
+                let part = parts.part_index(position(hash));
                 (part, &parts.list[part].table)
             }
         };
@@ -143,7 +144,7 @@ impl SlotTable {
         let table = match self {
             SlotTable::One(table) => table,
             SlotTable::Many(parts) => {
-                let part = parts.part_of(position(hash));
+                let part = parts.part_index(position(hash));
                 &mut parts.list[part].table
             }
         };
@@ -163,7 +164,7 @@ impl SlotTable {
             SlotTable::One(table) => table.insert_unique(hash, entry, rehash).into_mut(),
             SlotTable::Many(parts) => {
                 parts.len += 1;
-                let part = parts.part_with_room(position(hash), hasher);
+                let part = parts.part_for_insert(position(hash), hasher);
                 parts.list[part].table.insert_unique(hash, entry, rehash).into_mut()
             }
         }
@@ -173,7 +174,7 @@ impl SlotTable {
         let table = match self {
             SlotTable::One(table) => table,
             SlotTable::Many(parts) => {
-                let part = parts.part_of(position(hash));
+                let part = parts.part_index(position(hash));
                 &mut parts.list[part].table
             }
         };
@@ -183,17 +184,17 @@ impl SlotTable {
         if let SlotTable::Many(parts) = self {
             parts.len -= 1;
             if parts.len < PART_LEN_MAX / 2 {
-                *self = SlotTable::One(parts.merged(hasher));
+                *self = SlotTable::One(parts.merge(hasher));
             }
         }
         Some(entry)
     }
 
     /// Returns the part with this index, if it exists.
-    pub(super) fn part_by_index(&mut self, number: usize) -> Option<&mut HashTable<Entry>> {
+    pub(super) fn part_by_index(&mut self, index: usize) -> Option<&mut HashTable<Entry>> {
         match self {
-            SlotTable::One(table) => (number == 0).then_some(table),
-            SlotTable::Many(parts) => parts.list.get_mut(number).map(|part| &mut part.table),
+            SlotTable::One(table) => (index == 0).then_some(table),
+            SlotTable::Many(parts) => parts.list.get_mut(index).map(|part| &mut part.table),
         }
     }
 
@@ -215,12 +216,12 @@ impl SlotTable {
     }
 
     /// Returns the part that holds position `from`, and the first position after that part.
-    pub(super) fn part_from(&self, from: u64) -> (&HashTable<Entry>, Option<u64>) {
+    pub(super) fn part_at_position(&self, from: u64) -> (&HashTable<Entry>, Option<u64>) {
         match self {
             SlotTable::One(table) => (table, None),
             SlotTable::Many(parts) => {
-                let part = &parts.list[parts.part_of(from)];
-                let width = POSITION_BITS - part.bits;
+                let part = &parts.list[parts.part_index(from)];
+                let width = POSITION_BITS - part.prefix_bits;
                 let next = ((from >> width) + 1) << width;
                 (&part.table, Some(next).filter(|next| *next < 1 << POSITION_BITS))
             }
@@ -243,7 +244,7 @@ impl SlotTable {
                 while index < parts.directory.len() {
                     let part = &parts.list[parts.directory[index] as usize];
                     walk_part(&part.table, from, hasher, &mut sorted, visit)?;
-                    let shared_mask = (1 << (parts.bits - part.bits)) - 1;
+                    let shared_mask = (1 << (parts.directory_bits - part.prefix_bits)) - 1;
                     index = (index | shared_mask) + 1;
                 }
                 ControlFlow::Continue(())
@@ -282,9 +283,15 @@ fn shrink(table: &mut HashTable<Entry>, hasher: &KeyHasher) {
 impl Parts {
     fn from_table(table: HashTable<Entry>) -> Parts {
         let len = table.len();
-        let list = vec![Part { bits: 0, table }];
+        let list = vec![Part { prefix_bits: 0, table }];
         // A bound of 0 makes the next expiration scan compute the real one.
-        Parts { bits: 0, directory: vec![0], list, len, expiry_bounds: MinTree::new(1, 0) }
+        Parts {
+            directory_bits: 0,
+            directory: vec![0],
+            list,
+            len,
+            expiry_bounds: MinTree::new(1, 0),
+        }
     }
 
     pub(super) fn table_mut(&mut self, part: usize) -> &mut HashTable<Entry> {
@@ -293,25 +300,25 @@ impl Parts {
 
     /// Lowers the expiry bound of the part that holds `hash`.
     pub(super) fn lower_expiry_bound(&mut self, hash: u64, at_ms: u64) {
-        self.expiry_bounds.lower(self.part_of(position(hash)), at_ms);
+        self.expiry_bounds.lower(self.part_index(position(hash)), at_ms);
     }
 
     fn directory_index(&self, position: u64) -> usize {
-        (position >> (POSITION_BITS - self.bits)) as usize
+        (position >> (POSITION_BITS - self.directory_bits)) as usize
     }
 
     #[inline]
-    fn part_of(&self, position: u64) -> usize {
+    fn part_index(&self, position: u64) -> usize {
         self.directory[self.directory_index(position)] as usize
     }
 
     /// Returns the part for a new entry at `position`, splitting it while it is full.
-    fn part_with_room(&mut self, position: u64, hasher: &KeyHasher) -> usize {
+    fn part_for_insert(&mut self, position: u64, hasher: &KeyHasher) -> usize {
         loop {
-            let part = self.part_of(position);
+            let part = self.part_index(position);
             // With a secret seed, keys never share this many bits. The limit bounds the directory
             // size.
-            if self.list[part].table.len() < PART_LEN_MAX || self.list[part].bits >= 32 {
+            if self.list[part].table.len() < PART_LEN_MAX || self.list[part].prefix_bits >= 32 {
                 return part;
             }
             self.split(part, hasher);
@@ -320,12 +327,12 @@ impl Parts {
 
     /// Moves the upper half of a part's positions into a new part.
     fn split(&mut self, index: usize, hasher: &KeyHasher) {
-        if self.list[index].bits == self.bits {
+        if self.list[index].prefix_bits == self.directory_bits {
             self.directory = self.directory.iter().flat_map(|&part| [part, part]).collect();
-            self.bits += 1;
+            self.directory_bits += 1;
         }
-        let bits = self.list[index].bits + 1;
-        let new = self.list.len() as u32;
+        let bits = self.list[index].prefix_bits + 1;
+        let upper_index = self.list.len() as u32;
         let is_upper = |position: u64| (position >> (POSITION_BITS - bits)) & 1 == 1;
         let old = core::mem::take(&mut self.list[index].table);
         let mut halves = [HashTable::with_capacity(old.len()), HashTable::with_capacity(old.len())];
@@ -335,18 +342,18 @@ impl Parts {
             half.insert_unique(hash, entry, |entry| hasher.hash(entry.key()));
         }
         let [lower, upper] = halves;
-        self.list[index] = Part { bits, table: lower };
-        self.list.push(Part { bits, table: upper });
-        self.expiry_bounds.push(self.expiry_bounds.at(index));
-        let shift = self.bits - bits;
-        for (position, part) in self.directory.iter_mut().enumerate() {
-            if *part as usize == index && (position >> shift) & 1 == 1 {
-                *part = new;
+        self.list[index] = Part { prefix_bits: bits, table: lower };
+        self.list.push(Part { prefix_bits: bits, table: upper });
+        self.expiry_bounds.push(self.expiry_bounds.get(index));
+        let shift = self.directory_bits - bits;
+        for (cell, part) in self.directory.iter_mut().enumerate() {
+            if *part as usize == index && (cell >> shift) & 1 == 1 {
+                *part = upper_index;
             }
         }
     }
 
-    fn merged(&mut self, hasher: &KeyHasher) -> HashTable<Entry> {
+    fn merge(&mut self, hasher: &KeyHasher) -> HashTable<Entry> {
         let mut merged = HashTable::with_capacity(self.len);
         for entry in self.list.drain(..).flat_map(|part| part.table) {
             merged.insert_unique(hasher.hash(entry.key()), entry, |e| hasher.hash(e.key()));
@@ -354,10 +361,10 @@ impl Parts {
         merged
     }
 
-    fn allocated(&self) -> usize {
+    fn heap_bytes(&self) -> usize {
         let tables: usize = self.list.iter().map(|part| part.table.allocation_size()).sum();
         tables
-            + self.expiry_bounds.allocated()
+            + self.expiry_bounds.heap_bytes()
             + self.list.capacity() * size_of::<Part>()
             + self.directory.capacity() * size_of::<u32>()
     }
@@ -376,7 +383,7 @@ mod tests {
         KeyHasher::new([5; 16])
     }
 
-    fn add(table: &mut SlotTable, name: &str) {
+    fn insert_key(table: &mut SlotTable, name: &str) {
         let hasher = hasher();
         let entry = Entry::new(name.as_bytes(), Content::String(StringRef::Integer(1)), None);
         table.insert(hasher.hash(name.as_bytes()), entry, &hasher);
@@ -401,13 +408,13 @@ mod tests {
         let mut table = SlotTable::default();
         let count = 10 * PART_LEN_MAX;
         for n in 0..count {
-            add(&mut table, &format!("key:{n}"));
+            insert_key(&mut table, &format!("key:{n}"));
         }
         let SlotTable::Many(parts) = &table else { panic!("a large table is split") };
         assert!(parts.list.iter().all(|part| part.table.len() <= PART_LEN_MAX));
         assert_eq!(table.len(), count);
         let all = keys_in_order(&table);
-        assert!(all.is_sorted(), "by position");
+        assert!(all.is_sorted(), "keys are visited in position order");
         assert_eq!(all.iter().map(|(_, key)| key).collect::<BTreeSet<_>>().len(), count);
 
         for n in 100..count {
@@ -419,7 +426,7 @@ mod tests {
             .filter(|(_, key)| key[4..].parse::<usize>().expect("keys end in a number") < 100)
             .collect();
         assert_eq!(keys_in_order(&table), rest, "the order is independent of capacity");
-        assert!(table.allocated() < 8192, "memory is released");
+        assert!(table.heap_bytes() < 8192, "memory is released");
     }
 
     #[test]
@@ -430,7 +437,7 @@ mod tests {
             let name = format!("k{n}");
             let hash = hasher.hash(name.as_bytes());
             assert!(table.find(hash, name.as_bytes()).is_none());
-            add(&mut table, &name);
+            insert_key(&mut table, &name);
             assert!(table.find_mut(hash, name.as_bytes()).is_some());
         }
         for n in 0..3 * PART_LEN_MAX {

@@ -35,9 +35,9 @@ impl AccessClock {
     #[inline]
     pub fn initial(self) -> u32 {
         if self.track_frequency {
-            minutes(self.now_ms) << 8 | COUNTER_START
+            lfu_clock(self.now_ms) << 8 | COUNTER_START
         } else {
-            seconds(self.now_ms)
+            lru_clock(self.now_ms)
         }
     }
 
@@ -45,17 +45,17 @@ impl AccessClock {
     #[inline]
     pub fn after_access(self, access: u32) -> u32 {
         if !self.track_frequency {
-            return seconds(self.now_ms);
+            return lru_clock(self.now_ms);
         }
         let counter = u32::from(frequency(access, self.now_ms));
-        minutes(self.now_ms) << 8 | log_increment(counter, self.now_ms ^ u64::from(access) << 32)
+        lfu_clock(self.now_ms) << 8 | log_increment(counter, self.now_ms ^ u64::from(access) << 32)
     }
 
     /// Returns the eviction rank of an entry that was just accessed.
     #[inline]
     pub(super) fn rank(self, access: u32) -> EvictionRank {
         if self.track_frequency {
-            EvictionRank::of_frequency(access as u8)
+            EvictionRank::from_frequency(access as u8)
         } else {
             EvictionRank::default()
         }
@@ -65,26 +65,28 @@ impl AccessClock {
     /// the policy tracks is not given.
     pub fn encode(self, idle_seconds: Option<u64>, frequency: Option<u8>) -> Option<u32> {
         if self.track_frequency {
-            return frequency.map(|count| minutes(self.now_ms) << 8 | u32::from(count));
+            return frequency.map(|count| lfu_clock(self.now_ms) << 8 | u32::from(count));
         }
         // The idle time saturates at the largest representable value.
         let idle =
             idle_seconds.map(|idle| u32::try_from(idle).unwrap_or(ACCESS_MASK).min(ACCESS_MASK));
-        idle.map(|idle| seconds(self.now_ms).wrapping_sub(idle) & ACCESS_MASK)
+        idle.map(|idle| lru_clock(self.now_ms).wrapping_sub(idle) & ACCESS_MASK)
     }
 }
 
 /// The seconds since the last use.
 pub fn idle_seconds(access: u32, now_ms: u64) -> u32 {
-    seconds(now_ms).wrapping_sub(access) & ACCESS_MASK
+    lru_clock(now_ms).wrapping_sub(access) & ACCESS_MASK
 }
 
 /// Returns the LFU counter after decay.
 pub fn frequency(access: u32, now_ms: u64) -> u8 {
-    let idle_minutes = minutes(now_ms).wrapping_sub(access >> 8) & 0xffff;
+    let idle_minutes = lfu_clock(now_ms).wrapping_sub(access >> 8) & 0xffff;
     (access & 0xff).saturating_sub(idle_minutes) as u8
 }
 
+/// Increments the LFU counter with a probability that falls as it grows. `noise` is the source of
+/// randomness.
 fn log_increment(counter: u32, noise: u64) -> u32 {
     if counter == 255 {
         return counter;
@@ -94,12 +96,14 @@ fn log_increment(counter: u32, noise: u64) -> u32 {
     counter + u32::from(random.is_multiple_of(u64::from(denominator)))
 }
 
+/// Returns the time in seconds, modulo 2^24.
 #[inline]
-fn seconds(now_ms: u64) -> u32 {
+fn lru_clock(now_ms: u64) -> u32 {
     (now_ms / 1000) as u32 & ACCESS_MASK
 }
 
-fn minutes(now_ms: u64) -> u32 {
+/// Returns the time in minutes, modulo 2^16.
+fn lfu_clock(now_ms: u64) -> u32 {
     (now_ms / 60_000) as u32 & 0xffff
 }
 

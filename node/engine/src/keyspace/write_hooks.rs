@@ -1,8 +1,11 @@
 //! Hooks that run before an entry is modified.
 //!
 //! A database normally has no [`WriteHooks`], so a write costs a single check. During a snapshot
-//! ([`super::saving`]), the hooks keep pre-images of unsaved entries. During a slot migration
-//! ([`super::dirty_keys`]), they record modified keys.
+//! ([`super::saving`]), the hooks keep pre-images (old versions) of the entries that it has not
+//! saved yet. During a slot migration ([`super::dirty_keys`]), they record modified keys.
+//!
+//! The `mark` parameters are the database's snapshot mark: an entry with a different mark is
+//! unsaved.
 
 use alloc::boxed::Box;
 

@@ -21,10 +21,12 @@ pub struct ReplicationBuffer {
     /// A switch of the stream that takes effect at the end of the entry.
     pending_switch: Option<StreamSwitch>,
     bytes: Vec<u8>,
-    selected: Option<u16>,
+    /// The database of the last `SELECT` in the stream.
+    selected_db: Option<u16>,
     /// Emits `SELECT` before `MULTI`, as engine versions before [`PLAIN_REPLICATION_COMMANDS`] do.
     selects_before_multi: bool,
-    /// Commands held back until after the transaction, because older servers reject them.
+    /// Commands (database and RESP encoding) held back until after the transaction, because older
+    /// servers reject them.
     deferred: Vec<(u16, Vec<u8>)>,
     /// Nesting depth of transactions.
     depth: u32,
@@ -45,11 +47,11 @@ impl ReplicationBuffer {
         stream: Option<&ReplicationStream>,
         version: u32,
     ) -> ReplicationBuffer {
-        let selected = stream.and_then(|stream| stream.db);
+        let selected_db = stream.and_then(|stream| stream.db);
         let selects_before_multi = version < PLAIN_REPLICATION_COMMANDS;
         ReplicationBuffer {
             is_enabled: stream.is_some(),
-            selected,
+            selected_db,
             selects_before_multi,
             ..ReplicationBuffer::default()
         }
@@ -67,6 +69,7 @@ impl ReplicationBuffer {
     }
 
     /// Updates `stream` at the end of an entry: applies a pending switch, or advances the offset.
+    /// `term` and `seed` are the entry's Raft term and random seed.
     pub(crate) fn advance(
         &mut self,
         stream: &mut Option<ReplicationStream>,
@@ -80,7 +83,7 @@ impl ReplicationBuffer {
             None => {
                 if let Some(stream) = stream {
                     stream.end_offset += self.bytes.len() as u64;
-                    stream.db = self.selected;
+                    stream.db = self.selected_db;
                 }
             }
         }
@@ -137,7 +140,8 @@ impl ReplicationBuffer {
         self.deferred.push((db, command));
     }
 
-    /// Appends `HPEXPIREAT` commands for hash fields.
+    /// Appends `HPEXPIREAT` commands for hash fields, given with their expiration times in
+    /// milliseconds.
     pub(crate) fn expire_fields(&mut self, db: u16, key: &[u8], ttls: &[(Vec<u8>, u64)]) {
         for run in ttls.chunk_by(|(_, a_ms), (_, b_ms)| a_ms == b_ms) {
             let (mut at_ms, mut count) = (itoa::Buffer::new(), itoa::Buffer::new());
@@ -158,7 +162,7 @@ impl ReplicationBuffer {
     }
 
     fn select(&mut self, db: u16) {
-        if self.selected.replace(db) != Some(db) {
+        if self.selected_db.replace(db) != Some(db) {
             let mut number = itoa::Buffer::new();
             let args = [&b"SELECT"[..], number.format(db).as_bytes()];
             encode_command(&mut self.bytes, args.into_iter());
@@ -229,7 +233,7 @@ mod tests {
         push_line(&mut buffer, 0, "DEL b");
         push_line(&mut buffer, 3, "DEL a");
         assert_eq!(render(&mut buffer), "*2 SELECT 0 *2 DEL a *2 DEL b *2 SELECT 3 *2 DEL a");
-        assert_eq!(buffer.selected, Some(3));
+        assert_eq!(buffer.selected_db, Some(3));
     }
 
     #[test]
@@ -249,7 +253,7 @@ mod tests {
 
     #[test]
     fn single_command_is_not_wrapped_in_multi() {
-        let mut buffer = ReplicationBuffer { selected: Some(0), ..ReplicationBuffer::default() };
+        let mut buffer = ReplicationBuffer { selected_db: Some(0), ..ReplicationBuffer::default() };
         buffer.begin_transaction();
         assert!(buffer.end_transaction());
         buffer.begin_transaction();

@@ -1,11 +1,12 @@
-//! Rewrites of list, set, sorted set and hash commands that cannot be propagated verbatim.
+//! Rewrites of list, set, sorted set and hash commands that cannot be propagated verbatim to Redis
+//! replicas. Each takes the command's arguments and its encoded reply.
 
 use alloc::vec::Vec;
 
 use quoris_resp::{Reply, format_double, parse_i64};
 
 use crate::command::Args;
-use crate::commands::options::{bound, is};
+use crate::commands::options::{is, range_bound};
 use crate::commands::popping::MultiPopArgs;
 use crate::context::{Expiring, WriteCx};
 use crate::types::{Hash, Set};
@@ -75,7 +76,7 @@ pub(super) fn spop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
 pub(super) fn zremrangebyscore(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let normalize = |text: &[u8]| {
         let (sign, digits) = text.strip_prefix(b"(").map_or(("", text), |digits| ("(", digits));
-        bound(digits).map(|score| [sign, &format_double(score)].concat().into_bytes())
+        range_bound(digits).map(|score| [sign, &format_double(score)].concat().into_bytes())
     };
     if let (Some(min), Some(max)) = (normalize(args.get(2)), normalize(args.get(3))) {
         cx.propagate(&[b"ZREMRANGEBYSCORE", args.get(1), &min, &max]);
@@ -91,7 +92,7 @@ pub(super) fn hincrbyfloat(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) 
 }
 
 /// Commands with a `FIELDS` clause: the resulting values and TTLs of those fields.
-pub(super) fn fields(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn hash_field_command(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let is_hsetex = is(args.get(0), "hsetex");
     let fields = clause_names(args, "fields", if is_hsetex { 2 } else { 1 });
     let (mut present, mut absent) = (Vec::new(), Vec::new());
@@ -116,7 +117,7 @@ pub(super) fn fields(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
 
 /// Commands with a `MEMBERS` clause. Redis replicas do not support member TTLs, so they keep a
 /// member until an `SREM` is propagated.
-pub(super) fn members(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn set_member_command(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let (key, now_ms) = (cx.key(args, 1), cx.now_ms());
     let set = cx.get::<Set>(&key).ok().flatten();
     let is_present = |member: &&[u8]| {
@@ -133,9 +134,9 @@ pub(super) fn members(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
 /// Schedules the TTLs of `fields` for propagation after the transaction.
 fn defer_field_ttls(cx: &mut WriteCx<'_>, args: &Args<'_>, fields: &[&[u8]]) {
     let (db, key) = (cx.db, args.get(1));
-    let is_timed = cx.get::<Hash>(&cx.key(args, 1)).ok().flatten().is_some_and(Hash::is_timed);
+    let may_have_ttls = cx.get::<Hash>(&cx.key(args, 1)).ok().flatten().is_some_and(Hash::is_timed);
     // `HSET` clears the TTL on the replica, so a hash without TTLs needs nothing more.
-    if is_timed || !is(args.get(0), "hsetex") && !is(args.get(0), "hincrbyfloat") {
+    if may_have_ttls || !is(args.get(0), "hsetex") && !is(args.get(0), "hincrbyfloat") {
         let entries = fields.iter().map(|field| (db, key.to_vec(), field.to_vec()));
         cx.effects.notes.field_ttls.extend(entries);
     }
@@ -143,10 +144,12 @@ fn defer_field_ttls(cx: &mut WriteCx<'_>, args: &Args<'_>, fields: &[&[u8]]) {
 
 /// Returns the names in a `FIELDS n …` or `MEMBERS n …` clause, taking every `step`th argument.
 fn clause_names<'a>(args: &Args<'a>, keyword: &str, step: usize) -> Vec<&'a [u8]> {
-    let found = (2..args.len()).find(|index| is(args.get(*index), keyword));
-    let Some(count) = found.and_then(|index| args.try_get(index + 1)) else { return Vec::new() };
+    let keyword_index = (2..args.len()).find(|index| is(args.get(*index), keyword));
+    let Some(count) = keyword_index.and_then(|index| args.try_get(index + 1)) else {
+        return Vec::new();
+    };
     let count = parse_i64(count).and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
-    args.from(found.unwrap_or(0) + 2).step_by(step).take(count).collect()
+    args.from(keyword_index.unwrap_or(0) + 2).step_by(step).take(count).collect()
 }
 
 /// Propagates `prefix` followed by `elements`, split over several commands if needed. Does nothing
@@ -160,16 +163,16 @@ pub(super) fn propagate_chunked(cx: &mut WriteCx<'_>, prefix: &[&[u8]], elements
 
 /// Extracts the bulk strings from an encoded reply.
 pub(super) fn bulk_strings(mut reply: &[u8]) -> Vec<&[u8]> {
-    let mut found = Vec::new();
+    let mut strings = Vec::new();
     while let Some(end) = reply.windows(2).position(|pair| pair == b"\r\n") {
         let (line, rest) = (&reply[..end], &reply[end + 2..]);
         reply = rest;
         if let [b'$', len @ ..] = line
             && let Some(len) = parse_i64(len).and_then(|len| usize::try_from(len).ok())
         {
-            found.push(&rest[..len]);
+            strings.push(&rest[..len]);
             reply = &rest[len + 2..];
         }
     }
-    found
+    strings
 }

@@ -1,5 +1,6 @@
-//! Propagation of commands that rename, move or copy keys, at a cost independent of the value's
-//! size. Deferred field TTLs follow the key.
+//! Propagates commands that rename, move or copy keys to Redis replicas, at a cost independent of
+//! the value's size. Hash field TTLs are sent only after the enclosing transaction, so those that
+//! are still queued must follow the key.
 
 use alloc::vec::Vec;
 
@@ -53,6 +54,7 @@ fn parse_db(text: &[u8]) -> Option<u16> {
     u16::try_from(parse_i64(text)?).ok()
 }
 
+/// Reassigns the queued field TTLs of the key `from` to `to`. Both are a database and a key name.
 fn move_field_ttls(cx: &mut WriteCx<'_>, from: (u16, &[u8]), to: (u16, &[u8]), keep_source: bool) {
     let field_ttls = &mut cx.effects.notes.field_ttls;
     let is_source = |(db, key, _): &(u16, Vec<u8>, Vec<u8>)| (*db, key.as_slice()) == from;

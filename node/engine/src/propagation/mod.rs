@@ -1,9 +1,10 @@
 //! Translates applied writes into the replication stream for Redis replicas (redis-server or
 //! valkey-server attached with PSYNC).
 //!
-//! The effect of a request can depend on the entry's stamp, on script logic and on expiration, so
-//! requests cannot simply be forwarded. While a [`ReplicationStream`] exists, every write goes
-//! through [`run`], which propagates its effect according to the command's [`Strategy`]:
+//! The effect of a request can depend on the log entry's time and random seed, on script logic and
+//! on expiration, so requests cannot simply be forwarded. While a [`ReplicationStream`] exists,
+//! every write goes through [`run`], which propagates its effect according to the command's
+//! [`Strategy`]:
 //!
 //! * verbatim, if the command is deterministic given the same data;
 //! * rewritten, if it is random, depends on time, blocks, or is too new;
@@ -43,7 +44,7 @@ use crate::types::stream::StreamId;
 /// Details recorded during the current command that are needed to propagate it.
 #[derive(Debug, Default)]
 pub(crate) struct PropagationNotes {
-    /// The modified keys, if the strategy needs them.
+    /// The modified keys (database and name), if the strategy needs them.
     touched: Vec<(u16, Vec<u8>)>,
     wants_touched: bool,
     /// Stream entries whose pending state changed: key, consumer group and IDs.
@@ -51,7 +52,7 @@ pub(crate) struct PropagationNotes {
     /// Trimmed stream entries that consumer groups may reference.
     trimmed: Vec<StreamId>,
     /// Number of the command's changes that were already propagated.
-    propagated: u64,
+    propagated_changes: u64,
     /// Hash fields (database, key, field) whose TTLs are propagated after the transaction.
     field_ttls: Vec<(u16, Vec<u8>, Vec<u8>)>,
 }
@@ -78,7 +79,7 @@ pub(crate) fn run(
         return result;
     }
     if strategy.needs_expired_deleted() {
-        delete_expired(cx, command, &args);
+        propagate_expired_keys(cx, command, &args);
     }
     let (changes_before, mark) = (cx.effects.changes, reply.mark());
     let notes = &mut cx.effects.notes;
@@ -86,12 +87,12 @@ pub(crate) fn run(
     notes.wants_touched = matches!(strategy, Strategy::Values | Strategy::Rewritten(_));
     notes.pending.clear();
     notes.trimmed.clear();
-    notes.propagated = 0;
+    notes.propagated_changes = 0;
     let result = handler(cx, args, reply);
     if matches!(strategy, Strategy::Functions) && result.is_ok() {
-        values::functions(cx);
+        values::propagate_functions(cx);
     }
-    if cx.effects.changes == changes_before + cx.effects.notes.propagated {
+    if cx.effects.changes == changes_before + cx.effects.notes.propagated_changes {
         return result;
     }
     match strategy {
@@ -139,21 +140,21 @@ fn propagate_field_ttls(cx: &mut WriteCx<'_>) {
 }
 
 /// Propagates a `DEL` for each expired key that the command names.
-fn delete_expired(cx: &mut WriteCx<'_>, command: &'static Command, args: &Args<'_>) {
+fn propagate_expired_keys(cx: &mut WriteCx<'_>, command: &'static Command, args: &Args<'_>) {
     if let [Some(keys), None, None] = &command.spec.key_specs
         && let (BeginSearch::Index(index), FindKeys::Range { last: 0, .. }) =
             (keys.begin, keys.find)
     {
         let key = cx.key(args, index);
-        return delete_if_expired(cx, &key);
+        return propagate_del_if_expired(cx, &key);
     }
     for index in key_indexes(command, args) {
         let key = cx.key(args, index);
-        delete_if_expired(cx, &key);
+        propagate_del_if_expired(cx, &key);
     }
 }
 
-fn delete_if_expired(cx: &mut WriteCx<'_>, key: &Key<'_>) {
+fn propagate_del_if_expired(cx: &mut WriteCx<'_>, key: &Key<'_>) {
     let database = cx.keyspace.database(cx.db);
     if database.may_have_expired(key.slot, cx.now_ms)
         && database.get(key).is_some_and(|entry| !cx.is_live(entry))
@@ -212,7 +213,7 @@ impl WriteCx<'_> {
             [command, key.bytes].into_iter().chain(elements.iter().map(Vec::as_slice)).collect();
         self.propagate(&args);
         // The expiration is the only change to this key so far, and it is now propagated.
-        self.effects.notes.propagated += 1;
+        self.effects.notes.propagated_changes += 1;
         if self.effects.notes.wants_touched {
             self.effects.notes.touched.pop();
         }

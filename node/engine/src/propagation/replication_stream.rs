@@ -53,7 +53,8 @@ pub struct ReplicationStream {
 struct Term {
     number: u64,
     nonce: u64,
-    start: u64,
+    /// The replication offset at which the term began.
+    start_offset: u64,
 }
 
 /// Whether a Redis replica's ID and offset allow a partial resync.
@@ -69,17 +70,21 @@ pub enum ResyncStatus {
 
 impl ReplicationStream {
     pub(crate) fn new(name: String, term: u64, seed: u64) -> ReplicationStream {
-        let terms = vec![Term { number: term, nonce: nonce(seed), start: INITIAL_OFFSET }];
+        let terms = vec![Term { number: term, nonce: nonce(seed), start_offset: INITIAL_OFFSET }];
         ReplicationStream { name, terms, end_offset: INITIAL_OFFSET, db: None }
     }
 
-    /// Starts a new term if `term` differs from the last. `seed` is that of the entry's stamp.
+    /// Starts a new term if `term` differs from the last. `seed` is the log entry's random seed.
     pub(crate) fn enter_term(&mut self, term: u64, seed: u64) {
         if self.terms.last().is_none_or(|last| last.number != term) {
             if self.terms.len() == TERMS_MAX {
                 self.terms.remove(0);
             }
-            self.terms.push(Term { number: term, nonce: nonce(seed), start: self.end_offset });
+            self.terms.push(Term {
+                number: term,
+                nonce: nonce(seed),
+                start_offset: self.end_offset,
+            });
         }
     }
 
@@ -113,7 +118,7 @@ impl ReplicationStream {
             self.terms.iter().position(|term| term.number == number && term.nonce == nonce);
         let Some(index) = position else { return ResyncStatus::Diverged };
         match self.terms.get(index + 1) {
-            Some(next) if offset > next.start => ResyncStatus::Diverged,
+            Some(next) if offset > next.start_offset => ResyncStatus::Diverged,
             Some(_) => ResyncStatus::Resumable(self.id(offset)),
             None if offset > self.end_offset => ResyncStatus::Ahead,
             None => ResyncStatus::Resumable(self.id(since)),
@@ -135,7 +140,7 @@ impl ReplicationStream {
     pub(crate) fn to_text(&self) -> String {
         let mut text =
             format!("{} {} {}", self.name, self.end_offset, self.db.map_or(-1, i32::from));
-        for Term { number, nonce, start } in &self.terms {
+        for Term { number, nonce, start_offset: start } in &self.terms {
             write!(text, " {number} {nonce} {start}").expect("writing to a String cannot fail");
         }
         text
@@ -146,14 +151,15 @@ impl ReplicationStream {
         let (name, rest) = text.split_once(' ')?;
         let numbers: Option<Vec<i64>> = rest.split(' ').map(|token| token.parse().ok()).collect();
         let numbers = numbers?;
-        let [end, db, terms @ ..] = numbers.as_slice() else { return None };
+        let [end_offset, db, terms @ ..] = numbers.as_slice() else { return None };
         let (terms, []) = terms.as_chunks::<3>() else { return None };
         let terms = terms.iter().map(|numbers| {
             let [number, nonce, start] = numbers.map(i64::cast_unsigned);
-            Term { number, nonce, start }
+            Term { number, nonce, start_offset: start }
         });
-        let (name, end, db) = (name.to_string(), end.cast_unsigned(), u16::try_from(*db).ok());
-        Some(ReplicationStream { name, terms: terms.collect(), end_offset: end, db })
+        let (name, end_offset, db) =
+            (name.to_string(), end_offset.cast_unsigned(), u16::try_from(*db).ok());
+        Some(ReplicationStream { name, terms: terms.collect(), end_offset, db })
     }
 }
 
@@ -178,18 +184,18 @@ mod tests {
         let mut stream = sample_stream();
         let id = stream.id(INITIAL_OFFSET + 10);
         assert_eq!(id.len(), 40);
-        let check = |stream: &ReplicationStream, offset| {
+        let status_at = |stream: &ReplicationStream, offset| {
             stream.resync_status(id.as_bytes(), INITIAL_OFFSET + offset)
         };
         let resumable = Resumable(id.clone());
         let expected = [Diverged, resumable.clone(), resumable, Ahead];
-        assert_eq!([9, 10, 100, 101].map(|at| check(&stream, at)), expected);
+        assert_eq!([9, 10, 100, 101].map(|at| status_at(&stream, at)), expected);
         stream.enter_term(3, 1);
         stream.enter_term(5, 2);
         stream.end_offset += 50;
         // Offsets past the end of the old term belong to a different history.
-        let renamed = Resumable(stream.id(INITIAL_OFFSET + 100));
-        assert_eq!([100, 101].map(|at| check(&stream, at)), [renamed, Diverged]);
+        let resumed_with_new_id = Resumable(stream.id(INITIAL_OFFSET + 100));
+        assert_eq!([100, 101].map(|at| status_at(&stream, at)), [resumed_with_new_id, Diverged]);
         let next = stream.id(0);
         assert_ne!(next, id);
         assert_eq!(

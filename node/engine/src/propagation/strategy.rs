@@ -65,7 +65,7 @@ fn for_data_command(name: &str, args: &Args<'_>) -> Strategy {
         "swapdb" => Strategy::Rewritten(key_moves::swapdb),
         "zremrangebyscore" => Strategy::Rewritten(elements::zremrangebyscore),
         "expire" | "expireat" | "pexpire" | "pexpireat" | "persist" | "getex" => {
-            Strategy::Rewritten(values::key_expiry)
+            Strategy::Rewritten(values::propagate_key_expiry)
         }
         "blpop" | "brpop" | "bzpopmax" | "bzpopmin" => Strategy::Rewritten(elements::blocking_pop),
         "lmpop" | "zmpop" | "blmpop" | "bzmpop" => Strategy::Rewritten(elements::multi_pop),
@@ -74,9 +74,9 @@ fn for_data_command(name: &str, args: &Args<'_>) -> Strategy {
         "spop" => Strategy::Rewritten(elements::spop),
         "hincrbyfloat" => Strategy::Rewritten(elements::hincrbyfloat),
         "hsetex" | "hgetex" | "hgetdel" | "hexpire" | "hexpireat" | "hpexpire" | "hpexpireat"
-        | "hpersist" => Strategy::Rewritten(elements::fields),
+        | "hpersist" => Strategy::Rewritten(elements::hash_field_command),
         "saddex" | "sexpire" | "sexpireat" | "spexpire" | "spexpireat" | "spersist" => {
-            Strategy::Rewritten(elements::members)
+            Strategy::Rewritten(elements::set_member_command)
         }
         _ => Strategy::Values,
     }
@@ -86,8 +86,8 @@ fn for_stream_command(name: &str) -> Strategy {
     match name {
         "xadd" => Strategy::Rewritten(streams::xadd),
         "xtrim" => Strategy::Rewritten(streams::xtrim),
-        "xreadgroup" | "xclaim" | "xautoclaim" => Strategy::Rewritten(streams::deliveries),
-        "xdelex" | "xackdel" => Strategy::Rewritten(streams::deletions),
+        "xreadgroup" | "xclaim" | "xautoclaim" => Strategy::Rewritten(streams::pending_deliveries),
+        "xdelex" | "xackdel" => Strategy::Rewritten(streams::entry_deletions),
         // Subcommands of XGROUP.
         "create" | "setid" => Strategy::Rewritten(streams::xgroup_position),
         "createconsumer" | "delconsumer" | "destroy" | "xack" | "xdel" | "xsetid" => {

@@ -10,7 +10,7 @@ use super::elements::{bulk_strings, propagate_chunked};
 use super::values;
 use crate::command::Args;
 use crate::commands::options::is;
-use crate::commands::streams::{parse_entry_id, producer_of};
+use crate::commands::streams::{parse_entry_id, parse_idempotency_key};
 use crate::context::WriteCx;
 use crate::keyspace::{Collection, Key};
 use crate::types::Stream;
@@ -26,11 +26,12 @@ pub(super) fn xadd(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
         // An idempotent duplicate added nothing.
         return;
     };
-    let (mut index, mut trims, mut only_acknowledged, mut producer_index) = (2, false, false, None);
+    let (mut index, mut has_trim_option, mut only_acknowledged, mut producer_index) =
+        (2, false, false, None);
     while let Some(arg) = args.try_get(index) {
         index += match arg.len() {
             5 | 6 if is(arg, "maxlen") || is(arg, "minid") => {
-                trims = true;
+                has_trim_option = true;
                 2 + usize::from(matches!(args.get(index + 1), b"=" | b"~"))
             }
             5 if is(arg, "limit") => 2,
@@ -51,22 +52,23 @@ pub(super) fn xadd(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
         };
     }
     let key = cx.key(args, 1);
-    let (count, mut len) = (stream_len(cx, &key), itoa::Buffer::new());
+    let (stream_length, mut len_digits) = (stream_len(cx, &key), itoa::Buffer::new());
     let trimmed = core::mem::take(&mut cx.effects.notes.trimmed);
+    // With `ACKED`, trimming can remove entries from the middle, which `MAXLEN` cannot express.
     let leaves_gaps = only_acknowledged && !trimmed.is_empty();
-    if leaves_gaps && count <= FULL_VALUE_LEN_MAX {
+    if leaves_gaps && stream_length <= FULL_VALUE_LEN_MAX {
         return values::propagate_key(cx, &key);
     }
     let mut command = vec![&b"XADD"[..], key.bytes];
-    if trims && !leaves_gaps {
-        command.extend([&b"MAXLEN"[..], b"=", len.format(count).as_bytes()]);
+    if has_trim_option && !leaves_gaps {
+        command.extend([&b"MAXLEN"[..], b"=", len_digits.format(stream_length).as_bytes()]);
     }
     command.push(id);
     command.extend(args.from(index + 1));
     cx.propagate(&command);
     propagate_trimmed(cx, &key, &trimmed, leaves_gaps);
-    if let Some((producer, name)) =
-        producer_index.and_then(|idmp_index| producer_of(args, idmp_index, args.from(index + 1)))
+    if let Some((producer, name)) = producer_index
+        .and_then(|idmp_index| parse_idempotency_key(args, idmp_index, args.from(index + 1)))
     {
         let command = [&b"XIDMPRECORD"[..], key.bytes, producer, &name, id];
         cx.effects.replication.propagate_deferred(cx.db, command.into_iter());
@@ -76,14 +78,20 @@ pub(super) fn xadd(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
 /// `XTRIM`: trims to the exact resulting length.
 pub(super) fn xtrim(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let key = cx.key(args, 1);
-    let (count, mut len) = (stream_len(cx, &key), itoa::Buffer::new());
+    let (stream_length, mut len_digits) = (stream_len(cx, &key), itoa::Buffer::new());
     let trimmed = core::mem::take(&mut cx.effects.notes.trimmed);
     let leaves_gaps = !trimmed.is_empty() && args.from(2).any(|arg| is(arg, "acked"));
-    if leaves_gaps && count <= FULL_VALUE_LEN_MAX {
+    if leaves_gaps && stream_length <= FULL_VALUE_LEN_MAX {
         return values::propagate_key(cx, &key);
     }
     if !leaves_gaps {
-        cx.propagate(&[b"XTRIM", key.bytes, b"MAXLEN", b"=", len.format(count).as_bytes()]);
+        cx.propagate(&[
+            b"XTRIM",
+            key.bytes,
+            b"MAXLEN",
+            b"=",
+            len_digits.format(stream_length).as_bytes(),
+        ]);
     }
     propagate_trimmed(cx, &key, &trimmed, leaves_gaps);
 }
@@ -127,15 +135,15 @@ pub(super) fn xgroup_position(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
 
 /// `XREADGROUP`, `XCLAIM`, `XAUTOCLAIM`: propagates the resulting owner, delivery time and count of
 /// each entry, and the group's position.
-pub(super) fn deliveries(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn pending_deliveries(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let consumer = if is(args.get(0), "xreadgroup") {
         let group = args.from(1).position(|arg| is(arg, "group"));
         args.get(group.map_or(3, |index| index + 3))
     } else {
         args.get(3)
     };
-    let (db, noted) = (cx.db, core::mem::take(&mut cx.effects.notes.pending));
-    for (key, group_name, ids) in &noted {
+    let (db, pending_notes) = (cx.db, core::mem::take(&mut cx.effects.notes.pending));
+    for (key, group_name, ids) in &pending_notes {
         let key = cx.keyspace.key(key);
         let entry = cx.keyspace.database(db).get(&key);
         let stream = entry.and_then(|entry| Stream::in_ref(entry.value()));
@@ -165,11 +173,11 @@ pub(super) fn deliveries(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
             if ids.is_empty() {
                 continue;
             }
-            let (mut time, mut count) = (itoa::Buffer::new(), itoa::Buffer::new());
+            let (mut time, mut stream_length) = (itoa::Buffer::new(), itoa::Buffer::new());
             let mut command = vec![&b"XCLAIM"[..], key.bytes, group_name, owner, b"0"];
             command.extend(ids.iter().map(Vec::as_slice));
             command.extend([&b"TIME"[..], time.format(at_ms).as_bytes(), b"RETRYCOUNT"]);
-            command.extend([count.format(deliveries).as_bytes(), b"FORCE", b"JUSTID"]);
+            command.extend([stream_length.format(deliveries).as_bytes(), b"FORCE", b"JUSTID"]);
             buffer.propagate(db, &command);
         }
         let mut read_digits = itoa::Buffer::new();
@@ -182,12 +190,13 @@ pub(super) fn deliveries(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
 }
 
 /// `XDELEX`, `XACKDEL`: `XACK` for entries that are no longer pending, `XDEL` for deleted ones.
-pub(super) fn deletions(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn entry_deletions(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let ids_index = (2..args.len()).find(|index| is(args.get(*index), "ids"));
-    let Some(count) = ids_index.and_then(|index| parse_i64(args.try_get(index + 1)?)) else {
+    let Some(stream_length) = ids_index.and_then(|index| parse_i64(args.try_get(index + 1)?))
+    else {
         return;
     };
-    let ids = args.from(ids_index.unwrap_or(0) + 2).take(count as usize);
+    let ids = args.from(ids_index.unwrap_or(0) + 2).take(stream_length as usize);
     let ids = ids.filter_map(|text| Some((text, parse_entry_id(text)?)));
     let ids: Vec<(&[u8], StreamId)> = ids.collect();
     let key = cx.key(args, 1);

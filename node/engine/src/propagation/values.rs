@@ -33,13 +33,13 @@ pub(super) fn propagate_key(cx: &mut WriteCx<'_>, key: &Key<'_>) {
     };
     let mut number = itoa::Buffer::new();
     // For `RESTORE`, 0 means no TTL.
-    let (expires, at_ms) = (entry.expire_at_ms().is_some(), entry.expire_at_ms().unwrap_or(0));
+    let (has_ttl, at_ms) = (entry.expire_at_ms().is_some(), entry.expire_at_ms().unwrap_or(0));
     let at_ms = number.format(at_ms).as_bytes();
     if let ValueRef::String(string) = entry.value() {
         let buffer = &mut cx.effects.replication;
         return string.with_bytes(|bytes| {
             let command: [&[u8]; 5] = [b"SET", key.bytes, bytes, b"PXAT", at_ms];
-            buffer.propagate(db, if expires { &command } else { &command[..3] });
+            buffer.propagate(db, if has_ttl { &command } else { &command[..3] });
         });
     }
     let mut field_ttls = Vec::new();
@@ -51,7 +51,7 @@ pub(super) fn propagate_key(cx: &mut WriteCx<'_>, key: &Key<'_>) {
 }
 
 /// Propagates all function libraries, replacing those on the Redis replica.
-pub(super) fn functions(cx: &mut WriteCx<'_>) {
+pub(super) fn propagate_functions(cx: &mut WriteCx<'_>) {
     let sources: Vec<&[u8]> = cx.scripting.functions.sources().collect();
     if sources.is_empty() {
         return cx.propagate(&[b"FUNCTION", b"FLUSH"]);
@@ -61,7 +61,7 @@ pub(super) fn functions(cx: &mut WriteCx<'_>) {
 }
 
 /// Propagates a key's expiration time, for commands that change nothing else.
-pub(super) fn key_expiry(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
+pub(super) fn propagate_key_expiry(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let key = cx.key(args, 1);
     let Some(entry) = cx.entry(&key) else {
         return cx.propagate(&[b"DEL", key.bytes]);

@@ -20,7 +20,7 @@ use super::input::Input;
 use super::load::require_non_empty;
 use super::output::Output;
 use super::stream::StreamChunkCursor;
-use super::{RdbError, hash, kind, list, set, sorted_set, stream, timed_set, type_of};
+use super::{RdbError, hash, kind, list, set, set_with_ttls, sorted_set, stream, type_of};
 use crate::keyspace::{Entry, StringRef, StringValue, Value, ValueBuilder, ValueRef};
 use crate::types::{Encoding, Hash, List, Set, SortedSet, Stream};
 
@@ -36,8 +36,8 @@ pub(crate) fn needs_chunks(value: ValueRef<'_>) -> bool {
             ValueRef::String(_) | ValueRef::Stream(_) => true,
             ValueRef::List(list) => list.encoding() == Encoding::Quicklist,
             ValueRef::Set(set) => set.encoding() != Encoding::Listpack,
-            ValueRef::SortedSet(set) => !set.is_compact(),
-            ValueRef::Hash(hash) => !hash.is_compact(),
+            ValueRef::SortedSet(set) => !set.is_listpack(),
+            ValueRef::Hash(hash) => !hash.is_listpack(),
         }
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct ChunkWriter {
 
 impl ChunkWriter {
     /// Whether nothing has been written yet.
-    pub(crate) fn is_first(&self) -> bool {
+    pub(crate) fn is_at_start(&self) -> bool {
         self.offset == 0 && matches!(self.stream, StreamChunkCursor::Start)
     }
 
@@ -76,7 +76,7 @@ impl ChunkWriter {
             }
             ValueRef::Set(set) => write_elements(set.len(), from, out, |indexes, out| {
                 if set.is_timed() {
-                    timed_set::save_members(set, indexes, out);
+                    set_with_ttls::save_members(set, indexes, out);
                 } else {
                     indexes.for_each(|index| out.element(set.member(index)));
                 }
@@ -135,7 +135,7 @@ fn save_header(entry: &Entry, out: &mut Vec<u8>) {
                 out.extend_from_slice(&set.earliest_ms().unwrap_or(0).to_le_bytes());
             }
         }
-        ValueRef::Hash(hash) => hash::save_earliest(hash, &mut Output::new(out, None)),
+        ValueRef::Hash(hash) => hash::save_earliest_expiry(hash, &mut Output::new(out, None)),
         _ => {}
     }
 }
@@ -226,7 +226,7 @@ pub(crate) fn load_next_chunk(
         }
         kind::HASH | kind::HASH_TTL => {
             let hash = entry.collection_mut::<Hash>().ok_or(MISMATCH)?;
-            if hash.is_compact() { Err(MISMATCH) } else { load_hash(kind, hash, input) }
+            if hash.is_listpack() { Err(MISMATCH) } else { load_hash(kind, hash, input) }
         }
         kind::SORTED_SET => {
             load_sorted_set(entry.collection_mut::<SortedSet>().ok_or(MISMATCH)?, input, builder)
@@ -263,14 +263,14 @@ fn load_set(
         return Err(RdbError::Corrupt("set of integers"));
     }
     if kind == kind::SET_TTL {
-        return timed_set::load_members(set, input, builder);
+        return set_with_ttls::load_members(set, input, builder);
     }
-    set::load_plain_members(set, input, builder)
+    set::load_members_into(set, input, builder)
 }
 
 fn load_hash(kind: u8, hash: &mut Hash, input: &mut Input<'_>) -> Result<(), RdbError> {
-    let timed = kind == kind::HASH_TTL;
-    let earliest_ms = if timed { u64::from_le_bytes(input.array()?) } else { 0 };
+    let has_ttls = kind == kind::HASH_TTL;
+    let earliest_ms = if has_ttls { u64::from_le_bytes(input.array()?) } else { 0 };
     let count = input.count()?;
     hash::load_fields(kind, earliest_ms, count, hash, input)
 }

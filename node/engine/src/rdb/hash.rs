@@ -1,8 +1,10 @@
-//! Hashes: the Redis 7.0 format, or the Redis 7.4 format if fields have TTLs.
+//! RDB encoding of hashes: the Redis 7.0 format, or the Redis 7.4 format if fields have TTLs.
+//!
+//! A *timed* hash is one whose representation stores a *deadline* (expiration time) per field.
 
 use core::ops::Range;
 
-use super::distinct::DuplicateFilter;
+use super::duplicate_filter::DuplicateFilter;
 use super::input::Input;
 use super::listpack::{self, Listpack};
 use super::load::{UNSORTED_LEN_MAX, groups, require_non_empty, require_unique};
@@ -27,7 +29,7 @@ pub(super) fn type_of(hash: &Hash) -> u8 {
 }
 
 /// The type byte of a hash when field TTLs are omitted.
-pub(super) fn untimed_type_of(hash: &Hash) -> u8 {
+pub(super) fn type_without_ttls(hash: &Hash) -> u8 {
     if hash.encoding() == Encoding::Hashtable { kind::HASH } else { kind::HASH_LISTPACK }
 }
 
@@ -37,9 +39,9 @@ fn writes_ttls(hash: &Hash, out: &Output<'_>) -> bool {
 
 /// Appends a hash in the format of its type byte.
 pub(super) fn save(hash: &Hash, out: &mut Output<'_>) {
-    save_earliest(hash, out);
+    save_earliest_expiry(hash, out);
     let with_ttls = writes_ttls(hash, out);
-    if hash.is_compact() {
+    if hash.is_listpack() {
         if hash.is_timed() && !with_ttls {
             hash.records()
                 .for_each(|record| out.record_omitted_ttl(record.field, record.deadline_ms));
@@ -61,7 +63,7 @@ pub(super) fn save(hash: &Hash, out: &mut Output<'_>) {
 }
 
 /// Appends the earliest expiration time, which precedes a hash with TTLs.
-pub(super) fn save_earliest(hash: &Hash, out: &mut Output<'_>) {
+pub(super) fn save_earliest_expiry(hash: &Hash, out: &mut Output<'_>) {
     if writes_ttls(hash, out) {
         out.bytes.extend_from_slice(&hash.earliest_ms().unwrap_or(0).to_le_bytes());
     }
@@ -71,7 +73,7 @@ pub(super) fn save_earliest(hash: &Hash, out: &mut Output<'_>) {
 pub(super) fn save_records(hash: &Hash, indexes: Range<usize>, out: &mut Output<'_>) {
     let earliest_ms = hash.earliest_ms().unwrap_or(0);
     let with_ttls = writes_ttls(hash, out);
-    for record in hash.records().between(indexes) {
+    for record in hash.records().in_range(indexes) {
         if with_ttls {
             out.length(record.deadline_ms.map_or(0, |at_ms| at_ms - earliest_ms + 1));
         } else {
@@ -99,52 +101,54 @@ pub(super) fn load(
             // Subtract what is not stored: at least one trailer byte per element, and the
             // terminator.
             let size = size.saturating_sub(1 + len.unwrap_or(0));
-            load_compact(groups(elements), len, size, builder)?
+            load_listpack(groups(elements), len, size, builder)?
         }
         kind::HASH_ZIPLIST => {
             let bytes = input.string()?;
             let elements = ziplist::Elements::new(&bytes)?;
             let len = elements.len();
-            load_compact(groups(elements), len, 0, builder)?
+            load_listpack(groups(elements), len, 0, builder)?
         }
         kind::HASH_ZIPMAP => {
             let bytes = input.string()?;
             let pairs = zipmap::Pairs::new(&bytes)?;
             let len = pairs.len().map(|len| 2 * len);
-            load_compact(pairs, len, 0, builder)?
+            load_listpack(pairs, len, 0, builder)?
         }
         kind::HASH_LISTPACK_TTL | kind::HASH_LISTPACK_TTL_PRE_GA => {
             if kind == kind::HASH_LISTPACK_TTL {
                 input.array::<8>()?;
             }
-            load_compact_timed(&input.string()?, builder)?
+            load_listpack_with_ttls(&input.string()?, builder)?
         }
-        _ => load_table(kind, input, builder)?,
+        _ => load_hashtable(kind, input, builder)?,
     };
     let len = hash.len();
     require_non_empty(hash, len)
 }
 
-fn load_compact<'a>(
+/// Builds a listpack hash from field-value pairs. `len` is the number of elements if known, and
+/// `size` the bytes to preallocate.
+fn load_listpack<'a>(
     pairs: impl Iterator<Item = Result<[Element<'a>; 2], RdbError>>,
     len: Option<usize>,
     size: usize,
     builder: &ValueBuilder,
 ) -> Result<Hash, RdbError> {
     let mut hash = builder.new_hash(Encoding::Listpack);
-    hash.preallocate(len.unwrap_or(0) / 2, size);
+    hash.reserve_for_load(len.unwrap_or(0) / 2, size);
     let mut filter = DuplicateFilter::new(len.map(|len| len / 2), builder);
     for pair in pairs {
         let [field, value] = pair?;
         require_unique(filter.is_new(field) || !contains(&hash, field))?;
-        hash.append(field, value, None);
+        hash.append_unchecked(field, value, None);
     }
     Ok(hash)
 }
 
 /// Reads a listpack of field, value and expiration time triples.
-fn load_compact_timed(bytes: &[u8], builder: &ValueBuilder) -> Result<Hash, RdbError> {
-    let mut hash = builder.new_hash(Encoding::TimedListpack);
+fn load_listpack_with_ttls(bytes: &[u8], builder: &ValueBuilder) -> Result<Hash, RdbError> {
+    let mut hash = builder.new_hash(Encoding::ListpackEx);
     let elements = listpack::Elements::new(bytes)?;
     let mut filter = DuplicateFilter::new(elements.len().map(|len| len / 3), builder);
     let mut latest_ms = 0;
@@ -155,10 +159,10 @@ fn load_compact_timed(bytes: &[u8], builder: &ValueBuilder) -> Result<Hash, RdbE
         require_unique(filter.is_new(field) || !contains(&hash, field))?;
         if at_ms.unwrap_or(u64::MAX) >= latest_ms {
             latest_ms = at_ms.unwrap_or(u64::MAX);
-            hash.append(field, value, at_ms);
+            hash.append_unchecked(field, value, at_ms);
         } else if hash.len() <= UNSORTED_LEN_MAX {
             field.with_bytes(|field| {
-                value.with_bytes(|value| builder.set_field(&mut hash, field, value, at_ms))
+                value.with_bytes(|value| builder.hash_insert(&mut hash, field, value, at_ms))
             });
         } else {
             return Err(RdbError::Corrupt("order of expiration times"));
@@ -172,14 +176,18 @@ fn contains(hash: &Hash, field: Element<'_>) -> bool {
     hash.records().any(|record| record.field == field)
 }
 
-fn load_table(kind: u8, input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Hash, RdbError> {
+fn load_hashtable(
+    kind: u8,
+    input: &mut Input<'_>,
+    builder: &ValueBuilder,
+) -> Result<Hash, RdbError> {
     let mut hash = builder.new_hash(Encoding::Hashtable);
     let mut earliest_ms = 1;
     if kind == kind::HASH_TTL {
         earliest_ms = u64::from_le_bytes(input.array()?);
     }
     let count = input.count()?;
-    hash.preallocate(input.capacity_hint(count), 0);
+    hash.reserve_for_load(input.capacity_hint(count), 0);
     load_fields(kind, earliest_ms, count, &mut hash, input)?;
     Ok(hash)
 }
@@ -199,14 +207,14 @@ pub(super) fn load_fields(
         {
             at_ms = parse_expiry(earliest_ms.checked_add(delta).ok_or(BAD_EXPIRY)?)?;
         }
-        let (field, value) = (input.text()?, input.text()?);
+        let (field, value) = (input.rdb_string()?, input.rdb_string()?);
         if kind == kind::VALKEY_HASH_TTL {
             at_ms = match i64::from_le_bytes(input.array()?) {
                 -1 => None,
                 at_ms => parse_expiry(u64::try_from(at_ms).map_err(|_| BAD_EXPIRY)?)?,
             };
         }
-        require_unique(hash.append(field.element(), value.element(), at_ms))?;
+        require_unique(hash.append_unchecked(field.element(), value.element(), at_ms))?;
     }
     Ok(())
 }

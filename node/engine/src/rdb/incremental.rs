@@ -2,13 +2,13 @@
 //!
 //! The output is byte-identical to that of [`save_value`](super::save_value), except that large
 //! strings are not compressed. Encoding can pause after any element. The value must not change in
-//! between, so a concurrent write keeps a pre-image; see `keyspace::saving`.
+//! between, so a concurrent write keeps a copy of the old value; see `keyspace::saving`.
 
 use alloc::vec::Vec;
 
 use super::output::{Dialect, Output, SaveOptions};
-use super::save::{save_as, type_in};
-use super::{hash, kind, list, set, stream, timed_set};
+use super::save::{save_as, type_in_dialect};
+use super::{hash, kind, list, set, set_with_ttls, stream};
 use crate::keyspace::{Entry, StringRef, ValueRef};
 use crate::types::stream::{Stream, StreamId};
 use crate::types::{Encoding, List};
@@ -61,6 +61,7 @@ enum Stage {
 /// Progress of counting a list's nodes. The count precedes the nodes in the format.
 #[derive(Debug, Default)]
 struct NodeCount {
+    /// Index of the next element to examine.
     next: usize,
     count: u64,
 }
@@ -86,7 +87,7 @@ impl IncrementalWriter {
                 write_list(list, stage, out)
             }
             (ValueRef::Stream(stream), stage) => {
-                write_stream(stream, type_in(out.dialect, entry), &stage, out)
+                write_stream(stream, type_in_dialect(out.dialect, entry), &stage, out)
             }
             (value, Stage::Elements(from)) => write_elements(value, from, out),
             (value, _) => begin_elements(value, entry, out),
@@ -127,12 +128,12 @@ fn write_list(list: &List, stage: Stage, out: &mut Output<'_>) -> Option<Stage> 
 
 /// Writes the header of a table-encoded collection. Any other value is small and is written whole.
 fn begin_elements(value: ValueRef<'_>, entry: &Entry, out: &mut Output<'_>) -> Option<Stage> {
-    match (value, type_in(out.dialect, entry)) {
+    match (value, type_in_dialect(out.dialect, entry)) {
         (ValueRef::Set(set), kind::SET) => set::save_len(set, out),
-        (ValueRef::Set(set), kind::SET_TTL) => timed_set::save_header(set, out),
+        (ValueRef::Set(set), kind::SET_TTL) => set_with_ttls::save_header(set, out),
         (ValueRef::SortedSet(set), kind::SORTED_SET) => out.length(set.len() as u64),
         (ValueRef::Hash(hash), kind::HASH | kind::HASH_TTL) => {
-            hash::save_earliest(hash, out);
+            hash::save_earliest_expiry(hash, out);
             out.length(hash.len() as u64);
         }
         (_, kind) => {
@@ -151,7 +152,7 @@ fn write_elements(value: ValueRef<'_>, from: usize, out: &mut Output<'_>) -> Opt
         let end = len.min(next + 32);
         match value {
             ValueRef::Set(set) if set.is_timed() && out.dialect == Dialect::Newest => {
-                timed_set::save_members(set, next..end, out);
+                set_with_ttls::save_members(set, next..end, out);
             }
             ValueRef::Set(set) => (next..end).for_each(|index| out.element(set.member(index))),
             ValueRef::Hash(hash) => hash::save_records(hash, next..end, out),
@@ -176,25 +177,20 @@ fn len_of(value: ValueRef<'_>) -> usize {
     }
 }
 
-fn write_stream(
-    stream: &Stream,
-    version: u8,
-    stage: &Stage,
-    out: &mut Output<'_>,
-) -> Option<Stage> {
-    let Stage::Stream(mut last) = *stage else {
+fn write_stream(stream: &Stream, kind: u8, stage: &Stage, out: &mut Output<'_>) -> Option<Stage> {
+    let Stage::Stream(mut last_master_id) = *stage else {
         out.length(stream.node_count() as u64);
         return Some(Stage::Stream(None));
     };
     let byte_limit = out.bytes.len() + STEP_BYTES_MAX;
-    for (master, node) in stream.nodes_after(last) {
+    for (master, node) in stream.nodes_after(last_master_id) {
         if out.bytes.len() >= byte_limit {
-            return Some(Stage::Stream(last));
+            return Some(Stage::Stream(last_master_id));
         }
         stream::save_node(master, node, out);
-        last = Some(master);
+        last_master_id = Some(master);
     }
-    stream::save_metadata(stream, version, out);
+    stream::save_metadata(stream, kind, out);
     None
 }
 
@@ -233,26 +229,26 @@ mod tests {
         )));
         let mut list = builder.new_list(Encoding::Quicklist);
         let mut set = builder.new_set(Encoding::Hashtable);
-        let mut timed_members = builder.new_set(Encoding::Hashtable);
-        let mut plain = builder.new_hash(Encoding::Hashtable);
-        let mut timed = builder.new_hash(Encoding::Hashtable);
-        let mut sorted = crate::types::SortedSet::default();
+        let mut set_with_ttls = builder.new_set(Encoding::Hashtable);
+        let mut hash = builder.new_hash(Encoding::Hashtable);
+        let mut hash_with_ttls = builder.new_hash(Encoding::Hashtable);
+        let mut sorted_set = crate::types::SortedSet::default();
         for n in 0..20_000 {
             list.push(End::Back, &text(n));
-            builder.add(&mut set, Element::from_bytes(&text(n)));
-            builder.set_field(&mut plain, &text(n), &text(n + 1), None);
-            let deadline = (n % 3 == 0).then_some(5_000_000 + n as u64);
-            builder.set_field(&mut timed, &text(n), &text(n + 1), deadline);
-            builder.add(&mut timed_members, Element::from_bytes(&text(n)));
-            builder.set_member_expiry(&mut timed_members, &text(n), deadline);
-            builder.insert_scored(&mut sorted, false, &text(n), (n % 100) as f64);
+            builder.set_insert(&mut set, Element::from_bytes(&text(n)));
+            builder.hash_insert(&mut hash, &text(n), &text(n + 1), None);
+            let expire_at_ms = (n % 3 == 0).then_some(5_000_000 + n as u64);
+            builder.hash_insert(&mut hash_with_ttls, &text(n), &text(n + 1), expire_at_ms);
+            builder.set_insert(&mut set_with_ttls, Element::from_bytes(&text(n)));
+            builder.set_member_expiry(&mut set_with_ttls, &text(n), expire_at_ms);
+            builder.zset_insert(&mut sorted_set, false, &text(n), (n % 100) as f64);
         }
         assert_same_output(Value::List(Box::new(list)));
         assert_same_output(Value::Set(Box::new(set)));
-        assert_same_output(Value::Set(Box::new(timed_members)));
-        assert_same_output(Value::Hash(Box::new(plain)));
-        assert_same_output(Value::Hash(Box::new(timed)));
-        assert_same_output(Value::SortedSet(Box::new(sorted)));
+        assert_same_output(Value::Set(Box::new(set_with_ttls)));
+        assert_same_output(Value::Hash(Box::new(hash)));
+        assert_same_output(Value::Hash(Box::new(hash_with_ttls)));
+        assert_same_output(Value::SortedSet(Box::new(sorted_set)));
         let (mut stream, limits) = (Stream::default(), StreamLimits::new(&Settings::default()));
         for n in 1..20_000 {
             let id = StreamId { ms: n, seq: 0 };

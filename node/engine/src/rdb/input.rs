@@ -13,7 +13,7 @@ pub(crate) struct Input<'a> {
     pub(crate) decompression_budget: usize,
 }
 
-/// How a length was written.
+/// How a length was written. Quoris pads a length to mark a value's encoding; see [`super`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LengthForm {
     /// The shortest form, or one that carries no marker.
@@ -25,36 +25,36 @@ pub(super) enum LengthForm {
 }
 
 /// A decoded RDB string.
-pub(super) enum Text<'a> {
+pub(super) enum RdbString<'a> {
     /// An integer-encoded string.
     Integer(i64),
     /// Its bytes, and the form of their length.
     Bytes(Cow<'a, [u8]>, LengthForm),
 }
 
-impl<'a> Text<'a> {
+impl<'a> RdbString<'a> {
     #[inline]
     pub(super) fn element(&self) -> Element<'_> {
         match self {
-            Text::Integer(value) => Element::Integer(*value),
-            Text::Bytes(bytes, _) => Element::from_bytes(bytes),
+            RdbString::Integer(value) => Element::Integer(*value),
+            RdbString::Bytes(bytes, _) => Element::from_bytes(bytes),
         }
     }
 
     pub(super) fn into_bytes(self) -> Cow<'a, [u8]> {
         match self {
-            Text::Integer(value) => {
+            RdbString::Integer(value) => {
                 Cow::Owned(itoa::Buffer::new().format(value).as_bytes().to_vec())
             }
-            Text::Bytes(bytes, _) => bytes,
+            RdbString::Bytes(bytes, _) => bytes,
         }
     }
 
     /// How its length was written.
     pub(super) fn form(&self) -> LengthForm {
         match self {
-            Text::Integer(_) => LengthForm::Plain,
-            Text::Bytes(_, form) => *form,
+            RdbString::Integer(_) => LengthForm::Plain,
+            RdbString::Bytes(_, form) => *form,
         }
     }
 }
@@ -159,7 +159,7 @@ impl<'a> Input<'a> {
 
     /// The bytes of a string.
     pub(crate) fn string(&mut self) -> Result<Cow<'a, [u8]>, RdbError> {
-        self.text().map(Text::into_bytes)
+        self.rdb_string().map(RdbString::into_bytes)
     }
 
     /// Skips a string without decoding it.
@@ -168,9 +168,9 @@ impl<'a> Input<'a> {
             Length::Plain(length, _) => length,
             Length::Encoding(width @ 0..=2) => 1 << width,
             Length::Encoding(3) => {
-                let compressed = self.length()?;
+                let compressed_len = self.length()?;
                 self.length()?;
-                compressed
+                compressed_len
             }
             Length::Encoding(_) => return Err(RdbError::Corrupt("string")),
         };
@@ -178,31 +178,33 @@ impl<'a> Input<'a> {
     }
 
     #[inline]
-    pub(super) fn text(&mut self) -> Result<Text<'a>, RdbError> {
+    pub(super) fn rdb_string(&mut self) -> Result<RdbString<'a>, RdbError> {
         Ok(match self.length_or_encoding()? {
             Length::Plain(length, form) => {
                 let length = usize::try_from(length).map_err(|_| RdbError::Truncated)?;
-                Text::Bytes(Cow::Borrowed(self.take(length)?), form)
+                RdbString::Bytes(Cow::Borrowed(self.take(length)?), form)
             }
-            Length::Encoding(0) => Text::Integer(i8::from_le_bytes(self.array()?).into()),
-            Length::Encoding(1) => Text::Integer(i16::from_le_bytes(self.array()?).into()),
-            Length::Encoding(2) => Text::Integer(i32::from_le_bytes(self.array()?).into()),
-            Length::Encoding(3) => Text::Bytes(Cow::Owned(self.compressed()?), LengthForm::Plain),
+            Length::Encoding(0) => RdbString::Integer(i8::from_le_bytes(self.array()?).into()),
+            Length::Encoding(1) => RdbString::Integer(i16::from_le_bytes(self.array()?).into()),
+            Length::Encoding(2) => RdbString::Integer(i32::from_le_bytes(self.array()?).into()),
+            Length::Encoding(3) => {
+                RdbString::Bytes(Cow::Owned(self.read_compressed()?), LengthForm::Plain)
+            }
             Length::Encoding(_) => return Err(RdbError::Corrupt("string")),
         })
     }
 
-    fn compressed(&mut self) -> Result<alloc::vec::Vec<u8>, RdbError> {
-        const BAD: RdbError = RdbError::Corrupt("compression");
-        let compressed = usize::try_from(self.length()?).map_err(|_| RdbError::Truncated)?;
+    fn read_compressed(&mut self) -> Result<alloc::vec::Vec<u8>, RdbError> {
+        const CORRUPT: RdbError = RdbError::Corrupt("compression");
+        let compressed_len = usize::try_from(self.length()?).map_err(|_| RdbError::Truncated)?;
         let expanded_len = self.length()?;
-        let compressed = self.take(compressed)?;
-        let expanded_len = usize::try_from(expanded_len).map_err(|_| BAD)?;
+        let compressed = self.take(compressed_len)?;
+        let expanded_len = usize::try_from(expanded_len).map_err(|_| CORRUPT)?;
         if expanded_len > compressed.len().saturating_mul(lzf::RATIO_MAX) {
-            return Err(BAD);
+            return Err(CORRUPT);
         }
         self.decompression_budget =
             self.decompression_budget.checked_sub(expanded_len).ok_or(RdbError::TooLarge)?;
-        lzf::decompress(compressed, expanded_len).ok_or(BAD)
+        lzf::decompress(compressed, expanded_len).ok_or(CORRUPT)
     }
 }

@@ -1,8 +1,8 @@
-//! RDB encoding of lists.
+//! RDB encoding of lists. "Packed" bytes are listpack-encoded elements without a listpack header.
 
 use alloc::vec::Vec;
 
-use super::input::{Input, LengthForm, Text};
+use super::input::{Input, LengthForm, RdbString};
 use super::listpack::{self, Listpack, push_packed};
 use super::load::require_non_empty;
 use super::output::{Output, save_length_64};
@@ -28,7 +28,7 @@ pub(super) fn save(list: &List, out: &mut Output<'_>) {
         out.length(node::PACKED);
         return out.string_with(|bytes| {
             let mut listpack = Listpack::new(bytes);
-            list.packed(0).for_each(|(packed, count)| listpack.extend(packed, count));
+            list.packed_runs(0).for_each(|(packed, count)| listpack.extend(packed, count));
             listpack.finish();
         });
     }
@@ -48,15 +48,15 @@ enum NodeItem<'a> {
 }
 
 /// Splits a quicklist into nodes, starting at the node boundary `from` and stopping after about
-/// `bytes`. Returns the index of the next element.
+/// `byte_limit` bytes. Returns the index of the next element.
 fn split_nodes(
     list: &List,
     from: usize,
-    bytes: usize,
+    byte_limit: usize,
     visit: &mut dyn FnMut(NodeItem<'_>),
 ) -> usize {
     let (mut next, mut emitted_bytes, mut node_bytes) = (from, 0, 0);
-    for (packed, _) in list.packed(from) {
+    for (packed, _) in list.packed_runs(from) {
         let (mut start, mut offset, mut count) = (0, 0, 0);
         while offset < packed.len() {
             let size = packed_size(&packed[offset..]);
@@ -79,7 +79,7 @@ fn split_nodes(
                 (start, node_bytes, count) = (offset, 0, 0);
             }
             next += 1;
-            if node_bytes == 0 && emitted_bytes >= bytes {
+            if node_bytes == 0 && emitted_bytes >= byte_limit {
                 return next;
             }
         }
@@ -93,21 +93,26 @@ fn split_nodes(
     next
 }
 
-/// Counts the nodes in about `bytes` from the node boundary `from`. Returns the index of the next
-/// element, and the count.
-pub(super) fn count_nodes(list: &List, from: usize, bytes: usize) -> (usize, u64) {
+/// Counts the nodes in about `byte_limit` bytes from the node boundary `from`. Returns the index of
+/// the next element, and the count.
+pub(super) fn count_nodes(list: &List, from: usize, byte_limit: usize) -> (usize, u64) {
     let mut count = 0;
-    let next = split_nodes(list, from, bytes, &mut |item| {
+    let next = split_nodes(list, from, byte_limit, &mut |item| {
         count += u64::from(!matches!(item, NodeItem::Elements(..)));
     });
     (next, count)
 }
 
-/// Appends about `bytes` of nodes from the node boundary `from`. Returns the index of the next
-/// element.
-pub(super) fn save_nodes(list: &List, from: usize, bytes: usize, out: &mut Output<'_>) -> usize {
+/// Appends about `byte_limit` bytes of nodes from the node boundary `from`. Returns the index of
+/// the next element.
+pub(super) fn save_nodes(
+    list: &List,
+    from: usize,
+    byte_limit: usize,
+    out: &mut Output<'_>,
+) -> usize {
     let (mut node_packed, mut node_len) = (Vec::new(), 0);
-    split_nodes(list, from, bytes, &mut |item| match item {
+    split_nodes(list, from, byte_limit, &mut |item| match item {
         NodeItem::Elements(packed, count) => {
             node_packed.extend_from_slice(packed);
             node_len += count;
@@ -158,7 +163,7 @@ pub(super) fn load(
         ListBuilder { list: builder.new_list(Encoding::Listpack), packed: Vec::new(), count: 0 };
     if kind == kind::LIST_ELEMENTS {
         for _ in 0..input.count()? {
-            list.push(input.text()?.element());
+            list.push(input.rdb_string()?.element());
         }
     } else {
         let nodes = if kind == kind::LIST_ZIPLISTS { input.count()? } else { 1 };
@@ -178,7 +183,7 @@ fn load_nodes(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<List, Rdb
     let mut list = List::default();
     for index in 0..nodes {
         let container = input.length()?;
-        let text = input.text()?;
+        let text = input.rdb_string()?;
         let is_quicklist =
             nodes > 1 || container == node::PLAIN || text.form() == LengthForm::Padded64;
         if index == 0 && is_quicklist {
@@ -193,31 +198,31 @@ fn load_nodes(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<List, Rdb
 /// Reads one node and appends its elements to a quicklist.
 pub(super) fn load_node(list: &mut List, input: &mut Input<'_>) -> Result<(), RdbError> {
     let container = input.length()?;
-    append_node(list, container, &input.text()?)
+    append_node(list, container, &input.rdb_string()?)
 }
 
-fn append_node(list: &mut List, container: u64, text: &Text<'_>) -> Result<(), RdbError> {
+fn append_node(list: &mut List, container: u64, text: &RdbString<'_>) -> Result<(), RdbError> {
     match container {
-        node::PLAIN => push(list, text.element()),
-        node::PACKED => append(list, text)?,
+        node::PLAIN => append_element(list, text.element()),
+        node::PACKED => append_listpack(list, text)?,
         _ => return Err(RdbError::Corrupt("list")),
     }
     Ok(())
 }
 
-fn append(list: &mut List, text: &Text<'_>) -> Result<(), RdbError> {
-    let Text::Bytes(bytes, _) = text else { return Err(RdbError::Corrupt("listpack")) };
+fn append_listpack(list: &mut List, text: &RdbString<'_>) -> Result<(), RdbError> {
+    let RdbString::Bytes(bytes, _) = text else { return Err(RdbError::Corrupt("listpack")) };
     if let Some((packed, count)) = listpack::canonical_elements(bytes)? {
         list.append_packed(packed, count);
     } else {
         for element in listpack::Elements::new(bytes)? {
-            push(list, element?);
+            append_element(list, element?);
         }
     }
     Ok(())
 }
 
-fn push(list: &mut List, element: Element<'_>) {
+fn append_element(list: &mut List, element: Element<'_>) {
     let mut packed = Vec::new();
     push_packed(&mut packed, element);
     list.append_packed(&packed, 1);

@@ -63,12 +63,12 @@ impl<'a> Listpack<'a> {
 pub(super) fn canonical_elements(bytes: &[u8]) -> Result<Option<(&[u8], usize)>, RdbError> {
     let mut elements = Elements::new(bytes)?;
     let (mut count, mut is_canonical) = (0, true);
-    let mut before = elements.byte_len();
+    let mut remaining_before = elements.byte_len();
     while let Some(element) = elements.next() {
         let size = Encoded::new(element?).len();
-        let after = elements.byte_len();
-        is_canonical &= before - after == size + trailer_len(size);
-        before = after;
+        let remaining_after = elements.byte_len();
+        is_canonical &= remaining_before - remaining_after == size + trailer_len(size);
+        remaining_before = remaining_after;
         count += 1;
     }
     Ok(is_canonical.then(|| (&bytes[HEADER_BYTES..bytes.len() - 1], count)))
@@ -78,11 +78,12 @@ pub(super) fn canonical_elements(bytes: &[u8]) -> Result<Option<(&[u8], usize)>,
 pub(super) fn push_packed(out: &mut Vec<u8>, element: Element<'_>) {
     let encoded = Encoded::new(element);
     encoded.append(out);
-    push_size(out, encoded.len());
+    push_backlen(out, encoded.len());
 }
 
+/// Appends an element's size in the form that can be read backwards (`backlen` in Redis).
 #[inline]
-fn push_size(out: &mut Vec<u8>, size: usize) {
+fn push_backlen(out: &mut Vec<u8>, size: usize) {
     if size < 0x80 {
         return out.push(size as u8);
     }
@@ -119,28 +120,29 @@ impl<'a> Elements<'a> {
         self.remaining
     }
 
-    /// How many bytes are left, the sizes of the elements and the end included.
+    /// Returns the number of unread bytes, including the elements' trailing sizes and the
+    /// terminator.
     pub(super) fn byte_len(&self) -> usize {
         self.input.len()
     }
 
     #[inline]
     fn read(&mut self) -> Result<Option<Element<'a>>, RdbError> {
-        let before = self.input.len();
+        let remaining_before = self.input.len();
         let tag = self.input.byte()?;
         if tag == END {
             let is_complete = self.input.is_empty() && self.remaining.unwrap_or(0) == 0;
             return if is_complete { Ok(None) } else { Err(CORRUPT) };
         }
         let element = read_element(tag, &mut self.input)?;
-        let size = before - self.input.len();
+        let size = remaining_before - self.input.len();
         if size < 0x80 {
             if usize::from(self.input.byte()?) != size {
                 return Err(CORRUPT);
             }
         } else {
             let mut expected = Vec::with_capacity(5);
-            push_size(&mut expected, size);
+            push_backlen(&mut expected, size);
             if self.input.take(expected.len())? != expected {
                 return Err(CORRUPT);
             }
@@ -164,16 +166,16 @@ impl<'a> Iterator for Elements<'a> {
 
 #[inline]
 fn read_element<'a>(tag: u8, input: &mut Input<'a>) -> Result<Element<'a>, RdbError> {
-    let low = |bits: u8| usize::from(tag & ((1 << bits) - 1));
+    let low_bits = |bits: u8| usize::from(tag & ((1 << bits) - 1));
     Ok(match tag {
         0..0x80 => Element::Integer(tag.into()),
-        0x80..0xc0 => Element::from_bytes(input.take(low(6))?),
+        0x80..0xc0 => Element::from_bytes(input.take(low_bits(6))?),
         0xc0..0xe0 => {
-            let value = (low(5) << 8) as i64 | i64::from(input.byte()?);
+            let value = (low_bits(5) << 8) as i64 | i64::from(input.byte()?);
             Element::Integer(if value < 1 << 12 { value } else { value - (1 << 13) })
         }
         0xe0..0xf0 => {
-            let len = low(4) << 8 | usize::from(input.byte()?);
+            let len = low_bits(4) << 8 | usize::from(input.byte()?);
             Element::from_bytes(input.take(len)?)
         }
         0xf0 => {

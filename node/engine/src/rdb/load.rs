@@ -2,9 +2,9 @@
 
 use alloc::boxed::Box;
 
-use super::input::{Input, LengthForm, Text};
+use super::input::{Input, LengthForm, RdbString};
 use super::module::ModuleName;
-use super::{Loaded, RdbError, hash, kind, list, set, sorted_set, stream, timed_set};
+use super::{LoadedValue, RdbError, hash, kind, list, set, set_with_ttls, sorted_set, stream};
 use crate::keyspace::{Content, Entry, StringRef, StringValue, Value, ValueBuilder};
 use crate::types::Element;
 
@@ -17,9 +17,9 @@ pub(crate) fn load_value(
     kind: u8,
     input: &mut Input<'_>,
     builder: &ValueBuilder,
-) -> Result<Loaded, RdbError> {
+) -> Result<LoadedValue, RdbError> {
     let (content, raw) = load_content(kind, input, builder)?;
-    Ok(Loaded { value: content.into_value(), raw })
+    Ok(LoadedValue { value: content.into_value(), raw })
 }
 
 /// Reads a value directly into an entry for `key`, copying a short string only once.
@@ -34,8 +34,8 @@ pub(crate) fn load_entry(
     builder: &ValueBuilder,
 ) -> Result<Entry, RdbError> {
     if kind == kind::STRING {
-        let text = input.text()?;
-        let (string, raw) = string_of(&text);
+        let text = input.rdb_string()?;
+        let (string, raw) = to_string_ref(&text);
         let mut entry = Entry::new(key, Content::String(string), expire_at_ms);
         entry.set_raw(raw);
         return Ok(entry);
@@ -44,6 +44,7 @@ pub(crate) fn load_entry(
     Ok(Entry::new(key, content, expire_at_ms))
 }
 
+/// Reads a value, and returns it with whether it is a string in the `raw` encoding.
 fn load_content(
     kind: u8,
     input: &mut Input<'_>,
@@ -58,7 +59,7 @@ fn load_content(
             Value::Set(Box::new(set::load(kind, input, builder)?))
         }
         kind::SET_TTL | kind::SET_LISTPACK_TTL => {
-            Value::Set(Box::new(timed_set::load(kind, input, builder)?))
+            Value::Set(Box::new(set_with_ttls::load(kind, input, builder)?))
         }
         kind::HASH
         | kind::HASH_ZIPMAP
@@ -86,8 +87,8 @@ fn load_content(
 }
 
 fn load_string(input: &mut Input<'_>) -> Result<(Content<'static>, bool), RdbError> {
-    let text = input.text()?;
-    let (string, raw) = string_of(&text);
+    let text = input.rdb_string()?;
+    let (string, raw) = to_string_ref(&text);
     let value = match string {
         StringRef::Integer(value) => StringValue::Integer(value),
         StringRef::Bytes(_) => StringValue::Bytes(text.into_bytes().into_owned()),
@@ -96,16 +97,16 @@ fn load_string(input: &mut Input<'_>) -> Result<(Content<'static>, bool), RdbErr
 }
 
 /// Returns a string in its original encoding, and whether it was `raw`.
-fn string_of<'a>(text: &'a Text<'_>) -> (StringRef<'a>, bool) {
+fn to_string_ref<'a>(text: &'a RdbString<'_>) -> (StringRef<'a>, bool) {
     match text {
-        Text::Integer(value) => (StringRef::Integer(*value), false),
-        Text::Bytes(bytes, LengthForm::Plain) => (StringRef::from_bytes(bytes), false),
-        Text::Bytes(bytes, form) => (StringRef::Bytes(bytes), *form == LengthForm::Padded32),
+        RdbString::Integer(value) => (StringRef::Integer(*value), false),
+        RdbString::Bytes(bytes, LengthForm::Plain) => (StringRef::from_bytes(bytes), false),
+        RdbString::Bytes(bytes, form) => (StringRef::Bytes(bytes), *form == LengthForm::Padded32),
     }
 }
 
-/// Maximum size of a compact collection into which out-of-order elements are inserted one by one.
-/// Redis writes them in order.
+/// Maximum length of a listpack-encoded collection into which out-of-order elements are inserted
+/// one by one. Redis writes them in order.
 pub(super) const UNSORTED_LEN_MAX: usize = 4096;
 
 /// Rejects an empty collection. Call it after the whole value was read, so that a file can

@@ -17,15 +17,15 @@ pub(super) const RATIO_MAX: usize = MATCH_MAX / 3;
 /// Maximum distance of a back-reference.
 const DISTANCE_MAX: usize = 8192;
 
-/// Decompresses `packed`. Returns `None` unless it is valid and yields exactly `expanded_len`
+/// Decompresses `compressed`. Returns `None` unless it is valid and yields exactly `expanded_len`
 /// bytes.
-pub(super) fn decompress(packed: &[u8], expanded_len: usize) -> Option<Vec<u8>> {
+pub(super) fn decompress(compressed: &[u8], expanded_len: usize) -> Option<Vec<u8>> {
     // Three input bytes yield at most 264, so never allocate more than that.
-    if expanded_len > packed.len().checked_mul(RATIO_MAX)? {
+    if expanded_len > compressed.len().checked_mul(RATIO_MAX)? {
         return None;
     }
     let mut out = Vec::with_capacity(expanded_len);
-    let mut rest = packed;
+    let mut rest = compressed;
     while let [control, tail @ ..] = rest {
         let control = usize::from(*control);
         if control < LITERAL_MAX {
@@ -107,20 +107,21 @@ impl Compressor {
             let trigram = u32::from_le_bytes(*window) << 8;
             let position = &mut self.positions
                 [(trigram.wrapping_mul(0x9e37_79b1) >> (32 - TABLE_BITS)) as usize];
-            let earlier = core::mem::replace(position, base + offset as u32).checked_sub(base);
-            let found = earlier.map(|earlier| earlier as usize).filter(|earlier| {
-                offset - earlier <= DISTANCE_MAX && text[*earlier..*earlier + 3] == window[..3]
+            let match_start = core::mem::replace(position, base + offset as u32).checked_sub(base);
+            let found = match_start.map(|match_start| match_start as usize).filter(|match_start| {
+                offset - match_start <= DISTANCE_MAX
+                    && text[*match_start..*match_start + 3] == window[..3]
             });
-            let Some(earlier) = found else {
+            let Some(match_start) = found else {
                 // Skip ahead faster in incompressible data.
                 misses += 1;
                 offset += 1 + misses / 32;
                 continue;
             };
             misses = 0;
-            let match_len = common_prefix_len(&text[earlier..], &text[offset..]).min(MATCH_MAX);
+            let match_len = common_prefix_len(&text[match_start..], &text[offset..]).min(MATCH_MAX);
             self.push_literal(&text[written..offset]);
-            self.push_match(offset - earlier, match_len);
+            self.push_match(offset - match_start, match_len);
             if self.output.len() > max_len {
                 return None;
             }
@@ -172,14 +173,20 @@ mod tests {
 
     #[test]
     fn literals_and_repetitions() {
-        assert_eq!(decompress(&[2, b'a', b'b', b'c'], 3).expect("literal"), b"abc");
+        assert_eq!(
+            decompress(&[2, b'a', b'b', b'c'], 3).expect("a literal run decompresses"),
+            b"abc"
+        );
         assert_eq!(decompress(&[0, b'a', 0xe0, 1, 0], 11).expect("a run decompresses"), [b'a'; 11]);
-        assert_eq!(decompress(&[1, b'a', b'b', 0x20, 1], 5).expect("overlapping"), b"ababa");
+        assert_eq!(
+            decompress(&[1, b'a', b'b', 0x20, 1], 5).expect("an overlapping match decompresses"),
+            b"ababa"
+        );
     }
 
     #[test]
     fn invalid_input_is_rejected() {
-        for (packed, expanded_len) in [
+        for (compressed, expanded_len) in [
             (&[2, b'a'][..], 3),
             (&[0x20, 0], 3),
             (&[0, b'a', 0xe0], 3),
@@ -187,7 +194,7 @@ mod tests {
             (&[1, b'a', b'b'], 1),
             (&[], 1 << 40),
         ] {
-            assert_eq!(decompress(packed, expanded_len), None, "{packed:?}");
+            assert_eq!(decompress(compressed, expanded_len), None, "{compressed:?}");
         }
     }
 
@@ -213,9 +220,9 @@ mod tests {
             order.iter().for_each(|word| text.extend(word.get(&words)));
             let mut compressor = Compressor::default();
             for text in [&text[..], &text[text.len() / 2..]] {
-                if let Some(packed) = compressor.compress(text) {
-                    prop_assert!(packed.len() + 4 <= text.len());
-                    prop_assert_eq!(&decompress(packed, text.len()).expect("the output decompresses"), text);
+                if let Some(compressed) = compressor.compress(text) {
+                    prop_assert!(compressed.len() + 4 <= text.len());
+                    prop_assert_eq!(&decompress(compressed, text.len()).expect("the output decompresses"), text);
                 }
             }
         }

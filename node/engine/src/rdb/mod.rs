@@ -29,8 +29,8 @@
 //!
 //! * a string in the 32-bit form was changed in place (`raw`);
 //! * a string in the 64-bit form is numeric but not integer-encoded;
-//! * a set whose number of members is in the 32-bit form is packed (`listpack`), and one in the
-//!   64-bit form has integers only (`intset`), in insertion order;
+//! * a set whose number of members is in the 32-bit form is a `listpack`, and one in the 64-bit
+//!   form has integers only (`intset`), in insertion order;
 //! * a list of one plain node, or of one listpack in the 64-bit form, is a long list (`quicklist`).
 //!
 //! The reader does not trust its input. Any bytes yield a value or an error, allocations are
@@ -40,8 +40,8 @@
 //! Source: <https://github.com/redis/redis/blob/7.2/src/rdb.h>.
 
 mod chunks;
-mod distinct;
 mod downgrade;
+mod duplicate_filter;
 mod format;
 mod hash;
 #[allow(dead_code, reason = "reserved for the RDB file writer")]
@@ -57,9 +57,9 @@ mod output;
 mod record;
 mod save;
 mod set;
+mod set_with_ttls;
 mod sorted_set;
 mod stream;
-mod timed_set;
 mod ziplist;
 mod zipmap;
 
@@ -81,7 +81,7 @@ pub(crate) use quoris_types::crc64;
 pub(crate) use record::{
     AUXILIARY, DATABASE, END, EXPIRY_MS, EntryMetadata, FREQUENCY, IDLE, NO_EVICT, Record, SIZES,
 };
-pub(crate) use save::{save_value, save_value_with, type_in, type_of};
+pub(crate) use save::{save_value, save_value_with, type_in_dialect, type_of};
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -117,7 +117,7 @@ pub(crate) mod kind {
     pub const SORTED_SET_ZIPLIST: u8 = 12;
     pub const HASH_ZIPLIST: u8 = 13;
     pub const LIST_ZIPLISTS: u8 = 14;
-    /// Redis 5 and 6: without what follows the last id.
+    /// Redis 5 and 6: without the first ID, the greatest deleted ID and the counters.
     pub const STREAM_5_0: u8 = 15;
     pub const HASH_LISTPACK: u8 = 16;
     pub const SORTED_SET_LISTPACK: u8 = 17;
@@ -197,7 +197,7 @@ pub(crate) fn dump(entry: &Entry) -> Vec<u8> {
     let mut out = Vec::new();
     out.push(kind);
     save::save_as(kind, entry, &mut output::Output::new(&mut out, None));
-    append_footer(&mut out, version_of(kind));
+    append_footer(&mut out, min_version_for(kind));
     out
 }
 
@@ -205,17 +205,17 @@ pub(crate) fn dump(entry: &Entry) -> Vec<u8> {
 /// TTLs are appended to `field_ttls` instead.
 pub(crate) fn dump_compatible(entry: &Entry, field_ttls: &mut Vec<(Vec<u8>, u64)>) -> Vec<u8> {
     let mut out = Vec::new();
-    out.push(type_in(Dialect::Redis7, entry));
+    out.push(type_in_dialect(Dialect::Redis7, entry));
     let field_ttls = Some(field_ttls);
     let options = SaveOptions { dialect: Dialect::Redis7, compressor: None, field_ttls };
     save_value_with(entry, options, &mut out);
-    append_footer(&mut out, version_of(kind::STREAM_7_0));
+    append_footer(&mut out, min_version_for(kind::STREAM_7_0));
     out
 }
 
 /// Returns the oldest RDB version that has this type. A payload carries it, so that every server
 /// that can read the value accepts it.
-fn version_of(kind: u8) -> u16 {
+fn min_version_for(kind: u8) -> u16 {
     match kind {
         kind::SET_TTL => 17,
         kind::STREAM_8_8 => 14,
@@ -253,14 +253,18 @@ pub(crate) fn restore(
     payload: &[u8],
     builder: &ValueBuilder,
     limit: usize,
-) -> Result<(Loaded, usize), RdbError> {
+) -> Result<(LoadedValue, usize), RdbError> {
     let (format, body) = parse_footer(payload)?;
     let mut input = Input::new(body);
     input.decompression_budget = limit;
     let kind = format.kind(input.byte()?)?;
     let loaded = load_value(kind, &mut input, builder)?;
-    let expanded = limit - input.decompression_budget;
-    if input.is_empty() { Ok((loaded, expanded)) } else { Err(RdbError::Corrupt("end of payload")) }
+    let decompressed_bytes = limit - input.decompression_budget;
+    if input.is_empty() {
+        Ok((loaded, decompressed_bytes))
+    } else {
+        Err(RdbError::Corrupt("end of payload"))
+    }
 }
 
 /// Verifies a payload's footer and returns the bytes before it.
@@ -288,7 +292,7 @@ fn parse_footer(payload: &[u8]) -> Result<(Format, &[u8]), RdbError> {
 
 /// A decoded value.
 #[derive(Debug)]
-pub(crate) struct Loaded {
+pub(crate) struct LoadedValue {
     pub value: crate::keyspace::Value,
     /// Whether it is a string that was changed in place.
     pub raw: bool,

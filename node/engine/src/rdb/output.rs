@@ -53,7 +53,7 @@ pub(crate) struct SaveOptions<'a> {
     /// Compresses long strings if present.
     pub(crate) compressor: Option<&'a mut Compressor>,
     pub(crate) dialect: Dialect,
-    /// Collects the field TTLs that the dialect omits.
+    /// Collects the field TTLs that the dialect omits: field and expiration time in milliseconds.
     pub(crate) field_ttls: Option<&'a mut Vec<(Vec<u8>, u64)>>,
 }
 
@@ -72,13 +72,13 @@ impl<'a> Output<'a> {
     }
 
     pub(super) fn with_options(bytes: &'a mut Vec<u8>, options: SaveOptions<'a>) -> Self {
-        let SaveOptions { compressor, dialect, field_ttls: deadlines } = options;
-        Output { bytes, compressor, dialect, field_ttls: deadlines }
+        let SaveOptions { compressor, dialect, field_ttls } = options;
+        Output { bytes, compressor, dialect, field_ttls }
     }
 
     /// Records a field TTL that the dialect omits.
-    pub(super) fn record_omitted_ttl(&mut self, field: Element<'_>, deadline_ms: Option<u64>) {
-        if let (Some(field_ttls), Some(at_ms)) = (&mut self.field_ttls, deadline_ms) {
+    pub(super) fn record_omitted_ttl(&mut self, field: Element<'_>, expire_at_ms: Option<u64>) {
+        if let (Some(field_ttls), Some(at_ms)) = (&mut self.field_ttls, expire_at_ms) {
             field_ttls.push((field.to_vec(), at_ms));
         }
     }

@@ -149,10 +149,11 @@ impl EntryMetadata {
         input: &mut Input<'_>,
     ) -> Result<bool, RdbError> {
         match opcode {
-            EXPIRY_MS => self.expire_at_ms = expiry(i64::from_le_bytes(input.array()?)),
+            EXPIRY_MS => self.expire_at_ms = to_expire_at_ms(i64::from_le_bytes(input.array()?)),
             EXPIRY_SECONDS => {
                 let seconds = i64::from(i32::from_le_bytes(input.array()?));
-                self.expire_at_ms = expiry(if seconds < 0 { seconds } else { seconds * 1000 });
+                self.expire_at_ms =
+                    to_expire_at_ms(if seconds < 0 { seconds } else { seconds * 1000 });
             }
             IDLE => self.idle_seconds = Some(input.length()?),
             FREQUENCY => self.frequency = Some(input.byte()?),
@@ -165,7 +166,7 @@ impl EntryMetadata {
 }
 
 /// Converts an expiration time. -1 means none, and other negative times are clamped to 0.
-fn expiry(at_ms: i64) -> Option<u64> {
+fn to_expire_at_ms(at_ms: i64) -> Option<u64> {
     (at_ms != -1).then(|| at_ms.max(0) as u64)
 }
 

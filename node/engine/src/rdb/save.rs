@@ -3,17 +3,17 @@
 use alloc::vec::Vec;
 
 use super::output::{Dialect, Output, SaveOptions, save_length_32, save_length_64};
-use super::{hash, kind, list, set, sorted_set, stream, timed_set};
+use super::{hash, kind, list, set, set_with_ttls, sorted_set, stream};
 use crate::keyspace::{Entry, StringRef, ValueRef};
 
 /// Strings beyond this length are `raw` anyway.
 const EMBSTR_LEN_MAX: usize = 44;
 
 /// Returns the type byte of an entry's value in `dialect`.
-pub(crate) fn type_in(dialect: Dialect, entry: &Entry) -> u8 {
+pub(crate) fn type_in_dialect(dialect: Dialect, entry: &Entry) -> u8 {
     match entry.value() {
         ValueRef::Set(_) if dialect == Dialect::Redis7 => kind::SET,
-        ValueRef::Hash(hash) if dialect == Dialect::Redis7 => hash::untimed_type_of(hash),
+        ValueRef::Hash(hash) if dialect == Dialect::Redis7 => hash::type_without_ttls(hash),
         ValueRef::Stream(_) if dialect == Dialect::Redis7 => kind::STREAM_7_0,
         _ => type_of(entry),
     }
@@ -36,9 +36,9 @@ pub(crate) fn save_value(entry: &Entry, out: &mut Vec<u8>) {
     save_as(type_of(entry), entry, &mut Output::new(out, None));
 }
 
-/// Appends an entry's value with `options`, in the format of [`type_in`].
+/// Appends an entry's value with `options`, in the format of [`type_in_dialect`].
 pub(crate) fn save_value_with(entry: &Entry, options: SaveOptions<'_>, out: &mut Vec<u8>) {
-    let kind = type_in(options.dialect, entry);
+    let kind = type_in_dialect(options.dialect, entry);
     save_as(kind, entry, &mut Output::with_options(out, options));
 }
 
@@ -46,7 +46,7 @@ pub(super) fn save_as(kind: u8, entry: &Entry, out: &mut Output<'_>) {
     match entry.value() {
         ValueRef::String(string) => save_string_value(string, entry.is_raw(), out),
         ValueRef::List(list) => list::save(list, out),
-        ValueRef::Set(set) if kind == kind::SET_TTL => timed_set::save(set, out),
+        ValueRef::Set(set) if kind == kind::SET_TTL => set_with_ttls::save(set, out),
         ValueRef::Set(set) => set::save(set, kind, out),
         ValueRef::Hash(hash) => hash::save(hash, out),
         ValueRef::SortedSet(set) => sorted_set::save(set, out),
@@ -54,6 +54,8 @@ pub(super) fn save_as(kind: u8, entry: &Entry, out: &mut Output<'_>) {
     }
 }
 
+/// Appends a string value. A padded length marks a string that is `raw`, or numeric but not
+/// integer-encoded.
 fn save_string_value(string: StringRef<'_>, raw: bool, out: &mut Output<'_>) {
     let bytes = match string {
         StringRef::Integer(value) => return out.integer(value),

@@ -1,6 +1,6 @@
-//! RDB encoding of sets.
+//! RDB encoding of sets. The width of the member count marks the set's encoding; see [`super`].
 
-use super::distinct::DuplicateFilter;
+use super::duplicate_filter::DuplicateFilter;
 use super::input::{Input, LengthForm};
 use super::load::{require_non_empty, require_unique};
 use super::output::{Output, save_length_32, save_length_64};
@@ -52,15 +52,15 @@ pub(super) fn load(
     builder: &ValueBuilder,
 ) -> Result<Set, RdbError> {
     let set = match kind {
-        kind::SET => load_members(input, builder)?,
-        kind::SET_INTEGERS => load_integers(&input.string()?, builder)?,
+        kind::SET => load_member_list(input, builder)?,
+        kind::SET_INTEGERS => load_intset(&input.string()?, builder)?,
         _ => load_listpack(input, builder)?,
     };
     let len = set.len();
     require_non_empty(set, len)
 }
 
-fn load_members(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Set, RdbError> {
+fn load_member_list(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Set, RdbError> {
     let (count, form) = input.count_with_form()?;
     let encoding = match form {
         LengthForm::Plain => Encoding::Hashtable,
@@ -72,8 +72,8 @@ fn load_members(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Set, Rd
     set.reserve(input.capacity_hint(count), size);
     let mut filter = DuplicateFilter::new(Some(count), builder);
     for _ in 0..count {
-        let text = input.text()?;
-        add(&mut set, text.element(), &mut filter, builder)?;
+        let text = input.rdb_string()?;
+        insert_unique(&mut set, text.element(), &mut filter, builder)?;
     }
     Ok(set)
 }
@@ -86,56 +86,59 @@ fn encoded_size(count: usize, input: &Input<'_>) -> Result<usize, RdbError> {
 }
 
 /// Reads a member count and that many members into a large set.
-pub(super) fn load_plain_members(
+pub(super) fn load_members_into(
     set: &mut Set,
     input: &mut Input<'_>,
     builder: &ValueBuilder,
 ) -> Result<(), RdbError> {
     let count = input.count()?;
     let mut filter = DuplicateFilter::new(Some(count), builder);
-    (0..count).try_for_each(|_| add(set, input.text()?.element(), &mut filter, builder))
+    (0..count)
+        .try_for_each(|_| insert_unique(set, input.rdb_string()?.element(), &mut filter, builder))
 }
 
 fn load_listpack(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Set, RdbError> {
-    let text = input.text()?;
+    let text = input.rdb_string()?;
     // Earlier Quoris builds marked intsets this way.
     let is_intset = text.form() == LengthForm::Padded64;
     let mut set = builder.new_set(if is_intset { Encoding::Intset } else { Encoding::Listpack });
     let bytes = text.into_bytes();
     let members = listpack::Elements::new(&bytes)?;
     let mut filter = DuplicateFilter::new(members.len(), builder);
-    members.into_iter().try_for_each(|member| add(&mut set, member?, &mut filter, builder))?;
+    members
+        .into_iter()
+        .try_for_each(|member| insert_unique(&mut set, member?, &mut filter, builder))?;
     Ok(set)
 }
 
 /// Adds a member. Fails if it is a duplicate.
 #[inline]
-fn add(
+fn insert_unique(
     set: &mut Set,
     member: Element<'_>,
     filter: &mut DuplicateFilter<'_>,
     builder: &ValueBuilder,
 ) -> Result<(), RdbError> {
     let is_new = match set.encoding() {
-        Encoding::Listpack if filter.is_new(member) => builder.append(set, member),
+        Encoding::Listpack if filter.is_new(member) => builder.set_append_unchecked(set, member),
         Encoding::Intset if matches!(member, Element::Bytes(_)) => {
             return Err(RdbError::Corrupt("set of integers"));
         }
-        _ => builder.add(set, member),
+        _ => builder.set_insert(set, member),
     };
     require_unique(is_new)
 }
 
 /// Reads Redis's intset format: width, count, and the integers in ascending order.
-fn load_integers(bytes: &[u8], builder: &ValueBuilder) -> Result<Set, RdbError> {
-    const BAD: RdbError = RdbError::Corrupt("set of integers");
+fn load_intset(bytes: &[u8], builder: &ValueBuilder) -> Result<Set, RdbError> {
+    const CORRUPT: RdbError = RdbError::Corrupt("set of integers");
     let Some(([a, b, c, d, count @ ..], encoded)) = bytes.split_first_chunk::<8>() else {
-        return Err(BAD);
+        return Err(CORRUPT);
     };
     let width = u32::from_le_bytes([*a, *b, *c, *d]) as usize;
     let count = u32::from_le_bytes(*count) as usize;
     if !matches!(width, 2 | 4 | 8) || count.checked_mul(width) != Some(encoded.len()) {
-        return Err(BAD);
+        return Err(CORRUPT);
     }
     let mut set = builder.new_set(Encoding::Intset);
     let mut last = None;
@@ -143,13 +146,13 @@ fn load_integers(bytes: &[u8], builder: &ValueBuilder) -> Result<Set, RdbError> 
         let value = match *bytes_le {
             [a, b] => i16::from_le_bytes([a, b]).into(),
             [a, b, c, d] => i32::from_le_bytes([a, b, c, d]).into(),
-            _ => i64::from_le_bytes(bytes_le.try_into().map_err(|_| BAD)?),
+            _ => i64::from_le_bytes(bytes_le.try_into().map_err(|_| CORRUPT)?),
         };
         if last.is_some_and(|last| last >= value) {
-            return Err(BAD);
+            return Err(CORRUPT);
         }
         last = Some(value);
-        builder.add(&mut set, Element::Integer(value));
+        builder.set_insert(&mut set, Element::Integer(value));
     }
     Ok(set)
 }

@@ -1,6 +1,6 @@
 //! RDB encoding of sorted sets.
 
-use super::distinct::DuplicateFilter;
+use super::duplicate_filter::DuplicateFilter;
 use super::input::Input;
 use super::listpack::{self, Listpack};
 use super::load::{UNSORTED_LEN_MAX, groups, require_non_empty, require_unique};
@@ -15,12 +15,12 @@ const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_992.0;
 
 /// The type byte of a sorted set.
 pub(super) fn type_of(set: &SortedSet) -> u8 {
-    if set.is_compact() { kind::SORTED_SET_LISTPACK } else { kind::SORTED_SET }
+    if set.is_listpack() { kind::SORTED_SET_LISTPACK } else { kind::SORTED_SET }
 }
 
 /// Appends a sorted set in the format of its type byte.
 pub(super) fn save(set: &SortedSet, out: &mut Output<'_>) {
-    if set.is_compact() {
+    if set.is_listpack() {
         return out.string_with(|bytes| {
             let mut listpack = Listpack::new(bytes);
             set.ascend(0, set.len(), |member, score| {
@@ -64,13 +64,13 @@ pub(super) fn load(
             let bytes = input.string()?;
             let elements = listpack::Elements::new(&bytes)?;
             let len = elements.len();
-            load_compact(groups(elements), len, builder)?
+            load_listpack(groups(elements), len, builder)?
         }
         kind::SORTED_SET_ZIPLIST => {
             let bytes = input.string()?;
             let elements = ziplist::Elements::new(&bytes)?;
             let len = elements.len();
-            load_compact(groups(elements), len, builder)?
+            load_listpack(groups(elements), len, builder)?
         }
         _ => load_skiplist(kind, input, builder)?,
     };
@@ -78,7 +78,8 @@ pub(super) fn load(
     require_non_empty(set, len)
 }
 
-fn load_compact<'a>(
+/// Builds a listpack sorted set from member-score pairs. `len` is the number of elements, if known.
+fn load_listpack<'a>(
     pairs: impl Iterator<Item = Result<[Element<'a>; 2], RdbError>> + Clone,
     len: Option<usize>,
     builder: &ValueBuilder,
@@ -96,12 +97,12 @@ fn load_compact<'a>(
         require_unique(member.with_bytes(|bytes| {
             if is_new && last.is_none_or(|last| precedes(last, (score, member))) {
                 last = Some((score, member));
-                return Ok(builder.append_scored(&mut set, bytes, score));
+                return Ok(builder.zset_append_unchecked(&mut set, bytes, score));
             }
             if set.len() > UNSORTED_LEN_MAX {
                 return Err(RdbError::Corrupt("order of a sorted set"));
             }
-            Ok(builder.insert_scored(&mut set, true, bytes, score))
+            Ok(builder.zset_insert(&mut set, true, bytes, score))
         })?)?;
     }
     Ok(set)
@@ -149,18 +150,18 @@ pub(super) fn load_members(
         let score = if kind == kind::SORTED_SET {
             f64::from_le_bytes(input.array()?)
         } else {
-            text_score(input)?
+            read_text_score(input)?
         };
         if score.is_nan() {
             return Err(BAD_SCORE);
         }
-        require_unique(builder.insert_scored(set, false, &member, score))?;
+        require_unique(builder.zset_insert(set, false, &member, score))?;
     }
     Ok(())
 }
 
 /// Reads a score in the pre-4.0 format: a length byte and text, or a tag for NaN or an infinity.
-fn text_score(input: &mut Input<'_>) -> Result<f64, RdbError> {
+fn read_text_score(input: &mut Input<'_>) -> Result<f64, RdbError> {
     match input.byte()? {
         253 => Ok(f64::NAN),
         254 => Ok(f64::INFINITY),

@@ -20,7 +20,8 @@ fn entry(value: Value) -> Entry {
     Entry::new(b"k", Content::Owned(value), None)
 }
 
-/// Dumps, restores and dumps again: everything that a dump holds has to survive.
+/// Checks that an entry survives `DUMP` and `RESTORE`, and a compressed save and load. Returns the
+/// restored entry.
 fn round_trip(entry: &Entry) -> Entry {
     let payload = dump(entry);
     let (loaded, _) = restore(&payload, &builder(), usize::MAX).expect("a dumped payload restores");
@@ -65,7 +66,7 @@ fn collections_keep_their_order_and_encoding() {
     for encoding in [Encoding::Listpack, Encoding::Quicklist] {
         for count in [1, texts.len(), 5000] {
             let mut list = builder.new_list(encoding);
-            (0..count).for_each(|n| builder.push(&mut list, texts[n % texts.len()]));
+            (0..count).for_each(|n| builder.list_push(&mut list, texts[n % texts.len()]));
             let restored = round_trip(&entry(Value::List(Box::new(list))));
             let crate::keyspace::ValueRef::List(list) = restored.value() else {
                 panic!("expected a list")
@@ -78,7 +79,7 @@ fn collections_keep_their_order_and_encoding() {
     for encoding in [Encoding::Intset, Encoding::Listpack, Encoding::Hashtable] {
         let mut set = builder.new_set(encoding);
         for member in [b"30".as_slice(), b"-1", b"70000", b"2"] {
-            builder.add(&mut set, Element::from_bytes(member));
+            builder.set_insert(&mut set, Element::from_bytes(member));
         }
         let restored = round_trip(&entry(Value::Set(Box::new(set))));
         let crate::keyspace::ValueRef::Set(set) = restored.value() else {
@@ -87,11 +88,11 @@ fn collections_keep_their_order_and_encoding() {
         let actual = set.iter().map(Element::to_vec).collect::<Vec<_>>();
         assert_eq!(actual, [b"30".as_slice(), b"-1", b"70000", b"2"]);
     }
-    for deadlines in [[Some(5), None, Some(3)], [None, Some(1 << 45), Some(2)]] {
+    for expiry_times in [[Some(5), None, Some(3)], [None, Some(1 << 45), Some(2)]] {
         let mut set = builder.new_set(Encoding::Listpack);
         for (index, member) in texts.iter().enumerate() {
-            builder.add(&mut set, Element::from_bytes(member));
-            builder.set_member_expiry(&mut set, member, deadlines[index % 3]);
+            builder.set_insert(&mut set, Element::from_bytes(member));
+            builder.set_member_expiry(&mut set, member, expiry_times[index % 3]);
         }
         let restored = round_trip(&entry(Value::Set(Box::new(set.clone()))));
         let crate::keyspace::ValueRef::Set(restored) = restored.value() else {
@@ -102,24 +103,24 @@ fn collections_keep_their_order_and_encoding() {
     for encoding in [Encoding::Listpack, Encoding::Hashtable] {
         let mut hash = builder.new_hash(encoding);
         for field in texts {
-            builder.set_field(&mut hash, field, b"value", None);
+            builder.hash_insert(&mut hash, field, b"value", None);
         }
         round_trip(&entry(Value::Hash(Box::new(hash))));
     }
-    for encoding in [Encoding::TimedListpack, Encoding::Hashtable] {
-        for deadlines in [[Some(5), None, Some(3)], [None, Some(1 << 45), Some(2)], [None; 3]] {
+    for encoding in [Encoding::ListpackEx, Encoding::Hashtable] {
+        for expiry_times in [[Some(5), None, Some(3)], [None, Some(1 << 45), Some(2)], [None; 3]] {
             let mut hash = builder.new_hash(encoding);
             for (index, field) in texts.iter().enumerate() {
-                builder.set_field(&mut hash, field, b"value", deadlines[index % 3]);
+                builder.hash_insert(&mut hash, field, b"value", expiry_times[index % 3]);
             }
             round_trip(&entry(Value::Hash(Box::new(hash))));
         }
     }
-    for compact in [true, false] {
+    for is_listpack in [true, false] {
         let mut set = SortedSet::default();
         let scores = [f64::NEG_INFINITY, -1.5, -0.0, 0.1, 3.0, 1e300, f64::INFINITY];
         for (member, score) in texts.iter().zip(scores) {
-            builder.insert_scored(&mut set, compact, member, score);
+            builder.zset_insert(&mut set, is_listpack, member, score);
         }
         round_trip(&entry(Value::SortedSet(Box::new(set))));
     }
@@ -249,15 +250,15 @@ fn corruption_is_not_reported_as_truncation() {
 }
 
 #[test]
-fn large_compact_collections_load_in_linear_time() {
+fn large_listpacks_load_in_linear_time() {
     const LEN: usize = 50_000;
     let builder = builder();
     let mut hash = builder.new_hash(Encoding::Listpack);
     let mut sorted = SortedSet::default();
     for n in 0..LEN {
         let name = format!("{n:08}");
-        hash.append(Element::Bytes(name.as_bytes()), Element::Integer(1), None);
-        builder.append_scored(&mut sorted, name.as_bytes(), 0.0);
+        hash.append_unchecked(Element::Bytes(name.as_bytes()), Element::Integer(1), None);
+        builder.zset_append_unchecked(&mut sorted, name.as_bytes(), 0.0);
     }
     round_trip(&entry(Value::Hash(Box::new(hash))));
     round_trip(&entry(Value::SortedSet(Box::new(sorted))));
@@ -295,7 +296,7 @@ proptest! {
             builder.new_hash(if compact { Encoding::Listpack } else { Encoding::Hashtable });
         let deadline = |n: i64| (timed && n % 3 > 0).then_some(1000 + n as u64);
         for n in 0..10_000_i64 / 700 {
-            builder.set_field(&mut hash, format!("f{n}").as_bytes(), format!("{}", n * 97).as_bytes(), deadline(n));
+            builder.hash_insert(&mut hash, format!("f{n}").as_bytes(), format!("{}", n * 97).as_bytes(), deadline(n));
         }
         let mut out = Vec::new();
         let entry = entry(Value::Hash(Box::new(hash)));

@@ -24,12 +24,12 @@ const END: u8 = 0xff;
 #[derive(Clone)]
 pub(super) struct Elements<'a> {
     input: Input<'a>,
-    total: usize,
+    total_bytes: usize,
     /// Offset of the last element, according to the header.
-    tail: usize,
+    tail_offset: usize,
     /// How many elements are still to come, if that is known.
     remaining: Option<usize>,
-    /// Where the previous element began, and its size.
+    /// The byte offset and size of the previous element.
     previous: (usize, usize),
 }
 
@@ -47,8 +47,8 @@ impl<'a> Elements<'a> {
         input.take(HEADER_BYTES)?;
         Ok(Elements {
             input,
-            total: bytes.len(),
-            tail: u32::from_le_bytes(tail) as usize,
+            total_bytes: bytes.len(),
+            tail_offset: u32::from_le_bytes(tail) as usize,
             remaining: (count < u16::MAX).then_some(usize::from(count)),
             previous: (HEADER_BYTES, 0),
         })
@@ -60,11 +60,11 @@ impl<'a> Elements<'a> {
     }
 
     fn read(&mut self) -> Result<Option<Element<'a>>, RdbError> {
-        let offset = self.total - self.input.len();
+        let offset = self.total_bytes - self.input.len();
         let previous_size = match self.input.byte()? {
             END => {
                 let is_complete = self.input.is_empty() && self.remaining.unwrap_or(0) == 0;
-                return if is_complete && self.previous.0 == self.tail {
+                return if is_complete && self.previous.0 == self.tail_offset {
                     Ok(None)
                 } else {
                     Err(CORRUPT)
@@ -77,7 +77,7 @@ impl<'a> Elements<'a> {
             return Err(CORRUPT);
         }
         let element = read_element(&mut self.input)?;
-        self.previous = (offset, self.total - self.input.len() - offset);
+        self.previous = (offset, self.total_bytes - self.input.len() - offset);
         self.remaining = self.remaining.map(|remaining| remaining - 1);
         Ok(Some(element))
     }

@@ -1,9 +1,12 @@
 //! The script cache behind `EVALSHA`.
 //!
-//! Scripts added by `SCRIPT LOAD` stay until `SCRIPT FLUSH`. Applications that interpolate values
-//! into the source create many `EVAL` scripts, so only the 500 most recently used are kept, as in
-//! Redis 7.4 and later. Recency is a use counter, not a time, so every replica evicts the same
-//! script.
+//! Scripts added by `SCRIPT LOAD` are *pinned*: they stay until `SCRIPT FLUSH`. Applications that
+//! interpolate values into the source create many `EVAL` scripts, so only the 500 most recently
+//! used are kept, as in Redis 7.4 and later. Recency is a use counter, not a time, so every replica
+//! evicts the same script.
+//!
+//! Besides the replicated cache, each node has a *local* one for scripts that reached it only
+//! through reads.
 
 use alloc::rc::Rc;
 
@@ -51,13 +54,13 @@ pub(crate) struct ScriptCache {
     /// The last sequence number assigned.
     use_counter: u64,
     /// Whether a `no-writes` script was ever added.
-    may_have_read_only: bool,
+    may_have_no_writes_script: bool,
 }
 
 impl ScriptCache {
     /// Returns whether the cache may contain a `no-writes` script.
-    pub(crate) fn may_have_read_only(&self) -> bool {
-        self.may_have_read_only
+    pub(crate) fn may_have_no_writes_script(&self) -> bool {
+        self.may_have_no_writes_script
     }
 
     /// Looks up a script without updating its recency.
@@ -66,7 +69,7 @@ impl ScriptCache {
     }
 
     /// Returns whether the script was added by `SCRIPT LOAD` rather than `EVAL`.
-    pub(crate) fn is_loaded(&self, sha: &Sha) -> bool {
+    pub(crate) fn is_pinned(&self, sha: &Sha) -> bool {
         self.scripts.get(sha).is_some_and(|cached| cached.last_use == 0)
     }
 
@@ -81,9 +84,9 @@ impl ScriptCache {
     }
 
     /// Adds a script that is never evicted.
-    pub(crate) fn load(&mut self, script: Rc<Script>) {
+    pub(crate) fn insert_pinned(&mut self, script: Rc<Script>) {
         let sha = script.sha;
-        self.may_have_read_only |= script.flags.has(ScriptFlags::NO_WRITES);
+        self.may_have_no_writes_script |= script.flags.has(ScriptFlags::NO_WRITES);
         if let Some(replaced) = self.scripts.insert(sha, CachedScript { script, last_use: 0 }) {
             self.eval_count -= usize::from(replaced.last_use > 0);
         }
@@ -120,13 +123,17 @@ impl ScriptCache {
     }
 
     /// `SCRIPT LOAD` into a node's local cache. Beyond the size limit, the script can be evicted.
-    pub(crate) fn load_local(&mut self, script: Rc<Script>) {
+    pub(crate) fn insert_pinned_local(&mut self, script: Rc<Script>) {
         let bytes: usize = self.iter().map(|cached| cached.script.source.len()).sum();
-        if bytes > EVAL_BYTES_MAX { self.insert_local(script) } else { self.load(script) }
+        if bytes > EVAL_BYTES_MAX {
+            self.insert_evaluated_local(script)
+        } else {
+            self.insert_pinned(script)
+        }
     }
 
     /// Adds an evictable script to a node's local cache.
-    pub(crate) fn insert_local(&mut self, script: Rc<Script>) {
+    pub(crate) fn insert_evaluated_local(&mut self, script: Rc<Script>) {
         if self.touch(&script.sha).is_none() {
             self.enforce_size_limit();
             self.insert_evaluated(script);
@@ -136,7 +143,7 @@ impl ScriptCache {
     /// Adds a script from a snapshot.
     pub(crate) fn restore(&mut self, script: Rc<Script>, last_use: u64) {
         self.use_counter = self.use_counter.max(last_use);
-        self.may_have_read_only |= script.flags.has(ScriptFlags::NO_WRITES);
+        self.may_have_no_writes_script |= script.flags.has(ScriptFlags::NO_WRITES);
         self.eval_count += usize::from(last_use > 0);
         self.scripts.insert(script.sha, CachedScript { script, last_use });
     }
@@ -162,7 +169,7 @@ mod tests {
     #[test]
     fn evicts_least_recently_used_eval_script() {
         let mut cache = ScriptCache::default();
-        cache.load(script(0));
+        cache.insert_pinned(script(0));
         for number in 1..=EVAL_SCRIPTS_MAX {
             cache.insert_evaluated(script(number));
         }
@@ -172,7 +179,7 @@ mod tests {
         for kept in [0, 1, 3, 1000] {
             assert!(cache.get(&script(kept).sha).is_some(), "{kept}");
         }
-        cache.load(script(3));
+        cache.insert_pinned(script(3));
         cache.insert_evaluated(script(1001));
         assert_eq!(
             cache.iter().len(),

@@ -40,7 +40,7 @@ impl Caller {
         let entry = &catalog.entries()[usize::from(number)];
         let request = (number, entry.command);
         self.permissions.check(request, args).map_err(|denial| {
-            CommandError::text(format!("{ACL_DENIED_PREFIX}{}", denial.explain(&self.name, entry)))
+            CommandError::text(format!("{ACL_DENIED_PREFIX}{}", denial.message(&self.name, entry)))
         })?;
         self.permissions.check_pattern_options(request, args)
     }

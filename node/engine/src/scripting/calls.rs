@@ -98,10 +98,10 @@ pub(crate) struct EngineView<'p> {
     scripting: &'p Scripting,
     table: &'p CommandTable,
     now_ms: u64,
-    expiry_ms: u64,
+    expiry_cutoff_ms: u64,
     version: u32,
     lookups: &'p LookupStats,
-    touches: bool,
+    updates_access: bool,
 }
 
 /// The backend of a script that runs in a log entry.
@@ -154,7 +154,7 @@ impl<W: Backend> Dispatcher<W> {
     }
 
     fn run(&mut self, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-        let target = match self.find(&args) {
+        let target = match self.resolve_and_check(&args) {
             Ok(target) => target,
             Err(error) => {
                 if let Some(hooks) = &self.hooks {
@@ -178,7 +178,7 @@ impl<W: Backend> Dispatcher<W> {
         result
     }
 
-    fn find(&self, args: &Args<'_>) -> Result<CallTarget> {
+    fn resolve_and_check(&self, args: &Args<'_>) -> Result<CallTarget> {
         if self.backend.is_aborted() {
             return Err(NODE_LOCAL_COMMAND);
         }
@@ -196,7 +196,7 @@ impl<W: Backend> Dispatcher<W> {
             };
         }
         let view = self.backend.view();
-        let found = rules::find(view.table, view.settings, args, W::IN_LOG_ENTRY)?;
+        let found = rules::resolve_call(view.table, view.settings, args, W::IN_LOG_ENTRY)?;
         self.check_permissions(args)?;
         let Some(command) = found else { return Ok(CallTarget::Node) };
         if command.is_write()
@@ -204,9 +204,9 @@ impl<W: Backend> Dispatcher<W> {
         {
             return Err(rejection);
         }
-        let needs_memory = command.spec.flags.has(Flags::DENYOOM)
+        let is_denied_on_oom = command.spec.flags.has(Flags::DENYOOM)
             || view.version < BASELINE && rules::was_denyoom(command);
-        if needs_memory && self.backend.is_out_of_memory() {
+        if is_denied_on_oom && self.backend.is_out_of_memory() {
             return Err(OUT_OF_MEMORY);
         }
         self.slots.check(view.settings, command, args)?;
@@ -240,10 +240,10 @@ impl<W: Backend> Dispatcher<W> {
                     scripting,
                     table,
                     now_ms,
-                    expiry_ms,
+                    expiry_cutoff_ms: expiry_ms,
                     version,
                     lookups,
-                    touches,
+                    updates_access: touches,
                 } = self.backend.view();
                 let db = self.db;
                 let cx = ReadCx {
@@ -253,11 +253,11 @@ impl<W: Backend> Dispatcher<W> {
                     table,
                     db,
                     now_ms,
-                    expiry_ms,
+                    expiry_cutoff_ms: expiry_ms,
                     version,
                     rng,
                     lookups,
-                    touches,
+                    updates_access: touches,
                     in_script: true,
                 };
                 handler(&cx, args, reply)
@@ -289,7 +289,7 @@ impl<W: Backend> Dispatcher<W> {
             EmulatedCommand::WaitAof => emulated::wait_aof(args, reply)?,
             EmulatedCommand::RoutingHint => reply.ok(),
             EmulatedCommand::MemoryUsage => {
-                let EngineView { keyspace, expiry_ms, .. } = self.backend.view();
+                let EngineView { keyspace, expiry_cutoff_ms: expiry_ms, .. } = self.backend.view();
                 let entry = keyspace.database(self.db).get(&keyspace.key(args.get(2)));
                 let is_live = |expire_at_ms: u64| expire_at_ms > expiry_ms;
                 let entry = entry.filter(|entry| entry.expire_at_ms().is_none_or(is_live));
@@ -313,7 +313,7 @@ impl<W: Backend> ScriptContext for Dispatcher<W> {
         }
     }
 
-    fn writes(&self) -> bool {
+    fn may_write(&self) -> bool {
         W::IN_LOG_ENTRY
     }
 
@@ -364,10 +364,10 @@ impl Backend for WriteBackend<'_, '_> {
             scripting: self.cx.scripting,
             table: self.cx.table,
             now_ms: self.cx.now_ms,
-            expiry_ms: self.cx.now_ms,
+            expiry_cutoff_ms: self.cx.now_ms,
             version: self.cx.version,
             lookups: &self.lookups,
-            touches: true,
+            updates_access: true,
         }
     }
 
@@ -435,10 +435,10 @@ impl Backend for &ReadCx<'_> {
             scripting: self.scripting,
             table: self.table,
             now_ms: self.now_ms,
-            expiry_ms: self.expiry_ms,
+            expiry_cutoff_ms: self.expiry_cutoff_ms,
             version: self.version,
             lookups: self.lookups,
-            touches: self.touches,
+            updates_access: self.updates_access,
         }
     }
 
@@ -451,7 +451,7 @@ impl Backend for &ReadCx<'_> {
     }
 
     fn write_rejection(&self) -> Option<CommandError> {
-        Some(match self.scripting.reads.reason() {
+        Some(match self.scripting.reads.read_only_reason() {
             ReadOnlyReason::Declared => NO_WRITES,
             ReadOnlyReason::NotLeader => READ_ONLY_REPLICA,
             ReadOnlyReason::NeedsNodeState => NODE_LOCAL_COMMAND,
@@ -490,7 +490,7 @@ impl Backend for &ReadCx<'_> {
 #[derive(Debug, Default)]
 pub(crate) struct ReadScriptState {
     tracks_keys: Cell<bool>,
-    reason: Cell<ReadOnlyReason>,
+    read_only_reason: Cell<ReadOnlyReason>,
     caller: RefCell<Option<Rc<Caller>>>,
     /// A set, because a long-running script may read the same key many times.
     keys: RefCell<BTreeSet<Vec<u8>>>,
@@ -505,20 +505,20 @@ impl ReadScriptState {
         caller: Option<Rc<Caller>>,
     ) {
         self.tracks_keys.set(track_keys);
-        self.reason.set(reason);
+        self.read_only_reason.set(reason);
         *self.caller.borrow_mut() = caller;
         self.keys.take();
     }
 
     /// Why the script that runs as a read cannot write.
-    pub(crate) fn reason(&self) -> ReadOnlyReason {
-        self.reason.get()
+    pub(crate) fn read_only_reason(&self) -> ReadOnlyReason {
+        self.read_only_reason.get()
     }
 
     /// Resets the state and returns the keys that were read.
     pub(crate) fn end(&self) -> Vec<Vec<u8>> {
         self.tracks_keys.set(false);
-        self.reason.take();
+        self.read_only_reason.take();
         self.caller.take();
         self.keys.take().into_iter().collect()
     }

@@ -74,9 +74,9 @@ pub(super) fn time(now_ms: u64, reply: &mut Writer<'_>) {
 }
 
 /// The database that `SELECT` names.
-pub(super) fn select(args: &Args<'_>, databases: u16) -> Result<u16> {
+pub(super) fn select(args: &Args<'_>, database_count: u16) -> Result<u16> {
     let number = quoris_resp::parse_i64(&args[1]).ok_or(NOT_INTEGER)?;
-    u16::try_from(number).ok().filter(|number| *number < databases).ok_or(DB_OUT_OF_RANGE)
+    u16::try_from(number).ok().filter(|number| *number < database_count).ok_or(DB_OUT_OF_RANGE)
 }
 
 /// Channel and message of a `PUBLISH`.
@@ -86,10 +86,10 @@ pub(super) fn publish_args(args: &Args<'_>) -> (Vec<u8>, Vec<u8>) {
 
 /// Whether a request is `MEMORY USAGE key`, with or without options.
 pub(super) fn is_memory_usage(args: &Args<'_>) -> bool {
-    let is = |index: usize, name: &[u8]| {
+    let arg_is = |index: usize, name: &[u8]| {
         args.try_get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(name))
     };
-    is(0, b"memory") && is(1, b"usage") && args.len() > 2
+    arg_is(0, b"memory") && arg_is(1, b"usage") && args.len() > 2
 }
 
 /// Writes the reply to `MEMORY USAGE`, based on the serialized size, which is equal on all

@@ -218,7 +218,7 @@ pub trait ScriptContext {
     fn call(&mut self, args: Args<'_>, protocol: Protocol, limit: usize, reply: &mut Vec<u8>);
 
     /// Whether the script may write, and so runs on every replica.
-    fn writes(&self) -> bool;
+    fn may_write(&self) -> bool;
 
     /// Returns whether the caller's ACL allows a command, for `redis.acl_check_cmd`. `None` if the
     /// command is unknown.
@@ -318,7 +318,7 @@ impl Scripting {
     pub(crate) fn declares_no_writes(&self, command: &str, target: &[u8]) -> bool {
         let flags = match command {
             "eval" => shebang::parse(target).ok().map(|(flags, _)| flags),
-            "evalsha" if self.may_have_read_only() => Sha::parse(target)
+            "evalsha" if self.may_have_no_writes_script() => Sha::parse(target)
                 .and_then(|sha| self.find_for_read(&sha))
                 .map(|script| script.flags),
             "fcall" => self.functions.find(target).map(|function| function.flags),
@@ -327,8 +327,9 @@ impl Scripting {
         flags.is_some_and(|flags| flags.has(ScriptFlags::NO_WRITES))
     }
 
-    fn may_have_read_only(&self) -> bool {
-        self.cache.may_have_read_only() || self.local_cache.borrow().may_have_read_only()
+    fn may_have_no_writes_script(&self) -> bool {
+        self.cache.may_have_no_writes_script()
+            || self.local_cache.borrow().may_have_no_writes_script()
     }
 
     /// Empties the cache.

@@ -33,16 +33,16 @@ impl Scripting {
     /// # Errors
     /// Fails if the value is not in the format that [`Scripting::save`] writes.
     pub(crate) fn load(&mut self, name: &str, value: &[u8]) -> Result<bool, RdbError> {
-        const BAD: RdbError = RdbError::Corrupt("script");
+        const CORRUPT: RdbError = RdbError::Corrupt("script");
         let (last_use, source) = match name {
             LOADED => (0, value),
             EVALUATED => {
-                let (last_use, source) = value.split_first_chunk::<8>().ok_or(BAD)?;
+                let (last_use, source) = value.split_first_chunk::<8>().ok_or(CORRUPT)?;
                 (u64::from_le_bytes(*last_use), source)
             }
             _ => return self.functions.load_field(name, value),
         };
-        let script = Script::new(source).map_err(|_| BAD)?;
+        let script = Script::new(source).map_err(|_| CORRUPT)?;
         self.cache.restore(Rc::new(script), last_use);
         Ok(true)
     }

@@ -84,13 +84,15 @@ const DENIED_NODE_COMMANDS: &[&str] = &[
 ///
 /// # Errors
 /// Returns Redis's error for an unknown or denied command, or a wrong number of arguments.
-pub(super) fn find(
+pub(super) fn resolve_call(
     table: &CommandTable,
     settings: &Settings,
     args: &Args<'_>,
     in_log_entry: bool,
 ) -> Result<Option<&'static Command>> {
-    let Some((_, command)) = table.find(&args[0]) else { return find_node_command(settings, args) };
+    let Some((_, command)) = table.find(&args[0]) else {
+        return resolve_node_command(settings, args);
+    };
     let (container, command) = match command.run {
         Run::Container(subcommands) => {
             let arg = args.try_get(1).ok_or(WRONG_ARITY)?;
@@ -115,7 +117,7 @@ pub(super) fn find(
     Ok((!in_log_entry || !reads_access_metadata).then_some(command))
 }
 
-fn find_node_command(settings: &Settings, args: &Args<'_>) -> Result<Option<&'static Command>> {
+fn resolve_node_command(settings: &Settings, args: &Args<'_>) -> Result<Option<&'static Command>> {
     let is_in =
         |names: &[&str]| names.iter().any(|name| args[0].eq_ignore_ascii_case(name.as_bytes()));
     let asks_for_help = || args.try_get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(b"help"));

@@ -23,7 +23,7 @@ impl Sha {
     /// Forty lower-case hexadecimal digits.
     pub fn hex(&self) -> [u8; 40] {
         let mut text = [0; 40];
-        hex::encode_to_slice(self.0, &mut text).expect("two digits per byte");
+        hex::encode_to_slice(self.0, &mut text).expect("a SHA-1 encodes to 40 hexadecimal digits");
         text
     }
 }

@@ -82,10 +82,10 @@ impl<'p> ChunkBuilder<'p> {
         &mut self,
         db: u16,
         entry: &Entry,
-        parts: &mut ChunkWriter,
+        writer: &mut ChunkWriter,
     ) -> (usize, bool) {
         self.select(db);
-        if parts.is_first() {
+        if writer.is_at_start() {
             self.bytes.push(FIRST_PART);
             if let Some(at_ms) = entry.expire_at_ms() {
                 self.bytes.push(EXPIRY_MS);
@@ -100,7 +100,7 @@ impl<'p> ChunkBuilder<'p> {
         }
         self.bytes.push(chunk_type(entry));
         save_string(entry.key(), self.bytes);
-        parts.write(entry, self.bytes)
+        writer.write(entry, self.bytes)
     }
 
     fn push_access_metadata(&mut self, entry: &Entry) {

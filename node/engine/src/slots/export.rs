@@ -1,13 +1,13 @@
 //! Exports the keys of migrating slots while the slots are still being served.
 //!
 //! An initial pass visits the slots, database by database. Once it reaches a slot, the keyspace
-//! records every key modified there (`keyspace::dirty_keys`), and those keys are sent again. When
-//! nothing remains, a target that applied all chunks in order has the same data. Export state is
-//! not replicated, so a new leader starts over.
+//! marks every key modified there as *dirty* (`keyspace::dirty_keys`), and those keys are sent
+//! again. When nothing remains, a target that applied all chunks in order has the same data. Export
+//! state is not replicated, so a new leader starts over.
 //!
 //! A large value is sent in parts, and restarts if it is modified meanwhile. After a few restarts
-//! it is *held back* until its slot is sealed, because a value that is written continuously can
-//! only be sent once writes have stopped.
+//! it is *held back* until its slot is sealed (no longer served), because a value that is written
+//! continuously can only be sent once writes have stopped.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -55,7 +55,7 @@ type DbKey = (u16, Box<[u8]>);
 #[derive(Debug)]
 pub(crate) struct Export {
     slots: SlotSet,
-    /// The keyspace's flush epoch when the initial pass started.
+    /// The keyspace's count of database flushes and swaps when the initial pass started.
     flush_epoch: u64,
     /// Position of the initial pass.
     cursor: ExportCursor,
@@ -68,11 +68,12 @@ pub(crate) struct Export {
     current: Option<(DbKey, ChunkWriter)>,
     waiting: VecDeque<DbKey>,
     /// How often sending each large value has started.
-    starts: BTreeMap<DbKey, u32>,
-    /// Held-back values, with the time they were held back and their estimated size.
+    start_counts: BTreeMap<DbKey, u32>,
+    /// Held-back values, with the time in milliseconds at which they were held back and their
+    /// estimated size in bytes.
     held_back: BTreeMap<DbKey, (u64, u64)>,
     sent: ExportProgress,
-    /// Count and total size of the keys sent in one piece, for estimating the average.
+    /// Count and total bytes of the keys sent in one piece, for estimating the average size.
     whole_key_totals: (u64, u64),
 }
 
@@ -81,7 +82,7 @@ struct ExportCursor {
     db: u16,
     /// All earlier slots have been sent.
     slot: u16,
-    /// The position within the slot.
+    /// The position (48 bits of the key hash) within the slot from which to continue.
     from: u64,
 }
 
@@ -139,7 +140,7 @@ impl Export {
             dirty: (0, BTreeSet::new()),
             current: None,
             waiting: VecDeque::new(),
-            starts: BTreeMap::new(),
+            start_counts: BTreeMap::new(),
             held_back: BTreeMap::new(),
             sent: ExportProgress::default(),
             whole_key_totals: (0, 0),
@@ -160,13 +161,13 @@ impl Export {
             if let Some((db_key, writer)) = self.current.take() {
                 self.send_part(keyspace, db_key, writer, chunk, work);
             } else if let Some((db, key)) = self.waiting.pop_front() {
-                self.send(keyspace, db, &key, chunk, work);
+                self.send_key(keyspace, db, &key, chunk, work);
             } else if self.cursor.db < keyspace.database_count() {
-                self.walk(keyspace, chunk, work);
+                self.advance_initial_pass(keyspace, chunk, work);
             } else if let Some(key) = self.dirty.1.pop_first() {
-                self.send(keyspace, self.dirty.0, &key, chunk, work);
-            } else if let Some(changed) = keyspace.take_dirty(&self.slots) {
-                self.dirty = changed;
+                self.send_key(keyspace, self.dirty.0, &key, chunk, work);
+            } else if let Some(dirty) = keyspace.take_dirty(&self.slots) {
+                self.dirty = dirty;
             } else if !self.requeue_held_back(keyspace, chunk.now_ms()) {
                 return;
             }
@@ -183,7 +184,7 @@ impl Export {
     }
 
     /// Advances the initial pass within one slot. Large values are queued.
-    fn walk(
+    fn advance_initial_pass(
         &mut self,
         keyspace: &mut Keyspace,
         chunk: &mut ChunkBuilder<'_>,
@@ -194,8 +195,8 @@ impl Export {
         if database.len_with_staged() == 0 {
             database.track_dirty_slots(&self.slots);
         }
-        let next = self.slots.first_from(slot).filter(|_| database.len_with_staged() > 0);
-        let Some(slot) = next else {
+        let next_slot = self.slots.first_from(slot).filter(|_| database.len_with_staged() > 0);
+        let Some(slot) = next_slot else {
             self.cursor = ExportCursor { db: db + 1, ..ExportCursor::default() };
             return;
         };
@@ -208,14 +209,14 @@ impl Export {
             return;
         }
         work.charge(1);
-        let (mut last, mut next) = (None, None);
+        let (mut last_position, mut next_position) = (None, None);
         let _ = database.walk_from(slot, from, hasher, &mut |position, entry| {
             // Keys at the same position are sent together.
-            if work.is_exhausted() && last != Some(position) {
-                next = Some(position);
+            if work.is_exhausted() && last_position != Some(position) {
+                next_position = Some(position);
                 return ControlFlow::Break(());
             }
-            last = Some(position);
+            last_position = Some(position);
             self.keys_walked += 1;
             if needs_chunks(entry.value()) {
                 self.waiting.push_back((db, entry.key().into()));
@@ -227,14 +228,14 @@ impl Export {
             work.charge(1);
             ControlFlow::Continue(())
         });
-        self.cursor = match next {
+        self.cursor = match next_position {
             Some(from) => ExportCursor { db, slot: slot.number(), from },
             None => ExportCursor { db, slot: slot.number() + 1, from: 0 },
         };
     }
 
     /// Sends the current value of a key or its deletion, or starts sending a large value.
-    fn send(
+    fn send_key(
         &mut self,
         keyspace: &mut Keyspace,
         db: u16,
@@ -264,7 +265,7 @@ impl Export {
     /// Starts sending a large value, or holds it back if it has restarted too often and is not
     /// sealed.
     fn start_large_value(&mut self, db_key: DbKey, bytes: u64, is_sealed: bool, now_ms: u64) {
-        let starts = self.starts.entry(db_key.clone()).or_default();
+        let starts = self.start_counts.entry(db_key.clone()).or_default();
         if *starts < STARTS_MAX || is_sealed {
             *starts += 1;
             self.current = Some((db_key, ChunkWriter::default()));
@@ -289,10 +290,10 @@ impl Export {
             return;
         };
         let len_before = chunk.bytes.len();
-        let (elements, is_last) = chunk.push_part(db_key.0, entry, &mut writer);
+        let (elements, is_last_part) = chunk.push_part(db_key.0, entry, &mut writer);
         work.charge(1 + elements);
         work.charge_bytes(chunk.bytes.len() - len_before);
-        if is_last {
+        if is_last_part {
             self.sent.keys_sent += 1;
         } else {
             self.current = Some((db_key, writer));
@@ -309,7 +310,7 @@ impl Export {
             .find(|((_, key), (since_ms, _))| since_ms + QUIET_MS <= now_ms || is_sealed(key));
         let Some(db_key) = found.map(|(db_key, _)| db_key.clone()) else { return false };
         self.held_back.remove(&db_key);
-        self.starts.remove(&db_key);
+        self.start_counts.remove(&db_key);
         self.waiting.push_back(db_key);
         true
     }
@@ -321,11 +322,11 @@ impl Export {
     }
 
     fn progress(&self, keyspace: &Keyspace) -> ExportProgress {
-        let is_walked = self.cursor.db >= keyspace.database_count();
+        let is_first_pass_done = self.cursor.db >= keyspace.database_count();
         // Keys added during the pass can exceed the initial total, so report at least one until it
         // ends.
         let unvisited = self.keys_total.saturating_sub(self.keys_walked).max(1);
-        let unvisited = if is_walked { 0 } else { unvisited };
+        let unvisited = if is_first_pass_done { 0 } else { unvisited };
         let small_keys = unvisited + self.dirty.1.len() as u64 + keyspace.dirty_len(&self.slots);
         let in_progress = self.waiting.iter().chain(self.current.iter().map(|(db_key, _)| db_key));
         let (large_keys, large_bytes) = in_progress.fold((0, 0), |(count, bytes), (db, key)| {
@@ -339,7 +340,7 @@ impl Export {
                 + large_bytes
                 + bytes_held,
             bytes_held,
-            is_first_pass_done: is_walked,
+            is_first_pass_done,
             ..self.sent
         }
     }

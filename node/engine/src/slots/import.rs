@@ -1,4 +1,5 @@
-//! Applies migration chunks on the target shard.
+//! Applies migration chunks on the target shard. Keys may only go into slots that are *staged*
+//! (being imported and invisible to clients) for the migration attempt that sent the chunk.
 
 use alloc::format;
 
@@ -35,10 +36,10 @@ pub(crate) fn import(
     chunk: &[u8],
 ) -> Result<usize> {
     let builder = ValueBuilder::new(keyspace.hasher());
-    let databases = settings.databases;
+    let database_count = settings.databases;
     let string_bytes_max = settings.string_bytes_max as usize;
     let mut importer =
-        Importer { keyspace, databases, string_bytes_max, clock, attempt, builder, db: 0 };
+        Importer { keyspace, database_count, string_bytes_max, clock, attempt, builder, db: 0 };
     let mut input = Input::new(chunk);
     if input.byte().map_err(malformed)? != VERSION {
         return Err(UNSUPPORTED_VERSION);
@@ -57,7 +58,7 @@ fn malformed(error: RdbError) -> CommandError {
 
 struct Importer<'i> {
     keyspace: &'i mut Keyspace,
-    databases: u16,
+    database_count: u16,
     string_bytes_max: usize,
     clock: AccessClock,
     attempt: MigrationAttempt,
@@ -88,15 +89,16 @@ impl Importer<'_> {
         }
     }
 
+    /// Applies one part of a large value that is sent in several.
     fn apply_part(&mut self, is_first: bool, input: &mut Input<'_>) -> Result {
         let record = Record::read(Format::NATIVE, input).map_err(malformed)?;
-        let Record::Entry { metadata: head, kind, key } = record else { return Err(BAD_ORDER) };
+        let Record::Entry { metadata, kind, key } = record else { return Err(BAD_ORDER) };
         let key = self.staged_key(&key)?;
         if is_first {
             let max_len = self.string_bytes_max;
             let value = load_first_chunk(kind, max_len, input, &self.builder).map_err(malformed)?;
-            let entry = Entry::new(key.bytes, Content::Owned(value), head.expire_at_ms);
-            self.put(&key, entry, &head);
+            let entry = Entry::new(key.bytes, Content::Owned(value), metadata.expire_at_ms);
+            self.replace_entry(&key, entry, &metadata);
             return Ok(());
         }
         let database = self.keyspace.database_mut(self.db);
@@ -106,9 +108,9 @@ impl Importer<'_> {
             let Some(ValueRef::String(StringRef::Bytes(existing))) = string else {
                 return Err(BAD_ORDER);
             };
-            let from = existing.len();
-            let string = database.grow_string(&key, from + bytes.len()).ok_or(BAD_ORDER)?;
-            string[from..].copy_from_slice(&bytes);
+            let old_len = existing.len();
+            let string = database.grow_string(&key, old_len + bytes.len()).ok_or(BAD_ORDER)?;
+            string[old_len..].copy_from_slice(&bytes);
             return Ok(());
         }
         let entry = database.get_mut(&key).ok_or(BAD_ORDER)?;
@@ -118,7 +120,7 @@ impl Importer<'_> {
     }
 
     /// Inserts an entry, replacing any existing one.
-    fn put(&mut self, key: &Key<'_>, mut entry: Entry, metadata: &EntryMetadata) {
+    fn replace_entry(&mut self, key: &Key<'_>, mut entry: Entry, metadata: &EntryMetadata) {
         entry.set_blessed(metadata.blessed);
         let access = self.clock.encode(metadata.idle_seconds, metadata.frequency);
         entry.set_access(access.unwrap_or_else(|| self.clock.initial()));
@@ -128,28 +130,30 @@ impl Importer<'_> {
 
     /// Deletes everything imported by this attempt so far.
     fn reset(&mut self) -> Result {
-        let slots = self.keyspace.slots().slots_of(SlotState::Staged, self.attempt);
+        let slots = self.keyspace.slots().slots_of_attempt(SlotState::Staged, self.attempt);
         if slots.is_empty() {
             return Err(NOT_STAGED);
         }
-        self.keyspace.empty_slots(&slots);
+        self.keyspace.detach_slots(&slots);
         Ok(())
     }
 
     fn apply_record(&mut self, input: &mut Input<'_>) -> Result {
         match Record::read(Format::NATIVE, input).map_err(malformed)? {
-            Record::Database(number) if number < self.databases => self.db = number,
+            Record::Database(number) if number < self.database_count => self.db = number,
             Record::Database(_) => return Err(NO_DATABASE),
-            Record::Entry { metadata: head, kind, key } => {
+            Record::Entry { metadata, kind, key } => {
                 let key = self.staged_key(&key)?;
-                let loaded = load_entry(key.bytes, head.expire_at_ms, kind, input, &self.builder);
-                self.put(&key, loaded.map_err(malformed)?, &head);
+                let loaded =
+                    load_entry(key.bytes, metadata.expire_at_ms, kind, input, &self.builder);
+                self.replace_entry(&key, loaded.map_err(malformed)?, &metadata);
             }
             _ => return Err(BAD_ORDER),
         }
         Ok(())
     }
 
+    /// Hashes a key, and fails unless its slot is staged for this attempt.
     fn staged_key<'k>(&self, key: &'k [u8]) -> Result<Key<'k>> {
         let key = self.keyspace.key(key);
         let slots = self.keyspace.slots();

@@ -1,4 +1,5 @@
-//! The replicated state machine that decides which slots a shard serves.
+//! The replicated state machine that decides which slots a shard serves. See [`super`] for the
+//! state diagram.
 
 use alloc::format;
 use alloc::string::String;
@@ -98,7 +99,7 @@ impl SlotChange {
 
     /// Returns the slot's next state, `None` if this attempt already made the transition, or `Err`
     /// if it is invalid.
-    fn apply(
+    fn next_state(
         self,
         slot: SlotRecord,
         attempt: MigrationAttempt,
@@ -183,7 +184,7 @@ impl SlotStates {
     }
 
     /// The slots that are in a state because of an attempt.
-    pub fn slots_of(&self, state: SlotState, attempt: MigrationAttempt) -> SlotSet {
+    pub fn slots_of_attempt(&self, state: SlotState, attempt: MigrationAttempt) -> SlotSet {
         let target = SlotRecord { state, attempt: Some(attempt) };
         Slot::all().filter(|slot| self.record(*slot) == target).collect()
     }
@@ -192,7 +193,7 @@ impl SlotStates {
     pub fn groups(&self) -> impl Iterator<Item = (SlotState, MigrationAttempt, SlotSet)> + '_ {
         self.records.iter().filter_map(|record| {
             let attempt = record.attempt?;
-            Some((record.state, attempt, self.slots_of(record.state, attempt)))
+            Some((record.state, attempt, self.slots_of_attempt(record.state, attempt)))
         })
     }
 
@@ -215,10 +216,11 @@ impl SlotStates {
         let mut changed = SlotSet::default();
         for slot in slots.iter() {
             let record = &mut records[slot.index()];
-            let next = change.apply(*record, attempt, holds_keys(slot)).map_err(|()| {
+            let next = change.next_state(*record, attempt, holds_keys(slot)).map_err(|()| {
                 let (number, state) = (slot.number(), record.state.name());
-                let by = record.attempt.map_or_else(String::new, |last| format!(" by {last}"));
-                CommandError::text(format!("ERR slot {number} is {state}{by}"))
+                let attempt_suffix =
+                    record.attempt.map_or_else(String::new, |last| format!(" by {last}"));
+                CommandError::text(format!("ERR slot {number} is {state}{attempt_suffix}"))
             })?;
             if let Some(state) = next {
                 *record = SlotRecord { state, attempt: Some(attempt) };

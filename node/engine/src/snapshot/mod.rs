@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! "REDIS0010"
-//! 0xFA name value        metadata: hash seed, last stamp, settings, scripts
+//! 0xFA name value        metadata: hash seed, time and seed of the last entry, settings, scripts
 //! 0xF5 source            a function library
 //! 0xFE number            selects the database
 //! 0xFB keys expiring     database size hint
@@ -17,23 +17,24 @@
 //! [`Loader`] accepts it in chunks and can run on another thread. The order of keys is not
 //! significant: keys that are modified early are written early.
 
-mod check;
+mod checker;
 mod read;
 mod skipped;
 mod to_commands;
 mod write;
 
-pub use check::Checker;
+pub use checker::SnapshotChecker;
 pub use read::Loader;
 pub use skipped::Skipped;
 pub use to_commands::RdbToCommands;
 pub(crate) use write::{SnapshotWriter, save_entry};
 
+// Names of the auxiliary fields.
 const HASH_SEED: &str = "quoris-hash-seed";
-const LAST_NOW: &str = "quoris-last-now-ms";
+const LAST_NOW_MS: &str = "quoris-last-now-ms";
 const LAST_SEED: &str = "quoris-last-seed";
 const LAST_VERSION: &str = "quoris-last-engine-version";
-const CHARGED: &str = "quoris-charged-bytes";
-const SETTING: &str = "quoris-setting-";
+const CHARGED_BYTES: &str = "quoris-charged-bytes";
+const SETTING_PREFIX: &str = "quoris-setting-";
 const SLOTS: &str = "quoris-slots";
 const REPLICATION_STREAM: &str = "quoris-feed";

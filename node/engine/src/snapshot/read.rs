@@ -5,8 +5,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::{
-    CHARGED, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, REPLICATION_STREAM, SETTING, SLOTS,
-    Skipped,
+    CHARGED_BYTES, HASH_SEED, LAST_NOW_MS, LAST_SEED, LAST_VERSION, REPLICATION_STREAM,
+    SETTING_PREFIX, SLOTS, Skipped,
 };
 use crate::engine::{Engine, Seeds, Stamp};
 use crate::keyspace::usage::AccessClock;
@@ -105,7 +105,7 @@ impl Loader {
     /// Fails if the data is malformed, unsupported or from a newer version.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RdbError> {
         if self.buffer.is_empty() {
-            let consumed = self.read(bytes)?;
+            let consumed = self.read_records(bytes)?;
             self.buffer.extend_from_slice(&bytes[consumed..]);
         } else {
             self.buffer.extend_from_slice(bytes);
@@ -124,10 +124,10 @@ impl Loader {
     /// # Errors
     /// See [`Loader::push`].
     pub fn parse_buffered(&mut self) -> Result<(), RdbError> {
-        let mut rest = core::mem::take(&mut self.buffer);
-        let consumed = self.read(&rest)?;
-        rest.drain(..consumed);
-        self.buffer = rest;
+        let mut buffer = core::mem::take(&mut self.buffer);
+        let consumed = self.read_records(&buffer)?;
+        buffer.drain(..consumed);
+        self.buffer = buffer;
         Ok(())
     }
 
@@ -182,7 +182,7 @@ impl Loader {
     }
 
     /// Reads all records that are complete, and returns how many bytes they have.
-    fn read(&mut self, bytes: &[u8]) -> Result<usize, RdbError> {
+    fn read_records(&mut self, bytes: &[u8]) -> Result<usize, RdbError> {
         let (mut consumed, mut checksummed) = (0, 0);
         while self.stage != Stage::Complete {
             let mut input = Input::new(&bytes[consumed..]);
@@ -228,15 +228,15 @@ impl Loader {
         match Record::read(self.format, input)? {
             Record::Auxiliary { name, value } => {
                 self.skipped.record_auxiliary(&name);
-                self.metadata.read(&name, value)?;
+                self.metadata.read_auxiliary(&name, value)?;
             }
             Record::Function(source) => self.metadata.libraries.push(source.into_owned()),
             Record::ModuleData(name) => self.skipped.record_module_data(name),
             Record::Sizes { .. } | Record::SlotSizes { .. } => {}
             Record::Database(number) => self.key_loader()?.select(number),
-            Record::Entry { metadata: head, kind, key } => {
+            Record::Entry { metadata, kind, key } => {
                 // An incomplete entry is parsed again once more bytes arrive.
-                match self.key_loader()?.read_entry(&head, kind, &key, input) {
+                match self.key_loader()?.read_entry(&metadata, kind, &key, input) {
                     // Empty collections are tolerated only in foreign files.
                     Err(RdbError::Empty) if self.seeds.is_some() => self.skipped.record_empty_key(),
                     result => result?,
@@ -297,32 +297,32 @@ impl KeyLoader {
 
 impl Metadata {
     /// Reads one auxiliary field. Names without the `quoris-` prefix are ignored.
-    fn read(&mut self, name: &[u8], value: Cow<'_, [u8]>) -> Result<(), RdbError> {
-        const BAD: RdbError = RdbError::Corrupt("auxiliary field");
+    fn read_auxiliary(&mut self, name: &[u8], value: Cow<'_, [u8]>) -> Result<(), RdbError> {
+        const CORRUPT: RdbError = RdbError::Corrupt("auxiliary field");
         let Ok(name) = core::str::from_utf8(name) else { return Ok(()) };
         let number = || {
             let digits = core::str::from_utf8(&value).ok();
-            digits.and_then(|digits| digits.parse::<u64>().ok()).ok_or(BAD)
+            digits.and_then(|digits| digits.parse::<u64>().ok()).ok_or(CORRUPT)
         };
         match name {
-            HASH_SEED => self.hash_seed = Some((*value).try_into().map_err(|_| BAD)?),
-            LAST_NOW => self.last_stamp.now_ms = number()?,
-            CHARGED => self.charged_bytes = number()?,
+            HASH_SEED => self.hash_seed = Some((*value).try_into().map_err(|_| CORRUPT)?),
+            LAST_NOW_MS => self.last_stamp.now_ms = number()?,
+            CHARGED_BYTES => self.charged_bytes = number()?,
             LAST_SEED => self.last_stamp.seed = number()?,
             LAST_VERSION => {
-                self.last_stamp.engine_version = u32::try_from(number()?).map_err(|_| BAD)?;
+                self.last_stamp.engine_version = u32::try_from(number()?).map_err(|_| CORRUPT)?;
             }
             REPLICATION_STREAM => {
                 let text = core::str::from_utf8(&value).ok();
                 self.replication_stream =
-                    Some(text.and_then(ReplicationStream::from_text).ok_or(BAD)?);
+                    Some(text.and_then(ReplicationStream::from_text).ok_or(CORRUPT)?);
             }
             SLOTS => {
                 let text = core::str::from_utf8(&value).ok();
-                self.slots = text.and_then(SlotStates::from_text).ok_or(BAD)?;
+                self.slots = text.and_then(SlotStates::from_text).ok_or(CORRUPT)?;
             }
-            _ => match name.strip_prefix(SETTING) {
-                Some(field) => self.settings.set_field(field, number()?).ok_or(BAD)?,
+            _ => match name.strip_prefix(SETTING_PREFIX) {
+                Some(field) => self.settings.set_snapshot_field(field, number()?).ok_or(CORRUPT)?,
                 None if name.starts_with("quoris-") => {
                     self.scripts.push((name.into(), value.into_owned()));
                 }

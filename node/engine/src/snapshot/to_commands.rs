@@ -24,11 +24,12 @@ pub struct RdbToCommands {
     /// Slots that were still being imported when the file was written. They are skipped, because
     /// the source shard's file has them.
     staged: SlotSet,
+    /// Byte offset of the next record in the file.
     position: u64,
     /// CRC-64 of the bytes before `position`.
     checksum: u64,
     /// The last record was read, and the checksum is next.
-    has_ended: bool,
+    expects_checksum: bool,
     is_complete: bool,
     skipped: Skipped,
     stream_db: u16,
@@ -42,16 +43,16 @@ impl Default for RdbToCommands {
     fn default() -> Self {
         // Values are only validated, so the hash seed is irrelevant.
         let builder = ValueBuilder::new(&KeyHasher::new([0; 16]));
-        let (rest, retry_at, position, staged) = (Vec::new(), 0, 0, SlotSet::default());
+        let (buffer, retry_len, position, staged) = (Vec::new(), 0, 0, SlotSet::default());
         RdbToCommands {
-            buffer: rest,
-            retry_len: retry_at,
+            buffer,
+            retry_len,
             format: None,
             builder,
             staged,
             position,
             checksum: 0,
-            has_ended: false,
+            expects_checksum: false,
             is_complete: false,
             skipped: Skipped::default(),
             stream_db: 0,
@@ -108,10 +109,10 @@ impl RdbToCommands {
     }
 
     fn convert_buffered(&mut self, requests: &mut Vec<u8>) -> Result<usize, RdbError> {
-        let rest = core::mem::take(&mut self.buffer);
+        let buffer = core::mem::take(&mut self.buffer);
         let (mut consumed, mut count, mut decompression_budget) = (0, 0, self.expansion_max);
         while !self.is_complete {
-            let mut input = Input::new(&rest[consumed..]);
+            let mut input = Input::new(&buffer[consumed..]);
             input.decompression_budget = decompression_budget;
             match self.convert_record(&mut input, requests) {
                 Ok(has_command) => {
@@ -120,13 +121,13 @@ impl RdbToCommands {
                 Err(RdbError::Truncated) => break,
                 Err(error) => return Err(error),
             }
-            let end = rest.len() - input.len();
+            let end = buffer.len() - input.len();
             self.position += (end - consumed) as u64;
-            self.checksum = crc64(self.checksum, &rest[consumed..end]);
+            self.checksum = crc64(self.checksum, &buffer[consumed..end]);
             (consumed, decompression_budget) = (end, input.decompression_budget);
         }
         if !self.is_complete {
-            self.buffer.extend_from_slice(&rest[consumed..]);
+            self.buffer.extend_from_slice(&buffer[consumed..]);
         }
         self.retry_len = 2 * self.buffer.len();
         Ok(count)
@@ -142,7 +143,7 @@ impl RdbToCommands {
             self.format = Some(Format::read(input)?);
             return Ok(false);
         };
-        if self.has_ended {
+        if self.expects_checksum {
             // Zero means that the writer had `rdbchecksum no`.
             if ![0, self.checksum].contains(&u64::from_le_bytes(input.array()?)) {
                 return Err(RdbError::Checksum);
@@ -159,7 +160,7 @@ impl RdbToCommands {
                 let command = [&b"FUNCTION"[..], b"LOAD", b"REPLACE", &source];
                 encode_command(requests, command.into_iter());
             }
-            Record::Entry { metadata: head, kind, key } => {
+            Record::Entry { metadata, kind, key } => {
                 let (value_start, mut value_end) = (input.clone(), input.clone());
                 let is_empty = match load_value(kind, &mut value_end, &self.builder) {
                     Err(RdbError::Empty) => true,
@@ -178,11 +179,11 @@ impl RdbToCommands {
                 payload.extend_from_slice(value);
                 append_footer(&mut payload, format.version());
                 // Zero would mean that it never expires.
-                let at_ms = head.expire_at_ms.map_or(0, |at_ms| at_ms.max(1));
+                let at_ms = metadata.expire_at_ms.map_or(0, |at_ms| at_ms.max(1));
                 let at_ms = itoa::Buffer::new().format(at_ms).as_bytes().to_vec();
                 let command = [&b"RESTORE"[..], &key, &at_ms, &payload, b"REPLACE", b"ABSTTL"];
                 encode_command(requests, command.into_iter());
-                if head.blessed {
+                if metadata.blessed {
                     let command = [&b"BLESS"[..], b"SET", &key, b"NO-EVICT"];
                     encode_command(requests, command.into_iter());
                     self.extra_requests = 1;
@@ -194,7 +195,7 @@ impl RdbToCommands {
                 return Ok(false);
             }
             Record::End => {
-                (self.has_ended, self.is_complete) = (true, !format.has_checksum());
+                (self.expects_checksum, self.is_complete) = (true, !format.has_checksum());
                 return Ok(false);
             }
             Record::Auxiliary { name, value } if *name == *SLOTS.as_bytes() => {

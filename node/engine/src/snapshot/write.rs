@@ -1,4 +1,9 @@
 //! Writes a snapshot incrementally, or computes the digest of what a snapshot would contain.
+//!
+//! The pass visits the live keyspace while log entries continue to be applied. Before an entry that
+//! has not been written yet is modified, the keyspace keeps its old version, the *pre-image*, and
+//! the pass writes that instead; see `keyspace::saving`. A large value is written over several
+//! steps.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -7,7 +12,8 @@ use core::ops::ControlFlow;
 use quoris_types::{SLOT_COUNT, Slot};
 
 use super::{
-    CHARGED, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, REPLICATION_STREAM, SETTING, SLOTS,
+    CHARGED_BYTES, HASH_SEED, LAST_NOW_MS, LAST_SEED, LAST_VERSION, REPLICATION_STREAM,
+    SETTING_PREFIX, SLOTS,
 };
 use crate::digest::DigestAccumulator;
 use crate::engine::{Engine, Stamp};
@@ -16,7 +22,7 @@ use crate::propagation::ReplicationBuffer;
 use crate::rdb::{
     AUXILIARY, Compressor, DATABASE, Dialect, END, EXPIRY_MS, Format, IncrementalWriter, NO_EVICT,
     SIZES, SaveOptions, crc64, is_large, save_length, save_string, save_value, save_value_with,
-    type_in,
+    type_in_dialect,
 };
 use crate::slots::{SlotSet, SlotState};
 
@@ -30,10 +36,10 @@ pub(crate) struct SnapshotWriter {
     /// Encoded metadata that precedes the keys.
     metadata: Vec<u8>,
     sink: RecordSink,
-    /// Pre-images of large entries that are waiting to be written.
+    /// Pre-images of large entries, with their database numbers, that are waiting to be written.
     waiting: VecDeque<(u16, Entry)>,
-    current: Option<LargeEntry>,
-    /// Keys started so far, and the total.
+    current_large_entry: Option<LargeEntry>,
+    /// Number of keys whose records have been started, and the total number of keys.
     key_progress: (u64, u64),
 }
 
@@ -82,7 +88,7 @@ impl Engine {
     /// Panics if a snapshot or digest is in progress.
     pub fn begin_snapshot(&mut self, compress: bool) {
         let mut metadata = Vec::new();
-        self.save_state(&mut metadata);
+        self.save_auxiliary_fields(&mut metadata);
         self.begin_saving(metadata, compress, None);
     }
 
@@ -121,13 +127,13 @@ impl Engine {
     fn begin_walk(&mut self, metadata: Vec<u8>, sink: RecordSink) {
         self.keyspace.begin_saving();
         let databases = (0..self.keyspace.database_count()).map(|db| self.keyspace.database(db));
-        let keys = (0, databases.map(|database| database.len_with_staged() as u64).sum());
+        let key_progress = (0, databases.map(|database| database.len_with_staged() as u64).sum());
         let writer = SnapshotWriter {
             metadata,
             sink,
             waiting: VecDeque::new(),
-            current: None,
-            key_progress: keys,
+            current_large_entry: None,
+            key_progress,
         };
         assert!(
             self.snapshot_writer.replace(writer).is_none(),
@@ -143,7 +149,7 @@ impl Engine {
 
     /// Whether the bytes of the snapshot written so far end in the middle of a value.
     pub fn is_inside_record(&self) -> bool {
-        self.snapshot_writer.as_ref().is_some_and(|writer| writer.current.is_some())
+        self.snapshot_writer.as_ref().is_some_and(|writer| writer.current_large_entry.is_some())
     }
 
     /// Starts computing [`Engine::digest`] of the current state incrementally, while entries
@@ -224,8 +230,7 @@ impl Engine {
     /// progress.
     pub fn snapshot(&mut self) -> Vec<u8> {
         if let Some(mut abandoned) = self.snapshot_writer.take() {
-            // Finish the pass, because all entries must have the same mark before the next one
-            // starts.
+            // Finish the pass, because the next one requires every entry to be marked as saved.
             while abandoned.step(&mut self.keyspace, &mut Vec::new()) {}
         }
         let mut out = Format::HEADER.to_vec();
@@ -236,7 +241,7 @@ impl Engine {
         out
     }
 
-    fn save_state(&self, out: &mut Vec<u8>) {
+    fn save_auxiliary_fields(&self, out: &mut Vec<u8>) {
         let mut auxiliary = |name: &[&str], value: &[u8]| {
             out.push(AUXILIARY);
             save_string(name.concat().as_bytes(), out);
@@ -245,12 +250,12 @@ impl Engine {
         auxiliary(&[HASH_SEED], &self.keyspace.hasher().seed());
         let Stamp { now_ms, seed, engine_version } = self.last_stamp;
         let numbers =
-            [(LAST_NOW, now_ms), (LAST_SEED, seed), (LAST_VERSION, engine_version.into())];
+            [(LAST_NOW_MS, now_ms), (LAST_SEED, seed), (LAST_VERSION, engine_version.into())];
         for (name, value) in numbers {
             auxiliary(&[name], itoa::Buffer::new().format(value).as_bytes());
         }
         if self.charged_bytes > 0 {
-            auxiliary(&[CHARGED], itoa::Buffer::new().format(self.charged_bytes).as_bytes());
+            auxiliary(&[CHARGED_BYTES], itoa::Buffer::new().format(self.charged_bytes).as_bytes());
         }
         let slots = self.keyspace.slots().to_text();
         if !slots.is_empty() {
@@ -260,8 +265,8 @@ impl Engine {
             auxiliary(&[REPLICATION_STREAM], stream.to_text().as_bytes());
         }
         self.scripting.save(&mut |name, value| auxiliary(&[name], value));
-        for (name, value) in self.settings.fields() {
-            auxiliary(&[SETTING, name], itoa::Buffer::new().format(value).as_bytes());
+        for (name, value) in self.settings.snapshot_fields() {
+            auxiliary(&[SETTING_PREFIX, name], itoa::Buffer::new().format(value).as_bytes());
         }
     }
 }
@@ -270,20 +275,21 @@ impl SnapshotWriter {
     /// Runs one step. Returns false once everything has been written.
     fn step(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) -> bool {
         out.append(&mut self.metadata);
-        if self.current.is_some() {
-            self.write_current(keyspace, out);
+        if self.current_large_entry.is_some() {
+            self.continue_large_entry(keyspace, out);
             return true;
         }
         if let Some((db, entry)) = self.waiting.pop_front() {
             let current = begin_large_entry(db, &entry, &mut self.sink, out);
             self.key_progress.0 += 1;
-            self.current = Some(LargeEntry { pre_image: Some(entry), ..current });
+            self.current_large_entry = Some(LargeEntry { pre_image: Some(entry), ..current });
             return true;
         }
         let byte_limit = out.len() + STEP_BYTES;
         self.write_pre_images(keyspace, out);
         let mut visited = 0;
-        while out.len() < byte_limit && visited < STEP_ENTRIES && self.current.is_none() {
+        while out.len() < byte_limit && visited < STEP_ENTRIES && self.current_large_entry.is_none()
+        {
             match self.write_part(keyspace, out) {
                 Some(entries) => visited += entries,
                 // The pass is complete. Only queued large pre-images remain.
@@ -297,7 +303,7 @@ impl SnapshotWriter {
     fn write_pre_images(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) {
         let mut pre_images = Vec::new();
         for database in keyspace.unsaved_databases().0 {
-            let db = database.saved_as().expect("the database is being saved");
+            let db = database.snapshot_db_number().expect("the database is being saved");
             database.take_pre_images(|entry| pre_images.push((db, entry)));
         }
         for (db, entry) in pre_images {
@@ -312,22 +318,23 @@ impl SnapshotWriter {
         }
     }
 
-    /// Writes one table part. Returns the number of entries visited, or `None` if no parts remain.
+    /// Writes one table part (a slot, or a piece of a large slot). Returns the number of entries
+    /// visited, or `None` if no parts remain.
     fn write_part(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) -> Option<usize> {
-        let SnapshotWriter { sink: records, current, key_progress: keys, .. } = self;
+        let SnapshotWriter { sink, current_large_entry: current, key_progress, .. } = self;
         let (mut databases, _) = keyspace.unsaved_databases();
         let visited = databases.find_map(|database| {
-            let db = database.saved_as().expect("the database is being saved");
+            let db = database.snapshot_db_number().expect("the database is being saved");
             let visited = database.save_part(&mut |entry| {
-                keys.0 += 1;
-                if !records.includes(entry) {
+                key_progress.0 += 1;
+                if !sink.includes(entry) {
                     return ControlFlow::Continue(());
                 }
                 if is_large(entry.value()) {
-                    *current = Some(begin_large_entry(db, entry, records, out));
+                    *current = Some(begin_large_entry(db, entry, sink, out));
                     return ControlFlow::Break(());
                 }
-                records.write(db, entry, out);
+                sink.write(db, entry, out);
                 ControlFlow::Continue(())
             });
             if visited.is_none() {
@@ -341,21 +348,21 @@ impl SnapshotWriter {
         });
         drop(databases);
         if visited.is_none() {
-            keyspace.release_cleared();
+            keyspace.release_flushed();
         }
         visited
     }
 
     /// Continues writing the current large entry.
-    fn write_current(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) {
-        let Some(current) = &mut self.current else { return };
+    fn continue_large_entry(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) {
+        let Some(current) = &mut self.current_large_entry else { return };
         let (mut databases, hasher) = keyspace.unsaved_databases();
-        let database = databases.find(|database| database.saved_as() == Some(current.db));
+        let database = databases.find(|database| database.snapshot_db_number() == Some(current.db));
         let mut is_complete = false;
         if current.pre_image.is_none()
             && let Some(database) = database
         {
-            if let Some(entry) = database.unsaved(&current.key, hasher) {
+            if let Some(entry) = database.unsaved_entry(&current.key, hasher) {
                 is_complete = current.encoder.write_with(entry, self.sink.options(), out);
                 if is_complete {
                     database.mark_saved(&current.key, hasher);
@@ -377,7 +384,7 @@ impl SnapshotWriter {
             return;
         }
         self.sink.end_record(out);
-        if let Some(LargeEntry { pre_image: Some(entry), .. }) = self.current.take() {
+        if let Some(LargeEntry { pre_image: Some(entry), .. }) = self.current_large_entry.take() {
             keyspace.discard(entry);
         }
     }
@@ -406,12 +413,11 @@ impl RecordSink {
     /// Moves the current entry's omitted field TTLs to the trailer.
     fn flush_field_ttls(&mut self, db: u16, key: &[u8]) {
         if let Self::Snapshot {
-            full_resync: Some(FullResync { field_ttls: deadlines, trailer: behind, .. }),
-            ..
+            full_resync: Some(FullResync { field_ttls, trailer, .. }), ..
         } = self
         {
-            behind.expire_fields(db, key, deadlines);
-            deadlines.clear();
+            trailer.expire_fields(db, key, field_ttls);
+            field_ttls.clear();
         }
     }
 
@@ -488,6 +494,6 @@ fn save_entry_header(entry: &Entry, dialect: Dialect, out: &mut Vec<u8>) {
     if entry.is_blessed() && dialect == Dialect::Newest {
         out.push(NO_EVICT);
     }
-    out.push(type_in(dialect, entry));
+    out.push(type_in_dialect(dialect, entry));
     save_string(entry.key(), out);
 }

@@ -88,23 +88,23 @@ pub const fn pattern(name: &'static str) -> Arg {
 
 /// A keyword without a value.
 pub const fn token(name: &'static str, keyword: &'static str) -> Arg {
-    let mut result = arg(name, ArgKind::Token);
-    result.token = Some(keyword);
-    result
+    let mut argument = arg(name, ArgKind::Token);
+    argument.token = Some(keyword);
+    argument
 }
 
 /// Exactly one of `children`.
 pub const fn one_of(name: &'static str, children: &'static [Arg]) -> Arg {
-    let mut result = arg(name, ArgKind::OneOf);
-    result.children = children;
-    result
+    let mut argument = arg(name, ArgKind::OneOf);
+    argument.children = children;
+    argument
 }
 
 /// All of `children`, in order.
 pub const fn block(name: &'static str, children: &'static [Arg]) -> Arg {
-    let mut result = arg(name, ArgKind::Block);
-    result.children = children;
-    result
+    let mut argument = arg(name, ArgKind::Block);
+    argument.children = children;
+    argument
 }
 
 impl Arg {
@@ -125,9 +125,9 @@ impl Arg {
     /// May be repeated, each time preceded by `keyword`.
     #[must_use]
     pub const fn multiple_after(self, keyword: &'static str) -> Arg {
-        let mut result = self.after(keyword).multiple();
-        result.repeats_token = true;
-        result
+        let mut argument = self.after(keyword).multiple();
+        argument.repeats_token = true;
+        argument
     }
 
     /// Is preceded by `keyword`.

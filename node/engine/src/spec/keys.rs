@@ -9,6 +9,7 @@ use super::argument::{Arg, ArgKind};
 /// A command's access flags for a key, as `COMMAND GETKEYSANDFLAGS` reports them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyAccess(u16);
+// Bits, from the lowest: RO, RW, OW, RM, access, update, insert, delete, not_key.
 
 impl KeyAccess {
     /// The default: `READ` for a read command, `UPDATE` for a write command.
@@ -113,8 +114,7 @@ impl KeywordOption {
     }
 
     /// Returns the index after the option. The last occurrence wins, unless `is_final` says that it
-    /// ends the
-    /// option list.
+    /// ends the option list.
     fn find<'a>(
         &self,
         arg_count: usize,
@@ -123,14 +123,15 @@ impl KeywordOption {
     ) -> Option<usize> {
         let (mut found, mut i) = (None, self.from);
         while i < arg_count {
-            let is = |name: &str| arg_at(i).eq_ignore_ascii_case(name.as_bytes());
-            if is(self.keyword) {
+            let arg_is = |name: &str| arg_at(i).eq_ignore_ascii_case(name.as_bytes());
+            if arg_is(self.keyword) {
                 found = Some(i + 1);
                 if is_final {
                     break;
                 }
                 i += 1;
-            } else if let Some((_, value_count)) = self.others.iter().find(|(name, _)| is(name)) {
+            } else if let Some((_, value_count)) = self.others.iter().find(|(name, _)| arg_is(name))
+            {
                 i += value_count;
             }
             i += 1;
@@ -320,7 +321,7 @@ pub(super) const fn derive(args: &[Arg]) -> [Option<KeySpec>; 3] {
 /// positions, a repeated key or block up to the end, and keys after a count.
 pub(super) const fn derive_from(args: &[Arg], mut position: usize) -> [Option<KeySpec>; 3] {
     let mut specs = [None; 3];
-    let mut next = 0;
+    let mut spec_count = 0;
     let mut i = 0;
     while i < args.len() {
         let arg = &args[i];
@@ -335,16 +336,16 @@ pub(super) const fn derive_from(args: &[Arg], mut position: usize) -> [Option<Ke
                 let trailing = required_len(args, i + 1);
                 spec.find = FindKeys::Range { last: -1 - trailing, step: 1, limit: 0 };
             }
-            specs[next] = Some(spec);
-            next += 1;
+            specs[spec_count] = Some(spec);
+            spec_count += 1;
         } else if matches!(arg.kind, ArgKind::Block)
             && arg.multiple
             && matches!(arg.children[0].kind, ArgKind::Key)
         {
             let mut spec = KeySpec::single(position).access(arg.children[0].access);
             spec.find = FindKeys::Range { last: -1, step: arg.children.len(), limit: 0 };
-            specs[next] = Some(spec);
-            next += 1;
+            specs[spec_count] = Some(spec);
+            spec_count += 1;
         }
         if arg.optional || arg.multiple {
             break;

@@ -16,7 +16,7 @@ pub use channels::Channels;
 pub use flags::{Categories, Flags, Group};
 pub use keys::{BeginSearch, FindKeys, KeyAccess, KeySpec, KeysError, KeywordOption};
 
-use crate::growth::Growth;
+use crate::growth::MemoryGrowth;
 
 /// The declaration of a command or subcommand.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +51,7 @@ pub struct Spec {
     /// One sentence on how the command differs from Redis, or empty.
     pub redis_difference: &'static str,
     /// How much memory a write can allocate.
-    pub growth: Growth,
+    pub growth: MemoryGrowth,
 }
 
 /// The key specifications of one command: at most three.
@@ -80,7 +80,7 @@ impl Spec {
             tips: &[],
             min_engine_version: 0,
             redis_difference: "",
-            growth: Growth::Proportional,
+            growth: MemoryGrowth::Proportional,
         }
     }
 
@@ -151,7 +151,7 @@ impl Spec {
 
     /// Declares that a write can allocate much more than the size of its request.
     #[must_use]
-    pub const fn growth(mut self, growth: Growth) -> Spec {
+    pub const fn growth(mut self, growth: MemoryGrowth) -> Spec {
         self.growth = growth;
         self
     }

@@ -7,7 +7,7 @@ pub enum Encoding {
     /// A short list, set or hash in one buffer.
     Listpack,
     /// A small hash with field TTLs, in one buffer.
-    TimedListpack,
+    ListpackEx,
     /// A long list.
     Quicklist,
     /// A set of integers.
@@ -21,7 +21,7 @@ impl Encoding {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Listpack => "listpack",
-            Self::TimedListpack => "listpackex",
+            Self::ListpackEx => "listpackex",
             Self::Quicklist => "quicklist",
             Self::Intset => "intset",
             Self::Hashtable => "hashtable",

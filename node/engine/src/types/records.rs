@@ -7,8 +7,7 @@
 //!
 //! A chunk is one buffer, so records need no allocation of their own and a lookup by index costs
 //! two cache misses. A record longer than [`INLINE_BYTES_MAX`] would make its neighbors expensive
-//! to
-//! move, so it is allocated separately and the chunk stores its number.
+//! to move, so it is *external*: it is allocated separately and the chunk stores its number.
 //!
 //! Clones are copy-on-write ([`Segments`]).
 
@@ -36,7 +35,7 @@ const EXTERNAL_FLAG: u16 = 1 << 15;
 pub(in crate::types) struct Records {
     chunks: Segments<Chunk>,
     /// Separately allocated records. Usually absent.
-    long: Option<Box<LongRecords>>,
+    external: Option<Box<ExternalRecords>>,
     len: usize,
 }
 
@@ -52,7 +51,7 @@ impl Records {
         let chunk = self.chunks.get(index / CHUNK_RECORDS);
         match chunk.get(index % CHUNK_RECORDS) {
             RecordLocation::Inline(range) => &chunk.bytes[range],
-            RecordLocation::External(number) => self.long().get(number),
+            RecordLocation::External(number) => self.external().get(number),
         }
     }
 
@@ -61,7 +60,7 @@ impl Records {
         let number = index / CHUNK_RECORDS;
         let record = match self.chunks.get(number).get(index % CHUNK_RECORDS) {
             RecordLocation::Inline(range) => &mut self.chunks.get_mut(number).bytes[range],
-            RecordLocation::External(number) => self.long_mut().get_mut(number),
+            RecordLocation::External(number) => self.external_mut().get_mut(number),
         };
         record.first_chunk_mut().expect("the record has at least LEN bytes")
     }
@@ -69,8 +68,8 @@ impl Records {
     /// Appends a record. `write` must append exactly `size` bytes to the buffer it receives.
     #[inline]
     pub fn push(&mut self, size: usize, write: impl FnOnce(&mut Vec<u8>)) {
-        let (number, offset) = (self.len / CHUNK_RECORDS, self.len % CHUNK_RECORDS);
-        if offset == 0 {
+        let (number, index_in_chunk) = (self.len / CHUNK_RECORDS, self.len % CHUNK_RECORDS);
+        if index_in_chunk == 0 {
             self.begin_chunk();
         }
         self.len += 1;
@@ -78,14 +77,14 @@ impl Records {
             let chunk = self.chunks.get_mut(number);
             buffer::reserve(&mut chunk.bytes, size);
             write(&mut chunk.bytes);
-            chunk.set_end(offset, chunk.bytes.len() as u16);
+            chunk.set_end(index_in_chunk, chunk.bytes.len() as u16);
         } else {
             let mut record = Vec::with_capacity(size);
             write(&mut record);
-            let long = self.long_mut().add(record.into()).to_le_bytes();
+            let number_bytes = self.external_mut().add(record.into()).to_le_bytes();
             let chunk = self.chunks.get_mut(number);
-            chunk.bytes.extend_from_slice(&long);
-            chunk.set_end(offset, chunk.bytes.len() as u16 | EXTERNAL_FLAG);
+            chunk.bytes.extend_from_slice(&number_bytes);
+            chunk.set_end(index_in_chunk, chunk.bytes.len() as u16 | EXTERNAL_FLAG);
         }
     }
 
@@ -114,11 +113,13 @@ impl Records {
 
     /// Replaces all but the first `prefix_len` bytes of record `index`.
     pub fn replace_tail(&mut self, index: usize, prefix_len: usize, tail: &Encoded<'_>) {
-        let offset = index % CHUNK_RECORDS;
+        let index_in_chunk = index % CHUNK_RECORDS;
         let chunk = self.chunks.get_mut(index / CHUNK_RECORDS);
         let size = prefix_len + tail.len();
-        if size <= INLINE_BYTES_MAX && matches!(chunk.get(offset), RecordLocation::Inline(_)) {
-            tail.write(&mut chunk.resize(offset, size)[prefix_len..]);
+        if size <= INLINE_BYTES_MAX
+            && matches!(chunk.get(index_in_chunk), RecordLocation::Inline(_))
+        {
+            tail.write(&mut chunk.resize(index_in_chunk, size)[prefix_len..]);
         } else {
             let mut record = Vec::with_capacity(size);
             record.extend_from_slice(&self.get(index)[..prefix_len]);
@@ -165,15 +166,16 @@ impl Records {
     /// Prefetches record `index`, or the address where it would be appended.
     #[inline]
     pub fn prefetch_record(&self, index: usize) {
-        let (number, offset) = (index / CHUNK_RECORDS, index % CHUNK_RECORDS);
+        let (number, index_in_chunk) = (index / CHUNK_RECORDS, index % CHUNK_RECORDS);
         if number >= self.chunks.len() {
             return;
         }
         let bytes = &self.chunks.get(number).bytes;
         prefetch(bytes.as_ptr());
         // The exact offset is in the first cache line, which has not arrived yet, so estimate it.
-        let last = if index < self.len { CHUNK_RECORDS } else { offset.max(1) };
-        let estimate = HEADER_BYTES + bytes.len().saturating_sub(HEADER_BYTES) * offset / last;
+        let last = if index < self.len { CHUNK_RECORDS } else { index_in_chunk.max(1) };
+        let estimate =
+            HEADER_BYTES + bytes.len().saturating_sub(HEADER_BYTES) * index_in_chunk / last;
         prefetch(bytes.as_ptr().wrapping_add(estimate));
     }
 
@@ -185,77 +187,83 @@ impl Records {
     /// Returns the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         let chunks = self.chunks.iter().map(|chunk| chunk.bytes.capacity()).sum::<usize>();
-        let long =
-            self.long.as_ref().map_or(0, |long| size_of::<LongRecords>() + long.heap_bytes());
-        self.chunks.heap_bytes() + chunks + long
+        let external = self
+            .external
+            .as_ref()
+            .map_or(0, |external| size_of::<ExternalRecords>() + external.heap_bytes());
+        self.chunks.heap_bytes() + chunks + external
     }
 
-    /// Estimates the number of allocations, counting one more per 64 KiB of a long record.
+    /// Estimates the number of allocations, counting one more per 64 KiB of an external record.
     pub fn allocation_count(&self) -> usize {
-        self.chunks.len() + self.long.as_ref().map_or(0, |long| long.allocation_count())
+        self.chunks.len() + self.external.as_ref().map_or(0, |external| external.allocation_count())
     }
 
     /// Removes a record and leaves its index vacant.
     fn take(&mut self, index: usize) -> OwnedRecord {
-        let (chunk, offset) = (self.chunks.get_mut(index / CHUNK_RECORDS), index % CHUNK_RECORDS);
-        match chunk.get(offset) {
+        let (chunk, index_in_chunk) =
+            (self.chunks.get_mut(index / CHUNK_RECORDS), index % CHUNK_RECORDS);
+        match chunk.get(index_in_chunk) {
             RecordLocation::Inline(range) => {
                 let record = chunk.bytes[range].to_vec();
-                chunk.resize(offset, 0);
-                OwnedRecord::Packed(record)
+                chunk.resize(index_in_chunk, 0);
+                OwnedRecord::Inline(record)
             }
             RecordLocation::External(number) => {
-                chunk.resize(offset, 0);
-                let long = self.long_mut();
-                let record = long.take(number);
-                if long.is_empty() {
-                    self.long = None;
+                chunk.resize(index_in_chunk, 0);
+                let external = self.external_mut();
+                let record = external.take(number);
+                if external.is_empty() {
+                    self.external = None;
                 }
-                OwnedRecord::Long(record)
+                OwnedRecord::External(record)
             }
         }
     }
 
     /// Stores a record at a vacant index.
     fn store(&mut self, index: usize, record: OwnedRecord) {
-        let (number, offset) = (index / CHUNK_RECORDS, index % CHUNK_RECORDS);
+        let (number, index_in_chunk) = (index / CHUNK_RECORDS, index % CHUNK_RECORDS);
         match record {
-            OwnedRecord::Packed(record) => {
+            OwnedRecord::Inline(record) => {
                 let chunk = self.chunks.get_mut(number);
-                chunk.resize(offset, record.len()).copy_from_slice(&record);
+                chunk.resize(index_in_chunk, record.len()).copy_from_slice(&record);
             }
-            OwnedRecord::Long(record) => {
-                let long = self.long_mut().add(record).to_le_bytes();
+            OwnedRecord::External(record) => {
+                let number_bytes = self.external_mut().add(record).to_le_bytes();
                 let chunk = self.chunks.get_mut(number);
-                chunk.resize(offset, long.len()).copy_from_slice(&long);
-                chunk.set_end(offset, chunk.end(offset) as u16 | EXTERNAL_FLAG);
+                chunk.resize(index_in_chunk, number_bytes.len()).copy_from_slice(&number_bytes);
+                chunk.set_end(
+                    index_in_chunk,
+                    chunk.end_offset(index_in_chunk) as u16 | EXTERNAL_FLAG,
+                );
             }
         }
     }
 
-    fn long(&self) -> &LongRecords {
-        self.long.as_ref().expect("an external record exists")
+    fn external(&self) -> &ExternalRecords {
+        self.external.as_ref().expect("an external record exists")
     }
 
-    fn long_mut(&mut self) -> &mut LongRecords {
-        self.long.get_or_insert_default()
+    fn external_mut(&mut self) -> &mut ExternalRecords {
+        self.external.get_or_insert_default()
     }
 }
 
 /// A record that is not stored in a chunk at the moment.
 enum OwnedRecord {
     /// Short enough to be stored inline.
-    Packed(Vec<u8>),
+    Inline(Vec<u8>),
     /// Separately allocated.
-    Long(Arc<[u8]>),
+    External(Arc<[u8]>),
 }
 
 impl OwnedRecord {
     fn new(record: Vec<u8>) -> OwnedRecord {
         if record.len() <= INLINE_BYTES_MAX {
-            OwnedRecord::Packed(record)
+            OwnedRecord::Inline(record)
         } else {
-            OwnedRecord::Long(record.into())
+            OwnedRecord::External(record.into())
         }
     }
 }
@@ -270,49 +278,51 @@ struct Chunk {
 enum RecordLocation {
     /// In the chunk.
     Inline(Range<usize>),
-    /// In `LongRecords`, under this number.
+    /// In `ExternalRecords`, under this number.
     External(u32),
 }
 
 impl Chunk {
     #[inline]
-    fn raw_end(&self, offset: usize) -> u16 {
-        u16::from_le_bytes([self.bytes[2 * offset], self.bytes[2 * offset + 1]])
+    fn flagged_end_offset(&self, index_in_chunk: usize) -> u16 {
+        u16::from_le_bytes([self.bytes[2 * index_in_chunk], self.bytes[2 * index_in_chunk + 1]])
     }
 
     #[inline]
-    fn end(&self, offset: usize) -> usize {
-        usize::from(self.raw_end(offset) & !EXTERNAL_FLAG)
+    fn end_offset(&self, index_in_chunk: usize) -> usize {
+        usize::from(self.flagged_end_offset(index_in_chunk) & !EXTERNAL_FLAG)
     }
 
-    fn set_end(&mut self, offset: usize, end: u16) {
-        self.bytes[2 * offset..][..2].copy_from_slice(&end.to_le_bytes());
-    }
-
-    #[inline]
-    fn range(&self, offset: usize) -> Range<usize> {
-        let start = if offset == 0 { HEADER_BYTES } else { self.end(offset - 1) };
-        start..self.end(offset)
+    fn set_end(&mut self, index_in_chunk: usize, end: u16) {
+        self.bytes[2 * index_in_chunk..][..2].copy_from_slice(&end.to_le_bytes());
     }
 
     #[inline]
-    fn get(&self, offset: usize) -> RecordLocation {
-        let range = self.range(offset);
-        if self.raw_end(offset) & EXTERNAL_FLAG == 0 {
+    fn range(&self, index_in_chunk: usize) -> Range<usize> {
+        let start =
+            if index_in_chunk == 0 { HEADER_BYTES } else { self.end_offset(index_in_chunk - 1) };
+        start..self.end_offset(index_in_chunk)
+    }
+
+    #[inline]
+    fn get(&self, index_in_chunk: usize) -> RecordLocation {
+        let range = self.range(index_in_chunk);
+        if self.flagged_end_offset(index_in_chunk) & EXTERNAL_FLAG == 0 {
             return RecordLocation::Inline(range);
         }
-        let number = self.bytes[range].try_into().expect("a number has four bytes");
+        let number =
+            self.bytes[range].try_into().expect("an external record's number has four bytes");
         RecordLocation::External(u32::from_le_bytes(number))
     }
 
     /// Resizes a record to `size` inline bytes and returns them.
-    fn resize(&mut self, offset: usize, size: usize) -> &mut [u8] {
-        let range = self.range(offset);
-        self.set_end(offset, (range.start + size) as u16);
+    fn resize(&mut self, index_in_chunk: usize, size: usize) -> &mut [u8] {
+        let range = self.range(index_in_chunk);
+        self.set_end(index_in_chunk, (range.start + size) as u16);
         let delta = (size as u16).wrapping_sub(range.len() as u16);
         if delta != 0 {
             // The end offsets of unused records change too, but they are rewritten before use.
-            for end in self.bytes[2 * offset + 2..HEADER_BYTES].chunks_exact_mut(2) {
+            for end in self.bytes[2 * index_in_chunk + 2..HEADER_BYTES].chunks_exact_mut(2) {
                 let moved = u16::from_le_bytes([end[0], end[1]]).wrapping_add(delta);
                 end.copy_from_slice(&moved.to_le_bytes());
             }
@@ -323,12 +333,12 @@ impl Chunk {
 
 /// Separately allocated records, with a free list of numbers.
 #[derive(Clone, Debug, Default)]
-struct LongRecords {
+struct ExternalRecords {
     records: Segments<Option<Arc<[u8]>>>,
     free: Segments<u32>,
 }
 
-impl LongRecords {
+impl ExternalRecords {
     fn get(&self, number: u32) -> &[u8] {
         self.records.get(number as usize).as_ref().expect("a number in use has a record")
     }

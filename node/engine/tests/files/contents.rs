@@ -54,9 +54,11 @@ pub fn fill(rng: &mut Rng, fields_expire: bool, client: Client<'_>) {
                     run_ok(client, &[b"PEXPIREAT", &key, at_ms.as_bytes()]);
                 }
                 if fields_expire && kind == "hash" && rng.below(2) == 0 {
-                    let Reply::Array(fields) = client(&[b"HKEYS", &key]) else { panic!("fields") };
+                    let Reply::Array(fields) = client(&[b"HKEYS", &key]) else {
+                        panic!("HKEYS returns an array")
+                    };
                     for field in fields.iter().step_by(3) {
-                        let Reply::Bulk(field) = field else { panic!("a field") };
+                        let Reply::Bulk(field) = field else { panic!("a field is a bulk string") };
                         let at_ms = (FAR_FUTURE_MS + rng.below(1000) as u64).to_string();
                         let at_ms = at_ms.as_bytes();
                         run_ok(client, &[b"HPEXPIREAT", &key, at_ms, b"FIELDS", b"1", field]);
@@ -145,14 +147,14 @@ fn describe_key(key: &[u8], fields_expire: bool, client: Client<'_>) -> Vec<Stri
         "zset" => vec![client(&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"])],
         "hash" => {
             let Reply::Array(pairs) = client(&[b"HGETALL", key]) else {
-                panic!("fields and values")
+                panic!("HGETALL returns an array")
             };
             let mut pairs: Vec<Reply> =
                 pairs.chunks(2).map(|pair| Reply::Array(pair.to_vec())).collect();
             if fields_expire {
                 for pair in &mut pairs {
                     let Reply::Array(pair) = pair else { unreachable!() };
-                    let Reply::Bulk(field) = &pair[0] else { panic!("a field") };
+                    let Reply::Bulk(field) = &pair[0] else { panic!("a field is a bulk string") };
                     pair.push(client(&[b"HPEXPIRETIME", key, b"FIELDS", b"1", field]));
                 }
             }

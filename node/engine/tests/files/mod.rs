@@ -53,7 +53,7 @@ fn assert_same(
     expected: &BTreeMap<String, Vec<String>>,
     actual: &BTreeMap<String, Vec<String>>,
 ) {
-    assert!(expected.keys().eq(actual.keys()), "{context}: the keys");
+    assert!(expected.keys().eq(actual.keys()), "{context}: the keys differ");
     for (key, expected) in expected {
         assert_eq!(expected, &actual[key], "{context}: {key}");
     }
@@ -72,7 +72,7 @@ fn check_round_trip(product: Product, fields_expire: bool) {
         fill(&mut rng, fields_expire, &mut |args| server.call(args));
         let expected = describe(fields_expire, &mut |args| server.call(args));
         let mut session = Session::new(1);
-        session.engine = load(&server.save()).expect("a file of a real server");
+        session.engine = load(&server.save()).expect("the server's RDB file should load");
         drop(server);
         let actual = describe(fields_expire, &mut |args| session.call(args));
         assert_same(&format!("loaded from {product:?}, settings {index}"), &expected, &actual);

@@ -1,4 +1,5 @@
-//! Decides whether two replies to the same request are equivalent.
+//! Decides whether the replies of the engine (`actual`) and of a real server (`expected`) to the
+//! same request are equivalent.
 //!
 //! Redis leaves some things unspecified, such as the order of a set, scan cursors and random picks.
 //! Those replies are normalized to what is guaranteed. After `SPOP`, both sides are brought back to
@@ -7,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use super::grammar::Request;
-use super::pair::Pair;
+use super::harness::Harness;
 use super::scripted::unwrap_script;
 use super::streams;
 use crate::support::reply::Reply;
@@ -70,9 +71,9 @@ fn comparison_for(request: &Request) -> Comparison {
         "expire" | "pexpire" if has_option("gt") => Comparison::ExpireGt,
         // A `BY` pattern without `*` disables sorting.
         "sort" | "sort_ro"
-            if request.windows(2).any(|pair_args| {
-                eq_ignore_case(&pair_args[0], "by") && !pair_args[1].contains(&b'*')
-            }) =>
+            if request
+                .windows(2)
+                .any(|window| eq_ignore_case(&window[0], "by") && !window[1].contains(&b'*')) =>
         {
             Comparison::Count
         }
@@ -105,13 +106,13 @@ pub fn eq_ignore_case(arg: &[u8], name: &str) -> bool {
 /// Returns whether the request may be sent through a script. Excludes requests that need special
 /// comparison, scripting commands, and `OBJECT`, whose replies differ between replicas.
 pub fn may_be_scripted(request: &Request) -> bool {
-    let is_plain = matches!(
+    let is_simple_comparison = matches!(
         comparison_for(request),
         Comparison::Exact | Comparison::Unordered | Comparison::Pairs
     );
     let excluded =
         ["eval", "eval_ro", "evalsha", "evalsha_ro", "script", "function", "fcall", "object"];
-    is_plain && !excluded.iter().any(|name| eq_ignore_case(&request[0], name))
+    is_simple_comparison && !excluded.iter().any(|name| eq_ignore_case(&request[0], name))
 }
 
 /// Returns whether the comparison sends follow-up requests to the real server.
@@ -124,17 +125,17 @@ pub fn needs_follow_up(product: Product, request: &Request) -> bool {
 }
 
 /// Sends a request to both sides and returns the normalized replies.
-pub fn run_both(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
+pub fn run_both(harness: &mut Harness, request: &Request) -> (Reply, Reply) {
     let inner = unwrap_script(request);
     let comparison = comparison_for(&inner);
     if comparison == Comparison::Pop {
-        return compare_spop(pair, request);
+        return compare_spop(harness, request);
     }
-    let expected = pair.call_server(request);
+    let expected = harness.call_server(request);
     if comparison == Comparison::GeneratedId {
-        streams::sync_clock(pair, &expected);
+        streams::sync_clock(harness, &expected);
     }
-    let actual = pair.call_engine(request);
+    let actual = harness.call_engine(request);
     let name = inner[0].to_ascii_lowercase();
     let has_scores = [&b"z"[..], b"bz", b"geo"].iter().any(|start| name.starts_with(start));
     let (actual, expected) = if has_scores {
@@ -144,7 +145,7 @@ pub fn run_both(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
     };
     if matches!((&actual, &expected), (Reply::Error(_), _) | (_, Reply::Error(_))) {
         let is_error = |reply: &Reply| matches!(reply, Reply::Error(_));
-        if pair.product == Product::Valkey9 && is_error(&actual) && is_error(&expected) {
+        if harness.product == Product::Valkey9 && is_error(&actual) && is_error(&expected) {
             // Valkey words many errors differently.
             return (expected.clone(), expected);
         }
@@ -164,34 +165,34 @@ pub fn run_both(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
         Comparison::Nested => (sort_recursively(actual), sort_recursively(expected)),
         Comparison::Pairs => (sort_pairs(actual), sort_pairs(expected)),
         Comparison::Random => {
-            let actual = verify_random(pair, request, &actual);
+            let actual = verify_random(harness, request, &actual);
             (actual, summarize_random(&expected, request))
         }
         Comparison::Scan => {
-            let actual = complete_scan(request, actual, |next| pair.call_engine(next));
-            (actual, complete_scan(request, expected, |next| pair.call_server(next)))
+            let actual = complete_scan(request, actual, |next| harness.call_engine(next));
+            (actual, complete_scan(request, expected, |next| harness.call_server(next)))
         }
         Comparison::Count => (element_count(&actual), element_count(&expected)),
-        Comparison::Clock => equate_close_times(pair, actual, expected),
+        Comparison::Clock => equate_close_times(harness, actual, expected),
         Comparison::Idle => match (&actual, &expected) {
             (Reply::Integer(actual_item), Reply::Integer(expected_item))
-                if pair.is_close(*actual_item, *expected_item) =>
+                if harness.is_within_clock_drift(*actual_item, *expected_item) =>
             {
                 (expected.clone(), expected)
             }
             _ => (actual, expected),
         },
-        Comparison::ExpireGt => equate_expire_gt(pair, &inner[1], actual, expected),
+        Comparison::ExpireGt => equate_expire_gt(harness, &inner[1], actual, expected),
         Comparison::Pending => {
             (streams::mask_idle_times(actual), streams::mask_idle_times(expected))
         }
         Comparison::StreamInfo => {
-            let normalize = |reply| streams::normalize_info(pair.product, reply);
+            let normalize = |reply| streams::normalize_info(harness.product, reply);
             (normalize(actual), normalize(expected))
         }
         Comparison::CreatesConsumer => {
-            if pair.product == Product::Redis7 {
-                streams::ensure_consumer(pair, request);
+            if harness.product == Product::Redis7 {
+                streams::ensure_consumer(harness, request);
             }
             if request.iter().any(|arg| eq_ignore_case(arg, "claim")) {
                 (streams::normalize_claimed(actual), streams::normalize_claimed(expected))
@@ -199,7 +200,7 @@ pub fn run_both(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
                 (actual, expected)
             }
         }
-        Comparison::Encoding => equate_encodings(pair.product, actual, expected),
+        Comparison::Encoding => equate_encodings(harness.product, actual, expected),
     }
 }
 
@@ -285,12 +286,12 @@ fn element_count(reply: &Reply) -> Reply {
 }
 
 /// Makes two times, or arrays of times, equal if they are close.
-fn equate_close_times(pair: &Pair, actual: Reply, expected: Reply) -> (Reply, Reply) {
+fn equate_close_times(harness: &Harness, actual: Reply, expected: Reply) -> (Reply, Reply) {
     match (&actual, &expected) {
         (Reply::Integer(actual_item), Reply::Integer(expected_item))
             if *actual_item > 0
                 && *expected_item > 0
-                && pair.is_close(*actual_item, *expected_item) =>
+                && harness.is_within_clock_drift(*actual_item, *expected_item) =>
         {
             (expected.clone(), expected)
         }
@@ -299,7 +300,7 @@ fn equate_close_times(pair: &Pair, actual: Reply, expected: Reply) -> (Reply, Re
         {
             let zipped = actual_item.iter().zip(expected_item);
             let pairs = zipped.map(|(actual_item, expected_item)| {
-                equate_close_times(pair, actual_item.clone(), expected_item.clone())
+                equate_close_times(harness, actual_item.clone(), expected_item.clone())
             });
             let (actual, expected) = pairs.unzip();
             (Reply::Array(actual), Reply::Array(expected))
@@ -310,13 +311,20 @@ fn equate_close_times(pair: &Pair, actual: Reply, expected: Reply) -> (Reply, Re
 
 /// Accepts a `GT` update that only the real server applied because its clock advanced while the
 /// engine's is stopped.
-fn equate_expire_gt(pair: &mut Pair, key: &[u8], actual: Reply, expected: Reply) -> (Reply, Reply) {
+fn equate_expire_gt(
+    harness: &mut Harness,
+    key: &[u8],
+    actual: Reply,
+    expected: Reply,
+) -> (Reply, Reply) {
     if (&actual, &expected) != (&Reply::Integer(0), &Reply::Integer(1)) {
         return (actual, expected);
     }
     let expiry = vec![b"PEXPIRETIME".to_vec(), key.to_vec()];
-    let (actual_expiry, expected_expiry) = (pair.call_engine(&expiry), pair.call_server(&expiry));
-    let (actual_expiry, expected_expiry) = equate_close_times(pair, actual_expiry, expected_expiry);
+    let (actual_expiry, expected_expiry) =
+        (harness.call_engine(&expiry), harness.call_server(&expiry));
+    let (actual_expiry, expected_expiry) =
+        equate_close_times(harness, actual_expiry, expected_expiry);
     if actual_expiry == expected_expiry { (expected.clone(), expected) } else { (actual, expected) }
 }
 
@@ -364,7 +372,7 @@ fn summarize_random(reply: &Reply, request: &Request) -> Reply {
 }
 
 /// Checks that the engine's random picks exist in the collection, and then summarizes them.
-fn verify_random(pair: &mut Pair, request: &Request, reply: &Reply) -> Reply {
+fn verify_random(harness: &mut Harness, request: &Request, reply: &Reply) -> Reply {
     let key = request.get(1).cloned().unwrap_or_default();
     let read_all: Request = match String::from_utf8_lossy(&request[0]).to_ascii_lowercase().as_str()
     {
@@ -375,26 +383,26 @@ fn verify_random(pair: &mut Pair, request: &Request, reply: &Reply) -> Reply {
         }
         _ => vec![b"KEYS".to_vec(), b"*".to_vec()],
     };
-    let known = leaves(&pair.call_engine(&read_all));
+    let known = scalar_values(&harness.call_engine(&read_all));
     let known = if eq_ignore_case(&request[0], "zrandmember") {
         known.into_iter().map(normalize_scores).collect()
     } else {
         known
     };
-    match leaves(reply).difference(&known).next() {
+    match scalar_values(reply).difference(&known).next() {
         Some(unknown) => unknown.clone(),
         None => summarize_random(reply, request),
     }
 }
 
 /// Returns all non-null scalar values in a reply.
-fn leaves(reply: &Reply) -> BTreeSet<Reply> {
+fn scalar_values(reply: &Reply) -> BTreeSet<Reply> {
     match reply {
         Reply::Array(elements) | Reply::Set(elements) | Reply::Push(elements) => {
-            elements.iter().flat_map(leaves).collect()
+            elements.iter().flat_map(scalar_values).collect()
         }
         Reply::Map(pairs) => {
-            pairs.iter().flat_map(|(name, value)| [name, value]).flat_map(leaves).collect()
+            pairs.iter().flat_map(|(name, value)| [name, value]).flat_map(scalar_values).collect()
         }
         Reply::Null => BTreeSet::new(),
         other => BTreeSet::from([other.clone()]),
@@ -412,10 +420,10 @@ fn complete_scan(
         // Cursors are not portable between servers.
         return Reply::Simple("something".into());
     }
-    let is_plain =
+    let omits_values =
         |arg: &Vec<u8>| eq_ignore_case(arg, "novalues") || eq_ignore_case(arg, "noscores");
     let has_pairs = eq_ignore_case(&request[0], "hscan") || eq_ignore_case(&request[0], "zscan");
-    let width = if has_pairs && !request.iter().any(is_plain) { 2 } else { 1 };
+    let width = if has_pairs && !request.iter().any(omits_values) { 2 } else { 1 };
     let mut request = request.clone();
     let (mut seen, mut reply) = (BTreeSet::new(), first);
     loop {
@@ -439,42 +447,42 @@ fn complete_scan(
 
 /// Runs `SPOP` on the real server and removes the same members from the engine. The engine's own
 /// `SPOP` is checked on a copy.
-fn compare_spop(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
-    let expected = pair.call_server(request);
-    let popped_by_server = leaves(&expected);
+fn compare_spop(harness: &mut Harness, request: &Request) -> (Reply, Reply) {
+    let expected = harness.call_server(request);
+    let popped_by_server = scalar_values(&expected);
     let members = popped_by_server.iter().filter_map(|leaf| match leaf {
         Reply::Bulk(member) => Some(member.clone()),
         _ => None,
     });
     let members: Vec<Vec<u8>> = members.collect();
     if members.is_empty() {
-        return (pair.call_engine(request), expected);
+        return (harness.call_engine(request), expected);
     }
     let (key, copy) = (request[1].clone(), b"a copy to pop from".to_vec());
-    pair.call_engine(&vec![b"COPY".to_vec(), key.clone(), copy.clone()]);
+    harness.call_engine(&vec![b"COPY".to_vec(), key.clone(), copy.clone()]);
     let mut copy_request = request.clone();
     copy_request[1].clone_from(&copy);
-    let popped = pair.call_engine(&copy_request);
-    let remaining = leaves(&pair.call_engine(&vec![b"SMEMBERS".to_vec(), copy.clone()]));
-    let before = leaves(&pair.call_engine(&vec![b"SMEMBERS".to_vec(), key.clone()]));
+    let popped = harness.call_engine(&copy_request);
+    let remaining = scalar_values(&harness.call_engine(&vec![b"SMEMBERS".to_vec(), copy.clone()]));
+    let before = scalar_values(&harness.call_engine(&vec![b"SMEMBERS".to_vec(), key.clone()]));
     let removed: BTreeSet<Reply> = before.difference(&remaining).cloned().collect();
-    pair.call_engine(&[vec![b"SREM".to_vec(), key.clone()], members].concat());
+    harness.call_engine(&[vec![b"SREM".to_vec(), key.clone()], members].concat());
     if !remaining.is_empty() && 5 * remaining.len() <= popped_by_server.len() {
-        let (actual, expected) = encodings_after_rebuild(pair, &copy, &key);
+        let (actual, expected) = encodings_after_rebuild(harness, &copy, &key);
         // The encoding depends on which members remain: one long member forces a hash table.
         let is_same_remainder = before.difference(&popped_by_server).eq(&remaining);
         if is_same_remainder && actual != expected {
             return (actual, expected);
         }
     }
-    pair.call_engine(&vec![b"DEL".to_vec(), copy]);
-    if leaves(&popped) != removed || removed.len() != popped_by_server.len() {
+    harness.call_engine(&vec![b"DEL".to_vec(), copy]);
+    if scalar_values(&popped) != removed || removed.len() != popped_by_server.len() {
         return (popped, expected);
     }
-    let kind = |reply: &Reply| Reply::Simple(reply.render().chars().take(1).collect());
-    let nested = |reply: &Reply| matches!(reply, Reply::Array(_) | Reply::Set(_));
-    if nested(&popped) == nested(&expected) {
-        (kind(&expected), kind(&expected))
+    let type_marker = |reply: &Reply| Reply::Simple(reply.render().chars().take(1).collect());
+    let is_aggregate = |reply: &Reply| matches!(reply, Reply::Array(_) | Reply::Set(_));
+    if is_aggregate(&popped) == is_aggregate(&expected) {
+        (type_marker(&expected), type_marker(&expected))
     } else {
         (popped, expected)
     }
@@ -482,13 +490,14 @@ fn compare_spop(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
 
 /// Returns the encodings of the engine's copy and the server's set after an `SPOP` that left few
 /// members. Redis rebuilds the set in that case, so this rebuilds it on both sides.
-fn encodings_after_rebuild(pair: &mut Pair, copy: &[u8], key: &[u8]) -> (Reply, Reply) {
+fn encodings_after_rebuild(harness: &mut Harness, copy: &[u8], key: &[u8]) -> (Reply, Reply) {
     let encoding = |key: &[u8]| vec![b"OBJECT".to_vec(), b"ENCODING".to_vec(), key.to_vec()];
-    let (actual, expected) = (pair.call_engine(&encoding(copy)), pair.call_server(&encoding(key)));
+    let (actual, expected) =
+        (harness.call_engine(&encoding(copy)), harness.call_server(&encoding(key)));
     let rebuild = vec![b"SUNIONSTORE".to_vec(), key.to_vec(), key.to_vec()];
-    pair.call_engine(&rebuild);
-    pair.call_server(&rebuild);
-    match pair.product {
+    harness.call_engine(&rebuild);
+    harness.call_server(&rebuild);
+    match harness.product {
         // Redis 7.0 checks only whether the first member is an integer.
         Product::Redis7 => (expected.clone(), expected),
         product => equate_encodings(product, actual, expected),

@@ -11,7 +11,8 @@
 //! `<rule>` expands to one of its alternatives and may be part of an argument. `[ … ]` is optional,
 //! `( … )` groups, and `...` repeats the preceding item one to three times. These operators must be
 //! surrounded by spaces, so `(1` and `[a` are literals. Quotes and escapes follow `redis-cli`.
-//! Commands listed in the rule `unspoilt` are never mutated.
+//! Commands listed in the rule named `unspoilt` are exempt from the random mutations that make
+//! requests invalid.
 
 use std::collections::BTreeMap;
 
@@ -54,11 +55,13 @@ enum Token {
     Operator(String),
 }
 
+/// A node of a rule's syntax tree.
 #[derive(Debug)]
 enum Node {
     Word(Vec<Segment>),
     Rule(String),
     Sequence(Vec<Node>),
+    /// Alternatives with their weights.
     Choice(Vec<(usize, Node)>),
     Optional(Box<Node>),
     Repeated(Box<Node>),
@@ -80,14 +83,15 @@ impl Grammar {
             let alternatives = if line.starts_with(' ') {
                 line
             } else {
-                let (rule, rest) = line.split_once('=').expect("a rule has a name");
+                let (rule, rest) =
+                    line.split_once('=').expect("a rule should have the form `name = ...`");
                 name = rule.trim().into();
                 rest
             };
             if alternatives.trim().is_empty() {
                 continue;
             }
-            let (weight, node) = Parser::line(alternatives);
+            let (weight, node) = Parser::parse_line(alternatives);
             rules.entry(name.clone()).or_default().push((weight, node));
         }
         Grammar(rules.into_iter().map(|(name, all)| (name, Node::Choice(all))).collect())
@@ -194,17 +198,18 @@ struct Parser {
 }
 
 impl Parser {
-    fn line(text: &str) -> (usize, Node) {
-        let mut tokens = tokens(text);
+    /// Parses one line of alternatives into its weight and its syntax tree.
+    fn parse_line(text: &str) -> (usize, Node) {
+        let mut tokens = tokenize(text);
         tokens.reverse();
         let mut parser = Parser { tokens };
-        let weight = parser.weight();
-        let node = parser.choice();
-        assert!(parser.tokens.is_empty(), "unbalanced: {text}");
+        let weight = parser.parse_weight();
+        let node = parser.parse_choice();
+        assert!(parser.tokens.is_empty(), "unbalanced brackets: {text}");
         (weight, node)
     }
 
-    fn weight(&mut self) -> usize {
+    fn parse_weight(&mut self) -> usize {
         let Some(Token::Word(segments)) = self.tokens.last() else { return 1 };
         let [Segment::Text(text)] = &segments[..] else { return 1 };
         let text = String::from_utf8_lossy(text);
@@ -213,15 +218,15 @@ impl Parser {
         weight
     }
 
-    fn choice(&mut self) -> Node {
-        let mut choices = vec![(1, self.sequence())];
+    fn parse_choice(&mut self) -> Node {
+        let mut choices = vec![(1, self.parse_sequence())];
         while self.consume("|") {
-            choices.push((1, self.sequence()));
+            choices.push((1, self.parse_sequence()));
         }
         Node::Choice(choices)
     }
 
-    fn sequence(&mut self) -> Node {
+    fn parse_sequence(&mut self) -> Node {
         let mut nodes = Vec::new();
         loop {
             match self.tokens.pop() {
@@ -234,7 +239,7 @@ impl Parser {
                     (None, _) => nodes.push(Node::Word(segments)),
                 },
                 Some(Token::Operator(operator)) if operator == "(" || operator == "[" => {
-                    let inner = self.choice();
+                    let inner = self.parse_choice();
                     assert!(
                         self.consume(if operator == "(" { ")" } else { "]" }),
                         "unclosed {operator}"
@@ -243,7 +248,7 @@ impl Parser {
                     nodes.push(if optional { Node::Optional(inner.into()) } else { inner });
                 }
                 Some(Token::Operator(operator)) if operator == "..." => {
-                    let node = nodes.pop().expect("something to repeat");
+                    let node = nodes.pop().expect("`...` should follow an item");
                     nodes.push(Node::Repeated(node.into()));
                 }
                 Some(other) => {
@@ -265,7 +270,7 @@ impl Parser {
     }
 }
 
-fn tokens(line: &str) -> Vec<Token> {
+fn tokenize(line: &str) -> Vec<Token> {
     let mut tokens = Vec::new();
     let mut rest = line.trim();
     while !rest.is_empty() {
@@ -298,7 +303,8 @@ fn word_end(text: &str) -> usize {
 
 fn parse_segments(arg: &str) -> Vec<Segment> {
     let (mut spans, mut bytes) = (Vec::new(), Vec::new());
-    quoris_resp::split_words(arg.as_bytes(), &mut spans, &mut bytes).expect("balanced quotes");
+    quoris_resp::split_words(arg.as_bytes(), &mut spans, &mut bytes)
+        .expect("the argument should have balanced quotes");
     let mut segments = Vec::new();
     let mut rest = &bytes[..];
     while !rest.is_empty() {
@@ -309,7 +315,8 @@ fn parse_segments(arg: &str) -> Vec<Segment> {
         }
         rest = &rest[text.len()..];
         if let Some(close) = rest.iter().position(|&byte| byte == b'>') {
-            let name = String::from_utf8(rest[1..close].to_vec()).expect("a readable name");
+            let name =
+                String::from_utf8(rest[1..close].to_vec()).expect("a rule name should be UTF-8");
             segments.push(Segment::Rule(name));
             rest = &rest[close + 1..];
         }

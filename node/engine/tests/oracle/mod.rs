@@ -24,7 +24,7 @@
 
 mod compare;
 mod grammar;
-mod pair;
+mod harness;
 mod replication;
 mod scripted;
 mod sequence;
@@ -35,7 +35,7 @@ mod tolerances;
 use std::collections::BTreeSet;
 
 use grammar::{Grammar, Request};
-use pair::{Pair, Profile};
+use harness::{Harness, Profile};
 use quoris_engine::Rng;
 use scripted::wrap_in_script;
 
@@ -72,7 +72,7 @@ fn env_number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
 
-fn rules(family: &str) -> Option<String> {
+fn read_rules_file(family: &str) -> Option<String> {
     let path = format!("{}/tests/oracle/grammar/{family}", env!("CARGO_MANIFEST_DIR"));
     std::fs::read_to_string(path).ok()
 }
@@ -84,33 +84,35 @@ fn grammar(product: Product, family: &str) -> Grammar {
         Product::Redis8 => &["newer", "redis_8"],
         Product::Valkey9 => &["newer", "valkey_9"],
     };
-    let server_rules = folders.iter().filter_map(|folder| rules(&format!("{folder}/{family}")));
+    let server_rules =
+        folders.iter().filter_map(|folder| read_rules_file(&format!("{folder}/{family}")));
     let shared_rules =
-        ["common", family].map(|name| rules(name).expect("every family has its grammar"));
+        ["common", family].map(|name| read_rules_file(name).expect("every family has its grammar"));
     let texts: Vec<String> = shared_rules.into_iter().chain(server_rules).collect();
     Grammar::parse(&texts.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
 /// Runs all seeds against the servers whose names contain the value of `SERVER`.
-fn check(family: &str) {
+fn check_family(family: &str) {
     let server_filter = std::env::var("SERVER").unwrap_or_default();
     let products =
         Product::ALL.iter().filter(|product| format!("{product:?}").contains(&server_filter));
     let failed: Vec<String> =
-        products.filter_map(|product| check_with(*product, family).err()).collect();
+        products.filter_map(|product| check_family_against(*product, family).err()).collect();
     assert!(failed.is_empty(), "{family}: {}", failed.join("; "));
 }
 
 /// Prints each distinct failure after shrinking it. The error lists the failing seeds.
-fn check_with(product: Product, family: &str) -> Result<(), String> {
+fn check_family_against(product: Product, family: &str) -> Result<(), String> {
     // The smallest allowed value, so that tests reach the limit without using much memory.
     let settings = ["--proto-max-bulk-len", "1048576"];
     let server = Server::start(product, &settings, None);
-    let mut pair = Pair::new(product, server);
+    let mut harness = Harness::new(product, server);
     let grammar = grammar(product, family);
-    let first = env_number("FROM").unwrap_or(1);
+    let first_seed = env_number("FROM").unwrap_or(1);
+    // Failures are deduplicated by their last command and their text.
     let (mut reported, mut failed) = (BTreeSet::new(), Vec::new());
-    for seed in first..first + env_number("SEEDS").unwrap_or(SEEDS) {
+    for seed in first_seed..first_seed + env_number("SEEDS").unwrap_or(SEEDS) {
         let (profile, mut rng) = (Profile::from_seed(seed), Rng::new(seed));
         let requests: Vec<Request> = (0..REQUESTS)
             .map(|_| {
@@ -123,14 +125,15 @@ fn check_with(product: Product, family: &str) -> Result<(), String> {
                 }
             })
             .collect();
-        let Err(failure) = sequence::run(&mut pair, profile, &requests) else { continue };
+        let Err(failure) = sequence::run(&mut harness, profile, &requests) else { continue };
         failed.push(seed);
         if reported.len() == REPORTED_FAILURES_MAX {
             continue;
         }
-        let (shrunk, failure) = sequence::shrink(&mut pair, profile, requests, failure);
-        let last = shrunk.last().expect("a failing sequence has a request")[0].to_ascii_lowercase();
-        if reported.insert((last, failure.text.clone())) {
+        let (shrunk, failure) = sequence::shrink(&mut harness, profile, requests, failure);
+        let last_command =
+            shrunk.last().expect("a failing sequence has a request")[0].to_ascii_lowercase();
+        if reported.insert((last_command, failure.text.clone())) {
             let transcript = sequence::format_requests(&shrunk);
             eprintln!(
                 "=== {family}, {product:?}, seed {seed}, {profile:?}\n{transcript}{}",
@@ -147,83 +150,84 @@ fn check_with(product: Product, family: &str) -> Result<(), String> {
 
 #[test]
 fn bitmaps_match_redis() {
-    check("bitmaps");
+    check_family("bitmaps");
 }
 
 #[test]
 fn functions_match_redis() {
-    check("functions");
+    check_family("functions");
 }
 
 #[test]
 fn geo_matches_redis() {
-    check("geo");
+    check_family("geo");
 }
 
 #[test]
 fn hashes_match_redis() {
-    check("hashes");
+    check_family("hashes");
 }
 
 #[test]
 fn hyperloglogs_match_redis() {
-    check("hyperloglogs");
+    check_family("hyperloglogs");
 }
 
 #[test]
 fn keys_match_redis() {
-    check("keys");
+    check_family("keys");
 }
 
 #[test]
 fn lists_match_redis() {
-    check("lists");
+    check_family("lists");
 }
 
 #[test]
 fn scripts_match_redis() {
-    check("scripts");
+    check_family("scripts");
 }
 
 #[test]
 fn sets_match_redis() {
-    check("sets");
+    check_family("sets");
 }
 
 #[test]
 fn sorting_matches_redis() {
-    check("sorting");
+    check_family("sorting");
 }
 
 #[test]
 fn sorted_sets_match_redis() {
-    check("sorted_sets");
+    check_family("sorted_sets");
 }
 
 #[test]
 fn streams_match_redis() {
-    check("streams");
+    check_family("streams");
 }
 
 #[test]
 fn strings_match_redis() {
-    check("strings");
+    check_family("strings");
 }
 
 /// Replays the replication stream of `requests` on a real server. Returns a report of the shrunk
 /// failure, if any.
-fn replicate(
-    pair: &mut Pair,
+fn replicate_and_shrink(
+    harness: &mut Harness,
     name: &str,
     seed: u64,
     requests: Vec<Request>,
     propagated: &mut BTreeSet<String>,
 ) -> Option<String> {
     let profile = Profile::from_seed(seed);
-    let failure = replication::run(pair, profile, &requests, propagated).err()?;
-    let mut rerun =
-        |pair: &mut Pair, subset: &[Request]| replication::run(pair, profile, subset, propagated);
-    let (shrunk, failure) = sequence::shrink_with(pair, requests, failure, &mut rerun);
+    let failure = replication::run(harness, profile, &requests, propagated).err()?;
+    let mut rerun = |harness: &mut Harness, subset: &[Request]| {
+        replication::run(harness, profile, subset, propagated)
+    };
+    let (shrunk, failure) = sequence::shrink_with(harness, requests, failure, &mut rerun);
     Some(format!(
         "=== {name}, seed {seed}, {profile:?}\n{}{}",
         sequence::format_requests(&shrunk),
@@ -236,23 +240,35 @@ fn check_replication(product: Product) {
     // A replica must accept any value that its master holds, which can exceed a client's limit.
     let settings = ["--proto-max-bulk-len", "16777216"];
     let server = Server::start(product, &settings, None);
-    let mut pair = Pair::new(product, server);
+    let mut harness = Harness::new(product, server);
     let (mut propagated, mut failed) = (BTreeSet::new(), Vec::new());
-    let first = env_number("FROM").unwrap_or(1);
-    let seeds = first..first + env_number("SEEDS").unwrap_or(REPLICATION_SEEDS);
+    let first_seed = env_number("FROM").unwrap_or(1);
+    let seeds = first_seed..first_seed + env_number("SEEDS").unwrap_or(REPLICATION_SEEDS);
     for seed in seeds.clone() {
         for family in FAMILIES {
             let (grammar, mut rng) = (grammar(product, family), Rng::new(seed));
             let requests = (0..REQUESTS).map(|_| grammar.request("command", &mut rng)).collect();
-            failed.extend(replicate(&mut pair, family, seed, requests, &mut propagated));
+            failed.extend(replicate_and_shrink(
+                &mut harness,
+                family,
+                seed,
+                requests,
+                &mut propagated,
+            ));
         }
     }
     let mut all_commands = BTreeSet::new();
     for seed in seeds {
         let (requests, names) =
-            replication::requests_for_all(&pair, 10 * REQUESTS, &mut Rng::new(seed));
+            replication::requests_for_all_writes(&harness, 10 * REQUESTS, &mut Rng::new(seed));
         all_commands = names;
-        failed.extend(replicate(&mut pair, "all commands", seed, requests, &mut propagated));
+        failed.extend(replicate_and_shrink(
+            &mut harness,
+            "all commands",
+            seed,
+            requests,
+            &mut propagated,
+        ));
     }
     failed.truncate(REPORTED_FAILURES_MAX);
     assert!(failed.is_empty(), "{product:?}: {} fail\n{}", failed.len(), failed.join("\n"));

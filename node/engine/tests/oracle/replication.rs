@@ -11,7 +11,7 @@ use quoris_engine::{Rng, Run};
 use quoris_resp::{Limits, Parsed, RequestParser, Span};
 
 use super::grammar::Request;
-use super::pair::{Pair, Profile};
+use super::harness::{Harness, Profile};
 use super::sequence::{Failure, format_requests};
 use super::state;
 use crate::support::generate;
@@ -35,69 +35,72 @@ const MAY_FAIL: [&str; 3] = ["bless clear", "bless set", "xidmprecord"];
 const SKIPPED: &str = "xnack";
 
 /// Runs `requests` on an empty engine and replays the replication stream on the real server. Adds
-/// the names of commands that propagated anything to `seen`.
+/// the names of commands that propagated anything to `propagated_commands`.
 pub fn run(
-    pair: &mut Pair,
+    harness: &mut Harness,
     profile: Profile,
     requests: &[Request],
-    seen: &mut BTreeSet<String>,
+    propagated_commands: &mut BTreeSet<String>,
 ) -> Result<(), Failure> {
-    pair.reset(profile);
-    pair.session.now_ms += CLOCK_OFFSET_MS;
-    pair.call_engine(&vec![b"quoris.feed".to_vec(), b"oracle".to_vec()]);
+    harness.reset(profile);
+    harness.session.now_ms += CLOCK_OFFSET_MS;
+    // Enable the replication stream.
+    harness.call_engine(&vec![b"quoris.feed".to_vec(), b"oracle".to_vec()]);
     for (index, request) in requests.iter().enumerate() {
         let sent = index + 1;
         let to_failure = |text| Failure { sent, text };
         // Derive the time step from the request so that it is unchanged when the sequence is
         // shrunk.
-        let sum =
+        let request_hash =
             request.iter().flatten().fold(0_u64, |sum, byte| sum * 31 % 65_521 + u64::from(*byte));
-        pair.session.now_ms += if sum.is_multiple_of(4) { sum % 3000 } else { 1 };
+        harness.session.now_ms +=
+            if request_hash.is_multiple_of(4) { request_hash % 3000 } else { 1 };
         if name_of(request) == SKIPPED {
             continue;
         }
-        pair.call_engine(request);
-        if !pair.session.propagated.is_empty() {
-            seen.insert(name_of(request));
+        harness.call_engine(request);
+        if !harness.session.propagated.is_empty() {
+            propagated_commands.insert(name_of(request));
         }
-        replay(pair).map_err(to_failure)?;
+        replay(harness).map_err(to_failure)?;
         if sent % STATE_CHECK_INTERVAL == 0 || sent == requests.len() {
-            compare(pair).map_err(to_failure)?;
+            expire_and_compare(harness).map_err(to_failure)?;
         }
     }
     Ok(())
 }
 
 /// Purges expired data and then compares both sides.
-fn compare(pair: &mut Pair) -> Result<(), String> {
-    let selected = pair.session.db;
+fn expire_and_compare(harness: &mut Harness) -> Result<(), String> {
+    let selected_db = harness.session.db;
     for db in state::DATABASES {
-        pair.select(db);
-        let keys_reply = pair.call_server(&vec![b"KEYS".to_vec(), b"*".to_vec()]);
+        harness.select(db);
+        let keys_reply = harness.call_server(&vec![b"KEYS".to_vec(), b"*".to_vec()]);
         let Reply::Array(keys) = keys_reply else { panic!("KEYS returns an array") };
-        let stream = select_stream_db(pair);
-        pair.call_server(&stream);
+        let select_request = select_stream_db(harness);
+        harness.call_server(&select_request);
         for key in keys {
             let Reply::Bulk(key) = key else { panic!("a key is a string") };
-            pair.call_engine(&vec![b"quoris.expire".to_vec(), key]);
-            replay(pair)?;
+            harness.call_engine(&vec![b"quoris.expire".to_vec(), key]);
+            replay(harness)?;
         }
     }
-    let stream = select_stream_db(pair);
-    let outcome = state::compare_values(pair);
-    pair.session.db = selected;
-    pair.call_server(&stream);
+    let select_request = select_stream_db(harness);
+    let outcome = state::compare_values(harness);
+    harness.session.db = selected_db;
+    harness.call_server(&select_request);
     outcome
 }
 
 /// Returns a `SELECT` for the replication stream's current database.
-fn select_stream_db(pair: &Pair) -> Request {
-    let db = pair.session.engine.replication_stream().and_then(|stream| stream.db).unwrap_or(0);
+fn select_stream_db(harness: &Harness) -> Request {
+    let db = harness.session.engine.replication_stream().and_then(|stream| stream.db).unwrap_or(0);
     vec![b"SELECT".to_vec(), db.to_string().into_bytes()]
 }
 
-fn replay(pair: &mut Pair) -> Result<(), String> {
-    let stream = std::mem::take(&mut pair.session.propagated);
+/// Sends the commands that the engine has propagated since the last call to the real server.
+fn replay(harness: &mut Harness) -> Result<(), String> {
+    let stream = std::mem::take(&mut harness.session.propagated);
     let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
     let (mut offset, mut spans, mut inline_args) = (0, Vec::new(), Vec::new());
     while offset < stream.len() {
@@ -111,11 +114,11 @@ fn replay(pair: &mut Pair) -> Result<(), String> {
             |span: &Span| stream[offset + span.start as usize..][..span.len as usize].to_vec();
         let request: Request = spans.iter().map(arg).collect();
         offset += consumed;
-        let reply = pair.call_server(&request);
+        let reply = harness.call_server(&request);
         let name = name_of(&request);
         // An entry may have been trimmed before its `XIDMPRECORD` is propagated.
         let may_fail = MAY_FAIL.contains(&name.as_str())
-            || pair.product != Product::Redis8 && NEWER_COMMANDS.contains(&name.as_str());
+            || harness.product != Product::Redis8 && NEWER_COMMANDS.contains(&name.as_str());
         if !may_fail && has_error(&reply) {
             let request = format_requests(&[request]);
             return Err(format!("the replica failed to replay {request}{}", reply.render()));
@@ -142,12 +145,12 @@ fn name_of(request: &Request) -> String {
 }
 
 /// Generates requests for all data write commands from their specs. Also returns the command names.
-pub fn requests_for_all(
-    pair: &Pair,
+pub fn requests_for_all_writes(
+    harness: &Harness,
     count: usize,
     rng: &mut Rng,
 ) -> (Vec<Request>, BTreeSet<String>) {
-    let mut commands = generate::commands(&pair.session.engine);
+    let mut commands = generate::commands(&harness.session.engine);
     commands.retain(|(_, command)| {
         let is_data_command = !matches!(command.spec.group, Group::Scripting | Group::Server);
         let is_internal = command.spec.flags.has(Flags::INTERNAL);

@@ -1,5 +1,5 @@
-//! Compares the state of both sides: the type, encoding, expiration time and contents of every key.
-//! Also checks that each side can restore the other's `DUMP` payloads.
+//! Compares the state of the engine and the real server: the type, encoding, expiration time and
+//! contents of every key. Also checks that each side can restore the other's `DUMP` payloads.
 
 use std::ops::RangeInclusive;
 
@@ -7,7 +7,7 @@ use super::compare::{
     equate_encodings, mask_hll_cache, normalize_scores, sort_pairs, sort_recursively,
 };
 use super::grammar::Request;
-use super::pair::Pair;
+use super::harness::Harness;
 use super::streams::normalize_info;
 use crate::support::payload::{FOOTER_BYTES, with_footer};
 use crate::support::reply::{Reply, quote};
@@ -22,23 +22,25 @@ const SCRATCH_DB: u16 = 9;
 /// The real server rejects longer arguments.
 const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
-fn make_request(words: &[&[u8]]) -> Request {
-    words.iter().map(|arg| arg.to_vec()).collect()
+fn make_request(args: &[&[u8]]) -> Request {
+    args.iter().map(|arg| arg.to_vec()).collect()
 }
 
 /// Compares all keys and describes the first difference.
-pub fn compare(pair: &mut Pair) -> Result<(), String> {
-    let product = pair.product;
+pub fn compare(harness: &mut Harness) -> Result<(), String> {
+    let product = harness.product;
     let normalize = |reply| reply;
-    for_each_key(pair, &mut |pair, key| {
-        compare_key(pair, product, key, normalize).and_then(|()| compare_encoding(pair, key))
+    for_each_key(harness, &mut |harness, key| {
+        compare_key(harness, product, key, normalize).and_then(|()| compare_encoding(harness, key))
     })
 }
 
 /// Like [`compare`], but ignores encodings, the stream fields of newer releases, and consumer group
 /// lag, which releases compute differently.
-pub fn compare_values(pair: &mut Pair) -> Result<(), String> {
-    for_each_key(pair, &mut |pair, key| compare_key(pair, Product::Redis7, key, without_lag))
+pub fn compare_values(harness: &mut Harness) -> Result<(), String> {
+    for_each_key(harness, &mut |harness, key| {
+        compare_key(harness, Product::Redis7, key, without_lag)
+    })
 }
 
 fn without_lag(reply: Reply) -> Reply {
@@ -50,50 +52,53 @@ fn without_lag(reply: Reply) -> Reply {
 }
 
 /// Compares one key on both sides.
-type Compare<'a> = dyn FnMut(&mut Pair, &[u8]) -> Result<(), String> + 'a;
+type Compare<'a> = dyn FnMut(&mut Harness, &[u8]) -> Result<(), String> + 'a;
 
-fn for_each_key(pair: &mut Pair, compare: &mut Compare<'_>) -> Result<(), String> {
+fn for_each_key(harness: &mut Harness, compare: &mut Compare<'_>) -> Result<(), String> {
     for db in DATABASES {
-        pair.select(db);
-        let result = keys(pair).and_then(|keys| keys.iter().try_for_each(|key| compare(pair, key)));
-        pair.select(0);
+        harness.select(db);
+        let result = compared_keys(harness)
+            .and_then(|keys| keys.iter().try_for_each(|key| compare(harness, key)));
+        harness.select(0);
         result.map_err(|text| format!("database {db}: {text}"))?;
     }
     Ok(())
 }
 
 /// Restores each side's `DUMP` payloads on the other side and compares the results.
-pub fn check_dump_restore(pair: &mut Pair) -> Result<(), String> {
-    for key in keys(pair)? {
-        let result = restore_on_server(pair, &key).and_then(|()| restore_on_engine(pair, &key));
-        pair.select(0);
+pub fn check_dump_restore(harness: &mut Harness) -> Result<(), String> {
+    for key in compared_keys(harness)? {
+        let result =
+            restore_on_server(harness, &key).and_then(|()| restore_on_engine(harness, &key));
+        harness.select(0);
         result?;
     }
-    check_function_dump_restore(pair)
+    check_function_dump_restore(harness)
 }
 
 /// Restores each side's `FUNCTION DUMP` on the other side.
-fn check_function_dump_restore(pair: &mut Pair) -> Result<(), String> {
+fn check_function_dump_restore(harness: &mut Harness) -> Result<(), String> {
     let (dump, list) =
         (make_request(&[b"FUNCTION", b"DUMP"]), make_request(&[b"FUNCTION", b"LIST"]));
     let (actual, expected) =
-        (bulk(pair.call_engine(&dump), "the engine's DUMP")?, pair.call_server(&dump));
-    let expected = bulk(expected, "the server's DUMP")?;
+        (expect_bulk(harness.call_engine(&dump), "the engine's DUMP")?, harness.call_server(&dump));
+    let expected = expect_bulk(expected, "the server's DUMP")?;
     let restore = |payload: &[u8]| make_request(&[b"FUNCTION", b"RESTORE", payload, b"FLUSH"]);
-    let restored = (pair.call_engine(&restore(&expected)), pair.call_server(&restore(&actual)));
+    let restored =
+        (harness.call_engine(&restore(&expected)), harness.call_server(&restore(&actual)));
     check_equal("FUNCTION RESTORE", &restored.0, &restored.1)?;
     check_equal(
         "the functions",
-        &sort_recursively(pair.call_engine(&list)),
-        &sort_recursively(pair.call_server(&list)),
+        &sort_recursively(harness.call_engine(&list)),
+        &sort_recursively(harness.call_server(&list)),
     )
 }
 
-/// The keys of the selected database.
-fn keys(pair: &mut Pair) -> Result<Vec<Vec<u8>>, String> {
+/// Returns the keys of the selected database, or an error if the two sides differ.
+fn compared_keys(harness: &mut Harness) -> Result<Vec<Vec<u8>>, String> {
     let request = make_request(&[b"KEYS", b"*"]);
     let (actual, expected) =
-        (pair.call_engine(&request).sorted(), pair.call_server(&request).sorted());
+        (harness.call_engine(&request).sorted(), harness.call_server(&request).sorted());
     check_equal("the keys", &actual, &expected)?;
     let Reply::Array(keys) = expected else { panic!("KEYS returns an array") };
     Ok(keys
@@ -106,23 +111,24 @@ fn keys(pair: &mut Pair) -> Result<Vec<Vec<u8>>, String> {
 }
 
 fn compare_key(
-    pair: &mut Pair,
+    harness: &mut Harness,
     product: Product,
     key: &[u8],
     normalize: fn(Reply) -> Reply,
 ) -> Result<(), String> {
     let name = quote(key);
     let kind = make_request(&[b"TYPE", key]);
-    let (actual, expected) = (pair.call_engine(&kind), pair.call_server(&kind));
+    let (actual, expected) = (harness.call_engine(&kind), harness.call_server(&kind));
     check_equal(&format!("the type of {name}"), &actual, &expected)?;
-    let kind = kind_of(&expected);
-    let actual = contents(product, &kind, key, |request| pair.call_engine(request));
-    let expected = contents(product, &kind, key, |request| pair.call_server(request));
+    let kind = type_name(&expected);
+    let actual = contents(product, &kind, key, |request| harness.call_engine(request));
+    let expected = contents(product, &kind, key, |request| harness.call_server(request));
     check_equal(&format!("the contents of {name}"), &normalize(actual), &normalize(expected))?;
     let expiry = make_request(&[b"PEXPIRETIME", key]);
-    match (pair.call_engine(&expiry), pair.call_server(&expiry)) {
+    match (harness.call_engine(&expiry), harness.call_server(&expiry)) {
         (Reply::Integer(actual), Reply::Integer(expected))
-            if pair.is_close(actual, expected) && (actual > 0) == (expected > 0) =>
+            if harness.is_within_clock_drift(actual, expected)
+                && (actual > 0) == (expected > 0) =>
         {
             Ok(())
         }
@@ -130,20 +136,24 @@ fn compare_key(
     }
 }
 
-fn compare_encoding(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
-    let kind = kind_of(&pair.call_server(&make_request(&[b"TYPE", key])));
-    // In Redis, `PFCOUNT` writes the value and makes it `raw`. In Quoris it does not.
-    let may_be_converted = pair.has_run_sort && kind == "zset";
+fn compare_encoding(harness: &mut Harness, key: &[u8]) -> Result<(), String> {
+    let kind = type_name(&harness.call_server(&make_request(&[b"TYPE", key])));
+    // `SORT` converts a sorted set in Redis, and `PFCOUNT` writes the value and makes it `raw`.
+    // Quoris does neither.
+    let may_be_converted = harness.has_run_sort && kind == "zset";
     let is_hyperloglog = kind == "string"
-        && matches!(pair.call_engine(&make_request(&[b"GET", key])), Reply::Bulk(text) if text.starts_with(b"HYLL"));
+        && matches!(harness.call_engine(&make_request(&[b"GET", key])), Reply::Bulk(text) if text.starts_with(b"HYLL"));
     let encoding = make_request(&[b"OBJECT", b"ENCODING", key]);
-    let (actual, expected) =
-        equate_encodings(pair.product, pair.call_engine(&encoding), pair.call_server(&encoding));
+    let (actual, expected) = equate_encodings(
+        harness.product,
+        harness.call_engine(&encoding),
+        harness.call_server(&encoding),
+    );
     let actual = if is_hyperloglog || may_be_converted { expected.clone() } else { actual };
     check_equal(&format!("the encoding of {}", quote(key)), &actual, &expected)
 }
 
-fn kind_of(reply: &Reply) -> String {
+fn type_name(reply: &Reply) -> String {
     let Reply::Simple(kind) = reply else { panic!("TYPE returns a simple string, not {reply:?}") };
     kind.clone()
 }
@@ -178,7 +188,7 @@ fn check_equal(what: &str, actual: &Reply, expected: &Reply) -> Result<(), Strin
     Err(format!("{what}\n--- engine\n{}--- server\n{}", actual.render(), expected.render()))
 }
 
-fn bulk(reply: Reply, what: &str) -> Result<Vec<u8>, String> {
+fn expect_bulk(reply: Reply, what: &str) -> Result<Vec<u8>, String> {
     match reply {
         Reply::Bulk(bytes) => Ok(bytes),
         other => Err(format!("{what} returned {}", other.render())),
@@ -186,20 +196,25 @@ fn bulk(reply: Reply, what: &str) -> Result<Vec<u8>, String> {
 }
 
 /// Restores the engine's payload on the real server.
-fn restore_on_server(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
-    let payload = bulk(pair.call_engine(&make_request(&[b"DUMP", key])), "the engine's DUMP")?;
+fn restore_on_server(harness: &mut Harness, key: &[u8]) -> Result<(), String> {
     let payload =
-        if pair.product == Product::Redis7 { to_redis_7_0_format(payload) } else { Some(payload) };
+        expect_bulk(harness.call_engine(&make_request(&[b"DUMP", key])), "the engine's DUMP")?;
+    let payload = if harness.product == Product::Redis7 {
+        to_redis_7_0_format(payload)
+    } else {
+        Some(payload)
+    };
     let Some(payload) = payload else { return Ok(()) };
     // Valkey has its own format for field TTLs and does not accept Redis's.
-    let is_known = pair.product != Product::Valkey9 || !HASH_WITH_TTL_TYPES.contains(&payload[0]);
+    let is_known =
+        harness.product != Product::Valkey9 || !HASH_WITH_TTL_TYPES.contains(&payload[0]);
     if !is_known || payload.len() > REQUEST_BYTES_MAX {
         return Ok(());
     }
-    let kind = kind_of(&pair.call_server(&make_request(&[b"TYPE", key])));
-    let expected = contents(pair.product, &kind, key, |request| pair.call_server(request));
-    pair.select(SCRATCH_DB);
-    let reply = pair.call_server(&make_request(&[b"RESTORE", key, b"0", &payload, b"REPLACE"]));
+    let kind = type_name(&harness.call_server(&make_request(&[b"TYPE", key])));
+    let expected = contents(harness.product, &kind, key, |request| harness.call_server(request));
+    harness.select(SCRATCH_DB);
+    let reply = harness.call_server(&make_request(&[b"RESTORE", key, b"0", &payload, b"REPLACE"]));
     if reply != Reply::Simple("OK".into()) {
         let payload = quote(&payload);
         return Err(format!(
@@ -207,8 +222,8 @@ fn restore_on_server(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
             quote(key)
         ));
     }
-    let restored = contents(pair.product, &kind, key, |request| pair.call_server(request));
-    pair.select(0);
+    let restored = contents(harness.product, &kind, key, |request| harness.call_server(request));
+    harness.select(0);
     check_equal(
         &format!("the engine's DUMP of {}, restored on the server", quote(key)),
         &expected,
@@ -217,12 +232,13 @@ fn restore_on_server(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
 }
 
 /// Restores the real server's payload on the engine.
-fn restore_on_engine(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
-    let payload = bulk(pair.call_server(&make_request(&[b"DUMP", key])), "the server's DUMP")?;
-    let kind = kind_of(&pair.call_engine(&make_request(&[b"TYPE", key])));
-    let expected = contents(pair.product, &kind, key, |request| pair.call_engine(request));
-    pair.select(SCRATCH_DB);
-    let reply = pair.call_engine(&make_request(&[b"RESTORE", key, b"0", &payload, b"REPLACE"]));
+fn restore_on_engine(harness: &mut Harness, key: &[u8]) -> Result<(), String> {
+    let payload =
+        expect_bulk(harness.call_server(&make_request(&[b"DUMP", key])), "the server's DUMP")?;
+    let kind = type_name(&harness.call_engine(&make_request(&[b"TYPE", key])));
+    let expected = contents(harness.product, &kind, key, |request| harness.call_engine(request));
+    harness.select(SCRATCH_DB);
+    let reply = harness.call_engine(&make_request(&[b"RESTORE", key, b"0", &payload, b"REPLACE"]));
     if reply != Reply::Simple("OK".into()) {
         let payload = quote(&payload);
         return Err(format!(
@@ -230,13 +246,13 @@ fn restore_on_engine(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
             quote(key)
         ));
     }
-    let restored = contents(pair.product, &kind, key, |request| pair.call_engine(request));
+    let restored = contents(harness.product, &kind, key, |request| harness.call_engine(request));
     check_equal(
         &format!("the server's DUMP of {}, restored on the engine", quote(key)),
         &restored,
         &expected,
     )?;
-    pair.select(0);
+    harness.select(0);
     Ok(())
 }
 

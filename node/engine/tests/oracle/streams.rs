@@ -6,7 +6,7 @@
 
 use super::compare::eq_ignore_case;
 use super::grammar::Request;
-use super::pair::Pair;
+use super::harness::Harness;
 use crate::support::reply::Reply;
 use crate::support::server::Product;
 
@@ -16,7 +16,7 @@ const CLOCK_LEAD_MS_MAX: u64 = 600_000;
 const IGNORED_FIELDS: [&[u8]; 5] =
     [b"idle", b"inactive", b"seen-time", b"active-time", b"radix-tree-nodes"];
 /// The maximum stream ID.
-const LAST_ID: &[u8] = b"18446744073709551615-18446744073709551615";
+const MAX_ID: &[u8] = b"18446744073709551615-18446744073709551615";
 /// Fields that only Redis 8 has.
 const REDIS_8_FIELDS: [&[u8]; 7] = [
     b"idmp-duration",
@@ -30,22 +30,26 @@ const REDIS_8_FIELDS: [&[u8]; 7] = [
 /// Redis 8.8 increments this field before it detects that the stream has run out of IDs.
 const PRODUCER_COUNT_FIELD: &[u8] = b"pids-tracked";
 /// Counters that only 7.2 and later maintain after entries are deleted.
-const COUNTERS: [&[u8]; 2] = [b"entries-read", b"lag"];
+const LAG_COUNTERS: [&[u8]; 2] = [b"entries-read", b"lag"];
 
 /// Sets the engine's clock to the timestamp of the ID that Redis generated.
-pub fn sync_clock(pair: &mut Pair, server_reply: &Reply) {
+pub fn sync_clock(harness: &mut Harness, server_reply: &Reply) {
     let Reply::Bulk(id) = server_reply else { return };
     let id = String::from_utf8_lossy(id);
-    let ms: u64 = id.split('-').next().and_then(|ms| ms.parse().ok()).expect("an id has a time");
-    let now_ms = pair.session.now_ms;
+    let ms: u64 = id
+        .split('-')
+        .next()
+        .and_then(|ms| ms.parse().ok())
+        .expect("a stream ID should start with a timestamp");
+    let now_ms = harness.session.now_ms;
     if (now_ms..now_ms + CLOCK_LEAD_MS_MAX).contains(&ms) {
-        pair.session.now_ms = ms;
+        harness.session.now_ms = ms;
     }
 }
 
 /// Creates the request's consumer on the real server. Redis 7.0 creates it only when it receives an
 /// entry, whereas 7.2 and Quoris always do.
-pub fn ensure_consumer(pair: &mut Pair, request: &Request) {
+pub fn ensure_consumer(harness: &mut Harness, request: &Request) {
     let group = request.iter().position(|arg| eq_ignore_case(arg, "group"));
     let streams = request.iter().position(|arg| eq_ignore_case(arg, "streams"));
     let (keys, names) = match (group, streams) {
@@ -58,7 +62,7 @@ pub fn ensure_consumer(pair: &mut Pair, request: &Request) {
     let [group, consumer, ..] = names else { return };
     for key in keys {
         let args: [&[u8]; 5] = [b"XGROUP", b"CREATECONSUMER", key, group, consumer];
-        pair.call_server(&args.map(<[u8]>::to_vec).to_vec());
+        harness.call_server(&args.map(<[u8]>::to_vec).to_vec());
     }
 }
 
@@ -98,9 +102,9 @@ pub fn normalize_claimed(reply: Reply) -> Reply {
 pub fn normalize_info(product: Product, reply: Reply) -> Reply {
     let field = |name: &[u8]| field(&reply, name).cloned();
     let (length, added) = (field(b"length"), field(b"entries-added"));
-    let counters = length.is_some() && length == added;
-    let exhausted = field(b"last-generated-id") == Some(Reply::Bulk(LAST_ID.to_vec()));
-    InfoFilter { product, counters, exhausted }.filter(reply)
+    let keeps_counters = length.is_some() && length == added;
+    let are_ids_exhausted = field(b"last-generated-id") == Some(Reply::Bulk(MAX_ID.to_vec()));
+    InfoFilter { product, keeps_counters, are_ids_exhausted }.filter(reply)
 }
 
 /// Returns a field of a map, which is a flat array in RESP2.
@@ -119,8 +123,8 @@ fn field<'r>(reply: &'r Reply, name: &[u8]) -> Option<&'r Reply> {
 /// IDs are exhausted.
 struct InfoFilter {
     product: Product,
-    counters: bool,
-    exhausted: bool,
+    keeps_counters: bool,
+    are_ids_exhausted: bool,
 }
 
 impl InfoFilter {
@@ -131,7 +135,7 @@ impl InfoFilter {
                     .into_iter()
                     .filter(|(name, _)| !self.is_ignored(name))
                     .map(|(name, value)| {
-                        let value = self.value(&name, value);
+                        let value = self.filter_value(&name, value);
                         (name, value)
                     })
                     .collect(),
@@ -143,8 +147,8 @@ impl InfoFilter {
                     if self.is_ignored(&element) {
                         elements.next();
                     } else if matches!(filtered.last(), Some(Reply::Bulk(_))) {
-                        let value =
-                            self.value(filtered.last().expect("the list is not empty"), element);
+                        let value = self
+                            .filter_value(filtered.last().expect("the list is not empty"), element);
                         filtered.push(value);
                     } else {
                         filtered.push(self.filter(element));
@@ -160,12 +164,12 @@ impl InfoFilter {
         let Reply::Bulk(name) = name else { return false };
         IGNORED_FIELDS.contains(&name.as_slice())
             || (self.product != Product::Redis8 && REDIS_8_FIELDS.contains(&name.as_slice()))
-            || (self.exhausted && name == PRODUCER_COUNT_FIELD)
-            || (!self.counters && COUNTERS.contains(&name.as_slice()))
+            || (self.are_ids_exhausted && name == PRODUCER_COUNT_FIELD)
+            || (!self.keeps_counters && LAG_COUNTERS.contains(&name.as_slice()))
     }
 
     /// Filters a field's value. Pending entries lose their delivery time.
-    fn value(&self, name: &Reply, value: Reply) -> Reply {
+    fn filter_value(&self, name: &Reply, value: Reply) -> Reply {
         let is_pending = *name == Reply::Bulk(b"pending".to_vec());
         match value {
             Reply::Array(entries) if is_pending => {

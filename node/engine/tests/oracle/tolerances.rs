@@ -1,10 +1,8 @@
 //! Known differences between the engine's replies and those of real servers.
 //!
 //! Each rule lists its commands and a predicate on the two replies. A difference that is specific
-//! to Quoris must be declared in the command's spec ([`Spec::differs`]), from which the command
-//! reference is generated. A test enforces this.
-//!
-//! [`Spec::differs`]: quoris_engine::spec::Spec::differs
+//! to Quoris must be declared in the `redis_difference` field of the command's spec, from which the
+//! command reference is generated. A test enforces this.
 
 use super::compare::eq_ignore_case;
 use super::grammar::Request;
@@ -58,6 +56,7 @@ const VALKEY_WORDING: [[&str; 2]; 8] = [
     ["redis.setresp() requires", "server.setresp() requires"],
 ];
 
+/// An error text of Valkey, and the text that it is treated as equal to.
 const UNKNOWN_SUBCOMMAND: [&str; 2] =
     ["unknown subcommand 'abc'. Try OBJECT HELP.", "Unknown command called from script"];
 
@@ -371,7 +370,8 @@ fn quoris_differences_are_declared_in_specs() {
     let session = crate::support::session::Session::new(1);
     for rule in ALL.iter().filter(|rule| rule.cause == Cause::Declared) {
         for name in rule.commands {
-            let (_, command) = session.engine.table().find(name.as_bytes()).expect("a command");
+            let (_, command) =
+                session.engine.table().find(name.as_bytes()).expect("the command should exist");
             assert!(
                 !command.spec.redis_difference.is_empty(),
                 "{name} does not declare its difference from Redis"

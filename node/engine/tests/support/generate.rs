@@ -30,26 +30,27 @@ const DOUBLES: [&str; 6] = ["0", "1", "-1.5", "2.25", "1e10", "(3"];
 pub fn request(command: &Command, subcommand_of: Option<&str>, rng: &mut Rng) -> Vec<String> {
     let mut argv: Vec<String> = subcommand_of.into_iter().map(String::from).collect();
     argv.push(command.spec.name.into());
-    append_all(command.spec.args, rng, &mut argv);
+    append_args(command.spec.args, rng, &mut argv);
     argv
 }
 
-fn append_all(declared: &[Arg], rng: &mut Rng, argv: &mut Vec<String>) {
+fn append_args(declared: &[Arg], rng: &mut Rng, argv: &mut Vec<String>) {
     let mut has_count = false;
     for arg in declared {
-        append(arg, has_count, rng, argv);
+        append_arg(arg, has_count, rng, argv);
         has_count = arg.name.starts_with("num");
     }
 }
 
-fn append(arg: &Arg, has_count: bool, rng: &mut Rng, argv: &mut Vec<String>) {
+fn append_arg(arg: &Arg, has_count: bool, rng: &mut Rng, argv: &mut Vec<String>) {
     if arg.optional && rng.below(3) > 0 {
         return;
     }
     let repetitions = if arg.multiple { 1 + rng.below(3) } else { 1 };
     // Make a preceding `num*` argument match the number of repetitions.
     if arg.multiple && has_count {
-        *argv.last_mut().expect("the count") = repetitions.to_string();
+        *argv.last_mut().expect("the count argument should precede the repeated one") =
+            repetitions.to_string();
     }
     for _ in 0..repetitions {
         if let (Some(token), true) = (arg.token, arg.kind != ArgKind::Token) {
@@ -60,22 +61,22 @@ fn append(arg: &Arg, has_count: bool, rng: &mut Rng, argv: &mut Vec<String>) {
         };
         match arg.kind {
             ArgKind::Key => argv.push(pick(&KEYS, rng)),
-            ArgKind::String => argv.push(pick(texts(arg.name), rng)),
+            ArgKind::String => argv.push(pick(string_candidates(arg.name), rng)),
             ArgKind::Integer => argv.push(pick(&INTEGERS, rng)),
             ArgKind::Double => argv.push(pick(&DOUBLES, rng)),
             ArgKind::UnixTime => argv.push((1_700_000_000_000 + rng.below(100_000)).to_string()),
             ArgKind::Pattern => argv.push(pick(&PATTERNS, rng)),
             ArgKind::Token => argv.push(arg.token.expect("a token argument has a token").into()),
             ArgKind::OneOf => {
-                append(&arg.children[rng.below(arg.children.len())], false, rng, argv)
+                append_arg(&arg.children[rng.below(arg.children.len())], false, rng, argv)
             }
-            ArgKind::Block => append_all(arg.children, rng, argv),
+            ArgKind::Block => append_args(arg.children, rng, argv),
         }
     }
 }
 
 /// Returns the candidate values for a string argument with this name.
-fn texts(name: &str) -> &'static [&'static str] {
+fn string_candidates(name: &str) -> &'static [&'static str] {
     match name {
         "id" | "start" | "end" | "last-id" | "lastid" | "max-deleted-id" | "threshold" => &IDS,
         "group" | "consumer" => &GROUPS,

@@ -51,7 +51,7 @@ pub fn markdown(introduction: &str, groups: &[(Group, &str)], entries: &[NamedCo
 /// `UPDATE_GOLDENFILES` is set.
 pub fn check(path: &str, page: &str) {
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
-        std::fs::write(path, page).expect("write the page");
+        std::fs::write(path, page).expect("failed to write the page");
     }
     let checked_in = std::fs::read_to_string(path).expect("the page exists");
     assert!(checked_in == page, "{path} is out of date: set UPDATE_GOLDENFILES=1");

@@ -25,11 +25,14 @@ impl Reply {
     /// Decodes one reply and returns it with the remaining bytes. Panics on malformed input, so
     /// every script also tests the reply writer.
     pub fn decode(bytes: &[u8]) -> (Reply, &[u8]) {
-        let end = bytes.windows(2).position(|pair| pair == b"\r\n").expect("a complete line");
+        let end = bytes
+            .windows(2)
+            .position(|pair| pair == b"\r\n")
+            .expect("the reply should hold a complete line");
         // An error may quote any bytes of the request.
         let line = &*String::from_utf8_lossy(&bytes[1..end]);
         let rest = &bytes[end + 2..];
-        let count = || line.parse::<i64>().expect("a number");
+        let count = || line.parse::<i64>().expect("the reply header should be a number");
         match bytes[0] {
             b'+' => (Reply::Simple(line.into()), rest),
             b'-' => (Reply::Error(line.into()), rest),
@@ -46,9 +49,9 @@ impl Reply {
                 let reply = if kind == b'$' { Reply::Bulk(body) } else { Reply::Verbatim(body) };
                 (reply, &rest[len + 2..])
             }
-            b'*' => elements(count(), rest, Reply::Array),
-            b'~' => elements(count(), rest, Reply::Set),
-            b'>' => elements(count(), rest, Reply::Push),
+            b'*' => decode_elements(count(), rest, Reply::Array),
+            b'~' => decode_elements(count(), rest, Reply::Set),
+            b'>' => decode_elements(count(), rest, Reply::Push),
             b'%' => {
                 let (mut pairs, mut rest) = (Vec::new(), rest);
                 for _ in 0..count() {
@@ -59,7 +62,7 @@ impl Reply {
                 }
                 (Reply::Map(pairs), rest)
             }
-            other => panic!("no reply begins with {:?}", char::from(other)),
+            other => panic!("unknown reply type {:?}", char::from(other)),
         }
     }
 
@@ -92,16 +95,20 @@ impl Reply {
             Reply::BigNumber(digits) => writeln!(out, "{digits}"),
             Reply::Boolean(value) => writeln!(out, "({value})"),
             Reply::Verbatim(bytes) => writeln!(out, "{}", String::from_utf8_lossy(&bytes[4..])),
-            Reply::Array(elements) => return list(out, indent, elements, ')', "(empty array)"),
-            Reply::Set(elements) => return list(out, indent, elements, '~', "(empty set)"),
-            Reply::Push(elements) => return list(out, indent, elements, ')', "(empty push)"),
-            Reply::Map(pairs) => return map(out, indent, pairs),
+            Reply::Array(elements) => {
+                return render_list(out, indent, elements, ')', "(empty array)");
+            }
+            Reply::Set(elements) => return render_list(out, indent, elements, '~', "(empty set)"),
+            Reply::Push(elements) => {
+                return render_list(out, indent, elements, ')', "(empty push)");
+            }
+            Reply::Map(pairs) => return render_map(out, indent, pairs),
         }
         .expect("writing to a String cannot fail");
     }
 }
 
-fn elements(count: i64, mut rest: &[u8], make: fn(Vec<Reply>) -> Reply) -> (Reply, &[u8]) {
+fn decode_elements(count: i64, mut rest: &[u8], make: fn(Vec<Reply>) -> Reply) -> (Reply, &[u8]) {
     let mut elements = Vec::new();
     for _ in 0..count {
         let (element, remaining) = Reply::decode(rest);
@@ -111,7 +118,7 @@ fn elements(count: i64, mut rest: &[u8], make: fn(Vec<Reply>) -> Reply) -> (Repl
     (make(elements), rest)
 }
 
-fn list(out: &mut String, indent: &str, elements: &[Reply], marker: char, empty: &str) {
+fn render_list(out: &mut String, indent: &str, elements: &[Reply], marker: char, empty: &str) {
     if elements.is_empty() {
         out.push_str(empty);
         out.push('\n');
@@ -127,7 +134,7 @@ fn list(out: &mut String, indent: &str, elements: &[Reply], marker: char, empty:
     }
 }
 
-fn map(out: &mut String, indent: &str, pairs: &[(Reply, Reply)]) {
+fn render_map(out: &mut String, indent: &str, pairs: &[(Reply, Reply)]) {
     if pairs.is_empty() {
         out.push_str("(empty hash)\n");
         return;

@@ -39,6 +39,7 @@ impl Server {
             .expect("failed to start the server");
         let mut log = BufReader::new(process.stdout.take().expect("stdout is piped"));
         let mut output = String::new();
+        // The first letter is omitted so that either capitalization matches.
         while !output.contains("eady to accept connections") {
             let read = log.read_line(&mut output).expect("the server's log is readable");
             assert!(read > 0, "{product:?} ended before it was ready: {output}");
@@ -56,7 +57,9 @@ impl Server {
 
     /// Sends an inline command, which may contain quotes and escapes, and returns its reply.
     pub fn inline(&mut self, line: &str) -> Reply {
-        self.connection.send_raw(format!("{line}\r\n").as_bytes()).expect("the server listens");
+        self.connection
+            .send_raw(format!("{line}\r\n").as_bytes())
+            .expect("failed to send the command");
         let reply = self.connection.receive_raw();
         Reply::decode(reply.unwrap_or_else(|error| panic!("{line}: {error}"))).0
     }
@@ -67,7 +70,7 @@ impl Server {
         for args in commands {
             encode_command(&mut request, args.as_ref().iter().map(AsRef::as_ref));
         }
-        self.connection.send_raw(&request).expect("the server listens");
+        self.connection.send_raw(&request).expect("failed to send the commands");
         let receive = |_| match self.connection.receive_raw() {
             Ok(bytes) => Reply::decode(bytes).0,
             Err(error) => panic!("{error}: {}", format_commands(commands)),

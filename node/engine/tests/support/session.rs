@@ -1,4 +1,5 @@
-//! A test client that runs commands on one engine the way a node does.
+//! A test client that runs commands on one engine the way a node does: reads directly, and each
+//! write as a Raft log entry of its own.
 
 use quoris_engine::effects::Effect;
 use quoris_engine::{Args, Engine, Interests, ReadParams, Run, Seeds, Settings, Stamp, VERSION};
@@ -18,9 +19,9 @@ pub struct Session {
     pub engine: Engine,
     /// The selected database.
     pub db: u16,
-    /// The clock.
+    /// The simulated clock, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// The random seed of the next entry.
+    /// The random seed of the next command. It is incremented after each one.
     pub seed: u64,
     /// The engine version at which entries are applied.
     pub version: u32,
@@ -33,7 +34,7 @@ pub struct Session {
     pub garbage: usize,
     /// The accumulated replication stream for Redis replicas.
     pub propagated: Vec<u8>,
-    /// The budget of each write and the limit of each reply to a read, in bytes.
+    /// The memory budget of each write and the limit of each reply to a read, in bytes.
     pub limit: Option<usize>,
 }
 
@@ -62,7 +63,8 @@ impl Session {
     pub fn restart(&mut self) {
         let snapshot = self.engine.snapshot();
         let digest = self.engine.digest();
-        let mut restored = Engine::restore(&snapshot).expect("an engine's own snapshot");
+        let mut restored =
+            Engine::restore(&snapshot).expect("an engine should load its own snapshot");
         restored.set_script_host(Box::new(LuaHost::new().with_budget(STEP_BUDGET)));
         self.engine = restored;
         assert_eq!(self.engine.digest(), digest, "the restored engine has the same digest");
@@ -75,12 +77,13 @@ impl Session {
 
     /// Runs a command line or `@` directive and returns the rendered reply. `sorted` sorts the
     /// reply's elements.
-    pub fn line(&mut self, line: &str, sorted: bool) -> String {
+    pub fn run_line(&mut self, line: &str, sorted: bool) -> String {
         let (mut spans, mut bytes) = (Vec::new(), Vec::new());
-        split_words(line.as_bytes(), &mut spans, &mut bytes).expect("balanced quotes");
+        split_words(line.as_bytes(), &mut spans, &mut bytes)
+            .expect("the line should have balanced quotes");
         let args = Args::new(&bytes, &spans);
         if bytes.starts_with(b"@") {
-            self.directive(line);
+            self.apply_directive(line);
             return String::new();
         }
         let (reply, effects) = self.run(args);
@@ -106,20 +109,26 @@ impl Session {
     fn run(&mut self, args: Args<'_>) -> (Reply, Vec<Effect>) {
         if let (true, Some(number)) = (args.get(0).eq_ignore_ascii_case(b"select"), args.try_get(1))
         {
-            let number = quoris_resp::parse_i64(number).expect("a database number");
-            self.db = u16::try_from(number).expect("a database number");
+            let number = quoris_resp::parse_i64(number).expect("the database should be a number");
+            self.db = u16::try_from(number).expect("the database number should fit in 16 bits");
             return (Reply::Simple("OK".into()), Vec::new());
         }
         let mut out = Vec::new();
         let mut writer = Writer::new(&mut out, self.protocol);
         let mut effects = Vec::new();
-        match self.engine.table().check(&args) {
+        match self.engine.table().resolve_checked(&args) {
             Err(error) => writer.error(error.as_str()),
             Ok((_, command)) => match command.run {
                 Run::Read(_) => {
                     let mut writer = writer.with_limit(self.limit.unwrap_or(usize::MAX));
                     let Session { db, now_ms, seed, .. } = *self;
-                    let params = ReadParams { db, now_ms, expiry_ms: now_ms, seed, touches: true };
+                    let params = ReadParams {
+                        db,
+                        now_ms,
+                        expiry_cutoff_ms: now_ms,
+                        seed,
+                        updates_access: true,
+                    };
                     // The error has already been written as the reply.
                     let _ = self.engine.read(params, command, args, &mut writer);
                 }
@@ -150,9 +159,11 @@ impl Session {
         (reply, effects)
     }
 
-    fn directive(&mut self, line: &str) {
+    fn apply_directive(&mut self, line: &str) {
         let args: Vec<&str> = line.split_whitespace().collect();
-        let number = |index: usize| args[index].parse::<u64>().expect("a number");
+        let number = |index: usize| {
+            args[index].parse::<u64>().expect("the directive's argument should be a number")
+        };
         match args[..] {
             ["@now", text] if text.starts_with('+') => self.now_ms += number(1),
             ["@now", _] => self.now_ms = number(1),

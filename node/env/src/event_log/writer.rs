@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use quoris_storage::event_store::Series;
-use quoris_storage::{EventStoreError, contained, event_store as storage};
+use quoris_storage::{EventStoreError, event_store as storage, run_isolated};
 use serde::Serialize;
 use tokio::sync::oneshot;
 
@@ -25,7 +25,7 @@ use crate::Clock;
 
 /// Capacity of the queue, which also buffers events until the database is open.
 const QUEUE_CAPACITY: usize = 256;
-/// Number of events retained, enough for years on a quiet cluster.
+/// Number of events retained, enough for years on a stable cluster.
 const EVENTS_MAX: usize = 20_000;
 /// How many databases are tried before the event log is disabled.
 const OPEN_ATTEMPTS_MAX: u32 = 3;
@@ -46,6 +46,7 @@ pub struct EventLogWriter {
     dropped: Cell<u64>,
 }
 
+/// A request to the writer thread. Events and samples carry their Unix time in milliseconds.
 enum Message {
     Event(u64, Event),
     Sample(u64, Sample),
@@ -99,12 +100,12 @@ impl EventLog for EventLogWriter {
     #[expect(clippy::disallowed_methods, reason = "the event log thread is spawned here")]
     fn open(&self) {
         let Some(messages) = self.messages.take() else { return };
-        let (alive, thread_exited) = sync_channel(0);
+        let (exit_guard, thread_exited) = sync_channel(0);
         let (dir, node_span) = (self.dir.clone(), tracing::Span::current());
         let thread = std::thread::Builder::new().name("quoris-journal".to_owned());
         let spawned = thread.spawn(move || {
             node_span.in_scope(|| run_writer(&dir, messages));
-            drop::<SyncSender<()>>(alive);
+            drop::<SyncSender<()>>(exit_guard);
         });
         match spawned {
             Ok(_) => self.thread_exited.set(Some(thread_exited)),
@@ -144,18 +145,19 @@ fn run_writer(dir: &Path, messages: Receiver<Message>) {
     let messages = Arc::new(Mutex::new(messages));
     for _ in 0..OPEN_ATTEMPTS_MAX {
         let (db_dir, queue) = (dir.to_owned(), Arc::clone(&messages));
-        let reason = match contained("quoris-journal-db", move || serve(&db_dir, &queue)) {
-            Ok(Ok(())) => return,
-            Ok(Err(EventStoreError::Database { source, .. })) => source.to_string(),
-            Ok(Err(error @ EventStoreError::Io { .. })) => {
-                tracing::warn!(%error, "event log disabled");
-                return;
-            }
-            Err(panic) => panic.to_string(),
-        };
+        let reason =
+            match run_isolated("quoris-journal-db", move || process_messages(&db_dir, &queue)) {
+                Ok(Ok(())) => return,
+                Ok(Err(EventStoreError::Database { source, .. })) => source.to_string(),
+                Ok(Err(error @ EventStoreError::Io { .. })) => {
+                    tracing::warn!(%error, "event log disabled");
+                    return;
+                }
+                Err(panic) => panic.to_string(),
+            };
         match storage::EventStore::quarantine(dir) {
-            Ok(old) => {
-                tracing::warn!(path = %old.display(), error = %reason, "the event log is unreadable and was set aside; starting a new one")
+            Ok(quarantine_path) => {
+                tracing::warn!(path = %quarantine_path.display(), error = %reason, "the event log is unreadable and was set aside; starting a new one")
             }
             Err(error) => {
                 tracing::warn!(%error, "event log disabled");
@@ -175,7 +177,10 @@ struct Database {
     pending: [Vec<Sample>; RESOLUTIONS.len()],
 }
 
-fn serve(dir: &Path, messages: &Mutex<Receiver<Message>>) -> Result<(), EventStoreError> {
+fn process_messages(
+    dir: &Path,
+    messages: &Mutex<Receiver<Message>>,
+) -> Result<(), EventStoreError> {
     let mut database = Database::open(dir)?;
     loop {
         // The lock is held only during `recv`, which cannot panic.
@@ -203,9 +208,14 @@ impl Database {
     fn open(dir: &Path) -> Result<Self, EventStoreError> {
         let store = storage::EventStore::open(dir)?;
         let events = store.series("events", EVENTS_MAX)?;
-        let [a, b, c] =
+        let [fine, medium, coarse] =
             RESOLUTIONS.map(|resolution| store.series(resolution.name, resolution.retention));
-        Ok(Database { events, samples: [a?, b?, c?], store, pending: Default::default() })
+        Ok(Database {
+            events,
+            samples: [fine?, medium?, coarse?],
+            store,
+            pending: Default::default(),
+        })
     }
 
     fn add_sample(&mut self, at_ms: u64, mut sample: Sample) -> Result<(), EventStoreError> {
@@ -223,26 +233,26 @@ impl Database {
     }
 
     fn query(&self, query: Query) -> Result<Vec<Record>, EventStoreError> {
-        let found = match query.kind {
+        let records = match query.kind {
             QueryKind::Events => self.events.newest(query.since_ms, query.count)?,
             QueryKind::Samples => self.query_samples(query)?,
         };
         let text = |json: Vec<u8>| String::from_utf8_lossy(&json).into_owned();
-        Ok(found.into_iter().map(|(id, json)| Record { id, json: text(json) }).collect())
+        Ok(records.into_iter().map(|(id, json)| Record { id, json: text(json) }).collect())
     }
 
     /// Returns samples at the finest resolution available for each period.
     fn query_samples(&self, query: Query) -> Result<storage::Records, EventStoreError> {
-        let mut found = storage::Records::new();
+        let mut records = storage::Records::new();
         for series in &self.samples {
-            let before_ms = found.first().map_or(u64::MAX, |(id, _)| id.at_ms);
+            let before_ms = records.first().map_or(u64::MAX, |(id, _)| id.at_ms);
             let mut older = series.newest(query.since_ms, usize::MAX)?;
             older.retain(|(id, _)| id.at_ms < before_ms);
-            older.append(&mut found);
-            found = older;
+            older.append(&mut records);
+            records = older;
         }
-        let surplus = found.len().saturating_sub(query.count);
-        Ok(found.split_off(surplus))
+        let surplus = records.len().saturating_sub(query.count);
+        Ok(records.split_off(surplus))
     }
 }
 

@@ -10,6 +10,9 @@
 //!
 //! A transaction joins as a whole: one item for `EXEC`, followed by the items that it counts. In
 //! the payload, its writes are enclosed in `MULTI` and `EXEC` for readers of the log.
+//! The payload may also hold *internal commands*: the gateway adds them to set up state for later
+//! commands, such as the user of a script, and they have no client or reply.
+//!
 //!
 //! The offsets of all arguments are kept, so the proposer does not parse the entry again to apply
 //! it.
@@ -25,7 +28,7 @@ use quoris_engine::{Args, CommandError, PreparedKey};
 use quoris_resp::{Limits, Parsed, RequestParser, Span, Writer, encode_command};
 use tokio::time::Instant;
 
-pub(crate) use self::pending::{Failure, Pending};
+pub(crate) use self::pending::{Failure, PendingBatches};
 use crate::observe::traces::BatchTimes;
 use crate::session::Session;
 use crate::transactions::Transaction;
@@ -71,12 +74,15 @@ impl ItemKind {
 /// A command of a batch.
 pub(crate) struct Item {
     /// The command's registry index.
-    pub(crate) number: u16,
+    pub(crate) command_index: u16,
     /// The selected database.
     pub(crate) db: u16,
     pub(crate) kind: ItemKind,
+    /// The first key with its precomputed hash, if any.
     pub(crate) prepared: Option<PreparedKey>,
+    /// Offset of the command in `payload` or, if it is not logged, in `pipelined_reads`.
     start: u32,
+    /// Its arguments are `span_count` elements of `spans`, starting at this index.
     first_span: u32,
     span_count: u32,
 }
@@ -93,7 +99,7 @@ pub(crate) struct Request<'a> {
     pub(crate) args: Args<'a>,
     /// The RESP encoding as received; `None` for an inline request.
     pub(crate) encoded: Option<(&'a [u8], &'a [Span])>,
-    pub(crate) number: u16,
+    pub(crate) command_index: u16,
     pub(crate) db: u16,
     pub(crate) prepared: Option<PreparedKey>,
 }
@@ -104,6 +110,7 @@ pub(crate) struct Batch {
     payload: Vec<u8>,
     /// The bytes of all items that are not logged.
     pipelined_reads: Vec<u8>,
+    /// The argument offsets of all items, relative to the start of their item.
     spans: Vec<Span>,
     pub(crate) items: Vec<Item>,
     pub(crate) client_ranges: Vec<ClientRange>,
@@ -117,10 +124,11 @@ pub(crate) struct Batch {
     db: u16,
     /// The sum of the upper estimates of what its writes allocate, in bytes.
     pub(crate) reserved_bytes: u64,
-    /// The argument of its last `quoris.budget`.
-    pub(crate) budget: Option<u64>,
+    /// The argument of its last `quoris.budget`, the internal command that limits the memory that
+    /// the rest of the entry may use.
+    pub(crate) memory_budget: Option<u64>,
     /// Internal commands of the payload, each with the index of the item that it precedes.
-    pub(crate) internal: Vec<(u32, Item)>,
+    pub(crate) internal_commands: Vec<(u32, Item)>,
     /// The last command that set the script caller; empty for an unrestricted one.
     script_caller: Vec<u8>,
 }
@@ -145,47 +153,47 @@ impl Batch {
     }
 
     /// Sets the user for the scripts that join from here on. `caller` is the encoded internal
-    /// command with registry index `number`, or `None` for an unrestricted user.
-    pub(crate) fn set_caller(&mut self, caller: Option<&[u8]>, number: u16) {
+    /// command with registry index `command_index`, or `None` for an unrestricted user.
+    pub(crate) fn set_script_caller(&mut self, caller: Option<&[u8]>, command_index: u16) {
         if self.script_caller == caller.unwrap_or_default() {
             return;
         }
         self.script_caller = caller.unwrap_or_default().to_vec();
-        self.add_internal(number, |payload| match caller {
+        self.push_internal(command_index, |payload| match caller {
             Some(caller) => payload.extend_from_slice(caller),
             None => encode_command(payload, std::iter::once(SCRIPT_USER_COMMAND)),
         });
     }
 
-    /// Adds an internal command with registry index `number`. Its reply is discarded.
-    pub(crate) fn add_internal(&mut self, number: u16, encode: impl FnOnce(&mut Vec<u8>)) {
+    /// Adds an internal command with registry index `command_index`. Its reply is discarded.
+    pub(crate) fn push_internal(&mut self, command_index: u16, encode: impl FnOnce(&mut Vec<u8>)) {
         let (start, first_span) = (self.payload.len(), self.spans.len());
         encode(&mut self.payload);
         self.spans.extend(parse_spans(&self.payload[start..]));
-        self.push(ItemKind::Write, (number, 0), None, (start, first_span));
+        self.push_item(ItemKind::Write, (command_index, 0), None, (start, first_span));
         let item = self.items.pop().expect("an item was just pushed");
-        self.internal.push((self.items.len() as u32, item));
+        self.internal_commands.push((self.items.len() as u32, item));
     }
 
     pub(crate) fn push_write(&mut self, session: &Rc<Session>, request: &Request<'_>) {
-        self.add(request, ItemKind::Write);
+        self.encode_request(request, ItemKind::Write);
         self.assign_to(session);
     }
 
     pub(crate) fn push_blocked_write(&mut self, session: &Rc<Session>, request: &Request<'_>) {
-        self.add(request, ItemKind::BlockedWrite);
+        self.encode_request(request, ItemKind::BlockedWrite);
         self.assign_to(session);
     }
 
     /// Adds a read for a blocked client, after the write that may serve it.
     pub(crate) fn push_blocked_read(&mut self, session: &Rc<Session>, request: &Request<'_>) {
-        self.add(request, ItemKind::BlockedRead);
+        self.encode_request(request, ItemKind::BlockedRead);
         self.assign_to(session);
     }
 
     /// Adds a read that follows a write of its own connection.
     pub(crate) fn push_read(&mut self, session: &Rc<Session>, request: &Request<'_>) {
-        self.add(request, ItemKind::Read);
+        self.encode_request(request, ItemKind::Read);
         self.assign_to(session);
     }
 
@@ -205,23 +213,23 @@ impl Batch {
         write(&mut Writer::new(&mut self.pipelined_reads, session.protocol.get()));
         let len = (self.pipelined_reads.len() - start) as u32;
         self.spans.push(Span { start: 0, len });
-        self.push(ItemKind::ReadyReply, (0, 0), None, (start, self.spans.len() - 1));
+        self.push_item(ItemKind::ReadyReply, (0, 0), None, (start, self.spans.len() - 1));
     }
 
     /// Adds a whole transaction. `exec` is the registry index of `EXEC`, and `name` its name as
-    /// sent. A command for which `refused` returns an error is replaced by that error reply.
+    /// sent. A command for which `rejection_for` returns an error is replaced by that error reply.
     pub(crate) fn push_transaction(
         &mut self,
         session: &Rc<Session>,
         transaction: &Transaction,
         (exec, name): (u16, &[u8]),
-        refused: impl Fn(&Request<'_>) -> Option<CommandError>,
+        rejection_for: impl Fn(&Request<'_>) -> Option<CommandError>,
     ) {
         let (start, first_span) = (self.pipelined_reads.len(), self.spans.len());
         self.pipelined_reads.extend_from_slice(name);
         self.spans.push(Span { start: 0, len: name.len() as u32 });
         let command_and_db = (exec, session.db.get());
-        self.push(
+        self.push_item(
             ItemKind::Exec(transaction.len() as u32),
             command_and_db,
             None,
@@ -231,9 +239,9 @@ impl Batch {
             encode_command(&mut self.payload, std::iter::once(&b"MULTI"[..]));
         }
         for (kind, request) in transaction.requests() {
-            match refused(&request) {
+            match rejection_for(&request) {
                 Some(error) => self.push_reply_item(session, |reply| reply.error(error.as_str())),
-                None => self.add(&request, kind),
+                None => self.encode_request(&request, kind),
             }
         }
         if transaction.writes() {
@@ -242,7 +250,8 @@ impl Batch {
         self.assign_to(session);
     }
 
-    fn add(&mut self, request: &Request<'_>, kind: ItemKind) {
+    /// Copies the request to the payload or the pipelined reads, and adds its item.
+    fn encode_request(&mut self, request: &Request<'_>, kind: ItemKind) {
         if kind.is_logged() && request.db != self.db {
             let db = request.db.to_string();
             encode_command(&mut self.payload, [b"SELECT" as &[u8], db.as_bytes()].into_iter());
@@ -257,19 +266,19 @@ impl Batch {
             encode_command(out, request.args.from(0));
             self.spans.extend(parse_spans(&out[start..]));
         }
-        let command_and_db = (request.number, request.db);
-        self.push(kind, command_and_db, request.prepared, (start, first_span));
+        let command_and_db = (request.command_index, request.db);
+        self.push_item(kind, command_and_db, request.prepared, (start, first_span));
     }
 
-    fn push(
+    fn push_item(
         &mut self,
         kind: ItemKind,
-        (number, db): (u16, u16),
+        (command_index, db): (u16, u16),
         prepared: Option<PreparedKey>,
         (start, first_span): (usize, usize),
     ) {
         self.items.push(Item {
-            number,
+            command_index,
             db,
             kind,
             prepared,
@@ -318,9 +327,9 @@ impl Batch {
         self.spans.clear();
         self.items.clear();
         self.client_ranges.clear();
-        self.internal.clear();
+        self.internal_commands.clear();
         self.script_caller.clear();
-        (self.reserved_bytes, self.budget) = (0, None);
+        (self.reserved_bytes, self.memory_budget) = (0, None);
         self.proposed = Bytes::new();
         self.times = None;
         self.received_at = None;
@@ -359,7 +368,7 @@ pub(crate) mod tests {
         quoris_resp::split_words(line.as_bytes(), &mut spans, &mut unescaped)
             .expect("the line splits into arguments");
         let args = Args::new(&unescaped, &spans);
-        let request = Request { args, encoded: None, number: 0, db, prepared: None };
+        let request = Request { args, encoded: None, command_index: 0, db, prepared: None };
         if writes {
             batch.push_write(session, &request);
         } else {

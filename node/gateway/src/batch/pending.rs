@@ -1,4 +1,7 @@
 //! Batches in flight, and the replies for those that fail.
+//!
+//! A batch is in flight from its proposal until it is applied or fails. Its *tag* is a sequence
+//! number that is proposed with it, and identifies it when the outcome is known.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -9,20 +12,21 @@ use super::{Batch, ItemKind};
 
 /// Batches that have been proposed, in the order of their tags.
 #[derive(Default)]
-pub(crate) struct Pending {
+pub(crate) struct PendingBatches {
     batches: VecDeque<(u64, Batch)>,
-    next_tag: u64,
+    last_tag: u64,
     /// Tags of timed-out batches. Their clients have been answered, but they may still be applied.
     in_doubt: BTreeSet<u64>,
+    /// Emptied batches, kept for their allocations.
     spare: Vec<Batch>,
 }
 
-impl Pending {
+impl PendingBatches {
     /// Registers a proposed batch and returns its tag.
     pub(crate) fn push(&mut self, batch: Batch) -> u64 {
-        self.next_tag += 1;
-        self.batches.push_back((self.next_tag, batch));
-        self.next_tag
+        self.last_tag += 1;
+        self.batches.push_back((self.last_tag, batch));
+        self.last_tag
     }
 
     /// Removes and returns the batch with this tag.
@@ -56,7 +60,7 @@ impl Pending {
 
     /// The tag of the batch that was proposed last.
     pub(crate) fn newest_tag(&self) -> u64 {
-        self.next_tag
+        self.last_tag
     }
 
     /// Returns the tags of the batches in flight, up to and including `newest`.
@@ -83,7 +87,7 @@ impl Pending {
     }
 }
 
-/// Why a batch was not applied under its tag.
+/// Why a proposed batch failed.
 #[derive(Clone, Debug)]
 pub(crate) enum Failure {
     /// It provably never reached the log. Holds the current leader, if known.
@@ -100,11 +104,11 @@ impl Failure {
 
     /// Returns the error reply for one command of the batch. `leader` is the current leader's
     /// client address.
-    pub(crate) fn reply(
+    pub(crate) fn error_reply(
         &self,
         kind: ItemKind,
         args: &Args<'_>,
-        key: Option<usize>,
+        key_index: Option<usize>,
         leader: Option<&(String, u16)>,
     ) -> CommandError {
         match (self, leader) {
@@ -112,7 +116,7 @@ impl Failure {
             // The command had no effect, so it is safe to retry.
             (Failure::Unknown, _) | (_, None) => crate::node_error::TRY_AGAIN,
             (Failure::NotAppended(_), Some((host, port))) => {
-                match key.and_then(|index| args.try_get(index)) {
+                match key_index.and_then(|index| args.try_get(index)) {
                     Some(key) => {
                         let slot = quoris_engine::Slot::of_key(key).number();
                         crate::node_error::moved(slot, host, *port)
@@ -133,14 +137,14 @@ mod tests {
     use crate::node_error;
 
     #[test]
-    fn a_failed_batch_never_claims_more_than_is_known() {
+    fn error_reply_depends_on_whether_the_write_may_have_committed() {
         let mut batch = mixed_batch();
         batch.close();
         let (write, read) = (&batch.items[0], &batch.items[1]);
         let leader = ("10.0.0.2".to_owned(), 7);
         let reply = |failure: &Failure, item: &super::super::Item| {
             let leader = failure.leader().map(|_| &leader);
-            failure.reply(item.kind, &batch.args(item), Some(1), leader)
+            failure.error_reply(item.kind, &batch.args(item), Some(1), leader)
         };
         let moved = Failure::NotAppended(Some(2));
         let slot = Slot::of_key(b"a").number();
@@ -153,7 +157,7 @@ mod tests {
 
     #[test]
     fn batches_are_found_by_tag_in_any_order() {
-        let mut pending = Pending::default();
+        let mut pending = PendingBatches::default();
         let tags: Vec<_> = (0..4).map(|_| pending.push(Batch::default())).collect();
         assert!(pending.take(tags[2]).is_some());
         assert!(pending.take(tags[2]).is_none());

@@ -1,5 +1,8 @@
 //! Clients blocked on keys: `BLPOP` and related commands, `XREAD` and `XREADGROUP`.
 //!
+//! A *waiter* is a blocked client, an *attempt* is one execution of its command, and a *batch*
+//! holds the commands that become one log entry.
+//!
 //! ```text
 //! the request     joins a batch like any write; this is the first attempt
 //! nothing found   the session blocks and is queued on each of its keys

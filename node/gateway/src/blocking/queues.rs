@@ -1,4 +1,7 @@
 //! Per-key FIFO queues of blocked clients, and their timeouts.
+//!
+//! A *waiter* is a blocked client. An *attempt* is one execution of its command, which is in flight
+//! until its log entry is applied.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -12,18 +15,20 @@ use super::{BlockState, UnblockReason, Waiter};
 use crate::gateway::{Gateway, KeyEventConsumer};
 use crate::session::{CloseState, ParkReason, Session};
 
-/// The waiters on one key, ordered by database and arrival.
+/// The waiters on one key, by database and arrival sequence number.
 type Queue = BTreeMap<(u16, u64), Rc<Session>>;
 
 /// All blocked clients of the node.
 #[derive(Default)]
 pub(crate) struct BlockedClients {
     by_key: RefCell<BTreeMap<Box<[u8]>, Queue>>,
+    /// The waiters that have a timeout, by deadline and arrival sequence number.
     deadlines: RefCell<BTreeMap<(Instant, u64), Rc<Session>>>,
     /// Number of blocked sessions.
     blocked_count: Cell<usize>,
     /// Number of sessions whose first attempt is in flight.
     first_attempt_count: Cell<usize>,
+    /// The arrival sequence number of the latest waiter.
     last_sequence: Cell<u64>,
     /// Keys whose waiters must be checked after the current entry is applied.
     pub(super) ready_keys: RefCell<Vec<(u16, Vec<u8>)>>,
@@ -37,9 +42,9 @@ impl BlockedClients {
     }
 
     /// Whether any blocked client can only be served by the shard's leader.
-    pub(crate) fn need_leader(&self) -> bool {
+    pub(crate) fn any_needs_leader(&self) -> bool {
         let needs_leader = |session: &Rc<Session>| {
-            session.block_state.borrow().waiter().is_some_and(|waiter| !waiter.is_readonly)
+            session.block_state.borrow().waiter().is_some_and(|waiter| !waiter.is_follower_servable)
         };
         self.first_attempt_count.get() > 0 || self.sessions().iter().any(needs_leader)
     }
@@ -76,18 +81,18 @@ impl BlockedClients {
         key: &[u8],
         (group, limit): (Option<Group>, usize),
     ) -> Vec<Rc<Session>> {
-        let mut first = Vec::new();
-        self.visit(db, key, |session, waiter| {
+        let mut waiters = Vec::new();
+        self.visit_waiters(db, key, |session, waiter| {
             if group.is_none_or(|group| group == waiter.group) && waiter.elements_min <= limit {
-                first.push(Rc::clone(session));
+                waiters.push(Rc::clone(session));
             }
-            first.len() < limit
+            waiters.len() < limit
         });
-        first
+        waiters
     }
 
     /// Calls `visit` for each servable waiter on `key`, in order, until it returns `false`.
-    pub(super) fn visit(
+    pub(super) fn visit_waiters(
         &self,
         db: u16,
         key: &[u8],
@@ -193,7 +198,7 @@ impl Gateway {
     /// flight.
     pub(crate) fn finish_first_attempt(&self, session: &Session) -> Option<UnblockReason> {
         let reason = match &mut *session.block_state.borrow_mut() {
-            BlockState::FirstAttempt(pending) => pending.take(),
+            BlockState::FirstAttempt(early_unblock) => early_unblock.take(),
             BlockState::None | BlockState::Blocked(_) => return None,
         };
         session.block_state.take();
@@ -215,7 +220,7 @@ impl Gateway {
         let sequence = self.blocked_clients.last_sequence.get() + 1;
         self.blocked_clients.last_sequence.set(sequence);
         waiter.sequence = sequence;
-        waiter.is_readonly = session.readonly.get() && waiter.is_reader;
+        waiter.is_follower_servable = session.readonly.get() && waiter.is_read_command;
         self.blocked_clients.add(session, &waiter);
         *session.block_state.borrow_mut() = BlockState::Blocked(Box::new(waiter));
         self.update_blocked_interest();
@@ -223,7 +228,7 @@ impl Gateway {
         if let Some(reason) = early_unblock {
             self.unblock_client(session, reason);
         }
-        session.resume();
+        session.wake_if_stalled();
     }
 
     /// Removes the session from all key queues without replying.

@@ -1,4 +1,7 @@
 //! Schedules the attempts that serve blocked clients.
+//!
+//! A *waiter* is a blocked client. An *attempt* runs its command again as part of the open batch,
+//! the commands that will become the next log entry.
 
 use std::rc::Rc;
 
@@ -15,16 +18,18 @@ use crate::registry::CommandEntry;
 use crate::session::Session;
 
 impl Gateway {
-    /// Adds attempts for the waiters that the open batch's items from index `first` onward may
+    /// Adds attempts for the waiters that the open batch's items from index `first_item` onward may
     /// serve.
-    pub(crate) fn enqueue_wakeups(&self, first: usize) {
+    pub(crate) fn enqueue_wakeups(&self, first_item: usize) {
         if self.blocked_clients.is_empty() {
             return;
         }
         let mut keys = Vec::new();
         let open_batch = self.open_batch.borrow();
-        for item in open_batch.items[first..].iter().filter(|item| item.kind == ItemKind::Write) {
-            let entry = self.registry.entry(item.number);
+        for item in
+            open_batch.items[first_item..].iter().filter(|item| item.kind == ItemKind::Write)
+        {
+            let entry = self.registry.entry(item.command_index);
             let group = pushed_group(entry);
             for_each_pushed_key(entry, &open_batch.args(item), |key, limit| {
                 keys.push((item.db, key.to_vec(), (group, limit)));
@@ -54,22 +59,25 @@ impl Gateway {
         let mut state = session.block_state.borrow_mut();
         let Some(waiter) = state.waiter_mut() else { return };
         waiter.attempt_in_flight = true;
-        let retry_args = waiter.attempt_args(self.registry.entry(waiter.number), key);
+        let retry_args = waiter.attempt_args(self.registry.entry(waiter.command_index), key);
         let mut bytes = Vec::new();
         encode_command(&mut bytes, retry_args.iter().map(Vec::as_slice));
         let spans = parse_spans(&bytes);
         let request = Request {
             args: Args::new(&bytes, &spans),
             encoded: Some((&bytes, &spans)),
-            number: waiter.number,
+            command_index: waiter.command_index,
             db: waiter.db,
             prepared: None,
         };
-        if self.registry.entry(waiter.number).needs_budget {
+        if self.registry.entry(waiter.command_index).needs_budget {
             self.add_budget();
         }
-        let push =
-            if waiter.is_reader { Batch::push_blocked_read } else { Batch::push_blocked_write };
+        let push = if waiter.is_read_command {
+            Batch::push_blocked_read
+        } else {
+            Batch::push_blocked_write
+        };
         push(&mut self.open_batch.borrow_mut(), session, &request);
     }
 
@@ -135,8 +143,12 @@ impl Gateway {
         let (routes, is_leader) = (self.routes(), self.shard.group().is_leader());
         self.unblock_clients(|session, waiter| {
             let slot = Slot::of_key(waiter.keys().next()?);
-            let route =
-                routes.decide(slot, is_leader, waiter.is_readonly, session.is_encrypted.get());
+            let route = routes.route_slot(
+                slot,
+                is_leader,
+                waiter.is_follower_servable,
+                session.is_encrypted.get(),
+            );
             if self.shard.must_hold(slot, is_leader, &route) {
                 return None;
             }

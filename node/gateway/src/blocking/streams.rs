@@ -1,5 +1,8 @@
 //! Clients blocked on streams.
 //!
+//! A *waiter* is a blocked client, and an *attempt* runs its command again as part of a batch (a
+//! log entry).
+//!
 //! `XREAD` consumes nothing, so one new entry serves all of its waiters, and it is not logged.
 //! After an `XADD` it is added to the same batch as a read. A key changed in any other way is read
 //! after the change is applied. Followers only use the second path, for `READONLY` clients.
@@ -70,9 +73,9 @@ impl Gateway {
 
     /// Runs a waiter's `XREAD` and returns the reply, unless it is null or an error.
     fn read_for_waiter(&self, session: &Rc<Session>, waiter: &Waiter) -> Option<Vec<u8>> {
-        let (entry, args) = (self.registry.entry(waiter.number), waiter.args());
+        let (entry, args) = (self.registry.entry(waiter.command_index), waiter.args());
         let now = Instant::now();
-        let (now_ms, mut timer) = (self.shard.ms_at(now), CommandTimer::new(self, now));
+        let (now_ms, mut timer) = (self.shard.time_ms_at(now), CommandTimer::new(self, now));
         let mut reply = Vec::new();
         let mut writer = Writer::new(&mut reply, session.protocol.get());
         let params = self.read_params(session, entry, waiter.db, now_ms);
@@ -80,8 +83,8 @@ impl Gateway {
         if result.is_err() || is_null_reply(&reply) {
             return None;
         }
-        let time = Some(timer.after_retry(entry));
-        let executed = ExecutedCommand { session, entry, args, db: waiter.db, time };
+        let duration = Some(timer.after_retry(entry));
+        let executed = ExecutedCommand { session, entry, args, db: waiter.db, duration };
         self.after_blocked_command(&executed);
         self.record_reply_size(reply.len(), &executed);
         Some(reply)
@@ -90,8 +93,8 @@ impl Gateway {
     /// Returns the servable `XREAD` waiters on `key`.
     fn readers(&self, db: u16, key: &[u8]) -> Vec<Rc<Session>> {
         let mut readers = Vec::new();
-        self.blocked_clients.visit(db, key, |session, waiter| {
-            if waiter.is_reader {
+        self.blocked_clients.visit_waiters(db, key, |session, waiter| {
+            if waiter.is_read_command {
                 readers.push(Rc::clone(session));
             }
             true
@@ -102,7 +105,7 @@ impl Gateway {
     /// Returns the servable `XREADGROUP` waiters on `key`, by consumer group.
     fn consumers(&self, db: u16, key: &[u8]) -> BTreeMap<Vec<u8>, Vec<Rc<Session>>> {
         let mut consumers = BTreeMap::<Vec<u8>, Vec<Rc<Session>>>::new();
-        self.blocked_clients.visit(db, key, |session, waiter| {
+        self.blocked_clients.visit_waiters(db, key, |session, waiter| {
             if let Some(group) = &waiter.consumer_group {
                 consumers.entry(group.clone()).or_default().push(Rc::clone(session));
             }

@@ -1,4 +1,4 @@
-//! The state of one blocked command.
+//! The state of one blocked command (a *waiter*). An *attempt* is one execution of that command.
 
 use quoris_engine::commands::blocking;
 use quoris_engine::commands::streams::blocking_reads;
@@ -54,22 +54,23 @@ impl BlockState {
 /// A blocked command.
 pub(crate) struct Waiter {
     /// The command's registry index.
-    pub(crate) number: u16,
+    pub(crate) command_index: u16,
     pub(crate) db: u16,
     /// The command's group. Values of other types cannot serve it.
     pub(crate) group: Group,
     /// The command only reads, so serving it does not affect other waiters.
-    pub(crate) is_reader: bool,
+    pub(crate) is_read_command: bool,
     /// It is a read on a `READONLY` connection, which a follower may serve.
-    pub(crate) is_readonly: bool,
+    pub(crate) is_follower_servable: bool,
     /// The consumer group of `XREADGROUP`.
     pub(crate) consumer_group: Option<Vec<u8>>,
+    /// The RESP encoding of the command to retry, and the offsets of its arguments.
     bytes: Vec<u8>,
     spans: Vec<Span>,
     /// The command as the client sent it if that differs from `bytes`, otherwise empty.
     original: Vec<u8>,
     /// Argument indexes of the keys that it waits on.
-    keys: Vec<usize>,
+    key_indexes: Vec<usize>,
     /// Number of elements that a key must hold to serve it.
     pub(crate) elements_min: usize,
     /// Arrival order within the key queues.
@@ -83,7 +84,7 @@ pub(crate) struct Waiter {
 impl Waiter {
     /// Approximate bytes held for the blocked command, including its entries in the key queues.
     pub(crate) fn memory_usage(&self) -> usize {
-        2 * self.bytes.len() + self.original.len() + self.keys.len() * QUEUE_ENTRY_BYTES
+        2 * self.bytes.len() + self.original.len() + self.key_indexes.len() * QUEUE_ENTRY_BYTES
     }
 
     /// Creates the waiter for a command that just found nothing. Its timeout starts at `now`.
@@ -94,29 +95,30 @@ impl Waiter {
         (engine, now, now_ms): (&Engine, Instant, u64),
     ) -> Waiter {
         let mut waiter = Waiter {
-            number: entry.number,
+            command_index: entry.command_index,
             db,
             group: entry.command.spec.group,
-            is_reader: matches!(entry.command.run, Run::Read(_)),
-            is_readonly: false,
+            is_read_command: matches!(entry.command.run, Run::Read(_)),
+            is_follower_servable: false,
             consumer_group: None,
             bytes: Vec::new(),
             spans: Vec::new(),
             original: Vec::new(),
-            keys: Vec::new(),
+            key_indexes: Vec::new(),
             elements_min: 1,
             sequence: 0,
             deadline: None,
             attempt_in_flight: false,
             pending_unblock: None,
         };
-        let millis = if waiter.group == Group::Stream {
+        let timeout_ms = if waiter.group == Group::Stream {
             waiter.init_stream_read(args, blocking_reads::blocked_read(engine, db, now_ms, *args))
         } else {
             waiter.init_pop(entry, args)
         };
         // A deadline that overflows the clock means no timeout.
-        waiter.deadline = millis.and_then(|millis| now.checked_add(Duration::from_millis(millis)));
+        waiter.deadline =
+            timeout_ms.and_then(|timeout_ms| now.checked_add(Duration::from_millis(timeout_ms)));
         waiter.spans = parse_spans(&waiter.bytes);
         waiter
     }
@@ -127,11 +129,11 @@ impl Waiter {
         encode_command(&mut self.bytes, args.from(0));
         if let Some(spec) = &entry.command.spec.key_specs[0] {
             // The command has run once, so its arguments are valid.
-            let _ = spec.find_in(args.len(), |index| args.get(index), &mut self.keys);
+            let _ = spec.find_in(args.len(), |index| args.get(index), &mut self.key_indexes);
         }
         self.elements_min = blocking::min_elements(&entry.command.spec, args);
         let timeout_index = blocking::timeout_index(&entry.command.spec, args);
-        blocking::timeout(args.get(timeout_index), 0).ok().flatten()
+        blocking::parse_timeout(args.get(timeout_index), 0).ok().flatten()
     }
 
     /// Initializes the waiter for a stream command. Returns its timeout in milliseconds.
@@ -145,9 +147,9 @@ impl Waiter {
         if !args.from(0).eq(blocked_read.retry_args.iter().map(Vec::as_slice)) {
             encode_command(&mut self.original, args.from(0));
         }
-        self.keys = blocked_read.keys.collect();
+        self.key_indexes = blocked_read.keys.collect();
         self.consumer_group = blocked_read.group;
-        Some(blocked_read.block_ms).filter(|millis| *millis > 0)
+        Some(blocked_read.block_ms).filter(|timeout_ms| *timeout_ms > 0)
     }
 
     pub(crate) fn args(&self) -> Args<'_> {
@@ -163,7 +165,7 @@ impl Waiter {
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.keys.iter().map(move |index| self.args().get(*index))
+        self.key_indexes.iter().map(move |index| self.args().get(*index))
     }
 
     /// Returns the command rewritten to name only `key`. Stream commands keep all of their keys.
@@ -175,8 +177,8 @@ impl Waiter {
         let has_numkeys = entry.command.spec.key_specs[0].is_some_and(|spec| {
             matches!((spec.begin, spec.find), (BeginSearch::Index(_), FindKeys::Count { .. }))
         });
-        let first = self.keys.first().copied().unwrap_or(args.len());
-        let after_keys = self.keys.last().map_or(first, |last| last + 1);
+        let first = self.key_indexes.first().copied().unwrap_or(args.len());
+        let after_keys = self.key_indexes.last().map_or(first, |last| last + 1);
         let mut rewritten: Vec<Vec<u8>> = args.from(0).take(first).map(<[u8]>::to_vec).collect();
         if has_numkeys && let Some(count) = rewritten.last_mut() {
             *count = b"1".to_vec();
@@ -206,7 +208,7 @@ mod tests {
         quoris_resp::split_words(line.as_bytes(), &mut spans, &mut buffer)
             .expect("the line splits into arguments");
         let args = Args::new(&buffer, &spans);
-        let entry = registry.find(&args).expect("a command");
+        let entry = registry.find(&args).expect("the command is registered");
         Waiter::new(entry, &args, 0, (&empty_engine([0; 16]), Instant::now(), 1))
     }
 
@@ -231,7 +233,7 @@ mod tests {
         ];
         for (line, key, expected) in table {
             let waiter = waiter(&registry, line);
-            let args = waiter.attempt_args(registry.entry(waiter.number), key.as_bytes());
+            let args = waiter.attempt_args(registry.entry(waiter.command_index), key.as_bytes());
             let args: Vec<_> = args.iter().map(|arg| String::from_utf8_lossy(arg)).collect();
             assert_eq!(args.join(" "), expected);
         }
@@ -268,12 +270,12 @@ mod tests {
     fn xread_waits_on_all_of_its_streams() {
         let registry = Registry::new(commands::FAMILIES);
         let plain = waiter(&registry, "XREAD BLOCK 0 STREAMS a b 0 $");
-        assert!(plain.keys().eq([b"a", b"b"]) && plain.is_reader);
+        assert!(plain.keys().eq([b"a", b"b"]) && plain.is_read_command);
         assert_eq!((plain.deadline, &plain.consumer_group), (None, &None));
         plain.with_original_args(|args| assert_eq!(args.get(6), b"0"));
         plain.with_original_args(|args| assert_eq!(args.get(7), b"$"));
         let consumer = waiter(&registry, "XREADGROUP GROUP g c BLOCK 10 STREAMS a >");
-        assert!(consumer.deadline.is_some() && !consumer.is_reader);
+        assert!(consumer.deadline.is_some() && !consumer.is_read_command);
         assert_eq!(consumer.consumer_group.as_deref(), Some(&b"g"[..]));
     }
 }

@@ -107,7 +107,7 @@ fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
 }
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "COMMANDLOG", HELP_LINES);
+    help::write_help(reply, "COMMANDLOG", HELP_LINES);
     Ok(Outcome::Done)
 }
 

@@ -122,9 +122,9 @@ fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         shard.sync_settings();
     }
     let patterns: Vec<_> = args.from(2).map(String::from_utf8_lossy).collect();
-    let found = cx.gateway.config.borrow().get(patterns.iter().map(AsRef::as_ref));
-    reply.map(found.len());
-    for (name, value) in found {
+    let directives = cx.gateway.config.borrow().get(patterns.iter().map(AsRef::as_ref));
+    reply.map(directives.len());
+    for (name, value) in directives {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
     }
@@ -132,7 +132,7 @@ fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
 }
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "CONFIG", HELP_LINES);
+    help::write_help(reply, "CONFIG", HELP_LINES);
     Ok(Outcome::Done)
 }
 
@@ -141,8 +141,8 @@ fn resetstat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result
     cx.gateway.instruments.slots.reset();
     cx.gateway.defrag.keys_moved.set(0);
     cx.gateway.shard.stats.reset();
-    cx.gateway.shard.reclaim.reset_stats();
-    cx.gateway.shard.budget.reset();
+    cx.gateway.shard.lazy_free.reset_stats();
+    cx.gateway.shard.background_stats.reset();
     cx.gateway.shard.engine.borrow().lookups().reset();
     reply.ok();
     Ok(Outcome::Done)
@@ -166,13 +166,13 @@ fn store_users_in_config(gateway: &Gateway) {
     if config.aclfile().is_some() || !gateway.users.has_configured_users(&config) {
         return;
     }
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let to_text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let table = gateway.users.acl_table();
     let configured =
         table.describe(RuleFormat::Exact).map(|((kind, name), rules)| ConfiguredUser {
             principal_kind: kind,
-            name: text(name),
-            rules: text(&rules).split(' ').map(str::to_owned).collect(),
+            name: to_text(name),
+            rules: to_text(&rules).split(' ').map(str::to_owned).collect(),
         });
     config.set_users(configured.collect());
 }
@@ -194,7 +194,7 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     change.notices.iter().for_each(|notice| tracing::warn!("CONFIG SET: {notice}"));
     let is_leader = cx.gateway.shard.group().is_leader();
     let request = setting_command(&change, &cx.gateway.config.borrow());
-    if !is_leader && let Err(error) = check_follower(cx.gateway, &change) {
+    if !is_leader && let Err(error) = reject_replicated_change(cx.gateway, &change) {
         cx.gateway.config.borrow_mut().undo(change);
         return Err(to_command_error(error));
     }
@@ -202,10 +202,10 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     let is_replicated_change = request.len() > 1 && is_leader;
     // Check the arguments, not the change: the cluster's password may differ from this node's
     // configuration.
-    let is_password =
+    let sets_password =
         pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(PASSWORD_DIRECTIVE.as_bytes()));
     // Each of these is asynchronous and can fail, so at most one is allowed per call.
-    let async_steps = [listener_directive.is_some(), is_replicated_change, is_password]
+    let async_steps = [listener_directive.is_some(), is_replicated_change, sets_password]
         .into_iter()
         .filter(|is_needed| *is_needed)
         .count();
@@ -218,31 +218,31 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         });
     }
     let reload_tls = pairs.iter().any(|(name, _)| name.to_ascii_lowercase().starts_with(b"tls-"));
-    if let Err(error) = apply(cx.gateway, &change, reload_tls) {
+    if let Err(error) = apply_change(cx.gateway, &change, reload_tls) {
         roll_back(cx.gateway, &change);
         return Err(to_command_error(error));
     }
-    if is_password {
+    if sets_password {
         return Ok(set_password(cx, change));
     }
     if let Some(name) = listener_directive {
         let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
         return Ok(Outcome::Async(Box::pin(async move {
-            let before = gateway.ports.get();
-            let ports = ports_after(&change, &gateway.config.borrow(), before);
+            let previous_ports = gateway.ports.get();
+            let ports = ports_after(&change, &gateway.config.borrow(), previous_ports);
             if rebind_listeners(&gateway, ports).await.is_none() {
                 roll_back(&gateway, &change);
                 // Best effort: these ports worked before.
-                let _ = rebind_listeners(&gateway, before).await;
+                let _ = rebind_listeners(&gateway, previous_ports).await;
                 let reason = if name == "bind" { BIND_FAILED } else { LISTEN_FAILED };
                 return Err(to_command_error(SetError::failed(name, reason)));
             }
-            commit(&gateway, &change);
+            complete_change(&gateway, &change);
             gateway.reply(&session, |reply| reply.simple("OK"));
             Ok(())
         })));
     }
-    commit(cx.gateway, &change);
+    complete_change(cx.gateway, &change);
     if is_replicated_change {
         return Ok(Outcome::Write(request));
     }
@@ -263,7 +263,7 @@ pub(crate) fn as_replicated_write(config: &Config, args: &Args<'_>) -> Option<Ve
     for (name, _) in pairs {
         let name = quoris_config::table::lookup(str::from_utf8(name).ok()?)?.name;
         Settings::default().get(name)?;
-        command.extend([name.into(), updated.print(name)?.into_bytes()]);
+        command.extend([name.into(), updated.format_value(name)?.into_bytes()]);
     }
     Some(command)
 }
@@ -272,25 +272,26 @@ pub(crate) fn as_replicated_write(config: &Config, args: &Args<'_>) -> Option<Ve
 fn set_password(cx: &NodeCx<'_>, change: Change) -> Outcome {
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     let password =
-        gateway.config.borrow().requirepass().map(|word| [b">", word.as_bytes()].concat());
+        gateway.config.borrow().requirepass().map(|secret| [b">", secret.as_bytes()].concat());
     Outcome::Async(Box::pin(async move {
-        let committed = users::commit_change(&gateway, |gateway| {
+        let commit_result = users::commit_change(&gateway, |gateway| {
             let rules = [b"resetpass", password.as_deref().unwrap_or(b"nopass")];
-            let before = gateway.users.default();
-            let user =
-                before.with_rules(rules, gateway.rule_context()).expect("every password is valid");
+            let current_user = gateway.users.default();
+            let user = current_user
+                .with_rules(rules, gateway.rule_context())
+                .expect("every password is valid");
             // Propose nothing if the password is unchanged.
             let set = users::AclTable::from_entries(
-                Some(user).filter(|user| !user.has_same_rules(&before)),
+                Some(user).filter(|user| !user.has_same_rules(&current_user)),
                 Vec::new(),
             );
             Ok(Edit { set, ..Edit::default() })
         });
-        if let Err(error) = committed.await {
+        if let Err(error) = commit_result.await {
             roll_back(&gateway, &change);
             return Err(error);
         }
-        commit(&gateway, &change);
+        complete_change(&gateway, &change);
         gateway.reply(&session, |reply| reply.simple("OK"));
         Ok(())
     }))
@@ -298,7 +299,7 @@ fn set_password(cx: &NodeCx<'_>, change: Change) -> Outcome {
 
 /// Completes a change that can no longer fail: updates the components that keep a copy of their
 /// settings, and records an event for each directive.
-fn commit(gateway: &Gateway, change: &Change) {
+fn complete_change(gateway: &Gateway, change: &Change) {
     let config = gateway.config.borrow().clone();
     gateway.shard.group().set_stall_timeout(config.engine_stall_timeout());
     if change.changed.iter().any(|changed| changed.directive.name.starts_with("cluster-")) {
@@ -311,7 +312,7 @@ fn commit(gateway: &Gateway, change: &Change) {
         cluster.configure(options);
     }
     for directive in change.changed.iter().map(|changed| changed.directive) {
-        let value = if directive.sensitive { None } else { config.print(directive.name) };
+        let value = if directive.sensitive { None } else { config.format_value(directive.name) };
         let value = value.unwrap_or_else(|| "(redacted)".to_owned());
         gateway.event_log.record(Event::config_changed(directive.name, &value));
     }
@@ -319,9 +320,9 @@ fn commit(gateway: &Gateway, change: &Change) {
 
 /// Returns the client ports after a change. An unchanged `port` keeps its bound value, which the
 /// operating system may have assigned.
-fn ports_after(change: &Change, config: &Config, before: Ports) -> Ports {
+fn ports_after(change: &Change, config: &Config, previous_ports: Ports) -> Ports {
     Ports {
-        plain: if change.includes("port") { config.port() } else { before.plain },
+        plain: if change.includes("port") { config.port() } else { previous_ports.plain },
         tls: config.tls_port(),
     }
 }
@@ -332,11 +333,11 @@ async fn rebind_listeners(gateway: &Rc<Gateway>, ports: Ports) -> Option<()> {
     let config = gateway.config.borrow().clone();
     let addresses = bind_addresses(&config).ok()?;
     gateway.listeners.close().await;
-    let opened = gateway.listeners.bind(&addresses, ports).await;
-    let opened =
-        opened.inspect_err(|error| tracing::warn!(%error, "CONFIG SET failed to bind a listener"));
-    let (opened, ports) = opened.ok()?;
-    gateway.listeners.accept(gateway, opened);
+    let listeners = gateway.listeners.bind(&addresses, ports).await;
+    let listeners = listeners
+        .inspect_err(|error| tracing::warn!(%error, "CONFIG SET failed to bind a listener"));
+    let (listeners, ports) = listeners.ok()?;
+    gateway.listeners.accept(gateway, listeners);
     gateway.ports.set(ports);
     let cluster = gateway.cluster();
     // The bus port does not change.
@@ -353,7 +354,7 @@ fn to_command_error(error: SetError) -> CommandError {
 }
 
 /// Rejects changes to replicated settings, which only the leader can make.
-fn check_follower(gateway: &Gateway, change: &Change) -> Result<(), SetError> {
+fn reject_replicated_change(gateway: &Gateway, change: &Change) -> Result<(), SetError> {
     let engine = gateway.shard.engine.borrow();
     let is_replicated =
         |name: &&str| change.includes(name) && engine.settings().get(name).is_some();
@@ -372,7 +373,7 @@ fn check_follower(gateway: &Gateway, change: &Change) -> Result<(), SetError> {
 /// Reverts a change that has already been applied.
 fn roll_back(gateway: &Gateway, change: &Change) {
     gateway.config.borrow_mut().undo(change.clone());
-    if let Err(error) = apply(gateway, change, false) {
+    if let Err(error) = apply_change(gateway, change, false) {
         tracing::error!(%error, "failed to restore the configuration after a failed CONFIG SET");
     }
     // If the previous TLS configuration cannot be restored, the current one stays in effect.
@@ -383,13 +384,14 @@ fn roll_back(gateway: &Gateway, change: &Change) {
 
 fn apply_bus_encryption(gateway: &Gateway, config: &Config) {
     let cluster = gateway.cluster();
-    cluster.set_bus_encryption(bus_encryption(config, cluster.formation().is_bus_encrypted()));
+    cluster
+        .set_bus_encryption(bus_encryption(config, cluster.bootstrap_config().is_bus_encrypted()));
 }
 
 /// Applies the directives that components cache instead of reading them on use. If `reload_tls` is
 /// set, the command named a TLS directive, and the certificate files are reloaded even if no value
 /// changed.
-fn apply(gateway: &Gateway, change: &Change, reload_tls: bool) -> Result<(), SetError> {
+fn apply_change(gateway: &Gateway, change: &Change, reload_tls: bool) -> Result<(), SetError> {
     let config = gateway.config.borrow();
     if change.includes("appendfsync") {
         let result = gateway.shard.group().set_durability(durability(&config));
@@ -441,7 +443,7 @@ fn apply(gateway: &Gateway, change: &Change, reload_tls: bool) -> Result<(), Set
 fn setting_command(change: &Change, config: &Config) -> Vec<Vec<u8>> {
     let mut command = vec![SETTING_COMMAND.as_bytes().to_vec()];
     for name in Settings::NAMES.into_iter().filter(|name| change.includes(name)) {
-        let value = config.print(name).expect("a replicated setting is a directive");
+        let value = config.format_value(name).expect("a replicated setting is a directive");
         command.extend([name.as_bytes().to_vec(), value.into_bytes()]);
     }
     command
@@ -455,7 +457,8 @@ mod tests {
     fn replicated_settings_are_directives_that_the_engine_accepts() {
         let config = Config::default();
         for name in Settings::NAMES {
-            let value = config.print(name).unwrap_or_else(|| panic!("{name} is a directive"));
+            let value =
+                config.format_value(name).unwrap_or_else(|| panic!("{name} is a directive"));
             assert!(Settings::default().set(name, &value), "{name} {value}");
         }
     }

@@ -3,7 +3,7 @@
 use quoris_resp::Writer;
 
 /// Writes `lines` between Redis's standard header and footer.
-pub(super) fn write(reply: &mut Writer<'_>, container: &str, lines: &[&str]) {
+pub(super) fn write_help(reply: &mut Writer<'_>, container: &str, lines: &[&str]) {
     reply.array(lines.len() + 3);
     reply.simple(&format!("{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
     lines.iter().for_each(|line| reply.simple(line));

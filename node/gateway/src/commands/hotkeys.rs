@@ -109,22 +109,24 @@ const ALREADY_TRACKING: CommandError =
 const NOT_STOPPED: CommandError =
     CommandError::fixed("ERR hotkey tracking session in progress, stop tracking first");
 const NO_METRICS: CommandError = CommandError::fixed("ERR METRICS parameter is required");
-const METRICS_COUNT: CommandError = CommandError::fixed("ERR METRICS count must be > 0 and <= 2");
+const BAD_METRICS_COUNT: CommandError =
+    CommandError::fixed("ERR METRICS count must be > 0 and <= 2");
 const METRICS_UNKNOWN: CommandError =
     CommandError::fixed("ERR METRICS no valid metrics passed. Supported: CPU|NET");
 const METRICS_MISSING: CommandError =
     CommandError::fixed("ERR METRICS count does not match number of metric types provided");
-const CPU_TWICE: CommandError = CommandError::fixed("ERR METRICS CPU defined more than once!");
-const NET_TWICE: CommandError = CommandError::fixed("ERR METRICS NET defined more than once!");
+const DUPLICATE_CPU: CommandError = CommandError::fixed("ERR METRICS CPU defined more than once!");
+const DUPLICATE_NET: CommandError = CommandError::fixed("ERR METRICS NET defined more than once!");
 const BAD_COUNT: CommandError = CommandError::fixed("ERR COUNT must be between 1 and 64");
 const BAD_DURATION: CommandError =
     CommandError::fixed("ERR DURATION must be between 1 and 1000000");
 const BAD_RATIO: CommandError = CommandError::fixed("ERR SAMPLE ratio must be positive");
-const SLOTS_COUNT: CommandError =
+const BAD_SLOTS_COUNT: CommandError =
     CommandError::fixed("ERR SLOTS count must be between 1 and 16384");
-const SLOTS_TWICE: CommandError = CommandError::fixed("ERR SLOTS parameter already specified");
+const DUPLICATE_SLOTS_OPTION: CommandError =
+    CommandError::fixed("ERR SLOTS parameter already specified");
 const SLOTS_MISSING: CommandError = CommandError::fixed("ERR not enough slot numbers provided");
-const SLOT_TWICE: CommandError = CommandError::fixed("ERR duplicate slot number");
+const DUPLICATE_SLOT: CommandError = CommandError::fixed("ERR duplicate slot number");
 const BAD_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 const NO_CLUSTER: CommandError =
     CommandError::fixed("ERR SLOTS parameter cannot be used in non-cluster mode");
@@ -134,27 +136,27 @@ fn parse_bounded(text: &[u8], max: i64, error: CommandError) -> Result<i64> {
 }
 
 /// Parses the arguments of `HOTKEYS START`.
-fn parse(args: &Args<'_>) -> Result<HotKeysOptions> {
+fn parse_start_options(args: &Args<'_>) -> Result<HotKeysOptions> {
     let is_keyword = |index: usize, keyword: &str| {
-        args.try_get(index).is_some_and(|found| found.eq_ignore_ascii_case(keyword.as_bytes()))
+        args.try_get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(keyword.as_bytes()))
     };
     if !is_keyword(2, "metrics") || args.len() < 4 {
         return Err(NO_METRICS);
     }
-    let metrics = parse_bounded(args.get(3), 2, METRICS_COUNT)? as usize;
+    let metric_count = parse_bounded(args.get(3), 2, BAD_METRICS_COUNT)? as usize;
     let mut options = HotKeysOptions {
         by_time: false,
         by_traffic: false,
         count: 10,
         duration: None,
-        ratio: 1,
+        sample_ratio: 1,
         slots: None,
     };
     let mut index = 4;
-    for _ in 0..metrics {
+    for _ in 0..metric_count {
         let (metric, duplicate_error) = match () {
-            () if is_keyword(index, "cpu") => (&mut options.by_time, CPU_TWICE),
-            () if is_keyword(index, "net") => (&mut options.by_traffic, NET_TWICE),
+            () if is_keyword(index, "cpu") => (&mut options.by_time, DUPLICATE_CPU),
+            () if is_keyword(index, "net") => (&mut options.by_traffic, DUPLICATE_NET),
             () if index == args.len() => return Err(METRICS_MISSING),
             () => return Err(METRICS_UNKNOWN),
         };
@@ -171,10 +173,10 @@ fn parse(args: &Args<'_>) -> Result<HotKeysOptions> {
             let seconds = parse_bounded(value, 1_000_000, BAD_DURATION)?.unsigned_abs();
             options.duration = Some(Duration::from_secs(seconds));
         } else if is_keyword(index, "sample") {
-            options.ratio = parse_bounded(value, i32::MAX.into(), BAD_RATIO)?.unsigned_abs();
+            options.sample_ratio = parse_bounded(value, i32::MAX.into(), BAD_RATIO)?.unsigned_abs();
         } else if is_keyword(index, "slots") {
             if options.slots.is_some() {
-                return Err(SLOTS_TWICE);
+                return Err(DUPLICATE_SLOTS_OPTION);
             }
             let slots = parse_slots(args, index + 1)?;
             index += slots.len();
@@ -189,7 +191,7 @@ fn parse(args: &Args<'_>) -> Result<HotKeysOptions> {
 
 /// Parses the slot count at argument `index` and the slots that follow it.
 fn parse_slots(args: &Args<'_>, index: usize) -> Result<BTreeSet<u16>> {
-    let count = parse_bounded(args.get(index), SLOT_COUNT as i64, SLOTS_COUNT)? as usize;
+    let count = parse_bounded(args.get(index), SLOT_COUNT as i64, BAD_SLOTS_COUNT)? as usize;
     if args.len() - index - 1 < count {
         return Err(SLOTS_MISSING);
     }
@@ -198,7 +200,7 @@ fn parse_slots(args: &Args<'_>, index: usize) -> Result<BTreeSet<u16>> {
         let slot = parse_i64(text).and_then(|number| u16::try_from(number).ok());
         let slot = slot.filter(|slot| usize::from(*slot) < SLOT_COUNT).ok_or(BAD_SLOT)?;
         if !slots.insert(slot) {
-            return Err(SLOT_TWICE);
+            return Err(DUPLICATE_SLOT);
         }
     }
     Ok(slots)
@@ -210,7 +212,7 @@ fn start(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     if gateway.instruments.hotkeys.is_on() {
         return Err(ALREADY_TRACKING);
     }
-    let options = parse(&args)?;
+    let options = parse_start_options(&args)?;
     if options.slots.is_some() && !gateway.cluster().options().is_enabled {
         return Err(NO_CLUSTER);
     }
@@ -242,7 +244,7 @@ fn reset(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
 }
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "HOTKEYS", HELP_LINES);
+    help::write_help(reply, "HOTKEYS", HELP_LINES);
     Ok(Outcome::Done)
 }
 
@@ -257,7 +259,7 @@ fn get(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outco
         let elapsed = Instant::now().saturating_duration_since(tracker.started_at);
         (elapsed, cx.gateway.instruments.process().cpu())
     };
-    let (elapsed, cpu) = tracker.ended.unwrap_or_else(measure_now);
+    let (elapsed, cpu) = tracker.end_state.unwrap_or_else(measure_now);
     let fields = numeric_fields(tracker, elapsed, cpu);
     let lists = [
         (
@@ -270,8 +272,8 @@ fn get(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outco
     let lists = lists.into_iter().filter(|(is_enabled, _, _)| *is_enabled);
     reply.array(1);
     reply.map(3 + fields.len() + lists.clone().count());
-    write_number(reply, "tracking-active", u64::from(tracker.ended.is_none()));
-    write_number(reply, "sample-ratio", tracker.options.ratio);
+    write_number(reply, "tracking-active", u64::from(tracker.end_state.is_none()));
+    write_number(reply, "sample-ratio", tracker.options.sample_ratio);
     reply.bulk(b"selected-slots");
     write_slots(reply, tracker.options.slots.as_ref());
     fields.iter().for_each(|(name, number)| write_number(reply, name, *number));
@@ -294,32 +296,41 @@ fn numeric_fields(
     cpu: CpuUse,
 ) -> Vec<(&'static str, u64)> {
     let options = &tracker.options;
-    let (is_selected, is_sampled) = (options.slots.is_some(), options.ratio > 1);
-    let millis = |now: Duration, before: Duration| now.saturating_sub(before).as_millis() as u64;
+    let (has_slot_filter, is_sampled) = (options.slots.is_some(), options.sample_ratio > 1);
+    let elapsed_ms =
+        |now: Duration, before: Duration| now.saturating_sub(before).as_millis() as u64;
     let (all, selected, sampled) = (tracker.all, tracker.selected, tracker.sampled);
     let fields = [
         (
-            options.by_time && is_selected && is_sampled,
+            options.by_time && has_slot_filter && is_sampled,
             "sampled-commands-selected-slots-us",
             sampled.micros(),
         ),
-        (options.by_time && is_selected, "all-commands-selected-slots-us", selected.micros()),
+        (options.by_time && has_slot_filter, "all-commands-selected-slots-us", selected.micros()),
         (true, "all-commands-all-slots-us", all.micros()),
         (
-            options.by_traffic && is_selected && is_sampled,
+            options.by_traffic && has_slot_filter && is_sampled,
             "net-bytes-sampled-commands-selected-slots",
             sampled.bytes(),
         ),
         (
-            options.by_traffic && is_selected,
+            options.by_traffic && has_slot_filter,
             "net-bytes-all-commands-selected-slots",
             selected.bytes(),
         ),
         (true, "net-bytes-all-commands-all-slots", all.bytes()),
         (true, "collection-start-time-unix-ms", tracker.started_ms),
         (true, "collection-duration-ms", elapsed.as_millis() as u64),
-        (options.by_time, "total-cpu-time-user-ms", millis(cpu.user, tracker.cpu_at_start.user)),
-        (options.by_time, "total-cpu-time-sys-ms", millis(cpu.system, tracker.cpu_at_start.system)),
+        (
+            options.by_time,
+            "total-cpu-time-user-ms",
+            elapsed_ms(cpu.user, tracker.cpu_at_start.user),
+        ),
+        (
+            options.by_time,
+            "total-cpu-time-sys-ms",
+            elapsed_ms(cpu.system, tracker.cpu_at_start.system),
+        ),
         (options.by_traffic, "total-net-bytes", sampled.bytes()),
     ];
     let included = fields.into_iter().filter(|(is_included, _, _)| *is_included);

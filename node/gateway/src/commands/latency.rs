@@ -15,7 +15,7 @@ const FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flag
 const SPECIAL_TIPS: &[&str] =
     &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"];
 
-const fn sub(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
+const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     Spec::new(name, Group::Server, since, summary).sub_args(&[]).flags(FLAGS).tips(SPECIAL_TIPS)
 }
 
@@ -30,18 +30,21 @@ const LATENCY: NodeCommand = NodeCommand::container(
 subcommands!(SUBCOMMANDS: 7 = [DOCTOR, GRAPH, HELP, HISTOGRAM, HISTORY, LATEST, RESET]);
 
 /// LATENCY DOCTOR
-const DOCTOR: NodeCommand =
-    NodeCommand::new(sub("doctor", "2.8.13", "Returns a human-readable latency report."), doctor);
+const DOCTOR: NodeCommand = NodeCommand::new(
+    subcommand_spec("doctor", "2.8.13", "Returns a human-readable latency report."),
+    doctor,
+);
 
 /// LATENCY GRAPH event
 const GRAPH: NodeCommand = NodeCommand::new(
-    sub("graph", "2.8.13", "Returns a latency graph for an event.").sub_args(&[string("event")]),
+    subcommand_spec("graph", "2.8.13", "Returns a latency graph for an event.")
+        .sub_args(&[string("event")]),
     graph,
 );
 
 /// LATENCY HELP
 const HELP: NodeCommand = NodeCommand::new(
-    sub("help", "2.8.13", "Lists the subcommands.")
+    subcommand_spec("help", "2.8.13", "Lists the subcommands.")
         .flags(Flags::LOADING.or(Flags::STALE))
         .tips(&[]),
     show_help,
@@ -49,7 +52,7 @@ const HELP: NodeCommand = NodeCommand::new(
 
 /// `LATENCY HISTOGRAM [command ...]`
 const HISTOGRAM: NodeCommand = NodeCommand::new(
-    sub("histogram", "7.0.0", "Returns the latency distribution of commands.")
+    subcommand_spec("histogram", "7.0.0", "Returns the latency distribution of commands.")
         .sub_args(&[string("command").optional().multiple()])
         .complexity(
             "O(N) where N is the number of commands with latency information being retrieved.",
@@ -59,17 +62,20 @@ const HISTOGRAM: NodeCommand = NodeCommand::new(
 
 /// LATENCY HISTORY event
 const HISTORY: NodeCommand = NodeCommand::new(
-    sub("history", "2.8.13", "Returns the samples of an event.").sub_args(&[string("event")]),
+    subcommand_spec("history", "2.8.13", "Returns the samples of an event.")
+        .sub_args(&[string("event")]),
     history,
 );
 
 /// LATENCY LATEST
-const LATEST: NodeCommand =
-    NodeCommand::new(sub("latest", "2.8.13", "Returns the newest sample of every event."), latest);
+const LATEST: NodeCommand = NodeCommand::new(
+    subcommand_spec("latest", "2.8.13", "Returns the newest sample of every event."),
+    latest,
+);
 
 /// `LATENCY RESET [event ...]`
 const RESET: NodeCommand = NodeCommand::new(
-    sub("reset", "2.8.13", "Resets the latency samples.")
+    subcommand_spec("reset", "2.8.13", "Resets the latency samples.")
         .sub_args(&[string("event").optional().multiple()])
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum"]),
     reset,
@@ -111,7 +117,7 @@ fn graph(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
 }
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "LATENCY", HELP_LINES);
+    help::write_help(reply, "LATENCY", HELP_LINES);
     Ok(Outcome::Done)
 }
 
@@ -165,8 +171,8 @@ fn histogram(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
         args.len() == 2 || args.from(2).any(names_command)
     };
     let (map_start, mut pairs) = (reply.open(), 0);
-    cx.gateway.stats.for_each_command(|number, stats| {
-        let entry = registry.entry(number);
+    cx.gateway.stats.for_each_command(|command_index, stats| {
+        let entry = registry.entry(command_index);
         if stats.latency.is_some() && is_selected(entry) {
             reply.bulk(entry.full_name().as_bytes());
             write_histogram(stats, reply);
@@ -178,7 +184,7 @@ fn histogram(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
 }
 
 fn write_histogram(stats: &CommandStats, reply: &mut Writer<'_>) {
-    let buckets = buckets(stats.latency.iter().flat_map(Histogram::cumulative));
+    let buckets = redis_buckets(stats.latency.iter().flat_map(Histogram::cumulative));
     reply.map(2);
     reply.bulk(b"calls");
     reply.integer(buckets.last().map_or(0, |(_, count)| *count as i64));
@@ -192,7 +198,7 @@ fn write_histogram(stats: &CommandStats, reply: &mut Writer<'_>) {
 
 /// Merges buckets, given as upper bounds in nanoseconds with cumulative counts, into Redis's: one
 /// per power of two, labeled with its upper bound in microseconds.
-fn buckets(cumulative: impl Iterator<Item = (u64, u64)>) -> Vec<(u64, u64)> {
+fn redis_buckets(cumulative: impl Iterator<Item = (u64, u64)>) -> Vec<(u64, u64)> {
     let mut merged: Vec<(u64, u64)> = Vec::new();
     for (nanos, count) in cumulative {
         // Redis's label also includes the width of its finest bucket at that boundary.
@@ -208,7 +214,7 @@ fn buckets(cumulative: impl Iterator<Item = (u64, u64)>) -> Vec<(u64, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use super::buckets;
+    use super::redis_buckets;
     use crate::stats::Histogram;
 
     #[test]
@@ -218,6 +224,6 @@ mod tests {
             histogram.record(nanos, 1);
         }
         let expected = [(1, 1), (2, 2), (8, 3), (16, 4), (33, 5), (66, 6), (528, 8)];
-        assert_eq!(buckets(histogram.cumulative()), expected);
+        assert_eq!(redis_buckets(histogram.cumulative()), expected);
     }
 }

@@ -24,25 +24,25 @@ const MEMORY: NodeCommand = NodeCommand::container(
 
 subcommands!(SUBCOMMANDS: 6 = [DOCTOR, HELP, MALLOC_STATS, PURGE, STATS, USAGE]);
 
-const fn sub(name: &'static str, summary: &'static str) -> Spec {
+const fn subcommand_spec(name: &'static str, summary: &'static str) -> Spec {
     Spec::new(name, Group::Server, "4.0.0", summary).sub_args(&[])
 }
 
 /// MEMORY DOCTOR
 const DOCTOR: NodeCommand = NodeCommand::new(
-    sub("doctor", "Returns a human-readable memory report.").tips(SPECIAL_TIPS),
+    subcommand_spec("doctor", "Returns a human-readable memory report.").tips(SPECIAL_TIPS),
     doctor,
 );
 
 /// MEMORY HELP
 const HELP: NodeCommand = NodeCommand::new(
-    sub("help", "Lists the subcommands.").flags(Flags::LOADING.or(Flags::STALE)),
+    subcommand_spec("help", "Lists the subcommands.").flags(Flags::LOADING.or(Flags::STALE)),
     show_help,
 );
 
 /// MEMORY MALLOC-STATS
 const MALLOC_STATS: NodeCommand = NodeCommand::new(
-    sub("malloc-stats", "Returns the allocator's statistics.")
+    subcommand_spec("malloc-stats", "Returns the allocator's statistics.")
         .redis_difference("Returns a short summary instead of jemalloc's full report.")
         .complexity("Depends on how much memory is allocated, could be slow")
         .tips(SPECIAL_TIPS),
@@ -51,19 +51,21 @@ const MALLOC_STATS: NodeCommand = NodeCommand::new(
 
 /// MEMORY PURGE
 const PURGE: NodeCommand = NodeCommand::new(
-    sub("purge", "Releases unused memory to the operating system.")
+    subcommand_spec("purge", "Releases unused memory to the operating system.")
         .complexity("Depends on how much memory is allocated, could be slow")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     purge,
 );
 
 /// MEMORY STATS
-const STATS: NodeCommand =
-    NodeCommand::new(sub("stats", "Returns details about memory usage.").tips(SPECIAL_TIPS), stats);
+const STATS: NodeCommand = NodeCommand::new(
+    subcommand_spec("stats", "Returns details about memory usage.").tips(SPECIAL_TIPS),
+    stats,
+);
 
 /// `MEMORY USAGE key [SAMPLES count]`
 const USAGE: NodeCommand = NodeCommand::reading(
-    sub("usage", "Returns the memory usage of a key and its value.")
+    subcommand_spec("usage", "Returns the memory usage of a key and its value.")
         .redis_difference(
             "Exact regardless of `SAMPLES`, because collections track their size. In a script \
          that may write, it is an estimate that is identical on every replica.",
@@ -135,7 +137,7 @@ fn doctor(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
 }
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "MEMORY", HELP_LINES);
+    help::write_help(reply, "MEMORY", HELP_LINES);
     Ok(Outcome::Done)
 }
 
@@ -155,12 +157,12 @@ fn purge(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
 fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let instruments = &cx.gateway.instruments;
     let memory = instruments.measure_memory(cx.gateway.clock.unix_ms());
-    let (start, peak) = (instruments.memory_baseline.get(), instruments.memory_peak.get());
+    let (baseline, peak) = (instruments.memory_baseline.get(), instruments.memory_peak.get());
     let engine = cx.gateway.shard.engine.borrow();
     let keyspace = engine.keyspace();
     let databases = (0..keyspace.database_count()).map(|number| keyspace.database(number));
     let keys: usize = databases.map(quoris_engine::keyspace::Database::len).sum();
-    let dataset = memory.allocated.saturating_sub(start);
+    let dataset = memory.allocated.saturating_sub(baseline);
     let scripting = engine.scripting_stats();
     let difference = |of: u64, base: u64| StatValue::Bytes(of as i64 - base as i64);
     let ratio = |numerator, denominator| StatValue::Ratio(ratio_or_zero(numerator, denominator));
@@ -168,11 +170,11 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
     let fields = [
         ("peak.allocated", bytes(peak)),
         ("total.allocated", bytes(memory.allocated)),
-        ("startup.allocated", bytes(start)),
+        ("startup.allocated", bytes(baseline)),
         ("replication.backlog", bytes(cx.gateway.shard.group().log_memory_bytes() as u64)),
         ("replica.fullsync.buffer", bytes(0)),
         ("clients.slaves", bytes(0)),
-        ("clients.normal", bytes(cx.gateway.sessions.bytes() as u64)),
+        ("clients.normal", bytes(cx.gateway.sessions.memory_bytes() as u64)),
         ("cluster.links", bytes(0)),
         ("aof.buffer", bytes(0)),
         ("lua.caches", bytes(scripting.script_bytes as u64)),
@@ -180,7 +182,7 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
         ("script.VMs", bytes(scripting.interpreter_bytes as u64)),
         ("overhead.db.hashtable.lut", bytes(0)),
         ("overhead.db.hashtable.rehashing", bytes(0)),
-        ("overhead.total", bytes(start.min(memory.allocated))),
+        ("overhead.total", bytes(baseline.min(memory.allocated))),
         ("db.dict.rehashing.count", bytes(0)),
         ("keys.count", bytes(keys as u64)),
         ("keys.bytes-per-key", bytes(if keys == 0 { 0 } else { dataset / keys as u64 })),

@@ -24,19 +24,20 @@ const MODULE: NodeCommand = NodeCommand::container(
 
 subcommands!(SUBCOMMANDS: 5 = [HELP, LIST, LOAD, LOADEX, UNLOAD]);
 
-const fn sub(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
+const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     Spec::new(name, Group::Server, since, summary).sub_args(&[])
 }
 
 /// MODULE HELP
 const HELP: NodeCommand = NodeCommand::new(
-    sub("help", "5.0.0", "Lists the subcommands.").flags(Flags::LOADING.or(Flags::STALE)),
+    subcommand_spec("help", "5.0.0", "Lists the subcommands.")
+        .flags(Flags::LOADING.or(Flags::STALE)),
     show_help,
 );
 
 /// MODULE LIST
 const LIST: NodeCommand = NodeCommand::new(
-    sub("list", "4.0.0", "Lists the loaded modules.")
+    subcommand_spec("list", "4.0.0", "Lists the loaded modules.")
         .complexity("O(N) where N is the number of loaded modules.")
         .tips(&["nondeterministic_output_order"])
         .redis_difference("Always empty.")
@@ -46,16 +47,16 @@ const LIST: NodeCommand = NodeCommand::new(
 
 /// `MODULE LOAD path [arg …]`
 const LOAD: NodeCommand = NodeCommand::new(
-    sub("load", "4.0.0", "Loads a module.")
+    subcommand_spec("load", "4.0.0", "Loads a module.")
         .sub_args(&[string("path"), string("arg").optional().multiple()])
         .redis_difference(UNSUPPORTED_NOTE)
         .flags(LOAD_FLAGS),
-    refuse,
+    reject,
 );
 
 /// `MODULE LOADEX path [CONFIG name value …] [ARGS arg …]`
 const LOADEX: NodeCommand = NodeCommand::new(
-    sub("loadex", "7.0.0", "Loads a module with configuration parameters.")
+    subcommand_spec("loadex", "7.0.0", "Loads a module with configuration parameters.")
         .sub_args(&[
             string("path"),
             block("configs", &[string("name"), string("value")])
@@ -65,16 +66,16 @@ const LOADEX: NodeCommand = NodeCommand::new(
         ])
         .redis_difference(UNSUPPORTED_NOTE)
         .flags(LOAD_FLAGS),
-    refuse,
+    reject,
 );
 
 /// MODULE UNLOAD name
 const UNLOAD: NodeCommand = NodeCommand::new(
-    sub("unload", "4.0.0", "Unloads a module.")
+    subcommand_spec("unload", "4.0.0", "Unloads a module.")
         .sub_args(&[string("name")])
         .redis_difference("Always rejected: no modules can be loaded.")
         .flags(LOAD_FLAGS),
-    refuse,
+    reject,
 );
 
 const HELP_LINES: &[&str] = &[
@@ -89,7 +90,7 @@ const HELP_LINES: &[&str] = &[
 ];
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "MODULE", HELP_LINES);
+    help::write_help(reply, "MODULE", HELP_LINES);
     Ok(Outcome::Done)
 }
 
@@ -98,6 +99,6 @@ fn list(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outco
     Ok(Outcome::Done)
 }
 
-fn refuse(_: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+fn reject(_: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     Err(node_error::NO_MODULES)
 }

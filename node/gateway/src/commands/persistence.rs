@@ -57,12 +57,12 @@ fn save(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome>
     if saves.job().is_some() {
         return Err(node_error::SAVE_IN_PROGRESS);
     }
-    let mut ended = saves.subscribe_finished();
+    let mut finished = saves.subscribe_finished();
     saves.begin(SaveKind::Save);
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
         // Cannot fail: the sender lives as long as the node.
-        let _ = ended.changed().await;
+        let _ = finished.changed().await;
         if gateway.shard.saves.stats(SaveKind::Save).failed {
             return Err(node_error::SAVE_FAILED);
         }

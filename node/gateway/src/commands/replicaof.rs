@@ -65,12 +65,12 @@ const FAILOVER: NodeCommand = NodeCommand::new(
 fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     let is_no_one = args[1].eq_ignore_ascii_case(b"no") && args[2].eq_ignore_ascii_case(b"one");
-    let is_replica = gateway.upstream.is_on();
+    let is_replica = gateway.upstream.is_replica();
     if is_no_one && is_replica {
         return Ok(Outcome::Async(Box::pin(async move {
             gateway.set_master(None);
             // The client's next command may be a write.
-            while gateway.upstream.is_on() && gateway.upstream.master().is_none() {
+            while gateway.upstream.is_replica() && gateway.upstream.master().is_none() {
                 yield_now().await;
             }
             gateway.reply(&session, |reply| reply.simple("OK"));
@@ -95,7 +95,7 @@ fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
         {
             return Err(node_error::LOADING);
         }
-        if !is_replica && !is_empty(&gateway) {
+        if !is_replica && !is_node_empty(&gateway) {
             return Err(node_error::REPLICAOF_NOT_EMPTY);
         }
         gateway.set_master(master);
@@ -105,7 +105,7 @@ fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
 }
 
 /// Whether the node has no keys, no function libraries and no writes in flight.
-fn is_empty(gateway: &Gateway) -> bool {
+fn is_node_empty(gateway: &Gateway) -> bool {
     let libraries = gateway.shard.engine.borrow().scripting_stats().libraries;
     gateway.shard.key_count() == 0 && libraries == 0 && gateway.is_idle()
 }

@@ -104,7 +104,7 @@ fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
             if fsync_always {
                 return wait_for_followers(&gateway, &session, numreplicas, deadline).await;
             }
-            is_synced.set(numlocal > 0 && sync_before(&gateway, deadline).await);
+            is_synced.set(numlocal > 0 && sync_log(&gateway, deadline).await);
             if numreplicas > 0 || numlocal > 0 && !is_synced.get() {
                 sleep_until_deadline(deadline).await;
             }
@@ -127,12 +127,12 @@ fn parse_deadline(arg: &[u8]) -> Result<Option<Instant>> {
 }
 
 /// Syncs the log. Returns `false` on failure or if the deadline passes first.
-async fn sync_before(gateway: &Gateway, deadline: Option<Instant>) -> bool {
+async fn sync_log(gateway: &Gateway, deadline: Option<Instant>) -> bool {
     let group = gateway.shard.group();
-    let synced = group.sync();
+    let sync = group.sync();
     match deadline {
-        Some(deadline) => matches!(timeout_at(deadline, synced).await, Ok(Ok(()))),
-        None => synced.await.is_ok(),
+        Some(deadline) => matches!(timeout_at(deadline, sync).await, Ok(Ok(()))),
+        None => sync.await.is_ok(),
     }
 }
 
@@ -172,7 +172,7 @@ async fn unless_unblocked(session: &Session, wait: impl Future<Output = ()>) -> 
 /// How many followers have the client's last write.
 fn caught_up_followers(gateway: &Gateway, session: &Session) -> i64 {
     let replicated = gateway.shard.group().status().replicated;
-    let index = session.last_write.get().unwrap_or(0);
+    let index = session.last_write_index.get().unwrap_or(0);
     let has_write = |position: &LogPosition| position.index >= index;
     replicated.values().flatten().filter(|position| has_write(position)).count() as i64
 }
@@ -182,7 +182,7 @@ fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
     let (routes, tls) = (cx.gateway.routes(), cx.session.is_encrypted.get());
     let applied = status.applied.map_or(0, |position| position.index as i64);
     let upstream = &cx.gateway.upstream;
-    if cx.gateway.shard.is_leader() && !upstream.is_on() {
+    if cx.gateway.shard.is_leader() && !upstream.is_replica() {
         let followers: Vec<_> = status
             .replicated
             .iter()
@@ -212,6 +212,6 @@ fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
     reply.bulk(host.as_bytes());
     reply.integer(i64::from(port));
     reply.bulk(state);
-    reply.integer(if upstream.is_on() { upstream.offset.get() as i64 } else { applied });
+    reply.integer(if upstream.is_replica() { upstream.offset.get() as i64 } else { applied });
     Ok(Outcome::Done)
 }

@@ -44,28 +44,28 @@ const SHUTDOWN: NodeCommand = NodeCommand::new(
 );
 
 fn time(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let now = cx.gateway.clock.unix_us();
+    let now_us = cx.gateway.clock.unix_us();
     reply.array(2);
-    reply.bulk_integer((now / 1_000_000) as i64);
-    reply.bulk_integer((now % 1_000_000) as i64);
+    reply.bulk_integer((now_us / 1_000_000) as i64);
+    reply.bulk_integer((now_us % 1_000_000) as i64);
     Ok(Outcome::Done)
 }
 
 /// Every acknowledged write is already in the log, so there is nothing to save.
 fn shutdown(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let (mut save, mut modifiers, mut abort) = (0, 0, 0);
+    let (mut save_options, mut modifiers, mut abort_options) = (0, 0, 0);
     for arg in args.from(1) {
         match arg.to_ascii_lowercase().as_slice() {
-            b"nosave" | b"save" => save += 1,
+            b"nosave" | b"save" => save_options += 1,
             b"now" | b"force" => modifiers += 1,
-            b"abort" => abort += 1,
+            b"abort" => abort_options += 1,
             _ => return Err(error::SYNTAX),
         }
     }
-    if save > 1 || abort > 0 && save + modifiers > 0 {
+    if save_options > 1 || abort_options > 0 && save_options + modifiers > 0 {
         return Err(error::SYNTAX);
     }
-    if abort > 0 {
+    if abort_options > 0 {
         return Err(node_error::NO_SHUTDOWN);
     }
     let wants_save = !args.from(1).any(|arg| arg.eq_ignore_ascii_case(b"nosave"));

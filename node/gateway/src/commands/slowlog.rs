@@ -95,16 +95,16 @@ pub(super) fn write_entries(log: &CommandLog, count: i64, reply: &mut Writer<'_>
         reply.array(6);
         reply.integer(entry.id as i64);
         reply.integer(entry.at_s as i64);
-        reply.integer(entry.amount as i64);
+        reply.integer(entry.duration_or_size as i64);
         reply.array(entry.args.len());
         entry.args.iter().for_each(|arg| reply.bulk(arg));
         reply.bulk(entry.peer.as_bytes());
-        reply.bulk(&entry.name);
+        reply.bulk(&entry.client_name);
     }
 }
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "SLOWLOG", HELP_LINES);
+    help::write_help(reply, "SLOWLOG", HELP_LINES);
     Ok(Outcome::Done)
 }
 

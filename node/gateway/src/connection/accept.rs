@@ -80,6 +80,7 @@ impl<T: Transport> Acceptor<T> {
         }
     }
 
+    /// Rejects an accepted connection, or starts its TLS handshake or its session.
     fn admit(
         &self,
         gateway: &Rc<Gateway>,
@@ -113,17 +114,18 @@ impl<T: Transport> Acceptor<T> {
         let mut guard = gateway.unauthenticated.register(peer.ip(), CloseHandle::Handshake(abort));
         handshakes.spawn_local(async move {
             let charge = |bytes| gateway.charge_unauthenticated(&guard, bytes);
-            let handshake = Abortable::new(gateway.tls.admit(stream, peer, charge), registration);
-            let Ok(Some((name, stream))) = handshake.await else { return };
+            let handshake =
+                Abortable::new(gateway.tls.handshake(stream, peer, charge), registration);
+            let Ok(Some((common_name, stream))) = handshake.await else { return };
             // Other clients may have taken the last slots during the handshake.
             if gateway.free_client_slots() == 0 {
                 reject(&gateway, stream, node_error::MAX_CLIENTS);
             } else {
-                guard.tls_received = Some(stream.received());
+                guard.tls_received = Some(stream.received_bytes());
                 start_session(
                     &gateway,
                     stream,
-                    ConnectionInfo { common_name: name, guard: Some(guard), ..info },
+                    ConnectionInfo { common_name, guard: Some(guard), ..info },
                 );
             }
         });
@@ -133,7 +135,7 @@ impl<T: Transport> Acceptor<T> {
 impl Gateway {
     /// Serves an in-memory connection that another part of the process relays for a client at
     /// `peer`.
-    pub fn admit(self: &Rc<Self>, stream: DuplexStream, peer: SocketAddr) {
+    pub fn serve_in_memory(self: &Rc<Self>, stream: DuplexStream, peer: SocketAddr) {
         if count_connection(self) {
             return reject(self, stream, node_error::MAX_CLIENTS);
         }

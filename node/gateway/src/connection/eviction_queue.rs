@@ -62,12 +62,12 @@ impl<T> EvictionQueue<T> {
     fn update_source(&mut self, source: IpAddr, change: impl FnOnce(&mut BTreeSet<u64>) -> bool) {
         let rank = |ids: &BTreeSet<u64>| ids.first().map(|oldest| (ids.len(), Reverse(*oldest)));
         let mut ids = self.by_source.remove(&source).unwrap_or_default();
-        if let Some(before) = rank(&ids) {
-            self.ranking.remove(&before);
+        if let Some(old_rank) = rank(&ids) {
+            self.ranking.remove(&old_rank);
         }
         change(&mut ids);
-        if let Some(after) = rank(&ids) {
-            self.ranking.insert(after);
+        if let Some(new_rank) = rank(&ids) {
+            self.ranking.insert(new_rank);
             self.by_source.insert(source, ids);
         }
     }

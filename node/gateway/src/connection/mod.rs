@@ -1,6 +1,10 @@
 //! The connection task: reads the socket, passes input to the dispatcher, and sends any output that
 //! the flusher could not.
 //!
+//! The flusher is the task that sends the output of all connections once per event loop iteration.
+//! A session is *dirty* while it has output queued for the flusher, and *parked* while it may not
+//! run commands, for example until its writes are committed.
+//!
 //! For speed it makes one `recv` and one `send` per readiness event, uses a read buffer shared by
 //! all connections, and reads nothing while output is pending. A connection owns an input buffer
 //! only while a command is incomplete or waiting.
@@ -28,7 +32,7 @@ pub use self::tls::{Tls, TlsError};
 pub(crate) use self::unauthenticated::{
     Unauthenticated, UnauthenticatedGuard, enforce_authentication_timeout,
 };
-use crate::dispatch::process;
+use crate::dispatch::process_input;
 use crate::gateway::{Gateway, READ_BUFFER_BYTES};
 use crate::session::{CloseState, ParkReason, Session};
 
@@ -72,6 +76,8 @@ enum Received {
 }
 
 impl Connection<'_> {
+    /// Loops over: finish a blocked write, handle closing, wait while parked or dirty, run buffered
+    /// commands, and read more input.
     fn poll(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let session = self.session;
         session.register_waker(cx);
@@ -88,7 +94,7 @@ impl Connection<'_> {
                 if session.output_bytes() == 0 {
                     return Poll::Ready(Ok(()));
                 }
-                session.stall();
+                session.mark_stalled();
                 return Poll::Pending;
             }
             match session.park_reason() {
@@ -102,12 +108,12 @@ impl Connection<'_> {
                     continue;
                 }
                 _ => {
-                    session.stall();
+                    session.mark_stalled();
                     return Poll::Pending;
                 }
             }
             if session.dirty.get() {
-                session.stall();
+                session.mark_stalled();
                 return Poll::Pending;
             }
             if session.has_pending_commands.get() {
@@ -115,7 +121,7 @@ impl Connection<'_> {
                 if session.park_reason() == ParkReason::NotParked && !session.dirty.get() {
                     continue;
                 }
-                session.stall();
+                session.mark_stalled();
                 if !matches!(session.park_reason(), ParkReason::AsyncCommand | ParkReason::Blocked)
                 {
                     return Poll::Pending;
@@ -128,17 +134,17 @@ impl Connection<'_> {
             if session.close_state() != CloseState::Open || keeps_reading {
                 continue;
             }
-            let busy = session.park_reason() != ParkReason::NotParked || session.dirty.get();
+            let is_waiting = session.park_reason() != ParkReason::NotParked || session.dirty.get();
             if filled_buffer || session.has_pending_commands.get() {
-                if busy {
-                    session.stall();
+                if is_waiting {
+                    session.mark_stalled();
                 } else {
                     cx.waker().wake_by_ref();
                 }
                 return Poll::Pending;
             }
-            if busy {
-                return self.poll_park(cx);
+            if is_waiting {
+                return self.poll_while_waiting(cx);
             }
         }
     }
@@ -158,7 +164,7 @@ impl Connection<'_> {
             return Poll::Ready(Ok(false));
         }
         let now = self.record_input(received.len());
-        let progress = process(self.gateway, self.session, received, now);
+        let progress = process_input(self.gateway, self.session, received, now);
         let rest = &received[progress.consumed..];
         if !rest.is_empty() {
             let mut input = self.gateway.take_buffer();
@@ -192,7 +198,7 @@ impl Connection<'_> {
         let session = self.session;
         session.has_pending_commands.set(false);
         let mut bytes = std::mem::take(&mut session.input.borrow_mut().bytes);
-        let progress = process(self.gateway, session, &bytes, Instant::now());
+        let progress = process_input(self.gateway, session, &bytes, Instant::now());
         if progress.consumed == bytes.len() {
             self.gateway.recycle_buffer(bytes);
             return;
@@ -204,14 +210,14 @@ impl Connection<'_> {
 
     /// Registers for read readiness while output or a batch is pending. Input that is already
     /// available is buffered for later.
-    fn poll_park(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_while_waiting(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // A client that half-closed its socket still gets its replies. The EOF is seen again after
         // they are sent.
         if let Received::Bytes(count) = ready!(self.poll_append(cx))? {
             self.record_input(count);
             self.session.has_pending_commands.set(true);
         }
-        self.session.stall();
+        self.session.mark_stalled();
         Poll::Pending
     }
 
@@ -264,7 +270,7 @@ impl Connection<'_> {
     /// Buffers input and detects a disconnect while the client is blocked on keys.
     fn poll_blocked(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let session = self.session;
-        session.stall();
+        session.mark_stalled();
         while session.input_bytes() < READ_AHEAD_BYTES {
             match ready!(self.poll_append(cx))? {
                 Received::Eof => {
@@ -282,11 +288,11 @@ impl Connection<'_> {
         let (session, stats) = (self.session, &self.gateway.stats);
         session.bytes_in.set(session.bytes_in.get() + bytes as u64);
         stats.bytes_in.set(stats.bytes_in.get() + bytes as u64);
-        stats.receives.set(stats.receives.get() + 1);
+        stats.socket_reads.set(stats.socket_reads.get() + 1);
         // Leadership was confirmed only for the input that had arrived before.
         session.read_index_confirmed.set(false);
         let now = Instant::now();
-        session.active_ms.set(self.gateway.shard.unix_ms(now));
+        session.last_active_ms.set(self.gateway.shard.unix_ms(now));
         now
     }
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | client slots | Only those that authenticated clients leave free, plus a small reserve. A new connection evicts an old one: see [`EvictionQueue`]. |
 //! | time | `authentication-timeout`, counted from the accept. Traffic does not extend it. |
-//! | input | [`FREE_BYTES`] each and [`SHARED_BYTES`] together. |
+//! | input | [`UNCHARGED_BYTES`] each and [`CHARGED_BYTES_MAX`] together. |
 //! | output | A connection that does not read its replies is closed. |
 //!
 //! Closed connections are counted in `rejected_connections` and logged at debug level only, so that
@@ -23,10 +23,11 @@ use super::EvictionQueue;
 use crate::gateway::Gateway;
 use crate::session::Session;
 
-/// Buffered input that is not charged: enough for a typical `AUTH` or TLS handshake.
-const FREE_BYTES: usize = 4 << 10;
-/// Limit on the buffered input beyond [`FREE_BYTES`], summed over all connections.
-const SHARED_BYTES: usize = 4 << 20;
+/// Buffered input per connection that is not charged to the shared limit: enough for a typical
+/// `AUTH` or TLS handshake.
+const UNCHARGED_BYTES: usize = 4 << 10;
+/// Limit on the buffered input beyond [`UNCHARGED_BYTES`], summed over all connections.
+const CHARGED_BYTES_MAX: usize = 4 << 20;
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -40,12 +41,12 @@ pub(crate) struct Unauthenticated {
 #[derive(Default)]
 struct Table {
     queue: EvictionQueue<Entry>,
-    /// Bytes beyond [`FREE_BYTES`] by connection ID; no entry for zero.
+    /// Bytes beyond [`UNCHARGED_BYTES`] by connection ID; no entry for zero.
     charges: BTreeMap<u64, usize>,
     charged_bytes: usize,
     /// Sessions that hold an [`UnauthenticatedGuard`]. Includes evicted sessions until their tasks
     /// have ended.
-    sessions: usize,
+    session_count: usize,
 }
 
 struct Entry {
@@ -87,7 +88,7 @@ impl Unauthenticated {
     pub(super) fn register(&self, peer: IpAddr, close_handle: CloseHandle) -> UnauthenticatedGuard {
         let is_session = matches!(close_handle, CloseHandle::Session(_));
         let mut table = self.table.borrow_mut();
-        table.sessions += usize::from(is_session);
+        table.session_count += usize::from(is_session);
         let id = table.queue.insert(peer, Entry { accepted_at: Instant::now(), close_handle });
         UnauthenticatedGuard { table: Rc::clone(&self.table), id, is_session, tls_received: None }
     }
@@ -110,7 +111,7 @@ impl UnauthenticatedGuard {
             Some(entry) => entry.close_handle = CloseHandle::Session(Rc::downgrade(session)),
             None => session.kill(),
         }
-        table.sessions += 1;
+        table.session_count += 1;
         drop(table);
         self.is_session = true;
         self
@@ -120,7 +121,7 @@ impl UnauthenticatedGuard {
 impl Drop for UnauthenticatedGuard {
     fn drop(&mut self) {
         let mut table = self.table.borrow_mut();
-        table.sessions -= usize::from(self.is_session);
+        table.session_count -= usize::from(self.is_session);
         table.remove(self.id);
     }
 }
@@ -128,7 +129,7 @@ impl Drop for UnauthenticatedGuard {
 impl Gateway {
     /// `maxclients` minus the number of authenticated clients.
     pub(crate) fn free_client_slots(&self) -> usize {
-        let authenticated = self.sessions.len() - self.unauthenticated.table.borrow().sessions;
+        let authenticated = self.sessions.len() - self.unauthenticated.table.borrow().session_count;
         self.config.borrow().maxclients().saturating_sub(authenticated)
     }
 
@@ -139,12 +140,12 @@ impl Gateway {
         self.close_unauthenticated("too many connections", |table| table.queue.victim(limit))
     }
 
-    /// Records that a connection buffers `bytes` of input, and enforces [`SHARED_BYTES`].
+    /// Records that a connection buffers `bytes` of input, and enforces [`CHARGED_BYTES_MAX`].
     pub(super) fn charge_unauthenticated(&self, guard: &UnauthenticatedGuard, bytes: usize) {
-        guard.table.borrow_mut().set_charge(guard.id, bytes.saturating_sub(FREE_BYTES));
+        guard.table.borrow_mut().set_charge(guard.id, bytes.saturating_sub(UNCHARGED_BYTES));
         self.close_unauthenticated("too much buffered input", |table| {
             let (oldest, _) = table.charges.first_key_value()?;
-            (table.charged_bytes > SHARED_BYTES).then_some(*oldest)
+            (table.charged_bytes > CHARGED_BYTES_MAX).then_some(*oldest)
         });
     }
 
@@ -173,16 +174,18 @@ impl Gateway {
             table.remove(id)
         };
         let rejected = &self.stats.connections_rejected;
-        let before = rejected.get();
+        let rejected_before = rejected.get();
         while let Some(entry) = next() {
             tracing::debug!(reason, "closed an unauthenticated connection");
             rejected.set(rejected.get() + 1);
             match entry.close_handle {
                 CloseHandle::Handshake(handshake) => handshake.abort(),
-                CloseHandle::Session(session) => session.upgrade().iter().for_each(|it| it.kill()),
+                CloseHandle::Session(session) => {
+                    session.upgrade().iter().for_each(|client| client.kill())
+                }
             }
         }
-        rejected.get() > before
+        rejected.get() > rejected_before
     }
 }
 

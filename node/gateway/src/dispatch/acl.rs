@@ -12,7 +12,7 @@ use crate::users::{Context, SCRIPT_USER_COMMAND};
 impl Runner<'_> {
     /// Rejects the command if the client may not run it. Returns `None` if it may.
     #[inline(never)]
-    pub(super) fn check_client(
+    pub(super) fn check_acl(
         &mut self,
         entry: &CommandEntry,
         args: &Args<'_>,
@@ -26,14 +26,14 @@ impl Runner<'_> {
         }
         let is_in_multi = session.is_in_multi();
         let Err(denial) = self.gateway.check_permissions(session, entry, args) else {
-            if is_in_multi && matches!(entry.role, MultiRole::Queued | MultiRole::ConfigSet) {
+            if is_in_multi && matches!(entry.multi_role, MultiRole::Queued | MultiRole::ConfigSet) {
                 // Options are checked when the transaction runs.
                 return None;
             }
             let rejection = session.check_options(entry, args).err();
             return rejection.map(|error| self.reject(entry, &error, output));
         };
-        if self.has_batch && !is_in_multi {
+        if self.has_joined_batch && !is_in_multi {
             // Wait for the batch, so that the denial is sent in order and logged only once.
             return Some(StepResult::ParkAndRetry(ParkReason::Batch));
         }
@@ -42,16 +42,20 @@ impl Runner<'_> {
         Some(self.reject(entry, &denial.error, output))
     }
 
-    /// Makes the scripts that join the open batch next run with this client's permissions.
+    /// Makes the scripts that join the open batch (the next log entry) from here on run with this
+    /// client's permissions.
     pub(super) fn set_script_caller(&self) {
         let mut open_batch = self.gateway.open_batch.borrow_mut();
-        let user = self.session.user().filter(|user| !user.script_permissions.is_unlimited());
+        let user = self.session.user().filter(|user| !user.script_permissions.is_unrestricted());
         if user.is_none() && !open_batch.has_restricted_caller() {
             return;
         }
-        let number = self.gateway.registry.number_of(SCRIPT_USER_COMMAND);
-        let number = number.expect("the engine declares this command");
+        let command_index = self.gateway.registry.index_of(SCRIPT_USER_COMMAND);
+        let command_index = command_index.expect("the engine declares this command");
         let catalog = self.gateway.registry.catalog();
-        open_batch.set_caller(user.as_ref().map(|user| user.script_user_command(catalog)), number);
+        open_batch.set_script_caller(
+            user.as_ref().map(|user| user.script_user_command(catalog)),
+            command_index,
+        );
     }
 }

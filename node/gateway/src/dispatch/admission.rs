@@ -1,5 +1,10 @@
 //! Memory admission for writes that can allocate much more than the size of their request, and for
 //! large requests. Other writes only check whether the shard is full.
+//!
+//! The leader estimates the minimum and maximum allocation of such a write, and reserves memory for
+//! it in its batch (the next log entry). If the real size is only known when the write is applied,
+//! the batch also gets a *budget*: an internal command that gives every replica the same limit on
+//! the bytes that writes are charged.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +38,7 @@ impl Runner<'_> {
         request_bytes: usize,
     ) -> RouteDecision {
         let engine = self.gateway.shard.engine.borrow();
-        let mut estimate = engine.estimate(self.session.db.get(), entry.command, args);
+        let mut estimate = engine.estimate_growth(self.session.db.get(), entry.command, args);
         drop(engine);
         if entry.has(Flags::DENYOOM) {
             include_request(&mut estimate, request_bytes);
@@ -61,8 +66,8 @@ impl Runner<'_> {
         let mut total = Estimate::default();
         for (_, request) in transaction.requests().filter(|(kind, _)| *kind == ItemKind::Write) {
             let (command, args) =
-                (self.gateway.registry.entry(request.number).command, request.args);
-            let Estimate { min, max } = engine.estimate(request.db, command, &args);
+                (self.gateway.registry.entry(request.command_index).command, request.args);
+            let Estimate { min, max } = engine.estimate_growth(request.db, command, &args);
             total.max = total.max.saturating_add(max);
             if min > 0
                 && let Some(index) = command.find_key(&args, |_, access| access.writes())
@@ -80,12 +85,14 @@ impl Runner<'_> {
 
     fn admit(&self, estimate: Estimate, needs_budget: bool) -> RouteDecision {
         let gateway = self.gateway;
-        let proposed: u64 =
-            gateway.pending.borrow().batches().map(|batch| batch.reserved_bytes).sum();
-        let reserved = proposed + gateway.open_batch.borrow().reserved_bytes;
+        let reserved_in_flight: u64 =
+            gateway.pending_batches.borrow().batches().map(|batch| batch.reserved_bytes).sum();
+        let reserved = reserved_in_flight + gateway.open_batch.borrow().reserved_bytes;
         match gateway.shard.admit(estimate, reserved) {
             Admission::Reject => return RouteDecision::Reject(error::OUT_OF_MEMORY),
-            Admission::Wait if self.has_batch => return RouteDecision::Wait(ParkReason::Batch),
+            Admission::Wait if self.has_joined_batch => {
+                return RouteDecision::Wait(ParkReason::Batch);
+            }
             Admission::Wait if !self.wait_timed_out() => {
                 return RouteDecision::Wait(ParkReason::InFlight);
             }
@@ -118,17 +125,20 @@ impl Gateway {
         let charged = self.shard.engine.borrow().charged_bytes();
         let total = charged.saturating_add(self.shard.writable_bytes()).min(i64::MAX as u64);
         let mut open_batch = self.open_batch.borrow_mut();
-        if open_batch.budget.is_some_and(|budget| total <= budget + BUDGET_STEP_BYTES) {
+        if open_batch.memory_budget.is_some_and(|budget| total <= budget + BUDGET_STEP_BYTES) {
             return;
         }
-        open_batch.budget = Some(total);
-        let (number, total) = (self.registry.number_of(BUDGET_COMMAND), total.to_string());
+        open_batch.memory_budget = Some(total);
+        let (command_index, total) = (self.registry.index_of(BUDGET_COMMAND), total.to_string());
         let limit = self.shard.script_memory_limit().to_string();
-        open_batch.add_internal(number.expect("the engine declares this command"), |payload| {
-            encode_command(
-                payload,
-                [BUDGET_COMMAND, total.as_bytes(), limit.as_bytes()].into_iter(),
-            );
-        });
+        open_batch.push_internal(
+            command_index.expect("the engine declares this command"),
+            |payload| {
+                encode_command(
+                    payload,
+                    [BUDGET_COMMAND, total.as_bytes(), limit.as_bytes()].into_iter(),
+                );
+            },
+        );
     }
 }

@@ -4,7 +4,7 @@
 use quoris_engine::{Args, Engine, PREFETCH_BATCH, PrefetchTarget, PreparedKey};
 use quoris_resp::{Limits, Parsed, ProtocolError, Span};
 
-use crate::registry::{Registry, Renamed, ResolvedName};
+use crate::registry::{Registry, RenamedCommands, ResolvedName};
 use crate::session::Input;
 
 /// A parsed command that has not run yet.
@@ -18,7 +18,7 @@ pub(crate) struct ParsedCommand {
     pub(super) start: usize,
     pub(super) end: usize,
     /// Its registry index; `None` if the command is unknown or has the wrong arity.
-    pub(super) number: Option<u16>,
+    pub(super) command_index: Option<u16>,
     pub(super) prepared: Option<PreparedKey>,
 }
 
@@ -38,7 +38,7 @@ impl ParsedCommand {
     /// Undoes `rename-command` by substituting the command's original name. Returns `false` if the
     /// name was disabled or renamed away.
     #[inline(never)]
-    fn restore_name(&mut self, renamed: &Renamed, input: &[u8]) -> bool {
+    fn restore_name(&mut self, renamed: &RenamedCommands, input: &[u8]) -> bool {
         let resolved = renamed.resolve(&self.args(input)[0]);
         if let ResolvedName::Command(name) = resolved {
             if !std::mem::replace(&mut self.is_inline, true) {
@@ -53,7 +53,7 @@ impl ParsedCommand {
 
 /// Why parsing of a chunk stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Tail {
+pub(super) enum ParseStop {
     /// The chunk is full; more commands may follow.
     More,
     /// An incomplete command, or the end of the input.
@@ -83,7 +83,7 @@ impl Chunk {
         registry: &Registry,
         (bytes, offset): (&[u8], usize),
         limit: usize,
-    ) -> Tail {
+    ) -> ParseStop {
         self.len = 0;
         self.end = offset;
         while self.len < limit {
@@ -106,9 +106,9 @@ impl Chunk {
                     if state.parser.is_inside_request() {
                         std::mem::swap(&mut command.spans, &mut state.spans);
                     }
-                    return Tail::Incomplete;
+                    return ParseStop::Incomplete;
                 }
-                Err(error) => return Tail::Invalid(error),
+                Err(error) => return ParseStop::Invalid(error),
             };
             command.is_inline = is_inline;
             command.start = self.end;
@@ -118,10 +118,10 @@ impl Chunk {
             let exists =
                 registry.renamed.is_empty() || command.restore_name(&registry.renamed, bytes);
             let entry = registry.find(&command.args(bytes)).filter(|_| exists);
-            command.number = entry.map(|entry| entry.number);
+            command.command_index = entry.map(|entry| entry.command_index);
             self.len += 1;
         }
-        Tail::More
+        ParseStop::More
     }
 
     /// Computes the slot and hash of each command's first key, and prefetches memory for reads.
@@ -130,11 +130,11 @@ impl Chunk {
         let is_pipeline = self.len > 1;
         let (mut upcoming, mut reads) = ([None; PREFETCH_BATCH], 0);
         for parsed_command in &mut self.commands[..self.len] {
-            let Some(number) = parsed_command.number else { continue };
-            let entry = registry.entry(number);
+            let Some(command_index) = parsed_command.command_index else { continue };
+            let entry = registry.entry(command_index);
             let Some(key_index) = entry.keys.first() else { continue };
             let Some(key) = parsed_command.args(input).try_get(key_index) else { continue };
-            parsed_command.prepared = Some(engine.prepare(key_index, key));
+            parsed_command.prepared = Some(engine.prepare_key(key_index, key));
             if is_pipeline && !entry.command.is_write() {
                 let group = entry.command.spec.group;
                 upcoming[reads] = PrefetchTarget::new(db, group, &parsed_command.args(input));

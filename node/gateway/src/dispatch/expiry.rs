@@ -1,13 +1,13 @@
-//! Makes a leader's reads see the expiries that are due.
+//! Makes a leader's reads see the expiries that are already due by its clock.
 //!
 //! A read hides only what has expired at the last applied timestamp. Hiding a key by the local
 //! clock would not be linearizable: an entry that is still replicating, or the next leader with a
-//! slower clock, could extend the key's lifetime afterwards. So when the clock has passed a
-//! deadline that a read can observe, the connection waits ([`ParkReason::Expiry`]) until an entry
-//! with the current time has been applied. Followers never wait: they see an expiry when it reaches
-//! them through the log.
+//! slower clock, could extend the key's lifetime afterwards. An expiry is *pending* when the clock
+//! has passed it but the last applied timestamp has not. If a read could observe one, the
+//! connection waits ([`ParkReason::Expiry`]) until an entry with the current time has been applied.
+//! Followers never wait: they see an expiry when it reaches them through the log.
 
-use quoris_engine::commands::reads_by_pattern;
+use quoris_engine::commands::sort_pattern_acl_error;
 use quoris_engine::spec::Group;
 use quoris_engine::{Args, Engine};
 
@@ -30,7 +30,7 @@ impl Runner<'_> {
     /// Decides whether a transaction without writes must wait for an expiry.
     pub(super) fn check_transaction_expiry(&mut self, transaction: &Transaction) -> RouteDecision {
         let must_wait = transaction.requests().any(|(_, request)| {
-            let entry = self.gateway.registry.entry(request.number);
+            let entry = self.gateway.registry.entry(request.command_index);
             entry.handler.is_none() && self.sees_pending_expiry(entry, &request.args, request.db)
         });
         if must_wait { self.wait(ParkReason::Expiry) } else { RouteDecision::Execute }
@@ -43,15 +43,15 @@ impl Runner<'_> {
 
     fn sees_pending_expiry(&mut self, entry: &CommandEntry, args: &Args<'_>, db: u16) -> bool {
         // A read pipelined after a write runs at the timestamp of that write's entry.
-        !self.has_batch
+        !self.has_joined_batch
             && !self.session.time_committed.get()
             && self.decides_expiry()
-            && may_observe(&self.gateway.shard.engine.borrow(), entry, args, db, self.now_ms)
+            && may_observe_expiry(&self.gateway.shard.engine.borrow(), entry, args, db, self.now_ms)
     }
 }
 
 /// Whether the command's reply might change if an entry stamped `now_ms` were applied first.
-fn may_observe(
+fn may_observe_expiry(
     engine: &Engine,
     entry: &CommandEntry,
     args: &Args<'_>,
@@ -67,7 +67,7 @@ fn may_observe(
         // DBSIZE counts expired keys until they are removed.
         Keys::None if entry.command.spec.group == Group::Server => false,
         Keys::None => engine.has_pending_expiry(db, now_ms),
-        _ if reads_by_pattern(entry.command, args).is_some() => {
+        _ if sort_pattern_acl_error(entry.command, args).is_some() => {
             engine.has_pending_expiry(db, now_ms)
         }
         Keys::One(index) => is_pending(index.into()),

@@ -11,6 +11,9 @@
 //! node commands    run immediately, or after the batch if they follow a write
 //! ```
 //!
+//! The open batch holds the commands that will become the next log entry. A parked connection runs
+//! no commands.
+//!
 //! A command that can be neither run nor rejected yet stops the pipeline. It stays in the input
 //! buffer and is dispatched again when the connection is unparked.
 
@@ -30,7 +33,7 @@ use quoris_resp::{RequestParser, Writer};
 use tokio::time::Instant;
 
 pub(crate) use self::chunk::Chunk;
-use self::chunk::{ParsedCommand, Tail};
+use self::chunk::{ParseStop, ParsedCommand};
 pub(crate) use self::route::common_slot;
 use self::run::{Runner, StepResult};
 use crate::gateway::Gateway;
@@ -54,7 +57,7 @@ pub(crate) struct Progress {
 }
 
 /// Dispatches as much of `input` as possible. All of it was received before `now`.
-pub(crate) fn process(
+pub(crate) fn process_input(
     gateway: &Rc<Gateway>,
     session: &Rc<Session>,
     input: &[u8],
@@ -102,11 +105,12 @@ fn dispatch_commands(
         let commands_max = if authenticated { PREFETCH_BATCH } else { 1 };
         let limits = quoris_resp::Limits { authenticated, ..gateway.limits.get() };
         let state = &mut *session.input.borrow_mut();
-        let tail = chunk.parse(state, &limits, &gateway.registry, (input, offset), commands_max);
+        let parse_stop =
+            chunk.parse(state, &limits, &gateway.registry, (input, offset), commands_max);
         chunk.prepare(&gateway.shard.engine.borrow(), &gateway.registry, input, session.db.get());
         for parsed in chunk.parsed() {
             let reply_start = output.len();
-            let step = runner.step(parsed, input, output);
+            let step = runner.run_command(parsed, input, output);
             if matches!(step, StepResult::Next | StepResult::ParkAfter(_)) {
                 record_sizes(
                     gateway,
@@ -144,15 +148,15 @@ fn dispatch_commands(
             }
         }
         offset = chunk.end;
-        match tail {
-            Tail::Incomplete => {
+        match parse_stop {
+            ParseStop::Incomplete => {
                 return (Progress { consumed: offset, needs_input: true }, ParkReason::NotParked);
             }
-            Tail::Invalid(_) if runner.has_batch() => {
+            ParseStop::Invalid(_) if runner.has_joined_batch() => {
                 state.parser = RequestParser::default();
                 return (Progress { consumed: offset, needs_input: false }, ParkReason::Batch);
             }
-            Tail::Invalid(error) => {
+            ParseStop::Invalid(error) => {
                 let text = format!("ERR {error}");
                 Writer::new(output, session.protocol.get()).error(&text);
                 gateway.stats.record_error("ERR");
@@ -162,40 +166,45 @@ fn dispatch_commands(
                     ParkReason::NotParked,
                 );
             }
-            Tail::More if !authenticated && output.len() > UNAUTHENTICATED_OUTPUT_PAUSE => {
+            ParseStop::More if !authenticated && output.len() > UNAUTHENTICATED_OUTPUT_PAUSE => {
                 return (Progress { consumed: offset, needs_input: false }, ParkReason::NotParked);
             }
-            Tail::More => {}
+            ParseStop::More => {}
         }
     }
 }
 
 /// Records a dispatched command's request and reply sizes for the slot statistics, hot keys and
-/// command logs. `reply` excludes replies that are produced later by a batch.
+/// command logs. `reply_bytes` excludes replies that are produced later by a batch.
 #[inline]
 fn record_sizes(
     gateway: &Gateway,
     session: &Session,
     parsed: &ParsedCommand,
     input: &[u8],
-    reply: usize,
+    reply_bytes: usize,
 ) {
-    let (instruments, request) = (&gateway.instruments, parsed.end - parsed.start);
+    let (instruments, request_bytes) = (&gateway.instruments, parsed.end - parsed.start);
     if instruments.tracks_key_usage()
-        && let Some(number) = parsed.number
+        && let Some(command_index) = parsed.command_index
     {
-        let (bytes_in, bytes_out) = (request as u64, reply as u64);
+        let (bytes_in, bytes_out) = (request_bytes as u64, reply_bytes as u64);
         let usage = ResourceUsage { bytes_in, bytes_out, ..ResourceUsage::default() };
-        instruments.record_key_usage(gateway.registry.entry(number), &parsed.args(input), usage);
+        instruments.record_key_usage(
+            gateway.registry.entry(command_index),
+            &parsed.args(input),
+            usage,
+        );
     }
-    let logs = [(&instruments.large_requests, request), (&instruments.large_replies, reply)];
+    let logs =
+        [(&instruments.large_requests, request_bytes), (&instruments.large_replies, reply_bytes)];
     for (log, bytes) in logs {
         if log.reaches_threshold(bytes)
-            && let Some(number) = parsed.number
+            && let Some(command_index) = parsed.command_index
         {
-            let (entry, args) = (gateway.registry.entry(number), parsed.args(input));
+            let (entry, args) = (gateway.registry.entry(command_index), parsed.args(input));
             let executed =
-                ExecutedCommand { session, entry, args, db: session.db.get(), time: None };
+                ExecutedCommand { session, entry, args, db: session.db.get(), duration: None };
             gateway.log_large_command(log, bytes, &executed);
         }
     }

@@ -1,7 +1,7 @@
 //! Decides whether a command runs on this node, waits, or is redirected or rejected.
 
 use quoris_cluster::Route;
-use quoris_engine::commands::check_slots;
+use quoris_engine::commands::check_sort_pattern_slots;
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, CommandError, Slot, error, version};
 
@@ -117,7 +117,7 @@ impl Runner<'_> {
         if is_owned && leader_state.is_leader {
             if writes
                 || leader_state.has_lease
-                || self.has_batch()
+                || self.has_joined_batch()
                 || self.session.read_index_confirmed.get()
             {
                 return RouteDecision::Execute;
@@ -157,7 +157,7 @@ impl Runner<'_> {
         let has_full_data = !shard.verifier.has_diverged() && shard.group().is_voter();
         let may_read = self.session.readonly.get() && has_full_data;
         let readonly = may_read && !writes;
-        let route = self.gateway.routes().decide(
+        let route = self.gateway.routes().route_slot(
             slot,
             leader_state.is_leader,
             readonly,
@@ -169,7 +169,7 @@ impl Runner<'_> {
         match route {
             Route::Local if !leader_state.is_leader => RouteDecision::Execute,
             Route::Local if !needs_lease || leader_state.has_lease => RouteDecision::Execute,
-            Route::Local if self.has_batch() || self.session.read_index_confirmed.get() => {
+            Route::Local if self.has_joined_batch() || self.session.read_index_confirmed.get() => {
                 RouteDecision::Execute
             }
             Route::Local => self.wait(ParkReason::Lease),
@@ -223,7 +223,12 @@ impl Runner<'_> {
             Err(error) => return RouteDecision::Reject(error),
         };
         let is_leader = self.leader_state().is_leader;
-        match self.gateway.routes().decide(slot, is_leader, true, self.session.is_encrypted.get()) {
+        match self.gateway.routes().route_slot(
+            slot,
+            is_leader,
+            true,
+            self.session.is_encrypted.get(),
+        ) {
             Route::Local => RouteDecision::Execute,
             Route::Moved { host, port } => {
                 RouteDecision::Reject(node_error::moved(slot.number(), &host, port))
@@ -255,7 +260,7 @@ impl Runner<'_> {
         match transaction.slot() {
             Some(slot) => self.route_by_slot(slot, writes, needs_lease, leader_state),
             None if lacks_lease
-                && !self.has_batch()
+                && !self.has_joined_batch()
                 && !self.session.read_index_confirmed.get() =>
             {
                 self.wait(ParkReason::Lease)
@@ -267,7 +272,7 @@ impl Runner<'_> {
     /// Parks the command, or rejects it with `CLUSTERDOWN` if it has waited too long.
     #[cold]
     pub(super) fn wait(&mut self, park_reason: ParkReason) -> RouteDecision {
-        if self.has_batch() {
+        if self.has_joined_batch() {
             return RouteDecision::Wait(ParkReason::Batch);
         }
         if self.wait_timed_out() {
@@ -281,8 +286,8 @@ impl Runner<'_> {
     pub(super) fn wait_timed_out(&self) -> bool {
         let since = self.session.leaderless_since.get().unwrap_or(self.now);
         self.session.leaderless_since.set(Some(since));
-        let limit = self.gateway.cluster().timing().leaderless_timeout();
-        let timed_out = self.now.saturating_duration_since(since) > limit;
+        let timeout = self.gateway.cluster().timing().leaderless_timeout();
+        let timed_out = self.now.saturating_duration_since(since) > timeout;
         if timed_out {
             self.session.leaderless_since.set(None);
         }
@@ -313,7 +318,7 @@ pub(crate) fn common_slot(
         if slots.any(|other| other != slot) {
             return Err(node_error::CROSS_SLOT);
         }
-        check_slots(entry.command, args)?;
+        check_sort_pattern_slots(entry.command, args)?;
     }
     Ok(Some(slot))
 }

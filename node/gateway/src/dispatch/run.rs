@@ -1,4 +1,8 @@
 //! Checks and executes a connection's commands, one at a time.
+//!
+//! Reads and node commands (those that the gateway handles itself) run immediately. Writes join the
+//! *open batch*, which becomes the next log entry. To *park* a connection is to stop running its
+//! commands until a condition holds.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -62,9 +66,10 @@ pub(super) struct Runner<'a> {
     pub(super) now_ms: u64,
     leader_state: Option<LeaderState>,
     /// A write of this pipeline is in the open batch.
-    pub(super) has_batch: bool,
+    pub(super) has_joined_batch: bool,
     pub(super) timer: CommandTimer<'a>,
     pub(super) command_count: u64,
+    /// The registry index of the last command.
     pub(super) last_command: Option<u16>,
 }
 
@@ -74,48 +79,50 @@ impl<'a> Runner<'a> {
             gateway,
             session,
             now,
-            now_ms: gateway.shard.ms_at(now),
+            now_ms: gateway.shard.time_ms_at(now),
             leader_state: None,
-            has_batch: false,
+            has_joined_batch: false,
             timer: CommandTimer::new(gateway, now),
             command_count: 0,
             last_command: None,
         }
     }
 
-    pub(super) fn has_batch(&self) -> bool {
-        self.has_batch
+    pub(super) fn has_joined_batch(&self) -> bool {
+        self.has_joined_batch
     }
 
     /// Updates the statistics. Returns `true` if the connection must wait for the open batch.
     pub(super) fn finish(mut self) -> bool {
         self.timer.flush();
         let session = self.session;
-        session.commands.set(session.commands.get() + self.command_count);
+        session.command_count.set(session.command_count.get() + self.command_count);
         if self.last_command.is_some() {
             session.last_command.set(self.last_command);
         }
-        if self.has_batch {
+        if self.has_joined_batch {
             self.gateway.instruments.traces.on_batch_joined(self.now);
             self.gateway.flusher.wake();
         }
-        self.has_batch
+        self.has_joined_batch
     }
 
     /// Checks, routes and executes one command.
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
-    pub(super) fn step(
+    pub(super) fn run_command(
         &mut self,
         parsed: &ParsedCommand,
         input: &[u8],
         output: &mut Vec<u8>,
     ) -> StepResult {
         let args = parsed.args(input);
-        let Some(number) = parsed.number else { return self.reject_unknown(&args, output) };
-        let entry = self.gateway.registry.entry(number);
+        let Some(command_index) = parsed.command_index else {
+            return self.reject_unknown(&args, output);
+        };
+        let entry = self.gateway.registry.entry(command_index);
         if !self.session.acl_unrestricted.get()
-            && let Some(step) = self.check_client(entry, &args, output)
+            && let Some(step) = self.check_acl(entry, &args, output)
         {
             return step;
         }
@@ -134,9 +141,9 @@ impl<'a> Runner<'a> {
             return step;
         }
         if self.session.is_in_multi() {
-            match entry.role {
+            match entry.multi_role {
                 MultiRole::Queued | MultiRole::Select | MultiRole::ConfigSet => {
-                    return self.queue(parsed, entry, input, output);
+                    return self.queue_command(parsed, entry, input, output);
                 }
                 MultiRole::Exec => return self.exec(entry, &args, output),
                 MultiRole::SessionOnly | MultiRole::NotQueued | MultiRole::Watch => {}
@@ -146,10 +153,10 @@ impl<'a> Runner<'a> {
         let writes = match entry.command.run {
             Run::Read(_) if entry.handler.is_none() => false,
             Run::Write(_) if self.gateway.is_cluster_wide(entry) => {
-                return self.node_command(entry, args, output);
+                return self.run_node_command(entry, args, output);
             }
             Run::Write(_) => variant.is_none(),
-            _ => return self.node_command(entry, args, output),
+            _ => return self.run_node_command(entry, args, output),
         };
         match self.route_to_run(entry, &args, parsed.prepared.map(|key| key.slot), writes) {
             RouteDecision::Execute => {}
@@ -159,12 +166,12 @@ impl<'a> Runner<'a> {
         if self.gateway.is_paused(writes, entry.pauses_as_write && variant.is_none()) {
             return StepResult::ParkAndRetry(ParkReason::Paused);
         }
-        if self.has_batch && variant.is_some() {
+        if self.has_joined_batch && variant.is_some() {
             // Run the script after the batch: it can yield there, but not inside an entry.
             return StepResult::ParkAndRetry(ParkReason::Batch);
         }
-        if (writes || self.has_batch) && self.gateway.open_batch.borrow().is_full() {
-            if self.has_batch {
+        if (writes || self.has_joined_batch) && self.gateway.open_batch.borrow().is_full() {
+            if self.has_joined_batch {
                 return StepResult::ParkAndRetry(ParkReason::Batch);
             }
             flush::propose_batch(self.gateway);
@@ -178,17 +185,17 @@ impl<'a> Runner<'a> {
             }
         }
         self.command_count += 1;
-        self.last_command = Some(number);
+        self.last_command = Some(command_index);
         if let Some(variant) = variant {
             return self.run_script(entry, variant, args, output);
         }
-        if !writes && !self.has_batch {
-            return self.read(entry, args, output);
+        if !writes && !self.has_joined_batch {
+            return self.execute_read(entry, args, output);
         }
         let request = Request {
             args,
             encoded: parsed.encoded(input),
-            number,
+            command_index,
             db: self.session.db.get(),
             prepared: parsed.prepared,
         };
@@ -200,7 +207,7 @@ impl<'a> Runner<'a> {
         let first_item = open_batch.items.len();
         push(&mut open_batch, self.session, &request);
         drop(open_batch);
-        self.has_batch = true;
+        self.has_joined_batch = true;
         if writes {
             self.gateway.enqueue_wakeups(first_item);
         }
@@ -227,7 +234,7 @@ impl<'a> Runner<'a> {
             return Some(ReadOnlyVariant { command, reason: ReadOnlyReason::Declared });
         }
         let is_follower = self.gateway.shard.try_group().is_some_and(|group| !group.is_leader());
-        (is_follower && self.may_run_on_follower(entry, args) || self.gateway.upstream.is_on())
+        (is_follower && self.may_run_on_follower(entry, args) || self.gateway.upstream.is_replica())
             .then_some(ReadOnlyVariant { command, reason: ReadOnlyReason::NotLeader })
     }
 
@@ -263,9 +270,15 @@ impl<'a> Runner<'a> {
 
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
-    fn read(&mut self, entry: &CommandEntry, args: Args<'_>, output: &mut Vec<u8>) -> StepResult {
+    /// Runs a top-level read. Blocks the client if it is an `XREAD BLOCK` that finds nothing.
+    fn execute_read(
+        &mut self,
+        entry: &CommandEntry,
+        args: Args<'_>,
+        output: &mut Vec<u8>,
+    ) -> StepResult {
         let (reply_start, db) = (output.len(), self.session.db.get());
-        let time = self.run_read(db, entry, args, output);
+        let duration = self.timed_read(db, entry, args, output);
         if entry.has(Flags::BLOCKING)
             && is_null_reply(&output[reply_start..])
             && may_block(entry, &args)
@@ -278,7 +291,7 @@ impl<'a> Runner<'a> {
             entry,
             args,
             db,
-            time,
+            duration,
         });
         apply_reply_mode(self.session, output, reply_start);
         StepResult::Next
@@ -288,7 +301,7 @@ impl<'a> Runner<'a> {
     fn block_on_streams(&mut self, entry: &CommandEntry, args: Args<'_>) -> StepResult {
         // The slow log check happens when the client is served.
         let (session, db) = (self.session, self.session.db.get());
-        self.gateway.after_command(&ExecutedCommand { session, entry, args, db, time: None });
+        self.gateway.after_command(&ExecutedCommand { session, entry, args, db, duration: None });
         let engine = self.gateway.shard.engine.borrow();
         let expiry_ms = self.gateway.expiry_ms(self.now_ms);
         let waiter = Waiter::new(entry, &args, db, (&engine, self.now, expiry_ms));
@@ -296,26 +309,28 @@ impl<'a> Runner<'a> {
         StepResult::ParkAfter(ParkReason::Blocked)
     }
 
-    pub(super) fn read_in_db(
+    /// Runs a read of a read-only transaction.
+    pub(super) fn execute_queued_read(
         &mut self,
         db: u16,
         entry: &CommandEntry,
         args: Args<'_>,
         output: &mut Vec<u8>,
     ) {
-        let time = self.run_read(db, entry, args, output);
+        let duration = self.timed_read(db, entry, args, output);
         self.gateway.after_command(&ExecutedCommand {
             session: self.session,
             entry,
             args,
             db,
-            time,
+            duration,
         });
     }
 
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
-    fn run_read(
+    /// Writes the reply of a read. Returns its duration if it was timed individually.
+    fn timed_read(
         &mut self,
         db: u16,
         entry: &CommandEntry,
@@ -323,24 +338,24 @@ impl<'a> Runner<'a> {
         output: &mut Vec<u8>,
     ) -> Option<Duration> {
         if let Some(command) = entry.read_variant {
-            return self.read_script(db, entry, command, args, output);
+            return self.timed_read_script(db, entry, command, args, output);
         }
         let limit = self.gateway.shard.output_bytes_max();
         let mut reply = Writer::new(output, self.session.protocol.get()).with_limit(limit);
         let params = self.gateway.read_params(self.session, entry, db, self.now_ms);
-        self.timer.before(entry);
+        self.timer.before_command(entry);
         let result =
             self.gateway.shard.engine.borrow().read(params, entry.command, args, &mut reply);
-        let time = self.timer.after(entry);
+        let duration = self.timer.after_command(entry);
         if let Err(error) = result {
-            self.gateway.stats.record_failed(entry.number);
+            self.gateway.stats.record_failed(entry.command_index);
             self.gateway.count_error(&error);
         }
-        time
+        duration
     }
 
     /// Runs a read-only script to completion, without yielding.
-    fn read_script(
+    fn timed_read_script(
         &mut self,
         db: u16,
         entry: &CommandEntry,
@@ -352,7 +367,7 @@ impl<'a> Runner<'a> {
         let reason = self
             .read_only_variant(entry, &args)
             .map_or(ReadOnlyReason::NotLeader, |script| script.reason);
-        self.timer.before(entry);
+        self.timer.before_command(entry);
         self.gateway.monitor_script(self.session, entry, args, db);
         let params = self.gateway.read_params(self.session, entry, db, self.now_ms);
         self.gateway.read_script(
@@ -362,18 +377,18 @@ impl<'a> Runner<'a> {
             args,
             output,
         );
-        self.timer.after(entry)
+        self.timer.after_command(entry)
     }
 
-    fn node_command(
+    fn run_node_command(
         &mut self,
         entry: &CommandEntry,
         args: Args<'_>,
         output: &mut Vec<u8>,
     ) -> StepResult {
         let Some(handler) = entry.handler else { return StepResult::Next };
-        if self.has_batch {
-            return match entry.role {
+        if self.has_joined_batch {
+            return match entry.multi_role {
                 // `MONITOR` must show commands in order, so do not run ahead of the batch.
                 MultiRole::SessionOnly if !self.gateway.instruments.is_monitored() => {
                     self.run_session_command(entry, handler, args)
@@ -382,7 +397,7 @@ impl<'a> Runner<'a> {
             };
         }
         let deletes_keys = entry.deletes_keys();
-        let decision = match entry.role {
+        let decision = match entry.multi_role {
             _ if entry.keys == Keys::None => RouteDecision::Execute,
             MultiRole::Watch if self.session.is_in_multi() => RouteDecision::Execute,
             MultiRole::Watch => self.route_to_run(entry, &args, None, false),
@@ -398,14 +413,14 @@ impl<'a> Runner<'a> {
             return StepResult::ParkAndRetry(ParkReason::Paused);
         }
         self.command_count += 1;
-        self.last_command = Some(entry.number);
+        self.last_command = Some(entry.command_index);
         self.session.last_command.set(self.last_command);
         let db = self.session.db.get();
         let reply_start = output.len();
         let limit = self.gateway.shard.output_bytes_max();
         let mut reply = Writer::new(output, self.session.protocol.get()).with_limit(limit);
         let mut cx = NodeCx { gateway: self.gateway, session: self.session };
-        self.timer.before(entry);
+        self.timer.before_command(entry);
         let outcome = handler(&mut cx, args, &mut reply);
         let outcome = if reply.is_truncated() {
             reply.rewind(reply_start);
@@ -413,13 +428,13 @@ impl<'a> Runner<'a> {
         } else {
             outcome
         };
-        let time = self.timer.after(entry);
+        let duration = self.timer.after_command(entry);
         self.gateway.after_command(&ExecutedCommand {
             session: self.session,
             entry,
             args,
             db,
-            time,
+            duration,
         });
         // The command may have changed this node's leadership state.
         self.leader_state = None;
@@ -445,7 +460,7 @@ impl<'a> Runner<'a> {
             Err(error) => {
                 output.truncate(reply_start);
                 Writer::new(output, self.session.protocol.get()).error(error.as_str());
-                self.gateway.stats.record_failed(entry.number);
+                self.gateway.stats.record_failed(entry.command_index);
                 self.gateway.count_error(&error);
                 apply_reply_mode(self.session, output, reply_start);
                 StepResult::Next
@@ -455,20 +470,20 @@ impl<'a> Runner<'a> {
 
     /// Adds an internal write to the open batch on the client's behalf.
     fn write_internal(&mut self, command: &[Vec<u8>]) {
-        let number = self.gateway.registry.number_of(&command[0]);
-        let number = number.expect("handlers only name registered commands");
+        let command_index = self.gateway.registry.index_of(&command[0]);
+        let command_index = command_index.expect("handlers only name registered commands");
         let mut bytes = Vec::new();
         encode_command(&mut bytes, command.iter().map(Vec::as_slice));
         let spans = parse_spans(&bytes);
         let request = Request {
             args: Args::new(&bytes, &spans),
             encoded: Some((&bytes, &spans)),
-            number,
+            command_index,
             db: self.session.db.get(),
             prepared: None,
         };
         self.gateway.open_batch.borrow_mut().push_write(self.session, &request);
-        self.has_batch = true;
+        self.has_joined_batch = true;
     }
 
     pub(super) fn reject(
@@ -478,13 +493,13 @@ impl<'a> Runner<'a> {
         output: &mut Vec<u8>,
     ) -> StepResult {
         // A rejected `EXEC` always replies with `EXECABORT`, even without `MULTI`.
-        if self.session.is_in_multi() || entry.role == MultiRole::Exec {
+        if self.session.is_in_multi() || entry.multi_role == MultiRole::Exec {
             return self.reject_in_multi(Some(entry), error, output);
         }
-        if self.has_batch {
+        if self.has_joined_batch {
             return StepResult::ParkAndRetry(ParkReason::Batch);
         }
-        self.gateway.stats.record_rejected(entry.number);
+        self.gateway.stats.record_rejected(entry.command_index);
         self.write_error(error, output);
         StepResult::Next
     }
@@ -494,7 +509,7 @@ impl<'a> Runner<'a> {
         if self.session.is_in_multi() {
             return self.reject_unknown_in_multi(args, output);
         }
-        if self.has_batch {
+        if self.has_joined_batch {
             return StepResult::ParkAndRetry(ParkReason::Batch);
         }
         if is_http(&args[0]) {
@@ -504,8 +519,10 @@ impl<'a> Runner<'a> {
             }
             return StepResult::Close;
         }
-        let (error, number) = self.gateway.registry.lookup_error(args);
-        if let Some(entry) = number.map(|number| self.gateway.registry.entry(number)) {
+        let (error, command_index) = self.gateway.registry.lookup_error(args);
+        if let Some(entry) =
+            command_index.map(|command_index| self.gateway.registry.entry(command_index))
+        {
             return self.reject(entry, &error, output);
         }
         self.write_error(&error, output);

@@ -22,20 +22,20 @@ impl Runner<'_> {
     ) -> StepResult {
         let db = self.session.db.get();
         let params = self.gateway.read_params(self.session, entry, db, self.now_ms);
-        self.timer.before(entry);
+        self.timer.before_command(entry);
         let call = ScriptCall::new(&args, entry, variant, params);
         self.gateway.monitor_script(self.session, entry, args, db);
         match self.gateway.start_script(self.session, call, Instant::now()) {
             FirstSlice::Finished(ScriptOutput { reply, result, reply_info, keys }) => {
-                let time = self.timer.after(entry);
-                self.gateway.count_script(entry.number, &result, reply_info);
+                let duration = self.timer.after_command(entry);
+                self.gateway.count_script(entry.command_index, &result, reply_info);
                 self.gateway.track_script_reads(self.session, &keys);
                 self.gateway.after_command(&ExecutedCommand {
                     session: self.session,
                     entry,
                     args,
                     db,
-                    time,
+                    duration,
                 });
                 let reply_start = output.len();
                 output.extend_from_slice(&reply);
@@ -59,7 +59,7 @@ impl Runner<'_> {
         args: Args<'_>,
         output: &mut Vec<u8>,
     ) -> Option<StepResult> {
-        if self.has_batch {
+        if self.has_joined_batch {
             return Some(StepResult::ParkAndRetry(ParkReason::Batch));
         }
         if let Run::Read(_) | Run::Write(_) = entry.command.run

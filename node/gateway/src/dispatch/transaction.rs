@@ -1,4 +1,8 @@
 //! Dispatch of the commands between `MULTI` and `EXEC`, and of `EXEC` itself.
+//!
+//! A transaction with writes joins the *open batch*, the commands that become the next log entry.
+//! `WATCH` is checked before that, against the applied state, so `EXEC` first waits for any batch
+//! in flight that may change a watched key.
 
 use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::spec::Flags;
@@ -16,7 +20,9 @@ use crate::node_error;
 use crate::registry::{CommandEntry, Handler, Keys, MultiRole, NodeCx};
 use crate::scripts::ReadOnlyVariant;
 use crate::session::ParkReason;
-use crate::transactions::{Conditions, Transaction, WatchedKey, may_touch, run_node};
+use crate::transactions::{
+    Conditions, Transaction, WatchedKey, may_touch, run_queued_node_command,
+};
 
 /// The result of checking watched keys or conditions at `EXEC`.
 enum WatchCheck {
@@ -36,7 +42,7 @@ fn stays_read_only(entry: &CommandEntry, variant: ReadOnlyVariant) -> bool {
 
 impl Runner<'_> {
     /// Queues a command after MULTI.
-    pub(super) fn queue(
+    pub(super) fn queue_command(
         &mut self,
         parsed: &ParsedCommand,
         entry: &CommandEntry,
@@ -76,7 +82,7 @@ impl Runner<'_> {
         if self.gateway.is_paused(kind == ItemKind::Write, pauses_as_write) {
             return StepResult::ParkAndRetry(ParkReason::Paused);
         }
-        if self.has_batch && self.gateway.open_batch.borrow().is_full() {
+        if self.has_joined_batch && self.gateway.open_batch.borrow().is_full() {
             return StepResult::ParkAndRetry(ParkReason::Batch);
         }
         // All keys of a command share a slot, except with a single shard, where it does not matter.
@@ -84,17 +90,17 @@ impl Runner<'_> {
             ItemKind::Node => None,
             _ => first_slot.or_else(|| common_slot(entry, &args, None, true).ok().flatten()),
         };
-        if self.push(parsed, entry, input, (kind, slot), pauses_as_write) {
+        if self.add_to_transaction(parsed, entry, input, (kind, slot), pauses_as_write) {
             self.gateway.close_on_query_buffer_limit(self.session);
             return StepResult::ParkAfter(ParkReason::NotParked);
         }
-        self.last_command = Some(entry.number);
+        self.last_command = Some(entry.command_index);
         self.reply_in_order(output, |reply| reply.simple("QUEUED"));
         StepResult::Next
     }
 
     /// Adds a command to the transaction. Returns `true` if that exceeds the query buffer limit.
-    fn push(
+    fn add_to_transaction(
         &self,
         parsed: &ParsedCommand,
         entry: &CommandEntry,
@@ -106,19 +112,19 @@ impl Runner<'_> {
         let mut transaction = self.session.transaction.borrow_mut();
         let transaction = transaction.as_mut().expect("the session is inside MULTI");
         let db = transaction.selected_db.unwrap_or_else(|| self.session.db.get());
-        let (number, prepared) = (entry.number, parsed.prepared);
-        let request = Request { args, encoded, number, db, prepared };
+        let (command_index, prepared) = (entry.command_index, parsed.prepared);
+        let request = Request { args, encoded, command_index, db, prepared };
         let config = self.gateway.config.borrow();
-        if entry.role == MultiRole::ConfigSet
+        if entry.multi_role == MultiRole::ConfigSet
             && let Some(command) = as_replicated_write(&config, &args)
         {
             let mut bytes = Vec::new();
             encode_command(&mut bytes, command.iter().map(Vec::as_slice));
             let spans = parse_spans(&bytes);
-            let number =
-                self.gateway.registry.number_of(&command[0]).expect("the command is registered");
+            let command_index =
+                self.gateway.registry.index_of(&command[0]).expect("the command is registered");
             let args = Args::new(&bytes, &spans);
-            let request = Request { args, encoded: None, number, db, prepared: None };
+            let request = Request { args, encoded: None, command_index, db, prepared: None };
             transaction.push(&request, ItemKind::Write, None);
         } else {
             transaction.push(&request, kind, slot);
@@ -126,11 +132,11 @@ impl Runner<'_> {
         transaction.pauses_as_write |= pauses_as_write;
         transaction.is_denyoom |= kind == ItemKind::Write && entry.has(Flags::DENYOOM);
         transaction.needs_budget |= kind == ItemKind::Write && entry.needs_budget;
-        if entry.role == MultiRole::Select {
-            let count = config.databases() as u16;
+        if entry.multi_role == MultiRole::Select {
+            let db_count = config.databases() as u16;
             let number = parse_i64(&args[1]).and_then(|number| u16::try_from(number).ok());
             transaction.selected_db =
-                number.filter(|number| *number < count).or(transaction.selected_db);
+                number.filter(|number| *number < db_count).or(transaction.selected_db);
         }
         self.gateway.shard.note_allocation(parsed.end - parsed.start);
         transaction.bytes() > self.gateway.query_bytes_max()
@@ -144,14 +150,14 @@ impl Runner<'_> {
         error: &CommandError,
         output: &mut Vec<u8>,
     ) -> StepResult {
-        if entry.is_some_and(|entry| entry.role == MultiRole::Exec) {
-            return self.abort(entry, &node_error::exec_aborted(error), output);
+        if entry.is_some_and(|entry| entry.multi_role == MultiRole::Exec) {
+            return self.abort_with_error(entry, &node_error::exec_aborted(error), output);
         }
         if let Some(transaction) = &mut *self.session.transaction.borrow_mut() {
             transaction.mark_aborted();
         }
         if let Some(entry) = entry {
-            self.gateway.stats.record_rejected(entry.number);
+            self.gateway.stats.record_rejected(entry.command_index);
         }
         self.gateway.count_error(error);
         self.reply_in_order(output, |reply| reply.error(error.as_str()));
@@ -164,8 +170,8 @@ impl Runner<'_> {
         args: &Args<'_>,
         output: &mut Vec<u8>,
     ) -> StepResult {
-        let (error, number) = self.gateway.registry.lookup_error(args);
-        let entry = number.map(|number| self.gateway.registry.entry(number));
+        let (error, command_index) = self.gateway.registry.lookup_error(args);
+        let entry = command_index.map(|number| self.gateway.registry.entry(number));
         self.reject_in_multi(entry, &error, output)
     }
 
@@ -174,17 +180,17 @@ impl Runner<'_> {
     }
 
     /// Discards the transaction and replies with `-EXECABORT`, naming `cause`.
-    fn abort_exec(
+    fn abort_with_cause(
         &mut self,
         entry: &CommandEntry,
         cause: &quoris_engine::CommandError,
         output: &mut Vec<u8>,
     ) -> StepResult {
-        self.abort(Some(entry), &node_error::exec_aborted(cause), output)
+        self.abort_with_error(Some(entry), &node_error::exec_aborted(cause), output)
     }
 
     /// Discards the transaction and replies to `EXEC` with an error.
-    fn abort(
+    fn abort_with_error(
         &mut self,
         entry: Option<&CommandEntry>,
         error: &CommandError,
@@ -192,7 +198,7 @@ impl Runner<'_> {
     ) -> StepResult {
         self.gateway.discard_transaction(self.session);
         if let Some(entry) = entry {
-            self.gateway.stats.record_rejected(entry.number);
+            self.gateway.stats.record_rejected(entry.command_index);
         }
         self.gateway.count_error(error);
         self.reply_in_order(output, |reply| reply.error(error.as_str()));
@@ -213,20 +219,20 @@ impl Runner<'_> {
             self.gateway.monitor_exec(self.session, entry, *args);
             // This `EXEC` counts as a failed call, not as a rejected one.
             self.count_call(entry);
-            self.gateway.stats.record_failed(entry.number);
-            return self.abort(None, &node_error::EXEC_ABORT, output);
+            self.gateway.stats.record_failed(entry.command_index);
+            return self.abort_with_error(None, &node_error::EXEC_ABORT, output);
         }
-        let (watches, slot) = (self.session.watching.borrow().is_some(), transaction.slot());
+        let (has_watches, slot) = (self.session.watching.borrow().is_some(), transaction.slot());
         let (writes, is_denyoom) = (transaction.writes(), transaction.is_denyoom);
         let is_paused = self.gateway.is_paused(writes, transaction.pauses_as_write);
         let conditions = match Conditions::parse(args, self.session.db.get()) {
             Ok(conditions) => conditions,
             Err(error) => {
                 drop(queued);
-                return self.abort_exec(entry, &error, output);
+                return self.abort_with_cause(entry, &error, output);
             }
         };
-        let has_checks = watches || !conditions.is_empty();
+        let has_checks = has_watches || !conditions.is_empty();
         let decision = match self.route_transaction(transaction, has_checks) {
             RouteDecision::Execute => self.route_conditions(&conditions, slot, writes),
             other => other,
@@ -238,27 +244,29 @@ impl Runner<'_> {
         drop(queued);
         match decision {
             RouteDecision::Execute if is_denyoom && self.gateway.shard.is_out_of_memory() => {
-                return self.abort_exec(entry, &error::OUT_OF_MEMORY, output);
+                return self.abort_with_cause(entry, &error::OUT_OF_MEMORY, output);
             }
             RouteDecision::Execute => {}
             RouteDecision::Reject(error) if error.code() == "READONLY" => {
-                return self.abort_exec(entry, &error, output);
+                return self.abort_with_cause(entry, &error, output);
             }
-            RouteDecision::Reject(error) => return self.abort(Some(entry), &error, output),
+            RouteDecision::Reject(error) => {
+                return self.abort_with_error(Some(entry), &error, output);
+            }
             RouteDecision::Wait(reason) => return StepResult::ParkAndRetry(reason),
         }
         if is_paused {
             return StepResult::ParkAndRetry(ParkReason::Paused);
         }
-        if (writes || self.has_batch) && self.gateway.open_batch.borrow().is_full() {
-            if self.has_batch {
+        if (writes || self.has_joined_batch) && self.gateway.open_batch.borrow().is_full() {
+            if self.has_joined_batch {
                 return StepResult::ParkAndRetry(ParkReason::Batch);
             }
             flush::propose_batch(self.gateway);
         }
         let now_ms = self.gateway.shard.now_ms();
         let mut ends_batch = false;
-        if watches {
+        if has_watches {
             match self.check_watched_keys(writes, now_ms) {
                 WatchCheck::Unchanged => {}
                 WatchCheck::Changed => {
@@ -274,18 +282,18 @@ impl Runner<'_> {
                 Ok((WatchCheck::Unchanged, has_ttl)) => ends_batch |= writes && has_ttl,
                 Ok((WatchCheck::Changed, _)) => return self.reply_exec_null(entry, output),
                 Ok((WatchCheck::Wait(reason), _)) => return StepResult::ParkAndRetry(reason),
-                Err(error) => return self.abort_exec(entry, &error, output),
+                Err(error) => return self.abort_with_cause(entry, &error, output),
             }
         }
         match self.admit_transaction() {
             RouteDecision::Execute => {}
-            RouteDecision::Reject(error) => return self.abort_exec(entry, &error, output),
+            RouteDecision::Reject(error) => return self.abort_with_cause(entry, &error, output),
             RouteDecision::Wait(reason) => return StepResult::ParkAndRetry(reason),
         }
         let transaction = self.session.transaction.take().expect("the transaction is still queued");
         self.gateway.unwatch(self.session);
         self.count_call(entry);
-        if !writes && !self.has_batch {
+        if !writes && !self.has_joined_batch {
             self.exec_read_only(&transaction, output);
             self.gateway.monitor_exec(self.session, entry, *args);
             return StepResult::Next;
@@ -294,9 +302,14 @@ impl Runner<'_> {
         let mut open_batch = self.gateway.open_batch.borrow_mut();
         let first_item = open_batch.items.len();
         let recheck = |request: &Request<'_>| self.recheck_permissions(request);
-        open_batch.push_transaction(self.session, &transaction, (entry.number, &args[0]), recheck);
+        open_batch.push_transaction(
+            self.session,
+            &transaction,
+            (entry.command_index, &args[0]),
+            recheck,
+        );
         drop(open_batch);
-        self.has_batch = true;
+        self.has_joined_batch = true;
         self.gateway.enqueue_wakeups(first_item);
         if ends_batch {
             // Stamp the entry with the time of the check, so that no watched key expires in
@@ -320,7 +333,7 @@ impl Runner<'_> {
         {
             return WatchCheck::Changed;
         }
-        if self.has_batch {
+        if self.has_joined_batch {
             return WatchCheck::Wait(ParkReason::Batch);
         }
         if !writes || !self.may_change(watching.keys()) {
@@ -337,7 +350,7 @@ impl Runner<'_> {
     /// Whether a write that is open or in flight may change one of the keys.
     fn may_change(&self, keys: &[WatchedKey]) -> bool {
         let (pending, open_batch) =
-            (self.gateway.pending.borrow(), self.gateway.open_batch.borrow());
+            (self.gateway.pending_batches.borrow(), self.gateway.open_batch.borrow());
         let mut in_flight = pending.batches().chain(std::iter::once(&*open_batch));
         let may_touch = |batch| may_touch(batch, &self.gateway.registry, keys);
         pending.has_in_doubt() || in_flight.any(may_touch)
@@ -351,16 +364,17 @@ impl Runner<'_> {
         slot: Option<Slot>,
         writes: bool,
     ) -> RouteDecision {
-        let Some(first) = conditions.slots().next() else { return RouteDecision::Execute };
+        let Some(first_slot) = conditions.slots().next() else { return RouteDecision::Execute };
         let is_single_shard = self.gateway.is_single_shard.get();
-        if !is_single_shard && !conditions.slots().all(|other| other == slot.unwrap_or(first)) {
+        if !is_single_shard && !conditions.slots().all(|other| other == slot.unwrap_or(first_slot))
+        {
             return RouteDecision::Reject(node_error::CROSS_SLOT);
         }
         if slot.is_some() {
             return RouteDecision::Execute;
         }
         let leader_state = self.leader_state();
-        self.route_by_slot(first, writes, true, leader_state)
+        self.route_by_slot(first_slot, writes, true, leader_state)
     }
 
     /// Evaluates the `EXEC` conditions. Also returns whether the result depends on an expiration
@@ -371,7 +385,7 @@ impl Runner<'_> {
         writes: bool,
         now_ms: u64,
     ) -> Result<(WatchCheck, bool), CommandError> {
-        if self.has_batch {
+        if self.has_joined_batch {
             return Ok((WatchCheck::Wait(ParkReason::Batch), false));
         }
         let decides_expiry = self.decides_expiry();
@@ -413,17 +427,17 @@ impl Runner<'_> {
         Writer::new(output, self.session.protocol.get()).array(transaction.len());
         self.session.in_exec.set(true);
         for (kind, request) in transaction.requests() {
-            let entry = self.gateway.registry.entry(request.number);
+            let entry = self.gateway.registry.entry(request.command_index);
             if let Some(error) = self.recheck_permissions(&request) {
-                self.gateway.stats.record_rejected(request.number);
+                self.gateway.stats.record_rejected(request.command_index);
                 self.gateway.count_error(&error);
                 Writer::new(output, self.session.protocol.get()).error(error.as_str());
             } else if kind == ItemKind::Read {
-                self.read_in_db(request.db, entry, request.args, output);
+                self.execute_queued_read(request.db, entry, request.args, output);
             } else {
-                self.timer.before(entry);
-                run_node(self.gateway, self.session, entry, request.args, output);
-                self.timer.after(entry);
+                self.timer.before_command(entry);
+                run_queued_node_command(self.gateway, self.session, entry, request.args, output);
+                self.timer.after_command(entry);
             }
             if output.len() > OUTPUT_PAUSE_BYTES {
                 self.gateway.check_output(self.session, output);
@@ -437,10 +451,10 @@ impl Runner<'_> {
     /// Returns the ACL error for a queued command that the client may no longer run.
     fn recheck_permissions(&self, request: &Request<'_>) -> Option<CommandError> {
         let registry = &self.gateway.registry;
-        let mut entry = registry.entry(request.number);
+        let mut entry = registry.entry(request.command_index);
         if entry.has(Flags::INTERNAL) && entry.command.spec.name == SETTING_COMMAND {
             // The client sent CONFIG SET, so that is the permission it needs.
-            let is_config_set = |entry: &&CommandEntry| entry.role == MultiRole::ConfigSet;
+            let is_config_set = |entry: &&CommandEntry| entry.multi_role == MultiRole::ConfigSet;
             entry =
                 registry.entries().iter().find(is_config_set).expect("CONFIG SET is registered");
         }
@@ -449,9 +463,9 @@ impl Runner<'_> {
 
     fn count_call(&mut self, entry: &CommandEntry) {
         self.command_count += 1;
-        self.last_command = Some(entry.number);
-        self.timer.before(entry);
-        self.timer.after(entry);
+        self.last_command = Some(entry.command_index);
+        self.timer.before_command(entry);
+        self.timer.after_command(entry);
     }
 
     /// Runs a session-only command that follows a pipelined write. Its reply is sent in order with
@@ -471,7 +485,7 @@ impl Runner<'_> {
         let mut cx = NodeCx { gateway: self.gateway, session: self.session };
         if let Err(error) = handler(&mut cx, args, &mut reply) {
             reply.error(error.as_str());
-            self.gateway.stats.record_failed(entry.number);
+            self.gateway.stats.record_failed(entry.command_index);
             self.gateway.count_error(&error);
         }
         self.gateway.open_batch.borrow_mut().push_reply(self.session, |reply| reply.raw(&encoded));
@@ -480,7 +494,7 @@ impl Runner<'_> {
 
     /// Writes a reply, or queues it in the open batch if it follows a pipelined write.
     fn reply_in_order(&self, output: &mut Vec<u8>, write: impl FnOnce(&mut Writer<'_>)) {
-        if self.has_batch {
+        if self.has_joined_batch {
             self.gateway.open_batch.borrow_mut().push_reply(self.session, write);
         } else {
             let reply_start = output.len();

@@ -118,8 +118,10 @@ impl Job {
         let keys: Vec<&[u8]> = self.request.keys.iter().map(Vec::as_slice).collect();
         let shard = &self.gateway.shard;
         // Like any read, this sees an expiry only once it is committed.
-        let is_due = shard.engine.borrow().has_pending_expiry(self.db, shard.now_ms());
-        if is_due && tokio::time::timeout(COMMIT_TIMEOUT, shard.commit_time()).await != Ok(true) {
+        let has_pending_expiry = shard.engine.borrow().has_pending_expiry(self.db, shard.now_ms());
+        if has_pending_expiry
+            && tokio::time::timeout(COMMIT_TIMEOUT, shard.commit_time()).await != Ok(true)
+        {
             return Err(node_error::TRY_AGAIN);
         }
         let exists = |key| shard.engine.borrow().is_live(self.db, key, 0);
@@ -129,7 +131,7 @@ impl Job {
         let mut target = Target::open(&self.gateway.dial, &self.request).await?;
         let (transferred, error) = self.transfer(&keys, &mut target).await;
         if !self.request.copy && !transferred.is_empty() {
-            self.remove(&transferred).await?;
+            self.delete_transferred(&transferred).await?;
         }
         error.map_or(Ok("OK"), Err)
     }
@@ -138,7 +140,8 @@ impl Job {
     async fn drain_writes(&self) -> Result {
         let gateway = &self.gateway;
         let deadline = Instant::now() + COMMIT_TIMEOUT;
-        while !gateway.open_batch.borrow().is_empty() || gateway.pending.borrow().len() > 0 {
+        while !gateway.open_batch.borrow().is_empty() || gateway.pending_batches.borrow().len() > 0
+        {
             if Instant::now() > deadline {
                 return Err(node_error::TRY_AGAIN);
             }
@@ -182,14 +185,14 @@ impl Job {
     }
 
     /// Deletes the transferred keys and waits until that is applied.
-    async fn remove(&self, transferred: &[Transferred<'_>]) -> Result {
+    async fn delete_transferred(&self, transferred: &[Transferred<'_>]) -> Result {
         let gateway = &self.gateway;
-        gateway.shard.propose(MIGRATED_KEYS, payload(self.db, transferred));
+        gateway.shard.propose(MIGRATED_KEYS, deletion_payload(self.db, transferred));
         let deadline = Instant::now() + COMMIT_TIMEOUT;
-        let exists = |(key, digest): &Transferred<'_>| {
+        let is_still_present = |(key, digest): &Transferred<'_>| {
             gateway.shard.engine.borrow().is_unchanged(self.db, key, *digest, 0)
         };
-        while transferred.iter().any(exists) {
+        while transferred.iter().any(is_still_present) {
             if !gateway.shard.group().is_leader() || Instant::now() > deadline {
                 return Err(node_error::OUTCOME_UNKNOWN);
             }
@@ -199,7 +202,8 @@ impl Job {
     }
 }
 
-fn payload(db: u16, transferred: &[Transferred<'_>]) -> Bytes {
+/// The log entry that deletes each key if its value still has the given digest.
+fn deletion_payload(db: u16, transferred: &[Transferred<'_>]) -> Bytes {
     let mut out = Vec::new();
     encode_command(&mut out, [b"SELECT" as &[u8], db.to_string().as_bytes()].into_iter());
     let mut command = vec![b"quoris.departed".to_vec()];

@@ -1,4 +1,5 @@
-//! The connection to the target of `MIGRATE`. Cluster joins and claims use it too.
+//! An outbound client connection to another server: the target of `MIGRATE`, or another node's
+//! client port for `CLUSTER MEET` and `CLUSTER CLAIM`.
 
 use std::io;
 use std::rc::Rc;
@@ -51,8 +52,8 @@ impl Target {
     /// # Errors
     /// `IOERR …`, or the server's error reply to `AUTH` or `SELECT`.
     pub(super) async fn open(dial: &Dial, request: &MigrateArgs) -> Result<Target> {
-        let MigrateArgs { address, auth_args: login, timeout, .. } = request;
-        let mut target = Target::connect(dial, address.clone(), *timeout, login).await?;
+        let MigrateArgs { address, auth_args, timeout, .. } = request;
+        let mut target = Target::connect(dial, address.clone(), *timeout, auth_args).await?;
         target.send(&[b"SELECT", request.db.to_string().as_bytes()]).await?;
         target.read_status().await??;
         Ok(target)

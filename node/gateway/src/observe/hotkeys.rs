@@ -30,7 +30,7 @@ pub struct HotKeysOptions {
     /// Stop automatically after this time.
     pub duration: Option<Duration>,
     /// Sample one in this many commands.
-    pub ratio: u64,
+    pub sample_ratio: u64,
     /// Restricts tracking to these slots.
     pub slots: Option<BTreeSet<u16>>,
 }
@@ -46,14 +46,15 @@ pub struct HotKeysTracker {
     /// CPU time of the process at the start.
     pub cpu_at_start: CpuUse,
     /// The duration, and the CPU time of the process at the end, once tracking has stopped.
-    pub ended: Option<(Duration, CpuUse)>,
+    pub end_state: Option<(Duration, CpuUse)>,
     /// Total cost of all commands with keys.
     pub all: ResourceUsage,
     /// Total cost of the commands in the selected slots.
     pub selected: ResourceUsage,
     /// Total cost of the sampled commands.
     pub sampled: ResourceUsage,
-    seen: u64,
+    /// Number of commands in the selected slots so far, for sampling.
+    command_count: u64,
     keys: BTreeMap<Box<[u8]>, ResourceUsage>,
 }
 
@@ -66,17 +67,17 @@ impl HotKeysTracker {
     ) -> HotKeysTracker {
         let zero = ResourceUsage::default();
         let (all, selected, sampled) = (zero, zero, zero);
-        let (ended, seen, keys) = (None, 0, BTreeMap::new());
+        let (end_state, command_count, keys) = (None, 0, BTreeMap::new());
         HotKeysTracker {
             options,
             started_at,
             started_ms,
             cpu_at_start: cpu,
-            ended,
+            end_state,
             all,
             selected,
             sampled,
-            seen,
+            command_count,
             keys,
         }
     }
@@ -98,8 +99,8 @@ impl HotKeysTracker {
             return;
         }
         self.selected += usage;
-        self.seen += 1;
-        if !self.seen.is_multiple_of(self.options.ratio) {
+        self.command_count += 1;
+        if !self.command_count.is_multiple_of(self.options.sample_ratio) {
             return;
         }
         self.sampled += usage;
@@ -152,7 +153,8 @@ impl HotKeys {
             && self.is_on.get()
         {
             let elapsed = now.saturating_duration_since(tracker.started_at);
-            tracker.ended = Some((tracker.options.duration.unwrap_or(elapsed).min(elapsed), cpu));
+            tracker.end_state =
+                Some((tracker.options.duration.unwrap_or(elapsed).min(elapsed), cpu));
         }
         self.is_on.replace(false)
     }
@@ -193,14 +195,16 @@ mod tests {
             by_traffic: true,
             count: 2,
             duration: None,
-            ratio: 1,
+            sample_ratio: 1,
             slots: None,
         };
         let usage =
             |bytes_in| ResourceUsage { time: Duration::from_micros(1), bytes_in, bytes_out: 0 };
         let cpu = CpuUse::default();
-        let mut tracker =
-            HotKeysTracker { seen: 0, ..HotKeysTracker::new(options, Instant::now(), 0, cpu) };
+        let mut tracker = HotKeysTracker {
+            command_count: 0,
+            ..HotKeysTracker::new(options, Instant::now(), 0, cpu)
+        };
         for number in 0..50_000_u32 {
             tracker.add(&[&number.to_be_bytes()], usage(1));
             tracker.add(&[b"dear", b"too"], usage(10));

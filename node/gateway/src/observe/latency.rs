@@ -60,7 +60,7 @@ impl Series {
             self.millis_max,
             "-".repeat(GRAPH_COLUMNS)
         );
-        for row in columns_as_rows(&visible, now_s) {
+        for row in graph_rows(&visible, now_s) {
             text.push_str(&row);
             text.push('\n');
         }
@@ -86,7 +86,7 @@ impl Series {
 }
 
 /// The rows of a graph: marks, an empty row, and the ages of the samples from top to bottom.
-fn columns_as_rows(samples: &[Sample], now_s: u64) -> Vec<String> {
+fn graph_rows(samples: &[Sample], now_s: u64) -> Vec<String> {
     let low = samples.iter().map(|sample| sample.millis).min().unwrap_or(0);
     let high = samples.iter().map(|sample| sample.millis).max().unwrap_or(0);
     let steps = GRAPH_ROWS * MARKS.len();
@@ -95,16 +95,16 @@ fn columns_as_rows(samples: &[Sample], now_s: u64) -> Vec<String> {
         .map(|sample| {
             let fraction = f64::from(sample.millis - low) / f64::from((high - low).max(1));
             let step = ((fraction * steps as f64) as usize).min(steps - 1);
-            (step, age(now_s.saturating_sub(sample.at_s)).chars().collect())
+            (step, format_age(now_s.saturating_sub(sample.at_s)).chars().collect())
         })
         .collect();
-    let labels = columns.iter().map(|(_, label)| label.len()).max().unwrap_or(0);
+    let label_rows = columns.iter().map(|(_, label)| label.len()).max().unwrap_or(0);
     let mut rows: Vec<String> = (0..GRAPH_ROWS)
         .rev()
         .map(|row| columns.iter().map(|(step, _)| mark(*step, row * MARKS.len())).collect())
         .collect();
     rows.push(" ".repeat(columns.len()));
-    for line in 0..labels {
+    for line in 0..label_rows {
         rows.push(
             columns.iter().map(|(_, label)| label.get(line).copied().unwrap_or(' ')).collect(),
         );
@@ -120,7 +120,7 @@ fn mark(step: usize, row: usize) -> char {
     }
 }
 
-fn age(seconds: u64) -> String {
+fn format_age(seconds: u64) -> String {
     match seconds {
         0..60 => format!("{seconds}s"),
         60..3600 => format!("{}m", seconds / 60),
@@ -196,7 +196,7 @@ mod tests {
             latency.add("command", millis, at_s);
         }
         let (_, series) = latency.get(b"COMMAND").unwrap();
-        let samples: Vec<_> = series.samples().map(|s| (s.at_s, s.millis)).collect();
+        let samples: Vec<_> = series.samples().map(|sample| (sample.at_s, sample.millis)).collect();
         assert_eq!(samples, [(100, 9), (101, 3)]);
         assert_eq!((series.last().millis, series.millis_max), (3, 9));
     }

@@ -136,9 +136,9 @@ impl Instruments {
     fn refresh_flags(&self) {
         self.tracks_key_usage.set(self.slots.is_on() || self.hotkeys.is_on());
         self.records_all.set(self.tracks_key_usage.get() || self.traces.has_parents());
-        let is_fine =
+        let has_low_threshold =
             self.slowlog_threshold.get() < Duration::from_micros(FINE_TIMING_THRESHOLD_US);
-        self.times_individually.set(is_fine || self.records_all.get());
+        self.times_individually.set(has_low_threshold || self.records_all.get());
     }
 
     #[inline]
@@ -180,13 +180,13 @@ impl Instruments {
         self.times_individually.get()
     }
 
-    /// Whether a command with this duration must be reported. `time` is `None` if it was not timed
-    /// individually.
+    /// Whether a command with this duration must be reported. `duration` is `None` if it was not
+    /// timed individually.
     #[inline]
-    pub(crate) fn should_record(&self, time: Option<Duration>) -> bool {
+    pub(crate) fn should_record(&self, duration: Option<Duration>) -> bool {
         self.is_monitored.get()
             || self.records_all.get()
-            || time.is_some_and(|time| time >= self.slow_threshold.get())
+            || duration.is_some_and(|duration| duration >= self.slow_threshold.get())
     }
 
     pub fn process(&self) -> Rc<dyn Process> {
@@ -195,7 +195,7 @@ impl Instruments {
 
     /// Sets the hosting process and records the baseline memory usage.
     pub fn set_process(&self, process: Rc<dyn Process>) {
-        let allocated = process.allocated();
+        let allocated = process.allocated_bytes();
         self.memory_baseline.set(allocated);
         self.memory_peak.set(allocated);
         *self.process.borrow_mut() = process;
@@ -250,7 +250,7 @@ pub(crate) struct ExecutedCommand<'a> {
     /// The selected database.
     pub(crate) db: u16,
     /// The execution time, if it was measured individually.
-    pub(crate) time: Option<Duration>,
+    pub(crate) duration: Option<Duration>,
 }
 
 impl Gateway {
@@ -258,7 +258,7 @@ impl Gateway {
     /// notifications.
     #[inline]
     pub(crate) fn after_command(&self, executed: &ExecutedCommand<'_>) {
-        if self.instruments.should_record(executed.time) {
+        if self.instruments.should_record(executed.duration) {
             self.record_command(executed, Source::Client);
         }
         if !self.shard.expiry.is_enabled.get() && self.tracking.is_on() {
@@ -267,7 +267,7 @@ impl Gateway {
         if executed.session.tracks_reads.get() {
             self.track_read(executed);
         }
-        if self.notifications.has_misses() {
+        if self.notifications.is_keymiss_enabled() {
             self.notify_misses(executed);
         }
     }
@@ -283,7 +283,7 @@ impl Gateway {
     ) {
         if self.instruments.is_monitored.get() && entry.has(Flags::SKIP_MONITOR) {
             self.show_to_monitors(
-                &ExecutedCommand { session, entry, args, db, time: None },
+                &ExecutedCommand { session, entry, args, db, duration: None },
                 Source::Client,
             );
         }
@@ -293,7 +293,7 @@ impl Gateway {
     pub(crate) fn monitor_exec(&self, session: &Session, entry: &CommandEntry, args: Args<'_>) {
         if self.instruments.is_monitored.get() {
             let executed =
-                ExecutedCommand { session, entry, args, db: session.db.get(), time: None };
+                ExecutedCommand { session, entry, args, db: session.db.get(), duration: None };
             self.show_to_monitors(&executed, Source::Client);
         }
     }
@@ -308,27 +308,31 @@ impl Gateway {
         {
             self.show_to_monitors(executed, source);
         }
-        if let Some(time) = executed.time {
+        if let Some(duration) = executed.duration {
             if instruments.tracks_key_usage() && source == Source::Client {
                 instruments.record_key_usage(
                     executed.entry,
                     &executed.args,
-                    ResourceUsage { time, ..ResourceUsage::default() },
+                    ResourceUsage { time: duration, ..ResourceUsage::default() },
                 );
             }
-            self.record_duration(executed, time, source);
-            self.trace(executed, time, source);
+            self.record_duration(executed, duration, source);
+            self.trace_command(executed, duration, source);
         }
     }
 
     /// Reports a blocked command that was just served. Monitors already saw it when it blocked.
     pub(crate) fn after_blocked_command(&self, executed: &ExecutedCommand<'_>) {
         let state = executed.session.block_state.borrow();
-        if let (Some(waiter), Some(time)) = (state.waiter(), executed.time)
-            && time >= self.instruments.slow_threshold.get()
+        if let (Some(waiter), Some(duration)) = (state.waiter(), executed.duration)
+            && duration >= self.instruments.slow_threshold.get()
         {
             waiter.with_original_args(|args| {
-                self.record_duration(&ExecutedCommand { args, ..*executed }, time, Source::Client)
+                self.record_duration(
+                    &ExecutedCommand { args, ..*executed },
+                    duration,
+                    Source::Client,
+                )
             });
         }
         if executed.session.tracks_reads.get() {
@@ -336,37 +340,37 @@ impl Gateway {
         }
     }
 
-    fn record_duration(&self, executed: &ExecutedCommand<'_>, time: Duration, source: Source) {
+    fn record_duration(&self, executed: &ExecutedCommand<'_>, duration: Duration, source: Source) {
         let instruments = &self.instruments;
         let flags = executed.entry.command.spec.flags;
-        if time >= instruments.slowlog_threshold.get() && !flags.has(Flags::SKIP_SLOWLOG) {
+        if duration >= instruments.slowlog_threshold.get() && !flags.has(Flags::SKIP_SLOWLOG) {
             let now_ms = self.clock.unix_ms();
             instruments.slowlog.borrow_mut().add(
                 executed,
                 source,
-                time.as_micros() as u64,
+                duration.as_micros() as u64,
                 now_ms / 1000,
             );
         }
-        if time >= instruments.latency_threshold.get() {
+        if duration >= instruments.latency_threshold.get() {
             let event = if flags.has(Flags::FAST) { "fast-command" } else { "command" };
-            self.record_latency(event, time);
+            self.record_latency(event, duration);
         }
     }
 
     /// Records a `LATENCY` event if it reaches `latency-monitor-threshold`.
-    pub fn record_latency(&self, event: &'static str, time: Duration) {
-        if time >= self.instruments.latency_threshold.get() {
+    pub fn record_latency(&self, event: &'static str, duration: Duration) {
+        if duration >= self.instruments.latency_threshold.get() {
             let now_s = self.clock.unix_ms() / 1000;
-            let millis = u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+            let millis = u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
             self.instruments.latency.borrow_mut().add(event, millis, now_s);
         }
     }
 
     fn show_to_monitors(&self, executed: &ExecutedCommand<'_>, source: Source) {
         let instruments = &self.instruments;
-        instruments.retain_monitors(|one| one.close_state() == CloseState::Open);
-        let line = monitor::line(executed, source, self.clock.unix_us());
+        instruments.retain_monitors(|monitor| monitor.close_state() == CloseState::Open);
+        let line = monitor::format_line(executed, source, self.clock.unix_us());
         for session in &*instruments.monitors.borrow() {
             self.reply(session, |reply| reply.simple(&line));
         }
@@ -381,7 +385,7 @@ impl Gateway {
     }
 
     /// Periodic work: samples the rates and expires hot key tracking and trace parents.
-    pub(crate) fn sample(&self, now: Instant) {
+    pub(crate) fn sample_instruments(&self, now: Instant) {
         self.stop_hotkeys_if_due();
         self.refresh_has_parents();
         let stats = &self.stats;

@@ -7,7 +7,7 @@ use super::{ExecutedCommand, Source};
 
 /// Formats one line: time, database, client address and arguments. Script calls show `lua` as the
 /// address.
-pub(crate) fn line(executed: &ExecutedCommand<'_>, source: Source, now_us: u64) -> String {
+pub(crate) fn format_line(executed: &ExecutedCommand<'_>, source: Source, now_us: u64) -> String {
     let mut line = String::new();
     let (seconds, micros) = (now_us / 1_000_000, now_us % 1_000_000);
     let _ = write!(line, "{seconds}.{micros:06} [{} ", executed.db);

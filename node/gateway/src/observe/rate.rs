@@ -26,15 +26,16 @@ pub enum Counter {
 /// The recent per-second rates of each [`Counter`].
 #[derive(Debug, Default)]
 pub struct Rates {
+    /// The time and counter values of the previous sample.
     last: Option<(Instant, [u64; COUNTERS])>,
     per_second: [[u64; WINDOW_SAMPLES]; COUNTERS],
-    next: usize,
+    next_index: usize,
 }
 
 impl Rates {
     /// Takes a sample if the previous one is old enough. Returns whether it did.
     pub(crate) fn sample(&mut self, now: Instant, counts: [u64; COUNTERS]) -> bool {
-        let Some((sampled_at, before)) = self.last else {
+        let Some((sampled_at, previous)) = self.last else {
             self.last = Some((now, counts));
             return true;
         };
@@ -43,12 +44,14 @@ impl Rates {
             return false;
         }
         let micros = elapsed.as_micros() as u64;
-        for (rates, (count, before)) in self.per_second.iter_mut().zip(counts.iter().zip(before)) {
+        for (rates, (count, previous)) in
+            self.per_second.iter_mut().zip(counts.iter().zip(previous))
+        {
             // A counter reset yields a rate of zero.
-            let delta = count.saturating_sub(before);
-            rates[self.next] = delta.saturating_mul(1_000_000) / micros;
+            let delta = count.saturating_sub(previous);
+            rates[self.next_index] = delta.saturating_mul(1_000_000) / micros;
         }
-        self.next = (self.next + 1) % WINDOW_SAMPLES;
+        self.next_index = (self.next_index + 1) % WINDOW_SAMPLES;
         self.last = Some((now, counts));
         true
     }

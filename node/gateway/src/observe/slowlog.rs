@@ -18,13 +18,13 @@ pub struct LoggedCommand {
     /// When it ran, in seconds since the Unix epoch.
     pub at_s: u64,
     /// Duration in microseconds or size in bytes, depending on the log.
-    pub amount: u64,
+    pub duration_or_size: u64,
     /// The arguments, redacted and truncated.
     pub args: Vec<Vec<u8>>,
     /// The client's address.
     pub peer: String,
     /// The client's name.
-    pub name: Vec<u8>,
+    pub client_name: Vec<u8>,
 }
 
 /// The most recent commands that exceeded a threshold, newest first.
@@ -47,12 +47,16 @@ impl CommandLog {
         let entry = LoggedCommand {
             id: self.next_id,
             at_s,
-            amount,
+            duration_or_size: amount,
             args: truncate_args(&redacted(&executed.args)),
             // As in Redis, script calls have no client. The enclosing script is slower and is
             // logged with one.
             peer: if is_script { String::new() } else { executed.session.peer.to_string() },
-            name: if is_script { Vec::new() } else { executed.session.name.borrow().clone() },
+            client_name: if is_script {
+                Vec::new()
+            } else {
+                executed.session.name.borrow().clone()
+            },
         };
         self.next_id += 1;
         self.entries.push_front(entry);

@@ -9,9 +9,10 @@
 //! └ apply              execution of the entry's commands
 //! ```
 //!
-//! A trace is exported for one in `otlp-trace-one-in` writes, for commands that exceed the slow log
-//! threshold, and for every command of a client that has set `CLIENT SETINFO TRACEPARENT`. Commands
-//! that do not go through the log have no stages.
+//! A batch is a set of commands that share one log entry. A trace is exported for one in
+//! `otlp-trace-one-in` writes, for commands that exceed the slow log threshold, and for every
+//! command of a client that has set `CLIENT SETINFO TRACEPARENT`. Commands that do not go through
+//! the log have no stages.
 //!
 //! With tracing disabled, the cost is one comparison per batch and nothing per command. With it
 //! enabled, the clock is read three times per batch.
@@ -34,18 +35,18 @@ const SLOW_TRACE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The client's span that its commands are children of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Parent {
+pub struct TraceParent {
     /// The trace ID.
-    pub trace: [u8; 16],
+    pub trace_id: [u8; 16],
     /// The span ID.
-    pub span: [u8; 8],
+    pub span_id: [u8; 8],
 }
 
 /// The trace of one command. Times are in nanoseconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trace {
     /// The parent span, if the client set one.
-    pub parent: Option<Parent>,
+    pub parent: Option<TraceParent>,
     /// `get`, or `config|get`.
     pub command: String,
     /// The selected database.
@@ -56,12 +57,12 @@ pub struct Trace {
     pub entry: Option<(u64, usize)>,
     /// Start and end.
     pub time_ns: (u64, u64),
-    pub steps: Vec<TraceStep>,
+    pub stages: Vec<TraceStage>,
 }
 
 /// One stage of a traced command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TraceStep {
+pub struct TraceStage {
     pub name: &'static str,
     /// The follower's address, for a replication stage.
     pub peer: Option<String>,
@@ -150,7 +151,7 @@ impl Gateway {
     }
 
     /// `CLIENT SETINFO TRACEPARENT`.
-    pub(crate) fn set_trace_parent(&self, session: &Session, parent: Option<Parent>) {
+    pub(crate) fn set_trace_parent(&self, session: &Session, parent: Option<TraceParent>) {
         session.trace_parent.set(parent);
         if parent.is_some() && self.instruments.traces.is_on.get() {
             self.instruments.traces.has_parents.set(true);
@@ -202,7 +203,7 @@ impl Gateway {
         (times, apply_start, now): (BatchTimes, Instant, Instant),
         index: u64,
     ) {
-        let mut selected: Vec<(&Item, Option<Parent>)> = Vec::new();
+        let mut selected: Vec<(&Item, Option<TraceParent>)> = Vec::new();
         let mut first = 0;
         for range in &batch.client_ranges {
             let items = &batch.items[first..range.end as usize];
@@ -222,41 +223,44 @@ impl Gateway {
         if selected.is_empty() {
             return;
         }
-        let steps = self.steps(times, (apply_start, now), index);
+        let stages = self.entry_stages(times, (apply_start, now), index);
         for (item, parent) in selected {
-            let entry = self.registry.entry(item.number);
+            let entry = self.registry.entry(item.command_index);
             let mut trace = self.new_trace(entry, (times.0, now), parent);
             trace.db = item.db;
             trace.entry = Some((index, batch.items.len()));
-            trace.steps.clone_from(&steps);
+            trace.stages.clone_from(&stages);
             self.instruments.process().export_trace(trace);
         }
     }
 
     /// Returns the stages of the log entry at `index`.
-    fn steps(
+    fn entry_stages(
         &self,
-        (first, proposed): BatchTimes,
+        (received_at, proposed): BatchTimes,
         applied: (Instant, Instant),
         index: u64,
-    ) -> Vec<TraceStep> {
+    ) -> Vec<TraceStage> {
         let clock = (Instant::now(), self.clock.unix_us());
-        let step =
-            |name, peer, (from, to)| TraceStep { name, peer, time_ns: span(clock, from, to) };
+        let new_stage = |name, peer, (from, to)| TraceStage {
+            name,
+            peer,
+            time_ns: to_unix_span(clock, from, to),
+        };
         let stages =
             self.shard.try_group().map(|group| group.timeline().stages_of(index, proposed));
         let stages = stages.unwrap_or_default();
         let written = stages.get(&Stage::Written).copied().unwrap_or(proposed);
-        let mut steps = vec![step("batch", None, (first, proposed))];
-        steps.extend(stages.into_iter().map(|(stage, reached_at)| match stage {
-            Stage::Written => step("write", None, (proposed, reached_at)),
-            Stage::Durable => step("sync", None, (written, reached_at)),
+        let mut trace_stages = vec![new_stage("batch", None, (received_at, proposed))];
+        trace_stages.extend(stages.into_iter().map(|(stage, reached_at)| match stage {
+            Stage::Written => new_stage("write", None, (proposed, reached_at)),
+            Stage::Durable => new_stage("sync", None, (written, reached_at)),
             Stage::Replicated(node) => {
-                step("replicate", self.address_of(node), (written, reached_at))
+                new_stage("replicate", self.address_of(node), (written, reached_at))
             }
         }));
-        steps.push(step("apply", None, applied));
-        steps
+        trace_stages.push(new_stage("apply", None, applied));
+        trace_stages
     }
 
     fn address_of(&self, node: u64) -> Option<String> {
@@ -266,7 +270,12 @@ impl Gateway {
     }
 
     /// Traces a command that did not go through the log, if it is slow or has a parent.
-    pub(super) fn trace(&self, executed: &ExecutedCommand<'_>, time: Duration, source: Source) {
+    pub(super) fn trace_command(
+        &self,
+        executed: &ExecutedCommand<'_>,
+        time: Duration,
+        source: Source,
+    ) {
         let traces = &self.instruments.traces;
         if !traces.is_on.get() || traces.is_applying.get() || source != Source::Client {
             return;
@@ -284,7 +293,7 @@ impl Gateway {
         &self,
         entry: &CommandEntry,
         time: (Instant, Instant),
-        parent: Option<Parent>,
+        parent: Option<TraceParent>,
     ) -> Trace {
         let clock = (Instant::now(), self.clock.unix_us());
         Trace {
@@ -293,14 +302,14 @@ impl Gateway {
             db: 0,
             port: self.ports.get().main(),
             entry: None,
-            time_ns: span(clock, time.0, time.1),
-            steps: Vec::new(),
+            time_ns: to_unix_span(clock, time.0, time.1),
+            stages: Vec::new(),
         }
     }
 }
 
 /// Converts two instants to Unix nanoseconds, given that the wall clock showed `unix_us` at `now`.
-fn span((now, unix_us): (Instant, u64), from: Instant, to: Instant) -> (u64, u64) {
+fn to_unix_span((now, unix_us): (Instant, u64), from: Instant, to: Instant) -> (u64, u64) {
     let to_unix_ns = |instant| {
         let ago = now.saturating_duration_since(instant).as_nanos() as u64;
         (unix_us * 1000).saturating_sub(ago)
@@ -308,25 +317,25 @@ fn span((now, unix_us): (Instant, u64), from: Instant, to: Instant) -> (u64, u64
     (to_unix_ns(from), to_unix_ns(to))
 }
 
-impl Parent {
+impl TraceParent {
     /// Parses a W3C Trace Context `traceparent`. Returns `Ok(None)` if its sampled flag is not set.
     ///
     /// # Errors
     /// Fails if the value is malformed.
-    pub(crate) fn parse(text: &[u8]) -> Result<Option<Parent>, ()> {
+    pub(crate) fn parse(text: &[u8]) -> Result<Option<TraceParent>, ()> {
         let parts: Vec<&[u8]> = text.split(|byte| *byte == b'-').collect();
         let [version, trace, span, flags, ..] = parts[..] else { return Err(()) };
         let ([version], [flags]) = (decode_hex(version)?, decode_hex(flags)?);
-        let parent = Parent { trace: decode_hex(trace)?, span: decode_hex(span)? };
-        let is_longer = parts.len() > 4;
-        if version == 0xff || version == 0 && is_longer || parent.has_zero_id() {
+        let parent = TraceParent { trace_id: decode_hex(trace)?, span_id: decode_hex(span)? };
+        let has_extra_fields = parts.len() > 4;
+        if version == 0xff || version == 0 && has_extra_fields || parent.has_zero_id() {
             return Err(());
         }
         Ok((flags & 1 == 1).then_some(parent))
     }
 
     fn has_zero_id(&self) -> bool {
-        self.trace == [0; 16] || self.span == [0; 8]
+        self.trace_id == [0; 16] || self.span_id == [0; 8]
     }
 }
 
@@ -365,13 +374,14 @@ mod tests {
 
     #[test]
     fn parses_w3c_traceparent() {
-        let read = |text: &str| Parent::parse(text.as_bytes());
+        let parse = |text: &str| TraceParent::parse(text.as_bytes());
         let (trace, span) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
-        let parent =
-            read(&format!("00-{trace}-{span}-01")).expect("valid traceparent").expect("sampled");
-        assert_eq!((parent.trace[0], parent.span[7]), (0x4b, 0xb7));
-        assert_eq!(read(&format!("00-{trace}-{span}-00")), Ok(None));
-        assert_eq!(read(&format!("01-{trace}-{span}-01-later")), Ok(Some(parent)));
+        let parent = parse(&format!("00-{trace}-{span}-01"))
+            .expect("valid traceparent")
+            .expect("the sampled flag is set");
+        assert_eq!((parent.trace_id[0], parent.span_id[7]), (0x4b, 0xb7));
+        assert_eq!(parse(&format!("00-{trace}-{span}-00")), Ok(None));
+        assert_eq!(parse(&format!("01-{trace}-{span}-01-later")), Ok(Some(parent)));
         let malformed = [
             String::new(),
             format!("00-{trace}-{span}"),
@@ -383,7 +393,7 @@ mod tests {
             format!("00-{trace}-{span}0-01"),
         ];
         for text in malformed {
-            assert_eq!(read(&text), Err(()), "{text}");
+            assert_eq!(parse(&text), Err(()), "{text}");
         }
     }
 }

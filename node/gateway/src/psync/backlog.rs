@@ -6,15 +6,15 @@ use std::collections::VecDeque;
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     bytes: VecDeque<u8>,
-    size: usize,
+    capacity: usize,
     /// The stream offset after the last byte.
     end: u64,
 }
 
 impl Backlog {
-    /// Creates an empty backlog of `size` bytes at stream offset `end`.
-    pub(super) fn new(size: usize, end: u64) -> Backlog {
-        Backlog { bytes: VecDeque::new(), size, end }
+    /// Creates an empty backlog of `capacity` bytes at stream offset `end`.
+    pub(super) fn new(capacity: usize, end: u64) -> Backlog {
+        Backlog { bytes: VecDeque::new(), capacity, end }
     }
 
     pub(super) fn end(&self) -> u64 {
@@ -22,24 +22,24 @@ impl Backlog {
     }
 
     /// Changes the capacity, in bytes, and drops the oldest bytes that no longer fit.
-    pub(super) fn resize(&mut self, size: usize) {
-        self.size = size;
-        self.bytes.drain(..self.bytes.len().saturating_sub(size));
+    pub(super) fn resize(&mut self, capacity: usize) {
+        self.capacity = capacity;
+        self.bytes.drain(..self.bytes.len().saturating_sub(capacity));
     }
 
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.end += bytes.len() as u64;
-        let kept = &bytes[bytes.len().saturating_sub(self.size)..];
-        let surplus = (self.bytes.len() + kept.len()).saturating_sub(self.size);
-        self.bytes.drain(..surplus);
+        let kept = &bytes[bytes.len().saturating_sub(self.capacity)..];
+        let excess = (self.bytes.len() + kept.len()).saturating_sub(self.capacity);
+        self.bytes.drain(..excess);
         self.bytes.extend(kept);
     }
 
     /// Returns the stream from `offset` onward, or `None` if that offset is outside the backlog.
     pub(super) fn read_from(&self, offset: u64) -> Option<Vec<u8>> {
-        let missing = usize::try_from(self.end.checked_sub(offset)?).ok()?;
-        let from = self.bytes.len().checked_sub(missing)?;
-        Some(self.bytes.range(from..).copied().collect())
+        let len = usize::try_from(self.end.checked_sub(offset)?).ok()?;
+        let start = self.bytes.len().checked_sub(len)?;
+        Some(self.bytes.range(start..).copied().collect())
     }
 }
 

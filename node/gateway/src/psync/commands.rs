@@ -72,8 +72,8 @@ fn replconf(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     if option.eq_ignore_ascii_case(b"ack") {
         // `REPLCONF ACK` has no reply.
         if let (Some(link), Some(offset)) = (link.as_mut(), parse_i64(&args[2])) {
-            link.acknowledged = offset.max(0).cast_unsigned();
-            link.last_ack_ms = cx.session.active_ms.get();
+            link.acked_offset = offset.max(0).cast_unsigned();
+            link.last_ack_ms = cx.session.last_active_ms.get();
         }
         return Ok(Outcome::Done);
     }

@@ -3,6 +3,9 @@
 //!
 //! * Heartbeats, so that replicas do not time out on an idle shard.
 //! * Pub/sub messages, so that a replica's subscribers receive everything published in the cluster.
+//!
+//! Both go through the log as internal commands: `quoris.feed` starts the stream under a name, or
+//! ends it, and `quoris.tell` appends a command to it.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;

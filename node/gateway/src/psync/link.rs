@@ -15,7 +15,7 @@ pub(crate) struct ReplicaLink {
     /// It used `PSYNC` instead of `SYNC`, and so sends an acknowledgment every second.
     pub(super) uses_psync: bool,
     /// The stream offset in its last `REPLCONF ACK`.
-    pub(crate) acknowledged: u64,
+    pub(crate) acked_offset: u64,
     /// Time of that acknowledgment, in milliseconds since the Unix epoch.
     pub(crate) last_ack_ms: u64,
     pub(super) state: ReplicaState,
@@ -37,7 +37,7 @@ impl Default for ReplicaState {
 
 impl ReplicaLink {
     /// Returns the state's name in `INFO replication`.
-    pub(crate) fn state(&self) -> &'static str {
+    pub(crate) fn state_name(&self) -> &'static str {
         if matches!(self.state, ReplicaState::Online) { "online" } else { "send_bulk" }
     }
 

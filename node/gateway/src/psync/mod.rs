@@ -72,7 +72,7 @@ impl PsyncState {
 }
 
 impl Gateway {
-    /// Appends `bytes` to the backlog and sends them to all Redis replicas.
+    /// Appends `stream_bytes` to the backlog and sends them to all Redis replicas.
     pub(crate) fn feed_replicas(&self, stream_bytes: &[u8]) {
         let psync = &self.psync;
         let term =
@@ -151,11 +151,11 @@ impl Gateway {
 
     /// Converts a replica's acknowledged offset to the log index that it has fully received.
     pub(crate) fn replica_log_index(&self, link: &ReplicaLink) -> u64 {
-        if link.acknowledged >= self.psync.backlog.borrow().end() {
+        if link.acked_offset >= self.psync.backlog.borrow().end() {
             return self.applied_index();
         }
         let checkpoints = self.psync.checkpoints.borrow();
-        let reached = checkpoints.iter().rev().find(|(offset, _)| *offset <= link.acknowledged);
+        let reached = checkpoints.iter().rev().find(|(offset, _)| *offset <= link.acked_offset);
         reached.map_or(0, |(_, index)| *index)
     }
 
@@ -182,7 +182,7 @@ impl Gateway {
         let (timeout, now_ms) =
             (self.config.borrow().repl_timeout(), self.shard.unix_ms(Instant::now()));
         for session in &*psync.replicas.borrow() {
-            let idle = Duration::from_millis(now_ms.saturating_sub(session.active_ms.get()));
+            let idle = Duration::from_millis(now_ms.saturating_sub(session.last_active_ms.get()));
             let has_timed_out = |link: &ReplicaLink| link.expects_acks() && idle > timeout;
             if session.replica_link.borrow().as_deref().is_some_and(has_timed_out) {
                 tracing::warn!(client = session.id, "closing a replica after repl-timeout");

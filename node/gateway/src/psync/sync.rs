@@ -34,7 +34,7 @@ const NO_LEADER: CommandError = CommandError::fixed(
 /// A replica waiting for the snapshot of its full resync.
 pub(super) struct PendingSync {
     session: Weak<Session>,
-    snapshot: oneshot::Sender<SyncSnapshot>,
+    snapshot_tx: oneshot::Sender<SyncSnapshot>,
 }
 
 impl PendingSync {
@@ -75,7 +75,7 @@ pub(super) async fn resync(
     (id, received): (Vec<u8>, u64),
 ) -> Result {
     session.replica_link.borrow_mut().get_or_insert_default().uses_psync = true;
-    let started = Instant::now();
+    let started_at = Instant::now();
     loop {
         match gateway.replication_stream().map(|stream| stream.resync_status(&id, received)) {
             Some(ResyncStatus::Resumable(id)) => {
@@ -94,7 +94,7 @@ pub(super) async fn resync(
                 return Ok(());
             }
             // This node has not yet applied entries that the replica got from another node.
-            Some(ResyncStatus::Ahead) if started.elapsed() < SYNC_WAIT_INTERVAL => {
+            Some(ResyncStatus::Ahead) if started_at.elapsed() < SYNC_WAIT_INTERVAL => {
                 sleep(POLL_INTERVAL).await
             }
             Some(ResyncStatus::Ahead)
@@ -119,7 +119,7 @@ pub(super) async fn full_resync(gateway: Rc<Gateway>, session: Rc<Session>) -> R
         .psync
         .waiting
         .borrow_mut()
-        .push(PendingSync { session: Rc::downgrade(&session), snapshot: sender });
+        .push(PendingSync { session: Rc::downgrade(&session), snapshot_tx: sender });
     if !gateway.psync.is_snapshotting.replace(true) {
         tokio::task::spawn_local(take_snapshots(Rc::clone(&gateway)));
     }
@@ -129,7 +129,7 @@ pub(super) async fn full_resync(gateway: Rc<Gateway>, session: Rc<Session>) -> R
             Err(_) => gateway.reply(&session, |reply| reply.raw(b"\n")),
         }
     };
-    let SyncSnapshot { rdb: copied, stream: replication_stream } = snapshot;
+    let SyncSnapshot { rdb, stream: replication_stream } = snapshot;
     let uses_psync = session.replica_link.borrow().as_ref().ok_or(SNAPSHOT_FAILED)?.uses_psync;
     if uses_psync {
         // The commands that follow the snapshot count toward the offset, so start that much
@@ -137,11 +137,11 @@ pub(super) async fn full_resync(gateway: Rc<Gateway>, session: Rc<Session>) -> R
         let snapshot_offset = replication_stream.as_ref().map_or(0, |stream| stream.end_offset);
         let id =
             replication_stream.map_or_else(|| "0".repeat(40), |stream| stream.id(snapshot_offset));
-        let offset = snapshot_offset.saturating_sub(copied.trailing_commands.len() as u64);
+        let offset = snapshot_offset.saturating_sub(rdb.trailing_commands.len() as u64);
         gateway.reply(&session, |reply| reply.simple(&format!("FULLRESYNC {id} {offset}")));
     }
     gateway.stats.full_resyncs.update(|count| count + 1);
-    send_rdb(&gateway, &session, &copied).await?;
+    send_rdb(&gateway, &session, &rdb).await?;
     if rdb_only {
         session.close_after_reply();
         return Ok(());
@@ -149,12 +149,12 @@ pub(super) async fn full_resync(gateway: Rc<Gateway>, session: Rc<Session>) -> R
     let buffered = {
         let mut link = session.replica_link.borrow_mut();
         let link = link.as_mut().ok_or(SNAPSHOT_FAILED)?;
-        let ReplicaState::FullSync { buffered: bytes } =
+        let ReplicaState::FullSync { buffered: buffered_bytes } =
             std::mem::replace(&mut link.state, ReplicaState::Online)
         else {
             return Err(SNAPSHOT_FAILED);
         };
-        bytes
+        buffered_bytes
     };
     tracing::info!(
         client = session.id,
@@ -162,7 +162,7 @@ pub(super) async fn full_resync(gateway: Rc<Gateway>, session: Rc<Session>) -> R
         "sent the snapshot for a full resync"
     );
     gateway.reply(&session, |reply| {
-        reply.raw(&copied.trailing_commands);
+        reply.raw(&rdb.trailing_commands);
         reply.raw(&buffered);
     });
     Ok(())
@@ -195,7 +195,7 @@ async fn send_rdb(gateway: &Gateway, session: &Rc<Session>, rdb: &ResyncSnapshot
 /// share it.
 async fn take_snapshots(gateway: Rc<Gateway>) {
     loop {
-        gateway.psync.waiting.borrow_mut().retain(|pending| !pending.snapshot.is_closed());
+        gateway.psync.waiting.borrow_mut().retain(|pending| !pending.snapshot_tx.is_closed());
         if gateway.psync.waiting.borrow().is_empty() {
             break;
         }
@@ -235,7 +235,7 @@ async fn take_snapshots(gateway: Rc<Gateway>) {
                 let snapshot = SyncSnapshot { rdb: Rc::new(rdb), stream };
                 waiting
                     .into_iter()
-                    .for_each(|pending| drop(pending.snapshot.send(snapshot.clone())));
+                    .for_each(|pending| drop(pending.snapshot_tx.send(snapshot.clone())));
             }
             Err(error) => {
                 tracing::error!(%error, "failed to create the snapshot for a full resync")

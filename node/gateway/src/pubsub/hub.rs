@@ -1,4 +1,8 @@
 //! This node's subscriber tables and local message delivery.
+//!
+//! Other nodes forward only the messages in which this node has announced an *interest*: a channel
+//! or pattern with subscribers. Each change of interest has a sequence number, which those nodes
+//! acknowledge.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,6 +20,7 @@ use crate::session::{CloseState, Session};
 /// All subscriptions of a node's clients.
 #[derive(Default)]
 pub(crate) struct Hub {
+    /// The subscribers by name, one table per [`Kind`].
     tables: [RefCell<BTreeMap<Rc<[u8]>, Subscribers>>; 3],
     pub(super) interest: Interest,
 }
@@ -26,13 +31,14 @@ pub(super) struct Subscribers {
     /// Sequence number of the interest update that announced it to other nodes.
     pub(super) sequence: u64,
     /// Number of subscriptions awaiting confirmation.
-    pending: u32,
+    pending_count: u32,
+    /// The confirmed subscribers, by client ID.
     clients: BTreeMap<u64, Rc<Session>>,
 }
 
 impl Subscribers {
     fn is_empty(&self) -> bool {
-        self.clients.is_empty() && self.pending == 0
+        self.clients.is_empty() && self.pending_count == 0
     }
 }
 
@@ -46,7 +52,7 @@ pub(crate) struct Announcement {
 
 impl Announcement {
     /// Waits until all nodes with a stream to this one have acknowledged it, or the timeout.
-    pub(crate) async fn acknowledged(&self) {
+    pub(crate) async fn wait_for_acks(&self) {
         self.gateway.pubsub.interest.wait_for_acks(self.sequence).await;
     }
 
@@ -97,7 +103,7 @@ impl Hub {
             subscribers.sequence =
                 if subscribers.sequence == 0 { announced } else { subscribers.sequence };
             sequence = sequence.max(subscribers.sequence);
-            subscribers.pending += 1;
+            subscribers.pending_count += 1;
         }
         Some(Announcement { gateway: Rc::clone(gateway), kind, names: names.to_vec(), sequence })
     }
@@ -113,15 +119,18 @@ impl Hub {
         let mut table = self.tables[Kind::Pattern as usize].borrow_mut();
         let [name] = wildcard;
         let subscribers = table.entry(name).or_default();
-        (subscribers.sequence, subscribers.pending) = (sequence, subscribers.pending + 1);
+        (subscribers.sequence, subscribers.pending_count) =
+            (sequence, subscribers.pending_count + 1);
     }
 
+    /// Releases one pending subscription for each name, and announces the names that have no
+    /// subscribers left.
     fn withdraw(&self, kind: Kind, names: &[Rc<[u8]>]) {
         let mut removed = Vec::new();
         let mut table = self.tables[kind as usize].borrow_mut();
         for name in names {
             let Some(subscribers) = table.get_mut(name) else { continue };
-            subscribers.pending -= 1;
+            subscribers.pending_count -= 1;
             if subscribers.is_empty() {
                 table.remove(name);
                 removed.push(Rc::clone(name));
@@ -156,19 +165,20 @@ impl Hub {
                 Rc::clone(name)
             });
             if subscribed.add(kind, &name) {
-                let subscribers = table.get_mut(&name).expect("inserted if missing");
+                let subscribers =
+                    table.get_mut(&name).expect("the name was just inserted if it was missing");
                 subscribers.clients.insert(session.id, Rc::clone(session));
             }
             Confirmation { kind, is_subscribe: true }.write(
                 Some(&name),
-                subscribed.count(kind),
+                subscribed.confirmation_count(kind),
                 reply,
             );
         }
         session.is_subscriber.set(true);
         let sequence = self.interest.broadcast(kind, &new_names, true);
         for name in new_names {
-            table.get_mut(&name).expect("inserted above").sequence = sequence;
+            table.get_mut(&name).expect("the name was inserted above").sequence = sequence;
         }
     }
 
@@ -192,7 +202,7 @@ impl Hub {
                 .subscriptions
                 .borrow()
                 .as_ref()
-                .map_or(0, |subscribed| subscribed.count(kind));
+                .map_or(0, |subscribed| subscribed.confirmation_count(kind));
             confirmation.write(None, count, reply);
         }
         self.remove(session, kind, &targets, |name, count| {
@@ -234,7 +244,7 @@ impl Hub {
                         removed.push(Rc::clone(name));
                     }
                 }
-                count = subscribed.count(kind);
+                count = subscribed.confirmation_count(kind);
             }
             on_removed(name, count);
         }
@@ -310,7 +320,7 @@ impl Hub {
         let routes = (!names.is_empty()).then(|| gateway.routes());
         for name in names {
             let slot = quoris_engine::Slot::of_key(&name);
-            let route = routes.as_ref().map(|routes| routes.decide(slot, false, true, false));
+            let route = routes.as_ref().map(|routes| routes.route_slot(slot, false, true, false));
             if !matches!(route, Some(Route::Moved { .. })) {
                 continue;
             }

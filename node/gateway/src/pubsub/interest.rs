@@ -1,4 +1,5 @@
-//! Announces this node's subscriptions to the other nodes.
+//! Announces this node's *interest*, the channels and patterns that have subscribers here, to the
+//! other nodes. They forward only matching messages.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
@@ -16,7 +17,7 @@ use crate::gateway::Gateway;
 const NAMES_MAX: usize = 1000;
 /// Updates that a stream may lag by. A stream that lags further is closed, and its replacement
 /// starts with the full set.
-const LAG_MAX: usize = 4096;
+const LAG_UPDATES_MAX: usize = 4096;
 
 /// The sequence number of the latest interest update, and the streams that receive updates.
 #[derive(Default)]
@@ -63,18 +64,18 @@ impl Drop for StreamRegistration {
 impl Hub {
     /// Registers a stream that another node opened, and returns its interest updates, starting with
     /// the full set.
-    pub(super) fn open(
+    pub(super) fn register_stream(
         &self,
         gateway: &Rc<Gateway>,
     ) -> (StreamRegistration, ReceiverStream<wire::Interest>) {
         let mut subscribed = Vec::new();
-        self.for_each_name(|kind, name| subscribed.push(change(kind, name, true)));
+        self.for_each_name(|kind, name| subscribed.push(wire_change(kind, name, true)));
         let sequence = self.interest.sequence.get();
         let parts = subscribed.chunks(NAMES_MAX).map(<[wire::Change]>::to_vec);
         let parts = parts.map(|changes| wire::Interest { number: 0, complete: false, changes });
         let last = wire::Interest { number: sequence, complete: true, changes: Vec::new() };
         let parts: Vec<_> = parts.chain([last]).collect();
-        let (outbound, inbound) = mpsc::channel(parts.len() + LAG_MAX);
+        let (outbound, inbound) = mpsc::channel(parts.len() + LAG_UPDATES_MAX);
         for part in parts {
             outbound.try_send(part).expect("the channel was made large enough");
         }
@@ -104,7 +105,7 @@ impl Interest {
     pub(super) fn broadcast(&self, kind: Kind, names: &[Rc<[u8]>], subscribed: bool) -> u64 {
         for names in names.chunks(NAMES_MAX) {
             self.sequence.set(self.sequence.get() + 1);
-            let change = |name: &Rc<[u8]>| change(kind, name, subscribed);
+            let change = |name: &Rc<[u8]>| wire_change(kind, name, subscribed);
             let mut streams = self.streams.borrow_mut();
             if streams.is_empty() {
                 continue;
@@ -137,7 +138,7 @@ impl Interest {
     }
 }
 
-fn change(kind: Kind, name: &[u8], subscribed: bool) -> wire::Change {
+fn wire_change(kind: Kind, name: &[u8], subscribed: bool) -> wire::Change {
     let name = bytes::Bytes::copy_from_slice(name);
     wire::Change { kind: wire_kind(kind).into(), name, subscribed }
 }

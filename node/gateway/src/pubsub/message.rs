@@ -59,7 +59,7 @@ impl<'a> Message<'a> {
             }
             _ if !gateway.admit_message(session, encoded.len()) => return false,
             _ => {
-                if !session.append_raw(encoded) {
+                if !session.try_append_raw(encoded) {
                     let mut output = gateway.take_buffer();
                     output.extend_from_slice(encoded);
                     session.put_output(output);

@@ -1,4 +1,5 @@
-//! The outbound pub/sub state for one other node: its interest and its message queue.
+//! The outbound pub/sub state for one other node: its interest (the channels and patterns that have
+//! subscribers there) and the queue of messages to forward to it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -42,6 +43,7 @@ struct Queue {
     pending_ack: Option<u64>,
     /// Generation of the stream that may take from the queue.
     generation: u64,
+    /// Messages dropped since the queue was last empty.
     dropped: u64,
     waker: Option<Waker>,
 }
@@ -55,19 +57,19 @@ impl Queue {
 
     fn take_first(&mut self) -> Option<wire::Publication> {
         let first = self.messages.pop_front()?;
-        self.bytes -= cost(&first);
+        self.bytes -= charged_bytes(&first);
         Some(first)
     }
 }
 
-fn cost(publication: &wire::Publication) -> usize {
+fn charged_bytes(publication: &wire::Publication) -> usize {
     publication.channel.len() + publication.payload.len() + MESSAGE_OVERHEAD_BYTES
 }
 
 impl Peer {
     pub(super) fn new(id: RaftId) -> Self {
-        let (known_interest, queue) = (RefCell::default(), RefCell::default());
-        Peer { id, is_same_shard: Cell::new(false), interest: known_interest, queue }
+        let (interest, queue) = (RefCell::default(), RefCell::default());
+        Peer { id, is_same_shard: Cell::new(false), interest, queue }
     }
 
     /// Whether to forward a message to this node. Always true while its interest is unknown.
@@ -86,7 +88,7 @@ impl Peer {
     /// Queues a message, dropping the oldest ones if the queue is full.
     pub(super) fn push(&self, publication: wire::Publication) {
         let queue = &mut *self.queue.borrow_mut();
-        queue.bytes += cost(&publication);
+        queue.bytes += charged_bytes(&publication);
         queue.messages.push_back(publication);
         while queue.bytes > QUEUE_BYTES_MAX && queue.messages.len() > 1 {
             queue.take_first();
@@ -143,14 +145,15 @@ impl Peer {
         queue.bytes = 0;
     }
 
-    /// Polls for the next batch of messages. Returns `None` if `stream` has been superseded.
+    /// Polls for the next batch of messages. Returns `None` if the stream of `generation` has been
+    /// superseded.
     pub(super) fn poll_batch(
         &self,
-        stream: u64,
+        generation: u64,
         cx: &mut Context<'_>,
     ) -> Poll<Option<wire::PublishBatch>> {
         let queue = &mut *self.queue.borrow_mut();
-        if queue.generation != stream {
+        if queue.generation != generation {
             return Poll::Ready(None);
         }
         let mut batch = wire::PublishBatch::default();
@@ -158,7 +161,7 @@ impl Peer {
         while bytes < BATCH_BYTES
             && let Some(publication) = queue.take_first()
         {
-            bytes += cost(&publication);
+            bytes += charged_bytes(&publication);
             batch.publications.push(publication);
         }
         let ack = queue.pending_ack.take();
@@ -188,8 +191,8 @@ mod tests {
         wire::Change { kind: kind.into(), name: name.to_owned().into(), subscribed }
     }
 
-    fn next_batch(peer: &Peer, stream: u64) -> Option<wire::PublishBatch> {
-        match peer.poll_batch(stream, &mut Context::from_waker(Waker::noop())) {
+    fn next_batch(peer: &Peer, generation: u64) -> Option<wire::PublishBatch> {
+        match peer.poll_batch(generation, &mut Context::from_waker(Waker::noop())) {
             Poll::Ready(batch) => batch,
             Poll::Pending => Some(wire::PublishBatch::default()),
         }
@@ -235,14 +238,15 @@ mod tests {
     #[test]
     fn full_queue_drops_the_oldest_messages() {
         let peer = Peer::new(7);
-        let stream = peer.begin_stream();
+        let generation = peer.begin_stream();
         let large = "x".repeat(QUEUE_BYTES_MAX / 2);
         for channel in ["a", "b", "c"] {
             peer.push(publication(channel, &large));
         }
-        let batch = next_batch(&peer, stream).expect("the stream is open");
-        let channels: Vec<_> = batch.publications.iter().map(|one| &one.channel[..]).collect();
+        let batch = next_batch(&peer, generation).expect("the stream is open");
+        let channels: Vec<_> =
+            batch.publications.iter().map(|queued| &queued.channel[..]).collect();
         assert_eq!(channels, [b"c"]);
-        assert_eq!(next_batch(&peer, stream), Some(wire::PublishBatch::default()));
+        assert_eq!(next_batch(&peer, generation), Some(wire::PublishBatch::default()));
     }
 }

@@ -26,14 +26,19 @@ const DELIVERIES_PER_YIELD: usize = 4000;
 /// Forwards published messages to the other nodes.
 pub(crate) struct Relay {
     peers: RefCell<BTreeMap<RaftId, Rc<Peer>>>,
-    accepted: mpsc::UnboundedSender<(StreamRegistration, PublishStream)>,
-    inbox: RefCell<Option<mpsc::UnboundedReceiver<(StreamRegistration, PublishStream)>>>,
+    /// Passes inbound streams from the bus handler to the task that runs [`run`].
+    accepted_tx: mpsc::UnboundedSender<(StreamRegistration, PublishStream)>,
+    accepted_rx: RefCell<Option<mpsc::UnboundedReceiver<(StreamRegistration, PublishStream)>>>,
 }
 
 impl Default for Relay {
     fn default() -> Self {
-        let (accepted, inbox) = mpsc::unbounded_channel();
-        Relay { peers: RefCell::default(), accepted, inbox: RefCell::new(Some(inbox)) }
+        let (accepted_tx, accepted_rx) = mpsc::unbounded_channel();
+        Relay {
+            peers: RefCell::default(),
+            accepted_tx,
+            accepted_rx: RefCell::new(Some(accepted_rx)),
+        }
     }
 }
 
@@ -54,7 +59,7 @@ impl Relay {
 
 /// Maintains a stream to every other node and serves their streams, until dropped.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
-    let Some(mut inbox) = gateway.relay.inbox.take() else { return };
+    let Some(mut accepted_rx) = gateway.relay.accepted_rx.take() else { return };
     let mut topology = gateway.cluster().changes();
     let mut streams = JoinSet::new();
     let mut outgoing: BTreeMap<RaftId, AbortHandle> = BTreeMap::new();
@@ -63,7 +68,7 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
         reconcile_peers(&gateway, &mut streams, &mut outgoing);
         tokio::select! {
             changed = topology.changed() => if changed.is_err() { return },
-            accepted = inbox.recv() => {
+            accepted = accepted_rx.recv() => {
                 let Some((registration, batches)) = accepted else { return };
                 streams.spawn_local(receive(Rc::downgrade(&gateway), registration, batches));
             }
@@ -101,8 +106,8 @@ fn reconcile_peers(
 async fn maintain_stream(gateway: Rc<Gateway>, peer: Rc<Peer>) {
     let mut backoff = gateway.cluster().retry_backoff();
     loop {
-        let stream = peer.begin_stream();
-        match run_stream(&gateway, &peer, stream).await {
+        let generation = peer.begin_stream();
+        match run_stream(&gateway, &peer, generation).await {
             Ok(()) => {
                 backoff.reset();
                 tracing::debug!(peer = %format_args!("{:016x}", peer.id), "pub/sub stream ended");
@@ -116,9 +121,9 @@ async fn maintain_stream(gateway: Rc<Gateway>, peer: Rc<Peer>) {
     }
 }
 
-async fn run_stream(gateway: &Gateway, peer: &Rc<Peer>, stream: u64) -> std::io::Result<()> {
+async fn run_stream(gateway: &Gateway, peer: &Rc<Peer>, generation: u64) -> std::io::Result<()> {
     let source = Rc::clone(peer);
-    let batches = stream::poll_fn(move |cx| source.poll_batch(stream, cx));
+    let batches = stream::poll_fn(move |cx| source.poll_batch(generation, cx));
     let batches = SendWrapper::new(batches);
     let mut interests = gateway.cluster().open_pubsub_stream(peer.id, batches).await?;
     while let Some(interest) = interests.next().await {
@@ -133,16 +138,16 @@ async fn receive(
     registration: StreamRegistration,
     mut batches: PublishStream,
 ) {
-    let mut sent = 0;
+    let mut deliveries = 0;
     while let Some(batch) = batches.next().await {
         registration.record_ack(batch.acked_interest);
         for wire::Publication { channel, payload, sharded } in batch.publications {
             let Some(gateway) = gateway.upgrade() else { return };
             let kind = if sharded { Kind::Shard } else { Kind::Channel };
             gateway.propagate_message(kind, &channel, &payload);
-            sent += gateway.pubsub.deliver(&gateway, kind, (&channel, &payload), None);
-            if sent > DELIVERIES_PER_YIELD {
-                sent = 0;
+            deliveries += gateway.pubsub.deliver(&gateway, kind, (&channel, &payload), None);
+            if deliveries > DELIVERIES_PER_YIELD {
+                deliveries = 0;
                 tokio::task::yield_now().await;
             }
         }
@@ -163,7 +168,7 @@ impl InboundStreams {
 
 impl PubSubHandler for InboundStreams {
     fn cluster_id(&self) -> String {
-        self.cluster.formation().cluster_id()
+        self.cluster.bootstrap_config().cluster_id()
     }
 
     fn raft_id(&self) -> RaftId {
@@ -173,9 +178,9 @@ impl PubSubHandler for InboundStreams {
     fn accept(&self, from: RaftId, batches: PublishStream) -> InterestStream {
         let Some(gateway) = self.gateway.upgrade() else { return stream::empty().boxed_local() };
         tracing::debug!(peer = %format_args!("{from:016x}"), "accepted a pub/sub stream");
-        let (registration, interests) = gateway.pubsub.open(&gateway);
+        let (registration, interests) = gateway.pubsub.register_stream(&gateway);
         // Fails only while the node is stopping.
-        let _ = gateway.relay.accepted.send((registration, batches));
+        let _ = gateway.relay.accepted_tx.send((registration, batches));
         interests.boxed_local()
     }
 }

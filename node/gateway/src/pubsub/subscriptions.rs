@@ -38,7 +38,7 @@ impl Subscriptions {
     }
 
     /// Returns the count for a confirmation message. Channels and patterns are counted together.
-    pub(crate) fn count(&self, kind: Kind) -> usize {
+    pub(crate) fn confirmation_count(&self, kind: Kind) -> usize {
         match kind {
             Kind::Channel | Kind::Pattern => self.len(Kind::Channel) + self.len(Kind::Pattern),
             Kind::Shard => self.len(Kind::Shard),

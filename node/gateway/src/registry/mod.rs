@@ -8,13 +8,13 @@ use std::rc::Rc;
 
 use quoris_engine::acl::CommandCatalog;
 use quoris_engine::commands::{FAMILIES, read_only_variant};
-use quoris_engine::growth::Growth;
+use quoris_engine::growth::MemoryGrowth;
 use quoris_engine::spec::{BeginSearch, FindKeys, Flags, Group, KeyAccess, Spec};
 use quoris_engine::{Args, Command, CommandTable, Run};
 
 use self::declare::Handlers;
 pub use self::declare::{Handler, NodeCommand, NodeCx, Outcome, Subcommands, declarations};
-pub(crate) use self::renamed::{Renamed, ResolvedName};
+pub(crate) use self::renamed::{RenamedCommands, ResolvedName};
 use crate::scripts::{NODE_SUBCOMMANDS, NodeSubcommand};
 
 /// The key positions of a command, precomputed for routing.
@@ -74,7 +74,7 @@ impl MultiRole {
 /// An executable command or subcommand, with the properties that dispatch needs.
 pub struct CommandEntry {
     /// Its index in the registry and in the command statistics.
-    pub number: u16,
+    pub command_index: u16,
     pub command: &'static Command,
     /// The parent command's name, for a subcommand.
     pub container: Option<&'static str>,
@@ -85,11 +85,12 @@ pub struct CommandEntry {
     pub(crate) pauses_as_write: bool,
     /// The minimum engine version of the shard; 0 for any.
     pub(crate) min_engine_version: u32,
-    /// It can allocate much more than the size of its request, so its entry needs a budget.
+    /// It can allocate much more than the size of its request, so its log entry needs a memory
+    /// limit (budget).
     pub(crate) needs_budget: bool,
     /// It runs in short, constant time, so it need not be timed individually.
     pub is_cheap: bool,
-    pub(crate) role: MultiRole,
+    pub(crate) multi_role: MultiRole,
     /// The node's handler, or `None` if the engine runs the command. An engine write with a handler
     /// is cluster-wide: see [`Gateway::is_cluster_wide`].
     ///
@@ -159,11 +160,12 @@ impl CommandEntry {
 /// ```
 pub struct Registry {
     catalog: Rc<CommandCatalog>,
-    /// Indexed by the command's number in the catalog.
+    /// In the same order as the catalog.
     entries: Vec<CommandEntry>,
-    /// Caches the last name looked up, packed, with its index. Pipelines often repeat a command.
+    /// Caches the last name looked up, packed by [`pack_name`], with its index. Pipelines often
+    /// repeat a command.
     lookup_cache: Cell<(u64, u16)>,
-    pub(crate) renamed: Renamed,
+    pub(crate) renamed: RenamedCommands,
 }
 
 impl Registry {
@@ -177,14 +179,19 @@ impl Registry {
             (*command, matches!(handlers, Some(Handlers::Container(_, Some(_)))))
         });
         let mut entries = Vec::new();
-        all.iter().for_each(|(command, handlers)| add(&mut entries, command, *handlers));
+        all.iter().for_each(|(command, handlers)| add_entries(&mut entries, command, *handlers));
         let catalog = Rc::new(CommandCatalog::new(commands));
         assert_eq!(
             catalog.len(),
             entries.len(),
             "the catalog and the registry number commands alike"
         );
-        Registry { catalog, entries, lookup_cache: Cell::new((0, 0)), renamed: Renamed::default() }
+        Registry {
+            catalog,
+            entries,
+            lookup_cache: Cell::new((0, 0)),
+            renamed: RenamedCommands::default(),
+        }
     }
 
     /// Looks up a request's command. Returns `None` if it is unknown or internal, or has the wrong
@@ -192,10 +199,10 @@ impl Registry {
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     pub fn find(&self, args: &Args<'_>) -> Option<&CommandEntry> {
-        let packed = pack(&args[0]);
-        let (last, number) = self.lookup_cache.get();
-        let entry = if packed == last && packed != 0 {
-            &self.entries[number as usize]
+        let packed = pack_name(&args[0]);
+        let (cached_name, command_index) = self.lookup_cache.get();
+        let entry = if packed == cached_name && packed != 0 {
+            &self.entries[command_index as usize]
         } else {
             self.lookup_uncached(args, packed)?
         };
@@ -204,11 +211,11 @@ impl Registry {
     }
 
     fn lookup_uncached(&self, args: &Args<'_>, packed: u64) -> Option<&CommandEntry> {
-        let (number, is_top_level) = self.catalog.find(args)?;
+        let (command_index, is_top_level) = self.catalog.find(args)?;
         if is_top_level {
-            self.lookup_cache.set((packed, number));
+            self.lookup_cache.set((packed, command_index));
         }
-        Some(&self.entries[number as usize])
+        Some(&self.entries[command_index as usize])
     }
 
     /// Returns Redis's error for a request that [`Registry::find`] rejected, and the command to
@@ -217,7 +224,7 @@ impl Registry {
         &self,
         args: &Args<'_>,
     ) -> (quoris_engine::CommandError, Option<u16>) {
-        match self.table().check(args) {
+        match self.table().resolve_checked(args) {
             _ if self.renamed.resolve(&args[0]) == ResolvedName::Removed => {
                 (unknown_command_error(args), None)
             }
@@ -228,7 +235,7 @@ impl Registry {
     }
 
     /// Returns the index of a command without subcommands, including internal ones.
-    pub(crate) fn number_of(&self, name: &[u8]) -> Option<u16> {
+    pub(crate) fn index_of(&self, name: &[u8]) -> Option<u16> {
         self.catalog.number_of(name)
     }
 
@@ -238,8 +245,8 @@ impl Registry {
     }
 
     #[inline]
-    pub fn entry(&self, number: u16) -> &CommandEntry {
-        &self.entries[number as usize]
+    pub fn entry(&self, command_index: u16) -> &CommandEntry {
+        &self.entries[command_index as usize]
     }
 
     /// Returns all executable commands and subcommands.
@@ -254,13 +261,13 @@ impl Registry {
 }
 
 /// Appends the entry for a command, or those for its subcommands.
-fn add(
+fn add_entries(
     entries: &mut Vec<CommandEntry>,
     command: &'static Command,
     handlers: Option<&'static Handlers>,
 ) {
     let mut push = |command, container, handler| {
-        entries.push(entry(entries.len() as u16, command, container, handler));
+        entries.push(new_entry(entries.len() as u16, command, container, handler));
     };
     let Run::Container(subs) = command.run else {
         let handler = handlers.map(|handlers| match handlers {
@@ -296,7 +303,7 @@ fn node_handler_for(container: &Command, sub: &Command) -> Option<Handler> {
 
 /// Packs a name of up to seven bytes and its length into an integer. Returns 0 for longer names.
 #[inline]
-fn pack(name: &[u8]) -> u64 {
+fn pack_name(name: &[u8]) -> u64 {
     if name.len() > 7 {
         return 0;
     }
@@ -305,11 +312,11 @@ fn pack(name: &[u8]) -> u64 {
 
 fn unknown_command_error(args: &Args<'_>) -> quoris_engine::CommandError {
     let empty = CommandTable::from_commands([]);
-    empty.check(args).err().expect("an empty table knows no command")
+    empty.resolve_checked(args).err().expect("an empty table knows no command")
 }
 
-fn entry(
-    number: u16,
+fn new_entry(
+    command_index: u16,
     command: &'static Command,
     container: Option<&'static str>,
     handler: Option<Handler>,
@@ -317,14 +324,14 @@ fn entry(
     let spec = &command.spec;
     let is_data_command = matches!(command.run, Run::Read(_) | Run::Write(_));
     let is_cheap = spec.flags.has(Flags::FAST) || is_data_command && spec.complexity == "O(1)";
-    let role = MultiRole::for_command(command, container);
-    let handler = handler.or_else(|| crate::functions::handler(container, spec.name));
+    let multi_role = MultiRole::for_command(command, container);
+    let handler = handler.or_else(|| crate::functions::cluster_wide_handler(container, spec.name));
     let (keys, read_variant) = (key_positions(spec), read_only_variant(container, spec.name));
     let (pauses_as_write, min_engine_version) =
         (is_paused_as_write(command, container), spec.min_engine_version);
-    let needs_budget = !matches!(spec.growth, Growth::Proportional);
+    let needs_budget = !matches!(spec.growth, MemoryGrowth::Proportional);
     CommandEntry {
-        number,
+        command_index,
         command,
         container,
         keys,
@@ -333,7 +340,7 @@ fn entry(
         min_engine_version,
         needs_budget,
         is_cheap,
-        role,
+        multi_role,
         handler,
     }
 }
@@ -404,10 +411,10 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_indexes() {
+    fn command_index_is_the_position_in_the_registry() {
         let registry = Registry::new(commands::FAMILIES);
         for (index, entry) in registry.entries().iter().enumerate() {
-            assert_eq!(entry.number as usize, index, "{}", entry.full_name());
+            assert_eq!(entry.command_index as usize, index, "{}", entry.full_name());
         }
     }
 }

@@ -8,7 +8,7 @@ use quoris_engine::CommandTable;
 
 /// Pairs of original name and client-facing name. An empty name disables the command.
 #[derive(Default)]
-pub(crate) struct Renamed(Vec<(&'static str, String)>);
+pub(crate) struct RenamedCommands(Vec<(&'static str, String)>);
 
 /// The result of resolving a client's command name against the renamed commands.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -20,13 +20,13 @@ pub(crate) enum ResolvedName {
     Removed,
 }
 
-impl Renamed {
+impl RenamedCommands {
     /// Applies the `rename-command` directives in order.
     ///
     /// # Errors
     /// Fails if a directive names an unknown command or a new name that is already taken.
     pub(crate) fn new(lines: &[[String; 2]], table: &CommandTable) -> Result<Self, String> {
-        let mut renamed = Renamed::default();
+        let mut renamed = RenamedCommands::default();
         for [old, new] in lines {
             let find = |name: &str| match renamed.resolve(name.as_bytes()) {
                 ResolvedName::Unchanged => {

@@ -52,11 +52,12 @@ struct ActiveScript {
     gateway: Rc<Gateway>,
     session: Rc<Session>,
     /// Registry index of the command being called.
-    number: Option<u16>,
+    command_index: Option<u16>,
     /// Start of that call, if it is timed.
     call_started_at: Option<Instant>,
     /// The measured duration that is attributed to each cheap call.
     cheap_call_time: Duration,
+    /// Registry indexes of the cheap calls that are not recorded yet; the first `len` are valid.
     cheap_calls: [u16; GROUP_SIZE],
     len: usize,
 }
@@ -83,7 +84,7 @@ impl Gateway {
         *hooks.script.borrow_mut() = Some(ActiveScript {
             gateway: Rc::clone(self),
             session: Rc::clone(session),
-            number: None,
+            command_index: None,
             call_started_at: None,
             cheap_call_time: Duration::ZERO,
             cheap_calls: [0; GROUP_SIZE],
@@ -101,9 +102,14 @@ impl Gateway {
     }
 
     /// Counts a script's failure and error reply, unless the error was already counted.
-    pub(crate) fn count_script(&self, number: u16, result: &Result, reply_info: ScriptReplyInfo) {
+    pub(crate) fn count_script(
+        &self,
+        command_index: u16,
+        result: &Result,
+        reply_info: ScriptReplyInfo,
+    ) {
         if result.is_err() || reply_info.has_error {
-            self.stats.record_failed(number);
+            self.stats.record_failed(command_index);
         }
         if let Err(error) = result
             && !reply_info.is_counted
@@ -125,7 +131,7 @@ impl ScriptHooks for NodeScriptHooks {
     fn before_command(&self, args: &Args<'_>, _: u16) {
         let Some(script) = &mut *self.script.borrow_mut() else { return };
         let entry = script.gateway.registry.find(args);
-        script.number = entry.map(|entry| entry.number);
+        script.command_index = entry.map(|entry| entry.command_index);
         let reuses_timing = script.len > 0
             && entry.is_some_and(|entry| entry.is_cheap)
             && !script.gateway.instruments.times_individually();
@@ -135,33 +141,33 @@ impl ScriptHooks for NodeScriptHooks {
     fn after_command(&self, args: &Args<'_>, db: u16, result: &Result) {
         let mut guard = self.script.borrow_mut();
         let Some(script) = &mut *guard else { return };
-        let Some(number) = script.number else {
+        let Some(command_index) = script.command_index else {
             drop(guard);
             return if let Err(error) = result {
                 self.on_rejected(args, error)
             };
         };
         let gateway = Rc::clone(&script.gateway);
-        let entry = gateway.registry.entry(number);
-        let time = script.call_started_at.map(|started_at| started_at.elapsed());
+        let entry = gateway.registry.entry(command_index);
+        let duration = script.call_started_at.map(|started_at| started_at.elapsed());
         if entry.is_cheap && !gateway.instruments.times_individually() {
-            script.cheap_call_time = time.unwrap_or(script.cheap_call_time);
-            script.cheap_calls[script.len] = number;
+            script.cheap_call_time = duration.unwrap_or(script.cheap_call_time);
+            script.cheap_calls[script.len] = command_index;
             script.len += 1;
             if script.len == GROUP_SIZE {
                 script.flush();
             }
         } else {
-            gateway.stats.record_calls(number, 1, time.unwrap_or_default());
+            gateway.stats.record_calls(command_index, 1, duration.unwrap_or_default());
         }
         if let Err(error) = result {
-            gateway.stats.record_failed(number);
+            gateway.stats.record_failed(command_index);
             gateway.count_error(error);
         }
-        if gateway.instruments.should_record(time) {
+        if gateway.instruments.should_record(duration) {
             let session = Rc::clone(&script.session);
             drop(guard);
-            let executed = ExecutedCommand { session: &session, entry, args: *args, db, time };
+            let executed = ExecutedCommand { session: &session, entry, args: *args, db, duration };
             gateway.record_command(&executed, Source::Script);
         }
     }
@@ -169,12 +175,12 @@ impl ScriptHooks for NodeScriptHooks {
     fn on_rejected(&self, args: &Args<'_>, error: &CommandError) {
         let Some(script) = &*self.script.borrow() else { return };
         let registry = &script.gateway.registry;
-        let number = match registry.find(args) {
-            Some(entry) => Some(entry.number),
+        let command_index = match registry.find(args) {
+            Some(entry) => Some(entry.command_index),
             None => registry.lookup_error(args).1,
         };
-        if let Some(number) = number {
-            script.gateway.stats.record_rejected(number);
+        if let Some(command_index) = command_index {
+            script.gateway.stats.record_rejected(command_index);
         }
         script.gateway.count_error(error);
         script.gateway.log_denied_script_call(&script.session, args, error);

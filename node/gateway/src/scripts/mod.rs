@@ -54,7 +54,7 @@ pub(crate) struct Scripts {
     /// The command that started it.
     args: RefCell<Vec<Vec<u8>>>,
     /// Waker of the task that is waiting to apply entries.
-    applier: RefCell<Option<Waker>>,
+    apply_waker: RefCell<Option<Waker>>,
     /// Callbacks from scripts into the node.
     pub(crate) hooks: Rc<NodeScriptHooks>,
 }
@@ -86,7 +86,7 @@ impl Scripts {
             slice_started_at,
             running: Cell::new(None),
             args: RefCell::default(),
-            applier: RefCell::default(),
+            apply_waker: RefCell::default(),
             hooks: Rc::new(NodeScriptHooks::new(shard)),
         }
     }
@@ -109,7 +109,7 @@ impl Scripts {
         if !self.is_running() {
             return Poll::Ready(());
         }
-        *self.applier.borrow_mut() = Some(cx.waker().clone());
+        *self.apply_waker.borrow_mut() = Some(cx.waker().clone());
         Poll::Pending
     }
 
@@ -129,7 +129,7 @@ impl Scripts {
     /// Marks the script as finished. Returns `true` if it was aborted, so that its reply must be
     /// discarded.
     fn mark_finished(&self) -> bool {
-        if let Some(applier) = self.applier.take() {
+        if let Some(applier) = self.apply_waker.take() {
             applier.wake();
         }
         self.running.take().is_some_and(|running| running.is_aborted)

@@ -29,7 +29,7 @@ pub(crate) struct ScriptCall {
     bytes: Vec<u8>,
     spans: Vec<Span>,
     params: ReadParams,
-    number: u16,
+    command_index: u16,
     variant: ReadOnlyVariant,
 }
 
@@ -45,7 +45,7 @@ impl ScriptCall {
             spans.push(Span { start: bytes.len() as u32, len: arg.len() as u32 });
             bytes.extend_from_slice(arg);
         }
-        ScriptCall { bytes, spans, params, number: entry.number, variant }
+        ScriptCall { bytes, spans, params, command_index: entry.command_index, variant }
     }
 
     fn args(&self) -> Args<'_> {
@@ -88,7 +88,7 @@ impl Gateway {
         let result = engine.read(params, variant.command, args, &mut reply);
         let (reply_info, keys) = (self.exit_script(), engine.end_script_reads());
         drop(engine);
-        self.count_script(entry.number, &result, reply_info);
+        self.count_script(entry.command_index, &result, reply_info);
         self.track_script_reads(session, &keys);
     }
 
@@ -116,12 +116,13 @@ impl Gateway {
         if let Some(script_output) = fiber.resume() {
             return FirstSlice::Finished(script_output);
         }
-        let is_function = self.registry.entry(call.number).command.spec.name.starts_with("fcall");
+        let is_function =
+            self.registry.entry(call.command_index).command.spec.name.starts_with("fcall");
         let args = call.args().from(0).map(<[u8]>::to_vec).collect();
         self.scripts.mark_running(now, is_function, args);
         self.unpark_at_busy_threshold(now);
-        let running = LongScript { gateway: Rc::clone(self), fiber: Some(fiber) };
-        FirstSlice::Yielded(Box::pin(finish(running, Rc::clone(session), call, now)))
+        let running = YieldedScript { gateway: Rc::clone(self), fiber: Some(fiber) };
+        FirstSlice::Yielded(Box::pin(finish_script(running, Rc::clone(session), call, now)))
     }
 
     /// Unparks the waiting clients at the busy threshold, so that they get `BUSY`.
@@ -148,8 +149,8 @@ fn fiber_body(
         let mut reply = Vec::new();
         let mut writer = Writer::new(&mut reply, session.protocol.get());
         let engine = gateway.shard.engine.borrow();
-        let ReadOnlyVariant { command, reason: because } = call.variant;
-        engine.begin_script_reads(session.tracks_reads.get(), because, session.script_caller());
+        let ReadOnlyVariant { command, reason } = call.variant;
+        engine.begin_script_reads(session.tracks_reads.get(), reason, session.script_caller());
         gateway.enter_script(&session);
         let result = engine.read(call.params, command, call.args(), &mut writer);
         let (reply_info, keys) = (gateway.exit_script(), engine.end_script_reads());
@@ -158,12 +159,12 @@ fn fiber_body(
 }
 
 /// A script that has yielded. Dropping it also unparks the waiting clients.
-struct LongScript {
+struct YieldedScript {
     gateway: Rc<Gateway>,
     fiber: Option<Fiber<ScriptOutput>>,
 }
 
-impl LongScript {
+impl YieldedScript {
     async fn run_to_end(&mut self) -> ScriptOutput {
         let fiber = self.fiber.as_mut().expect("the fiber exists until the script ends");
         loop {
@@ -175,6 +176,7 @@ impl LongScript {
         }
     }
 
+    /// Drops the fiber and unparks the waiting clients. Returns `true` if the script was aborted.
     fn end(&mut self) -> bool {
         // Drop the fiber first, because it borrows the engine.
         self.fiber = None;
@@ -184,7 +186,7 @@ impl LongScript {
     }
 }
 
-impl Drop for LongScript {
+impl Drop for YieldedScript {
     fn drop(&mut self) {
         if self.fiber.is_some() {
             self.end();
@@ -193,8 +195,8 @@ impl Drop for LongScript {
 }
 
 /// Runs the remaining slices and replies to the client.
-async fn finish(
-    mut script: LongScript,
+async fn finish_script(
+    mut script: YieldedScript,
     session: Rc<Session>,
     call: Rc<ScriptCall>,
     started_at: Instant,
@@ -207,15 +209,15 @@ async fn finish(
         (result, reply_info) = (Err(node_error::SCRIPT_ABORTED), ScriptReplyInfo::default());
     }
     gateway.track_script_reads(&session, &keys);
-    let (entry, time) = (gateway.registry.entry(call.number), started_at.elapsed());
-    gateway.stats.record_calls(call.number, 1, time);
-    gateway.count_script(call.number, &result, reply_info);
+    let (entry, duration) = (gateway.registry.entry(call.command_index), started_at.elapsed());
+    gateway.stats.record_calls(call.command_index, 1, duration);
+    gateway.count_script(call.command_index, &result, reply_info);
     let executed = ExecutedCommand {
         session: &session,
         entry,
         args: call.args(),
         db: call.params.db,
-        time: Some(time),
+        duration: Some(duration),
     };
     gateway.after_command(&executed);
     apply_reply_mode(&session, &mut reply, 0);

@@ -12,6 +12,8 @@
 //! A node that loses leadership or restores a snapshot can no longer tell what changed when, so it
 //! invalidates all keys for its clients.
 //!
+//! An *item* is one command of a log entry.
+//!
 //! Invariant: clients are recorded only by ID, and entries for disconnected clients have no effect.
 
 mod client;
@@ -36,14 +38,14 @@ use crate::session::{CloseState, Session};
 /// The node's client tracking state.
 #[derive(Default)]
 pub(crate) struct Tracking {
-    clients: Cell<usize>,
+    client_count: Cell<usize>,
     table: RefCell<Table>,
     prefixes: RefCell<Prefixes>,
     /// While an entry is applied: the number of effects that it had produced before the current
     /// item.
     effect_position: Cell<Option<usize>>,
-    /// Reads made while the entry is applied, each with its effect position. Earlier effects of the
-    /// entry must not invalidate them.
+    /// Reads made while the entry is applied, as effect position, key and client ID. Earlier
+    /// effects of the entry must not invalidate them.
     entry_reads: RefCell<VecDeque<(usize, Vec<u8>, u64)>>,
 }
 
@@ -52,10 +54,10 @@ pub(crate) struct Tracking {
 pub(crate) type Writers = Vec<(usize, u64)>;
 
 impl Tracking {
-    /// Marks the start of an item, after `effects` effects of the entry. Its reads already see
-    /// those changes.
-    pub(crate) fn begin_item(&self, effects: usize) {
-        self.effect_position.set(Some(effects));
+    /// Marks the start of an item, after the entry has produced `effect_count` effects. Its reads
+    /// already see those changes.
+    pub(crate) fn begin_item(&self, effect_count: usize) {
+        self.effect_position.set(Some(effect_count));
     }
 
     /// Marks the end of the entry's items.
@@ -66,26 +68,26 @@ impl Tracking {
     /// Whether any client has tracking enabled.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
-        self.clients.get() > 0
+        self.client_count.get() > 0
     }
 
     /// Returns the number of clients with tracking enabled.
-    pub(crate) fn clients(&self) -> usize {
-        self.clients.get()
+    pub(crate) fn client_count(&self) -> usize {
+        self.client_count.get()
     }
 
     /// Returns the number of keys in the tracking table.
-    pub(crate) fn keys(&self) -> usize {
+    pub(crate) fn key_count(&self) -> usize {
         self.table.borrow().len()
     }
 
     /// Returns the number of key and client pairs in the tracking table.
-    pub(crate) fn items(&self) -> usize {
+    pub(crate) fn item_count(&self) -> usize {
         self.table.borrow().items()
     }
 
     /// Returns the number of broadcast prefixes.
-    pub(crate) fn prefixes(&self) -> usize {
+    pub(crate) fn prefix_count(&self) -> usize {
         self.prefixes.borrow().len()
     }
 }
@@ -101,7 +103,7 @@ impl Gateway {
         let tracking = &self.tracking;
         let mut guard = session.tracking.borrow_mut();
         if guard.is_none() {
-            tracking.clients.set(tracking.clients.get() + 1);
+            tracking.client_count.set(tracking.client_count.get() + 1);
         }
         let state = guard.get_or_insert_default();
         for prefix in options.prefixes {
@@ -123,7 +125,7 @@ impl Gateway {
         for prefix in &state.prefixes {
             tracking.prefixes.borrow_mut().remove(prefix, session.id);
         }
-        tracking.clients.set(tracking.clients.get() - 1);
+        tracking.client_count.set(tracking.client_count.get() - 1);
         if !tracking.is_on() {
             tracking.table.take();
             tracking.entry_reads.take();
@@ -140,14 +142,15 @@ impl Gateway {
         }
         let mut guard = executed.session.tracking.borrow_mut();
         let Some(state) = &mut *guard else { return };
-        let caches = state.tracks_current_command();
+        let is_tracked = state.tracks_current_command();
         // `CLIENT CACHING` before `MULTI` applies to the whole transaction.
         state.has_caching_override &=
             executed.session.is_in_multi() || executed.session.in_exec.get();
         drop(guard);
         // For scripts, the keys actually read are tracked instead of the declared ones.
         let uses_declared_keys = executed.entry.read_variant.is_none();
-        if !caches || !uses_declared_keys || !matches!(executed.entry.command.run, Run::Read(_)) {
+        if !is_tracked || !uses_declared_keys || !matches!(executed.entry.command.run, Run::Read(_))
+        {
             return;
         }
         executed.entry.any_key(&executed.args, |index| {
@@ -182,9 +185,9 @@ impl Gateway {
         };
         if self.shard.headroom() == 0 {
             // Without free memory, the table shrinks instead of growing.
-            keys_max = keys_max.min(self.tracking.keys().saturating_sub(2));
+            keys_max = keys_max.min(self.tracking.key_count().saturating_sub(2));
         }
-        while self.tracking.keys() > keys_max {
+        while self.tracking.key_count() > keys_max {
             let evicted = self.tracking.table.borrow_mut().evict_one();
             let Some((key, clients)) = evicted else { return };
             self.invalidate_key(&key, &clients, None);
@@ -230,7 +233,7 @@ impl Gateway {
             }
         }
         self.track_entry_reads(effects.len());
-        self.broadcast();
+        self.send_broadcast_invalidations();
     }
 
     /// Tracks the reads that the entry made before its effect number `effect`.
@@ -273,7 +276,7 @@ impl Gateway {
         }
     }
 
-    fn broadcast(&self) {
+    fn send_broadcast_invalidations(&self) {
         let modified = self.tracking.prefixes.borrow_mut().take_modified();
         for (clients, keys) in modified {
             for client in clients {

@@ -38,7 +38,7 @@ pub(super) fn invalidate(
     if redirect == 0 {
         // RESP2 has no push messages, so it needs a redirect.
         if session.protocol.get() == Protocol::Resp3 {
-            push(gateway, session, invalidation);
+            push_invalidation(gateway, session, invalidation);
         }
         return;
     }
@@ -47,7 +47,7 @@ pub(super) fn invalidate(
     match target {
         None => report_broken_redirect(gateway, session, redirect),
         Some(target) if target.protocol.get() == Protocol::Resp3 => {
-            push(gateway, &target, invalidation)
+            push_invalidation(gateway, &target, invalidation)
         }
         Some(target) if target.is_subscriber.get() => gateway.reply(&target, |reply| {
             reply.push(3);
@@ -59,7 +59,7 @@ pub(super) fn invalidate(
     }
 }
 
-fn push(gateway: &Gateway, session: &Rc<Session>, invalidation: &Invalidation<'_>) {
+fn push_invalidation(gateway: &Gateway, session: &Rc<Session>, invalidation: &Invalidation<'_>) {
     gateway.reply(session, |reply| {
         reply.push(2);
         reply.bulk(b"invalidate");

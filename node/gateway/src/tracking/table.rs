@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Readers by key.
+/// The IDs of the clients that have read each key.
 #[derive(Default)]
 pub(super) struct Table {
     readers: BTreeMap<Box<[u8]>, Vec<u64>>,

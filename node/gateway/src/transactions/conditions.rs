@@ -93,10 +93,10 @@ impl Conditions {
             let state = engine.key_state(watched.db, &watched.key, now_ms);
             has_ttl |= matches!(state, KeyState::Live { expire_at_ms: Some(_) });
             let exists = matches!(state, KeyState::Live { .. });
-            let holds = |value| engine.holds_string(watched.db, &watched.key, value);
+            let has_value = |value| engine.holds_string(watched.db, &watched.key, value);
             all_hold &= match predicate {
-                Predicate::Equal(value) => exists && holds(value)?,
-                Predicate::Different(value) => !exists || !holds(value)?,
+                Predicate::Equal(value) => exists && has_value(value)?,
+                Predicate::Different(value) => !exists || !has_value(value)?,
                 Predicate::Missing => !exists,
                 Predicate::Present => exists,
             };

@@ -4,9 +4,10 @@
 //! if it were about to run: existence, arity, permissions, and keys in one slot of this shard. A
 //! rejected command gets its error immediately and makes `EXEC` fail.
 //!
-//! `EXEC` adds all commands to the open batch together, so they are contiguous in one log entry.
-//! Reads and node commands run in order while the entry is applied, but are not logged. A
-//! transaction without writes needs no entry and runs immediately, like a read.
+//! `EXEC` adds all commands to the open batch (the commands that become the next log entry)
+//! together, so they are contiguous in one entry. Reads and node commands, which the gateway
+//! handles itself, run in order while the entry is applied, but are not logged. A transaction
+//! without writes needs no entry and runs immediately, like a read.
 //!
 //! ```text
 //! payload   … | MULTI | SET a 1 | INCR b | EXEC | …
@@ -41,6 +42,6 @@ mod watch;
 
 pub(crate) use self::commands::COMMANDS;
 pub(crate) use self::conditions::Conditions;
-pub(crate) use self::node_command::run_node;
+pub(crate) use self::node_command::run_queued_node_command;
 pub(crate) use self::queue::Transaction;
 pub(crate) use self::watch::{WatchState, WatchedKey, Watches, may_touch};

@@ -1,4 +1,4 @@
-//! Runs a node command inside a transaction.
+//! Runs a node command (one that the gateway handles instead of the engine) inside a transaction.
 
 use std::rc::Rc;
 
@@ -14,7 +14,7 @@ use crate::session::Session;
 ///
 /// A command that replies asynchronously or needs its own log entry cannot be atomic with the
 /// transaction, and is rejected.
-pub(crate) fn run_node(
+pub(crate) fn run_queued_node_command(
     gateway: &Rc<Gateway>,
     session: &Rc<Session>,
     entry: &CommandEntry,
@@ -23,7 +23,7 @@ pub(crate) fn run_node(
 ) {
     let reply_start = output.len();
     let Some(handler) = entry.handler else { return };
-    session.last_command.set(Some(entry.number));
+    session.last_command.set(Some(entry.command_index));
     let was_in_exec = session.in_exec.replace(true);
     let mut reply =
         Writer::new(output, session.protocol.get()).with_limit(gateway.shard.output_bytes_max());
@@ -38,6 +38,6 @@ pub(crate) fn run_node(
     };
     output.truncate(reply_start);
     Writer::new(output, session.protocol.get()).error(error.as_str());
-    gateway.stats.record_failed(entry.number);
+    gateway.stats.record_failed(entry.command_index);
     gateway.count_error(&error);
 }

@@ -14,7 +14,7 @@ use crate::batch::{ItemKind, Request, parse_spans};
 pub(crate) struct Transaction {
     bytes: Vec<u8>,
     spans: Vec<Span>,
-    queued: Vec<Queued>,
+    queued: Vec<QueuedCommand>,
     /// The database chosen by a queued `SELECT`, which applies to the commands after it.
     pub(crate) selected_db: Option<u16>,
     /// `CLIENT PAUSE WRITE` applies to at least one command.
@@ -31,11 +31,12 @@ pub(crate) struct Transaction {
     is_cross_slot: bool,
 }
 
-struct Queued {
-    number: u16,
+struct QueuedCommand {
+    command_index: u16,
     db: u16,
     kind: ItemKind,
     prepared: Option<PreparedKey>,
+    /// Where the command starts in the transaction's `bytes` and `spans`.
     start: usize,
     first_span: usize,
 }
@@ -51,8 +52,15 @@ impl Transaction {
             encode_command(&mut self.bytes, request.args.from(0));
             self.spans.extend(parse_spans(&self.bytes[start..]));
         }
-        let Request { number, db, prepared, .. } = *request;
-        self.queued.push(Queued { number, db, kind, prepared, start, first_span });
+        let Request { command_index: number, db, prepared, .. } = *request;
+        self.queued.push(QueuedCommand {
+            command_index: number,
+            db,
+            kind,
+            prepared,
+            start,
+            first_span,
+        });
         self.writes |= kind == ItemKind::Write;
         self.reads |= kind == ItemKind::Read;
         self.has_node_command |= kind == ItemKind::Node;
@@ -103,7 +111,7 @@ impl Transaction {
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.len()
             + self.spans.len() * size_of::<Span>()
-            + self.queued.len() * size_of::<Queued>()
+            + self.queued.len() * size_of::<QueuedCommand>()
     }
 
     /// The commands in the order in which they were queued.
@@ -117,7 +125,7 @@ impl Transaction {
             let request = Request {
                 args: Args::new(bytes, spans).with_prepared_key(queued.prepared),
                 encoded: Some((bytes, spans)),
-                number: queued.number,
+                command_index: queued.command_index,
                 db: queued.db,
                 prepared: queued.prepared,
             };
@@ -135,7 +143,7 @@ mod tests {
         quoris_resp::split_words(line.as_bytes(), &mut spans, &mut buffer)
             .expect("the line splits into arguments");
         let args = Args::new(&buffer, &spans);
-        let request = Request { args, encoded: None, number: 0, db: 0, prepared: None };
+        let request = Request { args, encoded: None, command_index: 0, db: 0, prepared: None };
         transaction.push(&request, kind, Slot::new(slot));
     }
 

@@ -1,4 +1,7 @@
 //! `WATCH`: the watched keys, and the detection of changes to them.
+//!
+//! A watcher is a session that watches a key. To *mark* it is to record that the key has changed,
+//! so that its `EXEC` fails.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,10 +46,10 @@ pub(crate) struct WatchedKey {
 impl Watches {
     /// Returns the number of watched keys, counted once per database.
     pub(crate) fn len(&self) -> usize {
-        let databases = |watchers: &Vec<Watcher>| {
+        let database_count = |watchers: &Vec<Watcher>| {
             watchers.iter().map(|watcher| watcher.db).collect::<BTreeSet<u16>>().len()
         };
-        self.by_key.borrow().values().map(databases).sum()
+        self.by_key.borrow().values().map(database_count).sum()
     }
 }
 
@@ -92,7 +95,7 @@ impl WatchState {
 /// commands access two.
 pub(crate) fn may_touch(batch: &Batch, registry: &Registry, keys: &[WatchedKey]) -> bool {
     batch.items.iter().filter(|item| item.kind.is_logged()).any(|item| {
-        let entry = registry.entry(item.number);
+        let entry = registry.entry(item.command_index);
         if entry.touches_undeclared() {
             return true;
         }

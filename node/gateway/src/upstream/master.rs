@@ -51,15 +51,15 @@ struct SyncState {
 }
 
 /// Replicates from a master, reconnecting with backoff, until a fatal error.
-pub(super) async fn follow(gateway: &Gateway, host: &str, port: u16) {
+pub(super) async fn replicate_with_retries(gateway: &Gateway, host: &str, port: u16) {
     let address =
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     let (upstream, mut sync_state) = (&gateway.upstream, None);
     let mut backoff = Backoff::new(ACK_INTERVAL / 4, ACK_INTERVAL, gateway.entropy.next_u64());
     loop {
-        let started = Instant::now();
+        let started_at = Instant::now();
         let Err(failure) = replicate(gateway, &address, &mut sync_state).await;
-        if started.elapsed() > ACK_INTERVAL {
+        if started_at.elapsed() > ACK_INTERVAL {
             backoff.reset();
         }
         upstream.link.set(Some(MasterLink::Down));
@@ -84,16 +84,16 @@ async fn replicate(
     sync_state: &mut Option<SyncState>,
 ) -> Result<Infallible, ReplicationError> {
     let mut master = Master::handshake(gateway, address).await?;
-    let (replid, next) = sync_state.as_ref().map_or(("?", "-1".to_owned()), |state| {
+    let (replid, next_offset) = sync_state.as_ref().map_or(("?", "-1".to_owned()), |state| {
         let received = state.importer.applied_offset() + state.importer.buffered_bytes() as u64;
         (&state.replid, (received + 1).to_string())
     });
-    let reply = master.call(&["PSYNC", replid, &next]).await?;
+    let reply = master.call(&["PSYNC", replid, &next_offset]).await?;
     let unexpected =
         || ReplicationError::Transient(format!("unexpected reply to PSYNC: {reply:?}"));
     match (&reply.split(' ').collect::<Vec<_>>()[..], sync_state.as_mut()) {
         (["+FULLRESYNC", replid, offset], _) => {
-            let offset = offset.parse::<i64>().ok().and_then(|it| it.try_into().ok());
+            let offset = offset.parse::<i64>().ok().and_then(|value| value.try_into().ok());
             *sync_state = None;
             let importer = master.receive_rdb(offset.ok_or_else(unexpected)?).await?;
             *sync_state = Some(SyncState { replid: (*replid).to_owned(), importer });
@@ -162,7 +162,7 @@ impl<'a> Master<'a> {
     async fn receive_rdb(&mut self, offset: u64) -> Result<ReplicationImporter, ReplicationError> {
         let header = self.read_line().await?;
         let len = header.strip_prefix('$').and_then(|len| len.parse::<usize>().ok());
-        let mut left =
+        let mut remaining =
             len.and_then(|len| len.checked_sub(PRE_7_0_MAGIC.len())).ok_or_else(|| {
                 ReplicationError::Transient(format!("expected an RDB file, got {header:?}"))
             })?;
@@ -178,12 +178,12 @@ impl<'a> Master<'a> {
             return Err(ReplicationError::Transient("this node is still starting".into()));
         }
         self.gateway.upstream.link.set(Some(MasterLink::Syncing));
-        let mut importer = ReplicationImporter::begin(&self.gateway.shard);
+        let mut importer = ReplicationImporter::begin_full_resync(&self.gateway.shard);
         importer.feed(magic).await.map_err(ReplicationError::Fatal)?;
-        while left > 0 {
-            let read = self.connection.receive_up_to(left.min(CHUNK_BYTES));
+        while remaining > 0 {
+            let read = self.connection.receive_up_to(remaining.min(CHUNK_BYTES));
             let chunk = timeout(self.repl_timeout, read).await.map_err(io::Error::from)??;
-            left -= chunk.len();
+            remaining -= chunk.len();
             importer.feed(chunk).await.map_err(ReplicationError::Fatal)?;
         }
         importer.end_file(offset).await.map_err(ReplicationError::Fatal)?;

@@ -46,7 +46,7 @@ pub(crate) enum MasterLink {
 impl Upstream {
     /// Whether this node is a replica of an upstream master.
     #[inline]
-    pub(crate) fn is_on(&self) -> bool {
+    pub(crate) fn is_replica(&self) -> bool {
         self.link.get().is_some()
     }
 
@@ -66,10 +66,10 @@ impl Upstream {
 }
 
 impl Gateway {
-    /// Sets or clears the master. After clearing it, clients may write once [`Upstream::is_on`] is
-    /// `false`.
+    /// Sets or clears the master. After clearing it, clients may write once
+    /// [`Upstream::is_replica`] is `false`.
     pub(crate) fn set_master(&self, master: Option<(String, u16)>) {
-        if master.is_some() && !self.upstream.is_on() {
+        if master.is_some() && !self.upstream.is_replica() {
             self.upstream.link.set(Some(MasterLink::Down));
             self.unblock_clients(|_, _| {
                 Some(UnblockReason::ErrorAndClose(node_error::UNBLOCKED_BY_ROLE_CHANGE))
@@ -90,7 +90,7 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
         upstream.last_error.take();
         let replication = async {
             if let Some((host, port)) = master {
-                master::follow(&gateway, &host, port).await;
+                master::replicate_with_retries(&gateway, &host, port).await;
             }
             pending::<()>().await;
         };

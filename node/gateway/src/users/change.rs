@@ -1,8 +1,9 @@
 //! Commits ACL changes through the topology group.
 //!
 //! A node computes the result of a request from the users that it knows, and proposes that as the
-//! next version of the user record. If another change commits first, it starts over. The client
-//! gets its reply once all reachable nodes have the change, so it can continue on any node.
+//! next version of the user record, the topology's map from names to ACL rules. If another change
+//! commits first, it starts over. The client gets its reply once all reachable nodes have the
+//! change, so it can continue on any node.
 
 use std::rc::Rc;
 use std::time::Duration;

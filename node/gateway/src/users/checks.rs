@@ -8,7 +8,7 @@ use quoris_engine::{Args, CommandError};
 
 use super::log::{Context, Reason, Record};
 use crate::blocking::UnblockReason;
-use crate::commands::client::describe;
+use crate::commands::client::describe_client;
 use crate::gateway::Gateway;
 use crate::registry::CommandEntry;
 use crate::session::Session;
@@ -35,12 +35,12 @@ impl Session {
         args: &Args<'_>,
     ) -> quoris_engine::Result {
         let Some(user) = self.user() else { return Ok(()) };
-        user.permissions.check_pattern_options((entry.number, entry.command), args)
+        user.permissions.check_pattern_options((entry.command_index, entry.command), args)
     }
 
     /// Returns the user that this client's scripts run as, or `None` if it is unrestricted.
     pub(crate) fn script_caller(&self) -> Option<Rc<Caller>> {
-        let user = self.user().filter(|user| !user.script_permissions.is_unlimited())?;
+        let user = self.user().filter(|user| !user.script_permissions.is_unrestricted())?;
         Some(Rc::new(Caller {
             name: user.name.clone(),
             permissions: Rc::clone(&user.script_permissions),
@@ -60,10 +60,11 @@ impl Gateway {
         args: &Args<'_>,
     ) -> Result<(), AclError> {
         let Some(user) = session.user() else { return Ok(()) };
-        let result = user.permissions.check((entry.number, entry.command), args);
+        let result = user.permissions.check((entry.command_index, entry.command), args);
         result.map_err(|denial| {
-            let catalog_entry = &self.registry.catalog().entries()[usize::from(entry.number)];
-            let text = format!("NOPERM {}", denial.explain(&user.name, catalog_entry));
+            let catalog_entry =
+                &self.registry.catalog().entries()[usize::from(entry.command_index)];
+            let text = format!("NOPERM {}", denial.message(&user.name, catalog_entry));
             AclError { denial, error: CommandError::text(text) }
         })
     }
@@ -138,10 +139,10 @@ impl Gateway {
         const NAME_BYTES_MAX: usize = 1024;
         let [object, user] =
             [object, user].map(|name| name[..name.len().min(NAME_BYTES_MAX)].to_vec());
-        let denied = &self.stats.denied[reason as usize];
+        let denied = &self.stats.acl_denials[reason as usize];
         denied.set(denied.get() + 1);
         let (limit, now_ms) = (self.config.borrow().acllog_max_len(), self.clock.unix_ms());
-        let client = describe(self, session);
+        let client = describe_client(self, session);
         let (id, count, created_ms, updated_ms) = (0, 1, now_ms, now_ms);
         let record =
             Record { id, count, reason, context, object, user, client, created_ms, updated_ms };
@@ -154,7 +155,7 @@ impl Gateway {
             if session.acl_unrestricted.get() {
                 return None;
             }
-            let entry = self.registry.entry(waiter.number);
+            let entry = self.registry.entry(waiter.command_index);
             let result = self.check_permissions(session, entry, &waiter.args());
             let acl_error = result.err()?;
             self.log_denied_command(session, entry, &waiter.args(), &acl_error, Context::TopLevel);

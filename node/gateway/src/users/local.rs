@@ -20,7 +20,10 @@ const NO_CHANGE_WARNING: &str =
     "WARNING: ACL errors detected, no change to the previously active ACL rules was performed";
 
 /// Returns the configured users and roles, always including the default user.
-pub(super) fn read(config: &Config, catalog: &CommandCatalog) -> Result<AclTable, AclConfigError> {
+pub(super) fn load_configured(
+    config: &Config,
+    catalog: &CommandCatalog,
+) -> Result<AclTable, AclConfigError> {
     let context = RuleContext::new(catalog, config.acl_pubsub_default());
     let mut table = match config.aclfile() {
         None => AclTable::default(),
@@ -60,7 +63,9 @@ pub(crate) fn read_file(path: &Path, context: RuleContext<'_>) -> Result<AclTabl
     let mut table = AclTable::default();
     let lines = text.split(|byte| *byte == b'\n').zip(1..);
     let mut errors: String = lines
-        .filter_map(|(line, number)| read_line(&mut table, line, (path, number), context).err())
+        .filter_map(|(line, line_number)| {
+            read_line(&mut table, line, (path, line_number), context).err()
+        })
         .collect();
     errors.extend(table.check_roles().err().map(|error| format!("{file}: {error}. ")));
     if errors.is_empty() { Ok(table) } else { Err(errors + NO_CHANGE_WARNING) }
@@ -69,10 +74,10 @@ pub(crate) fn read_file(path: &Path, context: RuleContext<'_>) -> Result<AclTabl
 fn read_line(
     table: &mut AclTable,
     line: &[u8],
-    (path, number): (&Path, usize),
+    (path, line_number): (&Path, usize),
     context: RuleContext<'_>,
 ) -> Result<(), String> {
-    let location = format!("{}:{number}", path.display());
+    let location = format!("{}:{line_number}", path.display());
     let mut tokens =
         line.trim_ascii().split(|byte| *byte == b' ').filter(|token| !token.is_empty());
     let Some(first) = tokens.next() else { return Ok(()) };
@@ -89,7 +94,7 @@ fn read_line(
     }
     if table.has((kind, name)) {
         return Err(format!(
-            "WARNING: Duplicate {} '{display_name}' found on line {number}. ",
+            "WARNING: Duplicate {} '{display_name}' found on line {line_number}. ",
             kind.keyword()
         ));
     }

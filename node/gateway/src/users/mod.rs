@@ -5,9 +5,10 @@
 //! the topology's user record          changes by ACL SETUSER and others    cluster-wide
 //! ```
 //!
-//! A cluster has one set of users. A change made on any node is stored in the topology and takes
-//! effect on each node when it applies that change, including for connected clients. A node's own
-//! configuration adds the users that the topology does not mention.
+//! A cluster has one set of users. A change made on any node is stored in the topology's *user
+//! record*, a versioned map from names to rules, and takes effect on each node when it applies that
+//! change, including for connected clients. A node's own configuration adds the users that the
+//! topology does not mention.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -49,6 +50,7 @@ use crate::session::{ParkReason, Session};
 
 /// The ACL state of this node.
 pub(crate) struct Users {
+    /// `local`, overridden by `replicated`.
     effective: RefCell<AclTable>,
     /// From this node's configuration.
     local: AclTable,
@@ -67,7 +69,7 @@ impl Users {
     pub(crate) fn new(config: &Config, registry: &Registry) -> Result<Self, AclConfigError> {
         let users = Users {
             effective: RefCell::default(),
-            local: local::read(config, registry.catalog())?,
+            local: local::load_configured(config, registry.catalog())?,
             replicated: RefCell::default(),
             record: RefCell::default(),
             log: Log::default(),
@@ -103,12 +105,12 @@ impl Users {
     /// Parses the entries that changed in the topology's user record.
     fn apply_record(&self, record: &Arc<quoris_topology::Users>, context: RuleContext<'_>) {
         let context = RuleContext { skips_unknown: true, ..context };
-        let (before, mut replicated) =
+        let (previous, mut replicated) =
             (self.record.replace(Arc::clone(record)), self.replicated.borrow_mut());
-        let removed = before.rules.keys().filter(|name| !record.rules.contains_key(name));
+        let removed = previous.rules.keys().filter(|name| !record.rules.contains_key(name));
         removed.for_each(|name| replicated.remove(parse_record_key(name)));
         let changed =
-            record.rules.iter().filter(|(name, rules)| before.rules.get(name) != Some(rules));
+            record.rules.iter().filter(|(name, rules)| previous.rules.get(name) != Some(rules));
         for (name, rules) in changed {
             let (kind, name) = parse_record_key(name);
             if let Err(error) =

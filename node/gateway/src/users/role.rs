@@ -49,7 +49,7 @@ impl Role {
     ) -> Result<Self, RuleError> {
         let permissions = Rc::make_mut(&mut self.permissions);
         for rule in join_selectors(rules)?.into_iter().filter(|rule| !rule.is_empty()) {
-            let result = permissions.apply(&rule, context.catalog, context.all_channels);
+            let result = permissions.apply_rule(&rule, context.catalog, context.all_channels);
             result.or_else(|error| context.check_error(rule, error))?;
         }
         Ok(self)

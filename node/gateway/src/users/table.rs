@@ -15,7 +15,7 @@ use super::user::{RuleContext, RuleError, User};
 const ROLE_KEY_PREFIX: &[u8] = b"role ";
 
 /// The kind and name of a user or role.
-pub(crate) type Name<'a> = (PrincipalKind, &'a [u8]);
+pub(crate) type PrincipalName<'a> = (PrincipalKind, &'a [u8]);
 
 /// Users and roles.
 #[derive(Clone, Default)]
@@ -33,7 +33,7 @@ impl AclTable {
         }
     }
 
-    pub(crate) fn has(&self, (kind, name): Name<'_>) -> bool {
+    pub(crate) fn has(&self, (kind, name): PrincipalName<'_>) -> bool {
         match kind {
             PrincipalKind::User => self.users.contains_key(name),
             PrincipalKind::Role => self.roles.contains_key(name),
@@ -43,7 +43,7 @@ impl AclTable {
     /// Creates or replaces a user or role from `rules`.
     pub(super) fn add<'a>(
         &mut self,
-        (kind, name): Name<'_>,
+        (kind, name): PrincipalName<'_>,
         rules: impl IntoIterator<Item = &'a [u8]>,
         context: RuleContext<'_>,
     ) -> Result<(), RuleError> {
@@ -58,7 +58,7 @@ impl AclTable {
         Ok(())
     }
 
-    pub(super) fn remove(&mut self, (kind, name): Name<'_>) {
+    pub(super) fn remove(&mut self, (kind, name): PrincipalName<'_>) {
         match kind {
             PrincipalKind::User => drop(self.users.remove(name)),
             PrincipalKind::Role => drop(self.roles.remove(name)),
@@ -66,7 +66,10 @@ impl AclTable {
     }
 
     /// Returns every entry with its rules, roles first.
-    pub(crate) fn describe(&self, format: RuleFormat) -> impl Iterator<Item = (Name<'_>, Vec<u8>)> {
+    pub(crate) fn describe(
+        &self,
+        format: RuleFormat,
+    ) -> impl Iterator<Item = (PrincipalName<'_>, Vec<u8>)> {
         let (roles, users) = (self.roles.values(), self.users.values());
         roles
             .map(move |role| {
@@ -103,12 +106,12 @@ impl AclTable {
 }
 
 /// Returns an entry's key in the user record.
-pub(super) fn record_key((kind, name): Name<'_>) -> ByteString {
+pub(super) fn record_key((kind, name): PrincipalName<'_>) -> ByteString {
     ByteString([if kind == PrincipalKind::Role { ROLE_KEY_PREFIX } else { b"" }, name].concat())
 }
 
 /// The inverse of [`record_key`].
-pub(super) fn parse_record_key(text: &ByteString) -> Name<'_> {
+pub(super) fn parse_record_key(text: &ByteString) -> PrincipalName<'_> {
     text.0
         .strip_prefix(ROLE_KEY_PREFIX)
         .map_or((PrincipalKind::User, &text.0), |name| (PrincipalKind::Role, name))

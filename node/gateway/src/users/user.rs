@@ -33,7 +33,7 @@ pub(crate) struct User {
     /// `skip-sanitize-payload`.
     skips_sanitizing: bool,
     /// SHA-256 digests, in hexadecimal.
-    passwords: Vec<String>,
+    password_digests: Vec<String>,
     /// Permissions from its own rules.
     pub(crate) own_permissions: Rc<Permissions>,
     /// The names of its roles.
@@ -106,7 +106,7 @@ impl User {
             is_enabled: false,
             nopass: false,
             skips_sanitizing: false,
-            passwords: Vec::new(),
+            password_digests: Vec::new(),
             own_permissions: Rc::clone(&permissions),
             roles: Vec::new(),
             script_permissions: Rc::clone(&permissions),
@@ -133,7 +133,7 @@ impl User {
     ) -> Result<Self, RuleError> {
         let (mut user, mut permissions) = (self.clone(), Permissions::clone(&self.own_permissions));
         for rule in join_selectors(rules)? {
-            user.apply(&rule, &mut permissions, context)
+            user.apply_rule(&rule, &mut permissions, context)
                 .or_else(|cause| context.check_error(rule, cause))?;
         }
         user.own_permissions = Rc::new(permissions);
@@ -185,7 +185,7 @@ impl User {
         })
     }
 
-    fn apply(
+    fn apply_rule(
         &mut self,
         rule: &[u8],
         permissions: &mut Permissions,
@@ -197,8 +197,8 @@ impl User {
             b"off" => self.is_enabled = false,
             b"skip-sanitize-payload" => self.skips_sanitizing = true,
             b"sanitize-payload" => self.skips_sanitizing = false,
-            b"nopass" => (self.nopass, self.passwords) = (true, Vec::new()),
-            b"resetpass" => (self.nopass, self.passwords) = (false, Vec::new()),
+            b"nopass" => (self.nopass, self.password_digests) = (true, Vec::new()),
+            b"resetpass" => (self.nopass, self.password_digests) = (false, Vec::new()),
             b"resetroles" => self.roles.clear(),
             lower if lower.starts_with(ROLES_PREFIX) => {
                 self.roles = parse_role_names(&rule[ROLES_PREFIX.len()..])?
@@ -209,17 +209,17 @@ impl User {
             }
             [b'>' | b'#', ..] => {
                 let digest = password_digest(rule)?;
-                if !self.passwords.contains(&digest) {
-                    self.passwords.push(digest);
+                if !self.password_digests.contains(&digest) {
+                    self.password_digests.push(digest);
                 }
                 self.nopass = false;
             }
             [b'<' | b'!', ..] => {
                 let digest = password_digest(rule)?;
-                let index = self.passwords.iter().position(|stored| *stored == digest);
-                self.passwords.remove(index.ok_or(AclParseError::NoSuchPassword)?);
+                let index = self.password_digests.iter().position(|stored| *stored == digest);
+                self.password_digests.remove(index.ok_or(AclParseError::NoSuchPassword)?);
             }
-            _ => permissions.apply(rule, context.catalog, context.all_channels)?,
+            _ => permissions.apply_rule(rule, context.catalog, context.all_channels)?,
         }
         Ok(())
     }
@@ -240,11 +240,11 @@ impl User {
         // length.
         let candidate = digest(password);
         let is_known = |stored: &String| bool::from(stored.as_bytes().ct_eq(candidate.as_bytes()));
-        self.is_enabled && (self.nopass || self.passwords.iter().any(is_known))
+        self.is_enabled && (self.nopass || self.password_digests.iter().any(is_known))
     }
 
     pub(crate) fn is_unlimited(&self) -> bool {
-        self.permissions.is_unlimited()
+        self.permissions.is_unrestricted()
     }
 
     /// Whether the user is enabled and needs no password.
@@ -264,19 +264,19 @@ impl User {
     /// For each password, 64 hex digits that prove knowledge of it for `context` without revealing
     /// it. Empty if the user is disabled.
     pub(crate) fn password_proofs(&self, context: &[u8]) -> Vec<String> {
-        let passwords = self.passwords.iter().filter(|_| self.is_enabled);
+        let passwords = self.password_digests.iter().filter(|_| self.is_enabled);
         passwords.map(|stored| digest(&[context, stored.as_bytes()].concat())).collect()
     }
 
     /// The digests of its passwords.
     pub(crate) fn passwords(&self) -> &[String] {
-        &self.passwords
+        &self.password_digests
     }
 
     /// Returns the rules that recreate this user.
     pub(crate) fn describe(&self, format: RuleFormat) -> Vec<u8> {
         let mut text = self.flags().collect::<Vec<_>>().join(" ").into_bytes();
-        for digest in &self.passwords {
+        for digest in &self.password_digests {
             text.extend_from_slice(b" #");
             text.extend_from_slice(digest.as_bytes());
         }
@@ -295,6 +295,7 @@ pub(super) fn join_selectors<'a>(
     rules: impl IntoIterator<Item = &'a [u8]>,
 ) -> Result<Vec<Vec<u8>>, RuleError> {
     let mut joined = Vec::new();
+    // The first argument of the unclosed selector, and its text so far.
     let mut open: Option<(Vec<u8>, Vec<u8>)> = None;
     for rule in rules {
         match &mut open {
@@ -369,13 +370,15 @@ mod tests {
                     .with_rules(split_rules(rules), context)
                     .expect("valid rules");
                 let written = user.describe(RuleFormat::Exact);
-                let other = RuleContext { all_channels: !all_channels, ..context };
-                let read = written.split(|byte| *byte == b' ');
-                let read = User::new(b"al", other).with_rules(read, other).expect("valid rules");
-                assert!(read.has_same_rules(&user), "{rules}");
+                let other_context = RuleContext { all_channels: !all_channels, ..context };
+                let rules_text = written.split(|byte| *byte == b' ');
+                let reparsed = User::new(b"al", other_context)
+                    .with_rules(rules_text, other_context)
+                    .expect("valid rules");
+                assert!(reparsed.has_same_rules(&user), "{rules}");
                 let catalog = registry.catalog();
                 assert_eq!(
-                    read.own_permissions.encode(catalog),
+                    reparsed.own_permissions.encode(catalog),
                     user.own_permissions.encode(catalog)
                 );
             }

@@ -182,9 +182,7 @@ const ALERTS: &[Alert] = &[
 /// Renders the rules file.
 pub fn rules() -> String {
     let mut text = INTRODUCTION.to_owned();
-    for Alert { name, severity, expr: template, for_duration: lasts, summary, description } in
-        ALERTS
-    {
+    for Alert { name, severity, expr: template, for_duration, summary, description } in ALERTS {
         let expr = template.replace("QUORIS_NODES", QUORIS_NODES);
         assert!(
             expr.starts_with("up ") || !query::metrics_in(&expr).is_empty(),
@@ -199,8 +197,8 @@ pub fn rules() -> String {
         };
         line(format_args!("- alert: {name}"));
         line(format_args!("  expr: {}", quoted(&expr)));
-        if !lasts.is_empty() {
-            line(format_args!("  for: {lasts}"));
+        if !for_duration.is_empty() {
+            line(format_args!("  for: {for_duration}"));
         }
         line(format_args!("  labels:"));
         line(format_args!("    severity: {severity}"));

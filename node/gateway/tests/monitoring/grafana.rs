@@ -15,22 +15,22 @@ const VARIABLE_MATCHERS: &str = "job=\"$job\", instance=~\"$instance\"";
 
 /// Renders the dashboard file.
 pub fn dashboard() -> String {
-    let mut panels = Layout::default();
+    let mut layout = Layout::default();
     for (number, row) in ROWS.iter().enumerate() {
         if number > 0 {
-            panels.row(row.title, false);
+            layout.add_row(row.title, false);
         }
         let (width, height) = if number == 0 { (WIDTH / 8, 4) } else { (WIDTH / 2, 8) };
-        row.panels.iter().for_each(|panel| panels.add(curated_panel(panel), width, height));
+        row.panels.iter().for_each(|panel| layout.add(curated_panel(panel), width, height));
     }
-    panels.row("Other metrics", true);
-    let mut rest = Layout { y: panels.y, ..Layout::default() };
-    rest.last_id = panels.last_id;
-    let seen = curated_metrics();
-    for metric in all().filter(|metric| !seen.contains(metric.name)) {
-        rest.add(generic_panel(metric), WIDTH / 3, 6);
+    layout.add_row("Other metrics", true);
+    let mut other_metrics = Layout { y: layout.y, ..Layout::default() };
+    other_metrics.last_id = layout.last_id;
+    let curated = curated_metrics();
+    for metric in all().filter(|metric| !curated.contains(metric.name)) {
+        other_metrics.add(generic_panel(metric), WIDTH / 3, 6);
     }
-    panels.panels.last_mut().expect("the row")["panels"] = rest.panels.into();
+    layout.panels.last_mut().expect("a row was just added")["panels"] = other_metrics.panels.into();
     let dashboard_json = json!({
         "title": "Quoris",
         "uid": "quoris",
@@ -42,7 +42,7 @@ pub fn dashboard() -> String {
         "refresh": "10s",
         "time": { "from": "now-1h", "to": "now" },
         "templating": { "list": variables() },
-        "panels": panels.panels,
+        "panels": layout.panels,
     });
     serde_json::to_string_pretty(&dashboard_json).expect("the dashboard serializes to JSON") + "\n"
 }
@@ -77,7 +77,7 @@ impl Layout {
         self.height = height;
     }
 
-    fn row(&mut self, title: &str, collapsed: bool) {
+    fn add_row(&mut self, title: &str, collapsed: bool) {
         self.end_line();
         let row = json!({ "type": "row", "title": title, "collapsed": collapsed, "panels": [] });
         self.add(row, WIDTH, 1);
@@ -123,24 +123,27 @@ fn curated_panel(panel: &Panel) -> Value {
         Style::Number(warning, critical) => {
             let steps = [("green", None), ("yellow", Some(warning)), ("red", Some(critical))];
             // The later of two equal steps counts.
-            ("stat", json!({ "thresholds": thresholds(&steps) }), json!({}), stat())
+            ("stat", json!({ "thresholds": thresholds(&steps) }), json!({}), stat_options())
         }
         Style::Status(good, bad) => {
             let steps = [("red", None), ("green", Some(1.0))];
             let field_config =
                 json!({ "thresholds": thresholds(&steps), "mappings": value_mappings(good, bad) });
-            ("stat", field_config, json!({}), stat())
+            ("stat", field_config, json!({}), stat_options())
         }
-        Style::Plain => {
-            ("stat", json!({ "thresholds": thresholds(&[("blue", None)]) }), json!({}), stat())
-        }
+        Style::Plain => (
+            "stat",
+            json!({ "thresholds": thresholds(&[("blue", None)]) }),
+            json!({}),
+            stat_options(),
+        ),
         Style::TimeSeries => {
             let field_config = json!({ "min": 0, "color": { "mode": "palette-classic" } });
             (
                 "timeseries",
                 field_config,
                 json!({ "fillOpacity": 10, "showPoints": "never" }),
-                legend(),
+                time_series_options(),
             )
         }
         Style::Timeline(label) => {
@@ -190,7 +193,7 @@ fn generic_panel(metric: &Metric) -> Value {
         "datasource": datasource(),
         "targets": targets([(query, "__auto")]),
         "fieldConfig": { "defaults": { "unit": unit }, "overrides": [] },
-        "options": legend(),
+        "options": time_series_options(),
     })
 }
 
@@ -226,7 +229,7 @@ fn value_mappings(one: &str, zero: &str) -> Value {
     json!([{ "type": "value", "options": { "1": { "text": one }, "0": { "text": zero } } }])
 }
 
-fn stat() -> Value {
+fn stat_options() -> Value {
     json!({
         "colorMode": "background",
         "graphMode": "none",
@@ -235,7 +238,7 @@ fn stat() -> Value {
     })
 }
 
-fn legend() -> Value {
+fn time_series_options() -> Value {
     json!({
         "legend": legend_placement(true),
         "tooltip": { "mode": "multi", "sort": "desc" },

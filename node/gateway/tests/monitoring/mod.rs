@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// `UPDATE_GOLDENFILES=1 cargo test -p quoris-gateway monitoring::` brings the files up to
 /// date.
-fn check(name: &str, generated: &str) {
+fn check_up_to_date(name: &str, generated: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/monitoring").join(name);
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         std::fs::write(&path, generated).expect("the file can be written");
@@ -27,10 +27,10 @@ fn check(name: &str, generated: &str) {
 
 #[test]
 fn the_alert_rules_are_up_to_date() {
-    check("alerts.yaml", &alerts::rules());
+    check_up_to_date("alerts.yaml", &alerts::rules());
 }
 
 #[test]
 fn the_dashboard_is_up_to_date() {
-    check("dashboard.json", &grafana::dashboard());
+    check_up_to_date("dashboard.json", &grafana::dashboard());
 }

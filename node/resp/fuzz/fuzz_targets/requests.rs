@@ -4,8 +4,10 @@
 use libfuzzer_sys::fuzz_target;
 use quoris_resp::{Limits, Parsed, ProtocolError, RequestParser};
 
+/// The parsed commands, and the error that ended parsing.
 type Outcome = (Vec<Vec<Vec<u8>>>, Option<ProtocolError>);
 
+/// Parses `input` as if it arrived `step` bytes at a time.
 fn parse(input: &[u8], step: usize) -> Outcome {
     let limits = Limits { line_bytes_max: 128, ..Limits::default() };
     let (mut parser, mut spans, mut words) = (RequestParser::default(), Vec::new(), Vec::new());

@@ -11,7 +11,7 @@ pub(super) struct Binary {
 
 impl Binary {
     /// How many bits the mantissa has.
-    pub fn length(&self) -> i64 {
+    pub fn bit_length(&self) -> i64 {
         128 - i64::from(self.mantissa.leading_zeros())
     }
 
@@ -27,11 +27,12 @@ impl Binary {
         if shift > 128 {
             return (0, unit);
         }
-        let kept = self.mantissa.checked_shr(shift as u32).unwrap_or(0);
+        let truncated = self.mantissa.checked_shr(shift as u32).unwrap_or(0);
         let half = 1_u128 << (shift - 1);
-        let rest = self.mantissa & (half | (half - 1));
-        let round_up = rest > half || (rest == half && (self.inexact || kept & 1 == 1));
-        let rounded = kept + u128::from(round_up);
+        let remainder = self.mantissa & (half | (half - 1));
+        let round_up =
+            remainder > half || (remainder == half && (self.inexact || truncated & 1 == 1));
+        let rounded = truncated + u128::from(round_up);
         if rounded >> precision == 0 {
             (rounded as u64, unit)
         } else {

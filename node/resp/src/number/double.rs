@@ -8,7 +8,7 @@ use super::text::{self, Magnitude};
 /// Parses a double as Redis does (`getDoubleFromObject`): the whole text must be accepted by
 /// `strtod`, including hexadecimal and infinities. Rejects NaN, overflow and underflow to zero.
 pub fn parse_double(text: &[u8]) -> Option<f64> {
-    let (negative, magnitude) = text::scan(text)?;
+    let (negative, magnitude) = text::parse_number(text)?;
     let value = match magnitude {
         Magnitude::Infinity => f64::INFINITY,
         Magnitude::Decimal(decimal) => {
@@ -34,7 +34,7 @@ pub fn parse_double(text: &[u8]) -> Option<f64> {
 /// The double nearest to a binary number, ties to even.
 fn from_binary(exact: Binary) -> f64 {
     // The unit in the last place: 53 bits, or what a subnormal has left.
-    let unit = (exact.exponent + exact.length() - 53).max(-1074);
+    let unit = (exact.exponent + exact.bit_length() - 53).max(-1074);
     let (rounded, unit) = exact.round_at(unit, 53);
     if rounded == 0 {
         return 0.0;
@@ -108,7 +108,7 @@ impl DoubleText {
             self.push(b"-");
         }
         let mut buffer = [0; 17];
-        let (digits, power) = shortest(value.abs(), &mut buffer);
+        let (digits, power) = shortest_digits(value.abs(), &mut buffer);
         let count = digits.len() as i32;
         let exponent = power + count - 1;
         if power >= 0 && exponent < count + 7 {
@@ -138,8 +138,9 @@ impl DoubleText {
     }
 }
 
-/// The shortest digits of a positive finite double and the power of ten that they count.
-fn shortest(value: f64, buffer: &mut [u8; 17]) -> (&[u8], i32) {
+/// Returns the shortest digits that round-trip a positive finite double, and `power` such that the
+/// value is `digits * 10^power`.
+fn shortest_digits(value: f64, buffer: &mut [u8; 17]) -> (&[u8], i32) {
     let mut printed = ryu::Buffer::new();
     let printed = printed.format_finite(value).as_bytes();
     let (number, exponent) = match printed.iter().position(|&byte| byte == b'e') {

@@ -10,12 +10,12 @@ use alloc::vec::Vec;
 use core::ops::Add;
 
 use super::binary::Binary;
-use super::decimal::Natural;
+use super::natural::Natural;
 use super::text::{self, Decimal, Magnitude};
 
-/// The unit of the smallest subnormal, and the end of the range, as powers of two.
+/// As powers of two: the value of the smallest subnormal, and the first value that overflows.
 const UNIT_MIN: i64 = -16445;
-const RANGE_END: i64 = 16384;
+const OVERFLOW_EXPONENT: i64 = 16384;
 /// Maximum length of a number's text in bytes, set by the size of Redis's buffer.
 const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
 /// 10^17: the scale of 17 decimal places.
@@ -46,7 +46,7 @@ impl LongDouble {
         if text.len() > TEXT_BYTES_MAX {
             return None;
         }
-        let (negative, magnitude) = text::scan(text)?;
+        let (negative, magnitude) = text::parse_number(text)?;
         let (exact, is_zero) = match magnitude {
             Magnitude::Infinity => {
                 return Some(LongDouble { negative, magnitude: ExtendedMagnitude::Infinite });
@@ -118,7 +118,7 @@ impl Add for LongDouble {
             (ExtendedMagnitude::Infinite, _) => return self,
             (_, ExtendedMagnitude::Infinite) => return other,
         };
-        let exact = sum(high, low, large.negative != small.negative);
+        let exact = add_magnitudes(high, low, large.negative != small.negative);
         let cancels_out = exact.mantissa == 0 && large.negative != small.negative;
         LongDouble {
             negative: large.negative && !cancels_out,
@@ -129,12 +129,12 @@ impl Add for LongDouble {
 
 impl ExtendedMagnitude {
     fn round(exact: Binary) -> ExtendedMagnitude {
-        let unit = (exact.exponent + exact.length() - 64).max(UNIT_MIN);
+        let unit = (exact.exponent + exact.bit_length() - 64).max(UNIT_MIN);
         let (mantissa, unit) = exact.round_at(unit, 64);
         let length = 64 - i64::from(mantissa.leading_zeros());
         if mantissa == 0 {
             ExtendedMagnitude::Finite { mantissa, unit: UNIT_MIN }
-        } else if unit + length > RANGE_END {
+        } else if unit + length > OVERFLOW_EXPONENT {
             ExtendedMagnitude::Infinite
         } else {
             ExtendedMagnitude::Finite { mantissa, unit }
@@ -142,8 +142,9 @@ impl ExtendedMagnitude {
     }
 }
 
-/// Adds or subtracts two magnitudes, the first not smaller than the second.
-fn sum(high: (u64, i64), low: (u64, i64), subtract: bool) -> Binary {
+/// Adds or subtracts two magnitudes, each given as `(mantissa, unit)`. The first must not be
+/// smaller than the second.
+fn add_magnitudes(high: (u64, i64), low: (u64, i64), subtract: bool) -> Binary {
     // With 62 guard bits, discarded bits can only affect a tie.
     const GUARD_BITS: u32 = 62;
     let a = u128::from(high.0) << GUARD_BITS;
@@ -206,9 +207,9 @@ fn write_fixed(mantissa: u64, unit: i64, out: &mut Vec<u8>) {
     // A leading digit preserves the zeros after the point.
     let fraction = buffer.format(rounded % DECIMAL_SCALE + DECIMAL_SCALE).as_bytes();
     let fraction = &fraction[1..];
-    let kept = fraction.iter().rposition(|&digit| digit != b'0').map_or(0, |last| last + 1);
-    if kept > 0 {
+    let fraction_len = fraction.iter().rposition(|&digit| digit != b'0').map_or(0, |last| last + 1);
+    if fraction_len > 0 {
         out.push(b'.');
-        out.extend_from_slice(&fraction[..kept]);
+        out.extend_from_slice(&fraction[..fraction_len]);
     }
 }

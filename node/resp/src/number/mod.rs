@@ -5,9 +5,9 @@
 //! `INCRBYFLOAT` and `HINCRBYFLOAT` ([`LongDouble`]).
 
 mod binary;
-mod decimal;
 mod double;
 mod long_double;
+mod natural;
 mod text;
 
 pub(crate) use double::DoubleText;

@@ -34,33 +34,33 @@ impl Decimal<'_> {
 }
 
 /// Reads a whole text as a number: its sign (true for minus) and its magnitude.
-pub(super) fn scan(text: &[u8]) -> Option<(bool, Magnitude<'_>)> {
+pub(super) fn parse_number(text: &[u8]) -> Option<(bool, Magnitude<'_>)> {
     let (negative, body) = match text {
         [b'-', rest @ ..] => (true, rest),
         [b'+', rest @ ..] => (false, rest),
         _ => (false, text),
     };
     let magnitude = match body {
-        [b'0', b'x' | b'X', digits @ ..] => hex(digits)?,
+        [b'0', b'x' | b'X', digits @ ..] => parse_hex(digits)?,
         [b'i' | b'I', ..] => {
             let is_infinity =
                 body.eq_ignore_ascii_case(b"inf") || body.eq_ignore_ascii_case(b"infinity");
             is_infinity.then_some(Magnitude::Infinity)?
         }
-        _ => Magnitude::Decimal(decimal(body)?),
+        _ => Magnitude::Decimal(parse_decimal(body)?),
     };
     Some((negative, magnitude))
 }
 
-fn decimal(body: &[u8]) -> Option<Decimal<'_>> {
+fn parse_decimal(body: &[u8]) -> Option<Decimal<'_>> {
     let (whole, fraction, rest) = split_at_point(body, u8::is_ascii_digit)?;
-    let exponent = exponent(rest, b'e')?;
+    let exponent = parse_exponent(rest, b'e')?;
     Some(Decimal { whole, fraction, exponent })
 }
 
-fn hex(body: &[u8]) -> Option<Magnitude<'_>> {
+fn parse_hex(body: &[u8]) -> Option<Magnitude<'_>> {
     let (whole, fraction, rest) = split_at_point(body, u8::is_ascii_hexdigit)?;
-    let mut exponent = exponent(rest, b'p')?;
+    let mut exponent = parse_exponent(rest, b'p')?;
     let mut mantissa: u128 = 0;
     let mut inexact = false;
     for (index, &digit) in whole.iter().chain(fraction).enumerate() {
@@ -89,7 +89,7 @@ fn split_at_point(body: &[u8], is_digit: fn(&u8) -> bool) -> Option<(&[u8], &[u8
 }
 
 /// Reads an optional exponent that has to end the text; huge ones saturate, which changes nothing.
-fn exponent(rest: &[u8], letter: u8) -> Option<i64> {
+fn parse_exponent(rest: &[u8], letter: u8) -> Option<i64> {
     let [first, rest @ ..] = rest else { return Some(0) };
     if first.to_ascii_lowercase() != letter {
         return None;

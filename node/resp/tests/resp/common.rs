@@ -99,7 +99,8 @@ pub fn parse_replies(mut bytes: &[u8]) -> Vec<Reply> {
 /// Sends `input` to a real server, shuts down the write side, and returns everything that the
 /// server replies.
 pub fn exchange(redis: &Redis, input: &[u8]) -> Vec<u8> {
-    let mut stream = TcpStream::connect(redis.address()).expect("connect to redis");
+    let mut stream =
+        TcpStream::connect(redis.address()).expect("failed to connect to redis-server");
     // The write can fail, because the server closes the connection at the first protocol error.
     let _ = stream.write_all(input).and_then(|()| stream.shutdown(Shutdown::Write));
     let mut output = Vec::new();

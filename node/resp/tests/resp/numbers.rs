@@ -139,7 +139,9 @@ fn real_redis_parses_the_same_doubles() {
             &redis,
             &[&["ZADD", "k", text, "m"], &["ZSCORE", "k", "m"], &["DEL", "k"]],
         );
-        let score = replies[1].as_bytes().map(|score| parse_double(score).expect("a score"));
+        let score = replies[1]
+            .as_bytes()
+            .map(|score| parse_double(score).expect("the score is a valid double"));
         assert_eq!(score, expected, "{text:?}");
     }
 }
@@ -164,7 +166,7 @@ fn long_double_sums_format_like_incrbyfloat() {
         ("1e4932", "1e4932", "inf"),
     ] {
         let [a, b] = [value, increment].map(|text| LongDouble::parse(text.as_bytes()));
-        let sum = a.expect("a number") + b.expect("a number");
+        let sum = a.expect("the value parses") + b.expect("the increment parses");
         if expected.is_empty() {
             assert_eq!(sum.to_human().len(), 401, "{value}");
         } else {
@@ -184,11 +186,11 @@ fn run_commands(redis: &Redis, commands: &[&[&str]]) -> Vec<Reply> {
     for command in commands {
         encode_command(&mut input, command.iter().map(|argument| argument.as_bytes()));
     }
-    parse_replies(&exchange(&redis, &input))
+    parse_replies(&exchange(redis, &input))
 }
 
 /// Generates short decimals, long decimals, extreme exponents and hexadecimal floats.
-fn number() -> impl Strategy<Value = String> {
+fn number_text() -> impl Strategy<Value = String> {
     let short = "[+-]?[0-9]{1,6}(\\.[0-9]{1,4})?";
     let long = "[+-]?[0-9]{0,30}\\.[0-9]{1,30}(e[+-]?[0-9]{1,3})?";
     let extreme = "[+-]?[1-9]\\.[0-9]{1,25}e(-49[0-9]{2}|49[0-3][0-9]|[+-]?[0-9]{1,4})";
@@ -208,10 +210,10 @@ fn number() -> impl Strategy<Value = String> {
 fn long_double_addition_matches_real_redis() {
     let redis = Redis::start(&[]);
     let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(2000) };
-    proptest!(config, |(value in number(), increment in number())| {
+    proptest!(config, |(value in number_text(), increment in number_text())| {
         let set: &[&str] = &["SET", "k", &value];
         let expected = run_commands(&redis, &[set, &["INCRBYFLOAT", "k", &increment]]).pop();
-        let expected = expected.expect("two replies");
+        let expected = expected.expect("each command has a reply");
         let numbers = [&value, &increment].map(|text| LongDouble::parse(text.as_bytes()));
         let actual = match numbers {
             [Some(a), Some(b)] if (a + b).is_finite() => Reply::Bulk((a + b).to_human().into()),

@@ -81,7 +81,7 @@ fn rejects_replies_nested_too_deeply() {
     assert_eq!(Reply::parse(&nested(REPLY_DEPTH_MAX + 1)), Err(ReplyError::TooDeep));
 }
 
-fn reply() -> impl Strategy<Value = Reply> {
+fn arb_reply() -> impl Strategy<Value = Reply> {
     let leaf = prop_oneof![
         "[a-zA-Z ]{0,10}".prop_map(Reply::Simple),
         "[A-Z]{1,5} [a-z ]{0,10}".prop_map(Reply::Error),
@@ -151,7 +151,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn resp3_replies_round_trip(reply in reply(), chunk in 1_usize..20) {
+    fn resp3_replies_round_trip(reply in arb_reply(), chunk in 1_usize..20) {
         let mut bytes = Vec::new();
         write(&mut Writer::new(&mut bytes, Protocol::Resp3), &reply);
         prop_assert_eq!(Reply::parse(&bytes), Ok(Some((reply, bytes.len()))));
@@ -163,12 +163,12 @@ proptest! {
     }
 
     #[test]
-    fn resp2_writer_emits_only_resp2_types(reply in reply()) {
+    fn resp2_writer_emits_only_resp2_types(reply in arb_reply()) {
         let mut bytes = Vec::new();
         write(&mut Writer::new(&mut bytes, Protocol::Resp2), &reply);
-        let (parsed, length) = Reply::parse(&bytes).expect("valid reply").expect("complete reply");
+        let (parsed, length) = Reply::parse(&bytes).expect("the reply is valid").expect("the reply is complete");
         prop_assert_eq!(length, bytes.len());
-        prop_assert!(only_resp2(&parsed), "{:?}", parsed);
+        prop_assert!(has_only_resp2_types(&parsed), "{:?}", parsed);
     }
 
     #[test]
@@ -179,9 +179,9 @@ proptest! {
     }
 }
 
-fn only_resp2(reply: &Reply) -> bool {
+fn has_only_resp2_types(reply: &Reply) -> bool {
     match reply {
-        Reply::Array(elements) => elements.iter().all(only_resp2),
+        Reply::Array(elements) => elements.iter().all(has_only_resp2_types),
         Reply::Simple(_) | Reply::Error(_) | Reply::Integer(_) | Reply::Bulk(_) | Reply::Null => {
             true
         }

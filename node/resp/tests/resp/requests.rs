@@ -11,7 +11,7 @@ const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 /// Returns pairs of a request and its expected replies. A `PING` is sent after each request. A
 /// final `+PONG` means that the connection stayed open. Without it, the connection was closed or
 /// the request is incomplete.
-fn table() -> Vec<(Vec<u8>, &'static str)> {
+fn request_table() -> Vec<(Vec<u8>, &'static str)> {
     let text: &[(&str, &str)] = &[
         // Multibulk requests.
         ("*1\r\n$4\r\nPING\r\n", "+PONG +PONG"),
@@ -95,8 +95,9 @@ fn expected_replies(mut text: &str) -> Vec<u8> {
     while !text.is_empty() {
         let rest;
         if let Some(bulk) = text.strip_prefix('$') {
-            let (length, body) = bulk.split_once('|').expect("a length and a body");
-            let length: usize = length.parse().expect("a length");
+            let (length, body) =
+                bulk.split_once('|').expect("a bulk string has a length and a body");
+            let length: usize = length.parse().expect("the length is a number");
             out.extend(format!("${length}\r\n{}\r\n", &body[..length]).bytes());
             rest = &body[length..];
         } else {
@@ -118,7 +119,7 @@ fn parse_input(input: &[u8], limits: &Limits) -> Connection {
 
 #[test]
 fn parser_matches_request_table() {
-    for (request, expected) in table() {
+    for (request, expected) in request_table() {
         let input = [&request[..], PING].concat();
         let replies = parse_input(&input, &Limits::default()).replies(true);
         let request = request[..request.len().min(80)].escape_ascii();
@@ -129,7 +130,7 @@ fn parser_matches_request_table() {
 #[test]
 fn real_redis_matches_request_table() {
     let redis = Redis::start(&[]);
-    for (request, expected) in table() {
+    for (request, expected) in request_table() {
         let replies = parse_replies(&exchange(&redis, &[&request[..], PING].concat()));
         let request = request[..request.len().min(80)].escape_ascii();
         assert_eq!(replies, parse_replies(&expected_replies(expected)), "{request}");

@@ -53,9 +53,9 @@ pub(crate) type NativeFn = fn(&Lua, &Meter, &MultiValue) -> NativeResult;
 pub(crate) fn create_all(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("bit", library(lua, meter, bits::FUNCTIONS)?)?;
-    table.raw_set("cmsgpack", msgpack::constants(library(lua, meter, msgpack::FUNCTIONS)?)?)?;
+    table.raw_set("cmsgpack", msgpack::add_constants(library(lua, meter, msgpack::FUNCTIONS)?)?)?;
     table.raw_set("struct", library(lua, meter, struct_pack::FUNCTIONS)?)?;
-    table.raw_set("cjson", json::constants(library(lua, meter, json::FUNCTIONS)?)?)?;
+    table.raw_set("cjson", json::add_constants(library(lua, meter, json::FUNCTIONS)?)?)?;
     Ok(table)
 }
 

@@ -5,25 +5,25 @@
 use mlua::{Lua, MultiValue, Table, Value};
 
 use super::{NativeError, NativeFn, NativeResult, as_number, single, with_stack_space};
-use crate::api::{integer, text};
+use crate::api::{integer_arg, string_arg};
 use crate::buffer::Buffer;
 use crate::meter::Meter;
 
 pub(super) const FUNCTIONS: &[(&str, NativeFn)] = &[
     ("pack", pack),
-    ("unpack", |lua, meter, args| unpack(lua, meter, &text(args, 0, "unpack")?, 0, 0)),
+    ("unpack", |lua, meter, args| unpack(lua, meter, &string_arg(args, 0, "unpack")?, 0, 0)),
     ("unpack_limit", unpack_limit),
     ("unpack_one", unpack_one),
 ];
 
 /// `pack` encodes tables that are nested deeper than this as nil.
-const NESTING_MAX: usize = 16;
+const PACK_DEPTH_MAX: usize = 16;
 /// `unpack` rejects data that is nested deeper than this.
-const DEPTH_MAX: usize = 256;
+const UNPACK_DEPTH_MAX: usize = 256;
 /// The maximum number of values that one call returns.
 const RESULTS_MAX: usize = 4000;
 
-pub(super) fn constants(table: Table) -> mlua::Result<Table> {
+pub(super) fn add_constants(table: Table) -> mlua::Result<Table> {
     table.raw_set("_NAME", "cmsgpack")?;
     table.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
     table.raw_set("_COPYRIGHT", "Copyright (C) 2012, Salvatore Sanfilippo")?;
@@ -43,20 +43,20 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     Ok(single(out.into_value(lua)?))
 }
 
-fn encode(meter: &Meter, value: &Value, level: usize, out: &mut Buffer) -> NativeResult<()> {
+fn encode(meter: &Meter, value: &Value, depth: usize, out: &mut Buffer) -> NativeResult<()> {
     // Charge every value, because a table that is referenced many times is encoded each time.
-    meter.step()?;
+    meter.charge_step()?;
     match value {
         Value::String(bytes) => {
             let bytes = bytes.as_bytes();
-            header(out, bytes.len(), Some((0xa0, 31)), Some(0xd9), 0xda)?;
+            write_header(out, bytes.len(), Some((0xa0, 31)), Some(0xd9), 0xda)?;
             out.append(&bytes)?;
         }
         Value::Boolean(boolean) => out.append(&[if *boolean { 0xc3 } else { 0xc2 }])?,
         Value::Integer(_) | Value::Number(_) => {
             encode_number(as_number(value).expect("the value is a number"), out)?;
         }
-        Value::Table(table) if level < NESTING_MAX => encode_table(meter, table, level, out)?,
+        Value::Table(table) if depth < PACK_DEPTH_MAX => encode_table(meter, table, depth, out)?,
         _ => out.append(&[0xc0])?,
     }
     Ok(())
@@ -64,7 +64,7 @@ fn encode(meter: &Meter, value: &Value, level: usize, out: &mut Buffer) -> Nativ
 
 /// Appends the shortest header for `len`. The length goes into the type byte (`fix`), or into one
 /// byte (`tag8`), two bytes (`tag16`) or four bytes (`tag16 + 1`) after it.
-fn header(
+fn write_header(
     out: &mut Buffer,
     len: usize,
     fix: Option<(u8, usize)>,
@@ -74,8 +74,8 @@ fn header(
     match (fix, tag8) {
         (Some((base, max)), _) if len <= max => out.append(&[base | len as u8]),
         (_, Some(kind)) if len <= 0xff => out.append(&[kind, len as u8]),
-        _ if len <= 0xffff => tagged(out, tag16, &(len as u16).to_be_bytes()),
-        _ => tagged(out, tag16 + 1, &(len as u32).to_be_bytes()),
+        _ if len <= 0xffff => write_tagged(out, tag16, &(len as u16).to_be_bytes()),
+        _ => write_tagged(out, tag16 + 1, &(len as u32).to_be_bytes()),
     }
 }
 
@@ -84,31 +84,31 @@ fn encode_number(number: f64, out: &mut Buffer) -> NativeResult<()> {
     if integer as f64 != number || integer == i64::MAX {
         let single = number as f32;
         return if f64::from(single) == number {
-            tagged(out, 0xca, &single.to_be_bytes())
+            write_tagged(out, 0xca, &single.to_be_bytes())
         } else {
-            tagged(out, 0xcb, &number.to_be_bytes())
+            write_tagged(out, 0xcb, &number.to_be_bytes())
         };
     }
     match integer {
         -32..=0x7f => out.append(&[integer as u8]),
         0x80..=0xff => out.append(&[0xcc, integer as u8]),
-        0x100..=0xffff => tagged(out, 0xcd, &(integer as u16).to_be_bytes()),
-        0x1_0000..=0xffff_ffff => tagged(out, 0xce, &(integer as u32).to_be_bytes()),
-        0x1_0000_0000.. => tagged(out, 0xcf, &integer.to_be_bytes()),
+        0x100..=0xffff => write_tagged(out, 0xcd, &(integer as u16).to_be_bytes()),
+        0x1_0000..=0xffff_ffff => write_tagged(out, 0xce, &(integer as u32).to_be_bytes()),
+        0x1_0000_0000.. => write_tagged(out, 0xcf, &integer.to_be_bytes()),
         -0x80..-32 => out.append(&[0xd0, integer as u8]),
-        -0x8000..-0x80 => tagged(out, 0xd1, &(integer as i16).to_be_bytes()),
-        -0x8000_0000..-0x8000 => tagged(out, 0xd2, &(integer as i32).to_be_bytes()),
-        _ => tagged(out, 0xd3, &integer.to_be_bytes()),
+        -0x8000..-0x80 => write_tagged(out, 0xd1, &(integer as i16).to_be_bytes()),
+        -0x8000_0000..-0x8000 => write_tagged(out, 0xd2, &(integer as i32).to_be_bytes()),
+        _ => write_tagged(out, 0xd3, &integer.to_be_bytes()),
     }
 }
 
-fn tagged(out: &mut Buffer, kind: u8, bytes: &[u8]) -> NativeResult<()> {
+fn write_tagged(out: &mut Buffer, kind: u8, bytes: &[u8]) -> NativeResult<()> {
     out.append(&[kind])?;
     out.append(bytes)
 }
 
 /// Encodes a table as an array if its keys are exactly `1..=n`, and otherwise as a map.
-fn encode_table(meter: &Meter, table: &Table, level: usize, out: &mut Buffer) -> NativeResult<()> {
+fn encode_table(meter: &Meter, table: &Table, depth: usize, out: &mut Buffer) -> NativeResult<()> {
     let (mut len, mut largest, mut is_array) = (0_usize, 0.0_f64, true);
     for pair in table.pairs::<Value, Value>() {
         let (key, _) = pair?;
@@ -118,39 +118,43 @@ fn encode_table(meter: &Meter, table: &Table, level: usize, out: &mut Buffer) ->
             _ => is_array = false,
         }
         if matches!(key, Value::Table(_) | Value::Function(_) | Value::Thread(_)) {
-            return Err("a table with objects for keys has no order to be packed in".into());
+            return Err(
+                "cannot pack a table with table, function or thread keys: their order is not \
+             deterministic"
+                    .into(),
+            );
         }
     }
     if is_array && largest == len as f64 {
-        header(out, len, Some((0x90, 15)), None, 0xdc)?;
+        write_header(out, len, Some((0x90, 15)), None, 0xdc)?;
         for index in 1..=len {
-            encode(meter, &table.raw_get(index)?, level + 1, out)?;
+            encode(meter, &table.raw_get(index)?, depth + 1, out)?;
         }
         return Ok(());
     }
-    header(out, len, Some((0x80, 15)), None, 0xde)?;
+    write_header(out, len, Some((0x80, 15)), None, 0xde)?;
     for pair in table.pairs::<Value, Value>() {
         let (key, value) = pair?;
-        encode(meter, &key, level + 1, out)?;
-        encode(meter, &value, level + 1, out)?;
+        encode(meter, &key, depth + 1, out)?;
+        encode(meter, &value, depth + 1, out)?;
     }
     Ok(())
 }
 
 fn unpack_one(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
-    let offset = optional(args, 1, "unpack_one")?;
-    unpack(lua, meter, &text(args, 0, "unpack_one")?, 1, offset)
+    let offset = optional_integer(args, 1, "unpack_one")?;
+    unpack(lua, meter, &string_arg(args, 0, "unpack_one")?, 1, offset)
 }
 
 fn unpack_limit(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
-    let limit = integer(args, 1, "unpack_limit")?;
-    let offset = optional(args, 2, "unpack_limit")?;
-    unpack(lua, meter, &text(args, 0, "unpack_limit")?, limit, offset)
+    let limit = integer_arg(args, 1, "unpack_limit")?;
+    let offset = optional_integer(args, 2, "unpack_limit")?;
+    unpack(lua, meter, &string_arg(args, 0, "unpack_limit")?, limit, offset)
 }
 
-fn optional(args: &MultiValue, index: usize, function: &str) -> NativeResult<i64> {
+fn optional_integer(args: &MultiValue, index: usize, function: &str) -> NativeResult<i64> {
     let is_present = args.get(index).is_some_and(|value| !value.is_nil());
-    Ok(if is_present { integer(args, index, function)? } else { 0 })
+    Ok(if is_present { integer_arg(args, index, function)? } else { 0 })
 }
 
 /// Decodes up to `limit` values starting at `offset`, preceded by the next offset (-1 at the end of
@@ -191,12 +195,12 @@ fn take<'a>(rest: &mut &'a [u8], len: usize) -> NativeResult<&'a [u8]> {
     Ok(bytes)
 }
 
-fn array<const N: usize>(rest: &mut &[u8]) -> NativeResult<[u8; N]> {
+fn take_fixed<const N: usize>(rest: &mut &[u8]) -> NativeResult<[u8; N]> {
     Ok(take(rest, N)?.try_into().expect("take returns N bytes"))
 }
 
 fn decode(lua: &Lua, rest: &mut &[u8], depth: usize) -> NativeResult<Value> {
-    let [kind] = array(rest)?;
+    let [kind] = take_fixed(rest)?;
     let tag = usize::from(kind);
     Ok(match kind {
         0x00..=0x7f => Value::Number(kind.into()),
@@ -207,41 +211,41 @@ fn decode(lua: &Lua, rest: &mut &[u8], depth: usize) -> NativeResult<Value> {
         0xc2 => Value::Boolean(false),
         0xc3 => Value::Boolean(true),
         0xd9 => {
-            let [len] = array(rest)?;
+            let [len] = take_fixed(rest)?;
             decode_string(lua, rest, len.into())?
         }
         0xda => {
-            let len = u16::from_be_bytes(array(rest)?);
+            let len = u16::from_be_bytes(take_fixed(rest)?);
             decode_string(lua, rest, len.into())?
         }
         0xdb => {
-            let len = u32::from_be_bytes(array(rest)?);
+            let len = u32::from_be_bytes(take_fixed(rest)?);
             decode_string(lua, rest, len as usize)?
         }
-        0xca => Value::Number(f32::from_be_bytes(array(rest)?).into()),
-        0xcb => Value::Number(f64::from_be_bytes(array(rest)?)),
-        0xcc => Value::Number(u8::from_be_bytes(array(rest)?).into()),
-        0xcd => Value::Number(u16::from_be_bytes(array(rest)?).into()),
-        0xce => Value::Number(u32::from_be_bytes(array(rest)?).into()),
-        0xcf => Value::Number(u64::from_be_bytes(array(rest)?) as f64),
-        0xd0 => Value::Number(i8::from_be_bytes(array(rest)?).into()),
-        0xd1 => Value::Number(i16::from_be_bytes(array(rest)?).into()),
-        0xd2 => Value::Number(i32::from_be_bytes(array(rest)?).into()),
-        0xd3 => Value::Number(i64::from_be_bytes(array(rest)?) as f64),
+        0xca => Value::Number(f32::from_be_bytes(take_fixed(rest)?).into()),
+        0xcb => Value::Number(f64::from_be_bytes(take_fixed(rest)?)),
+        0xcc => Value::Number(u8::from_be_bytes(take_fixed(rest)?).into()),
+        0xcd => Value::Number(u16::from_be_bytes(take_fixed(rest)?).into()),
+        0xce => Value::Number(u32::from_be_bytes(take_fixed(rest)?).into()),
+        0xcf => Value::Number(u64::from_be_bytes(take_fixed(rest)?) as f64),
+        0xd0 => Value::Number(i8::from_be_bytes(take_fixed(rest)?).into()),
+        0xd1 => Value::Number(i16::from_be_bytes(take_fixed(rest)?).into()),
+        0xd2 => Value::Number(i32::from_be_bytes(take_fixed(rest)?).into()),
+        0xd3 => Value::Number(i64::from_be_bytes(take_fixed(rest)?) as f64),
         0xdc => {
-            let len = u16::from_be_bytes(array(rest)?);
+            let len = u16::from_be_bytes(take_fixed(rest)?);
             decode_array(lua, rest, len.into(), depth)?
         }
         0xdd => {
-            let len = u32::from_be_bytes(array(rest)?);
+            let len = u32::from_be_bytes(take_fixed(rest)?);
             decode_array(lua, rest, len as usize, depth)?
         }
         0xde => {
-            let len = u16::from_be_bytes(array(rest)?);
+            let len = u16::from_be_bytes(take_fixed(rest)?);
             decode_map(lua, rest, len.into(), depth)?
         }
         0xdf => {
-            let len = u32::from_be_bytes(array(rest)?);
+            let len = u32::from_be_bytes(take_fixed(rest)?);
             decode_map(lua, rest, len as usize, depth)?
         }
         0xe0..=0xff => Value::Number(f64::from(kind as i8)),
@@ -254,7 +258,7 @@ fn decode_string(lua: &Lua, rest: &mut &[u8], len: usize) -> NativeResult<Value>
 }
 
 fn decode_array(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> NativeResult<Value> {
-    if depth == DEPTH_MAX {
+    if depth == UNPACK_DEPTH_MAX {
         return Err(BAD_FORMAT.into());
     }
     with_stack_space(depth, || fill_array(lua, rest, len, depth))
@@ -269,7 +273,7 @@ fn fill_array(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> NativeRe
 }
 
 fn decode_map(lua: &Lua, rest: &mut &[u8], len: usize, depth: usize) -> NativeResult<Value> {
-    if depth == DEPTH_MAX {
+    if depth == UNPACK_DEPTH_MAX {
         return Err(BAD_FORMAT.into());
     }
     with_stack_space(depth, || fill_map(lua, rest, len, depth))

@@ -5,7 +5,7 @@
 use mlua::{Lua, MultiValue, Value};
 
 use super::{NativeError, NativeFn, NativeResult, single};
-use crate::api::{bad_argument, integer, number, text};
+use crate::api::{bad_argument, integer_arg, number_arg, string_arg};
 use crate::buffer::Buffer;
 use crate::meter::Meter;
 
@@ -33,7 +33,7 @@ impl<'f> Format<'f> {
     }
 
     /// Returns the next option and the size of its item in bytes.
-    fn next(&mut self) -> NativeResult<Option<(u8, usize)>> {
+    fn next_option(&mut self) -> NativeResult<Option<(u8, usize)>> {
         let Some((&option, rest)) = self.rest.split_first() else { return Ok(None) };
         self.rest = rest;
         let size = match option {
@@ -41,9 +41,9 @@ impl<'f> Format<'f> {
             b'h' | b'H' => 2,
             b'f' => 4,
             b'l' | b'L' | b'T' | b'd' => 8,
-            b'c' => self.count(1)?,
+            b'c' => self.parse_count(1)?,
             b'i' | b'I' => {
-                let size = self.count(4)?;
+                let size = self.parse_count(4)?;
                 if size > INTEGER_BYTES_MAX {
                     let limit = INTEGER_BYTES_MAX;
                     let text = format!("integral size {size} is larger than limit of {limit}");
@@ -56,7 +56,7 @@ impl<'f> Format<'f> {
         Ok(Some((option, size)))
     }
 
-    fn count(&mut self, default: usize) -> NativeResult<usize> {
+    fn parse_count(&mut self, default: usize) -> NativeResult<usize> {
         let digits = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         if digits == 0 {
             return Ok(default);
@@ -77,13 +77,13 @@ impl<'f> Format<'f> {
     }
 
     /// Applies an option that has no item: a space, a byte order or an alignment.
-    fn control(&mut self, option: u8, function: &str) -> NativeResult<()> {
+    fn apply_control(&mut self, option: u8, function: &str) -> NativeResult<()> {
         match option {
             b' ' => {}
             b'>' => self.big_endian = true,
             b'<' => self.big_endian = false,
             b'!' => {
-                let align = self.count(DEFAULT_ALIGNMENT)?;
+                let align = self.parse_count(DEFAULT_ALIGNMENT)?;
                 if !align.is_power_of_two() {
                     return Err(format!("alignment {align} is not a power of 2").into());
                 }
@@ -114,47 +114,47 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     let mut args = args.clone();
     args.push_back(Value::Nil);
     let args = &args;
-    let format = text(args, 0, "pack")?;
+    let format = string_arg(args, 0, "pack")?;
     let mut format = Format::new(&format);
-    let (mut out, mut arg, mut position) = (Buffer::new(meter), 1, 0);
-    while let Some((option, mut size)) = format.next()? {
+    let (mut out, mut arg_index, mut position) = (Buffer::new(meter), 1, 0);
+    while let Some((option, mut size)) = format.next_option()? {
         let padding = format.padding(position, option, size);
         position += padding;
         out.append(&[0; INTEGER_BYTES_MAX][..padding])?;
         match option {
             _ if is_integer(option) => {
-                let value = number(args, arg, "pack")?;
+                let value = number_arg(args, arg_index, "pack")?;
                 let value = if value < 0.0 { value as i64 as u64 } else { value as u64 };
                 let mut bytes = value.to_le_bytes().to_vec();
                 bytes.resize(size, 0);
                 out.append(&format.apply_byte_order(bytes))?;
-                arg += 1;
+                arg_index += 1;
             }
             b'x' => out.append(&[0])?,
             b'f' => {
-                let value = number(args, arg, "pack")? as f32;
+                let value = number_arg(args, arg_index, "pack")? as f32;
                 out.append(&format.apply_byte_order(value.to_le_bytes().to_vec()))?;
-                arg += 1;
+                arg_index += 1;
             }
             b'd' => {
-                let value = number(args, arg, "pack")?;
+                let value = number_arg(args, arg_index, "pack")?;
                 out.append(&format.apply_byte_order(value.to_le_bytes().to_vec()))?;
-                arg += 1;
+                arg_index += 1;
             }
             b'c' | b's' => {
-                let bytes = text(args, arg, "pack")?;
-                arg += 1;
+                let bytes = string_arg(args, arg_index, "pack")?;
+                arg_index += 1;
                 size = if size == 0 { bytes.len() } else { size };
                 let chunk = bytes.get(..size);
                 out.append(
-                    chunk.ok_or_else(|| bad_argument(arg + 1, "pack", "string too short"))?,
+                    chunk.ok_or_else(|| bad_argument(arg_index + 1, "pack", "string too short"))?,
                 )?;
                 if option == b's' {
                     out.append(&[0])?;
                     size += 1;
                 }
             }
-            _ => format.control(option, "pack")?,
+            _ => format.apply_control(option, "pack")?,
         }
         position += size;
     }
@@ -163,18 +163,19 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
 }
 
 fn unpack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
-    let format = text(args, 0, "unpack")?;
+    let format = string_arg(args, 0, "unpack")?;
     let mut format = Format::new(&format);
-    let data = text(args, 1, "unpack")?;
+    let data = string_arg(args, 1, "unpack")?;
     meter.charge_bytes(data.len());
-    let from = if args.get(2).is_none_or(Value::is_nil) { 1 } else { integer(args, 2, "unpack")? };
+    let from =
+        if args.get(2).is_none_or(Value::is_nil) { 1 } else { integer_arg(args, 2, "unpack")? };
     if from <= 0 {
         return Err(bad_argument(3, "unpack", "offset must be 1 or greater").into());
     }
     let too_short = || NativeError::Message(bad_argument(2, "unpack", "data string too short"));
     let mut position = from as usize - 1;
     let mut results: Vec<Value> = Vec::new();
-    while let Some((option, mut size)) = format.next()? {
+    while let Some((option, mut size)) = format.next_option()? {
         position += format.padding(position, option, size);
         let item = data.get(position..).and_then(|rest| rest.get(..size)).ok_or_else(too_short)?;
         if results.len() == RESULTS_MAX {
@@ -182,7 +183,7 @@ fn unpack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
         }
         match option {
             _ if is_integer(option) => {
-                let value = integer_of(
+                let value = decode_integer(
                     &format.apply_byte_order(item.to_vec()),
                     option.is_ascii_lowercase(),
                 );
@@ -215,7 +216,7 @@ fn unpack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
                 results.push(Value::String(lua.create_string(&rest[..end])?));
                 size = end + 1;
             }
-            _ => format.control(option, "unpack")?,
+            _ => format.apply_control(option, "unpack")?,
         }
         position += size;
     }
@@ -224,7 +225,7 @@ fn unpack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
 }
 
 /// Decodes a little-endian integer.
-fn integer_of(bytes: &[u8], is_signed: bool) -> f64 {
+fn decode_integer(bytes: &[u8], is_signed: bool) -> f64 {
     let folded =
         bytes.iter().take(8).rev().fold(0_u64, |value, byte| value << 8 | u64::from(*byte));
     if !is_signed {
@@ -235,17 +236,19 @@ fn integer_of(bytes: &[u8], is_signed: bool) -> f64 {
 }
 
 fn size(_: &Lua, _: &Meter, args: &MultiValue) -> NativeResult {
-    let format = text(args, 0, "size")?;
+    let format = string_arg(args, 0, "size")?;
     let mut format = Format::new(&format);
     let mut position = 0_usize;
-    while let Some((option, size)) = format.next()? {
+    while let Some((option, size)) = format.next_option()? {
         position += format.padding(position, option, size);
         match (option, size) {
             (b's', _) => return Err(bad_argument(1, "size", "option 's' has no fixed size").into()),
             (b'c', 0) => {
                 return Err(bad_argument(1, "size", "option 'c0' has no fixed size").into());
             }
-            (option, _) if !option.is_ascii_alphanumeric() => format.control(option, "size")?,
+            (option, _) if !option.is_ascii_alphanumeric() => {
+                format.apply_control(option, "size")?
+            }
             _ => {}
         }
         position += size;

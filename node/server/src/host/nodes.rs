@@ -32,6 +32,7 @@ pub(super) struct Supervisor {
     logging: Logging,
     registry: NodeRegistry,
     descriptors: DescriptorBudget,
+    /// Events are paired with the index of their node in `nodes`.
     event_sender: UnboundedSender<(usize, NodeEvent)>,
     events: UnboundedReceiver<(usize, NodeEvent)>,
 }
@@ -71,8 +72,8 @@ impl Supervisor {
         registry: &NodeRegistry,
         descriptors: DescriptorBudget,
     ) -> anyhow::Result<Exit> {
-        let (reporter, reports) = unbounded_channel();
-        let supervised = configs.into_iter().map(|config| SupervisedNode {
+        let (event_sender, events) = unbounded_channel();
+        let nodes = configs.into_iter().map(|config| SupervisedNode {
             config,
             arena: Arena::create(),
             restart_backoff: Backoff::new(
@@ -83,22 +84,14 @@ impl Supervisor {
             stop: watch::Sender::new(false),
             state: NodeState::Stopped,
         });
-        let (supervised, logging, registry) =
-            (supervised.collect(), logging.clone(), registry.clone());
-        let supervisor = Supervisor {
-            nodes: supervised,
-            logging,
-            registry,
-            descriptors,
-            event_sender: reporter,
-            events: reports,
-        };
+        let (nodes, logging, registry) = (nodes.collect(), logging.clone(), registry.clone());
+        let supervisor = Supervisor { nodes, logging, registry, descriptors, event_sender, events };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.context("start the runtime")?.block_on(supervisor.supervise())
     }
 
     async fn supervise(mut self) -> anyhow::Result<Exit> {
-        (0..self.nodes.len()).for_each(|index| self.start(index));
+        (0..self.nodes.len()).for_each(|index| self.start_node(index));
         let signal = shutdown_signal();
         tokio::pin!(signal);
         while self.any_node(|state| matches!(state, NodeState::Starting | NodeState::Running)) {
@@ -108,14 +101,14 @@ impl Supervisor {
                     break;
                 }
                 (index, event) = next_event(&mut self.events) => match event {
-                    NodeEvent::RestartDue => self.start(index),
+                    NodeEvent::RestartDue => self.start_node(index),
                     event => self.handle_event(index, event),
                 }
             }
         }
         let mut states = self.nodes.into_iter().map(|node| node.state);
         let failure = states.find_map(|state| match state {
-            NodeState::Failed(outcome) => Some(outcome),
+            NodeState::Failed(result) => Some(result),
             _ => None,
         });
         failure.unwrap_or(Ok(Exit::Shutdown))
@@ -140,8 +133,8 @@ impl Supervisor {
     }
 
     #[expect(clippy::disallowed_methods, reason = "the supervisor spawns the node threads")]
-    fn start(&mut self, index: usize) {
-        let (count, descriptors) = (self.nodes.len(), self.descriptors);
+    fn start_node(&mut self, index: usize) {
+        let (node_count, descriptors) = (self.nodes.len(), self.descriptors);
         let node = &mut self.nodes[index];
         node.state = NodeState::Starting;
         let (config, arena) = (node.config.clone(), node.arena);
@@ -150,8 +143,8 @@ impl Supervisor {
         let thread = std::thread::Builder::new().name(format!("node-{}", config.port()));
         let run = move || {
             let _span = tracing::error_span!("node", port = config.port()).entered();
-            let process = SystemProcess::for_node(logging, arena, count, descriptors);
-            let stopped = || {
+            let process = SystemProcess::for_node(logging, arena, node_count, descriptors);
+            let stop_requested = || {
                 let mut stop = stop.clone();
                 async move {
                     // A dropped sender means that the process is exiting.
@@ -160,9 +153,10 @@ impl Supervisor {
             };
             // The receiver is gone while the process exits.
             let send_event = |event| drop(event_sender.send((index, event)));
-            let outcome =
-                run_node(&config, (process, &registry), stopped, || send_event(NodeEvent::Ready));
-            send_event(NodeEvent::Exited(outcome));
+            let result = run_node(&config, (process, &registry), stop_requested, || {
+                send_event(NodeEvent::Ready)
+            });
+            send_event(NodeEvent::Exited(result));
         };
         if let Err(error) = thread.stack_size(STACK_BYTES).spawn(run) {
             let error = anyhow::Error::new(error).context("failed to spawn a node thread");
@@ -182,20 +176,20 @@ impl Supervisor {
                 tracing::info!(port, "node stopped");
                 NodeState::Stopped
             }
-            NodeEvent::Exited(outcome) => {
-                let reason = match &outcome {
+            NodeEvent::Exited(result) => {
+                let reason = match &result {
                     Ok(_) => "storage failure".to_owned(),
                     Err(error) => format!("{error:#}"),
                 };
                 let delay = self.nodes[index].restart_backoff.next_delay();
-                let seconds = delay.as_secs();
-                tracing::error!(port, %reason, retry_in_seconds = seconds, "node is down");
+                let delay_secs = delay.as_secs();
+                tracing::error!(port, %reason, retry_in_seconds = delay_secs, "node is down");
                 let event_sender = self.event_sender.clone();
                 tokio::spawn(async move {
                     sleep(delay).await;
                     drop(event_sender.send((index, NodeEvent::RestartDue)));
                 });
-                NodeState::Failed(outcome)
+                NodeState::Failed(result)
             }
             // Reached only during shutdown, when nodes are no longer restarted.
             NodeEvent::RestartDue => return,

@@ -48,7 +48,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for ForwardLayer {
             time_ns: SystemClock.unix_us() * 1000,
             level: metadata.level().as_str(),
             target: metadata.target(),
-            text: visitor.text,
+            text: visitor.message,
             fields,
         });
     }
@@ -57,21 +57,23 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for ForwardLayer {
 /// Collects the message and fields of an event or span.
 #[derive(Default)]
 struct FieldVisitor {
-    text: String,
+    message: String,
     fields: Vec<(&'static str, String)>,
 }
 
 impl Visit for FieldVisitor {
     fn record_str(&mut self, field: &Field, value: &str) {
         match field.name() {
-            "message" => value.clone_into(&mut self.text),
+            "message" => value.clone_into(&mut self.message),
             name => self.fields.push((name, value.to_owned())),
         }
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         match field.name() {
-            "message" => write!(self.text, "{value:?}").expect("writing to a String cannot fail"),
+            "message" => {
+                write!(self.message, "{value:?}").expect("writing to a String cannot fail")
+            }
             name => self.fields.push((name, format!("{value:?}"))),
         }
     }

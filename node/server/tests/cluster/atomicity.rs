@@ -1,11 +1,11 @@
 //! Transactions, blocked clients and running scripts across a leadership change.
 
-use crate::cluster::{TestCluster, until};
+use crate::cluster::{TestCluster, wait_until};
 
 /// Transfers leadership of shard 0 to the next machine and returns its index.
 fn change_leader(cluster: &TestCluster, from: usize) -> usize {
     let to = (from + 1) % cluster.machines.len();
-    until("another node leads", || {
+    wait_until("leadership has moved to the next node", || {
         if cluster.leader(0) == Some(to) {
             return Some(to);
         }
@@ -16,7 +16,7 @@ fn change_leader(cluster: &TestCluster, from: usize) -> usize {
 }
 
 fn wait_until_blocked(cluster: &TestCluster, index: usize) {
-    until("the client is blocked", || {
+    wait_until("the client is blocked", || {
         let info = cluster.try_query(index, &["INFO", "clients"])?;
         info.contains("blocked_clients:1\r\n").then_some(())
     });
@@ -30,7 +30,7 @@ fn blocking_pop_is_replicated() {
     blocked.send(&["BLPOP", "l", "0"]);
     wait_until_blocked(&cluster, leader);
     assert_eq!(cluster.query_with_retries(leader, &["RPUSH", "l", "a", "b"]), "2");
-    assert_eq!(blocked.next(), "[l a]");
+    assert_eq!(blocked.receive(), "[l a]");
     change_leader(&cluster, leader);
     assert_eq!(cluster.query_with_retries(leader, &["LRANGE", "l", "0", "-1"]), "[b]");
 }
@@ -44,7 +44,7 @@ fn blocked_clients_are_redirected_to_new_leader() {
     wait_until_blocked(&cluster, leader);
     let successor = change_leader(&cluster, leader);
     let address = format!("127.0.0.1:{}", cluster.machines[successor].port);
-    assert_eq!(blocked.next(), format!("-MOVED 11562 {address}"));
+    assert_eq!(blocked.receive(), format!("-MOVED 11562 {address}"));
     assert_eq!(blocked.query(&["PING"]), "PONG", "the connection stays usable");
     assert_eq!(cluster.query_with_retries(leader, &["RPUSH", "l", "a"]), "1");
     assert_eq!(cluster.query_with_retries(leader, &["LRANGE", "l", "0", "-1"]), "[a]");
@@ -76,19 +76,19 @@ fn read_only_script_keeps_leadership_and_aborts_on_transfer() {
     assert_eq!(cluster.query_with_retries(leader, &set_threshold), "OK");
     let mut client = cluster.machines[leader].connect();
     client.send(&["EVAL_RO", "while true do end", "0"]);
-    until("the script counts as busy", || {
+    wait_until("the script counts as busy", || {
         cluster.try_query(leader, &["PING"])?.starts_with("-BUSY").then_some(())
     });
     // The polling takes long enough that missing heartbeats would cause several elections.
     let mut polls = 0;
-    until("the follower has been polled 200 times", || {
+    wait_until("the follower has been polled 200 times", || {
         let role = cluster.try_query(follower, &["ROLE"])?;
         assert!(role.starts_with("[slave ") && role.contains(" connected "), "{role}");
         polls += 1;
         (polls == 200).then_some(())
     });
     change_leader(&cluster, leader);
-    let reply = client.next();
+    let reply = client.receive();
     assert!(reply.starts_with("-TRYAGAIN"), "{reply}");
     assert_eq!(cluster.query_with_retries(leader, &["SET", "a", "1"]), "OK");
 }

@@ -1,7 +1,8 @@
-//! `CLUSTER` subcommands on a standalone node, and their error replies.
+//! `CLUSTER` subcommands on a standalone node, and their error replies. A plan is the argument of
+//! `CLUSTER FORM`: the initial nodes, shards and slots of a new cluster.
 
 use crate::cluster::node::Machine;
-use crate::cluster::{TestCluster, plan};
+use crate::cluster::{TestCluster, bootstrap_plan};
 
 #[test]
 fn invalid_requests_match_redis_errors() {
@@ -124,16 +125,16 @@ fn non_empty_node_rejects_plan_and_keeps_keys() {
 #[test]
 fn plan_without_node_or_valid_secret_is_rejected() {
     let cluster = TestCluster::standalone(2, 0);
-    let form = |plan: &quoris_topology::Plan| {
+    let send_plan = |plan: &quoris_topology::Plan| {
         cluster.machines[0].query(&["CLUSTER", "FORM", &plan.to_json()])
     };
-    let other = plan(&cluster.machines[1..], 0, 1);
+    let plan_without_node = bootstrap_plan(&cluster.machines[1..], 0, 1);
     let id = cluster.machines[0].id();
     let expected = format!("-ERR this node ({id}) is not part of the plan");
-    assert_eq!(form(&other), expected);
+    assert_eq!(send_plan(&plan_without_node), expected);
     let expected = "-ERR the plan needs a secret of visible ASCII characters";
-    assert_eq!(form(&cluster.plan.without_secret()), expected);
+    assert_eq!(send_plan(&cluster.plan.without_secret()), expected);
     let mut invalid_plan = cluster.plan.clone();
     invalid_plan.secret = Some(quoris_topology::Secret("a b".into()));
-    assert_eq!(form(&invalid_plan), expected);
+    assert_eq!(send_plan(&invalid_plan), expected);
 }

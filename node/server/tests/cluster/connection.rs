@@ -21,13 +21,13 @@ impl Connection {
     }
 
     pub fn set_read_timeout(&mut self, timeout: Duration) {
-        self.0.stream().set_read_timeout(Some(timeout)).expect("a timeout is not zero");
+        self.0.stream().set_read_timeout(Some(timeout)).expect("the timeout is not zero");
     }
 
     /// Sends a command and returns the formatted reply, or an error if the connection fails first.
     pub fn try_query(&mut self, args: &[&str]) -> io::Result<String> {
         self.0.send(args)?;
-        self.try_next()
+        self.try_receive()
     }
 
     /// Sends a command without waiting for the reply.
@@ -36,7 +36,7 @@ impl Connection {
     }
 
     /// Reads the next reply or push message. Fails on EOF or timeout.
-    pub fn try_next(&mut self) -> io::Result<String> {
+    pub fn try_receive(&mut self) -> io::Result<String> {
         match self.0.receive() {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => panic!("{error}"),
             reply => Ok(format_reply(&reply?)),
@@ -44,8 +44,8 @@ impl Connection {
     }
 
     /// Reads the next reply or push message. Panics on EOF or timeout.
-    pub fn next(&mut self) -> String {
-        self.try_next().unwrap_or_else(|error| panic!("no message: {error}"))
+    pub fn receive(&mut self) -> String {
+        self.try_receive().unwrap_or_else(|error| panic!("failed to receive a message: {error}"))
     }
 
     /// Sends a command and returns the formatted reply. Panics on I/O errors.

@@ -1,7 +1,7 @@
 //! Replica divergence: detection by `CLUSTER VERIFY`, and repair.
 
 use crate::cluster::connection::Connection;
-use crate::cluster::{POLL_INTERVAL, TestCluster, until};
+use crate::cluster::{POLL_INTERVAL, TestCluster, wait_until};
 
 /// Reads a key from one replica with `READONLY`.
 fn replica_value(cluster: &TestCluster, node: usize, key: &str) -> Option<String> {
@@ -12,53 +12,56 @@ fn replica_value(cluster: &TestCluster, node: usize, key: &str) -> Option<String
 
 fn corrupt_replica(cluster: &TestCluster, node: usize) {
     // Otherwise replication could overwrite the corrupt value.
-    until("the state is up to date", || (replica_value(cluster, node, "k7")? == "7").then_some(()));
+    wait_until("the state is up to date", || {
+        (replica_value(cluster, node, "k7")? == "7").then_some(())
+    });
     cluster.machines[node].corrupt_state(&["SET", "k7", "wrong"]);
-    until("the replica is corrupt", || {
+    wait_until("the replica is corrupt", || {
         (replica_value(cluster, node, "k7")? == "wrong").then_some(())
     });
 }
 
-/// Runs `CLUSTER VERIFY` and returns each replica's result as `equal/wrong/undecided`: the number
-/// of equal replicas, the IDs of diverged ones, and the IDs of those that differ without a quorum
-/// to decide.
+/// Runs `CLUSTER VERIFY` and returns each replica's result as `equal/diverged/undecided`: the
+/// number of equal replicas, the IDs of diverged ones, and the IDs of those that differ without a
+/// quorum to decide.
 fn verify_replicas(cluster: &TestCluster) -> Vec<String> {
-    until("all replicas have a verification result", || {
+    wait_until("all replicas have a verification result", || {
         let leader = cluster.leader(0)?;
         let before = cluster.try_query(leader, &["INFO", "replication"])?;
-        let before: u64 = field(&before, "quoris_applied_index").parse().expect("a number");
+        let before: u64 =
+            info_field(&before, "quoris_applied_index").parse().expect("the value is a number");
         (cluster.try_query(leader, &["CLUSTER", "VERIFY"])? == "OK").then_some(())?;
         // If a replica skipped this round, the outer loop starts another.
-        (0..500).find_map(|_| outcomes(cluster, before))
+        (0..500).find_map(|_| verification_results(cluster, before))
     })
 }
 
 /// Returns the replicas' results once all have a complete one for the same index after `before`.
 #[expect(clippy::disallowed_methods, reason = "the test polls nodes on other threads in real time")]
-fn outcomes(cluster: &TestCluster, before: u64) -> Option<Vec<String>> {
+fn verification_results(cluster: &TestCluster, before: u64) -> Option<Vec<String>> {
     std::thread::sleep(POLL_INTERVAL);
     let infos =
         (0..cluster.machines.len()).map(|node| cluster.try_query(node, &["CLUSTER", "INFO"]));
     let infos = infos.collect::<Option<Vec<_>>>()?;
-    let index = field(&infos[0], "cluster_verified_index");
-    let outcome = |info: &String| {
+    let index = info_field(&infos[0], "cluster_verified_index");
+    let format_result = |info: &String| {
         let names = [
             "cluster_replicas_matching",
             "cluster_replicas_diverged",
             "cluster_replicas_undecided",
         ];
-        let [equal, diverged, undecided] = names.map(|name| field(info, name));
+        let [equal, diverged, undecided] = names.map(|name| info_field(info, name));
         let differing = [&diverged, &undecided].into_iter().flat_map(|ids| ids.split(','));
         let differing = differing.filter(|id| !id.is_empty()).count();
         let is_complete = equal.parse::<usize>().ok()? + differing == cluster.machines.len();
-        let is_same = field(info, "cluster_verified_index") == index;
-        (is_complete && is_same).then(|| format!("{equal}/{diverged}/{undecided}"))
+        let is_same_index = info_field(info, "cluster_verified_index") == index;
+        (is_complete && is_same_index).then(|| format!("{equal}/{diverged}/{undecided}"))
     };
     let is_new = index.parse::<u64>().ok()? > before;
-    infos.iter().map(outcome).collect::<Option<Vec<_>>>().filter(|_| is_new)
+    infos.iter().map(format_result).collect::<Option<Vec<_>>>().filter(|_| is_new)
 }
 
-fn field(info: &str, name: &str) -> String {
+fn info_field(info: &str, name: &str) -> String {
     let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     value.unwrap_or_else(|| panic!("no {name} in {info}")).trim().to_owned()
 }
@@ -77,7 +80,7 @@ fn diverged_replica_is_detected_and_repaired() {
         // Persist the corruption, so that a plain restart cannot repair it.
         assert_eq!(cluster.machines[diverged].query(&["SAVE"]), "OK");
         assert_eq!(cluster.query_with_retries(leader, &["CLUSTER", "VERIFY"]), "OK");
-        until("the replica is repaired", || {
+        wait_until("the replica is repaired", || {
             (replica_value(&cluster, diverged, "k7")? == "7").then_some(())
         });
         // The repaired replica keeps applying writes.
@@ -86,7 +89,9 @@ fn diverged_replica_is_detected_and_repaired() {
             if is_leader { "10" } else { "9" }
         );
         cluster.wait_until_healthy(&[0, 1, 2]);
-        until("all replicas match", || (verify_replicas(&cluster) == ["3//"; 3]).then_some(()));
+        wait_until("all replicas match", || {
+            (verify_replicas(&cluster) == ["3//"; 3]).then_some(())
+        });
     }
 }
 
@@ -96,9 +101,9 @@ fn two_replicas_report_divergence_and_keep_serving() {
     assert_eq!(cluster.query_with_retries(0, &["SET", "k7", "7"]), "OK");
     let leader = cluster.wait_for_leader(0);
     corrupt_replica(&cluster, 1 - leader);
-    for output in verify_replicas(&cluster) {
+    for result in verify_replicas(&cluster) {
         let undecided_ids =
-            output.strip_prefix("0//").expect("two replicas have no quorum to decide");
+            result.strip_prefix("0//").expect("two replicas have no quorum to decide");
         assert!(
             cluster.machines.iter().all(|machine| undecided_ids.contains(&machine.id())),
             "{undecided_ids}"

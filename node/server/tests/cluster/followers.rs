@@ -1,7 +1,8 @@
 //! Scripts on followers, which use a node-local script cache.
 
-use crate::cluster::{TestCluster, until};
+use crate::cluster::{TestCluster, wait_until};
 
+/// The SHA-1 of the script `return 1`.
 const SHA: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
 
 #[test]
@@ -36,7 +37,7 @@ fn follower_runs_keyless_scripts_locally() {
         "{error}"
     );
     // The leader is unaffected.
-    until("the leader answers", || {
+    wait_until("the leader replies", || {
         let reply = cluster.try_query(leader, &["SCRIPT", "EXISTS", SHA])?;
         reply.starts_with('[').then_some(())
     });

@@ -1,8 +1,11 @@
 //! Cluster lifecycle: bootstrap, failover, power loss and address changes.
+//!
+//! A cluster is bootstrapped by sending every node the same plan (the initial nodes, shards and
+//! slots) with `CLUSTER FORM`.
 
 use std::time::Duration;
 
-use crate::cluster::{TestCluster, plan, until};
+use crate::cluster::{TestCluster, bootstrap_plan, wait_until};
 
 #[test]
 fn bootstrapped_cluster_serves_through_any_node() {
@@ -45,7 +48,7 @@ fn failover_loses_no_acknowledged_write() {
     cluster.wait_until_healthy(&[0, 1, 2]);
     let mut reader = cluster.machines[crashed_leader].connect();
     assert_eq!(reader.query(&["READONLY"]), "OK");
-    until("the node has caught up", || (reader.query(&["GET", "k39"]) == "39").then_some(()));
+    wait_until("the node has caught up", || (reader.query(&["GET", "k39"]) == "39").then_some(()));
     // Without READONLY, a follower redirects.
     let reply = cluster.machines[crashed_leader].query(&["GET", "k39"]);
     assert!(reply.starts_with("-MOVED ") || cluster.leader(0) == Some(crashed_leader), "{reply}");
@@ -63,7 +66,7 @@ fn large_value_replicates_and_survives_failover() {
         let mut reader = cluster.machines[index].connect();
         assert_eq!(reader.query(&["READONLY"]), "OK");
         let has_both = || (reader.query(&["GET", "small"]) == "behind it").then_some(());
-        until("the follower has both keys", has_both);
+        wait_until("the follower has both keys", has_both);
         assert_eq!(reader.query(&["STRLEN", "large"]), value.len().to_string());
     }
     cluster.machines[leader].crash();
@@ -117,12 +120,12 @@ fn cluster_survives_total_power_loss() {
 
 #[test]
 fn bootstrap_survives_power_loss() {
-    for crashed in [0b001, 0b110, 0b111] {
+    for crash_mask in [0b001, 0b110, 0b111] {
         let mut cluster = TestCluster::standalone(3, 2);
         let plan = cluster.plan.to_json();
         for (index, machine) in cluster.machines.iter_mut().enumerate() {
             assert_eq!(machine.query(&["CLUSTER", "FORM", &plan]), "OK");
-            if crashed & (1 << index) != 0 {
+            if crash_mask & (1 << index) != 0 {
                 machine.crash();
                 machine.power_on();
             }
@@ -134,28 +137,29 @@ fn bootstrap_survives_power_loss() {
 
 #[test]
 fn bootstrap_tolerates_late_and_duplicate_plans() {
-    let fleet = TestCluster::standalone(3, 2);
-    let form =
-        |index: usize| fleet.machines[index].query(&["CLUSTER", "FORM", &fleet.plan.to_json()]);
+    let cluster = TestCluster::standalone(3, 2);
+    let send_plan =
+        |index: usize| cluster.machines[index].query(&["CLUSTER", "FORM", &cluster.plan.to_json()]);
     // Node 0, which bootstraps the Raft groups, receives the plan last.
     for index in [2, 2, 1, 2, 0, 1] {
-        assert_eq!(retry_on_panic(|| form(index)), "OK");
+        assert_eq!(retry_on_panic(|| send_plan(index)), "OK");
     }
-    fleet.wait_until_healthy(&[0, 1, 2]);
-    assert_eq!(form(1), "OK");
-    let other = plan(&fleet.machines, 2, 9).to_json();
-    let error = fleet.machines[1].query(&["CLUSTER", "FORM", &other]);
-    let cluster_id = fleet.plan.cluster_id;
+    cluster.wait_until_healthy(&[0, 1, 2]);
+    assert_eq!(send_plan(1), "OK");
+    let other_plan = bootstrap_plan(&cluster.machines, 2, 9).to_json();
+    let error = cluster.machines[1].query(&["CLUSTER", "FORM", &other_plan]);
+    let cluster_id = cluster.plan.cluster_id;
     assert!(
         error.starts_with(&format!("-ERR this node already belongs to cluster {cluster_id}")),
         "{error}"
     );
 }
 
-/// Retries `form`, because a node that restarts to apply the plan may close the connection.
-fn retry_on_panic(mut form: impl FnMut() -> String) -> String {
-    let mut attempt = || std::panic::catch_unwind(std::panic::AssertUnwindSafe(&mut form)).ok();
-    until("the node answers", &mut attempt)
+/// Retries `send_plan`, because a node that restarts to apply the plan may close the connection.
+fn retry_on_panic(mut send_plan: impl FnMut() -> String) -> String {
+    let mut attempt =
+        || std::panic::catch_unwind(std::panic::AssertUnwindSafe(&mut send_plan)).ok();
+    wait_until("the node replies", &mut attempt)
 }
 
 #[test]
@@ -164,11 +168,11 @@ fn address_changes_survive_full_restart() {
     assert_eq!(cluster.query_with_retries(0, &["SET", "a", "1"]), "OK");
     for index in 0..3 {
         cluster.machines[index].crash();
-        cluster.machines[index].relocate();
+        cluster.machines[index].change_ports();
         cluster.machines[index].power_on();
         let port = cluster.machines[index].port;
         for observer in 0..3 {
-            until("all nodes know the new address", || {
+            wait_until("all nodes know the new address", || {
                 let nodes = cluster.try_query(observer, &["CLUSTER", "NODES"])?;
                 nodes.contains(&format!("127.0.0.1:{port}@")).then_some(())
             });
@@ -195,9 +199,11 @@ fn cluster_failover_promotes_follower() {
         assert_eq!(cluster.machines[leader].query(&failover), error);
         let follower = (leader + 1) % 3;
         assert_eq!(cluster.machines[follower].query(&failover), "OK");
-        until("the follower leads", || (cluster.leader(0) == Some(follower)).then_some(()));
+        wait_until("the follower is the leader", || {
+            (cluster.leader(0) == Some(follower)).then_some(())
+        });
         for observer in 0..3 {
-            until("all nodes report the new leader", || {
+            wait_until("all nodes report the new leader", || {
                 let slots = cluster.try_query(observer, &["CLUSTER", "SLOTS"])?;
                 let port = cluster.machines[follower].port;
                 slots.starts_with(&format!("[[0 16383 [127.0.0.1 {port} ")).then_some(())
@@ -219,8 +225,8 @@ fn minority_acknowledges_no_writes_and_stops_reads() {
     writer.set_read_timeout(Duration::from_millis(500));
     // The write may block until a quorum returns, but it must not be acknowledged.
     let result = writer.try_query(&["SET", "a", "2"]);
-    assert!(!matches!(result.as_deref(), Ok("OK")), "a write was acknowledged by one of three");
-    until("the lease has run out", || {
+    assert!(!matches!(result.as_deref(), Ok("OK")), "a write was acknowledged without a quorum");
+    wait_until("the lease has expired", || {
         let reply = cluster.machines[leader].query(&["GET", "a"]);
         assert!(reply == "1" || reply.starts_with('-'), "{reply}");
         reply.starts_with('-').then_some(())

@@ -25,7 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The machines of one cluster, before or after bootstrap.
 pub struct TestCluster {
     pub machines: Vec<Machine>,
-    /// The bootstrap plan. Its nodes are in the same order as `machines`.
+    /// The bootstrap plan (the initial nodes, shards and slots) for `CLUSTER FORM`. Its nodes are
+    /// in the same order as `machines`.
     pub plan: Plan,
 }
 
@@ -33,7 +34,7 @@ impl TestCluster {
     /// Starts standalone nodes and builds a plan for them, without sending it.
     pub fn standalone(nodes: usize, replicas_per_shard: usize) -> TestCluster {
         let machines: Vec<_> = (1..=nodes).map(|index| Machine::start(index as u64, &[])).collect();
-        let plan = plan(&machines, replicas_per_shard, 1);
+        let plan = bootstrap_plan(&machines, replicas_per_shard, 1);
         TestCluster { machines, plan }
     }
 
@@ -52,14 +53,14 @@ impl TestCluster {
     /// has a leader.
     pub fn wait_until_healthy(&self, running: &[usize]) {
         for index in running {
-            until("the node sees the whole cluster", || {
+            wait_until("the node sees the whole cluster", || {
                 let info = self.try_query(*index, &["CLUSTER", "INFO"])?;
                 let count = format!("cluster_known_nodes:{}\r\n", self.machines.len());
                 (info.contains("cluster_state:ok") && info.contains(&count)).then_some(())
             });
         }
         for shard in 0..self.plan.shards.len() {
-            until("the shard has a leader", || self.leader(shard));
+            wait_until("the shard has a leader", || self.leader(shard));
         }
     }
 
@@ -72,7 +73,7 @@ impl TestCluster {
     }
 
     pub fn wait_for_leader(&self, shard: usize) -> usize {
-        until("the shard has a leader", || self.leader(shard))
+        wait_until("the shard has a leader", || self.leader(shard))
     }
 
     /// Returns the machine indexes of a shard.
@@ -89,17 +90,18 @@ impl TestCluster {
     /// Sends a command to node `index`, following redirects and retrying until the reply is not an
     /// error.
     pub fn query_with_retries(&self, index: usize, args: &[&str]) -> String {
-        until("the command succeeds", || {
+        wait_until("the command succeeds", || {
             let mut port = self.machines[index].port;
             for _ in 0..3 {
                 let reply = Connection::connect(port).ok()?.try_query(args).ok()?;
                 let Some(moved) = reply.strip_prefix("-MOVED ") else {
                     return (!reply.starts_with('-')).then_some(reply);
                 };
-                let (_, address) = moved.split_once(' ').expect("a slot and an address");
-                let (_, to) = address.rsplit_once(':').expect("a host and a port");
-                assert_ne!(to, port.to_string(), "a node sent a client to itself");
-                port = to.parse().expect("a port");
+                let (_, address) = moved.split_once(' ').expect("MOVED has a slot and an address");
+                let (_, target_port) =
+                    address.rsplit_once(':').expect("the address has a host and a port");
+                assert_ne!(target_port, port.to_string(), "a node redirected a client to itself");
+                port = target_port.parse().expect("the port is a number");
             }
             None
         })
@@ -107,7 +109,7 @@ impl TestCluster {
 }
 
 /// Builds a bootstrap plan for `machines`. `number` determines the cluster ID.
-pub fn plan(machines: &[Machine], replicas_per_shard: usize, number: u8) -> Plan {
+pub fn bootstrap_plan(machines: &[Machine], replicas_per_shard: usize, number: u8) -> Plan {
     let mut shard = 0;
     let options = PlanOptions {
         cluster_id: ClusterId::new([number; 20]),
@@ -119,17 +121,17 @@ pub fn plan(machines: &[Machine], replicas_per_shard: usize, number: u8) -> Plan
         },
     };
     let nodes = machines.iter().map(|machine| {
-        let id: NodeId = machine.id().parse().expect("an id");
+        let id: NodeId = machine.id().parse().expect("CLUSTER MYID returns a node ID");
         let (port, bus_port) = (machine.port, machine.bus_port);
         let host = "127.0.0.1".into();
         (id, Address { host, port, bus_port, ..Address::default() })
     });
-    Plan::new(nodes.collect(), options).expect("the machines fit the shards")
+    Plan::new(nodes.collect(), options).expect("the machines divide evenly into shards")
 }
 
 /// Polls until `poll` returns `Some`. Panics on timeout.
 #[expect(clippy::disallowed_methods, reason = "the test polls nodes on other threads in real time")]
-pub fn until<T>(condition: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+pub fn wait_until<T>(condition: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let start = std::time::Instant::now();
     loop {
         if let Some(value) = poll() {

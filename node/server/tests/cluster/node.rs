@@ -37,13 +37,17 @@ pub struct Machine {
     pub port: u16,
     pub bus_port: u16,
     disk: MemoryDisk,
+    /// Distinguishes the machines of a test; seeds the node's entropy and the disk's crash
+    /// behavior.
     number: u64,
     flags: Vec<String>,
     process: Option<NodeThread>,
 }
 
 struct NodeThread {
+    /// Stops the node when a value is sent.
     kill: oneshot::Sender<()>,
+    /// Carries the encoded commands of [`Machine::corrupt_state`].
     corruptions: mpsc::UnboundedSender<Vec<u8>>,
     thread: JoinHandle<()>,
 }
@@ -67,30 +71,30 @@ impl Machine {
     #[expect(clippy::disallowed_methods, reason = "every node has a thread, as its process would")]
     pub fn power_on(&mut self) {
         let (kill, killed) = oneshot::channel();
-        let (ready, started) = std::sync::mpsc::channel();
+        let (ready_sender, ready_receiver) = std::sync::mpsc::channel();
         let (corruptions, mut injected) = mpsc::unbounded_channel();
         let (disk, number, config) = (self.disk.clone(), self.number, self.config());
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build_local(tokio::runtime::LocalOptions::default())
-                .expect("a runtime");
+                .expect("failed to build the runtime");
             runtime.block_on(async {
                 tokio::select! {
                     _ = killed => {}
-                    () = run_node(&disk, number, config, &ready, &mut injected) => {}
+                    () = run_node(&disk, number, config, &ready_sender, &mut injected) => {}
                 }
             });
             // Abandon the node's pending tasks, as a crash would.
             runtime.shutdown_background();
         });
         self.process = Some(NodeThread { kill, corruptions, thread });
-        started.recv().expect("the node starts");
+        ready_receiver.recv().expect("the node starts");
     }
 
     /// Simulates a power loss: stops the node immediately and discards unsynced data.
     pub fn crash(&mut self) {
-        let NodeThread { kill, thread, .. } = self.process.take().expect("the node runs");
+        let NodeThread { kill, thread, .. } = self.process.take().expect("the node is running");
         // Sending fails if the node has already exited.
         let _ = kill.send(());
         thread.join().expect("the node did not panic");
@@ -101,12 +105,12 @@ impl Machine {
     pub fn corrupt_state(&self, args: &[&str]) {
         let mut payload = Vec::new();
         encode_command(&mut payload, args.iter().map(|arg| arg.as_bytes()));
-        let process = self.process.as_ref().expect("the node runs");
-        process.corruptions.send(payload).expect("the node runs");
+        let process = self.process.as_ref().expect("the node is running");
+        process.corruptions.send(payload).expect("the node is running");
     }
 
     /// Assigns new ports, which take effect at the next start.
-    pub fn relocate(&mut self) {
+    pub fn change_ports(&mut self) {
         (self.port, self.bus_port) = (free_port(), free_port());
     }
 
@@ -128,7 +132,7 @@ impl Machine {
         let mut flags = vec!["--port", &port, "--cluster-port", &bus_port];
         flags.extend(["--bind", "127.0.0.1", "--dir", "/node"]);
         flags.extend(self.flags.iter().map(String::as_str));
-        Config::from_flags(&flags).expect("valid flags")
+        Config::from_flags(&flags).expect("the flags are valid")
     }
 }
 

@@ -3,23 +3,23 @@
 use quoris_engine::Slot;
 
 use crate::cluster::connection::Connection;
-use crate::cluster::{TestCluster, until};
+use crate::cluster::{TestCluster, wait_until};
 
 /// Connects to node `index`, sends a subscribe command and checks the confirmation.
 fn subscriber(cluster: &TestCluster, index: usize, args: &[&str]) -> Connection {
     let mut conn = cluster.machines[index].connect();
-    let confirmed = conn.query(args);
+    let confirmation = conn.query(args);
     let expected = format!("[{} {} 1]", args[0].to_lowercase(), args[1]);
-    assert_eq!(confirmed, expected, "on node {index}");
+    assert_eq!(confirmation, expected, "on node {index}");
     conn
 }
 
 #[test]
 fn publish_reaches_subscribers_on_all_nodes() {
     let cluster = TestCluster::bootstrapped(6, 1);
-    let mut listeners: Vec<_> =
+    let mut subscribers: Vec<_> =
         (0..6).map(|index| subscriber(&cluster, index, &["SUBSCRIBE", "news"])).collect();
-    let mut patterns = subscriber(&cluster, 4, &["PSUBSCRIBE", "n*"]);
+    let mut pattern_subscriber = subscriber(&cluster, 4, &["PSUBSCRIBE", "n*"]);
     let mut other_subscriber = subscriber(&cluster, 2, &["SUBSCRIBE", "other"]);
     for index in 0..6 {
         let mut publisher = cluster.machines[index].connect();
@@ -32,14 +32,14 @@ fn publish_reaches_subscribers_on_all_nodes() {
             );
         }
         for n in 0..20 {
-            for listener in &mut listeners {
-                assert_eq!(listener.next(), format!("[message news {index}.{n}]"));
+            for listener in &mut subscribers {
+                assert_eq!(listener.receive(), format!("[message news {index}.{n}]"));
             }
-            assert_eq!(patterns.next(), format!("[pmessage n* news {index}.{n}]"));
+            assert_eq!(pattern_subscriber.receive(), format!("[pmessage n* news {index}.{n}]"));
         }
     }
     assert_eq!(cluster.machines[3].query(&["PUBLISH", "other", "x"]), "0");
-    assert_eq!(other_subscriber.next(), "[message other x]");
+    assert_eq!(other_subscriber.receive(), "[message other x]");
 }
 
 #[test]
@@ -48,10 +48,10 @@ fn confirmed_subscription_is_visible_to_all_nodes() {
     // Wait until the pub/sub streams between the nodes are established.
     let mut first = subscriber(&cluster, 0, &["SUBSCRIBE", "ready"]);
     for index in 1..3 {
-        until("the pub/sub streams are established", || {
+        wait_until("the pub/sub streams are established", || {
             cluster.machines[index].query(&["PUBLISH", "ready", "x"]);
             first.set_read_timeout(std::time::Duration::from_millis(100));
-            first.try_next().ok()
+            first.try_receive().ok()
         });
     }
     let mut publishers: Vec<_> = (1..3).map(|index| cluster.machines[index].connect()).collect();
@@ -60,7 +60,7 @@ fn confirmed_subscription_is_visible_to_all_nodes() {
         let mut conn = subscriber(&cluster, 0, &["SUBSCRIBE", &channel]);
         for (index, publisher) in publishers.iter_mut().enumerate() {
             assert_eq!(publisher.query(&["PUBLISH", &channel, &index.to_string()]), "0");
-            assert_eq!(conn.next(), format!("[message {channel} {index}]"));
+            assert_eq!(conn.receive(), format!("[message {channel} {index}]"));
         }
     }
 }
@@ -71,22 +71,23 @@ fn shard_channels_stay_within_their_shard() {
     let shard_of = |channel: &str| {
         let slot = Slot::of_key(channel.as_bytes()).number();
         let slots = cluster.query_with_retries(0, &["CLUSTER", "SLOTS"]);
-        let ends = slots.trim_matches(['[', ']']).split("] [").next().map(str::to_owned);
-        let end: u16 =
-            ends.and_then(|range| range.split(' ').nth(1)?.parse().ok()).expect("a range");
-        usize::from(slot > end)
+        let first_range = slots.trim_matches(['[', ']']).split("] [").next().map(str::to_owned);
+        let last_slot: u16 = first_range
+            .and_then(|range| range.split(' ').nth(1)?.parse().ok())
+            .expect("CLUSTER SLOTS starts with a slot range");
+        usize::from(slot > last_slot)
     };
     let (same_shard, other_shard): (Vec<_>, Vec<_>) =
         (0..6).partition(|index| cluster.members(shard_of("a")).any(|member| member == *index));
     let leader = cluster.wait_for_leader(shard_of("a"));
     // Followers also accept SSUBSCRIBE and SPUBLISH.
-    let mut listeners: Vec<_> =
+    let mut subscribers: Vec<_> =
         same_shard.iter().map(|index| subscriber(&cluster, *index, &["SSUBSCRIBE", "a"])).collect();
     for index in &same_shard {
         let publisher = &cluster.machines[*index];
         assert_eq!(publisher.query(&["SPUBLISH", "a", &index.to_string()]), "1");
-        for listener in &mut listeners {
-            assert_eq!(listener.next(), format!("[smessage a {index}]"));
+        for listener in &mut subscribers {
+            assert_eq!(listener.receive(), format!("[smessage a {index}]"));
         }
     }
     let moved = format!("-MOVED 15495 127.0.0.1:{}", cluster.machines[leader].port);
@@ -105,21 +106,21 @@ fn restarted_node_resynchronizes_subscriptions() {
     cluster.machines[crashed].crash();
     let alive = 3 - crashed;
     assert_eq!(cluster.machines[alive].query(&["PUBLISH", "news", "without it"]), "0");
-    assert_eq!(listener.next(), "[message news without it]");
+    assert_eq!(listener.receive(), "[message news without it]");
     cluster.machines[crashed].power_on();
     cluster.wait_until_healthy(&[0, 1, 2]);
     listener.set_read_timeout(std::time::Duration::from_millis(200));
     let mut count = 0;
-    until("a message from the restarted node arrives", || {
+    wait_until("a message from the restarted node arrives", || {
         count += 1;
         cluster.machines[crashed].query(&["PUBLISH", "news", &count.to_string()]);
-        listener.try_next().ok()
+        listener.try_receive().ok()
     });
     let mut other = subscriber(&cluster, crashed, &["SUBSCRIBE", "back"]);
     other.set_read_timeout(std::time::Duration::from_millis(200));
-    until("a message to the restarted node arrives", || {
+    wait_until("a message to the restarted node arrives", || {
         cluster.machines[0].query(&["PUBLISH", "back", "x"]);
-        other.try_next().ok()
+        other.try_receive().ok()
     });
 }
 
@@ -134,13 +135,13 @@ fn followers_send_notifications_and_invalidations() {
     reader.query(&["HELLO", "3"]);
     assert_eq!(reader.query(&["READONLY"]), "OK");
     assert_eq!(reader.query(&["CLIENT", "TRACKING", "ON"]), "OK");
-    until("the follower has the key", || (reader.query(&["GET", "a"]) == "1").then_some(()));
+    wait_until("the follower has the key", || (reader.query(&["GET", "a"]) == "1").then_some(()));
     let mut listener = follower.connect();
     let channel = "__keyevent@0__:*";
     assert_eq!(listener.query(&["PSUBSCRIBE", channel]), format!("[psubscribe {channel} 1]"));
     assert_eq!(cluster.query_with_retries(leader, &["DEL", "a"]), "1");
-    assert_eq!(listener.next(), format!("[pmessage {channel} __keyevent@0__:del a]"));
-    assert_eq!(reader.next(), "[invalidate [a]]");
+    assert_eq!(listener.receive(), format!("[pmessage {channel} __keyevent@0__:del a]"));
+    assert_eq!(reader.receive(), "[invalidate [a]]");
 }
 
 #[test]
@@ -153,5 +154,5 @@ fn losing_leadership_flushes_client_caches() {
     assert_eq!(reader.query(&["CLIENT", "TRACKING", "ON"]), "OK");
     assert_eq!(reader.query(&["GET", "a"]), "1");
     assert_eq!(cluster.machines[(leader + 1) % 3].query(&["CLUSTER", "FAILOVER"]), "OK");
-    assert_eq!(reader.next(), "[invalidate nil]");
+    assert_eq!(reader.receive(), "[invalidate nil]");
 }

@@ -45,8 +45,9 @@ pub fn test_env_on(memory: &MemoryDisk) -> Env<Tcp> {
     let disk: Arc<dyn Disk> = memory.mount();
     let dir = std::path::Path::new("/node");
     let entropy = Rc::new(CounterEntropy(std::cell::Cell::new(0)));
-    let data = DataDir::open(&disk, dir, entropy.next_id()).expect("a new directory");
-    let meta = DiskMeta::open(Arc::clone(&disk), &dir.join("meta")).expect("a new directory");
+    let data = DataDir::open(&disk, dir, entropy.next_id()).expect("the data directory opens");
+    let meta =
+        DiskMeta::open(Arc::clone(&disk), &dir.join("meta")).expect("the metadata store opens");
     Env {
         transport: Tcp,
         disk,
@@ -62,9 +63,10 @@ pub fn test_env_on(memory: &MemoryDisk) -> Env<Tcp> {
 }
 
 /// Starts a node on a free port.
-pub async fn start(env: &Env<Tcp>, flags: &[&str]) -> RunningNode {
+pub async fn start_node(env: &Env<Tcp>, flags: &[&str]) -> RunningNode {
     let base_flags = ["--port", "0", "--bind", "127.0.0.1", "--dir", "/node"];
-    let config = Config::from_flags(&[&base_flags[..], flags].concat()).expect("valid flags");
+    let config =
+        Config::from_flags(&[&base_flags[..], flags].concat()).expect("the flags are valid");
     let node = Node::start(config, env).await.expect("the node starts");
     let gateway = Rc::clone(node.gateway());
     RunningNode { gateway, task: tokio::task::spawn_local(node.run()) }
@@ -72,9 +74,9 @@ pub async fn start(env: &Env<Tcp>, flags: &[&str]) -> RunningNode {
 
 /// Runs a test against one node.
 pub fn with_node<F: Future<Output = ()>>(flags: &[&str], test: impl FnOnce(Rc<Gateway>) -> F) {
-    run(async {
+    run_local(async {
         let env = test_env();
-        let running = start(&env, flags).await;
+        let running = start_node(&env, flags).await;
         test(Rc::clone(&running.gateway)).await;
         running.gateway.stop(Exit::Shutdown);
         running.task.await.expect("the node stops without a panic");
@@ -82,26 +84,26 @@ pub fn with_node<F: Future<Output = ()>>(flags: &[&str], test: impl FnOnce(Rc<Ga
 }
 
 /// Runs a future on a single-threaded local runtime, like the real binary.
-pub fn run<F: Future>(future: F) -> F::Output {
+pub fn run_local<F: Future>(future: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build_local(tokio::runtime::LocalOptions::default())
-        .expect("a runtime");
+        .expect("failed to build the runtime");
     runtime.block_on(future)
 }
 
 pub fn free_port() -> u16 {
-    let listener = std::net::TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
-    listener.local_addr().expect("a bound socket").port()
+    let listener = std::net::TcpListener::bind(("127.0.0.1", 0)).expect("failed to bind a port");
+    listener.local_addr().expect("the socket is bound").port()
 }
 
 /// Waits until exactly `count` clients are blocked on keys.
-pub async fn until_blocked(gateway: &Gateway, count: usize) {
-    until_parked(gateway, ParkReason::Blocked, count).await;
+pub async fn wait_until_blocked(gateway: &Gateway, count: usize) {
+    wait_until_parked(gateway, ParkReason::Blocked, count).await;
 }
 
-/// Waits until exactly `count` clients are parked for the given reason.
-pub async fn until_parked(gateway: &Gateway, reason: ParkReason, count: usize) {
+/// Waits until exactly `count` clients are parked (suspended by the node) for the given reason.
+pub async fn wait_until_parked(gateway: &Gateway, reason: ParkReason, count: usize) {
     let is_parked = |session: &Rc<Session>| session.park_reason() == reason;
     while gateway.sessions.list().iter().filter(|session| is_parked(session)).count() != count {
         tokio::task::yield_now().await;
@@ -120,7 +122,7 @@ impl Routes for SplitRoutes {
         slot.number() < self.0
     }
 
-    fn decide(&self, slot: Slot, _: bool, _: bool, _: bool) -> Route {
+    fn route_slot(&self, slot: Slot, _: bool, _: bool, _: bool) -> Route {
         if self.owns(slot) {
             return Route::Local;
         }
@@ -162,7 +164,7 @@ impl Client {
     }
 
     pub async fn send(&mut self, bytes: &[u8]) {
-        self.0.send_raw(bytes).await.expect("the node reads");
+        self.0.send_raw(bytes).await.expect("failed to send");
     }
 
     /// Like [`Client::send`], but ignores errors because the node may have closed the connection.
@@ -212,7 +214,7 @@ impl Client {
     }
 
     pub async fn read_bulk(&mut self) -> String {
-        match self.0.receive().await.expect("a reply") {
+        match self.0.receive().await.expect("the server replies") {
             Reply::Bulk(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
             other => panic!("expected a bulk string, got {other:?}"),
         }

@@ -1,7 +1,8 @@
 //! Replicates function libraries across shards. All shards have the same libraries, and any node
 //! accepts changes.
 //!
-//! The topology group stores the libraries as a versioned record.
+//! The topology group (the Raft group for cluster metadata) stores the libraries as a versioned
+//! record.
 //!
 //! ```text
 //! FUNCTION LOAD       on any node: computes the new libraries from this shard's state

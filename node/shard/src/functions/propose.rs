@@ -1,10 +1,11 @@
-//! Commits a client's change of functions to the topology group.
+//! Commits a client's change of function libraries to the topology group, the Raft group for
+//! cluster metadata, from which every shard installs them.
 
 use std::future::pending;
 
 use bytes::Bytes;
 use quoris_consensus::ProposeError;
-use quoris_engine::functions::FunctionPlan;
+use quoris_engine::functions::FunctionDryRun;
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::encode_command;
 use quoris_topology::codec::CHANGE_BYTES_MAX;
@@ -30,7 +31,7 @@ pub async fn change_functions(
     shard: &Shard,
     args: &Args<'_>,
     wait_for_scripts: impl AsyncFn(Instant) -> Result,
-) -> Result<FunctionPlan> {
+) -> Result<FunctionDryRun> {
     let timing = shard.cluster().timing();
     let deadline = Instant::now() + timing.quorum_timeout();
     loop {
@@ -39,9 +40,9 @@ pub async fn change_functions(
             return Err(TOPOLOGY_UNAVAILABLE);
         }
         wait_for_scripts(deadline).await?;
-        let mut plan = shard.engine.borrow().plan_functions(args)?;
+        let mut plan = shard.engine.borrow().dry_run_function_change(args)?;
         let Some(sources) = plan.sources.take() else {
-            record_requested(shard, &plan.requested).await;
+            record_requested(shard, &plan.already_applied_libraries).await;
             return Ok(plan);
         };
         let version = shard.cluster().topology().function_version() + 1;
@@ -69,7 +70,7 @@ pub(super) async fn propose_libraries(
     deadline: Instant,
 ) -> Result<bool> {
     let cluster = shard.cluster();
-    let origin = cluster.formation().shard().id;
+    let origin = cluster.bootstrap_config().shard().id;
     let libraries: Vec<_> = sources.into_iter().map(ByteString).collect();
     let removes_only = cluster
         .topology()
@@ -102,8 +103,10 @@ pub(super) async fn propose_libraries(
     }
 }
 
-/// Records in the shard's log that clients have requested these libraries on this shard too, which
-/// affects the replies to later requests. Best effort: the entry may be lost.
+/// Records in the shard's log that this shard has now received the client's own request for these
+/// libraries. A client may send the same `FUNCTION` command to every shard, and the change can
+/// reach a shard through the topology group first. The record affects the replies to later
+/// requests. Best effort: the entry may be lost.
 async fn record_requested(shard: &Shard, names: &[Vec<u8>]) {
     if names.is_empty() || !shard.group().is_leader() {
         return;

@@ -1,5 +1,5 @@
 //! The leader's task that installs the cluster's function libraries in its shard and reports the
-//! installed version to the topology group.
+//! installed version to the topology group, which stores the libraries as a versioned *record*.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -65,7 +65,7 @@ fn next_action(shard: &Shard) -> SyncAction {
         return SyncAction::Install;
     }
     let reported =
-        topology.shard(cluster.formation().shard().id).map(|shard| shard.function_version);
+        topology.shard(cluster.bootstrap_config().shard().id).map(|shard| shard.function_version);
     match reported {
         // The shard's log can be ahead of this node's copy of the topology.
         Some(reported) if reported < installed.min(newest) => {
@@ -93,7 +93,7 @@ async fn install(shard: &Shard) {
     if functions.version <= shard.engine.borrow().function_version() {
         return;
     }
-    let is_origin = functions.origin == shard.cluster().formation().shard().id;
+    let is_origin = functions.origin == shard.cluster().bootstrap_config().shard().id;
     shard.propose(FUNCTIONS, install_entry(functions, is_origin));
 }
 
@@ -111,7 +111,7 @@ fn install_entry(functions: &Functions, is_origin: bool) -> Bytes {
 /// Reports the installed version to the topology group.
 async fn report(shard: &Shard, version: u64) {
     let cluster = shard.cluster();
-    let change = Change::FollowFunctions { shard: cluster.formation().shard().id, version };
+    let change = Change::FollowFunctions { shard: cluster.bootstrap_config().shard().id, version };
     if let Err(error) = cluster.propose(&change).await {
         tracing::debug!(?error, "failed to report the function version to the topology group");
     }

@@ -95,7 +95,7 @@ impl CommandSplitter {
         encode_command(&mut payload, [&b"SELECT"[..], number.as_bytes()].into_iter());
         let (mut offset, mut db, mut in_transaction) = (0, self.db, false);
         // Lengths of the input and of the payload up to the last complete command or transaction.
-        let (mut complete_input_len, mut complete_len) = (0, payload.len());
+        let (mut complete_input_len, mut complete_payload_len) = (0, payload.len());
         let (mut spans, mut inline) = (Vec::new(), Vec::new());
         loop {
             let rest = &self.buffered[offset..];
@@ -145,10 +145,10 @@ impl CommandSplitter {
             };
             offset += consumed;
             if !in_transaction {
-                (complete_input_len, complete_len, self.db) = (offset, payload.len(), db);
+                (complete_input_len, complete_payload_len, self.db) = (offset, payload.len(), db);
             }
         }
-        payload.truncate(complete_len);
+        payload.truncate(complete_payload_len);
         self.buffered.drain(..complete_input_len);
         self.position += complete_input_len as u64;
         Ok(payload)
@@ -217,7 +217,7 @@ mod tests {
 
     fn command(args: &[&str]) -> Vec<u8> {
         let mut bytes = Vec::new();
-        encode_command(&mut bytes, args.iter().map(|word| word.as_bytes()));
+        encode_command(&mut bytes, args.iter().map(|arg| arg.as_bytes()));
         bytes
     }
 

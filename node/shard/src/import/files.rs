@@ -84,7 +84,7 @@ impl RedisFiles {
         &self,
         found: &'a DataSets,
     ) -> Result<Option<&'a DataSet>, ImportError> {
-        let ignored = |data_set: &DataSet, current: &str, required: &str| {
+        let ignored_error = |data_set: &DataSet, current: &str, required: &str| {
             let error = format!(
                 "with appendonly {current}, Redis would ignore it and start empty; set appendonly {required} \
                  to load it"
@@ -92,15 +92,15 @@ impl RedisFiles {
             Err(import_error(data_set.path(), error))
         };
         match (self.appendonly, &found.aof, &found.rdb) {
-            (Some(true), None, Some(rdb)) => ignored(rdb, "yes", "no"),
-            (Some(false), Some(aof), None) => ignored(aof, "no", "yes"),
+            (Some(true), None, Some(rdb)) => ignored_error(rdb, "yes", "no"),
+            (Some(false), Some(aof), None) => ignored_error(aof, "no", "yes"),
             (Some(false), _, rdb) => Ok(rdb.as_ref()),
             (_, aof, rdb) => Ok(aof.as_ref().or(rdb.as_ref())),
         }
     }
 
     /// The size of the data set to load. Errors count as 0: loading reports them.
-    pub(crate) fn bytes(&self, disk: &dyn Disk) -> u64 {
+    pub(crate) fn data_set_bytes(&self, disk: &dyn Disk) -> u64 {
         let Ok(found) = self.find(disk) else { return 0 };
         match self.choose(&found) {
             Ok(Some(DataSet::Manifest(_))) => {

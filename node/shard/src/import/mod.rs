@@ -50,7 +50,7 @@ pub struct ImportError {
 /// # Errors
 /// Returns an [`ImportError`] if a file is unreadable or invalid. The node then has no state, and
 /// the next start tries again.
-pub async fn import_rdb(
+pub async fn import_redis_data(
     shard: &Shard,
     (files, seeds): (&RedisFiles, Seeds),
     options: &GroupOptions,
@@ -60,7 +60,7 @@ pub async fn import_rdb(
     let Some(data_set) = found.aof.as_ref().or(found.rdb.as_ref()) else { return Ok(()) };
     let path = data_set.path();
     let to_import_error = |error: std::io::Error| import_error(path, error.to_string());
-    if !shard.cluster().formation().is_standalone()
+    if !shard.cluster().bootstrap_config().is_standalone()
         || options.has_stored_state(&**disk).map_err(to_import_error)?
     {
         tracing::info!(path = %path.display(), "ignoring Redis data: only a new standalone node imports it");
@@ -75,7 +75,7 @@ pub async fn import_rdb(
         tracing::warn!(%ignored, "found both an AOF and an RDB file; appendonly selects one");
     }
     let mut engine = match chosen {
-        DataSet::Rdb(_) => load_rdb(shard, (path, seeds), &**disk).await?,
+        DataSet::Rdb(_) => load_rdb_file(shard, (path, seeds), &**disk).await?,
         DataSet::Aof(_) => {
             let parts = AofParts { base: Some(path.clone()), incremental: Vec::new() };
             load_aof(shard, (parts, seeds), files.load_truncated, &**disk).await?
@@ -85,33 +85,34 @@ pub async fn import_rdb(
             load_aof(shard, (parts, seeds), files.load_truncated, &**disk).await?
         }
     };
-    configure(shard, &mut engine).map_err(|reason| import_error(path, reason))?;
+    apply_settings(shard, &mut engine).map_err(|reason| import_error(path, reason))?;
     // Set the engine's time. Otherwise all keys would appear idle since 1970.
-    engine.begin_entry(stamp(shard), Interests::default()).finish();
-    engine.leave_cluster();
+    engine.begin_entry(current_stamp(shard), Interests::default()).finish();
+    engine.reset_cluster_state();
     write_initial_snapshot(&mut engine, options, disk).await.map_err(to_import_error)?;
     let keyspace = engine.keyspace();
     let keys: usize = (0..keyspace.database_count()).map(|db| keyspace.database(db).len()).sum();
     tracing::info!(keys, path = %path.display(), elapsed = ?started_at.elapsed(), "imported Redis data");
     // The snapshot is loaded next, and there may not be enough memory for two copies.
-    shard.reclaim.free(vec![engine.into_garbage()]);
-    while shard.reclaim.pending() > 0 {
+    shard.lazy_free.free(vec![engine.into_garbage()]);
+    while shard.lazy_free.pending() > 0 {
         sleep(POLL_INTERVAL).await;
     }
     shard.loading.restart_timer();
     Ok(())
 }
 
-fn stamp(shard: &Shard) -> Stamp {
+/// Returns the entry header (time, seed and engine version) with which imported commands run.
+fn current_stamp(shard: &Shard) -> Stamp {
     Stamp { now_ms: shard.now_ms(), seed: 0, engine_version: ENGINE_VERSION }
 }
 
 /// Applies the node's replicated settings, and checks that clients can select every database with
 /// keys.
-fn configure(shard: &Shard, engine: &mut Engine) -> Result<(), String> {
+fn apply_settings(shard: &Shard, engine: &mut Engine) -> Result<(), String> {
     let mut failed_commands = 0;
     if let Some(payload) = shard.pending_settings.payload_for(engine.settings()) {
-        let mut entry_cx = engine.begin_entry(stamp(shard), Interests::default());
+        let mut entry_cx = engine.begin_entry(current_stamp(shard), Interests::default());
         failed_commands =
             entry_cx.run_payload(&payload).expect("the payload contains only known commands");
         drop(entry_cx.finish());
@@ -126,20 +127,20 @@ fn configure(shard: &Shard, engine: &mut Engine) -> Result<(), String> {
 }
 
 /// Loads an RDB file. Like Redis, it ignores bytes after the checksum, unless they are commands.
-async fn load_rdb(
+async fn load_rdb_file(
     shard: &Shard,
     (path, seeds): (&Path, Seeds),
     disk: &dyn Disk,
 ) -> Result<Engine, ImportError> {
-    let (engine, end) = load(shard, (path, seeds), disk).await?;
+    let (engine, end) = load_rdb_section(shard, (path, seeds), disk).await?;
     match byte_at(path, end, disk)? {
         None => {}
         Some(byte) if AOF_FIRST_BYTES.contains(&byte) => {
-            let error = format!(
+            let reason = format!(
                 "byte {end}: commands follow the RDB data; to import an AOF, set \
                  appendfilename to its name"
             );
-            return Err(import_error(path, error));
+            return Err(import_error(path, reason));
         }
         Some(_) => tracing::warn!(path = %path.display(), end, "skipped bytes after an RDB file"),
     }
@@ -147,7 +148,7 @@ async fn load_rdb(
 }
 
 /// Loads an RDB file or preamble. Returns the engine and the offset at which the RDB data ends.
-async fn load(
+async fn load_rdb_section(
     shard: &Shard,
     (path, seeds): (&Path, Seeds),
     disk: &dyn Disk,
@@ -164,12 +165,11 @@ async fn load(
     let parse_result = loader.parse_buffered();
     let end = loader.position();
     parse_result.map_err(|error| import_error(path, error_at_byte(end, error)))?;
-    loader.has_ended();
     if let Some(skipped) = loader.skipped().summary() {
         tracing::warn!(path = %path.display(), skipped, "skipped parts of an RDB file");
     }
     let engine = loader.finish().map_err(|error| import_error(path, error_at_byte(end, error)))?;
-    let functions_check = shard.engine.borrow().check_functions_of(&engine);
+    let functions_check = shard.engine.borrow().check_libraries_load(&engine);
     functions_check
         .map_err(|error| import_error(path, format!("invalid function library: {error}")))?;
     Ok((engine, end))
@@ -187,7 +187,7 @@ fn read_manifest(manifest: &Path, disk: &dyn Disk) -> Result<AofParts, ImportErr
 /// Loads the parts of an AOF. With `load_truncated`, the last one may end in the middle of a write.
 async fn load_aof(
     shard: &Shard,
-    (AofParts { base, incremental: incremental_files }, seeds): (AofParts, Seeds),
+    (AofParts { base, incremental }, seeds): (AofParts, Seeds),
     load_truncated: bool,
     disk: &dyn Disk,
 ) -> Result<Engine, ImportError> {
@@ -197,15 +197,15 @@ async fn load_aof(
         && let Some(first) = byte_at(base, 0, disk)?
         && !AOF_FIRST_BYTES.contains(&first)
     {
-        (engine, rdb_end) = load(shard, (base, seeds), disk).await?;
+        (engine, rdb_end) = load_rdb_section(shard, (base, seeds), disk).await?;
     }
     // The writes may depend on `databases` and `proto-max-bulk-len`. The caller reports a conflict.
-    drop(configure(shard, &mut engine));
+    drop(apply_settings(shard, &mut engine));
     // Functions are compiled when they are loaded.
     engine.inherit_script_host(&mut shard.engine.borrow_mut());
     let mut result = Ok(());
     let files = base.iter().map(|path| (path, rdb_end));
-    let mut files = files.chain(incremental_files.iter().map(|path| (path, 0))).peekable();
+    let mut files = files.chain(incremental.iter().map(|path| (path, 0))).peekable();
     while let Some((path, start_offset)) = files.next() {
         let may_be_truncated = load_truncated && files.peek().is_none();
         result = replay_aof(shard, &mut engine, (path, start_offset, may_be_truncated), disk).await;
@@ -231,7 +231,7 @@ async fn replay_aof(
     // time.
     while let Some(chunk) = source.read(CHUNK_BYTES.max(splitter.buffered.len()))? {
         let payload = splitter.feed(&chunk, engine).map_err(|reason| import_error(path, reason))?;
-        let mut entry_cx = engine.begin_entry(stamp(shard), Interests::default());
+        let mut entry_cx = engine.begin_entry(current_stamp(shard), Interests::default());
         entry_cx.run_payload(&payload).expect("the splitter passes only known commands");
         if let Some(error) = entry_cx.finish().replay_error {
             return Err(import_error(path, format!("before byte {}: {error}", splitter.position)));
@@ -320,6 +320,6 @@ fn error_at_byte(position: u64, error: quoris_engine::RdbError) -> String {
     format!("byte {position}: {error}")
 }
 
-fn import_error(path: &Path, error: String) -> ImportError {
-    ImportError { path: path.to_owned(), reason: error }
+fn import_error(path: &Path, reason: String) -> ImportError {
+    ImportError { path: path.to_owned(), reason }
 }

@@ -43,7 +43,7 @@ pub struct ReplicationImporter {
 
 impl ReplicationImporter {
     /// Empties the shard and starts a full resync. Must be called on the leader.
-    pub fn begin(shard: &Rc<Shard>) -> ReplicationImporter {
+    pub fn begin_full_resync(shard: &Rc<Shard>) -> ReplicationImporter {
         shard.propose_with_callback(clear_requests(true).into(), drop);
         ReplicationImporter {
             shard: Rc::clone(shard),
@@ -59,10 +59,13 @@ impl ReplicationImporter {
     /// Returns a message if the stream is invalid, a write cannot be applied or this node has lost
     /// leadership.
     pub async fn feed(&mut self, bytes: &[u8]) -> Result<(), String> {
-        let Some(file) = &mut self.rdb_converter else { return self.apply_requests(bytes).await };
+        let Some(converter) = &mut self.rdb_converter else {
+            return self.apply_requests(bytes).await;
+        };
         let mut requests = Vec::new();
-        file.push(bytes, &mut requests)
-            .map_err(|error| super::error_at_byte(file.position(), error))?;
+        converter
+            .push(bytes, &mut requests)
+            .map_err(|error| super::error_at_byte(converter.position(), error))?;
         self.apply_requests(&requests).await
     }
 
@@ -71,13 +74,15 @@ impl ReplicationImporter {
     /// # Errors
     /// As for [`ReplicationImporter::feed`].
     pub async fn end_file(&mut self, offset: u64) -> Result<(), String> {
-        let Some(file) = &mut self.rdb_converter else { return Ok(()) };
+        let Some(converter) = &mut self.rdb_converter else { return Ok(()) };
         let mut requests = Vec::new();
-        file.finish(&mut requests).map_err(|error| super::error_at_byte(file.position(), error))?;
-        if let Some(skipped) = file.skipped().summary() {
+        converter
+            .finish(&mut requests)
+            .map_err(|error| super::error_at_byte(converter.position(), error))?;
+        if let Some(skipped) = converter.skipped().summary() {
             tracing::warn!(skipped, "skipped parts of the master's RDB file");
         }
-        let db = file.stream_db();
+        let db = converter.stream_db();
         self.apply_requests(&requests).await?;
         requests.clear();
         set_incomplete(&mut requests, false);

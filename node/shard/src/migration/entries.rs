@@ -25,7 +25,7 @@ pub(crate) enum ProposalOutcome {
 
 type Callback = Box<dyn FnOnce(ProposalOutcome)>;
 
-/// Callbacks of the proposals in flight, by tag.
+/// Callbacks of the proposals in flight, by tag (the node-local proposal ID).
 #[derive(Default)]
 pub(crate) struct PendingProposals {
     last_tag: Cell<u64>,
@@ -36,9 +36,9 @@ impl PendingProposals {
     /// Runs the callback for `tag`. Returns whether there was one.
     fn complete(&self, tag: Option<u64>, outcome: ProposalOutcome) -> bool {
         let Some(tag) = tag.filter(|tag| MIGRATION.contains(tag)) else { return false };
-        let waiting = self.callbacks.borrow_mut().remove(&tag);
-        let is_known = waiting.is_some();
-        waiting.into_iter().for_each(|callback| callback(outcome));
+        let registered = self.callbacks.borrow_mut().remove(&tag);
+        let is_known = registered.is_some();
+        registered.into_iter().for_each(|callback| callback(outcome));
         is_known
     }
 }
@@ -46,9 +46,13 @@ impl PendingProposals {
 /// A change of the state of slots in a shard's log.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum SlotTransition {
+    /// The target starts storing incoming keys, hidden from clients.
     Stage,
+    /// The source stops serving the slots before it hands them over.
     Seal,
+    /// The shard starts or resumes serving the slots.
     Serve,
+    /// The shard deletes the slots' keys.
     Drop,
 }
 

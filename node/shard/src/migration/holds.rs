@@ -3,6 +3,10 @@
 //! The topology decides where a command is routed, and the shard's own log decides whether the
 //! shard serves a slot. While the two disagree, one is about to catch up with the other, and the
 //! command waits for that.
+//!
+//! In a migration, the source *seals* a slot (stops serving it) before the owner changes, and
+//! *releases* the held commands with a redirect once the target serves it. Until then the target
+//! has the slot *staged*: stored, but hidden from clients.
 
 use quoris_cluster::Route;
 use quoris_engine::{Slot, SlotSet, SlotState};
@@ -44,7 +48,7 @@ impl Shard {
     /// node's copy of the topology.
     fn is_topology_behind(&self, job: [u8; 20]) -> bool {
         let topology = self.cluster.topology();
-        let own_shard = self.cluster.formation().shard().id;
+        let own_shard = self.cluster.bootstrap_config().shard().id;
         let job = topology.migration(JobId::new(job));
         job.is_some_and(|job| job.to == own_shard && !job.is_decided())
     }
@@ -75,14 +79,14 @@ impl Shard {
     }
 
     /// Undoes [`Shard::release_slots`], so that only the log decides about these slots.
-    pub(super) fn forget_released(&self, slots: &SlotSet) {
+    pub(super) fn clear_released(&self, slots: &SlotSet) {
         slots.iter().for_each(|slot| {
             self.migration.released.borrow_mut().remove(slot);
         });
     }
 
     /// Called when an entry or a snapshot has changed which slots the shard serves.
-    pub(crate) fn slots_changed(&self) {
+    pub(crate) fn on_slots_changed(&self) {
         self.migration.has_garbage.set(true);
         self.frontend().on_ownership_change();
         self.migration.notify();

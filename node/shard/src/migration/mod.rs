@@ -1,9 +1,15 @@
 //! Online slot migration between shards.
 //!
-//! The topology holds a record of each job; [`quoris_topology::migration`] describes the protocol
-//! and why it is safe. This module executes it. The leader of the source shard sends the slots
-//! ([`source`]), and the leader of the target shard imports them ([`target`]). Both derive their
-//! next action from the job record and their own shard's log, so a new leader can continue a job.
+//! The topology holds a record of each migration *job*; [`quoris_topology::migration`] describes
+//! the protocol and why it is safe. This module executes it. The leader of the source shard sends
+//! the slots ([`source`]), and the leader of the target shard imports them ([`target`]). Both
+//! derive their next action from the job record and their own shard's log, so a new leader can
+//! continue a job.
+//!
+//! An *attempt* is one transfer by one source leader. The target *stages* the slots (stores their
+//! keys hidden from clients), and the source finally *seals* them (stops serving them). The
+//! *decision* is the topology entry that changes their owner. Each side then *settles*: it cleans
+//! up and reports that.
 //!
 //! ```text
 //!  source                                     target
@@ -55,7 +61,7 @@ use crate::Shard;
 use crate::budget::BackgroundTask;
 
 /// One step of freeing the keys of dropped slots.
-const PURGE: BackgroundTask = BackgroundTask::new("slot-purge", 5000);
+const PURGE_TASK: BackgroundTask = BackgroundTask::new("slot-purge", 5000);
 /// Pause between purge steps, and poll interval while a paused script borrows the engine.
 const PAUSE: Duration = Duration::from_millis(1);
 /// Waiting tasks recheck after this long, for events that trigger no signal.
@@ -78,7 +84,7 @@ pub(crate) struct MigrationState {
 
 impl Default for MigrationState {
     fn default() -> Self {
-        let (accepted, inbox) = mpsc::unbounded_channel();
+        let (stream_sender, stream_receiver) = mpsc::unbounded_channel();
         MigrationState {
             proposals: PendingProposals::default(),
             sealing: RefCell::default(),
@@ -86,8 +92,8 @@ impl Default for MigrationState {
             imports: RefCell::default(),
             signal: watch::channel(()).0,
             has_garbage: Cell::new(false),
-            stream_sender: accepted,
-            stream_receiver: RefCell::new(Some(inbox)),
+            stream_sender,
+            stream_receiver: RefCell::new(Some(stream_receiver)),
         }
     }
 }
@@ -128,7 +134,7 @@ enum TaskId {
 /// Spawns a task for each job side that this node leads and for each incoming stream. Runs until
 /// dropped.
 pub(crate) async fn run(shard: Rc<Shard>) {
-    let Some(mut inbox) = shard.migration.stream_receiver.take() else { return };
+    let Some(mut stream_receiver) = shard.migration.stream_receiver.take() else { return };
     let (mut raft_state, mut topology) = (shard.group().watch(), shard.cluster().changes());
     let mut tasks: JoinSet<TaskId> = JoinSet::new();
     let mut running = BTreeSet::new();
@@ -136,7 +142,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         raft_state.borrow_and_update();
         topology.borrow_and_update();
         shard.migration.notify();
-        for (id, side) in open_jobs(&shard) {
+        for (id, side) in unsettled_jobs(&shard) {
             if running.insert(TaskId::Job(id, side)) {
                 tasks.spawn_local(run_job(Rc::clone(&shard), id, side));
             }
@@ -144,11 +150,11 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         tokio::select! {
             result = raft_state.changed() => if result.is_err() { return },
             result = topology.changed() => if result.is_err() { return },
-            accepted = inbox.recv() => {
-                let Some(accepted) = accepted else { return };
+            incoming = stream_receiver.recv() => {
+                let Some(incoming) = incoming else { return };
                 let shard = Rc::downgrade(&shard);
                 tasks.spawn_local(async move {
-                    receiver::receive(shard, accepted).await;
+                    receiver::receive(shard, incoming).await;
                     TaskId::Stream
                 });
             }
@@ -161,12 +167,12 @@ pub(crate) async fn run(shard: Rc<Shard>) {
 }
 
 /// Returns the unsettled job sides of this shard, if this node is its leader.
-fn open_jobs(shard: &Shard) -> Vec<(JobId, Side)> {
+fn unsettled_jobs(shard: &Shard) -> Vec<(JobId, Side)> {
     if !shard.group().is_leader() {
         return Vec::new();
     }
     let cluster = shard.cluster();
-    let (topology, own_shard) = (cluster.topology(), cluster.formation().shard().id);
+    let (topology, own_shard) = (cluster.topology(), cluster.bootstrap_config().shard().id);
     let sides = |job: &Migration| {
         let source =
             (job.from == own_shard && !job.source_settled).then_some((job.id, Side::Source));
@@ -241,12 +247,12 @@ impl LeaderJobContext {
 }
 
 /// Frees the keys of dropped slots in steps, on every replica. Runs until dropped.
-pub(crate) async fn purge(shard: Rc<Shard>) {
+pub(crate) async fn purge_dropped_slots(shard: Rc<Shard>) {
     let mut signal = ChangeSignal::subscribe(&shard);
     loop {
         signal.mark_seen();
         while shard.migration.has_garbage.get() {
-            let is_clean = shard.step(&PURGE, |work| {
+            let is_clean = shard.step(&PURGE_TASK, |work| {
                 shard.engine.try_borrow_mut().is_ok_and(|mut engine| engine.purge(work))
             });
             shard.migration.has_garbage.set(!is_clean);

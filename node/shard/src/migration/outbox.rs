@@ -13,7 +13,7 @@ use quoris_proto::migration::MigrationChunk;
 /// Maximum bytes of unacknowledged chunks.
 const WINDOW_BYTES: usize = 2 << 20;
 
-/// The unacknowledged chunks of one attempt.
+/// The unacknowledged chunks of one transfer attempt. Chunks are numbered from 1.
 #[derive(Default)]
 pub(super) struct Outbox {
     state: RefCell<State>,

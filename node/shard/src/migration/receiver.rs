@@ -1,8 +1,9 @@
 //! Receives migration chunks on the target shard and proposes them to its log.
 //!
-//! Only the leader that staged the slots knows how much of an attempt has been received. After a
-//! leader change, the source must start a new attempt. A stream that reconnects to the same leader
-//! resumes where it stopped.
+//! An *attempt* is one transfer of the slots from start to finish, for which the target *stages*
+//! them: it stores their keys hidden from clients. Only the leader that staged the slots knows how
+//! much of an attempt has been received. After a leader change, the source must start a new
+//! attempt. A stream that reconnects to the same leader resumes where it stopped.
 
 use std::cell::Cell;
 use std::rc::{Rc, Weak};
@@ -25,7 +26,7 @@ use crate::Shard;
 /// How long a new stream waits for its attempt to appear in this node's copy of the topology.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum bytes of chunks that are proposed but not yet applied.
-const IN_FLIGHT_MAX: usize = 1 << 20;
+const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
 
 /// An incoming migration stream.
 pub(super) struct IncomingStream {
@@ -43,20 +44,20 @@ pub(super) struct ImportProgress {
     proposed: Cell<u64>,
     applied: Cell<u64>,
     /// Bytes of the chunks that are proposed but not yet applied.
-    in_flight: Cell<usize>,
+    in_flight_bytes: Cell<usize>,
     /// A chunk was missing or rejected, or its outcome is unknown.
     is_broken: Cell<bool>,
 }
 
 impl ImportProgress {
     fn new(attempt: u32, term: u64) -> Rc<ImportProgress> {
-        let (put, applied, in_flight) = (Cell::new(0), Cell::new(0), Cell::new(0));
+        let (proposed, applied, in_flight_bytes) = (Cell::new(0), Cell::new(0), Cell::new(0));
         Rc::new(ImportProgress {
             attempt,
             term,
-            proposed: put,
+            proposed,
             applied,
-            in_flight,
+            in_flight_bytes,
             is_broken: Cell::new(false),
         })
     }
@@ -72,14 +73,14 @@ impl ImportProgress {
         }
         self.proposed.set(chunk.number);
         let (progress, bytes, number) = (Rc::clone(self), chunk.records.len(), chunk.number);
-        self.in_flight.set(self.in_flight.get() + bytes);
+        self.in_flight_bytes.set(self.in_flight_bytes.get() + bytes);
         shard.evict_for_batch(bytes, 1);
         let payload = match bytes {
             0 => bytes::Bytes::new(),
             _ => import_entry((id, self.attempt), &chunk.records),
         };
         shard.propose_with_callback(payload, move |outcome| {
-            progress.in_flight.set(progress.in_flight.get() - bytes);
+            progress.in_flight_bytes.set(progress.in_flight_bytes.get() - bytes);
             if outcome == ProposalOutcome::Applied && number == progress.applied.get() + 1 {
                 progress.applied.set(number);
             } else {
@@ -119,7 +120,7 @@ pub(super) async fn receive(shard: Weak<Shard>, incoming: IncomingStream) {
     };
     let id = JobId::new(id);
     let ctx = LeaderJobContext::new(shard, id);
-    let progress = match admit(&ctx, attempt).await {
+    let progress = match prepare_import(&ctx, attempt).await {
         Ok(progress) => progress,
         Err(rejection) => {
             let _ = acks.send(rejection);
@@ -140,7 +141,7 @@ pub(super) async fn receive(shard: Weak<Shard>, incoming: IncomingStream) {
         }
         tokio::select! {
             () = signal.wait() => if acks.is_closed() { return },
-            chunk = chunks.next(), if progress.in_flight.get() < IN_FLIGHT_MAX => match chunk {
+            chunk = chunks.next(), if progress.in_flight_bytes.get() < IN_FLIGHT_BYTES_MAX => match chunk {
                 Some(chunk) => {
                     // A source that is shutting down sends no time.
                     if chunk.now_ms > 0
@@ -170,7 +171,10 @@ fn current_ack(ctx: &LeaderJobContext, job: &Migration, progress: &ImportProgres
 
 /// Returns the progress of an attempt. For a new attempt, stages the slots first. The error is the
 /// rejection to send to the source.
-async fn admit(ctx: &LeaderJobContext, attempt: u32) -> Result<Rc<ImportProgress>, ChunkAck> {
+async fn prepare_import(
+    ctx: &LeaderJobContext,
+    attempt: u32,
+) -> Result<Rc<ImportProgress>, ChunkAck> {
     let not_ready_ack = |reason: &str| new_ack(Status::NotReady, 0, reason);
     let lost_ack = |reason: &str| new_ack(Status::Lost, 0, reason);
     if ctx.shard.group().renew_lease().await.is_err() {

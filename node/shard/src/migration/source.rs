@@ -1,9 +1,13 @@
 //! The source leader's side of a migration: sends the slots and transfers their ownership.
 //!
 //! Keys are sent once, and again whenever they change, until little is left. The slots are then
-//! *sealed*: clients are held, the rest is sent, and the decision is proposed once the target has
-//! acknowledged everything. The design minimizes the time for which clients are held: little data
-//! is in flight before the seal, and no rate limit applies after it.
+//! *sealed*: clients are held, the rest is sent, and the *decision* (the topology entry that
+//! changes the owner) is proposed once the target has acknowledged everything. The design minimizes
+//! the time for which clients are held: little data is in flight before the seal, and no rate limit
+//! applies after it.
+//!
+//! One such transfer by one leader is an *attempt*. It starts sending when the target has *staged*
+//! the slots, that is, is ready to store their keys hidden from clients.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -30,7 +34,7 @@ use crate::budget::BackgroundTask;
 
 /// One step of exporting keys into a chunk. The target applies a chunk without yielding, so its
 /// size is limited to one step.
-const EXPORT: BackgroundTask = BackgroundTask::new("slot-export", 2000);
+const EXPORT_TASK: BackgroundTask = BackgroundTask::new("slot-export", 2000);
 /// Slots are sealed when about this many bytes remain unsent or unacknowledged.
 const TAIL_BYTES: u64 = 256 << 10;
 /// [`TAIL_BYTES`] doubles after each such interval, so that a migration ends even under heavy
@@ -57,8 +61,8 @@ struct ActiveAttempt {
     scanned_at: Option<Instant>,
     /// When the slots were sealed.
     sealed_at: Option<Instant>,
-    /// The target has been sent a time at or after the seal.
-    has_sent_time: bool,
+    /// The target has been sent a shard timestamp from the time of the seal or later.
+    has_sent_seal_time: bool,
     rate_limiter: RateLimiter,
     meter: ProgressMeter,
 }
@@ -127,7 +131,7 @@ pub(super) async fn run(ctx: &LeaderJobContext) {
                 {
                     ctx.back_off().await;
                 }
-                ctx.shard.forget_released(&slots);
+                ctx.shard.clear_released(&slots);
             }
             SourceAction::Settle => {
                 ctx.shard.cluster().settle_migration(job.id, Side::Source).await;
@@ -181,7 +185,7 @@ impl LeaderJobContext {
             exported: ExportProgress::default(),
             scanned_at: None,
             sealed_at: None,
-            has_sent_time: false,
+            has_sent_seal_time: false,
             rate_limiter: RateLimiter { last_sent_at: Instant::now() + delay, last_chunk_bytes: 0 },
             meter: ProgressMeter::default(),
         })
@@ -223,8 +227,9 @@ impl LeaderJobContext {
             return Ok(());
         };
         if is_sealed && progress.keys_left == 0 {
-            if !std::mem::replace(&mut active.has_sent_time, true) {
-                // Keys that were sent earlier may have expired here since.
+            if !std::mem::replace(&mut active.has_sent_seal_time, true) {
+                // Keys that were sent earlier may have expired here since. An empty chunk carries
+                // the current time to the target.
                 active.channel.outbox.push(Vec::new());
             }
             if !active.channel.outbox.is_empty() {
@@ -248,7 +253,7 @@ impl LeaderJobContext {
     /// engine is borrowed.
     fn export(&self, active: &mut ActiveAttempt) -> Result<Option<ExportProgress>, String> {
         let (shard, mut chunk) = (&self.shard, Vec::new());
-        let exported = shard.step(&EXPORT, |work| {
+        let exported = shard.step(&EXPORT_TASK, |work| {
             let Ok(mut engine) = shard.engine.try_borrow_mut() else { return Some(None) };
             engine.export(*self.id.as_bytes(), &mut chunk, work).map(Some)
         });
@@ -323,7 +328,7 @@ impl LeaderJobContext {
             keys_total: keys_sent + keys_left,
             keys_sent,
             bytes_sent,
-            bytes_per_second: active.meter.rate,
+            bytes_per_second: active.meter.bytes_per_second,
             last_error: active.channel.last_error.borrow().clone(),
         };
         self.shard.cluster().set_progress(self.id, progress);
@@ -347,9 +352,10 @@ impl ActiveAttempt {
 struct ProgressMeter {
     reported_at: Option<Instant>,
     is_sealed: bool,
+    /// Total bytes sent at the previous report.
     bytes: u64,
     /// Bytes per second since the previous report.
-    rate: u64,
+    bytes_per_second: u64,
 }
 
 impl ProgressMeter {
@@ -361,7 +367,7 @@ impl ProgressMeter {
             return false;
         }
         if let Some(elapsed) = elapsed.filter(|elapsed| !elapsed.is_zero()) {
-            self.rate = ((bytes - self.bytes) as f64 / elapsed.as_secs_f64()) as u64;
+            self.bytes_per_second = ((bytes - self.bytes) as f64 / elapsed.as_secs_f64()) as u64;
         }
         (self.reported_at, self.is_sealed, self.bytes) = (Some(Instant::now()), is_sealed, bytes);
         true
@@ -409,7 +415,8 @@ impl RateLimiter {
     }
 }
 
-/// Maintains a stream to the target's leader, reconnecting with backoff. Runs until dropped.
+/// Maintains a stream to the target's leader, reconnecting with backoff. `route` is the job, the
+/// attempt number and the target shard. Runs until dropped.
 async fn maintain_stream(
     shard: Rc<Shard>,
     route: (JobId, u32, ShardId),

@@ -1,4 +1,7 @@
-//! The target leader's side of a migration. Incoming chunks are handled by [`super::receiver`].
+//! The target leader's side of a slot migration. The target *stages* the incoming slots (stores
+//! their keys hidden from clients), then serves or discards them according to the job's outcome,
+//! and finally *settles*: it reports that it has cleaned up. Incoming chunks are handled by
+//! [`super::receiver`].
 
 use quoris_topology::migration::{LocalSlotState, Side, Step, TargetAction};
 

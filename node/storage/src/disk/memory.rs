@@ -45,9 +45,9 @@ impl Fault {
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
     state: Arc<Mutex<State>>,
-    /// The generation this handle belongs to, `None` for the one that outlives
-    /// crashes.
-    mounted: Option<u64>,
+    /// The generation (count of crashes and unmounts) in which this handle is valid. `None` for a
+    /// handle that outlives crashes.
+    mount_generation: Option<u64>,
 }
 
 impl MemoryDisk {
@@ -58,7 +58,7 @@ impl MemoryDisk {
     /// Returns a handle for one run of a node, which is invalid after the next crash.
     pub fn mount(&self) -> Arc<dyn Disk> {
         let generation = self.state().generation;
-        Arc::new(MemoryDisk { state: self.state.clone(), mounted: Some(generation) })
+        Arc::new(MemoryDisk { state: self.state.clone(), mount_generation: Some(generation) })
     }
 
     /// Simulates a power failure: loses unsynced data as determined by `seed`, and invalidates open
@@ -139,7 +139,7 @@ impl MemoryDisk {
 
     fn checked_state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state();
-        if let Some(generation) = self.mounted {
+        if let Some(generation) = self.mount_generation {
             state.check_generation(generation)?;
         }
         Ok(state)

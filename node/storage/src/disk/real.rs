@@ -22,21 +22,22 @@ const SLOW_PERIOD: Duration = Duration::from_secs(1);
 
 /// I/O pressure across all files of this process, which usually share a disk.
 static PRESSURE: LazyLock<PressureState> = LazyLock::new(|| PressureState {
-    base: Instant::now(),
+    created_at: Instant::now(),
     syncing: AtomicUsize::new(0),
     slow_until: AtomicU64::new(0),
 });
 
 struct PressureState {
-    base: Instant,
+    created_at: Instant,
+    /// Number of syncs in progress.
     syncing: AtomicUsize,
-    /// In nanoseconds since `base`.
+    /// The end of the slow period, in nanoseconds since `created_at`.
     slow_until: AtomicU64,
 }
 
 impl PressureState {
     fn now(&self) -> u64 {
-        self.base.elapsed().as_nanos() as u64
+        self.created_at.elapsed().as_nanos() as u64
     }
 }
 

@@ -5,7 +5,7 @@
 //! ```text
 //! <first index, 20 digits>-<last index, 10 or more>.aof   a segment
 //! manifest.txt                                            a human-readable list of the segments
-//! watermark-<node>.txt                                    see `Watermarks`
+//! watermark-<node>.txt                                    see `ArchiveWatermarks`
 //! <node>.tmp                                              a segment that a node is writing
 //! ```
 //!
@@ -22,12 +22,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::archive_watermark::ArchiveWatermarks;
 use super::error::LogError;
 use super::range::LogRange;
 use super::record::{self, Record, RecordHeader, RecordKind};
-use super::segment::{HEADER_BYTES, Header, Name, parse_name, segment_name};
+use super::segment::{HEADER_BYTES, Header, LogFileName, parse_name, segment_name};
 use super::tail::{LogItem, LogTail};
-use super::watermark::Watermarks;
 use crate::disk::{Disk, DiskFile, OpenMode, replace_file};
 use crate::frame::FramePosition;
 use crate::{read_file, utc};
@@ -92,7 +92,7 @@ impl Archive {
         let names = self.disk.list(&self.dir);
         let names = names.map_err(LogError::io("list the directory", &self.dir))?;
         let segment = |name: &String| match parse_name(name)? {
-            Name::Segment { first, sequence: last } => {
+            LogFileName::Segment { first, sequence: last } => {
                 Some(ArchivedSegment { first, last, path: self.dir.join(name) })
             }
             _ => None,
@@ -100,19 +100,19 @@ impl Archive {
         Ok(names.iter().filter_map(segment).collect())
     }
 
-    /// Copies `range` from the log directory `log` into a new segment. `node` names the temporary
+    /// Copies `range` from the log in `log_dir` into a new segment. `node` names the temporary
     /// file, so a node must add one range at a time.
     ///
     /// # Errors
     /// [`LogError::Io`], or [`LogError::OutOfOrder`] if the log lacks the entries, for example
     /// after a concurrent purge.
-    pub fn add(&self, log: &Path, range: &LogRange, node: &str) -> Result<(), LogError> {
+    pub fn add(&self, log_dir: &Path, range: &LogRange, node: &str) -> Result<(), LogError> {
         let existing = self.segments()?;
         let create = self.disk.create_dir_all(&self.dir);
         create.map_err(LogError::io("create the directory", &self.dir))?;
         let path = self.dir.join(format!("{node}.tmp"));
-        let mut writer = Writer::begin(&*self.disk, &path, range, existing.last())?;
-        let copied = writer.copy(LogTail::starting_at(self.disk.clone(), log, range.first));
+        let mut writer = SegmentWriter::begin(&*self.disk, &path, range, existing.last())?;
+        let copied = writer.copy(LogTail::starting_at(self.disk.clone(), log_dir, range.first));
         if copied.is_err() {
             // Remove the partial file, because the archive may be full.
             let _ = self.disk.remove_file(&path);
@@ -129,11 +129,16 @@ impl Archive {
         self.append_to_manifest(&line)
     }
 
-    /// Atomically replaces the watermarks of `node`.
+    /// Atomically replaces the watermarks of `node`, which prove how far the archive is complete
+    /// while the shard is idle.
     ///
     /// # Errors
     /// [`LogError::Io`], also if the directory of all shards is missing.
-    pub fn write_watermarks(&self, node: &str, watermarks: &Watermarks) -> Result<(), LogError> {
+    pub fn write_watermarks(
+        &self,
+        node: &str,
+        watermarks: &ArchiveWatermarks,
+    ) -> Result<(), LogError> {
         let path = self.dir.join(format!("{WATERMARK_PREFIX}{node}.txt"));
         let write = || {
             if !self.disk.exists(&self.dir)? {
@@ -147,11 +152,11 @@ impl Archive {
     }
 
     /// The watermarks of all nodes. Unreadable files are skipped: they prove nothing.
-    pub fn watermarks(&self) -> Vec<Watermarks> {
+    pub fn watermarks(&self) -> Vec<ArchiveWatermarks> {
         let names = self.disk.list(&self.dir).unwrap_or_default();
         let names = names.iter().filter(|name| name.starts_with(WATERMARK_PREFIX));
         let files = names.filter_map(|name| read_file(&*self.disk, &self.dir.join(name)).ok());
-        files.filter_map(|bytes| Watermarks::decode(&bytes)).collect()
+        files.filter_map(|bytes| ArchiveWatermarks::decode(&bytes)).collect()
     }
 
     /// Removes segments that hold nothing after `index`, and returns how many there were.
@@ -214,7 +219,7 @@ impl Archive {
 }
 
 /// A segment that is being written.
-struct Writer<'a> {
+struct SegmentWriter<'a> {
     range: &'a LogRange,
     path: &'a Path,
     file: Box<dyn DiskFile>,
@@ -227,28 +232,28 @@ struct Writer<'a> {
     time_range_ms: Option<(u64, u64)>,
 }
 
-impl<'a> Writer<'a> {
+impl<'a> SegmentWriter<'a> {
     fn begin(
         disk: &dyn Disk,
         path: &'a Path,
         range: &'a LogRange,
-        before: Option<&ArchivedSegment>,
-    ) -> Result<Writer<'a>, LogError> {
-        let predecessor = before.filter(|before| before.last + 1 == range.first);
+        last_archived: Option<&ArchivedSegment>,
+    ) -> Result<SegmentWriter<'a>, LogError> {
+        let predecessor = last_archived.filter(|before| before.last + 1 == range.first);
         let len =
             predecessor.and_then(|item| disk.open(&item.path, OpenMode::Read).ok()?.len().ok());
         let header = Header {
             first: range.first,
             sequence: range.last,
             previous: Some(predecessor.zip(len).map_or((0, 0), |(before, len)| (before.last, len))),
-            relaxed: false,
+            fsync_disabled: false,
             recycled: false,
         };
         let file = disk.open(path, OpenMode::Truncate);
         let file = file.map_err(LogError::io("create the segment", path))?;
-        let (buffer, next) = (header.encode().to_vec(), range.first);
+        let (buffer, next_index) = (header.encode().to_vec(), range.first);
         assert_eq!(buffer.len(), HEADER_BYTES);
-        Ok(Writer { range, path, file, buffer, written: 0, next_index: next, time_range_ms: None })
+        Ok(SegmentWriter { range, path, file, buffer, written: 0, next_index, time_range_ms: None })
     }
 
     /// Copies the entries from `log` and syncs the file.
@@ -276,7 +281,7 @@ impl<'a> Writer<'a> {
 
     fn append(&mut self, record: &Record) -> Result<(), LogError> {
         let offset = self.written + self.buffer.len() as u64;
-        let position = FramePosition { file: self.range.last, offset };
+        let position = FramePosition { file_number: self.range.last, offset };
         record::encode(
             &mut self.buffer,
             &RecordHeader::from_record(record),

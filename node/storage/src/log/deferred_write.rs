@@ -25,8 +25,8 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// A record and the space reserved for it.
 #[derive(Debug)]
 pub(crate) struct DeferredWrite {
-    /// The ticket position at the end of the record.
-    pub end: u64,
+    /// The log's append offset (bytes appended since opening) at the end of the record.
+    pub end_offset: u64,
     pub index: u64,
     pub file: Arc<SegmentFile>,
     pub position: FramePosition,
@@ -36,17 +36,17 @@ pub(crate) struct DeferredWrite {
 }
 
 impl DeferredWrite {
-    /// `unsynced` is as in [`record::encode`].
+    /// `unsynced` is the number of bytes before the record that no completed sync covers.
     pub fn new(
         record: &Record,
         (file, position): (Arc<SegmentFile>, FramePosition),
         unsynced: u64,
-        end: u64,
+        end_offset: u64,
     ) -> DeferredWrite {
         let payload = record.payload.clone();
         let header =
             record::encode_header(&RecordHeader::from_record(record), payload.len(), unsynced);
-        DeferredWrite { end, index: record.index, file, position, header, payload }
+        DeferredWrite { end_offset, index: record.index, file, position, header, payload }
     }
 
     /// Writes the record. The header is written last, so the record is invalid until it is
@@ -72,10 +72,10 @@ impl DeferredWrite {
 }
 
 impl Log {
-    /// The payload size from which writes are deferred: 0 while a write may block. In relaxed mode
-    /// syncs are rare and come from elsewhere, so a running sync counts as pressure too.
+    /// The payload size from which writes are deferred: 0 while a write may block. With fsync
+    /// disabled, syncs are rare and come from elsewhere, so a running sync counts as pressure too.
     pub(super) fn deferral_threshold(&self) -> usize {
-        let tolerated = if self.relaxed { IoPressure::None } else { IoPressure::Syncing };
+        let tolerated = if self.fsync_disabled { IoPressure::None } else { IoPressure::Syncing };
         let is_under_pressure = self.newest().file.file.io_pressure() > tolerated;
         if is_under_pressure { 0 } else { self.options.deferred_bytes }
     }

@@ -37,7 +37,7 @@ pub enum LogError {
          its peers: see cluster-cli repair",
         path = path.display()
     )]
-    Segment {
+    InvalidSegment {
         /// The segment.
         path: PathBuf,
         detail: String,
@@ -47,7 +47,7 @@ pub enum LogError {
         "{path}: not a segment of this log; move it away or choose another directory",
         path = path.display()
     )]
-    Foreign { path: PathBuf },
+    UnknownFile { path: PathBuf },
     /// An earlier write or sync failed, so the end of the log is unknown.
     #[error("{path}: not written because an earlier attempt failed ({detail}); restart the node", path = path.display())]
     Failed {
@@ -86,8 +86,8 @@ impl LogError {
         LogError::Corrupt { path: path.to_owned(), offset, detail: detail.into() }
     }
 
-    pub(super) fn segment(path: &Path, detail: impl Into<String>) -> LogError {
-        LogError::Segment { path: path.to_owned(), detail: detail.into() }
+    pub(super) fn invalid_segment(path: &Path, detail: impl Into<String>) -> LogError {
+        LogError::InvalidSegment { path: path.to_owned(), detail: detail.into() }
     }
 }
 
@@ -95,9 +95,9 @@ impl From<LogError> for io::Error {
     fn from(error: LogError) -> io::Error {
         let kind = match &error {
             LogError::Io { source, .. } => source.kind(),
-            LogError::Corrupt { .. } | LogError::Segment { .. } | LogError::Foreign { .. } => {
-                io::ErrorKind::InvalidData
-            }
+            LogError::Corrupt { .. }
+            | LogError::InvalidSegment { .. }
+            | LogError::UnknownFile { .. } => io::ErrorKind::InvalidData,
             LogError::OutOfOrder { .. } | LogError::TooLarge { .. } => io::ErrorKind::InvalidInput,
             LogError::Failed { .. } => io::ErrorKind::Other,
         };

@@ -1,4 +1,7 @@
 //! Creates, rolls, recycles and removes segment files.
+//!
+//! A *roll* ends the newest segment and starts the next. A *spare* is a purged segment file that is
+//! kept to be overwritten by a later segment.
 
 use std::io;
 use std::path::PathBuf;
@@ -44,58 +47,62 @@ impl ObsoleteFiles {
 }
 
 impl Log {
-    /// Starts a segment for `next` if there is none or the newest is full.
-    pub(super) fn roll_if_due(&mut self, next: u64) -> Result<(), LogError> {
-        let Some(newest) = self.segments.last() else { return self.roll(next) };
-        let mode_changed = newest.relaxed != self.relaxed;
+    /// Starts a segment at `next_index` if there is none, the newest is full, or fsync has been
+    /// enabled or disabled.
+    pub(super) fn roll_if_due(&mut self, next_index: u64) -> Result<(), LogError> {
+        let Some(newest) = self.segments.last() else { return self.roll(next_index) };
+        let mode_changed = newest.fsync_disabled != self.fsync_disabled;
         // Names must ascend, and `next` may be lower after a truncation of the whole log.
-        if newest.len < self.options.segment_bytes && !mode_changed || next < newest.first {
+        if newest.len < self.options.segment_bytes && !mode_changed || next_index < newest.first {
             return Ok(());
         }
         let may_postpone = newest.len
             < ROLL_OVERDUE_FACTOR * self.options.segment_bytes.max(self.largest_record_bytes);
-        if !self.relaxed && may_postpone && self.unsynced_bytes() > ROLL_UNSYNCED_BYTES_MAX {
+        if !self.fsync_disabled && may_postpone && self.unsynced_bytes() > ROLL_UNSYNCED_BYTES_MAX {
             return Ok(());
         }
-        self.roll(next)
+        self.roll(next_index)
     }
 
     fn roll(&mut self, first: u64) -> Result<(), LogError> {
         match self.segments.last() {
-            Some(newest) if newest.relaxed && self.relaxed => self.sync.mark_dirty(&newest.file),
+            Some(newest) if newest.fsync_disabled && self.fsync_disabled => {
+                self.sync.mark_dirty(&newest.file)
+            }
             _ => self.sync_ticket().run().map_err(LogError::io("sync the segment", &self.dir))?,
         }
-        let created = self.create(first);
+        let created = self.create_segment(first);
         created.inspect_err(|error| self.sync.fail(&error.to_string()))
     }
 
-    fn create(&mut self, first: u64) -> Result<(), LogError> {
+    fn create_segment(&mut self, first: u64) -> Result<(), LogError> {
         let newest = self.segments.last();
         let spare = self.spares.pop_front();
         let header = Header {
             first,
             sequence: self.next_sequence,
             previous: newest.map(|it| (it.sequence, it.len)).or(self.purged.map(|_| (0, 0))),
-            relaxed: self.relaxed,
+            fsync_disabled: self.fsync_disabled,
             recycled: spare.is_some(),
         };
-        let base = newest.map_or(0, Segment::end);
+        let start_offset = newest.map_or(0, Segment::end_offset);
         self.next_sequence += 1;
-        let segment = Segment::create(&self.disk, &self.dir, header, base, spare.as_ref())?;
-        if self.relaxed && newest.is_none_or(|newest| !newest.relaxed) {
-            // Sync the header, because no relaxed predecessor shows that this segment may be torn.
+        let segment = Segment::create(&self.disk, &self.dir, header, start_offset, spare.as_ref())?;
+        if self.fsync_disabled && newest.is_none_or(|newest| !newest.fsync_disabled) {
+            // Sync the header, because no predecessor with fsync disabled shows that this segment
+            // may be torn.
             segment.file.sync().map_err(LogError::io("sync the segment", segment.path()))?;
         }
         // The header counts as unsynced bytes, so that the first record does not claim that it was
         // synced.
-        self.written += segment.len;
+        self.append_offset += segment.len;
         self.largest_record_bytes = 0;
         self.segments.push(segment);
         Ok(())
     }
 
     /// Removes the segments after `last_kept`, whose truncate record discards them.
-    pub(super) fn remove_after(&mut self, last_kept: usize) -> Result<(), LogError> {
+    pub(super) fn remove_segments_after(&mut self, last_kept: usize) -> Result<(), LogError> {
         if last_kept + 1 == self.segments.len() {
             return Ok(());
         }
@@ -104,10 +111,10 @@ impl Log {
         }
         let ticket = SyncTicket::new(
             Some(self.segments[last_kept].file.clone()),
-            self.written,
+            self.append_offset,
             self.sync.clone(),
         );
-        ticket.run().map_err(|error| self.fail("sync the segment", last_kept, error))?;
+        ticket.run().map_err(|error| self.record_failure("sync the segment", last_kept, error))?;
         recover::remove_newest(&mut self.segments, last_kept + 1)
             .inspect_err(|error| self.sync.fail(&error.to_string()))
     }
@@ -119,8 +126,8 @@ impl Log {
     /// Returns the error of [`Purge::run`](super::Purge::run). The log then allows only reads.
     pub fn end_purge(&mut self, purged: Result<Purged, LogError>) -> Result<(), LogError> {
         let purged = purged.inspect_err(|error| self.sync.fail(&error.to_string()))?;
-        if let Some(written) = purged.emptied_at {
-            self.sync.advance_to(written);
+        if let Some(append_offset) = purged.emptied_at {
+            self.sync.advance_to(append_offset);
             if let Some((watermark, (index, term))) = self.sync.watermark.get().zip(self.purged) {
                 watermark.raise(Position { term, index });
             }

@@ -1,4 +1,4 @@
-//! A sparse in-memory index of record positions, with one entry per run of about 64 KiB.
+//! A sparse in-memory index of record offsets, with one entry per run of about 64 KiB.
 //!
 //! A run is a sequence of consecutive records of one term that are adjacent in one segment. A
 //! truncation ends the run that it falls into, and the next append starts a new one, so the
@@ -22,17 +22,17 @@ pub(super) struct Run {
     pub offset: u64,
     /// Offset of its first record from the start of the segment that was oldest when the log was
     /// opened.
-    pub position: u64,
+    pub log_offset: u64,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Index {
+pub(super) struct SparseIndex {
     runs: VecDeque<Run>,
     /// Whether the last run was truncated, so that the next record starts a new one.
     is_truncated: bool,
 }
 
-impl Index {
+impl SparseIndex {
     /// Adds an appended record, given as the run that it would start.
     pub fn push(&mut self, run: Run) {
         let extends_last_run = self.runs.back().is_some_and(|last| {

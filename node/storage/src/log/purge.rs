@@ -1,14 +1,15 @@
 //! Makes a purge durable, off the node thread.
 //!
-//! The mark is written before the segments are renamed. A crash in between leaves segments that the
-//! mark covers, and the next start removes them. A crash before the mark leaves the log unchanged,
-//! which is also correct unless records were appended after a gap; see [`Purge::is_urgent`].
+//! The purge mark, which records the last purged entry, is written before the segments are renamed.
+//! A crash in between leaves segments that the mark covers, and the next start removes them. A
+//! crash before the mark leaves the log unchanged, which is also correct unless records were
+//! appended after a gap; see [`Purge::must_precede_append`].
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::error::LogError;
-use super::mark::{MarkFile, PurgeMark};
+use super::purge_mark::{PurgeMark, PurgeMarkFile};
 use super::segment::{Segment, SegmentFile, Spare, spare_name};
 use crate::disk::Disk;
 
@@ -18,10 +19,10 @@ use crate::disk::Disk;
 pub struct Purge {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
-    pub(super) file: MarkFile,
+    pub(super) mark_file: PurgeMarkFile,
     pub(super) mark: PurgeMark,
     pub(super) segments: Vec<Segment>,
-    /// The log's ticket position, if the whole log is purged.
+    /// The log's append offset (bytes appended since opening), if the whole log is purged.
     pub(super) emptied_at: Option<u64>,
 }
 
@@ -29,6 +30,7 @@ pub struct Purge {
 #[derive(Debug, Default)]
 #[must_use = "pass it to `Log::end_purge` to recycle the files"]
 pub struct Purged {
+    /// The renamed segments, which can be recycled.
     pub(super) files: Vec<(Spare, Arc<SegmentFile>)>,
     pub(super) emptied_at: Option<u64>,
 }
@@ -36,7 +38,7 @@ pub struct Purged {
 impl Purge {
     /// Whether the purge must run before the next append. That is the case if it empties the log,
     /// because the next record may follow a gap.
-    pub fn is_urgent(&self) -> bool {
+    pub fn must_precede_append(&self) -> bool {
         self.emptied_at.is_some()
     }
 
@@ -45,9 +47,9 @@ impl Purge {
     /// # Errors
     /// [`LogError::Io`].
     pub fn run(self) -> Result<Purged, LogError> {
-        let Purge { disk, dir, file, mark, segments, emptied_at: all_of } = self;
+        let Purge { disk, dir, mark_file: file, mark, segments, emptied_at } = self;
         let Some(mut writer) = file.lock() else { return Ok(Purged::default()) };
-        writer.set(&disk, mark)?;
+        writer.advance(&disk, mark)?;
         let mut files = Vec::new();
         for segment in segments {
             let len = segment.file.file.len();
@@ -61,6 +63,6 @@ impl Purge {
             // A former segment may be overwritten only after its rename is durable.
             disk.sync_dir(&dir).map_err(LogError::io("sync the directory", &dir))?;
         }
-        Ok(Purged { files, emptied_at: all_of })
+        Ok(Purged { files, emptied_at })
     }
 }

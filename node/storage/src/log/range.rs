@@ -32,9 +32,9 @@ impl Log {
             return None;
         }
         let mut range = LogRange { first, last, terms: Vec::new() };
-        let mut start_position = None;
+        let mut start_offset = None;
         for run in self.index.runs_from(first).take_while(|run| run.index <= last) {
-            if run.position - *start_position.get_or_insert(run.position) >= bytes
+            if run.log_offset - *start_offset.get_or_insert(run.log_offset) >= bytes
                 && run.index > first
             {
                 range.last = run.index - 1;

@@ -4,7 +4,7 @@ use super::error::LogError;
 use super::record::{self, Record};
 use super::segment::Segment;
 use super::{Log, Run};
-use crate::frame::{Reader, Step};
+use crate::frame::{ReadStep, Reader};
 
 impl Log {
     /// The records with `from <= index < to_exclusive` that exist, in order:
@@ -19,7 +19,7 @@ impl Log {
         max_bytes: usize,
     ) -> Result<Vec<Record>, LogError> {
         let mut batch =
-            ReadBatch { records: Vec::new(), bytes_left: max_bytes as u64, full: false };
+            ReadBatch { records: Vec::new(), bytes_left: max_bytes as u64, is_full: false };
         let (Some(first), Some((last, _))) = (self.first_index(), self.last) else {
             return Ok(batch.records);
         };
@@ -41,10 +41,13 @@ impl Log {
     }
 
     fn read_segments(&self, from: u64, to: u64, batch: &mut ReadBatch) -> Result<(), LogError> {
+        // The open reader and the sequence number of its segment. It is reused while runs are
+        // adjacent.
         let mut current: Option<(u64, Reader<'_>)> = None;
         let mut next = from;
-        while next < to && !batch.full {
-            let (run, end) = self.index.find(next).expect("from is at least the first index");
+        while next < to && !batch.is_full {
+            let (run, end) =
+                self.index.find(next).expect("the index covers every record from the first one on");
             let end = end.map_or(to, |end| end.min(to));
             let segment = self.segment_of(run);
             let reader = match &mut current {
@@ -72,8 +75,8 @@ impl Log {
     }
 }
 
-/// Reads records from `next` until `end` or until no more fit; returns the
-/// index of the first record not reached.
+/// Reads the records of one run (adjacent records in one segment) from index `next` until `end` or
+/// until no more fit. Returns the index of the first record not reached.
 fn read_run(
     reader: &mut Reader<'_>,
     segment: &Segment,
@@ -81,14 +84,14 @@ fn read_run(
     end: u64,
     batch: &mut ReadBatch,
 ) -> Result<u64, LogError> {
-    while next < end && !batch.full {
+    while next < end && !batch.is_full {
         let offset = reader.offset();
         let corruption = |detail: &str| LogError::corrupt(segment.path(), offset, detail);
         let step = reader.next().map_err(LogError::io("read the segment", segment.path()))?;
         let body = match step {
-            Step::Frame { body, .. } => body,
-            Step::End => return Err(corruption("the segment ends early")),
-            Step::Invalid(detail) => return Err(corruption(detail)),
+            ReadStep::Frame { body, .. } => body,
+            ReadStep::End => return Err(corruption("the segment ends early")),
+            ReadStep::Invalid(detail) => return Err(corruption(detail)),
         };
         let (header, payload) = record::decode(body).map_err(corruption)?;
         if header.kind.entry_kind().is_none() || header.index < next {
@@ -109,18 +112,18 @@ fn read_run(
 struct ReadBatch {
     records: Vec<Record>,
     bytes_left: u64,
-    full: bool,
+    is_full: bool,
 }
 
 impl ReadBatch {
     /// Adds the record if it fits, and returns whether it did.
     fn try_push(&mut self, record: &Record) -> bool {
         let bytes = record.disk_bytes();
-        self.full |= bytes > self.bytes_left && !self.records.is_empty();
-        if !self.full {
+        self.is_full |= bytes > self.bytes_left && !self.records.is_empty();
+        if !self.is_full {
             self.records.push(record.clone());
             self.bytes_left = self.bytes_left.saturating_sub(bytes);
         }
-        !self.full
+        !self.is_full
     }
 }

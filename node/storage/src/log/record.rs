@@ -59,7 +59,7 @@ impl Record {
 
 /// The kinds in the file format; the numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum StoredKind {
     Blank = 1,
     Batch = 2,
     Membership = 3,
@@ -67,23 +67,23 @@ pub(super) enum Kind {
     Truncate = 4,
 }
 
-impl From<RecordKind> for Kind {
-    fn from(kind: RecordKind) -> Kind {
+impl From<RecordKind> for StoredKind {
+    fn from(kind: RecordKind) -> StoredKind {
         match kind {
-            RecordKind::Blank => Kind::Blank,
-            RecordKind::Batch => Kind::Batch,
-            RecordKind::Membership => Kind::Membership,
+            RecordKind::Blank => StoredKind::Blank,
+            RecordKind::Batch => StoredKind::Batch,
+            RecordKind::Membership => StoredKind::Membership,
         }
     }
 }
 
-impl Kind {
-    fn from_byte(byte: u8) -> Option<Kind> {
+impl StoredKind {
+    fn from_byte(byte: u8) -> Option<StoredKind> {
         match byte {
-            1 => Some(Kind::Blank),
-            2 => Some(Kind::Batch),
-            3 => Some(Kind::Membership),
-            4 => Some(Kind::Truncate),
+            1 => Some(StoredKind::Blank),
+            2 => Some(StoredKind::Batch),
+            3 => Some(StoredKind::Membership),
+            4 => Some(StoredKind::Truncate),
             _ => None,
         }
     }
@@ -91,10 +91,10 @@ impl Kind {
     /// Returns the entry kind, or `None` for a truncate record.
     pub fn entry_kind(self) -> Option<RecordKind> {
         match self {
-            Kind::Blank => Some(RecordKind::Blank),
-            Kind::Batch => Some(RecordKind::Batch),
-            Kind::Membership => Some(RecordKind::Membership),
-            Kind::Truncate => None,
+            StoredKind::Blank => Some(RecordKind::Blank),
+            StoredKind::Batch => Some(RecordKind::Batch),
+            StoredKind::Membership => Some(RecordKind::Membership),
+            StoredKind::Truncate => None,
         }
     }
 }
@@ -102,7 +102,7 @@ impl Kind {
 /// All fields of a record except its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RecordHeader {
-    pub kind: Kind,
+    pub kind: StoredKind,
     pub term: u64,
     pub index: u64,
     pub stamp: Stamp,
@@ -110,7 +110,7 @@ pub(super) struct RecordHeader {
 
 impl RecordHeader {
     /// The header of a control record, which has neither stamp nor payload.
-    pub fn control(kind: Kind, index: u64, term: u64) -> RecordHeader {
+    pub fn control(kind: StoredKind, index: u64, term: u64) -> RecordHeader {
         RecordHeader { kind, term, index, stamp: Stamp::default() }
     }
 
@@ -167,9 +167,9 @@ pub(super) fn encode_header(
 /// Returns the offset up to which the segment was known to be synced when the record at `offset`
 /// was written, or 0 if not even the header was.
 pub(super) fn synced_before(body: &[u8], offset: u64) -> u64 {
-    let unsynced = body
-        .get(37..41)
-        .map_or(u32::MAX, |bytes| u32::from_le_bytes(bytes.try_into().expect("four bytes")));
+    let unsynced = body.get(37..41).map_or(u32::MAX, |bytes| {
+        u32::from_le_bytes(bytes.try_into().expect("the slice has four bytes"))
+    });
     if unsynced == u32::MAX { 0 } else { offset.saturating_sub(u64::from(unsynced)) }
 }
 
@@ -178,10 +178,11 @@ pub(super) fn decode(body: &[u8]) -> Result<(RecordHeader, &[u8]), &'static str>
     let (fixed, payload) =
         body.split_at_checked(FIXED_BODY_BYTES).ok_or("it is too short for a record")?;
     let read_u64 = |offset: usize| {
-        u64::from_le_bytes(fixed[offset..offset + 8].try_into().expect("eight bytes"))
+        u64::from_le_bytes(fixed[offset..offset + 8].try_into().expect("the slice has eight bytes"))
     };
-    let kind = Kind::from_byte(fixed[0]).ok_or("its kind is unknown to this version")?;
-    let engine_version = u32::from_le_bytes(fixed[33..37].try_into().expect("four bytes"));
+    let kind = StoredKind::from_byte(fixed[0]).ok_or("its kind is unknown to this version")?;
+    let engine_version =
+        u32::from_le_bytes(fixed[33..37].try_into().expect("the slice has four bytes"));
     let stamp = Stamp { now_ms: read_u64(17), seed: read_u64(25), engine_version };
     Ok((RecordHeader { kind, term: read_u64(1), index: read_u64(9), stamp }, payload))
 }
@@ -192,7 +193,7 @@ mod tests {
 
     use super::*;
     use crate::disk::{Disk, MemoryDisk, OpenMode};
-    use crate::frame::{Reader, Step};
+    use crate::frame::{ReadStep, Reader};
 
     fn records() -> impl Strategy<Value = Vec<Record>> {
         let kind = prop_oneof![
@@ -221,7 +222,7 @@ mod tests {
     fn encode_all(records: &[Record], file: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         for record in records {
-            let position = FramePosition { file, offset: bytes.len() as u64 };
+            let position = FramePosition { file_number: file, offset: bytes.len() as u64 };
             encode(&mut bytes, &RecordHeader::from_record(record), &record.payload, position, 6);
         }
         bytes
@@ -238,12 +239,12 @@ mod tests {
         let mut records = Vec::new();
         loop {
             match reader.next().unwrap() {
-                Step::Frame { body, .. } => {
+                ReadStep::Frame { body, .. } => {
                     let (header, payload) = decode(body).unwrap();
                     records.push(header.into_record(payload).unwrap());
                 }
-                Step::End => return (records, false),
-                Step::Invalid(_) => return (records, true),
+                ReadStep::End => return (records, false),
+                ReadStep::Invalid(_) => return (records, true),
             }
         }
     }
@@ -320,7 +321,8 @@ mod tests {
         // computed by another program.
         assert_eq!(bytes[4..8], 0x0852_75b9u32.to_le_bytes());
         assert_eq!(
-            [Kind::Blank, Kind::Batch, Kind::Membership, Kind::Truncate].map(|kind| kind as u8),
+            [StoredKind::Blank, StoredKind::Batch, StoredKind::Membership, StoredKind::Truncate]
+                .map(|kind| kind as u8),
             [1, 2, 3, 4]
         );
     }

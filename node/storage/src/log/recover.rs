@@ -1,6 +1,7 @@
 //! Crash recovery when a log is opened.
 //!
-//! 1. The purge mark determines which segments are obsolete. They are not read.
+//! 1. The purge mark (the index and term of the last compacted entry) determines which segments are
+//!    obsolete. They are not read.
 //! 2. The newest segment may have been created but not written. If its header is invalid, it is
 //!    removed, unless one of its records proves that the header had been synced.
 //! 3. The header chain is followed backwards from the newest segment. Older segments that it does
@@ -11,36 +12,38 @@
 //!    off.
 //! 5. In the newest segment, a torn tail is cut off, as are stale bytes in a recycled file.
 //!
-//! Relaxed segments at the end of the log were never synced and reach the disk in any order. A torn
-//! record in one of them was lost in a power failure, and the log ends there even if more segments
-//! follow.
+//! Segments at the end of the log that were written with fsync disabled were never synced and reach
+//! the disk in any order. A torn record in one of them was lost in a power failure, and the log
+//! ends there even if more segments follow.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use super::error::LogError;
-use super::index::{Index, Run};
-use super::mark::{self, MarkFile};
-use super::record::{self, Kind, RecordHeader};
-use super::segment::{HEADER_BYTES, Header, Name, OTHER_VERSION, Segment, parse_name};
-use crate::disk::{Disk, OpenMode, parent, redirty};
-use crate::frame::{self, Reader, Step};
+use super::index::{Run, SparseIndex};
+use super::purge_mark::{self, PurgeMarkFile};
+use super::record::{self, RecordHeader, StoredKind};
+use super::segment::{HEADER_BYTES, Header, LogFileName, OTHER_VERSION_ERROR, Segment, parse_name};
+use crate::disk::{Disk, OpenMode, parent, rewrite_in_place};
+use crate::frame::{self, ReadStep, Reader};
 
 /// The state of a log after recovery.
 #[derive(Debug)]
 pub(super) struct RecoveredLog {
     pub segments: Vec<Segment>,
-    pub index: Index,
+    pub index: SparseIndex,
+    /// Index and term of the last record, or `purged` if no record follows that.
     pub last: Option<(u64, u64)>,
+    /// Index and term of the last purged record.
     pub purged: Option<(u64, u64)>,
-    pub mark: MarkFile,
+    pub mark_file: PurgeMarkFile,
     pub next_sequence: u64,
     /// Whether the log contains a truncation that may not be durable.
-    pub truncated: bool,
+    pub has_unsynced_truncation: bool,
     /// The newest segment ended with an incomplete record.
     pub was_torn: bool,
     /// Offset up to which the newest segment was synced when its last record was written.
-    synced: u64,
+    synced_offset: u64,
     /// The index that the next record must have. `None` before the first record, whose predecessors
     /// may be purged.
     next_index: Option<u64>,
@@ -48,10 +51,10 @@ pub(super) struct RecoveredLog {
 
 /// The files in the directory of a log.
 #[derive(Debug, Default)]
-pub(super) struct Files {
+pub(super) struct LogFiles {
     /// First index and sequence number of each segment, in log order.
     pub segments: Vec<(u64, u64)>,
-    /// Names of the spare files.
+    /// Names of the spare files: purged segments that were kept for recycling.
     pub spares: Vec<String>,
     max_sequence: u64,
 }
@@ -59,28 +62,30 @@ pub(super) struct Files {
 pub(super) fn recover(disk: &Arc<dyn Disk>, dir: &Path) -> Result<RecoveredLog, LogError> {
     disk.create_dir_all(dir).map_err(LogError::io("create the directory", dir))?;
     let files = list_files(disk, dir)?;
-    let (mark_file, mark) = MarkFile::open(disk, dir)?;
+    let (mark_file, mark) = PurgeMarkFile::open(disk, dir)?;
     let purged = mark.map(|mark| mark.purged);
     let mut segments = files.open(disk, dir)?;
-    let covered = purged.map_or(0, |(index, _)| covered_count(&segments, index));
-    let mut removable: Vec<Segment> = segments.drain(..covered).collect();
-    let mut headers = read_headers(&mut segments, mark.is_some_and(|mark| mark.relaxed))?;
-    let leftovers = unchained_count(&headers);
-    headers.drain(..leftovers);
-    removable.extend(segments.drain(..leftovers));
+    let purged_count = purged.map_or(0, |(index, _)| purged_segment_count(&segments, index));
+    let mut removable: Vec<Segment> = segments.drain(..purged_count).collect();
+    let mut headers = read_headers(&mut segments, mark.is_some_and(|mark| mark.fsync_disabled))?;
+    let leftover_count = unchained_count(&headers);
+    headers.drain(..leftover_count);
+    removable.extend(segments.drain(..leftover_count));
     let next_sequence = files.max_sequence + 1;
     let mut log = RecoveredLog::new(mark_file, purged, next_sequence);
     log.replay(segments, &headers)?;
-    log.finish();
-    check_start(&log, headers.first(), leftovers > 0)?;
+    log.apply_purge_mark();
+    check_no_missing_prefix(&log, headers.first(), leftover_count > 0)?;
     drop_empty_newest(&mut log)?;
     if purged.is_some() && log.last == purged {
         removable.append(&mut log.segments);
     }
     remove_purged_and_spares(disk, dir, &removable, &files.spares)?;
-    if let Some(newest) = log.segments.last().filter(|newest| !newest.relaxed) {
-        let maybe_unsynced = log.synced.min(newest.len)..newest.len;
-        redirty(newest.file.file.as_ref(), maybe_unsynced)
+    if let Some(newest) = log.segments.last().filter(|newest| !newest.fsync_disabled) {
+        // After a failed fsync, these bytes may exist only in the page cache, marked clean.
+        // Rewriting them makes the sync persist them.
+        let maybe_unsynced = log.synced_offset.min(newest.len)..newest.len;
+        rewrite_in_place(newest.file.file.as_ref(), maybe_unsynced)
             .and_then(|()| newest.file.sync())
             .map_err(LogError::io("sync the segment", newest.path()))?;
     }
@@ -89,21 +94,23 @@ pub(super) fn recover(disk: &Arc<dyn Disk>, dir: &Path) -> Result<RecoveredLog, 
 }
 
 /// Lists the directory. Fails if it contains a file that does not belong to a log.
-pub(super) fn list_files(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Files, LogError> {
-    let mut files = Files::default();
+pub(super) fn list_files(disk: &Arc<dyn Disk>, dir: &Path) -> Result<LogFiles, LogError> {
+    let mut files = LogFiles::default();
     for name in disk.list(dir).map_err(LogError::io("list the directory", dir))? {
         let sequence = match parse_name(&name) {
-            Some(Name::Segment { first, sequence: life }) => {
-                files.segments.push((first, life));
-                life
+            Some(LogFileName::Segment { first, sequence: number }) => {
+                files.segments.push((first, number));
+                number
             }
-            Some(Name::Spare { sequence: life }) => {
+            Some(LogFileName::Spare { sequence: number }) => {
                 files.spares.push(name);
-                life
+                number
             }
-            Some(Name::Legacy) => return Err(LogError::segment(&dir.join(name), OTHER_VERSION)),
-            None if name == mark::FILE_NAME => continue,
-            None => return Err(LogError::Foreign { path: dir.join(name) }),
+            Some(LogFileName::Legacy) => {
+                return Err(LogError::invalid_segment(&dir.join(name), OTHER_VERSION_ERROR));
+            }
+            None if name == purge_mark::FILE_NAME => continue,
+            None => return Err(LogError::UnknownFile { path: dir.join(name) }),
         };
         files.max_sequence = files.max_sequence.max(sequence);
     }
@@ -111,7 +118,7 @@ pub(super) fn list_files(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Files, LogE
     Ok(files)
 }
 
-impl Files {
+impl LogFiles {
     /// Opens the segments, in their order.
     pub fn open(&self, disk: &Arc<dyn Disk>, dir: &Path) -> Result<Vec<Segment>, LogError> {
         self.segments
@@ -122,8 +129,8 @@ impl Files {
 }
 
 /// How many of the oldest segments hold nothing after `index`.
-pub(super) fn covered_count(segments: &[Segment], index: u64) -> usize {
-    segments.partition_point(|item| item.first <= index.saturating_add(1)).saturating_sub(1)
+pub(super) fn purged_segment_count(segments: &[Segment], index: u64) -> usize {
+    segments.partition_point(|segment| segment.first <= index.saturating_add(1)).saturating_sub(1)
 }
 
 /// Removes the segments from `keep` on, newest first and each durably, so that a crash leaves a
@@ -157,18 +164,24 @@ fn remove_purged_and_spares(
     Ok(())
 }
 
-/// Reads the headers, and removes trailing segments whose header never reached the disk. `relaxed`
-/// tells whether the purge mark records the first segment as relaxed.
-fn read_headers(segments: &mut Vec<Segment>, relaxed: bool) -> Result<Vec<Header>, LogError> {
+/// Reads the headers, and removes trailing segments whose header never reached the disk.
+/// `is_first_unsynced` tells whether, according to the purge mark, the first segment was written
+/// with fsync disabled.
+fn read_headers(
+    segments: &mut Vec<Segment>,
+    is_first_unsynced: bool,
+) -> Result<Vec<Header>, LogError> {
     let mut headers = Vec::new();
     let mut first_invalid = None;
     for (position, segment) in segments.iter_mut().enumerate() {
-        match segment.header()? {
+        match segment.read_header()? {
             Ok(header) => {
-                segment.relaxed = header.relaxed;
+                segment.fsync_disabled = header.fsync_disabled;
                 headers.push(header);
             }
-            Err(OTHER_VERSION) => return Err(LogError::segment(segment.path(), OTHER_VERSION)),
+            Err(OTHER_VERSION_ERROR) => {
+                return Err(LogError::invalid_segment(segment.path(), OTHER_VERSION_ERROR));
+            }
             Err(detail) => {
                 first_invalid.get_or_insert((position, detail));
             }
@@ -178,10 +191,10 @@ fn read_headers(segments: &mut Vec<Segment>, relaxed: bool) -> Result<Vec<Header
     let segment = &segments[position];
     let is_incomplete =
         position + 1 == segments.len() && !is_proven_synced(segment, 0, segment.first)?;
-    let relaxed = (position > 0 || relaxed)
-        && headers[position.saturating_sub(1)..].iter().all(|header| header.relaxed);
-    if !is_incomplete && !relaxed {
-        return Err(LogError::segment(segment.path(), detail));
+    let is_in_unsynced_tail = (position > 0 || is_first_unsynced)
+        && headers[position.saturating_sub(1)..].iter().all(|header| header.fsync_disabled);
+    if !is_incomplete && !is_in_unsynced_tail {
+        return Err(LogError::invalid_segment(segment.path(), detail));
     }
     tracing::warn!(segment = %segment.path().display(), "removing a segment that was being created");
     remove_newest(segments, position)?;
@@ -192,25 +205,29 @@ fn read_headers(segments: &mut Vec<Segment>, relaxed: bool) -> Result<Vec<Header
 /// Counts the oldest segments that the header chain does not reach from the newest.
 fn unchained_count(headers: &[Header]) -> usize {
     let is_linked =
-        |pair: &[Header]| pair[1].previous.is_some_and(|item| item.0 == pair[0].sequence);
+        |pair: &[Header]| pair[1].previous.is_some_and(|previous| previous.0 == pair[0].sequence);
     headers.windows(2).rposition(|pair| !is_linked(pair)).map_or(0, |position| position + 1)
 }
 
 impl RecoveredLog {
-    fn new(mark: MarkFile, purged: Option<(u64, u64)>, next_sequence: u64) -> RecoveredLog {
-        let (segments, index) = (Vec::new(), Index::default());
-        let (last, truncated, synced, follows) = (None, false, 0, None);
+    fn new(
+        mark_file: PurgeMarkFile,
+        purged: Option<(u64, u64)>,
+        next_sequence: u64,
+    ) -> RecoveredLog {
+        let (segments, index) = (Vec::new(), SparseIndex::default());
+        let (last, has_unsynced_truncation, synced_offset, next_index) = (None, false, 0, None);
         RecoveredLog {
             segments,
             index,
             last,
             purged,
-            mark,
+            mark_file,
             next_sequence,
-            truncated,
+            has_unsynced_truncation,
             was_torn: false,
-            synced,
-            next_index: follows,
+            synced_offset,
+            next_index,
         }
     }
 
@@ -218,16 +235,16 @@ impl RecoveredLog {
         let mut rest = segments.into_iter();
         for (position, header) in headers.iter().enumerate() {
             let Some(mut segment) = rest.next() else { break };
-            segment.base = self.segments.last().map_or(0, Segment::end);
-            let next = headers.get(position + 1).and_then(|header| header.previous);
-            let expected = Expected {
-                recorded_len: next.map(|(_, len)| len),
-                relaxed: headers[position..].iter().all(|header| header.relaxed),
+            segment.start_offset = self.segments.last().map_or(0, Segment::end_offset);
+            let successor_link = headers.get(position + 1).and_then(|header| header.previous);
+            let expected = ExpectedSegment {
+                recorded_len: successor_link.map(|(_, len)| len),
+                is_in_unsynced_tail: headers[position..].iter().all(|header| header.fsync_disabled),
                 recycled: header.recycled,
             };
-            let is_last = self.replay_segment(&mut segment, expected)?;
+            let discard_later_segments = self.replay_segment(&mut segment, expected)?;
             self.segments.push(segment);
-            if is_last {
+            if discard_later_segments {
                 let keep = self.segments.len();
                 self.segments.extend(rest.by_ref());
                 remove_newest(&mut self.segments, keep)?;
@@ -241,35 +258,38 @@ impl RecoveredLog {
     fn replay_segment(
         &mut self,
         segment: &mut Segment,
-        expected: Expected,
+        expected: ExpectedSegment,
     ) -> Result<bool, LogError> {
         let recorded_len = expected.recorded_len;
         let file = segment.file.clone();
         let mut reader =
             Reader::new(file.file.as_ref(), segment.sequence, HEADER_BYTES as u64, segment.len);
-        let mut truncated = false;
-        self.synced = 0;
+        let mut has_truncation_past_recorded_len = false;
+        self.synced_offset = 0;
         let invalid_reason = loop {
             match reader.next().map_err(LogError::io("read the segment", segment.path()))? {
-                Step::Frame { offset, body } => {
+                ReadStep::Frame { offset, body } => {
                     let corruption =
                         |detail: &str| LogError::corrupt(segment.path(), offset, detail);
                     let (header, _) = record::decode(body).map_err(corruption)?;
-                    self.apply(&header, segment, offset).map_err(corruption)?;
-                    self.synced = record::synced_before(body, offset);
-                    truncated |= header.kind == Kind::Truncate
+                    self.replay_record(&header, segment, offset).map_err(corruption)?;
+                    self.synced_offset = record::synced_before(body, offset);
+                    has_truncation_past_recorded_len |= header.kind == StoredKind::Truncate
                         && recorded_len.is_some_and(|len| len <= offset);
                 }
-                Step::End => break None,
-                Step::Invalid(detail) => break Some(detail),
+                ReadStep::End => break None,
+                ReadStep::Invalid(detail) => break Some(detail),
             }
         };
         let valid_end = reader.offset();
-        let required_len = if truncated { None } else { recorded_len };
+        // A segment that ends before its recorded length is corrupt, unless fsync was disabled.
+        // Invalid bytes at an end that may be torn are corruption only if a later record proves
+        // that they had been synced.
+        let required_len = if has_truncation_past_recorded_len { None } else { recorded_len };
         let is_short = required_len.is_some_and(|len| valid_end < len);
         let next_index = self.last.map_or(0, |(last, _)| last + 1);
         let is_damaged = match invalid_reason {
-            _ if is_short && !expected.relaxed => true,
+            _ if is_short && !expected.is_in_unsynced_tail => true,
             Some(_) if is_short || required_len.is_none() => {
                 is_proven_synced(segment, valid_end, next_index)?
             }
@@ -288,17 +308,17 @@ impl RecoveredLog {
             && recorded_len.is_none()
             && (!recycled || starts_record(segment, valid_end, next_index)?);
         truncate_segment(segment, len, recycled)?;
-        Ok(truncated || is_short)
+        Ok(has_truncation_past_recorded_len || is_short)
     }
 }
 
 /// The expected properties of a segment, derived from the headers before it is read.
 #[derive(Clone, Copy, Debug)]
-struct Expected {
+struct ExpectedSegment {
     /// Its length according to its successor, if it has one.
     recorded_len: Option<u64>,
-    /// It and all later segments are relaxed.
-    relaxed: bool,
+    /// It and all later segments were written with fsync disabled.
+    is_in_unsynced_tail: bool,
     /// The file is recycled, so stale bytes may follow its records.
     recycled: bool,
 }
@@ -321,7 +341,7 @@ fn truncate_segment(segment: &mut Segment, len: u64, recycled: bool) -> Result<(
         return Ok(());
     }
     if !recycled {
-        tracing::warn!(segment = %segment.path().display(), offset = len, bytes = excess, "cutting the torn end");
+        tracing::warn!(segment = %segment.path().display(), offset = len, bytes = excess, "truncating a torn tail");
     }
     segment.truncate(len)?;
     segment.file.sync().map_err(LogError::io("sync the segment", segment.path()))
@@ -340,7 +360,7 @@ pub(super) fn is_proven_synced(
             && record::decode(body).is_ok_and(|(header, _)| header.index <= index_max)
     };
     let file = segment.file.file.as_ref();
-    frame::any_valid(
+    frame::has_valid_frame(
         file,
         segment.sequence,
         invalid_offset.min(segment.len),
@@ -366,13 +386,13 @@ fn drop_empty_newest(log: &mut RecoveredLog) -> Result<(), LogError> {
 }
 
 /// The oldest segment must be the first ever, or follow what was purged.
-fn check_start(
+fn check_no_missing_prefix(
     log: &RecoveredLog,
     header: Option<&Header>,
-    leftovers: bool,
+    has_leftovers: bool,
 ) -> Result<(), LogError> {
     let (Some(header), Some(oldest)) = (header, log.segments.first()) else { return Ok(()) };
-    let is_first_segment = header.previous.is_none() && !leftovers;
+    let is_first_segment = header.previous.is_none() && !has_leftovers;
     let is_complete = match log.purged {
         Some((purged, _)) => log.index.first_index().is_none_or(|first| first <= purged + 1),
         None => is_first_segment,
@@ -380,28 +400,28 @@ fn check_start(
     if is_complete {
         return Ok(());
     }
-    Err(LogError::segment(oldest.path(), "the segment before it is missing"))
+    Err(LogError::invalid_segment(oldest.path(), "the segment before it is missing"))
 }
 
 impl RecoveredLog {
-    fn apply(
+    fn replay_record(
         &mut self,
         header: &RecordHeader,
         segment: &Segment,
         offset: u64,
     ) -> Result<(), &'static str> {
-        if header.kind == Kind::Truncate {
-            self.truncated |= segment.relaxed;
+        if header.kind == StoredKind::Truncate {
+            self.has_unsynced_truncation |= segment.fsync_disabled;
             self.truncate(header.index);
             return Ok(());
         }
         let RecordHeader { index, term, .. } = *header;
         if self.next_index.is_some_and(|next| index != next) {
-            return Err("its index does not follow");
+            return Err("its index is not contiguous");
         }
         self.next_index = Some(index + 1);
-        let position = segment.base + offset;
-        self.index.push(Run { index, term, segment: segment.sequence, offset, position });
+        let log_offset = segment.start_offset + offset;
+        self.index.push(Run { index, term, segment: segment.sequence, offset, log_offset });
         self.last = Some((index, term));
         Ok(())
     }
@@ -417,7 +437,7 @@ impl RecoveredLog {
     }
 
     /// Applies the purge mark to what was replayed.
-    fn finish(&mut self) {
+    fn apply_purge_mark(&mut self) {
         let Some((index, _)) = self.purged else { return };
         if self.last.is_none_or(|(last, _)| last <= index) {
             self.last = self.purged;

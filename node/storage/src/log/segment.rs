@@ -16,13 +16,14 @@ use crate::disk::{Disk, DiskFile, OpenMode, parent};
 pub(super) const HEADER_BYTES: usize = 52;
 
 /// The error for a header with another format version.
-pub(super) const OTHER_VERSION: &str = "its format belongs to another version of this program";
+pub(super) const OTHER_VERSION_ERROR: &str =
+    "its format belongs to another version of this program";
 
 const MAGIC: [u8; 8] = *b"QUORAOF\n";
 const VERSION: u32 = 2;
 const NO_PREVIOUS: u64 = u64::MAX;
 
-const FLAG_RELAXED: u32 = 1;
+const FLAG_FSYNC_DISABLED: u32 = 1;
 const FLAG_RECYCLED: u32 = 2;
 
 /// An open segment file and the state needed to sync it.
@@ -61,19 +62,20 @@ pub(super) struct Segment {
     pub first: u64,
     /// Unique among all files of the log. A recycled file gets a new one.
     pub sequence: u64,
-    /// Whether the segment is not synced before the next one is started.
-    pub relaxed: bool,
+    /// Whether fsync was disabled, so that the segment is not synced before the next one is
+    /// started.
+    pub fsync_disabled: bool,
     /// Its valid length, where the next record goes.
     pub len: u64,
-    /// Its distance from the start of the oldest segment at opening.
-    pub base: u64,
+    /// Its log offset: its distance in bytes from the start of the oldest segment at opening.
+    pub start_offset: u64,
     pub file: Arc<SegmentFile>,
 }
 
 impl Segment {
-    /// Distance of its end from the start of the oldest segment at opening.
-    pub fn end(&self) -> u64 {
-        self.base + self.len
+    /// The log offset of its end.
+    pub fn end_offset(&self) -> u64 {
+        self.start_offset + self.len
     }
 
     pub fn path(&self) -> &Path {
@@ -85,11 +87,11 @@ impl Segment {
         disk: &Arc<dyn Disk>,
         dir: &Path,
         header: Header,
-        base: u64,
+        start_offset: u64,
         spare: Option<&Spare>,
     ) -> Result<Segment, LogError> {
-        let Header { first, sequence: life, relaxed, .. } = header;
-        let path = dir.join(segment_name(first, life));
+        let Header { first, sequence, fsync_disabled: relaxed, .. } = header;
+        let path = dir.join(segment_name(first, sequence));
         let mode = match spare {
             Some(spare) => {
                 disk.rename(&spare.path, &path)
@@ -105,10 +107,10 @@ impl Segment {
             SegmentFile { disk: disk.clone(), path, file, is_name_durable: AtomicBool::new(false) };
         Ok(Segment {
             first,
-            sequence: life,
-            relaxed,
+            sequence,
+            fsync_disabled: relaxed,
             len: HEADER_BYTES as u64,
-            base,
+            start_offset,
             file: Arc::new(file),
         })
     }
@@ -125,11 +127,18 @@ impl Segment {
         let len = file.len().map_err(LogError::io("measure the segment", &path))?;
         let file =
             SegmentFile { disk: disk.clone(), path, file, is_name_durable: AtomicBool::new(false) };
-        Ok(Segment { first, sequence, relaxed: false, len, base: 0, file: Arc::new(file) })
+        Ok(Segment {
+            first,
+            sequence,
+            fsync_disabled: false,
+            len,
+            start_offset: 0,
+            file: Arc::new(file),
+        })
     }
 
     /// Reads and validates the header. The inner error describes the defect.
-    pub fn header(&self) -> Result<Result<Header, &'static str>, LogError> {
+    pub fn read_header(&self) -> Result<Result<Header, &'static str>, LogError> {
         if self.len < HEADER_BYTES as u64 {
             return Ok(Err("its header is cut short"));
         }
@@ -150,7 +159,7 @@ impl Segment {
         self.file
             .file
             .set_len(len)
-            .map_err(LogError::io("cut the torn end of the segment", self.path()))?;
+            .map_err(LogError::io("truncate the torn tail of the segment", self.path()))?;
         self.len = len;
         Ok(())
     }
@@ -172,8 +181,8 @@ pub(super) struct Header {
     /// Sequence number and final length of the previous segment. The number is 0, which no segment
     /// has, if all earlier segments were purged.
     pub previous: Option<(u64, u64)>,
-    /// As [`Segment::relaxed`].
-    pub relaxed: bool,
+    /// As [`Segment::fsync_disabled`].
+    pub fsync_disabled: bool,
     /// Whether the file is recycled and may have stale bytes after the segment's end.
     pub recycled: bool,
 }
@@ -181,8 +190,8 @@ pub(super) struct Header {
 impl Header {
     pub fn encode(self) -> [u8; HEADER_BYTES] {
         let (previous_sequence, previous_len) = self.previous.unwrap_or((NO_PREVIOUS, 0));
-        let flags =
-            FLAG_RELAXED * u32::from(self.relaxed) + FLAG_RECYCLED * u32::from(self.recycled);
+        let flags = FLAG_FSYNC_DISABLED * u32::from(self.fsync_disabled)
+            + FLAG_RECYCLED * u32::from(self.recycled);
         let mut bytes = [0; HEADER_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
         bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
@@ -198,10 +207,14 @@ impl Header {
 
     fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, &'static str> {
         let read_u32 = |offset: usize| {
-            u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
+            u32::from_le_bytes(
+                bytes[offset..offset + 4].try_into().expect("the slice has four bytes"),
+            )
         };
         let read_u64 = |offset: usize| {
-            u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("eight bytes"))
+            u64::from_le_bytes(
+                bytes[offset..offset + 8].try_into().expect("the slice has eight bytes"),
+            )
         };
         if bytes[..8] != MAGIC {
             return Err("it does not begin like a segment");
@@ -210,12 +223,18 @@ impl Header {
             return Err("the checksum of its header does not match");
         }
         if read_u32(8) != VERSION {
-            return Err(OTHER_VERSION);
+            return Err(OTHER_VERSION_ERROR);
         }
         let previous = (read_u64(28) != NO_PREVIOUS).then(|| (read_u64(28), read_u64(36)));
-        let (relaxed, recycled) =
-            (read_u32(44) & FLAG_RELAXED != 0, read_u32(44) & FLAG_RECYCLED != 0);
-        Ok(Header { first: read_u64(12), sequence: read_u64(20), previous, relaxed, recycled })
+        let (fsync_disabled, recycled) =
+            (read_u32(44) & FLAG_FSYNC_DISABLED != 0, read_u32(44) & FLAG_RECYCLED != 0);
+        Ok(Header {
+            first: read_u64(12),
+            sequence: read_u64(20),
+            previous,
+            fsync_disabled,
+            recycled,
+        })
     }
 }
 
@@ -231,11 +250,12 @@ pub(super) fn spare_name(first: u64, sequence: u64) -> String {
 
 /// A parsed file name in a log directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Name {
+pub(super) enum LogFileName {
     Segment {
         first: u64,
         sequence: u64,
     },
+    /// A purged segment that is kept for recycling.
     Spare {
         sequence: u64,
     },
@@ -244,17 +264,17 @@ pub(super) enum Name {
 }
 
 /// Parses a file name. Returns `None` if it does not belong to a log.
-pub(super) fn parse_name(file_name: &str) -> Option<Name> {
+pub(super) fn parse_name(file_name: &str) -> Option<LogFileName> {
     let (stem, extension) = file_name.rsplit_once('.')?;
     if extension == "aof" && stem.len() == 20 && stem.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Some(Name::Legacy);
+        return Some(LogFileName::Legacy);
     }
     let (first, sequence) = stem.split_once('-')?;
     let (first, sequence) = (first.parse().ok()?, sequence.parse().ok()?);
     if segment_name(first, sequence) == file_name {
-        return Some(Name::Segment { first, sequence });
+        return Some(LogFileName::Segment { first, sequence });
     }
-    (spare_name(first, sequence) == file_name).then_some(Name::Spare { sequence })
+    (spare_name(first, sequence) == file_name).then_some(LogFileName::Spare { sequence })
 }
 
 #[cfg(test)]
@@ -266,16 +286,19 @@ mod tests {
         for (first, sequence) in [(0, 1), (u64::MAX, 2), (7, u64::MAX)] {
             assert_eq!(
                 parse_name(&segment_name(first, sequence)),
-                Some(Name::Segment { first, sequence })
+                Some(LogFileName::Segment { first, sequence })
             );
-            assert_eq!(parse_name(&spare_name(first, sequence)), Some(Name::Spare { sequence }));
+            assert_eq!(
+                parse_name(&spare_name(first, sequence)),
+                Some(LogFileName::Spare { sequence })
+            );
         }
         assert!(
             segment_name(9, 2) < segment_name(10, 1)
                 && segment_name(99, 1) < segment_name(u64::MAX, 1)
         );
         assert!(segment_name(9, 9) < segment_name(9, 10));
-        assert_eq!(parse_name("00000000000000000007.aof"), Some(Name::Legacy));
+        assert_eq!(parse_name("00000000000000000007.aof"), Some(LogFileName::Legacy));
         let padded = "00000000000000000001";
         for foreign in ["1.aof", "+0000000000000000001.aof", "", &format!("{padded}.rdb")] {
             assert_eq!(parse_name(foreign), None, "{foreign}");
@@ -288,8 +311,8 @@ mod tests {
     #[test]
     fn headers_round_trip_and_detect_bit_flips() {
         for previous in [None, Some((0, 0)), Some((7, u64::MAX))] {
-            for (relaxed, recycled) in [(false, false), (false, true), (true, false)] {
-                let header = Header { first: 12, sequence: 3, previous, relaxed, recycled };
+            for (fsync_disabled, recycled) in [(false, false), (false, true), (true, false)] {
+                let header = Header { first: 12, sequence: 3, previous, fsync_disabled, recycled };
                 let bytes = header.encode();
                 assert_eq!(Header::decode(&bytes), Ok(header));
                 for bit in 0..HEADER_BYTES * 8 {

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use super::archive;
 use super::error::LogError;
-use super::mark;
-use super::record::{self, Kind, Record};
+use super::purge_mark;
+use super::record::{self, Record, StoredKind};
 use super::recover::is_proven_synced;
-use super::segment::{HEADER_BYTES, Header, Name, OTHER_VERSION, Segment, parse_name};
+use super::segment::{HEADER_BYTES, Header, LogFileName, OTHER_VERSION_ERROR, Segment, parse_name};
 use crate::disk::{Disk, OpenMode};
-use crate::frame::{Reader, Step};
+use crate::frame::{ReadStep, Reader};
 
 /// A record in a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,8 +49,8 @@ impl LogTail {
     /// are skipped.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] or [`LogError::Segment`] for corruption that would keep a node from
-    /// starting, [`LogError::Foreign`], or [`LogError::Io`].
+    /// [`LogError::Corrupt`] or [`LogError::InvalidSegment`] for corruption that would keep a node
+    /// from starting, [`LogError::UnknownFile`], or [`LogError::Io`].
     pub fn read(&mut self, mut visit: impl FnMut(LogItem)) -> Result<(), LogError> {
         self.read_while(|item| {
             visit(item);
@@ -64,20 +64,20 @@ impl LogTail {
     /// As [`LogTail::read`].
     pub fn read_while(&mut self, mut visit: impl FnMut(LogItem) -> bool) -> Result<(), LogError> {
         let (disk, dir) = (self.disk.clone(), self.dir.clone());
-        let names = self.names()?;
+        let names = self.segments_to_read()?;
         // An archive may have more segments than a process may have open files.
-        let opened = names.into_iter().map(|name| open(&disk, &dir, name));
+        let opened = names.into_iter().map(|name| open_segment(&disk, &dir, name));
         let mut segments = opened.filter_map(Result::transpose).peekable();
         while let Some(segment) = segments.next().transpose()? {
             let next = match segments.peek() {
-                Some(Ok(next)) => Some(next.header()?),
+                Some(Ok(next)) => Some(next.read_header()?),
                 Some(Err(_)) | None => None,
             };
-            let header = match segment.header()? {
+            let header = match segment.read_header()? {
                 Ok(header) => header,
                 // It is being created.
                 Err(_) if next.is_none() => break,
-                Err(detail) => return Err(LogError::segment(segment.path(), detail)),
+                Err(detail) => return Err(LogError::invalid_segment(segment.path(), detail)),
             };
             let start_offset = match self.cursor {
                 Some((sequence, offset)) if sequence == segment.sequence => offset,
@@ -90,7 +90,7 @@ impl LogTail {
                 StopReason::EndOfFile => "it is cut short",
                 StopReason::Invalid(detail) => detail,
             };
-            if !header.relaxed && !may_end(&segment, end, next.and_then(Result::ok))? {
+            if !header.fsync_disabled && !is_valid_end(&segment, end, next.and_then(Result::ok))? {
                 return Err(LogError::corrupt(segment.path(), end, detail));
             }
         }
@@ -98,19 +98,22 @@ impl LogTail {
     }
 
     /// First index and sequence number of the segments to read, in log order.
-    fn names(&self) -> Result<Vec<(u64, u64)>, LogError> {
+    fn segments_to_read(&self) -> Result<Vec<(u64, u64)>, LogError> {
         let mut names = Vec::new();
         for name in
             self.disk.list(&self.dir).map_err(LogError::io("list the directory", &self.dir))?
         {
             match parse_name(&name) {
-                Some(Name::Segment { first, sequence: life }) => names.push((first, life)),
-                Some(Name::Spare { .. }) => {}
-                Some(Name::Legacy) => {
-                    return Err(LogError::segment(&self.dir.join(name), OTHER_VERSION));
+                Some(LogFileName::Segment { first, sequence: life }) => names.push((first, life)),
+                Some(LogFileName::Spare { .. }) => {}
+                Some(LogFileName::Legacy) => {
+                    return Err(LogError::invalid_segment(
+                        &self.dir.join(name),
+                        OTHER_VERSION_ERROR,
+                    ));
                 }
-                None if name == mark::FILE_NAME || archive::is_auxiliary_file(&name) => {}
-                None => return Err(LogError::Foreign { path: self.dir.join(name) }),
+                None if name == purge_mark::FILE_NAME || archive::is_auxiliary_file(&name) => {}
+                None => return Err(LogError::UnknownFile { path: self.dir.join(name) }),
             }
         }
         names.sort_unstable();
@@ -125,7 +128,11 @@ impl LogTail {
 }
 
 /// Opens a segment. Returns `None` if it has been purged since the directory was listed.
-fn open(disk: &Arc<dyn Disk>, dir: &Path, name: (u64, u64)) -> Result<Option<Segment>, LogError> {
+fn open_segment(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    name: (u64, u64),
+) -> Result<Option<Segment>, LogError> {
     match Segment::open(disk, dir, name, OpenMode::Read) {
         Ok(segment) => Ok(Some(segment)),
         Err(LogError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -152,8 +159,8 @@ fn read_segment(
     let mut reader = Reader::new(&*segment.file.file, segment.sequence, start_offset, end);
     loop {
         let item = match reader.next().map_err(LogError::io("read the segment", segment.path()))? {
-            Step::Frame { offset, body } => match record::decode(body) {
-                Ok((header, _)) if header.kind == Kind::Truncate => {
+            ReadStep::Frame { offset, body } => match record::decode(body) {
+                Ok((header, _)) if header.kind == StoredKind::Truncate => {
                     LogItem::Truncated { from: header.index }
                 }
                 Ok((header, payload)) => LogItem::Record(
@@ -161,8 +168,8 @@ fn read_segment(
                 ),
                 Err(detail) => return Ok((offset, StopReason::Invalid(detail))),
             },
-            Step::End => return Ok((end, StopReason::EndOfFile)),
-            Step::Invalid(detail) => return Ok((reader.offset(), StopReason::Invalid(detail))),
+            ReadStep::End => return Ok((end, StopReason::EndOfFile)),
+            ReadStep::Invalid(detail) => return Ok((reader.offset(), StopReason::Invalid(detail))),
         };
         if !visit(item) {
             return Ok((reader.offset(), StopReason::Visitor));
@@ -172,7 +179,7 @@ fn read_segment(
 
 /// Whether a segment's records may end at `end`: at the length that the next header records or, in
 /// the newest segment, where no later record proves that more had been synced.
-fn may_end(segment: &Segment, end: u64, next: Option<Header>) -> Result<bool, LogError> {
+fn is_valid_end(segment: &Segment, end: u64, next: Option<Header>) -> Result<bool, LogError> {
     match next.map(|next| next.previous) {
         Some(Some((sequence, len))) if sequence == segment.sequence => Ok(end >= len),
         Some(_) => Ok(true),

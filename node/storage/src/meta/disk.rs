@@ -25,8 +25,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::compact::Compactor;
 use super::{Meta, MetaError, MetaPairs};
-use crate::disk::{Disk, DiskFile, OpenMode, parent, redirty, replace_file};
-use crate::frame::{self, FramePosition, Reader, Step};
+use crate::disk::{Disk, DiskFile, OpenMode, parent, replace_file, rewrite_in_place};
+use crate::frame::{self, FramePosition, ReadStep, Reader};
 
 const MAGIC: [u8; 12] = *b"QUORMET\n\x01\0\0\0";
 const FILE_NUMBER: u64 = 0;
@@ -72,12 +72,14 @@ struct State {
     /// Minimum file length for a compaction.
     compact_min_len: u64,
     /// During a compaction, the changes that the new file does not have yet.
-    pending: Option<Vec<Change>>,
+    compaction_backlog: Option<Vec<Change>>,
+    /// The first write or sync error, after which all changes fail.
     failure: Option<String>,
 }
 
 /// A put or a delete.
 struct Change {
+    /// `PUT` or `DELETE`.
     op: u8,
     key: Vec<u8>,
     value: Vec<u8>,
@@ -96,14 +98,14 @@ impl DiskMeta {
     /// # Errors
     /// [`MetaError::Corrupt`] or [`MetaError::Io`].
     pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<DiskMeta, MetaError> {
-        DiskMeta::open_with(disk, dir, Compaction::Inline)
+        DiskMeta::open_with_compaction(disk, dir, Compaction::Inline)
     }
 
     /// Like [`DiskMeta::open`], with a choice of where compaction runs.
     ///
     /// # Errors
     /// As [`DiskMeta::open`].
-    pub fn open_with(
+    pub fn open_with_compaction(
         disk: Arc<dyn Disk>,
         dir: &Path,
         compaction: Compaction,
@@ -125,7 +127,7 @@ impl DiskMeta {
         state.len += frame.len() as u64;
         state.change_count += 1;
         state.apply(op, key, value);
-        if let Some(pending) = &mut state.pending {
+        if let Some(pending) = &mut state.compaction_backlog {
             pending.push(Change { op, key: key.to_vec(), value: value.to_vec() });
         }
         let is_due = compact::is_due(&state);
@@ -236,14 +238,14 @@ fn open_state(disk: &dyn Disk, path: &Path) -> io::Result<Result<State, MetaErro
         live_bytes: MAGIC.len() as u64,
         change_count: 0,
         synced_count: 0,
-        compact_min_len: compact::BYTES_MIN,
-        pending: None,
+        compact_min_len: compact::FILE_BYTES_MIN,
+        compaction_backlog: None,
         failure: None,
     };
     if let Err(detail) = replay(&mut state)? {
         return Ok(Err(MetaError::Corrupt { path: path.to_owned(), detail }));
     }
-    redirty(state.file.as_ref(), 0..state.len)?;
+    rewrite_in_place(state.file.as_ref(), 0..state.len)?;
     state.file.sync_data()?;
     disk.sync_dir(parent(path))?;
     Ok(Ok(state))
@@ -263,16 +265,22 @@ fn replay(state: &mut State) -> io::Result<Result<(), String>> {
     let mut reader = Reader::new(state.file.as_ref(), FILE_NUMBER, MAGIC.len() as u64, state.len);
     loop {
         match reader.next()? {
-            Step::Frame { offset, body } => match decode(body) {
+            ReadStep::Frame { offset, body } => match decode(body) {
                 Some((op, key, value)) => changes.push((op, key.to_vec(), value.to_vec())),
                 None => return Ok(Err(format!("the record at byte {offset} is invalid"))),
             },
-            Step::End => break,
-            Step::Invalid(detail) => {
+            ReadStep::End => break,
+            ReadStep::Invalid(detail) => {
                 let invalid_offset = reader.offset();
                 let plausible = |_, body: &[u8]| decode(body).is_some();
                 let file = state.file.as_ref();
-                if frame::any_valid(file, FILE_NUMBER, invalid_offset + 1, state.len, plausible)? {
+                if frame::has_valid_frame(
+                    file,
+                    FILE_NUMBER,
+                    invalid_offset + 1,
+                    state.len,
+                    plausible,
+                )? {
                     return Ok(Err(format!(
                         "the record at byte {invalid_offset} is damaged: {detail}"
                     )));
@@ -283,7 +291,7 @@ fn replay(state: &mut State) -> io::Result<Result<(), String>> {
     }
     let valid_len = reader.offset();
     if valid_len < state.len {
-        tracing::warn!(offset = valid_len, "cutting the torn end of the metadata");
+        tracing::warn!(offset = valid_len, "truncating a torn tail of the metadata file");
         state.file.set_len(valid_len)?;
         state.len = valid_len;
     }
@@ -309,12 +317,12 @@ fn encode(buffer: &mut Vec<u8>, op: u8, key: &[u8], value: &[u8], offset: u64) {
     buffer.extend_from_slice(&(key.len() as u32).to_le_bytes());
     buffer.extend_from_slice(key);
     buffer.extend_from_slice(value);
-    frame::finish(buffer, start, FramePosition { file: FILE_NUMBER, offset });
+    frame::finish(buffer, start, FramePosition { file_number: FILE_NUMBER, offset });
 }
 
 fn decode(body: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (fixed, rest) = body.split_at_checked(5)?;
-    let key_len = u32::from_le_bytes(fixed[1..].try_into().expect("four bytes"));
+    let key_len = u32::from_le_bytes(fixed[1..].try_into().expect("the slice has four bytes"));
     let (key, value) = rest.split_at_checked(key_len as usize)?;
     let is_valid = fixed[0] == PUT || (fixed[0] == DELETE && value.is_empty());
     is_valid.then_some((fixed[0], key, value))

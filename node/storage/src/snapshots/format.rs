@@ -14,6 +14,7 @@ pub(super) const CHECKSUM_BYTES: u64 = 8;
 /// value.
 const HEADER_PREFIX: &[u8; 27] = b"REDIS0010\xfa\x0fquoris-snapshot\x80";
 const VERSION: u32 = 1;
+/// The format version, index and term.
 const FIXED_BYTES: usize = 20;
 
 /// Upper bound of the auxiliary field. A larger length indicates corruption.
@@ -56,7 +57,8 @@ pub(super) fn read_header(file: &dyn DiskFile) -> io::Result<Result<Layout, &'st
     if prefix != HEADER_PREFIX {
         return Ok(Err("it does not begin like a snapshot of this program"));
     }
-    let field_len = u32::from_be_bytes(field_len.try_into().expect("four bytes")) as usize;
+    let field_len =
+        u32::from_be_bytes(field_len.try_into().expect("the slice has four bytes")) as usize;
     if field_len > FIELD_BYTES_MAX || field_offset + field_len as u64 + CHECKSUM_BYTES > len {
         return Ok(Err("its lengths do not add up"));
     }
@@ -72,18 +74,18 @@ pub(super) fn read_header(file: &dyn DiskFile) -> io::Result<Result<Layout, &'st
 /// Decodes the value of the auxiliary field, starting at the version.
 fn decode_meta(field: &[u8]) -> Option<SnapshotMeta> {
     let (fixed, rest) = field.split_at_checked(FIXED_BYTES)?;
-    let (group, rest) = take_part(rest)?;
-    let (membership, rest) = take_part(rest)?;
+    let (group, rest) = split_length_prefixed(rest)?;
+    let (membership, rest) = split_length_prefixed(rest)?;
     let group = String::from_utf8(group.to_vec()).ok()?;
     let membership = Bytes::copy_from_slice(membership);
     let u64_at = |offset: usize| {
-        u64::from_le_bytes(fixed[offset..offset + 8].try_into().expect("eight bytes"))
+        u64::from_le_bytes(fixed[offset..offset + 8].try_into().expect("the slice has eight bytes"))
     };
     let (index, term) = (u64_at(4), u64_at(12));
     rest.is_empty().then_some(SnapshotMeta { group, index, term, membership })
 }
 
-fn take_part(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_length_prefixed(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = bytes.split_first_chunk::<4>()?;
     rest.split_at_checked(u32::from_le_bytes(*len) as usize)
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quoris_types::{CRC64, Crc64Digest};
 
 use super::format::CHECKSUM_BYTES;
-use super::writer::append;
+use super::writer::append_with_periodic_sync;
 use super::{SnapshotError, SnapshotFile, Snapshots, io_error};
 use crate::disk::{DiskFile, OpenMode};
 
@@ -19,19 +19,20 @@ pub struct PartialSnapshot {
     received: u64,
     /// Checksum of all but the last eight bytes received, which may be the stored checksum.
     digest: Crc64Digest,
+    /// The last eight bytes received.
     tail: Vec<u8>,
 }
 
 impl PartialSnapshot {
     pub(super) fn begin(
         snapshots: Snapshots,
-        transfer: u64,
+        transfer_id: u64,
     ) -> Result<PartialSnapshot, SnapshotError> {
-        let path = snapshots.dir.join(format!("{transfer:016x}.partial"));
+        let path = snapshots.dir.join(format!("{transfer_id:016x}.partial"));
         let file = snapshots.disk.open(&path, OpenMode::Truncate);
         let file = file.map_err(io_error("create the file", &path))?;
-        let (digest, last) = (CRC64.digest(), Vec::new());
-        Ok(PartialSnapshot { snapshots, path, file, received: 0, digest, tail: last })
+        let (digest, tail) = (CRC64.digest(), Vec::new());
+        Ok(PartialSnapshot { snapshots, path, file, received: 0, digest, tail })
     }
 
     /// Bytes received so far, which is the offset of the next chunk.
@@ -50,7 +51,7 @@ impl PartialSnapshot {
             return Err(SnapshotError::Gap { path, offset, expected });
         }
         // After a failed sync, the bytes written earlier cannot be trusted either.
-        let written = append(&*self.file, chunk, offset).inspect_err(|_| {
+        let written = append_with_periodic_sync(&*self.file, chunk, offset).inspect_err(|_| {
             (self.received, self.digest, self.tail) = (0, CRC64.digest(), Vec::new());
         });
         written.map_err(io_error("write the file", &self.path))?;
@@ -77,14 +78,14 @@ impl PartialSnapshot {
     /// durably installs it as a snapshot.
     ///
     /// # Errors
-    /// [`SnapshotError::Corrupt`], [`SnapshotError::Foreign`] or [`SnapshotError::Io`]. The
+    /// [`SnapshotError::Corrupt`], [`SnapshotError::WrongGroup`] or [`SnapshotError::Io`]. The
     /// transfer must then be restarted.
-    pub fn finish(self, announced: u64) -> Result<SnapshotFile, SnapshotError> {
-        let PartialSnapshot { snapshots, path, file, digest, tail: last, .. } = self;
-        let stored = <[u8; 8]>::try_from(&last[..]).map_or(0, u64::from_le_bytes);
+    pub fn finish(self, announced_checksum: u64) -> Result<SnapshotFile, SnapshotError> {
+        let PartialSnapshot { snapshots, path, file, digest, tail, .. } = self;
+        let stored = <[u8; 8]>::try_from(&tail[..]).map_or(0, u64::from_le_bytes);
         let detail = if digest.finalize() != stored {
             "its checksum does not match"
-        } else if stored != announced {
+        } else if stored != announced_checksum {
             "it is not the file that the sender announced"
         } else {
             return snapshots.install(Arc::from(file), &path);

@@ -32,16 +32,16 @@ impl SnapshotFile {
         let mut input = Cursor { file: self, offset: self.state_offset };
         let (mut preamble, mut db) = (Preamble::default(), 0);
         loop {
-            match input.array::<1>()?[0] {
+            match input.read_array::<1>()?[0] {
                 AUXILIARY => {
-                    let (name, value) = (input.string()?, input.string()?);
-                    preamble.set(&name, value).ok_or_else(|| input.malformed())?;
+                    let (name, value) = (input.read_string()?, input.read_string()?);
+                    preamble.set_auxiliary_field(&name, value).ok_or_else(|| input.malformed())?;
                 }
-                FUNCTION => drop(input.string()?),
-                SELECT_DATABASE => db = input.length()?,
+                FUNCTION => drop(input.read_string()?),
+                SELECT_DATABASE => db = input.read_length()?,
                 DATABASE_SIZES => {
-                    input.length()?;
-                    input.length()?;
+                    input.read_length()?;
+                    input.read_length()?;
                     preamble.databases.push(db.try_into().map_err(|_| input.malformed())?);
                 }
                 _ => return Ok(preamble),
@@ -51,7 +51,7 @@ impl SnapshotFile {
 }
 
 impl Preamble {
-    fn set(&mut self, name: &[u8], value: Vec<u8>) -> Option<()> {
+    fn set_auxiliary_field(&mut self, name: &[u8], value: Vec<u8>) -> Option<()> {
         match name {
             b"quoris-hash-seed" => self.hash_seed = value.try_into().ok()?,
             b"quoris-slots" => self.slot_states = String::from_utf8(value).ok()?,
@@ -64,6 +64,7 @@ impl Preamble {
     }
 }
 
+/// Reads RDB-encoded values from a snapshot file.
 struct Cursor<'a> {
     file: &'a SnapshotFile,
     offset: u64,
@@ -74,7 +75,7 @@ impl Cursor<'_> {
         corrupt(&self.file.path, &format!("malformed record before byte {}", self.offset))
     }
 
-    fn bytes(&mut self, len: u64) -> Result<Vec<u8>, SnapshotError> {
+    fn read_bytes(&mut self, len: u64) -> Result<Vec<u8>, SnapshotError> {
         if len > self.file.len.saturating_sub(self.offset) {
             return Err(self.malformed());
         }
@@ -84,33 +85,33 @@ impl Cursor<'_> {
         Ok(bytes)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], SnapshotError> {
-        Ok(self.bytes(N as u64)?.try_into().expect("N bytes were read"))
+    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], SnapshotError> {
+        Ok(self.read_bytes(N as u64)?.try_into().expect("N bytes were read"))
     }
 
-    fn length(&mut self) -> Result<u64, SnapshotError> {
-        let [first] = self.array()?;
-        self.length_after(first)
+    fn read_length(&mut self) -> Result<u64, SnapshotError> {
+        let [first] = self.read_array()?;
+        self.read_length_after(first)
     }
 
-    fn length_after(&mut self, first: u8) -> Result<u64, SnapshotError> {
+    fn read_length_after(&mut self, first: u8) -> Result<u64, SnapshotError> {
         Ok(match first {
             0..0x40 => first.into(),
-            0x40..0x80 => u16::from_be_bytes([first & 0x3f, self.array::<1>()?[0]]).into(),
-            0x80 => u32::from_be_bytes(self.array()?).into(),
-            0x81 => u64::from_be_bytes(self.array()?),
+            0x40..0x80 => u16::from_be_bytes([first & 0x3f, self.read_array::<1>()?[0]]).into(),
+            0x80 => u32::from_be_bytes(self.read_array()?).into(),
+            0x81 => u64::from_be_bytes(self.read_array()?),
             _ => return Err(self.malformed()),
         })
     }
 
-    fn string(&mut self) -> Result<Vec<u8>, SnapshotError> {
-        let integer: i32 = match self.array()? {
-            [0xc0] => i8::from_le_bytes(self.array()?).into(),
-            [0xc1] => i16::from_le_bytes(self.array()?).into(),
-            [0xc2] => i32::from_le_bytes(self.array()?),
+    fn read_string(&mut self) -> Result<Vec<u8>, SnapshotError> {
+        let integer: i32 = match self.read_array()? {
+            [0xc0] => i8::from_le_bytes(self.read_array()?).into(),
+            [0xc1] => i16::from_le_bytes(self.read_array()?).into(),
+            [0xc2] => i32::from_le_bytes(self.read_array()?),
             [first] => {
-                let len = self.length_after(first)?;
-                return self.bytes(len);
+                let len = self.read_length_after(first)?;
+                return self.read_bytes(len);
             }
         };
         Ok(integer.to_string().into_bytes())

@@ -43,7 +43,7 @@ impl SnapshotWriter {
     /// # Errors
     /// [`SnapshotError::Io`].
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
-        if let Err(error) = append(&*self.file, bytes, self.len) {
+        if let Err(error) = append_with_periodic_sync(&*self.file, bytes, self.len) {
             discard(&self.snapshots, &self.path);
             return Err(io_error("write the snapshot", &self.path)(error));
         }
@@ -80,7 +80,11 @@ impl SnapshotWriter {
 }
 
 /// Appends to a file of `len` bytes, with a sync every [`SYNC_INTERVAL_BYTES`].
-pub(super) fn append(file: &dyn DiskFile, bytes: &[u8], len: u64) -> io::Result<()> {
+pub(super) fn append_with_periodic_sync(
+    file: &dyn DiskFile,
+    bytes: &[u8],
+    len: u64,
+) -> io::Result<()> {
     file.write_all_at(bytes, len)?;
     let is_due = (len + bytes.len() as u64) / SYNC_INTERVAL_BYTES > len / SYNC_INTERVAL_BYTES;
     if is_due { file.sync_data() } else { Ok(()) }

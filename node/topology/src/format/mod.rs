@@ -59,6 +59,7 @@ pub struct PeerHealth {
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     pub topology: &'a Topology,
+    /// Leader notifications that may be newer than the topology.
     pub hints: &'a LeaderHints,
     /// The local node.
     pub myself: NodeId,

@@ -17,7 +17,7 @@ const B: &str = "1f3c00835284f9524e77034cf9d63ab78ea6afa8";
 const C: &str = "e83b2519cabfab7f416d579c4b85d58e76c3faa0";
 
 fn id(text: &str) -> NodeId {
-    text.parse().expect("40 digits")
+    text.parse().expect("the ID has 40 hex digits")
 }
 
 fn shard(number: u8) -> ShardId {
@@ -56,7 +56,7 @@ fn cluster() -> Topology {
         nodes.join(","),
         shards.join(",")
     );
-    let plan = Plan::from_json(json.as_bytes()).expect("a valid plan");
+    let plan = Plan::from_json(json.as_bytes()).expect("the plan is valid");
     let mut topology = Topology::from_plan(&plan);
     for shard in &mut topology.shards {
         shard.leader = shard.nominal_leader();
@@ -81,13 +81,13 @@ fn with_view<T>(
     query(&View { topology, hints: &hints, myself: id(A), preferred, tls: false, health })
 }
 
-fn show_nodes(view: &View<'_>) -> String {
+fn format_nodes(view: &View<'_>) -> String {
     view.nodes()
 }
 
 #[test]
 fn nodes_lists_healthy_cluster() {
-    let text = with_view(&cluster(), EndpointType::Ip, &healthy, show_nodes);
+    let text = with_view(&cluster(), EndpointType::Ip, &healthy, format_nodes);
     assert_eq!(
         text,
         "1f3c00835284f9524e77034cf9d63ab78ea6afa8 127.0.0.1:27432@37432,h2.example master - 0 1795241843394 2 connected 5461-10922\n\
@@ -100,7 +100,8 @@ fn nodes_lists_healthy_cluster() {
 #[test]
 fn nodes_shows_failures_and_slot_gaps() {
     let mut topology = cluster();
-    let slots = [7, 9, 10].map(|number| SlotRange::new(number, number).expect("a slot"));
+    let slots = [7, 9, 10]
+        .map(|number| SlotRange::new(number, number).expect("the slot number is in range"));
     topology.apply(Change::ReleaseSlots { shard: shard(1), slots: slots.into() });
     let health = |node| match node {
         node if node == id(B) => PeerHealth {
@@ -112,7 +113,7 @@ fn nodes_shows_failures_and_slot_gaps() {
         node if node == id(C) => PeerHealth { liveness: Liveness::Suspected, ..healthy(node) },
         node => healthy(node),
     };
-    let text = with_view(&topology, EndpointType::Ip, &health, show_nodes);
+    let text = with_view(&topology, EndpointType::Ip, &health, format_nodes);
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(
         lines[0],
@@ -127,14 +128,14 @@ fn nodes_shows_failures_and_slot_gaps() {
 fn nodes_shows_empty_host_on_single_node() {
     let address = crate::Address { port: 27440, bus_port: 37440, ..crate::Address::default() };
     let plan = Plan::single_node(crate::ClusterId::new([1; 20]), id(A), shard(1), address);
-    let topology = Topology::from_plan(&plan.expect("a valid plan"));
+    let topology = Topology::from_plan(&plan.expect("the plan is valid"));
     let health = |_| PeerHealth::default();
-    let text = with_view(&topology, EndpointType::Ip, &health, show_nodes);
+    let text = with_view(&topology, EndpointType::Ip, &health, format_nodes);
     assert_eq!(
         text,
         "77fa4b83c0ece5b2d262f7dff96db5b5a7d82535 :27440@37440 myself,master - 0 0 1 connected 0-16383\n"
     );
-    let slots = with_view(&topology, EndpointType::Ip, &health, show_slots);
+    let slots = with_view(&topology, EndpointType::Ip, &health, format_slots);
     assert_eq!(slots, ["0-16383 [ 27440 77fa]"]);
 }
 
@@ -154,19 +155,19 @@ fn replicas_uses_nodes_line_format() {
     assert_eq!(query(unknown_id), Err(format!("Unknown node {unknown_id}")));
 }
 
-/// An entry on one line: `start-end [endpoint port id key=value…]…`, with the
-/// first digits of the id and `nil` for null.
-fn show_slots(view: &View<'_>) -> Vec<String> {
+/// Formats each entry on one line: `start-end [endpoint port id key=value…]…`, with the first four
+/// digits of the ID and `nil` for null.
+fn format_slots(view: &View<'_>) -> Vec<String> {
     let node = |node: &SlotsNode<'_>| {
         let pairs: String =
             node.metadata.iter().map(|(name, value)| [" ", name, "=", value].concat()).collect();
         let id = &node.id.to_string()[..4];
         format!(" [{} {} {id}{pairs}]", node.endpoint.unwrap_or("nil"), node.port)
     };
-    let show = |entry: &SlotsEntry<'_>| {
+    let format_entry = |entry: &SlotsEntry<'_>| {
         entry.range.to_string() + &entry.nodes.iter().map(node).collect::<String>()
     };
-    view.slots().iter().map(show).collect()
+    view.slots().iter().map(format_entry).collect()
 }
 
 #[test]
@@ -198,7 +199,7 @@ fn slots_uses_preferred_endpoint_and_lists_others_as_metadata() {
         ),
     ];
     for (preferred, expected) in table {
-        let actual = with_view(&cluster(), preferred, &healthy, show_slots);
+        let actual = with_view(&cluster(), preferred, &healthy, format_slots);
         assert_eq!(actual, expected, "{preferred:?}");
     }
 }
@@ -209,22 +210,22 @@ fn slots_omits_failed_and_empty_replicas() {
     let empty = |node| PeerHealth { offset: 0, ..healthy(node) };
     let health: [&dyn Fn(NodeId) -> PeerHealth; 2] = [&failed, &empty];
     for health in health {
-        let actual = with_view(&cluster(), EndpointType::Ip, health, show_slots);
+        let actual = with_view(&cluster(), EndpointType::Ip, health, format_slots);
         assert_eq!(actual[0], "0-5460 [127.0.0.1 27431 77fa hostname=h1.example]");
     }
 }
 
-fn show_fields(fields: &[(&'static str, Field)]) -> String {
-    let show = |(name, value): &(&str, Field)| match value {
+fn format_fields(fields: &[(&'static str, Field)]) -> String {
+    let format_entry = |(name, value): &(&str, Field)| match value {
         Field::Text(text) => format!("{name}={text}"),
         Field::Integer(number) => format!("{name}:{number}"),
     };
-    fields.iter().map(show).collect::<Vec<_>>().join(" ")
+    fields.iter().map(format_entry).collect::<Vec<_>>().join(" ")
 }
 
-fn show_shards(view: &View<'_>) -> Vec<(String, Vec<String>)> {
+fn format_shards(view: &View<'_>) -> Vec<(String, Vec<String>)> {
     let nodes =
-        |entry: &ShardEntry<'_>| entry.nodes.iter().map(|n| show_fields(&n.fields())).collect();
+        |entry: &ShardEntry<'_>| entry.nodes.iter().map(|n| format_fields(&n.fields())).collect();
     let slots =
         |entry: &ShardEntry<'_>| entry.slots.iter().map(ToString::to_string).collect::<Vec<_>>();
     view.shards().iter().map(|entry| (slots(entry).join(" "), nodes(entry))).collect()
@@ -240,7 +241,7 @@ fn shards_list_every_node_with_its_health() {
         node if node == id(B) => PeerHealth { liveness: Liveness::Failed, ..healthy(node) },
         node => healthy(node),
     };
-    let actual = with_view(&topology, EndpointType::Hostname, &health, show_shards);
+    let actual = with_view(&topology, EndpointType::Hostname, &health, format_shards);
     let expected: [(&str, &[&str]); 3] = [
         (
             "0-5460",
@@ -267,7 +268,7 @@ fn shards_list_every_node_with_its_health() {
         assert_eq!(nodes, expected_nodes);
     }
     assert_eq!(actual.len(), 3);
-    let unknown = with_view(&topology, EndpointType::UnknownEndpoint, &health, show_shards);
+    let unknown = with_view(&topology, EndpointType::UnknownEndpoint, &health, format_shards);
     assert!(unknown[0].1[0].contains(" endpoint= hostname=h1.example "));
 }
 
@@ -301,13 +302,13 @@ fn info_matches_redis() {
     assert_eq!(text, expected);
 }
 
-/// A cluster with the health of its nodes, and the first five values of
-/// `CLUSTER INFO`.
+/// A test case: its name, the topology, the health of its nodes, and the expected first five values
+/// of `CLUSTER INFO`.
 type InfoCase<'a> = (&'a str, Topology, &'a dyn Fn(NodeId) -> PeerHealth, [&'a str; 5]);
 
 #[test]
 fn cluster_state_reflects_slot_coverage() {
-    let first_slot = Vec::from([SlotRange::new(0, 0).expect("a slot")]);
+    let first_slot = Vec::from([SlotRange::new(0, 0).expect("the slot number is in range")]);
     let release = Change::ReleaseSlots { shard: shard(1), slots: first_slot };
     let mut gap = cluster();
     gap.apply(release);
@@ -347,9 +348,9 @@ fn tls_clients_get_tls_ports() {
         tls: true,
         health: &healthy,
     };
-    assert_eq!(show_slots(&view)[2], "10923-16383 [127.0.0.1 17433 e83b]");
+    assert_eq!(format_slots(&view)[2], "10923-16383 [127.0.0.1 17433 e83b]");
     assert!(view.nodes().contains(" 127.0.0.1:17433@37433 master "));
-    assert!(show_slots(&view)[1].contains(" 27432 "), "a node without TLS keeps its port");
+    assert!(format_slots(&view)[1].contains(" 27432 "), "a node without TLS keeps its port");
 }
 
 #[test]
@@ -371,7 +372,7 @@ fn leader_hint_is_reported_immediately() {
     assert!(lines[1].ends_with(" master - 0 1795241843394 1 connected 0-5460"), "{text}");
     assert!(lines[2].contains(" myself,slave 4cee7a3954f9f630f58189dfd21a46556c358879 "), "{text}");
     assert!(
-        show_slots(&view)[0].starts_with("0-5460 [127.0.0.1 27434 4cee] [127.0.0.1 27431 77fa")
+        format_slots(&view)[0].starts_with("0-5460 [127.0.0.1 27434 4cee] [127.0.0.1 27431 77fa")
     );
 }
 
@@ -385,9 +386,9 @@ fn links_matches_redis() {
         send_buffer_used,
     };
     assert_eq!(
-        show_fields(&link(Direction::To, 0).fields()),
+        format_fields(&link(Direction::To, 0).fields()),
         "direction=to node=e83b2519cabfab7f416d579c4b85d58e76c3faa0 create-time:1795241836467 events=r send-buffer-allocated:5114 send-buffer-used:0"
     );
-    let busy = show_fields(&link(Direction::From, 9).fields());
+    let busy = format_fields(&link(Direction::From, 9).fields());
     assert!(busy.starts_with("direction=from ") && busy.contains(" events=rw "), "{busy}");
 }

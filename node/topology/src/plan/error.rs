@@ -1,4 +1,5 @@
-//! Plan validation errors and warnings, with messages for the operator.
+//! Errors and warnings from validating a cluster's bootstrap plan (its initial nodes, shards and
+//! slots), with messages for the operator.
 
 use alloc::string::String;
 use core::fmt;

@@ -1,9 +1,10 @@
 //! Invitations, with which a node joins a running cluster.
 //!
-//! An invitation is a [`Plan`] that describes the current cluster and names one [`Invitee`]. The
-//! node handles it like the plan of a new cluster, except that the Raft groups already exist and
-//! are not bootstrapped again. The one exception is a new shard whose first member is the invitee.
-//! The topology decides whether that applies; the invitee never infers it.
+//! An invitation is a [`Plan`] (a list of nodes, shards and slots) that describes the current
+//! cluster and names one [`Invitee`]. The node handles it like the bootstrap plan of a new cluster,
+//! except that the Raft groups already exist and are not bootstrapped again. The one exception is a
+//! new shard whose first member is the invitee. The topology decides whether that applies; the
+//! invitee never infers it.
 
 use alloc::vec::Vec;
 

@@ -12,9 +12,10 @@
 //!
 //! In transit the plan is encrypted for its recipient; see [`PlanKey`].
 //!
-//! Order is significant: the first node bootstraps the topology group, and the first member of each
-//! shard bootstraps that shard's group. The plan contains the cluster bus secret, which is never
-//! stored in the replicated topology; see [`Plan::without_secret`].
+//! Order is significant: the first node bootstraps the topology group (the Raft group that stores
+//! cluster metadata), and the first member of each shard bootstraps that shard's group. The plan
+//! contains the cluster bus secret, which is never stored in the replicated topology; see
+//! [`Plan::without_secret`].
 
 mod error;
 mod invitation;
@@ -136,7 +137,7 @@ impl Plan {
         self.check_slots()?;
         self.check_voters()?;
         self.check_invitee()?;
-        Ok(self.shards.iter().flat_map(|shard| self.warnings_of(shard)).collect())
+        Ok(self.shards.iter().flat_map(|shard| self.shard_warnings(shard)).collect())
     }
 
     fn check_nodes(&self) -> Result<(), PlanError> {
@@ -187,7 +188,7 @@ impl Plan {
             if !shards.insert(shard.id) {
                 return Err(PlanError::DuplicateShard(shard.id));
             }
-            check_members_of(shard, &shard_by_node, &mut seen_members)?;
+            check_shard_members(shard, &shard_by_node, &mut seen_members)?;
         }
         match self.nodes.iter().find(|node| !seen_members.contains(&node.id)) {
             Some(node) => Err(PlanError::NodeWithoutShard(node.id)),
@@ -232,18 +233,19 @@ impl Plan {
         invitee.seed().map(drop).ok_or(PlanError::InvalidSeed)
     }
 
-    fn warnings_of(&self, shard: &PlannedShard) -> Vec<PlanWarning> {
-        let members = shard.members.len();
+    fn shard_warnings(&self, shard: &PlannedShard) -> Vec<PlanWarning> {
+        let member_count = shard.members.len();
         let mut warnings = vec![];
-        if members.is_multiple_of(2) {
-            warnings.push(PlanWarning::EvenShard { shard: shard.id, members });
+        if member_count.is_multiple_of(2) {
+            warnings.push(PlanWarning::EvenShard { shard: shard.id, members: member_count });
         }
         let mut per_host: BTreeMap<&str, usize> = BTreeMap::new();
         for node in shard.members.iter().filter_map(|id| self.node(*id)) {
             *per_host.entry(&node.host).or_default() += 1;
         }
-        let critical_host =
-            per_host.into_iter().find(|(_, count)| members > 1 && members - count <= members / 2);
+        let critical_host = per_host
+            .into_iter()
+            .find(|(_, count)| member_count > 1 && member_count - count <= member_count / 2);
         if let Some((host, _)) = critical_host {
             warnings.push(PlanWarning::HostHoldsMajority { shard: shard.id, host: host.into() });
         }
@@ -251,8 +253,9 @@ impl Plan {
     }
 }
 
-/// `shard_by_node` holds the shard that each node names. `seen_members` accumulates across shards.
-fn check_members_of(
+/// Validates one shard's members. `shard_by_node` holds the shard that each node names.
+/// `seen_members` accumulates across shards.
+fn check_shard_members(
     planned: &PlannedShard,
     shard_by_node: &BTreeMap<NodeId, ShardId>,
     seen_members: &mut BTreeSet<NodeId>,

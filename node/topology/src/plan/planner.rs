@@ -1,4 +1,5 @@
-//! Builds a [`Plan`] from a list of empty nodes.
+//! Builds the bootstrap [`Plan`] of a cluster (its initial nodes, shards and slots) from a list of
+//! empty nodes.
 //!
 //! Members of one shard are placed on different hosts where possible. Nodes are grouped by host and
 //! assigned to shards round-robin, so a host with `n` nodes has at most `ceil(n / s)` members in
@@ -150,11 +151,11 @@ fn assign_to_shards(nodes: &[(NodeId, Address)], shard_count: usize) -> Vec<Vec<
     for indexes in &mut assignment {
         let host = |index: usize| nodes[index].1.host.as_str();
         let leader_count = |index: usize| leaders_per_host.get(host(index)).copied().unwrap_or(0);
-        let best = (0..indexes.len())
+        let leader_position = (0..indexes.len())
             .min_by_key(|candidate| leader_count(indexes[*candidate]))
             .expect("every shard was assigned a node");
-        *leaders_per_host.entry(host(indexes[best])).or_default() += 1;
-        indexes[..=best].rotate_right(1);
+        *leaders_per_host.entry(host(indexes[leader_position])).or_default() += 1;
+        indexes[..=leader_position].rotate_right(1);
     }
     assignment
 }

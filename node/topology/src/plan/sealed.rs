@@ -1,5 +1,5 @@
-//! Encrypts a plan for one node. The plan contains the cluster secret and may pass through
-//! untrusted networks and tools.
+//! Encrypts a bootstrap plan (a cluster's initial nodes, shards and slots) for one node. The plan
+//! contains the cluster secret and may pass through untrusted networks and tools.
 //!
 //! The node publishes a public key, and the sender puts the plan into a libsodium *sealed box* that
 //! only this node can open. The box does not authenticate the sender; any client that may

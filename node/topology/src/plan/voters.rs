@@ -1,4 +1,4 @@
-//! Selects the voters of the topology group.
+//! Selects the voters of the topology group, the Raft group that stores cluster metadata.
 //!
 //! The group has an odd number of voters, at most five, which gives the best fault tolerance for
 //! its quorum size. Zones, hosts and shards are failure domains, so voters are spread over all
@@ -70,9 +70,9 @@ fn add_missing_voters<'a>(
             };
             (
                 !is_alive(node.id),
-                count_sharing(|one, b| one.zone == b.zone),
-                count_sharing(|one, b| one.shard == b.shard),
-                count_sharing(|one, b| one.host == b.host),
+                count_sharing(|one, candidate| one.zone == candidate.zone),
+                count_sharing(|one, candidate| one.shard == candidate.shard),
+                count_sharing(|one, candidate| one.host == candidate.host),
             )
         };
         let candidates = nodes.iter().filter(|node| is_non_voter(chosen, node));
@@ -108,10 +108,10 @@ fn best_swap<'a>(
 /// lexicographically: the number of failed voters, then the sum of squared voter counts per zone,
 /// host and shard. A more even spread has a smaller sum.
 fn failure_risk(voters: &[&Node], is_alive: &impl Fn(NodeId) -> bool) -> [usize; 4] {
-    let dead = voters.iter().filter(|voter| !is_alive(voter.id)).count();
+    let failed = voters.iter().filter(|voter| !is_alive(voter.id)).count();
     let zones = sum_of_squared_counts(voters.iter().map(|voter| &voter.zone));
     let hosts = sum_of_squared_counts(voters.iter().map(|voter| &voter.host));
-    [dead, zones, hosts, sum_of_squared_counts(voters.iter().map(|voter| voter.shard))]
+    [failed, zones, hosts, sum_of_squared_counts(voters.iter().map(|voter| voter.shard))]
 }
 
 fn sum_of_squared_counts<K: Ord>(keys: impl Iterator<Item = K>) -> usize {
@@ -144,11 +144,11 @@ mod tests {
         Node::new(NodeId::new(id), ShardId::new([shard; 20]), address)
     }
 
-    fn numbers(voters: &[NodeId]) -> Vec<u8> {
+    fn node_numbers(voters: &[NodeId]) -> Vec<u8> {
         voters.iter().map(|voter| voter.as_bytes()[0]).collect()
     }
 
-    fn ids(numbers: &[u8]) -> Vec<NodeId> {
+    fn node_ids(numbers: &[u8]) -> Vec<NodeId> {
         numbers.iter().map(|number| node(*number, 0, 0, 0).id).collect()
     }
 
@@ -161,10 +161,10 @@ mod tests {
     fn voter_is_replaced_only_by_a_better_node() {
         let nodes = nine_nodes();
         let chosen = choose_voters(&nodes);
-        assert_eq!(numbers(&chosen), [1, 5, 9, 2, 4]);
+        assert_eq!(node_numbers(&chosen), [1, 5, 9, 2, 4]);
         let revised = |current: &[u8], dead: &[u8]| {
             let is_alive = |id: NodeId| !dead.contains(&id.as_bytes()[0]);
-            numbers(&revise_voters(&nodes, &ids(current), is_alive))
+            node_numbers(&revise_voters(&nodes, &node_ids(current), is_alive))
         };
         assert_eq!(revised(&[1, 5, 9, 2, 4], &[]), [1, 5, 9, 2, 4]);
         assert_eq!(revised(&[6, 7, 2, 3, 8], &[]), [6, 7, 2, 3, 8], "an optimal voter set is kept");
@@ -178,8 +178,11 @@ mod tests {
         let rebalanced = revised(&[1, 2, 3, 4, 5], &[]);
         assert!(rebalanced.iter().any(|number| *number > 6), "a zone had no voter: {rebalanced:?}");
         assert_eq!(revised(&[1, 200], &[]).len(), 5, "removed nodes are dropped");
-        assert_eq!(numbers(&revise_voters(&nodes[..2], &ids(&[1, 2, 3]), |_| true)).len(), 1);
-        assert!(revise_voters(&[], &ids(&[1]), |_| true).is_empty());
+        assert_eq!(
+            node_numbers(&revise_voters(&nodes[..2], &node_ids(&[1, 2, 3]), |_| true)).len(),
+            1
+        );
+        assert!(revise_voters(&[], &node_ids(&[1]), |_| true).is_empty());
     }
 
     proptest! {
@@ -193,7 +196,7 @@ mod tests {
                 .map(|(number, (zone, host, shard, _))| node(number, *zone, *host, *shard))
                 .collect();
             let is_alive = |id: NodeId| placements[usize::from(id.as_bytes()[0]) - 1].3;
-            let mut current = ids(&current);
+            let mut current = node_ids(&current);
             current.sort_unstable();
             current.dedup();
             let voters = revise_voters(&nodes, &current, is_alive);

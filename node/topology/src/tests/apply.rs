@@ -1,4 +1,5 @@
-//! Tests of the topology state machine: scenarios, rejections and invariants.
+//! Tests of the topology state machine: scenarios, rejections and invariants. Nodes, shards and
+//! migration jobs are identified by small numbers.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -6,7 +7,7 @@ use alloc::{format, vec};
 
 use proptest::prelude::*;
 
-use super::{address, describe, job, nine_node_topology, nine_nodes, node, range, shard};
+use super::{address, describe, job, nine_node_plan, nine_node_topology, node, range, shard};
 use crate::migration::{MigrationSpec, Phase, Side, Step};
 use crate::{
     ByteString, Change, ChangeOutcome, Epoch, FINISHED_JOBS_MAX, Functions, Node, Plan,
@@ -14,18 +15,18 @@ use crate::{
 };
 
 fn owner(topology: &Topology, number: u16) -> Option<ShardId> {
-    topology.shard_of(Slot::new(number).expect("a slot")).map(|shard| shard.id)
+    topology.shard_of(Slot::new(number).expect("the slot number is in range")).map(|shard| shard.id)
 }
 
 fn spec(number: u8, slots: &[SlotRange], from: u8, to: u8) -> MigrationSpec {
     MigrationSpec { id: job(number), slots: slots.to_vec(), from: shard(from), to: shard(to) }
 }
 
-fn start(number: u8, slots: &[SlotRange], from: u8, to: u8) -> Change {
+fn start_migration(number: u8, slots: &[SlotRange], from: u8, to: u8) -> Change {
     Change::StartMigrations { specs: vec![spec(number, slots, from, to)], at_ms: 1 }
 }
 
-fn advance(number: u8, step: Step) -> Change {
+fn advance_migration(number: u8, step: Step) -> Change {
     Change::AdvanceMigration { id: job(number), step, at_ms: 2 }
 }
 
@@ -41,6 +42,7 @@ fn cancel_step() -> Step {
     Step::Cancel { reason: String::new() }
 }
 
+/// Reports that one side of migration `number` has cleaned up.
 fn settle(number: u8, side: Side) -> Change {
     Change::SettleMigration { id: job(number), side }
 }
@@ -53,7 +55,7 @@ fn set_leader(number: u8, leader: u8, term: u64) -> Change {
 fn form_applies_plan_once() {
     let mut topology = Topology::unformed();
     assert_eq!(describe(&topology.apply(set_leader(1, 1, 1))), "the cluster is not formed yet");
-    let plan = nine_nodes();
+    let plan = nine_node_plan();
     let outcome = topology.apply(Change::form(&plan));
     assert_eq!(outcome, ChangeOutcome::Applied { epoch: Epoch(3) });
     assert_eq!(topology.cluster_id(), Some(plan.cluster_id));
@@ -64,10 +66,10 @@ fn form_applies_plan_once() {
     assert_eq!(topology.apply(Change::form(&plan)), ChangeOutcome::Unchanged);
     let other = Plan { cluster_id: crate::ClusterId::new([8; 20]), ..plan };
     assert_eq!(describe(&topology.apply(Change::form(&other))), "the cluster is already formed");
-    let mut invalid = nine_nodes();
+    let mut invalid = nine_node_plan();
     invalid.nodes.clear();
-    let refused = Topology::unformed().apply(Change::form(&invalid));
-    assert_eq!(describe(&refused), "the plan has no nodes");
+    let outcome_if_invalid = Topology::unformed().apply(Change::form(&invalid));
+    assert_eq!(describe(&outcome_if_invalid), "the plan has no nodes");
 }
 
 #[test]
@@ -230,28 +232,32 @@ fn only_unowned_slots_can_be_assigned() {
 fn migration_transfers_ownership_atomically() {
     let mut topology = nine_node_topology();
     let slots = [range(100, 199), range(50, 50), range(200, 299)];
-    topology.apply(start(1, &slots, 1, 2));
+    topology.apply(start_migration(1, &slots, 1, 2));
     let job_slots = topology.migrations()[0].slots.clone();
     assert_eq!(job_slots, [range(50, 50), range(100, 299)], "sorted and merged");
-    assert_eq!(topology.apply(start(1, &slots, 1, 2)), ChangeOutcome::Unchanged, "a retry");
+    assert_eq!(
+        topology.apply(start_migration(1, &slots, 1, 2)),
+        ChangeOutcome::Unchanged,
+        "a retry"
+    );
     let script = [
-        (advance(1, move_step(1)), "is in attempt 0"),
-        (advance(1, begin_step(1)), "Applied"),
-        (advance(1, begin_step(1)), "Unchanged"),
+        (advance_migration(1, move_step(1)), "is in attempt 0"),
+        (advance_migration(1, begin_step(1)), "Applied"),
+        (advance_migration(1, begin_step(1)), "Unchanged"),
         (settle(1, Side::Source), "has no outcome yet"),
-        (advance(1, begin_step(2)), "Applied"),
-        (advance(1, move_step(1)), "is in attempt 2"),
-        (advance(1, move_step(2)), "Applied"),
-        (advance(1, cancel_step()), "is already moved"),
-        (start(2, &[range(100, 100)], 2, 1), "slot 100 is part of migration"),
+        (advance_migration(1, begin_step(2)), "Applied"),
+        (advance_migration(1, move_step(1)), "is in attempt 2"),
+        (advance_migration(1, move_step(2)), "Applied"),
+        (advance_migration(1, cancel_step()), "is already moved"),
+        (start_migration(2, &[range(100, 100)], 2, 1), "slot 100 is part of migration"),
         (settle(1, Side::Target), "Applied"),
         (settle(1, Side::Target), "Unchanged"),
         (settle(1, Side::Source), "Applied"),
         (settle(1, Side::Source), "Unchanged"),
-        (advance(1, move_step(2)), "Unchanged"),
-        (start(1, &slots, 1, 2), "Unchanged"),
-        (start(1, &slots, 2, 1), "a different migration with ID"),
-        (start(2, &[range(100, 100)], 2, 1), "Applied"),
+        (advance_migration(1, move_step(2)), "Unchanged"),
+        (start_migration(1, &slots, 1, 2), "Unchanged"),
+        (start_migration(1, &slots, 2, 1), "a different migration with ID"),
+        (start_migration(2, &[range(100, 100)], 2, 1), "Applied"),
     ];
     for (change, expected) in script {
         let was_moved = owner(&topology, 100) == Some(shard(2));
@@ -260,7 +266,7 @@ fn migration_transfers_ownership_atomically() {
         let is_moved = owner(&topology, 100) == Some(shard(2));
         assert_eq!(
             is_moved != was_moved,
-            change == advance(1, move_step(2)) && message.contains("Applied")
+            change == advance_migration(1, move_step(2)) && message.contains("Applied")
         );
     }
     assert_eq!(topology.slots_of(shard(2)), [range(50, 50), range(100, 299), range(5461, 10922)]);
@@ -272,12 +278,12 @@ fn migration_transfers_ownership_atomically() {
 fn cancelled_migration_keeps_ownership() {
     for attempts in 0..3 {
         let mut topology = nine_node_topology();
-        topology.apply(start(1, &[range(0, 9)], 1, 2));
+        topology.apply(start_migration(1, &[range(0, 9)], 1, 2));
         (1..=attempts).for_each(|attempt| {
-            topology.apply(advance(1, begin_step(attempt)));
+            topology.apply(advance_migration(1, begin_step(attempt)));
         });
-        topology.apply(advance(1, cancel_step()));
-        let outcome = topology.apply(advance(1, move_step(attempts)));
+        topology.apply(advance_migration(1, cancel_step()));
+        let outcome = topology.apply(advance_migration(1, move_step(attempts)));
         assert!(describe(&outcome).contains("is already cancelled"));
         assert_eq!(owner(&topology, 0), Some(shard(1)));
         assert_eq!(topology.epoch(), Epoch(3));
@@ -289,9 +295,9 @@ fn cancelled_migration_keeps_ownership() {
 #[test]
 fn failed_target_does_not_lock_slots_of_cancelled_migration() {
     let mut topology = nine_node_topology();
-    let to_other_target = start(2, &[range(9, 9)], 1, 3);
-    topology.apply(start(1, &[range(0, 9)], 1, 2));
-    topology.apply(advance(1, cancel_step()));
+    let to_other_target = start_migration(2, &[range(9, 9)], 1, 3);
+    topology.apply(start_migration(1, &[range(0, 9)], 1, 2));
+    topology.apply(advance_migration(1, cancel_step()));
     assert!(
         describe(&topology.apply(to_other_target.clone())).contains("slot 9 is part of migration")
     );
@@ -317,14 +323,14 @@ fn migrations_start_atomically() {
 #[test]
 fn invalid_migrations_are_rejected() {
     let mut topology = nine_node_topology();
-    topology.apply(start(1, &[range(0, 9)], 1, 2));
+    topology.apply(start_migration(1, &[range(0, 9)], 1, 2));
     let table = [
-        (start(2, &[range(20, 20)], 1, 1), "is both source and target"),
-        (start(2, &[range(20, 20)], 1, 5), "unknown shard"),
-        (start(2, &[range(20, 20)], 2, 1), "slot 20 is not owned by shard"),
-        (start(2, &[range(9, 20)], 1, 3), "slot 9 is part of migration"),
-        (start(2, &[], 1, 3), "no slots specified"),
-        (advance(2, begin_step(1)), "unknown migration"),
+        (start_migration(2, &[range(20, 20)], 1, 1), "is both source and target"),
+        (start_migration(2, &[range(20, 20)], 1, 5), "unknown shard"),
+        (start_migration(2, &[range(20, 20)], 2, 1), "slot 20 is not owned by shard"),
+        (start_migration(2, &[range(9, 20)], 1, 3), "slot 9 is part of migration"),
+        (start_migration(2, &[], 1, 3), "no slots specified"),
+        (advance_migration(2, begin_step(1)), "unknown migration"),
         (Change::StartMigrations { specs: vec![], at_ms: 1 }, "no slots specified"),
         (settle(2, Side::Source), "unknown migration"),
         (
@@ -344,8 +350,8 @@ fn invalid_migrations_are_rejected() {
 fn finished_job_history_is_bounded() {
     let mut topology = nine_node_topology();
     for number in 0..=FINISHED_JOBS_MAX as u8 {
-        topology.apply(start(number, &[range(0, 0)], 1, 2));
-        topology.apply(advance(number, cancel_step()));
+        topology.apply(start_migration(number, &[range(0, 0)], 1, 2));
+        topology.apply(advance_migration(number, cancel_step()));
         topology.apply(settle(number, Side::Source));
         topology.apply(settle(number, Side::Target));
     }
@@ -458,7 +464,7 @@ pub(super) fn any_change() -> impl Strategy<Value = Change> {
     let sides = prop::sample::select(&[Side::Source, Side::Target][..]);
     let addresses = || (0_u16..3).prop_map(|number| address("10.0.0.2", 8000 + number));
     prop_oneof![
-        Just(Change::form(&nine_nodes())),
+        Just(Change::form(&nine_node_plan())),
         (nodes(), addresses()).prop_map(|(node, address)| Change::SetAddress { node, address }),
         (shards(), nodes(), 0_u64..6).prop_map(|(shard, node, term)| Change::SetLeader {
             shard,

@@ -7,12 +7,13 @@ use alloc::{format, vec};
 use proptest::prelude::*;
 
 use super::apply::any_change;
-use super::{job, nine_node_topology, nine_nodes, node, range, shard};
+use super::{job, nine_node_plan, nine_node_topology, node, range, shard};
 use crate::codec::{CHANGE_BYTES_MAX, FORMAT_VERSION};
 use crate::migration::MigrationSpec;
 use crate::{ByteString, Change, DecodeError, Functions, Secret, Term, Topology, UserChange};
 
-fn versioned(json: &str) -> Vec<u8> {
+/// Prefixes `json` with format version 1.
+fn with_format_byte(json: &str) -> Vec<u8> {
     let mut bytes = vec![1];
     bytes.extend_from_slice(json.as_bytes());
     bytes
@@ -24,10 +25,10 @@ fn change_encodes_as_version_byte_and_json() {
     let change = Change::SetLeader { shard: shard(1), node: node(2), term: Term(3) };
     let json =
         format!(r#"{{"set_leader":{{"shard":"{}","node":"{}","term":3}}}}"#, shard(1), node(2));
-    assert_eq!(change.encode(), versioned(&json));
-    assert_eq!(Change::decode(&versioned(&json)), Ok(change));
+    assert_eq!(change.encode(), with_format_byte(&json));
+    assert_eq!(Change::decode(&with_format_byte(&json)), Ok(change));
     let newer = json.replace("\"term\":3", "\"term\":3,\"lease\":1");
-    assert!(matches!(Change::decode(&versioned(&newer)), Err(DecodeError::Json(_))));
+    assert!(matches!(Change::decode(&with_format_byte(&newer)), Err(DecodeError::Json(_))));
 }
 
 /// The previous release can read the output until a new feature is used.
@@ -65,14 +66,14 @@ fn library_encoding_is_readable_and_binary_safe() {
         r##"{{"set_functions":{{"version":7,"origin":"{}","libraries":["#!lua name=a"]}}}}"##,
         shard(1)
     );
-    assert!(Change::decode(&versioned(&json)).is_ok());
+    assert!(Change::decode(&with_format_byte(&json)).is_ok());
     let non_latin1 = json.replace("lua", "l\u{151}a");
-    assert!(matches!(Change::decode(&versioned(&non_latin1)), Err(DecodeError::Json(_))));
+    assert!(matches!(Change::decode(&with_format_byte(&non_latin1)), Err(DecodeError::Json(_))));
 }
 
 #[test]
 fn secret_is_not_written_to_log() {
-    let mut plan = nine_nodes();
+    let mut plan = nine_node_plan();
     plan.secret = Some(Secret("c0ffee".into()));
     let bytes = Change::form(&plan).encode();
     assert!(!String::from_utf8_lossy(&bytes).contains("c0ffee"));
@@ -84,15 +85,15 @@ fn malformed_input_is_rejected() {
     assert_eq!(Change::decode(&[9, b'{']), Err(DecodeError::Version(9)));
     let long = vec![FORMAT_VERSION; CHANGE_BYTES_MAX + 1];
     assert_eq!(Change::decode(&long), Err(DecodeError::TooLong { bytes: long.len() }));
-    let deep = versioned(&"[".repeat(100_000));
+    let deep = with_format_byte(&"[".repeat(100_000));
     assert!(matches!(Change::decode(&deep), Err(DecodeError::Json(_))));
-    assert!(matches!(Topology::restore(&versioned("{}")), Err(DecodeError::Json(_))));
+    assert!(matches!(Topology::restore(&with_format_byte("{}")), Err(DecodeError::Json(_))));
 }
 
 #[test]
 fn inconsistent_snapshot_is_rejected() {
     let bytes = nine_node_topology().snapshot();
-    let json = String::from_utf8(bytes[1..].to_vec()).expect("JSON is text");
+    let json = String::from_utf8(bytes[1..].to_vec()).expect("the JSON is valid UTF-8");
     let (n1, s1, s2) = (node(1).to_string(), shard(1).to_string(), shard(2).to_string());
     let table = [
         (
@@ -133,10 +134,10 @@ fn inconsistent_snapshot_is_rejected() {
         ("[[5461,10922],1]".into(), "[[5461,10922],3]".into(), "a slot has an unknown owner"),
         ("[[5461,10922],1]".into(), "[[5460,10922],1]".into(), "a slot has two owners"),
     ];
-    for (good, bad, expected) in table {
-        let corrupted = json.replacen(&good, &bad, 1);
-        assert_ne!(corrupted, json, "{good} is not in {json}");
-        let result = Topology::restore(&versioned(&corrupted));
+    for (original, replacement, expected) in table {
+        let corrupted = json.replacen(&original, &replacement, 1);
+        assert_ne!(corrupted, json, "{original} is not in {json}");
+        let result = Topology::restore(&with_format_byte(&corrupted));
         assert_eq!(result, Err(DecodeError::Inconsistent(expected)));
     }
 }
@@ -155,10 +156,10 @@ proptest! {
 
     /// Random input is rejected without a panic.
     #[test]
-    fn random_input_never_panics(junk in prop::collection::vec(any::<u8>(), 0..200)) {
-        let _ = Change::decode(&junk);
-        let _ = Topology::restore(&junk);
-        let text = versioned(&String::from_utf8_lossy(&junk));
+    fn random_input_never_panics(input in prop::collection::vec(any::<u8>(), 0..200)) {
+        let _ = Change::decode(&input);
+        let _ = Topology::restore(&input);
+        let text = with_format_byte(&String::from_utf8_lossy(&input));
         prop_assert!(Topology::restore(&text).is_err());
     }
 

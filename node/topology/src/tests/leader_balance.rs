@@ -20,7 +20,7 @@ fn topology_on(machines: usize, nodes_per_machine: usize) -> Topology {
     topology
 }
 
-fn machine(topology: &Topology, node: NodeId) -> String {
+fn machine_of(topology: &Topology, node: NodeId) -> String {
     topology.node(node).expect("the node exists").host.clone()
 }
 
@@ -28,7 +28,7 @@ fn machine(topology: &Topology, node: NodeId) -> String {
 fn leader_counts(topology: &Topology, leaders: &[NodeId]) -> BTreeMap<String, usize> {
     let mut counts: BTreeMap<_, _> = topology.nodes().map(|node| (node.host.clone(), 0)).collect();
     for leader in leaders {
-        *counts.get_mut(&machine(topology, *leader)).expect("the machine exists") += 1;
+        *counts.get_mut(&machine_of(topology, *leader)).expect("the machine exists") += 1;
     }
     counts
 }
@@ -37,7 +37,7 @@ fn leader_counts(topology: &Topology, leaders: &[NodeId]) -> BTreeMap<String, us
 fn no_transfer_while_a_shard_has_no_leader() {
     let topology = topology_on(3, 4);
     let leader_on_a = |shard: &crate::Shard| {
-        shard.members.iter().copied().find(|member| machine(&topology, *member) == "a")
+        shard.members.iter().copied().find(|member| machine_of(&topology, *member) == "a")
     };
     assert!(next_leader_transfer(&topology, leader_on_a, |_| true).is_some());
     assert_eq!(next_leader_transfer(&topology, leader_on_a, |_| false), None);
@@ -57,7 +57,7 @@ proptest! {
         is_one_down: bool,
     ) {
         let topology = topology_on(machines, nodes_per_machine);
-        let may_lead = |node| !is_one_down || machine(&topology, node) != "a";
+        let may_lead = |node| !is_one_down || machine_of(&topology, node) != "a";
         let shards = topology.shards().iter().zip(&leader_indexes);
         let mut leaders: Vec<NodeId> =
             shards.map(|(shard, index)| *index.get(&shard.members)).collect();
@@ -65,9 +65,9 @@ proptest! {
         for _ in 0..100 {
             let transfer = next_leader_transfer(&topology, |shard| Some(leaders[shard_index(shard.id)]), may_lead);
             let Some((shard, successor)) = transfer else { break };
-            let (before, old) = (leader_counts(&topology, &leaders), leaders[shard_index(shard)]);
+            let (before, old_leader) = (leader_counts(&topology, &leaders), leaders[shard_index(shard)]);
             prop_assert!(may_lead(successor));
-            prop_assert!(before[&machine(&topology, old)] >= before[&machine(&topology, successor)] + 2);
+            prop_assert!(before[&machine_of(&topology, old_leader)] >= before[&machine_of(&topology, successor)] + 2);
             leaders[shard_index(shard)] = successor;
         }
         let mut counts = leader_counts(&topology, &leaders);

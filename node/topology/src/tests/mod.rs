@@ -30,7 +30,7 @@ fn job(number: u8) -> JobId {
 }
 
 fn range(start: u16, end: u16) -> SlotRange {
-    SlotRange::new(start, end).expect("slots in order")
+    SlotRange::new(start, end).expect("the slot range is valid")
 }
 
 fn address(host: &str, port: u16) -> Address {
@@ -43,7 +43,7 @@ fn nodes(hosts: &[&str]) -> Vec<(NodeId, Address)> {
     numbered.map(|(host, number)| (node(number), address(host, 7000 + u16::from(number)))).collect()
 }
 
-/// The options for shards 1, 2, 3…
+/// Calls `build` with plan options that number the shards 1, 2, 3…
 fn with_options<T>(replicas_per_shard: usize, build: impl FnOnce(PlanOptions<'_>) -> T) -> T {
     let mut last = 0;
     let mut shard_id = || {
@@ -54,15 +54,15 @@ fn with_options<T>(replicas_per_shard: usize, build: impl FnOnce(PlanOptions<'_>
     build(PlanOptions { cluster_id, secret: None, replicas_per_shard, new_shard_id: &mut shard_id })
 }
 
-/// Three shards of three nodes on one host: shard 1 has the nodes 1, 4 and 7.
-fn nine_nodes() -> Plan {
+/// The bootstrap plan of three shards of three nodes on one host: shard 1 has the nodes 1, 4 and 7.
+fn nine_node_plan() -> Plan {
     let nodes = nodes(&["10.0.0.1"; 9]);
     with_options(2, |options| Plan::new(nodes, options)).expect("nine nodes make three shards")
 }
 
 fn nine_node_topology() -> Topology {
     let mut topology = Topology::unformed();
-    let outcome = topology.apply(Change::form(&nine_nodes()));
+    let outcome = topology.apply(Change::form(&nine_node_plan()));
     assert!(matches!(outcome, ChangeOutcome::Applied { .. }), "{outcome:?}");
     topology
 }

@@ -1,20 +1,22 @@
-//! Tests of plan validation, serialization and encryption.
+//! Tests of the validation, serialization and encryption of bootstrap plans (a cluster's initial
+//! nodes, shards and slots).
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
-use super::{address, nine_nodes, node, range, shard};
+use super::{address, nine_node_plan, node, range, shard};
 use crate::{ClusterId, Plan, PlanError, PlanKey, PlanWarning, Secret};
 
+/// Returns the validation error of a valid bootstrap plan after `corrupt` has modified it.
 fn validation_error(corrupt: impl FnOnce(&mut Plan)) -> String {
-    let mut plan = nine_nodes();
-    assert_eq!(plan.validate(), Ok(all_on_one_host()));
+    let mut plan = nine_node_plan();
+    assert_eq!(plan.validate(), Ok(single_host_warnings()));
     corrupt(&mut plan);
     plan.validate().expect_err("the plan is invalid").to_string()
 }
 
-fn all_on_one_host() -> Vec<PlanWarning> {
+fn single_host_warnings() -> Vec<PlanWarning> {
     let warning =
         |number| PlanWarning::HostHoldsMajority { shard: shard(number), host: "10.0.0.1".into() };
     [1, 2, 3].map(warning).into()
@@ -115,7 +117,7 @@ fn validate_reports_each_violation() {
 
 #[test]
 fn colliding_raft_ids_are_rejected() {
-    let mut plan = nine_nodes();
+    let mut plan = nine_node_plan();
     let mut bytes = *node(1).as_bytes();
     bytes[19] = 1;
     plan.nodes[1].id = crate::NodeId::new(bytes);
@@ -124,7 +126,7 @@ fn colliding_raft_ids_are_rejected() {
 
 #[test]
 fn a_shard_of_two_is_accepted_with_a_warning() {
-    let mut plan = nine_nodes();
+    let mut plan = nine_node_plan();
     plan.shards[0].members.retain(|member| *member != node(7));
     plan.nodes.retain(|planned| planned.id != node(7));
     plan.topology_voters = vec![node(1)];
@@ -210,7 +212,7 @@ fn invitation_describes_current_cluster() {
 
 #[test]
 fn only_recipient_can_open_sealed_plan() {
-    let plan = nine_nodes();
+    let plan = nine_node_plan();
     let [recipient_key, other_key] = [1, 2].map(|number| PlanKey::new([number; 32]));
     let sealed =
         plan.seal_for(&recipient_key.public_key(), [3; 32]).expect("the public key is valid");

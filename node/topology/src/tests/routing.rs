@@ -1,4 +1,5 @@
-//! Tests of command routing, especially during leader changes.
+//! Tests of command routing, especially during leader changes. A leader *hint* is a direct
+//! notification from a new leader that the topology may not have recorded yet.
 
 use alloc::string::{String, ToString};
 
@@ -8,10 +9,10 @@ use super::{address, nine_node_topology, node, range, shard};
 use crate::{Change, EndpointType, LeaderHints, Node, Route, Routing, Slot, Term, Topology};
 
 fn slot(number: u16) -> Slot {
-    Slot::new(number).expect("a slot")
+    Slot::new(number).expect("the slot number is in range")
 }
 
-fn show(route: Route<'_>) -> String {
+fn format_route(route: Route<'_>) -> String {
     match route {
         Route::Local => "local".into(),
         Route::Moved(moved) => moved.to_string(),
@@ -34,12 +35,12 @@ fn route_on_node(
     topology: &Topology,
     hints: &LeaderHints,
     myself: u8,
-    number: u16,
+    slot_number: u16,
     is_leader: bool,
     readonly: bool,
 ) -> String {
     let routing = Routing::new(topology, hints, node(myself), EndpointType::Ip, false);
-    show(routing.route(slot(number), is_leader, readonly))
+    format_route(routing.route(slot(slot_number), is_leader, readonly))
 }
 
 #[test]
@@ -54,9 +55,9 @@ fn routes_by_role_and_readonly_mode() {
         ("deposed leader, own slot", 1, 0, false, false, "unknown"),
         ("non-member", 200, 0, true, true, "MOVED 0 10.0.0.1:7001"),
     ];
-    for (name, myself, number, is_leader, readonly, expected) in table {
+    for (name, myself, slot_number, is_leader, readonly, expected) in table {
         assert_eq!(
-            route_on_node(&topology, &no_hints, myself, number, is_leader, readonly),
+            route_on_node(&topology, &no_hints, myself, slot_number, is_leader, readonly),
             expected,
             "{name}"
         );
@@ -75,8 +76,14 @@ fn unowned_slot_returns_clusterdown() {
     assert_eq!(route_on_node(&topology, &no_hints, 1, 8, true, false), "local");
     let routing =
         Routing::new(&topology, &no_hints, node(1), EndpointType::Ip, false).down_if(true);
-    assert_eq!(show(routing.route(slot(8), true, false)), "CLUSTERDOWN The cluster is down");
-    assert_eq!(show(routing.route(slot(7), true, false)), "CLUSTERDOWN Hash slot not served");
+    assert_eq!(
+        format_route(routing.route(slot(8), true, false)),
+        "CLUSTERDOWN The cluster is down"
+    );
+    assert_eq!(
+        format_route(routing.route(slot(7), true, false)),
+        "CLUSTERDOWN Hash slot not served"
+    );
 }
 
 #[test]
@@ -133,10 +140,10 @@ fn redirect_uses_preferred_endpoint() {
     ];
     for (preferred, tls, expected) in table {
         let routing = Routing::new(&topology, &no_hints, node(2), preferred, tls);
-        assert_eq!(show(routing.route(slot(0), true, false)), expected);
+        assert_eq!(format_route(routing.route(slot(0), true, false)), expected);
     }
     let routing = Routing::new(&topology, &no_hints, node(1), EndpointType::Hostname, false);
-    assert_eq!(show(routing.route(slot(12182), true, false)), "MOVED 12182 ?:7003");
+    assert_eq!(format_route(routing.route(slot(12182), true, false)), "MOVED 12182 ?:7003");
 }
 
 proptest! {

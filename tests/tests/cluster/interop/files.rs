@@ -10,6 +10,7 @@ use quoris_tests::node::Node;
 use super::servers::{dir_of, items, query_ok, wait_for_info};
 use super::writes::UNSUPPORTED;
 
+/// A path below the data directory, and the file's contents.
 type File<'a> = (&'a str, &'a [u8]);
 
 pub fn encode_aof(commands: &[&str]) -> Vec<u8> {
@@ -36,7 +37,8 @@ pub fn copy_aof(server: SocketAddr) -> Node {
     node
 }
 
-/// The key `k`, between empty collections, a cached script and auxiliary data of a module.
+/// Returns an RDB file with the key `k` and with parts that a node skips: empty collections, a
+/// cached script and auxiliary data of a module.
 pub fn rdb_with_skipped_parts() -> Vec<u8> {
     let parts: [&[u8]; 7] = [
         b"REDIS0011\xf7\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x02\x01\x05\x01x\x00\xfe\x00",
@@ -80,7 +82,8 @@ fn appendonly_selects_the_files_that_redis_would_load() {
     let single: File<'_> = ("appendonly.aof", &in_single);
     let manifest: File<'_> = ("appendonlydir/appendonly.aof.manifest", b"file 1 seq 1 type i\n");
     let part: File<'_> = ("appendonlydir/1", &in_part);
-    // With appendonly not set, yes and no. Empty: the node refuses to start.
+    // The expected value with `appendonly` not set, `yes` and `no`. An empty value means that the
+    // node refuses to start.
     let table: [(&[File<'_>], [&str; 3]); 6] = [
         (&[rdb, single], ["single", "single", "rdb"]),
         (&[single], ["single", "single", ""]),

@@ -1,4 +1,4 @@
-//! `cluster-cli import` and `export`.
+//! `cluster-cli import` and `export`. `foreign` is the Redis or Valkey side.
 
 use quoris_engine::Rng;
 use quoris_tests::client::{RespConnection, query_text};
@@ -11,7 +11,7 @@ use super::servers::{
     BackgroundCli, Client, ForeignCluster, Product, assert_failure, assert_same, assert_success,
     query_ok, seeds, start_server, wait_for_info,
 };
-use super::writes::Writes;
+use super::writes::WriteGenerator;
 
 /// Node flags that avoid spurious elections and fsync delays.
 const STABLE_FLAGS: [&str; 4] = ["--cluster-node-timeout", "2000", "--appendfsync", "no"];
@@ -39,9 +39,11 @@ fn import_follows_topology_changes(product: Product) {
     for seed in seeds() {
         let (mut foreign, mut quoris) =
             (ForeignCluster::start(product, 2), Cluster::start(1, 1, &STABLE_FLAGS));
-        let (mut writes, mut rng) = (Writes::new(seed), Rng::new(seed));
+        let (mut writes, mut rng) = (WriteGenerator::new(seed), Rng::new(seed));
+        // Each hash tag is named after the change of its slot: a key-by-key (classic) migration, an
+        // atomic migration, or a flush.
         let tags = ["classic", "atomic", "flushed"];
-        tags.iter().for_each(|tag| writes.round(foreign.address(0), tag, false));
+        tags.iter().for_each(|tag| writes.send_all_cases(foreign.address(0), tag, false));
         // With `--replace`, cluster-cli scans instead of loading an RDB file, and tracks the keys
         // that it has written.
         let options: &[&str] = if rng.below(2) == 0 { &[] } else { &["--replace", "--yes"] };
@@ -65,7 +67,7 @@ fn import_follows_topology_changes(product: Product) {
                 _ => add_shard(&mut quoris, "atomic"),
             }
             let tag = tags[rng.below(tags.len())];
-            writes.round(foreign.address(0), tag, false);
+            writes.send_all_cases(foreign.address(0), tag, false);
             Client::new(foreign.address(0)).call(&[
                 "DEL",
                 &format!("{{{tag}}}1:0:a"),
@@ -73,7 +75,7 @@ fn import_follows_topology_changes(product: Product) {
             ]);
         }
         foreign.fail_over(1, 2);
-        writes.round(foreign.address(0), "atomic", true);
+        writes.send_all_cases(foreign.address(0), "atomic", true);
         let _removed = remove_shard(&mut quoris);
         assert_success(import.interrupt());
         assert_same(&foreign.addresses(), &quoris.addresses());
@@ -98,11 +100,11 @@ fn every_write_is_imported_as_a_replica_and_by_tracking() {
     for (seed, (product, arguments)) in seeds().flat_map(|seed| sources.map(|case| (seed, case))) {
         let (foreign, quoris) =
             (start_server(product, arguments), Cluster::start(1, 1, &STABLE_FLAGS));
-        let (foreign, mut writes) = (foreign.address(), Writes::new(seed));
-        writes.round(foreign, "before", false);
+        let (foreign, mut writes) = (foreign.address(), WriteGenerator::new(seed));
+        writes.send_all_cases(foreign, "before", false);
         let mut import = BackgroundCli::start("import", foreign, quoris.nodes[0].address(), &[]);
         import.wait_until_replicating();
-        writes.round(foreign, "during", true);
+        writes.send_all_cases(foreign, "during", true);
         for line in ["XADD x 1-1 f v", "XGROUP CREATE x g 0"] {
             query_ok(foreign, line);
         }
@@ -134,7 +136,7 @@ fn cut_over_includes_a_master_that_had_no_slots() {
     foreign.end_migration(&foreign.slot_of("k"), 0, 1);
     query_ok(foreign.address(1), "SET k written");
     query_ok(foreign.address(0), "CONFIG SET repl-diskless-sync-delay 0");
-    assert_success(import.finish());
+    assert_success(import.wait_for_exit());
     assert_same(&foreign.addresses(), &quoris.addresses());
     assert!(query_text(foreign.address(1), "SET k late").starts_with("NOREPLICAS"));
     foreign.begin_migration(&foreign.slot_of("other"), 0, 2);
@@ -182,9 +184,9 @@ fn import_fails_if_data_cannot_arrive() {
         let mut import = BackgroundCli::start("import", foreign, quoris, &[]);
         import.wait_until_replicating();
         query_ok(foreign, command);
-        assert_failure(import.finish(), "RESTORE k (database 0)");
+        assert_failure(import.wait_for_exit(), "RESTORE k (database 0)");
         assert_failure(
-            BackgroundCli::start("import", foreign, quoris, &["--cut-over"]).finish(),
+            BackgroundCli::start("import", foreign, quoris, &["--cut-over"]).wait_for_exit(),
             "not supported",
         );
         query_ok(foreign, "DEL k");
@@ -193,7 +195,7 @@ fn import_fails_if_data_cannot_arrive() {
     let mut import = BackgroundCli::start("import", foreign, quoris, &[]);
     import.wait_until_replicating();
     query_ok(foreign, "REPLICAOF 127.0.0.1 1");
-    assert_failure(import.finish(), "is a replica");
+    assert_failure(import.wait_for_exit(), "is a replica");
     query_ok(foreign, "REPLICAOF NO ONE");
 
     // Ctrl-C before the first file has arrived.
@@ -228,7 +230,7 @@ fn export_fails_if_two_keys_map_to_one() {
     query_ok(node.address(), "MSET a:1 A b:1 B");
     let arguments = ["--once", "--rename", "a:=b:"];
     let export = BackgroundCli::start("export", node.address(), target.address(), &arguments);
-    assert_failure(export.finish(), "map to the same key");
+    assert_failure(export.wait_for_exit(), "map to the same key");
 }
 
 #[test]
@@ -236,11 +238,11 @@ fn export_follows_topology_changes() {
     for seed in seeds() {
         let (mut quoris, foreign) =
             (Cluster::start(1, 3, &STABLE_FLAGS), ForeignCluster::start(Product::Redis8, 3));
-        let (seed_node, mut writes) = (quoris.nodes[0].address(), Writes::new(seed));
+        let (seed_node, mut writes) = (quoris.nodes[0].address(), WriteGenerator::new(seed));
         // A Redis cluster has one database.
         writes.excluded = &["DB 2"];
         let tags = ["a", "b"];
-        tags.iter().for_each(|tag| writes.round(seed_node, tag, false));
+        tags.iter().for_each(|tag| writes.send_all_cases(seed_node, tag, false));
         let mut export = BackgroundCli::start("export", seed_node, foreign.address(0), &[]);
         export.wait_until_replicating();
         let mut rng = Rng::new(seed);
@@ -261,11 +263,11 @@ fn export_follows_topology_changes() {
                 &format!("{{{tag}}}1:0:a"),
                 &format!("{{{tag}}}2:1:a"),
             ]);
-            writes.round(seed_node, tag, false);
+            writes.send_all_cases(seed_node, tag, false);
         }
         let _removed = remove_shard(&mut quoris);
         foreign.fail_over(1, 2);
-        writes.round(seed_node, "a", false);
+        writes.send_all_cases(seed_node, "a", false);
         assert_success(export.interrupt());
         assert_same(&quoris.addresses(), &foreign.addresses());
         for master in [0, 2] {
@@ -281,14 +283,15 @@ fn every_write_is_exported_to_older_formats() {
         [(Product::Valkey9, &["XNACK"]), (Product::Redis7, field_ttls), (Product::Redis8, &[])];
     for (seed, (product, excluded)) in seeds().flat_map(|seed| targets.map(|case| (seed, case))) {
         let (node, foreign) = (Node::start(&STABLE_FLAGS), start_server(product, &[]));
-        let (node, foreign, mut writes) = (node.address(), foreign.address(), Writes::new(seed));
+        let (node, foreign, mut writes) =
+            (node.address(), foreign.address(), WriteGenerator::new(seed));
         writes.excluded = excluded;
-        writes.round(node, "before", false);
-        assert_success(BackgroundCli::start("export", node, foreign, &["--once"]).finish());
+        writes.send_all_cases(node, "before", false);
+        assert_success(BackgroundCli::start("export", node, foreign, &["--once"]).wait_for_exit());
         assert_same(&[node], &[foreign]);
         let mut export = BackgroundCli::start("export", node, foreign, &["--replace", "--yes"]);
         export.wait_until_replicating();
-        writes.round(node, "during", true);
+        writes.send_all_cases(node, "during", true);
         assert_success(export.interrupt());
         assert_same(&[node], &[foreign]);
     }
@@ -323,6 +326,6 @@ fn export_fails_if_the_target_cannot_hold_the_data() {
         commands.iter().for_each(|line| drop(query_ok(node.address(), line)));
         let target = start_server(product, arguments);
         let export = BackgroundCli::start("export", node.address(), target.address(), &["--once"]);
-        assert_failure(export.finish(), expected_text);
+        assert_failure(export.wait_for_exit(), expected_text);
     }
 }

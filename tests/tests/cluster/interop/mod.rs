@@ -1,4 +1,5 @@
-//! Data exchange with Redis and Valkey: success means that the data is complete and current.
+//! Data exchange with Redis and Valkey. A tool may report success only if the data is complete and
+//! current.
 
 mod files;
 mod import_export;

@@ -11,7 +11,7 @@ use super::files::{copy_aof, rdb_with_skipped_parts};
 use super::servers::{
     ForeignCluster, Product, assert_same, query_ok, seeds, start_server, wait_for_info,
 };
-use super::writes::{Writes, assert_coverage};
+use super::writes::{WriteGenerator, assert_coverage};
 
 fn start_replica_of(master: SocketAddr) -> Node {
     let node = Node::start(&["--appendfsync", "no"]);
@@ -21,12 +21,12 @@ fn start_replica_of(master: SocketAddr) -> Node {
 }
 
 fn wait_until_caught_up(node: &Node, master: SocketAddr) {
-    let end: u64 = info(master, "master_repl_offset").unwrap();
+    let master_offset: u64 = info(master, "master_repl_offset").unwrap();
     wait::until("the node has caught up", || {
         let error = info::<String>(node.address(), "quoris_master_link_error");
         assert!(!node.log().contains("replication stopped"), "{error:?}");
         let is_up = info::<String>(node.address(), "master_link_status")? == "up";
-        (is_up && info::<u64>(node.address(), "slave_repl_offset")? >= end).then_some(())
+        (is_up && info::<u64>(node.address(), "slave_repl_offset")? >= master_offset).then_some(())
     });
 }
 
@@ -48,12 +48,12 @@ fn every_write_arrives_by_replication_and_by_aof(product: Product) {
                 timestamps,
             ],
         );
-        let (master, mut writes) = (master.address(), Writes::new(seed));
-        writes.round(master, "rdb", false);
+        let (master, mut writes) = (master.address(), WriteGenerator::new(seed));
+        writes.send_all_cases(master, "rdb", false);
         let mut node = start_replica_of(master);
         wait_until_caught_up(&node, master);
         assert_same(&[master], &[node.address()]);
-        writes.round(master, "stream", true);
+        writes.send_all_cases(master, "stream", true);
         assert_coverage(master);
         wait_until_caught_up(&node, master);
         assert_same(&[master], &[node.address()]);
@@ -61,7 +61,7 @@ fn every_write_arrives_by_replication_and_by_aof(product: Product) {
 
         query_ok(master, "BGREWRITEAOF");
         query_ok(master, "CLIENT KILL TYPE replica");
-        writes.round(master, "resumed", false);
+        writes.send_all_cases(master, "resumed", false);
         wait_until_caught_up(&node, master);
         node.kill();
         node.restart();
@@ -108,8 +108,8 @@ fn scripted_master(file: &[u8], stream: &[&str]) -> (Node, TcpStream) {
     (node, master)
 }
 
-/// The master has extended the deadlines in time, but its file and its stream arrive long after
-/// them.
+/// The master extended the TTLs before they expired, but its RDB file and its stream arrive long
+/// after the original expiration times.
 #[test]
 fn keys_and_fields_never_expire_on_the_replicas_clock() {
     let past_expiry = [&b"\xfc"[..], &1_000_000_u64.to_le_bytes()].concat();

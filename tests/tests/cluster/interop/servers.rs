@@ -20,10 +20,12 @@ pub fn start_server(product: Product, arguments: &[&str]) -> Redis {
     Redis::start_product(product, &[&["--repl-diskless-sync-delay", "0"], arguments].concat())
 }
 
-/// The seeds of a generative test: `SEEDS` of them (default 1), starting at `FROM`.
+/// Returns the seeds of a randomized test. The environment variables `FROM` (the first seed) and
+/// `SEEDS` (their number) select them; both default to 1.
 pub fn seeds() -> impl Iterator<Item = u64> {
-    let number =
-        |name| std::env::var(name).map_or(1, |text| text.parse::<u64>().expect("a number"));
+    let number = |name| {
+        std::env::var(name).map_or(1, |text| text.parse::<u64>().expect("the value is a number"))
+    };
     (number("FROM")..number("FROM") + number("SEEDS")).inspect(|seed| eprintln!("seed {seed}"))
 }
 
@@ -35,11 +37,11 @@ pub fn query_ok(server: SocketAddr, line: &str) -> Reply {
 }
 
 pub fn wait_for_info(server: SocketAddr, part: &str) {
-    let entries = wait::try_until(|| query_text(server, "INFO").contains(part).then_some(()));
-    assert!(entries.is_some(), "no {part:?} in {}", query_text(server, "INFO"));
+    let found = wait::try_until(|| query_text(server, "INFO").contains(part).then_some(()));
+    assert!(found.is_some(), "no {part:?} in {}", query_text(server, "INFO"));
 }
 
-/// The working directory of a Redis.
+/// Returns the working directory of a Redis server.
 pub fn dir_of(server: SocketAddr) -> PathBuf {
     text(&items(&query_ok(server, "CONFIG GET dir"))[1]).into()
 }
@@ -164,7 +166,7 @@ fn format_reply(reply: &Reply) -> String {
     reply.as_slice().map_or_else(|| text(reply), list)
 }
 
-fn difference(original: &[SocketAddr], copy: &[SocketAddr]) -> Vec<String> {
+fn differences(original: &[SocketAddr], copy: &[SocketAddr]) -> Vec<String> {
     let (original, copy) = (contents(original), contents(copy));
     let keys = original.keys().chain(copy.keys().filter(|key| !original.contains_key(*key)));
     let keys = keys.filter(|key| original.get(*key) != copy.get(*key));
@@ -173,7 +175,7 @@ fn difference(original: &[SocketAddr], copy: &[SocketAddr]) -> Vec<String> {
 
 #[track_caller]
 pub fn assert_same(original: &[SocketAddr], copy: &[SocketAddr]) {
-    assert_eq!(difference(original, copy).join("\n"), "");
+    assert_eq!(differences(original, copy).join("\n"), "");
 }
 
 /// A `cluster-cli` that runs in the background.
@@ -212,11 +214,11 @@ impl BackgroundCli {
     /// Sends SIGINT and waits for the exit code and the output.
     pub fn interrupt(self) -> (Option<i32>, String) {
         run("kill", &["-INT", &self.process.id().to_string()], "");
-        self.finish()
+        self.wait_for_exit()
     }
 
     /// Waits for the exit code and the output.
-    pub fn finish(mut self) -> (Option<i32>, String) {
+    pub fn wait_for_exit(mut self) -> (Option<i32>, String) {
         let status = wait::try_until(|| self.process.try_wait().unwrap());
         (
             status.unwrap_or_else(|| panic!("cluster-cli did not exit: {}", self.output())).code(),
@@ -325,7 +327,8 @@ impl ForeignCluster {
         query_text(self.address(0), &format!("CLUSTER KEYSLOT {key}"))
     }
 
-    /// Moves the keys of a slot with `MIGRATE`, and leaves the slot open.
+    /// Moves the keys of a slot with `MIGRATE`, and leaves the slot in the migrating and importing
+    /// states.
     pub fn begin_migration(&self, slot: &str, from: usize, to: usize) {
         query_ok(self.address(to), &format!("CLUSTER SETSLOT {slot} IMPORTING {}", self.id(from)));
         query_ok(self.address(from), &format!("CLUSTER SETSLOT {slot} MIGRATING {}", self.id(to)));

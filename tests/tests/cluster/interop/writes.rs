@@ -110,23 +110,25 @@ const SETUPS: [(&str, &str); 5] = [
 ];
 
 /// Runs the cases in a random order and with random values.
-pub struct Writes {
+pub struct WriteGenerator {
     rng: Rng,
+    /// The number of calls of `send_all_cases`, which makes the keys of each call unique.
     rounds: usize,
     /// The destination of `MIGRATE`.
-    sink: Redis,
+    migrate_target: Redis,
     /// Cases that contain one of these are left out.
     pub excluded: &'static [&'static str],
 }
 
-impl Writes {
-    pub fn new(seed: u64) -> Writes {
-        let sink = start_server(Product::Valkey9, &["--rdb-version-check", "relaxed"]);
-        Writes { rng: Rng::new(seed), rounds: 0, sink, excluded: &[] }
+impl WriteGenerator {
+    pub fn new(seed: u64) -> WriteGenerator {
+        let migrate_target = start_server(Product::Valkey9, &["--rdb-version-check", "relaxed"]);
+        WriteGenerator { rng: Rng::new(seed), rounds: 0, migrate_target, excluded: &[] }
     }
 
-    /// Sends every case once, on new keys with the hash tag `tag`, to the owner of that tag.
-    pub fn round(&mut self, server: SocketAddr, tag: &str, is_destructive: bool) {
+    /// Sends every case once, on new keys with the hash tag `tag`, to the owner of that tag. With
+    /// `is_destructive`, the `DESTRUCTIVE` cases are sent first.
+    pub fn send_all_cases(&mut self, server: SocketAddr, tag: &str, is_destructive: bool) {
         let mut cases = CASES.to_vec();
         cases.retain(|case| !self.excluded.iter().any(|needle| case.contains(needle)));
         for index in (1..cases.len()).rev() {
@@ -156,11 +158,11 @@ impl Writes {
     }
 
     fn expand_arg(&mut self, arg: &str, prefix: &str, client: &mut Client) -> Vec<u8> {
-        let bytes = |reply: Reply| reply.as_bytes().expect("a payload").to_vec();
+        let bytes = |reply: Reply| reply.as_bytes().expect("the dump is a bulk string").to_vec();
         match arg {
             "$dump" => return bytes(client.call(&["DUMP", &format!("{prefix}a")])),
             "$functions" => return bytes(query_ok(client.server(), "FUNCTION DUMP")),
-            "$port" => return self.sink.address().port().to_string().into_bytes(),
+            "$port" => return self.migrate_target.address().port().to_string().into_bytes(),
             _ => {}
         }
         let mut expand = |c| match c {

@@ -2,13 +2,13 @@
 
 use quoris_resp::Writer;
 
-use super::bit_offset;
+use super::parse_bit_offset;
 use crate::command::{Args, Command, Run};
 use crate::commands::options;
 use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
-use crate::growth::Growth;
+use crate::growth::MemoryGrowth;
 use crate::keyspace::StringRef;
 use crate::settings::Settings;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key};
@@ -23,7 +23,7 @@ pub(super) const SETBIT: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::UPDATE), integer("offset"), integer("value")])
     .flags(Flags::DENYOOM)
-    .growth(Growth::ExtendsString(setbit_required_len)),
+    .growth(MemoryGrowth::ExtendsString(setbit_required_len)),
     run: Run::Write(setbit),
 };
 
@@ -38,7 +38,7 @@ pub(super) const GETBIT: Command = Command {
 const INVALID_BIT: CommandError = CommandError::fixed("ERR bit is not an integer or out of range");
 
 fn setbit(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let offset = bit_offset(cx.settings(), args.get(2), None)?;
+    let offset = parse_bit_offset(cx.settings(), args.get(2), None)?;
     let is_set = match options::integer_or(args.get(3), INVALID_BIT)? {
         0 => false,
         1 => true,
@@ -58,11 +58,11 @@ fn setbit(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 }
 
 fn setbit_required_len(settings: &Settings, args: &Args<'_>) -> Option<usize> {
-    Some(byte_and_mask(bit_offset(settings, args.get(2), None).ok()?).0 + 1)
+    Some(byte_and_mask(parse_bit_offset(settings, args.get(2), None).ok()?).0 + 1)
 }
 
 fn getbit(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (byte_index, mask) = byte_and_mask(bit_offset(cx.settings(), args.get(2), None)?);
+    let (byte_index, mask) = byte_and_mask(parse_bit_offset(cx.settings(), args.get(2), None)?);
     let string = cx.string(&cx.key(&args, 1))?.unwrap_or(StringRef::Bytes(b""));
     let is_set =
         string.with_bytes(|bytes| bytes.get(byte_index).is_some_and(|value| value & mask != 0));

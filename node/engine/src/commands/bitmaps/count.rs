@@ -2,8 +2,8 @@
 
 use quoris_resp::Writer;
 
+use super::bitwise;
 use super::range::{self, Unit};
-use super::words;
 use crate::command::{Args, Command, Run};
 use crate::commands::options;
 use crate::context::ReadCx;
@@ -89,8 +89,8 @@ fn bitcount(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     // byte.
     let is_reversed = start < 0 && end < 0 && start > end;
     let count = string.with_bytes(|bytes| {
-        let bits = range::bits(start, end, unit, bytes.len());
-        if is_reversed { 0 } else { words::count_in(bytes, bits) }
+        let bits = range::to_bit_range(start, end, unit, bytes.len());
+        if is_reversed { 0 } else { bitwise::count_ones_in_range(bytes, bits) }
     });
     reply.integer(count as i64);
     Ok(())
@@ -113,10 +113,10 @@ fn bitpos(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         return Ok(());
     };
     let position = string.with_bytes(|bytes| {
-        let bits = range::bits(start, end.unwrap_or(-1), unit, bytes.len());
+        let bits = range::to_bit_range(start, end.unwrap_or(-1), unit, bytes.len());
         // Without an explicit end, the string counts as padded with zeros.
         let is_zero_padded = !bit_value && end.is_none() && !bits.is_empty();
-        words::find_in(bytes, bits.clone(), bit_value).or(is_zero_padded.then_some(bits.end))
+        bitwise::find_bit(bytes, bits.clone(), bit_value).or(is_zero_padded.then_some(bits.end))
     });
     reply.integer(position.map_or(-1, |bit| bit as i64));
     Ok(())

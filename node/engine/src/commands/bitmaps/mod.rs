@@ -2,12 +2,12 @@
 //! a string read as zero.
 
 mod bit;
-mod combine;
+mod bitfield;
+mod bitfield_commands;
+mod bitop;
+mod bitwise;
 mod count;
-mod field;
-mod field_commands;
 mod range;
-mod words;
 
 use crate::command::Command;
 use crate::error::{CommandError, Result};
@@ -16,11 +16,11 @@ use crate::settings::Settings;
 pub(super) const COMMANDS: &[Command] = &[
     bit::GETBIT,
     bit::SETBIT,
-    combine::BITOP,
+    bitop::BITOP,
     count::BITCOUNT,
     count::BITPOS,
-    field_commands::BITFIELD,
-    field_commands::BITFIELD_RO,
+    bitfield_commands::BITFIELD,
+    bitfield_commands::BITFIELD_RO,
 ];
 
 const INVALID_BIT_OFFSET: CommandError =
@@ -28,7 +28,7 @@ const INVALID_BIT_OFFSET: CommandError =
 
 /// Parses a bit offset and checks it against the maximum string length. If `width` is given, `#N`
 /// means `N * width`.
-fn bit_offset(settings: &Settings, text: &[u8], width: Option<u32>) -> Result<u64> {
+fn parse_bit_offset(settings: &Settings, text: &[u8], width: Option<u32>) -> Result<u64> {
     let (digits, scale) = match (text, width) {
         ([b'#', digits @ ..], Some(width)) => (digits, u64::from(width)),
         _ => (text, 1),

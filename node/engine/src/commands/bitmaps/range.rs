@@ -13,6 +13,8 @@ pub(super) enum Unit {
 }
 
 impl Unit {
+    /// Parses `BYTE` or `BIT`. The default is `BYTE`.
+    ///
     /// # Errors
     /// `ERR syntax error`.
     pub fn parse(text: Option<&[u8]>) -> Result<Self> {
@@ -27,10 +29,10 @@ impl Unit {
 
 /// Converts the inclusive range `start..=end` to bit offsets in a string of `len` bytes. Negative
 /// bounds count from the end.
-pub(super) fn bits(start: i64, end: i64, unit: Unit, len: usize) -> Range<u64> {
-    let scale = if unit == Unit::Bit { 1 } else { 8 };
-    let total = (len as u64 * 8 / scale) as i64;
-    let from_start = |index: i64| if index < 0 { (total + index).max(0) } else { index };
-    let (start, end) = (from_start(start), from_start(end).min(total - 1));
-    if start > end { 0..0 } else { start as u64 * scale..(end as u64 + 1) * scale }
+pub(super) fn to_bit_range(start: i64, end: i64, unit: Unit, len: usize) -> Range<u64> {
+    let bits_per_unit = if unit == Unit::Bit { 1 } else { 8 };
+    let unit_count = (len as u64 * 8 / bits_per_unit) as i64;
+    let from_start = |index: i64| if index < 0 { (unit_count + index).max(0) } else { index };
+    let (start, end) = (from_start(start), from_start(end).min(unit_count - 1));
+    if start > end { 0..0 } else { start as u64 * bits_per_unit..(end as u64 + 1) * bits_per_unit }
 }

@@ -9,7 +9,7 @@ use crate::commands::scripts::eval::{run_as_read, run_as_write};
 use crate::context::{ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::functions::Functions;
-use crate::growth::Growth;
+use crate::growth::MemoryGrowth;
 use crate::scripting::{Script, ScriptParams};
 use crate::spec::{Arg, Flags, Group, Spec, integer, key, string};
 
@@ -36,7 +36,7 @@ pub(super) const FCALL: Command = Command {
         .complexity("Depends on the function that is executed.")
         .flags(FLAGS)
         .redis_difference(STATELESS_NOTE)
-        .growth(Growth::Unknown),
+        .growth(MemoryGrowth::Unknown),
     run: Run::Write(fcall),
 };
 
@@ -51,18 +51,18 @@ pub(in crate::commands) const FCALL_RO: Command = Command {
 };
 
 const NOT_FOUND: CommandError = CommandError::fixed("ERR Function not found");
-const BAD_COUNT: CommandError = CommandError::fixed("ERR Bad number of keys provided");
+const INVALID_NUMKEYS: CommandError = CommandError::fixed("ERR Bad number of keys provided");
 
 fn fcall(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let function = find(&cx.scripting.functions, &args)?;
-    run_as_write(cx, &function, ScriptParams::parse_with_error(args, BAD_COUNT)?, reply)
+    let function = find_function(&cx.scripting.functions, &args)?;
+    run_as_write(cx, &function, ScriptParams::parse_with_error(args, INVALID_NUMKEYS)?, reply)
 }
 
 fn fcall_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let function = find(&cx.scripting.functions, &args)?;
-    run_as_read(cx, &function, ScriptParams::parse_with_error(args, BAD_COUNT)?, reply)
+    let function = find_function(&cx.scripting.functions, &args)?;
+    run_as_read(cx, &function, ScriptParams::parse_with_error(args, INVALID_NUMKEYS)?, reply)
 }
 
-fn find(functions: &Functions, args: &Args<'_>) -> Result<Rc<Script>> {
+fn find_function(functions: &Functions, args: &Args<'_>) -> Result<Rc<Script>> {
     functions.find(&args[1]).cloned().ok_or(NOT_FOUND)
 }

@@ -9,7 +9,7 @@ use crate::commands::scripts::script::NOT_BUSY;
 use crate::context::{ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::functions::{Change, Library};
-use crate::growth::Growth;
+use crate::growth::MemoryGrowth;
 use crate::rdb::dump_functions;
 use crate::spec::{Categories, Flags, Group, Spec, one_of, string, token};
 use quoris_resp::glob::{Case, matches};
@@ -93,7 +93,7 @@ const LOAD: Command = Command {
         .sub_args(&[token("replace", "REPLACE").optional(), string("function-code")])
         .complexity("O(1) (considering compilation time is redundant)")
         .flags(Flags::NOSCRIPT.or(Flags::DENYOOM))
-        .growth(Growth::Unknown)
+        .growth(MemoryGrowth::Unknown)
         .categories(Categories::WRITE)
         .tips(ALL_SHARDS)
         .redis_difference("A library loaded on one shard is propagated to all shards (ADR 9)."),
@@ -113,7 +113,7 @@ const RESTORE: Command = Command {
         ])
         .complexity("O(N) where N is the number of functions on the payload")
         .flags(Flags::NOSCRIPT.or(Flags::DENYOOM))
-        .growth(Growth::Unknown)
+        .growth(MemoryGrowth::Unknown)
         .categories(Categories::WRITE)
         .tips(ALL_SHARDS),
     run: Run::Write(modify_libraries),

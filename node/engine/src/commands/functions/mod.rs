@@ -1,8 +1,8 @@
 //! Commands for Redis Functions: `FCALL` and `FUNCTION`.
 
-mod cluster;
 mod fcall;
 mod function;
+mod library_sync;
 
 pub(in crate::commands) use self::fcall::FCALL_RO;
 use crate::command::Command;
@@ -11,6 +11,6 @@ pub(super) const COMMANDS: &[Command] = &[
     fcall::FCALL,
     fcall::FCALL_RO,
     function::FUNCTION,
-    cluster::SYNC_LIBRARIES,
-    cluster::MARK_REQUESTED,
+    library_sync::SYNC_LIBRARIES,
+    library_sync::MARK_REQUESTED,
 ];

@@ -36,10 +36,10 @@ fn geoadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     }
     // Validate all coordinates before modifying the key.
     for index in (first..args.len()).step_by(3) {
-        arguments::point(&args, index)?;
+        arguments::parse_point(&args, index)?;
     }
     let locations = (first..args.len()).step_by(3).map(|index| {
-        let point = arguments::point(&args, index).expect("coordinates were validated above");
+        let point = arguments::parse_point(&args, index).expect("coordinates were validated above");
         (point.score(), args.get(index + 2))
     });
     let key = cx.key(&args, 1);

@@ -23,9 +23,9 @@ const BOX_NEGATIVE: CommandError = CommandError::fixed("ERR height or width cann
 ///
 /// # Errors
 /// Fails if either is not a number or is out of range.
-pub(super) fn point(args: &Args<'_>, index: usize) -> Result<Point> {
-    let longitude = double(args.get(index), NOT_FLOAT)?;
-    let latitude = double(args.get(index + 1), NOT_FLOAT)?;
+pub(super) fn parse_point(args: &Args<'_>, index: usize) -> Result<Point> {
+    let longitude = parse_double_or(args.get(index), NOT_FLOAT)?;
+    let latitude = parse_double_or(args.get(index + 1), NOT_FLOAT)?;
     let point = Point { longitude, latitude };
     if !point.is_valid() {
         let text = format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
@@ -38,7 +38,7 @@ pub(super) fn point(args: &Args<'_>, index: usize) -> Result<Point> {
 ///
 /// # Errors
 /// `ERR unsupported unit provided. …`.
-pub(super) fn unit_m(arg: &[u8]) -> Result<f64> {
+pub(super) fn parse_unit_m(arg: &[u8]) -> Result<f64> {
     match arg {
         _ if options::is(arg, "m") => Ok(1.0),
         _ if options::is(arg, "km") => Ok(1000.0),
@@ -52,12 +52,12 @@ pub(super) fn unit_m(arg: &[u8]) -> Result<f64> {
 ///
 /// # Errors
 /// Fails if the radius is not a non-negative number or the unit is unknown.
-pub(super) fn circle(args: &Args<'_>, index: usize) -> Result<(Shape, f64)> {
-    let radius = double(args.get(index), INVALID_RADIUS)?;
+pub(super) fn parse_circle(args: &Args<'_>, index: usize) -> Result<(Shape, f64)> {
+    let radius = parse_double_or(args.get(index), INVALID_RADIUS)?;
     if radius < 0.0 {
         return Err(RADIUS_NEGATIVE);
     }
-    let unit_m = unit_m(args.get(index + 1))?;
+    let unit_m = parse_unit_m(args.get(index + 1))?;
     Ok((Shape::Circle { radius_m: radius * unit_m }, unit_m))
 }
 
@@ -65,16 +65,18 @@ pub(super) fn circle(args: &Args<'_>, index: usize) -> Result<(Shape, f64)> {
 ///
 /// # Errors
 /// Fails if a side is not a non-negative number or the unit is unknown.
-pub(super) fn rectangle(args: &Args<'_>, index: usize) -> Result<(Shape, f64)> {
-    let (width, height) =
-        (double(args.get(index), INVALID_WIDTH)?, double(args.get(index + 1), INVALID_HEIGHT)?);
+pub(super) fn parse_rectangle(args: &Args<'_>, index: usize) -> Result<(Shape, f64)> {
+    let (width, height) = (
+        parse_double_or(args.get(index), INVALID_WIDTH)?,
+        parse_double_or(args.get(index + 1), INVALID_HEIGHT)?,
+    );
     if width < 0.0 || height < 0.0 {
         return Err(BOX_NEGATIVE);
     }
-    let unit_m = unit_m(args.get(index + 2))?;
+    let unit_m = parse_unit_m(args.get(index + 2))?;
     Ok((Shape::Rectangle { width_m: width * unit_m, height_m: height * unit_m }, unit_m))
 }
 
-fn double(text: &[u8], error: CommandError) -> Result<f64> {
+fn parse_double_or(text: &[u8], error: CommandError) -> Result<f64> {
     quoris_resp::parse_double(text).ok_or(error)
 }

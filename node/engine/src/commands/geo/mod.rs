@@ -28,8 +28,8 @@ pub(super) const COMMANDS: &[Command] = &[
     search_commands::GEOSEARCHSTORE,
 ];
 
-/// Writes a longitude and latitude. With `is_exact`, prints up to 17 decimal places, as engine
-/// versions before [`BASELINE`](crate::version::BASELINE) do.
+/// Writes a longitude and latitude. With `is_legacy_format`, prints up to 17 decimal places, as
+/// engine versions before [`BASELINE`](crate::version::BASELINE) do.
 fn write_point(reply: &mut Writer<'_>, point: Point, is_legacy_format: bool) {
     reply.array(2);
     for degrees in [point.longitude, point.latitude] {

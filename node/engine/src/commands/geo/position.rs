@@ -45,7 +45,7 @@ pub(super) const GEOPOS: Command = Command {
 };
 
 /// Returns the coordinates of a member.
-pub(super) fn point_of(set: &SortedSet, member: &[u8]) -> Option<Point> {
+pub(super) fn member_point(set: &SortedSet, member: &[u8]) -> Option<Point> {
     set.score(member).map(Point::from_score)
 }
 
@@ -53,9 +53,9 @@ fn geodist(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     if args.len() > 5 {
         return Err(SYNTAX);
     }
-    let unit_m = args.try_get(4).map_or(Ok(1.0), arguments::unit_m)?;
+    let unit_m = args.try_get(4).map_or(Ok(1.0), arguments::parse_unit_m)?;
     let set = cx.get::<SortedSet>(&cx.key(&args, 1))?;
-    let point_at = |index| set.and_then(|set| point_of(set, args.get(index)));
+    let point_at = |index| set.and_then(|set| member_point(set, args.get(index)));
     match (point_at(2), point_at(3)) {
         (Some(from), Some(to)) => write_distance(reply, distance_m(from, to) / unit_m),
         _ => reply.null(),
@@ -67,7 +67,7 @@ fn geohash(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let set = cx.get::<SortedSet>(&cx.key(&args, 1))?;
     reply.array(args.len() - 2);
     for member in args.from(2) {
-        match set.and_then(|set| point_of(set, member)) {
+        match set.and_then(|set| member_point(set, member)) {
             Some(point) => reply.bulk(&point.standard_geohash()),
             None => reply.null(),
         }
@@ -79,7 +79,7 @@ fn geopos(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let set = cx.get::<SortedSet>(&cx.key(&args, 1))?;
     reply.array(args.len() - 2);
     for member in args.from(2) {
-        match set.and_then(|set| point_of(set, member)) {
+        match set.and_then(|set| member_point(set, member)) {
             Some(point) => write_point(reply, point, !cx.supports(BASELINE)),
             None => reply.null_array(),
         }

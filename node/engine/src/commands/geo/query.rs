@@ -8,7 +8,7 @@ use alloc::format;
 use alloc::string::String;
 
 use super::arguments;
-use super::position::point_of;
+use super::position::member_point;
 use crate::command::Args;
 use crate::commands::options;
 use crate::error::{CommandError, Result, SYNTAX};
@@ -65,7 +65,7 @@ pub(super) struct Query {
     /// `None` only if the key does not exist.
     pub area: Option<SearchArea>,
     pub order: Option<Order>,
-    /// At least 1.
+    /// `COUNT`: the maximum number of results. At least 1.
     pub count: Option<usize>,
     /// `ANY`: return the first `count` matches instead of the nearest.
     pub any: bool,
@@ -83,11 +83,13 @@ struct Parser<'p, 'a> {
     syntax: SearchSyntax,
     query: Query,
     center: Center,
+    /// The shape, and the length in meters of the unit that it was given in.
     shape: Option<(Shape, f64)>,
     /// The `STOREDIST` flag of `GEOSEARCHSTORE`, which takes no key.
     store_distances: bool,
 }
 
+/// The center of the search: a member's position or explicit coordinates.
 #[derive(Clone, Copy, Debug)]
 enum Center {
     Unspecified,
@@ -111,27 +113,27 @@ impl Query {
             shape: None,
             store_distances: false,
         };
-        let mut index = parser.positional_args()?;
+        let mut index = parser.parse_positional_args()?;
         while let Some(arg) = args.try_get(index) {
-            index += 1 + parser.option(arg, index + 1)?;
+            index += 1 + parser.parse_option(arg, index + 1)?;
         }
-        parser.finish()
+        parser.into_query()
     }
 }
 
 impl Parser<'_, '_> {
     /// Parses the positional arguments and returns the index of the first option.
-    fn positional_args(&mut self) -> Result<usize> {
+    fn parse_positional_args(&mut self) -> Result<usize> {
         match self.syntax {
             SearchSyntax::RadiusOfPoint { .. } => {
-                self.center = Center::Point(arguments::point(self.args, 2)?);
-                self.shape = Some(arguments::circle(self.args, 4)?);
+                self.center = Center::Point(arguments::parse_point(self.args, 2)?);
+                self.shape = Some(arguments::parse_circle(self.args, 4)?);
                 Ok(6)
             }
             SearchSyntax::RadiusOfMember { .. } => {
                 if self.set.is_some() {
                     self.center = Center::Member(self.member_position(2)?);
-                    self.shape = Some(arguments::circle(self.args, 3)?);
+                    self.shape = Some(arguments::parse_circle(self.args, 3)?);
                 }
                 Ok(5)
             }
@@ -141,7 +143,7 @@ impl Parser<'_, '_> {
     }
 
     /// Parses an option whose values start at `index`, and returns how many values it consumed.
-    fn option(&mut self, arg: &[u8], index: usize) -> Result<usize> {
+    fn parse_option(&mut self, arg: &[u8], index: usize) -> Result<usize> {
         let remaining = self.args.len() - index;
         let query = &mut self.query;
         match () {
@@ -160,11 +162,11 @@ impl Parser<'_, '_> {
             () => {
                 return match self.syntax {
                     SearchSyntax::Search | SearchSyntax::SearchStore => {
-                        self.search_option(arg, index)
+                        self.parse_search_option(arg, index)
                     }
-                    SearchSyntax::RadiusOfPoint { can_store: stores }
-                    | SearchSyntax::RadiusOfMember { can_store: stores } => {
-                        self.store_option(arg, index, stores)
+                    SearchSyntax::RadiusOfPoint { can_store }
+                    | SearchSyntax::RadiusOfMember { can_store } => {
+                        self.parse_store_option(arg, index, can_store)
                     }
                 };
             }
@@ -172,17 +174,18 @@ impl Parser<'_, '_> {
         Ok(0)
     }
 
-    fn store_option(&mut self, arg: &[u8], index: usize, can_store: bool) -> Result<usize> {
-        let distances = options::is(arg, "storedist");
-        if can_store && (distances || options::is(arg, "store")) && index < self.args.len() {
-            self.query.destination =
-                Some(Destination { key_index: index, store_distances: distances });
+    /// Parses `STORE key` or `STOREDIST key` of the `GEORADIUS` family.
+    fn parse_store_option(&mut self, arg: &[u8], index: usize, can_store: bool) -> Result<usize> {
+        let store_distances = options::is(arg, "storedist");
+        if can_store && (store_distances || options::is(arg, "store")) && index < self.args.len() {
+            self.query.destination = Some(Destination { key_index: index, store_distances });
             return Ok(1);
         }
         Err(SYNTAX)
     }
 
-    fn search_option(&mut self, arg: &[u8], index: usize) -> Result<usize> {
+    /// Parses an option that only `GEOSEARCH` and `GEOSEARCHSTORE` accept.
+    fn parse_search_option(&mut self, arg: &[u8], index: usize) -> Result<usize> {
         let remaining = self.args.len() - index;
         let is_circle = matches!(self.shape, Some((Shape::Circle { .. }, _)));
         let is_rectangle = matches!(self.shape, Some((Shape::Rectangle { .. }, _)));
@@ -196,15 +199,15 @@ impl Parser<'_, '_> {
             (_, Center::Unspecified | Center::Point(_))
                 if options::is(arg, "fromlonlat") && remaining >= 2 =>
             {
-                self.center = Center::Point(arguments::point(self.args, index)?);
+                self.center = Center::Point(arguments::parse_point(self.args, index)?);
                 Ok(2)
             }
             _ if options::is(arg, "byradius") && remaining >= 2 && !is_rectangle => {
-                self.shape = Some(arguments::circle(self.args, index)?);
+                self.shape = Some(arguments::parse_circle(self.args, index)?);
                 Ok(2)
             }
             _ if options::is(arg, "bybox") && remaining >= 3 && !is_circle => {
-                self.shape = Some(arguments::rectangle(self.args, index)?);
+                self.shape = Some(arguments::parse_rectangle(self.args, index)?);
                 Ok(3)
             }
             _ if options::is(arg, "storedist") && self.syntax == SearchSyntax::SearchStore => {
@@ -217,14 +220,14 @@ impl Parser<'_, '_> {
 
     fn member_position(&self, index: usize) -> Result<Option<Point>> {
         let Some(set) = self.set else { return Ok(None) };
-        point_of(set, self.args.get(index)).map(Some).ok_or(NO_MEMBER)
+        member_point(set, self.args.get(index)).map(Some).ok_or(NO_MEMBER)
     }
 
     /// Validates the combination of options.
-    fn finish(mut self) -> Result<Query> {
+    fn into_query(mut self) -> Result<Query> {
         if self.syntax == SearchSyntax::SearchStore {
-            let distances = self.store_distances;
-            self.query.destination = Some(Destination { key_index: 1, store_distances: distances });
+            let store_distances = self.store_distances;
+            self.query.destination = Some(Destination { key_index: 1, store_distances });
         }
         let query = self.query;
         let has_details = query.with_distance || query.with_hash || query.with_point;

@@ -5,11 +5,13 @@ use quoris_resp::Writer;
 use super::arguments::UNIT;
 use super::query::SearchSyntax;
 use super::search;
-use super::search_commands::{COUNT, ORDER, SEARCH_COST, WITH_DISTANCE, WITH_HASH, WITH_POINT};
+use super::search_commands::{
+    COUNT, ORDER, SEARCH_COMPLEXITY, WITH_DISTANCE, WITH_HASH, WITH_POINT,
+};
 use crate::command::{Args, Command, Run};
 use crate::context::{ReadCx, WriteCx};
 use crate::error::Result;
-use crate::growth::Growth;
+use crate::growth::MemoryGrowth;
 use crate::spec::{
     Arg, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, double, key, one_of, string,
 };
@@ -47,7 +49,7 @@ const MEMBER: &[Arg] = &[string("member")];
 
 /// Returns the part of the spec that all variants share.
 const fn spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
-    Spec::new(name, Group::Geo, since, summary).complexity(SEARCH_COST)
+    Spec::new(name, Group::Geo, since, summary).complexity(SEARCH_COMPLEXITY)
 }
 
 /// `GEORADIUS key longitude latitude radius M | KM | FT | MI [WITHCOORD] [WITHDIST] [WITHHASH]
@@ -62,7 +64,7 @@ pub(super) const GEORADIUS: Command = Command {
     .args(&arg_specs::<11>(POINT))
     .keys(key_specs(6))
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
-    .growth(Growth::Unknown),
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(georadius),
 };
 
@@ -78,7 +80,7 @@ pub(super) const GEORADIUSBYMEMBER: Command = Command {
     .args(&arg_specs::<10>(MEMBER))
     .keys(key_specs(5))
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
-    .growth(Growth::Unknown),
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(georadiusbymember),
 };
 
@@ -119,17 +121,17 @@ const fn key_specs(first_option: usize) -> [Option<KeySpec>; 3] {
 }
 
 fn georadius(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::read_or_store(cx, args, reply, SearchSyntax::RadiusOfPoint { can_store: true }, 1)
+    search::run_with_store(cx, args, reply, SearchSyntax::RadiusOfPoint { can_store: true }, 1)
 }
 
 fn georadiusbymember(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::read_or_store(cx, args, reply, SearchSyntax::RadiusOfMember { can_store: true }, 1)
+    search::run_with_store(cx, args, reply, SearchSyntax::RadiusOfMember { can_store: true }, 1)
 }
 
 fn georadius_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::read(cx, args, reply, SearchSyntax::RadiusOfPoint { can_store: false })
+    search::run_read_only(cx, args, reply, SearchSyntax::RadiusOfPoint { can_store: false })
 }
 
 fn georadiusbymember_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::read(cx, args, reply, SearchSyntax::RadiusOfMember { can_store: false })
+    search::run_read_only(cx, args, reply, SearchSyntax::RadiusOfMember { can_store: false })
 }

@@ -1,4 +1,7 @@
 //! Executes geospatial searches and returns or stores the results.
+//!
+//! The search shape is covered with geohash cells, each of which is a range of scores in the sorted
+//! set. The members in those ranges are then filtered by their exact distance.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -29,6 +32,7 @@ struct Results {
 /// A matching member.
 #[derive(Clone, Copy, Debug)]
 struct Match {
+    /// Offset of the member's name in [`Results::names`].
     name_start: usize,
     name_len: usize,
     score: f64,
@@ -48,7 +52,7 @@ impl Results {
 
     /// Sorts the results and keeps the first `count`.
     fn sort(&mut self, order: Order, count: usize) {
-        let compare = Self::compare(order);
+        let compare = Self::comparator(order);
         self.keep_first(order, count);
         self.matches.sort_by(compare);
     }
@@ -56,12 +60,12 @@ impl Results {
     /// Keeps the first `count` results in the given order, without sorting them.
     fn keep_first(&mut self, order: Order, count: usize) {
         if count < self.matches.len() {
-            self.matches.select_nth_unstable_by(count, Self::compare(order));
+            self.matches.select_nth_unstable_by(count, Self::comparator(order));
             self.matches.truncate(count);
         }
     }
 
-    fn compare(order: Order) -> impl Fn(&Match, &Match) -> Ordering {
+    fn comparator(order: Order) -> impl Fn(&Match, &Match) -> Ordering {
         // Ties keep the order in which they were found.
         move |left, right| {
             let by_distance = left.distance_m.total_cmp(&right.distance_m);
@@ -75,7 +79,7 @@ impl Results {
 }
 
 /// Runs a read-only search.
-pub(super) fn read(
+pub(super) fn run_read_only(
     cx: &ReadCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,
@@ -87,15 +91,16 @@ pub(super) fn read(
     Ok(())
 }
 
-/// Runs a search that may store its results. `source` is the argument index of the sorted set.
-pub(super) fn read_or_store(
+/// Runs a search that may store its results. `source_index` is the argument index of the sorted
+/// set.
+pub(super) fn run_with_store(
     cx: &mut WriteCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,
     syntax: SearchSyntax,
-    source: usize,
+    source_index: usize,
 ) -> Result {
-    let set = cx.get::<SortedSet>(&cx.key(&args, source))?;
+    let set = cx.get::<SortedSet>(&cx.key(&args, source_index))?;
     let query = Query::parse(&args, set, syntax)?;
     let Some(destination) = query.destination else {
         write_results(set, &query, !cx.supports(BASELINE), reply);
@@ -118,6 +123,7 @@ pub(super) fn read_or_store(
     Ok(())
 }
 
+/// Replaces the destination key with the results, or deletes it if there are none.
 fn store(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
@@ -144,10 +150,10 @@ fn write_results(
 ) {
     let (Some(set), Some(area)) = (set, query.area) else { return reply.array(0) };
     let results = search(set, &area, query);
-    let detail_count = [query.with_distance, query.with_hash, query.with_point]
+    let enabled_details = [query.with_distance, query.with_hash, query.with_point]
         .into_iter()
         .filter(|enabled| *enabled);
-    let detail_count = detail_count.count();
+    let detail_count = enabled_details.count();
     reply.array(results.matches.len());
     for matched in &results.matches {
         if detail_count > 0 {
@@ -219,7 +225,7 @@ impl<'t> Collector<'t> {
                 continue;
             }
             let first = set.partition_point(|_, score| score < span.from);
-            let mut elements = set.ranked(first, set.len());
+            let mut elements = set.iter_ranks(first, set.len());
             while !self.is_done()
                 && let Some(element) = elements.next().filter(|element| element.score < span.to)
             {
@@ -234,22 +240,22 @@ impl<'t> Collector<'t> {
     }
 
     fn visit(&mut self, element: &ScoredMember<'_>) {
-        let SearchArea { center: centre, shape, .. } = *self.area;
+        let SearchArea { center, shape, .. } = *self.area;
         let point = Point::from_score(element.score);
         if self.bounds.excludes(point) {
             return;
         }
-        let Some(distance_m) = shape.distance_within_m(centre, point) else { return };
+        let Some(distance_m) = shape.distance_within_m(center, point) else { return };
         self.results.push(element.member(), element.score, distance_m);
         if let CollectLimit::Nearest(count) = self.limit
             && self.results.matches.len() >= count.saturating_mul(2).max(16)
         {
-            self.narrow(count);
+            self.shrink_radius(count);
         }
     }
 
     /// Keeps the nearest `count` results and shrinks the search radius to the farthest of them.
-    fn narrow(&mut self, count: usize) {
+    fn shrink_radius(&mut self, count: usize) {
         self.results.keep_first(Order::Nearest, count);
         let distances = self.results.matches.iter().map(|matched| matched.distance_m);
         let farthest_m = distances.fold(0.0, f64::max);

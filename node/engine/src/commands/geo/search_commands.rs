@@ -8,7 +8,7 @@ use super::search;
 use crate::command::{Args, Command, Run};
 use crate::context::{ReadCx, WriteCx};
 use crate::error::Result;
-use crate::growth::Growth;
+use crate::growth::MemoryGrowth;
 use crate::spec::{
     Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, string, token,
 };
@@ -41,7 +41,7 @@ pub(super) const WITH_DISTANCE: Arg = token("withdist", "WITHDIST").optional();
 pub(super) const WITH_HASH: Arg = token("withhash", "WITHHASH").optional();
 
 /// The complexity of a read-only search.
-pub(super) const SEARCH_COST: &str =
+pub(super) const SEARCH_COMPLEXITY: &str =
     "O(log N + M) where M is the number of members in the scanned area";
 
 /// `GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX
@@ -54,7 +54,7 @@ pub(super) const GEOSEARCH: Command = Command {
         "Returns the members within a circle or box.",
     )
     .args(&[key("key"), FROM, BY, ORDER, COUNT, WITH_POINT, WITH_DISTANCE, WITH_HASH])
-    .complexity(SEARCH_COST),
+    .complexity(SEARCH_COMPLEXITY),
     run: Run::Read(geosearch),
 };
 
@@ -78,14 +78,14 @@ pub(super) const GEOSEARCHSTORE: Command = Command {
     ])
     .complexity("O(log N + M log M) where M is the number of members in the scanned area")
     .flags(Flags::DENYOOM)
-    .growth(Growth::SubsetOfSources),
+    .growth(MemoryGrowth::SubsetOfSources),
     run: Run::Write(geosearchstore),
 };
 
 fn geosearch(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::read(cx, args, reply, SearchSyntax::Search)
+    search::run_read_only(cx, args, reply, SearchSyntax::Search)
 }
 
 fn geosearchstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    search::read_or_store(cx, args, reply, SearchSyntax::SearchStore, 2)
+    search::run_with_store(cx, args, reply, SearchSyntax::SearchStore, 2)
 }

@@ -1,4 +1,4 @@
-//! Commands that set and clear the TTL of hash fields, with the semantics of Redis 7.4.
+//! Commands that set and clear the TTL of hash fields.
 
 use super::FIELDS;
 use crate::command::{Command, Run};

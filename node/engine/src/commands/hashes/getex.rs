@@ -11,7 +11,7 @@ use crate::commands::field_expiry_options::{ONE_EXPIRY_OR_KEEPTTL, OptionSyntax,
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
-use crate::growth::{Growth, text_len};
+use crate::growth::{MemoryGrowth, text_len};
 use crate::spec::{Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token};
 use crate::types::Hash;
 use crate::version::BASELINE;
@@ -28,7 +28,7 @@ pub(super) const HGETEX: Command = Command {
     .args(&[key("key").access(KeyAccess::UPDATE), EXPIRATION_OR_PERSIST, FIELDS])
     .complexity("O(N) where N is the number of specified fields")
     .flags(Flags::FAST)
-    .growth(Growth::Unknown),
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(hgetex),
 };
 
@@ -58,10 +58,12 @@ pub(super) const HSETEX: Command = Command {
 
 fn hgetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (key, now_ms) = (cx.key(&args, 1), cx.now_ms());
+    // Checks the type first: `WRONGTYPE` takes precedence over argument errors.
     cx.get::<Hash>(&key)?;
     let options = Options::parse(cx, &args, &HGETEX_SYNTAX)?;
     let expiry = options.expiry.unwrap_or(Expiry::Keep);
     let requested_fields = args.range(options.part_args);
+    // Repeated fields can make the reply larger than the hash, so it must fit in the memory budget.
     if requested_fields.len() > 1
         && let Some(hash) = cx.get::<Hash>(&key)?
     {
@@ -104,13 +106,13 @@ fn hgetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 
 const REPEATED_KEYWORD: CommandError =
     CommandError::fixed("ERR FIELDS keyword specified multiple times");
-const BAD_COUNT: CommandError = CommandError::fixed("ERR invalid number of fields");
+const INVALID_FIELD_COUNT: CommandError = CommandError::fixed("ERR invalid number of fields");
 
 const HGETEX_SYNTAX: OptionSyntax = OptionSyntax {
     command: "hgetex",
     keyword: "fields",
     args_per_part: 1,
-    existence: None,
+    existence_options: None,
     no_time_option: (
         "persist",
         Expiry::Clear,
@@ -119,32 +121,32 @@ const HGETEX_SYNTAX: OptionSyntax = OptionSyntax {
         ),
     ),
     repeated_keyword: REPEATED_KEYWORD,
-    bad_count: BAD_COUNT,
+    bad_count: INVALID_FIELD_COUNT,
 };
 
 const HSETEX_SYNTAX: OptionSyntax = OptionSyntax {
     command: "hsetex",
     keyword: "fields",
     args_per_part: 2,
-    existence: Some((
+    existence_options: Some((
         ["fxx", "fnx"],
         CommandError::fixed("ERR Only one of FXX or FNX arguments can be specified"),
     )),
     no_time_option: ("keepttl", Expiry::Keep, ONE_EXPIRY_OR_KEEPTTL),
     repeated_keyword: REPEATED_KEYWORD,
-    bad_count: BAD_COUNT,
+    bad_count: INVALID_FIELD_COUNT,
 };
 
 fn hsetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (limits, now_ms) = (limits(cx), cx.now_ms());
     let options = Options::parse(cx, &args, &HSETEX_SYNTAX)?;
     let key = cx.key(&args, 1);
-    let names = args.range(options.part_args.clone()).step_by(2);
-    let hash = cx.hash_mut(&key, names.clone())?;
+    let field_names = args.range(options.part_args.clone()).step_by(2);
+    let hash = cx.hash_mut(&key, field_names.clone())?;
     let exists = |field| hash.as_ref().is_some_and(|hash| hash.at(now_ms).contains(field));
     if options
         .must_exist
-        .is_some_and(|must_exist| names.clone().any(|field| exists(field) != must_exist))
+        .is_some_and(|must_exist| field_names.clone().any(|field| exists(field) != must_exist))
     {
         reply.integer(0);
         return Ok(());
@@ -156,10 +158,10 @@ fn hsetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     // encoding.
     let inserts_before_deleting = cx.supports(BASELINE);
     let hash = cx.get_or_new::<Hash>(&key)?;
-    hash.prepare_for(names.len(), &limits);
+    hash.convert_for_field_count(field_names.len(), &limits);
     for index in options.part_args.step_by(2) {
         if !is_expired || inserts_before_deleting {
-            hash.put(args.get(index), args.get(index + 1), expiry, &limits);
+            hash.insert_with_expiry(args.get(index), args.get(index + 1), expiry, &limits);
         }
         if is_expired {
             hash.remove(args.get(index));

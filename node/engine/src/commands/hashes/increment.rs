@@ -60,7 +60,12 @@ fn hincrby(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         Some(Element::Bytes(_)) => return Err(VALUE_NOT_INTEGER),
     };
     let new = old.checked_add(increment).ok_or(OVERFLOW)?;
-    hash.put(args.get(2), itoa::Buffer::new().format(new).as_bytes(), Expiry::Keep, &limits);
+    hash.insert_with_expiry(
+        args.get(2),
+        itoa::Buffer::new().format(new).as_bytes(),
+        Expiry::Keep,
+        &limits,
+    );
     cx.record_change(&key, EventClass::Hash, "hincrby");
     reply.integer(new);
     Ok(())
@@ -80,7 +85,7 @@ fn hincrbyfloat(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) ->
         Some(value) => value.with_bytes(Decimal::parse).ok_or(VALUE_NOT_FLOAT)?,
     };
     let new = old.add(increment).ok_or(NAN_OR_INFINITY)?.format();
-    hash.put(args.get(2), new.as_bytes(), Expiry::Keep, &limits);
+    hash.insert_with_expiry(args.get(2), new.as_bytes(), Expiry::Keep, &limits);
     cx.record_change(&key, EventClass::Hash, "hincrbyfloat");
     reply.bulk(new.as_bytes());
     Ok(())

@@ -1,8 +1,8 @@
 //! Commands on hashes.
 
-mod all;
 mod expire;
 mod get;
+mod getall;
 mod getex;
 mod increment;
 mod random;
@@ -23,12 +23,12 @@ pub(super) const COMMANDS: &[Command] = &[
     expire::HEXPIREAT,
     ttl::HEXPIRETIME,
     get::HGET,
-    all::HGETALL,
+    getall::HGETALL,
     remove::HGETDEL,
     getex::HGETEX,
     increment::HINCRBY,
     increment::HINCRBYFLOAT,
-    all::HKEYS,
+    getall::HKEYS,
     get::HLEN,
     get::HMGET,
     set::HMSET,
@@ -44,7 +44,7 @@ pub(super) const COMMANDS: &[Command] = &[
     set::HSETNX,
     get::HSTRLEN,
     ttl::HTTL,
-    all::HVALS,
+    getall::HVALS,
 ];
 
 /// `FIELDS numfields field [field …]`

@@ -33,7 +33,7 @@ fn hrandfield(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         let fields = cx.fields(&key)?.filter(|fields| !fields.is_empty());
         let field = fields.and_then(|fields| {
             let index = cx.random_below(fields.len());
-            fields.at(core::iter::once(index)).next()
+            fields.at_indexes(core::iter::once(index)).next()
         });
         elements::write_or_null(reply, field.map(|(field, _)| field));
         return Ok(());
@@ -52,26 +52,27 @@ fn hrandfield(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         return Ok(());
     };
     if count >= fields.len() as i64 {
-        return write(reply, fields.iter(), fields.len(), with_values, usize::MAX);
+        return write_fields(reply, fields.iter(), fields.len(), with_values, usize::MAX);
     }
+    // A negative count allows the same field to be returned repeatedly.
     let (indexes, max_bytes) = if count < 0 {
         let count = options::sample_count(count)?;
         if count * size_of::<usize>() > reply.remaining() {
             return Err(REPLY_TOO_LARGE);
         }
         let indexes = (0..count).map(|_| cx.random_below(fields.len())).collect::<Vec<_>>();
-        (indexes, elements::repeated_bytes_max(cx.settings()))
+        (indexes, elements::repeating_reply_bytes_max(cx.settings()))
     } else {
         let random_below = |bound| cx.random_below(bound);
         (elements::sample_indexes(fields.len(), count as usize, random_below), usize::MAX)
     };
     let count = indexes.len();
-    write(reply, fields.at(indexes.into_iter()), count, with_values, max_bytes)
+    write_fields(reply, fields.at_indexes(indexes.into_iter()), count, with_values, max_bytes)
 }
 
 /// Writes fields, optionally with values: as nested pairs in RESP3 and as a flat array in RESP2.
 /// Fails if the reply exceeds `max_bytes`.
-fn write<'a>(
+fn write_fields<'a>(
     reply: &mut Writer<'_>,
     pairs: impl Iterator<Item = (Element<'a>, Element<'a>)>,
     count: usize,
@@ -89,7 +90,7 @@ fn write<'a>(
         if with_values {
             elements::write(reply, value);
         }
-        if elements::exceeds(reply, start, max_bytes) {
+        if elements::exceeds_size_limit(reply, start, max_bytes) {
             return Err(OUT_OF_RANGE);
         }
     }

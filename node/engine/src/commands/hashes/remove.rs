@@ -51,18 +51,19 @@ fn hdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 
 fn hgetdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
+    // Checks the type first: `WRONGTYPE` takes precedence over argument errors.
     cx.get::<Hash>(&key)?;
     let first = first_part_index::<Hash>(&args)?;
     let now_ms = cx.now_ms();
     let mut hash = cx.hash_mut(&key, args.from(first))?;
     reply.array(args.len() - first);
-    let mut removed = false;
+    let mut has_removed = false;
     for field in args.from(first) {
         let value = hash.as_deref().and_then(|hash| hash.at(now_ms).get(field));
         elements::write_or_null(reply, value);
-        removed |= hash.as_deref_mut().is_some_and(|hash| hash.remove(field));
+        has_removed |= hash.as_deref_mut().is_some_and(|hash| hash.remove(field));
     }
-    if removed {
+    if has_removed {
         cx.record_change(&key, EventClass::Hash, "hdel");
         cx.remove_if_empty::<Hash>(&key);
     }

@@ -28,18 +28,18 @@ fn hscan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         return Ok(());
     };
     let mut with_values = true;
-    let scan = ScanOptions::parse_with(&args, 3, |arg| {
+    let scan = ScanOptions::parse_with_flags(&args, 3, |arg| {
         let novalues = options::is(arg, "novalues");
         with_values &= !novalues;
         novalues
     })?;
     let hash = fields.hash();
     let (range, next_cursor) =
-        elements::scan_range(cursor, scan.count, hash.len(), hash.is_compact());
-    let found = fields
-        .between(range)
+        elements::scan_range(cursor, scan.count, hash.len(), hash.is_listpack());
+    let matching_fields = fields
+        .in_range(range)
         .filter(|(field, _)| field.with_bytes(|text| scan.matches(text)))
         .map(|(field, value)| (field, with_values.then_some(value)));
-    scanning::write(reply, next_cursor, found);
+    scanning::write(reply, next_cursor, matching_fields);
     Ok(())
 }

@@ -44,27 +44,27 @@ pub(super) const HSETNX: Command = Command {
 };
 
 fn hset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let added = set_all(cx, &args, "hset")?;
+    let added = set_fields(cx, &args, "hset")?;
     reply.count(added);
     Ok(())
 }
 
 fn hmset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    set_all(cx, &args, "hmset")?;
+    set_fields(cx, &args, "hmset")?;
     reply.ok();
     Ok(())
 }
 
 /// Sets the field-value pairs that follow the key and returns the number of new fields.
-fn set_all(cx: &mut WriteCx<'_>, args: &Args<'_>, name: &str) -> Result<usize> {
+fn set_fields(cx: &mut WriteCx<'_>, args: &Args<'_>, command_name: &str) -> Result<usize> {
     if !args.len().is_multiple_of(2) {
-        return Err(CommandError::arity(name));
+        return Err(CommandError::arity(command_name));
     }
     let limits = limits(cx);
     let key = cx.key(args, 1);
     let hash = cx.hash_or_new(&key, args.from(2).step_by(2))?;
-    hash.prepare_for((args.len() - 2) / 2, &limits);
-    hash.reserve(args.from(2), &limits);
+    hash.convert_for_field_count((args.len() - 2) / 2, &limits);
+    hash.reserve_for_request(args.from(2), &limits);
     let added = (2..args.len())
         .step_by(2)
         .filter(|&index| hash.insert(args.get(index), args.get(index + 1), &limits))
@@ -77,11 +77,11 @@ fn hsetnx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let (limits, now_ms) = (limits(cx), cx.now_ms());
     let key = cx.key(&args, 1);
     let hash = cx.hash_or_new(&key, once(args.get(2)))?;
-    let added = !hash.at(now_ms).contains(args.get(2));
-    if added {
+    let is_new = !hash.at(now_ms).contains(args.get(2));
+    if is_new {
         hash.insert(args.get(2), args.get(3), &limits);
         cx.record_change(&key, EventClass::Hash, "hset");
     }
-    reply.count(usize::from(added));
+    reply.count(usize::from(is_new));
     Ok(())
 }

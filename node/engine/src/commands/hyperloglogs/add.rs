@@ -1,13 +1,13 @@
-//! `PFADD` and `PFMERGE`.
+//! `PFADD` and `PFMERGE`. A "sketch" is one `HyperLogLog` value.
 
 use quoris_resp::Writer;
 
-use super::{read, store};
+use super::{parse_sketch, store_sketch};
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::Result;
-use crate::growth::Growth;
+use crate::growth::MemoryGrowth;
 use crate::keyspace::Key;
 use crate::keyspace::StringRef;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key, string};
@@ -31,13 +31,13 @@ pub(super) const PFMERGE: Command = Command {
         ])
         .complexity("O(N) for N sources")
         .flags(Flags::DENYOOM)
-        .growth(Growth::SubsetOfSources),
+        .growth(MemoryGrowth::SubsetOfSources),
     run: Run::Write(pfmerge),
 };
 
 fn pfadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
-    let old = cx.string(&key)?.map(read).transpose()?;
+    let old = cx.string(&key)?.map(parse_sketch).transpose()?;
     let updated = match old {
         Some(old) if old.encoding() == RegisterEncoding::Dense => add_in_place(cx, &key, &args)?,
         _ => {
@@ -49,7 +49,7 @@ fn pfadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
             }
             if updated {
                 sketch.mark_stale();
-                store(cx, &key, &sketch)?;
+                store_sketch(cx, &key, &sketch)?;
             }
             updated
         }
@@ -61,7 +61,8 @@ fn pfadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     Ok(())
 }
 
-/// Updates a dense `HyperLogLog` without copying it. Its size never changes.
+/// Updates a dense `HyperLogLog` without copying it, since its size never changes. Returns whether
+/// any register changed.
 fn add_in_place(cx: &mut WriteCx<'_>, key: &Key<'_>, args: &Args<'_>) -> Result<bool> {
     let bytes = cx.grow_string(key, 0)?;
     let mut updated = false;
@@ -73,18 +74,18 @@ fn add_in_place(cx: &mut WriteCx<'_>, key: &Key<'_>, args: &Args<'_>) -> Result<
 
 fn pfmerge(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut union = Union::default();
-    let mut dense = false;
+    let mut has_dense_source = false;
     for key_index in 1..args.len() {
         let Some(string) = cx.string(&cx.key(&args, key_index))? else { continue };
-        let source = read(string)?;
-        dense |= source.encoding() == RegisterEncoding::Dense;
-        union.add(source)?;
+        let source = parse_sketch(string)?;
+        has_dense_source |= source.encoding() == RegisterEncoding::Dense;
+        union.merge(source)?;
     }
     let key = cx.key(&args, 1);
-    let old = cx.string(&key)?.map(read).transpose()?;
+    let old = cx.string(&key)?.map(parse_sketch).transpose()?;
     let mut sketch = old.map_or_else(HyperLogLog::default, HyperLogLog::copy_of);
-    if dense {
-        sketch.make_dense()?;
+    if has_dense_source {
+        sketch.convert_to_dense()?;
     }
     let sparse_bytes_max = cx.settings().hyperloglog_sparse_bytes_max as usize;
     for (index, value) in union.registers().iter().enumerate().filter(|(_, value)| **value > 0) {
@@ -92,7 +93,7 @@ fn pfmerge(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     }
     sketch.mark_stale();
     cx.charge(sketch.as_bytes().len().saturating_sub(cx.string(&key)?.map_or(0, StringRef::len)))?;
-    store(cx, &key, &sketch)?;
+    store_sketch(cx, &key, &sketch)?;
     // As in Redis, a merge publishes the `pfadd` event.
     cx.record_change(&key, EventClass::String, "pfadd");
     reply.ok();

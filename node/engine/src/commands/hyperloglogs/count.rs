@@ -5,7 +5,7 @@
 
 use quoris_resp::Writer;
 
-use super::read;
+use super::parse_sketch;
 use crate::command::{Args, Command, Run};
 use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
@@ -30,7 +30,7 @@ pub(super) const PFCOUNT: Command = Command {
     run: Run::Read(pfcount),
 };
 
-/// quoris.pfcount key
+/// `QUORIS.PFCOUNT key`
 ///
 /// Replays a `PFCOUNT` that Redis has propagated because it cached the estimate in the value.
 pub(super) const CACHE_COUNT: Command = Command {
@@ -44,7 +44,7 @@ pub(super) const CACHE_COUNT: Command = Command {
 fn cache_count(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
     if let Some(string) = cx.string(&key)? {
-        let count = read(string)?.count()?;
+        let count = parse_sketch(string)?.count()?;
         hyperloglog::cache_count(cx.grow_string(&key, 0)?, count);
         cx.record_change(&key, EventClass::String, "pfcount");
     }
@@ -55,14 +55,14 @@ fn cache_count(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> 
 fn pfcount(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let count = if args.len() == 2 {
         match cx.string(&cx.key(&args, 1))? {
-            Some(string) => read(string)?.count()?,
+            Some(string) => parse_sketch(string)?.count()?,
             None => 0,
         }
     } else {
         let mut union = Union::default();
         for index in 1..args.len() {
             if let Some(string) = cx.string(&cx.key(&args, index))? {
-                union.add(read(string)?)?;
+                union.merge(parse_sketch(string)?)?;
             }
         }
         union.count()

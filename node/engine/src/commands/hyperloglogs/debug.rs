@@ -6,7 +6,7 @@ use core::fmt::Write as _;
 
 use quoris_resp::Writer;
 
-use super::{read, store};
+use super::{parse_sketch, store_sketch};
 use crate::command::{Args, Command, Run};
 use crate::commands::options;
 use crate::context::{ReadCx, WriteCx};
@@ -44,34 +44,34 @@ pub(super) const PFSELFTEST: Command = Command {
     run: Run::Read(pfselftest),
 };
 
-const MISSING: CommandError = CommandError::fixed("ERR The specified key does not exist");
+const KEY_NOT_FOUND: CommandError = CommandError::fixed("ERR The specified key does not exist");
 const NOT_SPARSE: CommandError = CommandError::fixed("ERR HLL encoding is not sparse");
 
 fn pfdebug(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 2);
-    let sketch = read(cx.string(&key)?.ok_or(MISSING)?)?;
+    let sketch = parse_sketch(cx.string(&key)?.ok_or(KEY_NOT_FOUND)?)?;
     let encoding = sketch.encoding();
     match args.get(1) {
         subcommand if options::is(subcommand, "getreg") => {
-            let registers = HyperLogLog::copy_of(sketch);
-            let registers = make_dense(cx, &key, registers)?;
+            let dense_sketch = HyperLogLog::copy_of(sketch);
+            let dense_sketch = make_dense(cx, &key, dense_sketch)?;
             reply.array(REGISTERS);
-            hyperloglog::dense_registers(registers.as_bytes())
+            hyperloglog::dense_registers(dense_sketch.as_bytes())
                 .for_each(|value| reply.integer(i64::from(value)));
         }
         subcommand if options::is(subcommand, "decode") => {
             if encoding != RegisterEncoding::Sparse {
                 return Err(NOT_SPARSE);
             }
-            reply.bulk(decode(sketch)?.as_bytes());
+            reply.bulk(format_sparse_runs(sketch)?.as_bytes());
         }
         subcommand if options::is(subcommand, "encoding") => reply.simple(match encoding {
             RegisterEncoding::Dense => "dense",
             RegisterEncoding::Sparse => "sparse",
         }),
         subcommand if options::is(subcommand, "todense") => {
-            let registers = HyperLogLog::copy_of(sketch);
-            make_dense(cx, &key, registers)?;
+            let dense_sketch = HyperLogLog::copy_of(sketch);
+            make_dense(cx, &key, dense_sketch)?;
             reply.integer(i64::from(encoding == RegisterEncoding::Sparse));
         }
         subcommand => {
@@ -87,8 +87,8 @@ fn pfdebug(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 /// Stores a sparse value as a dense one.
 fn make_dense(cx: &mut WriteCx<'_>, key: &Key<'_>, mut value: HyperLogLog) -> Result<HyperLogLog> {
     if value.as_ref().encoding() == RegisterEncoding::Sparse {
-        value.make_dense()?;
-        store(cx, key, &value)?;
+        value.convert_to_dense()?;
+        store_sketch(cx, key, &value)?;
         // Replicas must apply the conversion too.
         cx.record_silent_change();
     }
@@ -97,7 +97,7 @@ fn make_dense(cx: &mut WriteCx<'_>, key: &Key<'_>, mut value: HyperLogLog) -> Re
 
 /// Formats the sparse runs: `z` and `Z` for one-byte and two-byte zero runs, `v:value,length` for
 /// others.
-fn decode(value: HyperLogLogRef<'_>) -> Result<String, Corrupted> {
+fn format_sparse_runs(value: HyperLogLogRef<'_>) -> Result<String, Corrupted> {
     let mut text = String::new();
     for run in value.runs() {
         let run = run?;

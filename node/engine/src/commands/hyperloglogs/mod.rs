@@ -1,4 +1,5 @@
-//! `HyperLogLog` commands for cardinality estimation.
+//! `HyperLogLog` commands for cardinality estimation. A "sketch" is one `HyperLogLog` value, which
+//! is stored as a string in Redis's format.
 
 mod add;
 mod count;
@@ -29,7 +30,7 @@ impl From<Corrupted> for CommandError {
 }
 
 /// Interprets a string value as a `HyperLogLog`.
-fn read(string: StringRef<'_>) -> Result<HyperLogLogRef<'_>> {
+fn parse_sketch(string: StringRef<'_>) -> Result<HyperLogLogRef<'_>> {
     match string {
         StringRef::Bytes(bytes) => HyperLogLogRef::new(bytes).ok_or(NOT_HYPERLOGLOG),
         StringRef::Integer(_) => Err(NOT_HYPERLOGLOG),
@@ -37,9 +38,9 @@ fn read(string: StringRef<'_>) -> Result<HyperLogLogRef<'_>> {
 }
 
 /// Stores a modified `HyperLogLog`, preserving the key's TTL.
-fn store(cx: &mut WriteCx<'_>, key: &Key<'_>, sketch: &HyperLogLog) -> Result {
+fn store_sketch(cx: &mut WriteCx<'_>, key: &Key<'_>, sketch: &HyperLogLog) -> Result {
     let bytes = sketch.as_bytes();
-    cx.put_text(key, bytes, Expiry::Keep);
+    cx.put_bytes(key, bytes, Expiry::Keep);
     // The length is already right. This call makes `OBJECT ENCODING` report a string modified in
     // place.
     cx.grow_string(key, bytes.len())?;

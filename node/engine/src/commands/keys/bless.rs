@@ -1,4 +1,4 @@
-//! `BLESS`: protects keys from eviction.
+//! `BLESS`: protects keys from eviction. A "blessed" key is one that has the `NO-EVICT` flag.
 //!
 //! Source: <https://redis.io/docs/latest/commands/bless/>.
 
@@ -37,7 +37,7 @@ const fn set_or_clear_spec(name: &'static str, summary: &'static str) -> Spec {
 const CLEAR: Command = Command {
     spec: set_or_clear_spec("clear", "Removes a key's protection from eviction.")
         .flags(Flags::FAST),
-    run: Run::Write(|cx, args, reply| bless(cx, &args, reply, false)),
+    run: Run::Write(|cx, args, reply| set_blessed(cx, &args, reply, false)),
 };
 
 /// BLESS GET key
@@ -67,26 +67,31 @@ const SET: Command = Command {
             "If only protected keys remain, writes are rejected at `maxmemory`, whereas Redis \
          allows 25% more.",
         ),
-    run: Run::Write(|cx, args, reply| bless(cx, &args, reply, true)),
+    run: Run::Write(|cx, args, reply| set_blessed(cx, &args, reply, true)),
 };
 
 /// Number of keys that `BLESS SCAN` examines without a `COUNT` option.
 const DEFAULT_SCAN_COUNT: usize = 1024;
 
-fn check_flag(arg: &[u8]) -> Result {
+fn require_no_evict_flag(arg: &[u8]) -> Result {
     if is(arg, "no-evict") { Ok(()) } else { Err(SYNTAX) }
 }
 
-fn bless(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, blessed: bool) -> Result {
+fn set_blessed(
+    cx: &mut WriteCx<'_>,
+    args: &Args<'_>,
+    reply: &mut Writer<'_>,
+    is_blessed: bool,
+) -> Result {
     if !cx.supports(BASELINE) {
         return Err(UPGRADE_PENDING);
     }
-    check_flag(args.get(3))?;
+    require_no_evict_flag(args.get(3))?;
     let key = cx.key(args, 2);
     cx.entry(&key).ok_or(NO_SUCH_KEY)?;
-    let has_changed = cx.bless(&key, blessed);
+    let has_changed = cx.bless(&key, is_blessed);
     if has_changed {
-        cx.record_change(&key, EventClass::Generic, if blessed { "bless" } else { "unbless" });
+        cx.record_change(&key, EventClass::Generic, if is_blessed { "bless" } else { "unbless" });
     }
     reply.integer(i64::from(has_changed));
     Ok(())
@@ -103,7 +108,7 @@ fn get(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 
 fn scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let start_cursor = cursor(args.get(2))?;
-    check_flag(args.get(3))?;
+    require_no_evict_flag(args.get(3))?;
     let count = match args.len() {
         4 => DEFAULT_SCAN_COUNT,
         6 if is(args.get(4), "count") => {

@@ -3,11 +3,12 @@
 //! ```text
 //! cursor   0                            starts and ends the scan
 //!          0-{tag}-0                    the start of the tag's slot
-//!          <layout>-{tag}-<position>    a position in the slot, valid for one hash seed
+//!          <seed-id>-{tag}-<position>   a position in the slot, valid for one hash seed
 //! ```
 //!
 //! A cluster client hashes the cursor like a key, so the hash tag routes each call to the slot's
-//! owner.
+//! owner. The seed ID is a fingerprint of the node's hash seed. If it does not match, the scan of
+//! that slot restarts.
 
 use core::str;
 
@@ -18,7 +19,7 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 use quoris_types::{SLOT_COUNT, Slot};
 
-use super::scan::{Filter, slot_of_pattern};
+use super::scan::{ScanFilter, slot_of_pattern};
 use crate::command::{Args, Command, Run};
 use crate::commands::options::{integer as parse_integer, is};
 use crate::context::ReadCx;
@@ -48,44 +49,45 @@ pub(super) const CLUSTERSCAN: Command = Command {
 };
 
 const BAD_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
-const SLOT_TWICE: CommandError = CommandError::fixed("ERR SLOT option can only be specified once");
+const REPEATED_SLOT_OPTION: CommandError =
+    CommandError::fixed("ERR SLOT option can only be specified once");
 const SLOT_MISMATCH: CommandError = CommandError::fixed("ERR Cursor slot mismatch");
 
 /// A hash tag that maps to slot 0, written as six octal digits.
-const TAG_OF_0: u32 = 0o242_353;
+const SLOT_0_TAG: u32 = 0o242_353;
 
-/// For each bit of a slot number, the mask to XOR into [`TAG_OF_0`]. This works because CRC16 is
+/// For each bit of a slot number, the mask to XOR into [`SLOT_0_TAG`]. This works because CRC16 is
 /// linear.
-const TAG_BITS: [u32; 14] = [
+const TAG_XOR_MASKS: [u32; 14] = [
     0o240_607, 0o061_230, 0o041_324, 0o042_553, 0o200_233, 0o201_162, 0o221_743, 0o041_320,
     0o001_104, 0o041_657, 0o240_717, 0o061_010, 0o041_764, 0o240_571,
 ];
 
 /// Returns a number whose six octal digits form a hash tag for `slot`.
-fn tag(slot: u16) -> u32 {
-    let bits = TAG_BITS.iter().enumerate().filter(|(bit, _)| slot >> bit & 1 == 1);
-    bits.fold(TAG_OF_0, |tag, (_, mask)| tag ^ mask)
+fn hash_tag_for_slot(slot: u16) -> u32 {
+    let bits = TAG_XOR_MASKS.iter().enumerate().filter(|(bit, _)| slot >> bit & 1 == 1);
+    bits.fold(SLOT_0_TAG, |tag, (_, mask)| tag ^ mask)
 }
 
 fn slot_start_cursor(slot: u16) -> String {
-    format!("0-{{{:06o}}}-0", tag(slot))
+    format!("0-{{{:06o}}}-0", hash_tag_for_slot(slot))
 }
 
-/// Splits a cursor into its layout ID and position.
+/// Splits a cursor into its seed ID and position.
 fn parse_cursor(cursor: &[u8]) -> Option<(&str, u64)> {
-    let (layout, rest) = str::from_utf8(cursor).ok()?.split_once("-{")?;
+    let (seed_id, rest) = str::from_utf8(cursor).ok()?.split_once("-{")?;
     let (tag, position) = rest.split_once("}-")?;
-    if tag.is_empty() { None } else { Some((layout, position.parse().ok()?)) }
+    if tag.is_empty() { None } else { Some((seed_id, position.parse().ok()?)) }
 }
 
 fn cluster_scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut slot_option = None;
-    let filter = Filter::parse(&args, |arg, value| {
+    let filter = ScanFilter::parse(&args, |arg, value| {
         if !is(arg, "slot") {
             return Err(SYNTAX);
         }
         if slot_option.is_some() {
-            return Err(SLOT_TWICE);
+            return Err(REPEATED_SLOT_OPTION);
         }
         let slot = parse_integer(value).ok().and_then(|number| u16::try_from(number).ok());
         slot_option = Some(slot.and_then(Slot::new).ok_or(BAD_SLOT)?.number());
@@ -105,17 +107,19 @@ fn cluster_scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 fn scan_step<'e>(
     cx: &ReadCx<'e>,
     cursor: &[u8],
-    filter: &Filter<'_>,
+    filter: &ScanFilter<'_>,
     slot_option: Option<u16>,
     keys: &mut Vec<&'e [u8]>,
 ) -> Result<Option<String>> {
     let pattern_slot = filter.pattern.and_then(slot_of_pattern).map(Slot::number);
-    let first = slot_option.max(pattern_slot).unwrap_or(0);
-    let last = slot_option.into_iter().chain(pattern_slot).min().unwrap_or(SLOT_COUNT as u16 - 1);
+    // Both `SLOT` and a hash tag in the pattern narrow the range. It is empty if they disagree.
+    let first_slot = slot_option.max(pattern_slot).unwrap_or(0);
+    let last_slot =
+        slot_option.into_iter().chain(pattern_slot).min().unwrap_or(SLOT_COUNT as u16 - 1);
     if cursor == b"0" {
-        return Ok((first <= last).then(|| slot_start_cursor(first)));
+        return Ok((first_slot <= last_slot).then(|| slot_start_cursor(first_slot)));
     }
-    let (layout, position) = parse_cursor(cursor).ok_or(INVALID_CURSOR)?;
+    let (seed_id, position) = parse_cursor(cursor).ok_or(INVALID_CURSOR)?;
     let slot = Slot::of_key(cursor);
     if slot_option.is_some_and(|slot_option| slot_option != slot.number()) {
         return Err(SLOT_MISMATCH);
@@ -123,16 +127,16 @@ fn scan_step<'e>(
     if !cx.keyspace().slots().serves(slot) {
         return Err(SLOT_MIGRATING);
     }
-    if first > last || slot.number() > last {
+    if first_slot > last_slot || slot.number() > last_slot {
         return Ok(None);
     }
-    if slot.number() < first {
-        return Ok(Some(slot_start_cursor(first)));
+    if slot.number() < first_slot {
+        return Ok(Some(slot_start_cursor(first_slot)));
     }
     // Positions are key hashes, so they are valid on every node with the same hash seed.
     let hasher = cx.keyspace().hasher();
-    let local_layout = format!("{:08x}", hasher.hash(b"clusterscan") >> 32);
-    let start_position = if layout == local_layout { position } else { 0 };
+    let local_seed_id = format!("{:08x}", hasher.hash(b"clusterscan") >> 32);
+    let start_position = if seed_id == local_seed_id { position } else { 0 };
     let mut remaining = filter.count;
     let next = cx.database().scan_slot(
         slot.index(),
@@ -146,8 +150,10 @@ fn scan_step<'e>(
         },
     );
     Ok(match next {
-        Some(position) => Some(format!("{local_layout}-{{{:06o}}}-{position}", tag(slot.number()))),
-        None if slot.number() == last => None,
+        Some(position) => {
+            Some(format!("{local_seed_id}-{{{:06o}}}-{position}", hash_tag_for_slot(slot.number())))
+        }
+        None if slot.number() == last_slot => None,
         None => Some(slot_start_cursor(slot.number() + 1)),
     })
 }

@@ -31,24 +31,24 @@ pub(super) const UNLINK: Command = Command {
 };
 
 /// Maximum number of hash fields or set members that one `quoris.expire` removes per key. This
-/// bounds the time to apply an entry. The leader proposes another for the rest.
+/// bounds the time to apply a log entry. The leader proposes another command for the rest.
 const EXPIRED_ELEMENTS_MAX: usize = 1000;
 
-/// quoris.expire key [key …]
+/// `QUORIS.EXPIRE key [key …]`
 ///
 /// Proposed by the leader to delete expired keys, hash fields and set members. Anything whose TTL
 /// was extended in the meantime is kept.
-pub(super) const EXPIRE_NOW: Command = Command {
+pub(super) const DELETE_EXPIRED: Command = Command {
     spec: Spec::new("quoris.expire", Group::Generic, "0.1.0", "Removes keys that have expired.")
         .args(&[key("key").access(KeyAccess::REMOVE).multiple()])
         .flags(Flags::INTERNAL),
-    run: Run::Write(expire_now),
+    run: Run::Write(delete_expired),
 };
 
-/// quoris.evict key [key …]
+/// `QUORIS.EVICT key [key …]`
 ///
-/// Proposed by the leader to evict keys. Protected keys and keys in slots that the shard does not
-/// currently serve are kept.
+/// Proposed by the leader to evict keys. Keys protected with `BLESS` and keys in slots that the
+/// shard does not currently serve are kept.
 pub(super) const EVICT: Command = Command {
     spec: Spec::new("quoris.evict", Group::Generic, "0.1.0", "Evicts keys.")
         .args(&[key("key").access(KeyAccess::REMOVE).multiple()])
@@ -69,7 +69,7 @@ fn del(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-fn expire_now(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+fn delete_expired(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut removed = 0;
     for index in 1..args.len() {
         let key = cx.key(&args, index);

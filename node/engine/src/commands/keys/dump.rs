@@ -9,7 +9,7 @@ use crate::commands::options::{integer as parse_integer, is};
 use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
-use crate::growth::Growth;
+use crate::growth::MemoryGrowth;
 use crate::keyspace::{Key, Value, ValueBuilder};
 use crate::rdb::{self, RdbError};
 use crate::spec::{Categories, Flags, Group, KeyAccess, Spec, integer, key, string, token};
@@ -43,7 +43,7 @@ pub(super) const RESTORE: Command = Command {
         .flags(Flags::DENYOOM)
         .categories(Categories::DANGEROUS)
         .complexity("O(1) to create the new key and additional O(N*M) to reconstruct the serialized value, where N is the number of Redis objects composing the value and M their average size.")
-    .growth(Growth::Unknown),
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(restore),
 };
 
@@ -61,7 +61,7 @@ pub(super) const RESTORE_ASKING: Command = Command {
     .flags(Flags::DENYOOM.or(Flags::ASKING))
     .categories(Categories::DANGEROUS.or(Categories::KEYSPACE))
     .complexity(RESTORE.spec.complexity)
-    .growth(Growth::Unknown),
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(restore),
 };
 
@@ -88,7 +88,7 @@ pub(super) const RESTORE_CHUNKS: Command = Command {
     .categories(Categories::DANGEROUS)
     .min_engine_version(BACKUP_COMMANDS)
     .complexity("O(N) where N is the size of the payload.")
-    .growth(Growth::Unknown),
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(restore_chunks),
 };
 
@@ -112,16 +112,16 @@ fn dump(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 #[derive(Default)]
-struct Options {
+struct RestoreOptions {
     replace: bool,
     is_absolute_ttl: bool,
     idle_seconds: Option<u64>,
     frequency: Option<u8>,
 }
 
-impl Options {
-    fn parse(args: &Args<'_>) -> Result<Options> {
-        let mut options = Options::default();
+impl RestoreOptions {
+    fn parse(args: &Args<'_>) -> Result<RestoreOptions> {
+        let mut options = RestoreOptions::default();
         let mut index = 4;
         while let Some(arg) = args.try_get(index) {
             index += 1;
@@ -146,14 +146,14 @@ impl Options {
 }
 
 fn restore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let options = Options::parse(&args)?;
+    let options = RestoreOptions::parse(&args)?;
     let key = cx.key(&args, 1);
     if !options.replace && cx.entry(&key).is_some() {
         return Err(BUSY_KEY);
     }
     let ttl = u64::try_from(parse_integer(args.get(2))?).map_err(|_| INVALID_TTL)?;
-    let loaded = decode(cx, args.get(3))?;
-    store(cx, &key, loaded, ttl, &options);
+    let loaded = decode_payload(cx, args.get(3))?;
+    store_restored(cx, &key, loaded, ttl, &options);
     reply.ok();
     Ok(())
 }
@@ -162,7 +162,7 @@ fn restore_chunks(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
     if !cx.supports(BACKUP_COMMANDS) {
         return Err(UPGRADE_PENDING);
     }
-    let options = Options::parse(&args)?;
+    let options = RestoreOptions::parse(&args)?;
     let (key, chunks_key) = (cx.key(&args, 1), cx.key(&args, 3));
     if !options.replace && cx.entry(&key).is_some() {
         return Err(BUSY_KEY);
@@ -174,22 +174,24 @@ fn restore_chunks(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
         let chunk = chunks.get(itoa::Buffer::new().format(number).as_bytes());
         chunk.ok_or(MISSING_CHUNKS)?.with_bytes(|bytes| payload.extend_from_slice(bytes));
     }
-    let loaded = decode(cx, &payload)?;
+    let loaded = decode_payload(cx, &payload)?;
     cx.remove(&chunks_key);
     cx.record_change(&chunks_key, EventClass::Generic, "del");
-    store(cx, &key, loaded, ttl, &options);
+    store_restored(cx, &key, loaded, ttl, &options);
     reply.ok();
     Ok(())
 }
 
-fn decode(cx: &mut WriteCx<'_>, payload: &[u8]) -> Result<rdb::Loaded> {
+/// Decodes a `DUMP` payload and charges its decoded size to the log entry's memory budget.
+fn decode_payload(cx: &mut WriteCx<'_>, payload: &[u8]) -> Result<rdb::LoadedValue> {
     let builder = ValueBuilder::new(cx.hasher());
-    let loaded = rdb::restore(payload, &builder, cx.budget());
+    let loaded = rdb::restore(payload, &builder, cx.memory_budget());
     let (loaded, expanded_bytes) = loaded.map_err(|error| match error {
         RdbError::TooLarge => OUT_OF_MEMORY,
         RdbError::Version(_) | RdbError::Checksum => BAD_VERSION_OR_CHECKSUM,
         _ => BAD_DATA,
     })?;
+    // Engine versions below `RESOURCE_LIMITS` reject such streams, and replicas must agree.
     if matches!(&loaded.value, Value::Stream(stream) if !cx.supports(RESOURCE_LIMITS) && stream.needs_lenient_restore())
     {
         return Err(BAD_DATA);
@@ -198,7 +200,15 @@ fn decode(cx: &mut WriteCx<'_>, payload: &[u8]) -> Result<rdb::Loaded> {
     Ok(loaded)
 }
 
-fn store(cx: &mut WriteCx<'_>, key: &Key<'_>, loaded: rdb::Loaded, ttl: u64, options: &Options) {
+/// Stores the value. `ttl` is in milliseconds, a Unix time with `ABSTTL`, or 0 for no expiration. A
+/// time in the past deletes the key instead.
+fn store_restored(
+    cx: &mut WriteCx<'_>,
+    key: &Key<'_>,
+    loaded: rdb::LoadedValue,
+    ttl: u64,
+    options: &RestoreOptions,
+) {
     let expiry = match (ttl, options.is_absolute_ttl) {
         (0, _) => Expiry::Clear,
         (at_ms, true) => Expiry::At(at_ms),

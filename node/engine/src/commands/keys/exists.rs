@@ -37,7 +37,7 @@ pub(super) const TYPE: Command = Command {
     spec: Spec::new("type", Group::Generic, "1.0.0", "Returns the type of a key's value.")
         .args(&[key("key").access(KeyAccess::PEEK)])
         .flags(Flags::FAST),
-    run: Run::Read(kind),
+    run: Run::Read(key_type),
 };
 
 /// A key that is listed twice is counted twice.
@@ -51,7 +51,7 @@ fn touch(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-fn kind(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+fn key_type(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let entry = cx.peek(&cx.key(&args, 1));
     reply.simple(entry.map_or("none", |entry| entry.value().kind().name()));
     Ok(())

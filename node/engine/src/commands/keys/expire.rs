@@ -113,11 +113,11 @@ impl Conditions {
     }
 
     /// A key without a TTL is treated as expiring later than any other.
-    fn are_met(self, old: Option<u64>, new: i64) -> bool {
-        !(self.nx && old.is_some()
-            || self.xx && old.is_none()
-            || self.gt && old.is_none_or(|old| new <= old as i64)
-            || self.lt && old.is_some_and(|old| new >= old as i64))
+    fn are_met(self, current_ms: Option<u64>, requested_ms: i64) -> bool {
+        !(self.nx && current_ms.is_some()
+            || self.xx && current_ms.is_none()
+            || self.gt && current_ms.is_none_or(|old| requested_ms <= old as i64)
+            || self.lt && current_ms.is_some_and(|old| requested_ms >= old as i64))
     }
 }
 
@@ -126,12 +126,13 @@ fn expire(
     args: Args<'_>,
     reply: &mut Writer<'_>,
     unit: TimeUnit,
-    name: &str,
+    command_name: &str,
 ) -> Result {
     let conditions = Conditions::parse(&args)?;
     let value = parse_integer(args.get(2))?;
-    let at_ms =
-        unit.to_unix_ms(value, cx.stamp_ms()).ok_or_else(|| CommandError::invalid_expire(name))?;
+    let at_ms = unit
+        .to_unix_ms(value, cx.stamp_ms())
+        .ok_or_else(|| CommandError::invalid_expire(command_name))?;
     let key = cx.key(&args, 1);
     let is_met =
         cx.entry(&key).is_some_and(|entry| conditions.are_met(entry.expire_at_ms(), at_ms));

@@ -39,7 +39,7 @@ pub(super) const FLUSHALL: Command = Command {
     run: Run::Write(flushall),
 };
 
-/// quoris.flushslot slot
+/// `QUORIS.FLUSHSLOT slot`
 ///
 /// Proposed by the leader for `CLUSTER FLUSHSLOT`.
 pub(super) const FLUSH_SLOT: Command = Command {
@@ -58,12 +58,12 @@ pub(super) const SWAPDB: Command = Command {
     run: Run::Write(swapdb),
 };
 
-const FIRST_INVALID: CommandError = CommandError::fixed("ERR invalid first DB index");
+const INVALID_FIRST_DB: CommandError = CommandError::fixed("ERR invalid first DB index");
 const SWAP_DURING_MIGRATION: CommandError = CommandError::fixed(
     "ERR databases cannot be swapped while slots are migrating to or from this shard",
 );
 const INVALID_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
-const SECOND_INVALID: CommandError = CommandError::fixed("ERR invalid second DB index");
+const INVALID_SECOND_DB: CommandError = CommandError::fixed("ERR invalid second DB index");
 
 /// Validates the optional `ASYNC` or `SYNC` argument at `mode_index`. The engine treats both the
 /// same, because it does not decide which thread frees the memory.
@@ -75,8 +75,9 @@ pub fn check_mode(args: &Args<'_>, mode_index: usize) -> Result {
     if is_valid && args.len() <= mode_index + 1 { Ok(()) } else { Err(SYNTAX) }
 }
 
-/// Rejects a flush while any slot is sealed. Its keys may already have been sent to the target, so
-/// the client must wait until the slot's owner is decided.
+/// Rejects a flush while any slot is sealed, that is, frozen for the handover at the end of its
+/// migration. Its keys may already have been sent to the target, so the client must wait until the
+/// slot's owner is decided.
 fn check_no_sealed_slots(cx: &mut WriteCx<'_>) -> Result {
     if cx.keyspace_mut().is_any_sealed() { Err(SLOT_MIGRATING) } else { Ok(()) }
 }
@@ -111,7 +112,7 @@ fn flush_slot(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
     }
     for db in 0..cx.keyspace_mut().database_count() {
         let cx = &mut cx.in_database(db);
-        let keys = cx.keyspace.database(db).slot(slot).map(|entry| entry.key().to_vec());
+        let keys = cx.keyspace.database(db).slot_entries(slot).map(|entry| entry.key().to_vec());
         for bytes in keys.collect::<Vec<_>>() {
             let key = cx.keyspace.key(&bytes);
             if cx.remove(&key) {
@@ -124,8 +125,8 @@ fn flush_slot(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
 }
 
 fn swapdb(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let first = int32(args.get(1)).map_err(|_| FIRST_INVALID)?;
-    let second = int32(args.get(2)).map_err(|_| SECOND_INVALID)?;
+    let first = int32(args.get(1)).map_err(|_| INVALID_FIRST_DB)?;
+    let second = int32(args.get(2)).map_err(|_| INVALID_SECOND_DB)?;
     let check_db = |value: i32| {
         let number = u16::try_from(value).ok().filter(|&n| n < cx.settings().databases);
         number.ok_or(DB_OUT_OF_RANGE)

@@ -3,11 +3,11 @@
 mod bless;
 mod cluster_scan;
 mod delete;
+mod delete_migrated;
 mod dump;
 mod exists;
 mod expire;
 mod flush;
-mod migrated;
 mod object;
 mod rename;
 mod scan;
@@ -15,7 +15,7 @@ mod sort;
 mod ttl;
 
 pub use self::flush::{MODE as FLUSH_MODE, check_mode as check_flush_mode};
-pub use self::sort::{check_slots, reads_by_pattern};
+pub use self::sort::{check_sort_pattern_slots, sort_pattern_acl_error};
 use crate::command::Command;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -24,7 +24,7 @@ pub(super) const COMMANDS: &[Command] = &[
     rename::COPY,
     scan::DBSIZE,
     delete::DEL,
-    migrated::DELETE_MIGRATED,
+    delete_migrated::DELETE_MIGRATED,
     dump::DUMP,
     exists::EXISTS,
     expire::EXPIRE,
@@ -41,7 +41,7 @@ pub(super) const COMMANDS: &[Command] = &[
     expire::PEXPIREAT,
     ttl::PEXPIRETIME,
     ttl::PTTL,
-    delete::EXPIRE_NOW,
+    delete::DELETE_EXPIRED,
     delete::EVICT,
     scan::RANDOMKEY,
     rename::RENAME,

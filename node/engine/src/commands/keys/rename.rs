@@ -1,4 +1,7 @@
 //! `RENAME`, `RENAMENX`, `COPY` and `MOVE`.
+//!
+//! The destination inherits the source's TTL, its `raw` string encoding and its `BLESS` protection
+//! from eviction.
 
 use quoris_resp::Writer;
 
@@ -7,7 +10,7 @@ use crate::commands::options::{int32, is};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{DB_OUT_OF_RANGE, NO_SUCH_KEY, Result, SAME_OBJECT, SYNTAX};
-use crate::growth::{Growth, logical_bytes};
+use crate::growth::{MemoryGrowth, logical_bytes};
 use crate::keyspace::{Entry, Key};
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, token};
 
@@ -20,7 +23,7 @@ pub(super) const RENAME: Command = Command {
         "Renames a key, overwriting the destination.",
     )
     .args(&[key("key").access(KeyAccess::TAKE), key("newkey").access(KeyAccess::OVERWRITE)])
-    .growth(Growth::Unknown),
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(rename),
 };
 
@@ -34,7 +37,7 @@ pub(super) const RENAMENX: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::TAKE), key("newkey").access(KeyAccess::CREATE)])
     .flags(Flags::FAST)
-    .growth(Growth::Unknown),
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(renamenx),
 };
 
@@ -49,7 +52,7 @@ pub(super) const COPY: Command = Command {
         ])
         .flags(Flags::DENYOOM)
         .complexity("O(N) worst case for collections, where N is the number of nested items. O(1) for string values.")
-    .growth(Growth::CopiesSource),
+    .growth(MemoryGrowth::CopiesSource),
     run: Run::Write(copy),
 };
 
@@ -74,17 +77,18 @@ fn rename(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 fn renamenx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (from, to) = (cx.key(&args, 1), cx.key(&args, 2));
     cx.entry(&from).ok_or(NO_SUCH_KEY)?;
-    let is_writable = cx.entry(&to).is_none();
-    if is_writable {
+    let is_destination_free = cx.entry(&to).is_none();
+    if is_destination_free {
         rename_key(cx, &from, &to)?;
     }
-    reply.integer(i64::from(is_writable));
+    reply.integer(i64::from(is_destination_free));
     Ok(())
 }
 
 fn rename_key(cx: &mut WriteCx<'_>, from: &Key<'_>, to: &Key<'_>) -> Result {
-    let growth = to.bytes.len().saturating_sub(from.bytes.len());
-    cx.charge_retained(usize::from(growth > 0), growth)?;
+    let extra_key_bytes = to.bytes.len().saturating_sub(from.bytes.len());
+    // A longer key name counts against the log entry's memory budget.
+    cx.charge_retained(usize::from(extra_key_bytes > 0), extra_key_bytes)?;
     let entry = cx.take(from).expect("the caller checked that the key exists");
     let (expiry, is_raw, is_blessed) = (expiry_of(&entry), entry.is_raw(), entry.is_blessed());
     cx.put_as_new(to, entry.into_value(), expiry);
@@ -109,7 +113,7 @@ fn copy(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         } else if is(arg, "db")
             && let Some(number) = args.try_get(index)
         {
-            db = database_number(cx, number)?;
+            db = parse_database_number(cx, number)?;
             index += 1;
         } else {
             return Err(SYNTAX);
@@ -119,11 +123,11 @@ fn copy(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     if db == cx.db() && from.bytes == to.bytes {
         return Err(SAME_OBJECT);
     }
-    let is_writable = replace || cx.in_database(db).entry(&to).is_none();
-    if is_writable {
+    let can_write_destination = replace || cx.in_database(db).entry(&to).is_none();
+    if can_write_destination {
         cx.charge(cx.value(&from).map_or(0, logical_bytes))?;
     }
-    let Some((value, expiry)) = is_writable.then(|| cx.copy_of(&from)).flatten() else {
+    let Some((value, expiry)) = can_write_destination.then(|| cx.copy_of(&from)).flatten() else {
         reply.integer(0);
         return Ok(());
     };
@@ -139,7 +143,7 @@ fn copy(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 }
 
 fn move_key(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let db = database_number(cx, args.get(2))?;
+    let db = parse_database_number(cx, args.get(2))?;
     if db == cx.db() {
         return Err(SAME_OBJECT);
     }
@@ -159,7 +163,7 @@ fn move_key(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     Ok(())
 }
 
-fn database_number(cx: &WriteCx<'_>, text: &[u8]) -> Result<u16> {
+fn parse_database_number(cx: &WriteCx<'_>, text: &[u8]) -> Result<u16> {
     let number = u16::try_from(int32(text)?).map_err(|_| DB_OUT_OF_RANGE)?;
     if number < cx.settings().databases { Ok(number) } else { Err(DB_OUT_OF_RANGE) }
 }

@@ -94,20 +94,20 @@ fn keys(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 /// The `MATCH`, `TYPE` and `COUNT` options of a keyspace scan.
-pub(super) struct Filter<'a> {
+pub(super) struct ScanFilter<'a> {
     pub(super) pattern: Option<&'a [u8]>,
-    kind: Option<&'a [u8]>,
+    type_name: Option<&'a [u8]>,
     pub(super) count: usize,
 }
 
-impl<'a> Filter<'a> {
+impl<'a> ScanFilter<'a> {
     /// Parses the options after the cursor. Options that `SCAN` does not have are passed to
     /// `parse_extra`.
     pub(super) fn parse(
         args: &Args<'a>,
         mut parse_extra: impl FnMut(&[u8], &[u8]) -> Result,
-    ) -> Result<Filter<'a>> {
-        let mut filter = Filter { pattern: None, kind: None, count: 10 };
+    ) -> Result<ScanFilter<'a>> {
+        let mut filter = ScanFilter { pattern: None, type_name: None, count: 10 };
         for index in (2..args.len()).step_by(2) {
             let (arg, value) = (args.get(index), args.try_get(index + 1).ok_or(SYNTAX)?);
             if is(arg, "count") {
@@ -116,7 +116,7 @@ impl<'a> Filter<'a> {
             } else if is(arg, "match") {
                 filter.pattern = Some(value).filter(|pattern| *pattern != b"*");
             } else if is(arg, "type") {
-                filter.kind = Some(value);
+                filter.type_name = Some(value);
             } else {
                 parse_extra(arg, value)?;
             }
@@ -125,15 +125,15 @@ impl<'a> Filter<'a> {
     }
 
     pub(super) fn matches(&self, entry: &Entry) -> bool {
-        let kind = || entry.value().kind().name();
+        let type_name = || entry.value().kind().name();
         self.pattern.is_none_or(|expected| glob::matches(expected, entry.key(), Case::Sensitive))
-            && self.kind.is_none_or(|expected| is(expected, kind()))
+            && self.type_name.is_none_or(|expected| is(expected, type_name()))
     }
 }
 
 fn scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let start_cursor = cursor(args.get(1))?;
-    let filter = Filter::parse(&args, |_, _| Err(SYNTAX))?;
+    let filter = ScanFilter::parse(&args, |_, _| Err(SYNTAX))?;
     let mut keys = Vec::new();
     let next_cursor =
         cx.database().scan(start_cursor, filter.count, cx.keyspace().hasher(), &mut |entry| {

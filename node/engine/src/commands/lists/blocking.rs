@@ -1,10 +1,11 @@
-//! Blocking list commands.
+//! Blocking list commands. The engine never waits: a command without data is marked as one that
+//! would block, and the gateway blocks the client.
 
 use quoris_resp::Writer;
 
+use super::move_one::move_element;
 use super::parse_end;
-use super::pop::{pop_elements, pop_first};
-use super::rotate::move_element;
+use super::pop::{pop_elements, pop_first_non_empty};
 use crate::command::{Args, Command, Run};
 use crate::commands::blocking;
 use crate::commands::popping::{self, MultiPopArgs};
@@ -102,14 +103,14 @@ pub(super) const BRPOPLPUSH: Command = Command {
 };
 
 fn blpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop(cx, &args, reply, End::Front)
+    pop_or_block(cx, &args, reply, End::Front)
 }
 
 fn brpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop(cx, &args, reply, End::Back)
+    pop_or_block(cx, &args, reply, End::Back)
 }
 
-fn pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
+fn pop_or_block(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
     popping::pop_first_or_block(cx, args, reply, |cx, key, reply| {
         pop_elements(cx, key, (end, 1), reply, |reply, _| {
             reply.array(2);
@@ -120,23 +121,23 @@ fn pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) 
 
 fn blmpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let request = MultiPopArgs::parse(&args, 2, parse_end)?;
-    popping::multi_pop_or_block(cx, &args, |cx| pop_first(cx, &args, &request, reply))
+    popping::multi_pop_or_block(cx, &args, |cx| pop_first_non_empty(cx, &args, &request, reply))
 }
 
 fn blmove(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (from, to) = (parse_end(args.get(3))?, parse_end(args.get(4))?);
-    blocking::timeout(args.get(5), cx.now_ms())?;
-    move_one(cx, &args, reply, from, to)
+    blocking::parse_timeout(args.get(5), cx.now_ms())?;
+    move_or_block(cx, &args, reply, from, to)
 }
 
 fn brpoplpush(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    blocking::timeout(args.get(3), cx.now_ms())?;
-    move_one(cx, &args, reply, End::Back, End::Front)
+    blocking::parse_timeout(args.get(3), cx.now_ms())?;
+    move_or_block(cx, &args, reply, End::Back, End::Front)
 }
 
 /// Only the state of the source can make the client block. A destination of the wrong type is an
 /// error once there is an element to move.
-fn move_one(
+fn move_or_block(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
     reply: &mut Writer<'_>,

@@ -1,13 +1,13 @@
 //! Commands on lists.
 
 mod blocking;
-mod change;
+mod modify;
 mod move_many;
+mod move_one;
 mod pop;
 mod position;
 mod push;
 mod range;
-mod rotate;
 
 use crate::command::Command;
 use crate::commands::options;
@@ -23,10 +23,10 @@ pub(super) const COMMANDS: &[Command] = &[
     blocking::BLPOP,
     blocking::BRPOP,
     blocking::BRPOPLPUSH,
-    change::LINSERT,
-    change::LREM,
-    change::LSET,
-    change::LTRIM,
+    modify::LINSERT,
+    modify::LREM,
+    modify::LSET,
+    modify::LTRIM,
     move_many::BLMOVEM,
     move_many::LMOVEM,
     pop::LMPOP,
@@ -40,8 +40,8 @@ pub(super) const COMMANDS: &[Command] = &[
     range::LINDEX,
     range::LLEN,
     range::LRANGE,
-    rotate::LMOVE,
-    rotate::RPOPLPUSH,
+    move_one::LMOVE,
+    move_one::RPOPLPUSH,
 ];
 
 /// Parses `LEFT` or `RIGHT`.
@@ -93,7 +93,7 @@ fn push<'a>(
 ) -> Result<usize> {
     let limits = ListLimits::new(cx.settings());
     let list = cx.get_or_new::<List>(key)?;
-    list.prepare_for(elements.clone(), limits);
+    list.convert_for_elements(elements.clone(), limits);
     elements.for_each(|element| list.push(end, element));
     let len = list.len();
     cx.record_change(key, EventClass::List, push_event(end));
@@ -105,13 +105,14 @@ fn push<'a>(
 fn finish_removal(cx: &mut WriteCx<'_>, key: &Key<'_>, event: &'static str) -> Result {
     let limits = ListLimits::new(cx.settings());
     let emptied = cx.get_mut::<List>(key)?.is_some_and(|list| {
-        list.compact_if_small(limits);
+        list.convert_to_listpack_if_small(limits);
         list.is_empty()
     });
     notify_removal(cx, key, event, emptied);
     Ok(())
 }
 
+/// Publishes `event`, and deletes the key if the list is now empty.
 fn notify_removal(cx: &mut WriteCx<'_>, key: &Key<'_>, event: &'static str, emptied: bool) {
     cx.record_change(key, EventClass::List, event);
     if emptied {

@@ -85,8 +85,8 @@ impl MoveArgs {
         if args.len() != index + 3 {
             return Err(SYNTAX);
         }
-        let exactly = options::is(args.get(index), "exactly");
-        if !exactly && !options::is(args.get(index), "count") {
+        let is_exact = options::is(args.get(index), "exactly");
+        if !is_exact && !options::is(args.get(index), "count") {
             return Err(SYNTAX);
         }
         request.one_by_one = options::is(args.get(index + 2), "obo");
@@ -96,7 +96,7 @@ impl MoveArgs {
         let count = options::integer_or(args.get(index + 1), INVALID_COUNT)?;
         request.max_count =
             usize::try_from(count).ok().filter(|count| *count > 0).ok_or(INVALID_COUNT)?;
-        if exactly {
+        if is_exact {
             request.min_count = request.max_count;
         }
         Ok(request)
@@ -110,7 +110,7 @@ fn lmovem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 
 fn blmovem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let request = MoveArgs::parse(&args, 6)?;
-    blocking::timeout(args.get(5), cx.now_ms())?;
+    blocking::parse_timeout(args.get(5), cx.now_ms())?;
     // As for `BLMOVE`, only the state of the source can make the client block.
     if !matches!(cx.get::<List>(&cx.key(&args, 1)), Ok(Some(list)) if list.len() >= request.min_count)
     {
@@ -133,6 +133,7 @@ fn move_elements(
         reply.null_array();
         return Ok(());
     }
+    // Checks the destination's type before anything is removed from the source.
     cx.get::<List>(&destination)?;
     let count = request.max_count.min(len);
     let first = if request.from == End::Front { 0 } else { len - count };

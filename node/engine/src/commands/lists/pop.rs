@@ -66,13 +66,13 @@ fn pop(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
     reply: &mut Writer<'_>,
-    name: &str,
+    command_name: &str,
     end: End,
 ) -> Result {
     if args.len() > 3 {
-        return Err(CommandError::arity(name));
+        return Err(CommandError::arity(command_name));
     }
-    let count = popping::count(args)?;
+    let count = popping::parse_count(args)?;
     let key = cx.key(args, 1);
     let write_header = |reply: &mut Writer<'_>, len: usize| {
         if let Some(count) = count {
@@ -92,12 +92,12 @@ fn pop(
 
 fn lmpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let request = MultiPopArgs::parse(&args, 1, parse_end)?;
-    pop_first(cx, &args, &request, reply).map(drop)
+    pop_first_non_empty(cx, &args, &request, reply).map(drop)
 }
 
 /// Pops from the first non-empty list and writes the reply. Replies with null and returns `false`
 /// if all are empty.
-pub(super) fn pop_first(
+pub(super) fn pop_first_non_empty(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
     request: &MultiPopArgs<End>,
@@ -140,11 +140,11 @@ pub(super) fn pop_elements(
             list.remove(0, count)
         }
         End::Back => {
-            list.backwards().take(count).for_each(|element| elements::write(reply, element));
+            list.iter_backwards().take(count).for_each(|element| elements::write(reply, element));
             list.remove(list.len() - count, count)
         }
     };
-    list.compact_if_small(limits);
+    list.convert_to_listpack_if_small(limits);
     let emptied = list.is_empty();
     cx.discard(removed);
     notify_removal(cx, key, pop_event(end), emptied);

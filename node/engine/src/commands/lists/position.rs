@@ -47,7 +47,7 @@ struct PositionOptions {
 }
 
 fn lpos(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let search = parse(&args)?;
+    let search = parse_options(&args)?;
     let list = cx.get::<List>(&cx.key(&args, 1))?;
     let positions = list
         .iter()
@@ -69,7 +69,7 @@ fn lpos(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-fn parse(args: &Args<'_>) -> Result<PositionOptions> {
+fn parse_options(args: &Args<'_>) -> Result<PositionOptions> {
     let mut search =
         PositionOptions { from: End::Front, skip: 0, count: None, max_len: usize::MAX };
     for index in (3..args.len()).step_by(2) {
@@ -79,9 +79,9 @@ fn parse(args: &Args<'_>) -> Result<PositionOptions> {
             search.from = if rank < 0 { End::Back } else { End::Front };
             search.skip = rank.unsigned_abs().checked_sub(1).ok_or(ZERO_RANK)? as usize;
         } else if options::is(option, "count") {
-            search.count = Some(limit(value, NEGATIVE_COUNT)?);
+            search.count = Some(parse_limit(value, NEGATIVE_COUNT)?);
         } else if options::is(option, "maxlen") {
-            search.max_len = limit(value, NEGATIVE_MAXLEN)?;
+            search.max_len = parse_limit(value, NEGATIVE_MAXLEN)?;
         } else {
             return Err(SYNTAX);
         }
@@ -90,7 +90,7 @@ fn parse(args: &Args<'_>) -> Result<PositionOptions> {
 }
 
 /// Parses a non-negative limit, where 0 means unlimited.
-fn limit(text: &[u8], error: CommandError) -> Result<usize> {
+fn parse_limit(text: &[u8], error: CommandError) -> Result<usize> {
     match usize::try_from(options::integer_or(text, error.clone())?) {
         Ok(0) => Ok(usize::MAX),
         Ok(limit) => Ok(limit),

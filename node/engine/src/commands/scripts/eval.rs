@@ -1,4 +1,7 @@
 //! `EVAL`, `EVALSHA` and their read-only variants.
+//!
+//! Writes run on every replica and use the replicated script cache. Reads run on one node, so the
+//! scripts that they compile go into that node's local cache. The "host" is the Lua interpreter.
 
 use alloc::format;
 use alloc::rc::Rc;
@@ -8,7 +11,7 @@ use quoris_resp::Writer;
 use crate::command::{Args, Command, Run};
 use crate::context::{ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
-use crate::growth::Growth;
+use crate::growth::MemoryGrowth;
 use crate::scripting::MEMORY_LIMIT_MAX;
 use crate::scripting::{
     READ_ONLY_REPLICA, ReadDispatcher, ReadOnlyReason, Script, ScriptFlags, ScriptHost,
@@ -32,7 +35,7 @@ pub(super) const EVAL: Command = Command {
         .args(&[string("script"), KEYS_AND_ARGS[0], KEYS_AND_ARGS[1], KEYS_AND_ARGS[2]])
         .complexity("Depends on the script that is executed.")
         .flags(FLAGS)
-        .growth(Growth::Unknown),
+        .growth(MemoryGrowth::Unknown),
     run: Run::Write(eval),
 };
 
@@ -47,7 +50,7 @@ pub(super) const EVALSHA: Command = Command {
     .args(&[string("sha1"), KEYS_AND_ARGS[0], KEYS_AND_ARGS[1], KEYS_AND_ARGS[2]])
     .complexity("Depends on the script that is executed.")
     .flags(FLAGS)
-    .growth(Growth::Unknown),
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(evalsha),
 };
 
@@ -79,16 +82,16 @@ pub(super) const EVALSHA_RO: Command = Command {
 
 const NO_SCRIPT: CommandError =
     CommandError::fixed("NOSCRIPT No matching script. Please use EVAL.");
-const MAY_WRITE: CommandError =
+const WRITE_SCRIPT_IN_RO_COMMAND: CommandError =
     CommandError::fixed("ERR Can not execute a script with write flag using *_ro command.");
-const NEEDS_MEMORY: CommandError = CommandError::fixed(
+const SCRIPT_OOM: CommandError = CommandError::fixed(
     "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
 );
 const NO_CLUSTER: CommandError =
     CommandError::fixed("ERR Can not run script on cluster, 'no-cluster' flag is set.");
 
 /// Length of a SHA-1 digest in hexadecimal.
-const SHA_TEXT_BYTES: usize = 40;
+const SHA_HEX_LEN: usize = 40;
 
 fn eval(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let parameters = ScriptParams::parse(args)?;
@@ -121,7 +124,7 @@ fn eval_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     } else {
         let script = Rc::new(Script::new(&args[1])?);
         compile(cx.scripting.borrow_host()?.get(), &script)?;
-        cx.scripting.local_cache.borrow_mut().insert_local(script.clone());
+        cx.scripting.local_cache.borrow_mut().insert_evaluated_local(script.clone());
         script
     };
     run_as_read(cx, &script, parameters, reply)
@@ -136,7 +139,7 @@ fn evalsha_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 /// Parses the digest and parameters of `EVALSHA`. A digest of the wrong length fails before the
 /// other arguments are checked.
 fn parse_evalsha(args: Args<'_>) -> Result<(Option<Sha>, ScriptParams<'_>)> {
-    if args[1].len() != SHA_TEXT_BYTES {
+    if args[1].len() != SHA_HEX_LEN {
         return Err(NO_SCRIPT);
     }
     Ok((Sha::parse(&args[1]), ScriptParams::parse(args)?))
@@ -154,9 +157,9 @@ pub(in crate::commands) fn run_as_write(
     parameters: ScriptParams<'_>,
     reply: &mut Writer<'_>,
 ) -> Result {
-    check_cluster(cx.settings, script.flags)?;
-    if lacks_memory(cx.settings, script.flags) {
-        return Err(NEEDS_MEMORY);
+    check_no_cluster_flag(cx.settings, script.flags)?;
+    if is_denied_by_oom(cx.settings, script.flags) {
+        return Err(SCRIPT_OOM);
     }
     with_host(cx, |cx, host| {
         let mut dispatcher = WriteDispatcher::new(cx, &parameters, script.flags);
@@ -170,11 +173,11 @@ pub(in crate::commands) fn run_as_read(
     parameters: ScriptParams<'_>,
     reply: &mut Writer<'_>,
 ) -> Result {
-    check_cluster(cx.settings, script.flags)?;
+    check_no_cluster_flag(cx.settings, script.flags)?;
     let declares_flags = !script.flags.has(ScriptFlags::NO_SHEBANG);
     if declares_flags && !script.flags.has(ScriptFlags::NO_WRITES) {
-        match cx.scripting.reads.reason() {
-            ReadOnlyReason::Declared => return Err(MAY_WRITE),
+        match cx.scripting.reads.read_only_reason() {
+            ReadOnlyReason::Declared => return Err(WRITE_SCRIPT_IN_RO_COMMAND),
             ReadOnlyReason::NotLeader => return Err(READ_ONLY_REPLICA),
             ReadOnlyReason::NeedsNodeState => {}
         }
@@ -184,12 +187,12 @@ pub(in crate::commands) fn run_as_read(
 }
 
 /// Returns whether `maxmemory` prevents a script with declared flags from running.
-fn lacks_memory(settings: &Settings, flags: ScriptFlags) -> bool {
+fn is_denied_by_oom(settings: &Settings, flags: ScriptFlags) -> bool {
     let exempt = [ScriptFlags::NO_SHEBANG, ScriptFlags::ALLOW_OOM, ScriptFlags::NO_WRITES];
     settings.out_of_memory && !exempt.iter().any(|flag| flags.has(*flag))
 }
 
-fn check_cluster(settings: &Settings, flags: ScriptFlags) -> Result {
+fn check_no_cluster_flag(settings: &Settings, flags: ScriptFlags) -> Result {
     let is_rejected = settings.multi_shard && flags.has(ScriptFlags::NO_CLUSTER);
     if is_rejected { Err(NO_CLUSTER) } else { Ok(()) }
 }

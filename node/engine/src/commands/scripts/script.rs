@@ -1,4 +1,7 @@
 //! `SCRIPT`: management of the script cache.
+//!
+//! The shard's cache is replicated through the log. Each node also has a local cache for scripts
+//! that it compiled outside the log.
 
 use alloc::rc::Rc;
 
@@ -9,7 +12,7 @@ use crate::command::{Args, Command, Run};
 use crate::commands::help;
 use crate::context::{ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
-use crate::growth::Growth;
+use crate::growth::MemoryGrowth;
 use crate::scripting::{Script, Sha};
 use crate::spec::{Flags, Group, Spec, one_of, string, token};
 
@@ -79,7 +82,7 @@ pub(super) const LOAD: Command = Command {
             "On a node that is not the shard leader, the script is cached only locally.",
         )
         .flags(Flags::NOSCRIPT.or(Flags::STALE))
-        .growth(Growth::Unknown)
+        .growth(MemoryGrowth::Unknown)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     run: Run::Write(load),
 };
@@ -95,11 +98,11 @@ const SHOW: Command = Command {
 const NO_SUCH_SCRIPT: CommandError = CommandError::fixed("NOSCRIPT No matching script.");
 pub(in crate::commands) const NOT_BUSY: CommandError =
     CommandError::fixed("NOTBUSY No scripts in execution right now.");
-const FLUSH_OPTIONS: CommandError =
+const INVALID_FLUSH_MODE: CommandError =
     CommandError::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
-const NO_DEBUGGER: CommandError =
+const DEBUG_UNSUPPORTED: CommandError =
     CommandError::fixed("ERR scripts cannot be debugged because they run on every replica");
-const DEBUG_MODES: CommandError = CommandError::fixed("ERR Use SCRIPT DEBUG YES/SYNC/NO");
+const INVALID_DEBUG_MODE: CommandError = CommandError::fixed("ERR Use SCRIPT DEBUG YES/SYNC/NO");
 
 const HELP_TEXT: &[&str] = &[
     "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
@@ -129,8 +132,8 @@ fn debug(_: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
             reply.ok();
             Ok(())
         }
-        b"yes" | b"sync" => Err(NO_DEBUGGER),
-        _ => Err(DEBUG_MODES),
+        b"yes" | b"sync" => Err(DEBUG_UNSUPPORTED),
+        _ => Err(INVALID_DEBUG_MODE),
     }
 }
 
@@ -140,7 +143,7 @@ fn exists(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         // Locally cached scripts count if they were loaded explicitly or are declared read-only.
         let is_cached = Sha::parse(arg).is_some_and(|sha| {
             cx.scripting.cache.get(&sha).is_some()
-                || cx.scripting.local_cache.borrow().is_loaded(&sha)
+                || cx.scripting.local_cache.borrow().is_pinned(&sha)
                 || cx.scripting.declares_no_writes("evalsha", arg)
         });
         reply.integer(is_cached.into());
@@ -149,14 +152,14 @@ fn exists(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 fn flush(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    check_flush(&args, FLUSH_OPTIONS)?;
+    check_flush_mode(&args, INVALID_FLUSH_MODE)?;
     cx.scripting.flush_scripts();
     reply.ok();
     Ok(())
 }
 
 /// Validates the `SYNC` or `ASYNC` option. Both behave the same.
-pub(super) fn check_flush(args: &Args<'_>, error: CommandError) -> Result {
+pub(super) fn check_flush_mode(args: &Args<'_>, error: CommandError) -> Result {
     let is_valid =
         |arg: &[u8]| [&b"sync"[..], b"async"].iter().any(|mode| arg.eq_ignore_ascii_case(mode));
     if args.len() > 3 || args.try_get(2).is_some_and(|arg| !is_valid(arg)) {
@@ -169,8 +172,8 @@ fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
     help::write(reply, HELP_TEXT)
 }
 
-/// A script occupies the node thread until it finishes or exhausts its budget, so none can be
-/// running when this handler is reached.
+/// A script occupies the node thread until it finishes or exceeds its execution limit, so none can
+/// be running when this handler is reached.
 fn kill(_: &ReadCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result {
     Err(NOT_BUSY)
 }
@@ -184,8 +187,9 @@ fn load(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         with_host(cx, |_, host| compile(host, &script))?;
         script
     };
-    cx.charge_retained(usize::from(!cx.scripting.cache.is_loaded(&sha)), script.source.len())?;
-    cx.scripting.cache.load(script);
+    // A newly loaded script counts against the log entry's memory budget.
+    cx.charge_retained(usize::from(!cx.scripting.cache.is_pinned(&sha)), script.source.len())?;
+    cx.scripting.cache.insert_pinned(script);
     reply.bulk(&sha.hex());
     Ok(())
 }
@@ -195,12 +199,13 @@ pub(super) fn load_local(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>
     let script = Rc::new(Script::new(&args[2])?);
     compile(cx.scripting.borrow_host()?.get(), &script)?;
     reply.bulk(&script.sha.hex());
-    cx.scripting.local_cache.borrow_mut().load_local(script);
+    cx.scripting.local_cache.borrow_mut().insert_pinned_local(script);
     Ok(())
 }
 
+/// `SCRIPT FLUSH` of this node's local cache, without replication.
 pub(super) fn flush_local(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    check_flush(&args, FLUSH_OPTIONS)?;
+    check_flush_mode(&args, INVALID_FLUSH_MODE)?;
     cx.scripting.local_cache.take();
     reply.ok();
     Ok(())

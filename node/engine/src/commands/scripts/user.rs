@@ -18,10 +18,10 @@ pub(super) const USER: Command = Command {
     )
     .args(&[string("name").optional(), string("selector").optional().multiple()])
     .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
-    run: Run::Write(user),
+    run: Run::Write(set_script_user),
 };
 
-fn user(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+fn set_script_user(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let catalog = cx.scripting.catalog();
     cx.scripting.callers.set(args.from(1), &catalog);
     reply.ok();

@@ -32,11 +32,11 @@ pub(super) const SADDEX: Command = Command {
     run: Run::Write(saddex),
 };
 
-const SYNTAX: OptionSyntax = OptionSyntax {
+const SADDEX_SYNTAX: OptionSyntax = OptionSyntax {
     command: "saddex",
     keyword: "members",
     args_per_part: 1,
-    existence: Some((
+    existence_options: Some((
         ["mxx", "mnx"],
         CommandError::fixed("ERR Only one of MXX or MNX arguments can be specified"),
     )),
@@ -46,8 +46,8 @@ const SYNTAX: OptionSyntax = OptionSyntax {
 };
 
 fn saddex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (limits, seed, now_ms) = (limits(cx), cx.hasher().seed(), cx.now_ms());
-    let options = Options::parse(cx, &args, &SYNTAX)?;
+    let (limits, hash_seed, now_ms) = (limits(cx), cx.hasher().seed(), cx.now_ms());
+    let options = Options::parse(cx, &args, &SADDEX_SYNTAX)?;
     let (key, members) = (cx.key(&args, 1), args.range(options.part_args));
     let set = cx.expiring_mut::<Set>(&key, members.clone())?;
     let exists = |member| set.as_ref().is_some_and(|set| set.contains(member));
@@ -61,7 +61,7 @@ fn saddex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let expire_at_ms = match options.expiry {
         Some(Expiry::At(at_ms)) if at_ms <= now_ms => {
             // An expiration time in the past removes the members instead of adding them.
-            let removed = set.is_some_and(|set| remove(set, members));
+            let removed = set.is_some_and(|set| remove_members(set, members));
             if removed {
                 cx.record_change(&key, EventClass::Set, "srem");
                 cx.remove_if_empty::<Set>(&key);
@@ -74,29 +74,29 @@ fn saddex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     };
     let keep_ttl = options.expiry == Some(Expiry::Keep);
     let set = cx.get_or_new::<Set>(&key)?;
-    let (mut added, mut changed) = (false, false);
+    let (mut added, mut ttl_changed) = (false, false);
     for member in members {
         added |= set.insert(Element::from_bytes(member), &limits);
-        if !keep_ttl && (expire_at_ms.is_some() || set.at(now_ms).expires(member)) {
-            set.set_deadline(member, expire_at_ms, seed);
-            changed = true;
+        if !keep_ttl && (expire_at_ms.is_some() || set.at(now_ms).has_ttl(member)) {
+            set.set_deadline(member, expire_at_ms, hash_seed);
+            ttl_changed = true;
         }
     }
     let event = if expire_at_ms.is_some() { "sexpire" } else { "spersist" };
     if added {
         cx.record_change(&key, EventClass::Set, "sadd");
-        if changed {
+        if ttl_changed {
             cx.notify(EventClass::Set, event, &key);
         }
-    } else if changed {
+    } else if ttl_changed {
         cx.record_change(&key, EventClass::Set, event);
     }
     cx.track_element_expiry(&key);
-    reply.integer(i64::from(added || changed));
+    reply.integer(i64::from(added || ttl_changed));
     Ok(())
 }
 
 /// Removes members and returns whether any existed.
-fn remove<'a>(set: &mut Set, members: impl Iterator<Item = &'a [u8]>) -> bool {
+fn remove_members<'a>(set: &mut Set, members: impl Iterator<Item = &'a [u8]>) -> bool {
     members.filter(|member| set.remove(member)).count() > 0
 }

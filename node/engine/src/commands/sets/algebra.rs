@@ -43,12 +43,12 @@ impl Operation {
     /// Builds the result as a set. Members keep their expiration times. If a member has several, an
     /// intersection takes the earliest and other operations the latest.
     ///
-    /// `seed` is the shard's hash seed. The result is incomplete if `meter` exceeds its limit.
+    /// The result is incomplete if `meter`, which sums its size in bytes, exceeds its limit.
     pub fn collect(
         self,
         sets: &[Option<Members<'_>>],
         limits: &SetLimits,
-        seed: [u8; 16],
+        hash_seed: [u8; 16],
         meter: &mut SizeMeter,
     ) -> Set {
         let mut result = Set::default();
@@ -62,15 +62,15 @@ impl Operation {
         if sets_with_ttls.is_empty() {
             return result;
         }
-        let deadline_ms = |member: Element<'_>| {
-            let deadlines =
+        let expire_at_ms = |member: Element<'_>| {
+            let expire_times =
                 sets_with_ttls.iter().filter_map(|set| set.deadline_ms(member).flatten());
-            if self == Operation::Intersection { deadlines.min() } else { deadlines.max() }
+            if self == Operation::Intersection { expire_times.min() } else { expire_times.max() }
         };
         let expiring =
-            result.iter().filter_map(|member| Some((member.to_vec(), deadline_ms(member)?)));
+            result.iter().filter_map(|member| Some((member.to_vec(), expire_at_ms(member)?)));
         for (member, at_ms) in expiring.collect::<Vec<_>>() {
-            result.set_deadline(&member, Some(at_ms), seed);
+            result.set_deadline(&member, Some(at_ms), hash_seed);
         }
         result
     }
@@ -96,14 +96,14 @@ fn intersection<'a>(sets: &[Option<Members<'a>>]) -> impl Iterator<Item = Elemen
 fn union<'a>(sets: &[Option<Members<'a>>], limits: SetLimits) -> impl Iterator<Item = Element<'a>> {
     let mut seen = Set::default();
     let present: Vec<Members<'_>> = sets.iter().copied().flatten().collect();
-    let last = present.len().wrapping_sub(1);
-    let all = present.into_iter().enumerate();
-    let all =
-        all.flat_map(move |(index, set)| set.iter().map(move |member| (index == last, member)));
-    all.filter_map(move |(is_last, member)| {
+    let last_index = present.len().wrapping_sub(1);
+    let indexed_sets = present.into_iter().enumerate();
+    let members = indexed_sets
+        .flat_map(move |(index, set)| set.iter().map(move |member| (index == last_index, member)));
+    members.filter_map(move |(is_last_set, member)| {
         // Members of the last set cannot recur, so they need not be recorded.
         let is_new =
-            if is_last { !seen.contains_element(member) } else { seen.insert(member, &limits) };
+            if is_last_set { !seen.contains_element(member) } else { seen.insert(member, &limits) };
         is_new.then_some(member)
     })
 }
@@ -118,8 +118,8 @@ fn difference<'a>(
     let others_len = others.iter().map(|set| set.len()).sum::<usize>();
     let mut removed = Set::default();
     // Merging many small sets once is cheaper than probing each of them for every member.
-    let precompute = first.filter(|first| others.len() > 1 && others_len < first.len());
-    if let Some(first) = precompute {
+    let first_if_merging = first.filter(|first| others.len() > 1 && others_len < first.len());
+    if let Some(first) = first_if_merging {
         for member in others.iter().flat_map(|set| set.iter()) {
             if first.contains_element(member) {
                 removed.insert(member, limits);
@@ -127,7 +127,7 @@ fn difference<'a>(
         }
     }
     let is_kept = move |member: &Element<'_>| {
-        if precompute.is_some() {
+        if first_if_merging.is_some() {
             !removed.contains_element(*member)
         } else {
             others.iter().all(|set| !set.contains_element(*member))
@@ -154,7 +154,7 @@ mod tests {
         SetLimits::new(&Settings::default(), &KeyHasher::new([1; 16]))
     }
 
-    fn result(operation: Operation, sets: &[Option<Members<'_>>]) -> Vec<Element<'static>> {
+    fn evaluate(operation: Operation, sets: &[Option<Members<'_>>]) -> Vec<Element<'static>> {
         let mut members = Vec::new();
         operation.for_each(sets, &limits(), |member| match member {
             Element::Integer(value) => members.push(Element::Integer(value)),
@@ -183,7 +183,7 @@ mod tests {
             (Operation::Difference, &[None, Some(one)], &[]),
             (Operation::Difference, &[Some(six), None], &[6]),
         ] {
-            assert_eq!(result(operation, sets), integers(expected), "{operation:?} of {sets:?}");
+            assert_eq!(evaluate(operation, sets), integers(expected), "{operation:?} of {sets:?}");
         }
         for (operation, limit, expected) in [
             (Operation::Union, usize::MAX, 7),

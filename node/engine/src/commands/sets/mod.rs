@@ -2,11 +2,11 @@
 
 mod addex;
 mod algebra;
-mod card;
-mod change;
-mod combine;
+mod algebra_commands;
+mod cardinality;
 mod expire;
 mod members;
+mod modify;
 mod random;
 mod scan;
 mod ttl;
@@ -18,18 +18,18 @@ use crate::types::SetLimits;
 
 pub(super) const COMMANDS: &[Command] = &[
     addex::SADDEX,
-    card::SDIFFCARD,
-    card::SINTERCARD,
-    card::SUNIONCARD,
-    change::SADD,
-    change::SMOVE,
-    change::SREM,
-    combine::SDIFF,
-    combine::SDIFFSTORE,
-    combine::SINTER,
-    combine::SINTERSTORE,
-    combine::SUNION,
-    combine::SUNIONSTORE,
+    cardinality::SDIFFCARD,
+    cardinality::SINTERCARD,
+    cardinality::SUNIONCARD,
+    modify::SADD,
+    modify::SMOVE,
+    modify::SREM,
+    algebra_commands::SDIFF,
+    algebra_commands::SDIFFSTORE,
+    algebra_commands::SINTER,
+    algebra_commands::SINTERSTORE,
+    algebra_commands::SUNION,
+    algebra_commands::SUNIONSTORE,
     members::SCARD,
     members::SISMEMBER,
     members::SMEMBERS,

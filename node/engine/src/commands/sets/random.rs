@@ -67,7 +67,7 @@ fn spop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         set.swap_remove(index);
     }
     if can_reencode && set.len() * REBUILD_RATIO <= pop_count {
-        set.compact_if_small(&limits);
+        set.convert_to_listpack_if_small(&limits);
     }
     *cx.rng() = rng;
     cx.record_change(&key, EventClass::Set, "spop");
@@ -86,7 +86,7 @@ fn srandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let Some(count) = count else {
         let member = set.and_then(|set| {
             let index = cx.random_below(set.len());
-            set.at(core::iter::once(index)).next()
+            set.at_indexes(core::iter::once(index)).next()
         });
         elements::write_or_null(reply, member);
         return Ok(());
@@ -95,13 +95,14 @@ fn srandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         reply.array(0);
         return Ok(());
     };
+    // A negative count allows the same member to be returned repeatedly.
     let mut max_bytes = usize::MAX;
     let indexes = if count < 0 {
         let count = options::sample_count(count)?;
         if count * size_of::<usize>() > reply.remaining() {
             return Err(REPLY_TOO_LARGE);
         }
-        max_bytes = elements::repeated_bytes_max(cx.settings());
+        max_bytes = elements::repeating_reply_bytes_max(cx.settings());
         (0..count).map(|_| cx.random_below(set.len())).collect::<Vec<_>>()
     } else if count < set.len() as i64 {
         elements::sample_indexes(set.len(), count as usize, |bound| cx.random_below(bound))
@@ -110,9 +111,9 @@ fn srandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     };
     let start = reply.mark();
     reply.array(indexes.len());
-    for member in set.at(indexes.into_iter()) {
+    for member in set.at_indexes(indexes.into_iter()) {
         elements::write(reply, member);
-        if elements::exceeds(reply, start, max_bytes) {
+        if elements::exceeds_size_limit(reply, start, max_bytes) {
             return Err(OUT_OF_RANGE);
         }
     }

@@ -31,7 +31,8 @@ fn sscan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let set = members.set();
     let is_compact = set.encoding() != Encoding::Hashtable;
     let (range, next_cursor) = elements::scan_range(cursor, scan.count, set.len(), is_compact);
-    let found = members.between(range).filter(|member| member.with_bytes(|m| scan.matches(m)));
-    scanning::write(reply, next_cursor, found.map(|member| (member, None)));
+    let matching_members =
+        members.in_range(range).filter(|member| member.with_bytes(|bytes| scan.matches(bytes)));
+    scanning::write(reply, next_cursor, matching_members.map(|member| (member, None)));
     Ok(())
 }

@@ -58,9 +58,9 @@ const NX_AND_XX: CommandError =
     CommandError::fixed("ERR XX and NX options at the same time are not compatible");
 const GT_LT_NX: CommandError =
     CommandError::fixed("ERR GT, LT, and/or NX options at the same time are not compatible");
-const ONE_INCREMENT: CommandError =
+const INCR_NEEDS_ONE_PAIR: CommandError =
     CommandError::fixed("ERR INCR option supports a single increment-element pair");
-const NAN: CommandError = CommandError::fixed("ERR resulting score is not a number (NaN)");
+const SCORE_IS_NAN: CommandError = CommandError::fixed("ERR resulting score is not a number (NaN)");
 
 /// The options of `ZADD`. `GEOADD` uses only the first three.
 #[derive(Clone, Copy, Debug, Default)]
@@ -76,8 +76,8 @@ pub(in crate::commands) struct Options {
 
 impl Options {
     /// Parses the options after the key and returns them with the index of the next argument.
-    /// `with_scores` allows `GT`, `LT` and `INCR`.
-    pub fn parse_flags(args: &Args<'_>, with_scores: bool) -> (Options, usize) {
+    /// `allows_score_options` enables `GT`, `LT` and `INCR`.
+    pub fn parse_flags(args: &Args<'_>, allows_score_options: bool) -> (Options, usize) {
         let mut options = Options::default();
         let mut index = 2;
         while let Some(arg) = args.try_get(index) {
@@ -85,9 +85,9 @@ impl Options {
                 () if options::is(arg, "nx") => options.nx = true,
                 () if options::is(arg, "xx") => options.xx = true,
                 () if options::is(arg, "ch") => options.ch = true,
-                () if with_scores && options::is(arg, "gt") => options.gt = true,
-                () if with_scores && options::is(arg, "lt") => options.lt = true,
-                () if with_scores && options::is(arg, "incr") => options.incr = true,
+                () if allows_score_options && options::is(arg, "gt") => options.gt = true,
+                () if allows_score_options && options::is(arg, "lt") => options.lt = true,
+                () if allows_score_options && options::is(arg, "incr") => options.incr = true,
                 () => break,
             }
             index += 1;
@@ -110,7 +110,7 @@ impl Options {
             return Err(GT_LT_NX);
         }
         if options.incr && remaining > 2 {
-            return Err(ONE_INCREMENT);
+            return Err(INCR_NEEDS_ONE_PAIR);
         }
         Ok((options, index))
     }
@@ -123,7 +123,7 @@ impl Options {
         }
         let new = if self.incr { old + input_score } else { input_score };
         if new.is_nan() {
-            return Err(NAN);
+            return Err(SCORE_IS_NAN);
         }
         let allowed = (!self.gt || new > old) && (!self.lt || new < old);
         Ok(allowed.then_some(new))
@@ -131,29 +131,29 @@ impl Options {
 }
 
 fn zadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let (options, first) = Options::parse(&args)?;
-    add_pairs(cx, args, options, first, reply)
+    let (options, first_score_index) = Options::parse(&args)?;
+    parse_and_add(cx, args, options, first_score_index, reply)
 }
 
 fn zincrby(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     // As in Redis, the arguments are parsed like those of `ZADD`, so an increment that spells an
     // option is treated as one.
-    let (options, first) = Options::parse(&args)?;
-    add_pairs(cx, args, Options { incr: true, ..options }, first, reply)
+    let (options, first_score_index) = Options::parse(&args)?;
+    parse_and_add(cx, args, Options { incr: true, ..options }, first_score_index, reply)
 }
 
-fn add_pairs(
+fn parse_and_add(
     cx: &mut WriteCx<'_>,
     args: Args<'_>,
     options: Options,
-    first: usize,
+    first_score_index: usize,
     reply: &mut Writer<'_>,
 ) -> Result {
     // Validate all scores before modifying the key.
-    for score in args.from(first).step_by(2) {
+    for score in args.from(first_score_index).step_by(2) {
         options::double(score)?;
     }
-    let members = (first..args.len()).step_by(2).map(|index| {
+    let members = (first_score_index..args.len()).step_by(2).map(|index| {
         (options::double(&args[index]).expect("scores were validated above"), args.get(index + 1))
     });
     let key = cx.key(&args, 1);
@@ -181,12 +181,12 @@ pub(in crate::commands) fn add<'a>(
         return Ok(());
     }
     let set = cx.get_or_new::<SortedSet>(key)?;
-    let (mut added, mut updated, mut result) = (0, 0, None);
+    let (mut added, mut updated, mut last_score) = (0, 0, None);
     for (input_score, member) in members {
         let old = set.score(member);
         let Some(new) = options.new_score(old, input_score)? else { continue };
         set.insert(member, new, &tuning);
-        result = Some(new);
+        last_score = Some(new);
         match old {
             None => added += 1,
             Some(old) if old != new => updated += 1,
@@ -196,7 +196,7 @@ pub(in crate::commands) fn add<'a>(
     if added + updated > 0 {
         cx.record_change(key, EventClass::SortedSet, if options.incr { "zincr" } else { "zadd" });
     }
-    match result {
+    match last_score {
         _ if !options.incr => reply.integer(if options.ch { added + updated } else { added }),
         Some(score) => reply.double(score),
         None => reply.null(),

@@ -1,8 +1,9 @@
-//! Blocking sorted set commands.
+//! Blocking sorted set commands. The engine never waits: a command without data is marked as one
+//! that would block, and the gateway blocks the client.
 
 use quoris_resp::Writer;
 
-use super::pop::{End, parse_end, pop_first, pop_members};
+use super::pop::{End, parse_end, pop_first_non_empty, pop_members};
 use crate::command::{Args, Command, Run};
 use crate::commands::popping::{self, MultiPopArgs};
 use crate::context::WriteCx;
@@ -62,14 +63,14 @@ pub(super) const BZMPOP: Command = Command {
 };
 
 fn bzpopmin(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop(cx, &args, reply, End::Min)
+    pop_or_block(cx, &args, reply, End::Min)
 }
 
 fn bzpopmax(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    pop(cx, &args, reply, End::Max)
+    pop_or_block(cx, &args, reply, End::Max)
 }
 
-fn pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
+fn pop_or_block(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {
     popping::pop_first_or_block(cx, args, reply, |cx, key, reply| {
         let popped = pop_members(cx, key, 1, end)?;
         let [(member, score)] = &popped[..] else { return Ok(false) };
@@ -83,5 +84,5 @@ fn pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) 
 
 fn bzmpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let request = MultiPopArgs::parse(&args, 2, parse_end)?;
-    popping::multi_pop_or_block(cx, &args, |cx| pop_first(cx, &args, &request, reply))
+    popping::multi_pop_or_block(cx, &args, |cx| pop_first_non_empty(cx, &args, &request, reply))
 }

@@ -23,14 +23,14 @@ impl ScoreBound {
             [b'(', rest @ ..] => (true, rest),
             _ => (false, text),
         };
-        let score = options::bound(digits).ok_or(INVALID_SCORE_BOUND)?;
+        let score = options::range_bound(digits).ok_or(INVALID_SCORE_BOUND)?;
         Ok(ScoreBound { score, exclusive })
     }
 }
 
 /// One end of a lexicographic range.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum MemberBound<'a> {
+pub(super) enum LexBound<'a> {
     /// `-`: before every member.
     Min,
     /// `+`: after every member.
@@ -41,7 +41,7 @@ pub(super) enum MemberBound<'a> {
     Exclusive(&'a [u8]),
 }
 
-impl<'a> MemberBound<'a> {
+impl<'a> LexBound<'a> {
     /// # Errors
     /// `ERR min or max not valid string range item`.
     pub fn parse(text: &'a [u8]) -> Result<Self> {
@@ -63,7 +63,7 @@ pub(super) enum Selection<'a> {
     /// By score.
     Scores(ScoreBound, ScoreBound),
     /// Lexicographic. Meaningful only if all scores are equal.
-    Members(MemberBound<'a>, MemberBound<'a>),
+    Lex(LexBound<'a>, LexBound<'a>),
 }
 
 impl Selection<'_> {
@@ -71,7 +71,9 @@ impl Selection<'_> {
     /// [`Selection::Ranks`], which then count from the highest score.
     pub fn ranks(&self, set: &SortedSet, reversed: bool) -> (usize, usize) {
         let (first, end) = match *self {
-            Selection::Ranks(start, stop) => return by_rank(start, stop, set.len(), reversed),
+            Selection::Ranks(start, stop) => {
+                return resolve_ranks(start, stop, set.len(), reversed);
+            }
             Selection::Scores(min, max) => (
                 set.partition_point(|_, score| {
                     score < min.score || min.exclusive && score <= min.score
@@ -80,18 +82,18 @@ impl Selection<'_> {
                     score < max.score || !max.exclusive && score <= max.score
                 }),
             ),
-            Selection::Members(min, max) => (
+            Selection::Lex(min, max) => (
                 set.partition_point(|member, _| match min {
-                    MemberBound::Min => false,
-                    MemberBound::Max => true,
-                    MemberBound::Inclusive(bound) => member < bound,
-                    MemberBound::Exclusive(bound) => member <= bound,
+                    LexBound::Min => false,
+                    LexBound::Max => true,
+                    LexBound::Inclusive(bound) => member < bound,
+                    LexBound::Exclusive(bound) => member <= bound,
                 }),
                 set.partition_point(|member, _| match max {
-                    MemberBound::Min => false,
-                    MemberBound::Max => true,
-                    MemberBound::Inclusive(bound) => member <= bound,
-                    MemberBound::Exclusive(bound) => member < bound,
+                    LexBound::Min => false,
+                    LexBound::Max => true,
+                    LexBound::Inclusive(bound) => member <= bound,
+                    LexBound::Exclusive(bound) => member < bound,
                 }),
             ),
         };
@@ -99,7 +101,8 @@ impl Selection<'_> {
     }
 }
 
-fn by_rank(start: i64, stop: i64, len: usize, reversed: bool) -> (usize, usize) {
+/// Converts inclusive, possibly negative ranks to an ascending half-open range.
+fn resolve_ranks(start: i64, stop: i64, len: usize, reversed: bool) -> (usize, usize) {
     let len = len as i64;
     let from_end = |rank: i64| if rank < 0 { rank.saturating_add(len) } else { rank };
     let start = from_end(start).max(0);

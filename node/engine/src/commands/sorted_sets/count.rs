@@ -2,7 +2,7 @@
 
 use quoris_resp::Writer;
 
-use super::bounds::{MemberBound, ScoreBound, Selection};
+use super::bounds::{LexBound, ScoreBound, Selection};
 use crate::command::{Args, Command, Run};
 use crate::context::ReadCx;
 use crate::error::Result;
@@ -53,16 +53,16 @@ fn zcard(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 
 fn zcount(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let selection = Selection::Scores(ScoreBound::parse(&args[2])?, ScoreBound::parse(&args[3])?);
-    count(cx, args, reply, selection)
+    count_selection(cx, args, reply, selection)
 }
 
 fn zlexcount(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (min, max) = (args.get(2), args.get(3));
-    let selection = Selection::Members(MemberBound::parse(min)?, MemberBound::parse(max)?);
-    count(cx, args, reply, selection)
+    let selection = Selection::Lex(LexBound::parse(min)?, LexBound::parse(max)?);
+    count_selection(cx, args, reply, selection)
 }
 
-fn count(
+fn count_selection(
     cx: &ReadCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,

@@ -1,13 +1,13 @@
 //! Commands on sorted sets.
 
 mod add;
+mod algebra;
+mod algebra_commands;
 mod blocking;
 mod bounds;
-mod combine;
-mod combine_commands;
 mod count;
 mod pop;
-mod random;
+mod random_and_scan;
 mod range;
 mod range_commands;
 mod range_store;
@@ -25,21 +25,21 @@ pub(super) const COMMANDS: &[Command] = &[
     blocking::BZMPOP,
     blocking::BZPOPMAX,
     blocking::BZPOPMIN,
-    combine_commands::ZDIFF,
-    combine_commands::ZDIFFSTORE,
-    combine_commands::ZINTER,
-    combine_commands::ZINTERCARD,
-    combine_commands::ZINTERSTORE,
-    combine_commands::ZUNION,
-    combine_commands::ZUNIONSTORE,
+    algebra_commands::ZDIFF,
+    algebra_commands::ZDIFFSTORE,
+    algebra_commands::ZINTER,
+    algebra_commands::ZINTERCARD,
+    algebra_commands::ZINTERSTORE,
+    algebra_commands::ZUNION,
+    algebra_commands::ZUNIONSTORE,
     count::ZCARD,
     count::ZCOUNT,
     count::ZLEXCOUNT,
     pop::ZMPOP,
     pop::ZPOPMAX,
     pop::ZPOPMIN,
-    random::ZRANDMEMBER,
-    random::ZSCAN,
+    random_and_scan::ZRANDMEMBER,
+    random_and_scan::ZSCAN,
     range_commands::ZRANGE,
     range_commands::ZRANGEBYLEX,
     range_commands::ZRANGEBYSCORE,
@@ -58,7 +58,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Writes a member and its score: as a nested pair in RESP3, and as two elements in RESP2.
-fn write_pair(reply: &mut Writer<'_>, member: &[u8], score: f64) {
+fn write_scored_member(reply: &mut Writer<'_>, member: &[u8], score: f64) {
     if reply.is_resp3() {
         reply.array(2);
     }
@@ -66,8 +66,8 @@ fn write_pair(reply: &mut Writer<'_>, member: &[u8], score: f64) {
     reply.double(score);
 }
 
-/// Writes the header of an array of `members`, with or without their scores.
-fn write_header(reply: &mut Writer<'_>, members: usize, with_scores: bool) {
-    let flat = with_scores && !reply.is_resp3();
-    reply.array(if flat { members * 2 } else { members });
+/// Writes the header of an array of `member_count` members, with or without their scores.
+fn write_members_header(reply: &mut Writer<'_>, member_count: usize, with_scores: bool) {
+    let is_flat = with_scores && !reply.is_resp3();
+    reply.array(if is_flat { member_count * 2 } else { member_count });
 }

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::{write_header, write_pair};
+use super::{write_members_header, write_scored_member};
 use crate::command::{Args, Command, Run};
 use crate::commands::options;
 use crate::commands::popping::{self, MultiPopArgs};
@@ -69,7 +69,8 @@ pub(super) enum End {
     Max,
 }
 
-pub(super) type Popped = Vec<(Vec<u8>, f64)>;
+/// Members and their scores, in pop order.
+pub(super) type PoppedMembers = Vec<(Vec<u8>, f64)>;
 
 fn zpopmin(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     pop(cx, args, reply, End::Min)
@@ -83,11 +84,11 @@ fn pop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, end: End) -
     if args.len() > 3 {
         return Err(SYNTAX);
     }
-    let count = popping::count(&args)?;
+    let count = popping::parse_count(&args)?;
     let popped = pop_members(cx, &cx.key(&args, 1), count.unwrap_or(1), end)?;
     if count.is_some() {
-        write_header(reply, popped.len(), true);
-        popped.iter().for_each(|(member, score)| write_pair(reply, member, *score));
+        write_members_header(reply, popped.len(), true);
+        popped.iter().for_each(|(member, score)| write_scored_member(reply, member, *score));
     } else {
         reply.array(popped.len() * 2);
         for (member, score) in &popped {
@@ -100,7 +101,7 @@ fn pop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, end: End) -
 
 fn zmpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let request = MultiPopArgs::parse(&args, 1, parse_end)?;
-    pop_first(cx, &args, &request, reply).map(drop)
+    pop_first_non_empty(cx, &args, &request, reply).map(drop)
 }
 
 pub(super) fn parse_end(arg: &[u8]) -> Result<End> {
@@ -115,7 +116,7 @@ pub(super) fn parse_end(arg: &[u8]) -> Result<End> {
 
 /// Pops from the first non-empty sorted set and writes the reply. Replies with null and returns
 /// `false` if all are empty.
-pub(super) fn pop_first(
+pub(super) fn pop_first_non_empty(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
     request: &MultiPopArgs<End>,
@@ -145,8 +146,8 @@ pub(super) fn pop_members(
     key: &Key<'_>,
     count: usize,
     end: End,
-) -> Result<Popped> {
-    let mut popped = Popped::new();
+) -> Result<PoppedMembers> {
+    let mut popped = PoppedMembers::new();
     let Some(set) = cx.get_mut::<SortedSet>(key)? else { return Ok(popped) };
     let collect = |member: &[u8], score: f64| popped.push((member.to_vec(), score));
     let (count, len) = (count.min(set.len()), set.len());

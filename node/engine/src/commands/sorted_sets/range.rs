@@ -2,8 +2,8 @@
 
 use quoris_resp::Writer;
 
-use super::bounds::{MemberBound, ScoreBound, Selection};
-use super::{write_header, write_pair};
+use super::bounds::{LexBound, ScoreBound, Selection};
+use super::{write_members_header, write_scored_member};
 use crate::command::Args;
 use crate::commands::options;
 use crate::error::{CommandError, Result, SYNTAX};
@@ -12,7 +12,7 @@ use crate::types::SortedSet;
 const LIMIT_NEEDS_BY: CommandError = CommandError::fixed(
     "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
 );
-const SCORES_BY_LEX: CommandError =
+const WITHSCORES_WITH_BYLEX: CommandError =
     CommandError::fixed("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
 
 /// How the bounds of a range are interpreted.
@@ -36,17 +36,19 @@ pub(super) struct RangeSyntax {
 
 /// A parsed range request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Range<'a> {
+pub(super) struct RangeQuery<'a> {
     selection: Selection<'a>,
     reversed: bool,
+    /// The `LIMIT` offset. A negative value selects nothing.
     offset: i64,
+    /// The `LIMIT` count. A negative value means no limit.
     count: i64,
     with_scores: bool,
 }
 
-impl<'a> Range<'a> {
+impl<'a> RangeQuery<'a> {
     /// Parses `min max [options]`, starting at `min_index`.
-    pub fn parse(args: &Args<'a>, min_index: usize, syntax: RangeSyntax) -> Result<Range<'a>> {
+    pub fn parse(args: &Args<'a>, min_index: usize, syntax: RangeSyntax) -> Result<RangeQuery<'a>> {
         let mut by = syntax.by;
         let mut reversed = syntax.reversed;
         let (mut with_scores, mut limit) = (false, None);
@@ -78,11 +80,12 @@ impl<'a> Range<'a> {
             return Err(LIMIT_NEEDS_BY);
         }
         if with_scores && by == RangeBy::Lex {
-            return Err(SCORES_BY_LEX);
+            return Err(WITHSCORES_WITH_BYLEX);
         }
         let (offset, count) = limit.filter(|_| by != RangeBy::Rank).unwrap_or((0, -1));
-        let selection = select(by, args.get(min_index), args.get(min_index + 1), reversed)?;
-        Ok(Range { selection, reversed, offset, count, with_scores })
+        let selection =
+            parse_selection(by, args.get(min_index), args.get(min_index + 1), reversed)?;
+        Ok(RangeQuery { selection, reversed, offset, count, with_scores })
     }
 
     /// Returns the half-open range of ranks that remains after `LIMIT`.
@@ -115,20 +118,25 @@ impl<'a> Range<'a> {
     pub fn write(&self, set: Option<&SortedSet>, reply: &mut Writer<'_>) {
         let Some(set) = set else { return reply.array(0) };
         let (first, end) = self.ranks(set);
-        write_header(reply, end - first, self.with_scores);
+        write_members_header(reply, end - first, self.with_scores);
         let with_scores = self.with_scores;
         self.visit(set, |member, score| {
-            if with_scores { write_pair(reply, member, score) } else { reply.bulk(member) }
+            if with_scores { write_scored_member(reply, member, score) } else { reply.bulk(member) }
         });
     }
 }
 
-fn select<'a>(by: RangeBy, min: &'a [u8], max: &'a [u8], reversed: bool) -> Result<Selection<'a>> {
+fn parse_selection<'a>(
+    by: RangeBy,
+    min: &'a [u8],
+    max: &'a [u8],
+    reversed: bool,
+) -> Result<Selection<'a>> {
     // A reversed score or lexicographic range gives its upper bound first.
     let (low, high) = if reversed && by != RangeBy::Rank { (max, min) } else { (min, max) };
     Ok(match by {
         RangeBy::Rank => Selection::Ranks(options::integer(low)?, options::integer(high)?),
         RangeBy::Score => Selection::Scores(ScoreBound::parse(low)?, ScoreBound::parse(high)?),
-        RangeBy::Lex => Selection::Members(MemberBound::parse(low)?, MemberBound::parse(high)?),
+        RangeBy::Lex => Selection::Lex(LexBound::parse(low)?, LexBound::parse(high)?),
     })
 }

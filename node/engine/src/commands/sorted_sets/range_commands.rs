@@ -2,7 +2,7 @@
 
 use quoris_resp::Writer;
 
-use super::range::{Range, RangeBy, RangeSyntax};
+use super::range::{RangeBy, RangeQuery, RangeSyntax};
 use crate::command::{Args, Command, Run};
 use crate::context::ReadCx;
 use crate::error::Result;
@@ -11,7 +11,7 @@ use crate::types::SortedSet;
 
 const LIMIT: Arg = block("limit", &[integer("offset"), integer("count")]).after("LIMIT").optional();
 const WITH_SCORES: Arg = token("withscores", "WITHSCORES").optional();
-const COST: &str = "O(log N + M) where M is the number of members returned";
+const COMPLEXITY: &str = "O(log N + M) where M is the number of members returned";
 
 /// `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
 pub(super) const ZRANGE: Command = Command {
@@ -30,7 +30,7 @@ pub(super) const ZRANGE: Command = Command {
         LIMIT,
         WITH_SCORES,
     ])
-    .complexity(COST),
+    .complexity(COMPLEXITY),
     run: Run::Read(zrange),
 };
 
@@ -43,7 +43,7 @@ pub(super) const ZREVRANGE: Command = Command {
         "Returns the members in a range of ranks, from the highest score to the lowest.",
     )
     .args(&[key("key"), integer("start"), integer("stop"), WITH_SCORES])
-    .complexity(COST),
+    .complexity(COMPLEXITY),
     run: Run::Read(zrevrange),
 };
 
@@ -56,7 +56,7 @@ pub(super) const ZRANGEBYSCORE: Command = Command {
         "Returns the members in a range of scores, ascending.",
     )
     .args(&[key("key"), double("min"), double("max"), WITH_SCORES, LIMIT])
-    .complexity(COST),
+    .complexity(COMPLEXITY),
     run: Run::Read(zrangebyscore),
 };
 
@@ -69,7 +69,7 @@ pub(super) const ZREVRANGEBYSCORE: Command = Command {
         "Returns the members in a range of scores, descending.",
     )
     .args(&[key("key"), double("max"), double("min"), WITH_SCORES, LIMIT])
-    .complexity(COST),
+    .complexity(COMPLEXITY),
     run: Run::Read(zrevrangebyscore),
 };
 
@@ -82,7 +82,7 @@ pub(super) const ZRANGEBYLEX: Command = Command {
         "Returns the members in a lexicographic range, ascending.",
     )
     .args(&[key("key"), string("min"), string("max"), LIMIT])
-    .complexity(COST),
+    .complexity(COMPLEXITY),
     run: Run::Read(zrangebylex),
 };
 
@@ -95,7 +95,7 @@ pub(super) const ZREVRANGEBYLEX: Command = Command {
         "Returns the members in a lexicographic range, descending.",
     )
     .args(&[key("key"), string("max"), string("min"), LIMIT])
-    .complexity(COST),
+    .complexity(COMPLEXITY),
     run: Run::Read(zrevrangebylex),
 };
 
@@ -106,7 +106,8 @@ fn reply_range(
     by: Option<RangeBy>,
     reversed: Option<bool>,
 ) -> Result {
-    let range = Range::parse(&args, 2, RangeSyntax { by, reversed, allows_with_scores: true })?;
+    let range =
+        RangeQuery::parse(&args, 2, RangeSyntax { by, reversed, allows_with_scores: true })?;
     range.write(cx.get::<SortedSet>(&cx.key(&args, 1))?, reply);
     Ok(())
 }

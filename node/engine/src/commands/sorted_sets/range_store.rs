@@ -4,12 +4,12 @@ use alloc::boxed::Box;
 
 use quoris_resp::Writer;
 
-use super::range::{Range, RangeSyntax};
+use super::range::{RangeQuery, RangeSyntax};
 use crate::command::{Args, Command, Run};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::Result;
-use crate::growth::{Growth, SORTED_SET_OVERHEAD, SizeMeter};
+use crate::growth::{MemoryGrowth, SORTED_SET_OVERHEAD, SizeMeter};
 use crate::keyspace::{Key, Value};
 use crate::spec::{Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token};
 use crate::types::{SortedSet, SortedSetTuning};
@@ -33,19 +33,19 @@ pub(super) const ZRANGESTORE: Command = Command {
     ])
     .complexity("O(log N + M log M) where M is the number of members stored")
     .flags(Flags::DENYOOM)
-    .growth(Growth::SubsetOfSources),
+    .growth(MemoryGrowth::SubsetOfSources),
     run: Run::Write(zrangestore),
 };
 
 fn zrangestore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let range = Range::parse(
+    let range = RangeQuery::parse(
         &args,
         3,
         RangeSyntax { by: None, reversed: None, allows_with_scores: false },
     )?;
     let tuning = SortedSetTuning::new(cx.settings(), cx.hasher());
     let mut stored = SortedSet::default();
-    let mut meter = SizeMeter::new(cx.budget());
+    let mut meter = SizeMeter::new(cx.memory_budget());
     if let Some(source) = cx.get::<SortedSet>(&cx.key(&args, 2))? {
         range.visit(source, |member, score| {
             if meter.add(member.len() + SORTED_SET_OVERHEAD) {
@@ -55,12 +55,12 @@ fn zrangestore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> 
     }
     cx.charge(meter.total()?)?;
     reply.count(stored.len());
-    store(cx, &cx.key(&args, 1), stored, "zrangestore");
+    store_or_delete(cx, &cx.key(&args, 1), stored, "zrangestore");
     Ok(())
 }
 
 /// Stores `result` at `destination`, or deletes that key if the result is empty.
-pub(super) fn store(
+pub(super) fn store_or_delete(
     cx: &mut WriteCx<'_>,
     destination: &Key<'_>,
     result: SortedSet,

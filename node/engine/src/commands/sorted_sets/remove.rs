@@ -2,7 +2,7 @@
 
 use quoris_resp::Writer;
 
-use super::bounds::{MemberBound, ScoreBound, Selection};
+use super::bounds::{LexBound, ScoreBound, Selection};
 use crate::command::{Args, Command, Run};
 use crate::commands::options;
 use crate::context::WriteCx;
@@ -11,13 +11,13 @@ use crate::error::Result;
 use crate::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, string};
 use crate::types::SortedSet;
 
-const COST: &str = "O(M log N) where M is the number of members removed";
+const COMPLEXITY: &str = "O(M log N) where M is the number of members removed";
 
 /// `ZREM key member [member …]`
 pub(super) const ZREM: Command = Command {
     spec: Spec::new("zrem", Group::SortedSet, "1.2.0", "Removes members.")
         .args(&[key("key").access(KeyAccess::DELETE_PART), string("member").multiple()])
-        .complexity(COST)
+        .complexity(COMPLEXITY)
         .flags(Flags::FAST),
     run: Run::Write(zrem),
 };
@@ -31,7 +31,7 @@ pub(super) const ZREMRANGEBYRANK: Command = Command {
         "Removes the members in a range of ranks.",
     )
     .args(&[key("key").access(KeyAccess::DELETE_PART), integer("start"), integer("stop")])
-    .complexity(COST),
+    .complexity(COMPLEXITY),
     run: Run::Write(zremrangebyrank),
 };
 
@@ -44,7 +44,7 @@ pub(super) const ZREMRANGEBYSCORE: Command = Command {
         "Removes the members in a range of scores.",
     )
     .args(&[key("key").access(KeyAccess::DELETE_PART), double("min"), double("max")])
-    .complexity(COST),
+    .complexity(COMPLEXITY),
     run: Run::Write(zremrangebyscore),
 };
 
@@ -57,7 +57,7 @@ pub(super) const ZREMRANGEBYLEX: Command = Command {
         "Removes the members in a lexicographic range.",
     )
     .args(&[key("key").access(KeyAccess::DELETE_PART), string("min"), string("max")])
-    .complexity(COST),
+    .complexity(COMPLEXITY),
     run: Run::Write(zremrangebylex),
 };
 
@@ -77,21 +77,21 @@ fn zrem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 
 fn zremrangebyrank(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let selection = Selection::Ranks(options::integer(&args[2])?, options::integer(&args[3])?);
-    remove(cx, args, reply, selection, "zremrangebyrank")
+    remove_selection(cx, args, reply, selection, "zremrangebyrank")
 }
 
 fn zremrangebyscore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let selection = Selection::Scores(ScoreBound::parse(&args[2])?, ScoreBound::parse(&args[3])?);
-    remove(cx, args, reply, selection, "zremrangebyscore")
+    remove_selection(cx, args, reply, selection, "zremrangebyscore")
 }
 
 fn zremrangebylex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (min, max) = (args.get(2), args.get(3));
-    let selection = Selection::Members(MemberBound::parse(min)?, MemberBound::parse(max)?);
-    remove(cx, args, reply, selection, "zremrangebylex")
+    let selection = Selection::Lex(LexBound::parse(min)?, LexBound::parse(max)?);
+    remove_selection(cx, args, reply, selection, "zremrangebylex")
 }
 
-fn remove(
+fn remove_selection(
     cx: &mut WriteCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,

@@ -75,14 +75,14 @@ fn write_score(reply: &mut Writer<'_>, set: Option<&SortedSet>, member: &[u8]) {
 }
 
 fn zrank(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    rank(cx, args, reply, false)
+    reply_rank(cx, args, reply, false)
 }
 
 fn zrevrank(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    rank(cx, args, reply, true)
+    reply_rank(cx, args, reply, true)
 }
 
-fn rank(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, reversed: bool) -> Result {
+fn reply_rank(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, reversed: bool) -> Result {
     if args.len() > 4 {
         return Err(CommandError::arity(if reversed { "zrevrank" } else { "zrank" }));
     }
@@ -91,11 +91,11 @@ fn rank(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>, reversed: bool)
         Some(option) if options::is(option, "withscore") => true,
         Some(_) => return Err(SYNTAX),
     };
-    let found = cx.get::<SortedSet>(&cx.key(&args, 1))?.and_then(|set| {
+    let rank_and_score = cx.get::<SortedSet>(&cx.key(&args, 1))?.and_then(|set| {
         let rank = set.rank(&args[2])?;
         Some((if reversed { set.len() - 1 - rank } else { rank }, set.score(&args[2])?))
     });
-    match found {
+    match rank_and_score {
         Some((rank, score)) if with_score => {
             reply.array(2);
             reply.count(rank);

@@ -5,14 +5,14 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use super::delete::{self, DeleteOutcome, write_missing};
-use super::{arguments, trimming};
+use super::{codec, trim_options};
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::Result;
 use crate::spec::{Flags, Group as CommandGroup, KeyAccess, Spec, key, string};
 use crate::types::Stream;
-use crate::types::stream::{References, StreamId};
+use crate::types::stream::{ReferencePolicy, StreamId};
 
 /// `XACK key group id [id …]`
 pub(super) const XACK: Command = Command {
@@ -39,7 +39,7 @@ pub(super) const XACKDEL: Command = Command {
     .args(&[
         key("key").access(KeyAccess::DELETE_PART),
         string("group"),
-        trimming::REFERENCES,
+        trim_options::REFERENCES,
         delete::IDS,
     ])
     .complexity("O(log(N)) for each id and group, where N is the number of entries")
@@ -54,7 +54,7 @@ fn xack(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         return Ok(());
     }
     let ids: Vec<StreamId> =
-        args.from(3).map(|text| arguments::id(text, 0)).collect::<Result<_>>()?;
+        args.from(3).map(|text| codec::parse_id(text, 0)).collect::<Result<_>>()?;
     let group = cx.get_mut::<Stream>(&key)?.and_then(|stream| stream.group_mut(group_name));
     let group = group.expect("the group exists");
     let acknowledged = ids.into_iter().filter(|&id| group.acknowledge(id)).count();
@@ -67,14 +67,15 @@ fn xack(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 
 fn xackdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (key, group_name) = (cx.key(&args, 1), args.get(2));
+    // Checks the type first: `WRONGTYPE` takes precedence over argument errors.
     cx.get::<Stream>(&key)?;
-    let (references, id_args) = delete::parse(&args, 3)?;
+    let (references, id_args) = delete::parse_options(&args, 3)?;
     let stream = cx.get_mut::<Stream>(&key)?.filter(|stream| stream.group(group_name).is_some());
     let Some(stream) = stream else {
         write_missing(reply, id_args.len());
         return Ok(());
     };
-    let ids = delete::ids(&args, id_args)?;
+    let ids = delete::parse_ids(&args, id_args)?;
     reply.array(ids.len());
     let (mut acknowledged, mut deleted) = (false, false);
     for id in ids {
@@ -85,10 +86,10 @@ fn xackdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
             reply.integer(DeleteOutcome::Missing as i64);
             continue;
         }
-        if references == References::Delete {
+        if references == ReferencePolicy::Delete {
             stream.acknowledge_in_all_groups(id);
         }
-        let outcome = delete::delete(stream, id, references);
+        let outcome = delete::delete_entry(stream, id, references);
         deleted |= outcome == DeleteOutcome::Deleted;
         // An acknowledged entry is reported as deleted even if it was already gone from the stream.
         reply

@@ -2,9 +2,9 @@
 
 use quoris_resp::Writer;
 
-use super::arguments::{self, write_id};
-use super::producers::{self, Idempotency};
-use super::trimming::{self, Options};
+use super::codec::{self, write_id};
+use super::idempotency::{self, Idempotency};
+use super::trim_options::{self, Options};
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
@@ -21,15 +21,15 @@ pub(super) const XADD: Command = Command {
         .args(&[
             key("key").access(KeyAccess::MODIFY),
             token("nomkstream", "NOMKSTREAM").optional(),
-            trimming::REFERENCES,
-            producers::IDEMPOTENCY,
+            trim_options::REFERENCES,
+            idempotency::IDEMPOTENCY,
             block(
                 "trim",
                 &[
-                    trimming::STRATEGY,
-                    trimming::OPERATOR,
-                    trimming::THRESHOLD,
-                    trimming::LIMIT,
+                    trim_options::STRATEGY,
+                    trim_options::OPERATOR,
+                    trim_options::THRESHOLD,
+                    trim_options::LIMIT,
                 ],
             )
             .optional(),
@@ -68,42 +68,44 @@ impl IdSpec {
         if text == b"*" {
             return Ok(IdSpec::Auto);
         }
-        match arguments::auto_sequence_id(text) {
+        match codec::parse_auto_sequence_id(text) {
             Some(ms) => Ok(IdSpec::AutoSequence(ms)),
-            None => arguments::id(text, 0).map(IdSpec::Explicit),
+            None => codec::parse_id(text, 0).map(IdSpec::Explicit),
         }
     }
 
     /// Returns the new entry's ID, given the stream's last ID.
-    fn resolve(self, last: StreamId, now_ms: u64) -> Result<StreamId> {
-        let next = last.next().ok_or(IDS_EXHAUSTED)?;
+    fn resolve(self, last_id: StreamId, now_ms: u64) -> Result<StreamId> {
+        let next = last_id.next().ok_or(IDS_EXHAUSTED)?;
         let id = match self {
-            IdSpec::Auto if now_ms > last.ms => StreamId::new(now_ms, 0),
+            IdSpec::Auto if now_ms > last_id.ms => StreamId::new(now_ms, 0),
             IdSpec::Auto => next,
             // An exhausted sequence number does not carry over to the next millisecond.
-            IdSpec::AutoSequence(ms) if ms == last.ms => {
-                StreamId::new(ms, last.seq.checked_add(1).ok_or(ID_TOO_SMALL)?)
+            IdSpec::AutoSequence(ms) if ms == last_id.ms => {
+                StreamId::new(ms, last_id.seq.checked_add(1).ok_or(ID_TOO_SMALL)?)
             }
             IdSpec::AutoSequence(ms) => StreamId::new(ms, 0),
             IdSpec::Explicit(id) => id,
         };
-        if id > last { Ok(id) } else { Err(ID_TOO_SMALL) }
+        if id > last_id { Ok(id) } else { Err(ID_TOO_SMALL) }
     }
 }
 
 fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (mut options, mut index) = Options::parse(&args)?;
+    // Trimming and idempotency options may come in any order.
     let mut idempotency = None;
     while let Some((option, consumed)) = Idempotency::parse(&args, index)? {
         idempotency = option.ensure_first(idempotency)?;
         index = options.parse_from(&args, index + consumed)?;
     }
     let id_spec = args.try_get(index).map(IdSpec::parse).transpose()?;
-    // Redis propagates the options together with the ID that it has generated.
+    // A replayed write comes from a Redis master or AOF. Redis propagates the options together with
+    // the ID that it has generated, so an explicit ID is allowed there.
     if idempotency.is_some() && !cx.is_replay() {
-        args.try_get(index).map(Idempotency::check_id).transpose()?;
+        args.try_get(index).map(Idempotency::require_auto_id).transpose()?;
     }
-    let trim = options.trim(cx)?;
+    let trim = options.trim_operation(cx)?;
     let field_args = args.from(index + 1);
     let has_pairs = field_args.len() >= 2 && field_args.len().is_multiple_of(2);
     let id_spec = id_spec.filter(|_| has_pairs).ok_or_else(|| CommandError::arity("xadd"))?;
@@ -111,7 +113,7 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         return Err(ZERO_ID);
     }
     let key = cx.key(&args, 1);
-    let Some(last) = last_id(cx.get::<Stream>(&key)?, options) else {
+    let Some(last) = current_last_id(cx.get::<Stream>(&key)?, options) else {
         reply.null();
         return Ok(());
     };
@@ -119,9 +121,9 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     let dedup_key = idempotency
         .map(|idempotency| (idempotency.producer, idempotency.idempotent_id(field_args.clone())));
     // On replay, the upstream master has already appended this entry, so skip deduplication.
-    let is_appended = cx.is_replay() && matches!(id_spec, IdSpec::Explicit(id) if id > last);
+    let skips_dedup = cx.is_replay() && matches!(id_spec, IdSpec::Explicit(id) if id > last);
     if let Some((producer, idempotent_id)) = &dedup_key
-        && !is_appended
+        && !skips_dedup
         && let Some(stream) = cx.get_mut::<Stream>(&key)?
         && let Some(id) =
             stream.producers().and_then(|producers| producers.find(producer, idempotent_id, now_ms))
@@ -134,8 +136,8 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         return Ok(());
     }
     let id = id_spec.resolve(last, now_ms)?;
-    let bytes = field_args.clone().map(|arg| arg.len() as u64).sum();
-    if bytes > ENTRY_BYTES_MAX {
+    let entry_bytes = field_args.clone().map(|arg| arg.len() as u64).sum();
+    if entry_bytes > ENTRY_BYTES_MAX {
         return Err(ENTRY_TOO_LARGE);
     }
     let limits = StreamLimits::new(cx.settings());
@@ -144,7 +146,7 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         .step_by(2)
         .map(|arg_index| (element(arg_index), element(arg_index + 1)));
     let stream = cx.get_or_new::<Stream>(&key)?;
-    stream.push(id, pairs, bytes, limits);
+    stream.push(id, pairs, entry_bytes, limits);
     if let Some((producer, idempotent_id)) = dedup_key {
         stream.with_producers(|producers| producers.record(producer, &idempotent_id, id, now_ms));
     }
@@ -161,7 +163,7 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 
 /// Returns the stream's last ID, or `0-0` if the stream will be created. Returns `None` if
 /// `NOMKSTREAM` prevents that.
-fn last_id(stream: Option<&Stream>, options: Options) -> Option<StreamId> {
+fn current_last_id(stream: Option<&Stream>, options: Options) -> Option<StreamId> {
     match stream {
         Some(stream) => Some(stream.last_id()),
         None => (!options.no_mkstream).then_some(StreamId::MIN),

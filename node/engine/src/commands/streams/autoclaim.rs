@@ -4,14 +4,14 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::arguments::{self, write_id};
 use super::claim::{touch_consumer, write_claimed};
-use super::no_group;
+use super::codec::{self, write_id};
+use super::no_such_key_or_group;
 use crate::command::{Args, Command, Run};
 use crate::commands::options;
 use crate::context::WriteCx;
 use crate::error::{CommandError, Result, SYNTAX};
-use crate::growth::Growth;
+use crate::growth::MemoryGrowth;
 use crate::spec::{Flags, Group as CommandGroup, KeyAccess, Spec, integer, key, string, token};
 use crate::types::Stream;
 use crate::types::stream::{Group, StreamId};
@@ -36,7 +36,7 @@ pub(super) const XAUTOCLAIM: Command = Command {
     .tips(&["nondeterministic_output"])
     .complexity("O(1) if COUNT is small.")
     .flags(Flags::FAST)
-    .growth(Growth::Unknown),
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(xautoclaim),
 };
 
@@ -59,7 +59,7 @@ struct Options {
 impl Options {
     fn parse(args: &Args<'_>) -> Result<Options> {
         let min_idle_ms = options::integer_or(args.get(4), INVALID_MIN_IDLE)?;
-        let start = arguments::range_start(args.get(5))?;
+        let start = codec::parse_range_start(args.get(5))?;
         let mut parsed = Options { min_idle_ms, start, count: 100, just_id: false };
         let mut index = 6;
         while let Some(arg) = args.try_get(index) {
@@ -83,14 +83,14 @@ fn xautoclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
     let options = Options::parse(&args)?;
     let (key, group_name, consumer) = (cx.key(&args, 1), args.get(2), args.get(3));
     if cx.get::<Stream>(&key)?.and_then(|stream| stream.group(group_name)).is_none() {
-        return Err(no_group(key.bytes, group_name));
+        return Err(no_such_key_or_group(key.bytes, group_name));
     }
     touch_consumer(cx, &key, group_name, consumer)?;
     let now_ms = cx.stamp_ms() as i64;
     let stream = cx.get_mut::<Stream>(&key)?.expect("the stream exists");
     let result = claim_idle_entries(stream, group_name, consumer, options, now_ms);
     reply.array(3);
-    write_id(reply, result.next);
+    write_id(reply, result.next_cursor);
     reply.array(result.claimed.len());
     for &id in &result.claimed {
         write_claimed(reply, stream, id, options.just_id);
@@ -100,6 +100,7 @@ fn xautoclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
     if !result.claimed.is_empty() || !result.deleted.is_empty() {
         cx.record_silent_change();
     }
+    // Records which pending entries changed, for propagation to Redis replicas.
     cx.note_pending(&key, group_name, [result.claimed, result.deleted].concat());
     Ok(())
 }
@@ -112,7 +113,7 @@ struct AutoClaimResult {
     /// list.
     deleted: Vec<StreamId>,
     /// The cursor for the next call; `0-0` when the scan is complete.
-    next: StreamId,
+    next_cursor: StreamId,
 }
 
 fn claim_idle_entries(
@@ -130,7 +131,7 @@ fn claim_idle_entries(
         let next = from.and_then(|from| group.pending().range(from..).next());
         let Some((&id, &pending)) = next else { return result };
         if remaining == 0 || attempts == 0 {
-            return AutoClaimResult { next: id, ..result };
+            return AutoClaimResult { next_cursor: id, ..result };
         }
         attempts -= 1;
         from = id.next();
@@ -143,7 +144,7 @@ fn claim_idle_entries(
             remaining -= 1;
         } else if options.min_idle_ms <= 0 || idle_ms >= options.min_idle_ms {
             let deliveries =
-                if options.just_id { pending.deliveries } else { pending.next_deliveries() };
+                if options.just_id { pending.deliveries } else { pending.next_delivery_count() };
             claim_entry(group, id, consumer, now_ms, deliveries);
             result.claimed.push(id);
             remaining -= 1;

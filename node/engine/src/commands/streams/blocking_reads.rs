@@ -12,7 +12,7 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::read_args::{Kind, ReadArgs};
+use super::read_args::{ReadArgs, ReadKind};
 use crate::command::Args;
 use crate::engine::Engine;
 use crate::keyspace::ValueRef;
@@ -34,13 +34,13 @@ pub struct BlockedStreamRead {
 
 /// Returns whether the request is a well-formed `XREAD` or `XREADGROUP` with `BLOCK`.
 pub fn has_block_option(args: &Args<'_>) -> bool {
-    parse(args).is_some_and(|request| request.block_ms.is_some())
+    parse_stream_read(args).is_some_and(|request| request.block_ms.is_some())
 }
 
-fn parse<'a>(args: &Args<'a>) -> Option<ReadArgs<'a>> {
+fn parse_stream_read<'a>(args: &Args<'a>) -> Option<ReadArgs<'a>> {
     let kind = match args.get(0) {
-        name if name.eq_ignore_ascii_case(b"xread") => Kind::Plain,
-        name if name.eq_ignore_ascii_case(b"xreadgroup") => Kind::Group,
+        name if name.eq_ignore_ascii_case(b"xread") => ReadKind::Plain,
+        name if name.eq_ignore_ascii_case(b"xreadgroup") => ReadKind::Group,
         _ => return None,
     };
     ReadArgs::parse(args, kind).ok()
@@ -57,19 +57,19 @@ pub fn blocked_read(
     now_ms: u64,
     args: Args<'_>,
 ) -> Option<BlockedStreamRead> {
-    let request = parse(&args)?;
+    let request = parse_stream_read(&args)?;
     let block_ms = request.block_ms?;
-    let mut words: Vec<Vec<u8>> = args.from(0).map(<[u8]>::to_vec).collect();
-    for key in request.keys() {
-        let id = &mut words[request.id_index(key)];
+    let mut retry_args: Vec<Vec<u8>> = args.from(0).map(<[u8]>::to_vec).collect();
+    for key_index in request.keys() {
+        let id = &mut retry_args[request.id_index(key_index)];
         // `+` blocks only on an empty stream, where the next entry will be the last one.
         if id == b"$" || id == b"+" {
-            let stream = stream(engine, db, now_ms, args.get(key));
+            let stream = live_stream(engine, db, now_ms, args.get(key_index));
             *id = stream.map_or(StreamId::MIN, Stream::last_id).with_text(<[u8]>::to_vec);
         }
     }
     let group = request.group.map(|(group, _)| group.to_vec());
-    Some(BlockedStreamRead { block_ms, keys: request.keys(), retry_args: words, group })
+    Some(BlockedStreamRead { block_ms, keys: request.keys(), retry_args, group })
 }
 
 /// Returns how many of a group's blocked consumers, up to `max_count`, would get a reply now. That
@@ -81,16 +81,16 @@ pub fn servable_consumers(
     group: &[u8],
     max_count: usize,
 ) -> usize {
-    let stream = stream(engine, db, 0, key);
+    let stream = live_stream(engine, db, 0, key);
     let found = stream.and_then(|stream| Some((stream, stream.group(group)?)));
     let Some((stream, group)) = found else { return max_count };
     let next = group.last_id.next();
     next.map_or(0, |next| stream.range(next, StreamId::MAX).take(max_count).count())
 }
 
-/// Returns the stream at `key`, unless it has expired at `now_ms` or at the last applied entry's
-/// time.
-fn stream<'e>(engine: &'e Engine, db: u16, now_ms: u64, key: &[u8]) -> Option<&'e Stream> {
+/// Returns the stream at `key`, unless it has expired at `now_ms` or at the time of the last
+/// applied log entry.
+fn live_stream<'e>(engine: &'e Engine, db: u16, now_ms: u64, key: &[u8]) -> Option<&'e Stream> {
     let keyspace = engine.keyspace();
     let now_ms = now_ms.max(engine.last_stamp().now_ms);
     let entry = keyspace.database(db).get(&keyspace.key(key));
@@ -117,7 +117,7 @@ mod tests {
         f(Args::new(&bytes, &spans))
     }
 
-    fn engine(lines: &[&str]) -> Engine {
+    fn engine_after(lines: &[&str]) -> Engine {
         let mut engine = Engine::new(Settings::default(), Seeds { hash: [1; 16] });
         let stamp = Stamp { now_ms: 1000, seed: 1, engine_version: crate::VERSION };
         let mut applying = engine.begin_entry(stamp, Interests::default());
@@ -130,13 +130,13 @@ mod tests {
         engine
     }
 
-    fn text(args: &[Vec<u8>]) -> String {
+    fn join_args(args: &[Vec<u8>]) -> String {
         String::from_utf8(args.join(&b' ')).expect("the arguments are UTF-8")
     }
 
     #[test]
     fn dollar_resolves_to_current_last_id() {
-        let engine = engine(&["XADD a 5-7 f v", "XADD b 9-0 f v", "PEXPIRE b 50", "SET s x"]);
+        let engine = engine_after(&["XADD a 5-7 f v", "XADD b 9-0 f v", "PEXPIRE b 50", "SET s x"]);
         for (now_ms, line, expected) in [
             (1000, "XREAD BLOCK 0 STREAMS a $", "XREAD BLOCK 0 STREAMS a 5-7"),
             (
@@ -154,13 +154,13 @@ mod tests {
             ),
         ] {
             let found = with_args(line, |args| blocked_read(&engine, 0, now_ms, args));
-            assert_eq!(found.map(|found| text(&found.retry_args)).as_deref(), Some(expected));
+            assert_eq!(found.map(|found| join_args(&found.retry_args)).as_deref(), Some(expected));
         }
     }
 
     #[test]
     fn only_valid_block_requests_block() {
-        let engine = engine(&[]);
+        let engine = engine_after(&[]);
         for line in [
             "XREAD STREAMS a $",
             "XREAD BLOCK -1 STREAMS a $",
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn servable_consumers_is_bounded_by_new_entries() {
-        let engine = engine(&[
+        let engine = engine_after(&[
             "XADD s 1 f v",
             "XGROUP CREATE s all 0",
             "XGROUP CREATE s new $",

@@ -5,14 +5,14 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::arguments::{self, write_entry, write_id};
-use super::{display_name, no_group};
+use super::codec::{self, write_entry, write_id};
+use super::{display_name, no_such_key_or_group};
 use crate::command::{Args, Command, Run};
 use crate::commands::options;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
-use crate::growth::Growth;
+use crate::growth::MemoryGrowth;
 use crate::keyspace::Key;
 use crate::spec::{
     Flags, Group as CommandGroup, KeyAccess, Spec, integer, key, string, token, unix_time,
@@ -45,7 +45,7 @@ pub(super) const XCLAIM: Command = Command {
     .tips(&["nondeterministic_output"])
     .complexity("O(log N) with N being the number of messages in the PEL of the consumer group.")
     .flags(Flags::FAST)
-    .growth(Growth::Unknown),
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(xclaim),
 };
 
@@ -62,7 +62,9 @@ const INVALID_RETRYCOUNT: CommandError =
 struct Options {
     min_idle_ms: i64,
     ids: Vec<StreamId>,
+    /// The delivery time to record, in Unix milliseconds, from `IDLE` or `TIME`.
     delivered_at_ms: i64,
+    /// `RETRYCOUNT`: the delivery count to record.
     deliveries: Option<u64>,
     force: bool,
     just_id: bool,
@@ -70,9 +72,9 @@ struct Options {
 }
 
 impl Options {
-    fn parse(args: &Args<'_>, now_ms: i64) -> Result<Options> {
+    fn parse(args: &Args<'_>, now_ms: i64, is_replay: bool) -> Result<Options> {
         let min_idle_ms = options::integer_or(args.get(4), INVALID_MIN_IDLE)?;
-        let ids = args.from(5).map_while(|text| arguments::id(text, 0).ok());
+        let ids = args.from(5).map_while(|text| codec::parse_id(text, 0).ok());
         let mut parsed = Options {
             min_idle_ms,
             ids: ids.collect(),
@@ -87,8 +89,10 @@ impl Options {
             index += 1 + parsed.parse_option(arg, args.try_get(index + 1), now_ms)?;
         }
         // As in Redis, a negative or future delivery time is treated as clock skew and replaced by
-        // the current time.
-        if !(0..=now_ms).contains(&parsed.delivered_at_ms) {
+        // the current time. A replayed write keeps the time of its master, whose clock may be
+        // ahead.
+        let latest_ms = if is_replay { i64::MAX } else { now_ms };
+        if !(0..=latest_ms).contains(&parsed.delivered_at_ms) {
             parsed.delivered_at_ms = now_ms;
         }
         Ok(parsed)
@@ -117,7 +121,7 @@ impl Options {
                     u64::try_from(options::integer_or(value, INVALID_RETRYCOUNT)?).ok();
             }
             Some(value) if options::is(arg, "lastid") => {
-                self.last_id = arguments::id(value, 0)?;
+                self.last_id = codec::parse_id(value, 0)?;
             }
             _ => {
                 let arg = display_name(arg);
@@ -140,11 +144,11 @@ impl Options {
     }
 
     /// Returns the entry's delivery count after the claim.
-    fn deliveries(&self, group: &Group, id: StreamId) -> u64 {
+    fn new_delivery_count(&self, group: &Group, id: StreamId) -> u64 {
         self.deliveries.unwrap_or_else(|| match group.pending().get(&id) {
             None => 1 + u64::from(!self.just_id),
             Some(pending) if self.just_id => pending.deliveries,
-            Some(pending) => pending.next_deliveries(),
+            Some(pending) => pending.next_delivery_count(),
         })
     }
 }
@@ -152,16 +156,18 @@ impl Options {
 fn xclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (key, group_name, consumer) = (cx.key(&args, 1), args.get(2), args.get(3));
     if cx.get::<Stream>(&key)?.and_then(|stream| stream.group(group_name)).is_none() {
-        return Err(no_group(key.bytes, group_name));
+        return Err(no_such_key_or_group(key.bytes, group_name));
     }
     let now_ms = cx.stamp_ms() as i64;
-    let options = Options::parse(&args, now_ms)?;
+    let options = Options::parse(&args, now_ms, cx.is_replay())?;
     if options.ids.len() > 1
         && !options.just_id
         && let Some(stream) = cx.get::<Stream>(&key)?
     {
+        // Repeated IDs can make the reply larger than the stream, so it must fit in the memory
+        // budget.
         let entries = options.ids.iter().filter_map(|id| stream.get(*id));
-        cx.check_transient(entries.map(|entry| arguments::reply_bytes(&entry)))?;
+        cx.check_transient(entries.map(|entry| codec::entry_reply_bytes(&entry)))?;
     }
     touch_consumer(cx, &key, group_name, consumer)?;
     let stream = cx.get_mut::<Stream>(&key)?.expect("the stream exists");
@@ -172,7 +178,7 @@ fn xclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         changed = true;
     }
     let array = reply.open();
-    let mut claimed = 0;
+    let mut claimed_count = 0;
     for &id in &options.ids {
         if !stream.contains(id) {
             changed |= stream.group_mut(group_name).expect("the group exists").acknowledge(id);
@@ -182,15 +188,15 @@ fn xclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         if !options.can_claim(group, id, now_ms) {
             continue;
         }
-        let deliveries = options.deliveries(group, id);
+        let deliveries = options.new_delivery_count(group, id);
         group.deliver(id, consumer, options.delivered_at_ms, deliveries);
         group.consumer_mut(consumer).expect("the consumer exists").active_at_ms = now_ms;
         write_claimed(reply, stream, id, options.just_id);
-        claimed += 1;
+        claimed_count += 1;
     }
-    reply.close_array(array, claimed);
+    reply.close_array(array, claimed_count);
     cx.note_pending(&key, group_name, options.ids);
-    if changed || claimed > 0 {
+    if changed || claimed_count > 0 {
         cx.record_silent_change();
     }
     Ok(())
@@ -219,7 +225,7 @@ pub(super) fn touch_consumer(
     let group = cx.get_mut::<Stream>(key)?.and_then(|stream| stream.group_mut(group));
     let group = group.expect("the group exists");
     let is_new = group.add_consumer(consumer, now_ms);
-    group.consumer_mut(consumer).expect("added if missing").seen_at_ms = now_ms;
+    group.consumer_mut(consumer).expect("the consumer was just added").seen_at_ms = now_ms;
     if is_new {
         cx.record_silent_change();
         cx.notify(EventClass::Stream, "xgroup-createconsumer", key);

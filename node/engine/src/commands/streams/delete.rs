@@ -5,7 +5,7 @@ use core::ops::Range;
 
 use quoris_resp::Writer;
 
-use super::{arguments, trimming};
+use super::{codec, trim_options};
 use crate::command::{Args, Command, Run};
 use crate::commands::options;
 use crate::context::WriteCx;
@@ -13,7 +13,7 @@ use crate::effects::EventClass;
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, block, integer, key, string};
 use crate::types::Stream;
-use crate::types::stream::{References, StreamId};
+use crate::types::stream::{ReferencePolicy, StreamId};
 
 /// `XDEL key id [id …]`
 pub(super) const XDEL: Command = Command {
@@ -32,7 +32,7 @@ pub(super) const XDELEX: Command = Command {
         "8.2.0",
         "Deletes entries of a stream, with control over consumer group references.",
     )
-    .args(&[key("key").access(KeyAccess::DELETE_PART), trimming::REFERENCES, IDS])
+    .args(&[key("key").access(KeyAccess::DELETE_PART), trim_options::REFERENCES, IDS])
     .complexity("O(log(N)) for each id and group, where N is the number of entries")
     .flags(Flags::FAST),
     run: Run::Write(xdelex),
@@ -64,7 +64,7 @@ fn xdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         return Ok(());
     }
     let ids: Vec<StreamId> =
-        args.from(2).map(|text| arguments::id(text, 0)).collect::<Result<_>>()?;
+        args.from(2).map(|text| codec::parse_id(text, 0)).collect::<Result<_>>()?;
     let Some(stream) = cx.get_mut::<Stream>(&key)? else { unreachable!("the stream exists") };
     let deleted = ids.into_iter().filter(|&id| stream.remove(id)).count();
     if deleted > 0 {
@@ -79,11 +79,16 @@ fn xdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 ///
 /// # Errors
 /// Fails on a syntax error, a missing `IDS` option or an invalid ID count.
-pub(super) fn parse(args: &Args<'_>, mut index: usize) -> Result<(References, Range<usize>)> {
+pub(super) fn parse_options(
+    args: &Args<'_>,
+    mut index: usize,
+) -> Result<(ReferencePolicy, Range<usize>)> {
     let (mut references, mut ids) = (None, None);
     while let Some(arg) = args.try_get(index) {
         index += 1;
-        if let Some(policy) = trimming::references(arg).filter(|_| references.is_none()) {
+        if let Some(policy) =
+            trim_options::parse_reference_policy(arg).filter(|_| references.is_none())
+        {
             references = Some(policy);
         } else if options::is(arg, "ids") && index < args.len() {
             let count = options::integer_or(args.get(index), COUNT_NOT_POSITIVE)?;
@@ -104,25 +109,26 @@ pub(super) fn parse(args: &Args<'_>, mut index: usize) -> Result<(References, Ra
 ///
 /// # Errors
 /// Fails if an ID is invalid.
-pub(super) fn ids(args: &Args<'_>, id_args: Range<usize>) -> Result<Vec<StreamId>> {
-    args.range(id_args).map(|text| arguments::id(text, 0)).collect()
+pub(super) fn parse_ids(args: &Args<'_>, id_args: Range<usize>) -> Result<Vec<StreamId>> {
+    args.range(id_args).map(|text| codec::parse_id(text, 0)).collect()
 }
 
 fn xdelex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
     cx.get::<Stream>(&key)?;
-    let (references, id_args) = parse(&args, 2)?;
+    let (references, id_args) = parse_options(&args, 2)?;
     let Some(stream) = cx.get_mut::<Stream>(&key)? else {
         write_missing(reply, id_args.len());
         return Ok(());
     };
-    let ids = ids(&args, id_args)?;
+    let ids = parse_ids(&args, id_args)?;
     reply.array(ids.len());
     let mut changed = false;
     for id in ids {
-        let released = references == References::Delete && stream.acknowledge_in_all_groups(id);
-        let outcome = delete(stream, id, references);
-        changed |= released || outcome == DeleteOutcome::Deleted;
+        let was_pending =
+            references == ReferencePolicy::Delete && stream.acknowledge_in_all_groups(id);
+        let outcome = delete_entry(stream, id, references);
+        changed |= was_pending || outcome == DeleteOutcome::Deleted;
         reply.integer(outcome as i64);
     }
     if changed {
@@ -132,8 +138,12 @@ fn xdelex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 }
 
 /// Deletes an entry, unless the policy is `ACKED` and a group still references it.
-pub(super) fn delete(stream: &mut Stream, id: StreamId, references: References) -> DeleteOutcome {
-    if references == References::Acknowledged && stream.is_referenced(id) {
+pub(super) fn delete_entry(
+    stream: &mut Stream,
+    id: StreamId,
+    references: ReferencePolicy,
+) -> DeleteOutcome {
+    if references == ReferencePolicy::Acknowledged && stream.is_referenced(id) {
         return DeleteOutcome::Kept;
     }
     if stream.remove(id) { DeleteOutcome::Deleted } else { DeleteOutcome::Missing }

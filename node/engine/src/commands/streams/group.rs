@@ -2,7 +2,7 @@
 
 use quoris_resp::Writer;
 
-use super::{arguments, no_such_group};
+use super::{codec, no_such_group};
 use crate::command::{Args, Command, Run};
 use crate::commands::{help, options};
 use crate::context::{ReadCx, WriteCx};
@@ -167,13 +167,14 @@ impl Options {
 
     /// Returns the `ENTRIESREAD` value. With `clamp`, which depends on the engine version, it is
     /// capped at the number of entries ever added.
-    fn entries_read_of(&self, stream: Option<&Stream>, clamp: bool) -> Option<i64> {
-        let added = stream.map_or(0, Stream::entries_added).cast_signed();
-        self.entries_read.map(|read| if clamp && added >= 0 { read.min(added) } else { read })
+    fn effective_entries_read(&self, stream: Option<&Stream>, clamp: bool) -> Option<i64> {
+        let entries_added = stream.map_or(0, Stream::entries_added).cast_signed();
+        self.entries_read
+            .map(|read| if clamp && entries_added >= 0 { read.min(entries_added) } else { read })
     }
 
     /// Rejects repeated options. Callers check that the key and group exist first.
-    fn check(&self, args: &Args<'_>) -> Result {
+    fn reject_repeats(&self, args: &Args<'_>) -> Result {
         if self.has_repeats {
             Err(CommandError::bad_subcommand("XGROUP", args.get(1)))
         } else {
@@ -190,12 +191,12 @@ fn create(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     if is_new && !options.make_stream {
         return Err(NO_KEY);
     }
-    options.check(&args)?;
+    options.reject_repeats(&args)?;
     let last_id = match args.get(4) {
         b"$" => stream.map_or(StreamId::MIN, Stream::last_id),
-        text => arguments::id(text, 0)?,
+        text => codec::parse_id(text, 0)?,
     };
-    let group = Group::new(last_id, options.entries_read_of(stream, cx.supports(BASELINE)));
+    let group = Group::new(last_id, options.effective_entries_read(stream, cx.supports(BASELINE)));
     if !cx.get_or_new::<Stream>(&key)?.add_group(name, group) {
         return Err(BUSY_GROUP);
     }
@@ -210,7 +211,7 @@ fn create(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 }
 
 /// Looks up a group. Fails if the stream or the group does not exist.
-fn group<'c>(cx: &'c mut WriteCx<'_>, key: &Key<'_>, name: &[u8]) -> Result<&'c mut Group> {
+fn lookup_group<'c>(cx: &'c mut WriteCx<'_>, key: &Key<'_>, name: &[u8]) -> Result<&'c mut Group> {
     let stream = cx.get_mut::<Stream>(key)?.ok_or(NO_KEY)?;
     stream.group_mut(name).ok_or_else(|| no_such_group(key.bytes, name))
 }
@@ -218,7 +219,7 @@ fn group<'c>(cx: &'c mut WriteCx<'_>, key: &Key<'_>, name: &[u8]) -> Result<&'c 
 fn create_consumer(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 2);
     let now_ms = cx.stamp_ms() as i64;
-    let is_new = group(cx, &key, args.get(3))?.add_consumer(args.get(4), now_ms);
+    let is_new = lookup_group(cx, &key, args.get(3))?.add_consumer(args.get(4), now_ms);
     if is_new {
         cx.record_silent_change();
         cx.notify(EventClass::Stream, "xgroup-createconsumer", &key);
@@ -229,7 +230,7 @@ fn create_consumer(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>)
 
 fn remove_consumer(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 2);
-    let Some(consumer) = group(cx, &key, args.get(3))?.remove_consumer(args.get(4)) else {
+    let Some(consumer) = lookup_group(cx, &key, args.get(3))?.remove_consumer(args.get(4)) else {
         reply.count(0);
         return Ok(());
     };
@@ -259,12 +260,12 @@ fn set_id(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let (key, name) = (cx.key(&args, 2), args.get(3));
     let stream = cx.get::<Stream>(&key)?.ok_or(NO_KEY)?;
     let stream_last_id = stream.last_id();
-    let entries_read = options.entries_read_of(Some(stream), cx.supports(BASELINE));
-    let group = group(cx, &key, name)?;
-    options.check(&args)?;
+    let entries_read = options.effective_entries_read(Some(stream), cx.supports(BASELINE));
+    let group = lookup_group(cx, &key, name)?;
+    options.reject_repeats(&args)?;
     group.last_id = match args.get(4) {
         b"$" => stream_last_id,
-        text => arguments::id_or_extreme(text, 0)?,
+        text => codec::parse_id_or_min_max(text, 0)?,
     };
     group.entries_read = entries_read;
     cx.record_silent_change();

@@ -2,7 +2,7 @@
 
 use quoris_resp::Writer;
 
-use super::arguments::{write_entry, write_id};
+use super::codec::{write_entry, write_id};
 use super::{info_full, no_such_group};
 use crate::command::{Args, Command, Run};
 use crate::commands::{help, options};
@@ -76,12 +76,12 @@ pub(super) fn write_field_name(reply: &mut Writer<'_>, name: &str) {
     reply.bulk(name.as_bytes());
 }
 
-pub(super) fn write_count(reply: &mut Writer<'_>, name: &str, count: i64) {
+pub(super) fn write_integer_field(reply: &mut Writer<'_>, name: &str, value: i64) {
     write_field_name(reply, name);
-    reply.integer(count);
+    reply.integer(value);
 }
 
-pub(super) fn write_count_or_null(reply: &mut Writer<'_>, name: &str, count: Option<i64>) {
+pub(super) fn write_optional_integer_field(reply: &mut Writer<'_>, name: &str, count: Option<i64>) {
     write_field_name(reply, name);
     match count {
         Some(count) => reply.integer(count),
@@ -89,15 +89,15 @@ pub(super) fn write_count_or_null(reply: &mut Writer<'_>, name: &str, count: Opt
     }
 }
 
-pub(super) fn write_named_id(reply: &mut Writer<'_>, name: &str, id: StreamId) {
+pub(super) fn write_id_field(reply: &mut Writer<'_>, name: &str, id: StreamId) {
     write_field_name(reply, name);
     write_id(reply, id);
 }
 
 /// Writes a group's `entries-read` and `lag` fields.
 pub(super) fn write_progress(reply: &mut Writer<'_>, stream: &Stream, group: &Group) {
-    write_count_or_null(reply, "entries-read", group.entries_read);
-    write_count_or_null(reply, "lag", stream.lag_of(group));
+    write_optional_integer_field(reply, "entries-read", group.entries_read);
+    write_optional_integer_field(reply, "lag", stream.lag_of(group));
 }
 
 fn consumers(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -110,13 +110,14 @@ fn consumers(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         reply.map(4);
         write_field_name(reply, "name");
         reply.bulk(consumer.name());
-        write_count(reply, "pending", consumer.pending().len() as i64);
-        write_count(reply, "idle", now_ms.saturating_sub(consumer.seen_at_ms).max(0));
+        write_integer_field(reply, "pending", consumer.pending().len() as i64);
+        write_integer_field(reply, "idle", now_ms.saturating_sub(consumer.seen_at_ms).max(0));
         let inactive = match consumer.active_at_ms {
+            // The consumer has never been active.
             -1 => -1,
             at_ms => now_ms.saturating_sub(at_ms),
         };
-        write_count(reply, "inactive", inactive);
+        write_integer_field(reply, "inactive", inactive);
     }
     Ok(())
 }
@@ -128,9 +129,9 @@ fn groups(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         reply.map(6);
         write_field_name(reply, "name");
         reply.bulk(name);
-        write_count(reply, "consumers", group.consumer_count() as i64);
-        write_count(reply, "pending", group.pending().len() as i64);
-        write_named_id(reply, "last-delivered-id", group.last_id);
+        write_integer_field(reply, "consumers", group.consumer_count() as i64);
+        write_integer_field(reply, "pending", group.pending().len() as i64);
+        write_id_field(reply, "last-delivered-id", group.last_id);
         write_progress(reply, stream, group);
     }
     Ok(())
@@ -138,7 +139,7 @@ fn groups(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 
 /// Parses `FULL [COUNT count]`. Returns the limit per list (0 for unlimited), or `None` without
 /// `FULL`.
-fn full_count(args: &Args<'_>) -> Result<Option<usize>> {
+fn parse_full_limit(args: &Args<'_>) -> Result<Option<usize>> {
     let syntax_error = || CommandError::bad_subcommand("XINFO", args.get(1));
     match args.len() {
         3 => Ok(None),
@@ -154,35 +155,35 @@ fn full_count(args: &Args<'_>) -> Result<Option<usize>> {
 
 fn stream(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let stream = cx.get::<Stream>(&cx.key(&args, 2))?.ok_or(NO_SUCH_KEY)?;
-    let full = full_count(&args)?;
+    let full_limit = parse_full_limit(&args)?;
     // Older engine versions omit fields that have no data.
     let (empty_producers, include_empty) = (Producers::default(), cx.supports(BASELINE));
     let producers = stream.producers().or(include_empty.then_some(&empty_producers));
     let producer_fields = if producers.is_some() { 6 } else { 0 };
-    reply.map(producer_fields + if full.is_some() { 9 } else { 10 });
-    write_count(reply, "length", stream.len() as i64);
-    write_count(reply, "radix-tree-keys", stream.node_count() as i64);
+    reply.map(producer_fields + if full_limit.is_some() { 9 } else { 10 });
+    write_integer_field(reply, "length", stream.len() as i64);
+    write_integer_field(reply, "radix-tree-keys", stream.node_count() as i64);
     // Streams are not stored in a radix tree. Report the node count of a minimal one.
-    write_count(reply, "radix-tree-nodes", stream.node_count() as i64 + 1);
-    write_named_id(reply, "last-generated-id", stream.last_id());
-    write_named_id(reply, "max-deleted-entry-id", stream.max_deleted_id());
-    write_count(reply, "entries-added", stream.entries_added() as i64);
-    write_named_id(reply, "recorded-first-entry-id", stream.first_id());
+    write_integer_field(reply, "radix-tree-nodes", stream.node_count() as i64 + 1);
+    write_id_field(reply, "last-generated-id", stream.last_id());
+    write_id_field(reply, "max-deleted-entry-id", stream.max_deleted_id());
+    write_integer_field(reply, "entries-added", stream.entries_added() as i64);
+    write_id_field(reply, "recorded-first-entry-id", stream.first_id());
     if let Some(producers) = producers {
         let (producer_count, id_count) = producers.counts(cx.now_ms());
-        write_count(reply, "idmp-duration", producers.duration_s() as i64);
-        write_count(reply, "idmp-maxsize", producers.names_max() as i64);
-        write_count(reply, "pids-tracked", producer_count as i64);
-        write_count(reply, "iids-tracked", id_count as i64);
-        write_count(reply, "iids-added", producers.added as i64);
-        write_count(reply, "iids-duplicates", producers.duplicates as i64);
+        write_integer_field(reply, "idmp-duration", producers.duration_s() as i64);
+        write_integer_field(reply, "idmp-maxsize", producers.iids_max() as i64);
+        write_integer_field(reply, "pids-tracked", producer_count as i64);
+        write_integer_field(reply, "iids-tracked", id_count as i64);
+        write_integer_field(reply, "iids-added", producers.added as i64);
+        write_integer_field(reply, "iids-duplicates", producers.duplicates as i64);
     }
-    if let Some(count) = full {
+    if let Some(count) = full_limit {
         let count = if count == 0 { usize::MAX } else { count };
-        info_full::write(reply, stream, count, include_empty);
+        info_full::write_full(reply, stream, count, include_empty);
         return Ok(());
     }
-    write_count(reply, "groups", stream.group_count() as i64);
+    write_integer_field(reply, "groups", stream.group_count() as i64);
     let (start, end) = (StreamId::MIN, StreamId::MAX);
     let ends = [
         ("first-entry", stream.range(start, end).next()),

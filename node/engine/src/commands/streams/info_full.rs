@@ -2,28 +2,33 @@
 
 use quoris_resp::Writer;
 
-use super::arguments::{write_entries, write_id};
-use super::info::{write_count, write_field_name, write_named_id, write_progress};
+use super::codec::{write_entries, write_id};
+use super::info::{write_field_name, write_id_field, write_integer_field, write_progress};
 use crate::types::Stream;
 use crate::types::stream::{Consumer, Group, StreamId};
 
 /// Writes entries and groups, with at most `count` items per list. With `include_empty`,
 /// `nacked-count` is written even if it is zero.
-pub(super) fn write(reply: &mut Writer<'_>, stream: &Stream, count: usize, include_empty: bool) {
+pub(super) fn write_full(
+    reply: &mut Writer<'_>,
+    stream: &Stream,
+    count: usize,
+    include_empty: bool,
+) {
     write_field_name(reply, "entries");
     write_entries(reply, stream.range(StreamId::MIN, StreamId::MAX).take(count));
     write_field_name(reply, "groups");
     reply.array(stream.group_count());
     for (name, group) in stream.groups() {
-        let released = Some(group.released().len()).filter(|count| include_empty || *count > 0);
-        reply.map(if released.is_some() { 8 } else { 7 });
+        let nacked_count = Some(group.released().len()).filter(|count| include_empty || *count > 0);
+        reply.map(if nacked_count.is_some() { 8 } else { 7 });
         write_field_name(reply, "name");
         reply.bulk(name);
-        write_named_id(reply, "last-delivered-id", group.last_id);
+        write_id_field(reply, "last-delivered-id", group.last_id);
         write_progress(reply, stream, group);
-        write_count(reply, "pel-count", group.pending().len() as i64);
-        if let Some(released) = released {
-            write_count(reply, "nacked-count", released as i64);
+        write_integer_field(reply, "pel-count", group.pending().len() as i64);
+        if let Some(nacked_count) = nacked_count {
+            write_integer_field(reply, "nacked-count", nacked_count as i64);
         }
         write_group_pending(reply, group, count);
         write_field_name(reply, "consumers");
@@ -52,9 +57,9 @@ fn write_consumer(reply: &mut Writer<'_>, group: &Group, consumer: &Consumer, co
     reply.map(5);
     write_field_name(reply, "name");
     reply.bulk(consumer.name());
-    write_count(reply, "seen-time", consumer.seen_at_ms);
-    write_count(reply, "active-time", consumer.active_at_ms);
-    write_count(reply, "pel-count", pending.len() as i64);
+    write_integer_field(reply, "seen-time", consumer.seen_at_ms);
+    write_integer_field(reply, "active-time", consumer.active_at_ms);
+    write_integer_field(reply, "pel-count", pending.len() as i64);
     write_field_name(reply, "pending");
     reply.array(pending.len().min(count));
     for id in pending.iter().take(count) {

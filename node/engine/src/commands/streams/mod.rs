@@ -2,30 +2,30 @@
 
 mod acknowledge;
 mod add;
-mod arguments;
 mod autoclaim;
 pub mod blocking_reads;
 mod claim;
+mod codec;
 mod delete;
 mod group;
+mod idempotency;
 mod info;
 mod info_full;
-mod last_id;
 mod nack;
 mod pending;
-mod producers;
 mod range;
 mod read;
 mod read_args;
 mod read_group;
-mod trim;
-mod trimming;
+mod set_id;
+mod trim_options;
+mod xtrim;
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use self::producers::Idempotency;
+use self::idempotency::Idempotency;
 use crate::command::{Args, Command};
 use crate::error::CommandError;
 use crate::types::stream::StreamId;
@@ -40,27 +40,27 @@ pub(super) const COMMANDS: &[Command] = &[
     delete::XDELEX,
     group::XGROUP,
     info::XINFO,
-    last_id::XSETID,
+    set_id::XSETID,
     pending::XPENDING,
-    producers::XCFGSET,
-    producers::XIDMPRECORD,
+    idempotency::XCFGSET,
+    idempotency::XIDMPRECORD,
     range::XLEN,
     range::XRANGE,
     range::XREVRANGE,
     read::XREAD,
     read_group::XREADGROUP,
     nack::XNACK,
-    trim::XTRIM,
+    xtrim::XTRIM,
 ];
 
 /// Parses a stream ID argument. A missing sequence number is 0.
 pub(crate) fn parse_entry_id(text: &[u8]) -> Option<StreamId> {
-    arguments::id(text, 0).ok()
+    codec::parse_id(text, 0).ok()
 }
 
 /// Parses the `IDMP` or `IDMPAUTO` option of an `XADD` at `index`. Returns the producer ID and the
 /// idempotent ID of the entry with these field-value pairs.
-pub(crate) fn producer_of<'a>(
+pub(crate) fn parse_idempotency_key<'a>(
     args: &Args<'a>,
     index: usize,
     pairs: impl Iterator<Item = &'a [u8]>,
@@ -76,7 +76,7 @@ fn display_name(bytes: &[u8]) -> String {
 }
 
 /// Returns the `NOGROUP` error of commands that read from a group.
-fn no_group(key: &[u8], group: &[u8]) -> CommandError {
+fn no_such_key_or_group(key: &[u8], group: &[u8]) -> CommandError {
     let (key, group) = (display_name(key), display_name(group));
     CommandError::text(format!("NOGROUP No such key '{key}' or consumer group '{group}'"))
 }

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::{arguments, delete, display_name, no_group};
+use super::{codec, delete, display_name, no_such_key_or_group};
 use crate::command::{Args, Command, Run};
 use crate::commands::options::{self, is};
 use crate::context::WriteCx;
@@ -41,9 +41,9 @@ pub(super) const XNACK: Command = Command {
 };
 
 const BAD_MODE: CommandError = CommandError::fixed("ERR mode must be SILENT, FAIL, or FATAL");
-const BAD_COUNT: CommandError = CommandError::fixed("ERR numids must be a positive integer");
+const INVALID_NUMIDS: CommandError = CommandError::fixed("ERR numids must be a positive integer");
 const COUNT_MISMATCH: CommandError = CommandError::fixed("ERR number of IDs doesn't match numids");
-const BAD_DELIVERIES: CommandError =
+const INVALID_RETRYCOUNT: CommandError =
     CommandError::fixed("ERR Invalid RETRYCOUNT value, must be >= 0");
 const NO_IDS: CommandError = CommandError::fixed("ERR syntax error, expected IDS keyword");
 
@@ -97,15 +97,16 @@ impl Request {
             } else if is(arg, "retrycount")
                 && let Some(value) = value
             {
-                let count = u64::try_from(options::integer(value)?).map_err(|_| BAD_DELIVERIES)?;
+                let count =
+                    u64::try_from(options::integer(value)?).map_err(|_| INVALID_RETRYCOUNT)?;
                 deliveries = DeliveryCountUpdate::Exactly(count);
                 index += 1;
             } else if is(arg, "ids")
                 && ids.is_none()
                 && let Some(value) = value
             {
-                let count = usize::try_from(options::integer_or(value, BAD_COUNT)?);
-                let count = count.ok().filter(|count| *count > 0).ok_or(BAD_COUNT)?;
+                let count = usize::try_from(options::integer_or(value, INVALID_NUMIDS)?);
+                let count = count.ok().filter(|count| *count > 0).ok_or(INVALID_NUMIDS)?;
                 index += 1;
                 if count > args.len() - index {
                     return Err(COUNT_MISMATCH);
@@ -118,7 +119,7 @@ impl Request {
             }
         }
         let texts = args.range(ids.ok_or(NO_IDS)?);
-        let ids = texts.map(|text| arguments::id(text, 0)).collect::<Result<_>>()?;
+        let ids = texts.map(|text| codec::parse_id(text, 0)).collect::<Result<_>>()?;
         Ok(Request { deliveries, ids, force })
     }
 }
@@ -126,7 +127,7 @@ impl Request {
 fn xnack(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (key, group_name) = (cx.key(&args, 1), args.get(2));
     let stream = cx.get_mut::<Stream>(&key)?.filter(|stream| stream.group(group_name).is_some());
-    let stream = stream.ok_or_else(|| no_group(key.bytes, group_name))?;
+    let stream = stream.ok_or_else(|| no_such_key_or_group(key.bytes, group_name))?;
     let Request { deliveries, ids, force } = Request::parse(&args)?;
     let mut released = 0;
     for id in ids {

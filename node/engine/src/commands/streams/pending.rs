@@ -2,8 +2,8 @@
 
 use quoris_resp::Writer;
 
-use super::arguments::{self, write_id};
-use super::no_group;
+use super::codec::{self, write_id};
+use super::no_such_key_or_group;
 use crate::command::{Args, Command, Run};
 use crate::commands::options;
 use crate::context::ReadCx;
@@ -68,8 +68,8 @@ impl<'a> Filter<'a> {
             }
         }
         let count = usize::try_from(options::integer(args.get(index + 2))?).unwrap_or(0);
-        let start = arguments::range_start(args.get(index))?;
-        let end = arguments::range_end(args.get(index + 1))?;
+        let start = codec::parse_range_start(args.get(index))?;
+        let end = codec::parse_range_end(args.get(index + 1))?;
         Ok(Some(Filter { min_idle_ms, start, end, count, consumer: args.try_get(index + 3) }))
     }
 }
@@ -78,7 +78,7 @@ fn xpending(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let filter = Filter::parse(&args)?;
     let (key, group_name) = (cx.key(&args, 1), args.get(2));
     let group = cx.get::<Stream>(&key)?.and_then(|stream| stream.group(group_name));
-    let group = group.ok_or_else(|| no_group(key.bytes, group_name))?;
+    let group = group.ok_or_else(|| no_such_key_or_group(key.bytes, group_name))?;
     match filter {
         None => write_summary(group, reply),
         Some(filter) => write_pending_entries(group, &filter, cx.now_ms() as i64, reply),

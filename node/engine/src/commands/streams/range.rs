@@ -2,7 +2,7 @@
 
 use quoris_resp::Writer;
 
-use super::arguments::{self, write_entries};
+use super::codec::{self, write_entries};
 use crate::command::{Args, Command, Run};
 use crate::commands::options;
 use crate::context::ReadCx;
@@ -51,18 +51,23 @@ fn xlen(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 fn xrange(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    range(cx, &args, reply, false)
+    reply_range(cx, &args, reply, false)
 }
 
 fn xrevrange(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    range(cx, &args, reply, true)
+    reply_range(cx, &args, reply, true)
 }
 
-fn range(cx: &ReadCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, backwards: bool) -> Result {
-    let (start, end) = if backwards { (3, 2) } else { (2, 3) };
-    let start = arguments::range_start(args.get(start))?;
-    let end = arguments::range_end(args.get(end))?;
-    let count = count(args)?;
+fn reply_range(
+    cx: &ReadCx<'_>,
+    args: &Args<'_>,
+    reply: &mut Writer<'_>,
+    backwards: bool,
+) -> Result {
+    let (start_index, end_index) = if backwards { (3, 2) } else { (2, 3) };
+    let start = codec::parse_range_start(args.get(start_index))?;
+    let end = codec::parse_range_end(args.get(end_index))?;
+    let count = parse_count(args)?;
     let Some(stream) = cx.get::<Stream>(&cx.key(args, 1))? else {
         reply.array(0);
         return Ok(());
@@ -78,7 +83,7 @@ fn range(cx: &ReadCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, backwards: bo
 }
 
 /// Parses the `COUNT` option. If it is repeated, the last one wins.
-fn count(args: &Args<'_>) -> Result<usize> {
+fn parse_count(args: &Args<'_>) -> Result<usize> {
     let mut count = usize::MAX;
     for index in (4..args.len()).step_by(2) {
         let value = args.try_get(index + 1).filter(|_| options::is(args.get(index), "count"));

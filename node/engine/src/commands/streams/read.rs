@@ -4,8 +4,8 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::arguments::{self, write_entries};
-use super::read_args::{Kind, ReadArgs};
+use super::codec::{self, write_entries};
+use super::read_args::{ReadArgs, ReadKind};
 use crate::command::{Args, Command, Run};
 use crate::commands::elements::{REPEAT_NOTE, RepeatGuard};
 use crate::context::ReadCx;
@@ -30,7 +30,7 @@ pub(super) const XREAD: Command = Command {
         integer("milliseconds").after("BLOCK").optional(),
         block("streams", &[key("key").multiple(), string("id").multiple()]).after("STREAMS"),
     ])
-    .keys([Some(streams_from(1).access(KeyAccess::READ)), None, None])
+    .keys([Some(streams_key_spec(1).access(KeyAccess::READ)), None, None])
     .redis_difference(REPEAT_NOTE)
     .complexity(
         "O(log(N)+M) for each stream, where N is the number of entries and M the number \
@@ -47,7 +47,7 @@ const NEW_ID_NEEDS_GROUP: CommandError = CommandError::fixed(
 
 /// Returns the key spec for the first half of the arguments after `STREAMS`. That keyword cannot
 /// appear before index `earliest`.
-pub(super) const fn streams_from(earliest: usize) -> KeySpec {
+pub(super) const fn streams_key_spec(earliest: usize) -> KeySpec {
     let others = &[("COUNT", 1), ("BLOCK", 1), ("CLAIM", 1), ("GROUP", 2)];
     KeySpec {
         begin: BeginSearch::Keyword(KeywordOption {
@@ -62,13 +62,13 @@ pub(super) const fn streams_from(earliest: usize) -> KeySpec {
 }
 
 fn xread(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let request = ReadArgs::parse(&args, Kind::Plain)?;
+    let request = ReadArgs::parse(&args, ReadKind::Plain)?;
     let mut ready = Vec::new();
     for index in request.keys() {
         let stream = cx.get::<Stream>(&cx.key(&args, index))?;
-        let after = resolve_start_id(args.get(request.id_index(index)), stream)?;
+        let after_id = resolve_start_id(args.get(request.id_index(index)), stream)?;
         let Some(stream) = stream else { continue };
-        if let Some(start) = after.next().filter(|_| stream.last_entry_id() > Some(after)) {
+        if let Some(start) = after_id.next().filter(|_| stream.last_entry_id() > Some(after_id)) {
             ready.push((index, stream, start));
         }
     }
@@ -77,7 +77,7 @@ fn xread(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         return Ok(());
     }
     let mut repeat_guard = RepeatGuard::new(reply, cx.settings());
-    reply_header(reply, ready.len());
+    write_header(reply, ready.len());
     for (index, stream, start) in ready {
         write_key(reply, args.get(index));
         write_entries(reply, stream.range(start, StreamId::MAX).take(request.count));
@@ -91,24 +91,24 @@ fn xread(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 pub(super) fn resolve_start_id(text: &[u8], stream: Option<&Stream>) -> Result<StreamId> {
     match text {
         b"$" => Ok(stream.map_or(StreamId::MIN, Stream::last_id)),
-        b"+" => Ok(stream.map_or(StreamId::MIN, before_last)),
+        b"+" => Ok(stream.map_or(StreamId::MIN, id_before_last_entry)),
         b">" => Err(NEW_ID_NEEDS_GROUP),
-        _ => arguments::id(text, 0),
+        _ => codec::parse_id(text, 0),
     }
 }
 
 /// Returns the ID just before the last entry, or the last ID if the stream is empty.
-fn before_last(stream: &Stream) -> StreamId {
+fn id_before_last_entry(stream: &Stream) -> StreamId {
     let last = stream.last_entry_id();
     last.map_or(stream.last_id(), |last| last.previous().unwrap_or(StreamId::MIN))
 }
 
 /// Writes the reply header: a map from keys to entries in RESP3, an array of pairs in RESP2.
-fn reply_header(reply: &mut Writer<'_>, streams: usize) {
+fn write_header(reply: &mut Writer<'_>, stream_count: usize) {
     if reply.is_resp3() {
-        reply.map(streams);
+        reply.map(stream_count);
     } else {
-        reply.array(streams);
+        reply.array(stream_count);
     }
 }
 

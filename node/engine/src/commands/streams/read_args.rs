@@ -34,7 +34,7 @@ const UNBALANCED_GROUP: CommandError = CommandError::fixed(
 
 /// Distinguishes `XREAD` from `XREADGROUP`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ReadKind {
     Plain,
     Group,
 }
@@ -62,7 +62,7 @@ impl<'a> ReadArgs<'a> {
     ///
     /// # Errors
     /// Returns Redis's error for an invalid or missing option.
-    pub fn parse(args: &Args<'a>, kind: Kind) -> Result<ReadArgs<'a>> {
+    pub fn parse(args: &Args<'a>, kind: ReadKind) -> Result<ReadArgs<'a>> {
         let mut parsed = ReadArgs {
             count: usize::MAX,
             block_ms: None,
@@ -79,17 +79,17 @@ impl<'a> ReadArgs<'a> {
         if parsed.stream_count == 0 {
             return Err(SYNTAX);
         }
-        if kind == Kind::Group && parsed.group.is_none() {
+        if kind == ReadKind::Group && parsed.group.is_none() {
             return Err(NO_GROUP);
         }
         Ok(parsed)
     }
 
     /// Parses the option at `index` and returns how many arguments it consumed.
-    fn parse_option(&mut self, args: &Args<'a>, index: usize, kind: Kind) -> Result<usize> {
+    fn parse_option(&mut self, args: &Args<'a>, index: usize, kind: ReadKind) -> Result<usize> {
         let (arg, remaining) = (args.get(index), args.len() - index - 1);
         if remaining > 0 && options::is(arg, "block") {
-            self.block_ms = Some(timeout(args.get(index + 1))?);
+            self.block_ms = Some(parse_timeout(args.get(index + 1))?);
             return Ok(2);
         }
         if remaining > 0 && options::is(arg, "count") {
@@ -100,20 +100,20 @@ impl<'a> ReadArgs<'a> {
         }
         if remaining > 0 && options::is(arg, "streams") {
             if !remaining.is_multiple_of(2) {
-                return Err(if kind == Kind::Group { UNBALANCED_GROUP } else { UNBALANCED });
+                return Err(if kind == ReadKind::Group { UNBALANCED_GROUP } else { UNBALANCED });
             }
             (self.first_key, self.stream_count) = (index + 1, remaining / 2);
             return Ok(1 + remaining);
         }
         if remaining > 1 && options::is(arg, "group") {
-            if kind == Kind::Plain {
+            if kind == ReadKind::Plain {
                 return Err(GROUP_NOT_ALLOWED);
             }
             self.group = Some((args.get(index + 1), args.get(index + 2)));
             return Ok(3);
         }
         if remaining > 0 && options::is(arg, "claim") {
-            if kind == Kind::Plain {
+            if kind == ReadKind::Plain {
                 return Err(CLAIM_NOT_ALLOWED);
             }
             let idle_ms = options::integer_or(args.get(index + 1), IDLE_NOT_INTEGER)?;
@@ -121,7 +121,7 @@ impl<'a> ReadArgs<'a> {
             return Ok(2);
         }
         if options::is(arg, "noack") {
-            if kind == Kind::Plain {
+            if kind == ReadKind::Plain {
                 return Err(NOACK_NOT_ALLOWED);
             }
             self.no_ack = true;
@@ -135,12 +135,12 @@ impl<'a> ReadArgs<'a> {
         self.first_key..self.first_key + self.stream_count
     }
 
-    /// Returns the argument index of the ID that belongs to the key at index `key`.
-    pub fn id_index(&self, key: usize) -> usize {
-        key + self.stream_count
+    /// Returns the argument index of the ID that belongs to the key at `key_index`.
+    pub fn id_index(&self, key_index: usize) -> usize {
+        key_index + self.stream_count
     }
 }
 
-fn timeout(text: &[u8]) -> Result<u64> {
+fn parse_timeout(text: &[u8]) -> Result<u64> {
     u64::try_from(options::integer_or(text, TIMEOUT_NOT_INTEGER)?).map_err(|_| TIMEOUT_NEGATIVE)
 }

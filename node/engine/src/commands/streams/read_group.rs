@@ -6,15 +6,15 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::arguments::{self, write_delivered, write_entry, write_id};
+use super::codec::{self, write_entry, write_entry_with_delivery, write_id};
 use super::display_name;
-use super::read::{streams_from, write_key};
-use super::read_args::{Kind, ReadArgs};
+use super::read::{streams_key_spec, write_key};
+use super::read_args::{ReadArgs, ReadKind};
 use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
-use crate::growth::{Growth, PENDING_BYTES, SizeMeter};
+use crate::growth::{MemoryGrowth, PENDING_BYTES, SizeMeter};
 use crate::keyspace::Key;
 use crate::spec::{
     Flags, Group as CommandGroup, KeyAccess, Spec, block, integer, key, string, token,
@@ -41,12 +41,12 @@ pub(super) const XREADGROUP: Command = Command {
         token("noack", "NOACK").optional(),
         block("streams", &[key("key").multiple(), string("id").multiple()]).after("STREAMS"),
     ])
-    .keys([Some(streams_from(4).access(KeyAccess::READ)), None, None])
+    .keys([Some(streams_key_spec(4).access(KeyAccess::READ)), None, None])
     .complexity(
         "O(log(N)+M) for each stream, where N is the number of entries and M the number returned",
     )
     .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS))
-    .growth(Growth::Unknown),
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(xreadgroup),
 };
 
@@ -78,7 +78,7 @@ impl ReadFrom {
             b"+" => Err(PLUS_ID_NOT_ALLOWED),
             b">" => Ok(ReadFrom::New),
             // Redis represents `>` internally as the maximum ID.
-            _ => Ok(arguments::id(text, 0)?.next().map_or(ReadFrom::New, ReadFrom::History)),
+            _ => Ok(codec::parse_id(text, 0)?.next().map_or(ReadFrom::New, ReadFrom::History)),
         }
     }
 }
@@ -95,7 +95,7 @@ struct Reader<'a> {
 }
 
 fn xreadgroup(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let request = ReadArgs::parse(&args, Kind::Group)?;
+    let request = ReadArgs::parse(&args, ReadKind::Group)?;
     if request.claim_idle_ms.is_some() && !cx.supports(BASELINE) {
         return Err(UPGRADE_PENDING);
     }
@@ -117,22 +117,22 @@ fn xreadgroup(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
         }
         sources.push((key, ReadFrom::parse(args.get(request.id_index(index)))?));
     }
-    reader.charge(cx, &sources)?;
+    reader.charge_memory(cx, &sources)?;
     let header = reply.open();
     let mut stream_count = 0;
     for (key, from) in sources {
         let stream = cx.get_mut::<Stream>(&key)?.expect("the stream exists");
         let group = stream.group_mut(group).expect("the group exists");
-        let is_new = group.add_consumer(consumer, now_ms);
-        group.consumer_mut(consumer).expect("added if missing").seen_at_ms = now_ms;
-        if let Some(delivery) = reader.plan(stream, from) {
+        let is_new_consumer = group.add_consumer(consumer, now_ms);
+        group.consumer_mut(consumer).expect("the consumer was just added").seen_at_ms = now_ms;
+        if let Some(delivery) = reader.select_delivery(stream, from) {
             write_key(reply, key.bytes);
             let ids = reader.deliver(stream, delivery, reply);
             cx.note_pending(&key, reader.group, ids);
             stream_count += 1;
             cx.record_silent_change();
         }
-        if is_new {
+        if is_new_consumer {
             cx.note_pending(&key, reader.group, Vec::new());
             cx.record_silent_change();
             cx.notify(EventClass::Stream, "xgroup-createconsumer", &key);
@@ -170,11 +170,11 @@ enum Delivery {
 }
 
 impl Reader<'_> {
-    /// Charges the allocation budget for the new pending entries and checks that the reply fits. A
-    /// stream that is listed twice may return all of its pending entries again.
-    fn charge(&self, cx: &mut WriteCx<'_>, sources: &[(Key<'_>, ReadFrom)]) -> Result {
+    /// Charges the new pending entries to the log entry's memory budget and checks that the reply
+    /// fits. A stream that is listed twice may return all of its pending entries again.
+    fn charge_memory(&self, cx: &mut WriteCx<'_>, sources: &[(Key<'_>, ReadFrom)]) -> Result {
         let (mut meter, mut new_pending, mut seen) =
-            (SizeMeter::new(cx.budget()), 0, BTreeSet::new());
+            (SizeMeter::new(cx.memory_budget()), 0, BTreeSet::new());
         let mut new_consumers = 0;
         for (key, from) in sources {
             let stream = cx.get::<Stream>(key)?.expect("the stream exists");
@@ -184,16 +184,16 @@ impl Reader<'_> {
             if is_repeated {
                 let pending = group.pending().keys().take(self.count);
                 for id in pending {
-                    meter.add(stream.get(*id).map_or(32, |entry| arguments::reply_bytes(&entry)));
+                    meter.add(stream.get(*id).map_or(32, |entry| codec::entry_reply_bytes(&entry)));
                 }
             }
-            let is_new = matches!(from, ReadFrom::New);
-            if let Some(start) = group.last_id.next().filter(|_| is_new || is_repeated) {
+            let reads_new_entries = matches!(from, ReadFrom::New);
+            if let Some(start) = group.last_id.next().filter(|_| reads_new_entries || is_repeated) {
                 for entry in stream.range(start, StreamId::MAX).take(self.count) {
                     if is_repeated {
-                        meter.add(arguments::reply_bytes(&entry));
+                        meter.add(codec::entry_reply_bytes(&entry));
                     }
-                    new_pending += usize::from(is_new && !self.no_ack);
+                    new_pending += usize::from(reads_new_entries && !self.no_ack);
                 }
             }
             meter.total()?;
@@ -204,12 +204,12 @@ impl Reader<'_> {
 
     /// Decides what to deliver, or returns `None` if there is nothing. A history read always gets a
     /// reply, even an empty one.
-    fn plan(&self, stream: &mut Stream, from: ReadFrom) -> Option<Delivery> {
+    fn select_delivery(&self, stream: &mut Stream, from: ReadFrom) -> Option<Delivery> {
         match (from, self.claim_idle_ms) {
             (ReadFrom::History(start), _) => Some(Delivery::History(start)),
             (ReadFrom::New, Some(idle_ms)) => {
-                let latest_ms = self.now_ms.saturating_sub(idle_ms);
-                let claimed = stream.claimable(self.group, latest_ms, self.count);
+                let idle_cutoff_ms = self.now_ms.saturating_sub(idle_ms);
+                let claimed = stream.claimable(self.group, idle_cutoff_ms, self.count);
                 let has_new = stream.last_entry_id() > Some(stream.group(self.group)?.last_id);
                 (has_new || !claimed.is_empty()).then_some(Delivery::Claimed(claimed))
             }
@@ -253,16 +253,16 @@ impl Reader<'_> {
             let pending = stream.group(self.group).expect("the group exists").pending()[&id];
             let entry = stream.get(id).expect("claimed entries exist");
             let idle_ms = self.now_ms.saturating_sub(pending.delivered_at_ms).max(0);
-            write_delivered(reply, &entry, (idle_ms, pending.deliveries));
+            write_entry_with_delivery(reply, &entry, (idle_ms, pending.deliveries));
             let group = stream.group_mut(self.group).expect("the group exists");
-            group.deliver(id, self.consumer, self.now_ms, pending.next_deliveries());
+            group.deliver(id, self.consumer, self.now_ms, pending.next_delivery_count());
             group.consumer_mut(self.consumer).expect("the consumer exists").active_at_ms =
                 self.now_ms;
         }
         let next = stream.group(self.group).expect("the group exists").last_id.next();
         let remaining = self.count - ids.len();
-        let new = next.map(|start| self.deliver_new(stream, start, remaining, reply));
-        ids.extend(new.into_iter().flatten());
+        let new_ids = next.map(|start| self.deliver_new(stream, start, remaining, reply));
+        ids.extend(new_ids.into_iter().flatten());
         reply.close_array(header, ids.len());
         ids
     }
@@ -278,7 +278,7 @@ impl Reader<'_> {
         let mut ids = Vec::new();
         for entry in stream.range(start, StreamId::MAX).take(max_count) {
             if self.claim_idle_ms.is_some() {
-                write_delivered(reply, &entry, (0, 0));
+                write_entry_with_delivery(reply, &entry, (0, 0));
             } else {
                 write_entry(reply, &entry);
             }
@@ -288,7 +288,7 @@ impl Reader<'_> {
             return ids;
         }
         for &id in &ids {
-            stream.advance(self.group, id);
+            stream.advance_group(self.group, id);
         }
         let group = stream.group_mut(self.group).expect("the group exists");
         if self.no_ack {
@@ -301,6 +301,8 @@ impl Reader<'_> {
         ids
     }
 
+    /// Delivers the consumer's pending entries again. An entry that has been deleted from the
+    /// stream is reported with null contents.
     fn deliver_history(
         &self,
         stream: &mut Stream,

@@ -48,7 +48,7 @@ impl<'a> Comparison<'a> {
     ///
     /// # Errors
     /// Fails if the digest has the wrong length. It is not checked for a missing key.
-    pub fn holds(self, string: Option<StringRef<'_>>) -> Result<bool> {
+    pub fn is_met(self, string: Option<StringRef<'_>>) -> Result<bool> {
         let Some(string) = string else { return Ok(!self.equal) };
         if !self.by_digest {
             return Ok(string.with_bytes(|bytes| bytes == self.operand) == self.equal);
@@ -67,7 +67,8 @@ const DIGEST_LEN: usize = 16;
 pub(super) fn digest(bytes: &[u8]) -> [u8; DIGEST_LEN] {
     let hash = xxhash_rust::xxh3::xxh3_64(bytes);
     let mut text = [0; DIGEST_LEN];
-    hex::encode_to_slice(hash.to_be_bytes(), &mut text).expect("two digits per byte");
+    hex::encode_to_slice(hash.to_be_bytes(), &mut text)
+        .expect("the buffer holds two hex digits per byte");
     text
 }
 

@@ -82,25 +82,30 @@ pub(super) const INCRBYFLOAT: Command = Command {
 const DECREMENT_OVERFLOW: CommandError = CommandError::fixed("ERR decrement would overflow");
 
 fn incr(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    add(cx, &args, 1, reply)
+    increment_by(cx, &args, 1, reply)
 }
 
 fn decr(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    add(cx, &args, -1, reply)
+    increment_by(cx, &args, -1, reply)
 }
 
 fn incrby(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let increment = parse_integer(args.get(2))?;
-    add(cx, &args, increment, reply)
+    increment_by(cx, &args, increment, reply)
 }
 
 fn decrby(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let decrement = parse_integer(args.get(2))?;
     let increment = decrement.checked_neg().ok_or(DECREMENT_OVERFLOW)?;
-    add(cx, &args, increment, reply)
+    increment_by(cx, &args, increment, reply)
 }
 
-fn add(cx: &mut WriteCx<'_>, args: &Args<'_>, increment: i64, reply: &mut Writer<'_>) -> Result {
+fn increment_by(
+    cx: &mut WriteCx<'_>,
+    args: &Args<'_>,
+    increment: i64,
+    reply: &mut Writer<'_>,
+) -> Result {
     let key = cx.key(args, 1);
     let old = match cx.string(&key)? {
         None => 0,
@@ -121,7 +126,7 @@ fn incrbyfloat(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> 
     };
     let increment = Decimal::parse(args.get(2)).ok_or(NOT_FLOAT)?;
     let new = old.add(increment).ok_or(NAN_OR_INFINITY)?.format();
-    cx.put_text(&key, new.as_bytes(), Expiry::Keep);
+    cx.put_bytes(&key, new.as_bytes(), Expiry::Keep);
     cx.record_change(&key, EventClass::String, "incrbyfloat");
     reply.bulk(new.as_bytes());
     Ok(())

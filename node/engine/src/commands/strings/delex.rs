@@ -74,12 +74,12 @@ fn delex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     let should_delete = match (cx.value(&key), args.try_get(2), args.try_get(3)) {
         (None, _, _) => false,
         (Some(ValueRef::String(string)), Some(option), Some(operand)) => {
-            Comparison::from_option(option, operand).ok_or(BAD_CONDITION)?.holds(Some(string))?
+            Comparison::from_option(option, operand).ok_or(BAD_CONDITION)?.is_met(Some(string))?
         }
         (Some(_), Some(_), _) => return Err(NOT_A_STRING),
         (Some(_), None, _) => true,
     };
-    delete(cx, &key, should_delete, reply);
+    delete_if(cx, &key, should_delete, reply);
     Ok(())
 }
 
@@ -88,11 +88,11 @@ fn delifeq(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     let string = cx.string(&key)?;
     let should_delete =
         string.is_some_and(|string| string.with_bytes(|bytes| bytes == args.get(2)));
-    delete(cx, &key, should_delete, reply);
+    delete_if(cx, &key, should_delete, reply);
     Ok(())
 }
 
-fn delete(cx: &mut WriteCx<'_>, key: &Key<'_>, should_delete: bool, reply: &mut Writer<'_>) {
+fn delete_if(cx: &mut WriteCx<'_>, key: &Key<'_>, should_delete: bool, reply: &mut Writer<'_>) {
     if should_delete {
         cx.remove(key);
         cx.record_change(key, EventClass::Generic, "del");

@@ -4,7 +4,9 @@ use quoris_resp::Writer;
 
 use super::get::write_string;
 use crate::command::{Args, Command, Run};
-use crate::commands::expiry_options::{EXPIRATION_OR_PERSIST, TimeUnit, positive_time};
+use crate::commands::expiry_options::{
+    EXPIRATION_OR_PERSIST, TimeUnit, parse_positive_expire_time,
+};
 use crate::commands::options::is;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
@@ -94,7 +96,7 @@ fn getex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
             }
         }
         TtlOption::Expire(unit, text) => {
-            let at_ms = positive_time(text, unit, cx.stamp_ms(), "getex")?;
+            let at_ms = parse_positive_expire_time(text, unit, cx.stamp_ms(), "getex")?;
             if at_ms <= cx.now_ms() {
                 cx.remove(&key);
                 cx.record_change(&key, EventClass::Generic, "del");

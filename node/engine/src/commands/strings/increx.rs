@@ -9,7 +9,9 @@ use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
 use crate::commands::decimal::Decimal;
-use crate::commands::expiry_options::{EXPIRATION_OR_PERSIST, TimeUnit, positive_time};
+use crate::commands::expiry_options::{
+    EXPIRATION_OR_PERSIST, TimeUnit, parse_positive_expire_time,
+};
 use crate::commands::options::{integer_or, is};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
@@ -44,10 +46,11 @@ pub(super) const INCREX: Command = Command {
     run: Run::Write(increx),
 };
 
-const BY_NOT_INTEGER: CommandError =
+const INCREMENT_NOT_INTEGER: CommandError =
     CommandError::fixed("ERR Increment is not an integer or out of range");
-const BY_NOT_FLOAT: CommandError = CommandError::fixed("ERR Increment is not a valid float");
-const BY_INFINITE: CommandError = CommandError::fixed("ERR BYFLOAT increment cannot be Infinity");
+const INCREMENT_NOT_FLOAT: CommandError = CommandError::fixed("ERR Increment is not a valid float");
+const INCREMENT_INFINITE: CommandError =
+    CommandError::fixed("ERR BYFLOAT increment cannot be Infinity");
 const LOWER_NOT_INTEGER: CommandError =
     CommandError::fixed("ERR LBOUND is not an integer or out of range");
 const LOWER_NOT_FLOAT: CommandError = CommandError::fixed("ERR LBOUND is not a valid float");
@@ -56,7 +59,7 @@ const UPPER_NOT_INTEGER: CommandError =
 const UPPER_NOT_FLOAT: CommandError = CommandError::fixed("ERR UBOUND is not a valid float");
 const INVERTED_BOUNDS: CommandError =
     CommandError::fixed("ERR LBOUND can't be greater than UBOUND");
-const NO_EXPIRY: CommandError = CommandError::fixed("ERR ENX flag requires an expiration");
+const ENX_NEEDS_EXPIRY: CommandError = CommandError::fixed("ERR ENX flag requires an expiration");
 const VALUE_INFINITE: CommandError = CommandError::fixed("ERR value cannot be Infinity");
 const APPLIED_OVERFLOW: CommandError = CommandError::fixed("ERR applied increment would overflow");
 const APPLIED_INFINITE: CommandError =
@@ -70,6 +73,7 @@ struct Options<'a> {
     upper: Option<&'a [u8]>,
     saturate: bool,
     ttl: Option<TtlOption<'a>>,
+    /// `ENX`: set the TTL only if the key has none.
     enx: bool,
 }
 
@@ -82,10 +86,10 @@ enum Increment {
 impl Increment {
     fn parse(option: &[u8], text: &[u8]) -> Result<Increment> {
         if is(option, "byint") {
-            return integer_or(text, BY_NOT_INTEGER).map(Increment::Integer);
+            return integer_or(text, INCREMENT_NOT_INTEGER).map(Increment::Integer);
         }
-        let by = Decimal::parse(text).ok_or(BY_NOT_FLOAT)?;
-        if by.is_infinite() { Err(BY_INFINITE) } else { Ok(Increment::Float(by)) }
+        let by = Decimal::parse(text).ok_or(INCREMENT_NOT_FLOAT)?;
+        if by.is_infinite() { Err(INCREMENT_INFINITE) } else { Ok(Increment::Float(by)) }
     }
 }
 
@@ -101,7 +105,7 @@ impl<'a> Options<'a> {
         let mut index = 2;
         while let Some(arg) = args.try_get(index) {
             index += 1;
-            let repeated = if is(arg, "saturate") {
+            let is_repeated = if is(arg, "saturate") {
                 mem::replace(&mut options.saturate, true)
             } else if is(arg, "enx") {
                 mem::replace(&mut options.enx, true)
@@ -125,7 +129,7 @@ impl<'a> Options<'a> {
                     options.ttl.replace(TtlOption::Expire(unit, value)).is_some()
                 }
             };
-            if repeated {
+            if is_repeated {
                 return Err(SYNTAX);
             }
         }
@@ -138,11 +142,11 @@ impl<'a> Options<'a> {
     /// Returns the TTL change to apply if the value changes. The caller handles `ENX`.
     fn expiry(&self, now_ms: u64) -> Result<Expiry> {
         match self.ttl {
-            None if self.enx => Err(NO_EXPIRY),
+            None if self.enx => Err(ENX_NEEDS_EXPIRY),
             None => Ok(Expiry::Keep),
             Some(TtlOption::Persist) => Ok(Expiry::Clear),
             Some(TtlOption::Expire(unit, text)) => {
-                positive_time(text, unit, now_ms, "increx").map(Expiry::At)
+                parse_positive_expire_time(text, unit, now_ms, "increx").map(Expiry::At)
             }
         }
     }
@@ -208,13 +212,14 @@ fn increx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
                 reply.integer(0);
                 return Ok(());
             }
-            let applied = i64::try_from(clamped - i128::from(old)).map_err(|_| APPLIED_OVERFLOW)?;
+            let applied_increment =
+                i64::try_from(clamped - i128::from(old)).map_err(|_| APPLIED_OVERFLOW)?;
             // The bounds are `i64` values, so the clamped sum fits.
             let new = clamped as i64;
             cx.put_integer(&key, new, Expiry::Keep);
             cx.record_change(&key, EventClass::String, "incrby");
             reply.integer(new);
-            reply.integer(applied);
+            reply.integer(applied_increment);
         }
         BoundedIncrement::Float { by, lower, upper } => {
             let old = match cx.string(&key)? {
@@ -239,12 +244,12 @@ fn increx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
                 write_float(reply, "0");
                 return Ok(());
             }
-            let applied = clamped.minus(old).ok_or(APPLIED_INFINITE)?;
+            let applied_increment = clamped.subtract(old).ok_or(APPLIED_INFINITE)?;
             let new = clamped.format();
-            cx.put_text(&key, new.as_bytes(), Expiry::Keep);
+            cx.put_bytes(&key, new.as_bytes(), Expiry::Keep);
             cx.record_change(&key, EventClass::String, "incrbyfloat");
             write_float(reply, &new);
-            write_float(reply, &applied.format());
+            write_float(reply, &applied_increment.format());
         }
     }
     set_expiry(cx, &key, expiry);

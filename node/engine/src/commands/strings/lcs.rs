@@ -82,11 +82,12 @@ fn lcs(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let left = string_at(cx, &args, 1)?;
     let right = string_at(cx, &args, 2)?;
     let options = Options::parse(&args)?;
-    let cells = (left.len() as u64 + 1) * (right.len() as u64 + 1);
-    if cells.saturating_mul(4) > cx.settings().string_bytes_max {
+    // The dynamic programming table has one 4-byte cell for each pair of prefixes.
+    let table_cells = (left.len() as u64 + 1) * (right.len() as u64 + 1);
+    if table_cells.saturating_mul(4) > cx.settings().string_bytes_max {
         return Err(TOO_LONG);
     }
-    if cells * 4 > reply.remaining() as u64 {
+    if table_cells * 4 > reply.remaining() as u64 {
         return Err(NO_MEMORY);
     }
     let subsequence = longest_common_subsequence(&left, &right);
@@ -148,6 +149,7 @@ fn longest_common_subsequence(left: &[u8], right: &[u8]) -> Subsequence {
     subsequence
 }
 
+/// Returns the LCS length of every pair of prefixes, in rows of `right.len() + 1` cells.
 fn length_table(left: &[u8], right: &[u8]) -> Vec<u32> {
     let width = right.len() + 1;
     let mut lengths = vec![0u32; (left.len() + 1) * width];

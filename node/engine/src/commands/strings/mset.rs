@@ -4,7 +4,7 @@ use core::ops::Range;
 
 use quoris_resp::Writer;
 
-use super::set::{Options, store};
+use super::set::{Options, store_string};
 use crate::command::{Args, Command, Run};
 use crate::commands::expiry_options::EXPIRATION_OR_KEEPTTL;
 use crate::commands::options;
@@ -74,7 +74,7 @@ pub(super) const MSETEX: Command = Command {
     run: Run::Write(msetex),
 };
 
-const BAD_COUNT: CommandError = CommandError::fixed("ERR invalid numkeys value");
+const INVALID_NUMKEYS: CommandError = CommandError::fixed("ERR invalid numkeys value");
 const COUNT_MISMATCH: CommandError = CommandError::fixed("ERR wrong number of key-value pairs");
 
 fn mset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -95,13 +95,13 @@ fn msetnx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     Ok(())
 }
 
-fn check_pairs(args: &Args<'_>, name: &str) -> Result {
-    if args.len().is_multiple_of(2) { Err(CommandError::arity(name)) } else { Ok(()) }
+fn check_pairs(args: &Args<'_>, command_name: &str) -> Result {
+    if args.len().is_multiple_of(2) { Err(CommandError::arity(command_name)) } else { Ok(()) }
 }
 
 fn msetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let count = i32::try_from(options::integer_or(args.get(1), BAD_COUNT)?).ok();
-    let count = count.filter(|count| *count > 0).ok_or(BAD_COUNT)? as usize;
+    let count = i32::try_from(options::integer_or(args.get(1), INVALID_NUMKEYS)?).ok();
+    let count = count.filter(|count| *count > 0).ok_or(INVALID_NUMKEYS)? as usize;
     let pair_args = 2..2 + 2 * count;
     if pair_args.end > args.len() {
         return Err(COUNT_MISMATCH);
@@ -125,6 +125,6 @@ fn msetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 fn store_all(cx: &mut WriteCx<'_>, args: &Args<'_>, pair_args: Range<usize>, expiry: Expiry) {
     for index in pair_args.step_by(2) {
         let key = cx.key(args, index);
-        store(cx, &key, args.get(index + 1), expiry);
+        store_string(cx, &key, args.get(index + 1), expiry);
     }
 }

@@ -8,7 +8,7 @@ use crate::context::ReadCx;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{OFFSET_OUT_OF_RANGE, Result, STRING_TOO_LONG};
-use crate::growth::Growth;
+use crate::growth::MemoryGrowth;
 use crate::keyspace::StringRef;
 use crate::settings::Settings;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, string};
@@ -31,7 +31,7 @@ pub(super) const SETRANGE: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::MODIFY), integer("offset"), string("value")])
     .flags(Flags::DENYOOM)
-    .growth(Growth::ExtendsString(setrange_required_len)),
+    .growth(MemoryGrowth::ExtendsString(setrange_required_len)),
     run: Run::Write(setrange),
 };
 
@@ -66,7 +66,7 @@ fn append(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         return Ok(());
     };
     let len = old_len + tail.len();
-    check_len(cx, len)?;
+    check_max_string_len(cx, len)?;
     cx.grow_string(&key, len)?[old_len..].copy_from_slice(tail);
     cx.record_change(&key, EventClass::String, "append");
     reply.count(len);
@@ -83,7 +83,7 @@ fn setrange(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
         return Ok(());
     }
     let end = offset.checked_add(patch.len()).ok_or(STRING_TOO_LONG)?;
-    check_len(cx, end)?;
+    check_max_string_len(cx, end)?;
     cx.grow_string_charged(&key, end)?[offset..end].copy_from_slice(patch);
     cx.record_change(&key, EventClass::String, "setrange");
     reply.count(old_len.max(end));
@@ -96,7 +96,7 @@ fn setrange_required_len(settings: &Settings, args: &Args<'_>) -> Option<usize> 
     (end > offset && end as u64 <= settings.string_bytes_max).then_some(end)
 }
 
-fn check_len(cx: &WriteCx<'_>, len: usize) -> Result {
+fn check_max_string_len(cx: &WriteCx<'_>, len: usize) -> Result {
     if len as u64 > cx.settings().string_bytes_max { Err(STRING_TOO_LONG) } else { Ok(()) }
 }
 

@@ -5,7 +5,9 @@ use quoris_resp::Writer;
 use super::comparison::{self, Comparison};
 use super::get::write_string;
 use crate::command::{Args, Command, Run};
-use crate::commands::expiry_options::{EXPIRATION_OR_KEEPTTL, TimeUnit, positive_time};
+use crate::commands::expiry_options::{
+    EXPIRATION_OR_KEEPTTL, TimeUnit, parse_positive_expire_time,
+};
 use crate::commands::options::is;
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
@@ -163,23 +165,24 @@ impl<'a> Options<'a> {
     }
 
     /// Returns whether the key satisfies all conditions.
-    fn conditions_hold(&self, cx: &WriteCx<'_>, key: &Key<'_>) -> Result<bool> {
+    fn are_conditions_met(&self, cx: &WriteCx<'_>, key: &Key<'_>) -> Result<bool> {
         if self.must_exist.is_some_and(|must_exist| cx.entry(key).is_some() != must_exist) {
             return Ok(false);
         }
-        self.comparison.map_or(Ok(true), |comparison| comparison.holds(cx.string(key)?))
+        self.comparison.map_or(Ok(true), |comparison| comparison.is_met(cx.string(key)?))
     }
 
-    /// Returns the TTL change that the options request. `name` is the command name for the error
-    /// text.
+    /// Returns the TTL change that the options request. `command_name` appears in the error text.
     ///
     /// # Errors
     /// Fails if the time is not a positive integer or overflows.
-    pub fn expiry(&self, now_ms: u64, name: &str) -> Result<Expiry> {
+    pub fn expiry(&self, now_ms: u64, command_name: &str) -> Result<Expiry> {
         Ok(match self.ttl {
             TtlOption::Clear => Expiry::Clear,
             TtlOption::Keep => Expiry::Keep,
-            TtlOption::Expire(unit, text) => Expiry::At(positive_time(text, unit, now_ms, name)?),
+            TtlOption::Expire(unit, text) => {
+                Expiry::At(parse_positive_expire_time(text, unit, now_ms, command_name)?)
+            }
         })
     }
 }
@@ -187,7 +190,7 @@ impl<'a> Options<'a> {
 fn set(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
     if args.len() == 3 {
-        store(cx, &key, args.get(2), Expiry::Clear);
+        store_string(cx, &key, args.get(2), Expiry::Clear);
         reply.ok();
         return Ok(());
     }
@@ -197,11 +200,11 @@ fn set(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     }
     let expiry = options.expiry(cx.stamp_ms(), "set")?;
     if options.get {
-        write_old(cx, &key, reply)?;
+        write_previous_value(cx, &key, reply)?;
     }
-    let should_set = options.conditions_hold(cx, &key)?;
+    let should_set = options.are_conditions_met(cx, &key)?;
     if should_set {
-        store(cx, &key, args.get(2), expiry);
+        store_string(cx, &key, args.get(2), expiry);
     }
     match (options.get, should_set) {
         (true, _) => {}
@@ -213,11 +216,11 @@ fn set(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 
 fn setnx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
-    let missing = cx.entry(&key).is_none();
-    if missing {
-        store(cx, &key, args.get(2), Expiry::Clear);
+    let is_missing = cx.entry(&key).is_none();
+    if is_missing {
+        store_string(cx, &key, args.get(2), Expiry::Clear);
     }
-    reply.integer(i64::from(missing));
+    reply.integer(i64::from(is_missing));
     Ok(())
 }
 
@@ -234,23 +237,23 @@ fn set_with_ttl(
     args: Args<'_>,
     reply: &mut Writer<'_>,
     unit: TimeUnit,
-    name: &str,
+    command_name: &str,
 ) -> Result {
-    let at_ms = positive_time(args.get(2), unit, cx.stamp_ms(), name)?;
+    let at_ms = parse_positive_expire_time(args.get(2), unit, cx.stamp_ms(), command_name)?;
     let key = cx.key(&args, 1);
-    store(cx, &key, args.get(3), Expiry::At(at_ms));
+    store_string(cx, &key, args.get(3), Expiry::At(at_ms));
     reply.ok();
     Ok(())
 }
 
 fn getset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
-    write_old(cx, &key, reply)?;
-    store(cx, &key, args.get(2), Expiry::Clear);
+    write_previous_value(cx, &key, reply)?;
+    store_string(cx, &key, args.get(2), Expiry::Clear);
     Ok(())
 }
 
-fn write_old(cx: &WriteCx<'_>, key: &Key<'_>, reply: &mut Writer<'_>) -> Result {
+fn write_previous_value(cx: &WriteCx<'_>, key: &Key<'_>, reply: &mut Writer<'_>) -> Result {
     match cx.string(key)? {
         Some(old) => write_string(old, reply),
         None => reply.null(),
@@ -260,7 +263,7 @@ fn write_old(cx: &WriteCx<'_>, key: &Key<'_>, reply: &mut Writer<'_>) -> Result 
 
 /// Stores a string and publishes the keyspace events.
 #[inline]
-pub(super) fn store(cx: &mut WriteCx<'_>, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {
+pub(super) fn store_string(cx: &mut WriteCx<'_>, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {
     cx.put_string(key, bytes, expiry);
     cx.record_change(key, EventClass::String, "set");
     if matches!(expiry, Expiry::At(_)) {

@@ -10,7 +10,8 @@
 //! 3 │ group │ number of released entries, for each: 16 bytes id │ deliveries
 //! ```
 //!
-//! Any number of chunks of kind 0 come first, then one of kind 1, then any number of the others.
+//! Any number of chunks of kind 0 come first, then one of kind 1, then any number of the others. A
+//! *released* entry is a pending entry that `XNACK` has left without an owner.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -46,17 +47,17 @@ pub(in crate::rdb) enum StreamChunkCursor {
     Released(Option<Box<[u8]>>),
 }
 
-/// Appends the next chunk of about `bytes` and returns its element count. After the last chunk,
-/// `cursor` is reset to `Start`.
+/// Appends the next chunk of about `byte_limit` bytes and returns its element count. After the last
+/// chunk, `cursor` is reset to `Start`.
 pub(in crate::rdb) fn save_chunk(
     stream: &Stream,
     cursor: &mut StreamChunkCursor,
-    bytes: usize,
+    byte_limit: usize,
     out: &mut Output<'_>,
 ) -> usize {
     let (count, next) = match core::mem::take(cursor) {
-        StreamChunkCursor::Start => save_nodes(stream, None, bytes, out),
-        StreamChunkCursor::Nodes(last) => save_nodes(stream, Some(last), bytes, out),
+        StreamChunkCursor::Start => save_nodes(stream, None, byte_limit, out),
+        StreamChunkCursor::Nodes(last) => save_nodes(stream, Some(last), byte_limit, out),
         StreamChunkCursor::Pending(group, consumer, last) => {
             save_pending(stream, (&group, &consumer, last), out)
         }
@@ -69,28 +70,28 @@ pub(in crate::rdb) fn save_chunk(
 fn save_nodes(
     stream: &Stream,
     last: Option<StreamId>,
-    bytes: usize,
+    byte_limit: usize,
     out: &mut Output<'_>,
 ) -> (usize, StreamChunkCursor) {
     let mut size = 0;
     let nodes = stream.nodes_after(last).take_while(|(_, node)| {
-        let has_room = size < bytes;
+        let has_room = size < byte_limit;
         size += node.listpack_bytes() as usize;
         has_room
     });
     let nodes: Vec<_> = nodes.collect();
     let Some((last, _)) = nodes.last() else {
         save_metadata(stream, out);
-        let first = StreamChunkCursor::Pending(Box::default(), Box::default(), None);
+        let first_pending = StreamChunkCursor::Pending(Box::default(), Box::default(), None);
         return (
             stream.group_count(),
-            if stream.has_groups() { first } else { StreamChunkCursor::Start },
+            if stream.has_groups() { first_pending } else { StreamChunkCursor::Start },
         );
     };
     out.bytes.push(NODES);
     out.length(nodes.len() as u64);
     nodes.iter().for_each(|(master, node)| save_node(*master, node, out));
-    let count = nodes.iter().map(|(_, node)| node.live() as usize).sum();
+    let count = nodes.iter().map(|(_, node)| node.live_count() as usize).sum();
     (count, StreamChunkCursor::Nodes(*last))
 }
 
@@ -121,10 +122,11 @@ fn save_pending(
     out: &mut Output<'_>,
 ) -> (usize, StreamChunkCursor) {
     for (name, group) in stream.groups().skip_while(|(name, _)| *name < first_group) {
-        let is_first = name == first_group;
-        let is_before_cursor = |consumer: &&Consumer| is_first && consumer.name() < first_consumer;
+        let is_first_group = name == first_group;
+        let is_before_cursor =
+            |consumer: &&Consumer| is_first_group && consumer.name() < first_consumer;
         for consumer in group.consumers().skip_while(is_before_cursor) {
-            let last = last.filter(|_| is_first && consumer.name() == first_consumer);
+            let last = last.filter(|_| is_first_group && consumer.name() == first_consumer);
             let after = last.map_or(Bound::Unbounded, Bound::Excluded);
             let ids =
                 consumer.pending().range((after, Bound::Unbounded)).take(PENDING_PER_CHUNK_MAX);

@@ -1,4 +1,5 @@
-//! Decodes RDB streams.
+//! Decodes RDB streams; see [`super`] for the format. A node's *master* ID and fields are those
+//! that its entries are encoded relative to, as in Redis.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -8,7 +9,7 @@ use crate::rdb::input::{Input, LengthForm};
 use crate::rdb::record::AUXILIARY;
 use crate::rdb::{RdbError, kind, listpack};
 use crate::types::Element;
-use crate::types::stream::{Group, Node, Producers, Stream, StreamId, listpack_elements};
+use crate::types::stream::{Group, Node, Producers, Stream, StreamId, listpack_element_count};
 
 const BAD_NODE: RdbError = RdbError::Corrupt("stream node");
 const BAD_GROUP: RdbError = RdbError::Corrupt("consumer group");
@@ -50,15 +51,15 @@ pub(in crate::rdb) fn load(version: u8, input: &mut Input<'_>) -> Result<Stream,
 pub(super) fn load_next_node(stream: &mut Stream, input: &mut Input<'_>) -> Result<(), RdbError> {
     let master = (*input.string()?).try_into().map_err(|_| BAD_NODE)?;
     let master = StreamId::from_bytes(master);
-    let packed = input.string()?;
+    let listpack_bytes = input.string()?;
     // A decoded element is many times larger than a short encoded one.
-    if packed.len() > 1 << 20
-        && listpack::Elements::new(&packed)?.map_while(Result::ok).count()
+    if listpack_bytes.len() > 1 << 20
+        && listpack::Elements::new(&listpack_bytes)?.map_while(Result::ok).count()
             > input.decompression_budget / size_of::<Element>()
     {
         return Err(RdbError::TooLarge);
     }
-    let elements: Vec<_> = listpack::Elements::new(&packed)?.collect::<Result<_, _>>()?;
+    let elements: Vec<_> = listpack::Elements::new(&listpack_bytes)?.collect::<Result<_, _>>()?;
     if stream.push_node(master, load_node(master, &elements)?) { Ok(()) } else { Err(BAD_NODE) }
 }
 
@@ -67,9 +68,9 @@ fn load_active_times<'g>(
     input: &mut Input<'_>,
     groups: impl Iterator<Item = &'g mut Group>,
 ) -> Result<(), RdbError> {
-    const BAD: RdbError = RdbError::Corrupt("consumer active times");
+    const CORRUPT: RdbError = RdbError::Corrupt("consumer active times");
     if input.byte()? != AUXILIARY || *input.string()? != *ACTIVE_TIMES {
-        return Err(BAD);
+        return Err(CORRUPT);
     }
     let times = input.string()?;
     let (times, rest) = times.as_chunks::<8>();
@@ -78,21 +79,21 @@ fn load_active_times<'g>(
         let names: Vec<Vec<u8>> = group.consumers().map(|one| one.name().to_vec()).collect();
         for name in names {
             let consumer = group.consumer_mut(&name).expect("the consumer was just listed");
-            consumer.active_at_ms = times.next().ok_or(BAD)?;
+            consumer.active_at_ms = times.next().ok_or(CORRUPT)?;
         }
     }
-    if times.next().is_none() && rest.is_empty() { Ok(()) } else { Err(BAD) }
+    if times.next().is_none() && rest.is_empty() { Ok(()) } else { Err(CORRUPT) }
 }
 
 /// Reads the deduplication state of idempotent producers.
 pub(super) fn load_producers(input: &mut Input<'_>, stream: &mut Stream) -> Result<(), RdbError> {
     const BAD_PRODUCERS: RdbError = RdbError::Corrupt("stream producers");
-    let (duration_s, names_max) = (input.length()?, input.length()?);
-    if !(1..=86_400).contains(&duration_s) || !(1..=10_000).contains(&names_max) {
+    let (duration_s, iids_max) = (input.length()?, input.length()?);
+    if !(1..=86_400).contains(&duration_s) || !(1..=10_000).contains(&iids_max) {
         return Err(BAD_PRODUCERS);
     }
     let mut producers = Producers::default();
-    producers.configure(duration_s, names_max as usize);
+    producers.configure(duration_s, iids_max as usize);
     for _ in 0..input.count()? {
         let producer = input.string()?;
         let entries = (0..input.count()?)
@@ -110,7 +111,7 @@ pub(super) fn load_producers(input: &mut Input<'_>, stream: &mut Stream) -> Resu
 
 /// Reads a group's `entries_read`. It can wrap around, so negative values other than -1 are valid.
 pub(super) fn load_entries_read(input: &mut Input<'_>) -> Result<Option<i64>, RdbError> {
-    Ok(Some(input.length()? as i64).filter(|count_read| *count_read != -1))
+    Ok(Some(input.length()? as i64).filter(|entries_read| *entries_read != -1))
 }
 
 pub(super) fn load_id(input: &mut Input<'_>) -> Result<StreamId, RdbError> {
@@ -154,17 +155,21 @@ fn load_node(master: StreamId, elements: &[Element<'_>]) -> Result<Node, RdbErro
     let mut node = Node::new(fields.iter().copied());
     let mut last = None;
     for _ in 0..live + deleted {
-        let live_before = node.live();
+        let live_before = node.live_count();
         let id = load_entry(master, &mut cursor, fields, &mut node)?;
         if id < master || last.is_some_and(|last| id <= last) {
             return Err(BAD_NODE);
         }
         // After `XSETID`, an entry can have a lower ID than a deleted one before it.
-        if node.live() > live_before {
+        if node.live_count() > live_before {
             last = Some(id);
         }
     }
-    if cursor.rest.is_empty() && node.live() == live as u64 { Ok(node) } else { Err(BAD_NODE) }
+    if cursor.rest.is_empty() && node.live_count() == live as u64 {
+        Ok(node)
+    } else {
+        Err(BAD_NODE)
+    }
 }
 
 /// Reads an entry into its node, and returns its id.
@@ -181,7 +186,7 @@ fn load_entry(
     };
     let (ms, seq) = (cursor.integer()? as u64, cursor.integer()? as u64);
     let id = StreamId { ms: master.ms.wrapping_add(ms), seq: master.seq.wrapping_add(seq) };
-    let offset = node.back();
+    let offset = node.end_offset();
     let count = if has_master_fields { master_fields.len() } else { cursor.count()? };
     if has_master_fields {
         let values = cursor.take(count)?;
@@ -194,7 +199,7 @@ fn load_entry(
     if deleted {
         node.delete(offset);
     }
-    let elements = listpack_elements(count, has_master_fields);
+    let elements = listpack_element_count(count, has_master_fields);
     if cursor.integer()? == elements as i64 { Ok(id) } else { Err(BAD_NODE) }
 }
 
@@ -209,8 +214,8 @@ fn load_group(version: u8, input: &mut Input<'_>, stream: &Stream) -> Result<Gro
     let mut pending = BTreeMap::new();
     for _ in 0..input.count()? {
         let id = StreamId::from_bytes(input.array()?);
-        let delivered = (i64::from_le_bytes(input.array()?), input.length()?);
-        if pending.insert(id, delivered).is_some() {
+        let delivery = (i64::from_le_bytes(input.array()?), input.length()?);
+        if pending.insert(id, delivery).is_some() {
             return Err(BAD_GROUP);
         }
     }
@@ -227,7 +232,8 @@ fn load_group(version: u8, input: &mut Input<'_>, stream: &Stream) -> Result<Gro
     if pending.is_empty() { Ok(group) } else { Err(BAD_GROUP) }
 }
 
-/// Reads a consumer and assigns its pending entries to it.
+/// Reads a consumer and assigns its pending entries to it. `pending` maps the IDs that have no
+/// owner yet to their delivery time in milliseconds and delivery count.
 fn load_consumer(
     version: u8,
     input: &mut Input<'_>,

@@ -1,4 +1,5 @@
-//! Encodes RDB streams.
+//! Encodes RDB streams; see [`super`] for the format. A *released* entry is a pending entry that
+//! `XNACK` has left without an owner.
 
 use alloc::vec::Vec;
 
@@ -9,7 +10,7 @@ use crate::rdb::output::{Dialect, Output, save_length_64};
 use crate::rdb::record::AUXILIARY;
 use crate::types::Element;
 use crate::types::stream::{
-    Consumer, Group, Node, Pending, Producers, Stream, StreamId, listpack_elements,
+    Consumer, Group, Node, Pending, Producers, Stream, StreamId, listpack_element_count,
 };
 
 /// Returns the oldest type that can represent the stream, given that active times can follow in an
@@ -42,7 +43,7 @@ pub(in crate::rdb) fn save_node(master: StreamId, node: &Node, out: &mut Output<
     out.plain(&master.to_bytes());
     out.string_with(|bytes| {
         let start = bytes.len();
-        pack(master, node, bytes);
+        write_node_listpack(master, node, bytes);
         let len = (bytes.len() - start) as u64;
         debug_assert_eq!(len, node.listpack_bytes(), "the tracked listpack size must be exact");
     });
@@ -56,8 +57,8 @@ pub(in crate::rdb) fn save_metadata(stream: &Stream, version: u8, out: &mut Outp
     }
     out.length(stream.entries_added());
     let is_newest = out.dialect == Dialect::Newest;
-    let appends_times = is_newest && version == kind::STREAM_7_0 && has_active_times(stream);
-    if appends_times {
+    let appends_active_times = is_newest && version == kind::STREAM_7_0 && has_active_times(stream);
+    if appends_active_times {
         save_length_64(stream.group_count() as u64, out.bytes);
     } else {
         out.length(stream.group_count() as u64);
@@ -72,7 +73,7 @@ pub(in crate::rdb) fn save_metadata(stream: &Stream, version: u8, out: &mut Outp
             None => save_producers(&Producers::default(), out),
         }
     }
-    if appends_times {
+    if appends_active_times {
         let consumers = stream.groups().flat_map(|(_, group)| group.consumers());
         let times: Vec<u8> =
             consumers.flat_map(|consumer| consumer.active_at_ms.to_le_bytes()).collect();
@@ -84,7 +85,7 @@ pub(in crate::rdb) fn save_metadata(stream: &Stream, version: u8, out: &mut Outp
 
 pub(super) fn save_producers(producers: &Producers, out: &mut Output<'_>) {
     out.length(producers.duration_s());
-    out.length(producers.names_max() as u64);
+    out.length(producers.iids_max() as u64);
     out.length(producers.iter().len() as u64);
     for (name, entries) in producers.iter() {
         out.plain(name);
@@ -103,33 +104,33 @@ pub(super) fn save_id(id: StreamId, out: &mut Output<'_>) {
     out.length(id.seq);
 }
 
-fn pack(master: StreamId, node: &Node, out: &mut Vec<u8>) {
-    let mut packed = Listpack::new(out);
+fn write_node_listpack(master: StreamId, node: &Node, out: &mut Vec<u8>) {
+    let mut listpack = Listpack::new(out);
     let number = |value: u64| Element::Integer(value as i64);
-    packed.push(number(node.live()));
-    packed.push(number(node.deleted()));
+    listpack.push(number(node.live_count()));
+    listpack.push(number(node.deleted_count()));
     let fields = node.master_fields();
-    packed.push(number(fields.len() as u64));
-    fields.for_each(|field| packed.push(field));
-    packed.push(number(0));
+    listpack.push(number(fields.len() as u64));
+    fields.for_each(|field| listpack.push(field));
+    listpack.push(number(0));
     for entry in node.entries(master) {
         let (pairs, has_master_fields) = (entry.pairs(), entry.has_master_fields());
-        packed.push(number(entry.flags().into()));
-        packed.push(number(entry.id.ms.wrapping_sub(master.ms)));
-        packed.push(number(entry.id.seq.wrapping_sub(master.seq)));
-        let elements = listpack_elements(pairs.len(), has_master_fields);
+        listpack.push(number(entry.flags().into()));
+        listpack.push(number(entry.id.ms.wrapping_sub(master.ms)));
+        listpack.push(number(entry.id.seq.wrapping_sub(master.seq)));
+        let elements = listpack_element_count(pairs.len(), has_master_fields);
         if !has_master_fields {
-            packed.push(number(pairs.len() as u64));
+            listpack.push(number(pairs.len() as u64));
         }
         for (field, value) in pairs {
             if !has_master_fields {
-                packed.push(field);
+                listpack.push(field);
             }
-            packed.push(value);
+            listpack.push(value);
         }
-        packed.push(number(elements as u64));
+        listpack.push(number(elements as u64));
     }
-    packed.finish();
+    listpack.finish();
 }
 
 fn save_group(group: &Group, version: u8, out: &mut Output<'_>) {

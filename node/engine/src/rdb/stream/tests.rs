@@ -28,18 +28,18 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// Formats the entries, one per line.
-fn entries(stream: &Stream) -> Vec<String> {
-    let show = |(field, value): (Element<'_>, Element<'_>)| {
+fn format_entries(stream: &Stream) -> Vec<String> {
+    let format_pair = |(field, value): (Element<'_>, Element<'_>)| {
         format!(" {}={}", field.with_bytes(text), value.with_bytes(text))
     };
-    let all = stream.range(StreamId::MIN, StreamId::MAX);
+    let entries = stream.range(StreamId::MIN, StreamId::MAX);
     let line = |entry: crate::types::stream::Entry<'_>| {
-        entry.id.with_text(text) + &entry.pairs().map(show).collect::<String>()
+        entry.id.with_text(text) + &entry.pairs().map(format_pair).collect::<String>()
     };
-    all.map(line).collect()
+    entries.map(line).collect()
 }
 
-fn pending(group: &Group) -> Vec<String> {
+fn format_pending(group: &Group) -> Vec<String> {
     let line = |(id, pending): (&StreamId, &crate::types::stream::Pending)| {
         assert_eq!(pending.delivered_at_ms, DELIVERED_MS);
         let owner = text(group.owner(pending).expect("the entry has an owner").name());
@@ -49,15 +49,15 @@ fn pending(group: &Group) -> Vec<String> {
 }
 
 /// The type byte that preserves all of the stream's state.
-fn version_of(stream: &Stream) -> u8 {
+fn lossless_type(stream: &Stream) -> u8 {
     type_of(stream).max(kind::STREAM)
 }
 
-fn bytes_of(stream: &Stream) -> Vec<u8> {
-    bytes_as(version_of(stream), stream)
+fn encode(stream: &Stream) -> Vec<u8> {
+    encode_as(lossless_type(stream), stream)
 }
 
-fn bytes_as(version: u8, stream: &Stream) -> Vec<u8> {
+fn encode_as(version: u8, stream: &Stream) -> Vec<u8> {
     let mut out = Vec::new();
     save(stream, version, &mut Output::new(&mut out, None));
     out
@@ -73,28 +73,28 @@ fn loads_stream_from_redis() {
     };
     let expected =
         ["1-1 temp=21 unit=C", "2-0 other=xxxxxxxxxxxxxxxxxxxxxxxxxxxxxx", "5-7 temp=4 unit=F"];
-    assert_eq!(entries(&stream), expected);
+    assert_eq!(format_entries(&stream), expected);
     assert_eq!((stream.len(), stream.entries_added()), (3, 4));
     assert_eq!(stream.last_id(), StreamId::new(5, 7));
     assert_eq!(stream.first_id(), StreamId::new(1, 1));
     assert_eq!(stream.max_deleted_id(), StreamId::new(1, 2));
-    let group = stream.group(b"g").expect("the first group");
-    assert_eq!(pending(group), ["1-1 alice 1", "1-2 alice 1", "2-0 bob 1"]);
+    let group = stream.group(b"g").expect("the first group was loaded");
+    assert_eq!(format_pending(group), ["1-1 alice 1", "1-2 alice 1", "2-0 bob 1"]);
     assert_eq!((group.entries_read, stream.lag_of(group)), (Some(3), Some(1)));
-    let second = stream.group(b"h").expect("the second group");
+    let second = stream.group(b"h").expect("the second group was loaded");
     assert_eq!((second.entries_read, stream.lag_of(second)), (None, Some(0)));
     // The nodes match Redis's. Only the tail differs, by the active time that 7.0 lacks.
-    let encoded = bytes_of(&stream);
+    let encoded = encode(&stream);
     let reloaded = load(kind::STREAM, &mut Input::new(&encoded)).expect("a saved stream loads");
-    assert_eq!(bytes_of(&reloaded), encoded);
+    assert_eq!(encode(&reloaded), encoded);
 }
 
 /// Type 27 as Redis 8.8 writes it, with one released entry and one producer.
 #[test]
 fn loads_redis_8_8_format() {
     let mut stream = Stream::default();
-    push(&mut stream, StreamId::new(7, 0), 1);
-    push(&mut stream, StreamId::new(8, 0), 1);
+    push_entry(&mut stream, StreamId::new(7, 0), 1);
+    push_entry(&mut stream, StreamId::new(8, 0), 1);
     let mut group = Group::new(StreamId::new(8, 0), Some(2));
     group.add_consumer(b"c", 5);
     group.deliver(StreamId::new(7, 0), b"c", DELIVERED_MS, 2);
@@ -104,7 +104,7 @@ fn loads_redis_8_8_format() {
         producers.record(b"p", b"iid", StreamId::new(7, 0), 7);
         producers.record(b"p", b"iie", StreamId::new(8, 0), 8);
     });
-    let bytes = bytes_of(&stream);
+    let bytes = encode(&stream);
     assert!(
         bytes.ends_with(b"\x40\x64\x40\x64\x01\x01p\x02\x03iid\x07\x00\x03iie\x08\x00\x02\x00")
     );
@@ -124,29 +124,30 @@ fn loads_redis_8_8_format() {
 #[test]
 fn loads_redis_5_format() {
     let mut stream = Stream::default();
-    push(&mut stream, StreamId::new(7, 0), 1);
-    let mut old = bytes_of(&stream);
+    push_entry(&mut stream, StreamId::new(7, 0), 1);
+    let mut bytes = encode(&stream);
     // Length 1, last id 7-0; then first id, deleted id, entries added and groups are cut off.
-    old.truncate(old.len() - 6);
-    old.extend_from_slice(b"\x01\x01g\x07\x00\x01");
-    old.extend_from_slice(&StreamId::new(7, 0).to_bytes());
-    old.extend_from_slice(&DELIVERED_MS.to_le_bytes());
-    old.extend_from_slice(b"\x02\x01\x01c");
-    old.extend_from_slice(&5_i64.to_le_bytes());
-    old.push(1);
-    old.extend_from_slice(&StreamId::new(7, 0).to_bytes());
-    let mut input = Input::new(&old);
+    bytes.truncate(bytes.len() - 6);
+    bytes.extend_from_slice(b"\x01\x01g\x07\x00\x01");
+    bytes.extend_from_slice(&StreamId::new(7, 0).to_bytes());
+    bytes.extend_from_slice(&DELIVERED_MS.to_le_bytes());
+    bytes.extend_from_slice(b"\x02\x01\x01c");
+    bytes.extend_from_slice(&5_i64.to_le_bytes());
+    bytes.push(1);
+    bytes.extend_from_slice(&StreamId::new(7, 0).to_bytes());
+    let mut input = Input::new(&bytes);
     let loaded = load(kind::STREAM_5_0, &mut input).expect("the Redis 5 format loads");
     assert!(input.is_empty());
     assert_eq!(loaded.entries_added(), 1);
     let group = loaded.group(b"g").expect("the group exists");
-    assert_eq!(pending(group), ["7-0 c 2"]);
+    assert_eq!(format_pending(group), ["7-0 c 2"]);
     assert_eq!((group.entries_read, loaded.lag_of(group)), (Some(1), Some(0)));
     let consumer = group.consumer(b"c").expect("the consumer exists");
     assert_eq!((consumer.seen_at_ms, consumer.active_at_ms), (5, 5));
 }
 
-fn push(stream: &mut Stream, id: StreamId, shape: u8) {
+/// Appends an entry. `shape` selects one of four sets of fields and values.
+fn push_entry(stream: &mut Stream, id: StreamId, shape: u8) {
     let long = [b'v'; 70];
     let texts: &[(&[u8], &[u8])] = match shape {
         0 => &[(b"a", b"1"), (b"b", b"-70000")],
@@ -171,14 +172,14 @@ fn streams() -> impl Strategy<Value = Stream> {
         let mut ids = Vec::new();
         for (ms, seq, shape, delete) in entries {
             let id = StreamId::new(stream.last_id().ms + ms, seq);
-            push(&mut stream, id, shape);
+            push_entry(&mut stream, id, shape);
             ids.push(id);
             if delete == 0 {
                 stream.remove(id);
             }
         }
-        for (number, (ms, read)) in groups.into_iter().enumerate() {
-            let mut group = Group::new(StreamId::new(ms, 1), read);
+        for (number, (ms, entries_read)) in groups.into_iter().enumerate() {
+            let mut group = Group::new(StreamId::new(ms, 1), entries_read);
             for (entry, consumer, deliveries) in &pending {
                 let Some(id) = ids.get(entry * (number + 1) % 40) else { continue };
                 group.add_consumer(&[*consumer], i64::from(*consumer) - 1);
@@ -201,8 +202,8 @@ fn streams() -> impl Strategy<Value = Stream> {
 }
 
 /// Exercises a loaded stream to check that it is internally consistent.
-fn exercise(mut stream: Stream) {
-    let _ = (entries(&stream), stream.last_entry_id());
+fn assert_consistent(mut stream: Stream) {
+    let _ = (format_entries(&stream), stream.last_entry_id());
     assert_eq!(stream.range(StreamId::MIN, StreamId::MAX).count() as u64, stream.len());
     let ids: Vec<_> = stream.range_backwards(StreamId::MIN, StreamId::MAX).map(|e| e.id).collect();
     for (_, group) in stream.groups() {
@@ -221,24 +222,24 @@ fn exercise(mut stream: Stream) {
 proptest! {
     #[test]
     fn streams_round_trip(stream in streams()) {
-        let bytes = bytes_of(&stream);
+        let bytes = encode(&stream);
         let mut input = Input::new(&bytes);
-        let reloaded = load(version_of(&stream), &mut input).expect("a saved stream loads");
+        let reloaded = load(lossless_type(&stream), &mut input).expect("a saved stream loads");
         prop_assert!(input.is_empty());
         prop_assert_eq!(reloaded.producers(), stream.producers());
-        prop_assert_eq!(bytes_of(&reloaded), bytes);
-        let old = bytes_as(type_of(&stream), &stream);
+        prop_assert_eq!(encode(&reloaded), bytes);
+        let old = encode_as(type_of(&stream), &stream);
         let mut input = Input::new(&old);
         let same = load(type_of(&stream), &mut input).expect("a saved stream loads");
         prop_assert!(input.is_empty());
-        prop_assert_eq!(bytes_of(&same), bytes_of(&stream));
+        prop_assert_eq!(encode(&same), encode(&stream));
         prop_assert_eq!(has_active_times(&same), has_active_times(&stream));
-        prop_assert_eq!(entries(&reloaded), entries(&stream));
+        prop_assert_eq!(format_entries(&reloaded), format_entries(&stream));
         prop_assert_eq!(reloaded.node_count(), stream.node_count());
         for (node, other) in reloaded.nodes().zip(stream.nodes()) {
             prop_assert_eq!(node.1.listpack_bytes(), other.1.listpack_bytes());
         }
-        exercise(reloaded);
+        assert_consistent(reloaded);
     }
 
     #[test]
@@ -247,16 +248,16 @@ proptest! {
         damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         other in prop::option::of(prop_oneof![Just(kind::STREAM_7_0), Just(kind::STREAM_5_0)]),
     ) {
-        let mut bytes = bytes_of(&stream);
+        let mut bytes = encode(&stream);
         for (offset, byte) in damage {
             let offset = offset.index(bytes.len());
             bytes[offset] = byte;
         }
-        if let Ok(loaded) = load(other.unwrap_or(version_of(&stream)), &mut Input::new(&bytes)) {
-            let encoded = bytes_of(&loaded);
-            let reloaded = load(version_of(&loaded), &mut Input::new(&encoded)).expect("a saved stream loads");
-            prop_assert_eq!(bytes_of(&reloaded), encoded);
-            exercise(loaded);
+        if let Ok(loaded) = load(other.unwrap_or(lossless_type(&stream)), &mut Input::new(&bytes)) {
+            let encoded = encode(&loaded);
+            let reloaded = load(lossless_type(&loaded), &mut Input::new(&encoded)).expect("a saved stream loads");
+            prop_assert_eq!(encode(&reloaded), encoded);
+            assert_consistent(loaded);
         }
     }
 }
@@ -265,10 +266,10 @@ proptest! {
 fn deleted_entry_below_its_predecessors_is_rejected() {
     let mut stream = Stream::default();
     for ms in [100, 177] {
-        push(&mut stream, StreamId::new(ms, 0), 1);
+        push_entry(&mut stream, StreamId::new(ms, 0), 1);
     }
     stream.remove(StreamId::new(177, 0));
-    let mut bytes = bytes_of(&stream);
+    let mut bytes = encode(&stream);
     assert!(load(kind::STREAM, &mut Input::new(&bytes)).is_ok());
     // The deleted entry stores its distance from the master ID.
     let distance = bytes.iter().position(|byte| *byte == 77).expect("the distance is stored");
@@ -280,13 +281,13 @@ fn deleted_entry_below_its_predecessors_is_rejected() {
 fn inconsistent_streams_are_rejected() {
     let mut stream = Stream::default();
     for ms in 1..=3 {
-        push(&mut stream, StreamId::new(ms, 0), 1);
+        push_entry(&mut stream, StreamId::new(ms, 0), 1);
     }
     let mut group = Group::new(StreamId::new(1, 0), Some(1));
     group.add_consumer(b"c", 1);
     group.deliver(StreamId::new(1, 0), b"c", 1, 1);
     stream.add_group(b"g", group);
-    let valid = bytes_of(&stream);
+    let valid = encode(&stream);
     let listpack = 1 + 17 + 1;
     let trailer = listpack + usize::from(valid[listpack - 1]);
     let mut corrupt_count = 0;

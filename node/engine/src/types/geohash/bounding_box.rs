@@ -36,13 +36,13 @@ impl BoundingBox {
         }
         let latitude = radians(center.latitude);
         // A circle around a pole has all longitudes.
-        let longitude = if latitude.abs() + angle < RIGHT_ANGLE - 1e-6 {
+        let half_width = if latitude.abs() + angle < RIGHT_ANGLE - 1e-6 {
             let widest = libm::asin(libm::sin(angle) / libm::cos(latitude));
             degrees(widest * (1.0 + PADDING_FACTOR) + PADDING_RADIANS)
         } else {
             f64::INFINITY
         };
-        BoundingBox { center, half_width: longitude, half_height: degrees(angle) }
+        BoundingBox { center, half_width, half_height: degrees(angle) }
     }
 
     #[inline]

@@ -47,7 +47,7 @@ impl Shape {
     }
 
     /// Returns the greatest distance from the center to the edge, in meters.
-    fn reach_m(&self) -> f64 {
+    fn max_distance_m(&self) -> f64 {
         match *self {
             Shape::Circle { radius_m } => radius_m,
             Shape::Rectangle { width_m, height_m } => {
@@ -90,8 +90,8 @@ pub struct ScoreSpan {
 /// Returns disjoint score ranges that contain all points of a shape around `center`.
 pub fn cover(shape: &Shape, center: Point) -> Vec<ScoreSpan> {
     let bounds = shape.bounds(center);
-    let mut steps = steps_for(shape.reach_m(), center.latitude);
-    if steps > 1 && falls_short(Cell::containing(center, steps, LATITUDE_MAX), &bounds) {
+    let mut steps = steps_for(shape.max_distance_m(), center.latitude);
+    if steps > 1 && fails_to_cover(Cell::containing(center, steps, LATITUDE_MAX), &bounds) {
         steps -= 1;
     }
     let cell = Cell::containing(center, steps, LATITUDE_MAX);
@@ -121,12 +121,12 @@ const NEIGHBOR_ORDER: [(i8, i8); 9] =
     [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 
 /// Returns the number of steps that makes cells only slightly larger than the shape.
-fn steps_for(reach_m: f64, latitude: f64) -> u32 {
-    if reach_m == 0.0 {
+fn steps_for(max_distance_m: f64, latitude: f64) -> u32 {
+    if max_distance_m == 0.0 {
         return STEPS;
     }
     let mut halvings = 1_i32;
-    let mut width_m = reach_m;
+    let mut width_m = max_distance_m;
     while width_m < HALF_CIRCUMFERENCE_M {
         width_m *= 2.0;
         halvings += 1;
@@ -141,7 +141,7 @@ fn steps_for(reach_m: f64, latitude: f64) -> u32 {
 }
 
 /// Returns whether a cell and its neighbors fail to cover `bounds`.
-fn falls_short(cell: Cell, bounds: &Area) -> bool {
+fn fails_to_cover(cell: Cell, bounds: &Area) -> bool {
     cell.neighbor(0, 1).area().north < bounds.north
         || cell.neighbor(0, -1).area().south > bounds.south
         || cell.neighbor(1, 0).area().east < bounds.east

@@ -97,13 +97,13 @@ impl Cell {
         let cell_index = |degrees: f64, max: f64| (degrees - -max) / (max - -max) * cells;
         let longitude = cell_index(point.longitude, LONGITUDE_MAX) as u32;
         let latitude = cell_index(point.latitude, latitude_max) as u32;
-        Cell { bits: spread(longitude) << 1 | spread(latitude), steps }
+        Cell { bits: spread_bits(longitude) << 1 | spread_bits(latitude), steps }
     }
 
     fn area(self) -> Area {
         let cells = (1_u64 << self.steps) as f64;
         let edge = |index: u32, max: f64| -max + f64::from(index) / cells * (max - -max);
-        let (longitude, latitude) = (gather(self.bits >> 1), gather(self.bits));
+        let (longitude, latitude) = (gather_bits(self.bits >> 1), gather_bits(self.bits));
         Area {
             west: edge(longitude, LONGITUDE_MAX),
             east: edge(longitude.wrapping_add(1), LONGITUDE_MAX),
@@ -121,13 +121,13 @@ impl Cell {
     /// Returns the neighboring cell at the given offsets (-1, 0 or 1). Wraps around at the edges of
     /// the map.
     fn neighbor(self, east: i8, north: i8) -> Cell {
-        let moved = step(self.bits, LONGITUDE_MASK, self.steps, east);
-        Cell { bits: step(moved, LATITUDE_MASK, self.steps, north), ..self }
+        let moved = add_interleaved(self.bits, LONGITUDE_MASK, self.steps, east);
+        Cell { bits: add_interleaved(moved, LATITUDE_MASK, self.steps, north), ..self }
     }
 }
 
 /// Adds -1, 0 or 1 to the interleaved number in the bits of `mask`.
-fn step(bits: u64, mask: u64, steps: u32, delta: i8) -> u64 {
+fn add_interleaved(bits: u64, mask: u64, steps: u32, delta: i8) -> u64 {
     let used_mask = u64::MAX >> (64 - 2 * steps);
     // With the bits between set, a carry passes through; with them clear, a borrow does.
     let gap_mask = !mask & used_mask;
@@ -141,7 +141,7 @@ fn step(bits: u64, mask: u64, steps: u32, delta: i8) -> u64 {
 }
 
 /// Spreads the bits of a number to the even bit positions.
-fn spread(number: u32) -> u64 {
+fn spread_bits(number: u32) -> u64 {
     let mut bits = u64::from(number);
     bits = (bits | bits << 16) & 0x0000_ffff_0000_ffff;
     bits = (bits | bits << 8) & 0x00ff_00ff_00ff_00ff;
@@ -150,8 +150,8 @@ fn spread(number: u32) -> u64 {
     (bits | bits << 1) & LATITUDE_MASK
 }
 
-/// The inverse of `spread`.
-fn gather(bits: u64) -> u32 {
+/// The inverse of `spread_bits`.
+fn gather_bits(bits: u64) -> u32 {
     let mut bits = bits & LATITUDE_MASK;
     bits = (bits | bits >> 1) & 0x3333_3333_3333_3333;
     bits = (bits | bits >> 2) & 0x0f0f_0f0f_0f0f_0f0f;

@@ -34,24 +34,24 @@ fn bits_by_halving(point: Point, steps: u32) -> u64 {
     bits
 }
 
-fn inside(point: Point) -> bool {
+fn is_off_edges(point: Point) -> bool {
     point.longitude < LONGITUDE_MAX && point.latitude < LATITUDE_MAX
 }
 
 proptest! {
     #[test]
-    fn cell_matches_repeated_halving(point in points().prop_filter("on an edge", |p| inside(*p))) {
+    fn cell_matches_repeated_halving(point in points().prop_filter("on an edge", |p| is_off_edges(*p))) {
         // A point on the border of two cells may round to either side.
         let bits = Cell::containing(point, STEPS, LATITUDE_MAX).bits;
         let expected = bits_by_halving(point, STEPS);
-        let deinterleave = |bits: u64| (gather(bits), gather(bits >> 1));
+        let deinterleave = |bits: u64| (gather_bits(bits), gather_bits(bits >> 1));
         let (actual, expected) = (deinterleave(bits), deinterleave(expected));
         prop_assert!(actual.0.abs_diff(expected.0) <= 1 && actual.1.abs_diff(expected.1) <= 1);
     }
 
     /// On the eastern and northern edges a score has more bits than a double.
     #[test]
-    fn score_decodes_to_nearby_point(point in points().prop_filter("an edge", |p| inside(*p))) {
+    fn score_decodes_to_nearby_point(point in points().prop_filter("an edge", |p| is_off_edges(*p))) {
         let found = Point::from_score(point.score());
         // A cell is 360 / 2^26 degrees wide, and less than half of that high.
         prop_assert!((found.longitude - point.longitude).abs() <= 2.7e-6);
@@ -66,7 +66,7 @@ proptest! {
 
     #[test]
     fn bits_are_spread_and_gathered(number: u32, east_point: u32) {
-        prop_assert_eq!(gather(spread(number) | spread(east_point) << 1), number);
+        prop_assert_eq!(gather_bits(spread_bits(number) | spread_bits(east_point) << 1), number);
     }
 
     #[test]

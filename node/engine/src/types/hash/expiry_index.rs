@@ -29,12 +29,12 @@ impl ExpiryIndex {
     }
 
     /// Sets or clears the expiration time of entry `index`.
-    pub fn set(&mut self, index: usize, deadline_ms: Option<u64>) {
+    pub fn set(&mut self, index: usize, expire_at_ms: Option<u64>) {
         let index = to_u32(index);
         if let Some(old) = self.by_entry.remove(&index) {
             self.by_time.remove(&(old, index));
         }
-        if let Some(new) = deadline_ms {
+        if let Some(new) = expire_at_ms {
             self.by_entry.insert(index, new);
             self.by_time.insert((new, index));
         }
@@ -42,13 +42,13 @@ impl ExpiryIndex {
 
     /// Mirrors a `swap_remove` on the table.
     pub fn swap_remove(&mut self, index: usize, last: usize) {
-        let moved = self.get(last);
+        let last_expiry_ms = self.get(last);
         self.set(last, None);
-        self.set(index, if index == last { None } else { moved });
+        self.set(index, if index == last { None } else { last_expiry_ms });
     }
 
     pub fn earliest_ms(&self) -> Option<u64> {
-        self.by_time.first().map(|(deadline, _)| *deadline)
+        self.by_time.first().map(|(expire_at_ms, _)| *expire_at_ms)
     }
 
     /// Returns the entry with the earliest expiration time, if it has expired.
@@ -68,8 +68,8 @@ impl ExpiryIndex {
 
     /// Estimates the heap memory used, assuming that tree nodes are three quarters full.
     pub fn heap_bytes(&self) -> usize {
-        const ENTRY: usize = size_of::<(u32, u64)>() + size_of::<(u64, u32)>();
-        self.by_entry.len() * ENTRY * 4 / 3
+        const ENTRY_BYTES: usize = size_of::<(u32, u64)>() + size_of::<(u64, u32)>();
+        self.by_entry.len() * ENTRY_BYTES * 4 / 3
     }
 }
 

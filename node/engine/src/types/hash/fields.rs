@@ -1,4 +1,6 @@
 //! Views of a hash: the unexpired fields at a given time, and all stored fields.
+//!
+//! A *timed* hash is one whose representation stores a *deadline* (expiration time) per field.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -52,7 +54,7 @@ impl<'a> Fields<'a> {
     #[inline]
     fn expired_len(self) -> usize {
         match &self.hash.repr {
-            Repr::Compact(_) | Repr::Table(_) => 0,
+            Repr::Listpack(_) | Repr::Table(_) => 0,
             Repr::Timed(timed) => timed.count_expired(self.now_ms, usize::MAX),
         }
     }
@@ -61,9 +63,9 @@ impl<'a> Fields<'a> {
     pub fn get(self, field: &[u8]) -> Option<Element<'a>> {
         let field = Encoded::from_bytes(field);
         let [_, value] = match &self.hash.repr {
-            Repr::Compact(entries) => entries.at(entries.find(&field)?),
+            Repr::Listpack(entries) => entries.decode(entries.find(&field)?),
             Repr::Table(table) => table.get(table.find(&field)?),
-            Repr::Timed(_) => return self.live(&field).map(|(value, _)| value),
+            Repr::Timed(_) => return self.get_unexpired(&field).map(|(value, _)| value),
         };
         Some(value)
     }
@@ -72,21 +74,23 @@ impl<'a> Fields<'a> {
     pub fn contains(self, field: &[u8]) -> bool {
         let field = Encoded::from_bytes(field);
         match &self.hash.repr {
-            Repr::Compact(entries) => entries.find(&field).is_some(),
+            Repr::Listpack(entries) => entries.find(&field).is_some(),
             Repr::Table(table) => table.find(&field).is_some(),
-            Repr::Timed(_) => self.live(&field).is_some(),
+            Repr::Timed(_) => self.get_unexpired(&field).is_some(),
         }
     }
 
     /// Returns a field's expiration time. The outer `None` means it is missing or expired.
     pub fn deadline_ms(self, field: &[u8]) -> Option<Option<u64>> {
         match &self.hash.repr {
-            Repr::Timed(_) => self.live(&Encoded::from_bytes(field)).map(|(_, deadline)| deadline),
+            Repr::Timed(_) => {
+                self.get_unexpired(&Encoded::from_bytes(field)).map(|(_, deadline)| deadline)
+            }
             _ => self.contains(field).then_some(None),
         }
     }
 
-    fn live(self, field: &Encoded<'_>) -> Option<(Element<'a>, Option<u64>)> {
+    fn get_unexpired(self, field: &Encoded<'_>) -> Option<(Element<'a>, Option<u64>)> {
         let Repr::Timed(timed) = &self.hash.repr else { return None };
         timed.get(field).filter(|(_, deadline)| deadline.is_none_or(|at_ms| at_ms > self.now_ms))
     }
@@ -102,14 +106,14 @@ impl<'a> Fields<'a> {
     }
 
     /// Iterates over a range of storage positions, skipping expired fields.
-    pub fn between(self, range: Range<usize>) -> impl Iterator<Item = (Element<'a>, Element<'a>)> {
-        let records = self.hash.records().between(range);
+    pub fn in_range(self, range: Range<usize>) -> impl Iterator<Item = (Element<'a>, Element<'a>)> {
+        let records = self.hash.records().in_range(range);
         let live = records.filter(move |record| record.is_live(self.now_ms));
         live.map(|record| (record.field, record.value))
     }
 
     /// Returns the fields at the given indexes, each of which must be below [`Fields::len`].
-    pub fn at(
+    pub fn at_indexes(
         self,
         indexes: impl Iterator<Item = usize>,
     ) -> impl Iterator<Item = (Element<'a>, Element<'a>)> {
@@ -119,7 +123,7 @@ impl<'a> Fields<'a> {
                 TimedHash::Table(timed) if self.expired_len() == 0 => Some(&timed.table),
                 _ => None,
             },
-            Repr::Compact(_) => None,
+            Repr::Listpack(_) => None,
         };
         let collected: Vec<_> = if table.is_some() { Vec::new() } else { self.iter().collect() };
         indexes.map(move |index| match table {
@@ -141,19 +145,19 @@ pub struct Records<'a> {
 
 #[derive(Clone, Debug)]
 enum RecordsIter<'a> {
-    Compact(PackedIter<'a, 2>),
+    Listpack(PackedIter<'a, 2>),
     Table(&'a Table<2>, usize),
-    TimedCompact(PackedIter<'a, 3>),
+    TimedListpack(PackedIter<'a, 3>),
     TimedTable(&'a TimedTable, usize),
 }
 
 impl<'a> Records<'a> {
     pub(super) fn new(hash: &'a Hash) -> Self {
         let inner = match &hash.repr {
-            Repr::Compact(entries) => RecordsIter::Compact(entries.iter()),
+            Repr::Listpack(entries) => RecordsIter::Listpack(entries.iter()),
             Repr::Table(table) => RecordsIter::Table(table, 0),
             Repr::Timed(timed) => match &**timed {
-                TimedHash::Compact(entries) => RecordsIter::TimedCompact(entries.iter()),
+                TimedHash::Listpack(entries) => RecordsIter::TimedListpack(entries.iter()),
                 TimedHash::Table(timed) => RecordsIter::TimedTable(timed, 0),
             },
         };
@@ -169,12 +173,12 @@ impl<'a> Records<'a> {
     }
 
     /// Restricts the iterator to a range of positions.
-    pub(crate) fn between(mut self, range: Range<usize>) -> Self {
+    pub(crate) fn in_range(mut self, range: Range<usize>) -> Self {
         match &mut self.inner {
             RecordsIter::Table(_, index) | RecordsIter::TimedTable(_, index) => {
                 *index = range.start
             }
-            RecordsIter::Compact(_) | RecordsIter::TimedCompact(_) => {
+            RecordsIter::Listpack(_) | RecordsIter::TimedListpack(_) => {
                 for _ in 0..range.start {
                     self.next();
                 }
@@ -192,12 +196,12 @@ impl<'a> Iterator for Records<'a> {
     fn next(&mut self) -> Option<Record<'a>> {
         self.remaining = self.remaining.checked_sub(1)?;
         let ([field, value], deadline_ms) = match &mut self.inner {
-            RecordsIter::Compact(entries) => (entries.next()?, None),
+            RecordsIter::Listpack(entries) => (entries.next()?, None),
             RecordsIter::Table(table, index) => {
                 *index += 1;
                 (table.get(*index - 1), None)
             }
-            RecordsIter::TimedCompact(entries) => {
+            RecordsIter::TimedListpack(entries) => {
                 let [field, value, deadline] = entries.next()?;
                 ([field, value], deadline_of(deadline))
             }

@@ -1,14 +1,14 @@
 //! The hash type: a map from fields to values, in insertion order.
 //!
-//! A small hash with short fields and values is one buffer of packed pairs that is searched
+//! A small hash with short fields and values is a listpack: one buffer of pairs that is searched
 //! linearly. A larger one is a [`Table`]. Both keep the same order: a new field is appended, an
 //! overwritten field keeps its position, and a removed field is replaced by the last. The order
 //! therefore depends only on the history, and inserting in iteration order reproduces it. A hash
-//! never converts back from a table to the compact form.
+//! never converts back from a table to a listpack.
 //!
-//! Hashes with field TTLs have separate representations ([`timed`]), so other hashes pay nothing
-//! for the feature. A field's *deadline* is its expiration time in milliseconds since the Unix
-//! epoch. The hash has no clock; callers pass the time to [`Hash::at`].
+//! A hash with field TTLs is called *timed*. It has separate representations ([`timed`]), so other
+//! hashes pay nothing for the feature. A field's *deadline* is its expiration time in milliseconds
+//! since the Unix epoch. The hash has no clock; callers pass the time to [`Hash::at`].
 
 mod expiry_index;
 mod fields;
@@ -29,7 +29,7 @@ use crate::settings::Settings;
 pub(super) use expiry_index::ExpiryIndex;
 pub use fields::{Fields, Record, Records};
 
-/// The thresholds of the compact encoding, and the hash seed for the table encoding.
+/// The thresholds of the listpack encoding, and the hash seed for the table encoding.
 #[derive(Clone, Copy, Debug)]
 pub struct HashLimits {
     entries_max: usize,
@@ -40,8 +40,8 @@ pub struct HashLimits {
 impl HashLimits {
     pub fn new(settings: &Settings, hasher: &KeyHasher) -> Self {
         HashLimits {
-            entries_max: settings.hash_compact_entries as usize,
-            value_bytes_max: settings.hash_compact_value as usize,
+            entries_max: settings.hash_listpack_entries as usize,
+            value_bytes_max: settings.hash_listpack_value as usize,
             seed: hasher.seed(),
         }
     }
@@ -55,14 +55,14 @@ pub struct Hash {
 
 #[derive(Clone, Debug)]
 enum Repr {
-    Compact(Entries<2>),
+    Listpack(Entries<2>),
     Table(Box<Table<2>>),
     Timed(Box<TimedHash>),
 }
 
 impl Default for Repr {
     fn default() -> Self {
-        Repr::Compact(Entries::default())
+        Repr::Listpack(Entries::default())
     }
 }
 
@@ -72,7 +72,7 @@ impl Hash {
     #[must_use]
     pub fn snapshot_copy(&self) -> Hash {
         let repr = match &self.repr {
-            Repr::Compact(entries) => Repr::Compact(entries.clone()),
+            Repr::Listpack(entries) => Repr::Listpack(entries.clone()),
             Repr::Table(table) => Repr::Table(Box::new(table.snapshot_copy())),
             Repr::Timed(timed) => Repr::Timed(Box::new(timed.snapshot_copy())),
         };
@@ -83,7 +83,7 @@ impl Hash {
     #[inline]
     pub fn len(&self) -> usize {
         match &self.repr {
-            Repr::Compact(entries) => entries.len(),
+            Repr::Listpack(entries) => entries.len(),
             Repr::Table(table) => table.len(),
             Repr::Timed(timed) => timed.len(),
         }
@@ -120,17 +120,21 @@ impl Hash {
         }
     }
 
-    /// Converts to a table up front if a request sets more fields than the compact limit.
-    pub fn prepare_for(&mut self, fields: usize, limits: &HashLimits) {
+    /// Converts to a table up front if a request sets more fields than a listpack may hold.
+    pub fn convert_for_field_count(&mut self, fields: usize, limits: &HashLimits) {
         if fields > limits.entries_max {
-            self.make_table(limits);
+            self.convert_to_hashtable(limits);
         }
     }
 
-    /// Preallocates an empty compact hash for the fields and values of a request, if they all fit
-    /// the compact encoding.
-    pub fn reserve<'a>(&mut self, mut texts: impl Iterator<Item = &'a [u8]>, limits: &HashLimits) {
-        let Repr::Compact(entries) = &mut self.repr else { return };
+    /// Preallocates an empty listpack for the fields and values of a request, if they all fit in
+    /// one.
+    pub fn reserve_for_request<'a>(
+        &mut self,
+        mut texts: impl Iterator<Item = &'a [u8]>,
+        limits: &HashLimits,
+    ) {
+        let Repr::Listpack(entries) = &mut self.repr else { return };
         if entries.len() > 0 {
             return;
         }
@@ -143,20 +147,26 @@ impl Hash {
 
     /// Sets a field and clears its TTL. Returns true if the field is new.
     pub fn insert(&mut self, field: &[u8], value: &[u8], limits: &HashLimits) -> bool {
-        self.put(field, value, Expiry::Clear, limits)
+        self.insert_with_expiry(field, value, Expiry::Clear, limits)
     }
 
     /// Sets a field and applies `expiry`. Returns true if the field is new.
-    pub fn put(&mut self, field: &[u8], value: &[u8], expiry: Expiry, limits: &HashLimits) -> bool {
+    pub fn insert_with_expiry(
+        &mut self,
+        field: &[u8],
+        value: &[u8],
+        expiry: Expiry,
+        limits: &HashLimits,
+    ) -> bool {
         if field.len().max(value.len()) > limits.value_bytes_max {
-            self.make_table(limits);
+            self.convert_to_hashtable(limits);
         }
         if matches!(expiry, Expiry::At(_)) {
-            self.make_timed();
+            self.convert_to_timed();
         }
         let (field, value) = (Encoded::from_bytes(field), Encoded::from_bytes(value));
         match &mut self.repr {
-            Repr::Compact(entries) => {
+            Repr::Listpack(entries) => {
                 if let Some(range) = entries.find(&field) {
                     entries.replace(range, &value);
                     return false;
@@ -184,35 +194,35 @@ impl Hash {
             }
         }
         if self.len() > limits.entries_max {
-            self.make_table(limits);
+            self.convert_to_hashtable(limits);
         }
         true
     }
 
-    /// Appends a field without changing the encoding, for loading. A compact hash with TTLs expects
+    /// Appends a field without changing the encoding, for loading. A listpack with TTLs expects
     /// fields in expiration order. Returns false for a duplicate, which only a table detects.
-    pub fn append(
+    pub fn append_unchecked(
         &mut self,
         field: Element<'_>,
         value: Element<'_>,
         deadline_ms: Option<u64>,
     ) -> bool {
         if deadline_ms.is_some() && !self.is_timed() {
-            self.make_timed();
+            self.convert_to_timed();
         }
         let entry = [field, value].map(Encoded::new);
         match &mut self.repr {
-            Repr::Compact(entries) => entries.push(&entry),
+            Repr::Listpack(entries) => entries.push(&entry),
             Repr::Table(table) => return table.append(&entry),
-            Repr::Timed(timed) => return timed.append(&entry, deadline_ms),
+            Repr::Timed(timed) => return timed.append_unchecked(&entry, deadline_ms),
         }
         true
     }
 
-    /// Preallocates an empty hash for `fields` fields (table) or `bytes` bytes (compact).
-    pub fn preallocate(&mut self, fields: usize, bytes: usize) {
+    /// Preallocates an empty hash for `fields` fields (table) or `bytes` bytes (listpack).
+    pub fn reserve_for_load(&mut self, fields: usize, bytes: usize) {
         match &mut self.repr {
-            Repr::Compact(entries) => entries.reserve(bytes),
+            Repr::Listpack(entries) => entries.reserve(bytes),
             Repr::Table(table) => table.reserve(fields),
             Repr::Timed(_) => {}
         }
@@ -221,7 +231,7 @@ impl Hash {
     /// Sets or clears the expiration time of an existing field.
     pub fn set_deadline(&mut self, field: &[u8], deadline_ms: Option<u64>) {
         if deadline_ms.is_some() {
-            self.make_timed();
+            self.convert_to_timed();
         }
         if let Repr::Timed(timed) = &mut self.repr {
             timed.set_deadline(&Encoded::from_bytes(field), deadline_ms);
@@ -229,12 +239,12 @@ impl Hash {
         }
     }
 
-    /// Removes a field and returns whether it existed. Except in a compact hash with TTLs, the last
+    /// Removes a field and returns whether it existed. Except in a listpack with TTLs, the last
     /// field takes its position.
     pub fn remove(&mut self, field: &[u8]) -> bool {
         let field = Encoded::from_bytes(field);
         match &mut self.repr {
-            Repr::Compact(entries) => {
+            Repr::Listpack(entries) => {
                 let Some(range) = entries.find(&field) else { return false };
                 entries.swap_remove(range);
             }
@@ -283,25 +293,25 @@ impl Hash {
 
     pub fn encoding(&self) -> Encoding {
         match &self.repr {
-            Repr::Compact(_) => Encoding::Listpack,
+            Repr::Listpack(_) => Encoding::Listpack,
             Repr::Table(_) => Encoding::Hashtable,
             Repr::Timed(timed) => match &**timed {
-                TimedHash::Compact(_) => Encoding::TimedListpack,
+                TimedHash::Listpack(_) => Encoding::ListpackEx,
                 TimedHash::Table(_) => Encoding::Hashtable,
             },
         }
     }
 
     /// Returns whether the hash is stored in a single buffer.
-    pub fn is_compact(&self) -> bool {
+    pub fn is_listpack(&self) -> bool {
         self.encoding() != Encoding::Hashtable
     }
 
     /// Converts to the table encoding. Also used to restore a hash that outgrew the limits and
     /// shrank again.
-    pub fn make_table(&mut self, limits: &HashLimits) {
+    pub fn convert_to_hashtable(&mut self, limits: &HashLimits) {
         match &mut self.repr {
-            Repr::Compact(entries) => {
+            Repr::Listpack(entries) => {
                 let mut table = Table::new(limits.seed);
                 for pair in entries.iter() {
                     table.push(&pair.map(Encoded::new));
@@ -310,23 +320,23 @@ impl Hash {
             }
             Repr::Table(_) => {}
             Repr::Timed(timed) => {
-                timed.make_table(limits.seed);
+                timed.convert_to_hashtable(limits.seed);
                 self.drop_unused_expiry_index();
             }
         }
     }
 
     /// Converts to a representation that supports field TTLs.
-    pub fn make_timed(&mut self) {
+    pub fn convert_to_timed(&mut self) {
         self.repr = match core::mem::take(&mut self.repr) {
-            Repr::Compact(entries) => Repr::Timed(Box::new(TimedHash::from_compact(&entries))),
+            Repr::Listpack(entries) => Repr::Timed(Box::new(TimedHash::from_listpack(&entries))),
             Repr::Table(table) => Repr::Timed(Box::new(TimedHash::from_table(*table))),
             timed @ Repr::Timed(_) => timed,
         };
     }
 
-    /// Reverts to a plain table once a large hash has no TTLs left. A compact hash keeps its
-    /// encoding, as in Redis.
+    /// Reverts to a plain table once a large hash has no TTLs left. A listpack keeps its encoding,
+    /// as in Redis.
     fn drop_unused_expiry_index(&mut self) {
         if !matches!(&self.repr, Repr::Timed(timed) if timed.is_plain_table()) {
             return;
@@ -340,7 +350,7 @@ impl Hash {
     /// Estimates the memory used, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let heap = match &self.repr {
-            Repr::Compact(entries) => entries.heap_bytes(),
+            Repr::Listpack(entries) => entries.heap_bytes(),
             Repr::Table(table) => size_of::<Table<2>>() + table.heap_bytes(),
             Repr::Timed(timed) => timed.heap_bytes(),
         };
@@ -351,7 +361,7 @@ impl Hash {
     #[inline]
     pub fn prefetch(&self) {
         match &self.repr {
-            Repr::Compact(entries) => entries.prefetch(),
+            Repr::Listpack(entries) => entries.prefetch(),
             Repr::Table(table) => prefetch_whole(table.as_ref()),
             Repr::Timed(timed) => prefetch_whole(timed.as_ref()),
         }
@@ -369,7 +379,7 @@ impl Hash {
     /// Estimates the number of allocations.
     pub fn allocation_count(&self) -> usize {
         match &self.repr {
-            Repr::Compact(_) => 1,
+            Repr::Listpack(_) => 1,
             Repr::Table(table) => table.allocation_count(),
             Repr::Timed(timed) => timed.allocation_count(),
         }

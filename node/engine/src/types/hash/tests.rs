@@ -1,4 +1,5 @@
-//! Model tests of the hash against a vector of pairs.
+//! Model tests of the hash against a vector of pairs, and of *timed* hashes (those with field TTLs)
+//! against a map.
 
 use alloc::vec::Vec;
 
@@ -99,7 +100,7 @@ proptest! {
         for (index, (field, value)) in model.iter().enumerate() {
             prop_assert_eq!(hash.at(0).get(field), Some(Element::from_bytes(value)));
             let pair = (Element::from_bytes(field), Element::from_bytes(value));
-            prop_assert_eq!(hash.at(0).at(core::iter::once(index)).next(), Some(pair));
+            prop_assert_eq!(hash.at(0).at_indexes(core::iter::once(index)).next(), Some(pair));
         }
         let mut rebuilt = Hash::default();
         for (field, value) in hash.at(0).iter() {
@@ -156,11 +157,11 @@ fn limits_determine_encoding() {
         assert_eq!(hash.encoding(), expected, "{pairs:?}");
     }
     let mut hash = Hash::default();
-    hash.prepare_for(3, &limits);
+    hash.convert_for_field_count(3, &limits);
     assert_eq!(hash.encoding(), Encoding::Hashtable);
 }
 
-/// Fields with values and deadlines, in any order.
+/// Maps each field to its value and its deadline (expiration time in milliseconds).
 type TimedModel = alloc::collections::BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
 
 fn timed_records(hash: &Hash) -> TimedModel {
@@ -183,7 +184,7 @@ fn timed_step() -> impl Strategy<Value = TimedStep> {
     prop_oneof![
         6 => (field(), value(), expiry).prop_map(|(f, v, expiry)| TimedStep::Put(f, v, expiry)),
         3 => (field(), proptest::option::of(1u64..50))
-            .prop_map(|(f, index)| TimedStep::SetDeadline(f, index)),
+            .prop_map(|(f, deadline)| TimedStep::SetDeadline(f, deadline)),
         2 => field().prop_map(TimedStep::Remove),
         1 => (0u64..50, 0usize..5).prop_map(|(now, limit)| TimedStep::RemoveExpired(now, limit)),
     ]
@@ -194,7 +195,7 @@ fn apply_timed(hash: &mut Hash, model: &mut TimedModel, step: TimedStep, limits:
         TimedStep::Put(field, value, expiry) => {
             let old = model.get(&field).and_then(|(_, deadline)| *deadline);
             let is_new = !model.contains_key(&field);
-            assert_eq!(hash.put(&field, &value, expiry, limits), is_new);
+            assert_eq!(hash.insert_with_expiry(&field, &value, expiry, limits), is_new);
             let deadline = match expiry {
                 Expiry::Clear => None,
                 Expiry::Keep => old,
@@ -212,14 +213,14 @@ fn apply_timed(hash: &mut Hash, model: &mut TimedModel, step: TimedStep, limits:
             assert_eq!(hash.remove(&field), model.remove(&field).is_some());
         }
         TimedStep::RemoveExpired(now_ms, limit) => {
-            let expired = |(_, deadline): &(Vec<u8>, Option<u64>)| {
+            let is_expired = |(_, deadline): &(Vec<u8>, Option<u64>)| {
                 deadline.is_some_and(|at_ms| at_ms <= now_ms)
             };
-            let count = model.values().filter(|found| expired(found)).count().min(limit);
+            let count = model.values().filter(|found| is_expired(found)).count().min(limit);
             assert_eq!(hash.remove_expired(now_ms, limit), count);
             let remaining = timed_records(hash);
             let is_removed = |field: &Vec<u8>| !remaining.contains_key(field);
-            assert!(model.iter().all(|(field, found)| !is_removed(field) || expired(found)));
+            assert!(model.iter().all(|(field, found)| !is_removed(field) || is_expired(found)));
             assert_eq!(model.len() - remaining.len(), count);
             *model = remaining;
         }
@@ -249,9 +250,9 @@ proptest! {
             let fields = hash.at(now_ms);
             prop_assert_eq!(fields.len(), expected.len());
             prop_assert_eq!(fields.iter().count(), expected.len());
-            prop_assert_eq!(fields.between(0..hash.len()).count(), expected.len());
+            prop_assert_eq!(fields.in_range(0..hash.len()).count(), expected.len());
             let iterated: Vec<_> = fields.iter().collect();
-            let indexed: Vec<_> = fields.at((0..fields.len()).rev()).collect();
+            let indexed: Vec<_> = fields.at_indexes((0..fields.len()).rev()).collect();
             prop_assert!(iterated.iter().rev().eq(&indexed));
             for (field, (value, deadline)) in &model {
                 let found = fields.get(field).map(Element::to_vec);

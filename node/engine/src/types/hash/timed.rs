@@ -1,9 +1,10 @@
-//! The two representations of a hash with field TTLs.
+//! The two representations of a *timed* hash, one with field TTLs. A field's *deadline* is its
+//! expiration time in milliseconds since the Unix epoch.
 //!
-//! The compact one is a buffer of triples: field, value and expiration time (0 for none). As in
-//! Redis 7.4, fields with a TTL come first, sorted by expiration time. Removal therefore shifts
-//! instead of swapping, and the order still depends only on the history. The large one is an
-//! ordinary table plus an [`ExpiryIndex`].
+//! A small one is a listpack of triples: field, value and deadline (0 for none). As in Redis 7.4,
+//! fields with a TTL come first, sorted by deadline. Removal therefore shifts instead of swapping,
+//! and the order still depends only on the history. A large one is an ordinary table plus an
+//! [`ExpiryIndex`].
 
 use alloc::vec::Vec;
 
@@ -15,7 +16,7 @@ use crate::types::table::Table;
 /// A hash with field TTLs.
 #[derive(Clone, Debug)]
 pub(super) enum TimedHash {
-    Compact(Entries<3>),
+    Listpack(Entries<3>),
     Table(TimedTable),
 }
 
@@ -28,13 +29,13 @@ pub(super) struct TimedTable {
 }
 
 impl TimedHash {
-    /// Converts a compact hash. No field has a TTL.
-    pub fn from_compact(entries: &Entries<2>) -> TimedHash {
+    /// Converts a listpack hash. No field has a TTL.
+    pub fn from_listpack(entries: &Entries<2>) -> TimedHash {
         let mut timed = Entries::default();
         for [field, value] in entries.iter() {
             timed.push(&[field, value, Element::Integer(0)].map(Encoded::new));
         }
-        TimedHash::Compact(timed)
+        TimedHash::Listpack(timed)
     }
 
     /// Converts a table. No field has a TTL.
@@ -45,19 +46,17 @@ impl TimedHash {
     /// See [`super::Hash::snapshot_copy`].
     pub fn snapshot_copy(&self) -> TimedHash {
         match self {
-            TimedHash::Compact(entries) => TimedHash::Compact(entries.clone()),
-            TimedHash::Table(TimedTable { table, expiry_index: deadlines }) => {
-                TimedHash::Table(TimedTable {
-                    table: table.snapshot_copy(),
-                    expiry_index: deadlines.snapshot_copy(),
-                })
-            }
+            TimedHash::Listpack(entries) => TimedHash::Listpack(entries.clone()),
+            TimedHash::Table(TimedTable { table, expiry_index }) => TimedHash::Table(TimedTable {
+                table: table.snapshot_copy(),
+                expiry_index: expiry_index.snapshot_copy(),
+            }),
         }
     }
 
     pub fn len(&self) -> usize {
         match self {
-            TimedHash::Compact(entries) => entries.len(),
+            TimedHash::Listpack(entries) => entries.len(),
             TimedHash::Table(timed) => timed.table.len(),
         }
     }
@@ -65,8 +64,8 @@ impl TimedHash {
     /// Returns a field's value and expiration time.
     pub fn get(&self, field: &Encoded<'_>) -> Option<(Element<'_>, Option<u64>)> {
         match self {
-            TimedHash::Compact(entries) => {
-                let [_, value, deadline] = entries.at(entries.find(field)?);
+            TimedHash::Listpack(entries) => {
+                let [_, value, deadline] = entries.decode(entries.find(field)?);
                 Some((value, deadline_of(deadline)))
             }
             TimedHash::Table(timed) => {
@@ -80,23 +79,23 @@ impl TimedHash {
     /// Sets a field; true if it is new.
     pub fn put(&mut self, field: &Encoded<'_>, value: &Encoded<'_>, expiry: Expiry) -> bool {
         match self {
-            TimedHash::Compact(entries) => {
+            TimedHash::Listpack(entries) => {
                 let Some(range) = entries.find(field) else {
                     insert_sorted(entries, field, value, new_deadline(expiry, None));
                     return true;
                 };
-                let [_, _, old] = entries.at(range.clone());
-                let (old, position) = (deadline_of(old), range.start);
+                let [_, _, old] = entries.decode(range.clone());
+                let (old, offset) = (deadline_of(old), range.start);
                 let new = new_deadline(expiry, old);
                 entries.remove(range);
                 if new == old {
-                    insert(entries, position, field, value, new);
+                    insert_at_offset(entries, offset, field, value, new);
                 } else {
                     insert_sorted(entries, field, value, new);
                 }
                 false
             }
-            TimedHash::Table(TimedTable { table, expiry_index: deadlines }) => {
+            TimedHash::Table(TimedTable { table, expiry_index }) => {
                 let found = table.find(field);
                 let position = found.unwrap_or(table.len());
                 match found {
@@ -104,7 +103,7 @@ impl TimedHash {
                     None => table.push(&[*field, *value]),
                 }
                 if expiry != Expiry::Keep {
-                    deadlines.set(position, new_deadline(expiry, None));
+                    expiry_index.set(position, new_deadline(expiry, None));
                 }
                 found.is_none()
             }
@@ -112,17 +111,17 @@ impl TimedHash {
     }
 
     /// Appends a field. Returns false for a duplicate, which only a table detects.
-    pub fn append(&mut self, entry: &[Encoded<'_>; 2], deadline_ms: Option<u64>) -> bool {
+    pub fn append_unchecked(&mut self, entry: &[Encoded<'_>; 2], deadline_ms: Option<u64>) -> bool {
         let [field, value] = *entry;
         match self {
-            TimedHash::Compact(entries) => {
-                insert(entries, entries.byte_len(), &field, &value, deadline_ms)
+            TimedHash::Listpack(entries) => {
+                insert_at_offset(entries, entries.byte_len(), &field, &value, deadline_ms)
             }
-            TimedHash::Table(TimedTable { table, expiry_index: deadlines }) => {
+            TimedHash::Table(TimedTable { table, expiry_index }) => {
                 if !table.append(entry) {
                     return false;
                 }
-                deadlines.set(table.len() - 1, deadline_ms);
+                expiry_index.set(table.len() - 1, deadline_ms);
             }
         }
         true
@@ -131,16 +130,16 @@ impl TimedHash {
     /// Sets or clears the expiration time of an existing field.
     pub fn set_deadline(&mut self, field: &Encoded<'_>, deadline_ms: Option<u64>) {
         match self {
-            TimedHash::Compact(entries) => {
+            TimedHash::Listpack(entries) => {
                 let Some(range) = entries.find(field) else { return };
-                let [_, value, _] = entries.at(range.clone());
+                let [_, value, _] = entries.decode(range.clone());
                 let value = value.to_vec();
                 entries.remove(range);
                 insert_sorted(entries, field, &Encoded::from_bytes(&value), deadline_ms);
             }
-            TimedHash::Table(TimedTable { table, expiry_index: deadlines }) => {
+            TimedHash::Table(TimedTable { table, expiry_index }) => {
                 if let Some(position) = table.find(field) {
-                    deadlines.set(position, deadline_ms);
+                    expiry_index.set(position, deadline_ms);
                 }
             }
         }
@@ -149,7 +148,7 @@ impl TimedHash {
     /// Removes a field; false if there was none.
     pub fn remove(&mut self, field: &Encoded<'_>) -> bool {
         match self {
-            TimedHash::Compact(entries) => {
+            TimedHash::Listpack(entries) => {
                 let Some(range) = entries.find(field) else { return false };
                 entries.remove(range);
             }
@@ -164,7 +163,7 @@ impl TimedHash {
     /// Returns the field with the earliest expiration time, if it has expired.
     pub fn first_expired(&self, now_ms: u64) -> Option<Vec<u8>> {
         match self {
-            TimedHash::Compact(entries) => {
+            TimedHash::Listpack(entries) => {
                 let [field, _, deadline] = entries.iter().next()?;
                 deadline_of(deadline).filter(|at_ms| *at_ms <= now_ms).map(|_| field.to_vec())
             }
@@ -178,7 +177,7 @@ impl TimedHash {
     /// Removes up to `limit` expired fields, earliest first, and returns their number.
     pub fn remove_expired(&mut self, now_ms: u64, limit: usize) -> usize {
         match self {
-            TimedHash::Compact(entries) => {
+            TimedHash::Listpack(entries) => {
                 let expired = count_expired(entries, now_ms).min(limit);
                 (0..expired).for_each(|_| entries.remove(entries.range_of(0)));
                 expired
@@ -199,14 +198,14 @@ impl TimedHash {
     /// Counts the expired fields, up to `limit`.
     pub fn count_expired(&self, now_ms: u64, limit: usize) -> usize {
         match self {
-            TimedHash::Compact(entries) => count_expired(entries, now_ms).min(limit),
+            TimedHash::Listpack(entries) => count_expired(entries, now_ms).min(limit),
             TimedHash::Table(timed) => timed.expiry_index.count_expired(now_ms, limit),
         }
     }
 
     pub fn earliest_ms(&self) -> Option<u64> {
         match self {
-            TimedHash::Compact(entries) => {
+            TimedHash::Listpack(entries) => {
                 entries.iter().next().and_then(|[_, _, deadline]| deadline_of(deadline))
             }
             TimedHash::Table(timed) => timed.expiry_index.earliest_ms(),
@@ -218,17 +217,17 @@ impl TimedHash {
         matches!(self, TimedHash::Table(timed) if timed.expiry_index.is_empty())
     }
 
-    /// Returns the table and drops the TTLs. Panics on a compact hash.
+    /// Returns the table and drops the TTLs. Panics on a listpack.
     pub fn into_table(self) -> Table<2> {
         match self {
             TimedHash::Table(timed) => timed.table,
-            TimedHash::Compact(_) => unreachable!("a compact hash has no table"),
+            TimedHash::Listpack(_) => unreachable!("a listpack hash has no table"),
         }
     }
 
     /// Converts to the table representation.
-    pub fn make_table(&mut self, seed: [u8; 16]) {
-        let TimedHash::Compact(entries) = self else { return };
+    pub fn convert_to_hashtable(&mut self, seed: [u8; 16]) {
+        let TimedHash::Listpack(entries) = self else { return };
         let mut timed =
             TimedTable { table: Table::new(seed), expiry_index: ExpiryIndex::default() };
         for (position, [field, value, deadline]) in entries.iter().enumerate() {
@@ -241,7 +240,7 @@ impl TimedHash {
     /// Estimates the number of allocations.
     pub fn allocation_count(&self) -> usize {
         match self {
-            TimedHash::Compact(_) => 1,
+            TimedHash::Listpack(_) => 1,
             TimedHash::Table(timed) => {
                 timed.table.allocation_count() + timed.expiry_index.allocation_count()
             }
@@ -252,7 +251,7 @@ impl TimedHash {
     pub fn heap_bytes(&self) -> usize {
         size_of::<TimedHash>()
             + match self {
-                TimedHash::Compact(entries) => entries.heap_bytes(),
+                TimedHash::Listpack(entries) => entries.heap_bytes(),
                 TimedHash::Table(timed) => {
                     timed.table.heap_bytes() + timed.expiry_index.heap_bytes()
                 }
@@ -298,23 +297,23 @@ fn insert_sorted(
     value: &Encoded<'_>,
     deadline: Option<u64>,
 ) {
-    let mut position = entries.byte_len();
+    let mut offset = entries.byte_len();
     if let Some(new) = deadline {
         let expires_later = |old: Element<'_>| deadline_of(old).is_none_or(|old| old > new);
         let first = entries.iter().position(|[_, _, old]| expires_later(old));
-        position = first.map_or(position, |index| entries.range_of(index).start);
+        offset = first.map_or(offset, |index| entries.range_of(index).start);
     }
-    insert(entries, position, field, value, deadline);
+    insert_at_offset(entries, offset, field, value, deadline);
 }
 
-fn insert(
+fn insert_at_offset(
     entries: &mut Entries<3>,
-    position: usize,
+    offset: usize,
     field: &Encoded<'_>,
     value: &Encoded<'_>,
     deadline: Option<u64>,
 ) {
     let deadline =
         deadline.map_or(0, |at_ms| i64::try_from(at_ms).expect("expiration times fit in i64"));
-    entries.insert(position, &[*field, *value, Encoded::new(Element::Integer(deadline))]);
+    entries.insert(offset, &[*field, *value, Encoded::new(Element::Integer(deadline))]);
 }

@@ -47,7 +47,7 @@ pub(super) fn count(registers: &[u8]) -> u64 {
         histograms.iter_mut().zip(group).for_each(|(histogram, value)| histogram.add(value, 1));
     }
     let [mut total, rest @ ..] = histograms;
-    rest.iter().for_each(|histogram| total.add_all(histogram));
+    rest.iter().for_each(|histogram| total.merge(histogram));
     total.estimate()
 }
 

@@ -29,7 +29,7 @@ impl Histogram {
     }
 
     /// Merges another histogram.
-    pub fn add_all(&mut self, other: &Histogram) {
+    pub fn merge(&mut self, other: &Histogram) {
         self.registers.iter_mut().zip(other.registers).for_each(|(sum, count)| *sum += count);
     }
 

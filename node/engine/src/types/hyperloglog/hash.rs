@@ -5,7 +5,8 @@ use super::{INDEX_BITS, PATTERN_BITS, REGISTERS};
 /// Redis's seed. Any other would make sketches incompatible.
 const SEED: u64 = 0xadc8_3b19;
 
-/// The register that an element chooses, and the length of the run of zeros in its hash plus one.
+/// Returns the index of an element's register, and the length of the run of zeros in its hash plus
+/// one.
 pub(super) fn register_of(element: &[u8]) -> (usize, u8) {
     let hash = murmur64a(element, SEED);
     let index = hash as usize & (REGISTERS - 1);

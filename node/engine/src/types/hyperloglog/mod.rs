@@ -75,7 +75,7 @@ impl<'a> HyperLogLogRef<'a> {
         }
     }
 
-    /// The runs of a sparse one.
+    /// Iterates over the runs of a sparse sketch.
     pub fn runs(self) -> Runs<'a> {
         Runs::new(&self.bytes[HEADER_BYTES..])
     }
@@ -115,7 +115,7 @@ impl Union {
     ///
     /// # Errors
     /// Returns [`Corrupted`] if `other` is malformed. The union must be discarded then.
-    pub fn add(&mut self, other: HyperLogLogRef<'_>) -> Result<(), Corrupted> {
+    pub fn merge(&mut self, other: HyperLogLogRef<'_>) -> Result<(), Corrupted> {
         let registers = &other.bytes[HEADER_BYTES..];
         match other.encoding() {
             RegisterEncoding::Dense => dense::merge(registers, &mut self.registers),
@@ -192,7 +192,7 @@ impl HyperLogLog {
                     self.mark_stale();
                     return Ok(true);
                 }
-                sparse::RaiseOutcome::DoesNotFit => self.make_dense()?,
+                sparse::RaiseOutcome::DoesNotFit => self.convert_to_dense()?,
             }
         }
         Ok(raise_dense(&mut self.bytes, index, value))
@@ -202,7 +202,7 @@ impl HyperLogLog {
     ///
     /// # Errors
     /// Returns [`Corrupted`] if the sparse registers are malformed.
-    pub fn make_dense(&mut self) -> Result<(), Corrupted> {
+    pub fn convert_to_dense(&mut self) -> Result<(), Corrupted> {
         if self.as_ref().encoding() == RegisterEncoding::Sparse {
             let mut bytes = vec![0; dense::BYTES];
             sparse::unpack(&self.bytes[HEADER_BYTES..], |index, value| {

@@ -22,7 +22,7 @@ pub fn self_test() -> Result<(), &'static str> {
         }
     }
     let (mut sparse, mut dense) = (HyperLogLog::default(), HyperLogLog::default());
-    dense.make_dense().map_err(|_| "TESTFAILED an empty value cannot be made dense")?;
+    dense.convert_to_dense().map_err(|_| "TESTFAILED an empty value cannot be made dense")?;
     for number in 1..=ELEMENTS {
         let element = number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes();
         add_dense(&mut dense.bytes, &element);

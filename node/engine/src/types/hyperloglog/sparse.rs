@@ -32,15 +32,19 @@ pub struct Run {
 
 impl Run {
     fn decode(bytes: &[u8]) -> Result<Self, Corrupted> {
-        let (first, rest) = bytes.split_first().ok_or(Corrupted)?;
-        let low = usize::from(first & 0x3f);
-        Ok(match first >> 6 {
+        let (first_register, rest) = bytes.split_first().ok_or(Corrupted)?;
+        let low = usize::from(first_register & 0x3f);
+        Ok(match first_register >> 6 {
             0 => Run { value: 0, len: low + 1, bytes: 1 },
             1 => {
                 let second = usize::from(*rest.first().ok_or(Corrupted)?);
                 Run { value: 0, len: (low << 8 | second) + 1, bytes: 2 }
             }
-            _ => Run { value: (first >> 2 & 0x1f) + 1, len: usize::from(first & 3) + 1, bytes: 1 },
+            _ => Run {
+                value: (first_register >> 2 & 0x1f) + 1,
+                len: usize::from(first_register & 3) + 1,
+                bytes: 1,
+            },
         })
     }
 }
@@ -72,24 +76,24 @@ impl Iterator for Runs<'_> {
 
 /// Calls `visit` with each run and its first register. Fails unless the runs cover exactly all
 /// registers.
-fn for_each(registers: &[u8], mut visit: impl FnMut(usize, Run)) -> Result<(), Corrupted> {
-    let mut first = 0;
+fn for_each_run(registers: &[u8], mut visit: impl FnMut(usize, Run)) -> Result<(), Corrupted> {
+    let mut first_register = 0;
     for run in Runs::new(registers) {
         let run = run?;
-        if first + run.len > REGISTERS {
+        if first_register + run.len > REGISTERS {
             return Err(Corrupted);
         }
-        visit(first, run);
-        first += run.len;
+        visit(first_register, run);
+        first_register += run.len;
     }
-    if first == REGISTERS { Ok(()) } else { Err(Corrupted) }
+    if first_register == REGISTERS { Ok(()) } else { Err(Corrupted) }
 }
 
 /// Calls `visit` with every register that is not zero.
 pub(super) fn unpack(registers: &[u8], mut visit: impl FnMut(usize, u8)) -> Result<(), Corrupted> {
-    for_each(registers, |first, run| {
+    for_each_run(registers, |first_register, run| {
         if run.value > 0 {
-            (first..first + run.len).for_each(|index| visit(index, run.value));
+            (first_register..first_register + run.len).for_each(|index| visit(index, run.value));
         }
     })
 }
@@ -97,7 +101,7 @@ pub(super) fn unpack(registers: &[u8], mut visit: impl FnMut(usize, u8)) -> Resu
 /// Estimates the cardinality.
 pub(super) fn count(registers: &[u8]) -> Result<u64, Corrupted> {
     let mut histogram = Histogram::default();
-    for_each(registers, |_, run| histogram.add(run.value, run.len as u32))?;
+    for_each_run(registers, |_, run| histogram.add(run.value, run.len as u32))?;
     Ok(histogram.estimate())
 }
 
@@ -131,18 +135,19 @@ pub(super) fn raise(
     if value > VALUE_MAX {
         return Ok(RaiseOutcome::DoesNotFit);
     }
-    let RunLocation { offset: at, previous, first, run } = find(bytes, start, index)?;
+    let RunLocation { offset, previous_offset: previous, first_register: first, run } =
+        find_run(bytes, start, index)?;
     if run.value >= value {
         return Ok(RaiseOutcome::Unchanged);
     }
-    let mut new = Sequence::default();
-    new.push(run.value, index - first);
-    new.push(value, 1);
-    new.push(run.value, first + run.len - 1 - index);
-    if new.len > run.bytes && bytes.len() - run.bytes + new.len > bytes_max {
+    let mut replacement = ReplacementRuns::default();
+    replacement.push(run.value, index - first);
+    replacement.push(value, 1);
+    replacement.push(run.value, first + run.len - 1 - index);
+    if replacement.len > run.bytes && bytes.len() - run.bytes + replacement.len > bytes_max {
         return Ok(RaiseOutcome::DoesNotFit);
     }
-    bytes.splice(at..at + run.bytes, new.as_slice().iter().copied());
+    bytes.splice(offset..offset + run.bytes, replacement.as_slice().iter().copied());
     merge_runs(bytes, previous);
     Ok(RaiseOutcome::Changed)
 }
@@ -152,22 +157,22 @@ struct RunLocation {
     /// Byte offset of the run.
     offset: usize,
     /// Byte offset of the previous run, or `offset` for the first.
-    previous: usize,
+    previous_offset: usize,
     /// Its first register.
-    first: usize,
+    first_register: usize,
     run: Run,
 }
 
-fn find(bytes: &[u8], start: usize, index: usize) -> Result<RunLocation, Corrupted> {
-    let (mut offset, mut previous, mut first) = (start, start, 0);
+fn find_run(bytes: &[u8], start: usize, index: usize) -> Result<RunLocation, Corrupted> {
+    let (mut offset, mut previous, mut first_register) = (start, start, 0);
     loop {
         let run = Run::decode(&bytes[offset..])?;
-        if index < first + run.len {
-            return Ok(RunLocation { offset, previous, first, run });
+        if index < first_register + run.len {
+            return Ok(RunLocation { offset, previous_offset: previous, first_register, run });
         }
         previous = offset;
         offset += run.bytes;
-        first += run.len;
+        first_register += run.len;
     }
 }
 
@@ -197,12 +202,12 @@ fn value_byte(value: u8, len: usize) -> u8 {
 /// The runs that replace a split run: the part before the register, the register, and the part
 /// after.
 #[derive(Default)]
-struct Sequence {
+struct ReplacementRuns {
     bytes: [u8; 5],
     len: usize,
 }
 
-impl Sequence {
+impl ReplacementRuns {
     fn push(&mut self, value: u8, len: usize) {
         match (value, len) {
             (_, 0) => {}

@@ -16,7 +16,7 @@ fn raises() -> impl Strategy<Value = Vec<(usize, u8)>> {
 
 fn dense_of(original: &HyperLogLog) -> HyperLogLog {
     let mut dense = original.clone();
-    dense.make_dense().expect("well-formed");
+    dense.convert_to_dense().expect("the registers are well-formed");
     dense
 }
 
@@ -26,7 +26,7 @@ proptest! {
         let mut model = vec![0; REGISTERS];
         let mut sketch = HyperLogLog::default();
         for (index, value) in raises {
-            let changed = sketch.raise(index, value, max).expect("well-formed");
+            let changed = sketch.raise(index, value, max).expect("the registers are well-formed");
             prop_assert_eq!(changed, model[index] < value);
             model[index] = value.max(model[index]);
             if sketch.as_ref().encoding() == RegisterEncoding::Sparse {
@@ -34,7 +34,7 @@ proptest! {
             }
         }
         let mut union = Union::default();
-        union.add(sketch.as_ref()).expect("well-formed");
+        union.merge(sketch.as_ref()).expect("the registers are well-formed");
         prop_assert_eq!(union.registers(), &model[..]);
         let dense = dense_of(&sketch);
         prop_assert_eq!(dense_registers(dense.as_bytes()).collect::<Vec<_>>(), model);
@@ -47,12 +47,12 @@ proptest! {
         bytes.splice(0..0, *b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80");
         let found = HyperLogLogRef::new(&bytes).expect("the header is valid");
         let count = found.count();
-        prop_assert_eq!(Union::default().add(found).is_ok(), count.is_ok());
+        prop_assert_eq!(Union::default().merge(found).is_ok(), count.is_ok());
         let mut sketch = HyperLogLog::copy_of(found);
         if sketch.raise(index, 5, 3000) == Ok(true) {
             prop_assert_eq!(sketch.as_ref().count().is_ok(), count.is_ok());
         }
-        prop_assert_eq!(HyperLogLog::copy_of(found).make_dense().is_ok(), count.is_ok());
+        prop_assert_eq!(HyperLogLog::copy_of(found).convert_to_dense().is_ok(), count.is_ok());
     }
 }
 
@@ -62,7 +62,8 @@ fn adjacent_runs_merge_up_to_length_four() {
     for index in [0, 2, 1, 3, 4] {
         assert_eq!(sketch.raise(index, 2, 3000), Ok(true));
     }
-    let runs: Vec<_> = sketch.as_ref().runs().map(|run| run.expect("well-formed")).collect();
+    let runs: Vec<_> =
+        sketch.as_ref().runs().map(|run| run.expect("the registers are well-formed")).collect();
     let found: Vec<_> = runs.iter().map(|run| (run.value, run.len, run.bytes)).collect();
     assert_eq!(found, [(2, 4, 1), (2, 1, 1), (0, REGISTERS - 5, 2)]);
 }

@@ -1,4 +1,5 @@
-//! The quicklist encoding: a deque of chunks of about 8 KiB.
+//! The quicklist encoding: a deque (the *chain*) of chunks, each about 8 KiB of listpack-encoded
+//! elements.
 
 use super::chunk::{Chunk, stored_len};
 use super::directory::Directory;
@@ -68,7 +69,7 @@ impl Chain {
             Some(last) if has_room(last, element) => last.push_back(element),
             full => {
                 if let Some(last) = full {
-                    last.trim();
+                    last.shrink_to_fit();
                 }
                 self.chunks.push_back(chunk_with(element));
             }
@@ -94,7 +95,7 @@ impl Chain {
             Some(first) if has_room(first, element) => first.push_front(element),
             full => {
                 if let Some(first) = full {
-                    first.trim();
+                    first.shrink_to_fit();
                 }
                 self.chunks.push_front(chunk_with(element));
             }
@@ -132,7 +133,7 @@ impl Chain {
             let offset = self.chunks[chunk_index].seek(index);
             self.chunks[chunk_index].insert(offset, element);
         } else if index > 0 {
-            self.split_for(chunk_index, index, element);
+            self.split_and_insert(chunk_index, index, element);
         } else if chunk_index > 0 && has_room(&self.chunks[chunk_index - 1], element) {
             self.chunks[chunk_index - 1].push_back(element);
         } else {
@@ -141,7 +142,7 @@ impl Chain {
     }
 
     /// Splits a full chunk and inserts an element between the halves.
-    fn split_for(&mut self, chunk_index: usize, index: usize, element: &Encoded<'_>) {
+    fn split_and_insert(&mut self, chunk_index: usize, index: usize, element: &Encoded<'_>) {
         let chunk = &mut self.chunks[chunk_index];
         let mut tail = chunk.split_off(chunk.seek(index), index);
         if has_room(chunk, element) {
@@ -161,7 +162,7 @@ impl Chain {
         let position = self.seek(index);
         let chunk = &mut self.chunks[position.chunk];
         let offset = chunk.seek(position.index);
-        let (old, new) = (chunk.next(offset) - offset, stored_len(element));
+        let (old, new) = (chunk.next_offset(offset) - offset, stored_len(element));
         if chunk.len() == 1 || chunk.byte_len() - old + new <= CHUNK_BYTES {
             chunk.replace(offset, element);
             self.byte_len = self.byte_len - old + new;

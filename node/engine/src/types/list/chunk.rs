@@ -18,7 +18,8 @@ use crate::types::packed::{Element, Encoded, buffer, element, trailer_len};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Chunk {
     bytes: Vec<u8>,
-    start: u32,
+    /// Offset of the first element. The bytes before it are the gap.
+    start_offset: u32,
     count: u32,
 }
 
@@ -31,7 +32,7 @@ impl Chunk {
     /// Returns the encoded size of all elements, including their trailing sizes.
     #[inline]
     pub fn byte_len(&self) -> usize {
-        self.bytes.len() - self.front()
+        self.bytes.len() - self.start_offset()
     }
 
     /// Returns the heap memory used, in bytes.
@@ -41,13 +42,13 @@ impl Chunk {
 
     /// Returns the offset of the first element.
     #[inline]
-    pub fn front(&self) -> usize {
-        self.start as usize
+    pub fn start_offset(&self) -> usize {
+        self.start_offset as usize
     }
 
     /// Returns the offset after the last element.
     #[inline]
-    pub fn back(&self) -> usize {
+    pub fn end_offset(&self) -> usize {
         self.bytes.len()
     }
 
@@ -60,28 +61,28 @@ impl Chunk {
     /// Iterates over the offsets of the elements from `index` on.
     pub fn offsets(&self, index: usize) -> impl Iterator<Item = usize> {
         let first = self.seek(index);
-        core::iter::successors(Some(first), |&offset| Some(self.next(offset)))
+        core::iter::successors(Some(first), |&offset| Some(self.next_offset(offset)))
             .take(self.len() - index)
     }
 
     /// Iterates over the offsets of the elements from last to first.
     pub fn offsets_backwards(&self) -> impl Iterator<Item = usize> {
-        (0..self.len()).scan(self.back(), |offset, _| {
-            *offset = self.previous(*offset);
+        (0..self.len()).scan(self.end_offset(), |offset, _| {
+            *offset = self.previous_offset(*offset);
             Some(*offset)
         })
     }
 
     /// Returns the offset of the element after the one at `offset`.
     #[inline]
-    pub fn next(&self, offset: usize) -> usize {
+    pub fn next_offset(&self, offset: usize) -> usize {
         let size = element::size_of_first(&self.bytes[offset..]);
         offset + size + trailer_len(size)
     }
 
     /// Returns the offset of the element before `offset`.
     #[inline]
-    pub fn previous(&self, offset: usize) -> usize {
+    pub fn previous_offset(&self, offset: usize) -> usize {
         let (mut size, mut shift, mut end) = (0, 0, offset);
         loop {
             end -= 1;
@@ -97,9 +98,9 @@ impl Chunk {
     /// Returns the offset of element `index`, or the end offset for `len()`.
     pub fn seek(&self, index: usize) -> usize {
         if index <= self.len() / 2 {
-            (0..index).fold(self.front(), |offset, _| self.next(offset))
+            (0..index).fold(self.start_offset(), |offset, _| self.next_offset(offset))
         } else {
-            (index..self.len()).fold(self.back(), |offset, _| self.previous(offset))
+            (index..self.len()).fold(self.end_offset(), |offset, _| self.previous_offset(offset))
         }
     }
 
@@ -121,18 +122,18 @@ impl Chunk {
     /// Puts an element before the first.
     pub fn push_front(&mut self, element: &Encoded<'_>) {
         let size = stored_len(element);
-        if self.front() < size {
+        if self.start_offset() < size {
             self.widen_gap(size);
         }
-        let start = self.front() - size;
+        let start = self.start_offset() - size;
         write(element, &mut self.bytes[start..start + size]);
-        self.start = start as u32;
+        self.start_offset = start as u32;
         self.count += 1;
     }
 
     /// Inserts an element at an element boundary.
     pub fn insert(&mut self, offset: usize, element: &Encoded<'_>) {
-        if offset == self.front() {
+        if offset == self.start_offset() {
             return self.push_front(element);
         }
         let size = stored_len(element);
@@ -142,7 +143,7 @@ impl Chunk {
 
     /// Replaces the element that begins at `offset`.
     pub fn replace(&mut self, offset: usize, element: &Encoded<'_>) {
-        let range = offset..self.next(offset);
+        let range = offset..self.next_offset(offset);
         write(element, buffer::resize_range(&mut self.bytes, range, stored_len(element)));
     }
 
@@ -150,9 +151,9 @@ impl Chunk {
     pub fn remove(&mut self, index: usize, count: usize) -> usize {
         let start = self.seek(index);
         let end = if index + count == self.len() {
-            self.back()
+            self.end_offset()
         } else {
-            (0..count).fold(start, |offset, _| self.next(offset))
+            (0..count).fold(start, |offset, _| self.next_offset(offset))
         };
         self.remove_bytes(start..end, count);
         end - start
@@ -160,9 +161,9 @@ impl Chunk {
 
     fn remove_bytes(&mut self, range: Range<usize>, count: usize) {
         self.count -= count as u32;
-        if range.start == self.front() {
-            self.start = range.end as u32;
-            if self.front() > self.bytes.len() / 2 {
+        if range.start == self.start_offset() {
+            self.start_offset = range.end as u32;
+            if self.start_offset() > self.bytes.len() / 2 {
                 self.close_gap();
             }
         } else {
@@ -178,27 +179,27 @@ impl Chunk {
         limit: usize,
         backwards: bool,
     ) -> (usize, usize) {
-        let mut found: Vec<usize> =
+        let mut match_offsets: Vec<usize> =
             self.offsets(0).filter(|&offset| self.equals_at(offset, element)).collect();
         if backwards {
-            found.drain(..found.len().saturating_sub(limit));
+            match_offsets.drain(..match_offsets.len().saturating_sub(limit));
         } else {
-            found.truncate(limit);
+            match_offsets.truncate(limit);
         }
         let size = stored_len(element);
-        let Some(mut to) = found.first().copied() else { return (0, 0) };
-        for (i, &offset) in found.iter().enumerate() {
-            let kept = offset + size..found.get(i + 1).copied().unwrap_or(self.bytes.len());
+        let Some(mut write_offset) = match_offsets.first().copied() else { return (0, 0) };
+        for (i, &offset) in match_offsets.iter().enumerate() {
+            let kept = offset + size..match_offsets.get(i + 1).copied().unwrap_or(self.bytes.len());
             let kept_len = kept.len();
-            self.bytes.copy_within(kept, to);
-            to += kept_len;
+            self.bytes.copy_within(kept, write_offset);
+            write_offset += kept_len;
         }
-        self.bytes.truncate(to);
-        self.count -= found.len() as u32;
+        self.bytes.truncate(write_offset);
+        self.count -= match_offsets.len() as u32;
         if self.count > 0 {
             buffer::shrink(&mut self.bytes);
         }
-        (found.len() * size, found.len())
+        (match_offsets.len() * size, match_offsets.len())
     }
 
     /// Splits the chunk at `offset`, which must be the start of element `index`.
@@ -206,13 +207,13 @@ impl Chunk {
         let bytes = self.bytes.split_off(offset);
         let count = self.count - index as u32;
         self.count = index as u32;
-        self.trim();
-        Chunk { bytes, start: 0, count }
+        self.shrink_to_fit();
+        Chunk { bytes, start_offset: 0, count }
     }
 
     /// Creates a chunk from `count` already encoded elements.
     pub fn from_packed(packed: &[u8], count: usize) -> Chunk {
-        Chunk { bytes: packed.to_vec(), start: 0, count: count as u32 }
+        Chunk { bytes: packed.to_vec(), start_offset: 0, count: count as u32 }
     }
 
     /// Returns the encoded elements from `index` on.
@@ -233,22 +234,22 @@ impl Chunk {
     }
 
     /// Releases the gap and spare capacity of a chunk that will not grow further.
-    pub fn trim(&mut self) {
+    pub fn shrink_to_fit(&mut self) {
         self.close_gap();
         self.bytes.shrink_to_fit();
     }
 
     fn close_gap(&mut self) {
-        self.bytes.drain(..self.start as usize);
-        self.start = 0;
+        self.bytes.drain(..self.start_offset as usize);
+        self.start_offset = 0;
         buffer::shrink(&mut self.bytes);
     }
 
     /// Makes the gap wide enough for `size` bytes, and an eighth of the elements to spare.
     fn widen_gap(&mut self, size: usize) {
-        let extra = (size + self.byte_len() / 8).next_multiple_of(16) - self.front();
+        let extra = (size + self.byte_len() / 8).next_multiple_of(16) - self.start_offset();
         buffer::resize_range(&mut self.bytes, 0..0, extra);
-        self.start += extra as u32;
+        self.start_offset += extra as u32;
     }
 }
 

@@ -16,7 +16,7 @@ use triomphe::Arc;
 use super::chunk::Chunk;
 
 /// Maximum number of chunks per block.
-const BLOCK_MAX: usize = 512;
+const BLOCK_LEN_MAX: usize = 512;
 
 /// A sequence of chunks that supports insertion and removal at any index.
 #[derive(Clone, Debug, Default)]
@@ -39,14 +39,14 @@ impl Directory {
         Some(Arc::make_mut(self.blocks.back_mut()?.back_mut()?))
     }
 
-    pub fn get(&self, number: usize) -> Option<&Chunk> {
-        (number < self.len).then(|| &self[number])
+    pub fn get(&self, index: usize) -> Option<&Chunk> {
+        (index < self.len).then(|| &self[index])
     }
 
     pub fn push_front(&mut self, chunk: Chunk) {
         self.len += 1;
         match self.blocks.front_mut() {
-            Some(first) if first.len() < BLOCK_MAX => first.push_front(Arc::new(chunk)),
+            Some(first) if first.len() < BLOCK_LEN_MAX => first.push_front(Arc::new(chunk)),
             _ => self.blocks.push_front(VecDeque::from([Arc::new(chunk)])),
         }
     }
@@ -54,28 +54,28 @@ impl Directory {
     pub fn push_back(&mut self, chunk: Chunk) {
         self.len += 1;
         match self.blocks.back_mut() {
-            Some(last) if last.len() < BLOCK_MAX => last.push_back(Arc::new(chunk)),
+            Some(last) if last.len() < BLOCK_LEN_MAX => last.push_back(Arc::new(chunk)),
             _ => self.blocks.push_back(VecDeque::from([Arc::new(chunk)])),
         }
     }
 
-    /// Inserts a chunk before index `number`, or appends it if that is [`Directory::len`].
-    pub fn insert(&mut self, number: usize, chunk: Chunk) {
-        if number == self.len {
+    /// Inserts a chunk before `index`, or appends it if that is [`Directory::len`].
+    pub fn insert(&mut self, index: usize, chunk: Chunk) {
+        if index == self.len {
             return self.push_back(chunk);
         }
-        let (mut block, mut offset) = self.locate(number);
-        if self.blocks[block].len() == BLOCK_MAX {
-            let upper = self.blocks[block].split_off(BLOCK_MAX / 2);
+        let (mut block, mut offset) = self.locate(index);
+        if self.blocks[block].len() == BLOCK_LEN_MAX {
+            let upper = self.blocks[block].split_off(BLOCK_LEN_MAX / 2);
             self.blocks.insert(block + 1, upper);
-            (block, offset) = self.locate(number);
+            (block, offset) = self.locate(index);
         }
         self.blocks[block].insert(offset, Arc::new(chunk));
         self.len += 1;
     }
 
-    pub fn remove(&mut self, number: usize) -> Chunk {
-        let (block, offset) = self.locate(number);
+    pub fn remove(&mut self, index: usize) -> Chunk {
+        let (block, offset) = self.locate(index);
         let chunk = self.blocks[block].remove(offset).expect("the index is in bounds");
         self.len -= 1;
         if self.blocks[block].is_empty() {
@@ -87,12 +87,12 @@ impl Directory {
     }
 
     /// Removes and returns a range of chunks.
-    pub fn take(&mut self, numbers: Range<usize>) -> Directory {
-        if numbers.is_empty() {
+    pub fn take(&mut self, range: Range<usize>) -> Directory {
+        if range.is_empty() {
             return Directory::default();
         }
-        let tail = self.split_off(numbers.end);
-        let removed = self.split_off(numbers.start);
+        let tail = self.split_off(range.end);
+        let removed = self.split_off(range.start);
         self.append(tail);
         removed
     }
@@ -111,18 +111,18 @@ impl Directory {
         blocks + entries * size_of::<Arc<Chunk>>() + chunks
     }
 
-    fn split_off(&mut self, number: usize) -> Directory {
-        if number == self.len {
+    fn split_off(&mut self, index: usize) -> Directory {
+        if index == self.len {
             return Directory::default();
         }
-        let (block, offset) = self.locate(number);
+        let (block, offset) = self.locate(index);
         let mut blocks = self.blocks.split_off(block);
         if offset > 0 {
             let rest = blocks[0].split_off(offset);
             self.blocks.push_back(core::mem::replace(&mut blocks[0], rest));
         }
-        let removed = Directory { blocks, len: self.len - number };
-        self.len = number;
+        let removed = Directory { blocks, len: self.len - index };
+        self.len = index;
         removed
     }
 
@@ -138,19 +138,19 @@ impl Directory {
     /// Merges a block with the next if they are small together.
     fn merge_with_next(&mut self, block: usize) {
         let Some(next) = self.blocks.get(block + 1) else { return };
-        if self.blocks[block].len() + next.len() <= BLOCK_MAX / 2 {
+        if self.blocks[block].len() + next.len() <= BLOCK_LEN_MAX / 2 {
             let mut next = self.blocks.remove(block + 1).expect("the next block exists");
             self.blocks[block].append(&mut next);
         }
     }
 
     /// Returns a chunk's block and its index in that block. Scans from the nearer end.
-    fn locate(&self, number: usize) -> (usize, usize) {
-        if number < self.len / 2 {
+    fn locate(&self, index: usize) -> (usize, usize) {
+        if index < self.len / 2 {
             let mut start = 0;
             for (block, chunks) in self.blocks.iter().enumerate() {
-                if number < start + chunks.len() {
-                    return (block, number - start);
+                if index < start + chunks.len() {
+                    return (block, index - start);
                 }
                 start += chunks.len();
             }
@@ -158,8 +158,8 @@ impl Directory {
             let mut start = self.len;
             for (block, chunks) in self.blocks.iter().enumerate().rev() {
                 start -= chunks.len();
-                if number >= start {
-                    return (block, number - start);
+                if index >= start {
+                    return (block, index - start);
                 }
             }
         }
@@ -170,15 +170,15 @@ impl Directory {
 impl Index<usize> for Directory {
     type Output = Chunk;
 
-    fn index(&self, number: usize) -> &Chunk {
-        let (block, offset) = self.locate(number);
+    fn index(&self, index: usize) -> &Chunk {
+        let (block, offset) = self.locate(index);
         &self.blocks[block][offset]
     }
 }
 
 impl IndexMut<usize> for Directory {
-    fn index_mut(&mut self, number: usize) -> &mut Chunk {
-        let (block, offset) = self.locate(number);
+    fn index_mut(&mut self, index: usize) -> &mut Chunk {
+        let (block, offset) = self.locate(index);
         Arc::make_mut(&mut self.blocks[block][offset])
     }
 }
@@ -217,14 +217,14 @@ mod tests {
     }
 
     fn numbers(directory: &Directory) -> Vec<usize> {
-        let texts = directory.iter().map(|chunk| chunk.read(chunk.front()).to_vec());
+        let texts = directory.iter().map(|chunk| chunk.read(chunk.start_offset()).to_vec());
         texts.map(|text| core::str::from_utf8(&text).unwrap().parse().unwrap()).collect()
     }
 
-    fn check(directory: &Directory, model: &[usize]) {
+    fn assert_matches_model(directory: &Directory, model: &[usize]) {
         assert_eq!(directory.len(), model.len());
         assert_eq!(numbers(directory), model);
-        assert!(directory.blocks.iter().all(|block| (1..=BLOCK_MAX).contains(&block.len())));
+        assert!(directory.blocks.iter().all(|block| (1..=BLOCK_LEN_MAX).contains(&block.len())));
     }
 
     /// Returns the addresses of all chunk pointers.
@@ -237,24 +237,24 @@ mod tests {
         let mut total_moved = 0;
         for at_front in [false, true] {
             let (mut directory, mut previous) = (Directory::default(), Vec::new());
-            for number in 0..5 * BLOCK_MAX {
+            for number in 0..5 * BLOCK_LEN_MAX {
                 if at_front {
                     directory.push_front(chunk(number));
                 } else {
                     directory.push_back(chunk(number));
                 }
                 let mut after = addresses(&directory);
-                let new = if at_front { 0 } else { number };
-                let pushed = after.remove(new);
+                let pushed_index = if at_front { 0 } else { number };
+                let pushed = after.remove(pushed_index);
                 let moved = previous.iter().zip(&after).filter(|(old, new)| old != new).count();
-                assert!(moved <= BLOCK_MAX, "{moved} moved for number {number}");
+                assert!(moved <= BLOCK_LEN_MAX, "{moved} moved for number {number}");
                 total_moved += moved;
-                after.insert(new, pushed);
+                after.insert(pushed_index, pushed);
                 previous = after;
             }
         }
         // Pushing at the back moves nothing if the allocator grows the block in place.
-        assert!(total_moved > BLOCK_MAX, "the test observes moves");
+        assert!(total_moved > BLOCK_LEN_MAX, "the test observes moves");
     }
 
     #[test]
@@ -274,18 +274,18 @@ mod tests {
                 let end = (index + rng.below(900)).min(model.len());
                 let removed = directory.take(index.min(end)..end);
                 assert_eq!(numbers(&removed), model.drain(index.min(end)..end).collect::<Vec<_>>());
-                check(&directory, &model);
+                assert_matches_model(&directory, &model);
             }
         }
-        check(&directory, &model);
-        assert!(directory.blocks.len() < 4 * model.len().div_ceil(BLOCK_MAX) + 4);
+        assert_matches_model(&directory, &model);
+        assert!(directory.blocks.len() < 4 * model.len().div_ceil(BLOCK_LEN_MAX) + 4);
         while !model.is_empty() {
             let index = rng.below(model.len());
             assert!(directory.get(index).is_some());
             directory.remove(index);
             model.remove(index);
         }
-        check(&directory, &model);
+        assert_matches_model(&directory, &model);
         assert!(directory.get(0).is_none() && directory.blocks.is_empty());
     }
 }

@@ -1,6 +1,7 @@
 //! The list type.
 //!
-//! A short list is one [`Chunk`] of packed elements, and a long one is a [`Chain`] of chunks.
+//! A short list is a listpack: one [`Chunk`] of encoded ("packed") elements. A long one is a
+//! quicklist: a [`Chain`] of chunks.
 //! Pushing and popping at either end takes constant time. Other operations scan from the nearer
 //! end, first over chunks and then within one.
 //!
@@ -84,13 +85,13 @@ pub struct List {
 
 #[derive(Clone, Debug)]
 enum Repr {
-    Packed(Chunk),
-    Chain(Box<Chain>),
+    Listpack(Chunk),
+    Quicklist(Box<Chain>),
 }
 
 impl Default for List {
     fn default() -> Self {
-        List { repr: Repr::Packed(Chunk::default()) }
+        List { repr: Repr::Listpack(Chunk::default()) }
     }
 }
 
@@ -98,8 +99,8 @@ impl List {
     #[inline]
     pub fn len(&self) -> usize {
         match &self.repr {
-            Repr::Packed(chunk) => chunk.len(),
-            Repr::Chain(chain) => chain.len(),
+            Repr::Listpack(chunk) => chunk.len(),
+            Repr::Quicklist(chain) => chain.len(),
         }
     }
 
@@ -110,8 +111,12 @@ impl List {
 
     /// Converts to a quicklist if adding `texts` will exceed the limit. As in Redis, only their raw
     /// lengths count.
-    pub fn prepare_for<'a>(&mut self, texts: impl Iterator<Item = &'a [u8]>, limits: ListLimits) {
-        let Repr::Packed(chunk) = &self.repr else { return };
+    pub fn convert_for_elements<'a>(
+        &mut self,
+        texts: impl Iterator<Item = &'a [u8]>,
+        limits: ListLimits,
+    ) {
+        let Repr::Listpack(chunk) = &self.repr else { return };
         let start = (chunk.byte_len() + LISTPACK_OVERHEAD_BYTES, chunk.len());
         let (bytes, elements) =
             texts.fold(start, |(bytes, count), text| (bytes + text.len(), count + 1));
@@ -121,17 +126,17 @@ impl List {
     }
 
     /// Converts back to a listpack if removals have made the list small enough.
-    pub fn compact_if_small(&mut self, limits: ListLimits) {
-        let Repr::Chain(chain) = &self.repr else { return };
+    pub fn convert_to_listpack_if_small(&mut self, limits: ListLimits) {
+        let Repr::Quicklist(chain) = &self.repr else { return };
         if limits.allow_listpack(chain.byte_len() + LISTPACK_OVERHEAD_BYTES, chain.len()) {
-            self.repr = Repr::Packed(chain.to_chunk());
+            self.repr = Repr::Listpack(chain.to_chunk());
         }
     }
 
     /// Converts to a quicklist. Also used to restore the encoding from a snapshot.
     pub fn convert_to_quicklist(&mut self) {
-        if let Repr::Packed(chunk) = &mut self.repr {
-            self.repr = Repr::Chain(Box::new(Chain::from_chunk(core::mem::take(chunk))));
+        if let Repr::Listpack(chunk) = &mut self.repr {
+            self.repr = Repr::Quicklist(Box::new(Chain::from_chunk(core::mem::take(chunk))));
         }
     }
 
@@ -139,21 +144,21 @@ impl List {
     pub fn push(&mut self, end: End, text: &[u8]) {
         let element = Encoded::from_bytes(text);
         match (&mut self.repr, end) {
-            (Repr::Packed(chunk), End::Front) => chunk.push_front(&element),
-            (Repr::Packed(chunk), End::Back) => chunk.push_back(&element),
-            (Repr::Chain(chain), End::Front) => chain.push_front(&element),
-            (Repr::Chain(chain), End::Back) => chain.push_back(&element),
+            (Repr::Listpack(chunk), End::Front) => chunk.push_front(&element),
+            (Repr::Listpack(chunk), End::Back) => chunk.push_back(&element),
+            (Repr::Quicklist(chain), End::Front) => chain.push_front(&element),
+            (Repr::Quicklist(chain), End::Back) => chain.push_back(&element),
         }
     }
 
     /// Appends `count` elements in canonical listpack encoding, including their trailing sizes.
     pub fn append_packed(&mut self, packed: &[u8], count: usize) {
         match &mut self.repr {
-            Repr::Packed(chunk) => chunk.append_packed(packed, count),
-            Repr::Chain(chain) if count == 1 || packed.len() <= CHUNK_BYTES => {
+            Repr::Listpack(chunk) => chunk.append_packed(packed, count),
+            Repr::Quicklist(chain) if count == 1 || packed.len() <= CHUNK_BYTES => {
                 chain.append_packed(packed, count);
             }
-            Repr::Chain(chain) => {
+            Repr::Quicklist(chain) => {
                 let chunk = Chunk::from_packed(packed, count);
                 let elements = chunk.offsets(0).map(|offset| Encoded::new(chunk.read(offset)));
                 elements.for_each(|element| chain.push_back(&element));
@@ -163,14 +168,14 @@ impl List {
 
     /// Iterates over the listpack-encoded elements from `index` on, in runs of arbitrary length.
     /// Yields the bytes and element count of each run.
-    pub fn packed(&self, index: usize) -> impl Iterator<Item = (&[u8], usize)> {
+    pub fn packed_runs(&self, index: usize) -> impl Iterator<Item = (&[u8], usize)> {
         let position = match &self.repr {
-            Repr::Chain(chain) if index < chain.len() => chain.seek(index),
+            Repr::Quicklist(chain) if index < chain.len() => chain.seek(index),
             _ => ChainPosition { chunk: 0, index: index.min(self.len()) },
         };
-        let mut skipped = Some(position.index);
+        let mut start_index = Some(position.index);
         self.chunks().skip(position.chunk).map(move |chunk| {
-            let first = skipped.take().unwrap_or(0);
+            let first = start_index.take().unwrap_or(0);
             (chunk.packed(first), chunk.len() - first)
         })
     }
@@ -184,8 +189,8 @@ impl List {
     pub fn replace(&mut self, index: usize, text: &[u8]) {
         let element = Encoded::from_bytes(text);
         match &mut self.repr {
-            Repr::Packed(chunk) => chunk.replace(chunk.seek(index), &element),
-            Repr::Chain(chain) => chain.replace(index, &element),
+            Repr::Listpack(chunk) => chunk.replace(chunk.seek(index), &element),
+            Repr::Quicklist(chain) => chain.replace(index, &element),
         }
     }
 
@@ -196,8 +201,8 @@ impl List {
         }
         let element = Encoded::from_bytes(text);
         match &mut self.repr {
-            Repr::Packed(chunk) => chunk.insert(chunk.seek(index), &element),
-            Repr::Chain(chain) => chain.insert(index, &element),
+            Repr::Listpack(chunk) => chunk.insert(chunk.seek(index), &element),
+            Repr::Quicklist(chain) => chain.insert(index, &element),
         }
     }
 
@@ -208,11 +213,11 @@ impl List {
             return RemovedChunks::default();
         }
         match &mut self.repr {
-            Repr::Packed(chunk) => {
+            Repr::Listpack(chunk) => {
                 chunk.remove(index, count);
                 RemovedChunks::default()
             }
-            Repr::Chain(chain) => chain.remove(index, count),
+            Repr::Quicklist(chain) => chain.remove(index, count),
         }
     }
 
@@ -221,10 +226,10 @@ impl List {
     pub fn remove_equal(&mut self, text: &[u8], limit: usize, from: End) -> (usize, RemovedChunks) {
         let (element, backwards) = (Encoded::from_bytes(text), from == End::Back);
         match &mut self.repr {
-            Repr::Packed(chunk) => {
+            Repr::Listpack(chunk) => {
                 (chunk.remove_equal(&element, limit, backwards).1, RemovedChunks::default())
             }
-            Repr::Chain(chain) => chain.remove_equal(&element, limit, backwards),
+            Repr::Quicklist(chain) => chain.remove_equal(&element, limit, backwards),
         }
     }
 
@@ -236,20 +241,20 @@ impl List {
     /// Iterates over up to `count` elements starting at `index`.
     pub fn range(&self, index: usize, count: usize) -> impl Iterator<Item = Element<'_>> {
         let position = match &self.repr {
-            Repr::Chain(chain) if index < chain.len() => chain.seek(index),
+            Repr::Quicklist(chain) if index < chain.len() => chain.seek(index),
             _ => ChainPosition { chunk: 0, index: index.min(self.len()) },
         };
         let count = count.min(self.len().saturating_sub(index));
-        let mut skipped = Some(position.index);
+        let mut start_index = Some(position.index);
         let elements = self.chunks().skip(position.chunk).flat_map(move |chunk| {
-            let first = skipped.take().unwrap_or(0);
+            let first = start_index.take().unwrap_or(0);
             chunk.offsets(first).map(|offset| chunk.read(offset))
         });
         elements.take(count)
     }
 
     /// All elements from the last to the first.
-    pub fn backwards(&self) -> impl Iterator<Item = Element<'_>> {
+    pub fn iter_backwards(&self) -> impl Iterator<Item = Element<'_>> {
         let chunks = self.chunks().rev();
         chunks.flat_map(|chunk| chunk.offsets_backwards().map(|offset| chunk.read(offset)))
     }
@@ -275,39 +280,39 @@ impl List {
 
     pub fn encoding(&self) -> Encoding {
         match &self.repr {
-            Repr::Packed(_) => Encoding::Listpack,
-            Repr::Chain(_) => Encoding::Quicklist,
+            Repr::Listpack(_) => Encoding::Listpack,
+            Repr::Quicklist(_) => Encoding::Quicklist,
         }
     }
 
     /// Estimates the memory used, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let heap = match &self.repr {
-            Repr::Packed(chunk) => chunk.heap_bytes(),
-            Repr::Chain(chain) => size_of::<Chain>() + chain.heap_bytes(),
+            Repr::Listpack(chunk) => chunk.heap_bytes(),
+            Repr::Quicklist(chain) => size_of::<Chain>() + chain.heap_bytes(),
         };
         size_of::<List>() + heap
     }
 
     pub fn allocation_count(&self) -> usize {
         match &self.repr {
-            Repr::Packed(_) => 1,
-            Repr::Chain(chain) => chain.allocation_count(),
+            Repr::Listpack(_) => 1,
+            Repr::Quicklist(chain) => chain.allocation_count(),
         }
     }
 
     /// Returns the encoded size of all elements, including their trailing sizes.
     pub fn byte_len(&self) -> usize {
         match &self.repr {
-            Repr::Packed(chunk) => chunk.byte_len(),
-            Repr::Chain(chain) => chain.byte_len(),
+            Repr::Listpack(chunk) => chunk.byte_len(),
+            Repr::Quicklist(chain) => chain.byte_len(),
         }
     }
 
     fn chunks(&self) -> impl DoubleEndedIterator<Item = &Chunk> {
         let (packed, chain) = match &self.repr {
-            Repr::Packed(chunk) => (Some(chunk), None),
-            Repr::Chain(chain) => (None, Some(chain)),
+            Repr::Listpack(chunk) => (Some(chunk), None),
+            Repr::Quicklist(chain) => (None, Some(chain)),
         };
         packed.into_iter().chain(chain.into_iter().flat_map(|chain| chain.chunks()))
     }

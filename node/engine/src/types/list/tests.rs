@@ -17,7 +17,7 @@ enum Step {
     RemoveEqual(Vec<u8>, usize, End),
 }
 
-/// From one byte to more than a chunk, and often the same.
+/// Generates elements from one byte to more than a chunk in size, with many duplicates.
 fn text() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         10 => (0u8..4).prop_map(|n| format!("{n}").into_bytes()),
@@ -98,12 +98,12 @@ proptest! {
             }
             match &step {
                 Step::Push(_, text) | Step::Insert(_, text) | Step::Replace(_, text) => {
-                    list.prepare_for([&text[..]].into_iter(), limits);
+                    list.convert_for_elements([&text[..]].into_iter(), limits);
                 }
                 Step::Remove(..) | Step::RemoveEqual(..) => {}
             }
             apply(&mut list, &mut model, step);
-            list.compact_if_small(limits);
+            list.convert_to_listpack_if_small(limits);
             prop_assert_eq!(list.len(), model.len());
         }
         prop_assert_eq!(elements(&snapshot.0), snapshot.1);
@@ -112,7 +112,7 @@ proptest! {
             prop_assert_eq!(list.get(index), Some(Element::from_bytes(text)));
         }
         prop_assert_eq!(list.get(model.len()), None);
-        prop_assert!(list.backwards().eq(model.iter().rev().map(|text| Element::from_bytes(text))));
+        prop_assert!(list.iter_backwards().eq(model.iter().rev().map(|text| Element::from_bytes(text))));
         let middle = model.len() / 3;
         let part: Vec<_> = list.range(middle, 7).map(Element::to_vec).collect();
         prop_assert_eq!(&part[..], &model[middle..model.len().min(middle + 7)]);
@@ -127,12 +127,12 @@ fn limits_determine_encoding() {
         let mut list = List::default();
         let text = alloc::vec![b'x'; len];
         for _ in 0..count {
-            list.prepare_for([&text[..]].into_iter(), limits);
+            list.convert_for_elements([&text[..]].into_iter(), limits);
             list.push(End::Back, &text);
         }
         let grown = list.encoding();
         drop(list.remove(0, count / 2 + 1));
-        list.compact_if_small(limits);
+        list.convert_to_listpack_if_small(limits);
         (grown, list.encoding())
     };
     for (node_size, count, len, expected) in [

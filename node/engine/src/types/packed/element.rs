@@ -9,7 +9,7 @@
 //! 11110001 i16 │ 11110010 i24 │ 11110011 i32 │ 11110100 i64      (little-endian)
 //! ```
 //!
-//! These are Redis's listpack encodings, so snapshots can copy compact collections without
+//! These are Redis's listpack encodings, so snapshots can copy small collections without
 //! re-encoding, and size limits mean the same number of bytes as in Redis. Text that is a canonical
 //! integer is always stored as an integer. Equal elements therefore have equal encodings and can be
 //! compared as bytes.
@@ -55,8 +55,8 @@ impl<'a> Element<'a> {
     }
 }
 
-/// An encoded element, ready to be written or compared: a header (which contains an integer's
-/// value) and the string bytes.
+/// An encoded element, ready to be written or compared: a header (`head`, which contains an
+/// integer's value) and the string bytes (`tail`).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Encoded<'a> {
     head: [u8; 9],
@@ -225,13 +225,13 @@ pub(in crate::types) fn decode_first(buf: &[u8]) -> (Element<'_>, usize) {
         0x80..0xc0 => payload(1),
         head @ 0xc0..0xe0 => {
             let high = u64::from(head & 0x1f) << 8;
-            Element::Integer(signed(high | u64::from(buf[1]), 13))
+            Element::Integer(sign_extend(high | u64::from(buf[1]), 13))
         }
         0xe0..0xf0 => payload(2),
         0xf0 => payload(5),
         _ => {
             let le_bytes = &buf[1..size];
-            Element::Integer(signed(little_endian(le_bytes), le_bytes.len() as u32 * 8))
+            Element::Integer(sign_extend(little_endian(le_bytes), le_bytes.len() as u32 * 8))
         }
     };
     (element, size)
@@ -244,7 +244,7 @@ fn little_endian(bytes: &[u8]) -> u64 {
 
 /// The lowest `bits` of `value` as a signed integer.
 #[inline]
-fn signed(value: u64, bits: u32) -> i64 {
+fn sign_extend(value: u64, bits: u32) -> i64 {
     let unused = 64 - bits;
     (value << unused) as i64 >> unused
 }

@@ -1,4 +1,4 @@
-//! A short sequence of entries in one buffer: the compact encoding of hashes and sets.
+//! A short sequence of entries in one buffer: the `listpack` encoding of hashes and sets.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -35,7 +35,7 @@ impl<const WIDTH: usize> Entries<WIDTH> {
 
     /// The elements of an entry that [`Entries::find`] found.
     #[inline]
-    pub fn at(&self, range: Range<usize>) -> [Element<'_>; WIDTH] {
+    pub fn decode(&self, range: Range<usize>) -> [Element<'_>; WIDTH] {
         decode_entry(&self.bytes[range])
     }
 
@@ -85,8 +85,8 @@ impl<const WIDTH: usize> Entries<WIDTH> {
     /// Replaces what follows the key of an entry that [`Entries::find`] found.
     pub fn replace(&mut self, range: Range<usize>, value: &Encoded<'_>) {
         let key_size = element::size_of_first(&self.bytes[range.clone()]);
-        let buf = range.start + key_size..range.end;
-        value.write(buffer::resize_range(&mut self.bytes, buf, value.len()));
+        let value_range = range.start + key_size..range.end;
+        value.write(buffer::resize_range(&mut self.bytes, value_range, value.len()));
     }
 
     /// Removes an entry that [`Entries::find`] found and replaces it with the last one.
@@ -100,9 +100,9 @@ impl<const WIDTH: usize> Entries<WIDTH> {
             }
             last = end;
         }
-        let moved = self.bytes.len() - last;
-        self.bytes[range.start..].rotate_right(moved);
-        let gap = range.start + moved..range.start + moved + size;
+        let last_entry_size = self.bytes.len() - last;
+        self.bytes[range.start..].rotate_right(last_entry_size);
+        let gap = range.start + last_entry_size..range.start + last_entry_size + size;
         buffer::resize_range(&mut self.bytes, gap, 0);
         self.count -= 1;
     }

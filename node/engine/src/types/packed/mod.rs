@@ -1,5 +1,5 @@
-//! Elements packed into byte buffers, the building block of small collections, list nodes and table
-//! records.
+//! Elements in Redis's listpack encoding, packed into byte buffers: the building block of small
+//! collections, list nodes and table records.
 
 pub(in crate::types) mod buffer;
 pub(in crate::types) mod element;

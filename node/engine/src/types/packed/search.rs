@@ -30,7 +30,7 @@ pub(super) fn find<const WIDTH: usize>(bytes: &[u8], key: &Encoded<'_>) -> Optio
                 break;
             }
             let end = offset + shape.size;
-            if may_match && needle.may_begin(&bytes[offset..]) && key.is_prefix_of(entry) {
+            if may_match && needle.may_be_prefix_of(&bytes[offset..]) && key.is_prefix_of(entry) {
                 return Some(offset..end);
             }
             offset = end;
@@ -69,9 +69,12 @@ impl<const WIDTH: usize> Shape<WIDTH> {
 
 /// A prefilter made of the last eight bytes of an encoded key, because keys often share a prefix.
 struct Needle {
+    /// The key's first byte.
     head: u8,
+    /// Offset of `word` within the encoded key.
     offset: usize,
     word: u64,
+    /// Selects the bytes of `word` that belong to a key shorter than eight bytes.
     mask: u64,
 }
 
@@ -97,7 +100,7 @@ impl Needle {
 
     /// Returns false if `bytes` cannot start with the key.
     #[inline]
-    fn may_begin(&self, bytes: &[u8]) -> bool {
+    fn may_be_prefix_of(&self, bytes: &[u8]) -> bool {
         match bytes.get(self.offset..).and_then(<[u8]>::first_chunk) {
             Some(word) => u64::from_le_bytes(*word) & self.mask == self.word,
             // Too close to the end of the buffer to load a word, so do the full comparison.

@@ -1,9 +1,10 @@
-//! A view of the unexpired members of a set.
+//! A view of the unexpired members of a set. A member's *deadline* is its expiration time in
+//! milliseconds since the Unix epoch.
 
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::large::SetTable;
+use super::set_table::SetTable;
 use super::{Repr, Set};
 use crate::types::packed::{Element, Encoded};
 
@@ -25,7 +26,8 @@ impl<'a> Members<'a> {
 
     #[inline]
     pub fn len(self) -> usize {
-        self.set.len() - self.timed().map_or(0, |large| large.count_expired(self.now_ms))
+        self.set.len()
+            - self.table_with_ttls().map_or(0, |set_table| set_table.count_expired(self.now_ms))
     }
 
     /// Whether all have expired.
@@ -40,7 +42,7 @@ impl<'a> Members<'a> {
 
     #[inline]
     pub fn contains_element(self, member: Element<'_>) -> bool {
-        match self.timed() {
+        match self.table_with_ttls() {
             None => self.set.contains_element(member),
             Some(_) => self.deadline_ms(member).is_some(),
         }
@@ -48,21 +50,22 @@ impl<'a> Members<'a> {
 
     /// Returns a member's expiration time. The outer `None` means it is missing or expired.
     pub fn deadline_ms(self, member: Element<'_>) -> Option<Option<u64>> {
-        let Some(large) = self.timed() else {
+        let Some(set_table) = self.table_with_ttls() else {
             return self.set.contains_element(member).then_some(None);
         };
-        let position = large.table.find(&Encoded::new(member))?;
-        self.is_live(large, position).then(|| large.deadline_ms(position))
+        let position = set_table.table.find(&Encoded::new(member))?;
+        self.is_live(set_table, position).then(|| set_table.deadline_ms(position))
     }
 
     /// Returns whether `member` is present and has a TTL.
-    pub fn expires(self, member: &[u8]) -> bool {
+    pub fn has_ttl(self, member: &[u8]) -> bool {
         self.deadline_ms(Element::from_bytes(member)).flatten().is_some()
     }
 
     pub fn iter(self) -> impl Iterator<Item = Element<'a>> {
         let with_expired = self.table_with_expired();
-        let live = move |position| with_expired.is_none_or(|large| self.is_live(large, position));
+        let live =
+            move |position| with_expired.is_none_or(|set_table| self.is_live(set_table, position));
         self.set
             .iter()
             .enumerate()
@@ -71,22 +74,22 @@ impl<'a> Members<'a> {
     }
 
     /// Iterates over a range of storage positions, skipping expired members.
-    pub fn between(self, positions: Range<usize>) -> impl Iterator<Item = Element<'a>> {
+    pub fn in_range(self, positions: Range<usize>) -> impl Iterator<Item = Element<'a>> {
         let with_expired = self.table_with_expired();
         self.set.members_at(positions.filter(move |position| {
-            with_expired.is_none_or(|large| self.is_live(large, *position))
+            with_expired.is_none_or(|set_table| self.is_live(set_table, *position))
         }))
     }
 
     /// Returns the members at the given indexes, each of which must be below [`Members::len`].
-    pub fn at(
+    pub fn at_indexes(
         self,
         indexes: impl Iterator<Item = usize> + 'a,
     ) -> impl Iterator<Item = Element<'a>> {
         let positions: Vec<usize> = match self.table_with_expired() {
             None => Vec::new(),
-            Some(large) => {
-                (0..self.set.len()).filter(|position| self.is_live(large, *position)).collect()
+            Some(set_table) => {
+                (0..self.set.len()).filter(|position| self.is_live(set_table, *position)).collect()
             }
         };
         self.set
@@ -95,19 +98,20 @@ impl<'a> Members<'a> {
 
     /// Returns the table if any member has a TTL.
     #[inline]
-    fn timed(self) -> Option<&'a SetTable> {
+    fn table_with_ttls(self) -> Option<&'a SetTable> {
         match &self.set.repr {
-            Repr::Table(large) if large.is_timed() => Some(large),
+            Repr::Table(set_table) if set_table.is_timed() => Some(set_table),
             _ => None,
         }
     }
 
     /// Returns the table if any member has expired.
     fn table_with_expired(self) -> Option<&'a SetTable> {
-        self.timed().filter(|large| large.earliest_ms().is_some_and(|at_ms| at_ms <= self.now_ms))
+        self.table_with_ttls()
+            .filter(|set_table| set_table.earliest_ms().is_some_and(|at_ms| at_ms <= self.now_ms))
     }
 
-    fn is_live(self, large: &SetTable, position: usize) -> bool {
-        large.deadline_ms(position).is_none_or(|at_ms| at_ms > self.now_ms)
+    fn is_live(self, set_table: &SetTable, position: usize) -> bool {
+        set_table.deadline_ms(position).is_none_or(|at_ms| at_ms > self.now_ms)
     }
 }

@@ -1,16 +1,18 @@
 //! The set type: unique members in insertion order.
 //!
-//! A small set of integers is a vector, and any other small set is one buffer of packed members;
-//! both are searched linearly. A larger set is a [`Table`](super::table::Table). All three keep the
-//! same order: a new member is appended, and a removed one is replaced by the last. The order
-//! therefore depends only on the history, and inserting in iteration order reproduces it.
+//! A small set of integers is a vector (`intset`), and any other small set is one buffer of encoded
+//! members (`listpack`); both are searched linearly. A larger set is a
+//! [`Table`](super::table::Table). All three keep the same order: a new member is appended, and a
+//! removed one is replaced by the last. The order therefore depends only on the history, and
+//! inserting in iteration order reproduces it.
 //!
-//! A set with member TTLs is always a table plus an expiry index, so other sets pay nothing for the
-//! feature. The set has no clock; callers pass the time to [`Set::at`].
+//! A set with member TTLs is called *timed*. It is always a table plus an expiry index, so other
+//! sets pay nothing for the feature. A member's *deadline* is its expiration time in milliseconds
+//! since the Unix epoch. The set has no clock; callers pass the time to [`Set::at`].
 
 mod integers;
-mod large;
 mod members;
+mod set_table;
 #[cfg(test)]
 mod tests;
 
@@ -18,7 +20,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use self::integers::Integers;
-use self::large::SetTable;
+use self::set_table::SetTable;
 use super::encoding::Encoding;
 use super::packed::{Element, Encoded, Entries};
 use super::table::LookupPrefetch;
@@ -44,8 +46,8 @@ impl SetLimits {
     pub fn new(settings: &Settings, hasher: &KeyHasher) -> Self {
         SetLimits {
             integers_max: settings.set_intset_entries as usize,
-            entries_max: settings.set_compact_entries as usize,
-            value_bytes_max: settings.set_compact_value as usize,
+            entries_max: settings.set_listpack_entries as usize,
+            value_bytes_max: settings.set_listpack_value as usize,
             seed: hasher.seed(),
         }
     }
@@ -60,7 +62,7 @@ pub struct Set {
 #[derive(Clone, Debug)]
 enum Repr {
     Integers(Integers),
-    Compact(Entries<1>),
+    Listpack(Entries<1>),
     Table(Box<SetTable>),
 }
 
@@ -76,7 +78,7 @@ impl Set {
     #[must_use]
     pub fn snapshot_copy(&self) -> Set {
         let repr = match &self.repr {
-            Repr::Table(large) => Repr::Table(Box::new(large.snapshot_copy())),
+            Repr::Table(set_table) => Repr::Table(Box::new(set_table.snapshot_copy())),
             small => small.clone(),
         };
         Set { repr }
@@ -87,8 +89,8 @@ impl Set {
     pub fn len(&self) -> usize {
         match &self.repr {
             Repr::Integers(integers) => integers.len(),
-            Repr::Compact(entries) => entries.len(),
-            Repr::Table(large) => large.table.len(),
+            Repr::Listpack(entries) => entries.len(),
+            Repr::Table(set_table) => set_table.table.len(),
         }
     }
 
@@ -116,18 +118,18 @@ impl Set {
                 Element::Integer(value) => integers.contains(value),
                 Element::Bytes(_) => false,
             },
-            Repr::Compact(entries) => entries.find(&Encoded::new(member)).is_some(),
-            Repr::Table(large) => large.table.find(&Encoded::new(member)).is_some(),
+            Repr::Listpack(entries) => entries.find(&Encoded::new(member)).is_some(),
+            Repr::Table(set_table) => set_table.table.find(&Encoded::new(member)).is_some(),
         }
     }
 
-    /// Returns the member at `index`, which must be below `len()`. This scans a compact set, so use
+    /// Returns the member at `index`, which must be below `len()`. This scans a listpack, so use
     /// [`Set::members_at`] for many indexes.
     pub fn member(&self, index: usize) -> Element<'_> {
         let [member] = match &self.repr {
             Repr::Integers(integers) => [Element::Integer(integers.get(index))],
-            Repr::Compact(entries) => entries.at(entries.range_of(index)),
-            Repr::Table(large) => large.table.get(index),
+            Repr::Listpack(entries) => entries.decode(entries.range_of(index)),
+            Repr::Table(set_table) => set_table.table.get(index),
         };
         member
     }
@@ -138,7 +140,7 @@ impl Set {
         indexes: impl Iterator<Item = usize> + 'a,
     ) -> impl Iterator<Item = Element<'a>> {
         let collected: Vec<_> = match &self.repr {
-            Repr::Compact(_) => self.iter().collect(),
+            Repr::Listpack(_) => self.iter().collect(),
             Repr::Integers(_) | Repr::Table(_) => Vec::new(),
         };
         indexes
@@ -147,18 +149,18 @@ impl Set {
 
     /// Adds a member; true if it is new.
     pub fn insert(&mut self, member: Element<'_>, limits: &SetLimits) -> bool {
-        if let Repr::Table(large) = &mut self.repr
-            && large.encoding == Encoding::Hashtable
+        if let Repr::Table(set_table) = &mut self.repr
+            && set_table.encoding == Encoding::Hashtable
         {
             let encoded = Encoded::new(member);
-            let Err(hash) = large.table.locate(&encoded) else { return false };
-            large.table.push_hashed(hash, &[encoded]);
+            let Err(hash) = set_table.table.locate(&encoded) else { return false };
+            set_table.table.push_hashed(hash, &[encoded]);
             return true;
         }
         if self.contains_element(member) {
             return false;
         }
-        self.convert_for(member, limits);
+        self.convert_for_member(member, limits);
         let encoded = Encoded::new(member);
         match &mut self.repr {
             Repr::Integers(integers) => {
@@ -167,16 +169,16 @@ impl Set {
                 };
                 integers.push(value);
             }
-            Repr::Compact(entries) => entries.push(&[encoded]),
-            Repr::Table(large) => large.table.push(&[encoded]),
+            Repr::Listpack(entries) => entries.push(&[encoded]),
+            Repr::Table(set_table) => set_table.table.push(&[encoded]),
         }
         true
     }
 
     /// Appends a member, for loading. Returns false for a duplicate, which a listpack does not
     /// detect.
-    pub fn append(&mut self, member: Element<'_>, limits: &SetLimits) -> bool {
-        if let Repr::Compact(entries) = &mut self.repr {
+    pub fn append_unchecked(&mut self, member: Element<'_>, limits: &SetLimits) -> bool {
+        if let Repr::Listpack(entries) = &mut self.repr {
             entries.push(&[Encoded::new(member)]);
             return true;
         }
@@ -187,8 +189,8 @@ impl Set {
     pub fn reserve(&mut self, members: usize, bytes: usize) {
         match &mut self.repr {
             Repr::Integers(_) => {}
-            Repr::Compact(entries) => entries.reserve(bytes),
-            Repr::Table(large) => large.table.reserve(members),
+            Repr::Listpack(entries) => entries.reserve(bytes),
+            Repr::Table(set_table) => set_table.table.reserve(members),
         }
     }
 
@@ -201,13 +203,13 @@ impl Set {
                 let Some(index) = integers.find(value) else { return false };
                 integers.swap_remove(index);
             }
-            Repr::Compact(entries) => {
+            Repr::Listpack(entries) => {
                 let Some(range) = entries.find(&Encoded::new(member)) else { return false };
                 entries.swap_remove(range);
             }
-            Repr::Table(large) => {
-                let Some(index) = large.table.find(&Encoded::new(member)) else { return false };
-                large.swap_remove(index);
+            Repr::Table(set_table) => {
+                let Some(index) = set_table.table.find(&Encoded::new(member)) else { return false };
+                set_table.swap_remove(index);
             }
         }
         true
@@ -218,22 +220,22 @@ impl Set {
     pub fn swap_remove(&mut self, index: usize) {
         match &mut self.repr {
             Repr::Integers(integers) => integers.swap_remove(index),
-            Repr::Compact(entries) => entries.swap_remove(entries.range_of(index)),
-            Repr::Table(large) => large.swap_remove(index),
+            Repr::Listpack(entries) => entries.swap_remove(entries.range_of(index)),
+            Repr::Table(set_table) => set_table.swap_remove(index),
         }
     }
 
     /// Returns whether any member has a TTL.
     #[inline]
     pub fn is_timed(&self) -> bool {
-        matches!(&self.repr, Repr::Table(large) if large.is_timed())
+        matches!(&self.repr, Repr::Table(set_table) if set_table.is_timed())
     }
 
     /// Returns the earliest expiration time of any member.
     #[inline]
     pub fn earliest_ms(&self) -> Option<u64> {
         match &self.repr {
-            Repr::Table(large) => large.earliest_ms(),
+            Repr::Table(set_table) => set_table.earliest_ms(),
             _ => None,
         }
     }
@@ -241,12 +243,12 @@ impl Set {
     /// Sets or clears the expiration time of an existing member.
     pub fn set_deadline(&mut self, member: &[u8], deadline_ms: Option<u64>, seed: [u8; 16]) {
         if deadline_ms.is_some() {
-            self.make_table(Encoding::Hashtable, seed);
+            self.convert_to_table(Encoding::Hashtable, seed);
         }
-        if let Repr::Table(large) = &mut self.repr
-            && let Some(index) = large.table.find(&Encoded::from_bytes(member))
+        if let Repr::Table(set_table) = &mut self.repr
+            && let Some(index) = set_table.table.find(&Encoded::from_bytes(member))
         {
-            large.set_deadline(index, deadline_ms);
+            set_table.set_deadline(index, deadline_ms);
         }
     }
 
@@ -259,14 +261,14 @@ impl Set {
 
     /// Returns the member with the earliest expiration time, if it has expired.
     pub fn first_expired(&self, now_ms: u64) -> Option<Vec<u8>> {
-        let Repr::Table(large) = &self.repr else { return None };
-        large.first_expired(now_ms)
+        let Repr::Table(set_table) = &self.repr else { return None };
+        set_table.first_expired(now_ms)
     }
 
     /// Removes up to `limit` expired members, earliest first, and returns their number.
     pub fn remove_expired(&mut self, now_ms: u64, limit: usize) -> usize {
         match &mut self.repr {
-            Repr::Table(large) => large.remove_expired(now_ms, limit),
+            Repr::Table(set_table) => set_table.remove_expired(now_ms, limit),
             _ => 0,
         }
     }
@@ -274,7 +276,7 @@ impl Set {
     /// Returns the member at `index`, expired or not, and its expiration time.
     pub fn record(&self, index: usize) -> (Element<'_>, Option<u64>) {
         match &self.repr {
-            Repr::Table(large) => (self.member(index), large.deadline_ms(index)),
+            Repr::Table(set_table) => (self.member(index), set_table.deadline_ms(index)),
             _ => (self.member(index), None),
         }
     }
@@ -286,22 +288,22 @@ impl Set {
 
     /// All members in order, expired or not.
     pub fn iter(&self) -> impl Iterator<Item = Element<'_>> {
-        let (integers, compact, table) = match &self.repr {
+        let (integers, listpack, table) = match &self.repr {
             Repr::Integers(integers) => (Some(integers.iter()), None, None),
-            Repr::Compact(entries) => (None, Some(entries.iter()), None),
-            Repr::Table(large) => (None, None, Some(large.table.iter())),
+            Repr::Listpack(entries) => (None, Some(entries.iter()), None),
+            Repr::Table(set_table) => (None, None, Some(set_table.table.iter())),
         };
         let integers = integers.into_iter().flatten().map(Element::Integer);
-        let compact = compact.into_iter().flatten();
+        let listpack = listpack.into_iter().flatten();
         let table = table.into_iter().flatten();
-        integers.chain(compact.chain(table).map(|[member]| member))
+        integers.chain(listpack.chain(table).map(|[member]| member))
     }
 
     pub fn encoding(&self) -> Encoding {
         match &self.repr {
             Repr::Integers(_) => Encoding::Intset,
-            Repr::Compact(_) => Encoding::Listpack,
-            Repr::Table(large) => large.encoding,
+            Repr::Listpack(_) => Encoding::Listpack,
+            Repr::Table(set_table) => set_table.encoding,
         }
     }
 
@@ -309,37 +311,37 @@ impl Set {
     /// that outgrew the limits and shrank again.
     pub fn convert_to(&mut self, encoding: Encoding, limits: &SetLimits) {
         match (encoding, self.encoding()) {
-            (Encoding::Listpack, Encoding::Intset) => self.make_compact(),
-            (Encoding::Hashtable, _) => self.make_table(Encoding::Hashtable, limits.seed),
+            (Encoding::Listpack, Encoding::Intset) => self.convert_to_listpack(),
+            (Encoding::Hashtable, _) => self.convert_to_table(Encoding::Hashtable, limits.seed),
             _ => {}
         }
     }
 
     /// Converts back to a listpack if the remaining members fit.
-    pub fn compact_if_small(&mut self, limits: &SetLimits) {
+    pub fn convert_to_listpack_if_small(&mut self, limits: &SetLimits) {
         let fits = |member: Element<'_>| member.len() <= limits.value_bytes_max;
         if self.encoding() == Encoding::Hashtable
             && !self.is_timed()
             && self.len() <= limits.entries_max
             && self.iter().all(fits)
         {
-            self.make_compact();
+            self.convert_to_listpack();
         }
     }
 
     /// Converts to a table up front if a request adds more members than the current encoding
-    /// allows.
-    pub fn prepare_for(&mut self, first: &[u8], added: usize, limits: &SetLimits) {
-        let starts_packed =
+    /// allows. `first` is the request's first member, and `added` its member count.
+    pub fn convert_for_request(&mut self, first: &[u8], added: usize, limits: &SetLimits) {
+        let starts_as_listpack =
             self.is_empty() && matches!(Element::from_bytes(first), Element::Bytes(_));
         let limit = match self.encoding() {
-            Encoding::Intset if starts_packed => limits.entries_max,
+            Encoding::Intset if starts_as_listpack => limits.entries_max,
             Encoding::Intset => limits.integers_max,
             Encoding::Listpack => limits.entries_max,
             _ => return,
         };
         if added > limit {
-            self.make_table(Encoding::Hashtable, limits.seed);
+            self.convert_to_table(Encoding::Hashtable, limits.seed);
         }
     }
 
@@ -347,8 +349,8 @@ impl Set {
     pub fn memory_bytes(&self) -> usize {
         let heap = match &self.repr {
             Repr::Integers(integers) => integers.heap_bytes(),
-            Repr::Compact(entries) => entries.heap_bytes(),
-            Repr::Table(large) => large.heap_bytes(),
+            Repr::Listpack(entries) => entries.heap_bytes(),
+            Repr::Table(set_table) => set_table.heap_bytes(),
         };
         size_of::<Set>() + heap
     }
@@ -358,8 +360,8 @@ impl Set {
     pub fn prefetch(&self) {
         match &self.repr {
             Repr::Integers(_) => {}
-            Repr::Compact(entries) => entries.prefetch(),
-            Repr::Table(large) => prefetch_whole(large.as_ref()),
+            Repr::Listpack(entries) => entries.prefetch(),
+            Repr::Table(set_table) => prefetch_whole(set_table.as_ref()),
         }
     }
 
@@ -367,7 +369,9 @@ impl Set {
     #[inline]
     pub(crate) fn begin_lookup(&self, member: &[u8]) -> Option<LookupPrefetch<'_>> {
         match &self.repr {
-            Repr::Table(large) => Some(large.table.begin_lookup(&Encoded::from_bytes(member))),
+            Repr::Table(set_table) => {
+                Some(set_table.table.begin_lookup(&Encoded::from_bytes(member)))
+            }
             _ => None,
         }
     }
@@ -375,31 +379,31 @@ impl Set {
     /// Estimates the number of allocations.
     pub fn allocation_count(&self) -> usize {
         match &self.repr {
-            Repr::Integers(_) | Repr::Compact(_) => 1,
-            Repr::Table(large) => large.allocation_count(),
+            Repr::Integers(_) | Repr::Listpack(_) => 1,
+            Repr::Table(set_table) => set_table.allocation_count(),
         }
     }
 
     /// Converts the encoding if a new member does not fit the current one.
-    fn convert_for(&mut self, member: Element<'_>, limits: &SetLimits) {
+    fn convert_for_member(&mut self, member: Element<'_>, limits: &SetLimits) {
         let len = self.len() + 1;
         let is_integer = matches!(member, Element::Integer(_));
-        let fits_compact = len <= limits.entries_max && member.len() <= limits.value_bytes_max;
+        let fits_listpack = len <= limits.entries_max && member.len() <= limits.value_bytes_max;
         match self.encoding() {
             Encoding::Intset if is_integer => {
                 if len > limits.integers_max {
-                    self.make_table(Encoding::Hashtable, limits.seed);
+                    self.convert_to_table(Encoding::Hashtable, limits.seed);
                 } else if len > LINEAR_SEARCH_MAX {
-                    self.make_table(Encoding::Intset, limits.seed);
+                    self.convert_to_table(Encoding::Intset, limits.seed);
                 }
             }
             Encoding::Intset
-                if fits_compact && self.longest_member_len() <= limits.value_bytes_max =>
+                if fits_listpack && self.longest_member_len() <= limits.value_bytes_max =>
             {
-                self.make_compact();
+                self.convert_to_listpack();
             }
-            Encoding::Listpack if fits_compact => {}
-            _ => self.make_table(Encoding::Hashtable, limits.seed),
+            Encoding::Listpack if fits_listpack => {}
+            _ => self.convert_to_table(Encoding::Hashtable, limits.seed),
         }
     }
 
@@ -408,23 +412,23 @@ impl Set {
         self.iter().map(Element::len).max().unwrap_or(0)
     }
 
-    fn make_compact(&mut self) {
+    fn convert_to_listpack(&mut self) {
         let mut entries = Entries::default();
         for member in self.iter() {
             entries.push(&[Encoded::new(member)]);
         }
-        self.repr = Repr::Compact(entries);
+        self.repr = Repr::Listpack(entries);
     }
 
-    fn make_table(&mut self, reported: Encoding, seed: [u8; 16]) {
-        if let Repr::Table(large) = &mut self.repr {
-            large.encoding = reported;
+    fn convert_to_table(&mut self, reported_encoding: Encoding, seed: [u8; 16]) {
+        if let Repr::Table(set_table) = &mut self.repr {
+            set_table.encoding = reported_encoding;
             return;
         }
-        let mut large = SetTable::new(seed, reported);
+        let mut set_table = SetTable::new(seed, reported_encoding);
         for member in self.iter() {
-            large.table.push(&[Encoded::new(member)]);
+            set_table.table.push(&[Encoded::new(member)]);
         }
-        self.repr = Repr::Table(Box::new(large));
+        self.repr = Repr::Table(Box::new(set_table));
     }
 }

@@ -50,9 +50,9 @@ fn members(set: &Set) -> Vec<Vec<u8>> {
 fn apply(set: &mut Set, model: &mut Vec<Vec<u8>>, step: Step) {
     match step {
         Step::Insert(member) => {
-            let new = !model.contains(&member);
-            assert_eq!(set.insert(Element::from_bytes(&member), &limits()), new);
-            if new {
+            let is_new = !model.contains(&member);
+            assert_eq!(set.insert(Element::from_bytes(&member), &limits()), is_new);
+            if is_new {
                 model.push(member);
             }
         }
@@ -142,7 +142,7 @@ fn limits_determine_encoding() {
         ("x", 33, Encoding::Hashtable),
     ] {
         let mut set = Set::default();
-        set.prepare_for(first.as_bytes(), added, &limits());
+        set.convert_for_request(first.as_bytes(), added, &limits());
         assert_eq!(set.encoding(), expected, "{first} and {added}");
     }
 }
@@ -180,17 +180,17 @@ fn member_ttls_follow_their_members() {
         model.iter().map(|(n, deadline)| (Element::Integer(*n), *deadline)).collect()
     };
     assert!(set.records().eq(records(&model)));
-    let live = |now: u64| {
-        let is_live = move |deadline: Option<u64>| deadline.is_none_or(|at_ms| at_ms > now);
+    let live = |now_ms: u64| {
+        let is_live = move |deadline: Option<u64>| deadline.is_none_or(|at_ms| at_ms > now_ms);
         records(&model).into_iter().filter(move |(_, at_ms)| is_live(*at_ms)).map(|(n, _)| n)
     };
-    for now in [0, 1, 25, 50] {
-        let view = set.at(now);
-        let expected: Vec<_> = live(now).collect();
+    for now_ms in [0, 1, 25, 50] {
+        let view = set.at(now_ms);
+        let expected: Vec<_> = live(now_ms).collect();
         assert_eq!((view.len(), view.is_empty()), (expected.len(), false));
         assert!(view.iter().eq(expected.iter().copied()));
-        assert!(view.between(0..set.len()).eq(expected.iter().copied()));
-        assert!(view.at([5, 0].into_iter()).eq([expected[5], expected[0]]));
+        assert!(view.in_range(0..set.len()).eq(expected.iter().copied()));
+        assert!(view.at_indexes([5, 0].into_iter()).eq([expected[5], expected[0]]));
         assert!(expected.iter().all(|member| view.contains_element(*member)));
     }
     let remaining = live(25).count();

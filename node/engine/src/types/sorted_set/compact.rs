@@ -1,4 +1,5 @@
-//! The representation of a small sorted set: one byte buffer in sorted order.
+//! The compact representation of a small sorted set, reported as `listpack`: one byte buffer in
+//! sorted order.
 //!
 //! ```text
 //! ┌───────────┬────────────┬─────────┐
@@ -18,7 +19,7 @@ use crate::types::packed::buffer;
 const HEADER_BYTES: usize = 9;
 
 /// The longest member that this form can hold, in bytes.
-pub const MEMBER_MAX: usize = 255;
+pub const MEMBER_BYTES_MAX: usize = 255;
 
 /// A small sorted set.
 #[derive(Clone, Debug, Default)]
@@ -58,12 +59,12 @@ impl Compact {
             }
             offset += HEADER_BYTES + member.len();
         }
-        let tail = offset..offset;
+        let insert_range = offset..offset;
         let header = sort_key.score.to_le_bytes();
         let length =
             u8::try_from(sort_key.member.len()).expect("compact members are at most 255 bytes");
         let element = header.into_iter().chain([length]).chain(sort_key.member.iter().copied());
-        self.bytes.splice(tail, element);
+        self.bytes.splice(insert_range, element);
         self.len += 1;
     }
 
@@ -100,10 +101,10 @@ impl Compact {
 
     /// Removes the elements of ranks `first..end`.
     pub fn remove_ranks(&mut self, first: usize, end: usize) {
-        let bytes = |ranks: usize| {
+        let offset_of_rank = |ranks: usize| {
             self.iter().take(ranks).map(|(member, _)| HEADER_BYTES + member.len()).sum::<usize>()
         };
-        let range = bytes(first)..bytes(end);
+        let range = offset_of_rank(first)..offset_of_rank(end);
         self.bytes.drain(range);
         self.len -= end - first;
     }

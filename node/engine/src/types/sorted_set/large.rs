@@ -88,7 +88,7 @@ impl LargeSortedSet {
     /// Rebuilds the set if it has shrunk far below its peak size, and returns the old storage.
     fn rebuild_if_sparse(&mut self) -> Option<Box<LargeSortedSet>> {
         let len = self.tree.len();
-        if len > REBUILD_LEN_MAX || self.members.slot_count() < 16 * REBUILD_LEN_MAX {
+        if len > REBUILD_LEN_MAX || self.members.record_count() < 16 * REBUILD_LEN_MAX {
             return None;
         }
         let mut rebuilt = LargeSortedSet::new(self.members.hasher().clone());

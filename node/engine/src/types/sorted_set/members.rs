@@ -35,10 +35,11 @@ pub struct MemberId(u32);
 pub struct Members {
     hasher: KeyHasher,
     records: Records,
+    /// The IDs of removed members, for reuse.
     free: Segments<MemberId>,
-    /// `2^bits` entries, each the number of a table.
+    /// `2^directory_bits` entries, each the number of a table.
     directory: Vec<u32>,
-    bits: u32,
+    directory_bits: u32,
     tables: Vec<Table>,
     /// Number of index entries moved by resizing and splitting.
     #[cfg(test)]
@@ -48,7 +49,7 @@ pub struct Members {
 #[derive(Clone, Debug)]
 struct Table {
     /// How many high bits of the hash all its entries share.
-    bits: u32,
+    prefix_bits: u32,
     ids: HashTable<MemberId>,
 }
 
@@ -59,8 +60,8 @@ impl Members {
             records: Records::default(),
             free: Segments::default(),
             directory: alloc::vec![0],
-            bits: 0,
-            tables: alloc::vec![Table { bits: 0, ids: HashTable::new() }],
+            directory_bits: 0,
+            tables: alloc::vec![Table { prefix_bits: 0, ids: HashTable::new() }],
             #[cfg(test)]
             moved: 0,
         }
@@ -102,7 +103,7 @@ impl Members {
         let id = self.store(bytes, score);
         let hash = self.hasher.hash(bytes);
         let mut table = self.table_of(hash);
-        while self.tables[table].ids.len() >= TABLE_LEN_MAX && self.tables[table].bits < 16 {
+        while self.tables[table].ids.len() >= TABLE_LEN_MAX && self.tables[table].prefix_bits < 16 {
             self.split(table);
             table = self.table_of(hash);
         }
@@ -131,8 +132,8 @@ impl Members {
         &self.hasher
     }
 
-    /// Returns the number of record slots, including free ones.
-    pub fn slot_count(&self) -> usize {
+    /// Returns the number of records, including vacant ones.
+    pub fn record_count(&self) -> usize {
         self.records.len()
     }
 
@@ -164,7 +165,7 @@ impl Members {
                 }
                 found.push(*id);
             }
-            match end_of(from, table.bits) {
+            match end_of_prefix(from, table.prefix_bits) {
                 Some(next) => from = next,
                 None => return (found, None),
             }
@@ -193,20 +194,20 @@ impl Members {
     }
 
     fn table_of(&self, hash: u64) -> usize {
-        self.directory[high_bits(hash, self.bits)] as usize
+        self.directory[high_bits(hash, self.directory_bits)] as usize
     }
 
     /// Splits a table by the next bit of the hash, doubling the directory if it has to.
     fn split(&mut self, table: usize) {
-        if self.tables[table].bits == self.bits {
+        if self.tables[table].prefix_bits == self.directory_bits {
             self.directory = self.directory.iter().flat_map(|entry| [*entry; 2]).collect();
-            self.bits += 1;
+            self.directory_bits += 1;
         }
         #[cfg(test)]
         {
             self.moved += self.tables[table].ids.len();
         }
-        let bits = self.tables[table].bits + 1;
+        let bits = self.tables[table].prefix_bits + 1;
         let Members { hasher, records, .. } = self;
         let (mut low, mut high) = (HashTable::new(), HashTable::new());
         for id in &self.tables[table].ids {
@@ -217,10 +218,10 @@ impl Members {
             });
         }
         let sibling = self.tables.len() as u32;
-        self.tables[table] = Table { bits, ids: low };
-        self.tables.push(Table { bits, ids: high });
+        self.tables[table] = Table { prefix_bits: bits, ids: low };
+        self.tables.push(Table { prefix_bits: bits, ids: high });
         for (index, entry) in self.directory.iter_mut().enumerate() {
-            if *entry as usize == table && (index >> (self.bits - bits)) & 1 == 1 {
+            if *entry as usize == table && (index >> (self.directory_bits - bits)) & 1 == 1 {
                 *entry = sibling;
             }
         }
@@ -248,7 +249,7 @@ fn high_bits(hash: u64, bits: u32) -> usize {
 }
 
 /// Returns the first hash after those that share their `bits` high bits with `hash`.
-fn end_of(hash: u64, bits: u32) -> Option<u64> {
+fn end_of_prefix(hash: u64, bits: u32) -> Option<u64> {
     if bits == 0 {
         return None;
     }

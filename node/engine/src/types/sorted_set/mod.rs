@@ -1,8 +1,9 @@
 //! Sorted sets: members with scores, ordered by score and then by the bytes of the member.
 //!
-//! A small set is one byte buffer ([`compact`]). A large one is a counted B+tree ([`tree`]) over
-//! members that are indexed by hash ([`members`]). Both have the same order, so they differ only in
-//! `OBJECT ENCODING` and memory usage.
+//! A small set is one byte buffer ([`compact`]), which `OBJECT ENCODING` reports as `listpack`. A
+//! large one is a counted B+tree ([`tree`]) over members that are indexed by hash ([`members`]),
+//! reported as `skiplist`. Both have the same order, so they differ only in that name and in memory
+//! usage.
 //!
 //! Invariant: a score is never NaN. Callers must reject NaN.
 
@@ -14,7 +15,7 @@ mod tree;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use compact::{Compact, MEMBER_MAX};
+use compact::{Compact, MEMBER_BYTES_MAX};
 use large::{FreedStorage, LargeSortedSet};
 use members::{MemberId, Members};
 use tree::{Element, SortKey};
@@ -23,7 +24,7 @@ use crate::keyspace::KeyHasher;
 use crate::settings::Settings;
 use crate::types::Removed;
 
-/// `ZSCAN` returns sets up to this size in one call, as Redis does for its compact encoding.
+/// `ZSCAN` returns sets up to this size in one call, as Redis does for a listpack.
 const SINGLE_SCAN_LEN_MAX: usize = 128;
 
 /// Number of low hash bits that a `ZSCAN` cursor omits.
@@ -35,17 +36,17 @@ pub struct Tuning {
     /// Hashes the members of large sets.
     pub hasher: KeyHasher,
     /// `zset-max-listpack-entries`.
-    pub compact_entries: u32,
+    pub entries_max: u32,
     /// `zset-max-listpack-value`, in bytes.
-    pub compact_value: u32,
+    pub value_bytes_max: u32,
 }
 
 impl Tuning {
     pub fn new(settings: &Settings, hasher: &KeyHasher) -> Self {
         Tuning {
             hasher: hasher.clone(),
-            compact_entries: settings.sorted_set_compact_entries,
-            compact_value: settings.sorted_set_compact_value,
+            entries_max: settings.zset_listpack_entries,
+            value_bytes_max: settings.zset_listpack_value,
         }
     }
 }
@@ -148,7 +149,7 @@ impl SortedSet {
         }
     }
 
-    pub fn is_compact(&self) -> bool {
+    pub fn is_listpack(&self) -> bool {
         matches!(self.repr, Repr::Compact(_))
     }
 
@@ -163,7 +164,7 @@ impl SortedSet {
     /// Inserts a member or updates its score. Returns the old score.
     pub fn insert(&mut self, member: &[u8], score: f64, tuning: &Tuning) -> Option<f64> {
         assert!(!score.is_nan(), "a score is never NaN");
-        self.grow_for(member, tuning);
+        self.convert_for_member(member, tuning);
         let sort_key = SortKey { score, member };
         match &mut self.repr {
             Repr::Compact(compact) => {
@@ -187,9 +188,9 @@ impl SortedSet {
 
     /// Appends a member that sorts last, for loading. Returns false for a duplicate, which a
     /// compact set does not detect.
-    pub fn append(&mut self, member: &[u8], score: f64, tuning: &Tuning) -> bool {
+    pub fn append_unchecked(&mut self, member: &[u8], score: f64, tuning: &Tuning) -> bool {
         if let Repr::Compact(compact) = &mut self.repr
-            && member.len() <= MEMBER_MAX
+            && member.len() <= MEMBER_BYTES_MAX
         {
             compact.append(&SortKey { score, member });
             return true;
@@ -217,8 +218,8 @@ impl SortedSet {
         }
     }
 
-    /// Returns the rank of the first member for which `before` is false. `before` must be true for
-    /// a prefix of the order and false for the rest.
+    /// Returns the rank of the first member for which `is_before` is false. `is_before` must be
+    /// true for a prefix of the order and false for the rest.
     pub fn partition_point(&self, mut is_before: impl FnMut(&[u8], f64) -> bool) -> usize {
         match &self.repr {
             Repr::Compact(compact) => {
@@ -253,7 +254,7 @@ impl SortedSet {
 
     /// Iterates over ranks `first..end`, ascending, without reading the members' bytes until
     /// requested.
-    pub fn ranked(&self, first: usize, end: usize) -> impl Iterator<Item = ScoredMember<'_>> {
+    pub fn iter_ranks(&self, first: usize, end: usize) -> impl Iterator<Item = ScoredMember<'_>> {
         let (small, large) = match &self.repr {
             Repr::Compact(compact) => (Some(compact.iter().skip(first)), None),
             Repr::Large(large) => (None, Some((large.tree.ascend(first), &large.members))),
@@ -292,7 +293,7 @@ impl SortedSet {
     }
 
     /// The member at a rank.
-    pub fn select(&self, rank: usize) -> Option<(&[u8], f64)> {
+    pub fn get_by_rank(&self, rank: usize) -> Option<(&[u8], f64)> {
         match &self.repr {
             Repr::Compact(compact) => compact.iter().nth(rank),
             Repr::Large(large) => {
@@ -375,11 +376,11 @@ impl SortedSet {
     }
 
     /// Converts to the large representation if `member` would not fit the compact one.
-    fn grow_for(&mut self, member: &[u8], tuning: &Tuning) {
+    fn convert_for_member(&mut self, member: &[u8], tuning: &Tuning) {
         let Repr::Compact(compact) = &self.repr else { return };
-        let longest = (tuning.compact_value as usize).min(MEMBER_MAX);
-        let full = compact.len() >= tuning.compact_entries as usize;
-        if member.len() <= longest && (!full || compact.score(member).is_some()) {
+        let member_bytes_max = (tuning.value_bytes_max as usize).min(MEMBER_BYTES_MAX);
+        let is_full = compact.len() >= tuning.entries_max as usize;
+        if member.len() <= member_bytes_max && (!is_full || compact.score(member).is_some()) {
             return;
         }
         let mut large = LargeSortedSet::new(tuning.hasher.clone());

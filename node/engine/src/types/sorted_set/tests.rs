@@ -8,8 +8,8 @@ use proptest::prelude::*;
 use super::{SortedSet, Tuning};
 use crate::keyspace::KeyHasher;
 
-fn tuning(compact_entries: u32) -> Tuning {
-    Tuning { hasher: KeyHasher::new([7; 16]), compact_entries, compact_value: 64 }
+fn tuning(entries_max: u32) -> Tuning {
+    Tuning { hasher: KeyHasher::new([7; 16]), entries_max, value_bytes_max: 64 }
 }
 
 #[derive(Clone, Debug)]
@@ -32,7 +32,7 @@ fn op() -> impl Strategy<Value = Op> {
 type Model = Vec<(f64, String)>;
 
 /// Checks the order of iteration in both directions.
-fn check_order(set: &SortedSet, model: &Model) {
+fn assert_same_order(set: &SortedSet, model: &Model) {
     assert_eq!(set.len(), model.len());
     let (mut ascending, mut descending) = (Vec::new(), Vec::new());
     set.ascend(0, model.len(), |member, score| ascending.push((score, member.to_vec())));
@@ -43,12 +43,12 @@ fn check_order(set: &SortedSet, model: &Model) {
     assert_eq!(descending, expected);
 }
 
-fn check(set: &SortedSet, model: &Model) {
-    check_order(set, model);
+fn assert_matches_model(set: &SortedSet, model: &Model) {
+    assert_same_order(set, model);
     for (rank, (score, member)) in model.iter().enumerate() {
         assert_eq!(set.rank(member.as_bytes()), Some(rank));
         assert_eq!(set.score(member.as_bytes()), Some(*score));
-        assert_eq!(set.select(rank), Some((member.as_bytes(), *score)));
+        assert_eq!(set.get_by_rank(rank), Some((member.as_bytes(), *score)));
     }
     let below = set.partition_point(|_, score| score < 0.0);
     assert_eq!(below, model.iter().filter(|(score, _)| *score < 0.0).count());
@@ -66,7 +66,7 @@ proptest! {
         let mut snapshot = (set.snapshot_copy(), model.clone());
         for (i, op) in ops.into_iter().enumerate() {
             if i % 100 == 99 {
-                check_order(&snapshot.0, &snapshot.1);
+                assert_same_order(&snapshot.0, &snapshot.1);
                 snapshot = (set.snapshot_copy(), model.clone());
             }
             match op {
@@ -92,8 +92,8 @@ proptest! {
                 }
             }
         }
-        check_order(&snapshot.0, &snapshot.1);
-        check(&set, &model);
+        assert_same_order(&snapshot.0, &snapshot.1);
+        assert_matches_model(&set, &model);
     }
 }
 
@@ -160,7 +160,7 @@ fn shrunken_set_releases_memory() {
     drop(by_range.remove_ranks(0, 19_990));
     let model: Model = (19_990..20_000).map(|n| (f64::from(n), format!("member:{n}"))).collect();
     for set in [&one_by_one, &by_range] {
-        check(set, &model);
+        assert_matches_model(set, &model);
         assert!(set.memory_bytes() < 20_000, "{} bytes for ten members", set.memory_bytes());
     }
 }

@@ -205,7 +205,7 @@ impl Node {
 
 impl Inner {
     /// The child that holds, or should hold, `key`.
-    fn child_of(&self, key: &SortKey<'_>, members: &Members) -> usize {
+    fn child_index(&self, key: &SortKey<'_>, members: &Members) -> usize {
         let after = self
             .children
             .partition_point(|child| compare(&child.min, key, members) != Ordering::Greater);
@@ -213,7 +213,7 @@ impl Inner {
     }
 
     fn insert(&mut self, key: &SortKey<'_>, id: MemberId, members: &Members) -> Option<Node> {
-        let index = self.child_of(key, members);
+        let index = self.child_index(key, members);
         let child = &mut self.children[index];
         let split = child.node.insert(key, id, members);
         child.min = child.node.min_element();
@@ -366,7 +366,7 @@ impl Tree {
     /// The elements from `rank` on, ascending.
     pub fn ascend(&self, rank: usize) -> Ascend<'_> {
         let mut iter = Ascend { path: Vec::new(), leaf: None };
-        iter.descend(&self.root, rank);
+        iter.seek(&self.root, rank);
         iter
     }
 
@@ -374,7 +374,7 @@ impl Tree {
     pub fn descend(&self, rank: usize) -> Descend<'_> {
         let mut iter = Descend { path: Vec::new(), leaf: None };
         if rank < self.len() {
-            iter.descend(&self.root, rank);
+            iter.seek(&self.root, rank);
         }
         iter
     }
@@ -413,7 +413,7 @@ fn remove_from(node: &mut Node, key: &SortKey<'_>, members: &Members) {
         }
         Node::Inner(inner) => {
             let inner = Arc::make_mut(inner);
-            let index = inner.child_of(key, members);
+            let index = inner.child_index(key, members);
             let child = &mut inner.children[index];
             remove_from(&mut child.node, key, members);
             child.count -= 1;
@@ -436,12 +436,14 @@ fn compare(element: &Element, key: &SortKey<'_>, members: &Members) -> Ordering 
 
 /// Elements in ascending order.
 pub struct Ascend<'t> {
+    /// The siblings still to visit at each level from the root down.
     path: Vec<core::slice::Iter<'t, Child>>,
+    /// The current leaf, and the index of its next element.
     leaf: Option<(&'t Leaf, usize)>,
 }
 
 impl<'t> Ascend<'t> {
-    fn descend(&mut self, mut node: &'t Node, mut rank: usize) {
+    fn seek(&mut self, mut node: &'t Node, mut rank: usize) {
         loop {
             match node {
                 Node::Leaf(leaf) => {
@@ -475,7 +477,7 @@ impl Iterator for Ascend<'_> {
                 self.leaf = None;
             }
             match self.path.last_mut()?.next() {
-                Some(child) => self.descend(&child.node, 0),
+                Some(child) => self.seek(&child.node, 0),
                 None => {
                     self.path.pop();
                 }
@@ -486,13 +488,14 @@ impl Iterator for Ascend<'_> {
 
 /// Elements in descending order.
 pub struct Descend<'t> {
+    /// The siblings still to visit at each level from the root down.
     path: Vec<core::slice::Iter<'t, Child>>,
     /// A leaf, and how many of its elements are still to come.
     leaf: Option<(&'t Leaf, usize)>,
 }
 
 impl<'t> Descend<'t> {
-    fn descend(&mut self, mut node: &'t Node, mut rank: usize) {
+    fn seek(&mut self, mut node: &'t Node, mut rank: usize) {
         loop {
             match node {
                 Node::Leaf(leaf) => {
@@ -526,7 +529,7 @@ impl Iterator for Descend<'_> {
                 self.leaf = None;
             }
             match self.path.last_mut()?.next_back() {
-                Some(child) => self.descend(&child.node, child.count - 1),
+                Some(child) => self.seek(&child.node, child.count - 1),
                 None => {
                     self.path.pop();
                 }

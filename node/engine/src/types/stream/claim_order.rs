@@ -1,5 +1,5 @@
-//! The order in which pending entries are claimed: released entries first, then by oldest delivery
-//! time.
+//! The order in which pending entries are claimed: released entries (those that `XNACK` left
+//! without an owner) first, then by oldest delivery time.
 //!
 //! Sorting a large pending entries list on every claim would be slow. A group therefore builds this
 //! index on first use and maintains it afterwards; other groups pay one word. The index is derived
@@ -108,7 +108,7 @@ mod tests {
         StreamId::new(ms, 0)
     }
 
-    fn filled(entries: u64) -> Stream {
+    fn stream_with_entries(entries: u64) -> Stream {
         let mut stream = Stream::default();
         let pair = (Element::from_bytes(b"f"), Element::from_bytes(b"v"));
         for ms in 1..=entries {
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn released_entries_come_first_and_deleted_ones_are_skipped() {
-        let mut stream = filled(5);
+        let mut stream = stream_with_entries(5);
         group(&mut stream).add_consumer(b"a", 0);
         for (ms, at_ms) in [(1, 30), (2, 10), (3, 20), (4, 20), (5, 40)] {
             group(&mut stream).deliver(id(ms), b"a", at_ms, 1);
@@ -148,7 +148,7 @@ mod tests {
         fn maintained_order_matches_rebuilt_order(
             steps in prop::collection::vec((0..9, 1..12_u64, 0..3_usize, 0..50_i64), 1..80)
         ) {
-            let mut stream = filled(10);
+            let mut stream = stream_with_entries(10);
             for (step, ms, consumer, at_ms) in steps {
                 let (id, name) = (id(ms), CONSUMERS[consumer]);
                 group(&mut stream).add_consumer(name, 0);

@@ -29,12 +29,13 @@ pub struct Pending {
     /// Last delivery time, in milliseconds since the Unix epoch.
     pub delivered_at_ms: i64,
     pub deliveries: u64,
+    /// Index of the owning consumer slot, or `NO_OWNER`.
     owner: u32,
 }
 
 impl Pending {
     /// Returns the delivery count after one more delivery.
-    pub fn next_deliveries(&self) -> u64 {
+    pub fn next_delivery_count(&self) -> u64 {
         self.deliveries.saturating_add(1).min(DELIVERIES_MAX.max(self.deliveries))
     }
 }
@@ -83,8 +84,9 @@ pub struct Group {
     pending: BTreeMap<StreamId, Pending>,
     released: Released,
     claim_order: ClaimOrder,
+    /// Consumer slots. Those of removed consumers are `None` and listed in `free_slots`.
     consumers: Vec<Option<Consumer>>,
-    free: Vec<u32>,
+    free_slots: Vec<u32>,
     by_name: BTreeMap<Box<[u8]>, u32>,
 }
 
@@ -122,7 +124,7 @@ impl Group {
             released: Released::default(),
             claim_order: ClaimOrder::default(),
             consumers: Vec::new(),
-            free: Vec::new(),
+            free_slots: Vec::new(),
             by_name: BTreeMap::new(),
         }
     }
@@ -175,7 +177,7 @@ impl Group {
             active_at_ms: -1,
             pending: BTreeSet::new(),
         };
-        let slot = self.free.pop().unwrap_or_else(|| {
+        let slot = self.free_slots.pop().unwrap_or_else(|| {
             self.consumers.push(None);
             self.consumers.len() as u32 - 1
         });
@@ -188,7 +190,7 @@ impl Group {
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<Consumer> {
         let slot = self.by_name.remove(name)?;
         let consumer = self.consumers[slot as usize].take().expect("a named slot is in use");
-        self.free.push(slot);
+        self.free_slots.push(slot);
         for id in &consumer.pending {
             self.remove_from_claim_order(*id);
             self.pending.remove(id);
@@ -244,7 +246,7 @@ impl Group {
         self.remove_from_claim_order(id);
         if let Some(pending) = self.pending.get_mut(&id) {
             pending.delivered_at_ms = at_ms;
-            pending.deliveries = pending.next_deliveries();
+            pending.deliveries = pending.next_delivery_count();
             self.claim_order.insert(ClaimKey::Delivered(at_ms), id);
         }
     }

@@ -8,7 +8,7 @@ use super::{Group, Stream, StreamId};
 
 /// How deleting stream entries treats references in consumer groups' pending entries lists.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum References {
+pub enum ReferencePolicy {
     /// `KEEPREF`: the references remain.
     #[default]
     Keep,

@@ -42,7 +42,7 @@ impl StreamId {
         (u128::from(self.ms) << 64 | u128::from(self.seq)).to_be_bytes()
     }
 
-    /// The id of sixteen bytes.
+    /// The inverse of [`StreamId::to_bytes`].
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
         let packed = u128::from_be_bytes(bytes);
         StreamId { ms: (packed >> 64) as u64, seq: packed as u64 }

@@ -9,7 +9,8 @@ use super::node::{Entry, Node};
 #[derive(Clone, Debug)]
 pub struct Forwards<'a> {
     nodes: Range<'a, StreamId, Node>,
-    /// The current node, and the offset of its next entry.
+    /// The current node's master ID (its key in the map), the node, and the offset of its next
+    /// entry.
     current: Option<(StreamId, &'a Node, usize)>,
     start: StreamId,
     end: StreamId,
@@ -19,14 +20,14 @@ pub struct Forwards<'a> {
 #[derive(Clone, Debug)]
 pub struct Backwards<'a> {
     nodes: Range<'a, StreamId, Node>,
-    /// The current node, and the end offset of its next entry.
+    /// The current node's master ID, the node, and the end offset of its next entry.
     current: Option<(StreamId, &'a Node, usize)>,
     start: StreamId,
     end: StreamId,
 }
 
 /// The nodes that can hold entries of a range, both ends included.
-fn nodes_of(
+fn nodes_in_range(
     nodes: &BTreeMap<StreamId, Node>,
     start: StreamId,
     end: StreamId,
@@ -38,13 +39,13 @@ fn nodes_of(
 
 impl<'a> Forwards<'a> {
     pub(super) fn new(nodes: &'a BTreeMap<StreamId, Node>, start: StreamId, end: StreamId) -> Self {
-        Forwards { nodes: nodes_of(nodes, start, end), current: None, start, end }
+        Forwards { nodes: nodes_in_range(nodes, start, end), current: None, start, end }
     }
 }
 
 impl<'a> Backwards<'a> {
     pub(super) fn new(nodes: &'a BTreeMap<StreamId, Node>, start: StreamId, end: StreamId) -> Self {
-        Backwards { nodes: nodes_of(nodes, start, end), current: None, start, end }
+        Backwards { nodes: nodes_in_range(nodes, start, end), current: None, start, end }
     }
 }
 
@@ -55,10 +56,10 @@ impl<'a> Iterator for Forwards<'a> {
     fn next(&mut self) -> Option<Entry<'a>> {
         loop {
             let Some((master, node, offset)) =
-                self.current.filter(|(_, node, offset)| *offset < node.back())
+                self.current.filter(|(_, node, offset)| *offset < node.end_offset())
             else {
                 let (&master, node) = self.nodes.next()?;
-                self.current = Some((master, node, node.front()));
+                self.current = Some((master, node, node.start_offset()));
                 continue;
             };
             let (entry, next) = node.read(master, offset);
@@ -80,13 +81,13 @@ impl<'a> Iterator for Backwards<'a> {
     fn next(&mut self) -> Option<Entry<'a>> {
         loop {
             let Some((master, node, offset)) =
-                self.current.filter(|(_, node, offset)| *offset > node.front())
+                self.current.filter(|(_, node, offset)| *offset > node.start_offset())
             else {
                 let (&master, node) = self.nodes.next_back()?;
-                self.current = Some((master, node, node.back()));
+                self.current = Some((master, node, node.end_offset()));
                 continue;
             };
-            let offset = node.previous(offset);
+            let offset = node.previous_offset(offset);
             let (entry, _) = node.read(master, offset);
             if entry.id < self.start && !entry.is_deleted() {
                 return None;

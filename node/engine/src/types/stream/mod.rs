@@ -33,13 +33,13 @@ mod varint;
 mod tests;
 
 pub use group::{Consumer, Group, Pending};
-pub use groups::References;
+pub use groups::ReferencePolicy;
 pub use id::StreamId;
 pub use iter::{Backwards, Forwards};
 pub use node::{Entry, Pairs};
-pub(crate) use node::{Node, listpack_elements};
+pub(crate) use node::{Node, listpack_element_count};
 pub use producers::Producers;
-pub use trim::{RemovedEntries, Threshold, Trim};
+pub use trim::{RemovedEntries, Threshold, TrimOptions};
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -75,7 +75,7 @@ impl StreamLimits {
 
     fn are_reached_by(self, node: &Node, added_bytes: u64) -> bool {
         node.listpack_bytes() + added_bytes >= self.bytes
-            || node.live() + node.deleted() >= self.entries
+            || node.live_count() + node.deleted_count() >= self.entries
     }
 }
 
@@ -191,7 +191,7 @@ impl Stream {
         limits: StreamLimits,
     ) {
         assert!(id > self.last_id, "stream IDs must increase");
-        self.append(id, pairs, bytes, limits);
+        self.append_to_node(id, pairs, bytes, limits);
         self.len += 1;
         if self.len == 1 {
             self.first_id = id;
@@ -201,14 +201,14 @@ impl Stream {
     }
 
     /// Appends an entry to the last node, or to a new node if that is full.
-    fn append<'a>(
+    fn append_to_node<'a>(
         &mut self,
         id: StreamId,
         pairs: impl ExactSizeIterator<Item = (Element<'a>, Element<'a>)> + Clone,
         bytes: u64,
         limits: StreamLimits,
     ) {
-        // A node whose master is not below the id has no live entries, and would hide the new one.
+        // A node whose master ID is not below `id` has no live entries, and would hide the new one.
         while let Some(last) = self.nodes.last_entry().filter(|last| *last.key() >= id) {
             self.node_bytes -= last.remove().heap_bytes();
         }
@@ -216,14 +216,14 @@ impl Stream {
             let master = *last.key();
             let node = last.get_mut();
             let old_bytes = node.heap_bytes();
-            let full = limits.are_reached_by(node, bytes);
-            if full {
-                node.seal();
+            let is_full = limits.are_reached_by(node, bytes);
+            if is_full {
+                node.shrink_to_fit();
             } else {
                 node.push(master, id, pairs.clone());
             }
             self.node_bytes = self.node_bytes - old_bytes + node.heap_bytes();
-            if !full {
+            if !is_full {
                 return;
             }
         }
@@ -253,9 +253,9 @@ impl Stream {
     pub(crate) fn needs_lenient_restore(&self) -> bool {
         let ids =
             || self.nodes().flat_map(|(master, node)| node.entries(master)).map(|entry| entry.id);
-        !ids().is_sorted_by(|one, next| one < next)
+        !ids().is_sorted_by(|previous, next| previous < next)
             || ids().any(|id| id > self.last_id)
-            || self.nodes().any(|(_, node)| node.live() == 0)
+            || self.nodes().any(|(_, node)| node.live_count() == 0)
             || self.groups().any(|(_, group)| group.entries_read.is_some_and(|read| read < 0))
     }
 
@@ -266,9 +266,9 @@ impl Stream {
         if last_master.max(self.last_entry_id()) >= Some(master) {
             return false;
         }
-        node.seal();
+        node.shrink_to_fit();
         let is_first = self.len == 0;
-        self.len += node.live();
+        self.len += node.live_count();
         self.node_bytes += node.heap_bytes();
         self.nodes.insert(master, node);
         self.refresh_first_id(is_first);
@@ -318,7 +318,7 @@ impl Stream {
         let Some((&master, node)) = self.nodes.range_mut(..=id).next_back() else { return false };
         let Some(offset) = node.find(master, id) else { return false };
         node.delete(offset);
-        if node.live() == 0 {
+        if node.live_count() == 0 {
             self.node_bytes -= node.heap_bytes();
             self.nodes.remove(&master);
         }

@@ -36,33 +36,39 @@ const LISTPACK_OVERHEAD_BYTES: u64 = 7;
 pub(crate) struct Node {
     bytes: Vec<u8>,
     /// Size of the equivalent listpack's elements, excluding the two entry counts.
-    listpack: u64,
+    listpack_element_bytes: u64,
     entries_offset: u32,
-    live: u32,
-    deleted: u32,
+    live_count: u32,
+    deleted_count: u32,
 }
 
 impl Node {
     /// A node without entries whose master has these fields.
     pub fn new<'a>(fields: impl ExactSizeIterator<Item = Element<'a>>) -> Node {
         let mut bytes = Vec::new();
-        let mut listpack = listpack_integer(fields.len() as i64) + listpack_integer(0);
+        let mut listpack = listpack_integer_size(fields.len() as i64) + listpack_integer_size(0);
         varint::push(fields.len() as u64, &mut bytes);
         for field in fields {
             listpack += push_element(field, &mut bytes);
         }
         let entries_offset = bytes.len() as u32;
-        Node { bytes, listpack, entries_offset, live: 0, deleted: 0 }
+        Node {
+            bytes,
+            listpack_element_bytes: listpack,
+            entries_offset,
+            live_count: 0,
+            deleted_count: 0,
+        }
     }
 
     /// Returns the number of entries that are not deleted.
-    pub fn live(&self) -> u64 {
-        self.live.into()
+    pub fn live_count(&self) -> u64 {
+        self.live_count.into()
     }
 
     /// How many entries were deleted and are still in the buffer.
-    pub fn deleted(&self) -> u64 {
-        self.deleted.into()
+    pub fn deleted_count(&self) -> u64 {
+        self.deleted_count.into()
     }
 
     /// Returns the heap memory used, in bytes.
@@ -72,12 +78,13 @@ impl Node {
 
     /// How many bytes the node would take as a listpack.
     pub fn listpack_bytes(&self) -> u64 {
-        let counts = listpack_integer(self.live.into()) + listpack_integer(self.deleted.into());
-        LISTPACK_OVERHEAD_BYTES + counts + self.listpack
+        let counts = listpack_integer_size(self.live_count.into())
+            + listpack_integer_size(self.deleted_count.into());
+        LISTPACK_OVERHEAD_BYTES + counts + self.listpack_element_bytes
     }
 
     /// Releases the spare capacity of a full node.
-    pub fn seal(&mut self) {
+    pub fn shrink_to_fit(&mut self) {
         self.bytes.shrink_to_fit();
     }
 
@@ -89,9 +96,9 @@ impl Node {
 
     /// All entries, deleted ones too, of the node whose master has this id.
     pub fn entries(&self, master: StreamId) -> impl Iterator<Item = Entry<'_>> {
-        let mut offset = self.front();
+        let mut offset = self.start_offset();
         core::iter::from_fn(move || {
-            if offset == self.back() {
+            if offset == self.end_offset() {
                 return None;
             }
             let (entry, next) = self.read(master, offset);
@@ -101,12 +108,12 @@ impl Node {
     }
 
     /// Returns the offset of the first entry.
-    pub fn front(&self) -> usize {
+    pub fn start_offset(&self) -> usize {
         self.entries_offset as usize
     }
 
     /// Returns the offset after the last entry.
-    pub fn back(&self) -> usize {
+    pub fn end_offset(&self) -> usize {
         self.bytes.len()
     }
 
@@ -126,22 +133,22 @@ impl Node {
         self.bytes.extend_from_slice(&[0, flags]);
         varint::push(ms, &mut self.bytes);
         varint::push(zigzag(seq), &mut self.bytes);
-        self.listpack += listpack_integer(flags.into())
-            + listpack_integer(ms as i64)
-            + listpack_integer(seq)
-            + listpack_integer(listpack_elements(count, same_fields) as i64);
+        self.listpack_element_bytes += listpack_integer_size(flags.into())
+            + listpack_integer_size(ms as i64)
+            + listpack_integer_size(seq)
+            + listpack_integer_size(listpack_element_count(count, same_fields) as i64);
         if !same_fields {
             varint::push(count as u64, &mut self.bytes);
-            self.listpack += listpack_integer(count as i64);
+            self.listpack_element_bytes += listpack_integer_size(count as i64);
         }
         for (field, value) in pairs {
             if !same_fields {
-                self.listpack += push_element(field, &mut self.bytes);
+                self.listpack_element_bytes += push_element(field, &mut self.bytes);
             }
-            self.listpack += push_element(value, &mut self.bytes);
+            self.listpack_element_bytes += push_element(value, &mut self.bytes);
         }
         self.close_entry(start);
-        self.live += 1;
+        self.live_count += 1;
     }
 
     /// Writes the size before and after the entry that starts at `start`.
@@ -182,25 +189,25 @@ impl Node {
         };
         let next = end + (body - offset);
         let rest = &self.bytes[pairs_offset..end];
-        (Entry { id, flags, rest, master: &self.bytes[..self.front()] }, next)
+        (Entry { id, flags, rest, master: &self.bytes[..self.start_offset()] }, next)
     }
 
     /// Returns the offset of the entry before `offset`.
     #[inline]
-    pub fn previous(&self, offset: usize) -> usize {
+    pub fn previous_offset(&self, offset: usize) -> usize {
         let (size, end) = varint::read_backwards(&self.bytes, offset);
         end - size as usize - (offset - end)
     }
 
     /// The id of the last entry, deleted or not.
     pub fn last_id(&self, master: StreamId) -> StreamId {
-        self.read(master, self.previous(self.back())).0.id
+        self.read(master, self.previous_offset(self.end_offset())).0.id
     }
 
     /// Returns the offset of the live entry with this ID.
     pub fn find(&self, master: StreamId, id: StreamId) -> Option<usize> {
-        let mut offset = self.front();
-        while offset < self.back() {
+        let mut offset = self.start_offset();
+        while offset < self.end_offset() {
             let (entry, next) = self.read(master, offset);
             if entry.id >= id && !entry.is_deleted() {
                 return (entry.id == id).then_some(offset);
@@ -215,8 +222,8 @@ impl Node {
         let (_, body) = varint::read(&self.bytes, offset);
         assert_eq!(self.bytes[body] & DELETED, 0, "an entry is deleted once");
         self.bytes[body] |= DELETED;
-        self.live -= 1;
-        self.deleted += 1;
+        self.live_count -= 1;
+        self.deleted_count += 1;
     }
 }
 
@@ -225,7 +232,9 @@ impl Node {
 pub struct Entry<'a> {
     pub id: StreamId,
     flags: u8,
+    /// The node's encoded master fields.
     master: &'a [u8],
+    /// The entry's encoded values, with their fields unless those are the master's.
     rest: &'a [u8],
 }
 
@@ -273,8 +282,8 @@ impl<'a> Iterator for Pairs<'a> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         self.remaining = self.remaining.checked_sub(1)?;
-        let field = take(self.fields.as_mut().unwrap_or(&mut self.rest));
-        Some((field, take(&mut self.rest)))
+        let field = take_element(self.fields.as_mut().unwrap_or(&mut self.rest));
+        Some((field, take_element(&mut self.rest)))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -295,7 +304,7 @@ impl<'a> Iterator for Elements<'a> {
 
     fn next(&mut self) -> Option<Element<'a>> {
         self.remaining = self.remaining.checked_sub(1)?;
-        Some(take(&mut self.rest))
+        Some(take_element(&mut self.rest))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -306,7 +315,7 @@ impl<'a> Iterator for Elements<'a> {
 impl ExactSizeIterator for Elements<'_> {}
 
 #[inline]
-fn take<'a>(rest: &mut &'a [u8]) -> Element<'a> {
+fn take_element<'a>(rest: &mut &'a [u8]) -> Element<'a> {
     let (element, size) = decode_first(rest);
     debug_assert_eq!(size, size_of_first(rest));
     *rest = &rest[size..];
@@ -321,7 +330,7 @@ fn push_element(element: Element<'_>, out: &mut Vec<u8>) -> u64 {
     listpack_size(encoded.len())
 }
 
-fn listpack_integer(value: i64) -> u64 {
+fn listpack_integer_size(value: i64) -> u64 {
     listpack_size(Encoded::new(Element::Integer(value)).len())
 }
 
@@ -330,6 +339,6 @@ fn listpack_size(encoded: usize) -> u64 {
 }
 
 /// Returns the number of listpack elements in an entry, excluding the trailing count itself.
-pub(crate) const fn listpack_elements(pairs: usize, same_fields: bool) -> usize {
+pub(crate) const fn listpack_element_count(pairs: usize, same_fields: bool) -> usize {
     if same_fields { 3 + pairs } else { 4 + 2 * pairs }
 }

@@ -1,8 +1,8 @@
 //! Deduplication state for idempotent producers (`XADD … IDMP`).
 //!
-//! A producer tags each entry with an idempotency ID, called its *name* here. The name is stored
-//! with the entry's stream ID. It is retained for a configured duration after the time in that ID,
-//! and only while it is among the producer's most recent names.
+//! A producer tags each entry with an idempotency ID (IID), which is stored with the entry's stream
+//! ID. An IID is retained for a configured duration after the time in that stream ID, and only
+//! while it is among the producer's most recent IIDs.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -10,10 +10,10 @@ use alloc::vec::Vec;
 
 use super::StreamId;
 
-/// Default retention of a name, in seconds.
+/// Default retention of an IID, in seconds.
 const DEFAULT_DURATION_S: u64 = 100;
-/// Default number of names retained per producer.
-const DEFAULT_NAMES_MAX: usize = 100;
+/// Default number of IIDs retained per producer.
+const DEFAULT_IIDS_MAX: usize = 100;
 /// Maximum number of idle producers removed per append.
 const IDLE_REMOVALS_MAX: usize = 2;
 
@@ -21,11 +21,11 @@ const IDLE_REMOVALS_MAX: usize = 2;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Producers {
     duration_s: u64,
-    names_max: usize,
+    iids_max: usize,
     by_name: BTreeMap<Box<[u8]>, Producer>,
     /// Each producer's newest entry, for finding idle producers.
     newest: BTreeSet<(StreamId, Box<[u8]>)>,
-    /// Total number of names ever recorded.
+    /// Total number of IIDs ever recorded.
     pub added: u64,
     /// Total number of duplicates rejected.
     pub duplicates: u64,
@@ -33,8 +33,9 @@ pub struct Producers {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Producer {
+    /// The stream ID of each retained IID.
     entries: BTreeMap<Box<[u8]>, StreamId>,
-    /// The names, the oldest first.
+    /// The IIDs, oldest first.
     order: VecDeque<Box<[u8]>>,
     newest: StreamId,
 }
@@ -43,7 +44,7 @@ impl Default for Producers {
     fn default() -> Self {
         Producers {
             duration_s: DEFAULT_DURATION_S,
-            names_max: DEFAULT_NAMES_MAX,
+            iids_max: DEFAULT_IIDS_MAX,
             by_name: BTreeMap::new(),
             newest: BTreeSet::new(),
             added: 0,
@@ -53,40 +54,40 @@ impl Default for Producers {
 }
 
 impl Producers {
-    /// Returns the retention of a name, in seconds.
+    /// Returns the retention of an IID, in seconds.
     pub fn duration_s(&self) -> u64 {
         self.duration_s
     }
 
-    /// Returns the number of names retained per producer.
-    pub fn names_max(&self) -> usize {
-        self.names_max
+    /// Returns the number of IIDs retained per producer.
+    pub fn iids_max(&self) -> usize {
+        self.iids_max
     }
 
-    /// Sets the retention limits. Changing them discards all recorded names.
-    pub fn configure(&mut self, duration_s: u64, names_max: usize) {
-        if (duration_s, names_max) != (self.duration_s, self.names_max) {
+    /// Sets the retention limits. Changing them discards all recorded IIDs.
+    pub fn configure(&mut self, duration_s: u64, iids_max: usize) {
+        if (duration_s, iids_max) != (self.duration_s, self.iids_max) {
             self.by_name.clear();
             self.newest.clear();
-            (self.duration_s, self.names_max) = (duration_s, names_max);
+            (self.duration_s, self.iids_max) = (duration_s, iids_max);
         }
     }
 
-    /// Returns the ID of the entry that `producer` added under `name`, if it is still retained.
-    pub fn find(&self, producer: &[u8], name: &[u8], now_ms: u64) -> Option<StreamId> {
-        let id = *self.by_name.get(producer)?.entries.get(name)?;
+    /// Returns the ID of the entry that `producer` added under `iid`, if it is still retained.
+    pub fn find(&self, producer: &[u8], iid: &[u8], now_ms: u64) -> Option<StreamId> {
+        let id = *self.by_name.get(producer)?.entries.get(iid)?;
         self.is_retained(id, now_ms).then_some(id)
     }
 
-    /// Records the ID of an entry that `producer` added under `name`.
-    pub fn record(&mut self, producer: &[u8], name: &[u8], id: StreamId, now_ms: u64) {
+    /// Records the ID of an entry that `producer` added under `iid`.
+    pub fn record(&mut self, producer: &[u8], iid: &[u8], id: StreamId, now_ms: u64) {
         self.remove_idle_producers(now_ms);
         self.added = self.added.wrapping_add(1);
-        self.insert(producer, name, id);
+        self.insert(producer, iid, id);
         let history = self.by_name.get_mut(producer).expect("the producer was just inserted");
         let oldest_ms = now_ms.saturating_sub(self.duration_s * 1000);
         while let Some(oldest) = history.order.front()
-            && (history.order.len() > self.names_max || history.entries[oldest].ms <= oldest_ms)
+            && (history.order.len() > self.iids_max || history.entries[oldest].ms <= oldest_ms)
         {
             history.entries.remove(oldest);
             history.order.pop_front();
@@ -98,14 +99,14 @@ impl Producers {
         }
     }
 
-    /// Appends a name to its producer's history.
-    fn insert(&mut self, producer: &[u8], name: &[u8], id: StreamId) {
+    /// Appends an IID to its producer's history.
+    fn insert(&mut self, producer: &[u8], iid: &[u8], id: StreamId) {
         let history = self.by_name.entry(producer.into()).or_default();
-        if history.entries.insert(name.into(), id).is_some() {
-            // The name had expired but was not removed yet.
-            history.order.retain(|other| **other != *name);
+        if history.entries.insert(iid.into(), id).is_some() {
+            // The IID had expired but was not removed yet.
+            history.order.retain(|other| **other != *iid);
         }
-        history.order.push_back(name.into());
+        history.order.push_back(iid.into());
         let previous = history.newest;
         history.newest = previous.max(id);
         if previous != history.newest {
@@ -115,10 +116,10 @@ impl Producers {
     }
 
     /// Restores a producer's history, oldest first. Returns false without changes if the producer
-    /// exists or a name repeats.
+    /// exists or an IID repeats.
     pub(crate) fn restore(&mut self, name: &[u8], entries: Vec<(Box<[u8]>, StreamId)>) -> bool {
         let newest = entries.iter().map(|(_, id)| *id).max();
-        let order = entries.iter().map(|(name, _)| name.clone()).collect::<VecDeque<_>>();
+        let order = entries.iter().map(|(iid, _)| iid.clone()).collect::<VecDeque<_>>();
         let Some(newest) = newest else { return !self.by_name.contains_key(name) };
         let producer = Producer { entries: entries.into_iter().collect(), order, newest };
         if producer.entries.len() != producer.order.len() || self.by_name.contains_key(name) {
@@ -128,7 +129,7 @@ impl Producers {
         self.newest.insert((newest, name.into()))
     }
 
-    /// Removes a few producers whose names have all expired.
+    /// Removes a few producers whose IIDs have all expired.
     fn remove_idle_producers(&mut self, now_ms: u64) {
         for _ in 0..IDLE_REMOVALS_MAX {
             match self.newest.first() {
@@ -144,13 +145,13 @@ impl Producers {
         id.ms.saturating_add(self.duration_s * 1000) > now_ms
     }
 
-    /// Returns the number of producers and of names that are still retained.
+    /// Returns the number of producers and of IIDs that are still retained.
     pub fn counts(&self, now_ms: u64) -> (usize, usize) {
-        let names = |producer: &Producer| {
+        let iids = |producer: &Producer| {
             producer.entries.values().filter(|id| self.is_retained(**id, now_ms)).count()
         };
-        let sizes = self.by_name.values().map(names).filter(|names| *names > 0);
-        sizes.fold((0, 0), |(producers, total), names| (producers + 1, total + names))
+        let sizes = self.by_name.values().map(iids).filter(|iids| *iids > 0);
+        sizes.fold((0, 0), |(producers, total), iids| (producers + 1, total + iids))
     }
 
     /// The producers by name, each with its entries, the oldest first.
@@ -159,17 +160,17 @@ impl Producers {
     ) -> impl ExactSizeIterator<Item = (&[u8], impl ExactSizeIterator<Item = (&[u8], StreamId)>)>
     {
         self.by_name.iter().map(|(name, producer)| {
-            let entries = producer.order.iter().map(|name| (&**name, producer.entries[name]));
+            let entries = producer.order.iter().map(|iid| (&**iid, producer.entries[iid]));
             (&**name, entries)
         })
     }
 
     /// Estimates the memory used, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
-        const ENTRY: usize = 2 * size_of::<(Box<[u8]>, StreamId)>() + size_of::<Box<[u8]>>();
+        const ENTRY_BYTES: usize = 2 * size_of::<(Box<[u8]>, StreamId)>() + size_of::<Box<[u8]>>();
         let sizes = self.by_name.iter().map(|(name, producer)| {
-            let names: usize = producer.order.iter().map(|name| 2 * name.len() + ENTRY).sum();
-            2 * name.len() + names + 2 * size_of::<Producer>() + ENTRY
+            let iids: usize = producer.order.iter().map(|iid| 2 * iid.len() + ENTRY_BYTES).sum();
+            2 * name.len() + iids + 2 * size_of::<Producer>() + ENTRY_BYTES
         });
         size_of::<Producers>() + sizes.sum::<usize>()
     }
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_limited_by_age_and_count() {
+    fn iids_are_limited_by_age_and_count() {
         let mut producers = Producers::default();
         producers.configure(10, 2);
         producers.record(b"p", b"a", id(1000), 1000);
@@ -200,11 +201,11 @@ mod tests {
         assert_eq!(producers.find(b"q", b"a", 1000), None);
         producers.record(b"p", b"b", id(2000), 2000);
         producers.record(b"p", b"c", id(3000), 3000);
-        assert_eq!(producers.find(b"p", b"a", 3000), None, "the oldest name was evicted");
+        assert_eq!(producers.find(b"p", b"a", 3000), None, "the oldest IID was evicted");
         assert_eq!(producers.find(b"p", b"b", 3000), Some(id(2000)));
         assert_eq!((producers.counts(3000), producers.counts(12_500)), ((1, 2), (1, 1)));
         producers.configure(10, 2);
-        assert_eq!(producers.counts(3000), (1, 2), "an unchanged configuration keeps the names");
+        assert_eq!(producers.counts(3000), (1, 2), "an unchanged configuration keeps the IIDs");
         producers.configure(10, 3);
         assert_eq!((producers.counts(3000), producers.added), ((0, 0), 3));
     }

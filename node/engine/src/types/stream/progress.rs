@@ -47,25 +47,25 @@ impl Stream {
             return Some(self.len as i64);
         }
         let counted = group.entries_read.filter(|_| !self.has_gaps_from(group.last_id));
-        let read = counted.or_else(|| self.entries_up_to(group.last_id))?;
-        Some((self.entries_added as i64).wrapping_sub(read))
+        let entries_read = counted.or_else(|| self.entries_up_to(group.last_id))?;
+        Some((self.entries_added as i64).wrapping_sub(entries_read))
     }
 
     /// Advances a group's position to the entry it reads next.
-    pub fn advance(&mut self, name: &[u8], id: StreamId) {
-        let Some(group) = self.group(name) else { return };
+    pub fn advance_group(&mut self, group_name: &[u8], id: StreamId) {
+        let Some(group) = self.group(group_name) else { return };
         if id <= group.last_id {
             return;
         }
         let can_increment = group.last_id >= self.first_id && !self.has_gaps_from(group.last_id);
-        let read = match group.entries_read {
-            Some(read) if can_increment => Some(read.wrapping_add(1)),
+        let entries_read = match group.entries_read {
+            Some(entries_read) if can_increment => Some(entries_read.wrapping_add(1)),
             _ if self.entries_added > 0 => self.entries_up_to(id),
             unchanged => unchanged,
         };
-        if let Some(group) = self.group_mut(name) {
+        if let Some(group) = self.group_mut(group_name) {
             // Snapshots write -1 for an unknown counter.
-            group.entries_read = read.filter(|read| *read != -1);
+            group.entries_read = entries_read.filter(|entries_read| *entries_read != -1);
             group.last_id = id;
         }
     }

@@ -69,12 +69,12 @@ impl Model {
     }
 
     fn assert_range_matches(&self, stream: &Stream, (start, end): (StreamId, StreamId)) {
-        let show = |entry: Entry<'_>| (entry.id, fields_of(&entry));
+        let to_pair = |entry: Entry<'_>| (entry.id, fields_of(&entry));
         let expected: Vec<_> =
             self.entries.range(start..=end.max(start)).map(|(id, f)| (*id, f.clone())).collect();
-        let actual: Vec<_> = stream.range(start, end).map(show).collect();
+        let actual: Vec<_> = stream.range(start, end).map(to_pair).collect();
         assert_eq!(actual, expected);
-        let mut actual: Vec<_> = stream.range_backwards(start, end).map(show).collect();
+        let mut actual: Vec<_> = stream.range_backwards(start, end).map(to_pair).collect();
         actual.reverse();
         assert_eq!(actual, expected);
     }
@@ -99,7 +99,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..200)
 }
 
-/// Entries of a few shapes, so that some have the fields of those before.
+/// Returns one of a few sets of fields, so that consecutive entries sometimes share field names.
 fn fields_with_shape(shape: usize, len: usize) -> Fields {
     let long = "x".repeat(len);
     match shape {
@@ -111,11 +111,11 @@ fn fields_with_shape(shape: usize, len: usize) -> Fields {
 }
 
 fn apply(step: &Step, stream: &mut Stream, model: &mut Model, limits: StreamLimits) {
-    let trim = |threshold, approximate| Trim {
+    let trim = |threshold, approximate| TrimOptions {
         threshold,
         approximate,
         limit: 0,
-        references: References::Keep,
+        references: ReferencePolicy::Keep,
     };
     let pick = |model: &Model, index: usize| {
         let nth = index % model.entries.len().max(1);
@@ -123,9 +123,9 @@ fn apply(step: &Step, stream: &mut Stream, model: &mut Model, limits: StreamLimi
     };
     match *step {
         Step::Push { ms, seq, shape, len } => {
-            let StreamId { ms: last, seq: last_seq } = model.last_id;
+            let StreamId { ms: last_ms, seq: last_seq } = model.last_id;
             let seq = if ms == 0 { last_seq + 1 + seq } else { seq };
-            let id = StreamId::new(last + ms, seq);
+            let id = StreamId::new(last_ms + ms, seq);
             let entry = fields_with_shape(shape, len);
             push(stream, id, &entry, limits);
             model.entries.insert(id, entry);
@@ -174,7 +174,7 @@ proptest! {
     }
 }
 
-fn filled(count: u64, limits: StreamLimits) -> Stream {
+fn stream_with_entries(count: u64, limits: StreamLimits) -> Stream {
     let mut stream = Stream::default();
     for ms in 1..=count {
         push(&mut stream, StreamId::new(ms, 0), &fields(&["field", &format!("{ms}")]), limits);
@@ -184,10 +184,10 @@ fn filled(count: u64, limits: StreamLimits) -> Stream {
 
 #[test]
 fn node_is_full_at_either_limit() {
-    assert_eq!(filled(25, limits(0, 10)).node_count(), 3);
-    assert_eq!(filled(25, limits(0, 0)).node_count(), 1);
-    assert_eq!(filled(25, limits(1, 0)).node_count(), 25);
-    let mut stream = filled(10, limits(0, 10));
+    assert_eq!(stream_with_entries(25, limits(0, 10)).node_count(), 3);
+    assert_eq!(stream_with_entries(25, limits(0, 0)).node_count(), 1);
+    assert_eq!(stream_with_entries(25, limits(1, 0)).node_count(), 25);
+    let mut stream = stream_with_entries(10, limits(0, 10));
     assert!(stream.remove(StreamId::new(3, 0)));
     push(&mut stream, StreamId::new(20, 0), &fields(&["a", "b"]), limits(0, 10));
     assert_eq!(stream.node_count(), 2, "deleted entries count toward the node limit");
@@ -195,7 +195,7 @@ fn node_is_full_at_either_limit() {
 
 #[test]
 fn empty_node_is_removed() {
-    let mut stream = filled(20, limits(0, 10));
+    let mut stream = stream_with_entries(20, limits(0, 10));
     (1..=10).for_each(|ms| assert!(stream.remove(StreamId::new(ms, 0))));
     assert_eq!((stream.node_count(), stream.len()), (1, 10));
     assert_eq!(stream.first_id(), StreamId::new(11, 0));
@@ -204,13 +204,13 @@ fn empty_node_is_removed() {
 
 #[test]
 fn approximate_trimming_removes_whole_nodes() {
-    let trim = |keep, limit| Trim {
+    let trim = |keep, limit| TrimOptions {
         threshold: Threshold::Length(keep),
         approximate: true,
         limit,
-        references: References::Keep,
+        references: ReferencePolicy::Keep,
     };
-    let mut stream = filled(100, limits(0, 10));
+    let mut stream = stream_with_entries(100, limits(0, 10));
     assert_eq!(stream.trim(trim(55, 0)).len(), 40);
     assert_eq!(stream.trim(trim(0, 25)).len(), 20, "two nodes are within the limit");
     assert_eq!(stream.trim(trim(0, 5)).len(), 0, "a node is more than the limit");
@@ -219,13 +219,13 @@ fn approximate_trimming_removes_whole_nodes() {
 
 #[test]
 fn acked_trimming_keeps_referenced_entries() {
-    let mut stream = filled(20, limits(0, 5));
+    let mut stream = stream_with_entries(20, limits(0, 5));
     stream.add_group(b"g", Group::new(StreamId::new(12, 0), None));
     let group = stream.group_mut(b"g").expect("the group was just added");
     group.add_consumer(b"c", 0);
     group.deliver(StreamId::new(3, 0), b"c", 0, 1);
     group.deliver(StreamId::new(99, 0), b"c", 0, 1);
-    let trim = |references, approximate| Trim {
+    let trim = |references, approximate| TrimOptions {
         threshold: Threshold::Length(2),
         approximate,
         limit: 0,
@@ -233,13 +233,13 @@ fn acked_trimming_keeps_referenced_entries() {
     };
     let mut copy = stream.clone();
     assert_eq!(
-        copy.trim(trim(References::Acknowledged, true)).len(),
+        copy.trim(trim(ReferencePolicy::Acknowledged, true)).len(),
         0,
         "the first node has a referenced entry"
     );
-    assert_eq!(copy.trim(trim(References::Acknowledged, false)).len(), 11);
+    assert_eq!(copy.trim(trim(ReferencePolicy::Acknowledged, false)).len(), 11);
     assert_eq!(copy.first_id(), StreamId::new(3, 0));
-    assert_eq!(stream.trim(trim(References::Delete, false)).len(), 18);
+    assert_eq!(stream.trim(trim(ReferencePolicy::Delete, false)).len(), 18);
     let pending = stream.group(b"g").expect("the group still exists").pending().keys().copied();
     assert_eq!(pending.collect::<Vec<_>>(), [StreamId::new(99, 0)]);
 }
@@ -249,9 +249,9 @@ fn pending_entries_follow_their_owner() {
     let mut group = Group::new(StreamId::MIN, None);
     let id = |ms| StreamId::new(ms, 0);
     let names = |group: &Group| -> Vec<String> {
-        let show =
+        let format_consumer =
             |c: &Consumer| format!("{}:{}", String::from_utf8_lossy(c.name()), c.pending().len());
-        group.consumers().map(show).collect()
+        group.consumers().map(format_consumer).collect()
     };
     for name in [&b"b"[..], b"a", b"c"] {
         assert!(group.add_consumer(name, 5));
@@ -275,7 +275,7 @@ fn pending_entries_follow_their_owner() {
 
 #[test]
 fn lag_is_known_unless_entries_were_deleted() {
-    let mut stream = filled(5, limits(0, 0));
+    let mut stream = stream_with_entries(5, limits(0, 0));
     let group_at = |ms| Group::new(StreamId::new(ms, 0), None);
     let lags = |stream: &Stream| (0..7).map(|ms| stream.lag_of(&group_at(ms))).collect::<Vec<_>>();
     assert_eq!(lags(&stream), vec![Some(5), Some(4), None, None, None, Some(0), None]);
@@ -283,7 +283,7 @@ fn lag_is_known_unless_entries_were_deleted() {
     assert_eq!(lags(&stream), vec![None, None, None, None, None, Some(0), None]);
     stream.add_group(b"g", group_at(0));
     for ms in [1, 2, 4, 5] {
-        stream.advance(b"g", StreamId::new(ms, 0));
+        stream.advance_group(b"g", StreamId::new(ms, 0));
     }
     assert_eq!(stream.group(b"g").and_then(|g| g.entries_read), Some(5));
 }

@@ -1,8 +1,9 @@
-//! Stream trimming (`XTRIM`, and `XADD` with `MAXLEN` or `MINID`).
+//! Stream trimming (`XTRIM`, and `XADD` with `MAXLEN` or `MINID`). Entries are stored in nodes,
+//! each identified by its *master* ID, that of the first entry added to it.
 
 use alloc::vec::Vec;
 
-use super::{Node, References, Stream, StreamId};
+use super::{Node, ReferencePolicy, Stream, StreamId};
 use crate::types::Removed;
 
 /// Which entries trimming keeps.
@@ -16,13 +17,13 @@ pub enum Threshold {
 
 /// How to trim a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Trim {
+pub struct TrimOptions {
     pub threshold: Threshold,
     /// Removes only whole nodes (`~`).
     pub approximate: bool,
     /// Maximum number of entries to remove, or 0 for no limit.
     pub limit: u64,
-    pub references: References,
+    pub references: ReferencePolicy,
 }
 
 /// Entries removed from a stream, for lazy freeing.
@@ -59,10 +60,10 @@ impl Removed for RemovedEntries {
 
 impl Stream {
     /// Removes the oldest entries.
-    pub fn trim(&mut self, trim: Trim) -> RemovedEntries {
+    pub fn trim(&mut self, trim: TrimOptions) -> RemovedEntries {
         let mut removed = RemovedEntries::default();
         removed.len = match trim.references {
-            References::Acknowledged if self.has_groups() => {
+            ReferencePolicy::Acknowledged if self.has_groups() => {
                 self.trim_acknowledged(trim, &mut removed.ids)
             }
             _ => self.trim_oldest(trim, &mut removed),
@@ -71,10 +72,10 @@ impl Stream {
         removed
     }
 
-    fn trim_oldest(&mut self, trim: Trim, removed: &mut RemovedEntries) -> u64 {
+    fn trim_oldest(&mut self, trim: TrimOptions, removed: &mut RemovedEntries) -> u64 {
         let mut trimmed = 0;
         while let Some((&master, node)) = self.nodes.first_key_value() {
-            let entries = node.live();
+            let entries = node.live_count();
             let is_short_enough =
                 matches!(trim.threshold, Threshold::Length(max_len) if self.len <= max_len);
             if is_short_enough || trim.limit > 0 && trimmed + entries > trim.limit {
@@ -86,11 +87,11 @@ impl Stream {
             };
             if !removes_node {
                 if !trim.approximate {
-                    trimmed += self.trim_within(master, trim, &mut removed.ids);
+                    trimmed += self.trim_within_node(master, trim, &mut removed.ids);
                 }
                 break;
             }
-            self.release_node(master, trim.references, &mut removed.ids);
+            self.remove_node_references(master, trim.references, &mut removed.ids);
             removed.nodes.push(self.take_node(master));
             self.len -= entries;
             trimmed += entries;
@@ -105,30 +106,35 @@ impl Stream {
     }
 
     /// Removes the groups' references to all entries of a node, unless they are to be kept.
-    fn release_node(
+    fn remove_node_references(
         &mut self,
         master: StreamId,
-        references: References,
-        released: &mut Vec<StreamId>,
+        references: ReferencePolicy,
+        removed_ids: &mut Vec<StreamId>,
     ) {
-        if references == References::Keep || !self.has_groups() {
+        if references == ReferencePolicy::Keep || !self.has_groups() {
             return;
         }
         let last = self.nodes[&master].last_id(master);
-        let first = released.len();
-        released.extend(self.range(master, last).map(|entry| entry.id));
-        released[first..].iter().for_each(|id| {
+        let first = removed_ids.len();
+        removed_ids.extend(self.range(master, last).map(|entry| entry.id));
+        removed_ids[first..].iter().for_each(|id| {
             self.acknowledge_in_all_groups(*id);
         });
     }
 
     /// Removes entries one by one from the node that straddles the threshold.
-    fn trim_within(&mut self, master: StreamId, trim: Trim, released: &mut Vec<StreamId>) -> u64 {
+    fn trim_within_node(
+        &mut self,
+        master: StreamId,
+        trim: TrimOptions,
+        removed_ids: &mut Vec<StreamId>,
+    ) -> u64 {
         let mut trimmed = 0;
         let node = self.nodes.get_mut(&master).expect("the node exists");
-        let mut offset = node.front();
-        let first = released.len();
-        while offset < node.back() {
+        let mut offset = node.start_offset();
+        let first = removed_ids.len();
+        while offset < node.end_offset() {
             let (entry, next) = node.read(master, offset);
             let (id, deleted) = (entry.id, entry.is_deleted());
             let is_kept = match trim.threshold {
@@ -142,20 +148,20 @@ impl Stream {
                 node.delete(offset);
                 self.len -= 1;
                 trimmed += 1;
-                if trim.references == References::Delete {
-                    released.push(id);
+                if trim.references == ReferencePolicy::Delete {
+                    removed_ids.push(id);
                 }
             }
             offset = next;
         }
-        released[first..].iter().for_each(|id| {
+        removed_ids[first..].iter().for_each(|id| {
             self.acknowledge_in_all_groups(*id);
         });
         trimmed
     }
 
     /// Removes only entries that all groups have acknowledged, and skips the others.
-    fn trim_acknowledged(&mut self, trim: Trim, removed: &mut Vec<StreamId>) -> u64 {
+    fn trim_acknowledged(&mut self, trim: TrimOptions, removed: &mut Vec<StreamId>) -> u64 {
         let mut trimmed = 0;
         let mut from = Some(StreamId::MIN);
         while let Some(start) = from
@@ -164,19 +170,19 @@ impl Stream {
             let last = node.last_id(master);
             let candidates = self.ids_over_threshold(master, last, trim);
             let is_unreferenced = |id: &StreamId| !self.is_referenced(*id);
-            let removes_node =
-                candidates.len() as u64 == node.live() && candidates.iter().all(is_unreferenced);
+            let removes_node = candidates.len() as u64 == node.live_count()
+                && candidates.iter().all(is_unreferenced);
             let ids: Vec<_> = candidates.into_iter().filter(is_unreferenced).collect();
-            let max_len = if trim.approximate { ids.len() as u64 } else { node.live() };
-            let exceeds_limit = trim.limit > 0 && trimmed + max_len > trim.limit;
+            let removal_count = if trim.approximate { ids.len() as u64 } else { node.live_count() };
+            let exceeds_limit = trim.limit > 0 && trimmed + removal_count > trim.limit;
             if exceeds_limit || trim.approximate && !removes_node {
                 break;
             }
-            let mut reached = false;
+            let mut is_short_enough = false;
             for id in ids {
-                reached =
+                is_short_enough =
                     matches!(trim.threshold, Threshold::Length(max_len) if self.len <= max_len);
-                if reached {
+                if is_short_enough {
                     break;
                 }
                 self.delete_entry(id);
@@ -186,7 +192,7 @@ impl Stream {
             let reached_min_id = matches!(trim.threshold, Threshold::Id(bound) if last >= bound);
             let reached_max_len =
                 matches!(trim.threshold, Threshold::Length(max_len) if self.len <= max_len);
-            if reached || reached_min_id || reached_max_len {
+            if is_short_enough || reached_min_id || reached_max_len {
                 break;
             }
             from = master.next();
@@ -195,8 +201,13 @@ impl Stream {
     }
 
     /// Returns the IDs in a node that the threshold would remove, ignoring references.
-    fn ids_over_threshold(&self, master: StreamId, last: StreamId, trim: Trim) -> Vec<StreamId> {
-        let max_len = match trim.threshold {
+    fn ids_over_threshold(
+        &self,
+        master: StreamId,
+        last: StreamId,
+        trim: TrimOptions,
+    ) -> Vec<StreamId> {
+        let count_max = match trim.threshold {
             // Only whole nodes are removed, so a node that straddles the threshold stays.
             Threshold::Length(max_len) if trim.approximate => self.len.saturating_sub(max_len),
             _ => u64::MAX,
@@ -206,6 +217,6 @@ impl Stream {
             Threshold::Length(_) => true,
             Threshold::Id(bound) => *id < bound,
         });
-        below.take(usize::try_from(max_len).unwrap_or(usize::MAX)).collect()
+        below.take(usize::try_from(count_max).unwrap_or(usize::MAX)).collect()
     }
 }

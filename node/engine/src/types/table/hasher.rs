@@ -7,7 +7,7 @@ use siphasher::sip::SipHasher13;
 use crate::types::packed::{Encoded, element};
 
 /// Keys up to this size are assembled on the stack and hashed in one call.
-const SHORT_MAX: usize = 64;
+const SHORT_KEY_BYTES_MAX: usize = 64;
 
 /// SipHash-1-3 under the shard's seed, over the encoded key.
 #[derive(Clone, Copy, Debug)]
@@ -26,8 +26,8 @@ impl Hasher {
         let mut hasher = SipHasher13::new_with_key(&self.seed);
         let (head, tail) = key.parts();
         let len = head.len() + tail.len();
-        if len <= SHORT_MAX {
-            let mut text = [0; SHORT_MAX];
+        if len <= SHORT_KEY_BYTES_MAX {
+            let mut text = [0; SHORT_KEY_BYTES_MAX];
             text[..head.len()].copy_from_slice(head);
             text[head.len()..len].copy_from_slice(tail);
             return hasher.hash(&text[..len]);

@@ -17,7 +17,7 @@ use crate::keyspace::prefetch;
 /// power of two, so that a part that was just split fits the smaller table.
 const PART_LOAD: usize = 3400;
 
-/// Numbers of entries by hash.
+/// Entry numbers by key hash.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Index {
     parts: Vec<HashTable<u32>>,
@@ -81,7 +81,7 @@ impl Index {
         }
         if self.parts.len() > 1 {
             let last = self.parts.pop().expect("there are several parts");
-            let source = split_from(self.parts.len());
+            let source = split_source(self.parts.len());
             for number in last {
                 self.parts[source].insert_unique(rehash(number), number, |&number| rehash(number));
             }
@@ -119,16 +119,16 @@ impl Index {
         if part < parts { part } else { part & (mask >> 1) }
     }
 
-    /// Adds a part, and moves what belongs there.
+    /// Adds a part, and moves the entries that now hash to it out of the part that is split.
     fn split(&mut self, rehash: &impl Fn(u32) -> u64) {
-        let new = self.parts.len();
+        let new_part = self.parts.len();
         self.parts.push(HashTable::new());
-        if new == 0 {
+        if new_part == 0 {
             return;
         }
-        let source = split_from(new);
+        let source = split_source(new_part);
         let old = core::mem::take(&mut self.parts[source]);
-        for part in [source, new] {
+        for part in [source, new_part] {
             self.parts[part] = HashTable::with_capacity(old.len() / 2);
         }
         for number in sorted_numbers(old) {
@@ -147,9 +147,9 @@ fn sorted_numbers(part: HashTable<u32>) -> Vec<u32> {
     numbers
 }
 
-/// The part that number `new`, which is not zero, was or will be split from.
-fn split_from(new: usize) -> usize {
-    new ^ (1 << new.ilog2())
+/// Returns the part that `new_part`, which is not zero, was or will be split from.
+fn split_source(new_part: usize) -> usize {
+    new_part ^ (1 << new_part.ilog2())
 }
 
 #[cfg(test)]

@@ -15,11 +15,11 @@
 
 mod hasher;
 mod index;
-mod search;
+mod lookup_prefetch;
 
 use self::hasher::Hasher;
 use self::index::Index;
-pub(crate) use self::search::LookupPrefetch;
+pub(crate) use self::lookup_prefetch::LookupPrefetch;
 use super::packed::{Element, Encoded, decode_entry, element};
 use super::records::Records;
 

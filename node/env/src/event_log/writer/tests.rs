@@ -25,11 +25,12 @@ fn config_event(directive: &str) -> Event {
 }
 
 /// Returns the newest `count` events: the directive of a config change, or else the event's text.
-fn read(writer: &EventLogWriter, count: usize) -> Vec<String> {
+fn read_events(writer: &EventLogWriter, count: usize) -> Vec<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let query = Query { kind: QueryKind::Events, since_ms: 0, count };
-    let records = runtime.expect("a runtime").block_on(writer.read(query));
-    let event = |record: &Record| serde_json::from_str(&record.json).expect("an event");
+    let records = runtime.expect("failed to create a runtime").block_on(writer.read(query));
+    let event =
+        |record: &Record| serde_json::from_str(&record.json).expect("the record is an event");
     let directive = |record: &Record| match event(record) {
         Event::ConfigChanged { directive, .. } => directive,
         other => other.to_string(),
@@ -39,7 +40,7 @@ fn read(writer: &EventLogWriter, count: usize) -> Vec<String> {
 
 #[test]
 fn events_persist_including_those_recorded_before_open() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let first = new_writer(dir.path());
     first.record(config_event("a"));
     assert!(
@@ -48,17 +49,17 @@ fn events_persist_including_those_recorded_before_open() {
     );
     first.open();
     first.record(config_event("b"));
-    assert_eq!(read(&first, 9), ["a", "b"]);
+    assert_eq!(read_events(&first, 9), ["a", "b"]);
     first.record(config_event("c"));
     drop(first);
     let second = new_writer(dir.path());
     second.open();
-    assert_eq!(read(&second, 2), ["b", "c"]);
+    assert_eq!(read_events(&second, 2), ["b", "c"]);
 }
 
 #[test]
 fn dropped_events_are_counted() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let writer = new_writer(dir.path());
     for _ in 0..QUEUE_CAPACITY + 7 {
         writer.record(config_event("a"));
@@ -66,7 +67,7 @@ fn dropped_events_are_counted() {
     writer.open();
     assert_eq!(read_after_drain(&writer), ["a", "a"]);
     writer.record(config_event("b"));
-    assert_eq!(read(&writer, 3), ["a", "7 events were dropped", "b"]);
+    assert_eq!(read_events(&writer, 3), ["a", "7 events were dropped", "b"]);
 }
 
 /// Reads once the full queue has drained.
@@ -77,7 +78,7 @@ fn read_after_drain(writer: &EventLogWriter) -> Vec<String> {
         if writer.send(Message::Read(empty_query, response_tx)) {
             // The reply implies that all earlier messages have been processed.
             response_rx.blocking_recv().expect("the writer thread is running");
-            return read(writer, 2);
+            return read_events(writer, 2);
         }
         std::thread::yield_now();
     }
@@ -85,12 +86,12 @@ fn read_after_drain(writer: &EventLogWriter) -> Vec<String> {
 
 #[test]
 fn corrupt_database_is_replaced() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     for run in 1..3 {
         let writer = new_writer(dir.path());
         writer.open();
         writer.record(config_event("a"));
-        assert_eq!(read(&writer, 9), ["a"], "run {run}");
+        assert_eq!(read_events(&writer, 9), ["a"], "run {run}");
         drop(writer);
         let file = dir.path().join(run.to_string()).join("conf");
         fs::write(file, "no configuration of a database").expect("the file is writable");
@@ -99,7 +100,7 @@ fn corrupt_database_is_replaced() {
 
 #[test]
 fn old_samples_are_downsampled() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut database = Database::open(dir.path()).expect("a new database opens");
     let week_s = 7 * 24 * 3600;
     for at_s in (10..=2 * week_s).step_by(10) {
@@ -113,7 +114,7 @@ fn old_samples_are_downsampled() {
     assert!(all.is_sorted_by_key(|record| record.id));
     // An hour of ten seconds, the rest of a day of minutes, the rest of a week of ten minutes.
     assert_eq!(all.len(), 360 + (1440 - 60) + (1008 - 144));
-    let sample: Sample = serde_json::from_str(&all[0].json).expect("a sample");
+    let sample: Sample = serde_json::from_str(&all[0].json).expect("the record is a sample");
     assert_eq!(sample.keys, week_s + 600 - 295, "the mean of ten minutes");
     let newest = database.query(Query { count: 2, ..query }).expect("the query succeeds");
     assert_eq!(newest, all[all.len() - 2..]);

@@ -9,7 +9,7 @@ use quoris_engine::spec::string;
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
 
-use super::sub;
+use super::subcommand_spec;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
@@ -21,7 +21,7 @@ pub(super) const CLUSTER_WIDE_NOTE: &str =
 
 /// `ACL SETUSER username [rule …]`
 pub(super) const SETUSER: NodeCommand = NodeCommand::new(
-    sub(
+    subcommand_spec(
         "setuser",
         "Creates or modifies a user.",
         &[string("username"), string("rule").optional().multiple()],
@@ -33,7 +33,7 @@ pub(super) const SETUSER: NodeCommand = NodeCommand::new(
 
 /// `ACL DELUSER username [username …]`
 pub(super) const DELUSER: NodeCommand = NodeCommand::new(
-    sub("deluser", "Removes users.", &[string("username").multiple()])
+    subcommand_spec("deluser", "Removes users.", &[string("username").multiple()])
         .complexity("O(1) amortized time considering the typical user.")
         .redis_difference(CLUSTER_WIDE_NOTE),
     deluser,
@@ -41,18 +41,23 @@ pub(super) const DELUSER: NodeCommand = NodeCommand::new(
 
 /// ACL LOAD
 pub(super) const LOAD: NodeCommand = NodeCommand::new(
-    sub("load", "Replaces the cluster's users with those in this node's ACL file.", &[])
-        .complexity(PER_USER_COMPLEXITY)
-        .redis_difference(
-            "Applies to all nodes of the cluster. If the file has no `default` user, that \
+    subcommand_spec(
+        "load",
+        "Replaces the cluster's users with those in this node's ACL file.",
+        &[],
+    )
+    .complexity(PER_USER_COMPLEXITY)
+    .redis_difference(
+        "Applies to all nodes of the cluster. If the file has no `default` user, that \
              user is unchanged.",
-        ),
+    ),
     load,
 );
 
 /// ACL SAVE
 pub(super) const SAVE: NodeCommand = NodeCommand::new(
-    sub("save", "Writes the users to this node's ACL file.", &[]).complexity(PER_USER_COMPLEXITY),
+    subcommand_spec("save", "Writes the users to this node's ACL file.", &[])
+        .complexity(PER_USER_COMPLEXITY),
     save,
 );
 
@@ -89,11 +94,11 @@ fn deluser(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     if args.from(2).any(|name| name == DEFAULT_USER) {
         return Err(DEFAULT_USER_REQUIRED);
     }
-    Ok(remove(cx, PrincipalKind::User, &args))
+    Ok(remove_principals(cx, PrincipalKind::User, &args))
 }
 
 /// Removes the named users or roles. Removes nothing if one of the roles is still assigned.
-pub(super) fn remove(cx: &NodeCx<'_>, kind: PrincipalKind, args: &Args<'_>) -> Outcome {
+pub(super) fn remove_principals(cx: &NodeCx<'_>, kind: PrincipalKind, args: &Args<'_>) -> Outcome {
     let names: BTreeSet<Vec<u8>> = args.from(2).map(<[u8]>::to_vec).collect();
     let edit = move |gateway: &Gateway| {
         let table = gateway.users.acl_table();
@@ -121,19 +126,22 @@ fn load(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome>
     let parsed = read_file(&path, cx.gateway.rule_context());
     let file = parsed.map_err(|errors| CommandError::text(format!("ERR {errors}")))?;
     let edit = move |gateway: &Gateway| {
-        let mut set = file.clone();
-        if !set.users.contains_key(DEFAULT_USER) {
+        let mut loaded = file.clone();
+        if !loaded.users.contains_key(DEFAULT_USER) {
             // Keep the current default user and its roles.
             let roles = gateway.users.default().lookup_roles(&gateway.users.acl_table().roles);
             for role in roles.unwrap_or_default() {
-                set.roles.entry(role.name.clone()).or_insert(role);
+                loaded.roles.entry(role.name.clone()).or_insert(role);
             }
         }
         let table = gateway.users.acl_table();
         let names = table.describe(RuleFormat::Exact).map(|(name, _)| name);
         let obsolete =
-            names.filter(|name| *name != (PrincipalKind::User, DEFAULT_USER) && !set.has(*name));
-        Ok(Edit { removed: obsolete.map(|(kind, name)| (kind, name.to_vec())).collect(), set })
+            names.filter(|name| *name != (PrincipalKind::User, DEFAULT_USER) && !loaded.has(*name));
+        Ok(Edit {
+            removed: obsolete.map(|(kind, name)| (kind, name.to_vec())).collect(),
+            set: loaded,
+        })
     };
     Ok(commit_edit(cx, edit, |_, reply| reply.ok()))
 }

@@ -4,12 +4,12 @@ use quoris_engine::spec::{integer, one_of, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Writer, parse_i64};
 
-use super::sub;
+use super::subcommand_spec;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// `ACL LOG [count | RESET]`
 pub(super) const LOG: NodeCommand = NodeCommand::new(
-    sub(
+    subcommand_spec(
         "log",
         "Lists recent ACL denials and authentication failures.",
         &[one_of("operation", &[integer("count"), token("reset", "RESET")]).optional()],

@@ -34,13 +34,13 @@ subcommands!(SUBCOMMANDS: 17 = [
     roles::DELROLE, roles::GETROLE, roles::ROLES, roles::SETROLE,
 ]);
 
-const fn sub(name: &'static str, summary: &'static str, args: &'static [Arg]) -> Spec {
+const fn subcommand_spec(name: &'static str, summary: &'static str, args: &'static [Arg]) -> Spec {
     Spec::new(name, Group::Server, "6.0.0", summary).sub_args(args).flags(ADMIN)
 }
 
 /// `ACL CAT [category]`
 const CAT: NodeCommand = NodeCommand::new(
-    sub(
+    subcommand_spec(
         "cat",
         "Lists the categories of commands, or the commands of one.",
         &[string("category").optional()],
@@ -52,13 +52,14 @@ const CAT: NodeCommand = NodeCommand::new(
 
 /// `ACL GENPASS [bits]`
 const GENPASS: NodeCommand = NodeCommand::new(
-    sub("genpass", "Generates a random password.", &[integer("bits").optional()]).flags(BASE_FLAGS),
+    subcommand_spec("genpass", "Generates a random password.", &[integer("bits").optional()])
+        .flags(BASE_FLAGS),
     genpass,
 );
 
 /// ACL HELP
 const HELP: NodeCommand = NodeCommand::new(
-    sub("help", "Lists the subcommands.", &[]).flags(Flags::LOADING.or(Flags::STALE)),
+    subcommand_spec("help", "Lists the subcommands.", &[]).flags(Flags::LOADING.or(Flags::STALE)),
     show_help,
 );
 
@@ -104,7 +105,7 @@ const PASSWORD_BITS: (i64, i64) = (256, 4096);
 const BITS_PER_DIGIT: usize = 4;
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "ACL", HELP_LINES);
+    help::write_help(reply, "ACL", HELP_LINES);
     Ok(Outcome::Done)
 }
 

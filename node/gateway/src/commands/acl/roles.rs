@@ -6,13 +6,13 @@ use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
 use super::ADMIN;
-use super::change::{CLUSTER_WIDE_NOTE, commit_edit, remove, rule_error};
-use super::users::{write_permissions, write_texts};
+use super::change::{CLUSTER_WIDE_NOTE, commit_edit, remove_principals, rule_error};
+use super::users::{write_bulk_array, write_permissions};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::users::{AclTable, Edit, Role};
 
-const fn sub(name: &'static str, summary: &'static str, args: &'static [Arg]) -> Spec {
+const fn subcommand_spec(name: &'static str, summary: &'static str, args: &'static [Arg]) -> Spec {
     Spec::new(name, Group::Server, "9.2.0", summary)
         .sub_args(args)
         .complexity("O(N) where N is the number of users and roles")
@@ -21,7 +21,7 @@ const fn sub(name: &'static str, summary: &'static str, args: &'static [Arg]) ->
 
 /// `ACL SETROLE role [rule …]`
 pub(super) const SETROLE: NodeCommand = NodeCommand::new(
-    sub(
+    subcommand_spec(
         "setrole",
         "Creates or modifies a role.",
         &[string("role"), string("rule").optional().multiple()],
@@ -32,25 +32,25 @@ pub(super) const SETROLE: NodeCommand = NodeCommand::new(
 
 /// ACL GETROLE role
 pub(super) const GETROLE: NodeCommand = NodeCommand::new(
-    sub("getrole", "Returns a role's rules and users.", &[string("role")])
+    subcommand_spec("getrole", "Returns a role's rules and users.", &[string("role")])
         .redis_difference("Permissions apply to all databases, so none are listed."),
     getrole,
 );
 
 /// `ACL DELROLE role [role …]`
 pub(super) const DELROLE: NodeCommand = NodeCommand::new(
-    sub(
+    subcommand_spec(
         "delrole",
         "Deletes roles that are not assigned to any user.",
         &[string("role").multiple()],
     )
     .redis_difference(CLUSTER_WIDE_NOTE),
-    |cx, args, _| Ok(remove(cx, PrincipalKind::Role, &args)),
+    |cx, args, _| Ok(remove_principals(cx, PrincipalKind::Role, &args)),
 );
 
 /// ACL ROLES
 pub(super) const ROLES: NodeCommand =
-    NodeCommand::new(sub("roles", "Lists the names of the roles.", &[]), roles);
+    NodeCommand::new(subcommand_spec("roles", "Lists the names of the roles.", &[]), roles);
 
 fn setrole(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let name = args[2].to_vec();
@@ -73,7 +73,7 @@ fn getrole(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         reply.map(5);
         write_permissions(&role.permissions, reply);
         reply.bulk(b"users");
-        write_texts(table.users_with(&role.name).iter(), reply);
+        write_bulk_array(table.users_with(&role.name).iter(), reply);
     } else {
         reply.null();
     }
@@ -81,6 +81,6 @@ fn getrole(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 }
 
 fn roles(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    write_texts(cx.gateway.users.acl_table().roles.keys(), reply);
+    write_bulk_array(cx.gateway.users.acl_table().roles.keys(), reply);
     Ok(Outcome::Done)
 }

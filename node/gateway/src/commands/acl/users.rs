@@ -5,7 +5,7 @@ use quoris_engine::spec::{Flags, Group, Spec, string};
 use quoris_engine::{Args, CommandError, Result, Run};
 use quoris_resp::Writer;
 
-use super::{ADMIN, BASE_FLAGS, sub};
+use super::{ADMIN, BASE_FLAGS, subcommand_spec};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
@@ -13,7 +13,7 @@ const PER_USER_COMPLEXITY: &str = "O(N). Where N is the number of configured use
 
 /// ACL GETUSER username
 pub(super) const GETUSER: NodeCommand = NodeCommand::new(
-    sub("getuser", "Describes a user.", &[string("username")]).complexity(
+    subcommand_spec("getuser", "Describes a user.", &[string("username")]).complexity(
         "O(N). Where N is the number of password, command and pattern rules that the user has.",
     ),
     getuser,
@@ -21,19 +21,20 @@ pub(super) const GETUSER: NodeCommand = NodeCommand::new(
 
 /// ACL LIST
 pub(super) const LIST: NodeCommand = NodeCommand::new(
-    sub("list", "Lists the users with their rules.", &[]).complexity(PER_USER_COMPLEXITY),
+    subcommand_spec("list", "Lists the users with their rules.", &[])
+        .complexity(PER_USER_COMPLEXITY),
     list,
 );
 
 /// ACL USERS
 pub(super) const USERS: NodeCommand = NodeCommand::new(
-    sub("users", "Lists the names of the users.", &[]).complexity(PER_USER_COMPLEXITY),
+    subcommand_spec("users", "Lists the names of the users.", &[]).complexity(PER_USER_COMPLEXITY),
     users,
 );
 
 /// ACL WHOAMI
 pub(super) const WHOAMI: NodeCommand = NodeCommand::new(
-    sub("whoami", "Returns the connection's user name.", &[]).flags(BASE_FLAGS),
+    subcommand_spec("whoami", "Returns the connection's user name.", &[]).flags(BASE_FLAGS),
     whoami,
 );
 
@@ -60,11 +61,11 @@ fn getuser(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     reply.set(user.flags().count());
     user.flags().for_each(|flag| reply.bulk(flag.as_bytes()));
     reply.bulk(b"passwords");
-    write_texts(user.passwords().iter(), reply);
+    write_bulk_array(user.passwords().iter(), reply);
     write_permissions(&user.own_permissions, reply);
     if has_roles {
         reply.bulk(b"roles");
-        write_texts(user.roles.iter(), reply);
+        write_bulk_array(user.roles.iter(), reply);
     }
     Ok(Outcome::Done)
 }
@@ -80,7 +81,7 @@ pub(super) fn write_permissions(permissions: &Permissions, reply: &mut Writer<'_
     }
 }
 
-pub(super) fn write_texts(
+pub(super) fn write_bulk_array(
     texts: impl ExactSizeIterator<Item: AsRef<[u8]>>,
     reply: &mut Writer<'_>,
 ) {
@@ -90,20 +91,20 @@ pub(super) fn write_texts(
 
 fn write_selector(selector: &Selector, reply: &mut Writer<'_>) {
     reply.bulk(b"commands");
-    reply.bulk(selector.commands().as_bytes());
+    reply.bulk(selector.format_commands().as_bytes());
     reply.bulk(b"keys");
-    reply.bulk(&selector.keys(RuleFormat::Display));
+    reply.bulk(&selector.format_keys(RuleFormat::Display));
     reply.bulk(b"channels");
-    reply.bulk(&selector.channels());
+    reply.bulk(&selector.format_channels());
 }
 
 fn list(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    write_texts(cx.gateway.users.acl_table().lines(RuleFormat::Display).iter(), reply);
+    write_bulk_array(cx.gateway.users.acl_table().lines(RuleFormat::Display).iter(), reply);
     Ok(Outcome::Done)
 }
 
 fn users(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    write_texts(cx.gateway.users.acl_table().users.keys(), reply);
+    write_bulk_array(cx.gateway.users.acl_table().users.keys(), reply);
     Ok(Outcome::Done)
 }
 
@@ -119,30 +120,30 @@ fn dryrun(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     };
     let user = cx.gateway.users.get(&args[2]).ok_or_else(|| not_found("User", &args[2]))?;
     let request = args.subrequest(DRYRUN_PREFIX_LEN);
-    let number = command_number(cx.gateway, &request)?;
-    let number = number.ok_or_else(|| not_found("Command", &request[0]))?;
-    let entry = &cx.gateway.registry.catalog().entries()[usize::from(number)];
+    let command_index = find_command_index(cx.gateway, &request)?;
+    let command_index = command_index.ok_or_else(|| not_found("Command", &request[0]))?;
+    let entry = &cx.gateway.registry.catalog().entries()[usize::from(command_index)];
     if !entry.command.spec.accepts(request.len()) {
         return Err(CommandError::arity(&entry.full_name()));
     }
-    match user.permissions.check((number, entry.command), &request) {
+    match user.permissions.check((command_index, entry.command), &request) {
         Ok(()) => reply.ok(),
         Err(denial) => {
-            reply.bulk(denial.explain_verbose(&user.name, entry, &request).as_bytes());
+            reply.bulk(denial.verbose_message(&user.name, entry, &request).as_bytes());
         }
     }
     Ok(Outcome::Done)
 }
 
 /// Returns the registry index of the named command, or `None` if it is unknown or internal.
-fn command_number(gateway: &Gateway, request: &Args<'_>) -> Result<Option<u16>> {
-    let catalogue = gateway.registry.catalog();
-    let Some((_, command)) = catalogue.table().find(&request[0]) else { return Ok(None) };
+fn find_command_index(gateway: &Gateway, request: &Args<'_>) -> Result<Option<u16>> {
+    let catalog = gateway.registry.catalog();
+    let Some((_, command)) = catalog.table().find(&request[0]) else { return Ok(None) };
     if command.spec.flags.has(Flags::INTERNAL) {
         return Ok(None);
     }
-    match (catalogue.find(request), command.run) {
-        (Some((number, _)), _) => Ok(Some(number)),
+    match (catalog.find(request), command.run) {
+        (Some((command_index, _)), _) => Ok(Some(command_index)),
         (None, Run::Container(_)) if request.len() == 1 => {
             Err(CommandError::arity(command.spec.name))
         }

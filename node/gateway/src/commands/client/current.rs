@@ -4,69 +4,70 @@ use quoris_engine::spec::{Arg, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::Writer;
 
-use super::{ADMIN, sub};
+use super::{ADMIN, subcommand_spec};
 use crate::commands::hello::{check_name, set_name};
-use crate::observe::traces::Parent;
+use crate::observe::traces::TraceParent;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::session::ReplyMode;
 
-const SWITCH: Arg = one_of("enabled", &[token("on", "ON"), token("off", "OFF")]);
+const ON_OFF: Arg = one_of("enabled", &[token("on", "ON"), token("off", "OFF")]);
 
 /// `CLIENT CAPA capability [capability …]`
 pub(super) const CAPA: NodeCommand = NodeCommand::new(
-    sub("capa", "8.0.0", "Announces the client's capabilities.")
+    subcommand_spec("capa", "8.0.0", "Announces the client's capabilities.")
         .sub_args(&[string("capability").multiple()])
         .redis_difference("Has no effect: clients are always redirected as in a cluster."),
     capa,
 );
 
 /// CLIENT GETNAME
-pub(super) const GETNAME: NodeCommand =
-    NodeCommand::new(sub("getname", "2.6.9", "Returns the connection's name."), getname);
+pub(super) const GETNAME: NodeCommand = NodeCommand::new(
+    subcommand_spec("getname", "2.6.9", "Returns the connection's name."),
+    getname,
+);
 
 /// CLIENT ID
 pub(super) const ID: NodeCommand =
-    NodeCommand::new(sub("id", "5.0.0", "Returns the connection's ID."), id);
+    NodeCommand::new(subcommand_spec("id", "5.0.0", "Returns the connection's ID."), id);
 
 /// CLIENT IMPORT-SOURCE ON|OFF
 pub(super) const IMPORT_SOURCE: NodeCommand = NodeCommand::new(
-    sub("import-source", "8.1.0", "Marks the connection as one that imports data.")
-        .sub_args(&[SWITCH])
+    subcommand_spec("import-source", "8.1.0", "Marks the connection as one that imports data.")
+        .sub_args(&[ON_OFF])
         .redis_difference("Always rejected: there is no import mode."),
     import_source,
 );
 
 /// CLIENT NO-EVICT ON|OFF
 pub(super) const NO_EVICT: NodeCommand = NodeCommand::new(
-    sub("no-evict", "7.0.0", "Exempts the connection from client eviction.")
-        .sub_args(&[SWITCH])
+    subcommand_spec("no-evict", "7.0.0", "Exempts the connection from client eviction.")
+        .sub_args(&[ON_OFF])
         .flags(ADMIN),
     no_evict,
 );
 
 /// CLIENT NO-TOUCH ON|OFF
 pub(super) const NO_TOUCH: NodeCommand = NodeCommand::new(
-    sub(
+    subcommand_spec(
         "no-touch",
         "7.2.0",
         "Stops the connection's reads from updating the LRU/LFU data of keys.",
     )
-    .sub_args(&[SWITCH]),
+    .sub_args(&[ON_OFF]),
     no_touch,
 );
 
 /// CLIENT REPLY ON|OFF|SKIP
 pub(super) const REPLY: NodeCommand = NodeCommand::new(
-    sub("reply", "3.2.0", "Controls whether the server replies to commands.").sub_args(&[one_of(
-        "action",
-        &[token("on", "ON"), token("off", "OFF"), token("skip", "SKIP")],
-    )]),
+    subcommand_spec("reply", "3.2.0", "Controls whether the server replies to commands.").sub_args(
+        &[one_of("action", &[token("on", "ON"), token("off", "OFF"), token("skip", "SKIP")])],
+    ),
     reply_mode,
 );
 
 /// CLIENT SETINFO LIB-NAME|LIB-VER|TRACEPARENT value
 pub(super) const SETINFO: NodeCommand = NodeCommand::new(
-    sub("setinfo", "7.2.0", "Sets information about the client library.")
+    subcommand_spec("setinfo", "7.2.0", "Sets information about the client library.")
         .sub_args(&[one_of(
             "attr",
             &[string("libname").after("LIB-NAME"), string("libver").after("LIB-VER")],
@@ -81,7 +82,7 @@ pub(super) const SETINFO: NodeCommand = NodeCommand::new(
 
 /// CLIENT SETNAME name
 pub(super) const SETNAME: NodeCommand = NodeCommand::new(
-    sub("setname", "2.6.9", "Names the connection.")
+    subcommand_spec("setname", "2.6.9", "Names the connection.")
         .sub_args(&[string("connection-name")])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     setname,
@@ -164,7 +165,7 @@ fn setinfo(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 }
 
 fn set_trace_parent(cx: &mut NodeCx<'_>, text: &[u8], reply: &mut Writer<'_>) -> Result<Outcome> {
-    let parent = if text.is_empty() { Ok(None) } else { Parent::parse(text) };
+    let parent = if text.is_empty() { Ok(None) } else { TraceParent::parse(text) };
     let parent = parent.map_err(|()| {
         CommandError::fixed(
             "ERR traceparent must have the form 00-<32 digits>-<16 digits>-<2 digits>, in \

@@ -6,14 +6,14 @@ use quoris_engine::spec::{block, integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Writer, parse_i64};
 
-use super::{ADMIN, ClientType, sub};
+use super::{ADMIN, ClientType, subcommand_spec};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::session::Session;
 
 /// `CLIENT KILL ip:port | [ID id] [TYPE type] [USER name] [ADDR ip:port] [LADDR ip:port] [SKIPME
 /// yes|no] [MAXAGE seconds]`
 pub(super) const KILL: NodeCommand = NodeCommand::new(
-    sub("kill", "2.4.0", "Closes connections.")
+    subcommand_spec("kill", "2.4.0", "Closes connections.")
         .sub_args(&[one_of(
             "filter",
             &[
@@ -112,7 +112,7 @@ impl Filter {
     }
 
     fn matches(&self, session: &Session, own_id: u64, now_ms: u64) -> bool {
-        let age_s = now_ms.saturating_sub(session.created_ms) / 1000;
+        let age_s = now_ms.saturating_sub(session.created_at_ms) / 1000;
         let matches_peer = |address: &Vec<u8>| *address == session.peer.to_string().as_bytes();
         let matches_local = |address: &Vec<u8>| *address == session.local.to_string().as_bytes();
         self.id.is_none_or(|id| id == session.id)

@@ -16,20 +16,23 @@ use crate::tracking::Mode;
 /// Replies are kept in a single buffer, so the reply list fields (`oll`, `omem`) are always 0.
 /// Input and output buffers are shared or pooled unless data has to be retained, so an idle client
 /// has none.
-pub(super) fn write(
+pub(super) fn write_client_line(
     session: &Session,
     registry: &Registry,
     context: &LineContext<'_>,
     out: &mut String,
 ) {
-    let seconds = |since_ms: u64| context.now_ms.saturating_sub(since_ms) / 1000;
+    let seconds_since = |since_ms: u64| context.now_ms.saturating_sub(since_ms) / 1000;
     let running_bytes = session.running_bytes.get();
-    let (input, output) = (session.input_bytes().max(running_bytes), session.output_bytes());
+    let (input_bytes, output_bytes) =
+        (session.input_bytes().max(running_bytes), session.output_bytes());
     let input_free =
         if running_bytes > 0 { READ_BUFFER_BYTES.saturating_sub(running_bytes) } else { 0 };
-    let output_capacity = session.output_capacity().max(output);
-    let watched = session.watching.borrow().as_ref().map_or(0, |watching| watching.keys().len());
-    let command = session.last_command.get().map(|number| registry.entry(number).full_name());
+    let output_capacity = session.output_capacity().max(output_bytes);
+    let watched_count =
+        session.watching.borrow().as_ref().map_or(0, |watching| watching.keys().len());
+    let command =
+        session.last_command.get().map(|command_index| registry.entry(command_index).full_name());
     let resp = match session.protocol.get() {
         Protocol::Resp2 => 2,
         Protocol::Resp3 => 3,
@@ -41,7 +44,7 @@ pub(super) fn write(
     let redirect =
         tracking.as_ref().map_or_else(|| "-1".to_owned(), |tracking| tracking.redirect.to_string());
     let subscriptions = session.subscriptions.borrow();
-    let subscribed = |kind| {
+    let subscription_count = |kind| {
         subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.len(kind)).to_string()
     };
     let fields: [(&str, String); 35] = [
@@ -50,26 +53,26 @@ pub(super) fn write(
         ("laddr", session.local.to_string()),
         ("fd", session.descriptor.get().to_string()),
         ("name", text(&session.name.borrow())),
-        ("age", seconds(session.created_ms).to_string()),
-        ("idle", seconds(session.active_ms.get()).to_string()),
+        ("age", seconds_since(session.created_at_ms).to_string()),
+        ("idle", seconds_since(session.last_active_ms.get()).to_string()),
         ("flags", flags(session, context)),
         ("db", session.db.get().to_string()),
-        ("sub", subscribed(Kind::Channel)),
-        ("psub", subscribed(Kind::Pattern)),
-        ("ssub", subscribed(Kind::Shard)),
+        ("sub", subscription_count(Kind::Channel)),
+        ("psub", subscription_count(Kind::Pattern)),
+        ("ssub", subscription_count(Kind::Shard)),
         ("multi", multi.map_or("-1".to_owned(), |(len, _)| len.to_string())),
-        ("watch", watched.to_string()),
-        ("qbuf", input.to_string()),
+        ("watch", watched_count.to_string()),
+        ("qbuf", input_bytes.to_string()),
         ("qbuf-free", input_free.to_string()),
         ("argv-mem", running_bytes.to_string()),
         ("multi-mem", multi.map_or(0, |(_, bytes)| bytes).to_string()),
         ("rbs", output_capacity.to_string()),
         ("rbp", output_capacity.to_string()),
-        ("obl", output.to_string()),
+        ("obl", output_bytes.to_string()),
         ("oll", "0".to_owned()),
         ("omem", "0".to_owned()),
-        ("tot-mem", (size_of::<Session>() + input + output_capacity).to_string()),
-        ("events", if output > 0 { "rw" } else { "r" }.to_owned()),
+        ("tot-mem", (size_of::<Session>() + input_bytes + output_capacity).to_string()),
+        ("events", if output_bytes > 0 { "rw" } else { "r" }.to_owned()),
         ("cmd", command.unwrap_or_else(|| "NULL".to_owned())),
         ("user", text(&session.user_name())),
         ("redir", redirect),
@@ -79,7 +82,7 @@ pub(super) fn write(
         ("io-thread", "0".to_owned()),
         ("tot-net-in", session.bytes_in.get().to_string()),
         ("tot-net-out", session.bytes_out.get().to_string()),
-        ("tot-cmds", session.commands.get().to_string()),
+        ("tot-cmds", session.command_count.get().to_string()),
     ];
     for (index, (name, value)) in fields.iter().enumerate() {
         let separator = if index == 0 { "" } else { " " };

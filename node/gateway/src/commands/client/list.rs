@@ -6,19 +6,20 @@ use quoris_engine::spec::{integer, one_of, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Writer, parse_i64};
 
-use super::{ADMIN, ClientType, LineContext, line, sub};
+use super::{ADMIN, ClientType, LineContext, line, subcommand_spec};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::session::Session;
 
 /// CLIENT INFO
 pub(super) const INFO: NodeCommand = NodeCommand::new(
-    sub("info", "6.2.0", "Describes the connection.").tips(&["nondeterministic_output"]),
+    subcommand_spec("info", "6.2.0", "Describes the connection.")
+        .tips(&["nondeterministic_output"]),
     info,
 );
 
 /// `CLIENT LIST [TYPE type | ID id ...]`
 pub(super) const LIST: NodeCommand = NodeCommand::new(
-    sub("list", "2.4.0", "Describes the clients.")
+    subcommand_spec("list", "2.4.0", "Describes the clients.")
         .sub_args(&[
             one_of(
                 "client-type",
@@ -80,6 +81,8 @@ fn write_client_lines(
     let context =
         LineContext { instruments: &cx.gateway.instruments, now_ms: cx.gateway.clock.unix_ms() };
     let mut text = String::new();
-    sessions.for_each(|session| line::write(&session, &cx.gateway.registry, &context, &mut text));
+    sessions.for_each(|session| {
+        line::write_client_line(&session, &cx.gateway.registry, &context, &mut text)
+    });
     reply.verbatim("txt", text.as_bytes());
 }

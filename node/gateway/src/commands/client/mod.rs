@@ -24,7 +24,7 @@ pub(super) const COMMANDS: &[NodeCommand] = &[CLIENT];
 const FLAGS: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
 const ADMIN: Flags = FLAGS.or(Flags::ADMIN);
 
-const fn sub(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
+const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     Spec::new(name, Group::Connection, since, summary).sub_args(&[]).flags(FLAGS)
 }
 
@@ -61,7 +61,8 @@ subcommands!(SUBCOMMANDS: 20 = [
 
 /// CLIENT HELP
 const HELP: NodeCommand = NodeCommand::new(
-    sub("help", "5.0.0", "Lists the subcommands.").flags(Flags::LOADING.or(Flags::STALE)),
+    subcommand_spec("help", "5.0.0", "Lists the subcommands.")
+        .flags(Flags::LOADING.or(Flags::STALE)),
     show_help,
 );
 
@@ -130,7 +131,7 @@ const HELP_LINES: &[&str] = &[
 ];
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "CLIENT", HELP_LINES);
+    help::write_help(reply, "CLIENT", HELP_LINES);
     Ok(Outcome::Done)
 }
 
@@ -174,11 +175,11 @@ impl ClientType {
 }
 
 /// Returns a client's `CLIENT LIST` line without the trailing newline.
-pub(crate) fn describe(gateway: &Gateway, session: &Session) -> String {
+pub(crate) fn describe_client(gateway: &Gateway, session: &Session) -> String {
     let context =
         LineContext { instruments: &gateway.instruments, now_ms: gateway.clock.unix_ms() };
     let mut text = String::new();
-    line::write(session, &gateway.registry, &context, &mut text);
+    line::write_client_line(session, &gateway.registry, &context, &mut text);
     text.truncate(text.trim_end().len());
     text
 }

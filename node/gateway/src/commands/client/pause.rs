@@ -7,7 +7,7 @@ use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Writer, parse_i64};
 use tokio::time::Instant;
 
-use super::{ADMIN, sub};
+use super::{ADMIN, subcommand_spec};
 use crate::node_error;
 use crate::parking::Pause;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
@@ -17,7 +17,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1_000_000_000);
 
 /// `CLIENT PAUSE timeout [WRITE | ALL]`
 pub(super) const PAUSE: NodeCommand = NodeCommand::new(
-    sub("pause", "3.0.0", "Suspends command processing.")
+    subcommand_spec("pause", "3.0.0", "Suspends command processing.")
         .sub_args(&[
             integer("timeout"),
             one_of("mode", &[token("write", "WRITE"), token("all", "ALL")]).optional(),
@@ -28,7 +28,7 @@ pub(super) const PAUSE: NodeCommand = NodeCommand::new(
 
 /// CLIENT UNPAUSE
 pub(super) const UNPAUSE: NodeCommand = NodeCommand::new(
-    sub("unpause", "6.2.0", "Resumes paused clients.")
+    subcommand_spec("unpause", "6.2.0", "Resumes paused clients.")
         .flags(ADMIN)
         .complexity("O(N) Where N is the number of paused clients"),
     unpause,

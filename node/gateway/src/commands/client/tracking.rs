@@ -4,20 +4,24 @@ use quoris_engine::spec::{integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Writer, parse_i64};
 
-use super::sub;
+use super::subcommand_spec;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::tracking::{ClientTracking, Mode, Options};
 
 /// CLIENT CACHING YES|NO
 pub(super) const CACHING: NodeCommand = NodeCommand::new(
-    sub("caching", "6.0.0", "Controls whether the keys of the next command are tracked.")
-        .sub_args(&[one_of("mode", &[token("yes", "YES"), token("no", "NO")])]),
+    subcommand_spec(
+        "caching",
+        "6.0.0",
+        "Controls whether the keys of the next command are tracked.",
+    )
+    .sub_args(&[one_of("mode", &[token("yes", "YES"), token("no", "NO")])]),
     caching,
 );
 
 /// CLIENT GETREDIR
 pub(super) const GETREDIR: NodeCommand = NodeCommand::new(
-    sub(
+    subcommand_spec(
         "getredir",
         "6.0.0",
         "Returns the ID of the client that receives this client's invalidations.",
@@ -28,23 +32,31 @@ pub(super) const GETREDIR: NodeCommand = NodeCommand::new(
 /// `CLIENT TRACKING ON|OFF [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN]
 /// [OPTOUT] [NOLOOP]`
 pub(super) const TRACKING: NodeCommand = NodeCommand::new(
-    sub("tracking", "6.0.0", "Enables or disables server-assisted client-side caching.")
-        .sub_args(&[
-            one_of("status", &[token("on", "ON"), token("off", "OFF")]),
-            integer("client-id").after("REDIRECT").optional(),
-            string("prefix").multiple_after("PREFIX").optional(),
-            token("bcast", "BCAST").optional(),
-            token("optin", "OPTIN").optional(),
-            token("optout", "OPTOUT").optional(),
-            token("noloop", "NOLOOP").optional(),
-        ])
-        .complexity("O(1). Some options may introduce additional complexity."),
+    subcommand_spec(
+        "tracking",
+        "6.0.0",
+        "Enables or disables server-assisted client-side caching.",
+    )
+    .sub_args(&[
+        one_of("status", &[token("on", "ON"), token("off", "OFF")]),
+        integer("client-id").after("REDIRECT").optional(),
+        string("prefix").multiple_after("PREFIX").optional(),
+        token("bcast", "BCAST").optional(),
+        token("optin", "OPTIN").optional(),
+        token("optout", "OPTOUT").optional(),
+        token("noloop", "NOLOOP").optional(),
+    ])
+    .complexity("O(1). Some options may introduce additional complexity."),
     tracking,
 );
 
 /// CLIENT TRACKINGINFO
 pub(super) const TRACKINGINFO: NodeCommand = NodeCommand::new(
-    sub("trackinginfo", "6.2.0", "Returns the connection's client-side caching settings."),
+    subcommand_spec(
+        "trackinginfo",
+        "6.2.0",
+        "Returns the connection's client-side caching settings.",
+    ),
     trackinginfo,
 );
 
@@ -78,6 +90,7 @@ const NO_WITHOUT_OPTOUT: CommandError = CommandError::fixed(
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is an independent command option")]
 struct RawOptions {
+    /// The ID of the client that receives the invalidations; 0 for none.
     redirect: u64,
     broadcast: bool,
     opt_in: bool,
@@ -87,10 +100,10 @@ struct RawOptions {
 }
 
 impl RawOptions {
-    /// Parses the arguments after `ON` or `OFF`. `exists` checks a client ID.
+    /// Parses the arguments after `ON` or `OFF`.
     fn parse<'a>(
         mut args: impl Iterator<Item = &'a [u8]>,
-        exists: impl Fn(u64) -> bool,
+        client_exists: impl Fn(u64) -> bool,
     ) -> Result<RawOptions> {
         let mut raw = RawOptions::default();
         while let Some(arg) = args.next() {
@@ -101,7 +114,7 @@ impl RawOptions {
                         return Err(TWO_REDIRECTS);
                     }
                     let id = parse_i64(id).ok_or(error::NOT_INTEGER)?;
-                    let id = u64::try_from(id).ok().filter(|id| exists(*id));
+                    let id = u64::try_from(id).ok().filter(|id| client_exists(*id));
                     raw.redirect = id.ok_or(NO_SUCH_CLIENT)?;
                 }
                 b"prefix" => raw.prefixes.push(args.next().ok_or(error::SYNTAX)?.to_vec()),
@@ -116,7 +129,7 @@ impl RawOptions {
     }
 
     /// Validates the options against each other and against the client's current tracking state.
-    fn check(self, current: Option<&ClientTracking>) -> Result<Options> {
+    fn validate(self, current: Option<&ClientTracking>) -> Result<Options> {
         if !self.broadcast && !self.prefixes.is_empty() {
             return Err(PREFIX_WITHOUT_BCAST);
         }
@@ -182,7 +195,7 @@ fn tracking(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     match args[2].to_ascii_lowercase().as_slice() {
         b"on" => {
             cx.gateway.admit_client_state(&args)?;
-            let options = raw.check(cx.session.tracking.borrow().as_deref())?;
+            let options = raw.validate(cx.session.tracking.borrow().as_deref())?;
             cx.gateway.start_tracking(cx.session, options);
         }
         b"off" => cx.gateway.stop_tracking(cx.session),

@@ -4,14 +4,14 @@ use quoris_engine::spec::{integer, one_of, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Writer, parse_i64};
 
-use super::{ADMIN, sub};
+use super::{ADMIN, subcommand_spec};
 use crate::blocking::UnblockReason;
 use crate::node_error;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// `CLIENT UNBLOCK client-id [TIMEOUT | ERROR]`
 pub(super) const UNBLOCK: NodeCommand = NodeCommand::new(
-    sub("unblock", "5.0.0", "Unblocks a blocked client.")
+    subcommand_spec("unblock", "5.0.0", "Unblocks a blocked client.")
         .sub_args(&[
             integer("client-id"),
             one_of("unblock-type", &[token("timeout", "TIMEOUT"), token("error", "ERROR")])
@@ -34,7 +34,7 @@ fn unblock(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let id = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
     let session = u64::try_from(id).ok().and_then(|id| cx.gateway.sessions.get(id));
     let unblocked = session.is_some_and(|session| match session.unblock.take() {
-        Some(wait) => wait.send(error).is_ok(),
+        Some(wait_interrupt) => wait_interrupt.send(error).is_ok(),
         None => cx
             .gateway
             .unblock_client(&session, error.map_or(UnblockReason::Timeout, UnblockReason::Error)),

@@ -16,7 +16,7 @@ use quoris_resp::{Writer, parse_i64};
 use quoris_storage::SnapshotFile;
 use tokio::time::{Instant, sleep};
 
-use super::{admin_spec, cluster};
+use super::{admin_spec, require_cluster};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
@@ -97,7 +97,7 @@ fn parse_u64(arg: &[u8]) -> Result<u64> {
 /// A snapshot at the returned offset contains every write that was acknowledged before this
 /// command.
 fn backup_info(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    cluster(cx)?;
+    require_cluster(cx)?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
         let index = gateway.read_index().await.ok_or(NOT_LEADER)?;
@@ -114,7 +114,7 @@ fn backup_info(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<O
 }
 
 fn start_backup(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    cluster(cx)?;
+    require_cluster(cx)?;
     cx.gateway.check_membership()?;
     if cx.gateway.shard.is_recovering() {
         return Err(LAGGING);
@@ -140,7 +140,7 @@ fn start_backup(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resu
             reply.bulk(b"crc64");
             reply.bulk(format!("{checksum:016x}").as_bytes());
             reply.bulk(b"cluster");
-            reply.bulk(gateway.identity.cluster.as_bytes());
+            reply.bulk(gateway.identity.cluster_id.as_bytes());
             reply.bulk(b"shard");
             reply.bulk(meta.group.as_bytes());
         });
@@ -172,7 +172,7 @@ fn snapshot_read_error(error: &dyn std::error::Error) -> CommandError {
 }
 
 fn backup_data(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    cluster(cx)?;
+    require_cluster(cx)?;
     let position = parse_u64(&args[2])?;
     let snapshot = match cx.session.backup_transfer.borrow().as_deref() {
         Some(BackupTransfer::Download(snapshot)) => snapshot.clone(),
@@ -189,28 +189,29 @@ fn backup_data(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resul
 
 /// An empty chunk marks the end of the file.
 fn unpack(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cluster(cx)?;
-    let mut unpacker = match cx.session.backup_transfer.take().map(|transfer| *transfer) {
-        Some(BackupTransfer::Upload(unpacker)) => unpacker,
+    require_cluster(cx)?;
+    let mut converter = match cx.session.backup_transfer.take().map(|transfer| *transfer) {
+        Some(BackupTransfer::Upload(converter)) => converter,
         _ => Box::default(),
     };
-    unpacker.limit_expansion(cx.gateway.shard.request_bytes_max());
+    converter.limit_expansion(cx.gateway.shard.request_bytes_max());
     let (chunk, mut requests) = (&args[2], Vec::new());
     let result = if chunk.is_empty() {
-        unpacker.finish(&mut requests)
+        converter.finish(&mut requests)
     } else {
-        unpacker.push(chunk, &mut requests)
+        converter.push(chunk, &mut requests)
     };
     let count = result.map_err(|error| {
-        CommandError::text(format!("ERR byte {}: {error}", unpacker.position()))
+        CommandError::text(format!("ERR byte {}: {error}", converter.position()))
     })?;
     if chunk.is_empty()
-        && let Some(skipped) = unpacker.skipped().summary()
+        && let Some(skipped) = converter.skipped().summary()
     {
         tracing::warn!(skipped, "skipped parts of an RDB file");
     }
     if !chunk.is_empty() {
-        *cx.session.backup_transfer.borrow_mut() = Some(Box::new(BackupTransfer::Upload(unpacker)));
+        *cx.session.backup_transfer.borrow_mut() =
+            Some(Box::new(BackupTransfer::Upload(converter)));
     }
     // An encoded command is also a valid reply: an array of bulk strings.
     reply.array(count);

@@ -3,7 +3,7 @@
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
 
-use super::{admin_spec, cluster};
+use super::{admin_spec, require_cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 const SOLE_VOTER: CommandError = CommandError::fixed(
@@ -29,7 +29,7 @@ pub(super) const UNDRAIN: NodeCommand = NodeCommand::new(
 );
 
 fn drain(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let cluster = cluster(cx)?;
+    let cluster = require_cluster(cx)?;
     if !cx.gateway.shard.group().has_other_voters() {
         return Err(SOLE_VOTER);
     }
@@ -39,7 +39,7 @@ fn drain(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
 }
 
 fn undrain(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cluster(cx)?.set_drained(false);
+    require_cluster(cx)?.set_drained(false);
     reply.ok();
     Ok(Outcome::Done)
 }

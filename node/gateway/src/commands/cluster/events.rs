@@ -7,7 +7,7 @@ use quoris_engine::{Args, CommandError, Result, error};
 use quoris_env::event_log::{Event, Query, QueryKind, Record};
 use quoris_resp::{Writer, parse_i64};
 
-use super::{admin_spec, cluster};
+use super::{admin_spec, require_cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// Number of records returned without `COUNT` or `SINCE`.
@@ -77,12 +77,12 @@ fn reply_with_records(
     args: Args<'_>,
     write: fn(&Record, &mut Writer<'_>),
 ) -> Result<Outcome> {
-    cluster(cx)?;
-    let query = parse(kind, &args)?;
+    require_cluster(cx)?;
+    let query = parse_query(kind, &args)?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    let read = gateway.event_log.read(query);
+    let pending_read = gateway.event_log.read(query);
     Ok(Outcome::Async(Box::pin(async move {
-        let records = read.await.map_err(|_| UNREADABLE)?;
+        let records = pending_read.await.map_err(|_| UNREADABLE)?;
         gateway.reply(&session, |reply| {
             reply.array(records.len());
             records.iter().for_each(|record| write(record, reply));
@@ -91,7 +91,7 @@ fn reply_with_records(
     })))
 }
 
-fn parse(kind: QueryKind, args: &Args<'_>) -> Result<Query> {
+fn parse_query(kind: QueryKind, args: &Args<'_>) -> Result<Query> {
     let options: Vec<&[u8]> = args.from(2).collect();
     let (pairs, []) = options.as_chunks::<2>() else { return Err(error::SYNTAX) };
     let (mut count, mut since) = (None, None);

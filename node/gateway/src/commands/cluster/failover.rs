@@ -19,7 +19,7 @@ use quoris_resp::Writer;
 use quoris_topology::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{admin_spec, cluster};
+use super::{admin_spec, require_cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 const NO_QUORUM: CommandError = CommandError::fixed(
@@ -49,8 +49,8 @@ pub(super) const FAILOVER: NodeCommand = NodeCommand::new(
 );
 
 fn failover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let cluster = cluster(cx)?;
-    let is_forced = is_forced(&args)?;
+    let cluster = require_cluster(cx)?;
+    let is_forced = parse_force_option(&args)?;
     if cluster.is_leader() {
         return Err(NOT_A_REPLICA);
     }
@@ -75,7 +75,7 @@ fn failover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
     })))
 }
 
-fn is_forced(args: &Args<'_>) -> Result<bool> {
+fn parse_force_option(args: &Args<'_>) -> Result<bool> {
     let is_keyword = |arg: &[u8], option: &str| arg.eq_ignore_ascii_case(option.as_bytes());
     match (args.try_get(2), args.len()) {
         (None, _) => Ok(false),
@@ -114,9 +114,9 @@ async fn force_failover(cluster: &Cluster) -> Result {
 async fn request_transfer(cluster: &Cluster, leader: NodeId) -> Result {
     match timeout(cluster.timing().failure_timeout(), cluster.request_leadership(leader)).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(refusal)) if refusal.kind() == ErrorKind::PermissionDenied => {
+        Ok(Err(rejection)) if rejection.kind() == ErrorKind::PermissionDenied => {
             Err(CommandError::text(format!(
-                "ERR The master rejected the leadership transfer: {refusal}"
+                "ERR The master rejected the leadership transfer: {rejection}"
             )))
         }
         Ok(Err(error)) => {

@@ -1,4 +1,6 @@
-//! `CLUSTER FORM`: joins this node to the cluster that a plan describes.
+//! `CLUSTER FORM`: joins this node to the cluster that a *plan* describes. A plan is the bootstrap
+//! configuration that `cluster-cli` or `CLUSTER INVITE` produces: the cluster's nodes, shards and
+//! slots.
 //!
 //! The node must be empty and must accept no write between that check and its restart, because the
 //! restart discards its old Raft groups. The command therefore pauses clients, waits for writes in
@@ -15,7 +17,7 @@ use quoris_resp::Writer;
 use quoris_topology::Plan;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{admin_spec, cluster};
+use super::{admin_spec, require_cluster};
 use crate::gateway::Gateway;
 use crate::parking::Pause;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
@@ -29,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a restart waits for the reply to be sent.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-const BUSY: CommandError =
+const WRITES_IN_FLIGHT: CommandError =
     CommandError::fixed("TRYAGAIN this node has writes in flight: send the plan again");
 
 /// CLUSTER FORM plan
@@ -58,11 +60,11 @@ pub(super) const SAVECONFIG: NodeCommand = NodeCommand::new(
 );
 
 fn handle_form(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let plan = cluster(cx)?.plan_key().decode_plan(&args[2]);
+    let plan = require_cluster(cx)?.plan_key().decode_plan(&args[2]);
     let plan = plan.map_err(|error| CommandError::text(format!("ERR {error}")))?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
-        let plan_state = form(&gateway, plan).await?;
+        let plan_state = bootstrap_from_plan(&gateway, plan).await?;
         gateway.reply(&session, |reply| reply.simple("OK"));
         if plan_state == PlanState::New {
             gateway.restart_after_reply(&session);
@@ -72,21 +74,21 @@ fn handle_form(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resul
 }
 
 fn plan_key(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.bulk(cluster(cx)?.plan_key().public_key().as_bytes());
+    reply.bulk(require_cluster(cx)?.plan_key().public_key().as_bytes());
     Ok(Outcome::Done)
 }
 
 fn save_config(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cluster(cx)?;
+    require_cluster(cx)?;
     reply.ok();
     Ok(Outcome::Done)
 }
 
 /// Accepts a plan if it is valid for this node and the node is empty. Returns whether the plan was
 /// new, in which case it takes effect at the next restart.
-pub(super) async fn form(gateway: &Rc<Gateway>, plan: Plan) -> Result<PlanState> {
+pub(super) async fn bootstrap_from_plan(gateway: &Rc<Gateway>, plan: Plan) -> Result<PlanState> {
     let cluster = gateway.cluster();
-    if check(&cluster, &plan)? == PlanState::AlreadyAccepted {
+    if check_plan(&cluster, &plan)? == PlanState::AlreadyAccepted {
         return Ok(PlanState::AlreadyAccepted);
     }
     gateway.pause(Pause::All(Instant::now() + PAUSE_MAX));
@@ -98,17 +100,18 @@ pub(super) async fn form(gateway: &Rc<Gateway>, plan: Plan) -> Result<PlanState>
 }
 
 async fn accept_if_empty(gateway: &Gateway, cluster: &Cluster, plan: Plan) -> Result<PlanState> {
-    timeout(DRAIN_TIMEOUT, wait_until_drained(gateway)).await.map_err(|_| BUSY)?;
+    timeout(DRAIN_TIMEOUT, wait_until_drained(gateway)).await.map_err(|_| WRITES_IN_FLIGHT)?;
     let key_count = gateway.shard.key_count();
-    // The keys of a claimed node are preserved in `lost-writes/` at its restart.
+    // A claimed node lost its data and was then identified as a member by a former peer. Its keys
+    // are preserved in `lost-writes/` at its restart.
     if key_count > 0 && !matches!(cluster.join_state(), JoinState::Claimed(_)) {
         return Err(CommandError::text(format!(
             "ERR this node holds {key_count} keys, but only an empty node can accept a plan: \
              empty it with FLUSHALL"
         )));
     }
-    // Another connection may have been faster.
-    if check(cluster, &plan)? == PlanState::AlreadyAccepted {
+    // Another connection may have accepted the plan in the meantime.
+    if check_plan(cluster, &plan)? == PlanState::AlreadyAccepted {
         return Ok(PlanState::AlreadyAccepted);
     }
     cluster.accept_plan(plan).map_err(|error| {
@@ -120,7 +123,7 @@ async fn accept_if_empty(gateway: &Gateway, cluster: &Cluster, plan: Plan) -> Re
     Ok(PlanState::New)
 }
 
-fn check(cluster: &Cluster, plan: &Plan) -> Result<PlanState> {
+fn check_plan(cluster: &Cluster, plan: &Plan) -> Result<PlanState> {
     cluster.check_plan(plan).map_err(|error| CommandError::text(format!("ERR {error}")))
 }
 
@@ -135,21 +138,21 @@ async fn wait_until_drained(gateway: &Gateway) {
 impl Gateway {
     /// Whether a write has been accepted and is not answered yet.
     fn has_writes_in_flight(&self) -> bool {
-        !self.open_batch.borrow().is_empty() || self.pending.borrow().len() > 0
+        !self.open_batch.borrow().is_empty() || self.pending_batches.borrow().len() > 0
     }
 
     /// Restarts the node once the reply has been sent, or after [`REPLY_TIMEOUT`].
     pub(super) fn restart_after_reply(self: &Rc<Self>, session: &Rc<Session>) {
         let (gateway, session) = (Rc::clone(self), Rc::clone(session));
         tokio::task::spawn_local(async move {
-            let sent = async {
+            let reply_sent = async {
                 // The flusher sends the reply at the end of this event loop iteration.
                 tokio::task::yield_now().await;
                 while session.output_bytes() > 0 {
                     sleep(POLL_INTERVAL).await;
                 }
             };
-            let _ = timeout(REPLY_TIMEOUT, sent).await;
+            let _ = timeout(REPLY_TIMEOUT, reply_sent).await;
             gateway.stop(Exit::Restart);
         });
     }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
-use super::{cluster, info_spec};
+use super::{info_spec, require_cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// CLUSTER HEALTH
@@ -18,7 +18,7 @@ pub(super) const HEALTH: NodeCommand = NodeCommand::new(
 );
 
 fn health(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let cluster = cluster(cx)?;
+    let cluster = require_cluster(cx)?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
         let health = gateway.with_service_state(cluster.probe_health().await);

@@ -6,7 +6,7 @@ use quoris_engine::spec::{Categories, Flags, integer, string};
 use quoris_engine::{Args, CommandError, Result, Slot, error};
 use quoris_resp::{Writer, parse_i64};
 
-use super::{admin_spec, cluster, info_spec};
+use super::{admin_spec, info_spec, require_cluster};
 use crate::node_error;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
@@ -54,7 +54,7 @@ pub(super) const FLUSHSLOT: NodeCommand = NodeCommand::new(
 );
 
 fn key_slot(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cluster(cx)?;
+    require_cluster(cx)?;
     reply.integer(Slot::of_key(&args[2]).number().into());
     Ok(Outcome::Done)
 }
@@ -64,7 +64,7 @@ fn count_keys_in_slot(
     args: Args<'_>,
     reply: &mut Writer<'_>,
 ) -> Result<Outcome> {
-    cluster(cx)?;
+    require_cluster(cx)?;
     let number = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
     let slot = checked_slot(number).ok_or(INVALID_SLOT)?;
     let engine = cx.gateway.shard.engine.borrow();
@@ -77,7 +77,7 @@ fn get_keys_in_slot(
     args: Args<'_>,
     reply: &mut Writer<'_>,
 ) -> Result<Outcome> {
-    cluster(cx)?;
+    require_cluster(cx)?;
     let number = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
     let count = parse_i64(&args[3]).ok_or(error::NOT_INTEGER)?;
     let slot = checked_slot(number).filter(|_| count >= 0).ok_or(INVALID_SLOT_OR_COUNT)?;
@@ -85,7 +85,7 @@ fn get_keys_in_slot(
     let database = engine.keyspace().database(cx.session.db.get());
     let limit = database.slot_len(slot).min(count as usize);
     reply.array(limit);
-    for entry in database.slot(slot).take(limit) {
+    for entry in database.slot_entries(slot).take(limit) {
         reply.bulk(entry.key());
     }
     Ok(Outcome::Done)
@@ -93,14 +93,14 @@ fn get_keys_in_slot(
 
 /// Proposes the deletion if this node leads the slot's shard.
 fn flush_slot(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    cluster(cx)?;
+    require_cluster(cx)?;
     if args.len() > 4 {
         return Err(CommandError::bad_subcommand("CLUSTER", &args[1]));
     }
     let slot = parse_i64(&args[2]).and_then(checked_slot).ok_or(SLOT_OUT_OF_RANGE)?;
     check_flush_mode(&args, 3)?;
     let (is_leader, is_encrypted) = (cx.gateway.shard.is_leader(), cx.session.is_encrypted.get());
-    match cx.gateway.routes().decide(slot, is_leader, false, is_encrypted) {
+    match cx.gateway.routes().route_slot(slot, is_leader, false, is_encrypted) {
         Route::Local if is_leader => {
             let command = [b"quoris.flushslot".to_vec(), slot.number().to_string().into_bytes()];
             Ok(Outcome::Write(command.into()))

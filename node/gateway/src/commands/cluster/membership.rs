@@ -1,10 +1,13 @@
 //! Commands that add nodes to a running cluster and remove them from it.
 //!
-//! `CLUSTER INVITE` records a new node and returns the plan to pass to its `CLUSTER FORM`.
-//! `CLUSTER MEET`, which Redis's tools send to the new node, makes that node request the invitation
-//! itself. `CLUSTER FORGET` removes a node permanently, and `CLUSTER RESET` turns a removed node
-//! into an empty one with a new ID. The shard leaders carry out the resulting Raft membership
-//! changes: see [`quoris_cluster`].
+//! `CLUSTER INVITE` records a new node and returns the *plan* (its bootstrap configuration) to pass
+//! to its `CLUSTER FORM`. `CLUSTER MEET`, which Redis's tools send to the new node, makes that node
+//! request the invitation itself. `CLUSTER FORGET` removes a node permanently, and `CLUSTER RESET`
+//! turns a removed node into an empty one with a new ID. The shard leaders carry out the resulting
+//! Raft membership changes: see [`quoris_cluster`].
+//!
+//! A member that lost its data restarts as a standalone node. Its former peers send it
+//! `CLUSTER CLAIM`, after which it is *claimed*: it serves no clients until it rejoins or is reset.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,22 +19,22 @@ use quoris_resp::{Reply, Writer};
 use quoris_topology::{Address, Departure, NodeId, Plan, ShardId};
 use tokio::time::{Instant, sleep};
 
-use super::form::form;
-use super::{admin_spec, cluster};
+use super::form::bootstrap_from_plan;
+use super::{admin_spec, require_cluster};
 use crate::gateway::Gateway;
 use crate::migrate::Target;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-const NOT_MYSELF: CommandError =
+const CANNOT_FORGET_SELF: CommandError =
     CommandError::fixed("ERR I tried hard but I can't forget myself...");
 const RESET_WITH_KEYS: CommandError =
     CommandError::fixed("ERR CLUSTER RESET can't be called with master nodes containing keys");
 const STILL_A_MEMBER: CommandError = CommandError::fixed(
     "ERR this node is still a cluster member: first send CLUSTER FORGET to another node",
 );
-const NOT_RELEASED: CommandError = CommandError::fixed(
+const REMOVAL_INCOMPLETE: CommandError = CommandError::fixed(
     "TRYAGAIN the cluster has not finished removing this node, or is not responding",
 );
 const NOT_EMPTY: CommandError =
@@ -116,8 +119,8 @@ pub(super) const CLAIM: NodeCommand = NodeCommand::new(
 fn claim(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let id = String::from_utf8_lossy(&args[2]).parse();
     let id = id.map_err(|error| to_command_error(format!("Invalid cluster: {error}")))?;
-    if args.try_get(4) != Some(cx.gateway.identity.node.as_bytes()) {
-        cluster(cx)?.claim(id).map_err(to_command_error)?;
+    if args.try_get(4) != Some(cx.gateway.identity.node_id.as_bytes()) {
+        require_cluster(cx)?.record_claim(id).map_err(to_command_error)?;
     }
     reply.ok();
     Ok(Outcome::Done)
@@ -134,12 +137,12 @@ pub(super) const SUCCESSOR: NodeCommand = NodeCommand::new(
 );
 
 fn successor(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let cluster = cluster(cx)?;
-    let id = |index: usize| {
+    let cluster = require_cluster(cx)?;
+    let parse_node_id = |index: usize| {
         let id = String::from_utf8_lossy(&args[index]).parse::<NodeId>();
         id.map_err(|error| to_command_error(format!("Invalid node: {error}")))
     };
-    let (node, successor) = (id(2)?, id(3)?);
+    let (node, successor) = (parse_node_id(2)?, parse_node_id(3)?);
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
         cluster.set_successor(node, successor).await.map_err(to_command_error)?;
@@ -161,7 +164,7 @@ pub(super) const DEPARTURES: NodeCommand = NodeCommand::new(
 );
 
 fn departures(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let cluster = cluster(cx)?;
+    let cluster = require_cluster(cx)?;
     let topology = cluster.topology();
     reply.array(topology.departures().len());
     for Departure { node, shard_position, successor } in topology.departures() {
@@ -188,22 +191,21 @@ fn departures(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Resul
 struct InviteRequest {
     id: NodeId,
     address: Address,
-    placement: Option<ShardChoice>,
+    shard_choice: Option<ShardChoice>,
     /// The public key with which to encrypt the plan.
     key: Option<String>,
 }
 
 fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let cluster = cluster(cx)?;
-    let InviteRequest { id, address, placement: shard_choice, key } =
-        parse_invite(&args, cx.gateway)?;
+    let cluster = require_cluster(cx)?;
+    let InviteRequest { id, address, shard_choice, key } = parse_invite(&args, cx.gateway)?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
-        let local = session.local.ip().to_canonical().to_string();
+        let local_ip = session.local.ip().to_canonical().to_string();
         let seed = gateway.identity.hash_seed;
         let placement = shard_choice.unwrap_or(ShardChoice::Smallest);
         let plan = cluster
-            .invite((id, address), placement, local, seed)
+            .invite((id, address), placement, local_ip, seed)
             .await
             .map_err(to_command_error)?;
         let text = match key {
@@ -233,16 +235,16 @@ fn parse_invite(args: &Args<'_>, gateway: &Gateway) -> Result<InviteRequest> {
     let id = text(2).parse().map_err(|error| to_command_error(format!("Invalid node: {error}")))?;
     let mut address =
         Address { host: text(3), port: port(4)?, bus_port: port(5)?, ..Address::default() };
-    let (mut placement, mut key, mut index) = (None, None, 6);
+    let (mut shard_choice, mut key, mut index) = (None, None, 6);
     while index < args.len() {
         let is_keyword = |option: &str| args[index].eq_ignore_ascii_case(option.as_bytes());
         let value = || args.try_get(index + 1).map(|_| text(index + 1)).ok_or(error::SYNTAX);
-        if is_keyword("newshard") && placement.is_none() {
-            placement = Some(ShardChoice::New(ShardId::new(gateway.entropy.next_id())));
+        if is_keyword("newshard") && shard_choice.is_none() {
+            shard_choice = Some(ShardChoice::New(ShardId::new(gateway.entropy.next_id())));
             index += 1;
-        } else if is_keyword("shard") && placement.is_none() {
+        } else if is_keyword("shard") && shard_choice.is_none() {
             let shard = value()?.parse();
-            placement = Some(ShardChoice::Shard(
+            shard_choice = Some(ShardChoice::Shard(
                 shard.map_err(|error| to_command_error(format!("Invalid shard: {error}")))?,
             ));
             index += 2;
@@ -261,7 +263,7 @@ fn parse_invite(args: &Args<'_>, gateway: &Gateway) -> Result<InviteRequest> {
         }
     }
     address.check().map_err(to_command_error)?;
-    Ok(InviteRequest { id, address, placement, key })
+    Ok(InviteRequest { id, address, shard_choice, key })
 }
 
 fn to_command_error(error: impl std::fmt::Display) -> CommandError {
@@ -269,7 +271,7 @@ fn to_command_error(error: impl std::fmt::Display) -> CommandError {
 }
 
 fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let cluster = cluster(cx)?;
+    let cluster = require_cluster(cx)?;
     let text = |index: usize| String::from_utf8_lossy(&args[index]).into_owned();
     let number = |index: usize| quoris_resp::parse_i64(&args[index]);
     let Some(port) = number(3) else {
@@ -284,7 +286,7 @@ fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
         return Err(to_command_error(format!("Invalid node address specified: {host}:{port}")));
     };
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
-    if !cluster.formation().is_standalone() || !cluster.is_single_node() {
+    if !cluster.bootstrap_config().is_standalone() || !cluster.is_single_node() {
         let bus_port = if args.len() > 4 { number(4) } else { Some(i64::from(port) + 10_000) };
         let bus_port =
             bus_port.and_then(|port| u16::try_from(port).ok()).ok_or(ALREADY_IN_CLUSTER)?;
@@ -302,9 +304,9 @@ fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
     }
     let host = if host.contains(':') { format!("[{host}]") } else { host };
     Ok(Outcome::Async(Box::pin(async move {
-        let local = session.local.ip().to_canonical().to_string();
-        let plan = request_invitation(&gateway, format!("{host}:{port}"), local).await?;
-        let plan_state = form(&gateway, plan).await?;
+        let local_ip = session.local.ip().to_canonical().to_string();
+        let plan = request_invitation(&gateway, format!("{host}:{port}"), local_ip).await?;
+        let plan_state = bootstrap_from_plan(&gateway, plan).await?;
         gateway.reply(&session, |reply| reply.simple("OK"));
         if plan_state == PlanState::New {
             gateway.restart_after_reply(&session);
@@ -313,19 +315,19 @@ fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
     })))
 }
 
-/// Asks the member at `address` to invite this node. `local` is the fallback for this node's
+/// Asks the member at `address` to invite this node. `local_ip` is the fallback for this node's
 /// announced host.
-async fn request_invitation(gateway: &Gateway, address: String, local: String) -> Result<Plan> {
+async fn request_invitation(gateway: &Gateway, address: String, local_ip: String) -> Result<Plan> {
     // The nodes of a cluster usually share one password.
-    let password = gateway.config.borrow().requirepass().map(|word| word.as_bytes().to_vec());
+    let password = gateway.config.borrow().requirepass().map(|secret| secret.as_bytes().to_vec());
     let auth_args: Vec<_> = password.into_iter().collect();
     let timeout = gateway.cluster().timing().membership_timeout();
     let mut peer = Target::connect(&gateway.dial, address, timeout, &auth_args).await?;
     let cluster = gateway.cluster();
     let own_address = cluster.options().address.to_address();
-    let host = if own_address.host.is_empty() { local } else { own_address.host };
+    let host = if own_address.host.is_empty() { local_ip } else { own_address.host };
     let (port, bus_port) = (own_address.port.to_string(), own_address.bus_port.to_string());
-    let mut command = vec!["CLUSTER", "INVITE", &gateway.identity.node, &host, &port, &bus_port];
+    let mut command = vec!["CLUSTER", "INVITE", &gateway.identity.node_id, &host, &port, &bus_port];
     command.push("NEWSHARD");
     let tls_port = own_address.tls_port.to_string();
     if own_address.tls_port != 0 {
@@ -349,11 +351,11 @@ async fn request_invitation(gateway: &Gateway, address: String, local: String) -
 }
 
 fn forget(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let cluster = cluster(cx)?;
+    let cluster = require_cluster(cx)?;
     let text = String::from_utf8_lossy(&args[2]).into_owned();
     let id: NodeId = text.parse().map_err(|_| to_command_error(ForgetError::Unknown(text)))?;
-    if id == cluster.formation().me() {
-        return Err(NOT_MYSELF);
+    if id == cluster.bootstrap_config().node_id() {
+        return Err(CANNOT_FORGET_SELF);
     }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
@@ -364,7 +366,7 @@ fn forget(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
 }
 
 fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let cluster = cluster(cx)?;
+    let cluster = require_cluster(cx)?;
     let is_keyword = |arg: &[u8], option: &str| arg.eq_ignore_ascii_case(option.as_bytes());
     if args.len() > 3 {
         let arg = String::from_utf8_lossy(&args[1]);
@@ -380,7 +382,10 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         reply.ok();
         return Ok(Outcome::Done);
     }
-    if cluster.formation().is_standalone() && cluster.is_single_node() && !cluster.is_removed() {
+    if cluster.bootstrap_config().is_standalone()
+        && cluster.is_single_node()
+        && !cluster.is_removed()
+    {
         // A standalone node is already in the state that a reset produces.
         if cx.gateway.shard.key_count() > 0 {
             return Err(RESET_WITH_KEYS);
@@ -394,7 +399,7 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
             return Err(STILL_A_MEMBER);
         }
         if !wait_until(cluster.timing().membership_timeout(), || cluster.can_reset()).await {
-            return Err(NOT_RELEASED);
+            return Err(REMOVAL_INCOMPLETE);
         }
         cluster.schedule_reset().map_err(to_command_error)?;
         gateway.reply(&session, |reply| reply.simple("OK"));

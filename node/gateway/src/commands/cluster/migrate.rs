@@ -1,6 +1,9 @@
 //! Commands that start and control slot migrations, in the syntax of Valkey 9 and of Redis 8.4. Any
 //! node accepts them: the topology group records each job, and the source and target shards carry
 //! it out.
+//!
+//! A *job* migrates slots from one shard to another. It is *decided* once it has completed or been
+//! canceled.
 
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ use quoris_topology::migration::{MigrationSpec, Step};
 use quoris_topology::{Change, JobId, NodeId, SLOT_COUNT, ShardId, SlotRange, Topology};
 use tokio::time::{Instant, sleep};
 
-use super::{admin_spec, cluster};
+use super::{admin_spec, require_cluster};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
@@ -86,11 +89,11 @@ pub(super) const MIGRATION: NodeCommand = NodeCommand::new(
 /// The slots that a client wants migrated, and their target shard.
 struct MigrationRequest {
     slots: Vec<SlotRange>,
-    to: ShardId,
+    target_shard: ShardId,
 }
 
 fn migrate_slots(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let cluster = cluster(cx)?;
+    let cluster = require_cluster(cx)?;
     let topology = cluster.topology();
     let (mut index, mut requests) = (2, Vec::new());
     while index < args.len() {
@@ -100,36 +103,38 @@ fn migrate_slots(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Res
         let (slots, end) = parse_ranges(&args, index + 1)?;
         let is_node = args.try_get(end).is_some_and(|arg| arg.eq_ignore_ascii_case(b"node"));
         let node = args.try_get(end + 1).filter(|_| is_node).ok_or(error::SYNTAX)?;
-        requests.push(MigrationRequest { slots, to: shard_of(&topology, node)? });
+        requests.push(MigrationRequest { slots, target_shard: shard_of(&topology, node)? });
         index = end + 2;
     }
-    let specs = plan_jobs(cx.gateway, &topology, &requests)?;
+    let specs = build_job_specs(cx.gateway, &topology, &requests)?;
     start_jobs(cx, specs, |reply| reply.simple("OK"))
 }
 
 fn cancel_slot_migrations(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    let jobs = undecided_jobs(&*cluster(cx)?);
+    let jobs = undecided_jobs(&*require_cluster(cx)?);
     if jobs.is_empty() {
         return Err(NO_MIGRATIONS);
     }
-    cancel(cx, jobs, |reply, _| reply.simple("OK"))
+    cancel_jobs(cx, jobs, |reply, _| reply.simple("OK"))
 }
 
 fn migration(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let cluster = cluster(cx)?;
+    let cluster = require_cluster(cx)?;
     let is_keyword = |index: usize, name: &str| {
         args.try_get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(name.as_bytes()))
     };
     if is_keyword(2, "import") {
         return import(cx, &args);
     }
-    let all = args.len() == 4 && is_keyword(3, "all");
-    if is_keyword(2, "status") && (all || args.len() == 3) {
-        super::migrations::write_all(&cluster, reply);
+    let is_all = args.len() == 4 && is_keyword(3, "all");
+    if is_keyword(2, "status") && (is_all || args.len() == 3) {
+        super::migrations::write_all_statuses(&cluster, reply);
         return Ok(Outcome::Done);
     }
-    if is_keyword(2, "cancel") && all {
-        return cancel(cx, undecided_jobs(&cluster), |reply, count| reply.integer(count as i64));
+    if is_keyword(2, "cancel") && is_all {
+        return cancel_jobs(cx, undecided_jobs(&cluster), |reply, count| {
+            reply.integer(count as i64)
+        });
     }
     if args.len() != 5 || !is_keyword(3, "id") {
         return Err(error::SYNTAX);
@@ -140,10 +145,10 @@ fn migration(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     let id: JobId =
         known_id.ok_or_else(|| CommandError::text(format!("ERR migration {text} is not known")))?;
     if is_keyword(2, "status") {
-        super::migrations::write_one(&cluster, id, reply);
+        super::migrations::write_status(&cluster, id, reply);
         Ok(Outcome::Done)
     } else if is_keyword(2, "cancel") {
-        cancel(cx, vec![id], |reply, count| reply.integer(count as i64))
+        cancel_jobs(cx, vec![id], |reply, count| reply.integer(count as i64))
     } else if is_keyword(2, "pause") || is_keyword(2, "resume") {
         let step = if is_keyword(2, "pause") { Step::Pause } else { Step::Resume };
         let (gateway, session) = (cx.gateway.clone(), cx.session.clone());
@@ -158,30 +163,31 @@ fn migration(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
 }
 
 fn import(cx: &mut NodeCx<'_>, args: &Args<'_>) -> Result<Outcome> {
-    let cluster = cluster(cx)?;
+    let cluster = require_cluster(cx)?;
     let (slots, end) = parse_ranges(args, 3)?;
     if end != args.len() {
         return Err(BAD_SLOT);
     }
-    let (topology, to) = (cluster.topology(), cluster.formation().shard().id);
+    let (topology, target_shard) = (cluster.topology(), cluster.bootstrap_config().shard().id);
     for slot in slots.iter().flat_map(|range| range.slots()) {
         let owner = topology.shard_of(slot).map(|shard| shard.id);
         let error = match owner {
-            Some(owner) if owner == to => "this node is already the owner of the slot",
+            Some(owner) if owner == target_shard => "this node is already the owner of the slot",
             Some(_) => continue,
             None => "slot has no owner",
         };
         return Err(CommandError::text(format!("ERR {error}: {slot}")));
     }
-    let specs = plan_jobs(cx.gateway, &topology, &[MigrationRequest { slots, to }])?;
+    let specs =
+        build_job_specs(cx.gateway, &topology, &[MigrationRequest { slots, target_shard }])?;
     let [MigrationSpec { id, .. }] = specs[..] else { return Err(MANY_SOURCES) };
     start_jobs(cx, specs, move |reply| reply.bulk(id.to_string().as_bytes()))
 }
 
 /// Parses pairs of slot numbers up to the first non-numeric argument, and returns that argument's
 /// index.
-fn parse_ranges(args: &Args<'_>, from: usize) -> Result<(Vec<SlotRange>, usize)> {
-    let (mut index, mut ranges) = (from, Vec::<SlotRange>::new());
+fn parse_ranges(args: &Args<'_>, first_index: usize) -> Result<(Vec<SlotRange>, usize)> {
+    let (mut index, mut ranges) = (first_index, Vec::<SlotRange>::new());
     let number = |index: usize| args.try_get(index).and_then(parse_i64);
     while let Some(start) = number(index) {
         if args.try_get(index + 1).is_none() {
@@ -225,39 +231,39 @@ fn shard_of(topology: &Topology, arg: &[u8]) -> Result<ShardId> {
 }
 
 /// Splits the requests into one job per request and source shard.
-fn plan_jobs(
+fn build_job_specs(
     gateway: &Gateway,
     topology: &Topology,
     requests: &[MigrationRequest],
 ) -> Result<Vec<MigrationSpec>> {
     let mut seen = vec![false; SLOT_COUNT];
     let mut specs: Vec<MigrationSpec> = Vec::new();
-    for MigrationRequest { slots, to } in requests {
-        let first = specs.len();
+    for MigrationRequest { slots, target_shard } in requests {
+        let first_spec = specs.len();
         for slot in slots.iter().flat_map(|range| range.slots()) {
             if std::mem::replace(&mut seen[slot.index()], true) {
                 return Err(OVERLAP);
             }
             let slot_error = |error: &str| CommandError::text(format!("ERR Slot {slot} {error}"));
             let from = topology.shard_of(slot).ok_or_else(|| slot_error("has no node served"))?.id;
-            if from == *to {
+            if from == *target_shard {
                 return Err(slot_error("is already served by the target shard"));
             }
             if topology.migration_of(slot).is_some() {
                 return Err(slot_error("is part of another migration"));
             }
-            let spec = specs[first..].iter().position(|spec| spec.from == from);
+            let spec = specs[first_spec..].iter().position(|spec| spec.from == from);
             let spec_index = spec.map_or_else(
                 || {
                     specs.push(MigrationSpec {
                         id: random_job_id(gateway),
                         slots: Vec::new(),
                         from,
-                        to: *to,
+                        to: *target_shard,
                     });
                     specs.len() - 1
                 },
-                |index| first + index,
+                |index| first_spec + index,
             );
             append_slot(&mut specs[spec_index].slots, slot);
         }
@@ -300,14 +306,15 @@ fn start_jobs(
     specs: Vec<MigrationSpec>,
     write_reply: impl Fn(&mut Writer<'_>) + 'static,
 ) -> Result<Outcome> {
-    let (cluster, gateway, session) = (cluster(cx)?, cx.gateway.clone(), cx.session.clone());
+    let (cluster, gateway, session) =
+        (require_cluster(cx)?, cx.gateway.clone(), cx.session.clone());
     Ok(Outcome::Async(Box::pin(async move {
-        let last = specs.last().map(|spec| spec.id);
+        let last_job_id = specs.last().map(|spec| spec.id);
         let at_ms = gateway.clock.unix_ms();
         commit_change(&cluster, &Change::StartMigrations { specs, at_ms }).await?;
         // Wait for the local topology to catch up, so that the client's next command sees the jobs.
         let deadline = Instant::now() + cluster.timing().quorum_timeout();
-        while last.is_some_and(|id| cluster.topology().migration(id).is_none())
+        while last_job_id.is_some_and(|id| cluster.topology().migration(id).is_none())
             && Instant::now() < deadline
         {
             sleep(Duration::from_millis(1)).await;
@@ -324,12 +331,13 @@ fn undecided_jobs(cluster: &Cluster) -> Vec<JobId> {
 }
 
 /// Cancels jobs. A job that was decided in the meantime is an error only if it is the only one.
-fn cancel(
+fn cancel_jobs(
     cx: &NodeCx<'_>,
     jobs: Vec<JobId>,
     write_reply: impl Fn(&mut Writer<'_>, usize) + 'static,
 ) -> Result<Outcome> {
-    let (cluster, gateway, session) = (cluster(cx)?, cx.gateway.clone(), cx.session.clone());
+    let (cluster, gateway, session) =
+        (require_cluster(cx)?, cx.gateway.clone(), cx.session.clone());
     Ok(Outcome::Async(Box::pin(async move {
         let (mut count, is_single) = (0, jobs.len() == 1);
         for id in jobs {

@@ -1,4 +1,4 @@
-//! Status replies for slot migrations, available on every node.
+//! Status replies for slot migrations (*jobs*), available on every node.
 
 use quoris_cluster::{Cluster, MigrationProgress};
 use quoris_engine::{Args, Result};
@@ -7,7 +7,7 @@ use quoris_topology::migration::Phase;
 use quoris_topology::{JobId, Migration, SlotRange};
 
 use super::migrate::format_range;
-use super::{admin_spec, cluster};
+use super::{admin_spec, require_cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// CLUSTER GETSLOTMIGRATIONS
@@ -29,7 +29,7 @@ fn text(text: &(impl ToString + ?Sized)) -> Value {
     Value::Text(text.to_string())
 }
 
-fn write(fields: &Fields, reply: &mut Writer<'_>) {
+fn write_fields(fields: &Fields, reply: &mut Writer<'_>) {
     reply.map(fields.len());
     for (name, value) in fields {
         reply.bulk(name.as_bytes());
@@ -49,16 +49,16 @@ fn jobs(cluster: &Cluster) -> Vec<Migration> {
     all
 }
 
-pub(super) fn write_all(cluster: &Cluster, reply: &mut Writer<'_>) {
+pub(super) fn write_all_statuses(cluster: &Cluster, reply: &mut Writer<'_>) {
     let jobs = jobs(cluster);
     reply.array(jobs.len());
-    jobs.iter().for_each(|job| write(&status(cluster, job), reply));
+    jobs.iter().for_each(|job| write_fields(&status_fields(cluster, job), reply));
 }
 
-pub(super) fn write_one(cluster: &Cluster, id: JobId, reply: &mut Writer<'_>) {
+pub(super) fn write_status(cluster: &Cluster, id: JobId, reply: &mut Writer<'_>) {
     let job = cluster.topology().migration(id).cloned();
     reply.array(usize::from(job.is_some()));
-    job.iter().for_each(|job| write(&status(cluster, job), reply));
+    job.iter().for_each(|job| write_fields(&status_fields(cluster, job), reply));
 }
 
 fn join_ranges(slots: &[SlotRange], format: impl Fn(SlotRange) -> String) -> String {
@@ -76,7 +76,7 @@ fn progress(cluster: &Cluster, job: &Migration) -> MigrationProgress {
     progress
 }
 
-fn state(job: &Migration, progress: &MigrationProgress) -> &'static str {
+fn state_name(job: &Migration, progress: &MigrationProgress) -> &'static str {
     match job.phase {
         Phase::Moved => "moved",
         Phase::Cancelled => "cancelled",
@@ -91,15 +91,16 @@ fn last_error(job: &Migration, progress: &MigrationProgress) -> String {
     if has_current_error { progress.last_error.clone() } else { job.reason.clone() }
 }
 
+/// The node IDs of the source and target shard's leaders; empty if unknown.
 fn leaders(cluster: &Cluster, job: &Migration) -> [String; 2] {
     [job.from, job.to]
         .map(|shard| cluster.leader_of(shard).map_or_else(String::new, |leader| leader.to_string()))
 }
 
 /// Returns the fields of `CLUSTER MIGRATION STATUS`: Redis's, plus progress counters.
-fn status(cluster: &Cluster, job: &Migration) -> Fields {
+fn status_fields(cluster: &Cluster, job: &Migration) -> Fields {
     let progress = progress(cluster, job);
-    let is_import = job.to == cluster.formation().shard().id;
+    let is_import = job.to == cluster.bootstrap_config().shard().id;
     let [source_node, dest_node] = leaders(cluster, job);
     vec![
         ("id", text(&job.id)),
@@ -107,7 +108,7 @@ fn status(cluster: &Cluster, job: &Migration) -> Fields {
         ("source", text(&job.from)),
         ("dest", text(&job.to)),
         ("operation", text(&if is_import { "IMPORT" } else { "MIGRATE" })),
-        ("state", text(&state(job, &progress))),
+        ("state", text(&state_name(job, &progress))),
         ("last_error", text(&last_error(job, &progress))),
         ("retries", Value::Number(job.attempt.saturating_sub(1).into())),
         ("source_node", text(&source_node)),
@@ -127,20 +128,20 @@ fn get_slot_migrations(
     _: Args<'_>,
     reply: &mut Writer<'_>,
 ) -> Result<Outcome> {
-    let cluster = cluster(cx)?;
+    let cluster = require_cluster(cx)?;
     let jobs = jobs(&cluster);
     reply.array(jobs.len());
     for job in &jobs {
         let progress = progress(&cluster, job);
-        let is_import = job.to == cluster.formation().shard().id;
+        let is_import = job.to == cluster.bootstrap_config().shard().id;
         let [source, target] = leaders(&cluster, job);
         let state = match job.phase {
             Phase::Moved => "success",
             Phase::Cancelled => "cancelled",
-            Phase::Started => state(job, &progress),
+            Phase::Started => state_name(job, &progress),
         };
         let last_ms = job.ended_ms.max(job.started_ms);
-        write(
+        write_fields(
             &vec![
                 ("name", text(&job.id)),
                 ("operation", text(&if is_import { "IMPORT" } else { "EXPORT" })),

@@ -29,7 +29,7 @@ use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
 pub(crate) use self::backup::BackupTransfer;
-pub(crate) use self::views::state;
+pub(crate) use self::views::cluster_info_text;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::{node_error, subcommands};
 
@@ -112,7 +112,7 @@ const fn admin_spec(name: &'static str, since: &'static str, summary: &'static s
 }
 
 /// Returns the cluster handle, or an error with `cluster-enabled no`.
-fn cluster(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
+fn require_cluster(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
     let cluster = cx.gateway.cluster();
     if cluster.options().is_enabled { Ok(cluster) } else { Err(node_error::CLUSTER_DISABLED) }
 }
@@ -219,7 +219,7 @@ const HELP_LINES: &[&str] = &[
 ];
 
 fn help(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cluster(cx)?;
+    require_cluster(cx)?;
     reply.array(HELP_LINES.len());
     for line in HELP_LINES {
         reply.simple(line);

@@ -8,7 +8,7 @@ use quoris_engine::spec::{Arg, block, integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, SLOT_COUNT, Slot, error};
 use quoris_resp::{Writer, parse_i64};
 
-use super::{cluster, info_spec};
+use super::{info_spec, require_cluster};
 use crate::gateway::Gateway;
 use crate::observe::slots::ResourceUsage;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
@@ -113,7 +113,7 @@ fn estimate_memory(gateway: &Gateway, slot: Slot, sample_size: usize) -> u64 {
     let database_bytes = |number| {
         let database = keyspace.database(number);
         let sampled = database.slot_len(slot).min(sample_size);
-        let bytes: usize = database.slot(slot).take(sampled).map(memory_bytes).sum();
+        let bytes: usize = database.slot_entries(slot).take(sampled).map(memory_bytes).sum();
         bytes as u64 * database.slot_len(slot) as u64 / sampled.max(1) as u64
     };
     (0..keyspace.database_count()).map(database_bytes).sum()
@@ -178,10 +178,10 @@ impl SlotSelection {
             SlotSelection::Range(first, last) => {
                 all.filter(|it| (first.number()..=last.number()).contains(&it.number())).collect()
             }
-            SlotSelection::Order { by, limit, ascending: ascends } => {
+            SlotSelection::Order { by, limit, ascending } => {
                 let mut slots: Vec<_> = all.collect();
-                let sample_size = keys_per_slot(slots.len());
-                if ascends {
+                let sample_size = sample_size_per_slot(slots.len());
+                if ascending {
                     slots.sort_by_cached_key(|slot| by.value(gateway, *slot, sample_size));
                 } else {
                     slots.sort_by_cached_key(|slot| Reverse(by.value(gateway, *slot, sample_size)));
@@ -198,15 +198,15 @@ fn set_once<T>(option: &mut Option<T>, value: T) -> Result<()> {
 }
 
 /// Returns how many keys of each slot may be measured.
-fn keys_per_slot(slots: usize) -> usize {
+fn sample_size_per_slot(slots: usize) -> usize {
     (SAMPLED_KEYS_MAX / slots.max(1)).max(1)
 }
 
 fn slot_stats(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cluster(cx)?;
+    require_cluster(cx)?;
     let available = Metric::available(cx.gateway);
     let slots = SlotSelection::parse(&args, available)?.slots(cx.gateway);
-    let sample_size = keys_per_slot(slots.len());
+    let sample_size = sample_size_per_slot(slots.len());
     reply.array(slots.len());
     for slot in slots {
         reply.array(2);

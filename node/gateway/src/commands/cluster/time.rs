@@ -1,4 +1,7 @@
 //! `CLUSTER RESETTIME`: recovers a shard whose time ran ahead because of wrong clocks.
+//!
+//! A shard's time is the timestamp of its log entries, which decides when keys expire and otherwise
+//! never decreases.
 
 use std::rc::Rc;
 
@@ -13,7 +16,7 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 const NOT_THE_LEADER: CommandError =
     CommandError::fixed("ERR You should send CLUSTER RESETTIME to a master");
-const BUSY: CommandError = CommandError::fixed(
+const RESET_NOT_POSSIBLE: CommandError = CommandError::fixed(
     "ERR Shard time cannot be reset during REPLICAOF or another CLUSTER RESETTIME",
 );
 const UNFINISHED: CommandError =
@@ -35,20 +38,20 @@ fn reset_time(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     if !cx.gateway.accepts_writes(&group) {
         return Err(node_error::TRY_AGAIN);
     }
-    if cx.gateway.upstream.is_on() {
+    if cx.gateway.upstream.is_replica() {
         // Only its master may remove expired keys.
-        return Err(BUSY);
+        return Err(RESET_NOT_POSSIBLE);
     }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
         let _pause = gateway.pause_writes();
         // Expired keys that were removed by then stay removed, so a repeated command makes
         // progress.
-        let limit = gateway.cluster().timing().quorum_timeout();
-        let rewound_ms = match timeout(limit, gateway.shard.reset_time()).await {
+        let reset_timeout = gateway.cluster().timing().quorum_timeout();
+        let rewound_ms = match timeout(reset_timeout, gateway.shard.reset_time()).await {
             Ok(Ok(rewound_ms)) => rewound_ms,
             Ok(Err(ResetTimeError::Unsupported)) => return Err(version::UPGRADE_PENDING),
-            Ok(Err(ResetTimeError::Busy)) => return Err(BUSY),
+            Ok(Err(ResetTimeError::Busy)) => return Err(RESET_NOT_POSSIBLE),
             Ok(Err(ResetTimeError::LeadershipLost)) | Err(_) => return Err(UNFINISHED),
         };
         gateway.reply(&session, |reply| reply.integer(rewound_ms as i64));

@@ -4,21 +4,21 @@
 use quoris_engine::spec::{Arg, Spec, integer, one_of, string, token};
 use quoris_engine::{CommandError, Result};
 
-use super::{admin_spec, cluster};
+use super::{admin_spec, require_cluster};
 use crate::registry::{Handler, NodeCommand, NodeCx, Outcome};
 
 /// Declares subcommands that always fail: `NAME = spec => "error reply";`.
 macro_rules! unsupported_commands {
     ($($(#[$doc:meta])* $name:ident = $spec:expr => $text:literal;)*) => {
         $($(#[$doc])* pub(super) const $name: NodeCommand = NodeCommand::new($spec, {
-            const HANDLER: Handler = |cx, _, _| refuse(cx, CommandError::fixed($text));
+            const HANDLER: Handler = |cx, _, _| reject(cx, CommandError::fixed($text));
             HANDLER
         });)*
     };
 }
 
-fn refuse(cx: &NodeCx<'_>, error: CommandError) -> Result<Outcome> {
-    cluster(cx)?;
+fn reject(cx: &NodeCx<'_>, error: CommandError) -> Result<Outcome> {
+    require_cluster(cx)?;
     Err(error)
 }
 

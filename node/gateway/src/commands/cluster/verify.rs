@@ -3,7 +3,7 @@
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
 
-use super::{admin_spec, cluster};
+use super::{admin_spec, require_cluster};
 use crate::node_error;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
@@ -22,7 +22,7 @@ pub(super) const VERIFY: NodeCommand = NodeCommand::new(
 );
 
 fn start_verification(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cluster(cx)?;
+    require_cluster(cx)?;
     if !cx.gateway.shard.group().is_leader() {
         return Err(NOT_THE_LEADER);
     }

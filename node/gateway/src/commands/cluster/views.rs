@@ -9,7 +9,7 @@ use quoris_resp::Writer;
 use quoris_topology::NodeId;
 use quoris_topology::format::{Field, InfoInputs, Liveness, ShardEntry, SlotsEntry, SlotsNode};
 
-use super::{cluster, info_spec};
+use super::{info_spec, require_cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// Flags of the administrative views.
@@ -88,7 +88,7 @@ pub(super) const COUNT_FAILURE_REPORTS: NodeCommand = NodeCommand::new(
 /// Returns the cluster for a routing query. Fails on a removed node, so that the client asks
 /// another one.
 fn cluster_if_member(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
-    let cluster = cluster(cx)?;
+    let cluster = require_cluster(cx)?;
     if cluster.is_removed() {
         cx.gateway.check_membership()?;
     }
@@ -160,14 +160,14 @@ fn write_fields(fields: &[(&'static str, Field)], reply: &mut Writer<'_>) {
 }
 
 fn nodes(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    cluster(cx)?.with_view(cx.session.is_encrypted.get(), |view| {
+    require_cluster(cx)?.with_view(cx.session.is_encrypted.get(), |view| {
         reply.verbatim("txt", view.nodes().as_bytes())
     });
     Ok(Outcome::Done)
 }
 
 /// Returns the standard `CLUSTER INFO` fields as `name:value` lines.
-pub(crate) fn state(cluster: &Cluster, tls: bool) -> String {
+pub(crate) fn cluster_info_text(cluster: &Cluster, tls: bool) -> String {
     let messages = cluster.message_counts();
     let inputs = InfoInputs {
         require_full_coverage: cluster.options().require_full_coverage,
@@ -179,8 +179,8 @@ pub(crate) fn state(cluster: &Cluster, tls: bool) -> String {
 }
 
 fn info(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let cluster = cluster(cx)?;
-    let mut text = state(&cluster, cx.session.is_encrypted.get());
+    let cluster = require_cluster(cx)?;
+    let mut text = cluster_info_text(&cluster, cx.session.is_encrypted.get());
     // Append the result of the last replica verification, and this node's join state.
     let comparison = cluster.compare_digests();
     let fields = [
@@ -199,18 +199,19 @@ fn info(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
 }
 
 fn my_id(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.bulk(cluster(cx)?.formation().me().to_string().as_bytes());
+    reply.bulk(require_cluster(cx)?.bootstrap_config().node_id().to_string().as_bytes());
     Ok(Outcome::Done)
 }
 
 fn my_shard_id(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    reply.bulk(cluster(cx)?.formation().shard().id.to_string().as_bytes());
+    reply.bulk(require_cluster(cx)?.bootstrap_config().shard().id.to_string().as_bytes());
     Ok(Outcome::Done)
 }
 
 fn replicas(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let node = String::from_utf8_lossy(&args[2]);
-    let lines = cluster(cx)?.with_view(cx.session.is_encrypted.get(), |view| view.replicas(&node));
+    let lines =
+        require_cluster(cx)?.with_view(cx.session.is_encrypted.get(), |view| view.replicas(&node));
     let lines = lines.map_err(|error| CommandError::text(format!("ERR {error}")))?;
     reply.array(lines.len());
     lines.iter().for_each(|line| reply.bulk(line.as_bytes()));
@@ -218,7 +219,7 @@ fn replicas(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 }
 
 fn links(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let links = cluster(cx)?.links();
+    let links = require_cluster(cx)?.links();
     reply.array(links.len());
     links.iter().for_each(|link| write_fields(&link.fields(), reply));
     Ok(Outcome::Done)
@@ -230,7 +231,7 @@ fn count_failure_reports(
     args: Args<'_>,
     reply: &mut Writer<'_>,
 ) -> Result<Outcome> {
-    let cluster = cluster(cx)?;
+    let cluster = require_cluster(cx)?;
     let text = String::from_utf8_lossy(&args[2]);
     let id: Option<NodeId> = text.parse().ok().filter(|id| cluster.topology().node(*id).is_some());
     let id = id.ok_or_else(|| CommandError::text(format!("ERR Unknown node {text}")))?;

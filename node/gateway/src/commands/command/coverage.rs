@@ -10,7 +10,7 @@ use crate::registry::Registry;
 const LIST: &str = include_str!("redis_8_8_names.txt");
 
 /// Returns each listed name, with the expected error reply if the command is not implemented.
-fn listed() -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
+fn listed_commands() -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
     let lines = LIST.lines().filter(|line| !line.starts_with('#'));
     lines.map(|line| match line.split_once(" -> ") {
         Some((name, error)) => (name, Some(error)),
@@ -33,11 +33,11 @@ fn error_reply(registry: &Registry, name: &str) -> String {
 fn implemented_commands_match_the_list() {
     let registry = Registry::new(FAMILIES);
     let mut mismatches = Vec::new();
-    let (mut present, mut subcommands, mut total) = (0, 0, 0);
-    for (name, expected) in listed() {
+    let (mut implemented, mut subcommands, mut total) = (0, 0, 0);
+    for (name, expected) in listed_commands() {
         let found = lookup(&registry, name.as_bytes());
         total += 1;
-        present += usize::from(found.is_some());
+        implemented += usize::from(found.is_some());
         subcommands += usize::from(found.is_some() && name.contains('|'));
         match (found, expected) {
             (Some(_), None) => {}
@@ -52,20 +52,20 @@ fn implemented_commands_match_the_list() {
             }
         }
     }
-    println!("{present} of {total} commands of Redis 8.8, {subcommands} of them subcommands");
+    println!("{implemented} of {total} commands of Redis 8.8, {subcommands} of them subcommands");
     assert!(mismatches.is_empty(), "\n{}", mismatches.join("\n"));
 }
 
 #[test]
 fn list_is_sorted_and_unique() {
-    let names: Vec<&str> = listed().map(|(name, _)| name).collect();
+    let names: Vec<&str> = listed_commands().map(|(name, _)| name).collect();
     assert!(names.is_sorted_by(|previous, next| previous < next), "sort the list bytewise");
 }
 
 #[test]
 fn implemented_commands_are_callable() {
     let registry = Registry::new(FAMILIES);
-    for (name, _) in listed().filter(|(_, error)| error.is_none()) {
+    for (name, _) in listed_commands().filter(|(_, error)| error.is_none()) {
         let command = lookup(&registry, name.as_bytes()).expect("the list marks it as implemented");
         let has_subcommands = matches!(command.command.run, Run::Container(_));
         let can_run = registry.entries().iter().any(|entry| entry.full_name() == name);

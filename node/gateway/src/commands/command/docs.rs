@@ -6,7 +6,7 @@ use quoris_resp::Writer;
 use super::CommandRef;
 
 /// Writes a command's name and its documentation map.
-pub(super) fn write(command: CommandRef, reply: &mut Writer<'_>) {
+pub(super) fn write_docs(command: CommandRef, reply: &mut Writer<'_>) {
     let spec = &command.command.spec;
     reply.bulk(command.full_name().as_bytes());
     let subs = command.subcommands();
@@ -23,21 +23,21 @@ pub(super) fn write(command: CommandRef, reply: &mut Writer<'_>) {
     }
     if !spec.args.is_empty() {
         let mut keys =
-            KeySpecCursor { seen: 0, spec_count: spec.key_specs.iter().flatten().count() };
+            KeySpecCursor { keys_seen: 0, spec_count: spec.key_specs.iter().flatten().count() };
         reply.bulk(b"arguments");
         write_arguments(spec.args, &mut keys, reply);
     }
     if subs.len() > 0 {
         reply.bulk(b"subcommands");
         reply.map(subs.len());
-        subs.for_each(|sub| write(sub, reply));
+        subs.for_each(|sub| write_docs(sub, reply));
     }
 }
 
 /// Maps key arguments to key specifications. They have the same order, and the last specification
 /// may cover several arguments.
 struct KeySpecCursor {
-    seen: usize,
+    keys_seen: usize,
     spec_count: usize,
 }
 
@@ -65,10 +65,10 @@ fn write_argument(argument: &Arg, keys: &mut KeySpecCursor, reply: &mut Writer<'
     if argument.kind == ArgKind::Key {
         if let Some(last) = keys.spec_count.checked_sub(1) {
             reply.bulk(b"key_spec_index");
-            reply.count(keys.seen.min(last));
+            reply.count(keys.keys_seen.min(last));
             pairs += 1;
         }
-        keys.seen += 1;
+        keys.keys_seen += 1;
     }
     if let Some(token) = argument.token {
         reply.bulk(b"token");

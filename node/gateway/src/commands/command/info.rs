@@ -7,7 +7,7 @@ use quoris_resp::Writer;
 use super::CommandRef;
 
 /// Writes a command's `COMMAND INFO` entry, including its subcommands.
-pub(super) fn write(command_ref: CommandRef, reply: &mut Writer<'_>) {
+pub(super) fn write_info(command_ref: CommandRef, reply: &mut Writer<'_>) {
     let (command, spec) = (command_ref.command, &command_ref.command.spec);
     let writes = command.is_write();
     let (first, last, step) = legacy_keys(spec);
@@ -24,7 +24,7 @@ pub(super) fn write(command_ref: CommandRef, reply: &mut Writer<'_>) {
     reply.array(spec.key_specs.iter().flatten().count());
     spec.key_specs.iter().flatten().for_each(|keys| write_key_spec(keys, writes, reply));
     reply.array(command_ref.subcommands().len());
-    command_ref.subcommands().for_each(|sub| write(sub, reply));
+    command_ref.subcommands().for_each(|sub| write_info(sub, reply));
 }
 
 fn write_set(names: &[impl AsRef<str>], reply: &mut Writer<'_>) {
@@ -77,7 +77,7 @@ fn legacy_keys(spec: &Spec) -> (i32, i32, i32) {
         };
     }
     let mut merged: Option<(i32, i32)> = None;
-    for (index, last) in spec.key_specs.iter().flatten().filter_map(plain_range) {
+    for (index, last) in spec.key_specs.iter().flatten().filter_map(consecutive_range) {
         match merged {
             None => merged = Some((index as i32, absolute_last_key(index, last))),
             Some((first, end)) if end == index as i32 - 1 => {
@@ -90,7 +90,7 @@ fn legacy_keys(spec: &Spec) -> (i32, i32, i32) {
 }
 
 /// Returns the start and the relative end of a specification that covers consecutive arguments.
-fn plain_range(spec: &KeySpec) -> Option<(usize, i32)> {
+fn consecutive_range(spec: &KeySpec) -> Option<(usize, i32)> {
     match (spec.begin, spec.find) {
         (BeginSearch::Index(index), FindKeys::Range { last, step: 1, .. }) => Some((index, last)),
         _ => None,
@@ -113,7 +113,7 @@ fn has_movable_keys(spec: &Spec) -> bool {
         _ => {
             let mut end = None;
             !specs().all(|keys| {
-                let Some((index, last)) = plain_range(keys) else { return false };
+                let Some((index, last)) = consecutive_range(keys) else { return false };
                 let is_adjacent = end.is_none_or(|end| end == index as i32 - 1);
                 end = Some(absolute_last_key(index, last));
                 is_adjacent

@@ -19,8 +19,11 @@ const PREFIX_LEN: usize = 2;
 ///
 /// # Errors
 /// Returns Redis's errors if the command is unknown, has no keys or has invalid arguments.
-pub(super) fn find<'a>(registry: &Registry, args: &Args<'a>) -> Result<Vec<(&'a [u8], KeyAccess)>> {
-    let command = command(registry, args).ok_or(INVALID_COMMAND)?;
+pub(super) fn find_keys<'a>(
+    registry: &Registry,
+    args: &Args<'a>,
+) -> Result<Vec<(&'a [u8], KeyAccess)>> {
+    let command = inspected_command(registry, args).ok_or(INVALID_COMMAND)?;
     let spec = &command.spec;
     let specs = spec.key_specs.iter().flatten();
     let specs = specs.filter(|keys| keys.access != KeyAccess::NOT_KEY);
@@ -47,7 +50,7 @@ pub(super) fn find<'a>(registry: &Registry, args: &Args<'a>) -> Result<Vec<(&'a 
     Ok(found)
 }
 
-fn command(registry: &Registry, args: &Args<'_>) -> Option<&'static Command> {
+fn inspected_command(registry: &Registry, args: &Args<'_>) -> Option<&'static Command> {
     let (_, command) = registry.table().find(&args[PREFIX_LEN])?;
     if command.spec.flags.has(Flags::INTERNAL) {
         return None;

@@ -17,12 +17,12 @@ pub(super) const COMMANDS: &[NodeCommand] = &[COMMAND];
 
 const FLAGS: Flags = Flags::LOADING.or(Flags::STALE);
 const UNORDERED: &[&str] = &["nondeterministic_output_order"];
-const ANY_COMMAND: &[Arg] = &[string("command"), string("arg").optional().multiple()];
+const COMMAND_WITH_ARGS: &[Arg] = &[string("command"), string("arg").optional().multiple()];
 const NAMES: &[Arg] = &[string("command-name").optional().multiple()];
-const PER_COMMAND: &str = "O(N) where N is the number of commands to look up";
-const PER_ARGUMENT: &str = "O(N) where N is the number of arguments to the command";
+const PER_COMMAND_COMPLEXITY: &str = "O(N) where N is the number of commands to look up";
+const PER_ARGUMENT_COMPLEXITY: &str = "O(N) where N is the number of arguments to the command";
 
-const fn sub(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
+const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     Spec::new(name, Group::Server, since, summary)
         .sub_args(&[])
         .flags(FLAGS)
@@ -44,49 +44,54 @@ const COMMAND: NodeCommand = NodeCommand::container(
 subcommands!(SUBCOMMANDS: 7 = [COUNT, DOCS, GETKEYS, GETKEYSANDFLAGS, HELP, INFO, LIST]);
 
 /// COMMAND COUNT
-const COUNT: NodeCommand = NodeCommand::new(sub("count", "2.8.13", "Counts the commands."), count);
+const COUNT: NodeCommand =
+    NodeCommand::new(subcommand_spec("count", "2.8.13", "Counts the commands."), count);
 
 /// `COMMAND DOCS [command-name ...]`
 const DOCS: NodeCommand = NodeCommand::new(
-    sub("docs", "7.0.0", "Returns the documentation of commands.")
+    subcommand_spec("docs", "7.0.0", "Returns the documentation of commands.")
         .sub_args(NAMES)
-        .complexity(PER_COMMAND)
+        .complexity(PER_COMMAND_COMPLEXITY)
         .tips(UNORDERED),
     docs,
 );
 
 /// `COMMAND GETKEYS command [arg ...]`
 const GETKEYS: NodeCommand = NodeCommand::new(
-    sub("getkeys", "2.8.13", "Extracts the keys from a command.")
-        .sub_args(ANY_COMMAND)
-        .complexity(PER_ARGUMENT),
+    subcommand_spec("getkeys", "2.8.13", "Extracts the keys from a command.")
+        .sub_args(COMMAND_WITH_ARGS)
+        .complexity(PER_ARGUMENT_COMPLEXITY),
     getkeys,
 );
 
 /// `COMMAND GETKEYSANDFLAGS command [arg ...]`
 const GETKEYSANDFLAGS: NodeCommand = NodeCommand::new(
-    sub("getkeysandflags", "7.0.0", "Extracts the keys and their access flags from a command.")
-        .sub_args(ANY_COMMAND)
-        .complexity(PER_ARGUMENT),
+    subcommand_spec(
+        "getkeysandflags",
+        "7.0.0",
+        "Extracts the keys and their access flags from a command.",
+    )
+    .sub_args(COMMAND_WITH_ARGS)
+    .complexity(PER_ARGUMENT_COMPLEXITY),
     getkeysandflags,
 );
 
 /// COMMAND HELP
 const HELP: NodeCommand =
-    NodeCommand::new(sub("help", "5.0.0", "Lists the subcommands."), show_help);
+    NodeCommand::new(subcommand_spec("help", "5.0.0", "Lists the subcommands."), show_help);
 
 /// `COMMAND INFO [command-name ...]`
 const INFO: NodeCommand = NodeCommand::new(
-    sub("info", "2.8.13", "Describes commands.")
+    subcommand_spec("info", "2.8.13", "Describes commands.")
         .sub_args(NAMES)
-        .complexity(PER_COMMAND)
+        .complexity(PER_COMMAND_COMPLEXITY)
         .tips(UNORDERED),
     describe,
 );
 
 /// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`
 const LIST: NodeCommand = NodeCommand::new(
-    sub("list", "7.0.0", "Lists command names.")
+    subcommand_spec("list", "7.0.0", "Lists command names.")
         .sub_args(&[one_of(
             "filterby",
             &[
@@ -156,10 +161,10 @@ fn commands(registry: &Registry) -> impl Iterator<Item = CommandRef> {
 
 /// The full names of the commands and subcommands of an ACL category.
 pub(super) fn names_in_category(registry: &Registry, category: Categories) -> Vec<String> {
-    names(registry, &list::Filter::Category(category))
+    matching_names(registry, &list::Filter::Category(category))
 }
 
-fn names(registry: &Registry, filter: &list::Filter<'_>) -> Vec<String> {
+fn matching_names(registry: &Registry, filter: &list::Filter<'_>) -> Vec<String> {
     commands(registry)
         .flat_map(|command| std::iter::once(command).chain(command.subcommands()))
         .filter(|command| filter.accepts(*command))
@@ -186,7 +191,7 @@ fn lookup(registry: &Registry, name: &[u8]) -> Option<CommandRef> {
 fn describe_all(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let registry = &cx.gateway.registry;
     reply.array(commands(registry).count());
-    commands(registry).for_each(|command| info::write(command, reply));
+    commands(registry).for_each(|command| info::write_info(command, reply));
     Ok(Outcome::Done)
 }
 
@@ -202,7 +207,7 @@ fn describe(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     reply.array(args.len() - 2);
     for name in args.from(2) {
         match lookup(&cx.gateway.registry, name) {
-            Some(command) => info::write(command, reply),
+            Some(command) => info::write_info(command, reply),
             None => reply.null_array(),
         }
         if reply.is_truncated() {
@@ -220,7 +225,7 @@ fn docs(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     };
     reply.map(found.len());
     for command in found {
-        docs::write(command, reply);
+        docs::write_docs(command, reply);
         if reply.is_truncated() {
             break;
         }
@@ -229,14 +234,14 @@ fn docs(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
 }
 
 fn getkeys(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let found = keys::find(&cx.gateway.registry, &args)?;
+    let found = keys::find_keys(&cx.gateway.registry, &args)?;
     reply.array(found.len());
     found.iter().for_each(|(key, _)| reply.bulk(key));
     Ok(Outcome::Done)
 }
 
 fn getkeysandflags(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let found = keys::find(&cx.gateway.registry, &args)?;
+    let found = keys::find_keys(&cx.gateway.registry, &args)?;
     reply.array(found.len());
     for (key, access) in found {
         reply.array(2);
@@ -248,12 +253,12 @@ fn getkeysandflags(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
 }
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "COMMAND", HELP_LINES);
+    help::write_help(reply, "COMMAND", HELP_LINES);
     Ok(Outcome::Done)
 }
 
 fn list(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let names = names(&cx.gateway.registry, &list::Filter::parse(&args)?);
+    let names = matching_names(&cx.gateway.registry, &list::Filter::parse(&args)?);
     reply.array(names.len());
     names.iter().for_each(|name| reply.bulk(name.as_bytes()));
     Ok(Outcome::Done)
@@ -262,6 +267,6 @@ fn list(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
 #[cfg(test)]
 mod coverage;
 #[cfg(test)]
-mod described;
+mod info_line;
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,7 @@
 
 use quoris_resp::{Protocol, Reply, Writer};
 
-use super::{described, info, lookup};
+use super::{info, info_line, lookup};
 use crate::commands::FAMILIES;
 use crate::registry::Registry;
 
@@ -16,20 +16,20 @@ const KNOWN_DIFFERENCES: &[(&str, &str)] = &[
     ("asking", "it is also allowed while loading or stale"),
     ("cluster|bumpepoch", "it is always rejected"),
     ("cluster|migration", "PAUSE and RESUME take fewer arguments"),
-    ("cluster|reset", "scripts cannot call any of them"),
+    ("cluster|reset", "scripts cannot call any CLUSTER subcommand"),
     ("exec", "it can have conditions, as in Valkey"),
     ("lolwut", "it reads no data"),
     ("migrate", "it does not write by itself"),
-    ("move", "the key is gone afterwards"),
+    ("move", "it deletes the source key"),
     ("object|help", "it needs no flags"),
     ("pfcount", "counting writes nothing"),
-    ("pfdebug", "it may change the form of the value"),
+    ("pfdebug", "it may change the encoding of the value"),
     ("pfmerge", "the destination may get smaller registers"),
     ("pfselftest", "it reads no data"),
     ("psubscribe", "it is not subject to maxmemory"),
     ("ssubscribe", "it is not subject to maxmemory"),
     ("subscribe", "it is not subject to maxmemory"),
-    ("waitaof", "it is about one shard"),
+    ("waitaof", "it applies to one shard"),
     ("xackdel", "it changes no entry"),
 ];
 
@@ -39,12 +39,14 @@ fn command_info_matches_redis() {
     let mut differences = Vec::new();
     for expected in TABLE.lines() {
         let name = expected.split(' ').next().unwrap_or_default();
-        let command = lookup(&registry, name.as_bytes()).unwrap_or_else(|| panic!("no {name}"));
+        let command = lookup(&registry, name.as_bytes())
+            .unwrap_or_else(|| panic!("{name} is not in the command table"));
         let mut out = Vec::new();
-        info::write(command, &mut Writer::new(&mut out, Protocol::Resp2));
-        let reply = Reply::parse(&out).expect("a reply").expect("the reply is complete");
-        let actual = described::line(&reply.0);
-        let is_known = KNOWN_DIFFERENCES.iter().any(|(other, _)| *other == name);
+        info::write_info(command, &mut Writer::new(&mut out, Protocol::Resp2));
+        let reply =
+            Reply::parse(&out).expect("the reply is valid RESP").expect("the reply is complete");
+        let actual = info_line::line(&reply.0);
+        let is_known = KNOWN_DIFFERENCES.iter().any(|(known_name, _)| *known_name == name);
         if (actual != expected) != is_known {
             differences.push(format!("- {expected}\n+ {actual}"));
         }

@@ -32,9 +32,9 @@ const SLEEP_MAX: Duration = Duration::from_mins(1);
 const FORBIDDEN: CommandError = CommandError::fixed(
     "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.",
 );
-const BAD_RELOAD: CommandError =
+const UNKNOWN_RELOAD_OPTION: CommandError =
     CommandError::fixed("ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.");
-const RELOAD_OPTION: CommandError =
+const UNSUPPORTED_RELOAD_OPTION: CommandError =
     CommandError::fixed("ERR DEBUG RELOAD options are not supported");
 const SCAN_IN_PROGRESS: CommandError =
     CommandError::fixed("ERR a snapshot or verification is in progress, try again later");
@@ -91,7 +91,7 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         return Err(FORBIDDEN);
     }
     match (args[1].to_ascii_lowercase().as_slice(), args.len()) {
-        (b"help", 2) => help::write(reply, "DEBUG", HELP_LINES),
+        (b"help", 2) => help::write_help(reply, "DEBUG", HELP_LINES),
         (b"sleep", 3) => {
             sleep(cx, &args[2]);
             reply.ok();
@@ -99,7 +99,7 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         (b"object", 3) => inspect::object(cx, &args[2], reply)?,
         (b"digest", 2) => inspect::digest(cx, reply),
         (b"digest-value", 2..) => inspect::digest_values(cx, args, reply),
-        (b"protocol", 3) => protocol::sample(&args[2], reply)?,
+        (b"protocol", 3) => protocol::write_sample(&args[2], reply)?,
         (b"loadaof", 2) | (b"reload", _) => reload(cx, args, reply)?,
         (b"log", 3) => {
             tracing::warn!("DEBUG LOG: {}", String::from_utf8_lossy(&args[2]));
@@ -143,8 +143,8 @@ fn is_on(arg: &[u8]) -> bool {
 /// A non-numeric duration counts as zero.
 fn sleep(cx: &NodeCx<'_>, arg: &[u8]) {
     let seconds = parse_double(arg).unwrap_or(0.0);
-    let time = Duration::try_from_secs_f64(seconds).unwrap_or_default();
-    cx.gateway.instruments.process().sleep(time.min(SLEEP_MAX));
+    let duration = Duration::try_from_secs_f64(seconds).unwrap_or_default();
+    cx.gateway.instruments.process().sleep(duration.min(SLEEP_MAX));
 }
 
 fn is_valid_threshold(arg: &[u8]) -> bool {
@@ -179,7 +179,7 @@ fn reload(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     if let Some(option) = args.try_get(2) {
         let known = [&b"merge"[..], b"noflush", b"nosave"];
         let is_known = known.iter().any(|arg| option.eq_ignore_ascii_case(arg));
-        return Err(if is_known { RELOAD_OPTION } else { BAD_RELOAD });
+        return Err(if is_known { UNSUPPORTED_RELOAD_OPTION } else { UNKNOWN_RELOAD_OPTION });
     }
     // The engine is borrowed if a script called this command, and cannot be replaced then.
     let mut engine =
@@ -192,7 +192,7 @@ fn reload(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         Ok(mut restored) => {
             restored.inherit_script_host(&mut engine);
             let replaced = std::mem::replace(&mut *engine, restored);
-            cx.gateway.shard.reclaim.free(vec![replaced.into_garbage()]);
+            cx.gateway.shard.lazy_free.free(vec![replaced.into_garbage()]);
         }
         Err(error) => {
             let text = format!("ERR Error trying to load the snapshot just taken: {error}");

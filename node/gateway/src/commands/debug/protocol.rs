@@ -3,7 +3,7 @@
 use quoris_engine::{CommandError, Result};
 use quoris_resp::Writer;
 
-const UNKNOWN: CommandError = CommandError::fixed(
+const UNKNOWN_TYPE: CommandError = CommandError::fixed(
     "ERR Wrong protocol type name. Please use one of the following: string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false",
 );
 const ONLY_RESP3: CommandError = CommandError::fixed("ERR RESP2 is not supported by this command");
@@ -17,7 +17,7 @@ const DOUBLE: f64 = 3.141;
 ///
 /// # Errors
 /// Fails if the type is unknown, or is `push` on a RESP2 connection.
-pub(super) fn sample(kind: &[u8], reply: &mut Writer<'_>) -> Result {
+pub(super) fn write_sample(kind: &[u8], reply: &mut Writer<'_>) -> Result {
     match kind.to_ascii_lowercase().as_slice() {
         b"string" => reply.bulk(b"Hello World"),
         b"integer" => reply.integer(12345),
@@ -62,7 +62,7 @@ pub(super) fn sample(kind: &[u8], reply: &mut Writer<'_>) -> Result {
         b"verbatim" => reply.verbatim("txt", b"This is a verbatim\nstring"),
         b"true" => reply.boolean(true),
         b"false" => reply.boolean(false),
-        _ => return Err(UNKNOWN),
+        _ => return Err(UNKNOWN_TYPE),
     }
     Ok(())
 }
@@ -76,7 +76,7 @@ mod tests {
     fn reply(kind: &str, protocol: Protocol) -> String {
         let mut out = Vec::new();
         let mut writer = Writer::new(&mut out, protocol);
-        if let Err(error) = sample(kind.as_bytes(), &mut writer) {
+        if let Err(error) = write_sample(kind.as_bytes(), &mut writer) {
             return error.as_str().to_owned();
         }
         String::from_utf8(out).expect("the samples are ASCII").replace("\r\n", "~")

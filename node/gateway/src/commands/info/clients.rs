@@ -15,23 +15,23 @@ pub(super) const SECTION: Section = Section {
 fields! { FIELDS:
     "connected_clients" => |cx| cx.gateway.sessions.len(),
     "maxclients" => |cx| cx.config.maxclients(),
-    "client_recent_max_input_buffer" => |cx| largest(cx.gateway, Session::input_bytes),
-    "client_recent_max_output_buffer" => |cx| largest(cx.gateway, Session::output_bytes),
-    "tracking_clients" => |cx| cx.gateway.tracking.clients(),
-    "pubsub_clients" => |cx| count(cx.gateway, |session| session.is_subscriber.get()),
-    "blocked_clients" => |cx| count(cx.gateway, |session| matches!(session.park_reason(), ParkReason::AsyncCommand | ParkReason::Blocked | ParkReason::Paused)),
-    "watching_clients" => |cx| count(cx.gateway, |session| session.watching.borrow().is_some()),
+    "client_recent_max_input_buffer" => |cx| max_over_clients(cx.gateway, Session::input_bytes),
+    "client_recent_max_output_buffer" => |cx| max_over_clients(cx.gateway, Session::output_bytes),
+    "tracking_clients" => |cx| cx.gateway.tracking.client_count(),
+    "pubsub_clients" => |cx| count_clients(cx.gateway, |session| session.is_subscriber.get()),
+    "blocked_clients" => |cx| count_clients(cx.gateway, |session| matches!(session.park_reason(), ParkReason::AsyncCommand | ParkReason::Blocked | ParkReason::Paused)),
+    "watching_clients" => |cx| count_clients(cx.gateway, |session| session.watching.borrow().is_some()),
     "clients_in_timeout_table" => |cx| cx.gateway.blocked_clients.timeout_count(),
     "total_watched_keys" => |cx| cx.gateway.watches.len(),
     "total_blocking_keys" => |cx| cx.gateway.blocked_clients.key_count(false),
     "total_blocking_keys_on_nokey" => |cx| cx.gateway.blocked_clients.key_count(true),
-    "quoris_paused_clients" => |cx| count(cx.gateway, |session| session.park_reason() == ParkReason::Paused),
+    "quoris_paused_clients" => |cx| count_clients(cx.gateway, |session| session.park_reason() == ParkReason::Paused),
 }
 
-fn largest(gateway: &crate::gateway::Gateway, bytes: fn(&Session) -> usize) -> usize {
+fn max_over_clients(gateway: &crate::gateway::Gateway, bytes: fn(&Session) -> usize) -> usize {
     gateway.sessions.list().iter().map(|session| bytes(session)).max().unwrap_or(0)
 }
 
-fn count(gateway: &crate::gateway::Gateway, predicate: fn(&Session) -> bool) -> usize {
+fn count_clients(gateway: &crate::gateway::Gateway, predicate: fn(&Session) -> bool) -> usize {
     gateway.sessions.list().iter().filter(|session| predicate(session)).count()
 }

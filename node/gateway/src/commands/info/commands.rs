@@ -11,7 +11,7 @@ pub(super) const STATS: Section = Section {
     is_default: false,
     fields: &[],
     zero_fields: &[],
-    lines: stats,
+    lines: write_command_stats,
 };
 
 pub(super) const ERRORS: Section = Section {
@@ -20,7 +20,7 @@ pub(super) const ERRORS: Section = Section {
     is_default: true,
     fields: &[],
     zero_fields: &[],
-    lines: errors,
+    lines: write_error_stats,
 };
 
 pub(super) const LATENCIES: Section = Section {
@@ -29,15 +29,15 @@ pub(super) const LATENCIES: Section = Section {
     is_default: false,
     fields: &[],
     zero_fields: &[],
-    lines: latencies,
+    lines: write_latency_stats,
 };
 
-fn stats(cx: &InfoContext<'_>, out: &mut String) {
-    cx.gateway.stats.for_each_command(|number, stats| {
-        let name = cx.gateway.registry.entry(number).full_name();
-        let micros = stats.nanos / 1000;
+fn write_command_stats(cx: &InfoContext<'_>, out: &mut String) {
+    cx.gateway.stats.for_each_command(|command_index, stats| {
+        let name = cx.gateway.registry.entry(command_index).full_name();
+        let micros = stats.total_nanos / 1000;
         let usec_per_call =
-            if stats.calls == 0 { 0.0 } else { stats.nanos as f64 / 1e3 / stats.calls as f64 };
+            if stats.calls == 0 { 0.0 } else { stats.total_nanos as f64 / 1e3 / stats.calls as f64 };
         let _ = write!(
             out,
             "cmdstat_{name}:calls={},usec={micros},usec_per_call={usec_per_call:.2},rejected_calls={},\
@@ -47,18 +47,18 @@ fn stats(cx: &InfoContext<'_>, out: &mut String) {
     });
 }
 
-fn errors(cx: &InfoContext<'_>, out: &mut String) {
+fn write_error_stats(cx: &InfoContext<'_>, out: &mut String) {
     cx.gateway.stats.for_each_error(|code, count| {
         let _ = write!(out, "errorstat_{code}:count={count}\r\n");
     });
 }
 
-fn latencies(cx: &InfoContext<'_>, out: &mut String) {
+fn write_latency_stats(cx: &InfoContext<'_>, out: &mut String) {
     if !cx.config.latency_tracking() {
         return;
     }
     let percentiles = cx.config.latency_tracking_info_percentiles();
-    cx.gateway.stats.for_each_command(|number, stats| {
+    cx.gateway.stats.for_each_command(|command_index, stats| {
         let Some(latency) = &stats.latency else { return };
         let values: Vec<String> = percentiles
             .iter()
@@ -67,7 +67,7 @@ fn latencies(cx: &InfoContext<'_>, out: &mut String) {
                 format!("p{percent}={micros:.3}")
             })
             .collect();
-        let name = cx.gateway.registry.entry(number).full_name();
+        let name = cx.gateway.registry.entry(command_index).full_name();
         let _ = write!(out, "latency_percentiles_usec_{name}:{}\r\n", values.join(","));
     });
 }

@@ -11,7 +11,7 @@ pub(super) const SECTION: Section = Section {
     is_default: true,
     fields: &[],
     zero_fields: &[],
-    lines: databases,
+    lines: write_databases,
 };
 
 pub(super) const CLUSTER: Section = Section {
@@ -25,11 +25,11 @@ pub(super) const CLUSTER: Section = Section {
 
 fields! { FIELDS:
     "cluster_enabled" => |cx| cx.config.cluster_enabled(),
-    "quoris_cluster_id" => |cx| cx.gateway.identity.cluster.clone(),
-    "quoris_shard_id" => |cx| cx.gateway.identity.shard.clone(),
+    "quoris_cluster_id" => |cx| cx.gateway.identity.cluster_id.clone(),
+    "quoris_shard_id" => |cx| cx.gateway.identity.shard_id.clone(),
 }
 
-fn databases(cx: &InfoContext<'_>, out: &mut String) {
+fn write_databases(cx: &InfoContext<'_>, out: &mut String) {
     let engine = cx.gateway.shard.engine.borrow();
     for db in 0..engine.keyspace().database_count() {
         let database = engine.keyspace().database(db);

@@ -37,10 +37,10 @@ fields! { FIELDS:
     "used_memory_peak_time" => |cx| cx.gateway.instruments.memory_peak_ms.get() / 1000,
     "used_memory_overhead" => |cx| cx.memory.allocated.min(cx.gateway.instruments.memory_baseline.get()),
     "used_memory_startup" => |cx| cx.gateway.instruments.memory_baseline.get(),
-    "used_memory_dataset" => |cx| dataset(cx.memory.allocated, cx.gateway.instruments.memory_baseline.get()),
+    "used_memory_dataset" => |cx| dataset_bytes(cx.memory.allocated, cx.gateway.instruments.memory_baseline.get()),
     "used_memory_dataset_perc" => |cx| {
-        let start = cx.gateway.instruments.memory_baseline.get();
-        percent(dataset(cx.memory.allocated, start), cx.memory.allocated)
+        let baseline = cx.gateway.instruments.memory_baseline.get();
+        percent(dataset_bytes(cx.memory.allocated, baseline), cx.memory.allocated)
     },
     "allocator_allocated" => |cx| cx.memory.allocated,
     "allocator_active" => |cx| cx.memory.active,
@@ -73,17 +73,17 @@ fields! { FIELDS:
     "mem_fragmentation_bytes" => |cx| difference(cx.memory.rss, cx.memory.allocated),
     "mem_not_counted_for_evict" => |cx| cx.gateway.transient_bytes(),
     "mem_replication_backlog" => |cx| cx.gateway.shard.log_memory_bytes(),
-    "mem_clients_normal" => |cx| cx.gateway.sessions.bytes(),
+    "mem_clients_normal" => |cx| cx.gateway.sessions.memory_bytes(),
     "mem_allocator" => |cx| cx.process.allocator(),
     "active_defrag_running" => |cx| cx.gateway.defrag.is_running.get(),
-    "lazyfree_pending_objects" => |cx| cx.gateway.shard.reclaim.pending(),
-    "lazyfreed_objects" => |cx| cx.gateway.shard.reclaim.freed(),
+    "lazyfree_pending_objects" => |cx| cx.gateway.shard.lazy_free.pending(),
+    "lazyfreed_objects" => |cx| cx.gateway.shard.lazy_free.freed(),
     "quoris_entry_bytes" => |cx| cx.gateway.shard.engine.borrow().keyspace().used_bytes(),
 }
 
 /// Returns the memory allocated since startup.
-fn dataset(allocated: u64, start: u64) -> u64 {
-    allocated.saturating_sub(start)
+fn dataset_bytes(allocated: u64, baseline: u64) -> u64 {
+    allocated.saturating_sub(baseline)
 }
 
 fn scripting(gateway: &Gateway) -> ScriptingStats {

@@ -123,12 +123,12 @@ fn no_lines(_: &InfoContext<'_>, _: &mut String) {}
 
 fn info(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let section_names: Vec<&[u8]> = args.from(1).collect();
-    reply.verbatim("txt", text(cx.gateway, &section_names).as_bytes());
+    reply.verbatim("txt", render_sections(cx.gateway, &section_names).as_bytes());
     Ok(Outcome::Done)
 }
 
 /// Renders the sections that the arguments select, in the standard order.
-pub(crate) fn text(gateway: &Gateway, section_names: &[&[u8]]) -> String {
+pub(crate) fn render_sections(gateway: &Gateway, section_names: &[&[u8]]) -> String {
     let cx = InfoContext::collect(gateway);
     let mut out = String::new();
     for section in SECTIONS.iter().filter(|section| is_selected(section, section_names)) {

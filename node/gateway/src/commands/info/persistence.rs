@@ -42,7 +42,7 @@ fields! { FIELDS:
     },
     "rdb_bgsave_in_progress" => |cx| in_progress_for(cx, SaveKind::Save).is_some(),
     "rdb_last_save_time" => |cx| cx.gateway.shard.saves.last_save_ms() / 1000,
-    "rdb_last_bgsave_status" => |cx| status(cx, SaveKind::Save),
+    "rdb_last_bgsave_status" => |cx| last_save_status(cx, SaveKind::Save),
     "rdb_last_bgsave_time_sec" => |cx| last_duration_s(cx, SaveKind::Save),
     "rdb_current_bgsave_time_sec" => |cx| current_duration_s(cx, SaveKind::Save),
     "rdb_saves" => |cx| cx.gateway.shard.saves.stats(SaveKind::Save).count,
@@ -51,7 +51,7 @@ fields! { FIELDS:
     "aof_rewrite_scheduled" => |cx| cx.gateway.shard.saves.scheduled() == Some(SaveKind::Rewrite),
     "aof_last_rewrite_time_sec" => |cx| last_duration_s(cx, SaveKind::Rewrite),
     "aof_current_rewrite_time_sec" => |cx| current_duration_s(cx, SaveKind::Rewrite),
-    "aof_last_bgrewrite_status" => |cx| status(cx, SaveKind::Rewrite),
+    "aof_last_bgrewrite_status" => |cx| last_save_status(cx, SaveKind::Rewrite),
     "aof_rewrites" => |cx| cx.gateway.shard.saves.stats(SaveKind::Rewrite).count,
     "aof_last_write_status" => |cx| if cx.status.raft_state.fault.is_none() { "ok" } else { "err" },
     "quoris_disk_total_bytes" => |cx| Optional(disk(cx).map(|disk| disk.total)),
@@ -70,8 +70,8 @@ fields! { FIELDS:
         applied.saturating_sub(archive.last.map_or(0, |last| last + 1))
     })),
     "loading_start_time" => |cx| Optional(cx.loading.map(|_| cx.gateway.shard.started_ms / 1000)),
-    "loading_total_bytes" => |cx| Optional(cx.loading.map(|status| status.total)),
-    "loading_loaded_bytes" => |cx| Optional(cx.loading.map(|status| status.loaded)),
+    "loading_total_bytes" => |cx| Optional(cx.loading.map(|status| status.total_bytes)),
+    "loading_loaded_bytes" => |cx| Optional(cx.loading.map(|status| status.loaded_bytes)),
     "loading_loaded_perc" => |cx| Optional(cx.loading.map(|status| format!("{:.2}", status.percent()))),
     "loading_eta_seconds" => |cx| Optional(cx.loading.map(|status| status.eta().as_secs())),
 }
@@ -83,14 +83,14 @@ fn disk(cx: &InfoContext<'_>) -> Option<DiskUse> {
 
 /// Returns how long a snapshot of this kind has been running. Automatic snapshots count as saves.
 fn in_progress_for(cx: &InfoContext<'_>, kind: SaveKind) -> Option<Duration> {
-    let since = match cx.gateway.shard.saves.job() {
+    let started_at = match cx.gateway.shard.saves.job() {
         Some(job) => (job.kind == kind).then_some(job.started_at),
         None => cx.snapshot.started_at.filter(|_| kind == SaveKind::Save),
     };
-    Some(since?.elapsed())
+    Some(started_at?.elapsed())
 }
 
-fn status(cx: &InfoContext<'_>, kind: SaveKind) -> &'static str {
+fn last_save_status(cx: &InfoContext<'_>, kind: SaveKind) -> &'static str {
     let is_failing = kind == SaveKind::Save && cx.snapshot.is_failing;
     if is_failing || cx.gateway.shard.saves.stats(kind).failed { "err" } else { "ok" }
 }
@@ -103,14 +103,14 @@ fn snapshot_key_progress(cx: &InfoContext<'_>) -> (u64, u64) {
 
 /// Returns the duration of the last snapshot in seconds, or -1.
 fn last_duration_s(cx: &InfoContext<'_>, kind: SaveKind) -> i64 {
-    seconds(cx.gateway.shard.saves.stats(kind).last_duration)
+    seconds_or_minus_one(cx.gateway.shard.saves.stats(kind).last_duration)
 }
 
 /// Returns the duration of the running snapshot in seconds, or -1.
 fn current_duration_s(cx: &InfoContext<'_>, kind: SaveKind) -> i64 {
-    seconds(in_progress_for(cx, kind))
+    seconds_or_minus_one(in_progress_for(cx, kind))
 }
 
-fn seconds(time: Option<Duration>) -> i64 {
-    time.map_or(-1, |time| time.as_secs() as i64)
+fn seconds_or_minus_one(duration: Option<Duration>) -> i64 {
+    duration.map_or(-1, |duration| duration.as_secs() as i64)
 }

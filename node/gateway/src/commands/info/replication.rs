@@ -16,18 +16,18 @@ pub(super) const SECTION: Section = Section {
     is_default: true,
     fields: FIELDS,
     zero_fields: &[],
-    lines: followers,
+    lines: write_replicas,
 };
 
 fields! { FIELDS:
     "role" => |cx| if is_master(cx) { "master" } else { "slave" },
-    "master_host" => |cx| if_replica(cx, leader(cx).map_or_else(String::new, |(host, _)| host)),
-    "master_port" => |cx| if_replica(cx, leader(cx).map_or(0, |(_, port)| port)),
+    "master_host" => |cx| if_replica(cx, master_address(cx).map_or_else(String::new, |(host, _)| host)),
+    "master_port" => |cx| if_replica(cx, master_address(cx).map_or(0, |(_, port)| port)),
     "master_link_status" => |cx| {
-        let is_up = link(cx).map_or(cx.status.raft_state.leader.is_some(), |link| link == MasterLink::Up);
+        let is_up = master_link(cx).map_or(cx.status.raft_state.leader.is_some(), |link| link == MasterLink::Up);
         if_replica(cx, if is_up { "up" } else { "down" })
     },
-    "master_sync_in_progress" => |cx| if_replica(cx, link(cx) == Some(MasterLink::Syncing)),
+    "master_sync_in_progress" => |cx| if_replica(cx, master_link(cx) == Some(MasterLink::Syncing)),
     "quoris_master_link_error" => |cx| Optional(cx.gateway.upstream.last_error.borrow().clone()),
     "slave_read_repl_offset" => |cx| offset(cx, cx.status.last_index.unwrap_or(0)),
     "slave_repl_offset" => |cx| offset(cx, index(cx.status.applied)),
@@ -36,7 +36,7 @@ fields! { FIELDS:
     "replica_announced" => |cx| if_replica(cx, true),
     "connected_slaves" => |cx| known_followers(cx).count() + cx.gateway.psync.replicas().len(),
     "master_failover_state" => |_| "no-failover",
-    "master_replid" => |cx| cx.gateway.identity.shard.clone(),
+    "master_replid" => |cx| cx.gateway.identity.shard_id.clone(),
     "master_replid2" => |_| "0".repeat(40),
     "master_repl_offset" => |cx| cx.status.last_index.unwrap_or(0),
     "second_repl_offset" => |_| "-1",
@@ -86,19 +86,20 @@ fn if_replica<T>(cx: &InfoContext<'_>, value: T) -> Optional<T> {
 }
 
 fn is_master(cx: &InfoContext<'_>) -> bool {
-    cx.is_leader && link(cx).is_none()
+    cx.is_leader && master_link(cx).is_none()
 }
 
-fn link(cx: &InfoContext<'_>) -> Option<MasterLink> {
+fn master_link(cx: &InfoContext<'_>) -> Option<MasterLink> {
     cx.gateway.upstream.link.get()
 }
 
 /// A follower's log index, or after `REPLICAOF` its offset in the master's replication stream.
 fn offset(cx: &InfoContext<'_>, index: u64) -> Optional<u64> {
-    if_replica(cx, link(cx).map_or(index, |_| cx.gateway.upstream.offset.get()))
+    if_replica(cx, master_link(cx).map_or(index, |_| cx.gateway.upstream.offset.get()))
 }
 
-fn leader(cx: &InfoContext<'_>) -> Option<(String, u16)> {
+/// The address of the Redis master after `REPLICAOF`, otherwise that of the shard's leader.
+fn master_address(cx: &InfoContext<'_>) -> Option<(String, u16)> {
     let elected = || cx.gateway.routes().client_address(cx.status.raft_state.leader?, false);
     cx.gateway.upstream.master().or_else(elected)
 }
@@ -113,19 +114,19 @@ fn known_followers<'a>(cx: &'a InfoContext<'_>) -> impl Iterator<Item = (String,
     })
 }
 
-fn followers(cx: &InfoContext<'_>, out: &mut String) {
+fn write_replicas(cx: &InfoContext<'_>, out: &mut String) {
     for (number, (host, port, offset)) in known_followers(cx).enumerate() {
         let _ = write!(
             out,
             "slave{number}:ip={host},port={port},state=online,offset={offset},lag=0\r\n"
         );
     }
-    let (gateway, first) = (cx.gateway, known_followers(cx).count());
+    let (gateway, follower_count) = (cx.gateway, known_followers(cx).count());
     for (number, session) in gateway.psync.replicas().iter().enumerate() {
         let link = session.replica_link.borrow();
         let Some(link) = link.as_deref() else { continue };
         let host = link.address.clone().unwrap_or_else(|| session.peer.ip().to_string());
-        let (number, port, state) = (first + number, link.port, link.state());
+        let (number, port, state) = (follower_count + number, link.port, link.state_name());
         let offset = gateway.replica_log_index(link);
         let lag = (cx.now_us / 1000).saturating_sub(link.last_ack_ms) / 1000;
         let lag = if link.last_ack_ms == 0 { 0 } else { lag };

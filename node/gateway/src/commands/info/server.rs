@@ -14,7 +14,7 @@ pub(super) const SECTION: Section = Section {
     is_default: true,
     fields: SERVER,
     zero_fields: &["io_threads_active"],
-    lines: listeners,
+    lines: write_listeners,
 };
 
 pub(super) const CPU: Section = Section {
@@ -46,7 +46,7 @@ fields! { SERVER:
     "redis_git_dirty" => |_| false,
     "redis_build_id" => |_| "0000000000000000",
     "redis_mode" => |cx| if cx.config.cluster_enabled() { "cluster" } else { "standalone" },
-    "os" => |cx| cx.process.system(),
+    "os" => |cx| cx.process.os_description(),
     "arch_bits" => |_| usize::BITS,
     "monotonic_clock" => |_| "POSIX clock_gettime",
     "multiplexing_api" => |_| if cfg!(target_os = "linux") { "epoll" } else { "kqueue" },
@@ -54,9 +54,9 @@ fields! { SERVER:
     "gcc_version" => |_| "0.0.0",
     "process_id" => |cx| cx.process.id(),
     "process_supervised" => |_| "no",
-    "run_id" => |cx| cx.gateway.identity.node.clone(),
+    "run_id" => |cx| cx.gateway.identity.node_id.clone(),
     "tcp_port" => |cx| cx.gateway.ports.get().main(),
-    "quoris_host_ports" => |cx| Optional(cx.config.host_ports().map(|ports| format!("{}-{}", ports.start(), ports.end()))),
+    "quoris_host_ports" => |cx| Optional(cx.config.process_ports().map(|ports| format!("{}-{}", ports.start(), ports.end()))),
     "server_time_usec" => |cx| cx.now_us,
     "uptime_in_seconds" => |cx| cx.uptime_s(),
     "uptime_in_days" => |cx| cx.uptime_s() / 86400,
@@ -76,11 +76,11 @@ fields! { TIMES:
     "used_cpu_user_main_thread" => |cx| seconds(cx.cpu.thread_user),
 }
 
-fn listeners(cx: &InfoContext<'_>, out: &mut String) {
+fn write_listeners(cx: &InfoContext<'_>, out: &mut String) {
     let ports = cx.gateway.ports.get();
-    let open =
+    let open_ports =
         [("tcp", ports.plain), ("tls", ports.tls)].into_iter().filter(|(_, port)| *port != 0);
-    for (number, (name, port)) in open.enumerate() {
+    for (number, (name, port)) in open_ports.enumerate() {
         let _ = write!(out, "listener{number}:name={name}");
         for address in cx.config.bind() {
             let _ = write!(out, ",bind={address}");
@@ -89,6 +89,6 @@ fn listeners(cx: &InfoContext<'_>, out: &mut String) {
     }
 }
 
-fn seconds(time: Duration) -> Optional<String> {
-    Optional(Some(format!("{:.6}", time.as_secs_f64())))
+fn seconds(duration: Duration) -> Optional<String> {
+    Optional(Some(format!("{:.6}", duration.as_secs_f64())))
 }

@@ -39,7 +39,7 @@ pub(super) const SECTION: Section = Section {
         "reply_buffer_shrinks",
         "reply_buffer_expands",
     ],
-    lines: background_tasks,
+    lines: write_background_tasks,
 };
 
 pub(super) const HOTKEYS: Section = Section {
@@ -88,15 +88,15 @@ fields! { FIELDS:
     "expired_stale_perc" => |_| "0.00",
     "keyspace_hits" => |cx| cx.gateway.shard.engine.borrow().lookups().hits.get(),
     "keyspace_misses" => |cx| cx.gateway.shard.engine.borrow().lookups().misses.get(),
-    "tracking_total_keys" => |cx| cx.gateway.tracking.keys(),
-    "tracking_total_items" => |cx| cx.gateway.tracking.items(),
-    "tracking_total_prefixes" => |cx| cx.gateway.tracking.prefixes(),
+    "tracking_total_keys" => |cx| cx.gateway.tracking.key_count(),
+    "tracking_total_items" => |cx| cx.gateway.tracking.item_count(),
+    "tracking_total_prefixes" => |cx| cx.gateway.tracking.prefix_count(),
     "total_error_replies" => |cx| cx.gateway.stats.error_replies.get(),
-    "total_reads_processed" => |cx| cx.gateway.stats.receives.get(),
-    "total_writes_processed" => |cx| cx.gateway.stats.sends.get(),
-    "client_query_buffer_limit_disconnections" => |cx| cx.gateway.stats.closed_for_input.get(),
+    "total_reads_processed" => |cx| cx.gateway.stats.socket_reads.get(),
+    "total_writes_processed" => |cx| cx.gateway.stats.socket_writes.get(),
+    "client_query_buffer_limit_disconnections" => |cx| cx.gateway.stats.query_limit_disconnects.get(),
     "evicted_clients" => |cx| cx.gateway.stats.evicted_clients.get(),
-    "client_output_buffer_limit_disconnections" => |cx| cx.gateway.stats.closed_for_output.get(),
+    "client_output_buffer_limit_disconnections" => |cx| cx.gateway.stats.output_limit_disconnects.get(),
     "eventloop_cycles" => |cx| cx.gateway.stats.event_loop_cycles.get(),
     "eventloop_duration_sum" => |cx| busy_micros(cx),
     "eventloop_duration_cmd_sum" => |cx| cx.gateway.stats.commands_time().as_micros() as u64,
@@ -104,17 +104,17 @@ fields! { FIELDS:
     "instantaneous_eventloop_duration_usec" => |cx| {
         busy_micros(cx) / cx.gateway.stats.event_loop_cycles.get().max(1)
     },
-    "acl_access_denied_auth" => |cx| denied(cx, Reason::Auth),
-    "acl_access_denied_cmd" => |cx| denied(cx, Reason::Command),
-    "acl_access_denied_key" => |cx| denied(cx, Reason::Key),
-    "acl_access_denied_channel" => |cx| denied(cx, Reason::Channel),
+    "acl_access_denied_auth" => |cx| acl_denials(cx, Reason::Auth),
+    "acl_access_denied_cmd" => |cx| acl_denials(cx, Reason::Command),
+    "acl_access_denied_key" => |cx| acl_denials(cx, Reason::Key),
+    "acl_access_denied_channel" => |cx| acl_denials(cx, Reason::Channel),
     "quoris_entries_proposed" => |cx| cx.gateway.shard.stats.entries_proposed.get(),
     "quoris_changes" => |cx| cx.gateway.shard.stats.changes.get(),
 }
 
 /// Returns the number of ACL denials with this reason.
-fn denied(cx: &InfoContext<'_>, reason: Reason) -> u64 {
-    cx.gateway.stats.denied[reason as usize].get()
+fn acl_denials(cx: &InfoContext<'_>, reason: Reason) -> u64 {
+    cx.gateway.stats.acl_denials[reason as usize].get()
 }
 
 /// Returns the number of keys that are exempt from eviction.
@@ -130,13 +130,13 @@ fn busy_micros(cx: &InfoContext<'_>) -> u64 {
 }
 
 /// Appends a line with the time spent on each background task.
-fn background_tasks(cx: &InfoContext<'_>, out: &mut String) {
-    cx.gateway.shard.budget.for_each(|name, usage| {
+fn write_background_tasks(cx: &InfoContext<'_>, out: &mut String) {
+    cx.gateway.shard.background_stats.for_each(|name, usage| {
         let _ = write!(
             out,
             "quoris_steps_{name}:steps={},usec={},usec_max={},units={},units_max={}\r\n",
             usage.steps,
-            usage.time.as_micros(),
+            usage.total_time.as_micros(),
             usage.time_max.as_micros(),
             usage.units,
             usage.units_max

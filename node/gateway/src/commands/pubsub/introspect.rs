@@ -20,50 +20,53 @@ pub(super) const PUBSUB: NodeCommand = NodeCommand::container(
 
 subcommands!(SUBCOMMANDS: 6 = [CHANNELS, HELP, NUMPAT, NUMSUB, SHARDCHANNELS, SHARDNUMSUB]);
 
-const fn sub(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
+const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     pubsub_spec(name, since, summary).sub_args(&[]).flags(FLAGS)
 }
 
 /// `PUBSUB CHANNELS [pattern]`
 const CHANNELS: NodeCommand = NodeCommand::new(
-    sub("channels", "2.8.0", "Lists the channels that have subscribers.")
+    subcommand_spec("channels", "2.8.0", "Lists the channels that have subscribers.")
         .sub_args(&[pattern("pattern").optional()])
         .complexity("O(N) where N is the number of active channels, and assuming constant time pattern matching (relatively short channels and patterns)"),
-    |cx, args, reply| names(cx, Kind::Channel, args, reply),
+    |cx, args, reply| list_channels(cx, Kind::Channel, args, reply),
 );
 
 /// PUBSUB HELP
 const HELP: NodeCommand = NodeCommand::new(
-    sub("help", "6.2.0", "Lists the subcommands.").flags(Flags::LOADING.or(Flags::STALE)),
+    subcommand_spec("help", "6.2.0", "Lists the subcommands.")
+        .flags(Flags::LOADING.or(Flags::STALE)),
     show_help,
 );
 
 /// PUBSUB NUMPAT
-const NUMPAT: NodeCommand =
-    NodeCommand::new(sub("numpat", "2.8.0", "Counts the patterns that have subscribers."), numpat);
+const NUMPAT: NodeCommand = NodeCommand::new(
+    subcommand_spec("numpat", "2.8.0", "Counts the patterns that have subscribers."),
+    numpat,
+);
 
 /// `PUBSUB NUMSUB [channel [channel ...]]`
 const NUMSUB: NodeCommand = NodeCommand::new(
-    sub("numsub", "2.8.0", "Counts the subscribers of channels.")
+    subcommand_spec("numsub", "2.8.0", "Counts the subscribers of channels.")
         .sub_args(&[string("channel").optional().multiple()])
         .complexity("O(N) for the NUMSUB subcommand, where N is the number of requested channels"),
-    |cx, args, reply| counts(cx, Kind::Channel, args, reply),
+    |cx, args, reply| count_subscribers(cx, Kind::Channel, args, reply),
 );
 
 /// `PUBSUB SHARDCHANNELS [pattern]`
 const SHARDCHANNELS: NodeCommand = NodeCommand::new(
-    sub("shardchannels", "7.0.0", "Lists the shard channels that have subscribers.")
+    subcommand_spec("shardchannels", "7.0.0", "Lists the shard channels that have subscribers.")
         .sub_args(&[pattern("pattern").optional()])
         .complexity("O(N) where N is the number of active shard channels, and assuming constant time pattern matching (relatively short shard channels)."),
-    |cx, args, reply| names(cx, Kind::Shard, args, reply),
+    |cx, args, reply| list_channels(cx, Kind::Shard, args, reply),
 );
 
 /// `PUBSUB SHARDNUMSUB [shardchannel [shardchannel ...]]`
 const SHARDNUMSUB: NodeCommand = NodeCommand::new(
-    sub("shardnumsub", "7.0.0", "Counts the subscribers of shard channels.")
+    subcommand_spec("shardnumsub", "7.0.0", "Counts the subscribers of shard channels.")
         .sub_args(&[SHARD_CHANNEL.optional().multiple()])
         .complexity("O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels"),
-    |cx, args, reply| counts(cx, Kind::Shard, args, reply),
+    |cx, args, reply| count_subscribers(cx, Kind::Shard, args, reply),
 );
 
 const HELP_LINES: &[&str] = &[
@@ -81,11 +84,16 @@ const HELP_LINES: &[&str] = &[
 ];
 
 fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    help::write(reply, "PUBSUB", HELP_LINES);
+    help::write_help(reply, "PUBSUB", HELP_LINES);
     Ok(Outcome::Done)
 }
 
-fn names(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn list_channels(
+    cx: &NodeCx<'_>,
+    kind: Kind,
+    args: Args<'_>,
+    reply: &mut Writer<'_>,
+) -> Result<Outcome> {
     if args.len() > 3 {
         return Err(CommandError::bad_subcommand("PUBSUB", &args[1]));
     }
@@ -95,7 +103,12 @@ fn names(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) ->
     Ok(Outcome::Done)
 }
 
-fn counts(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn count_subscribers(
+    cx: &NodeCx<'_>,
+    kind: Kind,
+    args: Args<'_>,
+    reply: &mut Writer<'_>,
+) -> Result<Outcome> {
     reply.array((args.len() - 2) * 2);
     for name in args.from(2) {
         reply.bulk(name);

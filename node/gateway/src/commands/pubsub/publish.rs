@@ -36,20 +36,26 @@ pub(super) const SPUBLISH: NodeCommand = NodeCommand::new(
 );
 
 fn publish(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    send(cx, Kind::Channel, args, reply)
+    publish_message(cx, Kind::Channel, args, reply)
 }
 
 fn spublish(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    send(cx, Kind::Shard, args, reply)
+    publish_message(cx, Kind::Shard, args, reply)
 }
 
-fn send(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+fn publish_message(
+    cx: &NodeCx<'_>,
+    kind: Kind,
+    args: Args<'_>,
+    reply: &mut Writer<'_>,
+) -> Result<Outcome> {
     // Inside `EXEC` this reply is an array element, so no message may be written after it.
     let is_top_level = !cx.session.in_exec.get();
     let mut messages = Vec::new();
-    let own = is_top_level.then_some(Publisher { id: cx.session.id, messages: &mut messages });
-    let sent = cx.gateway.publish(kind, &args[1], &args[2], own);
-    reply.count(sent);
+    let publisher =
+        is_top_level.then_some(Publisher { id: cx.session.id, messages: &mut messages });
+    let receivers = cx.gateway.publish(kind, &args[1], &args[2], publisher);
+    reply.count(receivers);
     // As in Redis 7.2 and later, a client that publishes to itself gets the reply before the
     // message.
     reply.raw(&messages);

@@ -12,13 +12,13 @@ use crate::pubsub::Kind;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::users::check_subscriptions;
 
-const fn sub(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
+const fn subscription_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     pubsub_spec(name, since, summary).flags(FLAGS.or(Flags::NOSCRIPT))
 }
 
 /// `SUBSCRIBE channel [channel ...]`
 pub(super) const SUBSCRIBE: NodeCommand = NodeCommand::new(
-    sub("subscribe", "2.0.0", "Subscribes to channels.")
+    subscription_spec("subscribe", "2.0.0", "Subscribes to channels.")
         .args(&[string("channel").multiple()])
         .channels(Channels::All)
         .complexity("O(N) where N is the number of channels to subscribe to."),
@@ -27,7 +27,7 @@ pub(super) const SUBSCRIBE: NodeCommand = NodeCommand::new(
 
 /// `PSUBSCRIBE pattern [pattern ...]`
 pub(super) const PSUBSCRIBE: NodeCommand = NodeCommand::new(
-    sub("psubscribe", "2.0.0", "Subscribes to all channels that match a pattern.")
+    subscription_spec("psubscribe", "2.0.0", "Subscribes to all channels that match a pattern.")
         .args(&[pattern("pattern").multiple()])
         .channels(Channels::Patterns)
         .complexity("O(N) where N is the number of patterns to subscribe to."),
@@ -36,7 +36,7 @@ pub(super) const PSUBSCRIBE: NodeCommand = NodeCommand::new(
 
 /// `SSUBSCRIBE shardchannel [shardchannel ...]`
 pub(super) const SSUBSCRIBE: NodeCommand = NodeCommand::new(
-    sub("ssubscribe", "7.0.0", "Subscribes to shard channels.")
+    subscription_spec("ssubscribe", "7.0.0", "Subscribes to shard channels.")
         .args(&[SHARD_CHANNEL.multiple()])
         .keys(shard_channels(-1))
         .channels(Channels::All)
@@ -46,7 +46,7 @@ pub(super) const SSUBSCRIBE: NodeCommand = NodeCommand::new(
 
 /// `UNSUBSCRIBE [channel [channel ...]]`
 pub(super) const UNSUBSCRIBE: NodeCommand = NodeCommand::new(
-    sub("unsubscribe", "2.0.0", "Unsubscribes from channels.")
+    subscription_spec("unsubscribe", "2.0.0", "Unsubscribes from channels.")
         .args(&[string("channel").optional().multiple()])
         .complexity("O(N) where N is the number of clients already subscribed to a channel."),
     |cx, args, reply| unsubscribe(cx, Kind::Channel, args, reply),
@@ -54,7 +54,7 @@ pub(super) const UNSUBSCRIBE: NodeCommand = NodeCommand::new(
 
 /// `PUNSUBSCRIBE [pattern [pattern ...]]`
 pub(super) const PUNSUBSCRIBE: NodeCommand = NodeCommand::new(
-    sub("punsubscribe", "2.0.0", "Unsubscribes from patterns.")
+    subscription_spec("punsubscribe", "2.0.0", "Unsubscribes from patterns.")
         .args(&[pattern("pattern").optional().multiple()])
         .complexity("O(N+M) where N is the number of patterns the client is already subscribed and M is the number of total patterns subscribed in the system (by any client)."),
     |cx, args, reply| unsubscribe(cx, Kind::Pattern, args, reply),
@@ -62,7 +62,7 @@ pub(super) const PUNSUBSCRIBE: NodeCommand = NodeCommand::new(
 
 /// `SUNSUBSCRIBE [shardchannel [shardchannel ...]]`
 pub(super) const SUNSUBSCRIBE: NodeCommand = NodeCommand::new(
-    sub("sunsubscribe", "7.0.0", "Unsubscribes from shard channels.")
+    subscription_spec("sunsubscribe", "7.0.0", "Unsubscribes from shard channels.")
         .args(&[SHARD_CHANNEL.optional().multiple()])
         .keys(shard_channels(-1))
         .complexity("O(N) where N is the number of clients already subscribed to a shard channel."),
@@ -90,7 +90,7 @@ fn subscribe(
     };
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
-        announcement.acknowledged().await;
+        announcement.wait_for_acks().await;
         gateway.reply(&session, |reply| {
             gateway.pubsub.subscribe(&session, kind, announcement.names(), reply);
         });

@@ -106,7 +106,7 @@ impl Credentials {
                 ca_files.push(File::read(disk, CA_FILE, path)?);
             }
             if let Some(dir) = config.tls_ca_cert_dir() {
-                ca_files.extend(files_in(disk, dir)?);
+                ca_files.extend(read_ca_dir(disk, dir)?);
             }
             if ca_files.is_empty() {
                 let error = "this or tls-ca-cert-dir is required to verify client certificates; set \
@@ -223,7 +223,7 @@ impl Credentials {
 }
 
 /// Reads the certificate files in `dir`, ignoring all other files.
-fn files_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<File>, TlsError> {
+fn read_ca_dir(disk: &dyn Disk, dir: &Path) -> Result<Vec<File>, TlsError> {
     let dir_error = |message| TlsError { directive: CA_DIR, path: dir.to_owned(), message };
     let names = disk.list(dir).map_err(|error| dir_error(error.to_string()))?;
     let files = names.iter().filter_map(|name| File::read(disk, CA_DIR, &dir.join(name)).ok());

@@ -45,7 +45,7 @@ struct Queue {
 #[derive(Default)]
 struct QueueState {
     in_progress: VecDeque<Step>,
-    new: Vec<Step>,
+    new_connections: Vec<Step>,
     is_closed: bool,
 }
 
@@ -55,7 +55,7 @@ struct Step {
     is_first: bool,
     tls: Box<ServerConnection>,
     message: Vec<u8>,
-    done: oneshot::Sender<StepResult>,
+    result_tx: oneshot::Sender<StepResult>,
 }
 
 type StepResult = (Box<ServerConnection>, Result<(), rustls::Error>);
@@ -77,9 +77,9 @@ impl Handshakes {
         let spawned = thread.spawn(move || {
             while let Some(mut step) = thread_queue.next() {
                 // Skip handshakes that have timed out or been aborted.
-                if !step.done.is_closed() {
+                if !step.result_tx.is_closed() {
                     let result = process_input(&mut step.tls, &step.message);
-                    let _ = step.done.send((step.tls, result));
+                    let _ = step.result_tx.send((step.tls, result));
                 }
             }
         });
@@ -120,7 +120,7 @@ impl Handshakes {
             received += message.len();
             on_input(received);
             let result;
-            (tls, result) = self.step(tls, message, std::mem::take(&mut is_first)).await?;
+            (tls, result) = self.process_step(tls, message, std::mem::take(&mut is_first)).await?;
             if let Err(error) = result {
                 // Best effort: send the TLS alert before closing.
                 let _ = poll_fn(|cx| poll_send(&mut stream, &mut tls, cx)).await;
@@ -129,7 +129,7 @@ impl Handshakes {
         }
     }
 
-    async fn step(
+    async fn process_step(
         &self,
         mut tls: Box<ServerConnection>,
         message: Vec<u8>,
@@ -139,8 +139,8 @@ impl Handshakes {
             let result = process_input(&mut tls, &message);
             return Ok((tls, result));
         };
-        let (done, result_rx) = oneshot::channel();
-        queue.push(Step { is_first, tls, message, done });
+        let (result_tx, result_rx) = oneshot::channel();
+        queue.push(Step { is_first, tls, message, result_tx });
         result_rx.await.map_err(|_| io::Error::other("the TLS handshake thread has exited"))
     }
 }
@@ -156,23 +156,29 @@ impl Drop for Handshakes {
 impl Queue {
     fn push(&self, step: Step) {
         self.update(|state| {
-            if step.is_first { state.new.push(step) } else { state.in_progress.push_back(step) }
+            if step.is_first {
+                state.new_connections.push(step)
+            } else {
+                state.in_progress.push_back(step)
+            }
         });
     }
 
     fn update(&self, mutate: impl FnOnce(&mut QueueState)) {
-        mutate(&mut self.state.lock().expect("no panic while held"));
+        mutate(&mut self.state.lock().expect("the queue's mutex is not poisoned"));
         self.changed.notify_one();
     }
 
     /// Blocks until there is a step to process. Returns `None` once the queue is closed.
     fn next(&self) -> Option<Step> {
-        let mut state = self.state.lock().expect("no panic while held");
+        let mut state = self.state.lock().expect("the queue's mutex is not poisoned");
         while !state.is_closed {
-            if let Some(step) = state.in_progress.pop_front().or_else(|| state.new.pop()) {
+            if let Some(step) =
+                state.in_progress.pop_front().or_else(|| state.new_connections.pop())
+            {
                 return Some(step);
             }
-            state = self.changed.wait(state).expect("no panic while held");
+            state = self.changed.wait(state).expect("the queue's mutex is not poisoned");
         }
         None
     }

@@ -92,7 +92,7 @@ impl Tls {
             return Ok(());
         }
         let credentials = Credentials::read(config, &*self.disk)?;
-        self.replace(config, &credentials)
+        self.activate_if_valid(config, &credentials)
     }
 
     /// Reloads the files once they have changed and then stayed the same for two consecutive
@@ -116,7 +116,7 @@ impl Tls {
         if fingerprint == active {
             self.pending.set(None);
         } else if self.pending.get() == Some(PendingReload::Changed(fingerprint)) {
-            if let Err(error) = self.replace(config, &credentials) {
+            if let Err(error) = self.activate_if_valid(config, &credentials) {
                 tracing::error!(%error, "failed to reload TLS files; keeping the previous ones");
                 self.pending.set(Some(PendingReload::Invalid(fingerprint)));
             } else {
@@ -127,7 +127,11 @@ impl Tls {
         }
     }
 
-    fn replace(&self, config: &Config, credentials: &Credentials) -> Result<(), TlsError> {
+    fn activate_if_valid(
+        &self,
+        config: &Config,
+        credentials: &Credentials,
+    ) -> Result<(), TlsError> {
         let validity_error = credentials.validity_error(self.clock.unix_ms());
         validity_error.map_or(Ok(()), Err)?;
         self.activate(config, credentials)
@@ -137,7 +141,7 @@ impl Tls {
         let server = Arc::new(credentials.server_config(config)?);
         let mut active = self.active.borrow_mut();
         let handshakes = match &*active {
-            Some(before) => Rc::clone(&before.handshakes),
+            Some(previous) => Rc::clone(&previous.handshakes),
             None => Rc::new(Handshakes::start(self.offload)),
         };
         let fingerprint = credentials.fingerprint();
@@ -159,7 +163,7 @@ impl Tls {
     /// Performs the handshake and returns the client certificate's common name, if any, and the
     /// stream. Returns `None` on failure. `on_input` is called with the total number of bytes
     /// received so far.
-    pub(super) async fn admit<S>(
+    pub(super) async fn handshake<S>(
         &self,
         stream: S,
         peer: SocketAddr,

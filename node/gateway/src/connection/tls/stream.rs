@@ -36,19 +36,19 @@ pub(in crate::connection) struct TlsStream<S> {
     has_buffered_input: bool,
     /// The peer has closed its side of the connection.
     is_eof: bool,
-    received: Rc<Cell<usize>>,
+    received_bytes: Rc<Cell<usize>>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream<S> {
     /// Wraps a connection whose handshake is complete.
     pub(super) fn new(stream: S, tls: Box<ServerConnection>) -> Self {
-        Self { stream, tls, has_buffered_input: true, is_eof: false, received: Rc::default() }
+        Self { stream, tls, has_buffered_input: true, is_eof: false, received_bytes: Rc::default() }
     }
 
     /// Counts the encrypted bytes received since the handshake: an upper bound on what rustls
     /// buffers of incomplete records, which the session does not see.
-    pub(in crate::connection) fn received(&self) -> Rc<Cell<usize>> {
-        Rc::clone(&self.received)
+    pub(in crate::connection) fn received_bytes(&self) -> Rc<Cell<usize>> {
+        Rc::clone(&self.received_bytes)
     }
 
     /// Returns the common name of the client's certificate, which the handshake has verified.
@@ -93,7 +93,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for TlsStream<S> {
             let mut ciphertext = ReadBuf::new(&mut space[RECORD_BYTES..]);
             ready!(Pin::new(&mut this.stream).poll_read(cx, &mut ciphertext))?;
             let end = RECORD_BYTES + ciphertext.filled().len();
-            this.received.set(this.received.get().saturating_add(end - RECORD_BYTES));
+            this.received_bytes.set(this.received_bytes.get().saturating_add(end - RECORD_BYTES));
             this.is_eof = end == RECORD_BYTES;
             let decrypted = this.decrypt(space, RECORD_BYTES, end);
             if this.tls.wants_write() {

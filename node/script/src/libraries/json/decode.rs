@@ -3,7 +3,7 @@
 use mlua::{Lua, MultiValue, Table, Value};
 
 use super::{DEPTH_MAX, Settings};
-use crate::api::{bad_argument, text};
+use crate::api::{bad_argument, string_arg};
 use crate::libraries::{NativeError, NativeResult, single};
 use crate::meter::Meter;
 
@@ -11,15 +11,15 @@ pub(super) fn decode(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResul
     if args.len() != 1 {
         return Err(bad_argument(1, "decode", "expected 1 argument").into());
     }
-    let bytes = text(args, 0, "decode")?;
+    let bytes = string_arg(args, 0, "decode")?;
     meter.charge_bytes(bytes.len() * 2);
     if bytes.len() >= 2 && (bytes[0] == 0 || bytes[1] == 0) {
         return Err("JSON parser does not support UTF-16 or UTF-32".into());
     }
     let mut decoder = Decoder { lua, settings: &meter.json, bytes: &bytes, offset: 0 };
-    let token = decoder.next();
-    let value = decoder.document(token)?;
-    let token = decoder.next();
+    let token = decoder.next_token();
+    let value = decoder.parse_value(token)?;
+    let token = decoder.next_token();
     if !matches!(token.kind, TokenKind::End) {
         return Err(token.unexpected("the end"));
     }
@@ -86,7 +86,7 @@ struct Decoder<'d> {
 impl Decoder<'_> {
     /// Parses the value that starts with `token`. Open containers are kept in a vector, so that
     /// nesting does not use the call stack.
-    fn document(&mut self, mut token: Token) -> NativeResult<Value> {
+    fn parse_value(&mut self, mut token: Token) -> NativeResult<Value> {
         let mut open: Vec<OpenContainer> = Vec::new();
         loop {
             let mut value = match token.kind {
@@ -95,8 +95,8 @@ impl Decoder<'_> {
                 TokenKind::Boolean(boolean) => Value::Boolean(boolean),
                 TokenKind::Null => Value::NULL,
                 TokenKind::ArrayBegin => {
-                    let table = self.descend(open.len())?;
-                    token = self.next();
+                    let table = self.create_nested_table(open.len())?;
+                    token = self.next_token();
                     if !matches!(token.kind, TokenKind::ArrayEnd) {
                         open.push(OpenContainer::Array(table, 1));
                         continue;
@@ -104,12 +104,12 @@ impl Decoder<'_> {
                     Value::Table(table)
                 }
                 TokenKind::ObjectBegin => {
-                    let table = self.descend(open.len())?;
-                    token = self.next();
+                    let table = self.create_nested_table(open.len())?;
+                    token = self.next_token();
                     if !matches!(token.kind, TokenKind::ObjectEnd) {
-                        let key = self.key(token)?;
+                        let key = self.parse_key(token)?;
                         open.push(OpenContainer::Object(table, key));
-                        token = self.next();
+                        token = self.next_token();
                         continue;
                     }
                     Value::Table(table)
@@ -119,7 +119,7 @@ impl Decoder<'_> {
             // The value is complete. Add it to its container, which may then be complete too.
             loop {
                 let Some(innermost) = open.pop() else { return Ok(value) };
-                token = self.next();
+                token = self.next_token();
                 match innermost {
                     OpenContainer::Array(table, position) => {
                         table.raw_seti(position, value)?;
@@ -137,8 +137,8 @@ impl Decoder<'_> {
                         match token.kind {
                             TokenKind::ObjectEnd => value = Value::Table(table),
                             TokenKind::Comma => {
-                                token = self.next();
-                                let key = self.key(token)?;
+                                token = self.next_token();
+                                let key = self.parse_key(token)?;
                                 open.push(OpenContainer::Object(table, key));
                                 break;
                             }
@@ -147,11 +147,11 @@ impl Decoder<'_> {
                     }
                 }
             }
-            token = self.next();
+            token = self.next_token();
         }
     }
 
-    fn descend(&self, depth: usize) -> NativeResult<Table> {
+    fn create_nested_table(&self, depth: usize) -> NativeResult<Table> {
         let depth = depth as i64 + 1;
         if depth > self.settings.decode_depth.get().min(DEPTH_MAX) {
             let position = self.offset;
@@ -163,11 +163,11 @@ impl Decoder<'_> {
     }
 
     /// Parses `token` as an object key and consumes the colon after it.
-    fn key(&mut self, token: Token) -> NativeResult<Vec<u8>> {
+    fn parse_key(&mut self, token: Token) -> NativeResult<Vec<u8>> {
         let TokenKind::String(key) = token.kind else {
             return Err(token.unexpected("object key string"));
         };
-        let colon = self.next();
+        let colon = self.next_token();
         if matches!(colon.kind, TokenKind::Colon) {
             Ok(key)
         } else {
@@ -180,7 +180,7 @@ impl Decoder<'_> {
         self.bytes.get(offset).copied().unwrap_or(0)
     }
 
-    fn next(&mut self) -> Token {
+    fn next_token(&mut self) -> Token {
         while matches!(self.byte(self.offset), b' ' | b'\t' | b'\n' | b'\r') {
             self.offset += 1;
         }
@@ -194,19 +194,19 @@ impl Decoder<'_> {
             b':' => TokenKind::Colon,
             0 => return Token { kind: TokenKind::End, offset: start },
             b'"' => {
-                return match self.string() {
+                return match self.read_string() {
                     Ok(text) => Token { kind: TokenKind::String(text), offset: start },
                     Err(message) => Token { kind: TokenKind::Error(message), offset: self.offset },
                 };
             }
-            _ => return Token { kind: self.literal(), offset: start },
+            _ => return Token { kind: self.read_literal(), offset: start },
         };
         self.offset += 1;
         Token { kind: single, offset: start }
     }
 
     /// Reads a number, `true`, `false` or `null`.
-    fn literal(&mut self) -> TokenKind {
+    fn read_literal(&mut self) -> TokenKind {
         let rest = &self.bytes[self.offset..];
         let invalid_allowed = self.settings.decode_invalid.get();
         let looks_invalid = is_invalid_number(rest);
@@ -214,7 +214,7 @@ impl Decoder<'_> {
             if looks_invalid && !invalid_allowed {
                 return TokenKind::Error("invalid number");
             }
-            return self.number();
+            return self.read_number();
         }
         for (keyword, kind) in [
             (&b"true"[..], TokenKind::Boolean(true)),
@@ -228,12 +228,12 @@ impl Decoder<'_> {
         }
         let may_start_number = matches!(rest[0], b'+' | b'i' | b'I' | b'n' | b'N');
         if invalid_allowed && looks_invalid && may_start_number {
-            return self.number();
+            return self.read_number();
         }
         TokenKind::Error("invalid token")
     }
 
-    fn number(&mut self) -> TokenKind {
+    fn read_number(&mut self) -> TokenKind {
         match leading_number(&self.bytes[self.offset..]) {
             Some((value, len)) => {
                 self.offset += len;
@@ -244,7 +244,7 @@ impl Decoder<'_> {
     }
 
     /// Reads a quoted string. On an error, `self.offset` is the offset of the error.
-    fn string(&mut self) -> Result<Vec<u8>, &'static str> {
+    fn read_string(&mut self) -> Result<Vec<u8>, &'static str> {
         let mut out = Vec::new();
         self.offset += 1;
         loop {
@@ -260,8 +260,9 @@ impl Decoder<'_> {
                         b'r' => b'\r',
                         b't' => b'\t',
                         b'u' => {
-                            let (code, len) =
-                                self.unicode().ok_or("invalid unicode escape code")?;
+                            let (code, len) = self
+                                .decode_unicode_escape()
+                                .ok_or("invalid unicode escape code")?;
                             let mut utf8 = [0; 4];
                             out.extend_from_slice(code.encode_utf8(&mut utf8).as_bytes());
                             self.offset += len;
@@ -284,8 +285,8 @@ impl Decoder<'_> {
 
     /// Decodes a `\u` escape, or a surrogate pair of two. Returns the character and the number of
     /// bytes that it occupies.
-    fn unicode(&self) -> Option<(char, usize)> {
-        let high = self.hex(self.offset + 2)?;
+    fn decode_unicode_escape(&self) -> Option<(char, usize)> {
+        let high = self.parse_hex4(self.offset + 2)?;
         if !(0xd800..0xe000).contains(&high) {
             return Some((char::from_u32(high)?, 6));
         }
@@ -295,7 +296,7 @@ impl Decoder<'_> {
         {
             return None;
         }
-        let low = self.hex(self.offset + 8)?;
+        let low = self.parse_hex4(self.offset + 8)?;
         if !(0xdc00..0xe000).contains(&low) {
             return None;
         }
@@ -303,7 +304,7 @@ impl Decoder<'_> {
         Some((char::from_u32(code)?, 12))
     }
 
-    fn hex(&self, offset: usize) -> Option<u32> {
+    fn parse_hex4(&self, offset: usize) -> Option<u32> {
         let digits = self.bytes.get(offset..offset + 4)?;
         digits
             .iter()

@@ -14,7 +14,7 @@ pub(super) fn encode(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResul
         return Err(bad_argument(1, "encode", "expected 1 argument").into());
     }
     let mut encoder = Encoder { meter, settings: &meter.json, out: Buffer::new(meter) };
-    encoder.value(&args[0], 0)?;
+    encoder.write_value(&args[0], 0)?;
     meter.charge_bytes(encoder.out.len() * 2);
     Ok(single(encoder.out.into_value(lua)?))
 }
@@ -30,13 +30,13 @@ fn cannot_serialize(type_name: &str, reason: &str) -> String {
 }
 
 impl Encoder<'_> {
-    fn value(&mut self, value: &Value, depth: i64) -> NativeResult<()> {
+    fn write_value(&mut self, value: &Value, depth: i64) -> NativeResult<()> {
         // Charge every value, because a table that is referenced many times is encoded each time.
-        self.meter.step()?;
+        self.meter.charge_step()?;
         match value {
-            Value::String(text) => self.string(&text.as_bytes())?,
+            Value::String(text) => self.write_string(&text.as_bytes())?,
             Value::Integer(_) | Value::Number(_) => {
-                self.number(as_number(value).expect("the value is a number"))?;
+                self.write_number(as_number(value).expect("the value is a number"))?;
             }
             Value::Boolean(true) => self.out.append(b"true")?,
             Value::Boolean(false) => self.out.append(b"false")?,
@@ -44,13 +44,13 @@ impl Encoder<'_> {
             Value::LightUserData(pointer) if pointer.0.is_null() => {
                 self.out.append(b"null")?;
             }
-            Value::Table(table) => self.table(table, depth + 1)?,
+            Value::Table(table) => self.write_table(table, depth + 1)?,
             other => return Err(cannot_serialize(other.type_name(), "type not supported").into()),
         }
         Ok(())
     }
 
-    fn number(&mut self, value: f64) -> NativeResult<()> {
+    fn write_number(&mut self, value: f64) -> NativeResult<()> {
         if !value.is_finite() {
             match self.settings.encode_invalid.get() {
                 InvalidNumbers::Reject => {
@@ -63,12 +63,12 @@ impl Encoder<'_> {
                 InvalidNumbers::Allow => {}
             }
         }
-        let text = number::general(value, self.settings.precision.get() as usize);
+        let text = number::format_general(value, self.settings.precision.get() as usize);
         self.out.append(text.as_bytes())?;
         Ok(())
     }
 
-    fn string(&mut self, text: &[u8]) -> NativeResult<()> {
+    fn write_string(&mut self, text: &[u8]) -> NativeResult<()> {
         self.out.append(b"\"")?;
         for byte in text {
             match byte {
@@ -89,14 +89,14 @@ impl Encoder<'_> {
         self.out.append(b"\"")
     }
 
-    fn table(&mut self, table: &Table, depth: i64) -> NativeResult<()> {
+    fn write_table(&mut self, table: &Table, depth: i64) -> NativeResult<()> {
         if depth > self.settings.encode_depth.get().min(DEPTH_MAX) {
             return Err(format!("Cannot serialise, excessive nesting ({depth})").into());
         }
-        with_stack_space(depth as usize, || self.array_or_object(table, depth))
+        with_stack_space(depth as usize, || self.write_array_or_object(table, depth))
     }
 
-    fn array_or_object(&mut self, table: &Table, depth: i64) -> NativeResult<()> {
+    fn write_array_or_object(&mut self, table: &Table, depth: i64) -> NativeResult<()> {
         match self.array_len(table)? {
             Some(len) if len > 0 => {
                 self.out.append(b"[")?;
@@ -104,12 +104,12 @@ impl Encoder<'_> {
                     if index > 1 {
                         self.out.append(b",")?;
                     }
-                    self.value(&table.raw_get(index)?, depth)?;
+                    self.write_value(&table.raw_get(index)?, depth)?;
                 }
                 self.out.append(b"]")?;
                 Ok(())
             }
-            _ => self.object(table, depth),
+            _ => self.write_object(table, depth),
         }
     }
 
@@ -133,7 +133,7 @@ impl Encoder<'_> {
         Ok(Some(largest as i64))
     }
 
-    fn object(&mut self, table: &Table, depth: i64) -> NativeResult<()> {
+    fn write_object(&mut self, table: &Table, depth: i64) -> NativeResult<()> {
         self.out.append(b"{")?;
         let mut is_first = true;
         for pair in table.pairs::<Value, Value>() {
@@ -143,10 +143,10 @@ impl Encoder<'_> {
             }
             is_first = false;
             match &key {
-                Value::String(text) => self.string(&text.as_bytes())?,
+                Value::String(text) => self.write_string(&text.as_bytes())?,
                 Value::Integer(_) | Value::Number(_) => {
                     self.out.append(b"\"")?;
-                    self.number(as_number(&key).expect("the key is a number"))?;
+                    self.write_number(as_number(&key).expect("the key is a number"))?;
                     self.out.append(b"\"")?;
                 }
                 other => {
@@ -157,7 +157,7 @@ impl Encoder<'_> {
                 }
             }
             self.out.append(b":")?;
-            self.value(&value, depth)?;
+            self.write_value(&value, depth)?;
         }
         self.out.append(b"}")?;
         Ok(())

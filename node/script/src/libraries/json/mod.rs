@@ -10,7 +10,7 @@ use std::cell::Cell;
 use mlua::{Lua, MultiValue, Table, Value};
 
 use super::{NativeFn, NativeResult, as_number, single};
-use crate::api::{bad_argument, integer};
+use crate::api::{bad_argument, integer_arg};
 use crate::meter::Meter;
 
 pub(super) const FUNCTIONS: &[(&str, NativeFn)] = &[
@@ -34,12 +34,17 @@ const DEPTH_MAX: i64 = 1000;
 #[derive(Debug)]
 pub(crate) struct Settings {
     decode_depth: Cell<i64>,
+    /// Whether NaN, infinity and other numbers that are not valid JSON are accepted.
     decode_invalid: Cell<bool>,
     encode_depth: Cell<i64>,
     encode_invalid: Cell<InvalidNumbers>,
+    /// Only stored and reported; it has no effect.
     keep_buffer: Cell<bool>,
     precision: Cell<i64>,
+    /// Whether an excessively sparse array is encoded as an object instead of being an error.
     sparse_convert: Cell<bool>,
+    /// An array is excessively sparse if its largest index exceeds both this multiple of its
+    /// element count and `sparse_safe`. 0 disables the check.
     sparse_ratio: Cell<i64>,
     sparse_safe: Cell<i64>,
 }
@@ -94,7 +99,7 @@ impl Settings {
     }
 }
 
-pub(super) fn constants(table: Table) -> mlua::Result<Table> {
+pub(super) fn add_constants(table: Table) -> mlua::Result<Table> {
     table.raw_set("_NAME", "cjson")?;
     table.raw_set("_VERSION", "2.1.0")?;
     table.raw_set("null", Value::NULL)?;
@@ -113,7 +118,7 @@ fn set_integer(
     range: core::ops::RangeInclusive<i64>,
 ) -> NativeResult<()> {
     if optional_arg(args, index).is_some() {
-        let value = integer(args, index, function)?;
+        let value = integer_arg(args, index, function)?;
         if !range.contains(&value) {
             let reason = format!("expected integer between {} and {}", range.start(), range.end());
             return Err(bad_argument(index + 1, function, &reason).into());

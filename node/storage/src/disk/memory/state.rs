@@ -11,6 +11,7 @@ const SECTOR_BYTES: usize = 512;
 
 #[derive(Debug, Default)]
 pub(super) struct State {
+    /// Counts crashes and unmounts. Handles from an earlier generation are invalid.
     pub generation: u64,
     pub ignore_syncs: bool,
     pub faults: Faults,
@@ -23,7 +24,7 @@ pub(super) struct State {
     next_inode: u64,
 }
 
-/// A directory's visible and durable entries.
+/// A directory's visible and durable entries, from name to inode, and the unsynced changes.
 #[derive(Debug, Default)]
 struct Directory {
     visible: BTreeMap<String, u64>,
@@ -38,7 +39,7 @@ enum NameChange {
     Rename(String, String),
 }
 
-/// A file's visible and durable contents.
+/// A file's visible and durable contents, and the unsynced changes.
 #[derive(Debug, Default)]
 pub(super) struct Inode {
     visible: Vec<u8>,
@@ -48,6 +49,7 @@ pub(super) struct Inode {
 
 #[derive(Debug)]
 enum ByteChange {
+    /// Writes the bytes at the offset.
     Write(u64, Vec<u8>),
     SetLen(u64),
 }
@@ -281,17 +283,20 @@ impl Inode {
         self.queue.push(change);
     }
 
+    /// Keeps a random prefix of the unsynced changes. The first lost write may be torn: cut short,
+    /// then possibly scrambled or zero-filled to its full length. Later writes within the durable
+    /// length may survive independently.
     fn crash(&mut self, rng: &mut CrashRng) {
         let surviving = rng.surviving_count(self.queue.len());
-        let (durable_len, may_reorder) = (self.durable.len() as u64, rng.below(2) == 0);
+        let (durable_len, may_reorder) = (self.durable.len() as u64, rng.next_below(2) == 0);
         let mut lost = self.queue.drain(..);
         for change in lost.by_ref().take(surviving) {
             change.apply(&mut self.durable);
         }
         if let Some(ByteChange::Write(offset, mut bytes)) = lost.next() {
             let end = offset + bytes.len() as u64;
-            bytes.truncate(rng.below(bytes.len() as u64 + 1) as usize);
-            let tear_kind = rng.below(8);
+            bytes.truncate(rng.next_below(bytes.len() as u64 + 1) as usize);
+            let tear_kind = rng.next_below(8);
             if tear_kind == 0 {
                 // Existing bytes are overwritten atomically, so only new ones are scrambled.
                 let new_start = self.durable.len().saturating_sub(offset as usize).min(bytes.len());
@@ -303,7 +308,7 @@ impl Inode {
             }
         }
         for change in lost {
-            if may_reorder && change.ends_within(durable_len) && rng.below(2) == 0 {
+            if may_reorder && change.ends_within(durable_len) && rng.next_below(2) == 0 {
                 change.apply(&mut self.durable);
             }
         }
@@ -352,7 +357,7 @@ impl CrashRng {
         z ^ (z >> 31)
     }
 
-    fn below(&mut self, bound: u64) -> u64 {
+    fn next_below(&mut self, bound: u64) -> u64 {
         self.next_u64() % bound
     }
 
@@ -365,10 +370,10 @@ impl CrashRng {
     /// Chooses how much of a queue survives, with a bias towards the edge cases of nothing and
     /// everything.
     fn surviving_count(&mut self, len: usize) -> usize {
-        match self.below(4) {
+        match self.next_below(4) {
             0 => 0,
             1 => len,
-            _ => self.below(len as u64 + 1) as usize,
+            _ => self.next_below(len as u64 + 1) as usize,
         }
     }
 }

@@ -20,14 +20,14 @@ use super::{Compaction, Inner, State, encode, encode_pairs};
 use crate::disk::{OpenMode, parent};
 
 /// Files smaller than this are not compacted.
-pub(super) const BYTES_MIN: u64 = 64 * 1024;
+pub(super) const FILE_BYTES_MIN: u64 = 64 * 1024;
 /// Minimum ratio of file size to live bytes. Some values are hundreds of kilobytes and are replaced
 /// as a whole, so a low ratio would trigger a compaction on nearly every change.
 const GROWTH_FACTOR: u64 = 4;
 
 /// Whether a compaction should start.
 pub(super) fn is_due(state: &State) -> bool {
-    state.pending.is_none()
+    state.compaction_backlog.is_none()
         && state.len >= state.compact_min_len
         && state.len >= GROWTH_FACTOR * state.live_bytes
 }
@@ -47,7 +47,7 @@ impl Compactor {
     #[expect(clippy::disallowed_methods, reason = "the compaction thread is spawned here")]
     pub(super) fn run(&self, inner: &Arc<Inner>) {
         if self.mode == Compaction::Inline {
-            return rewrite(inner);
+            return compact_file(inner);
         }
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         if running.as_ref().is_some_and(|thread| !thread.is_finished()) {
@@ -55,7 +55,7 @@ impl Compactor {
         }
         let (inner, span) = (Arc::clone(inner), tracing::Span::current());
         let thread = thread::Builder::new().name("quoris-meta".to_owned());
-        match thread.spawn(move || span.in_scope(|| rewrite(&inner))) {
+        match thread.spawn(move || span.in_scope(|| compact_file(&inner))) {
             Ok(thread) => *running = Some(thread),
             Err(error) => tracing::warn!(%error, "failed to start the metadata compaction thread"),
         }
@@ -72,27 +72,29 @@ impl Drop for Compactor {
     }
 }
 
-fn rewrite(inner: &Inner) {
-    let Some(pairs) = begin(inner) else { return };
-    if let Err(error) = replace(inner, &pairs) {
+/// Compacts the file if that is due. After a failure, the next attempt waits until the file has
+/// doubled.
+fn compact_file(inner: &Inner) {
+    let Some(pairs) = copy_pairs_if_due(inner) else { return };
+    if let Err(error) = write_and_swap_file(inner, &pairs) {
         let path = inner.path.display();
         tracing::warn!(%path, %error, "failed to compact the metadata file");
         let mut state = inner.state();
-        state.pending = None;
+        state.compaction_backlog = None;
         state.compact_min_len = 2 * state.len;
     }
 }
 
-fn begin(inner: &Inner) -> Option<BTreeMap<Vec<u8>, Vec<u8>>> {
+fn copy_pairs_if_due(inner: &Inner) -> Option<BTreeMap<Vec<u8>, Vec<u8>>> {
     let mut state = inner.checked_state().ok()?;
     if !is_due(&state) {
         return None;
     }
-    state.pending = Some(Vec::new());
+    state.compaction_backlog = Some(Vec::new());
     Some(state.pairs.clone())
 }
 
-fn replace(inner: &Inner, pairs: &BTreeMap<Vec<u8>, Vec<u8>>) -> io::Result<()> {
+fn write_and_swap_file(inner: &Inner, pairs: &BTreeMap<Vec<u8>, Vec<u8>>) -> io::Result<()> {
     let temporary = inner.path.with_extension("tmp");
     let file = inner.disk.open(&temporary, OpenMode::Truncate)?;
     let mut bytes = encode_pairs(pairs);
@@ -104,14 +106,16 @@ fn replace(inner: &Inner, pairs: &BTreeMap<Vec<u8>, Vec<u8>>) -> io::Result<()> 
 
         let syncing = inner.syncing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut state = inner.checked_state()?;
-        let pending = mem::take(state.pending.as_mut().expect("one file is written at a time"));
+        let pending = mem::take(
+            state.compaction_backlog.as_mut().expect("only this compaction clears the backlog"),
+        );
         if pending.is_empty() {
             // After a failed rename it is unknown which file is current, so the store fails.
             let renamed = inner.disk.rename(&temporary, &inner.path);
             inner.record_failure(&mut state, "rename the new file", renamed)?;
             (state.file, state.len) = (Arc::from(file), len);
-            (state.synced_count, state.pending) = (state.change_count, None);
-            state.compact_min_len = BYTES_MIN;
+            (state.synced_count, state.compaction_backlog) = (state.change_count, None);
+            state.compact_min_len = FILE_BYTES_MIN;
             drop(state);
             let synced = inner.disk.sync_dir(parent(&inner.path));
             return Ok(inner.record_failure(&mut inner.state(), "sync the directory", synced)?);

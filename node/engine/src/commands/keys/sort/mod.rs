@@ -3,7 +3,7 @@
 //! The semantics are those of Redis 7.2, except that a sorted set keeps its encoding, whereas Redis
 //! permanently converts it to a skip list. In a cluster with several shards, external keys must be
 //! in the same slot as the sorted key, as in Redis 7.4 and Valkey 8. The gateway enforces this with
-//! [`check_slots`].
+//! [`check_sort_pattern_slots`].
 
 mod number;
 mod order;
@@ -23,7 +23,7 @@ use crate::commands::elements;
 use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, OUT_OF_RANGE, Result};
-use crate::growth::{Growth, LIST_OVERHEAD, REPEATED_WORK_MAX, SizeMeter};
+use crate::growth::{LIST_OVERHEAD, MemoryGrowth, REPEATED_WORK_MAX, SizeMeter};
 use crate::keyspace::Value;
 use crate::spec::{
     Arg, BeginSearch, Categories, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, block,
@@ -55,7 +55,7 @@ pub(super) const SORT: Command = Command {
     .complexity(COMPLEXITY)
     .categories(CATEGORIES)
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
-    .growth(Growth::SubsetOfSources),
+    .growth(MemoryGrowth::SubsetOfSources),
     run: Run::Write(sort),
 };
 
@@ -118,7 +118,7 @@ const GET_DENIED: CommandError =
 /// # Errors
 /// Returns Redis's error for the offending `BY` or `GET` option. A malformed request passes, so
 /// that the command reports its own error.
-pub fn check_slots(command: &Command, args: &Args<'_>) -> Result {
+pub fn check_sort_pattern_slots(command: &Command, args: &Args<'_>) -> Result {
     if !matches!(command.spec.name, "sort" | "sort_ro") {
         return Ok(());
     }
@@ -136,7 +136,7 @@ pub fn check_slots(command: &Command, args: &Args<'_>) -> Result {
 
 /// If the request is a `SORT` that reads keys through patterns, returns the ACL error for a user
 /// who may not read all keys.
-pub fn reads_by_pattern(command: &Command, args: &Args<'_>) -> Option<CommandError> {
+pub fn sort_pattern_acl_error(command: &Command, args: &Args<'_>) -> Option<CommandError> {
     if !matches!(command.spec.name, "sort" | "sort_ro") {
         return None;
     }
@@ -150,38 +150,48 @@ pub fn reads_by_pattern(command: &Command, args: &Args<'_>) -> Option<CommandErr
 
 fn sort_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut query = Query::parse(&args, false)?;
-    query.is_scripted = cx.in_script;
+    query.in_script = cx.in_script;
+    // Log entries of older engine versions must replay with the weight syntax of that time.
     if !cx.supports(BASELINE) {
-        query.parse_weight = number::parse_leniently;
+        query.parse_weight = number::parse_legacy;
     }
     let value = |name: &[u8]| cx.value(&cx.keyspace.key(name));
-    let keys = KeyLookup { value: &value, now_ms: cx.expiry_ms() };
-    let sorted = sorted_elements(cx.value(&cx.key(&args, 1)), &query, &keys, reply.remaining())?;
+    let key_lookup = KeyLookup { value: &value, now_ms: cx.expiry_cutoff_ms() };
+    let sorted =
+        sorted_elements(cx.value(&cx.key(&args, 1)), &query, &key_lookup, reply.remaining())?;
     if cx.supports(RESOURCE_LIMITS) {
-        check_lookups(&sorted, &query)?;
+        check_lookup_count(&sorted, &query)?;
     }
-    write_result(&sorted, &query, &keys, elements::repeated_bytes_max(cx.settings()), reply)
+    write_result(
+        &sorted,
+        &query,
+        &key_lookup,
+        elements::repeating_reply_bytes_max(cx.settings()),
+        reply,
+    )
 }
 
 fn sort(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut query = Query::parse(&args, true)?;
-    query.is_scripted = cx.in_script;
+    query.in_script = cx.in_script;
+    // Log entries of older engine versions must replay with the weight syntax of that time.
     if !cx.supports(BASELINE) {
-        query.parse_weight = number::parse_leniently;
+        query.parse_weight = number::parse_legacy;
     }
     let value = |name: &[u8]| cx.value(&cx.keyspace.key(name));
-    let keys = KeyLookup { value: &value, now_ms: cx.now_ms() };
-    let sorted = sorted_elements(cx.value(&cx.key(&args, 1)), &query, &keys, cx.budget())?;
+    let key_lookup = KeyLookup { value: &value, now_ms: cx.now_ms() };
+    let sorted =
+        sorted_elements(cx.value(&cx.key(&args, 1)), &query, &key_lookup, cx.memory_budget())?;
     if cx.supports(RESOURCE_LIMITS) {
-        check_lookups(&sorted, &query)?;
+        check_lookup_count(&sorted, &query)?;
     }
-    let bytes = result_size(&sorted, &query, &keys, cx.budget())?;
-    let max_bytes = elements::repeated_bytes_max(cx.settings());
+    let result_bytes = result_size(&sorted, &query, &key_lookup, cx.memory_budget())?;
+    let max_bytes = elements::repeating_reply_bytes_max(cx.settings());
     let Some(destination) = query.store else {
-        return write_result(&sorted, &query, &keys, max_bytes, reply);
+        return write_result(&sorted, &query, &key_lookup, max_bytes, reply);
     };
-    let list = build_list(&sorted, &query, &keys, ListLimits::new(cx.settings()), max_bytes)?;
-    cx.charge(bytes)?;
+    let list = build_list(&sorted, &query, &key_lookup, ListLimits::new(cx.settings()), max_bytes)?;
+    cx.charge(result_bytes)?;
     let key_index = args.from(0).position(|arg| core::ptr::eq(arg, destination));
     let (destination, len) =
         (cx.key(&args, key_index.expect("the destination is one of the arguments")), list.len());
@@ -195,8 +205,8 @@ fn sort(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     Ok(())
 }
 
-/// Bounds the product of elements and `GET` patterns.
-fn check_lookups(sorted: &Elements, query: &Query<'_>) -> Result {
+/// Bounds the number of lookups, which is the product of elements and `GET` patterns.
+fn check_lookup_count(sorted: &Elements, query: &Query<'_>) -> Result {
     let extra_lookups = sorted.len().saturating_mul(query.gets.len().saturating_sub(1));
     if extra_lookups > REPEATED_WORK_MAX { Err(OUT_OF_RANGE) } else { Ok(()) }
 }
@@ -208,16 +218,16 @@ fn check_lookups(sorted: &Elements, query: &Query<'_>) -> Result {
 fn result_size(
     sorted: &Elements,
     query: &Query<'_>,
-    keys: &KeyLookup<'_>,
+    key_lookup: &KeyLookup<'_>,
     limit: usize,
 ) -> Result<usize> {
-    let (mut meter, patterns) = (SizeMeter::new(limit), query.patterns());
+    let (mut meter, patterns) = (SizeMeter::new(limit), query.get_patterns());
     for element in sorted.iter() {
         if patterns.is_empty() {
             meter.add(element.len() + LIST_OVERHEAD);
         }
         for pattern in &patterns {
-            let len = pattern.with_value(keys, element, |value| value.map_or(0, <[u8]>::len));
+            let len = pattern.with_value(key_lookup, element, |value| value.map_or(0, <[u8]>::len));
             meter.add(len + LIST_OVERHEAD);
         }
         meter.total()?;
@@ -230,7 +240,7 @@ fn result_size(
 fn write_result(
     sorted: &Elements,
     query: &Query<'_>,
-    keys: &KeyLookup<'_>,
+    key_lookup: &KeyLookup<'_>,
     max_bytes: usize,
     reply: &mut Writer<'_>,
 ) -> Result {
@@ -240,15 +250,15 @@ fn write_result(
         return Ok(());
     }
     let start = reply.mark();
-    let patterns = query.patterns();
+    let patterns = query.get_patterns();
     reply.array(sorted.len() * patterns.len());
     for element in sorted.iter() {
         for pattern in &patterns {
-            pattern.with_value(keys, element, |value| match value {
+            pattern.with_value(key_lookup, element, |value| match value {
                 Some(value) => reply.bulk(value),
                 None => reply.null(),
             });
-            if elements::exceeds(reply, start, max_bytes) {
+            if elements::exceeds_size_limit(reply, start, max_bytes) {
                 return Err(OUT_OF_RANGE);
             }
         }
@@ -260,24 +270,24 @@ fn write_result(
 fn build_list(
     sorted: &Elements,
     query: &Query<'_>,
-    keys: &KeyLookup<'_>,
+    key_lookup: &KeyLookup<'_>,
     limits: ListLimits,
     max_bytes: usize,
 ) -> Result<List> {
     let (mut list, mut bytes) = (List::default(), 0);
     let mut push = |text: &[u8]| {
         bytes += text.len();
-        list.prepare_for(core::iter::once(text), limits);
+        list.convert_for_elements(core::iter::once(text), limits);
         list.push(End::Back, text);
         if bytes > max_bytes { Err(OUT_OF_RANGE) } else { Ok(()) }
     };
-    let patterns = query.patterns();
+    let patterns = query.get_patterns();
     for element in sorted.iter() {
         if patterns.is_empty() {
             push(element)?;
         }
         for pattern in &patterns {
-            pattern.with_value(keys, element, |value| push(value.unwrap_or_default()))?;
+            pattern.with_value(key_lookup, element, |value| push(value.unwrap_or_default()))?;
         }
     }
     Ok(list)
@@ -300,13 +310,14 @@ mod tests {
             ("LPUSH {a}l BY w_*", Ok(())),
         ] {
             let (mut spans, mut bytes) = (alloc::vec::Vec::new(), alloc::vec::Vec::new());
-            quoris_resp::split_words(line.as_bytes(), &mut spans, &mut bytes).expect("no quotes");
+            quoris_resp::split_words(line.as_bytes(), &mut spans, &mut bytes)
+                .expect("the line should have no unbalanced quotes");
             let args = Args::new(&bytes, &spans);
             let mut command = SORT;
             if args.get(0) != b"SORT" {
                 command.spec.name = if line.starts_with('S') { "sort_ro" } else { "lpush" };
             }
-            assert_eq!(check_slots(&command, &args), expected, "{line}");
+            assert_eq!(check_sort_pattern_slots(&command, &args), expected, "{line}");
         }
     }
 
@@ -320,12 +331,12 @@ mod tests {
             ("SORT l STORE", &[1]),
         ] {
             let argv: alloc::vec::Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            let mut sorted = alloc::vec::Vec::new();
+            let mut key_positions = alloc::vec::Vec::new();
             for spec in SORT.spec.key_specs.iter().flatten() {
-                spec.find_in(argv.len(), |position| argv[position], &mut sorted)
-                    .expect("no counts");
+                spec.find_in(argv.len(), |position| argv[position], &mut key_positions)
+                    .expect("SORT has no numkeys argument that could be invalid");
             }
-            assert_eq!(sorted, expected, "{line}");
+            assert_eq!(key_positions, expected, "{line}");
         }
     }
 }

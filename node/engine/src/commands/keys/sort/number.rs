@@ -5,7 +5,7 @@
 pub(super) fn parse(text: &[u8]) -> Option<f64> {
     let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
     let text = core::str::from_utf8(text).ok()?;
-    let (negative, digits) = match text.as_bytes().first()? {
+    let (is_negative, digits) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
         b'+' => (false, &text[1..]),
         _ => (false, text),
@@ -14,15 +14,15 @@ pub(super) fn parse(text: &[u8]) -> Option<f64> {
         return None;
     }
     let value = match digits.strip_prefix("0x").or(digits.strip_prefix("0X")) {
-        Some(digits) => hexadecimal(digits)?,
-        None => decimal(digits)?,
+        Some(digits) => parse_hexadecimal(digits)?,
+        None => parse_decimal(digits)?,
     };
-    Some(if negative { -value } else { value })
+    Some(if is_negative { -value } else { value })
 }
 
 /// The parser of engine versions before [`BASELINE`](crate::version::BASELINE): leading
 /// whitespace is allowed, an empty string is zero, and subnormal values are rejected.
-pub(super) fn parse_leniently(text: &[u8]) -> Option<f64> {
+pub(super) fn parse_legacy(text: &[u8]) -> Option<f64> {
     let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
     if text.is_empty() {
         return Some(0.0);
@@ -33,7 +33,7 @@ pub(super) fn parse_leniently(text: &[u8]) -> Option<f64> {
 }
 
 /// Accepts a literal infinity, but rejects overflow and underflow.
-fn decimal(digits: &str) -> Option<f64> {
+fn parse_decimal(digits: &str) -> Option<f64> {
     let value: f64 = digits.parse().ok()?;
     let mantissa = digits.split(['e', 'E']).next().unwrap_or_default();
     let is_out_of_range = match value {
@@ -44,7 +44,7 @@ fn decimal(digits: &str) -> Option<f64> {
 }
 
 /// Parses a hexadecimal float such as `1f.8p-3`, without its `0x` prefix.
-fn hexadecimal(digits: &str) -> Option<f64> {
+fn parse_hexadecimal(digits: &str) -> Option<f64> {
     let (mantissa, exponent) = match digits.split_once(['p', 'P']) {
         Some((mantissa, exponent)) => (mantissa, exponent.parse::<i32>().ok()?),
         None => (digits, 0),

@@ -1,4 +1,5 @@
-//! Collects and orders the elements for `SORT`.
+//! Collects and orders the elements for `SORT`. An element's "weight" is the value that it is
+//! sorted by: the value of the `BY` pattern, or else the element itself.
 
 use alloc::vec::Vec;
 use core::cmp::Ordering;
@@ -20,6 +21,7 @@ const SORT_BYTES_PER_ELEMENT: usize = 48;
 pub(super) struct Elements {
     /// All elements, concatenated to avoid an allocation per element.
     text: Vec<u8>,
+    /// The position of each element in `text`. Sorting permutes only these.
     ranges: Vec<Range<usize>>,
 }
 
@@ -29,7 +31,7 @@ impl Elements {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        self.ranges.iter().map(|span| &self.text[span.clone()])
+        self.ranges.iter().map(|range| &self.text[range.clone()])
     }
 
     fn push(&mut self, element: &[u8]) {
@@ -43,12 +45,12 @@ impl Elements {
 ///
 /// # Errors
 /// Returns `WRONGTYPE`, an error for a non-numeric weight, or `-OOM` if sorting needs more than
-/// `limit` bytes.
+/// `max_bytes`.
 pub(super) fn sorted_elements(
     value: Option<ValueRef<'_>>,
     query: &Query<'_>,
     keys: &KeyLookup<'_>,
-    limit: usize,
+    max_bytes: usize,
 ) -> Result<Elements> {
     let Some(value) = value else { return Ok(Elements::default()) };
     let source = (value, keys.now_ms);
@@ -58,35 +60,35 @@ pub(super) fn sorted_elements(
         ValueRef::SortedSet(set) => set.len(),
         _ => return Err(WRONG_TYPE),
     };
-    let copy_count = if query.keeps_order() { query.range(len).len() } else { len };
-    if copy_count.saturating_mul(SORT_BYTES_PER_ELEMENT) > limit {
+    let copy_count = if query.keeps_order() { query.limit_range(len).len() } else { len };
+    if copy_count.saturating_mul(SORT_BYTES_PER_ELEMENT) > max_bytes {
         return Err(OUT_OF_MEMORY);
     }
     if query.keeps_order() {
         // Redis sorts a set anyway if the result is stored or returned to a script, because its
         // sets have no deterministic order.
-        if !(matches!(value, ValueRef::Set(_)) && (query.store.is_some() || query.is_scripted)) {
-            return Ok(collect(source, query.range(len), len, query.descending));
+        if !(matches!(value, ValueRef::Set(_)) && (query.store.is_some() || query.in_script)) {
+            return Ok(copy_elements(source, query.limit_range(len), len, query.descending));
         }
-        let mut result = collect(source, 0..len, len, false);
+        let mut result = copy_elements(source, 0..len, len, false);
         sort_by(&mut result, query, |left, right| left.1.cmp(right.1));
-        result.ranges = result.ranges[query.range(len)].to_vec();
+        result.ranges = result.ranges[query.limit_range(len)].to_vec();
         return Ok(result);
     }
-    let mut result = collect(source, 0..len, len, false);
+    let mut result = copy_elements(source, 0..len, len, false);
     let by = query.by.map_or(Pattern::Element, Pattern::new);
     if query.alpha {
         sort_alpha(&mut result, query, &by, keys);
     } else {
         sort_numeric(&mut result, query, &by, keys)?;
     }
-    result.ranges = result.ranges[query.range(len)].to_vec();
+    result.ranges = result.ranges[query.limit_range(len)].to_vec();
     Ok(result)
 }
 
 /// Copies the elements in `range` of the collection's native order, or of its reverse. `reversed`
 /// has no effect on sets.
-fn collect(
+fn copy_elements(
     (value, now_ms): (ValueRef<'_>, u64),
     range: Range<usize>,
     len: usize,
@@ -111,7 +113,7 @@ fn collect(
             set.ascend(range.start, range.end, |member, _| result.push(member));
         }
         ValueRef::Set(set) => {
-            let members = set.at(now_ms).at(range);
+            let members = set.at(now_ms).at_indexes(range);
             members.for_each(|member| member.with_bytes(|text| result.push(text)));
         }
         ValueRef::String(_) | ValueRef::Hash(_) | ValueRef::Stream(_) => {
@@ -156,12 +158,12 @@ fn sort_by(
     query: &Query<'_>,
     compare: impl Fn((usize, &[u8]), (usize, &[u8])) -> Ordering,
 ) {
-    let Elements { text, ranges: spans } = &*result;
-    let element = |index: usize| (index, &text[spans[index].clone()]);
-    let mut order: Vec<usize> = (0..spans.len()).collect();
+    let Elements { text, ranges } = &*result;
+    let element = |index: usize| (index, &text[ranges[index].clone()]);
+    let mut order: Vec<usize> = (0..ranges.len()).collect();
     order.sort_by(|&left, &right| {
         let ordering = compare(element(left), element(right));
         if query.descending { ordering.reverse() } else { ordering }
     });
-    result.ranges = order.into_iter().map(|index| spans[index].clone()).collect();
+    result.ranges = order.into_iter().map(|index| ranges[index].clone()).collect();
 }

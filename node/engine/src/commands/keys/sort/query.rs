@@ -22,10 +22,12 @@ pub(super) struct Query<'a> {
     /// The `STORE` destination.
     pub store: Option<&'a [u8]>,
     /// Whether the command is called from a script.
-    pub is_scripted: bool,
+    pub in_script: bool,
     /// The weight parser, which depends on the engine version.
     pub parse_weight: fn(&[u8]) -> Option<f64>,
+    /// The `LIMIT` offset. A negative value counts as 0.
     offset: i64,
+    /// The `LIMIT` count. A negative value means no limit.
     count: i64,
 }
 
@@ -41,21 +43,25 @@ impl<'a> Query<'a> {
             descending: false,
             alpha: false,
             store: None,
-            is_scripted: false,
+            in_script: false,
             parse_weight: number::parse,
             offset: 0,
             count: -1,
         };
         let mut index = 2;
         while let Some(arg) = args.try_get(index) {
-            index +=
-                query.option(arg, args.try_get(index + 1), args.try_get(index + 2), can_store)?;
+            index += query.parse_option(
+                arg,
+                args.try_get(index + 1),
+                args.try_get(index + 2),
+                can_store,
+            )?;
         }
         Ok(query)
     }
 
     /// Parses one option and returns how many arguments it consumed.
-    fn option(
+    fn parse_option(
         &mut self,
         arg: &[u8],
         first: Option<&'a [u8]>,
@@ -93,14 +99,14 @@ impl<'a> Query<'a> {
     }
 
     /// Returns the range of `len` elements that `LIMIT` selects.
-    pub fn range(&self, len: usize) -> Range<usize> {
+    pub fn limit_range(&self, len: usize) -> Range<usize> {
         let start = usize::try_from(self.offset).map_or(0, |offset| offset.min(len));
         let end = usize::try_from(self.count).map_or(len, |count| count.min(len - start) + start);
         start..end
     }
 
     /// The patterns of `GET`.
-    pub fn patterns(&self) -> Vec<Pattern<'a>> {
+    pub fn get_patterns(&self) -> Vec<Pattern<'a>> {
         self.gets.iter().map(|text| Pattern::new(text)).collect()
     }
 }
@@ -123,8 +129,12 @@ mod tests {
             (i64::MIN, i64::MIN, 0..5),
         ] {
             let empty = Args::new(&[], &[]);
-            let query = Query { offset, count, ..Query::parse(&empty, true).expect("no options") };
-            assert_eq!(query.range(5), expected, "{offset} {count}");
+            let query = Query {
+                offset,
+                count,
+                ..Query::parse(&empty, true).expect("an empty option list should parse")
+            };
+            assert_eq!(query.limit_range(5), expected, "{offset} {count}");
         }
     }
 }

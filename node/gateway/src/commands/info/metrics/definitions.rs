@@ -138,7 +138,7 @@ computed_metrics! {
     DB_KEYS: gauge("redis_db_keys", "Keys by database");
     DB_EXPIRING: gauge("redis_db_keys_expiring", "Keys with a TTL, by database");
     CALLS: counter("redis_commands", "Calls by command");
-    TIME: counter("redis_commands_duration_seconds", "Time spent by command");
+    COMMAND_DURATION: counter("redis_commands_duration_seconds", "Time spent by command");
     FAILED: counter("redis_commands_failed_calls", "Failed calls by command");
     REJECTED: counter("redis_commands_rejected_calls", "Calls rejected before execution, by command");
     LATENCIES: Metric {

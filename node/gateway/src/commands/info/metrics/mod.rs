@@ -11,8 +11,8 @@ use quoris_topology::format::Liveness;
 
 use self::definitions::{
     BACKGROUND_STEP_MAX, BACKGROUND_TASK_TIME, CALLS, CERTIFICATE_EXPIRY, CLUSTER_FIELDS,
-    DB_EXPIRING, DB_KEYS, ERRORS, FAILED, FIELDS, FOLLOWER_LAG, FOLLOWER_UP, HAS_LEADER, INSTANCE,
-    IS_LEADER, LATENCIES, REJECTED, TIME, UP,
+    COMMAND_DURATION, DB_EXPIRING, DB_KEYS, ERRORS, FAILED, FIELDS, FOLLOWER_LAG, FOLLOWER_UP,
+    HAS_LEADER, INSTANCE, IS_LEADER, LATENCIES, REJECTED, UP,
 };
 pub use self::definitions::{Kind, Metric, all};
 use super::context::InfoContext;
@@ -72,12 +72,12 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
     let label_values = label_names.map(|name| (name, text(name)));
     let mut labels: Vec<_> =
         label_values.iter().map(|(name, value)| (*name, value.as_str())).collect();
-    labels.push(("shard", gateway.identity.shard.as_str()));
+    labels.push(("shard", gateway.identity.shard_id.as_str()));
     add(&INSTANCE, &labels, Value::Number(1.0));
     add(&IS_LEADER, &[], Value::Number(f64::from(u8::from(cx.is_leader))));
     let has_leader = gateway.cluster().raft_health().shard.has_quorum;
     add(&HAS_LEADER, &[], Value::Number(f64::from(u8::from(has_leader))));
-    let state = cluster::state(&gateway.cluster(), false);
+    let state = cluster::cluster_info_text(&gateway.cluster(), false);
     let lines: BTreeMap<_, _> = state.lines().filter_map(|line| line.split_once(':')).collect();
     for (name, metric) in CLUSTER_FIELDS {
         if let Some(value) = lines.get(name).and_then(|text| parse_number(text)) {
@@ -105,23 +105,23 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
             add(&DB_EXPIRING, &label, Value::Number(database.expiring_len() as f64));
         }
     }
-    gateway.stats.for_each_command(|number, stats| {
-        let name = gateway.registry.entry(number).full_name();
+    gateway.stats.for_each_command(|command_index, stats| {
+        let name = gateway.registry.entry(command_index).full_name();
         let label = [("cmd", &*name)];
         add(&CALLS, &label, Value::Number(stats.calls as f64));
-        add(&TIME, &label, Value::Number(stats.nanos as f64 / 1e9));
+        add(&COMMAND_DURATION, &label, Value::Number(stats.total_nanos as f64 / 1e9));
         add(&FAILED, &label, Value::Number(stats.failed as f64));
         add(&REJECTED, &label, Value::Number(stats.rejected as f64));
-        if let Some(value) = latencies(stats) {
+        if let Some(value) = latency_histogram(stats) {
             add(&LATENCIES, &label, value);
         }
     });
     gateway.stats.for_each_error(|code, count| {
         add(&ERRORS, &[("err", code)], Value::Number(count as f64));
     });
-    gateway.shard.budget.for_each(|name, usage| {
+    gateway.shard.background_stats.for_each(|name, usage| {
         let label = [("task", name)];
-        add(&BACKGROUND_TASK_TIME, &label, Value::Number(usage.time.as_secs_f64()));
+        add(&BACKGROUND_TASK_TIME, &label, Value::Number(usage.total_time.as_secs_f64()));
         add(&BACKGROUND_STEP_MAX, &label, Value::Number(usage.time_max.as_secs_f64()));
     });
     samples
@@ -142,18 +142,18 @@ fn parse_number(text: &str) -> Option<f64> {
     }
 }
 
-fn latencies(stats: &CommandStats) -> Option<Value> {
+fn latency_histogram(stats: &CommandStats) -> Option<Value> {
     let latency = stats.latency.as_ref()?;
     let mut buckets: Vec<_> = (0..BUCKETS).map(|power| ((1_u64 << power) as f64, 0)).collect();
     buckets.push((f64::MAX, 0));
-    let mut seen = 0;
+    let mut total = 0;
     for (nanos, cumulative) in latency.cumulative() {
         let micros = nanos.div_ceil(1000).max(1);
         let power = micros.next_power_of_two().ilog2() as usize;
-        buckets[power.min(BUCKETS)].1 += cumulative - seen;
-        seen = cumulative;
+        buckets[power.min(BUCKETS)].1 += cumulative - total;
+        total = cumulative;
     }
-    Some(Value::Buckets { sum: stats.nanos as f64 / 1e3, count: seen, buckets })
+    Some(Value::Buckets { sum: stats.total_nanos as f64 / 1e3, count: total, buckets })
 }
 
 #[cfg(test)]
@@ -186,7 +186,7 @@ mod tests {
             stats.record_calls(0, count, Duration::from_micros(micros) * count as u32);
         }
         stats.for_each_command(|_, stats| {
-            let Some(Value::Buckets { sum, count, buckets }) = latencies(stats) else {
+            let Some(Value::Buckets { sum, count, buckets }) = latency_histogram(stats) else {
                 panic!("expected a histogram");
             };
             assert_eq!((sum, count), (5_001_803.0, 6));

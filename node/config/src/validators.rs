@@ -1,0 +1,171 @@
+//! Validators for string and list directives. Error texts match Redis where Redis has the same
+//! check.
+
+use quoris_resp::{format_double, parse_double};
+
+/// Maximum number of `bind` addresses.
+const BIND_ADDRESSES_MAX: usize = 16;
+
+/// Accepts a host name of fewer than 256 letters, digits, hyphens and dots.
+pub(super) fn hostname(text: &str) -> Result<(), String> {
+    if text.len() >= 256 {
+        return Err("Hostnames must be less than 256 characters".into());
+    }
+    if text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.')) {
+        Ok(())
+    } else {
+        Err("Hostnames may only contain alphanumeric characters, hyphens or dots".into())
+    }
+}
+
+/// Validates `cluster-zone`. The value appears in replies delimited by spaces and commas.
+pub(super) fn zone(text: &str) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && byte != b',' && byte != b'@';
+    if text.len() <= 64 && text.bytes().all(is_allowed) {
+        Ok(())
+    } else {
+        Err("argument must be at most 64 printable ASCII characters, without spaces, ',' or '@'"
+            .into())
+    }
+}
+
+/// Validates `tls-protocols`: a space-separated list of TLS versions.
+pub(super) fn tls_protocols(text: &str) -> Result<(), String> {
+    let mut protocols = text.split_ascii_whitespace();
+    match protocols
+        .find(|protocol| !["tlsv1.2", "tlsv1.3"].contains(&&*protocol.to_ascii_lowercase()))
+    {
+        Some(protocol) => {
+            Err(format!("unsupported protocol {protocol:?}: use TLSv1.2, TLSv1.3 or both"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Validates `tls-ciphersuites`: a colon-separated list of TLS 1.3 cipher suites.
+pub(super) fn tls_ciphersuites(text: &str) -> Result<(), String> {
+    const KNOWN: [&str; 3] =
+        ["TLS_AES_256_GCM_SHA384", "TLS_AES_128_GCM_SHA256", "TLS_CHACHA20_POLY1305_SHA256"];
+    let mut names = text.split(':').filter(|_| !text.is_empty());
+    match names.find(|name| !KNOWN.contains(name)) {
+        Some(name) => {
+            Err(format!("unknown cipher suite {name:?}: expected one of {}", KNOWN.join(", ")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Accepts the characters of an IP address or host name. The value appears in space-delimited
+/// replies.
+pub(super) fn address(text: &str) -> Result<(), String> {
+    if text.bytes().all(|b| b.is_ascii_alphanumeric() || b".:-%".contains(&b)) {
+        Ok(())
+    } else {
+        Err("argument must be an IP address or a host name".into())
+    }
+}
+
+/// Validates `otlp-endpoint`: an HTTP or HTTPS URL with a host, an optional port and no
+/// credentials, because the URL is logged.
+pub(super) fn otlp_endpoint(text: &str) -> Result<(), String> {
+    let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
+    let host = rest.map(|rest| rest.split('/').next().unwrap_or_default());
+    let is_valid_host = host.is_some_and(|host| {
+        let port = host.rsplit_once(':').map(|(_, port)| port).filter(|port| !port.ends_with(']'));
+        !host.is_empty()
+            && !host.contains('@')
+            && port.is_none_or(|port| port.parse::<u16>().is_ok())
+    });
+    if text.is_empty() || is_valid_host && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        Ok(())
+    } else {
+        Err("argument must be a URL like http://localhost:4318 or https://example.com/otlp".into())
+    }
+}
+
+/// Rejects an empty directory path.
+pub(super) fn directory(text: &str) -> Result<(), String> {
+    if text.is_empty() { Err("argument must be the path of a directory".into()) } else { Ok(()) }
+}
+
+/// Validates `dbfilename`: a file name without a directory.
+pub(super) fn file_name(text: &str) -> Result<(), String> {
+    if text.is_empty() || text.contains('/') {
+        Err("dbfilename can't be a path, just a filename".into())
+    } else {
+        Ok(())
+    }
+}
+
+/// Validates `bind`. A `-` prefix marks an address as optional, and `*` matches all addresses of a
+/// family.
+pub(super) fn bind(args: &[&str]) -> Result<Vec<String>, String> {
+    if args.len() > BIND_ADDRESSES_MAX {
+        return Err("Too many bind addresses specified.".into());
+    }
+    Ok(to_strings(args))
+}
+
+/// Validates `save`: pairs of `<seconds> <changes>`.
+pub(super) fn save(args: &[&str]) -> Result<Vec<String>, String> {
+    let numbers: Option<Vec<i64>> = args.iter().map(|protocol| protocol.parse().ok()).collect();
+    match numbers {
+        Some(numbers)
+            if numbers.len().is_multiple_of(2)
+                && numbers.chunks(2).all(|pair| pair[0] >= 1 && pair[1] >= 0) =>
+        {
+            Ok(numbers.iter().map(i64::to_string).collect())
+        }
+        _ => Err("Invalid save parameters".into()),
+    }
+}
+
+/// Validates `oom-score-adj-values`: three integers from -2000 to 2000.
+pub(super) fn oom_scores(args: &[&str]) -> Result<Vec<String>, String> {
+    if args.len() != 3 {
+        return Err("wrong number of arguments".into());
+    }
+    let valid =
+        |protocol: &&str| protocol.parse().is_ok_and(|score| (-2000..=2000).contains(&score));
+    if args.iter().all(valid) {
+        Ok(to_strings(args))
+    } else {
+        Err("Invalid oom-score-adj-values, elements must be between -2000 and 2000.".into())
+    }
+}
+
+/// Validates `latency-tracking-info-percentiles`: numbers from 0 to 100.
+pub(super) fn percentiles(args: &[&str]) -> Result<Vec<String>, String> {
+    args.iter().map(|protocol| percentile(protocol)).collect()
+}
+
+fn percentile(protocol: &str) -> Result<String, String> {
+    match parse_double(protocol.as_bytes()) {
+        None => Err("Invalid latency-tracking-info-percentiles parameters".into()),
+        Some(number) if (0.0..=100.0).contains(&number) => {
+            // Redis keeps six decimals.
+            Ok(format_double((number * 1e6).round() / 1e6))
+        }
+        Some(_) => {
+            Err("latency-tracking-info-percentiles parameters should sit between [0.0,100.0]"
+                .into())
+        }
+    }
+}
+
+/// Validates `replicaof`: either `<host> <port>`, or `no one`, which is stored as an empty list.
+pub(super) fn replica_of(args: &[&str]) -> Result<Vec<String>, String> {
+    match args {
+        [] => Ok(Vec::new()),
+        [no, one] if no.eq_ignore_ascii_case("no") && one.eq_ignore_ascii_case("one") => {
+            Ok(Vec::new())
+        }
+        [_, port] if port.parse::<u16>().is_ok() => Ok(to_strings(args)),
+        [_, _] => Err("Invalid master port".into()),
+        _ => Err("wrong number of arguments".into()),
+    }
+}
+
+fn to_strings(args: &[&str]) -> Vec<String> {
+    args.iter().map(|protocol| (*protocol).into()).collect()
+}

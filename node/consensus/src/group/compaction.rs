@@ -1,0 +1,193 @@
+//! Log compaction: triggers snapshots and purges the log.
+//!
+//! Two things can delay a purge, both for a limited time. Unarchived entries are retained until
+//! they are archived or exceed the configured backlog. Also, openraft does not purge entries that
+//! it is replicating, so a slow follower could pin the leader's whole log. If a purge is still
+//! pending when the next is due, replication to such followers is aborted and they receive a
+//! snapshot.
+
+use std::time::Duration;
+
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use quoris_storage::Archive;
+use tokio::sync::{mpsc, watch};
+
+use super::options::LogStore;
+use super::{GroupOptions, LogKind};
+use crate::archiver::{ArchiveHandle, Archiver};
+use crate::env::GroupEnv;
+use crate::log::SegmentStore;
+use crate::log_size::CompactionTask;
+use crate::types::{Raft, TypeConfig};
+
+type Metrics = openraft::RaftMetrics<TypeConfig>;
+
+/// How long to wait for a purge after slow followers have been cut off.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The index below which replication streams are aborted, so that the log can be purged. Cheap to
+/// clone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReplicationCutoff(watch::Sender<u64>);
+
+impl ReplicationCutoff {
+    /// Completes once `next_index` is below the cutoff, whether or not the follower still responds.
+    /// Never completes for `None`.
+    pub(crate) async fn wait_until_cut_off(&self, next_index: Option<u64>) {
+        let Some(index) = next_index else { return std::future::pending().await };
+        // `self` keeps the sender alive.
+        let _ = self.0.subscribe().wait_for(|cutoff| index < *cutoff).await;
+    }
+
+    fn set(&self, cutoff: u64) {
+        self.0.send_replace(cutoff);
+    }
+}
+
+/// Holds back purges until the entries are archived.
+pub(super) struct ArchiveHold {
+    pub(super) store: SegmentStore,
+    pub(super) handle: ArchiveHandle,
+    /// Size of unarchived log beyond which it is purged anyway.
+    pub(super) backlog_bytes_max: u64,
+}
+
+impl ArchiveHold {
+    /// Limits a purge through `upto` to the archived entries, unless the backlog exceeds its limit.
+    fn purge_limit(&self, upto: u64) -> Option<u64> {
+        let archived = self.handle.status().last;
+        if archived >= Some(upto) {
+            return Some(upto);
+        }
+        if self.store.bytes_after(archived) > self.backlog_bytes_max {
+            tracing::warn!("archive backlog exceeds its limit; purging unarchived entries");
+            return Some(upto);
+        }
+        archived
+    }
+}
+
+/// Spawns the archiver, if an archive is configured.
+pub(super) fn start_archiver(
+    options: &GroupOptions,
+    (raft, store): (&Raft, &LogStore),
+    env: &GroupEnv,
+) -> Option<(ArchiveHold, ArchiveHandle)> {
+    let (
+        LogKind::Segments { log_dir, options: log_options, archive, .. },
+        LogStore::Segments(store),
+    ) = (&options.log, store)
+    else {
+        return None;
+    };
+    let archive = archive.clone()?;
+    let handle = ArchiveHandle::new(Archive::new(env.disk.clone(), &archive.dir, &options.group.0));
+    let hold = ArchiveHold {
+        store: store.clone(),
+        handle: handle.clone(),
+        backlog_bytes_max: archive.backlog_bytes,
+    };
+    let archiver = Archiver {
+        me: options.raft_id,
+        raft: raft.clone(),
+        store: store.clone(),
+        offload: env.offload,
+        log_dir: log_dir.clone(),
+        segment_bytes: log_options.segment_bytes,
+        options: archive,
+        handle: handle.clone(),
+    };
+    tokio::spawn(env.scope.run(archiver.run(env.scope.next_seed())));
+    Some((hold, handle))
+}
+
+/// The compaction task of one group.
+pub(super) struct Compactor {
+    pub(super) raft: Raft,
+    pub(super) archive_hold: Option<ArchiveHold>,
+    pub(super) cutoff: ReplicationCutoff,
+}
+
+impl Compactor {
+    /// Runs until the state machine is dropped.
+    pub(super) async fn run(self, mut tasks: mpsc::Receiver<CompactionTask>) {
+        // `purge_target` is the index through which the log should be purged but has not been
+        // requested yet. `last_requested` is the index of the last purge passed to openraft.
+        let (mut purge_target, mut last_requested) = (None, None);
+        let mut archived = self.archive_hold.as_ref().map(|hold| hold.handle.watch());
+        loop {
+            let next_task = tokio::select! {
+                received = tasks.recv() => match received {
+                    Some(task) => Some(task),
+                    None => return,
+                },
+                () = changed_if_some(&mut archived), if purge_target.is_some() => None,
+            };
+            match next_task {
+                Some(CompactionTask::Snapshot) => {
+                    if self.raft.trigger().snapshot().await.is_err() {
+                        return;
+                    }
+                    continue;
+                }
+                Some(CompactionTask::Purge { upto, snapshot }) => {
+                    let has_snapshot = |metrics: &Metrics| {
+                        metrics.snapshot.is_some_and(|latest| latest.index >= snapshot)
+                    };
+                    let wait = self.raft.wait(None);
+                    if wait.metrics(has_snapshot, "the snapshot is known").await.is_err() {
+                        return;
+                    }
+                    purge_target = purge_target.max(Some(upto));
+                    self.cut_off_slow_followers(last_requested).await;
+                }
+                None => {}
+            }
+            let Some(upto) = purge_target else { continue };
+            let allowed =
+                self.archive_hold.as_ref().map_or(Some(upto), |hold| hold.purge_limit(upto));
+            if allowed == purge_target {
+                purge_target = None;
+            }
+            if let Some(upto) = allowed.filter(|upto| last_requested < Some(*upto)) {
+                if self.raft.trigger().purge_log(upto).await.is_err() {
+                    return;
+                }
+                last_requested = Some(upto);
+            }
+        }
+    }
+
+    /// If the previously requested purge is still pending, aborts replication to the followers that
+    /// block it.
+    async fn cut_off_slow_followers(&self, last_requested: Option<u64>) {
+        let is_purged = |metrics: &Metrics| {
+            metrics.state != ServerState::Leader
+                || metrics.purged.map(|purged| purged.index) >= last_requested
+        };
+        let Some(upto) =
+            last_requested.filter(|_| !is_purged(&self.raft.metrics().borrow_watched()))
+        else {
+            return;
+        };
+        tracing::warn!(
+            purge_index = upto,
+            "a slow follower blocks log purging; it will receive a snapshot"
+        );
+        self.cutoff.set(upto + 1);
+        // After a timeout, the next purge tries again.
+        let _ = self.raft.wait(Some(PURGE_TIMEOUT)).metrics(is_purged, "the log is purged").await;
+        self.cutoff.set(0);
+    }
+}
+
+/// Completes when `receiver` has a new value. Never completes if it is absent or closed.
+async fn changed_if_some<T>(receiver: &mut Option<watch::Receiver<T>>) {
+    if let Some(receiver) = receiver
+        && receiver.changed().await.is_ok()
+    {
+        return;
+    }
+    std::future::pending().await
+}

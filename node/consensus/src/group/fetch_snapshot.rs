@@ -1,0 +1,59 @@
+//! Replaces a diverged state with a snapshot from another member.
+//!
+//! The node keeps its vote and its log. It fetches a snapshot that is newer than its own, then
+//! restarts from that snapshot and its own log. It keeps voting and appending during the fetch, so
+//! the group lacks a member only during the restart.
+
+use std::io;
+
+use quoris_proto::raft as wire;
+use quoris_proto::raft::snapshot_chunk::Part;
+use tonic::Status;
+
+use super::GroupHandle;
+use crate::bus::SnapshotReceiver;
+use crate::network::peers::{Peers, TrafficClass};
+use crate::types::RaftId;
+
+/// The resources needed to fetch a snapshot.
+pub(super) struct SnapshotFetcher {
+    pub(super) cluster_id: String,
+    pub(super) peers: Peers,
+    pub(super) receiver: SnapshotReceiver,
+}
+
+impl GroupHandle {
+    /// Fetches a snapshot that covers at least `index` from the member `from` and stores it. It
+    /// takes effect at the next start. Returns the snapshot's last index.
+    ///
+    /// The caller must prevent this node from taking further snapshots, so that the fetched one
+    /// stays the newest and the log after it is not purged.
+    ///
+    /// # Errors
+    /// Returns an error if the member is unreachable, the transfer is interrupted or the local
+    /// write fails.
+    pub async fn fetch_snapshot(&self, from: RaftId, index: u64) -> io::Result<u64> {
+        let SnapshotFetcher { cluster_id, peers, receiver } = &self.0.fetcher;
+        let route = wire::Route {
+            cluster_id: cluster_id.clone(),
+            group_id: self.0.group.0.clone(),
+            from: self.0.me,
+            to: from,
+        };
+        let request = wire::FetchSnapshotRequest { route: Some(route), index };
+        let fetch = async {
+            let mut client =
+                peers.raft_client(from, TrafficClass::Snapshots).map_err(Status::from)?;
+            let mut inbound = client.fetch_snapshot(request).await?.into_inner();
+            let first = inbound.message().await?.and_then(|chunk| chunk.part);
+            let Some(Part::Header(header)) = first else {
+                return Err(Status::data_loss("a snapshot stream must start with a header"));
+            };
+            receiver.receive(&header, &mut inbound).await?;
+            Ok(header.last.map_or(0, |last| last.index))
+        };
+        fetch.await.map_err(|status: Status| {
+            io::Error::other(format!("{:?}: {}", status.code(), status.message()))
+        })
+    }
+}

@@ -1,0 +1,89 @@
+//! Health checks: whether a group can commit, and which members receive its log.
+//!
+//! Heartbeats cannot answer that for an idle group: they use their own connection and touch no
+//! disk. So [`GroupHandle::probe_replication`] sends a no-op entry along the path that a write
+//! takes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use openraft::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::GroupHandle;
+use crate::types::RaftId;
+
+/// How often a probe checks the members' match indexes.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// A member that is not acknowledging heartbeats gets only this fraction of a probe's timeout, so
+/// that a dead node does not delay every probe.
+const UNRESPONSIVE_TIMEOUT_DIVISOR: u32 = 4;
+
+impl GroupHandle {
+    /// Commits a no-op entry, and returns the members that have written it to their logs within
+    /// `time_limit`. Returns `None` if this node is not the leader or the entry was not applied
+    /// within `time_limit`.
+    pub async fn probe_replication(&self, time_limit: Duration) -> Option<BTreeSet<RaftId>> {
+        if !self.is_leader() {
+            return None;
+        }
+        let started_at = Instant::now();
+        let result = timeout(time_limit, self.0.scope.run(self.0.raft.write_blank())).await;
+        let index = result.ok()?.ok()?.log_id.index;
+        loop {
+            let (matched, missing) = self.partition_by_match(index)?;
+            let is_responsive = missing.iter().any(|member| self.is_acknowledging(*member));
+            let time_limit =
+                if is_responsive { time_limit } else { time_limit / UNRESPONSIVE_TIMEOUT_DIVISOR };
+            if missing.is_empty() || started_at.elapsed() >= time_limit {
+                return Some(matched);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether this node leads and a quorum has acknowledged it within the election timeout.
+    pub fn has_quorum(&self) -> bool {
+        let acked = self.0.raft.metrics().borrow_watched().last_quorum_acked;
+        let is_recent = acked.is_some_and(|acked| acked.elapsed() < self.0.timing.election_max);
+        self.is_leader() && (is_recent || !self.has_other_voters())
+    }
+
+    /// This node if it leads, otherwise the leader that it has heard from recently.
+    pub fn live_leader(&self) -> Option<RaftId> {
+        if self.is_leader() {
+            return Some(self.0.me);
+        }
+        let is_recent =
+            |contact_at: Instant| contact_at.elapsed() < self.0.timing.leader_contact_timeout();
+        let is_live = self.last_leader_contact().is_some_and(is_recent);
+        self.leader().filter(|leader| is_live && *leader != self.0.me)
+    }
+
+    /// The number of entries that are known to be committed and have not been applied on this node.
+    pub fn lag_entries(&self) -> u64 {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let [committed, applied] = [metrics.cluster_committed, metrics.last_applied]
+            .map(|position| position.map_or(0, |position| position.index + 1));
+        committed.saturating_sub(applied)
+    }
+
+    /// The members whose logs reach `index`, and the others. `None` if this node no longer leads.
+    fn partition_by_match(&self, index: u64) -> Option<(BTreeSet<RaftId>, BTreeSet<RaftId>)> {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let progress = metrics.replication.as_ref()?;
+        let has_entry = |member: &RaftId| progress[member].is_some_and(|last| last.index >= index);
+        Some(progress.keys().copied().partition(has_entry))
+    }
+
+    fn is_acknowledging(&self, member: RaftId) -> bool {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let acked = metrics.heartbeat.as_ref().and_then(|acked| *acked.get(&member)?);
+        member == self.0.me || acked.is_some_and(|at| at.elapsed() < self.0.timing.election_max * 3)
+    }
+}

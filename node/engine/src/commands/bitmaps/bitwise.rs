@@ -1,0 +1,208 @@
+//! Bit counting, searching and bitwise operations on byte slices, one machine word at a time.
+//!
+//! Bit 0 is the most significant bit of the first byte. Bit ranges must lie within the slice.
+
+use alloc::vec;
+use alloc::vec::Vec;
+use core::ops::Range;
+
+/// Counts the set bits in a range.
+pub(super) fn count_ones_in_range(bytes: &[u8], bits: Range<u64>) -> u64 {
+    if bits.is_empty() {
+        return 0;
+    }
+    let (first, last) = ((bits.start / 8) as usize, ((bits.end - 1) / 8) as usize);
+    let bits_before = bytes[first] & !(0xff >> (bits.start % 8));
+    let bits_after = bytes[last] & (0x7f >> ((bits.end - 1) % 8));
+    count_ones(&bytes[first..=last]) - u64::from(bits_before.count_ones() + bits_after.count_ones())
+}
+
+fn count_ones(bytes: &[u8]) -> u64 {
+    let (words, rest) = bytes.as_chunks::<8>();
+    let in_words: u64 = words.iter().map(|w| u64::from(u64::from_le_bytes(*w).count_ones())).sum();
+    in_words + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()
+}
+
+/// Returns the position of the first bit in the range that equals `bit_value`.
+pub(super) fn find_bit(bytes: &[u8], bits: Range<u64>, bit_value: bool) -> Option<u64> {
+    if bits.is_empty() {
+        return None;
+    }
+    // The byte value that contains no matching bit.
+    let filler = if bit_value { 0x00 } else { 0xff };
+    let first = (bits.start / 8) as usize;
+    let head = (bytes[first] ^ filler) & (0xff >> (bits.start % 8));
+    let (byte_index, matching_bits) = if head != 0 {
+        (first, head)
+    } else {
+        let last = ((bits.end - 1) / 8) as usize;
+        let index = first + 1 + find_other_than(&bytes[first + 1..=last], filler)?;
+        (index, bytes[index] ^ filler)
+    };
+    let bit = byte_index as u64 * 8 + u64::from(matching_bits.leading_zeros());
+    (bit < bits.end).then_some(bit)
+}
+
+/// Returns the index of the first byte that differs from `filler`.
+fn find_other_than(bytes: &[u8], filler: u8) -> Option<usize> {
+    let (words, _) = bytes.as_chunks::<8>();
+    let skipped = words.iter().take_while(|word| **word == [filler; 8]).count() * 8;
+    bytes[skipped..].iter().position(|byte| *byte != filler).map(|index| skipped + index)
+}
+
+/// A `BITOP` operation. Shorter inputs are padded with zeros.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    And,
+    Or,
+    Xor,
+    /// The complement of the only input.
+    Not,
+    /// Bits set in the first input and in no other.
+    Diff,
+    /// Bits set in any other input but not in the first.
+    Diff1,
+    /// Bits set in the first input and in at least one other.
+    AndOr,
+    /// Bits set in exactly one input.
+    One,
+}
+
+/// Accumulates the result of a `BITOP`, one input at a time.
+#[derive(Debug)]
+pub(super) struct BitopAccumulator {
+    operation: Operation,
+    result: Vec<u8>,
+    /// Bits set in more than one input. Used only by [`Operation::One`].
+    repeated: Vec<u8>,
+    /// Index of the next input.
+    next_input: usize,
+}
+
+impl BitopAccumulator {
+    /// `len` is the length of the longest input.
+    pub fn new(operation: Operation, len: usize) -> Self {
+        let repeated = if operation == Operation::One { vec![0; len] } else { Vec::new() };
+        BitopAccumulator { operation, result: vec![0; len], repeated, next_input: 0 }
+    }
+
+    /// Adds the next input.
+    pub fn add(&mut self, bytes: &[u8]) {
+        let is_first = self.next_input == 0;
+        self.next_input += 1;
+        let result = &mut self.result;
+        match self.operation {
+            Operation::Not => combine_bytes(result, &[], |_, _| 0xff),
+            // These operations apply the first input last, in `finish`.
+            Operation::Diff1 | Operation::AndOr if is_first => return,
+            _ => {}
+        }
+        match self.operation {
+            Operation::And | Operation::Diff if is_first => combine_bytes(result, bytes, |_, b| b),
+            Operation::And => combine_bytes(result, bytes, |a, b| a & b),
+            Operation::Diff => combine_bytes(result, bytes, |a, b| a & !b),
+            Operation::Or | Operation::Diff1 | Operation::AndOr => {
+                combine_bytes(result, bytes, |a, b| a | b);
+            }
+            Operation::Xor | Operation::Not => combine_bytes(result, bytes, |a, b| a ^ b),
+            Operation::One => {
+                for ((once, twice), byte) in result.iter_mut().zip(&mut self.repeated).zip(bytes) {
+                    *twice |= *once & byte;
+                    *once |= byte;
+                }
+            }
+        }
+    }
+
+    /// Returns the result. `first` must be the first input again.
+    pub fn finish(self, first: &[u8]) -> Vec<u8> {
+        let mut result = self.result;
+        match self.operation {
+            Operation::Diff1 => combine_bytes(&mut result, first, |a, b| a & !b),
+            Operation::AndOr => combine_bytes(&mut result, first, |a, b| a & b),
+            Operation::One => combine_bytes(&mut result, &self.repeated, |a, b| a & !b),
+            _ => {}
+        }
+        result
+    }
+}
+
+/// Combines each byte of `result` with the corresponding byte of `bytes`, or with zero past its
+/// end. The compiler vectorizes these loops.
+#[inline]
+fn combine_bytes(result: &mut [u8], bytes: &[u8], op: impl Fn(u8, u8) -> u8) {
+    let (covered, rest) = result.split_at_mut(bytes.len());
+    covered.iter_mut().zip(bytes).for_each(|(a, b)| *a = op(*a, *b));
+    rest.iter_mut().for_each(|a| *a = op(*a, 0));
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec as bytes_of;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn bit(bytes: &[u8], index: u64) -> bool {
+        bytes.get((index / 8) as usize).is_some_and(|byte| byte & (0x80 >> (index % 8)) != 0)
+    }
+
+    /// Generates bytes with frequent long runs of equal bits, and a bit range within them.
+    fn bytes_and_bits() -> impl Strategy<Value = (Vec<u8>, Range<u64>)> {
+        let byte = prop_oneof![3 => Just(0_u8), 3 => Just(0xff), 1 => any::<u8>()];
+        bytes_of(byte, 1..40).prop_flat_map(|bytes| {
+            let end = bytes.len() as u64 * 8;
+            (Just(bytes), 0..end, 0..=end).prop_map(|(bytes, from, to)| (bytes, from..to))
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn count_and_find_match_naive_loop((bytes, bits) in bytes_and_bits()) {
+            let ones = bits.clone().filter(|index| bit(&bytes, *index)).count() as u64;
+            prop_assert_eq!(count_ones_in_range(&bytes, bits.clone()), ones);
+            for bit_value in [false, true] {
+                let found = bits.clone().find(|index| bit(&bytes, *index) == bit_value);
+                prop_assert_eq!(find_bit(&bytes, bits.clone(), bit_value), found);
+            }
+        }
+
+        #[test]
+        fn operations_match_bitwise_model(
+            strings in bytes_of(bytes_of(any::<u8>(), 0..20), 1..5),
+        ) {
+            let len = strings.iter().map(Vec::len).max().unwrap_or(0);
+            let combine = |operation, strings: &[Vec<u8>]| {
+                let mut accumulator = BitopAccumulator::new(operation, len);
+                strings.iter().for_each(|string| accumulator.add(string));
+                accumulator.finish(&strings[0])
+            };
+            for operation in [
+                Operation::And, Operation::Or, Operation::Xor, Operation::Diff, Operation::Diff1,
+                Operation::AndOr, Operation::One,
+            ] {
+                let result = combine(operation, &strings);
+                prop_assert_eq!(result.len(), len);
+                for index in 0..len as u64 * 8 {
+                    let first = bit(&strings[0], index);
+                    let set_count = strings.iter().filter(|string| bit(string, index)).count();
+                    let others = set_count - usize::from(first);
+                    let expected = match operation {
+                        Operation::And => set_count == strings.len(),
+                        Operation::Or => set_count > 0,
+                        Operation::Xor => set_count % 2 == 1,
+                        Operation::Diff => first && others == 0,
+                        Operation::Diff1 => !first && others > 0,
+                        Operation::AndOr => first && others > 0,
+                        _ => set_count == 1,
+                    };
+                    prop_assert_eq!(bit(&result, index), expected, "{:?} at {}", operation, index);
+                }
+            }
+            let inverted: Vec<u8> = strings[0].iter().map(|byte| !byte).collect();
+            let mut not = BitopAccumulator::new(Operation::Not, strings[0].len());
+            not.add(&strings[0]);
+            prop_assert_eq!(not.finish(&strings[0]), inverted);
+        }
+    }
+}

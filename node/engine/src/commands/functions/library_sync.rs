@@ -1,0 +1,78 @@
+//! Internal commands that keep a shard's function libraries in sync with the rest of the cluster.
+//!
+//! The topology group stores the "cluster-wide record", a versioned set of library sources, and
+//! each shard leader proposes new versions to its own log. Clients send `FUNCTION LOAD` and
+//! `FUNCTION DELETE` to every shard, so a change can reach a shard through the record before the
+//! client's own request does.
+
+use quoris_resp::Writer;
+
+use crate::command::{Args, Command, Run};
+use crate::commands::scripts::eval::with_host;
+use crate::context::WriteCx;
+use crate::effects::Effect;
+use crate::error::{NOT_INTEGER, Result, SYNTAX};
+use crate::spec::{Flags, Group, Spec, integer, one_of, string, token};
+
+const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
+
+/// `QUORIS.FUNCTIONS version <OURS | THEIRS> [source ...]`
+///
+/// `OURS` means that this version of the record originated in this shard, and `THEIRS` that it
+/// originated in another.
+pub(super) const SYNC_LIBRARIES: Command = Command {
+    spec: Spec::new(
+        "quoris.functions",
+        Group::Scripting,
+        "0.1.0",
+        "Replaces the shard's function libraries with the cluster-wide record.",
+    )
+    .args(&[
+        integer("version"),
+        one_of("origin", &[token("ours", "OURS"), token("theirs", "THEIRS")]),
+        string("source").optional().multiple(),
+    ])
+    .flags(FLAGS),
+    run: Run::Write(sync_libraries),
+};
+
+/// `QUORIS.ASKED name [name ...]`
+///
+/// Records that a client has now sent this shard the load or delete of the named libraries, which
+/// the shard had already applied from the record.
+pub(super) const MARK_REQUESTED: Command = Command {
+    spec: Spec::new(
+        "quoris.asked",
+        Group::Scripting,
+        "0.1.0",
+        "Records that a client repeated a library change that came from another shard.",
+    )
+    .args(&[string("name").multiple()])
+    .flags(FLAGS),
+    run: Run::Write(mark_requested),
+};
+
+fn sync_libraries(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let version = quoris_resp::parse_i64(&args[1]).and_then(|version| version.try_into().ok());
+    let version = version.ok_or(NOT_INTEGER)?;
+    let is_local_origin = match args[2].to_ascii_lowercase().as_slice() {
+        b"ours" => true,
+        b"theirs" => false,
+        _ => return Err(SYNTAX),
+    };
+    let has_changed = with_host(cx, |cx, host| {
+        cx.scripting.functions.sync_to_version(version, is_local_origin, args.from(3), host)
+    })?;
+    if has_changed {
+        cx.effects.list.push(Effect::Functions);
+    }
+    reply.ok();
+    Ok(())
+}
+
+fn mark_requested(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    cx.scripting.functions.mark_requested(args.from(1));
+    cx.effects.list.push(Effect::Functions);
+    reply.ok();
+    Ok(())
+}

@@ -1,0 +1,47 @@
+//! The internal command that deletes keys after `MIGRATE` has transferred them.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use quoris_resp::Writer;
+
+use crate::command::{Args, Command, Run};
+use crate::context::WriteCx;
+use crate::digest::entry_digest;
+use crate::effects::EventClass;
+use crate::error::Result;
+use crate::spec::{Flags, Group, KeyAccess, Spec, block, key, string};
+
+/// `QUORIS.DEPARTED key digest [key digest …]`
+///
+/// Proposed by the leader after `MIGRATE` has copied keys to another server. `digest` is a hash of
+/// the key as it was sent. A key whose digest has changed since is kept, because the target has an
+/// older version.
+pub(super) const DELETE_MIGRATED: Command = Command {
+    spec: Spec::new(
+        "quoris.departed",
+        Group::Generic,
+        "0.1.0",
+        "Deletes keys transferred by MIGRATE.",
+    )
+    .args(
+        &[block("departed", &[key("key").access(KeyAccess::REMOVE), string("digest")]).multiple()],
+    )
+    .flags(Flags::INTERNAL),
+    run: Run::Write(delete_migrated),
+};
+
+fn delete_migrated(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let (mut removed, mut buffer) = (0, Vec::new());
+    for index in (1..args.len() - 1).step_by(2) {
+        let key = cx.key(&args, index);
+        let Some(entry) = cx.entry(&key).filter(|_| cx.serves(&key)) else { continue };
+        let digest = format!("{:032x}", entry_digest(cx.db(), entry, &mut buffer));
+        if digest.as_bytes() == &args[index + 1] && cx.remove(&key) {
+            cx.record_change(&key, EventClass::Generic, "del");
+            removed += 1;
+        }
+    }
+    reply.count(removed);
+    Ok(())
+}

@@ -1,0 +1,161 @@
+//! `SINTER`, `SUNION`, `SDIFF` and their storing forms.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use quoris_resp::Writer;
+
+use super::algebra::Operation;
+use super::limits;
+use crate::command::{Args, Command, Run};
+use crate::commands::elements;
+use crate::context::{Expiry, ReadCx, WriteCx};
+use crate::effects::EventClass;
+use crate::error::Result;
+use crate::growth::{MemoryGrowth, SizeMeter};
+use crate::keyspace::Value;
+use crate::spec::{Flags, Group, KeyAccess, Spec, key};
+use crate::types::SetLimits;
+
+/// `SINTER key [key …]`
+pub(super) const SINTER: Command = Command {
+    spec: Spec::new("sinter", Group::Set, "1.0.0", "Returns the intersection of sets.")
+        .tips(&["nondeterministic_output_order"])
+        .args(&[key("key").multiple()])
+        .complexity("O(N*M) worst case, N being the size of the smallest of M sets"),
+    run: Run::Read(sinter),
+};
+
+/// `SUNION key [key …]`
+pub(super) const SUNION: Command = Command {
+    spec: Spec::new("sunion", Group::Set, "1.0.0", "Returns the union of sets.")
+        .tips(&["nondeterministic_output_order"])
+        .args(&[key("key").multiple()])
+        .complexity("O(N) where N is the number of members of all sets"),
+    run: Run::Read(sunion),
+};
+
+/// `SDIFF key [key …]`
+pub(super) const SDIFF: Command = Command {
+    spec: Spec::new(
+        "sdiff",
+        Group::Set,
+        "1.0.0",
+        "Returns the difference between the first set and the others.",
+    )
+    .tips(&["nondeterministic_output_order"])
+    .args(&[key("key").multiple()])
+    .complexity("O(N) where N is the number of members of all sets"),
+    run: Run::Read(sdiff),
+};
+
+/// `SINTERSTORE destination key [key …]`
+pub(super) const SINTERSTORE: Command = Command {
+    spec: Spec::new(
+        "sinterstore",
+        Group::Set,
+        "1.0.0",
+        "Stores the intersection of sets in a key.",
+    )
+    .args(&[
+        key("destination").access(KeyAccess::OVERWRITE),
+        key("key").multiple().access(KeyAccess::READ),
+    ])
+    .complexity("O(N*M) worst case, N being the size of the smallest of M sets")
+    .flags(Flags::DENYOOM)
+    .growth(MemoryGrowth::SubsetOfSources),
+    run: Run::Write(sinterstore),
+};
+
+/// `SUNIONSTORE destination key [key …]`
+pub(super) const SUNIONSTORE: Command = Command {
+    spec: Spec::new("sunionstore", Group::Set, "1.0.0", "Stores the union of sets in a key.")
+        .args(&[
+            key("destination").access(KeyAccess::OVERWRITE),
+            key("key").multiple().access(KeyAccess::READ),
+        ])
+        .complexity("O(N) where N is the number of members of all sets")
+        .flags(Flags::DENYOOM)
+        .growth(MemoryGrowth::SubsetOfSources),
+    run: Run::Write(sunionstore),
+};
+
+/// `SDIFFSTORE destination key [key …]`
+pub(super) const SDIFFSTORE: Command = Command {
+    spec: Spec::new("sdiffstore", Group::Set, "1.0.0", "Stores the difference of sets in a key.")
+        .args(&[
+            key("destination").access(KeyAccess::OVERWRITE),
+            key("key").multiple().access(KeyAccess::READ),
+        ])
+        .complexity("O(N) where N is the number of members of all sets")
+        .flags(Flags::DENYOOM)
+        .growth(MemoryGrowth::SubsetOfSources),
+    run: Run::Write(sdiffstore),
+};
+
+fn sinter(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    combine_and_reply(cx, &args, reply, Operation::Intersection)
+}
+
+fn sunion(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    combine_and_reply(cx, &args, reply, Operation::Union)
+}
+
+fn sdiff(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    combine_and_reply(cx, &args, reply, Operation::Difference)
+}
+
+fn combine_and_reply(
+    cx: &ReadCx<'_>,
+    args: &Args<'_>,
+    reply: &mut Writer<'_>,
+    operation: Operation,
+) -> Result {
+    let sets = (1..args.len()).map(|index| cx.members(&cx.key(args, index)));
+    let sets = sets.collect::<Result<Vec<_>>>()?;
+    let limits = SetLimits::new(cx.settings(), cx.keyspace().hasher());
+    let (array, mut len) = (reply.open(), 0);
+    operation.for_each(&sets, &limits, |member| {
+        elements::write(reply, member);
+        len += 1;
+    });
+    reply.close_set(array, len);
+    Ok(())
+}
+
+fn sinterstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    combine_and_store(cx, &args, reply, Operation::Intersection, "sinterstore")
+}
+
+fn sunionstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    combine_and_store(cx, &args, reply, Operation::Union, "sunionstore")
+}
+
+fn sdiffstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    combine_and_store(cx, &args, reply, Operation::Difference, "sdiffstore")
+}
+
+fn combine_and_store(
+    cx: &mut WriteCx<'_>,
+    args: &Args<'_>,
+    reply: &mut Writer<'_>,
+    operation: Operation,
+    event: &'static str,
+) -> Result {
+    let sets = (2..args.len()).map(|index| cx.members(&cx.key(args, index)));
+    let sets = sets.collect::<Result<Vec<_>>>()?;
+    let mut meter = SizeMeter::new(cx.memory_budget());
+    let result = operation.collect(&sets, &limits(cx), cx.hasher().seed(), &mut meter);
+    cx.charge(meter.total()?)?;
+    let destination = cx.key(args, 1);
+    reply.count(result.len());
+    if result.is_empty() {
+        if cx.remove(&destination) {
+            cx.record_change(&destination, EventClass::Generic, "del");
+        }
+    } else {
+        cx.put(&destination, Value::Set(Box::new(result)), Expiry::Clear);
+        cx.record_change(&destination, EventClass::Set, event);
+    }
+    Ok(())
+}

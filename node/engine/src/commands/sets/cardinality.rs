@@ -1,0 +1,130 @@
+//! `SINTERCARD`, `SUNIONCARD` and `SDIFFCARD`.
+
+use alloc::vec::Vec;
+
+use quoris_resp::Writer;
+
+use super::algebra::Operation;
+use crate::command::{Args, Command, Run};
+use crate::commands::options;
+use crate::context::ReadCx;
+use crate::error::{CommandError, Result, SYNTAX};
+use crate::spec::{Arg, Flags, Group, Spec, integer, key, token};
+use crate::types::hyperloglog::HyperLogLog;
+use crate::types::{Members, SetLimits};
+
+const LIMIT: Arg = integer("limit").after("LIMIT").optional();
+
+/// `SINTERCARD numkeys key [key …] [LIMIT limit]`
+pub(super) const SINTERCARD: Command = Command {
+    spec: Spec::new(
+        "sintercard",
+        Group::Set,
+        "7.0.0",
+        "Returns the cardinality of the intersection of sets.",
+    )
+    .args(&[integer("numkeys"), key("key").multiple(), LIMIT])
+    .complexity("O(N*M) worst case, N being the size of the smallest of M sets")
+    .flags(Flags::MOVABLE_KEYS),
+    run: Run::Read(|cx, args, reply| reply_cardinality(cx, &args, reply, Operation::Intersection)),
+};
+
+/// `SUNIONCARD numkeys key [key …] [APPROX] [LIMIT limit]`
+///
+/// Added in Redis 8.10, as was `SDIFFCARD`.
+pub(super) const SUNIONCARD: Command = Command {
+    spec: Spec::new(
+        "sunioncard",
+        Group::Set,
+        "8.10.0",
+        "Returns the cardinality of the union of sets.",
+    )
+    .args(&[integer("numkeys"), key("key").multiple(), token("approx", "APPROX").optional(), LIMIT])
+    .complexity("O(N) where N is the number of members of all sets")
+    .flags(Flags::MOVABLE_KEYS),
+    run: Run::Read(|cx, args, reply| reply_cardinality(cx, &args, reply, Operation::Union)),
+};
+
+/// `SDIFFCARD numkeys key [key …] [LIMIT limit]`
+pub(super) const SDIFFCARD: Command = Command {
+    spec: Spec::new(
+        "sdiffcard",
+        Group::Set,
+        "8.10.0",
+        "Returns the cardinality of the difference of sets.",
+    )
+    .args(&[integer("numkeys"), key("key").multiple(), LIMIT])
+    .complexity("O(N) where N is the number of members of all sets")
+    .flags(Flags::MOVABLE_KEYS),
+    run: Run::Read(|cx, args, reply| reply_cardinality(cx, &args, reply, Operation::Difference)),
+};
+
+const INVALID_NUMKEYS: CommandError = CommandError::fixed("ERR numkeys should be greater than 0");
+const TOO_MANY_KEYS: CommandError =
+    CommandError::fixed("ERR Number of keys can't be greater than number of args");
+const NEGATIVE_LIMIT: CommandError = CommandError::fixed("ERR LIMIT can't be negative");
+
+fn reply_cardinality(
+    cx: &ReadCx<'_>,
+    args: &Args<'_>,
+    reply: &mut Writer<'_>,
+    operation: Operation,
+) -> Result {
+    let numkeys = options::integer_or(args.get(1), INVALID_NUMKEYS)?;
+    let numkeys = usize::try_from(numkeys).ok().filter(|n| *n > 0).ok_or(INVALID_NUMKEYS)?;
+    if numkeys > args.len() - 2 {
+        return Err(TOO_MANY_KEYS);
+    }
+    let options = Options::parse(args, 2 + numkeys, operation == Operation::Union)?;
+    let sets = (2..2 + numkeys).map(|key_index| cx.members(&cx.key(args, key_index)));
+    let sets = sets.collect::<Result<Vec<_>>>()?;
+    reply.count(if options.is_approximate {
+        estimate_union(&sets)?.min(options.max_count)
+    } else {
+        let limits = SetLimits::new(cx.settings(), cx.keyspace().hasher());
+        operation.count(&sets, &limits, options.max_count)
+    });
+    Ok(())
+}
+
+/// Estimates the cardinality of a union with a `HyperLogLog`, in constant memory.
+fn estimate_union(sets: &[Option<Members<'_>>]) -> Result<usize> {
+    let mut sketch = HyperLogLog::default();
+    sketch.convert_to_dense()?;
+    for member in sets.iter().flatten().flat_map(|set| set.iter()) {
+        member.with_bytes(|bytes| sketch.add(bytes, 0))?;
+    }
+    sketch.mark_stale();
+    Ok(sketch.as_ref().count()? as usize)
+}
+
+/// The options after the keys.
+struct Options {
+    /// Counting stops at this number.
+    max_count: usize,
+    /// `APPROX`: an estimate is sufficient.
+    is_approximate: bool,
+}
+
+impl Options {
+    fn parse(args: &Args<'_>, mut index: usize, allows_approx: bool) -> Result<Options> {
+        let mut options = Options { max_count: usize::MAX, is_approximate: false };
+        while let Some(arg) = args.try_get(index) {
+            index += 1;
+            if allows_approx && options::is(arg, "approx") {
+                options.is_approximate = true;
+                continue;
+            }
+            let Some(value) = args.try_get(index).filter(|_| options::is(arg, "limit")) else {
+                return Err(SYNTAX);
+            };
+            let limit = usize::try_from(options::integer_or(value, NEGATIVE_LIMIT)?);
+            options.max_count = match limit.map_err(|_| NEGATIVE_LIMIT)? {
+                0 => usize::MAX,
+                max_count => max_count,
+            };
+            index += 1;
+        }
+        Ok(options)
+    }
+}

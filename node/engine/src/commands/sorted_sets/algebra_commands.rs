@@ -1,0 +1,216 @@
+//! `ZUNION`, `ZINTER`, `ZDIFF`, their storing variants, and `ZINTERCARD`.
+
+use alloc::vec::Vec;
+use core::cmp::Ordering;
+
+use quoris_resp::Writer;
+
+use super::algebra::{AllowedOptions, Operation, Request};
+use super::range_store::store_or_delete;
+use super::{write_members_header, write_scored_member};
+use crate::command::{Args, Command, Run};
+use crate::context::{ReadCx, WriteCx};
+use crate::error::Result;
+use crate::growth::{MemoryGrowth, SizeMeter};
+use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, double, integer, key, one_of, token};
+use crate::types::{SortedSet, SortedSetTuning};
+
+const NUMKEYS: Arg = integer("numkeys");
+const KEYS: Arg = key("key").multiple().access(KeyAccess::READ);
+const DESTINATION: Arg = key("destination").access(KeyAccess::OVERWRITE);
+const WEIGHTS: Arg = double("weight").after("WEIGHTS").multiple().optional();
+const AGGREGATE: Arg = one_of(
+    "aggregate",
+    &[token("sum", "SUM"), token("min", "MIN"), token("max", "MAX"), token("count", "COUNT")],
+)
+.after("AGGREGATE")
+.optional();
+const WITH_SCORES: Arg = token("withscores", "WITHSCORES").optional();
+const UNION_COMPLEXITY: &str = "O(N log N) where N is the number of members of all sources";
+const INTER_COMPLEXITY: &str =
+    "O(N K + M log M) for K sources, N members in the smallest, and M results";
+const DIFF_COMPLEXITY: &str =
+    "O(N K + M log M) for K sources, N members in the first, and M results";
+
+const READ_OPTIONS: AllowedOptions =
+    AllowedOptions { weights: true, with_scores: true, limit: false };
+const READ_DIFF_OPTIONS: AllowedOptions =
+    AllowedOptions { weights: false, with_scores: true, limit: false };
+const STORE_OPTIONS: AllowedOptions =
+    AllowedOptions { weights: true, with_scores: false, limit: false };
+const STORE_DIFF_OPTIONS: AllowedOptions =
+    AllowedOptions { weights: false, with_scores: false, limit: false };
+const CARD_OPTIONS: AllowedOptions =
+    AllowedOptions { weights: false, with_scores: false, limit: true };
+
+/// `ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]`
+pub(super) const ZUNION: Command = Command {
+    spec: Spec::new("zunion", Group::SortedSet, "6.2.0", "Returns the union of sorted sets.")
+        .args(&[NUMKEYS, KEYS, WEIGHTS, AGGREGATE, WITH_SCORES])
+        .complexity(UNION_COMPLEXITY)
+        .flags(Flags::MOVABLE_KEYS),
+    run: Run::Read(zunion),
+};
+
+/// `ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]`
+pub(super) const ZINTER: Command = Command {
+    spec: Spec::new(
+        "zinter",
+        Group::SortedSet,
+        "6.2.0",
+        "Returns the intersection of sorted sets.",
+    )
+    .args(&[NUMKEYS, KEYS, WEIGHTS, AGGREGATE, WITH_SCORES])
+    .complexity(INTER_COMPLEXITY)
+    .flags(Flags::MOVABLE_KEYS),
+    run: Run::Read(zinter),
+};
+
+/// `ZDIFF numkeys key [key …] [WITHSCORES]`
+pub(super) const ZDIFF: Command = Command {
+    spec: Spec::new(
+        "zdiff",
+        Group::SortedSet,
+        "6.2.0",
+        "Returns the difference between the first sorted set and the others.",
+    )
+    .args(&[NUMKEYS, KEYS, WITH_SCORES])
+    .complexity(DIFF_COMPLEXITY)
+    .flags(Flags::MOVABLE_KEYS),
+    run: Run::Read(zdiff),
+};
+
+/// `ZINTERCARD numkeys key [key …] [LIMIT limit]`
+pub(super) const ZINTERCARD: Command = Command {
+    spec: Spec::new(
+        "zintercard",
+        Group::SortedSet,
+        "7.0.0",
+        "Returns the cardinality of the intersection of sorted sets.",
+    )
+    .args(&[NUMKEYS, KEYS, integer("limit").after("LIMIT").optional()])
+    .complexity("O(N K) for K sources and N members in the smallest")
+    .flags(Flags::MOVABLE_KEYS),
+    run: Run::Read(zintercard),
+};
+
+/// `ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX |
+/// COUNT]`
+pub(super) const ZUNIONSTORE: Command = Command {
+    spec: Spec::new("zunionstore", Group::SortedSet, "2.0.0", "Stores the union of sorted sets.")
+        .args(&[DESTINATION, NUMKEYS, KEYS, WEIGHTS, AGGREGATE])
+        .complexity(UNION_COMPLEXITY)
+        .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
+        .growth(MemoryGrowth::SubsetOfSources),
+    run: Run::Write(zunionstore),
+};
+
+/// `ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX |
+/// COUNT]`
+pub(super) const ZINTERSTORE: Command = Command {
+    spec: Spec::new(
+        "zinterstore",
+        Group::SortedSet,
+        "2.0.0",
+        "Stores the intersection of sorted sets.",
+    )
+    .args(&[DESTINATION, NUMKEYS, KEYS, WEIGHTS, AGGREGATE])
+    .complexity(INTER_COMPLEXITY)
+    .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
+    .growth(MemoryGrowth::SubsetOfSources),
+    run: Run::Write(zinterstore),
+};
+
+/// `ZDIFFSTORE destination numkeys key [key …]`
+pub(super) const ZDIFFSTORE: Command = Command {
+    spec: Spec::new(
+        "zdiffstore",
+        Group::SortedSet,
+        "6.2.0",
+        "Stores the difference between the first sorted set and the others.",
+    )
+    .args(&[DESTINATION, NUMKEYS, KEYS])
+    .complexity(DIFF_COMPLEXITY)
+    .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
+    .growth(MemoryGrowth::SubsetOfSources),
+    run: Run::Write(zdiffstore),
+};
+
+fn zunion(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    combine_and_reply(cx, args, reply, Operation::Union, READ_OPTIONS)
+}
+
+fn zinter(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    combine_and_reply(cx, args, reply, Operation::Intersection, READ_OPTIONS)
+}
+
+fn zdiff(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    combine_and_reply(cx, args, reply, Operation::Difference, READ_DIFF_OPTIONS)
+}
+
+fn combine_and_reply(
+    cx: &ReadCx<'_>,
+    args: Args<'_>,
+    reply: &mut Writer<'_>,
+    operation: Operation,
+    allowed: AllowedOptions,
+) -> Result {
+    let request = Request::parse(cx, &args, 1, operation, allowed)?;
+    let mut members = request.evaluate(cx, &args, &mut SizeMeter::new(reply.remaining()))?;
+    members.sort_by(compare_by_score);
+    write_members_header(reply, members.len(), request.with_scores);
+    for (member, score) in &members {
+        if request.with_scores {
+            write_scored_member(reply, member, *score)
+        } else {
+            reply.bulk(member)
+        }
+    }
+    Ok(())
+}
+
+fn compare_by_score(left: &(Vec<u8>, f64), right: &(Vec<u8>, f64)) -> Ordering {
+    let scores = left.1.partial_cmp(&right.1).expect("a score is never NaN");
+    scores.then_with(|| left.0.cmp(&right.0))
+}
+
+fn zintercard(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let request = Request::parse(cx, &args, 1, Operation::Intersection, CARD_OPTIONS)?;
+    let members = request.evaluate(cx, &args, &mut SizeMeter::new(reply.remaining()))?;
+    reply.count(members.len());
+    Ok(())
+}
+
+fn zunionstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    combine_and_store(cx, args, reply, Operation::Union, STORE_OPTIONS, "zunionstore")
+}
+
+fn zinterstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    combine_and_store(cx, args, reply, Operation::Intersection, STORE_OPTIONS, "zinterstore")
+}
+
+fn zdiffstore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    combine_and_store(cx, args, reply, Operation::Difference, STORE_DIFF_OPTIONS, "zdiffstore")
+}
+
+fn combine_and_store(
+    cx: &mut WriteCx<'_>,
+    args: Args<'_>,
+    reply: &mut Writer<'_>,
+    operation: Operation,
+    allowed: AllowedOptions,
+    event: &'static str,
+) -> Result {
+    let request = Request::parse(cx, &args, 2, operation, allowed)?;
+    let tuning = SortedSetTuning::new(cx.settings(), cx.hasher());
+    let mut result = SortedSet::default();
+    let mut meter = SizeMeter::new(cx.memory_budget());
+    let members = request.evaluate(cx, &args, &mut meter)?;
+    cx.charge(meter.total()?)?;
+    for (member, score) in members {
+        result.insert(&member, score, &tuning);
+    }
+    reply.count(result.len());
+    store_or_delete(cx, &cx.key(&args, 1), result, event);
+    Ok(())
+}

@@ -1,0 +1,100 @@
+//! `XSETID`: sets a stream's last ID and related metadata.
+
+use quoris_resp::Writer;
+
+use super::codec;
+use crate::command::{Args, Command, Run};
+use crate::commands::options;
+use crate::context::WriteCx;
+use crate::effects::EventClass;
+use crate::error::{CommandError, NO_SUCH_KEY, Result, SYNTAX};
+use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, string};
+use crate::types::Stream;
+use crate::types::stream::StreamId;
+
+/// `XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]`
+pub(super) const XSETID: Command = Command {
+    spec: Spec::new("xsetid", Group::Stream, "5.0.0", "Sets the last ID of a stream.")
+        .args(&[
+            key("key").access(KeyAccess::MODIFY),
+            string("last-id"),
+            integer("entries-added").after("ENTRIESADDED").optional(),
+            string("max-deleted-id").after("MAXDELETEDID").optional(),
+        ])
+        .flags(Flags::DENYOOM.or(Flags::FAST)),
+    run: Run::Write(xsetid),
+};
+
+const NEGATIVE_ENTRIES_ADDED: CommandError =
+    CommandError::fixed("ERR entries_added must be positive");
+const BELOW_MAX_DELETED_ARG: CommandError = CommandError::fixed(
+    "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
+);
+const BELOW_MAX_DELETED: CommandError = CommandError::fixed(
+    "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
+);
+const BELOW_LAST_ENTRY: CommandError = CommandError::fixed(
+    "ERR The ID specified in XSETID is smaller than the target stream top item",
+);
+const ENTRIES_ADDED_BELOW_LENGTH: CommandError = CommandError::fixed(
+    "ERR The entries_added specified in XSETID is smaller than the target stream length",
+);
+
+struct Options {
+    id: StreamId,
+    entries_added: Option<u64>,
+    max_deleted: StreamId,
+}
+
+impl Options {
+    fn parse(args: &Args<'_>) -> Result<Options> {
+        let id = codec::parse_id(args.get(2), 0)?;
+        let mut parsed = Options { id, entries_added: None, max_deleted: StreamId::MIN };
+        for index in (3..args.len()).step_by(2) {
+            let (arg, value) = (args.get(index), args.try_get(index + 1).ok_or(SYNTAX)?);
+            if options::is(arg, "entriesadded") {
+                let count = options::integer(value)?;
+                parsed.entries_added =
+                    Some(u64::try_from(count).map_err(|_| NEGATIVE_ENTRIES_ADDED)?);
+            } else if options::is(arg, "maxdeletedid") {
+                parsed.max_deleted = codec::parse_id(value, 0)?;
+                if id < parsed.max_deleted {
+                    return Err(BELOW_MAX_DELETED_ARG);
+                }
+            } else {
+                return Err(SYNTAX);
+            }
+        }
+        Ok(parsed)
+    }
+
+    /// Rejects values that are inconsistent with the stream's entries.
+    fn check_against_stream(&self, stream: &Stream) -> Result {
+        if self.id < stream.max_deleted_id() {
+            return Err(BELOW_MAX_DELETED);
+        }
+        if stream.last_entry_id().is_some_and(|last| self.id < last) {
+            return Err(BELOW_LAST_ENTRY);
+        }
+        let too_few = self.entries_added.is_some_and(|count| count < stream.len());
+        if too_few { Err(ENTRIES_ADDED_BELOW_LENGTH) } else { Ok(()) }
+    }
+}
+
+fn xsetid(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let options = Options::parse(&args)?;
+    let key = cx.key(&args, 1);
+    let stream = cx.get_mut::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?;
+    options.check_against_stream(stream)?;
+    stream.set_last_id(options.id);
+    if let Some(count) = options.entries_added {
+        stream.set_entries_added(count);
+    }
+    if options.max_deleted != StreamId::MIN {
+        stream.set_max_deleted_id(options.max_deleted);
+    }
+    cx.record_silent_change();
+    cx.notify(EventClass::Stream, "xsetid", &key);
+    reply.ok();
+    Ok(())
+}

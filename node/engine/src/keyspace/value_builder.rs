@@ -1,0 +1,162 @@
+//! Builds collections with a given encoding and element order, ignoring the current thresholds.
+//!
+//! A copied value, or one restored from a snapshot, must equal the original in element order and
+//! encoding. This must hold even if the thresholds have changed, or if the collection once outgrew
+//! them and then shrank.
+
+use alloc::boxed::Box;
+
+use super::Expiry;
+use super::key::KeyHasher;
+use super::value::{StringRef, StringValue, Value, ValueRef};
+use crate::settings::Settings;
+use crate::types::{
+    Element, Encoding, End, Hash, HashLimits, List, Set, SetLimits, SortedSet, SortedSetTuning,
+};
+
+/// Creates and fills collections without converting their encoding.
+#[derive(Debug)]
+pub struct ValueBuilder {
+    set_limits: SetLimits,
+    hash_limits: HashLimits,
+    zset_listpack: SortedSetTuning,
+    zset_skiplist: SortedSetTuning,
+}
+
+impl ValueBuilder {
+    /// Creates a builder whose collections hash their members with `hasher`.
+    pub fn new(hasher: &KeyHasher) -> Self {
+        let unlimited = Settings {
+            hash_listpack_entries: u32::MAX,
+            hash_listpack_value: u32::MAX,
+            set_intset_entries: u32::MAX,
+            set_listpack_entries: u32::MAX,
+            set_listpack_value: u32::MAX,
+            zset_listpack_entries: u32::MAX,
+            zset_listpack_value: u32::MAX,
+            ..Settings::default()
+        };
+        let never_listpack = Settings { zset_listpack_entries: 0, ..Settings::default() };
+        ValueBuilder {
+            set_limits: SetLimits::new(&unlimited, hasher),
+            hash_limits: HashLimits::new(&unlimited, hasher),
+            zset_listpack: SortedSetTuning::new(&unlimited, hasher),
+            zset_skiplist: SortedSetTuning::new(&never_listpack, hasher),
+        }
+    }
+
+    /// Creates an empty list with this encoding.
+    pub fn new_list(&self, encoding: Encoding) -> List {
+        let mut list = List::default();
+        if encoding == Encoding::Quicklist {
+            list.convert_to_quicklist();
+        }
+        list
+    }
+
+    /// Hashes `bytes` with the shard's seed.
+    pub(crate) fn hash_bytes(&self, bytes: &[u8]) -> u64 {
+        self.zset_listpack.hasher.hash(bytes)
+    }
+
+    /// Appends to a list.
+    pub fn list_push(&self, list: &mut List, text: &[u8]) {
+        list.push(End::Back, text);
+    }
+
+    /// Creates an empty set with this encoding.
+    pub fn new_set(&self, encoding: Encoding) -> Set {
+        let mut set = Set::default();
+        set.convert_to(encoding, &self.set_limits);
+        set
+    }
+
+    /// Adds a member to a set. Returns false for a duplicate.
+    pub fn set_insert(&self, set: &mut Set, member: Element<'_>) -> bool {
+        set.insert(member, &self.set_limits)
+    }
+
+    /// Sets or clears the expiration time of a set member.
+    pub fn set_member_expiry(&self, set: &mut Set, member: &[u8], expire_at_ms: Option<u64>) {
+        set.set_deadline(member, expire_at_ms, self.zset_listpack.hasher.seed());
+    }
+
+    /// Appends a member to a set. Skips the duplicate check for the listpack encoding; otherwise
+    /// returns false for a duplicate.
+    pub(crate) fn set_append_unchecked(&self, set: &mut Set, member: Element<'_>) -> bool {
+        set.append_unchecked(member, &self.set_limits)
+    }
+
+    /// Creates an empty hash with this encoding.
+    pub fn new_hash(&self, encoding: Encoding) -> Hash {
+        let mut hash = Hash::default();
+        match encoding {
+            Encoding::Hashtable => hash.convert_to_hashtable(&self.hash_limits),
+            Encoding::ListpackEx => hash.convert_to_timed(),
+            _ => {}
+        }
+        hash
+    }
+
+    /// Adds a field with an optional expiration time. Returns false if it already existed.
+    pub fn hash_insert(
+        &self,
+        hash: &mut Hash,
+        field: &[u8],
+        value: &[u8],
+        expire_at_ms: Option<u64>,
+    ) -> bool {
+        let expiry = expire_at_ms.map_or(Expiry::Clear, Expiry::At);
+        hash.insert_with_expiry(field, value, expiry, &self.hash_limits)
+    }
+
+    /// Adds a member to a sorted set. Returns false for a duplicate.
+    pub fn zset_insert(
+        &self,
+        set: &mut SortedSet,
+        is_listpack: bool,
+        member: &[u8],
+        score: f64,
+    ) -> bool {
+        set.insert(
+            member,
+            score,
+            if is_listpack { &self.zset_listpack } else { &self.zset_skiplist },
+        )
+        .is_none()
+    }
+
+    /// Appends a member to a sorted set. Skips the duplicate check for the listpack encoding;
+    /// otherwise returns false for a duplicate.
+    pub(crate) fn zset_append_unchecked(
+        &self,
+        set: &mut SortedSet,
+        member: &[u8],
+        score: f64,
+    ) -> bool {
+        set.append_unchecked(member, score, &self.zset_listpack)
+    }
+
+    /// Returns an independent copy of a value.
+    pub fn copy(&self, value: ValueRef<'_>) -> Value {
+        match value {
+            ValueRef::String(StringRef::Integer(value)) => {
+                Value::String(StringValue::Integer(value))
+            }
+            ValueRef::String(StringRef::Bytes(bytes)) => {
+                Value::String(StringValue::Bytes(bytes.to_vec()))
+            }
+            ValueRef::List(list) => Value::List(Box::new(self.copy_list(list))),
+            ValueRef::Set(set) => Value::Set(Box::new(set.clone())),
+            ValueRef::Hash(hash) => Value::Hash(Box::new(hash.clone())),
+            ValueRef::Stream(stream) => Value::Stream(Box::new(stream.clone())),
+            ValueRef::SortedSet(set) => Value::SortedSet(Box::new(set.clone())),
+        }
+    }
+
+    fn copy_list(&self, list: &List) -> List {
+        let mut copy = self.new_list(list.encoding());
+        list.iter().for_each(|element| element.with_bytes(|text| self.list_push(&mut copy, text)));
+        copy
+    }
+}

@@ -1,0 +1,75 @@
+//! Archive watermarks prove that an archive is complete up to a time at which the shard was idle.
+//!
+//! Without them, the archive of an idle shard looks the same as one whose last segments are
+//! missing. The leader of a shard rewrites a small text file next to the segments:
+//!
+//! ```text
+//! cluster <id>
+//! <index> <milliseconds since the Unix epoch>     any number of these
+//! crc32c <checksum of all preceding bytes, hexadecimal>
+//! ```
+
+use std::fmt::Write as _;
+
+/// Every write that was acknowledged before `time_ms` has a log index of at most `index`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ArchiveWatermark {
+    /// A committed log index. The archive may not have reached it yet.
+    pub index: u64,
+    /// Milliseconds since the Unix epoch, by the leader's clock.
+    pub time_ms: u64,
+}
+
+/// The contents of one watermark file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ArchiveWatermarks {
+    /// The ID of the cluster that the shard belongs to.
+    pub cluster: String,
+    /// In ascending order.
+    pub marks: Vec<ArchiveWatermark>,
+}
+
+impl ArchiveWatermarks {
+    pub(super) fn encode(&self) -> String {
+        let mut text = format!("cluster {}\n", self.cluster);
+        for ArchiveWatermark { index, time_ms } in &self.marks {
+            let _ = writeln!(text, "{index} {time_ms}");
+        }
+        let checksum = crc32c::crc32c(text.as_bytes());
+        let _ = writeln!(text, "crc32c {checksum:08x}");
+        text
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<ArchiveWatermarks> {
+        let (body, checksum) = str::from_utf8(bytes).ok()?.rsplit_once("crc32c ")?;
+        if checksum != format!("{:08x}\n", crc32c::crc32c(body.as_bytes())) {
+            return None;
+        }
+        let mut lines = body.lines();
+        let cluster = lines.next()?.strip_prefix("cluster ")?.to_owned();
+        let parse = |line: &str| {
+            let (index, time_ms) = line.split_once(' ')?;
+            Some(ArchiveWatermark { index: index.parse().ok()?, time_ms: time_ms.parse().ok()? })
+        };
+        Some(ArchiveWatermarks { cluster, marks: lines.map(parse).collect::<Option<_>>()? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_truncated_or_modified_file_is_rejected() {
+        let marks = vec![ArchiveWatermark { index: 7, time_ms: 1000 }];
+        let watermarks = ArchiveWatermarks { cluster: "c".to_owned(), marks };
+        let bytes = watermarks.encode().into_bytes();
+        assert_eq!(ArchiveWatermarks::decode(&bytes), Some(watermarks));
+        for offset in 0..bytes.len() {
+            let mut modified = bytes.clone();
+            modified[offset] ^= 1;
+            assert_eq!(ArchiveWatermarks::decode(&modified), None);
+            assert_eq!(ArchiveWatermarks::decode(&bytes[..offset]), None);
+        }
+    }
+}

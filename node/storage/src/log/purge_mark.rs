@@ -1,0 +1,200 @@
+//! The purge mark, which records how far the log is purged (compacted). The file `purged` has two
+//! slots that are written alternately.
+//!
+//! ```text
+//! slot 0 at byte 0, slot 1 at byte 4096
+//! offset size
+//!  0     8   "QUORPRG\n"
+//!  8     8   number of the purge, from 1 on; its last bit says which slot it is in
+//! 16     8   index of the last position that is purged
+//! 24     8   its term
+//! 32     4   flags: 1 the oldest segment that remains has fsync disabled
+//! 36     4   CRC32C of bytes 0..36
+//! ```
+//!
+//! The mark has its own file because it must be durable before a segment is recycled, and syncing
+//! 40 bytes is faster than syncing the log. A write changes only one slot, so a torn write never
+//! destroys the previous mark.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::error::LogError;
+use crate::disk::{Disk, DiskFile, OpenMode, parent, rewrite_in_place};
+
+/// The name of the file.
+pub(super) const FILE_NAME: &str = "purged";
+
+const MAGIC: [u8; 8] = *b"QUORPRG\n";
+const SLOT_BYTES: usize = 40;
+const SLOT_STRIDE_BYTES: u64 = 4096;
+
+/// The start of the log after a purge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PurgeMark {
+    /// Index and term of the last position that is purged.
+    pub purged: (u64, u64),
+    /// Whether the oldest remaining segment was written with fsync disabled. Its own header may not
+    /// have reached the disk.
+    pub fsync_disabled: bool,
+}
+
+/// Shared handle to the mark file, which is created on first use. The lock on its
+/// [`PurgeMarkWriter`] serializes purges across threads.
+#[derive(Clone, Debug)]
+pub(super) struct PurgeMarkFile(Arc<Mutex<PurgeMarkWriter>>);
+
+#[derive(Debug)]
+pub(super) struct PurgeMarkWriter {
+    path: PathBuf,
+    file: Option<Box<dyn DiskFile>>,
+    sequence: u64,
+    newest: Option<PurgeMark>,
+    is_closed: bool,
+}
+
+impl PurgeMarkFile {
+    /// Opens the file if it exists, and reads the newest mark in it, which is durable on return.
+    pub fn open(
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+    ) -> Result<(PurgeMarkFile, Option<PurgeMark>), LogError> {
+        let path = dir.join(FILE_NAME);
+        let mut writer =
+            PurgeMarkWriter { path, file: None, sequence: 0, newest: None, is_closed: false };
+        let path = &writer.path;
+        if disk.exists(path).map_err(LogError::io("look for the purge mark", path))? {
+            let result = writer.read(disk);
+            result.map_err(LogError::io("read the purge mark", &writer.path))?;
+        }
+        let newest = writer.newest;
+        Ok((PurgeMarkFile(Arc::new(Mutex::new(writer))), newest))
+    }
+
+    /// Locks the writer. Returns `None` once the log is closed.
+    pub fn lock(&self) -> Option<MutexGuard<'_, PurgeMarkWriter>> {
+        let writer = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        (!writer.is_closed).then_some(writer)
+    }
+
+    /// Prevents further writes, so that the directory can be reopened.
+    pub fn close(&self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_closed = true;
+    }
+}
+
+impl PurgeMarkWriter {
+    fn read(&mut self, disk: &Arc<dyn Disk>) -> io::Result<()> {
+        let file = disk.open(&self.path, OpenMode::ReadWrite)?;
+        let len = file.len()?;
+        let mut marks = Vec::new();
+        for offset in [0, SLOT_STRIDE_BYTES] {
+            let mut slot = [0; SLOT_BYTES];
+            if offset + SLOT_BYTES as u64 <= len {
+                file.read_exact_at(&mut slot, offset)?;
+                marks.extend(decode(&slot));
+            }
+        }
+        rewrite_in_place(file.as_ref(), 0..len)?;
+        file.sync_data()?;
+        self.file = Some(file);
+        if let Some((sequence, newest)) = marks.into_iter().max() {
+            (self.sequence, self.newest) = (sequence, Some(newest));
+        }
+        Ok(())
+    }
+
+    /// Writes a mark, unless there is a newer one; durable on return.
+    pub fn advance(&mut self, disk: &Arc<dyn Disk>, mark: PurgeMark) -> Result<(), LogError> {
+        if self.newest.is_some_and(|newest| newest.purged >= mark.purged) {
+            return Ok(());
+        }
+        let written = self.write_next_slot(disk, mark);
+        written.map_err(LogError::io("write the purge mark", &self.path))?;
+        self.newest = Some(mark);
+        Ok(())
+    }
+
+    fn write_next_slot(&mut self, disk: &Arc<dyn Disk>, mark: PurgeMark) -> io::Result<()> {
+        let is_new = self.sequence == 0;
+        let file = match &self.file {
+            Some(file) => file,
+            None => self.file.insert(disk.open(&self.path, OpenMode::CreateNew)?),
+        };
+        self.sequence += 1;
+        file.write_all_at(&encode(self.sequence, mark), self.sequence % 2 * SLOT_STRIDE_BYTES)?;
+        file.sync_data()?;
+        if is_new { disk.sync_dir(parent(&self.path)) } else { Ok(()) }
+    }
+}
+
+fn encode(sequence: u64, mark: PurgeMark) -> [u8; SLOT_BYTES] {
+    let mut slot = [0; SLOT_BYTES];
+    slot[..8].copy_from_slice(&MAGIC);
+    slot[8..16].copy_from_slice(&sequence.to_le_bytes());
+    slot[16..24].copy_from_slice(&mark.purged.0.to_le_bytes());
+    slot[24..32].copy_from_slice(&mark.purged.1.to_le_bytes());
+    slot[32..36].copy_from_slice(&u32::from(mark.fsync_disabled).to_le_bytes());
+    let checksum = crc32c::crc32c(&slot[..36]);
+    slot[36..].copy_from_slice(&checksum.to_le_bytes());
+    slot
+}
+
+/// The number and the mark in a slot, `None` for one that was never written or is torn.
+fn decode(slot: &[u8; SLOT_BYTES]) -> Option<(u64, PurgeMark)> {
+    let read_u64 = |offset: usize| {
+        u64::from_le_bytes(slot[offset..offset + 8].try_into().expect("the slice has eight bytes"))
+    };
+    let checksum = u32::from_le_bytes(slot[36..].try_into().expect("the slice has four bytes"));
+    let is_valid = slot[..8] == MAGIC && checksum == crc32c::crc32c(&slot[..36]);
+    is_valid.then(|| {
+        (
+            read_u64(8),
+            PurgeMark { purged: (read_u64(16), read_u64(24)), fsync_disabled: slot[32] & 1 == 1 },
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::MemoryDisk;
+
+    fn mark_at(index: u64, term: u64) -> PurgeMark {
+        PurgeMark { purged: (index, term), fsync_disabled: index.is_multiple_of(2) }
+    }
+
+    #[test]
+    fn torn_mark_falls_back_to_the_previous_one() {
+        let dir = Path::new("/d");
+        for seed in 0..50 {
+            let memory = MemoryDisk::new();
+            let disk: Arc<dyn Disk> = Arc::new(memory.clone());
+            disk.create_dir_all(dir).unwrap();
+            let (mark, initial) = PurgeMarkFile::open(&disk, dir).unwrap();
+            assert_eq!(initial, None);
+            mark.lock().unwrap().advance(&disk, mark_at(7, 1)).unwrap();
+            mark.lock().unwrap().advance(&disk, mark_at(8, 2)).unwrap();
+            memory.ignore_syncs(true);
+            mark.lock().unwrap().advance(&disk, mark_at(9, 3)).unwrap();
+            memory.ignore_syncs(false);
+            memory.crash(seed);
+            let (mark, found) = PurgeMarkFile::open(&disk, dir).unwrap();
+            assert!([mark_at(8, 2), mark_at(9, 3)].map(Some).contains(&found), "{found:?}");
+            mark.lock().unwrap().advance(&disk, mark_at(10, 3)).unwrap();
+            assert_eq!(PurgeMarkFile::open(&disk, dir).unwrap().1, Some(mark_at(10, 3)));
+        }
+    }
+
+    #[test]
+    fn every_bit_flip_is_detected() {
+        let slot = encode(3, mark_at(4, 5));
+        assert_eq!(decode(&slot), Some((3, mark_at(4, 5))));
+        for bit in 0..SLOT_BYTES * 8 {
+            let mut corrupted = slot;
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(decode(&corrupted), None, "bit {bit}");
+        }
+    }
+}
