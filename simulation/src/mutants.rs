@@ -94,7 +94,7 @@ const MUTANTS: &[Mutant] = &[
         file: "node/consensus/src/log/segments.rs",
         original: "        syncer.submit(ticket, ",
         replacement: "        let _ = syncer;
-        Syncer::skip().submit(ticket, ",
+        Syncer::inline_on_demand().submit(ticket, ",
     },
     Mutant {
         description: "a vote is not persisted",
@@ -132,7 +132,7 @@ const MUTANTS: &[Mutant] = &[
         profile: "clocks",
         file: "node/gateway/src/gateway.rs",
         original: "fn expires_by_local_clock(&self) -> bool {
-        self.upstream.is_on()",
+        self.upstream.is_replica()",
         replacement: "fn expires_by_local_clock(&self) -> bool {
         true",
     },

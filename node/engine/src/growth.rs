@@ -31,6 +31,9 @@ pub(crate) const SORTED_SET_OVERHEAD: usize = 48;
 /// Approximate bytes of a pending entry, a consumer or a group of a stream.
 pub(crate) const PENDING_BYTES: usize = 96;
 
+/// Approximate bytes that frame an element in a reply.
+const REPLY_OVERHEAD: usize = 16;
+
 /// The smallest budget in bytes, so that a full shard still runs small scripts and lets consumers
 /// drain streams.
 pub(crate) const BUDGET_MIN: u64 = 256 << 10;
@@ -52,6 +55,9 @@ pub enum MemoryGrowth {
     CopiesSource,
     /// Stores or returns a selection from its sources.
     SubsetOfSources,
+    /// Returns the elements that it removes: one, or as many as its optional argument 2 says. It
+    /// needs a budget only with that argument.
+    PopsCount,
     /// Known only when the command runs.
     Unknown,
 }
@@ -76,7 +82,9 @@ impl Engine {
         let entry_at_arg = |index| find_entry(&self.keyspace, db, args.get(index));
         let exact = |bytes: usize| Estimate { min: bytes as u64, max: bytes as u64 };
         match command.spec.growth {
-            MemoryGrowth::Proportional | MemoryGrowth::Unknown => Estimate::default(),
+            MemoryGrowth::Proportional | MemoryGrowth::PopsCount | MemoryGrowth::Unknown => {
+                Estimate::default()
+            }
             MemoryGrowth::ExtendsString(end_offset) => {
                 let len = match entry_at_arg(1).map(Entry::value) {
                     None => 0,
@@ -217,6 +225,48 @@ impl WriteCx<'_> {
             return Err(OUT_OF_MEMORY);
         }
         self.charge(count.saturating_mul(bytes + PENDING_BYTES))
+    }
+
+    /// Checks state that a snapshot encodes in one piece, such as the script cache, against the
+    /// entry's script memory limit. Without a bound, the snapshot could exhaust the process.
+    ///
+    /// # Errors
+    /// `-OOM` if `bytes` exceeds the limit.
+    pub(crate) fn check_unchunked(&self, bytes: usize) -> Result {
+        let fits = self.effects.script_memory_limit.is_none_or(|limit| bytes <= limit);
+        if fits { Ok(()) } else { Err(OUT_OF_MEMORY) }
+    }
+
+    /// Checks that a stream can take another group or consumer called `name`; see
+    /// [`WriteCx::check_unchunked`].
+    ///
+    /// # Errors
+    /// `-OOM` if the names of its groups and consumers would be too large together.
+    pub(crate) fn check_stream_name(&self, stream: &Stream, name: &[u8]) -> Result {
+        const SHORT_NAME_BYTES: usize = 256;
+        let count: usize = stream.groups().map(|(_, group)| 1 + group.consumer_count()).sum();
+        // Summing visits every consumer, so it is skipped while short names cannot reach the limit.
+        if name.len() <= SHORT_NAME_BYTES && self.check_unchunked(count * SHORT_NAME_BYTES).is_ok()
+        {
+            return Ok(());
+        }
+        let bytes = stream.groups().map(|(group_name, group)| {
+            group_name.len() + group.consumers().map(|it| it.name().len()).sum::<usize>()
+        });
+        self.check_unchunked(bytes.sum::<usize>() + name.len())
+    }
+
+    /// Whether a pop of `count` elements must call [`WriteCx::check_popped`] first.
+    pub(crate) fn limits_pop(&self, count: usize) -> bool {
+        count > 1 && self.effects.budget.is_some()
+    }
+
+    /// Checks that elements of these lengths fit into a reply, before they are removed.
+    ///
+    /// # Errors
+    /// `-OOM` if the reply and its spare capacity exceed the budget.
+    pub(crate) fn check_popped(&self, lengths: impl Iterator<Item = usize>) -> Result {
+        self.check_transient(lengths.map(|len| 2 * (len + REPLY_OVERHEAD)))
     }
 
     /// Checks memory that the command needs only while it runs, such as its reply.

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use crate::digest::entry_digest;
 use crate::engine::Engine;
+use crate::growth::logical_bytes;
 use crate::keyspace::Entry;
 use crate::rdb;
 
@@ -26,6 +27,11 @@ impl Engine {
         let entry = self.live_entry(db, key, now_ms)?;
         let digest = entry_digest(db, entry, &mut Vec::new());
         Some(MigratingKey { payload: rdb::dump(entry), expire_at_ms: entry.expire_at_ms(), digest })
+    }
+
+    /// Returns the approximate size of a key's payload in bytes, or 0 if the key is missing.
+    pub fn payload_bytes(&self, db: u16, key: &[u8], now_ms: u64) -> usize {
+        self.live_entry(db, key, now_ms).map_or(0, |entry| logical_bytes(entry.value()))
     }
 
     /// Returns whether the key still exists and matches [`MigratingKey::digest`].

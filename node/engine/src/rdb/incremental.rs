@@ -23,16 +23,28 @@ const STEP_BYTES_MAX: usize = 1 << 16;
 
 /// Returns whether a value is large enough to need incremental encoding.
 pub(crate) fn is_large(value: ValueRef<'_>) -> bool {
+    // A few allocations can still hold very long elements. One allocation is a compact encoding.
+    let exceeds = |allocations: usize, allocations_max: usize, bytes: &dyn Fn() -> usize| {
+        allocations > allocations_max || allocations > 1 && bytes() > STEP_STRING_BYTES
+    };
     match value {
         ValueRef::String(StringRef::Integer(_)) => false,
         ValueRef::String(StringRef::Bytes(bytes)) => bytes.len() > STEP_STRING_BYTES,
         ValueRef::List(list) => {
             list.allocation_count() > ALLOCATIONS_MAX || list.byte_len() > STEP_STRING_BYTES
         }
-        ValueRef::Set(set) => set.allocation_count() > ALLOCATIONS_MAX,
-        ValueRef::SortedSet(set) => set.allocation_count() > 10 * ALLOCATIONS_MAX,
-        ValueRef::Hash(hash) => hash.allocation_count() > ALLOCATIONS_MAX,
-        ValueRef::Stream(stream) => stream.allocation_count() > ALLOCATIONS_MAX,
+        ValueRef::Set(set) => {
+            exceeds(set.allocation_count(), ALLOCATIONS_MAX, &|| set.memory_bytes())
+        }
+        ValueRef::SortedSet(set) => {
+            exceeds(set.allocation_count(), 10 * ALLOCATIONS_MAX, &|| set.memory_bytes())
+        }
+        ValueRef::Hash(hash) => {
+            exceeds(hash.allocation_count(), ALLOCATIONS_MAX, &|| hash.memory_bytes())
+        }
+        ValueRef::Stream(stream) => {
+            exceeds(stream.allocation_count(), ALLOCATIONS_MAX, &|| stream.memory_bytes())
+        }
     }
 }
 

@@ -130,7 +130,7 @@ impl<'a> Input<'a> {
         self.length_with_form().map(|(length, _)| length)
     }
 
-    fn length_with_form(&mut self) -> Result<(u64, LengthForm), RdbError> {
+    pub(super) fn length_with_form(&mut self) -> Result<(u64, LengthForm), RdbError> {
         match self.length_or_encoding()? {
             Length::Plain(length, form) => Ok((length, form)),
             Length::Encoding(_) => Err(RdbError::Corrupt("length")),

@@ -53,6 +53,7 @@ mod load;
 mod lzf;
 mod module;
 mod output;
+mod partial;
 #[allow(dead_code, reason = "reserved for the RDB file reader")]
 mod record;
 mod save;
@@ -77,6 +78,7 @@ pub(crate) use load::{load_entry, load_value};
 pub(crate) use lzf::Compressor;
 pub use module::ModuleName;
 pub(crate) use output::{Dialect, SaveOptions, save_length, save_string};
+pub(crate) use partial::PartialValue;
 pub(crate) use quoris_types::crc64;
 pub(crate) use record::{
     AUXILIARY, DATABASE, END, EXPIRY_MS, EntryMetadata, FREQUENCY, IDLE, NO_EVICT, Record, SIZES,

@@ -73,6 +73,12 @@ impl ScriptCache {
         self.scripts.get(sha).is_some_and(|cached| cached.last_use == 0)
     }
 
+    /// The total size of the scripts added by `SCRIPT LOAD`.
+    pub(crate) fn pinned_bytes(&self) -> usize {
+        let pinned = self.iter().filter(|cached| cached.last_use == 0);
+        pinned.map(|cached| cached.script.source.len()).sum()
+    }
+
     /// Looks up a script and marks it as recently used.
     pub(crate) fn touch(&mut self, sha: &Sha) -> Option<Rc<Script>> {
         let cached = self.scripts.get_mut(sha)?;

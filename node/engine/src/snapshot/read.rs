@@ -10,9 +10,9 @@ use super::{
 };
 use crate::engine::{Engine, Seeds, Stamp};
 use crate::keyspace::usage::AccessClock;
-use crate::keyspace::{KeyHasher, Keyspace, ValueBuilder};
+use crate::keyspace::{Content, Entry, KeyHasher, Keyspace, ValueBuilder};
 use crate::propagation::ReplicationStream;
-use crate::rdb::{EntryMetadata, Format, Input, RdbError, Record, crc64, load_entry};
+use crate::rdb::{EntryMetadata, Format, Input, PartialValue, RdbError, Record, crc64, load_entry};
 use crate::scripting::Scripting;
 use crate::settings::Settings;
 use crate::slots::SlotStates;
@@ -22,7 +22,7 @@ use crate::slots::SlotStates;
 pub struct Loader {
     /// Buffered bytes of an incomplete record.
     buffer: Vec<u8>,
-    /// Buffer length at which parsing is retried. A large value is parsed from its start each time,
+    /// Buffer length at which parsing is retried. A record is parsed from its start each time,
     /// so doubling keeps the total work linear.
     retry_len: usize,
     /// Total size of the records parsed.
@@ -35,7 +35,16 @@ pub struct Loader {
     stage: Stage,
     metadata: Metadata,
     keys: Option<KeyLoader>,
+    /// An entry whose value has not arrived completely.
+    partial: Option<PartialEntry>,
     skipped: Skipped,
+}
+
+#[derive(Debug)]
+struct PartialEntry {
+    metadata: EntryMetadata,
+    key: Vec<u8>,
+    value: PartialValue,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +90,7 @@ impl Default for Loader {
             stage: Stage::Header,
             metadata: Metadata::default(),
             keys: None,
+            partial: None,
             skipped: Skipped::default(),
         }
     }
@@ -211,6 +221,7 @@ impl Loader {
                 self.format = Format::read(input)?;
                 self.stage = Stage::Records;
             }
+            Stage::Records if self.partial.is_some() => self.continue_entry(input)?,
             Stage::Records => self.read_record(input)?,
             Stage::Checksum => {
                 let stored = u64::from_le_bytes(input.array()?);
@@ -235,8 +246,15 @@ impl Loader {
             Record::Sizes { .. } | Record::SlotSizes { .. } => {}
             Record::Database(number) => self.key_loader()?.select(number),
             Record::Entry { metadata, kind, key } => {
-                // An incomplete entry is parsed again once more bytes arrive.
-                match self.key_loader()?.read_entry(&metadata, kind, &key, input) {
+                let (value_start, keys) = (input.clone(), self.key_loader()?);
+                match keys.read_entry(&metadata, kind, &key, input) {
+                    // Unless it can be resumed, the entry is parsed again once more bytes arrive.
+                    Err(RdbError::Truncated) => {
+                        *input = value_start;
+                        let value = PartialValue::begin(kind, input, &keys.builder);
+                        let value = value.ok_or(RdbError::Truncated)?;
+                        self.partial = Some(PartialEntry { metadata, key: key.to_vec(), value });
+                    }
                     // Empty collections are tolerated only in foreign files.
                     Err(RdbError::Empty) if self.seeds.is_some() => self.skipped.record_empty_key(),
                     result => result?,
@@ -246,6 +264,20 @@ impl Loader {
                 self.stage = Stage::Checksum;
             }
             Record::End => self.stage = Stage::Complete,
+        }
+        Ok(())
+    }
+
+    /// Reads the next element of the partial entry, and inserts the entry after its last one.
+    fn continue_entry(&mut self, input: &mut Input<'_>) -> Result<(), RdbError> {
+        let (Some(partial), Some(keys)) = (&mut self.partial, &mut self.keys) else {
+            unreachable!("an entry has been started");
+        };
+        if partial.value.read_next(input, &keys.builder)?
+            && let Some(PartialEntry { metadata, key, value }) = self.partial.take()
+        {
+            let entry = Entry::new(&key, Content::Owned(value.finish()?), metadata.expire_at_ms);
+            keys.insert(&metadata, &key, entry)?;
         }
         Ok(())
     }
@@ -283,8 +315,18 @@ impl KeyLoader {
         key: &[u8],
         input: &mut Input<'_>,
     ) -> Result<(), RdbError> {
+        let entry = load_entry(key, metadata.expire_at_ms, kind, input, &self.builder)?;
+        self.insert(metadata, key, entry)
+    }
+
+    #[inline]
+    fn insert(
+        &mut self,
+        metadata: &EntryMetadata,
+        key: &[u8],
+        mut entry: Entry,
+    ) -> Result<(), RdbError> {
         let key = self.keyspace.key(key);
-        let mut entry = load_entry(key.bytes, metadata.expire_at_ms, kind, input, &self.builder)?;
         entry.set_blessed(metadata.blessed);
         if self.keyspace.database(self.db).get(&key).is_some() {
             return Err(RdbError::Corrupt("file with a repeated key"));

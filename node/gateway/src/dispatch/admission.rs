@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use quoris_engine::growth::Estimate;
+use quoris_engine::growth::{Estimate, MemoryGrowth};
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, error, version};
 use quoris_resp::encode_command;
@@ -37,6 +37,11 @@ impl Runner<'_> {
         args: &Args<'_>,
         request_bytes: usize,
     ) -> RouteDecision {
+        let pops_one =
+            matches!(entry.command.spec.growth, MemoryGrowth::PopsCount) && args.len() == 2;
+        if pops_one {
+            return RouteDecision::Execute;
+        }
         let engine = self.gateway.shard.engine.borrow();
         let mut estimate = engine.estimate_growth(self.session.db.get(), entry.command, args);
         drop(engine);

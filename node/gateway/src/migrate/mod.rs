@@ -128,6 +128,11 @@ impl Job {
         if !keys.iter().copied().any(exists) {
             return Ok("NOKEY");
         }
+        // A payload is built in one piece, and copied into the request.
+        let bytes = keys.iter().map(|key| shard.engine.borrow().payload_bytes(self.db, key, 0));
+        if bytes.max().is_some_and(|bytes| 2 * bytes > shard.output_bytes_max()) {
+            return Err(quoris_engine::error::OUT_OF_MEMORY);
+        }
         let mut target = Target::open(&self.gateway.dial, &self.request).await?;
         let (transferred, error) = self.transfer(&keys, &mut target).await;
         if !self.request.copy && !transferred.is_empty() {

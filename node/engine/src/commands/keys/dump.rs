@@ -9,7 +9,7 @@ use crate::commands::options::{integer as parse_integer, is};
 use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
-use crate::growth::MemoryGrowth;
+use crate::growth::{MemoryGrowth, logical_bytes};
 use crate::keyspace::{Key, Value, ValueBuilder};
 use crate::rdb::{self, RdbError};
 use crate::spec::{Categories, Flags, Group, KeyAccess, Spec, integer, key, string, token};
@@ -105,6 +105,10 @@ const BAD_DATA: CommandError = CommandError::fixed("ERR Bad data format");
 
 fn dump(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     match cx.peek(&cx.key(&args, 1)) {
+        // The payload is built before it is copied into the reply.
+        Some(entry) if 2 * logical_bytes(entry.value()) > reply.remaining() => {
+            return Err(crate::error::REPLY_TOO_LARGE);
+        }
         Some(entry) => reply.bulk(&rdb::dump(entry)),
         None => reply.null(),
     }

@@ -11,6 +11,7 @@ use crate::commands::blocking;
 use crate::commands::popping::{self, MultiPopArgs};
 use crate::context::WriteCx;
 use crate::error::Result;
+use crate::growth::MemoryGrowth;
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, double, integer, key, one_of, token};
 use crate::types::{End, List};
 
@@ -61,7 +62,8 @@ pub(super) const BLMPOP: Command = Command {
         integer("count").after("COUNT").optional(),
     ])
     .complexity("O(N+M) where N is the number of keys and M the number of elements removed")
-    .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS)),
+    .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS))
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(blmpop),
 };
 

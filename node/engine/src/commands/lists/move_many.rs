@@ -9,6 +9,7 @@ use crate::command::{Args, Command, Run};
 use crate::commands::{blocking, options};
 use crate::context::WriteCx;
 use crate::error::{CommandError, Result, SYNTAX};
+use crate::growth::{MemoryGrowth, text_len};
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, token};
 use crate::types::{Element, End, List};
 
@@ -35,7 +36,8 @@ pub(super) const LMOVEM: Command = Command {
             COUNT_OPTIONS,
         ])
         .complexity("O(N) where N is the number of elements moved.")
-        .flags(Flags::DENYOOM),
+        .flags(Flags::DENYOOM)
+        .growth(MemoryGrowth::Unknown),
     run: Run::Write(lmovem),
 };
 
@@ -57,7 +59,8 @@ pub(super) const BLMOVEM: Command = Command {
         COUNT_OPTIONS,
     ])
     .complexity("O(N) where N is the number of elements moved.")
-    .flags(Flags::BLOCKING.or(Flags::DENYOOM)),
+    .flags(Flags::BLOCKING.or(Flags::DENYOOM))
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(blmovem),
 };
 
@@ -137,6 +140,11 @@ fn move_elements(
     cx.get::<List>(&destination)?;
     let count = request.max_count.min(len);
     let first = if request.from == End::Front { 0 } else { len - count };
+    if cx.limits_pop(count)
+        && let Some(list) = cx.get::<List>(&source)?
+    {
+        cx.check_popped(list.range(first, count).map(text_len))?;
+    }
     let list = cx.get_mut::<List>(&source)?.expect("the source exists");
     let mut elements: Vec<Vec<u8>> = list.range(first, count).map(Element::to_vec).collect();
     let chunks = list.remove(first, count);

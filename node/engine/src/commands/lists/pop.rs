@@ -8,6 +8,7 @@ use crate::commands::elements;
 use crate::commands::popping::{self, MultiPopArgs};
 use crate::context::WriteCx;
 use crate::error::{CommandError, Result};
+use crate::growth::{MemoryGrowth, text_len};
 use crate::keyspace::Key;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, token};
 use crate::types::{End, List, ListLimits};
@@ -22,7 +23,8 @@ pub(super) const LPOP: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
     .complexity("O(N) where N is the number of elements removed")
-    .flags(Flags::FAST),
+    .flags(Flags::FAST)
+    .growth(MemoryGrowth::PopsCount),
     run: Run::Write(lpop),
 };
 
@@ -36,7 +38,8 @@ pub(super) const RPOP: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
     .complexity("O(N) where N is the number of elements removed")
-    .flags(Flags::FAST),
+    .flags(Flags::FAST)
+    .growth(MemoryGrowth::PopsCount),
     run: Run::Write(rpop),
 };
 
@@ -50,7 +53,8 @@ pub(super) const LMPOP: Command = Command {
             integer("count").after("COUNT").optional(),
         ])
         .complexity("O(N+M) where N is the number of keys and M the number of elements removed")
-        .flags(Flags::MOVABLE_KEYS),
+        .flags(Flags::MOVABLE_KEYS)
+        .growth(MemoryGrowth::Unknown),
     run: Run::Write(lmpop),
 };
 
@@ -128,6 +132,14 @@ pub(super) fn pop_elements(
     write_header: impl FnOnce(&mut Writer<'_>, usize),
 ) -> Result<bool> {
     let limits = ListLimits::new(cx.settings());
+    if cx.limits_pop(count)
+        && let Some(list) = cx.get::<List>(key)?
+    {
+        match end {
+            End::Front => cx.check_popped(list.iter().take(count).map(text_len))?,
+            End::Back => cx.check_popped(list.iter_backwards().take(count).map(text_len))?,
+        }
+    }
     let Some(list) = cx.get_mut::<List>(key)? else { return Ok(false) };
     write_header(reply, list.len());
     let count = count.min(list.len());

@@ -188,7 +188,10 @@ fn load(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         script
     };
     // A newly loaded script counts against the log entry's memory budget.
-    cx.charge_retained(usize::from(!cx.scripting.cache.is_pinned(&sha)), script.source.len())?;
+    if !cx.scripting.cache.is_pinned(&sha) {
+        cx.check_unchunked(cx.scripting.cache.pinned_bytes() + script.source.len())?;
+        cx.charge_retained(1, script.source.len())?;
+    }
     cx.scripting.cache.insert_pinned(script);
     reply.bulk(&sha.hex());
     Ok(())

@@ -9,6 +9,7 @@ use crate::commands::{elements, options};
 use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{MUST_BE_POSITIVE, OUT_OF_RANGE, REPLY_TOO_LARGE, Result, SYNTAX};
+use crate::growth::{MemoryGrowth, text_len};
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key};
 use crate::types::Set;
 use crate::version::BASELINE;
@@ -23,7 +24,8 @@ pub(super) const SPOP: Command = Command {
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
         .complexity("O(N) where N is the number of members removed")
-        .flags(Flags::FAST),
+        .flags(Flags::FAST)
+        .growth(MemoryGrowth::PopsCount),
     run: Run::Write(spop),
 };
 
@@ -51,6 +53,13 @@ fn spop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     cx.expire_elements::<Set>(&key, core::iter::empty(), usize::MAX);
     // The set borrows the context, so use a copy of the generator and write it back afterwards.
     let mut rng = cx.rng().clone();
+    if cx.limits_pop(requested)
+        && let Some(set) = cx.get::<Set>(&key)?
+    {
+        // The members are not chosen yet, so a sample of the same size stands in for them.
+        let (mut sampler, len) = (rng.clone(), set.len());
+        cx.check_popped((0..requested.min(len)).map(|_| text_len(set.member(sampler.below(len)))))?;
+    }
     let limits = super::limits(cx);
     let can_reencode = cx.supports(BASELINE);
     let set = cx.get_mut::<Set>(&key)?;

@@ -8,6 +8,7 @@ use crate::command::{Args, Command, Run};
 use crate::commands::popping::{self, MultiPopArgs};
 use crate::context::WriteCx;
 use crate::error::Result;
+use crate::growth::MemoryGrowth;
 use crate::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, one_of, token};
 
 const FLAGS: Flags = Flags::BLOCKING.or(Flags::FAST);
@@ -58,7 +59,8 @@ pub(super) const BZMPOP: Command = Command {
         integer("count").after("COUNT").optional(),
     ])
     .complexity("O(K) + O(M log N) for K keys and M popped members")
-    .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS)),
+    .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS))
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(bzmpop),
 };
 

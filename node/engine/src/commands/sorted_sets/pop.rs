@@ -11,6 +11,7 @@ use crate::commands::popping::{self, MultiPopArgs};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
+use crate::growth::{MemoryGrowth, SORTED_SET_OVERHEAD};
 use crate::keyspace::Key;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, token};
 use crate::types::SortedSet;
@@ -25,7 +26,8 @@ pub(super) const ZPOPMIN: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
     .complexity("O(M log N) where M is the number of popped members")
-    .flags(Flags::FAST),
+    .flags(Flags::FAST)
+    .growth(MemoryGrowth::PopsCount),
     run: Run::Write(zpopmin),
 };
 
@@ -39,7 +41,8 @@ pub(super) const ZPOPMAX: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
     .complexity("O(M log N) where M is the number of popped members")
-    .flags(Flags::FAST),
+    .flags(Flags::FAST)
+    .growth(MemoryGrowth::PopsCount),
     run: Run::Write(zpopmax),
 };
 
@@ -58,7 +61,8 @@ pub(super) const ZMPOP: Command = Command {
         integer("count").after("COUNT").optional(),
     ])
     .complexity("O(K) + O(M log N) for K keys and M popped members")
-    .flags(Flags::MOVABLE_KEYS),
+    .flags(Flags::MOVABLE_KEYS)
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(zmpop),
 };
 
@@ -147,6 +151,14 @@ pub(super) fn pop_members(
     count: usize,
     end: End,
 ) -> Result<PoppedMembers> {
+    if cx.limits_pop(count)
+        && let Some(set) = cx.get::<SortedSet>(key)?
+    {
+        let (count, mut bytes) = (count.min(set.len()), 0);
+        let first = if end == End::Min { 0 } else { set.len() - count };
+        set.ascend(first, first + count, |member, _| bytes += member.len() + SORTED_SET_OVERHEAD);
+        cx.check_popped(core::iter::once(bytes))?;
+    }
     let mut popped = PoppedMembers::new();
     let Some(set) = cx.get_mut::<SortedSet>(key)? else { return Ok(popped) };
     let collect = |member: &[u8], score: f64| popped.push((member.to_vec(), score));

@@ -82,11 +82,20 @@ impl Options {
 fn xautoclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let options = Options::parse(&args)?;
     let (key, group_name, consumer) = (cx.key(&args, 1), args.get(2), args.get(3));
-    if cx.get::<Stream>(&key)?.and_then(|stream| stream.group(group_name)).is_none() {
-        return Err(no_such_key_or_group(key.bytes, group_name));
+    let found = cx.get::<Stream>(&key)?.and_then(|it| Some((it, it.group(group_name)?)));
+    let (stream, group) = found.ok_or_else(|| no_such_key_or_group(key.bytes, group_name))?;
+    let now_ms = cx.stamp_ms() as i64;
+    if !options.just_id {
+        let attempts = (options.count * ATTEMPTS_FACTOR) as usize;
+        let idle = group.pending().range(options.start..).take(attempts).filter(|(_, pending)| {
+            now_ms.saturating_sub(pending.delivered_at_ms) >= options.min_idle_ms
+        });
+        // The first entry is not counted, so that a consumer can drain a full shard.
+        let entries =
+            idle.take(options.count as usize).skip(1).filter_map(|(id, _)| stream.get(*id));
+        cx.check_transient(entries.map(|entry| super::codec::entry_reply_bytes(&entry)))?;
     }
     touch_consumer(cx, &key, group_name, consumer)?;
-    let now_ms = cx.stamp_ms() as i64;
     let stream = cx.get_mut::<Stream>(&key)?.expect("the stream exists");
     let result = claim_idle_entries(stream, group_name, consumer, options, now_ms);
     reply.array(3);

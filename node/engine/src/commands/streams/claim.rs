@@ -211,6 +211,21 @@ pub(super) fn write_claimed(reply: &mut Writer<'_>, stream: &Stream, id: StreamI
     }
 }
 
+/// Charges the entry's memory budget for a consumer, unless it exists or its group does not.
+pub(super) fn charge_consumer(
+    cx: &mut WriteCx<'_>,
+    key: &Key<'_>,
+    group: &[u8],
+    consumer: &[u8],
+) -> Result {
+    let Some(stream) = cx.get::<Stream>(key)? else { return Ok(()) };
+    if stream.group(group).is_none_or(|group| group.consumer(consumer).is_some()) {
+        return Ok(());
+    }
+    cx.check_stream_name(stream, consumer)?;
+    cx.charge_retained(1, consumer.len())
+}
+
 /// Updates a consumer's seen time, creating the consumer if necessary. The group must exist.
 pub(super) fn touch_consumer(
     cx: &mut WriteCx<'_>,
@@ -218,9 +233,7 @@ pub(super) fn touch_consumer(
     group: &[u8],
     consumer: &[u8],
 ) -> Result {
-    let existing =
-        cx.get::<Stream>(key)?.and_then(|stream| stream.group(group)?.consumer(consumer));
-    cx.charge_retained(usize::from(existing.is_none()), consumer.len())?;
+    charge_consumer(cx, key, group, consumer)?;
     let now_ms = cx.stamp_ms() as i64;
     let group = cx.get_mut::<Stream>(key)?.and_then(|stream| stream.group_mut(group));
     let group = group.expect("the group exists");

@@ -2,12 +2,14 @@
 
 use quoris_resp::Writer;
 
+use super::claim::charge_consumer;
 use super::{codec, no_such_group};
 use crate::command::{Args, Command, Run};
 use crate::commands::{help, options};
 use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
+use crate::growth::MemoryGrowth;
 use crate::keyspace::Key;
 use crate::spec::{
     Flags, Group as CommandGroup, KeyAccess, Spec, integer, key, one_of, string, token,
@@ -34,7 +36,8 @@ const CREATE: Command = Command {
             token("mkstream", "MKSTREAM").optional(),
             integer("entries-read").after("ENTRIESREAD").optional(),
         ])
-        .flags(Flags::DENYOOM),
+        .flags(Flags::DENYOOM)
+        .growth(MemoryGrowth::Unknown),
     run: Run::Write(create),
 };
 
@@ -47,7 +50,8 @@ const CREATECONSUMER: Command = Command {
         "Creates a consumer in a group.",
     )
     .sub_args(&[key("key").access(KeyAccess::INSERT), string("group"), string("consumer")])
-    .flags(Flags::DENYOOM),
+    .flags(Flags::DENYOOM)
+    .growth(MemoryGrowth::Unknown),
     run: Run::Write(create_consumer),
 };
 
@@ -196,6 +200,9 @@ fn create(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         b"$" => stream.map_or(StreamId::MIN, Stream::last_id),
         text => codec::parse_id(text, 0)?,
     };
+    if let Some(stream) = stream.filter(|stream| stream.group(name).is_none()) {
+        cx.check_stream_name(stream, name)?;
+    }
     let group = Group::new(last_id, options.effective_entries_read(stream, cx.supports(BASELINE)));
     if !cx.get_or_new::<Stream>(&key)?.add_group(name, group) {
         return Err(BUSY_GROUP);
@@ -219,6 +226,7 @@ fn lookup_group<'c>(cx: &'c mut WriteCx<'_>, key: &Key<'_>, name: &[u8]) -> Resu
 fn create_consumer(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 2);
     let now_ms = cx.stamp_ms() as i64;
+    charge_consumer(cx, &key, args.get(3), args.get(4))?;
     let is_new = lookup_group(cx, &key, args.get(3))?.add_consumer(args.get(4), now_ms);
     if is_new {
         cx.record_silent_change();

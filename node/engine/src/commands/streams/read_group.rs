@@ -179,7 +179,10 @@ impl Reader<'_> {
         for (key, from) in sources {
             let stream = cx.get::<Stream>(key)?.expect("the stream exists");
             let group = stream.group(self.group).expect("the group exists");
-            new_consumers += usize::from(group.consumer(self.consumer).is_none());
+            if group.consumer(self.consumer).is_none() {
+                cx.check_stream_name(stream, self.consumer)?;
+                new_consumers += 1;
+            }
             let is_repeated = sources.len() > 1 && !seen.insert(key.bytes);
             if is_repeated {
                 let pending = group.pending().keys().take(self.count);
@@ -188,9 +191,18 @@ impl Reader<'_> {
                 }
             }
             let reads_new_entries = matches!(from, ReadFrom::New);
+            // The first entry is not counted, so that a consumer can drain a full shard.
+            if !reads_new_entries && let Some(consumer) = group.consumer(self.consumer) {
+                let pending = consumer.pending().iter().take(self.count).skip(1);
+                for entry in pending.filter_map(|id| stream.get(*id)) {
+                    meter.add(codec::entry_reply_bytes(&entry));
+                }
+            }
             if let Some(start) = group.last_id.next().filter(|_| reads_new_entries || is_repeated) {
-                for entry in stream.range(start, StreamId::MAX).take(self.count) {
-                    if is_repeated {
+                for (index, entry) in
+                    stream.range(start, StreamId::MAX).take(self.count).enumerate()
+                {
+                    if is_repeated || index > 0 {
                         meter.add(codec::entry_reply_bytes(&entry));
                     }
                     new_pending += usize::from(reads_new_entries && !self.no_ack);

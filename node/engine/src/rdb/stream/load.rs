@@ -18,6 +18,17 @@ const BAD_GROUP: RdbError = RdbError::Corrupt("consumer group");
 pub(in crate::rdb) fn load(version: u8, input: &mut Input<'_>) -> Result<Stream, RdbError> {
     let mut stream = Stream::default();
     (0..input.count()?).try_for_each(|_| load_next_node(&mut stream, input))?;
+    load_metadata(version, &mut stream, input)?;
+    Ok(stream)
+}
+
+/// Reads what follows the nodes of a stream: its IDs, consumer groups and producers. It can be
+/// repeated after [`RdbError::Truncated`], because the groups are added last.
+pub(in crate::rdb) fn load_metadata(
+    version: u8,
+    stream: &mut Stream,
+    input: &mut Input<'_>,
+) -> Result<(), RdbError> {
     let len = input.length()?;
     let last_id = load_id(input)?;
     if len != stream.len() || stream.last_id() > last_id {
@@ -33,22 +44,25 @@ pub(in crate::rdb) fn load(version: u8, input: &mut Input<'_>) -> Result<Stream,
     let (count, form) = input.count_with_form()?;
     let mut groups = Vec::new();
     for _ in 0..count {
-        groups.push((input.string()?, load_group(version, input, &stream)?));
+        groups.push((input.string()?, load_group(version, input, stream)?));
     }
     if version == kind::STREAM_7_0 && form == LengthForm::Padded64 {
         load_active_times(input, groups.iter_mut().map(|(_, group)| group))?;
     }
+    if matches!(version, kind::STREAM_8_6 | kind::STREAM_8_8) {
+        load_producers(input, stream)?;
+    }
     if !groups.into_iter().all(|(name, group)| stream.add_group(&name, group)) {
         return Err(BAD_GROUP);
     }
-    if matches!(version, kind::STREAM_8_6 | kind::STREAM_8_8) {
-        load_producers(input, &mut stream)?;
-    }
-    Ok(stream)
+    Ok(())
 }
 
 /// Reads a node and appends it to a stream, whose last id becomes that of its last live entry.
-pub(super) fn load_next_node(stream: &mut Stream, input: &mut Input<'_>) -> Result<(), RdbError> {
+pub(in crate::rdb) fn load_next_node(
+    stream: &mut Stream,
+    input: &mut Input<'_>,
+) -> Result<(), RdbError> {
     let master = (*input.string()?).try_into().map_err(|_| BAD_NODE)?;
     let master = StreamId::from_bytes(master);
     let listpack_bytes = input.string()?;

@@ -44,7 +44,7 @@ mod save;
 mod tests;
 
 pub(super) use chunks::{StreamChunkCursor, load_chunk, save_chunk};
-pub(super) use load::load;
+pub(super) use load::{load, load_metadata, load_next_node};
 pub(super) use save::{has_active_times, save, save_metadata, save_node, type_of};
 
 /// Name of the auxiliary field that holds consumers' active times.

@@ -8,6 +8,7 @@ use core::ops::Range;
 use super::pattern::{KeyLookup, Pattern};
 use super::query::Query;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, WRONG_TYPE};
+use crate::growth::logical_bytes;
 use crate::keyspace::ValueRef;
 
 const NOT_NUMBERS: CommandError =
@@ -62,6 +63,11 @@ pub(super) fn sorted_elements(
     };
     let copy_count = if query.keeps_order() { query.limit_range(len).len() } else { len };
     if copy_count.saturating_mul(SORT_BYTES_PER_ELEMENT) > max_bytes {
+        return Err(OUT_OF_MEMORY);
+    }
+    // Measuring visits every element, which would cost more than copying a small part of them.
+    if len > 0 && copy_count >= len / 8 && 2 * (logical_bytes(value) / len) * copy_count > max_bytes
+    {
         return Err(OUT_OF_MEMORY);
     }
     if query.keeps_order() {

@@ -1,0 +1,119 @@
+//! Decodes a large value element by element while its bytes arrive.
+//!
+//! Buffering the whole encoding first would need two to three times the value's memory, so a node
+//! could save a key that it cannot load within the same limits.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use super::input::{Input, LengthForm};
+use super::load::require_unique;
+use super::{RdbError, hash, kind, list, sorted_set, stream};
+use crate::keyspace::{StringValue, Value, ValueBuilder};
+use crate::types::{Encoding, Hash, List, Set, SortedSet, Stream};
+
+/// Shorter strings are decoded in one piece.
+const STRING_BYTES_MIN: u64 = 1 << 16;
+/// Memory is reserved for at most this much of a declared length, which may be corrupt.
+const RESERVED_BYTES_MAX: u64 = 512 << 20;
+
+/// A value of which a prefix has been decoded.
+#[derive(Debug)]
+pub(crate) struct PartialValue {
+    /// The value's type byte.
+    kind: u8,
+    /// Bytes of a string, nodes of a list or stream, or elements that are still to be read.
+    remaining: u64,
+    content: Content,
+}
+
+#[derive(Debug)]
+enum Content {
+    String(Vec<u8>),
+    List(Box<List>),
+    Set(Box<Set>),
+    Hash { hash: Box<Hash>, earliest_ms: u64 },
+    SortedSet(Box<SortedSet>),
+    Stream(Box<Stream>),
+}
+
+impl PartialValue {
+    /// Reads the header of a value. Returns `None` if the value is small or its encoding cannot be
+    /// resumed; the input is then in an unspecified position.
+    pub(crate) fn begin(kind: u8, input: &mut Input<'_>, builder: &ValueBuilder) -> Option<Self> {
+        let earliest_ms =
+            if kind == kind::HASH_TTL { u64::from_le_bytes(input.array().ok()?) } else { 1 };
+        let (remaining, form) = input.length_with_form().ok()?;
+        if remaining < 2 || form != LengthForm::Plain {
+            return None;
+        }
+        let content = match kind {
+            kind::STRING if remaining >= STRING_BYTES_MIN => {
+                let mut bytes = Vec::new();
+                bytes.try_reserve_exact(remaining.min(RESERVED_BYTES_MAX) as usize).ok()?;
+                Content::String(bytes)
+            }
+            kind::LIST => Content::List(Box::new(builder.new_list(Encoding::Quicklist))),
+            kind::SET => Content::Set(Box::new(builder.new_set(Encoding::Hashtable))),
+            kind::HASH | kind::HASH_TTL => {
+                Content::Hash { hash: Box::new(builder.new_hash(Encoding::Hashtable)), earliest_ms }
+            }
+            kind::SORTED_SET => Content::SortedSet(Box::default()),
+            kind::STREAM_7_0 | kind::STREAM | kind::STREAM_8_6 | kind::STREAM_8_8 => {
+                Content::Stream(Box::default())
+            }
+            _ => return None,
+        };
+        Some(PartialValue { kind, remaining, content })
+    }
+
+    /// Reads the next element, and returns whether the value is complete.
+    ///
+    /// # Errors
+    /// After [`RdbError::Truncated`] nothing has changed, and the call can be repeated with more
+    /// input. Other errors mean that the value is malformed.
+    pub(crate) fn read_next(
+        &mut self,
+        input: &mut Input<'_>,
+        builder: &ValueBuilder,
+    ) -> Result<bool, RdbError> {
+        let mut count = 1;
+        match &mut self.content {
+            Content::String(bytes) => {
+                count = self.remaining.min(input.len().max(1) as u64);
+                bytes.extend_from_slice(input.take(count as usize)?);
+            }
+            Content::List(list) => list::load_node(list, input)?,
+            Content::Set(set) => {
+                require_unique(builder.set_insert(set, input.rdb_string()?.element()))?;
+            }
+            Content::Hash { hash, earliest_ms } => {
+                hash::load_fields(self.kind, *earliest_ms, 1, hash, input)?;
+            }
+            Content::SortedSet(set) => sorted_set::load_members(self.kind, 1, set, input, builder)?,
+            Content::Stream(stream) if self.remaining == 0 => {
+                stream::load_metadata(self.kind, stream, input)?;
+                return Ok(true);
+            }
+            Content::Stream(stream) => stream::load_next_node(stream, input)?,
+        }
+        self.remaining -= count;
+        Ok(self.remaining == 0 && !matches!(self.content, Content::Stream(_)))
+    }
+
+    /// Returns the complete value.
+    ///
+    /// # Errors
+    /// [`RdbError::Empty`] for a list whose nodes were all empty.
+    pub(crate) fn finish(self) -> Result<Value, RdbError> {
+        Ok(match self.content {
+            Content::String(bytes) => Value::String(StringValue::Bytes(bytes)),
+            Content::List(list) if list.is_empty() => return Err(RdbError::Empty),
+            Content::List(list) => Value::List(list),
+            Content::Set(set) => Value::Set(set),
+            Content::Hash { hash, .. } => Value::Hash(hash),
+            Content::SortedSet(set) => Value::SortedSet(set),
+            Content::Stream(stream) => Value::Stream(stream),
+        })
+    }
+}
