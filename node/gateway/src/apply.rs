@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use crate::batch::{Batch, Item, ItemKind};
 use crate::blocking::{Waiter, is_null_reply, may_block};
+use crate::client_limits::LARGE_OUTPUT_BYTES;
 use crate::command_timer::CommandTimer;
 use crate::dispatch::{OUTPUT_PAUSE_BYTES, apply_reply_mode};
 use crate::gateway::Gateway;
@@ -78,10 +79,11 @@ pub(crate) fn apply_batch(
                 gateway.check_output(&range.session, &mut output);
             }
         }
-        if output.len() > OUTPUT_PAUSE_BYTES {
-            gateway.shard.note_allocation(output.len());
-        }
+        let (capacity, is_large) = (output.capacity(), output.len() > LARGE_OUTPUT_BYTES);
         gateway.restore_output(&range.session, output);
+        if is_large {
+            gateway.count_output(&range.session, capacity);
+        }
         start = end;
         if gateway.tracking.is_on() {
             writers.push((applier.effect_count(), range.session.id));

@@ -20,8 +20,11 @@ const CLIENT_MEMORY_LIMIT_MIN: u64 = 128 << 10;
 /// The limit on all clients together, in bytes, while the process has no free memory (headroom).
 const LOW_MEMORY_CLIENT_BYTES_MAX: usize = 16 << 20;
 
-/// Bytes of messages that a subscriber may have pending while the process has no headroom.
-const LOW_MEMORY_MESSAGE_BYTES_MAX: usize = 16 << 10;
+/// A smaller output buffer is counted only when its connection's task runs.
+pub(crate) const LARGE_OUTPUT_BYTES: usize = 16 << 10;
+
+/// Writes never wait while at most this many bytes of requests are in flight.
+const BACKLOG_BYTES_MIN: u64 = 4 << 20;
 
 impl Gateway {
     /// Records the client's current memory usage and evicts the largest clients if the total
@@ -72,6 +75,7 @@ impl Gateway {
         }
         self.stats.evicted_clients.set(self.stats.evicted_clients.get() + 1);
         client.kill();
+        client.discard_output();
         self.sessions.set_memory_usage(client, 0);
     }
 
@@ -95,17 +99,34 @@ impl Gateway {
         }
     }
 
-    /// Admits a message of `bytes` to a subscriber's output, or closes the subscriber and returns
-    /// `false`. One `PUBLISH` is copied to every subscriber before any output is sent.
-    pub(crate) fn admit_message(&self, subscriber: &Session, bytes: usize) -> bool {
-        self.shard.note_allocation(bytes);
-        let pending = subscriber.output_bytes() + bytes;
-        let fits =
-            pending <= LOW_MEMORY_MESSAGE_BYTES_MAX || pending as u64 <= self.shard.headroom();
-        if !fits {
-            self.evict_client(subscriber, pending);
+    /// Counts an output buffer of `capacity` bytes that was appended to outside the client's own
+    /// task. One command can copy its data to thousands of subscribers, monitors, blocked clients
+    /// or replicas before any of it is sent.
+    #[inline]
+    pub(crate) fn count_output(&self, session: &Session, capacity: usize) {
+        if capacity > LARGE_OUTPUT_BYTES && capacity > session.memory_bytes.get() {
+            self.count_output_growth(session, capacity);
         }
-        fits
+    }
+
+    #[cold]
+    fn count_output_growth(&self, session: &Session, capacity: usize) {
+        if session.close_state() == CloseState::Now {
+            return session.discard_output();
+        }
+        self.shard.note_allocation(capacity - session.memory_bytes.get());
+        self.sessions.set_memory_usage(session, capacity);
+        if self.shard.headroom() == 0 {
+            self.evict_clients();
+        }
+    }
+
+    /// Whether new writes must wait, because those in flight take a large part of the free memory.
+    /// A request is copied several times between its proposal and its application.
+    #[inline]
+    pub(crate) fn has_write_backlog(&self) -> bool {
+        let bytes = self.pending_batches.borrow().request_bytes() as u64;
+        bytes > BACKLOG_BYTES_MIN && bytes > self.shard.headroom() / 16
     }
 
     /// Admits a command that keeps its arguments for as long as the client is connected, such as

@@ -17,6 +17,7 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use crate::batch::LARGE_BATCH_BYTES;
+use crate::client_limits::LARGE_OUTPUT_BYTES;
 use crate::gateway::Gateway;
 use crate::group_commit::{BatchLoad, Decision, GroupCommit};
 use crate::session::{CloseState, Session};
@@ -164,6 +165,9 @@ fn send_output(gateway: &Gateway) {
         gateway.stats.socket_writes.set(gateway.stats.socket_writes.get() + 1);
         match session.send(&gateway.stats.bytes_out) {
             Poll::Ready(Ok(buffer)) => {
+                if buffer.capacity() > LARGE_OUTPUT_BYTES {
+                    gateway.update_client_memory(&session);
+                }
                 gateway.recycle_buffer(buffer);
                 session.wake_if_stalled();
                 if session.close_state() == CloseState::AfterReply {

@@ -293,6 +293,7 @@ impl Gateway {
     /// Appends a reply or push message to a client's output and schedules it to be sent.
     pub fn reply(&self, session: &Rc<Session>, write: impl FnOnce(&mut Writer<'_>)) {
         session.append(write);
+        self.count_output(session, session.output_capacity());
         self.flusher.mark_dirty(session);
     }
 

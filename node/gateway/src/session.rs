@@ -320,7 +320,8 @@ impl Session {
             BlockState::Blocked(waiter) => waiter.memory_usage(),
             _ => 0,
         };
-        let buffers = self.input_capacity() + self.output_capacity();
+        let stream = self.replica_link.borrow().as_ref().map_or(0, |link| link.buffer_capacity());
+        let buffers = self.input_capacity() + self.output_capacity() + stream;
         size_of::<Self>() + buffers + queued + names + blocked
     }
 
@@ -370,6 +371,16 @@ impl Session {
     #[inline]
     pub(crate) fn take_output(&self) -> Vec<u8> {
         std::mem::take(&mut self.output.borrow_mut().bytes)
+    }
+
+    /// Frees the output of a connection that is being closed, without waiting for its task.
+    pub(crate) fn discard_output(&self) {
+        if let Ok(mut output) = self.output.try_borrow_mut() {
+            *output = Output::default();
+        }
+        if let Ok(Some(link)) = self.replica_link.try_borrow_mut().as_deref_mut() {
+            link.discard_buffer();
+        }
     }
 
     /// Restores the output buffer. Output appended in the meantime is placed after `bytes`.

@@ -313,41 +313,100 @@ fn acl_users_and_functions_cannot_exhaust_memory() {
     }
 }
 
-/// Each client stays within its own limits; only their sum exceeds the memory of the process.
+fn encode(args: &[&str]) -> Vec<u8> {
+    let mut request = Vec::new();
+    encode_command(&mut request, args.iter().map(|arg| arg.as_bytes()));
+    request
+}
+
+/// Connects 300 clients that send `request(index)` and read nothing. Once `is_ready` holds, another
+/// client sends `trigger`. Each client stays within its own limits, but their sum exceeds the
+/// memory of the process, so some must be evicted or get an error.
+fn survives_many_clients(
+    request: impl Fn(usize) -> Vec<u8>,
+    is_ready: impl Fn(&Node) -> bool,
+    trigger: &[&str],
+) {
+    let node = start_with_memory_limit(400, &["--appendfsync", "no"]);
+    query_text(node.address(), "SETRANGE large 10000000 x");
+    let connect = || RespConnection::connect(node.address()).expect("the node is running");
+    let mut clients: Vec<_> = (0..300).map(|_| connect()).collect();
+    // Sending fails if the client has been evicted.
+    clients.iter_mut().enumerate().for_each(|(index, client)| drop(client.send(&request(index))));
+    wait::until("the requests have run", || is_ready(&node).then_some(()));
+    drop(connect().call(trigger));
+    wait::until("clients are evicted or rejected", || {
+        let count = |field| info::<u64>(node.address(), field).expect("the node is running");
+        (count("evicted_clients") + count("total_error_replies") > 0).then_some(())
+    });
+    drop(clients);
+    wait::until("writes are accepted", || {
+        (query_text(node.address(), "SET k v") == "OK").then_some(())
+    });
+}
+
 #[test]
-fn many_clients_cannot_exhaust_memory() {
-    let large_argument = "n".repeat(1_500_000);
-    let encode = |args: &[&str]| {
-        let mut request = Vec::new();
-        encode_command(&mut request, args.iter().map(|arg| arg.as_bytes()));
-        request
-    };
-    for (case, request) in [
-        ("incomplete request", encode(&["ECHO", &large_argument])[..large_argument.len()].to_vec()),
-        ("name", encode(&["CLIENT", "SETNAME", &large_argument])),
-        ("blocked", encode(&["BLPOP", &large_argument, "0"])),
-        ("transaction", [encode(&["MULTI"]), encode(&["GET", &large_argument])].concat()),
-        ("unread replies", encode(&["GET", "large"])),
-        ("subscriber", encode(&["SUBSCRIBE", "channel"])),
+fn requests_of_many_clients_cannot_exhaust_the_process() {
+    let name = "n".repeat(1_500_000);
+    let requests: [&dyn Fn(usize) -> Vec<u8>; 6] = [
+        &|_| encode(&["ECHO", &name])[..name.len()].to_vec(),
+        &|_| encode(&["CLIENT", "SETNAME", &name]),
+        &|index| encode(&["BLPOP", &format!("{index}{name}"), "0"]),
+        &|index| {
+            let keys: Vec<String> = (0..5000).map(|key| format!("{index}.{key}")).collect();
+            let keys = keys.iter().map(String::as_str);
+            encode(&["BLPOP"].into_iter().chain(keys).chain(["0"]).collect::<Vec<_>>())
+        },
+        &|_| [encode(&["MULTI"]), encode(&["GET", &name])].concat(),
+        &|_| encode(&["GET", "large"]),
+    ];
+    for request in requests {
+        survives_many_clients(request, |_| true, &["CLIENT", "LIST"]);
+    }
+}
+
+#[test]
+fn one_command_with_many_recipients_cannot_exhaust_the_process() {
+    let value = "v".repeat(3_000_000);
+    for (request, marker, trigger) in [
+        ("SUBSCRIBE c", "cmd=subscribe", &["PUBLISH", "c", &value][..]),
+        ("XREAD BLOCK 0 STREAMS s $", "flags=b", &["XADD", "s", "*", "f", &value]),
+        ("HELLO 3\r\nCLIENT TRACKING on BCAST", "cmd=client|tracking", &["SET", &value, "1"]),
+        ("MONITOR", "cmd=monitor", &["SET", "k", &value]),
+        ("PSYNC ? -1", "cmd=psync", &["SET", "k", &value]),
     ] {
-        let node = start_with_memory_limit(400, &["--appendfsync", "no"]);
-        query_text(node.address(), "SETRANGE large 10000000 x");
-        let connect = || RespConnection::connect(node.address()).expect(case);
-        let mut clients: Vec<_> = (0..300).map(|_| connect()).collect();
-        // An evicted client's connection is closed.
-        clients.iter_mut().for_each(|client| drop(client.send(&request)));
-        if case == "subscriber" {
-            clients.iter_mut().for_each(|client| drop(client.reply().unwrap()));
-            connect().call(&["PUBLISH", "channel", &large_argument]).expect(case);
+        let is_ready =
+            |node: &Node| query_text(node.address(), "CLIENT LIST").matches(marker).count() >= 200;
+        survives_many_clients(|_| format!("{request}\r\n").into_bytes(), is_ready, trigger);
+    }
+}
+
+/// A snapshot encodes some state in one piece, which must stay small compared with the process.
+#[test]
+fn snapshot_of_large_metadata_fits_the_process() {
+    for template in [
+        "XCLAIM x g # 0 1-1 FORCE",
+        "XREADGROUP GROUP g # STREAMS x >",
+        "XGROUP CREATECONSUMER x g #",
+        "XGROUP CREATE x # 0",
+        "SCRIPT LOAD --#",
+        "HSET h # #",
+    ] {
+        let mut node = start_with_memory_limit(400, &["--appendfsync", "no"]);
+        pipeline(&node, ["XADD x 1-1 a b", "XGROUP CREATE x g 0"].map(str::to_owned));
+        let mut conn = RespConnection::connect(node.address()).unwrap();
+        let (count, bytes) =
+            if template.starts_with("HSET") { (14, 5 << 20) } else { (200, 1 << 20) };
+        for number in 0..count {
+            let name = format!("{number}{}", "n".repeat(bytes));
+            let args: Vec<_> = template.split(' ').map(|arg| arg.replace('#', &name)).collect();
+            let args: Vec<&str> = args.iter().map(String::as_str).collect();
+            if !conn.call(&args).is_ok_and(|reply| reply.as_error().is_none()) {
+                break;
+            }
         }
-        wait::until(&format!("clients are evicted or rejected: {case}"), || {
-            let count = |field| info::<u64>(node.address(), field).expect(case);
-            (count("evicted_clients") + count("total_error_replies") > 0).then_some(())
-        });
-        drop(clients);
-        wait::until("writes are accepted", || {
-            (query_text(node.address(), "SET k v") == "OK").then_some(())
-        });
+        assert_eq!(query_text(node.address(), "SAVE"), "OK", "{template}");
+        restart_and_check_key_count(&mut node);
     }
 }
 

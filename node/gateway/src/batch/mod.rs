@@ -143,6 +143,11 @@ impl Batch {
         self.payload.len() + self.pipelined_reads.len() > BATCH_BYTES_MAX
     }
 
+    /// The size of a proposed batch's writes and pipelined reads.
+    fn request_bytes(&self) -> usize {
+        self.proposed.len() + self.pipelined_reads.len()
+    }
+
     pub(crate) fn payload_bytes(&self) -> usize {
         self.payload.len()
     }

@@ -14,6 +14,8 @@ use super::{Batch, ItemKind};
 #[derive(Default)]
 pub(crate) struct PendingBatches {
     batches: VecDeque<(u64, Batch)>,
+    /// The sum of [`Batch::request_bytes`] over `batches`.
+    request_bytes: usize,
     last_tag: u64,
     /// Tags of timed-out batches. Their clients have been answered, but they may still be applied.
     in_doubt: BTreeSet<u64>,
@@ -25,17 +27,26 @@ impl PendingBatches {
     /// Registers a proposed batch and returns its tag.
     pub(crate) fn push(&mut self, batch: Batch) -> u64 {
         self.last_tag += 1;
+        self.request_bytes += batch.request_bytes();
         self.batches.push_back((self.last_tag, batch));
         self.last_tag
     }
 
     /// Removes and returns the batch with this tag.
     pub(crate) fn take(&mut self, tag: u64) -> Option<Batch> {
-        if self.batches.front().is_some_and(|(front, _)| *front == tag) {
-            return self.batches.pop_front().map(|(_, batch)| batch);
-        }
-        let index = self.batches.binary_search_by_key(&tag, |(tag, _)| *tag).ok()?;
-        self.batches.remove(index).map(|(_, batch)| batch)
+        let (_, batch) = if self.batches.front().is_some_and(|(front, _)| *front == tag) {
+            self.batches.pop_front()?
+        } else {
+            let index = self.batches.binary_search_by_key(&tag, |(tag, _)| *tag).ok()?;
+            self.batches.remove(index)?
+        };
+        self.request_bytes -= batch.request_bytes();
+        Some(batch)
+    }
+
+    /// Returns the total size of the requests in flight.
+    pub(crate) fn request_bytes(&self) -> usize {
+        self.request_bytes
     }
 
     /// Returns the batches in flight, in proposal order.

@@ -222,6 +222,7 @@ impl Gateway {
         waiter.sequence = sequence;
         waiter.is_follower_servable = session.readonly.get() && waiter.is_read_command;
         self.blocked_clients.add(session, &waiter);
+        self.shard.note_allocation(waiter.memory_usage());
         *session.block_state.borrow_mut() = BlockState::Blocked(Box::new(waiter));
         self.update_blocked_interest();
         session.park_reason.set(ParkReason::Blocked);

@@ -11,7 +11,7 @@ use crate::batch::parse_spans;
 use crate::registry::CommandEntry;
 
 /// Approximate size of a key's queue with one waiter, without the key's name.
-const QUEUE_ENTRY_BYTES: usize = 256;
+const QUEUE_ENTRY_BYTES: usize = 512;
 
 /// Why a client is unblocked without being served, which determines its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,7 +84,8 @@ pub(crate) struct Waiter {
 impl Waiter {
     /// Approximate bytes held for the blocked command, including its entries in the key queues.
     pub(crate) fn memory_usage(&self) -> usize {
-        2 * self.bytes.len() + self.original.len() + self.key_indexes.len() * QUEUE_ENTRY_BYTES
+        let command_bytes = self.bytes.capacity() + self.original.capacity();
+        command_bytes + self.bytes.len() + self.key_indexes.len() * QUEUE_ENTRY_BYTES
     }
 
     /// Creates the waiter for a command that just found nothing. Its timeout starts at `now`.

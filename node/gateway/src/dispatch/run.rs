@@ -170,11 +170,10 @@ impl<'a> Runner<'a> {
             // Run the script after the batch: it can yield there, but not inside an entry.
             return StepResult::ParkAndRetry(ParkReason::Batch);
         }
-        if (writes || self.has_joined_batch) && self.gateway.open_batch.borrow().is_full() {
-            if self.has_joined_batch {
-                return StepResult::ParkAndRetry(ParkReason::Batch);
-            }
-            flush::propose_batch(self.gateway);
+        if (writes || self.has_joined_batch)
+            && let Some(reason) = self.prepare_to_join_batch()
+        {
+            return StepResult::ParkAndRetry(reason);
         }
         let request_bytes = parsed.end - parsed.start;
         if writes && (entry.needs_budget || request_bytes > LARGE_REQUEST_BYTES) {
@@ -245,6 +244,20 @@ impl<'a> Runner<'a> {
         let has_keys = || !matches!(common_slot(entry, args, None, true), Ok(None));
         self.gateway.shard.group().leader().is_some()
             && (self.session.readonly.get() || !has_keys())
+    }
+
+    /// Proposes the open batch if it is full. Returns why the connection must wait before its next
+    /// command can join, if it must.
+    #[inline]
+    pub(super) fn prepare_to_join_batch(&self) -> Option<ParkReason> {
+        let is_full = self.gateway.open_batch.borrow().is_full();
+        if self.has_joined_batch {
+            return is_full.then_some(ParkReason::Batch);
+        }
+        if is_full {
+            flush::propose_batch(self.gateway);
+        }
+        self.gateway.has_write_backlog().then_some(ParkReason::InFlight)
     }
 
     /// Discards the cached [`LeaderState`] after a command that may have changed it.

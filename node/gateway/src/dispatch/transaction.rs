@@ -258,11 +258,10 @@ impl Runner<'_> {
         if is_paused {
             return StepResult::ParkAndRetry(ParkReason::Paused);
         }
-        if (writes || self.has_joined_batch) && self.gateway.open_batch.borrow().is_full() {
-            if self.has_joined_batch {
-                return StepResult::ParkAndRetry(ParkReason::Batch);
-            }
-            flush::propose_batch(self.gateway);
+        if (writes || self.has_joined_batch)
+            && let Some(reason) = self.prepare_to_join_batch()
+        {
+            return StepResult::ParkAndRetry(reason);
         }
         let now_ms = self.gateway.shard.now_ms();
         let mut ends_batch = false;
@@ -298,19 +297,7 @@ impl Runner<'_> {
             self.gateway.monitor_exec(self.session, entry, *args);
             return StepResult::Next;
         }
-        self.set_script_caller();
-        let mut open_batch = self.gateway.open_batch.borrow_mut();
-        let first_item = open_batch.items.len();
-        let recheck = |request: &Request<'_>| self.recheck_permissions(request);
-        open_batch.push_transaction(
-            self.session,
-            &transaction,
-            (entry.command_index, &args[0]),
-            recheck,
-        );
-        drop(open_batch);
-        self.has_joined_batch = true;
-        self.gateway.enqueue_wakeups(first_item);
+        self.join_batch(&transaction, entry, args);
         if ends_batch {
             // Stamp the entry with the time of the check, so that no watched key expires in
             // between.
@@ -322,6 +309,23 @@ impl Runner<'_> {
         } else {
             StepResult::Next
         }
+    }
+
+    /// Adds a transaction to the open batch. `entry` and `args` are those of its `EXEC`.
+    fn join_batch(&mut self, transaction: &Transaction, entry: &CommandEntry, args: &Args<'_>) {
+        self.set_script_caller();
+        let mut open_batch = self.gateway.open_batch.borrow_mut();
+        let first_item = open_batch.items.len();
+        let recheck = |request: &Request<'_>| self.recheck_permissions(request);
+        open_batch.push_transaction(
+            self.session,
+            transaction,
+            (entry.command_index, &args[0]),
+            recheck,
+        );
+        drop(open_batch);
+        self.has_joined_batch = true;
+        self.gateway.enqueue_wakeups(first_item);
     }
 
     /// Checks whether any watched key has changed.

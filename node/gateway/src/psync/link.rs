@@ -54,6 +54,18 @@ impl ReplicaLink {
         buffered.len()
     }
 
+    /// Bytes allocated for the stream that is buffered during a full resync.
+    pub(crate) fn buffer_capacity(&self) -> usize {
+        if let ReplicaState::FullSync { buffered } = &self.state { buffered.capacity() } else { 0 }
+    }
+
+    /// Frees that buffer. The connection must be closed afterwards.
+    pub(crate) fn discard_buffer(&mut self) {
+        if let ReplicaState::FullSync { buffered } = &mut self.state {
+            *buffered = Vec::new();
+        }
+    }
+
     /// Applies `REPLCONF` options. Others, such as capabilities, are ignored.
     pub(super) fn configure(&mut self, args: &Args<'_>) {
         for index in (1..args.len() - 1).step_by(2) {

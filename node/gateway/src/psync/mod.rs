@@ -92,7 +92,11 @@ impl Gateway {
                 .map(|link| link.buffer_if_syncing(stream_bytes));
             match buffered_bytes {
                 Some(0) => self.reply(session, |reply| reply.raw(stream_bytes)),
-                Some(bytes) => enforce_output_limit(self, session, bytes + session.output_bytes()),
+                Some(bytes) => {
+                    enforce_output_limit(self, session, bytes + session.output_bytes());
+                    // The buffer's capacity is at most twice its length.
+                    self.count_output(session, 2 * bytes + session.output_capacity());
+                }
                 None => {}
             }
         }

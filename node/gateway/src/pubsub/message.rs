@@ -57,13 +57,13 @@ impl<'a> Message<'a> {
             Some(publisher) if publisher.id == session.id => {
                 publisher.messages.extend_from_slice(encoded)
             }
-            _ if !gateway.admit_message(session, encoded.len()) => return false,
             _ => {
                 if !session.try_append_raw(encoded) {
                     let mut output = gateway.take_buffer();
                     output.extend_from_slice(encoded);
                     session.put_output(output);
                 }
+                gateway.count_output(session, session.output_capacity());
                 gateway.flusher.mark_dirty(session);
             }
         }

@@ -43,14 +43,14 @@ pub(super) const LIST: NodeCommand = NodeCommand::new(
 const INVALID_ID: CommandError = CommandError::fixed("ERR Invalid client ID");
 
 fn info(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    write_client_lines(cx, std::iter::once(Rc::clone(cx.session)), reply);
+    write_client_lines(cx, std::iter::once(Rc::clone(cx.session)), reply)?;
     Ok(Outcome::Done)
 }
 
 fn list(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let sessions = &cx.gateway.sessions;
     match args.try_get(2).map(<[u8]>::to_ascii_lowercase).as_deref() {
-        None => write_client_lines(cx, sessions.list().into_iter(), reply),
+        None => write_client_lines(cx, sessions.list().into_iter(), reply)?,
         Some(b"type") if args.len() == 4 => {
             let client_type = ClientType::parse(&args[3])?;
             let all = sessions.list().into_iter();
@@ -58,11 +58,11 @@ fn list(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
                 cx,
                 all.filter(|session| ClientType::from_session(session) == client_type),
                 reply,
-            );
+            )?;
         }
         Some(b"id") if args.len() > 3 => {
             let ids: Result<Vec<u64>> = args.from(3).map(parse_id).collect();
-            write_client_lines(cx, ids?.into_iter().filter_map(|id| sessions.get(id)), reply);
+            write_client_lines(cx, ids?.into_iter().filter_map(|id| sessions.get(id)), reply)?;
         }
         Some(_) => return Err(error::SYNTAX),
     }
@@ -77,12 +77,17 @@ fn write_client_lines(
     cx: &NodeCx<'_>,
     sessions: impl Iterator<Item = Rc<Session>>,
     reply: &mut Writer<'_>,
-) {
+) -> Result {
     let context =
         LineContext { instruments: &cx.gateway.instruments, now_ms: cx.gateway.clock.unix_ms() };
     let mut text = String::new();
-    sessions.for_each(|session| {
-        line::write_client_line(&session, &cx.gateway.registry, &context, &mut text)
-    });
+    for session in sessions {
+        line::write_client_line(&session, &cx.gateway.registry, &context, &mut text);
+        // The text has spare capacity, and is copied into the reply.
+        if text.len() > reply.remaining() / 3 {
+            return Err(error::REPLY_TOO_LARGE);
+        }
+    }
     reply.verbatim("txt", text.as_bytes());
+    Ok(())
 }
