@@ -27,7 +27,8 @@ pub async fn run(args: &Failover) -> CliResult {
     let target = Endpoint::member(args.node.address().clone(), report.identity());
     let shard = shard_of(&report, &args.node)?;
     let old_leader = shard.leader().map(|leader| leader.address.clone());
-    if shard.leader().is_some_and(|leader| leader.id == report.id) {
+    // The topology's record of the leader may be out of date.
+    if report.health.as_ref().is_ok_and(|health| health.shard.leader.as_ref() == Some(&report.id)) {
         return Err(CliError::aborted(format!(
             "{} is already the leader of its shard; specify one of its followers",
             args.node

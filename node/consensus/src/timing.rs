@@ -159,7 +159,7 @@ impl Timing {
         self.quorum_timeout() * 2
     }
 
-    /// A topology voter that has been unreachable for this long is replaced. A restart is shorter.
+    /// A voter that has been unreachable for this long is replaced. A restart is shorter.
     pub fn voter_replacement_timeout(&self) -> Duration {
         self.at_least(15_000, 3)
     }

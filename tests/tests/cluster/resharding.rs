@@ -135,6 +135,17 @@ fn migration_aborts_when_target_hits_maxmemory() {
 }
 
 #[test]
+fn migration_aborts_when_target_lacks_a_database() {
+    let nodes = ["32", "4"].map(|count| Node::start(&["--databases", count]));
+    let [from, to] = [&nodes[0], &nodes[1]].map(|node| node.address().to_string());
+    cli(&["add-shard", "--yes", "--empty", "--node", &from, &to]).success();
+    query_text(nodes[0].address(), "SET b 1");
+    assert_eq!(query_text(nodes[0].address(), "MOVE b 20"), "1");
+    let result = cli(&["reshard", "--yes", "--node", &from, "--to", &to, "--slots", "3300"]);
+    assert!(result.stderr.contains("the target has 'databases 4'"), "{result:?}");
+}
+
+#[test]
 fn migration_survives_source_and_target_failover() {
     const LARGE_KEYS: usize = 300;
     let (source, target) = ("{bar}", "{foo}");

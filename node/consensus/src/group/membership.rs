@@ -42,9 +42,6 @@ const LAG_BYTES_MAX: u64 = 8 << 20;
 /// A member that has not responded for this many election timeouts is not ready.
 const UNRESPONSIVE_ELECTION_TIMEOUTS: u32 = 3;
 
-/// A member that has not responded for this many election timeouts is considered lost.
-const LOST_ELECTION_TIMEOUTS: u32 = 30;
-
 /// The membership that a group should converge to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DesiredMembership {
@@ -184,7 +181,7 @@ impl GroupHandle {
             |node: &RaftId| *node == self.0.me || (is_responsive(node) && is_caught_up(node));
         let is_lost = |node: &RaftId| {
             let since_last_ack = since_last_ack(node).unwrap_or_else(|| leader_since.elapsed());
-            *node != self.0.me && since_last_ack > timeout * LOST_ELECTION_TIMEOUTS
+            *node != self.0.me && since_last_ack > self.0.timing.voter_replacement_timeout()
         };
         let members = || membership.nodes().map(|(node, _)| *node);
         MembershipView {

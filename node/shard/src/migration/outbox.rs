@@ -106,7 +106,7 @@ impl Outbox {
         let records = records.clone();
         state.sent += 1;
         let number = state.acked + state.sent as u64;
-        Poll::Ready(Some(MigrationChunk { header: None, number, records, now_ms: 0 }))
+        Poll::Ready(Some(MigrationChunk { number, records, ..MigrationChunk::default() }))
     }
 }
 

@@ -149,6 +149,14 @@ pub(super) async fn receive(shard: Weak<Shard>, incoming: IncomingStream) {
                     {
                         return ctx.propose_step(Step::Cancel { reason }).await;
                     }
+                    let databases = ctx.shard.engine.borrow().settings().databases;
+                    if chunk.databases > u32::from(databases) {
+                        let reason = format!(
+                            "the source has keys in database {}, but the target has 'databases {databases}'",
+                            chunk.databases - 1
+                        );
+                        return ctx.propose_step(Step::Cancel { reason }).await;
+                    }
                     progress.propose_chunk(&ctx.shard, id, &chunk);
                 }
                 None => return,

@@ -449,7 +449,14 @@ async fn run_stream(
     let chunks = stream::poll_fn(move |cx| shared_channel.outbox.poll_chunk(stream_id, cx));
     let weak_shard = Rc::downgrade(shard);
     let chunks = chunks.map(move |mut chunk| {
-        chunk.now_ms = weak_shard.upgrade().map_or(0, |shard| shard.now_ms());
+        if let Some(shard) = weak_shard.upgrade() {
+            chunk.now_ms = shard.now_ms();
+            let engine = shard.engine.borrow();
+            let keyspace = engine.keyspace();
+            let last =
+                (0..keyspace.database_count()).rfind(|db| !keyspace.database(*db).is_empty());
+            chunk.databases = last.map_or(0, |db| u32::from(db) + 1);
+        }
         chunk
     });
     let acks = cluster.open_migration_stream(leader, (id, attempt), SendWrapper::new(chunks)).await;
