@@ -63,7 +63,7 @@ pub async fn run(args: &Backup) -> CliResult {
         (Some(BackupCommand::Verify(args)), _) => return verify(args).await,
         (None, dir) => dir.as_deref().expect("the directory is required without a subcommand"),
     };
-    let password = args.access.password.as_deref();
+    let password = args.auth.password.as_deref();
     let mut status = diagnostics::collect(&args.node, password).await?;
     create_empty_dir(dir)?;
     let mut progress = Progress::new(args.output.json);

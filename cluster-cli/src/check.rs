@@ -22,7 +22,7 @@ const WRAP_WIDTH: usize = 80;
 /// Runs `check`.
 pub async fn check(args: &InspectArgs) -> CliResult {
     let status =
-        diagnostics::collect_with_recheck(&args.node, args.access.password.as_deref()).await?;
+        diagnostics::collect_with_recheck(&args.node, args.auth.password.as_deref()).await?;
     let findings = diagnose(&status);
     if args.output.json {
         print_json(&status, &findings);
@@ -39,7 +39,7 @@ pub async fn check(args: &InspectArgs) -> CliResult {
 
 /// Runs `doctor`.
 pub async fn doctor(args: &InspectArgs) -> CliResult {
-    let password = args.access.password.as_deref();
+    let password = args.auth.password.as_deref();
     let status = diagnostics::collect_with_recheck(&args.node, password).await?;
     let mut findings = diagnose(&status);
     if accepts_changes(&status) {

@@ -73,7 +73,7 @@ impl Node {
 
 /// Connects to all nodes, leaders first. Each entry is a connection or its error.
 async fn connect_all(target: &ClusterTarget) -> CliResult<Vec<CliResult<Node>>> {
-    let password = target.access.password.as_deref();
+    let password = target.auth.password.as_deref();
     let view = fetch_report(&target.node, password).await?.view;
     let mut members: Vec<_> = view.members().collect();
     members.sort_by_key(|member| member.role != Role::Leader);
@@ -132,7 +132,7 @@ fn format_nodes(nodes: &[Address], node_count: usize) -> String {
 }
 
 async fn set(args: &ConfigSet) -> CliResult {
-    let pairs = parse_pairs(&args.words)?;
+    let pairs = parse_pairs(&args.name_value_pairs)?;
     let is_secret = |name: &str| lookup(name).is_some_and(|directive| directive.sensitive);
     let secrets = pairs.iter().filter(|(name, _)| is_secret(name)).map(|(_, value)| *value);
     mask_arguments(&secrets.collect::<Vec<_>>());

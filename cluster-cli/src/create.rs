@@ -49,7 +49,7 @@ pub enum Formed {
 }
 
 pub async fn run(args: &Create) -> CliResult {
-    let password = args.access.password.as_deref();
+    let password = args.auth.password.as_deref();
     let mut progress = Progress::new(args.output.json);
     progress.step(format!("checking {}", pluralize(args.nodes.len() as u64, "node")));
     let nodes = siblings::expand(&args.nodes, password).await?;

@@ -27,7 +27,7 @@ pub async fn run(args: &Drain) -> CliResult {
 }
 
 async fn drain(node: &Endpoint, args: &Drain) -> CliResult {
-    let password = args.access.password.as_deref();
+    let password = args.auth.password.as_deref();
     let (verb, question) = if args.undo {
         ("UNDRAIN", format!("Allow {node} to become a leader again?"))
     } else {
@@ -66,7 +66,7 @@ async fn wait_until_follower(node: &Endpoint, args: &Drain) -> CliResult {
     let deadline = Instant::now() + args.timeout;
     let mut progress = Progress::new(args.output.json);
     loop {
-        let report = fetch_report(node, args.access.password.as_deref()).await?;
+        let report = fetch_report(node, args.auth.password.as_deref()).await?;
         let health = report.health.map_err(|error| {
             CliError::unfinished(format!("cannot verify that {node} has stopped leading: {error}"))
         })?;

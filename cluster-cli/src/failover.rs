@@ -22,7 +22,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub async fn run(args: &Failover) -> CliResult {
-    let password = args.access.password.as_deref();
+    let password = args.auth.password.as_deref();
     let report = fetch_report(&args.node, password).await?;
     let target = Endpoint::member(args.node.address().clone(), report.identity());
     let shard = shard_of(&report, &args.node)?;
@@ -73,7 +73,7 @@ pub async fn run(args: &Failover) -> CliResult {
 async fn wait_until_leader(target: &Endpoint, args: &Failover) -> CliResult {
     let deadline = Instant::now() + args.timeout;
     loop {
-        let report = fetch_report(target, args.access.password.as_deref()).await?;
+        let report = fetch_report(target, args.auth.password.as_deref()).await?;
         if report.health.is_ok_and(|health| health.shard.probe.is_some()) {
             return Ok(());
         }

@@ -111,7 +111,7 @@ async fn run(command: &Command) -> CliResult {
         Command::Compare(args) => import::compare_command::run(args).await,
         Command::Repair(args) => repair::run(args).await,
         Command::Log { command } => log::run(command).await,
-        Command::Ping(args) => ping::run(&args.node, args.access.password.as_deref()).await,
+        Command::Ping(args) => ping::run(&args.node, args.auth.password.as_deref()).await,
         Command::Demo(args) => demo::run(args).await,
         Command::Completions { shell } => {
             man_pages::print_completions(*shell);

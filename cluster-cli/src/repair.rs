@@ -31,7 +31,7 @@ use crate::{
 };
 
 pub async fn run(args: &Repair) -> CliResult {
-    let password = args.access.password.as_deref();
+    let password = args.auth.password.as_deref();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let data_dir = open_data_dir(&disk, &args.dir)?;
     if args.accept_loss {

@@ -43,7 +43,7 @@ const UNPACK_ATTEMPTS: u32 = 5;
 const EVICTION_DELAY: Duration = Duration::from_millis(500);
 
 pub async fn run(args: &Restore) -> CliResult {
-    let password = args.access.password.as_deref();
+    let password = args.auth.password.as_deref();
     let mut progress = Progress::new(args.output.json);
     let plan = build_plan(args, &mut progress).await?;
     if let Some(missing) = plan.incomplete_reason.as_ref().filter(|_| !args.allow_partial) {
@@ -109,7 +109,7 @@ async fn build_plan(args: &Restore, progress: &mut Progress) -> CliResult<Restor
     }
     let mut time_ms = 0;
     if args.point.until.is_some() {
-        let password = args.access.password.as_deref();
+        let password = args.auth.password.as_deref();
         time_ms = now_ms(&mut Connection::open(&args.node, password).await?).await?;
     }
     pitr::plan(&VerifiedBackup::open(&args.from, progress)?, &args.point, time_ms, progress).await

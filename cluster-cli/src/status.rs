@@ -19,7 +19,7 @@ use crate::{
 };
 
 pub async fn run(args: &InspectArgs) -> CliResult {
-    let password = args.access.password.as_deref();
+    let password = args.auth.password.as_deref();
     let status = diagnostics::collect_with_recheck(&args.node, password).await?;
     let mut jobs = list_or_empty(&args.node, password).await;
     jobs.retain(|job| !job.has_ended());

@@ -30,7 +30,7 @@ pub struct ChangeOptions {
     #[arg(long)]
     pub detach: bool,
     #[command(flatten)]
-    pub access: AuthOptions,
+    pub auth: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -177,7 +177,7 @@ pub struct ClusterTarget {
     #[arg(short, long, value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
     #[command(flatten)]
-    pub access: AuthOptions,
+    pub auth: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -236,7 +236,7 @@ pub struct Operate {
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub every: Duration,
     #[command(flatten)]
-    pub access: AuthOptions,
+    pub auth: AuthOptions,
 }
 
 /// `drain`.
@@ -254,7 +254,7 @@ pub struct Drain {
     #[command(flatten)]
     pub confirmation: ConfirmOptions,
     #[command(flatten)]
-    pub access: AuthOptions,
+    pub auth: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -283,7 +283,7 @@ pub struct ConfigGet {
 pub struct ConfigSet {
     /// Pairs of directive name and value
     #[arg(value_name = "NAME VALUE", required = true, num_args = 2.., allow_negative_numbers = true)]
-    pub words: Vec<String>,
+    pub name_value_pairs: Vec<String>,
     /// Also rewrite the nodes' configuration files, so that the change survives a restart
     #[arg(long)]
     pub rewrite: bool,

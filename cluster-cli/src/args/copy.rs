@@ -46,7 +46,7 @@ pub struct Import {
     #[command(flatten)]
     pub selection: Selection,
     #[command(flatten)]
-    pub access: AuthOptions,
+    pub auth: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -76,7 +76,7 @@ pub struct Export {
     #[command(flatten)]
     pub selection: Selection,
     #[command(flatten)]
-    pub access: AuthOptions,
+    pub auth: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -95,7 +95,7 @@ pub struct Compare {
     #[command(flatten)]
     pub selection: Selection,
     #[command(flatten)]
-    pub access: AuthOptions,
+    pub auth: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }

@@ -14,7 +14,7 @@ pub struct InspectArgs {
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
     #[command(flatten)]
-    pub access: AuthOptions,
+    pub auth: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -32,7 +32,7 @@ pub struct Top {
     #[arg(long)]
     pub once: bool,
     #[command(flatten)]
-    pub access: AuthOptions,
+    pub auth: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -44,5 +44,5 @@ pub struct PingArgs {
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
     #[command(flatten)]
-    pub access: AuthOptions,
+    pub auth: AuthOptions,
 }

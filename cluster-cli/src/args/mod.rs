@@ -225,7 +225,7 @@ pub struct Events {
     #[arg(long)]
     pub json: bool,
     #[command(flatten)]
-    pub access: AuthOptions,
+    pub auth: AuthOptions,
 }
 
 /// Authentication options.
@@ -259,7 +259,7 @@ pub struct Create {
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
-    pub access: AuthOptions,
+    pub auth: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -276,7 +276,7 @@ pub struct Failover {
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
-    pub access: AuthOptions,
+    pub auth: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -294,7 +294,7 @@ pub struct Backup {
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
     #[command(flatten)]
-    pub access: AuthOptions,
+    pub auth: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -360,7 +360,7 @@ pub struct Restore {
     #[command(flatten)]
     pub selection: Selection,
     #[command(flatten)]
-    pub access: AuthOptions,
+    pub auth: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }
@@ -379,7 +379,7 @@ pub struct Repair {
     #[arg(long)]
     pub accept_loss: bool,
     #[command(flatten)]
-    pub access: AuthOptions,
+    pub auth: AuthOptions,
     #[command(flatten)]
     pub output: Output,
 }

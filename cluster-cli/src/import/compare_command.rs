@@ -33,7 +33,7 @@ const LISTED_KEYS_MAX: usize = 20;
 pub async fn run(args: &Compare) -> CliResult {
     let source =
         LayoutWatcher::open_served(&args.source.address, &args.source.credentials()).await?;
-    let credentials = Credentials::for_cluster(args.access.password.as_deref());
+    let credentials = Credentials::for_cluster(args.auth.password.as_deref());
     let mut cluster =
         Writer::new(&args.node, credentials.clone(), fetch_view(&args.node, &credentials).await?);
     let mut progress = Progress::new(args.output.json);

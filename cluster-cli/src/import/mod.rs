@@ -68,7 +68,7 @@ use crate::{
 pub async fn import(args: &Import) -> CliResult {
     let source =
         LayoutWatcher::open_served(&args.source.address, &args.source.credentials()).await?;
-    let password = args.access.password.as_deref();
+    let password = args.auth.password.as_deref();
     let status = diagnostics::collect(&args.node, password).await?;
     if args.confirmation.dry_run {
         print_dry_run(&source, &args.selection, &args.node);
@@ -86,7 +86,7 @@ pub async fn import(args: &Import) -> CliResult {
 pub async fn export(args: &Export) -> CliResult {
     let target_credentials =
         Credentials::for_external(args.target_user.as_deref(), args.target_password.as_deref());
-    let cluster_credentials = Credentials::for_cluster(args.access.password.as_deref());
+    let cluster_credentials = Credentials::for_cluster(args.auth.password.as_deref());
     let source = LayoutWatcher::open_served(&args.node, &cluster_credentials).await?;
     let view = fetch_view(&args.target, &target_credentials).await?;
     if args.confirmation.dry_run {

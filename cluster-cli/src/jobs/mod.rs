@@ -44,7 +44,7 @@ pub async fn run(args: &Jobs) -> CliResult {
 }
 
 async fn connect_and_list(target: &ClusterTarget) -> CliResult<(Client, Vec<MigrationJob>)> {
-    let mut client = Client::open(&target.node, target.access.password.as_deref()).await?;
+    let mut client = Client::open(&target.node, target.auth.password.as_deref()).await?;
     let jobs = list_jobs(&mut client).await?;
     Ok((client, jobs))
 }

@@ -20,7 +20,7 @@ const DEFAULT_COUNT: usize = 100;
 
 /// Prints the events, oldest first. With `--follow`, keeps polling for new ones.
 pub async fn run(args: &Events) -> CliResult {
-    let password = args.access.password.as_deref();
+    let password = args.auth.password.as_deref();
     let mut seed = Connection::open(&args.node, password).await?;
     let since_ms = match args.since {
         Some(since) => Some(since.unix_ms(now_ms(&mut seed).await?)),

@@ -161,7 +161,7 @@ fn require_not_in_other_shard(node: &NewNode, target_index: usize, view: &View) 
 
 /// Connects through `--node`, even if an earlier run of the command has removed that node.
 async fn connect(options: &ChangeOptions) -> CliResult<Client> {
-    let password = options.access.password.as_deref();
+    let password = options.auth.password.as_deref();
     let mut seed = retry_while_restarting(async || {
         Connection::open(&Endpoint::seed(options.node.address().clone()), password).await
     })

@@ -141,7 +141,7 @@ impl Controller<'_> {
     async fn reconcile(&mut self) -> CliResult<Option<IdleReason>> {
         // Nodes come and go at these addresses, so an identity holds for one step only.
         let nodes: Vec<Endpoint> = self.args.nodes.iter().cloned().map(Endpoint::seed).collect();
-        let password = self.args.access.password.as_deref();
+        let password = self.args.auth.password.as_deref();
         let (observed, view) = observe(&nodes, password).await?;
         if let Some(conflict) = cluster_conflict(&observed, &nodes) {
             return Ok(Some(IdleReason::Blocked(conflict)));
@@ -279,19 +279,19 @@ async fn execute(step: Step, seed: &Endpoint, inspected: &[Endpoint], args: &Ope
         found.expect("a step names only inspected nodes").clone()
     };
     let endpoints = |addresses: &[Address]| addresses.iter().map(endpoint).collect::<Vec<_>>();
-    let access = || AuthOptions { password: args.access.password.clone() };
+    let auth = || AuthOptions { password: args.auth.password.clone() };
     let confirmation = || ConfirmOptions { yes: true, dry_run: false };
     let options = || ChangeOptions {
         node: seed.clone(),
         confirmation: confirmation(),
         detach: false,
-        access: access(),
+        auth: auth(),
         output: Output { json: false },
     };
     let (timeout, catch_up_timeout) = (STEP_TIMEOUT, CATCH_UP_TIMEOUT);
     match step {
         Step::Form(nodes) => {
-            let (password, mut progress) = (args.access.password.as_deref(), Progress::new(false));
+            let (password, mut progress) = (args.auth.password.as_deref(), Progress::new(false));
             let result = create::form_cluster(
                 &endpoints(&nodes),
                 args.replicas,
@@ -305,7 +305,7 @@ async fn execute(step: Step, seed: &Endpoint, inspected: &[Endpoint], args: &Ope
         }
         Step::Reset(node) => {
             eprint_line(format_args!("{node} was removed from its cluster; resetting it"));
-            reset_node(&endpoint(&node), args.access.password.as_deref()).await
+            reset_node(&endpoint(&node), args.auth.password.as_deref()).await
         }
         Step::Replace(old, new) => {
             let new = endpoint(&new);

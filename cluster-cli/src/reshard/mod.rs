@@ -88,7 +88,7 @@ pub struct PlanningState {
 impl PlanningState {
     /// Connects to the cluster given by `--node` and fetches its state.
     pub async fn open(options: &ChangeOptions) -> CliResult<Self> {
-        Self::fetch(Client::open(&options.node, options.access.password.as_deref()).await?).await
+        Self::fetch(Client::open(&options.node, options.auth.password.as_deref()).await?).await
     }
 
     /// Fetches the topology and the active jobs. Fails if any slot has no owner.

@@ -51,7 +51,7 @@ const DEFAULT_SIZE: (u16, u16) = (80, 24);
 /// Runs the command.
 pub async fn run(args: &Top) -> CliResult {
     // Fail early if the seed node is unreachable.
-    let seed = fetch_report(&args.node, args.access.password.as_deref()).await?;
+    let seed = fetch_report(&args.node, args.auth.password.as_deref()).await?;
     let mut monitor = Monitor::new(args, seed.identity());
     if args.once || args.output.json || !std::io::stdout().is_terminal() {
         return monitor.print_once(args).await;
@@ -99,7 +99,7 @@ impl Monitor {
     fn new(args: &Top, seed: Identity) -> Self {
         let mut monitor = Self {
             interval: args.every,
-            password: args.access.password.as_deref().map(str::to_owned),
+            password: args.auth.password.as_deref().map(str::to_owned),
             model: Model::default(),
             tasks: JoinSet::new(),
             samplers: BTreeMap::new(),

@@ -3,19 +3,19 @@
 /// Declares an enum with one keyword per variant. Keywords are in the order in which Redis lists
 /// them in its error message.
 macro_rules! choices {
-    ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal),+ $(,)? }) => {
+    ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $keyword:literal),+ $(,)? }) => {
         $(#[$meta])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum $name { $($(#[$doc])* $variant),+ }
 
         impl $name {
             /// The accepted keywords, in variant order.
-            pub const WORDS: &'static [&'static str] = &[$($word),+];
+            pub const KEYWORDS: &'static [&'static str] = &[$($keyword),+];
             const ALL: &'static [$name] = &[$($name::$variant),+];
 
             /// Returns the keyword for this variant.
             pub fn as_str(self) -> &'static str {
-                Self::WORDS[self as usize]
+                Self::KEYWORDS[self as usize]
             }
 
             pub(super) fn from_index(index: i64) -> Self {

@@ -155,7 +155,7 @@ fn value_syntax(kind: &Kind) -> String {
         Kind::Text { .. } => "string".into(),
         Kind::List { .. } => "list".into(),
         Kind::BufferLimits => "class hard soft seconds".into(),
-        Kind::KeyspaceEvents => "letters".into(),
+        Kind::KeyspaceEvents => "event flags".into(),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use quoris_env::event_log::{Query, QueryKind, SAMPLE_PERIOD as PERIOD, Sample};
+use quoris_env::event_log::{Query, QueryKind, SAMPLE_PERIOD, Sample};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::gateway::Gateway;
@@ -14,7 +14,7 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
         return;
     }
     measure_baseline_memory(&gateway).await;
-    let mut ticker = interval(PERIOD);
+    let mut ticker = interval(SAMPLE_PERIOD);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticker.tick().await;
     let mut previous = Counters::collect(&gateway);
@@ -76,7 +76,7 @@ fn build_sample(gateway: &Gateway, before: &Counters, now: &Counters) -> Sample 
     // not known; dropping the shortest never understates a percentile.
     let committed = now.commit_latency.since(&before.commit_latency);
     let latency = now.latency.since(&before.latency).replace_shortest(&committed);
-    let rate = |before: u64, now: u64| now.saturating_sub(before) / PERIOD.as_secs();
+    let rate = |before: u64, now: u64| now.saturating_sub(before) / SAMPLE_PERIOD.as_secs();
     Sample {
         commands_per_second: rate(before.commands, now.commands),
         bytes_in_per_second: rate(before.bytes_in, now.bytes_in),

@@ -22,6 +22,10 @@ use crate::recorder::Recorder;
 use crate::redis_call::CommandBridge;
 use crate::{api, libraries, math, strings};
 
+/// Scripts can observe the prelude's line numbers and identifiers, so changing either can make
+/// replicas of different versions diverge. Both appear in Lua error messages. Identifiers and the
+/// keys of the host table are also interned strings, which affect how much a script allocates and
+/// when its garbage is collected.
 const PRELUDE: &str = include_str!("prelude.lua");
 /// The cache of compiled scripts is cleared when their total source size exceeds this.
 const COMPILED_BYTES_MAX: usize = 16 << 20;

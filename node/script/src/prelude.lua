@@ -12,11 +12,11 @@ local error, getmetatable, ipairs, loadstring, next = error, getmetatable, ipair
 local pairs, pcall, rawget, rawset, select = pairs, pcall, rawget, rawset, select
 local setmetatable, tonumber, tostring, type = setmetatable, tonumber, tostring, type
 local xpcall = xpcall
-local toll = host.toll
+local toll = host.toll -- Wraps a built-in so that it is metered by the named `CostModel`.
 local concat, insert = toll(table.concat, "joined"), toll(table.insert, "moved")
 local foreach = table.foreach
 local create, resume, wrap = coroutine.create, coroutine.resume, coroutine.wrap
-local ended, charge, where = host.ended, host.charge, host.where
+local ended, charge, where = host.ended, host.charge, host.where -- `ended`: script was aborted.
 
 -- Maps each read-only proxy to its contents. The proxy that a script holds is always empty.
 local inside = {}
@@ -25,7 +25,7 @@ local function refuse()
   error("Attempt to modify a readonly table", 2)
 end
 
-local function seal(contents)
+local function seal(contents) -- Returns a read-only proxy.
   local shown = {}
   inside[shown] = contents
   return setmetatable(shown, {__index = contents, __newindex = refuse, __metatable = false})
@@ -70,7 +70,7 @@ local globals = {}
 -- True for scripts that may write. Only those are barred from nondeterministic iteration.
 local writes = false
 
-local function unordered(t)
+local function unordered(t) -- Returns an error message if iteration order is nondeterministic.
   for key in next, t do
     local kind = type(key)
     if kind ~= "string" and kind ~= "number" and kind ~= "boolean" then
@@ -112,7 +112,7 @@ function globals.rawset(t, key, value)
 end
 
 local strings = getmetatable("")
-local shown_strings
+local shown_strings -- The read-only string metatable that scripts see.
 
 function globals.getmetatable(object)
   if type(object) == "string" then return shown_strings end
@@ -138,7 +138,7 @@ function globals.tostring(...)
   if type(meta) == "table" and rawget(meta, "__tostring") ~= nil then return tostring(value) end
   if not numbers then
     numbers = {}
-    host.numbers_objects()
+    host.numbers_objects() -- Tells the host to reset the numbering after the script.
   end
   local number = numbers[value]
   if not number then
@@ -283,7 +283,7 @@ local function advance(place, ok, from, to, ...)
 end
 
 text.gmatch = guard(function(...)
-  local ok, subject, pattern = both("gmatch", ...)
+  local ok, subject, pattern = both("gmatch", ...) -- Parses both string arguments.
   if not ok then return false, subject end
   local place, last = {1}, #subject + 1
   return true, guard(function()
@@ -380,7 +380,7 @@ globals.server = globals.redis
 
 setmetatable(globals, {__index = nonexistent})
 local sight = {__index = globals, __newindex = refuse, __metatable = false}
-local world = setmetatable({}, sight)
+local world = setmetatable({}, sight) -- The sandbox environment: a read-only proxy of `globals`.
 inside[world] = globals
 globals._G = world
 
@@ -407,7 +407,7 @@ local function flags_of(given)
   end
 end
 
-local function by_name(given)
+local function by_name(given) -- Parses the named arguments of `register_function`.
   if type(given) ~= "table" then
     return nil, "calling redis.register_function with a single argument is only applicable to Lua "
       .. "table (representing named arguments)."
@@ -449,7 +449,7 @@ local function by_name(given)
   return made
 end
 
-local function by_place(name, callback)
+local function by_place(name, callback) -- Parses the positional arguments of `register_function`.
   local made = {function_name = text_of(name), callback = callback, flags = {}}
   if not made.function_name then
     return nil, "first argument to redis.register_function must be a string"
@@ -503,7 +503,7 @@ setmetatable(loading, {__index = nonexistent})
 
 -- Entry points.
 
-local function trap(err)
+local function trap(err) -- The error handler: adds the source and line to the error.
   if fatal(err) then return err end
   if type(err) ~= "table" or inside[err] then
     err = {err = "ERR " .. globals.tostring(err)}

@@ -5,10 +5,10 @@
 
 /// Appends a RESP request with the given arguments.
 macro_rules! request {
-    ($out:expr, $($word:expr),+ $(,)?) => {{
+    ($out:expr, $($argument:expr),+ $(,)?) => {{
         let out: &mut Vec<u8> = $out;
-        $crate::requests::append_array_header(out, [$(stringify!($word)),+].len());
-        $($crate::requests::Argument::append_to(&$word, out);)+
+        $crate::requests::append_array_header(out, [$(stringify!($argument)),+].len());
+        $($crate::requests::Argument::append_to(&$argument, out);)+
     }};
 }
 pub(crate) use request;

@@ -114,7 +114,7 @@ const DIRECTIVES: &[Directive] = &[
     .node_local(),
     choice(
         "cluster-preferred-endpoint-type",
-        EndpointType::WORDS,
+        EndpointType::KEYWORDS,
         "ip",
         "How redirects and `CLUSTER SLOTS` identify a node.",
     ),

@@ -27,7 +27,7 @@ const DIRECTIVES: &[Directive] = &[
     ),
     choice(
         "maxmemory-policy",
-        MaxMemoryPolicy::WORDS,
+        MaxMemoryPolicy::KEYWORDS,
         "noeviction",
         "Eviction policy applied when `maxmemory` is reached. The shard leader selects the \
          keys, and its followers evict the same ones.",

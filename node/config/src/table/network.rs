@@ -66,14 +66,14 @@ const DIRECTIVES: &[Directive] = &[
     ),
     choice(
         "enable-debug-command",
-        Permission::WORDS,
+        Permission::KEYWORDS,
         "no",
         "Which clients may use `DEBUG`: none, all, or only local connections.",
     )
     .immutable(),
     choice(
         "enable-protected-configs",
-        Permission::WORDS,
+        Permission::KEYWORDS,
         "no",
         "Which clients may change protected directives with `CONFIG SET`: none, all, or only \
          local connections.",

@@ -15,11 +15,11 @@ pub(super) const GROUP: Group = Group {
 const I64: (i64, i64) = (0, i64::MAX);
 
 const DIRECTIVES: &[Directive] = &[
-    choice("loglevel", LogLevel::WORDS, "notice", "Log verbosity."),
+    choice("loglevel", LogLevel::KEYWORDS, "notice", "Log verbosity."),
     text("logfile", "", "File to append log messages to; empty for standard output.").immutable(),
     choice(
         "log-format",
-        LogFormat::WORDS,
+        LogFormat::KEYWORDS,
         "text",
         "Log format: human-readable text, or one JSON object per line.",
     )

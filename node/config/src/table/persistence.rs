@@ -52,7 +52,7 @@ const DIRECTIVES: &[Directive] = &[
     ),
     choice(
         "appendfsync",
-        AppendFsync::WORDS,
+        AppendFsync::KEYWORDS,
         "always",
         "When the log is synced to disk: before each write is acknowledged (`always`), once \
          per second (`everysec`), or when the operating system decides (`no`). Any value but \

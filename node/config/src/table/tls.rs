@@ -41,7 +41,7 @@ const DIRECTIVES: &[Directive] = &[
     ),
     choice(
         "tls-auth-clients",
-        TlsClientAuth::WORDS,
+        TlsClientAuth::KEYWORDS,
         "yes",
         "Whether clients must present a trusted certificate (mutual TLS). With `optional`, a \
          certificate is verified only if one is presented.",
@@ -91,7 +91,7 @@ const DIRECTIVES: &[Directive] = &[
         .ignored("key exchange always uses elliptic curves"),
     choice(
         "tls-cluster",
-        BusEncryption::WORDS,
+        BusEncryption::KEYWORDS,
         "auto",
         "Whether to use TLS on the cluster bus. `auto` follows the setting that the cluster \
          was created with, which `cluster-cli create` enables. `no` and `yes` control \

@@ -57,8 +57,8 @@ impl<S: Stream> BusStream<S> {
 
 /// Delegates a method call to the underlying stream.
 macro_rules! delegate {
-    ($wire:expr, $method:ident $(, $argument:expr)*) => {
-        match &mut $wire.get_mut().kind {
+    ($this:expr, $method:ident $(, $argument:expr)*) => {
+        match &mut $this.get_mut().kind {
             Kind::Plain(stream) => Pin::new(stream).$method($($argument),*),
             Kind::Encrypted(stream) => Pin::new(stream).$method($($argument),*),
         }

@@ -11,7 +11,7 @@ use super::key::KeyHasher;
 use super::value::{StringRef, StringValue, Value, ValueRef};
 use crate::settings::Settings;
 use crate::types::{
-    Element, Encoding, End, Hash, HashLimits, List, Set, SetLimits, SortedSet, SortedSetTuning,
+    Element, Encoding, End, Hash, HashLimits, List, Set, SetLimits, SortedSet, SortedSetLimits,
 };
 
 /// Creates and fills collections without converting their encoding.
@@ -19,8 +19,8 @@ use crate::types::{
 pub struct ValueBuilder {
     set_limits: SetLimits,
     hash_limits: HashLimits,
-    zset_listpack: SortedSetTuning,
-    zset_skiplist: SortedSetTuning,
+    zset_listpack: SortedSetLimits,
+    zset_skiplist: SortedSetLimits,
 }
 
 impl ValueBuilder {
@@ -40,8 +40,8 @@ impl ValueBuilder {
         ValueBuilder {
             set_limits: SetLimits::new(&unlimited, hasher),
             hash_limits: HashLimits::new(&unlimited, hasher),
-            zset_listpack: SortedSetTuning::new(&unlimited, hasher),
-            zset_skiplist: SortedSetTuning::new(&never_listpack, hasher),
+            zset_listpack: SortedSetLimits::new(&unlimited, hasher),
+            zset_skiplist: SortedSetLimits::new(&never_listpack, hasher),
         }
     }
 

@@ -27,14 +27,14 @@ macro_rules! bit_set {
 
             /// The names of the members, as Redis prints them.
             pub fn names(self) -> impl Iterator<Item = &'static str> {
-                const EACH: &[($name, &str)] = &[$(($name::$item, $text)),*];
-                EACH.iter().filter(move |(item, _)| self.has(*item)).map(|(_, text)| *text)
+                const NAMED_FLAGS: &[($name, &str)] = &[$(($name::$item, $text)),*];
+                NAMED_FLAGS.iter().filter(move |(item, _)| self.has(*item)).map(|(_, text)| *text)
             }
 
             /// The member with this name.
             pub fn by_name(name: &str) -> Option<$name> {
-                const EACH: &[($name, &str)] = &[$(($name::$item, $text)),*];
-                EACH.iter().find(|(_, text)| text.eq_ignore_ascii_case(name)).map(|(item, _)| *item)
+                const NAMED_FLAGS: &[($name, &str)] = &[$(($name::$item, $text)),*];
+                NAMED_FLAGS.iter().find(|(_, text)| text.eq_ignore_ascii_case(name)).map(|(item, _)| *item)
             }
         }
     };

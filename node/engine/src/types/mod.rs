@@ -23,6 +23,6 @@ pub(crate) use packed::{Encoded, packed_size, trailer_len};
 pub(crate) use removed::BYTES_PER_ALLOCATION;
 pub use removed::Removed;
 pub use set::{Members, Set, SetLimits};
-pub use sorted_set::{RemovedMembers, ScoredMember, SortedSet, Tuning as SortedSetTuning};
+pub use sorted_set::{RemovedMembers, ScoredMember, SortedSet, SortedSetLimits};
 pub use stream::Stream;
 pub(crate) use table::LookupPrefetch;

@@ -38,7 +38,7 @@ macro_rules! sample {
             pub(super) fn mean(samples: &[Sample]) -> Sample {
                 let count = (samples.len() as u64).max(1);
                 Sample {
-                    $($field: (samples.iter().map(|one| one.$field).sum::<u64>() + count / 2) / count,)+
+                    $($field: (samples.iter().map(|sample| sample.$field).sum::<u64>() + count / 2) / count,)+
                 }
             }
         }

@@ -129,7 +129,7 @@ mod tests {
         let actual: Vec<_> = log
             .latest(9)
             .into_iter()
-            .map(|one| (one.id, one.object, one.count, one.client, one.created_ms))
+            .map(|entry| (entry.id, entry.object, entry.count, entry.client, entry.created_ms))
             .collect();
         let expected = [(2, b"a", 1, "70000", 70_000), (0, b"a", 2, "2", 0), (1, b"b", 1, "1", 1)];
         assert_eq!(
@@ -146,7 +146,7 @@ mod tests {
         for at_ms in 0..5 {
             log.add(record(&at_ms.to_string(), at_ms), 2);
         }
-        let ids = |log: &Log| log.latest(9).iter().map(|one| one.id).collect::<Vec<_>>();
+        let ids = |log: &Log| log.latest(9).iter().map(|entry| entry.id).collect::<Vec<_>>();
         assert_eq!(ids(&log), [4, 3]);
         log.add(record("x", 9), 0);
         assert!(ids(&log).is_empty());

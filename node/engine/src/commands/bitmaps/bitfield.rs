@@ -106,7 +106,7 @@ impl Field {
 mod tests {
     use alloc::vec::Vec;
 
-    use proptest::collection::vec as bytes_of;
+    use proptest::collection::vec as vec_of;
     use proptest::prelude::*;
 
     use super::*;
@@ -128,7 +128,7 @@ mod tests {
     proptest! {
         #[test]
         fn store_round_trips_and_preserves_other_bits(
-            field in fields(), value: i64, mut bytes in bytes_of(any::<u8>(), 40),
+            field in fields(), value: i64, mut bytes in vec_of(any::<u8>(), 40),
         ) {
             let before = bits_of(&bytes);
             let wrapped = field.wrap(i128::from(value));

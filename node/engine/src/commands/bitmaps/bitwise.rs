@@ -138,7 +138,7 @@ fn combine_bytes(result: &mut [u8], bytes: &[u8], op: impl Fn(u8, u8) -> u8) {
 
 #[cfg(test)]
 mod tests {
-    use proptest::collection::vec as bytes_of;
+    use proptest::collection::vec as vec_of;
     use proptest::prelude::*;
 
     use super::*;
@@ -150,7 +150,7 @@ mod tests {
     /// Generates bytes with frequent long runs of equal bits, and a bit range within them.
     fn bytes_and_bits() -> impl Strategy<Value = (Vec<u8>, Range<u64>)> {
         let byte = prop_oneof![3 => Just(0_u8), 3 => Just(0xff), 1 => any::<u8>()];
-        bytes_of(byte, 1..40).prop_flat_map(|bytes| {
+        vec_of(byte, 1..40).prop_flat_map(|bytes| {
             let end = bytes.len() as u64 * 8;
             (Just(bytes), 0..end, 0..=end).prop_map(|(bytes, from, to)| (bytes, from..to))
         })
@@ -169,7 +169,7 @@ mod tests {
 
         #[test]
         fn operations_match_bitwise_model(
-            strings in bytes_of(bytes_of(any::<u8>(), 0..20), 1..5),
+            strings in vec_of(vec_of(any::<u8>(), 0..20), 1..5),
         ) {
             let len = strings.iter().map(Vec::len).max().unwrap_or(0);
             let combine = |operation, strings: &[Vec<u8>]| {

@@ -18,7 +18,7 @@ use crate::error::Result;
 use crate::growth::SORTED_SET_OVERHEAD;
 use crate::keyspace::Value;
 use crate::types::geohash::{BoundingBox, Point, Shape, cover};
-use crate::types::{ScoredMember, SortedSet, SortedSetTuning};
+use crate::types::{ScoredMember, SortedSet, SortedSetLimits};
 use crate::version::BASELINE;
 
 /// Results of a search.
@@ -106,7 +106,7 @@ pub(super) fn run_with_store(
         write_results(set, &query, !cx.supports(BASELINE), reply);
         return Ok(());
     };
-    let tuning = SortedSetTuning::new(cx.settings(), cx.hasher());
+    let limits = SortedSetLimits::new(cx.settings(), cx.hasher());
     let mut stored = SortedSet::default();
     if let (Some(set), Some(area)) = (set, query.area) {
         let results = search(set, &area, &query);
@@ -115,7 +115,7 @@ pub(super) fn run_with_store(
         for matched in &results.matches {
             let distance = matched.distance_m / area.unit_m;
             let score = if destination.store_distances { distance } else { matched.score };
-            stored.insert(results.name(matched), score, &tuning);
+            stored.insert(results.name(matched), score, &limits);
         }
     }
     reply.count(stored.len());

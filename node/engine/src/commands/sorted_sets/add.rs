@@ -11,7 +11,7 @@ use crate::keyspace::Key;
 use crate::spec::{
     Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, string, token,
 };
-use crate::types::{SortedSet, SortedSetTuning};
+use crate::types::{SortedSet, SortedSetLimits};
 
 /// `NX` only adds members, and `XX` only updates them.
 pub(in crate::commands) const CONDITION: Arg =
@@ -171,7 +171,7 @@ pub(in crate::commands) fn add<'a>(
     members: impl Iterator<Item = (f64, &'a [u8])>,
     reply: &mut Writer<'_>,
 ) -> Result {
-    let tuning = SortedSetTuning::new(cx.settings(), cx.hasher());
+    let limits = SortedSetLimits::new(cx.settings(), cx.hasher());
     if options.xx && cx.get::<SortedSet>(key)?.is_none() {
         if options.incr {
             reply.null()
@@ -185,7 +185,7 @@ pub(in crate::commands) fn add<'a>(
     for (input_score, member) in members {
         let old = set.score(member);
         let Some(new) = options.new_score(old, input_score)? else { continue };
-        set.insert(member, new, &tuning);
+        set.insert(member, new, &limits);
         last_score = Some(new);
         match old {
             None => added += 1,

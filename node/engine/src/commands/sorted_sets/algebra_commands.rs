@@ -13,7 +13,7 @@ use crate::context::{ReadCx, WriteCx};
 use crate::error::Result;
 use crate::growth::{MemoryGrowth, SizeMeter};
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, double, integer, key, one_of, token};
-use crate::types::{SortedSet, SortedSetTuning};
+use crate::types::{SortedSet, SortedSetLimits};
 
 const NUMKEYS: Arg = integer("numkeys");
 const KEYS: Arg = key("key").multiple().access(KeyAccess::READ);
@@ -202,13 +202,13 @@ fn combine_and_store(
     event: &'static str,
 ) -> Result {
     let request = Request::parse(cx, &args, 2, operation, allowed)?;
-    let tuning = SortedSetTuning::new(cx.settings(), cx.hasher());
+    let limits = SortedSetLimits::new(cx.settings(), cx.hasher());
     let mut result = SortedSet::default();
     let mut meter = SizeMeter::new(cx.memory_budget());
     let members = request.evaluate(cx, &args, &mut meter)?;
     cx.charge(meter.total()?)?;
     for (member, score) in members {
-        result.insert(&member, score, &tuning);
+        result.insert(&member, score, &limits);
     }
     reply.count(result.len());
     store_or_delete(cx, &cx.key(&args, 1), result, event);

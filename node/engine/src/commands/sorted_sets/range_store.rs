@@ -12,7 +12,7 @@ use crate::error::Result;
 use crate::growth::{MemoryGrowth, SORTED_SET_OVERHEAD, SizeMeter};
 use crate::keyspace::{Key, Value};
 use crate::spec::{Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token};
-use crate::types::{SortedSet, SortedSetTuning};
+use crate::types::{SortedSet, SortedSetLimits};
 
 /// `ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
 pub(super) const ZRANGESTORE: Command = Command {
@@ -43,13 +43,13 @@ fn zrangestore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> 
         3,
         RangeSyntax { by: None, reversed: None, allows_with_scores: false },
     )?;
-    let tuning = SortedSetTuning::new(cx.settings(), cx.hasher());
+    let limits = SortedSetLimits::new(cx.settings(), cx.hasher());
     let mut stored = SortedSet::default();
     let mut meter = SizeMeter::new(cx.memory_budget());
     if let Some(source) = cx.get::<SortedSet>(&cx.key(&args, 2))? {
         range.visit(source, |member, score| {
             if meter.add(member.len() + SORTED_SET_OVERHEAD) {
-                stored.insert(member, score, &tuning);
+                stored.insert(member, score, &limits);
             }
         });
     }

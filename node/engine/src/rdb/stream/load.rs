@@ -90,7 +90,8 @@ fn load_active_times<'g>(
     let (times, rest) = times.as_chunks::<8>();
     let mut times = times.iter().map(|time| i64::from_le_bytes(*time));
     for group in groups {
-        let names: Vec<Vec<u8>> = group.consumers().map(|one| one.name().to_vec()).collect();
+        let names: Vec<Vec<u8>> =
+            group.consumers().map(|consumer| consumer.name().to_vec()).collect();
         for name in names {
             let consumer = group.consumer_mut(&name).expect("the consumer was just listed");
             consumer.active_at_ms = times.next().ok_or(CORRUPT)?;

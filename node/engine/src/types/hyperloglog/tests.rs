@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use proptest::collection::vec as many;
+use proptest::collection::vec as vec_of;
 use proptest::prelude::*;
 
 use super::*;
@@ -11,7 +11,7 @@ use super::*;
 fn raises() -> impl Strategy<Value = Vec<(usize, u8)>> {
     let index = prop_oneof![0_usize..40, 16_300..REGISTERS, 0..REGISTERS];
     let value = prop_oneof![8 => 1_u8..4, 4 => 1_u8..=32, 1 => 33_u8..=51];
-    many((index, value), 0..300)
+    vec_of((index, value), 0..300)
 }
 
 fn dense_of(original: &HyperLogLog) -> HyperLogLog {
@@ -43,7 +43,7 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_are_rejected_or_read_consistently(mut bytes in many(any::<u8>(), 0..200), index in 0..REGISTERS) {
+    fn random_bytes_are_rejected_or_read_consistently(mut bytes in vec_of(any::<u8>(), 0..200), index in 0..REGISTERS) {
         bytes.splice(0..0, *b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80");
         let found = HyperLogLogRef::new(&bytes).expect("the header is valid");
         let count = found.count();

@@ -17,11 +17,11 @@ pub(super) enum Integers {
 
 /// Runs the same code on a vector of any width.
 macro_rules! with {
-    ($integers:expr, $vector:ident => $run:expr) => {
+    ($integers:expr, $vector:ident => $body:expr) => {
         match $integers {
-            Integers::Narrow($vector) => $run,
-            Integers::Medium($vector) => $run,
-            Integers::Wide($vector) => $run,
+            Integers::Narrow($vector) => $body,
+            Integers::Medium($vector) => $body,
+            Integers::Wide($vector) => $body,
         }
     };
 }

@@ -32,7 +32,7 @@ const CURSOR_OMITTED_BITS: u32 = 32;
 
 /// The thresholds of the compact encoding, and the hasher for the large one.
 #[derive(Clone, Debug)]
-pub struct Tuning {
+pub struct SortedSetLimits {
     /// Hashes the members of large sets.
     pub hasher: KeyHasher,
     /// `zset-max-listpack-entries`.
@@ -41,9 +41,9 @@ pub struct Tuning {
     pub value_bytes_max: u32,
 }
 
-impl Tuning {
+impl SortedSetLimits {
     pub fn new(settings: &Settings, hasher: &KeyHasher) -> Self {
-        Tuning {
+        SortedSetLimits {
             hasher: hasher.clone(),
             entries_max: settings.zset_listpack_entries,
             value_bytes_max: settings.zset_listpack_value,
@@ -162,9 +162,9 @@ impl SortedSet {
     }
 
     /// Inserts a member or updates its score. Returns the old score.
-    pub fn insert(&mut self, member: &[u8], score: f64, tuning: &Tuning) -> Option<f64> {
+    pub fn insert(&mut self, member: &[u8], score: f64, limits: &SortedSetLimits) -> Option<f64> {
         assert!(!score.is_nan(), "a score is never NaN");
-        self.convert_for_member(member, tuning);
+        self.convert_for_member(member, limits);
         let sort_key = SortKey { score, member };
         match &mut self.repr {
             Repr::Compact(compact) => {
@@ -188,14 +188,19 @@ impl SortedSet {
 
     /// Appends a member that sorts last, for loading. Returns false for a duplicate, which a
     /// compact set does not detect.
-    pub fn append_unchecked(&mut self, member: &[u8], score: f64, tuning: &Tuning) -> bool {
+    pub fn append_unchecked(
+        &mut self,
+        member: &[u8],
+        score: f64,
+        limits: &SortedSetLimits,
+    ) -> bool {
         if let Repr::Compact(compact) = &mut self.repr
             && member.len() <= MEMBER_BYTES_MAX
         {
             compact.append(&SortKey { score, member });
             return true;
         }
-        self.insert(member, score, tuning).is_none()
+        self.insert(member, score, limits).is_none()
     }
 
     /// Removes a member and returns its score.
@@ -376,14 +381,14 @@ impl SortedSet {
     }
 
     /// Converts to the large representation if `member` would not fit the compact one.
-    fn convert_for_member(&mut self, member: &[u8], tuning: &Tuning) {
+    fn convert_for_member(&mut self, member: &[u8], limits: &SortedSetLimits) {
         let Repr::Compact(compact) = &self.repr else { return };
-        let member_bytes_max = (tuning.value_bytes_max as usize).min(MEMBER_BYTES_MAX);
-        let is_full = compact.len() >= tuning.entries_max as usize;
+        let member_bytes_max = (limits.value_bytes_max as usize).min(MEMBER_BYTES_MAX);
+        let is_full = compact.len() >= limits.entries_max as usize;
         if member.len() <= member_bytes_max && (!is_full || compact.score(member).is_some()) {
             return;
         }
-        let mut large = LargeSortedSet::new(tuning.hasher.clone());
+        let mut large = LargeSortedSet::new(limits.hasher.clone());
         for (member, score) in compact.iter() {
             large.insert(&SortKey { score, member });
         }

@@ -5,11 +5,11 @@ use alloc::{format, string::String};
 
 use proptest::prelude::*;
 
-use super::{SortedSet, Tuning};
+use super::{SortedSet, SortedSetLimits};
 use crate::keyspace::KeyHasher;
 
-fn tuning(entries_max: u32) -> Tuning {
-    Tuning { hasher: KeyHasher::new([7; 16]), entries_max, value_bytes_max: 64 }
+fn limits(entries_max: u32) -> SortedSetLimits {
+    SortedSetLimits { hasher: KeyHasher::new([7; 16]), entries_max, value_bytes_max: 64 }
 }
 
 #[derive(Clone, Debug)]
@@ -60,7 +60,7 @@ proptest! {
         ops in prop::collection::vec(op(), 1..700),
         compact in prop_oneof![Just(0u32), Just(16), Just(1000)],
     ) {
-        let tuning = tuning(compact);
+        let limits = limits(compact);
         let mut set = SortedSet::default();
         let mut model = Model::new();
         let mut snapshot = (set.snapshot_copy(), model.clone());
@@ -74,7 +74,7 @@ proptest! {
                     let (member, score) = (format!("m{member}"), f64::from(score));
                     let old = model.iter().position(|(_, m)| *m == member);
                     let old = old.map(|index| model.remove(index).0);
-                    prop_assert_eq!(set.insert(member.as_bytes(), score, &tuning), old);
+                    prop_assert_eq!(set.insert(member.as_bytes(), score, &limits), old);
                     model.push((score, member));
                     model.sort_by(|a, b| a.0.total_cmp(&b.0).then_with(|| a.1.cmp(&b.1)));
                 }
@@ -99,23 +99,23 @@ proptest! {
 
 #[test]
 fn scan_visits_every_stable_member_during_changes() {
-    let tuning = tuning(128);
+    let limits = limits(128);
     let mut set = SortedSet::default();
     let name = |n: u32| format!("member:{n}");
     for n in 0..20_000 {
-        set.insert(name(n).as_bytes(), f64::from(n % 100), &tuning);
+        set.insert(name(n).as_bytes(), f64::from(n % 100), &limits);
     }
     let mut visited = Vec::new();
     let (mut cursor, mut step) = (0, 0);
     loop {
-        cursor = set.scan(cursor, 10, &tuning.hasher, |member, _| visited.push(member.to_vec()));
+        cursor = set.scan(cursor, 10, &limits.hasher, |member, _| visited.push(member.to_vec()));
         if cursor == 0 {
             break;
         }
         assert!(cursor < 1 << 53, "the cursor must be exact as a double");
         // The first thousand members stay; others are added and removed.
         set.remove(name(1000 + step).as_bytes());
-        set.insert(name(100_000 + step).as_bytes(), 1.0, &tuning);
+        set.insert(name(100_000 + step).as_bytes(), 1.0, &limits);
         step += 1;
     }
     visited.sort();
@@ -129,13 +129,13 @@ fn scan_order_is_independent_of_encoding() {
     let (mut small, mut large) = (SortedSet::default(), SortedSet::default());
     for n in 0..100 {
         let member = format!("{n}");
-        small.insert(member.as_bytes(), 1.0, &tuning(128));
-        large.insert(member.as_bytes(), 1.0, &tuning(0));
+        small.insert(member.as_bytes(), 1.0, &limits(128));
+        large.insert(member.as_bytes(), 1.0, &limits(0));
     }
     let walk = |set: &SortedSet| {
         let mut visited = Vec::new();
         assert_eq!(
-            set.scan(0, 10, &tuning(0).hasher, |member, _| visited.push(member.to_vec())),
+            set.scan(0, 10, &limits(0).hasher, |member, _| visited.push(member.to_vec())),
             0
         );
         visited
@@ -146,11 +146,11 @@ fn scan_order_is_independent_of_encoding() {
 
 #[test]
 fn shrunken_set_releases_memory() {
-    let tuning = tuning(16);
+    let limits = limits(16);
     let (mut one_by_one, mut by_range) = (SortedSet::default(), SortedSet::default());
     for set in [&mut one_by_one, &mut by_range] {
         (0..20_000).for_each(|n| {
-            set.insert(format!("member:{n:05}").as_bytes(), f64::from(n), &tuning);
+            set.insert(format!("member:{n:05}").as_bytes(), f64::from(n), &limits);
         });
         assert!(set.memory_bytes() > 500_000);
     }
