@@ -29,7 +29,7 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 22
-      # .ci/tools installs Redis 8 and Valkey 9 from conda-forge.
+      # .ci/tools installs the test runner and the reference servers from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

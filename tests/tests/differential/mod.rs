@@ -1,4 +1,4 @@
-//! Multi-connection differential tests: a node and redis-server 7.0.15 must send the same bytes to
+//! Multi-connection differential tests: a node and redis-server 7.0 must send the same bytes to
 //! every connection.
 //!
 //! A scenario is generated from a seed. Three to five connections take turns sending requests from

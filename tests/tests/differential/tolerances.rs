@@ -1,4 +1,4 @@
-//! Accepted differences from Redis 7.0.15. Differences in the replies of single commands are listed
+//! Accepted differences from Redis 7.0. Differences in the replies of single commands are listed
 //! in `node/engine/tests/oracle`.
 
 use quoris_resp::Reply;

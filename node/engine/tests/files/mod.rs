@@ -1,4 +1,4 @@
-//! RDB interoperability with redis-server 7.0.15 and 8.8 and valkey-server 9.1, in both directions.
+//! RDB interoperability with redis-server 7.0 and 8.8 and valkey-server 9.1, in both directions.
 //!
 //! Each server writes random data of every type under several settings, so that all of its
 //! encodings appear. The engine loads the file, and each compatible server then loads the engine's
