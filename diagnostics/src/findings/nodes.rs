@@ -25,6 +25,9 @@ const MEMORY_FULL_RATIO: f64 = 0.9;
 /// The used fraction of a disk at which it is reported.
 const DISK_FULL_RATIO: f64 = 0.9;
 
+/// With less free space than this, and less than 1 %, the next log segment or snapshot fails.
+const DISK_EXHAUSTED_BYTES: u64 = 64 << 20;
+
 /// Checks every node that responded.
 pub fn check(status: &ClusterStatus) -> Vec<Finding> {
     let reports = status.view.members().filter_map(|it| Some((it, status.report(&it.id)?)));
@@ -77,7 +80,9 @@ fn check_disk_space(status: &ClusterStatus) -> Vec<Finding> {
             [member] => member.address.to_string(),
             _ => format!("{} on {host}", pluralize(members.len() as u64, "node")),
         };
-        Finding::advice(
+        let is_exhausted = free <= DISK_EXHAUSTED_BYTES.min(total / 100);
+        Finding::new(
+            if is_exhausted { Severity::Degraded } else { Severity::Advice },
             format!(
                 "the disk of {owner} has {} left of {}",
                 format_bytes(free),
@@ -222,7 +227,7 @@ mod tests {
 
     #[test]
     fn disk_memory_and_drain_problems_are_reported() {
-        let cases: [(&[(&str, &str)], &str); 4] = [
+        let cases: [(&[(&str, &str)], &str); 5] = [
             (
                 &[("rdb_last_bgsave_status", "err")],
                 "degraded: 127.0.0.1:7001 could not write its last snapshot",
@@ -230,6 +235,10 @@ mod tests {
             (
                 &[("quoris_disk_total_bytes", "1024"), ("quoris_disk_free_bytes", "100")],
                 "advice: the disk of 127.0.0.1:7001 has 100 B left of 1.0 KiB",
+            ),
+            (
+                &[("quoris_disk_total_bytes", "1024"), ("quoris_disk_free_bytes", "0")],
+                "degraded: the disk of 127.0.0.1:7001 has 0 B left of 1.0 KiB",
             ),
             (
                 &[("maxmemory", "1048577"), ("total_system_memory", "99999999")],

@@ -97,6 +97,8 @@ impl Gateway {
             Some("was removed from its cluster")
         } else if shard.verifier.has_diverged() {
             Some("has diverged from the other replicas")
+        } else if self.busy_error(tokio::time::Instant::now()).is_some() {
+            Some("is busy running a script")
         } else {
             None
         };
