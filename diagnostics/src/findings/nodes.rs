@@ -30,7 +30,8 @@ const DISK_EXHAUSTED_BYTES: u64 = 64 << 20;
 
 /// Checks every node that responded.
 pub fn check(status: &ClusterStatus) -> Vec<Finding> {
-    let reports = status.view.members().filter_map(|it| Some((it, status.report(&it.id)?)));
+    let reports =
+        status.view.members().filter_map(|member| Some((member, status.report(&member.id)?)));
     let mut findings = Vec::new();
     for (member, report) in reports {
         findings.extend(check_last_snapshot(member, report));
@@ -139,7 +140,7 @@ fn clock_severity(offset_us: i64) -> Severity {
 }
 
 /// Returns a finding for a shard whose replicated clock is so far ahead that it would expire keys
-/// on arrival.
+/// as soon as they are written.
 pub fn shard_time_ahead(status: &ClusterStatus) -> Option<Finding> {
     let check = |member: &Member| check_shard_time(member, status.report(&member.id)?);
     status.view.members().filter_map(check).find(|finding| finding.severity == Severity::Degraded)
@@ -147,8 +148,8 @@ pub fn shard_time_ahead(status: &ClusterStatus) -> Option<Finding> {
 
 /// Compares the shard's replicated clock, by which keys expire, with its leader's wall clock.
 fn check_shard_time(member: &Member, report: &NodeReport) -> Option<Finding> {
-    // Only a leader reports skew. On a follower, a slow clock would look like shard time being
-    // ahead.
+    // Only a leader reports skew. On a follower, a slow clock would look like the replicated
+    // clock being ahead.
     info_number::<i64>(&report.server_info, "quoris_clock_skew_ms")?;
     let ahead_us =
         info_number::<i64>(&report.server_info, "quoris_time_ahead_ms")?.saturating_mul(1000);

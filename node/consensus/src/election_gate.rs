@@ -1,4 +1,4 @@
-//! Decides whether this node may campaign and whether it may vote.
+//! Decides whether this node may campaign. Callers check `is_quarantined` before granting a vote.
 //!
 //! With every acknowledgment, a follower promises not to help elect another leader for some time,
 //! and the leader's lease reads depend on that promise. A restarted follower no longer knows when
@@ -13,7 +13,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Shared by a group's election timer and its entry in the bus registry.
+/// Shared by a group's election timer and its entry in the cluster bus's group registry.
 #[derive(Clone, Debug)]
 pub(crate) struct ElectionGate(Arc<Inner>);
 

@@ -27,7 +27,7 @@ impl Engine {
         let mut buffer = Vec::new();
         let mut sum = 0_u128;
         for db in 0..self.keyspace.database_count() {
-            for entry in self.keyspace.database(db).entries() {
+            for entry in self.keyspace.database(db).entries_with_staged() {
                 sum = sum.wrapping_add(entry_digest(db, entry, &mut buffer));
             }
         }
@@ -61,7 +61,7 @@ impl Engine {
         let mut buffer = Vec::new();
         let mut sum = 0_u128;
         for db in 0..self.keyspace.database_count() {
-            for entry in self.keyspace.database(db).slot_with_staged(slot) {
+            for entry in self.keyspace.database(db).slot_entries_with_staged(slot) {
                 sum = sum.wrapping_add(entry_digest(db, entry, &mut buffer));
             }
         }

@@ -277,7 +277,7 @@ mod tests {
             let policy = EvictionPolicy { order, volatile_only: false, samples_per_victim: 10 };
             let clock =
                 |now_ms| AccessClock { now_ms, track_frequency: order == EvictionOrder::Lfu };
-            for entry in engine.keyspace.database(0).entries() {
+            for entry in engine.keyspace.database(0).entries_with_staged() {
                 entry.set_access(clock(NOW_MS).initial());
             }
             for now_ms in (1..60).map(|second| NOW_MS + second * 1000) {
@@ -287,7 +287,7 @@ mod tests {
                     let entry = engine.keyspace.database(0).get(&key);
                     entry
                         .unwrap_or_else(|| panic!("hot key {name} was evicted"))
-                        .mark_used(clock(now_ms));
+                        .record_access(clock(now_ms));
                 }
                 let mut work = WorkBudget::with_limit(20_000);
                 let victims = engine.find_victims(policy, 1000, now_ms, &mut rng, &mut work);

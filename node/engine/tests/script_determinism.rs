@@ -14,7 +14,7 @@ use crate::support::reply::Reply;
 use crate::support::session::Session;
 
 /// A small limit on Lua instructions per script, so that infinite loops end quickly.
-const STEP_BUDGET: u32 = 50_000;
+const INSTRUCTION_LIMIT: u32 = 50_000;
 
 /// Statements: `$k` is a key, `$n` a small number, `$e` an expression, `$b` a block.
 const STATEMENTS: &[&str] = &[
@@ -108,7 +108,7 @@ fn expand_template(rng: &mut Rng, template: &str, text: &mut String, depth: u32)
 }
 
 fn install_script_host(session: &mut Session) {
-    session.engine.set_script_host(Box::new(LuaHost::new().with_budget(STEP_BUDGET)));
+    session.engine.set_script_host(Box::new(LuaHost::new().with_budget(INSTRUCTION_LIMIT)));
 }
 
 fn eval(session: &mut Session, script: &str) -> Reply {

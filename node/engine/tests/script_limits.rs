@@ -6,7 +6,7 @@ use quoris_script::LuaHost;
 use crate::support::session::Session;
 
 /// A small limit on Lua instructions per script, so that the tests exhaust it quickly.
-const STEP_BUDGET: u32 = 1_000_000;
+const INSTRUCTION_LIMIT: u32 = 1_000_000;
 
 const BUDGET_ERROR: &str =
     "(error) ERR The script ran for more than 1000000 instructions and was ended";
@@ -15,7 +15,7 @@ const MEMORY_ERROR: &str = "(error) ERR The script needs more memory than a scri
 /// Returns a session with a small script budget in which `earlier_scripts` have already run.
 fn session(hash_seed: u8, earlier_scripts: &[&str]) -> Session {
     let mut session = Session::new(hash_seed);
-    session.engine.set_script_host(Box::new(LuaHost::new().with_budget(STEP_BUDGET)));
+    session.engine.set_script_host(Box::new(LuaHost::new().with_budget(INSTRUCTION_LIMIT)));
     earlier_scripts.iter().for_each(|script| drop(eval(&mut session, script)));
     session
 }

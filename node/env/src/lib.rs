@@ -30,7 +30,7 @@ pub trait Entropy {
         id
     }
 
-    /// Returns 32 random bytes for a key.
+    /// Returns 32 random bytes for a cryptographic key.
     fn next_key(&self) -> [u8; 32] {
         let mut key = [0; 32];
         for chunk in key.chunks_mut(8) {

@@ -84,7 +84,7 @@ pub(crate) async fn watch_leadership(gateway: Rc<Gateway>) {
             gateway.scripts.abort_for_leadership_change();
         }
         if leader_term.is_some() && leader_term != term {
-            gateway.mark_all_watchers();
+            gateway.invalidate_all_watchers();
             gateway.invalidate_all();
             tokio::task::spawn_local(redirect_blocked_to_new_leader(Rc::clone(&gateway)));
         }

@@ -90,7 +90,7 @@ impl Frontend for Gateway {
 
     fn on_state_replaced(&self) {
         self.restart_replicas();
-        self.mark_all_watchers();
+        self.invalidate_all_watchers();
         self.invalidate_all();
         self.signal_all_keys_ready();
         self.serve_ready_keys();
@@ -123,7 +123,7 @@ impl Frontend for Gateway {
     }
 
     fn on_slots_migrated(&self, slots: &SlotSet) {
-        self.mark_watchers_of_slots(slots);
+        self.invalidate_watchers_of_slots(slots);
         if self.tracking.is_on() {
             self.invalidate_all();
         }
@@ -205,12 +205,12 @@ fn handle_effects(
     for effect in effects.list {
         match effect {
             Effect::Touched { db, key } => {
-                gateway.mark_watchers_of_key(db, &key);
+                gateway.invalidate_watchers_of_key(db, &key);
                 gateway.signal_key_ready(db, key);
             }
             Effect::Ready { db, key } => gateway.signal_key_ready(db, key),
             Effect::Flushed { db } => {
-                gateway.mark_watchers_of_db(db);
+                gateway.invalidate_watchers_of_db(db);
                 gateway.signal_all_keys_ready();
             }
             Effect::Notify { class, event, db, key } => gateway.notify(class, event, db, &key),

@@ -35,7 +35,7 @@ use crate::session::Session;
 use crate::sessions::Sessions;
 use crate::stats::Stats;
 use crate::tracking::Tracking;
-use crate::transactions::Watches;
+use crate::transactions::WatchTable;
 use crate::upstream::Upstream;
 use crate::users::{AclConfigError, Users};
 
@@ -71,7 +71,7 @@ pub struct Gateway {
     /// Clients that wait for a leader, a lease or the end of a pause.
     pub(crate) parked: ParkedClients,
     /// The keys that clients `WATCH`.
-    pub(crate) watches: Watches,
+    pub(crate) watches: WatchTable,
     pub(crate) blocked_clients: BlockedClients,
     pub(crate) notifications: Notifications,
     pub(crate) pubsub: Hub,
@@ -185,7 +185,7 @@ impl Gateway {
             entropy: Rc::clone(&env.entropy),
             key_event_consumers: Cell::new(0),
             parked: ParkedClients::default(),
-            watches: Watches::default(),
+            watches: WatchTable::default(),
             blocked_clients: BlockedClients::default(),
             notifications: Notifications::default(),
             pubsub: Hub::default(),

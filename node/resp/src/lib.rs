@@ -34,7 +34,7 @@ mod request;
 mod split_args;
 mod writer;
 
-pub use number::{LongDouble, format_double, parse_double, parse_i64};
+pub use number::{format_double, parse_double, parse_i64};
 pub use reply::{DEPTH_MAX as REPLY_DEPTH_MAX, Reply, ReplyError, ReplyScanner};
 pub use request::{Limits, Parsed, ProtocolError, RequestParser, Span, encode_command};
 pub use split_args::split as split_words;

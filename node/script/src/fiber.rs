@@ -1,7 +1,7 @@
 //! Fibers, which let a read-only script be suspended and killed.
 //!
-//! A read-only script has no step budget, because no other replica depends on where it stops. To
-//! keep it from blocking the node thread, it runs on its own stack, a *fiber*. The instruction hook
+//! A read-only script has no instruction limit, since no other replica depends on where it stops.
+//! To avoid blocking the node thread, it runs on its own stack, a *fiber*. The instruction hook
 //! periodically checks whether the script should yield, and if so control returns to the caller of
 //! [`Fiber::resume`]. Everything stays on one thread. The caller must ensure that the data that the
 //! script reads does not change while it is suspended.

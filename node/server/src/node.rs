@@ -55,17 +55,19 @@ impl Node {
         Self::start_with_bus_limit(config, env, consensus::UNAUTHENTICATED_MAX).await
     }
 
-    /// Like [`Node::start`], with at most `bus_limit` unauthenticated connections on the bus.
+    /// Like [`Node::start`], with a limit on unauthenticated connections to the cluster bus.
     pub(crate) async fn start_with_bus_limit<T: Transport>(
         config: Config,
         env: &Env<T>,
-        bus_limit: usize,
+        unauthenticated_max: usize,
     ) -> Result<Node, StartError> {
+        // Bind the client ports first, because the cluster options depend on them.
         let bind_addrs = bind_addresses(&config).map_err(StartError::Bind)?;
         let tls = Tls::start(&config, env)?;
         let listeners = Listeners::new(&env.transport);
-        let (mut bound, ports) = listeners.bind(&bind_addrs, Ports::from_config(&config)).await?;
-        let addresses: Vec<_> = bound.iter().map(|listener| listener.address).collect();
+        let (mut bound_listeners, ports) =
+            listeners.bind(&bind_addrs, Ports::from_config(&config)).await?;
+        let addresses: Vec<_> = bound_listeners.iter().map(|listener| listener.address).collect();
 
         let options = cluster_options(&config, ports);
         let (cluster, peers) = load_cluster(&config, options, env)?;
@@ -74,7 +76,9 @@ impl Node {
         let secret = bootstrap_config.secret().clone();
         let identity = Identity::load(bootstrap_config, &*env.meta, &*env.entropy)?;
         let (bus_port, timing) = (cluster_bus_port(&config, ports), raft_timing(&config));
-        let reclaim = LazyFree::start(env.offload).map_err(|source| {
+
+        // Create the shard, still empty, and the gateway that serves its clients.
+        let lazy_free = LazyFree::start(env.offload).map_err(|source| {
             let operation = "start the thread that frees memory";
             StartError::System { operation, source }
         })?;
@@ -82,12 +86,13 @@ impl Node {
         let mut pending_settings =
             PendingSettings::new(|name| config.explicit_value(name), cluster.is_single_shard());
         if cluster.is_single_node() {
+            // Discard the data of a full sync from a Redis master that a crash interrupted.
             pending_settings = pending_settings.discarding_incomplete_sync();
         }
         let shard = Shard::new(quoris_shard::ShardParts {
             engine: empty_engine(identity.hash_seed),
             cluster: Rc::clone(&cluster),
-            lazy_free: reclaim,
+            lazy_free,
             pending_settings,
             clock: Rc::clone(&env.clock),
             entropy: Rc::clone(&env.entropy),
@@ -105,8 +110,11 @@ impl Node {
         };
         let gateway = Gateway::new(gateway_parts, env)?;
         if !cluster.is_single_node() {
+            // The shard's replicated settings override the node's configuration.
             shard.sync_settings();
         }
+
+        // Open the cluster bus, over which the Raft groups reach their peers.
         let watchdog = stall_watchdog(&gateway, &peers, env.offload);
         let group_env = consensus::GroupEnv {
             disk: Arc::clone(&env.disk),
@@ -119,7 +127,7 @@ impl Node {
             scope: RngScope::new(env.entropy.next_u64()),
             watchdog,
         };
-        let admission = Admission::with_limit(timing, bus_limit);
+        let admission = Admission::with_limit(timing, unauthenticated_max);
         let bus = BusListeners::open(&env.transport, &bind_addrs, bus_port, || Bus {
             secret: Some(secret.clone()),
             groups: group_env.registry.clone(),
@@ -130,12 +138,16 @@ impl Node {
             admission: admission.clone(),
         });
         let bus = bus.await.map_err(|(address, source)| StartError::Bus { address, source })?;
+
+        // Load the data and start the shard's Raft group, then the cluster layer.
         let mut tasks = JoinSet::new();
         gateway.start_client_tasks(&mut tasks);
         tasks.spawn_local(Loading::run(Rc::clone(&shard)));
         let (dir, redis_files) = data_paths(&gateway);
-        if gateway.shard.loading.begin(bytes_on_disk(&*env.disk, &dir, &redis_files)) {
-            gateway.accept(std::mem::take(&mut bound));
+        let accept_while_loading =
+            gateway.shard.loading.begin(bytes_on_disk(&*env.disk, &dir, &redis_files));
+        if accept_while_loading {
+            gateway.accept(std::mem::take(&mut bound_listeners));
         }
         let group = match start_shard(&gateway, &group_env).await {
             Ok(group) => group,
@@ -153,9 +165,10 @@ impl Node {
             StartError::Topology { dir, source }
         })?;
 
+        // Start the background tasks and serve clients.
         shard.spawn_tasks(&mut tasks);
         gateway.start_background_tasks(&mut tasks);
-        gateway.accept(bound);
+        gateway.accept(bound_listeners);
         gateway.event_log.open();
         warn_of_lost_writes(env);
         gateway.event_log.record(Event::Started { version: env!("CARGO_PKG_VERSION").to_owned() });
@@ -212,7 +225,7 @@ fn warn_of_lost_writes<T: Transport>(env: &Env<T>) {
     for path in lost_writes.list(LostWrites::ACKNOWLEDGED_PREFIX).unwrap_or_default() {
         tracing::warn!(
             path = %path.display(),
-            "this node keeps acknowledged writes that its shard does not have; list them with \
+            "found a saved copy of lost acknowledged writes; list them with \
              `cluster-cli log print`"
         );
     }

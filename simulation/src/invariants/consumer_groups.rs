@@ -33,16 +33,16 @@ struct Delivery<'a> {
     /// The minimum idle time of the claim in milliseconds, or `None` for a first delivery.
     idle_ms: Option<u64>,
     /// When the request was sent, in milliseconds since the start of the run.
-    from_ms: u64,
-    /// When the reply arrived. The delivery happened between `from_ms` and `until_ms`.
-    until_ms: u64,
+    sent_at_ms: u64,
+    /// When the reply arrived. The delivery happened between `sent_at_ms` and `replied_at_ms`.
+    replied_at_ms: u64,
 }
 
 /// The deliveries and acknowledgments of one entry.
 #[derive(Default)]
 struct EntryHistory<'a> {
     deliveries: Vec<Delivery<'a>>,
-    acknowledgements: Vec<&'a Operation>,
+    acknowledgments: Vec<&'a Operation>,
 }
 
 fn check_group(operations: &[&Operation]) -> Result<(), String> {
@@ -57,29 +57,29 @@ fn check_group(operations: &[&Operation]) -> Result<(), String> {
     }
     entries.iter().try_for_each(|(value, entry)| {
         check_deliveries(&entry.deliveries).map_err(|error| format!("{value} {error}"))?;
-        check_acknowledgements(entry).map_err(|error| format!("{value} {error}"))
+        check_acknowledgments(entry).map_err(|error| format!("{value} {error}"))
     })
 }
 
 fn record_operation<'a>(operation: &'a Operation, entries: &mut BTreeMap<u64, EntryHistory<'a>>) {
-    let mut add_deliveries = |values: &[u64], idle_ms, from_ms, until_ms| {
+    let mut add_deliveries = |values: &[u64], idle_ms, sent_at_ms, replied_at_ms| {
         for value in values {
-            let delivery = Delivery { operation, idle_ms, from_ms, until_ms };
+            let delivery = Delivery { operation, idle_ms, sent_at_ms, replied_at_ms };
             entries.entry(*value).or_default().deliveries.push(delivery);
         }
     };
     match (&operation.invocation, &operation.completion) {
-        (Invocation::Deliver { at_ms }, Completion::Delivered { values, at_ms: until_ms }) => {
-            add_deliveries(values, None, *at_ms, *until_ms);
+        (Invocation::Deliver { at_ms }, Completion::Delivered { values, at_ms: replied_at_ms }) => {
+            add_deliveries(values, None, *at_ms, *replied_at_ms);
         }
         (
             Invocation::Claim { idle_ms, at_ms },
-            Completion::Delivered { values, at_ms: until_ms },
+            Completion::Delivered { values, at_ms: replied_at_ms },
         ) => {
-            add_deliveries(values, Some(*idle_ms), *at_ms, *until_ms);
+            add_deliveries(values, Some(*idle_ms), *at_ms, *replied_at_ms);
         }
         (Invocation::Acknowledge(value), _) => {
-            entries.entry(*value).or_default().acknowledgements.push(operation);
+            entries.entry(*value).or_default().acknowledgments.push(operation);
         }
         (Invocation::Append(value), Completion::Ok) => {
             entries.entry(*value).or_default();
@@ -112,10 +112,11 @@ fn check_deliveries(deliveries: &[Delivery<'_>]) -> Result<(), String> {
     }
     for (index, left) in deliveries.iter().enumerate() {
         for right in &deliveries[index + 1..] {
-            let apart_ms = left.until_ms.max(right.until_ms) - left.from_ms.min(right.from_ms);
+            let max_gap_ms =
+                left.replied_at_ms.max(right.replied_at_ms) - left.sent_at_ms.min(right.sent_at_ms);
             // In either order, the two deliveries must be at least the claim's idle time apart.
             let min_idle_ms = [left.idle_ms, right.idle_ms].into_iter().flatten().min();
-            if min_idle_ms.is_some_and(|min_idle_ms| apart_ms < min_idle_ms) {
+            if min_idle_ms.is_some_and(|min_idle_ms| max_gap_ms < min_idle_ms) {
                 let [left, right] = [left, right].map(|delivery| delivery.operation);
                 return Err(format!(
                     "was claimed before its idle time elapsed: {left:?}, {right:?}"
@@ -126,19 +127,20 @@ fn check_deliveries(deliveries: &[Delivery<'_>]) -> Result<(), String> {
     Ok(())
 }
 
-fn check_acknowledgements(entry: &EntryHistory<'_>) -> Result<(), String> {
-    let completion =
+fn check_acknowledgments(entry: &EntryHistory<'_>) -> Result<(), String> {
+    let completed_with =
         |completed_as: Completion| move |op: &&&Operation| op.completion == completed_as;
-    let acknowledgements = entry.acknowledgements.iter();
+    let acknowledgments = entry.acknowledgments.iter();
     let successes =
-        acknowledgements.clone().filter(completion(Completion::Acknowledged(true))).count();
+        acknowledgments.clone().filter(completed_with(Completion::Acknowledged(true))).count();
     if successes > 1 {
         return Err(format!("was successfully acknowledged {successes} times"));
     }
-    if successes + acknowledgements.clone().filter(completion(Completion::Unknown)).count() == 0 {
+    if successes + acknowledgments.clone().filter(completed_with(Completion::Unknown)).count() == 0
+    {
         return Err("was never acknowledged".into());
     }
-    for ack in acknowledgements.filter(|op| matches!(op.completion, Completion::Acknowledged(_))) {
+    for ack in acknowledgments.filter(|op| matches!(op.completion, Completion::Acknowledged(_))) {
         let redelivery =
             entry.deliveries.iter().find(|delivery| ack.returned_at < delivery.operation.called_at);
         if let Some(redelivery) = redelivery {

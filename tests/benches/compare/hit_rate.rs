@@ -235,8 +235,8 @@ impl Client {
                 if !is_hit {
                     missing.push(request.key);
                 }
-                self.lookups += u64::from(request.is_counted);
-                self.hits += u64::from(request.is_counted && is_hit);
+                self.lookups += u64::from(request.counts_toward_hit_ratio);
+                self.hits += u64::from(request.counts_toward_hit_ratio && is_hit);
             }
         }
         Ok(missing)

@@ -8,6 +8,8 @@ const WRITE_EVERY: u64 = 10;
 const SCAN_EVERY: u64 = 50_000;
 /// The number of keys per scan. They are never requested again.
 const SCAN_LEN: u64 = 10_000;
+/// Scanned keys start here, above all other keys.
+const SCAN_KEY_BASE: u64 = 1 << 38;
 /// The number of requests after which a new key becomes the most popular.
 const SHIFT_EVERY: u64 = 20;
 
@@ -17,7 +19,7 @@ pub struct CacheRequest {
     /// Whether the request is a `SET` instead of a `GET`.
     pub is_write: bool,
     /// Whether the request counts toward the hit ratio. Scan requests do not.
-    pub is_counted: bool,
+    pub counts_toward_hit_ratio: bool,
 }
 
 /// A Zipf distribution with exponent 1, from which traces are generated.
@@ -74,21 +76,28 @@ impl Traces {
 
 impl Trace<'_> {
     pub fn next(&mut self) -> CacheRequest {
-        let number = self.generated;
+        let request_index = self.generated;
         self.generated += 1;
-        if self.has_scans && number % SCAN_EVERY >= SCAN_EVERY - SCAN_LEN {
-            return CacheRequest { key: (1 << 38) + number, is_write: false, is_counted: false };
+        if self.has_scans && request_index % SCAN_EVERY >= SCAN_EVERY - SCAN_LEN {
+            return CacheRequest {
+                key: SCAN_KEY_BASE + request_index,
+                is_write: false,
+                counts_toward_hit_ratio: false,
+            };
         }
         let point = (self.next_random() >> 11) as f64 / (1_u64 << 53) as f64
             * self.cumulative_weights[KEYS - 1];
         let rank = self.cumulative_weights.partition_point(|&sum| sum < point) as u64;
         // Each new key takes rank 0 and pushes the older ones down.
-        let key =
-            if self.shifts_popularity { KEYS as u64 + number / SHIFT_EVERY - rank } else { rank };
+        let key = if self.shifts_popularity {
+            KEYS as u64 + request_index / SHIFT_EVERY - rank
+        } else {
+            rank
+        };
         CacheRequest {
             key,
             is_write: self.next_random().is_multiple_of(WRITE_EVERY),
-            is_counted: true,
+            counts_toward_hit_ratio: true,
         }
     }
 

@@ -173,7 +173,7 @@ impl WriteCx<'_> {
         let clock = self.clock();
         let entry =
             self.keyspace.database_mut(self.db).get_mut(key).expect("the key was just found");
-        entry.mark_used(clock);
+        entry.record_access(clock);
         entry.collection_mut().map(Some).ok_or(WRONG_TYPE)
     }
 
@@ -198,7 +198,7 @@ impl WriteCx<'_> {
         let clock = self.clock();
         let entry =
             self.keyspace.database_mut(self.db).get_mut(key).expect("the key was just found");
-        entry.mark_used(clock);
+        entry.record_access(clock);
         entry.collection_mut().ok_or(WRONG_TYPE)
     }
 

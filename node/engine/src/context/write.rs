@@ -172,7 +172,7 @@ impl WriteCx<'_> {
         self.delete_if_expired(key);
         let clock = self.clock();
         let Some(entry) = self.keyspace.database_mut(self.db).get_mut(key) else { return Ok(None) };
-        entry.mark_used(clock);
+        entry.record_access(clock);
         entry.collection_mut().map(Some).ok_or(WRONG_TYPE)
     }
 
@@ -191,11 +191,11 @@ impl WriteCx<'_> {
                 effects.notify(EventClass::New, "new", db, key);
             }
             let entry = Entry::new(key.bytes, Content::Owned(T::empty()), None);
-            entry.mark_new(clock);
+            entry.init_access(clock);
             entry
         });
         if !is_new {
-            entry.mark_used(clock);
+            entry.record_access(clock);
         }
         entry.collection_mut().ok_or(WRONG_TYPE)
     }
@@ -240,7 +240,7 @@ impl WriteCx<'_> {
         if self.string(key)?.is_none() {
             self.put_bytes(key, b"", Expiry::Clear);
         } else if let Some(entry) = self.entry(key) {
-            entry.mark_used(self.clock());
+            entry.record_access(self.clock());
         }
         let database = self.keyspace.database_mut(self.db);
         Ok(database.grow_string(key, len).expect("the key was created above"))

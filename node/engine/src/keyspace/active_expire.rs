@@ -31,7 +31,7 @@ use super::table::SlotTable;
 use crate::work::WorkBudget;
 
 /// Number of expiry hints checked per work unit.
-const HINTS_PER_UNIT: usize = 32;
+const HINTS_PER_WORK_UNIT: usize = 32;
 
 /// Every this many bytes of a key count as one more result, which bounds the result size.
 const KEY_BYTES_PER_RESULT: usize = 1024;
@@ -74,10 +74,11 @@ impl Database {
         self.expiry_bounds.min() <= now_ms
     }
 
-    /// Lowers the expiry bounds for a key whose hint was set to `due_ms`.
+    /// Lowers the expiry bounds of a key's slot and part to the earliest expiration time of the key
+    /// or its elements.
     #[inline]
-    pub(super) fn lower_expiry_bound(&mut self, key: &Key<'_>, due_ms: Option<u64>) {
-        let Some(at_ms) = due_ms else { return };
+    pub(super) fn lower_expiry_bound(&mut self, key: &Key<'_>, earliest_expiry_ms: Option<u64>) {
+        let Some(at_ms) = earliest_expiry_ms else { return };
         if self.expiry_bounds.is_empty() {
             self.expiry_bounds = MinTree::new(SLOT_COUNT, u64::MAX);
         }
@@ -89,8 +90,8 @@ impl Database {
 
     /// Updates the hint and bounds of a key after the TTLs of its elements changed.
     pub fn track_element_expiry(&mut self, key: &Key<'_>) {
-        let due_ms = self.get_mut(key).and_then(Entry::refresh_expiry_hint);
-        self.lower_expiry_bound(key, due_ms);
+        let earliest_expiry_ms = self.get_mut(key).and_then(Entry::refresh_expiry_hint);
+        self.lower_expiry_bound(key, earliest_expiry_ms);
     }
 
     /// Runs one scan step from `cursor` and advances it. Returns true, and resets the cursor, at
@@ -159,7 +160,7 @@ impl ExpiryScan<'_> {
     /// Scans a table in which nothing expires before `since_ms`. Returns its new bound, or `None`
     /// if the step ended first.
     fn scan_table(&mut self, table: &mut HashTable<Entry>, since_ms: u64) -> Option<u64> {
-        self.work.charge(1 + table.len() / HINTS_PER_UNIT);
+        self.work.charge(1 + table.len() / HINTS_PER_WORK_UNIT);
         let window = ExpiryWindow::between(since_ms, self.now_ms);
         let mut earliest_ms = u64::MAX;
         for entry in table.iter_mut() {
@@ -176,9 +177,9 @@ impl ExpiryScan<'_> {
     /// time, or `None` if the step must end.
     fn check_entry(&mut self, entry: &mut Entry) -> Option<u64> {
         self.work.charge(1);
-        let due_ms = entry.due_ms();
-        entry.set_expiry_hint(ExpiryHint::relative_to(self.now_ms, due_ms));
-        let at_ms = due_ms.unwrap_or(u64::MAX);
+        let earliest_expiry_ms = entry.earliest_expiry_ms();
+        entry.set_expiry_hint(ExpiryHint::relative_to(self.now_ms, earliest_expiry_ms));
+        let at_ms = earliest_expiry_ms.unwrap_or(u64::MAX);
         if at_ms <= self.now_ms {
             // Each step must find at least one key, or the scan might never finish.
             if self.remaining == 0 || self.work.is_exhausted() && !self.found.is_empty() {
@@ -188,7 +189,7 @@ impl ExpiryScan<'_> {
                 ValueRef::Hash(hash) => hash.expired_len(self.now_ms, self.remaining),
                 _ => 0,
             };
-            self.work.charge(expired_fields / HINTS_PER_UNIT);
+            self.work.charge(expired_fields / HINTS_PER_WORK_UNIT);
             self.has_more_fields |= expired_fields == self.remaining;
             let key = entry.key();
             self.remaining = self

@@ -2,6 +2,14 @@
 //!
 //! The keys of a slot that is being imported from another shard are *staged*: they are stored here
 //! but hidden from clients. *Blessed* keys (`BLESS`) are exempt from eviction.
+//!
+//! Every write maintains the key, TTL and memory counters, and runs the *write hooks* if a snapshot
+//! or slot migration is in progress. It also lowers the slot's *expiry bound* to the entry's
+//! earliest expiry, which is the first expiration time of the key or any of its hash fields. Active
+//! expiration skips a slot until that bound. Times are in milliseconds since the Unix epoch.
+//!
+//! Counts and iteration exclude staged keys unless stated otherwise. Methods that take a key or a
+//! hash do not check for staging, because commands on such slots are rejected earlier.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -40,14 +48,16 @@ pub struct Database {
     blessed_count: usize,
     /// Memory used by entries, excluding the elements of collections.
     entry_bytes: usize,
-    /// Entries whose mark differs from this one have not been saved yet; see [`super::saving`].
+    /// Flipped when a snapshot starts. An entry whose own snapshot mark differs has not been saved
+    /// yet; see [`super::saving`].
     pub(super) snapshot_mark: bool,
     /// Present while a snapshot or slot migration must observe writes.
     pub(super) hooks: Option<Box<WriteHooks>>,
-    /// The slots that are not served, if there are any.
+    /// The slots that migration has closed to commands: staged (being imported), sealed (being
+    /// handed to another shard) or dropped (migrated away or canceled). `None` if there are none.
     pub(super) unserved: Option<Arc<UnservedSlots>>,
     /// Tables of emptied slots whose entries have not been freed yet.
-    pub(super) detached: Detached,
+    pub(super) detached_tables: Detached,
 }
 
 /// The state of a key before it was written.
@@ -59,8 +69,7 @@ pub enum PriorState {
 }
 
 impl Database {
-    /// Returns the number of keys, including expired ones. Like the other methods, it excludes keys
-    /// staged by a slot import unless stated otherwise.
+    /// Returns the number of keys, including expired ones.
     pub fn len(&self) -> usize {
         let Some(unserved) = &self.unserved else { return self.key_count };
         self.key_count
@@ -85,7 +94,7 @@ impl Database {
         }
     }
 
-    /// Returns the number of keys that are exempt from eviction.
+    /// Returns the number of keys that are exempt from eviction, including staged ones.
     pub fn blessed_len(&self) -> usize {
         self.blessed_count
     }
@@ -119,7 +128,8 @@ impl Database {
         self.unserved.as_ref().is_some_and(|unserved| unserved.staged.contains(slot))
     }
 
-    /// Returns the memory used by entries, excluding tables and the elements of collections.
+    /// Returns the bytes used by entries, including staged ones, without tables and the elements of
+    /// collections.
     pub fn entry_bytes(&self) -> usize {
         self.entry_bytes
     }
@@ -139,7 +149,8 @@ impl Database {
     }
 
     /// Prefetches and returns the first entry that may match `hash`, without comparing keys. Only
-    /// the bucket is read, and the CPU can overlap several such reads.
+    /// the bucket is read, and the CPU can overlap several such reads. A *part* is one of the
+    /// subtables into which a large slot is split.
     #[inline]
     pub fn prefetch_entry(&self, slot: Slot, hash: u64) -> Option<&Entry> {
         let entry = self.slots.get(slot.index())?.part_for_hash(hash).find(hash, |_| true)?;
@@ -202,7 +213,7 @@ impl Database {
         };
         let Some(entry) = found else {
             let entry = Entry::new(key.bytes, content, expiry.at_ms());
-            entry.mark_new(clock);
+            entry.init_access(clock);
             self.insert(key, entry, hasher);
             return (PriorState::Missing, None);
         };
@@ -212,7 +223,7 @@ impl Database {
             None => entry.overwrite(content),
             Some(hooks) => hooks.overwrite(key, entry, content, self.snapshot_mark),
         };
-        entry.mark_used(clock);
+        entry.record_access(clock);
         let new_expiry = match expiry {
             Expiry::Keep if !expired => old_expiry,
             other => other.at_ms(),
@@ -220,14 +231,15 @@ impl Database {
         if new_expiry != old_expiry {
             entry.set_expiry(new_expiry);
         }
+        // An expired key counts as missing, so the new value does not inherit its exemption.
         if expired && entry.is_blessed() {
             entry.set_blessed(false);
             self.blessed_count -= 1;
         }
-        let due_ms = entry.due_ms();
+        let earliest_expiry_ms = entry.earliest_expiry_ms();
         self.entry_bytes = self.entry_bytes + entry.allocated_bytes() - old_bytes;
         self.update_expiring_count(old_expiry, new_expiry);
-        self.lower_expiry_bound(key, due_ms);
+        self.lower_expiry_bound(key, earliest_expiry_ms);
         (if expired { PriorState::Expired } else { PriorState::Live }, replaced)
     }
 
@@ -240,29 +252,30 @@ impl Database {
         if let Some(hooks) = &mut self.hooks {
             hooks.on_insert(key);
         }
-        entry.set_mark(self.snapshot_mark);
+        entry.set_snapshot_mark(self.snapshot_mark);
         self.update_expiring_count(None, entry.expire_at_ms());
         self.blessed_count += usize::from(entry.is_blessed());
-        self.lower_expiry_bound(key, entry.refresh_expiry_hint());
+        let earliest_expiry_ms = entry.refresh_expiry_hint();
+        self.lower_expiry_bound(key, earliest_expiry_ms);
         self.key_count += 1;
         self.group_lens[key.slot.index() / GROUP_LEN] += 1;
         self.entry_bytes += entry.allocated_bytes();
         self.slots[key.slot.index()].insert(key.hash, entry, hasher)
     }
 
-    /// Removes an entry and returns it.
+    /// Removes an entry and returns it, so a snapshot that still needs the entry must copy it.
     pub fn remove(&mut self, key: &Key<'_>, hasher: &KeyHasher) -> Option<Entry> {
-        let entry = self.unlink(key, hasher)?;
+        let entry = self.remove_without_hooks(key, hasher)?;
         if let Some(hooks) = &mut self.hooks {
             hooks.before_modify(key, &entry, self.snapshot_mark);
         }
         Some(entry)
     }
 
-    /// Deletes an entry. Returns whether it existed, and the entry to free unless a snapshot kept
-    /// it.
+    /// Like [`Database::remove`] for a caller that does not need the value, so a snapshot can keep
+    /// the entry without copying it. Returns whether it existed, and the entry if not kept.
     pub(super) fn delete(&mut self, key: &Key<'_>, hasher: &KeyHasher) -> (bool, Option<Entry>) {
-        let Some(entry) = self.unlink(key, hasher) else { return (false, None) };
+        let Some(entry) = self.remove_without_hooks(key, hasher) else { return (false, None) };
         let to_discard = match &mut self.hooks {
             None => Some(entry),
             Some(hooks) => hooks.on_delete(key, entry, self.snapshot_mark),
@@ -270,7 +283,8 @@ impl Database {
         (true, to_discard)
     }
 
-    fn unlink(&mut self, key: &Key<'_>, hasher: &KeyHasher) -> Option<Entry> {
+    /// Removes an entry and updates the counters. The caller must run the write hooks.
+    fn remove_without_hooks(&mut self, key: &Key<'_>, hasher: &KeyHasher) -> Option<Entry> {
         let table = self.slots.get_mut(key.slot.index())?;
         let entry = table.remove(key.hash, key.bytes, hasher)?;
         self.subtract_keys(key.slot, 1);
@@ -298,10 +312,10 @@ impl Database {
         let Some(entry) = self.get_mut(key) else { return false };
         let (old_bytes, old_expiry) = (entry.allocated_bytes(), entry.expire_at_ms());
         entry.set_expiry(at_ms);
-        let (new_bytes, due_ms) = (entry.allocated_bytes(), entry.due_ms());
+        let (new_bytes, earliest_expiry_ms) = (entry.allocated_bytes(), entry.earliest_expiry_ms());
         self.entry_bytes = self.entry_bytes + new_bytes - old_bytes;
         self.update_expiring_count(old_expiry, at_ms);
-        self.lower_expiry_bound(key, due_ms);
+        self.lower_expiry_bound(key, earliest_expiry_ms);
         true
     }
 
@@ -333,11 +347,11 @@ impl Database {
     /// Iterates over the entries of a slot in unspecified order.
     pub fn slot_entries(&self, slot: Slot) -> impl Iterator<Item = &Entry> {
         let is_visible = !self.is_staged(slot);
-        is_visible.then(|| self.slot_with_staged(slot)).into_iter().flatten()
+        is_visible.then(|| self.slot_entries_with_staged(slot)).into_iter().flatten()
     }
 
     /// Like [`Database::slot_entries`], but includes staged entries.
-    pub(crate) fn slot_with_staged(&self, slot: Slot) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn slot_entries_with_staged(&self, slot: Slot) -> impl Iterator<Item = &Entry> {
         self.slots.get(slot.index()).into_iter().flat_map(SlotTable::iter)
     }
 
@@ -368,7 +382,7 @@ impl Database {
     }
 
     /// Iterates over all entries, including staged ones, in unspecified order.
-    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn entries_with_staged(&self) -> impl Iterator<Item = &Entry> {
         self.occupied_tables().flat_map(|(_, table)| table.iter())
     }
 

@@ -28,7 +28,8 @@ pub struct DefragCursor {
 }
 
 impl Keyspace {
-    /// See [`Engine::defragment`](crate::Engine::defragment).
+    /// Reallocates entries from `cursor` until `work` is exhausted. Returns how many were moved, or
+    /// `None` once the pass is complete. See [`Engine::defragment`](crate::Engine::defragment).
     pub(crate) fn defragment(
         &mut self,
         cursor: &mut DefragCursor,

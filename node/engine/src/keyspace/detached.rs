@@ -24,7 +24,8 @@ const PURGE_BATCH: usize = 32;
 /// Tables whose entries are no longer in the database.
 #[derive(Debug, Default)]
 pub(super) struct Detached {
-    tables: Vec<HashTable<Entry>>,
+    /// Tables that no snapshot needs.
+    to_free: Vec<HashTable<Entry>>,
     /// Tables that the snapshot in progress may still need.
     unsaved: Vec<HashTable<Entry>>,
 }
@@ -32,7 +33,7 @@ pub(super) struct Detached {
 impl Detached {
     /// Marks all tables detached so far as not needed by a snapshot.
     pub(super) fn release_unsaved(&mut self) {
-        self.tables.append(&mut self.unsaved);
+        self.to_free.append(&mut self.unsaved);
     }
 }
 
@@ -48,19 +49,23 @@ impl Database {
             self.expiry_bounds.set(slot.index(), u64::MAX);
         }
         let is_saving = self.saving().is_some();
-        let tables = if is_saving { &mut self.detached.unsaved } else { &mut self.detached.tables };
+        let tables = if is_saving {
+            &mut self.detached_tables.unsaved
+        } else {
+            &mut self.detached_tables.to_free
+        };
         tables.extend(table.into_tables());
     }
 
     /// Frees detached entries. Returns true if none remain that can be freed now.
     fn purge(&mut self, garbage: &mut Vec<Garbage>, work: &mut WorkBudget) -> bool {
-        while let Some(table) = self.detached.tables.last_mut() {
+        while let Some(table) = self.detached_tables.to_free.last_mut() {
             if work.is_exhausted() {
                 return false;
             }
             let entries: Vec<Entry> = table.extract_if(|_| true).take(PURGE_BATCH).collect();
             if table.is_empty() {
-                self.detached.tables.pop();
+                self.detached_tables.to_free.pop();
             }
             work.charge(1 + entries.len());
             for entry in entries {
@@ -75,22 +80,22 @@ impl Database {
     /// pre-images (the old entries that it keeps). Returns the number of entries visited, or `None`
     /// if there is no such table.
     pub(super) fn save_detached(&mut self) -> Option<usize> {
-        let mut table = self.detached.unsaved.pop()?;
+        let mut table = self.detached_tables.unsaved.pop()?;
         let (len, mark) = (table.len(), self.snapshot_mark);
-        let unsaved: Vec<Entry> = table.extract_if(|entry| entry.mark() != mark).collect();
+        let unsaved: Vec<Entry> = table.extract_if(|entry| entry.snapshot_mark() != mark).collect();
         unsaved.iter().for_each(|entry| self.subtract_entry(entry));
         if let Some(saving) = self.saving_mut() {
             for entry in unsaved {
                 saving.pre_images.push(entry);
             }
         }
-        self.detached.tables.push(table);
+        self.detached_tables.to_free.push(table);
         Some(len)
     }
 
     /// Removes and returns a detached entry that the snapshot needs now.
     pub(super) fn take_detached(&mut self, key: &Key<'_>) -> Option<Entry> {
-        let mut tables = self.detached.unsaved.iter_mut();
+        let mut tables = self.detached_tables.unsaved.iter_mut();
         let entry = tables.find_map(|table| {
             let found = table.find_entry(key.hash, |entry| entry.key() == key.bytes).ok()?;
             Some(found.remove().0)

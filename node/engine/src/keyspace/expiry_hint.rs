@@ -29,8 +29,8 @@ pub(super) struct ExpiryHint(pub(super) u16);
 impl ExpiryHint {
     /// Returns the fine-grained hint for an expiration time.
     #[inline]
-    pub(super) fn at(due_ms: Option<u64>) -> ExpiryHint {
-        match due_ms {
+    pub(super) fn at(expiry_ms: Option<u64>) -> ExpiryHint {
+        match expiry_ms {
             None => ExpiryHint(0),
             Some(at_ms) => ExpiryHint(EXPIRES_FLAG | (at_ms >> NEAR_TICK_SHIFT & TICK_MASK) as u16),
         }
@@ -38,12 +38,12 @@ impl ExpiryHint {
 
     /// Like [`ExpiryHint::at`], but uses the coarse resolution if the fine one would wrap around
     /// first.
-    pub(super) fn relative_to(now_ms: u64, due_ms: Option<u64>) -> ExpiryHint {
-        match due_ms {
+    pub(super) fn relative_to(now_ms: u64, expiry_ms: Option<u64>) -> ExpiryHint {
+        match expiry_ms {
             Some(at_ms) if at_ms.saturating_sub(now_ms) >> NEAR_TICK_SHIFT >= TICK_MASK => {
                 ExpiryHint(EXPIRES_FLAG | FAR_FLAG | (at_ms >> FAR_TICK_SHIFT & TICK_MASK) as u16)
             }
-            _ => Self::at(due_ms),
+            _ => Self::at(expiry_ms),
         }
     }
 }
@@ -102,22 +102,23 @@ mod tests {
         for round in 0..300 {
             let span_ms = 1 << (8 + round % 30);
             let start_ms = 1_700_000_000_000 + rng.below(1 << 40) as u64;
-            let due_ms = start_ms + rng.below(span_ms) as u64;
-            let (mut hint, mut false_positives) = (ExpiryHint::at(Some(due_ms)), 0);
+            let expiry_ms = start_ms + rng.below(span_ms) as u64;
+            let (mut hint, mut false_positives) = (ExpiryHint::at(Some(expiry_ms)), 0);
             // Scan at random intervals and track the lower bound, as active expiration does.
             let (mut since_ms, mut now_ms) = (start_ms, start_ms);
             loop {
                 now_ms += 1 + rng.below(span_ms / 64) as u64;
                 let bound_ms = match ExpiryWindow::between(since_ms, now_ms).next_due_ms(hint) {
                     Some(next_ms) => {
-                        assert!(now_ms < next_ms && next_ms <= due_ms);
+                        assert!(now_ms < next_ms && next_ms <= expiry_ms);
                         next_ms
                     }
-                    None if now_ms >= due_ms => break,
+                    None if now_ms >= expiry_ms => break,
                     None => {
-                        hint = ExpiryHint::relative_to(now_ms, Some(due_ms));
-                        false_positives += u64::from(due_ms - now_ms > 1 << (FAR_TICK_SHIFT + 1));
-                        due_ms
+                        hint = ExpiryHint::relative_to(now_ms, Some(expiry_ms));
+                        false_positives +=
+                            u64::from(expiry_ms - now_ms > 1 << (FAR_TICK_SHIFT + 1));
+                        expiry_ms
                     }
                 };
                 let other_entries_ms = now_ms + rng.below(span_ms / 32) as u64;

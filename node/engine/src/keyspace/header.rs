@@ -40,7 +40,7 @@ const LONG_KEY_FLAG: u64 = 1 << 5;
 const RAW_FLAG: u64 = 1 << 6;
 /// The snapshot mark, which tells whether the snapshot in progress has saved the entry; see
 /// [`super::saving`].
-const MARK_FLAG: u64 = 1 << 7;
+const SNAPSHOT_MARK_FLAG: u64 = 1 << 7;
 /// Position of the 24 bits of LRU/LFU metadata.
 const ACCESS_SHIFT: u32 = 8;
 const KEY_LEN_SHIFT: u32 = 32;
@@ -138,13 +138,13 @@ impl Header {
 
     /// Returns the snapshot mark; see [`super::saving`].
     #[inline]
-    pub(super) const fn mark(self) -> bool {
-        self.0 & MARK_FLAG != 0
+    pub(super) const fn snapshot_mark(self) -> bool {
+        self.0 & SNAPSHOT_MARK_FLAG != 0
     }
 
     #[inline]
-    pub(super) const fn with_mark(self, mark: bool) -> Header {
-        Header(if mark { self.0 | MARK_FLAG } else { self.0 & !MARK_FLAG })
+    pub(super) const fn with_snapshot_mark(self, mark: bool) -> Header {
+        Header(if mark { self.0 | SNAPSHOT_MARK_FLAG } else { self.0 & !SNAPSHOT_MARK_FLAG })
     }
 
     pub(super) const fn with_expiry(self) -> Header {

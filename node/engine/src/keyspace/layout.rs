@@ -209,17 +209,17 @@ impl Entry {
         self.refresh_expiry_hint();
     }
 
-    /// Recomputes the expiry hint and returns [`Entry::due_ms`].
+    /// Recomputes the expiry hint and returns [`Entry::earliest_expiry_ms`].
     #[inline]
     pub(super) fn refresh_expiry_hint(&mut self) -> Option<u64> {
-        let due_ms = self.due_ms();
-        self.set_expiry_hint(ExpiryHint::at(due_ms));
-        due_ms
+        let earliest_expiry_ms = self.earliest_expiry_ms();
+        self.set_expiry_hint(ExpiryHint::at(earliest_expiry_ms));
+        earliest_expiry_ms
     }
 
     /// Returns the earliest expiration time of the key or any of its elements.
     #[inline]
-    pub(super) fn due_ms(&self) -> Option<u64> {
+    pub(super) fn earliest_expiry_ms(&self) -> Option<u64> {
         match (self.expire_at_ms(), self.earliest_element_expiry_ms()) {
             (Some(key), Some(field)) => Some(key.min(field)),
             (key, field) => key.or(field),
@@ -318,7 +318,7 @@ impl Entry {
 
     /// Initializes the LRU/LFU metadata of a new entry.
     #[inline]
-    pub fn mark_new(&self, clock: usage::AccessClock) {
+    pub fn init_access(&self, clock: usage::AccessClock) {
         let access = clock.initial();
         self.set_access(access);
         self.set_rank(clock.rank(access));
@@ -326,7 +326,7 @@ impl Entry {
 
     /// Records an access in the LRU/LFU metadata.
     #[inline]
-    pub fn mark_used(&self, clock: usage::AccessClock) {
+    pub fn record_access(&self, clock: usage::AccessClock) {
         let access = clock.after_access(self.access());
         self.set_access(access);
         self.set_rank(clock.rank(access));
@@ -400,16 +400,16 @@ impl Entry {
 
     /// Returns the snapshot mark; see [`super::saving`].
     #[inline]
-    pub(super) fn mark(&self) -> bool {
-        self.header().mark()
+    pub(super) fn snapshot_mark(&self) -> bool {
+        self.header().snapshot_mark()
     }
 
     /// Sets the snapshot mark. Takes `&self` because the mark is not observable state.
     #[inline]
-    pub(super) fn set_mark(&self, mark: bool) {
+    pub(super) fn set_snapshot_mark(&self, mark: bool) {
         let header = self.header();
-        if header.mark() != mark {
-            self.set_header(header.with_mark(mark));
+        if header.snapshot_mark() != mark {
+            self.set_header(header.with_snapshot_mark(mark));
         }
     }
 
@@ -517,7 +517,7 @@ impl Entry {
         let mut new = Entry::new(self.key(), content, self.expire_at_ms());
         new.set_blessed(self.is_blessed());
         new.set_access(self.access());
-        new.set_mark(self.mark());
+        new.set_snapshot_mark(self.snapshot_mark());
         core::mem::replace(self, new)
     }
 
@@ -573,7 +573,7 @@ impl Entry {
         new.set_expiry(self.expire_at_ms());
         new.set_blessed(self.is_blessed());
         new.set_access(self.access());
-        new.set_mark(self.mark());
+        new.set_snapshot_mark(self.snapshot_mark());
         *self = new;
     }
 

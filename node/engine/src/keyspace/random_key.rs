@@ -25,9 +25,9 @@ impl Database {
         filter: &mut dyn FnMut(&Entry) -> bool,
     ) -> Option<&Entry> {
         let table = &self.slots[self.slot_of_nth(random_below(self.len()))?];
-        let bits = (table.len() / RANGE_LEN).checked_ilog2().unwrap_or(0);
-        let range_index = random_below(1 << bits) as u64;
-        let range_width_bits = POSITION_BITS - bits;
+        let range_count_bits = (table.len() / RANGE_LEN).checked_ilog2().unwrap_or(0);
+        let range_index = random_below(1 << range_count_bits) as u64;
+        let range_width_bits = POSITION_BITS - range_count_bits;
         let mut keys = table.entries_in_range(
             range_index << range_width_bits,
             (range_index + 1) << range_width_bits,

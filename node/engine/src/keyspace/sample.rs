@@ -1,5 +1,7 @@
 //! Key sampling for eviction.
 //!
+//! Slots that are *staged* (being imported, and hidden from clients) are skipped.
+//!
 //! Unlike [`super::random_key`], the result may depend on table layout, because only the leader
 //! samples. Adjacent entries are taken together, since hashing has already randomized their order.
 
@@ -12,7 +14,7 @@ use super::table::POSITION_BITS;
 /// If fewer than one key in this many has a TTL, sampling skips slots without TTLs.
 const SPARSE_TTL_RATIO: usize = 4;
 /// Number of slots skipped per work unit.
-const SLOTS_PER_UNIT: usize = 16;
+const SLOTS_PER_WORK_UNIT: usize = 16;
 
 impl Database {
     /// Calls `visit` with about `count` adjacent entries (more if a slot is large) without reading
@@ -60,6 +62,6 @@ impl Database {
             }
             visited += part.len();
         }
-        visited + (next + self.slots.len() - end) / SLOTS_PER_UNIT + 1
+        visited + (next + self.slots.len() - end) / SLOTS_PER_WORK_UNIT + 1
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Every entry has a one-bit mark. A snapshot starts by flipping the database's mark, which makes
 //! all existing entries "unsaved" in constant time. An incremental walk then saves the entries, one
-//! table part at a time, and gives each the database's mark. New entries start with that mark,
-//! because they are not part of the snapshot.
+//! *part* (a subtable of a slot) at a time, and gives each the database's mark. New entries start
+//! with that mark, because they do not belong to the snapshot.
 //!
 //! Before an unsaved entry is modified, its *pre-image* is kept: a copy, or the entry itself if it
 //! is being deleted. Every entry is therefore saved exactly once, as it was at the start, and a
@@ -73,9 +73,9 @@ impl Entry {
 impl SaveProgress {
     /// Keeps a pre-image of an entry that is about to change, unless it is already saved.
     pub(super) fn keep_pre_image(&mut self, entry: &Entry, mark: bool) {
-        if entry.mark() != mark {
+        if entry.snapshot_mark() != mark {
             self.pre_images.push(entry.snapshot_copy());
-            entry.set_mark(mark);
+            entry.set_snapshot_mark(mark);
         }
     }
 
@@ -87,17 +87,17 @@ impl SaveProgress {
         content: Content<'_>,
         mark: bool,
     ) -> Option<Entry> {
-        if entry.mark() == mark {
+        if entry.snapshot_mark() == mark {
             return entry.overwrite(content);
         }
         let replaced = entry.replace_value(content);
-        entry.set_mark(mark);
+        entry.set_snapshot_mark(mark);
         self.keep_deleted(replaced, mark)
     }
 
     /// Keeps a deleted entry if it is unsaved, otherwise returns it to be freed.
     pub(super) fn keep_deleted(&mut self, entry: Entry, mark: bool) -> Option<Entry> {
-        if entry.mark() == mark {
+        if entry.snapshot_mark() == mark {
             return Some(entry);
         }
         self.pre_images.push(entry);
@@ -111,7 +111,7 @@ impl Database {
     pub(crate) fn begin_saving(&mut self, db: u16) {
         assert!(self.saving().is_none(), "one snapshot is taken at a time");
         self.snapshot_mark = !self.snapshot_mark;
-        self.detached.release_unsaved();
+        self.detached_tables.release_unsaved();
         self.hooks_or_default().saving =
             Some(SaveProgress { db, slot: 0, position: 0, pre_images: PreImages::default() });
     }
@@ -138,9 +138,9 @@ impl Database {
                     if let Some(upcoming) = lookahead.next() {
                         prefetch(upcoming.byte_ptr(0));
                     }
-                    if entry.mark() != mark {
+                    if entry.snapshot_mark() != mark {
                         save(entry)?;
-                        entry.set_mark(mark);
+                        entry.set_snapshot_mark(mark);
                     }
                     ControlFlow::Continue(())
                 });
@@ -175,7 +175,7 @@ impl Database {
         }
     }
 
-    /// Takes the pre-image of one key, also searching detached tables.
+    /// Takes the pre-image of one key, also searching the tables of emptied slots.
     pub(crate) fn take_pre_image(&mut self, key: &[u8], hasher: &KeyHasher) -> Option<Entry> {
         let pre_images = &mut self.saving_mut()?.pre_images;
         match pre_images.entries.iter().position(|entry| entry.key() == key) {
@@ -186,12 +186,12 @@ impl Database {
 
     /// Returns the live entry of a key if it is unsaved, and hence unmodified.
     pub(crate) fn unsaved_entry(&self, key: &[u8], hasher: &KeyHasher) -> Option<&Entry> {
-        self.get(&Key::new(key, hasher)).filter(|entry| entry.mark() != self.snapshot_mark)
+        self.get(&Key::new(key, hasher)).filter(|entry| entry.snapshot_mark() != self.snapshot_mark)
     }
 
     pub(crate) fn mark_saved(&self, key: &[u8], hasher: &KeyHasher) {
         if let Some(entry) = self.unsaved_entry(key, hasher) {
-            entry.set_mark(self.snapshot_mark);
+            entry.set_snapshot_mark(self.snapshot_mark);
         }
     }
 

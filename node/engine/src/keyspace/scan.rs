@@ -8,6 +8,8 @@
 //! in the low bits, where cluster-aware clients expect it. Many clients store the cursor in a
 //! double, which is exact only up to 2^53, so it holds just a prefix of the position. Keys that
 //! share this prefix are returned in the same call.
+//!
+//! Slots that are *staged* (being imported, and hidden from clients) are skipped.
 
 use core::ops::ControlFlow;
 

@@ -2,7 +2,8 @@
 //!
 //! During a migration, a slot is *sealed* on the source shard (its keys are still stored but no
 //! longer served) and *staged* on the target shard (its keys are being imported and are hidden from
-//! clients).
+//! clients). *Unserved* slots are those that are sealed, staged or dropped (their keys were deleted
+//! after a migration). To *detach* a slot is to empty it at once and free its entries later.
 
 use alloc::sync::Arc;
 

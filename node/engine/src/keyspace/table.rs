@@ -265,7 +265,7 @@ fn walk_part<'a>(
         table
             .iter()
             .map(|entry| (position(hasher.hash(entry.key())), entry))
-            .filter(|e| e.0 >= from),
+            .filter(|(position, _)| *position >= from),
     );
     sorted.sort_unstable_by(|(a_position, a), (b_position, b)| {
         a_position.cmp(b_position).then_with(|| a.key().cmp(b.key()))
@@ -273,7 +273,7 @@ fn walk_part<'a>(
     sorted.iter().try_for_each(|(position, entry)| visit(*position, entry))
 }
 
-/// Gives memory back when most of a table is empty.
+/// Releases memory when most of a table is empty.
 fn shrink(table: &mut HashTable<Entry>, hasher: &KeyHasher) {
     if table.capacity() > 16 && table.len() < table.capacity() / SHRINK_DIVISOR {
         table.shrink_to(table.len() * 2, |entry| hasher.hash(entry.key()));

@@ -9,6 +9,8 @@
 //! differs between replicas. It is excluded from snapshots and digests, and applying a log entry
 //! must not depend on it. The leader uses it to select the keys whose eviction it proposes.
 //!
+//! Parameters named `access` hold these 24 bits.
+//!
 //! The counter works as in Redis: an access increments it with probability 1 / ((counter - 5) * 10
 //! + 1), and each idle minute decrements it.
 
@@ -19,6 +21,7 @@ pub const ACCESS_MASK: u32 = (1 << 24) - 1;
 
 /// Initial LFU counter, which protects a new entry from immediate eviction.
 const COUNTER_START: u32 = 5;
+/// Redis's default `lfu-log-factor`: a higher value makes the counter grow more slowly.
 const LOG_FACTOR: u32 = 10;
 
 /// The time of an access, and whether LRU or LFU metadata is kept.

@@ -25,9 +25,9 @@ pub struct Caller {
 impl Caller {
     /// Returns whether the user may run a command, or `None` if the command is unknown.
     pub(super) fn permits(&self, catalog: &CommandCatalog, args: &Args<'_>) -> Option<bool> {
-        let (number, _) = catalog.find(args)?;
-        let command = catalog.entries()[usize::from(number)].command;
-        Some(self.permissions.check((number, command), args).is_ok())
+        let (command_id, _) = catalog.find(args)?;
+        let command = catalog.entries()[usize::from(command_id)].command;
+        Some(self.permissions.check((command_id, command), args).is_ok())
     }
 
     /// Checks a command that a script calls.
@@ -36,13 +36,13 @@ impl Caller {
     /// Fails if the user lacks permission for the command, its keys or its channels.
     pub(super) fn check(&self, catalog: &CommandCatalog, args: &Args<'_>) -> Result {
         // Unknown commands are rejected elsewhere.
-        let Some((number, _)) = catalog.find(args) else { return Ok(()) };
-        let entry = &catalog.entries()[usize::from(number)];
-        let request = (number, entry.command);
-        self.permissions.check(request, args).map_err(|denial| {
+        let Some((command_id, _)) = catalog.find(args) else { return Ok(()) };
+        let entry = &catalog.entries()[usize::from(command_id)];
+        let resolved_command = (command_id, entry.command);
+        self.permissions.check(resolved_command, args).map_err(|denial| {
             CommandError::text(format!("{ACL_DENIED_PREFIX}{}", denial.message(&self.name, entry)))
         })?;
-        self.permissions.check_pattern_options(request, args)
+        self.permissions.check_pattern_options(resolved_command, args)
     }
 }
 
@@ -51,7 +51,7 @@ impl Caller {
 pub(crate) struct CallerState {
     current: Option<Rc<Caller>>,
     /// The last decoded caller and its encoding. Consecutive entries usually have the same one.
-    last: Option<(Vec<Vec<u8>>, Rc<Caller>)>,
+    cached: Option<(Vec<Vec<u8>>, Rc<Caller>)>,
 }
 
 impl CallerState {
@@ -72,7 +72,7 @@ impl CallerState {
         args: impl Iterator<Item = &'a [u8]> + Clone,
         catalog: &CommandCatalog,
     ) {
-        let cached = self.last.as_ref().filter(|(last, _)| args.clone().eq(last.iter()));
+        let cached = self.cached.as_ref().filter(|(encoded, _)| args.clone().eq(encoded.iter()));
         if let Some((_, caller)) = cached {
             self.current = Some(caller.clone());
             return;
@@ -81,7 +81,7 @@ impl CallerState {
         let Some(name) = rest.next() else { return self.clear() };
         let permissions = Rc::new(Permissions::decode(rest, catalog));
         let caller = Rc::new(Caller { name: name.to_vec(), permissions });
-        self.last = Some((args.map(<[u8]>::to_vec).collect(), caller.clone()));
+        self.cached = Some((args.map(<[u8]>::to_vec).collect(), caller.clone()));
         self.current = Some(caller);
     }
 }

@@ -331,7 +331,7 @@ impl KeyLoader {
         if self.keyspace.database(self.db).get(&key).is_some() {
             return Err(RdbError::Corrupt("file with a repeated key"));
         }
-        entry.mark_new(self.clock);
+        entry.init_access(self.clock);
         self.keyspace.insert(self.db, &key, entry);
         Ok(())
     }

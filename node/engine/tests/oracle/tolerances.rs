@@ -14,7 +14,7 @@ use crate::support::server::Product;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// Redis 7.2 or later behaves like Quoris, but 7.0 does not.
-    FixedAfterRedis7,
+    ChangedAfterRedis70,
     /// Specific to Quoris and declared in the command's spec.
     Declared,
     /// Valkey differs from Redis, and Quoris follows Redis.
@@ -28,7 +28,7 @@ pub enum Cause {
 impl Cause {
     fn applies_to(self, product: Product) -> bool {
         match self {
-            Cause::FixedAfterRedis7 => product == Product::Redis7,
+            Cause::ChangedAfterRedis70 => product == Product::Redis7,
             Cause::Declared | Cause::Unspecified => true,
             Cause::Valkey => product == Product::Valkey9,
             Cause::UpstreamBug => product != Product::Redis7,
@@ -40,7 +40,8 @@ impl Cause {
 pub struct Tolerance {
     pub commands: &'static [&'static str],
     pub cause: Cause,
-    /// Returns whether the rule explains the engine's and the real server's replies to a request.
+    /// Given a request, Quoris's reply and the reference server's reply, returns whether the rule
+    /// explains the difference.
     pub explains: fn(&Request, &Reply, &Reply) -> bool,
 }
 
@@ -56,7 +57,7 @@ const VALKEY_WORDING: [[&str; 2]; 8] = [
     ["redis.setresp() requires", "server.setresp() requires"],
 ];
 
-/// An error text of Valkey, and the text that it is treated as equal to.
+/// Valkey's unknown-subcommand error and its normalized form.
 const UNKNOWN_SUBCOMMAND: [&str; 2] =
     ["unknown subcommand 'abc'. Try OBJECT HELP.", "Unknown command called from script"];
 
@@ -67,44 +68,44 @@ pub const ALL: &[Tolerance] = &[
     // 7.2 parses all arguments before it looks up the key.
     Tolerance {
         commands: &["bitcount", "bitpos"],
-        cause: Cause::FixedAfterRedis7,
-        explains: |_, actual, expected| {
-            is_error(actual) && (matches!(expected, Reply::Integer(-1..=0)) || is_error(expected))
+        cause: Cause::ChangedAfterRedis70,
+        explains: |_, quoris, reference| {
+            is_error(quoris) && (matches!(reference, Reply::Integer(-1..=0)) || is_error(reference))
         },
     },
     // 7.2 rejects a rank of `i64::MIN`, and Redis 8 such a count.
     Tolerance {
         commands: &["lpos", "lrem"],
-        cause: Cause::FixedAfterRedis7,
-        explains: |request, actual, _| {
-            is_error(actual) && request.iter().any(|arg| arg == b"-9223372036854775808")
+        cause: Cause::ChangedAfterRedis70,
+        explains: |request, quoris, _| {
+            is_error(quoris) && request.iter().any(|arg| arg == b"-9223372036854775808")
         },
     },
     // 7.0 reports an overflowing timeout as negative.
     Tolerance {
         commands: BLOCKING,
-        cause: Cause::FixedAfterRedis7,
-        explains: |_, actual, expected| {
-            is_reworded(actual, expected, ["timeout is negative", "timeout is out of range"])
+        cause: Cause::ChangedAfterRedis70,
+        explains: |_, quoris, reference| {
+            is_reworded(quoris, reference, ["timeout is negative", "timeout is out of range"])
         },
     },
     // 7.2 allows blocking commands in scripts, where they do not block.
     Tolerance {
         commands: BLOCKING,
-        cause: Cause::FixedAfterRedis7,
-        explains: |_, _, expected| matches!(expected, Reply::Error(text) if text == "ERR This Redis command is not allowed from script"),
+        cause: Cause::ChangedAfterRedis70,
+        explains: |_, _, reference| matches!(reference, Reply::Error(text) if text == "ERR This Redis command is not allowed from script"),
     },
     Tolerance {
         commands: &["xread", "xreadgroup"],
-        cause: Cause::FixedAfterRedis7,
-        explains: |_, _, expected| matches!(expected, Reply::Error(text) if text.ends_with("with BLOCK option from scripts")),
+        cause: Cause::ChangedAfterRedis70,
+        explains: |_, _, reference| matches!(reference, Reply::Error(text) if text.ends_with("with BLOCK option from scripts")),
     },
     // 7.2 prints the command name in lowercase.
     Tolerance {
         commands: &["xread", "xreadgroup"],
-        cause: Cause::FixedAfterRedis7,
-        explains: |_, actual, expected| {
-            [actual, expected].iter().all(
+        cause: Cause::ChangedAfterRedis70,
+        explains: |_, quoris, reference| {
+            [quoris, reference].iter().all(
                 |reply| matches!(reply, Reply::Error(text) if text.starts_with("ERR Unbalanced")),
             )
         },
@@ -112,43 +113,43 @@ pub const ALL: &[Tolerance] = &[
     // 7.0 reads a stale `errno`.
     Tolerance {
         commands: &["xadd"],
-        cause: Cause::FixedAfterRedis7,
-        explains: |_, actual, expected| {
+        cause: Cause::ChangedAfterRedis70,
+        explains: |_, quoris, reference| {
             let has_text = |reply: &Reply, needle: &str| matches!(reply, Reply::Error(text) if text.contains(needle));
-            has_text(actual, "equal or smaller") && has_text(expected, "too large to be stored")
+            has_text(quoris, "equal or smaller") && has_text(reference, "too large to be stored")
         },
     },
     // 7.2 rejects a last ID below that of a deleted entry.
     Tolerance {
         commands: &["xsetid"],
-        cause: Cause::FixedAfterRedis7,
-        explains: |_, actual, _| matches!(actual, Reply::Error(text) if text.ends_with("than current max_deleted_entry_id")),
+        cause: Cause::ChangedAfterRedis70,
+        explains: |_, quoris, _| matches!(quoris, Reply::Error(text) if text.ends_with("than current max_deleted_entry_id")),
     },
     // 7.2 added `WITHSCORE`.
     Tolerance {
         commands: &["zrank", "zrevrank"],
-        cause: Cause::FixedAfterRedis7,
-        explains: |request, _, expected| request.len() > 3 && is_error(expected),
+        cause: Cause::ChangedAfterRedis70,
+        explains: |request, _, reference| request.len() > 3 && is_error(reference),
     },
     // Redis 8 is stricter about cursors, weights and a count of `i64::MIN`.
     Tolerance {
         commands: &["scan", "sscan", "hscan", "zscan", "sort", "sort_ro", "lrem"],
-        cause: Cause::FixedAfterRedis7,
-        explains: |_, actual, expected| is_error(actual) != is_error(expected),
+        cause: Cause::ChangedAfterRedis70,
+        explains: |_, quoris, reference| is_error(quoris) != is_error(reference),
     },
     // Redis 8 does not match expired keys with `TYPE none`.
     Tolerance {
         commands: &["scan"],
-        cause: Cause::FixedAfterRedis7,
+        cause: Cause::ChangedAfterRedis70,
         explains: |request, _, _| request.iter().any(|arg| eq_ignore_case(arg, "none")),
     },
     // Redis 8 validates options, cursor and key in a different order.
     Tolerance {
         commands: &["scan", "sscan", "hscan", "zscan"],
-        cause: Cause::FixedAfterRedis7,
-        explains: |_, actual, expected| {
-            is_error(actual)
-                && [actual, expected].into_iter().any(
+        cause: Cause::ChangedAfterRedis70,
+        explains: |_, quoris, reference| {
+            is_error(quoris)
+                && [quoris, reference].into_iter().any(
                     |reply| matches!(reply, Reply::Error(text) if text == "ERR invalid cursor"),
                 )
         },
@@ -156,29 +157,33 @@ pub const ALL: &[Tolerance] = &[
     // Two messages were reworded.
     Tolerance {
         commands: &["xinfo", "xgroup", "object", "script", "function"],
-        cause: Cause::FixedAfterRedis7,
-        explains: |_, actual, expected| {
-            is_reworded(actual, expected, ["Prints this", "Print this"])
+        cause: Cause::ChangedAfterRedis70,
+        explains: |_, quoris, reference| {
+            is_reworded(quoris, reference, ["Prints this", "Print this"])
         },
     },
     Tolerance {
         commands: &["eval", "eval_ro", "evalsha", "evalsha_ro"],
-        cause: Cause::FixedAfterRedis7,
-        explains: |_, actual, expected| is_reworded(actual, expected, ["debug level", "log level"]),
+        cause: Cause::ChangedAfterRedis70,
+        explains: |_, quoris, reference| {
+            is_reworded(quoris, reference, ["debug level", "log level"])
+        },
     },
+    // Quoris accepts `start` without `end`.
     Tolerance {
         commands: &["bitcount"],
         cause: Cause::Declared,
-        explains: |request, _, expected| request.len() == 3 && is_error(expected),
+        explains: |request, _, reference| request.len() == 3 && is_error(reference),
     },
-    // The maximum string length is small in these tests, so the repetition limit is reached.
+    // Quoris fails if an argument is repeated and the reply would exceed the maximum string length,
+    // which is small in these tests.
     Tolerance {
         commands: &["mget", "hmget"],
         cause: Cause::Declared,
-        explains: |request, actual, _| {
+        explains: |request, quoris, _| {
             let is_repeated = (1..request.len()).any(|at| request[..at].contains(&request[at]));
             is_repeated
-                && matches!(actual, Reply::Error(text) if text == "ERR value is out of range")
+                && matches!(quoris, Reply::Error(text) if text == "ERR value is out of range")
         },
     },
     // Redis truncates an index into a short list to 32 bits, and negates `i64::MIN`.
@@ -194,8 +199,8 @@ pub const ALL: &[Tolerance] = &[
     Tolerance {
         commands: &["function"],
         cause: Cause::Unspecified,
-        explains: |_, actual, expected| {
-            [actual, expected].iter().all(|reply| {
+        explains: |_, quoris, reference| {
+            [quoris, reference].iter().all(|reply| {
                 matches!(reply, Reply::Error(text)
                     if text.starts_with("ERR Function ") && text.ends_with(" already exists"))
             })
@@ -206,26 +211,26 @@ pub const ALL: &[Tolerance] = &[
     Tolerance {
         commands: &["zlexcount"],
         cause: Cause::Unspecified,
-        explains: |_, _, expected| *expected == Reply::Integer(0),
+        explains: |_, _, reference| *reference == Reply::Integer(0),
     },
     // The sign of the NaN from the logarithm of a negative number depends on the compiler.
     Tolerance {
         commands: &["eval", "eval_ro"],
         cause: Cause::Unspecified,
-        explains: |_, actual, expected| {
-            actual.render().replace("-nan", "nan") == expected.render().replace("-nan", "nan")
+        explains: |_, quoris, reference| {
+            quoris.render().replace("-nan", "nan") == reference.render().replace("-nan", "nan")
         },
     },
     // Valkey's errors do not mention Redis, and it words the unknown subcommand error differently.
     Tolerance {
         commands: &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "function"],
         cause: Cause::Valkey,
-        explains: |_, actual, expected| {
+        explains: |_, quoris, reference| {
             let reworded = VALKEY_WORDING
                 .iter()
-                .fold(actual.render(), |text, [redis, valkey]| text.replace(redis, valkey));
-            let [unknown, valkey] = UNKNOWN_SUBCOMMAND;
-            reworded == expected.render().replace(unknown, valkey)
+                .fold(quoris.render(), |text, [redis, valkey]| text.replace(redis, valkey));
+            let [raw, normalized] = UNKNOWN_SUBCOMMAND;
+            reworded == reference.render().replace(raw, normalized)
         },
     },
     // Valkey accepts other keywords in place of `FIELDS`, any time value, and repeated options.
@@ -245,7 +250,7 @@ pub const ALL: &[Tolerance] = &[
             "hsetex",
         ],
         cause: Cause::Valkey,
-        explains: |_, actual, _| is_error(actual),
+        explains: |_, quoris, _| is_error(quoris),
     },
     // Valkey treats a negative `LIMIT` offset as zero, and returns other members for a
     // lexicographic range if scores differ.
@@ -269,40 +274,42 @@ pub const ALL: &[Tolerance] = &[
         commands: &["increx"],
         cause: Cause::Declared,
         // The argument or stored value fits only in a `long double`.
-        explains: |request, actual, expected| {
+        explains: |request, quoris, reference| {
             let is_rejected =
-                matches!(actual, Reply::Error(text) if text.ends_with("a valid float"));
-            let stored = matches!(expected, Reply::Array(items) if items.first().is_some_and(overflows_double));
-            is_rejected && (stored || request.iter().any(|arg| is_beyond_double(arg)))
+                matches!(quoris, Reply::Error(text) if text.ends_with("a valid float"));
+            let stored_overflows = matches!(reference, Reply::Array(items) if items.first().is_some_and(reply_overflows_f64));
+            is_rejected && (stored_overflows || request.iter().any(|arg| text_overflows_f64(arg)))
         },
     },
     Tolerance {
         commands: &["increx"],
         cause: Cause::Declared,
-        explains: |_, actual, expected| match (actual, expected) {
-            (Reply::Array(actual), Reply::Array(expected)) => {
+        explains: |_, quoris, reference| match (quoris, reference) {
+            (Reply::Array(quoris), Reply::Array(reference)) => {
                 // The applied increment has the same absolute error as the sum.
-                let sum = actual.first().and_then(parse_number).unwrap_or_default().abs();
-                actual.iter().zip(expected).all(|(actual, expected)| {
-                    match (parse_number(actual), parse_number(expected)) {
+                let sum = quoris.first().and_then(parse_number).unwrap_or_default().abs();
+                quoris.iter().zip(reference).all(|(quoris, reference)| {
+                    match (parse_number(quoris), parse_number(reference)) {
                         (Some(left), Some(right)) => (left - right).abs() <= sum * 1e-15,
-                        _ => actual == expected,
+                        _ => quoris == reference,
                     }
                 })
             }
             _ => false,
         },
     },
+    // Quoris adds exact decimals within the range of a double. Redis rounds to `long double`.
     Tolerance {
         commands: &["incrbyfloat", "hincrbyfloat"],
         cause: Cause::Declared,
-        explains: |request, actual, expected| match (actual, expected) {
-            (Reply::Bulk(actual), Reply::Bulk(expected)) => are_near(actual, expected),
-            (actual, Reply::Bulk(expected)) => is_error(actual) && expected.len() > 300,
+        explains: |request, quoris, reference| match (quoris, reference) {
+            (Reply::Bulk(quoris), Reply::Bulk(reference)) => approx_eq(quoris, reference),
+            // A sum of more than 300 digits is near or beyond the largest double, about 1.8e308.
+            (quoris, Reply::Bulk(reference)) => is_error(quoris) && reference.len() > 300,
             // The increment fits only in a `long double`, and the stored value is not a number.
-            (actual, expected) => {
+            (quoris, reference) => {
                 let addend = request.last().expect("a request is not empty");
-                is_error(actual) && is_error(expected) && is_beyond_double(addend)
+                is_error(quoris) && is_error(reference) && text_overflows_f64(addend)
             }
         },
     },
@@ -313,20 +320,20 @@ fn is_error(reply: &Reply) -> bool {
 }
 
 /// Returns whether the replies are equal after replacing `old` with `new` in the real server's.
-fn is_reworded(actual: &Reply, expected: &Reply, [old, new]: [&str; 2]) -> bool {
-    actual.render() == expected.render().replace(old, new)
+fn is_reworded(quoris: &Reply, reference: &Reply, [old, new]: [&str; 2]) -> bool {
+    quoris.render() == reference.render().replace(old, new)
 }
 
 /// Returns whether the text is a finite number that overflows a double.
-fn is_beyond_double(arg: &[u8]) -> bool {
+fn text_overflows_f64(arg: &[u8]) -> bool {
     let number = std::str::from_utf8(arg).ok().and_then(|arg| arg.parse::<f64>().ok());
     number.is_some_and(f64::is_infinite) && arg.iter().any(u8::is_ascii_digit)
 }
 
-fn overflows_double(reply: &Reply) -> bool {
+fn reply_overflows_f64(reply: &Reply) -> bool {
     match reply {
-        Reply::Bulk(text) => is_beyond_double(text),
-        Reply::Double(text) => is_beyond_double(text.as_bytes()),
+        Reply::Bulk(text) => text_overflows_f64(text),
+        Reply::Double(text) => text_overflows_f64(text.as_bytes()),
         _ => false,
     }
 }
@@ -341,18 +348,23 @@ fn parse_number(reply: &Reply) -> Option<f64> {
 }
 
 /// Returns whether both are numbers that agree within double precision.
-fn are_near(actual: &[u8], expected: &[u8]) -> bool {
+fn approx_eq(quoris: &[u8], reference: &[u8]) -> bool {
     let number = |text: &[u8]| -> Option<f64> { std::str::from_utf8(text).ok()?.parse().ok() };
-    match (number(actual), number(expected)) {
-        (Some(actual), Some(expected)) => (actual - expected).abs() <= actual.abs() * 1e-15,
+    match (number(quoris), number(reference)) {
+        (Some(quoris), Some(reference)) => (quoris - reference).abs() <= quoris.abs() * 1e-15,
         _ => false,
     }
 }
 
 /// Returns whether a difference is expected.
-pub fn is_tolerated(product: Product, request: &Request, actual: &Reply, expected: &Reply) -> bool {
+pub fn is_tolerated(
+    product: Product,
+    request: &Request,
+    quoris: &Reply,
+    reference: &Reply,
+) -> bool {
     // Quoris follows Redis in accepting requests that Valkey rejects.
-    if product == Product::Valkey9 && is_error(expected) {
+    if product == Product::Valkey9 && is_error(reference) {
         return true;
     }
     // A scripted request gets the tolerances of both `EVAL` and the wrapped command.
@@ -360,7 +372,7 @@ pub fn is_tolerated(product: Product, request: &Request, actual: &Reply, expecte
         ALL.iter().any(|rule| {
             rule.cause.applies_to(product)
                 && rule.commands.iter().any(|name| eq_ignore_case(&request[0], name))
-                && (rule.explains)(request, actual, expected)
+                && (rule.explains)(request, quoris, reference)
         })
     })
 }

@@ -9,7 +9,7 @@ use quoris_script::LuaHost;
 use super::reply::{Reply, quote};
 
 /// The script step budget: enough for every test script, but quickly exhausted by an infinite loop.
-const STEP_BUDGET: u32 = 100_000_000;
+const INSTRUCTION_LIMIT: u32 = 100_000_000;
 
 /// The time at which every session begins, in milliseconds since the Unix epoch.
 pub const START_MS: u64 = 1_700_000_000_000;
@@ -42,7 +42,7 @@ impl Session {
     /// A client of a new, empty engine.
     pub fn new(hash_seed: u8) -> Self {
         let mut engine = Engine::new(Settings::default(), Seeds { hash: [hash_seed; 16] });
-        engine.set_script_host(Box::new(LuaHost::new().with_budget(STEP_BUDGET)));
+        engine.set_script_host(Box::new(LuaHost::new().with_budget(INSTRUCTION_LIMIT)));
         Session {
             engine,
             db: 0,
@@ -65,7 +65,7 @@ impl Session {
         let digest = self.engine.digest();
         let mut restored =
             Engine::restore(&snapshot).expect("an engine should load its own snapshot");
-        restored.set_script_host(Box::new(LuaHost::new().with_budget(STEP_BUDGET)));
+        restored.set_script_host(Box::new(LuaHost::new().with_budget(INSTRUCTION_LIMIT)));
         self.engine = restored;
         assert_eq!(self.engine.digest(), digest, "the restored engine has the same digest");
         assert_eq!(

@@ -9,8 +9,8 @@ const SAMPLES_MAX: usize = 160;
 const GRAPH_COLUMNS: usize = 80;
 /// Rows of a graph.
 const GRAPH_ROWS: usize = 4;
-/// The marks within a row, from low to high. The column below a mark is filled.
-const MARKS: [char; 3] = ['_', 'o', '#'];
+/// The glyphs within a row, from low to high. The column below a glyph is filled.
+const GLYPHS: [char; 3] = ['_', 'o', '#'];
 
 /// The longest duration of an event within one second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,11 +85,11 @@ impl Series {
     }
 }
 
-/// The rows of a graph: marks, an empty row, and the ages of the samples from top to bottom.
+/// The rows of a graph: glyphs, an empty row, and the ages of the samples from top to bottom.
 fn graph_rows(samples: &[Sample], now_s: u64) -> Vec<String> {
     let low = samples.iter().map(|sample| sample.millis).min().unwrap_or(0);
     let high = samples.iter().map(|sample| sample.millis).max().unwrap_or(0);
-    let steps = GRAPH_ROWS * MARKS.len();
+    let steps = GRAPH_ROWS * GLYPHS.len();
     let columns: Vec<(usize, Vec<char>)> = samples
         .iter()
         .map(|sample| {
@@ -101,7 +101,7 @@ fn graph_rows(samples: &[Sample], now_s: u64) -> Vec<String> {
     let label_rows = columns.iter().map(|(_, label)| label.len()).max().unwrap_or(0);
     let mut rows: Vec<String> = (0..GRAPH_ROWS)
         .rev()
-        .map(|row| columns.iter().map(|(step, _)| mark(*step, row * MARKS.len())).collect())
+        .map(|row| columns.iter().map(|(step, _)| glyph(*step, row * GLYPHS.len())).collect())
         .collect();
     rows.push(" ".repeat(columns.len()));
     for line in 0..label_rows {
@@ -112,11 +112,11 @@ fn graph_rows(samples: &[Sample], now_s: u64) -> Vec<String> {
     rows
 }
 
-/// Returns the character for a column of height `step` in the row that starts at height `row`.
-fn mark(step: usize, row: usize) -> char {
-    match step.checked_sub(row) {
+/// Returns the character for a column of `height` in the row that starts at height `row_base`.
+fn glyph(height: usize, row_base: usize) -> char {
+    match height.checked_sub(row_base) {
         None => ' ',
-        Some(offset) => MARKS.get(offset).copied().unwrap_or('|'),
+        Some(offset) => GLYPHS.get(offset).copied().unwrap_or('|'),
     }
 }
 

@@ -119,7 +119,7 @@ impl CommandEntry {
     }
 
     /// Whether the command may access keys that it does not declare.
-    pub(crate) fn touches_undeclared(&self) -> bool {
+    pub(crate) fn may_access_undeclared_keys(&self) -> bool {
         self.keys == Keys::None || self.command.spec.group == Group::Scripting
     }
 

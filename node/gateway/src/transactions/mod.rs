@@ -20,7 +20,8 @@
 //! batch commits, because nothing else can enter the leader's log before it. By then, one of three
 //! things may have happened to a watched key:
 //!
-//! 1. An entry that changed it *has been applied*. Its effects mark the watcher: see [`Watches`].
+//! 1. An entry that changed it *has been applied*. Its effects invalidate the watcher: see
+//!    [`WatchTable`].
 //! 2. A write to it is *in flight*, in a proposed batch or the open one. Whether it changes the key
 //!    is known only once it is applied, so `EXEC` waits. It also waits for timed-out batches that
 //!    may still be applied.
@@ -29,7 +30,7 @@
 //!
 //! Another leader's writes are not visible here, so `EXEC` requires the lease. A node holds the
 //! lease only after applying everything that was in the log when its term began, and losing
-//! leadership marks all watchers.
+//! leadership invalidates all watchers.
 //!
 //! `EXEC` can also carry [`Conditions`] on keys. They are checked at the same point and by the same
 //! reasoning, without a preceding `WATCH`.
@@ -44,4 +45,4 @@ pub(crate) use self::commands::COMMANDS;
 pub(crate) use self::conditions::Conditions;
 pub(crate) use self::node_command::run_queued_node_command;
 pub(crate) use self::queue::Transaction;
-pub(crate) use self::watch::{WatchState, WatchedKey, Watches, may_touch};
+pub(crate) use self::watch::{WatchState, WatchTable, WatchedKey, may_touch};

@@ -1,7 +1,7 @@
 //! `WATCH`: the watched keys, and the detection of changes to them.
 //!
-//! A watcher is a session that watches a key. To *mark* it is to record that the key has changed,
-//! so that its `EXEC` fails.
+//! A watcher is a session that watches a key. A change to the key invalidates the watcher, so that
+//! its `EXEC` fails.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use crate::session::Session;
 
 /// The watchers of each key.
 #[derive(Default)]
-pub(crate) struct Watches {
+pub(crate) struct WatchTable {
     by_key: RefCell<BTreeMap<Box<[u8]>, Vec<Watcher>>>,
 }
 
@@ -38,12 +38,12 @@ pub(crate) struct WatchedKey {
     pub(crate) db: u16,
     pub(crate) key: Box<[u8]>,
     slot: Slot,
-    /// The key's state at `WATCH`. Any later change marks the session, except the removal of an
-    /// already expired key.
+    /// The key's state at `WATCH`. Any later change invalidates the watcher, except the removal of
+    /// an already expired key.
     state: KeyState,
 }
 
-impl Watches {
+impl WatchTable {
     /// Returns the number of watched keys, counted once per database.
     pub(crate) fn len(&self) -> usize {
         let database_count = |watchers: &Vec<Watcher>| {
@@ -95,18 +95,18 @@ impl WatchState {
 /// commands access two.
 pub(crate) fn may_touch(batch: &Batch, registry: &Registry, keys: &[WatchedKey]) -> bool {
     batch.items.iter().filter(|item| item.kind.is_logged()).any(|item| {
-        let entry = registry.entry(item.command_index);
-        if entry.touches_undeclared() {
+        let command = registry.entry(item.command_index);
+        if command.may_access_undeclared_keys() {
             return true;
         }
         let args = batch.args(item);
-        if let (Keys::One(index), Some(prepared)) = (entry.keys, item.prepared) {
+        if let (Keys::One(index), Some(hashed_key)) = (command.keys, item.prepared) {
             let is_match = |watched: &WatchedKey| {
-                watched.slot == prepared.slot && *watched.key == args[index as usize]
+                watched.slot == hashed_key.slot && *watched.key == args[index as usize]
             };
             return keys.iter().any(is_match);
         }
-        entry.any_key(&args, |index| keys.iter().any(|watched| *watched.key == args[index]))
+        command.any_key(&args, |index| keys.iter().any(|watched| *watched.key == args[index]))
     })
 }
 
@@ -114,14 +114,15 @@ impl Gateway {
     /// `WATCH`: records the key's current state. A later change makes `EXEC` fail.
     pub(crate) fn watch_key(&self, session: &Rc<Session>, key: &[u8]) {
         let db = session.db.get();
-        let mut watching = session.watching.borrow_mut();
-        let watching = watching.get_or_insert_default();
-        if watching.is_changed || watching.find(db, key).is_some() {
+        let mut watch_state = session.watching.borrow_mut();
+        let watch_state = watch_state.get_or_insert_default();
+        if watch_state.is_changed || watch_state.find(db, key).is_some() {
             return;
         }
-        let expiry_ms = self.expiry_ms(self.shard.now_ms());
-        let state = self.shard.engine.borrow().key_state(db, key, expiry_ms);
-        watching.keys.push(WatchedKey::new(db, key, state));
+        // A key whose expiration time is at or before the cutoff counts as expired.
+        let expiry_cutoff_ms = self.expiry_ms(self.shard.now_ms());
+        let state = self.shard.engine.borrow().key_state(db, key, expiry_cutoff_ms);
+        watch_state.keys.push(WatchedKey::new(db, key, state));
         let mut by_key = self.watches.by_key.borrow_mut();
         let watcher = Watcher { db, session: Rc::clone(session) };
         match by_key.get_mut(key) {
@@ -135,8 +136,8 @@ impl Gateway {
 
     /// `UNWATCH`.
     pub(crate) fn unwatch(&self, session: &Session) {
-        let Some(watching) = session.watching.take() else { return };
-        self.remove_watcher(session, &watching.keys);
+        let Some(watch_state) = session.watching.take() else { return };
+        self.remove_watcher(session, &watch_state.keys);
     }
 
     /// Discards the transaction and unwatches all keys.
@@ -157,13 +158,14 @@ impl Gateway {
         self.set_key_event_interest(KeyEventConsumer::Watch, !by_key.is_empty());
     }
 
-    /// Marks the watchers of a key that an entry has changed.
-    pub(crate) fn mark_watchers_of_key(&self, db: u16, key: &[u8]) {
+    /// Invalidates the watchers of a key that a log entry has changed.
+    pub(crate) fn invalidate_watchers_of_key(&self, db: u16, key: &[u8]) {
         let mut changed = Vec::new();
         if let Some(watchers) = self.watches.by_key.borrow().get(key) {
             for watcher in watchers.iter().filter(|watcher| watcher.db == db) {
-                let mut watching = watcher.session.watching.borrow_mut();
-                let watched = watching.as_mut().and_then(|watching| watching.find(db, key));
+                let mut watch_state = watcher.session.watching.borrow_mut();
+                let watched =
+                    watch_state.as_mut().and_then(|watch_state| watch_state.find(db, key));
                 let Some(watched) = watched else { continue };
                 if watched.state == KeyState::Expired {
                     // The client already saw the key as missing, and this only removes it.
@@ -173,16 +175,17 @@ impl Gateway {
                 }
             }
         }
-        changed.iter().for_each(|session| self.mark_changed(session));
+        changed.iter().for_each(|session| self.invalidate_watcher(session));
     }
 
-    /// Marks the watchers affected by a flush or swap of `db`, or of all databases if it is `None`.
-    pub(crate) fn mark_watchers_of_db(&self, db: Option<u16>) {
+    /// Invalidates the watchers affected by a flush or swap of `db` (`None` for all databases).
+    pub(crate) fn invalidate_watchers_of_db(&self, db: Option<u16>) {
         let engine = self.shard.engine.borrow();
         let changed = self.watchers(|session| {
-            let watching = session.watching.borrow();
-            watching.iter().flat_map(|watching| &watching.keys).any(|watched| {
+            let watch_state = session.watching.borrow();
+            watch_state.iter().flat_map(|watch_state| &watch_state.keys).any(|watched| {
                 let exists = || {
+                    // A time of 0 ignores expiration.
                     let state = engine.key_state(watched.db, &watched.key, 0);
                     matches!(state, KeyState::Live { .. })
                 };
@@ -190,22 +193,22 @@ impl Gateway {
                 db.is_none_or(|db| db == watched.db) && (existed || exists())
             })
         });
-        changed.iter().for_each(|session| self.mark_changed(session));
+        changed.iter().for_each(|session| self.invalidate_watcher(session));
     }
 
-    /// Marks the watchers of keys in slots that have migrated away.
-    pub(crate) fn mark_watchers_of_slots(&self, slots: &quoris_engine::SlotSet) {
+    /// Invalidates the watchers of keys in slots that have migrated away.
+    pub(crate) fn invalidate_watchers_of_slots(&self, slots: &quoris_engine::SlotSet) {
         let changed = self.watchers(|session| {
-            let watching = session.watching.borrow();
-            let mut keys = watching.iter().flat_map(|watching| &watching.keys);
+            let watch_state = session.watching.borrow();
+            let mut keys = watch_state.iter().flat_map(|watch_state| &watch_state.keys);
             keys.any(|watched| slots.contains(watched.slot))
         });
-        changed.iter().for_each(|session| self.mark_changed(session));
+        changed.iter().for_each(|session| self.invalidate_watcher(session));
     }
 
-    /// Marks all watchers, when changes may have been missed.
-    pub(crate) fn mark_all_watchers(&self) {
-        self.watchers(|_| true).iter().for_each(|session| self.mark_changed(session));
+    /// Invalidates all watchers, when changes may have been missed.
+    pub(crate) fn invalidate_all_watchers(&self) {
+        self.watchers(|_| true).iter().for_each(|session| self.invalidate_watcher(session));
     }
 
     fn watchers(&self, is_affected: impl Fn(&Session) -> bool) -> Vec<Rc<Session>> {
@@ -217,11 +220,11 @@ impl Gateway {
     }
 
     /// Makes the session's `EXEC` fail and removes it from the watch table.
-    fn mark_changed(&self, session: &Session) {
+    fn invalidate_watcher(&self, session: &Session) {
         let keys = match &mut *session.watching.borrow_mut() {
-            Some(watching) => {
-                watching.is_changed = true;
-                std::mem::take(&mut watching.keys)
+            Some(watch_state) => {
+                watch_state.is_changed = true;
+                std::mem::take(&mut watch_state.keys)
             }
             None => return,
         };

@@ -1,8 +1,8 @@
-//! Doubles: scores, and RESP3's double type.
+//! Parsing and formatting of doubles (sorted set scores and the RESP3 double type), as in Redis.
 
 use alloc::string::String;
 
-use super::binary::Binary;
+use super::binary::UnroundedFloat;
 use super::text::{self, Magnitude};
 
 /// Parses a double as Redis does (`getDoubleFromObject`): the whole text must be accepted by
@@ -19,9 +19,9 @@ pub fn parse_double(text: &[u8]) -> Option<f64> {
             }
             value
         }
-        Magnitude::Hex(Binary { mantissa: 0, .. }) => 0.0,
-        Magnitude::Hex(exact) => {
-            let value = from_binary(exact);
+        Magnitude::Hex(UnroundedFloat { mantissa: 0, .. }) => 0.0,
+        Magnitude::Hex(unrounded) => {
+            let value = round_to_double(unrounded);
             if value.is_infinite() || value == 0.0 {
                 return None;
             }
@@ -31,22 +31,24 @@ pub fn parse_double(text: &[u8]) -> Option<f64> {
     Some(if negative { -value } else { value })
 }
 
-/// The double nearest to a binary number, ties to even.
-fn from_binary(exact: Binary) -> f64 {
-    // The unit in the last place: 53 bits, or what a subnormal has left.
-    let unit = (exact.exponent + exact.bit_length() - 53).max(-1074);
-    let (rounded, unit) = exact.round_at(unit, 53);
+/// Rounds to the nearest double, ties to even.
+fn round_to_double(unrounded: UnroundedFloat) -> f64 {
+    // A double has 53 significant bits. The exponent of the smallest subnormal is -1074.
+    let ulp_exponent = (unrounded.exponent + unrounded.bit_length() - 53).max(-1074);
+    let (rounded, exponent) = unrounded.round_at(ulp_exponent, 53);
     if rounded == 0 {
         return 0.0;
     }
-    let length = 64 - i64::from(rounded.leading_zeros());
-    if unit + length > 1024 {
+    let bit_length = 64 - i64::from(rounded.leading_zeros());
+    if exponent + bit_length > 1024 {
         return f64::INFINITY;
     }
-    if length < 53 {
+    if bit_length < 53 {
+        // Subnormal: the exponent field is zero.
         return f64::from_bits(rounded);
     }
-    f64::from_bits(((unit + 1075) as u64) << 52 | (rounded & ((1 << 52) - 1)))
+    // The exponent field is biased by 1023, plus 52 because `rounded` is an integer.
+    f64::from_bits(((exponent + 1075) as u64) << 52 | (rounded & ((1 << 52) - 1)))
 }
 
 /// Prints a double as Redis 7.2 does in replies: `inf`, `-inf`, `nan`, integers of up to 2^62
@@ -59,9 +61,9 @@ pub fn format_double(value: f64) -> String {
     String::from(DoubleText::new(value).as_str())
 }
 
-/// True for the integers that Redis prints as such: up to 2^62.
-fn is_safe_integer(value: f64) -> bool {
-    // Compared as bits: the cast either gives the very same number back, or it is no integer.
+/// Returns whether `value` is an integer with a magnitude of at most 2^62.
+fn prints_as_integer(value: f64) -> bool {
+    // Only an integer survives the round trip through `i64` unchanged.
     value.abs() <= (1_u64 << 62) as f64 && value.to_bits() == (value as i64 as f64).to_bits()
 }
 
@@ -81,7 +83,7 @@ impl DoubleText {
             text.push(if value > 0.0 { b"inf" } else { b"-inf" });
         } else if value == 0.0 {
             text.push(if value.is_sign_negative() { b"-0" } else { b"0" });
-        } else if is_safe_integer(value) {
+        } else if prints_as_integer(value) {
             text.push(itoa::Buffer::new().format(value as i64).as_bytes());
         } else {
             text.push_digits(value);
@@ -109,26 +111,27 @@ impl DoubleText {
         }
         let mut buffer = [0; 17];
         let (digits, power) = shortest_digits(value.abs(), &mut buffer);
-        let count = digits.len() as i32;
-        let exponent = power + count - 1;
-        if power >= 0 && exponent < count + 7 {
+        let digit_count = digits.len() as i32;
+        // The value is `digits * 10^power`. `exponent` is that of its scientific notation.
+        let exponent = power + digit_count - 1;
+        if power >= 0 && exponent < digit_count + 7 {
             self.push(digits);
             self.push(&b"0000000"[..power as usize]);
         } else if power < 0 && (power > -7 || exponent.abs() < 4) {
-            let whole = count + power;
-            if whole > 0 {
-                let (whole, fraction) = digits.split_at(whole as usize);
+            let whole_len = digit_count + power;
+            if whole_len > 0 {
+                let (whole, fraction) = digits.split_at(whole_len as usize);
                 self.push(whole);
                 self.push(b".");
                 self.push(fraction);
             } else {
                 self.push(b"0.");
-                self.push(&b"000000"[..-whole as usize]);
+                self.push(&b"000000"[..-whole_len as usize]);
                 self.push(digits);
             }
         } else {
             self.push(&digits[..1]);
-            if count > 1 {
+            if digit_count > 1 {
                 self.push(b".");
                 self.push(&digits[1..]);
             }
@@ -150,9 +153,9 @@ fn shortest_digits(value: f64, buffer: &mut [u8; 17]) -> (&[u8], i32) {
         }
         None => (printed, 0),
     };
-    let fraction =
+    let fraction_len =
         number.iter().position(|&b| b == b'.').map_or(0, |index| number.len() - index - 1);
-    let mut power = exponent - fraction as i32;
+    let mut power = exponent - fraction_len as i32;
     let mut len = 0;
     for &byte in number.iter().filter(|&&byte| byte != b'.') {
         // Ryu prints zeros on either side only to place the point, never beyond 17 digits.

@@ -1,23 +1,20 @@
 //! Numbers as Redis reads and prints them.
 //!
-//! Redis has three kinds, and clients see the differences: integers ([`parse_i64`]), the doubles of
-//! scores and of RESP3 ([`parse_double`], [`format_double`]), and the long doubles of
-//! `INCRBYFLOAT` and `HINCRBYFLOAT` ([`LongDouble`]).
+//! This module covers integers ([`parse_i64`]) and the doubles of scores and of RESP3
+//! ([`parse_double`], [`format_double`]). The decimal arithmetic of `INCRBYFLOAT` and
+//! `HINCRBYFLOAT` is in the engine.
 
 mod binary;
 mod double;
-mod long_double;
-mod natural;
 mod text;
 
 pub(crate) use double::DoubleText;
 pub(crate) use text::hex_digit;
 
 pub use double::{format_double, parse_double};
-pub use long_double::LongDouble;
 
 /// Parses a decimal signed integer exactly as Redis's `string2ll` does: an optional minus sign, no
-/// plus sign, no leading zero, no blank, nothing that overflows.
+/// plus sign, no leading zero, no whitespace, nothing that overflows.
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),

@@ -1,4 +1,4 @@
-//! The grammar of `strtod`, which decides what Redis takes for a floating-point number.
+//! Parser for the grammar of `strtod`, which defines the floating-point numbers that Redis accepts.
 //!
 //! ```text
 //! number  = [ "+" | "-" ] ( "inf" | "infinity" | decimal | hex )      letters in either case
@@ -8,22 +8,21 @@
 //!
 //! Redis requires the whole text to be the number, without surrounding whitespace, and rejects NaN.
 
-use super::binary::Binary;
+use super::binary::UnroundedFloat;
 
 /// A parsed magnitude, before rounding to a format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Magnitude<'a> {
     Infinity,
     Decimal(Decimal<'a>),
-    Hex(Binary),
+    Hex(UnroundedFloat),
 }
 
-/// The digits of `whole` and `fraction`, times ten to the `exponent`.
+/// The ASCII digits before and after the point of a syntactically valid decimal number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Decimal<'a> {
     pub whole: &'a [u8],
     pub fraction: &'a [u8],
-    pub exponent: i64,
 }
 
 impl Decimal<'_> {
@@ -33,7 +32,7 @@ impl Decimal<'_> {
     }
 }
 
-/// Reads a whole text as a number: its sign (true for minus) and its magnitude.
+/// Parses all of `text` as a number. Returns whether it is negative, and its magnitude.
 pub(super) fn parse_number(text: &[u8]) -> Option<(bool, Magnitude<'_>)> {
     let (negative, body) = match text {
         [b'-', rest @ ..] => (true, rest),
@@ -54,8 +53,9 @@ pub(super) fn parse_number(text: &[u8]) -> Option<(bool, Magnitude<'_>)> {
 
 fn parse_decimal(body: &[u8]) -> Option<Decimal<'_>> {
     let (whole, fraction, rest) = split_at_point(body, u8::is_ascii_digit)?;
-    let exponent = parse_exponent(rest, b'e')?;
-    Some(Decimal { whole, fraction, exponent })
+    // The exponent is only validated, because `str::parse` computes the value.
+    parse_exponent(rest, b'e')?;
+    Some(Decimal { whole, fraction })
 }
 
 fn parse_hex(body: &[u8]) -> Option<Magnitude<'_>> {
@@ -74,7 +74,7 @@ fn parse_hex(body: &[u8]) -> Option<Magnitude<'_>> {
             exponent += if index < whole.len() { 4 } else { 0 };
         }
     }
-    Some(Magnitude::Hex(Binary { mantissa, exponent, inexact }))
+    Some(Magnitude::Hex(UnroundedFloat { mantissa, exponent, inexact }))
 }
 
 /// Splits `12.5rest` into the digits before and after the point, at least one in total, and the
@@ -88,7 +88,8 @@ fn split_at_point(body: &[u8], is_digit: fn(&u8) -> bool) -> Option<(&[u8], &[u8
     (whole.len() + fraction.len() > 0).then_some((whole, fraction, rest))
 }
 
-/// Reads an optional exponent that has to end the text; huge ones saturate, which changes nothing.
+/// Parses an optional exponent that starts with `letter` and must end the text. Its magnitude
+/// saturates at 10^12, far outside the range of a double.
 fn parse_exponent(rest: &[u8], letter: u8) -> Option<i64> {
     let [first, rest @ ..] = rest else { return Some(0) };
     if first.to_ascii_lowercase() != letter {

@@ -2,7 +2,7 @@
 
 use crate::common::{Redis, exchange, parse_replies};
 use proptest::prelude::*;
-use quoris_resp::{LongDouble, Reply, encode_command, format_double, parse_double};
+use quoris_resp::{Reply, encode_command, format_double, parse_double};
 
 /// Each group of rows covers one formatting rule of `d2string` in Redis 7.2.
 #[test]
@@ -146,82 +146,12 @@ fn real_redis_parses_the_same_doubles() {
     }
 }
 
-/// Each row models `INCRBYFLOAT`: the old value, the increment, and the stored result.
-#[test]
-fn long_double_sums_format_like_incrbyfloat() {
-    for (value, increment, expected) in [
-        ("10.5", "0.1", "10.6"),
-        ("5.0e3", "2.0e2", "5200"),
-        ("3.0", "1.1", "4.1"),
-        ("0.1", "0.2", "0.3"),
-        ("1.1", "-1.1", "0"),
-        ("-0", "0", "0"),
-        ("1", "1e-17", "1.00000000000000001"),
-        ("1", "1e-18", "1"),
-        ("-1e-20", "0", "0"),
-        ("0x10", "0x1p-1", "16.5"),
-        ("1e400", "0", ""),
-        ("inf", "-1", "inf"),
-        ("inf", "-inf", "nan"),
-        ("1e4932", "1e4932", "inf"),
-    ] {
-        let [a, b] = [value, increment].map(|text| LongDouble::parse(text.as_bytes()));
-        let sum = a.expect("the value parses") + b.expect("the increment parses");
-        if expected.is_empty() {
-            assert_eq!(sum.to_human().len(), 401, "{value}");
-        } else {
-            assert_eq!(sum.to_human(), expected, "{value} + {increment}");
-        }
-    }
-    for text in ["", "nan", " 1", "1 ", "1e5000", "1e-5000", "0x1p16384", "0x1p-16447", "1.2.3"] {
-        assert_eq!(LongDouble::parse(text.as_bytes()), None, "{text:?}");
-    }
-    assert!(LongDouble::parse(&[b'1'; 5119]).is_none(), "out of range");
-    assert!(LongDouble::parse(&[b'0'; 5119]).is_some());
-    assert!(LongDouble::parse(&[b'0'; 5120]).is_none(), "longer than Redis's buffer");
-}
-
 fn run_commands(redis: &Redis, commands: &[&[&str]]) -> Vec<Reply> {
     let mut input = Vec::new();
     for command in commands {
         encode_command(&mut input, command.iter().map(|argument| argument.as_bytes()));
     }
     parse_replies(&exchange(redis, &input))
-}
-
-/// Generates short decimals, long decimals, extreme exponents and hexadecimal floats.
-fn number_text() -> impl Strategy<Value = String> {
-    let short = "[+-]?[0-9]{1,6}(\\.[0-9]{1,4})?";
-    let long = "[+-]?[0-9]{0,30}\\.[0-9]{1,30}(e[+-]?[0-9]{1,3})?";
-    let extreme = "[+-]?[1-9]\\.[0-9]{1,25}e(-49[0-9]{2}|49[0-3][0-9]|[+-]?[0-9]{1,4})";
-    let hex = "[+-]?0x[0-9a-f]{1,40}(\\.[0-9a-f]{1,10})?(p[+-]?[0-9]{1,3})?";
-    prop_oneof![
-        4 => short.prop_map(String::from),
-        2 => long.prop_map(String::from),
-        1 => extreme.prop_map(String::from),
-        1 => hex.prop_map(String::from),
-        1 => any::<f64>().prop_map(|value| format!("{value:e}")),
-    ]
-}
-
-/// Runs on x86-64 only, because C's `long double` has a different format on other architectures.
-#[cfg(target_arch = "x86_64")]
-#[test]
-fn long_double_addition_matches_real_redis() {
-    let redis = Redis::start(&[]);
-    let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(2000) };
-    proptest!(config, |(value in number_text(), increment in number_text())| {
-        let set: &[&str] = &["SET", "k", &value];
-        let expected = run_commands(&redis, &[set, &["INCRBYFLOAT", "k", &increment]]).pop();
-        let expected = expected.expect("each command has a reply");
-        let numbers = [&value, &increment].map(|text| LongDouble::parse(text.as_bytes()));
-        let actual = match numbers {
-            [Some(a), Some(b)] if (a + b).is_finite() => Reply::Bulk((a + b).to_human().into()),
-            [Some(_), Some(_)] => Reply::Error("ERR increment would produce NaN or Infinity".into()),
-            _ => Reply::Error("ERR value is not a valid float".into()),
-        };
-        prop_assert_eq!(actual, expected);
-    });
 }
 
 proptest! {
@@ -244,7 +174,7 @@ proptest! {
     }
 
     #[test]
-    fn float_parsers_never_panic(text in "[-+.0-9a-fA-FxXpPinty]{0,40}") {
-        let _ = (parse_double(text.as_bytes()), LongDouble::parse(text.as_bytes()));
+    fn parse_double_never_panics(text in "[-+.0-9a-fA-FxXpPinty]{0,40}") {
+        let _ = parse_double(text.as_bytes());
     }
 }

@@ -16,9 +16,11 @@ use super::{Disk, DiskFile, DiskLock, IoPressure, OpenMode, parent};
 
 /// A write to the page cache takes microseconds. One that takes this long has blocked.
 const SLOW_WRITE_THRESHOLD: Duration = Duration::from_millis(3);
-/// How long the disk counts as slow after that: the kernel is writing back or committing the file
-/// system journal.
+/// How long the disk counts as slow after a slow write: the kernel is writing back or committing
+/// the file system journal.
 const SLOW_PERIOD: Duration = Duration::from_secs(1);
+/// Only writes up to this size can start a slow period.
+const SMALL_WRITE_BYTES_MAX: usize = 1 << 20;
 
 /// I/O pressure across all files of this process, which usually share a disk.
 static PRESSURE: LazyLock<PressureState> = LazyLock::new(|| PressureState {
@@ -36,7 +38,7 @@ struct PressureState {
 }
 
 impl PressureState {
-    fn now(&self) -> u64 {
+    fn elapsed_ns(&self) -> u64 {
         self.created_at.elapsed().as_nanos() as u64
     }
 }
@@ -124,8 +126,8 @@ impl DiskFile for RealFile {
         let started_at = Instant::now();
         let result = self.0.write_all_at(bytes, offset);
         // A large write is slow even without blocking.
-        if started_at.elapsed() >= SLOW_WRITE_THRESHOLD && bytes.len() <= 1 << 20 {
-            let until = PRESSURE.now() + SLOW_PERIOD.as_nanos() as u64;
+        if started_at.elapsed() >= SLOW_WRITE_THRESHOLD && bytes.len() <= SMALL_WRITE_BYTES_MAX {
+            let until = PRESSURE.elapsed_ns() + SLOW_PERIOD.as_nanos() as u64;
             PRESSURE.slow_until.store(until, Ordering::Relaxed);
         }
         result
@@ -151,7 +153,7 @@ impl DiskFile for RealFile {
     }
 
     fn io_pressure(&self) -> IoPressure {
-        if PRESSURE.now() < PRESSURE.slow_until.load(Ordering::Relaxed) {
+        if PRESSURE.elapsed_ns() < PRESSURE.slow_until.load(Ordering::Relaxed) {
             IoPressure::Slow
         } else if PRESSURE.syncing.load(Ordering::Relaxed) > 0 {
             IoPressure::Syncing

@@ -13,7 +13,7 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 /// Number of records returned without `COUNT` or `SINCE`.
 const DEFAULT_COUNT: usize = 100;
 
-const UNREADABLE: CommandError = CommandError::fixed(
+const EVENT_LOG_UNREADABLE: CommandError = CommandError::fixed(
     "TRYAGAIN this node's event log is currently unreadable; see the server log",
 );
 
@@ -82,7 +82,7 @@ fn reply_with_records(
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     let pending_read = gateway.event_log.read(query);
     Ok(Outcome::Async(Box::pin(async move {
-        let records = pending_read.await.map_err(|_| UNREADABLE)?;
+        let records = pending_read.await.map_err(|_| EVENT_LOG_UNREADABLE)?;
         gateway.reply(&session, |reply| {
             reply.array(records.len());
             records.iter().for_each(|record| write(record, reply));
