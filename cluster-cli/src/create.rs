@@ -98,7 +98,7 @@ pub async fn run(args: &Create) -> CliResult {
             eprint_line(format_args!("note: {warning}"));
         }
     }
-    confirm("Form this cluster?", args.confirmation.yes)?;
+    confirm("Create this cluster?", args.confirmation.yes)?;
     let mut progress = Progress::new(args.output.json);
     execute_plan(&plan, &nodes, password, args.timeout, &mut progress).await?;
     progress.finish();
@@ -161,7 +161,7 @@ fn print_result(args: &Create, formed: Formed, plan: Option<&Plan>) {
     } else {
         match formed {
             Formed::Now => print_line(format_args!(
-                "formed; to inspect the cluster, run: cluster-cli status {first}"
+                "created; to inspect the cluster, run: cluster-cli status {first}"
             )),
             Formed::Already => {
                 print_line("these nodes already form one cluster; nothing was changed");

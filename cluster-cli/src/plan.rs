@@ -64,11 +64,11 @@ pub fn describe(plan: &Plan) -> String {
                 .collect();
             let (leader, followers) = shard.members.split_first().expect("no shard is empty");
             let followers: Vec<String> = followers.iter().map(address).collect();
-            let number = (index + 1).to_string();
-            vec![number, format_slots(&slots), address(leader), followers.join("  ")]
+            let letter = quoris_diagnostics::naming::shard_letter(index).to_string();
+            vec![letter, format_slots(&slots), address(leader), followers.join("  ")]
         })
         .collect();
-    format_table(&["SHARD", "SLOTS", "FIRST LEADER", "FOLLOWERS"], &rows, &[])
+    format_table(&["SHARD", "SLOTS", "INITIAL LEADER", "FOLLOWERS"], &rows, &[])
 }
 
 /// Returns the plan's warnings, deduplicated.
@@ -128,7 +128,7 @@ mod tests {
         let plan = build(&candidates(9), 2).expect("nine nodes make three shards");
         let text = describe(&plan);
         let first = text.lines().nth(1).expect("there is a first shard");
-        assert_eq!(first, "1      0-5460       127.0.0.1:7000  127.0.0.1:7003  127.0.0.1:7006");
+        assert_eq!(first, "A      0-5460       127.0.0.1:7000  127.0.0.1:7003  127.0.0.1:7006");
     }
 
     #[test]

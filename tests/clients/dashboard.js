@@ -14,7 +14,7 @@ const EXPECTED_TEXT_BY_PAGE = {
   overview: "Shards and nodes",
   slots: "Largest slots",
   history: "Commands per second",
-  events: "leads shard",
+  events: "was elected leader of shard",
   commands: "Share of total time",
   keys: "Scan all keys",
   clients: /Last command|No clients connected/,

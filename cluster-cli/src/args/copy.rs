@@ -10,7 +10,7 @@ use crate::{credentials::Credentials, endpoint::Endpoint, selection::Selection};
 #[derive(Debug, Args)]
 pub struct SourceServer {
     /// The source Redis or Valkey server, or any master of its cluster
-    #[arg(value_name = "OLD:PORT")]
+    #[arg(value_name = "SOURCE:PORT")]
     pub address: Endpoint,
     /// ACL user on the source server, instead of the default user
     #[arg(long, env = "QUORIS_SOURCE_USER", value_name = "NAME")]
@@ -58,7 +58,7 @@ pub struct Export {
     #[arg(value_name = "HOST:PORT")]
     pub node: Endpoint,
     /// The target Redis or Valkey server, or any master of its cluster
-    #[arg(value_name = "OLD:PORT")]
+    #[arg(value_name = "TARGET:PORT")]
     pub target: Endpoint,
     /// Exit as soon as the target has caught up. Without this, replicate until Ctrl-C
     #[arg(long)]

@@ -269,8 +269,8 @@ impl ChangePlan {
             let (letter, tolerated_failures) =
                 (shard_letter(*shard_index), size.saturating_sub(1) / 2);
             self.notes.push(format!(
-                "shard {letter} then has {size} nodes and survives the loss of {tolerated_failures}, no \
-                 more than with one node fewer"
+                "shard {letter} will have {size} nodes and tolerate the loss of \
+                 {tolerated_failures}; use an odd number of nodes"
             ));
         }
     }

@@ -25,7 +25,7 @@ fn check_size(index: usize, shard: &Shard, status: &ClusterStatus) -> Option<Fin
     let largest = status.view.shards.iter().map(|shard| shard.members.len()).max()?;
     let (size, letter) = (shard.members.len(), shard_letter(index));
     let explanation = if size.is_multiple_of(2) {
-        format!("It survives the loss of {}, no more than with one node fewer.", (size - 1) / 2)
+        format!("It tolerates the loss of {}, as a shard of {} would.", (size - 1) / 2, size - 1)
     } else if size < largest {
         format!("Other shards have {largest} nodes and tolerate more failures.")
     } else {
@@ -110,7 +110,7 @@ mod tests {
         view.shards[1].members.pop();
         let findings = check(&status_from_view(view));
         assert_eq!(finding_lines(&findings), ["advice: shard B has 2 nodes"]);
-        assert!(findings[0].explanation.starts_with("It survives the loss of 0,"));
+        assert!(findings[0].explanation.starts_with("It tolerates the loss of 0,"));
     }
 
     /// Two shards over hosts with these names.

@@ -126,7 +126,7 @@ pub fn help() -> String {
             let _ = writeln!(text, "  --{} {value}", directive.name);
             let default = default_text(directive).replace('`', "");
             let summary = directive.summary.replace('`', "");
-            let _ = writeln!(text, "      {summary} Default: {default}.");
+            let _ = writeln!(text, "      {summary} [default: {default}]");
         }
     }
     text.push_str(

@@ -27,10 +27,10 @@ use self::forward::ForwardLayer;
 /// The `tracing` target prefix of the Quoris crates.
 const QUORIS_TARGET: &str = "quoris";
 
-/// The openraft targets that log every failed attempt to reach a peer, up to 100 times per second.
+/// The openraft targets that log every failed heartbeat or vote request, up to 200 times per second.
 /// Quoris logs the loss of a peer once, as an event.
 const NOISY_TARGETS: [&str; 3] =
-    ["openraft::core::heartbeat", "openraft::engine::handler", "openraft::replication"];
+    ["openraft::core", "openraft::engine::handler", "openraft::replication"];
 
 /// The reason logging could not be initialized.
 #[derive(Debug, thiserror::Error)]

@@ -33,13 +33,9 @@ fn failover_is_reported_once() {
             .then_some(history)
     });
     assert_eq!(history.matches(&unreachable_text).count(), 1, "{history}");
-    assert_eq!(
-        history.matches("the cluster was formed: 3 nodes, 1 shards").count(),
-        1,
-        "{history}"
-    );
+    assert_eq!(history.matches("cluster created (nodes: 3, shards: 1)").count(), 1, "{history}");
     let new_leader = cluster.nodes[cluster.leaders()[0]].address();
-    assert!(history.contains(&format!("{new_leader} leads shard ")), "{history}");
+    assert!(history.contains(&format!("{new_leader} was elected leader of shard ")), "{history}");
     let times: Vec<_> = history.lines().filter_map(|line| line.split(' ').next()).collect();
     assert!(times.is_sorted(), "{history}");
 

@@ -324,9 +324,9 @@ fn events_name_no_address_without_a_host() {
     let event = wait::until("the election is recorded", || {
         let events = query(node.address(), "CLUSTER EVENTS").ok()?;
         let fields = events.as_slice()?.iter().filter_map(Reply::as_slice).flatten();
-        fields.map(text).find(|field| field.contains("leads shard"))
+        fields.map(text).find(|field| field.contains("was elected leader of shard"))
     });
-    assert!(event.starts_with("leads shard "), "{event}");
+    assert!(event.starts_with("was elected leader of shard "), "{event}");
 }
 
 #[test]

@@ -28,7 +28,7 @@ use crate::election_gate::ElectionGate;
 use crate::env::GroupEnv;
 use crate::network::peers::Peers;
 use crate::timing::Timing;
-use crate::types::{Raft, RaftId};
+use crate::types::{GroupId, Raft, RaftId};
 
 /// The leader is probed after this many heartbeat intervals without contact.
 const MISSED_HEARTBEATS: f64 = 2.4;
@@ -41,6 +41,7 @@ const CAMPAIGN_SLOT: Duration = Duration::from_millis(40);
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(super) struct LeaderProbe {
+    group: GroupId,
     me: RaftId,
     raft: Raft,
     peers: Peers,
@@ -57,6 +58,7 @@ impl LeaderProbe {
         (leader_contact, election_gate): (&LeaderContact, &ElectionGate),
     ) -> Self {
         Self {
+            group: options.group.clone(),
             me: options.raft_id,
             raft: raft.clone(),
             peers: env.peers.clone(),
@@ -85,8 +87,12 @@ impl LeaderProbe {
             } else if Instant::now() < self.probe_deadline(last_contact)
                 && self.refuses_connections(leader).await
             {
-                tracing::info!(leader = %format_args!("{leader:016x}"), "the leader's address refuses connections");
+                let (group, leader) = (&self.group, format!("{leader:016x}"));
+                tracing::info!(%group, leader, "the leader's address refuses connections");
                 self.campaign_in_slots(&current, last_contact, &mut state).await;
+                if self.leader_contact.last() == Some(last_contact) && *state.borrow() == current {
+                    tracing::warn!(%group, "failed to elect a leader: no quorum of voters responds");
+                }
             } else {
                 sleep(self.timing.heartbeat).await;
             }

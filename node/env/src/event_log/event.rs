@@ -222,7 +222,7 @@ impl fmt::Display for EventNode {
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Event::Started { version } => write!(f, "started, release {version}"),
+            Event::Started { version } => write!(f, "started, version {version}"),
             Event::Stopped { reason } => write!(f, "stopped: {reason}"),
             Event::LeaderElected { node, shard, term, leaderless_ms } => {
                 // A node outside any cluster does not know its host. Viewers name the reporting
@@ -230,7 +230,7 @@ impl fmt::Display for Event {
                 if !node.address.starts_with(':') || node.address.starts_with("::") {
                     write!(f, "{node} ")?;
                 }
-                write!(f, "leads shard {} in term {term}", short_id(*shard))?;
+                write!(f, "was elected leader of shard {} in term {term}", short_id(*shard))?;
                 let after = |ms| write!(f, ", after {ms} ms without a leader");
                 leaderless_ms.map_or(Ok(()), after)
             }
@@ -240,7 +240,7 @@ impl fmt::Display for Event {
                 silent_ms.map_or(Ok(()), |ms| write!(f, ", after {ms} ms"))
             }
             Event::ClusterFormed { nodes, shards } => {
-                write!(f, "the cluster was formed: {nodes} nodes, {shards} shards")
+                write!(f, "cluster created (nodes: {nodes}, shards: {shards})")
             }
             Event::NodeJoined { node, shard } => {
                 write!(f, "{node} joined shard {}", short_id(*shard))
@@ -328,14 +328,14 @@ mod tests {
         let table = [
             (
                 elected(Some(412)),
-                "10.0.0.1:6379 leads shard abababab in term 3, after 412 ms without a leader",
+                "10.0.0.1:6379 was elected leader of shard abababab in term 3, after 412 ms without a leader",
                 format!(
                     r#"{{"event":"leader-elected","node":{node_json},"shard":"{shard_hex}","term":3,"leaderless_ms":412}}"#
                 ),
             ),
             (
                 elected(None),
-                "10.0.0.1:6379 leads shard abababab in term 3",
+                "10.0.0.1:6379 was elected leader of shard abababab in term 3",
                 format!(
                     r#"{{"event":"leader-elected","node":{node_json},"shard":"{shard_hex}","term":3}}"#
                 ),

@@ -102,7 +102,7 @@ impl EventLog for EventLogWriter {
         let Some(messages) = self.messages.take() else { return };
         let (exit_guard, thread_exited) = sync_channel(0);
         let (dir, node_span) = (self.dir.clone(), tracing::Span::current());
-        let thread = std::thread::Builder::new().name("quoris-journal".to_owned());
+        let thread = std::thread::Builder::new().name("quoris-events".to_owned());
         let spawned = thread.spawn(move || {
             node_span.in_scope(|| run_writer(&dir, messages));
             drop::<SyncSender<()>>(exit_guard);
@@ -146,7 +146,7 @@ fn run_writer(dir: &Path, messages: Receiver<Message>) {
     for _ in 0..OPEN_ATTEMPTS_MAX {
         let (db_dir, queue) = (dir.to_owned(), Arc::clone(&messages));
         let reason =
-            match run_isolated("quoris-journal-db", move || process_messages(&db_dir, &queue)) {
+            match run_isolated("quoris-event-db", move || process_messages(&db_dir, &queue)) {
                 Ok(Ok(())) => return,
                 Ok(Err(EventStoreError::Database { source, .. })) => source.to_string(),
                 Ok(Err(error @ EventStoreError::Io { .. })) => {

@@ -111,9 +111,5 @@ fn parse_exponent(rest: &[u8], letter: u8) -> Option<i64> {
 
 /// The value of a hexadecimal digit.
 pub(crate) fn hex_digit(digit: u8) -> u8 {
-    match digit {
-        b'0'..=b'9' => digit - b'0',
-        b'a'..=b'f' => digit - b'a' + 10,
-        _ => digit - b'A' + 10,
-    }
+    char::from(digit).to_digit(16).expect("the caller has checked the digit") as u8
 }
