@@ -1,4 +1,4 @@
-//! The harness that faults act on: the simulated network, its nodes, and simulated operators who
+//! The harness that faults act on: the simulated network, its nodes, and admin clients that
 //! send administrative commands.
 
 use std::cell::Cell;
@@ -12,7 +12,7 @@ use crate::client::query;
 use crate::nodes::{Nodes, PORT, SeedNodes};
 use crate::trace::Trace;
 
-/// The number of times an operator tries a command that fails transiently.
+/// The number of times an admin client tries a command that fails transiently.
 const ATTEMPTS_MAX: usize = 12;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -22,14 +22,14 @@ pub struct Harness {
     pub sim: Sim<'static>,
     pub nodes: Nodes,
     pub trace: Trace,
-    /// The number of operator tasks spawned so far.
+    /// The number of admin tasks spawned so far.
     tasks_spawned: u32,
-    /// The number of operator tasks still running.
+    /// The number of admin tasks still running.
     tasks_running: Rc<Cell<u32>>,
 }
 
-/// A simulated administrator who sends commands to nodes, with retries.
-pub struct Operator {
+/// A client that sends administrative commands to nodes, with retries.
+pub struct AdminClient {
     ips: Vec<String>,
     seeds: SeedNodes,
     trace: Trace,
@@ -52,8 +52,8 @@ impl Harness {
     }
 
     /// Runs `run` in the background as a new turmoil client.
-    pub fn spawn_operator(&mut self, run: impl AsyncFnOnce(Operator) + 'static) {
-        let operator = Operator {
+    pub fn spawn_admin_task(&mut self, run: impl AsyncFnOnce(AdminClient) + 'static) {
+        let admin = AdminClient {
             ips: self.nodes.ips(),
             seeds: self.nodes.seeds(),
             trace: self.trace.clone(),
@@ -62,19 +62,19 @@ impl Harness {
         self.tasks_running.set(self.tasks_running.get() + 1);
         let running = Rc::clone(&self.tasks_running);
         self.sim.client(format!("operator{}", self.tasks_spawned), async move {
-            run(operator).await;
+            run(admin).await;
             running.set(running.get() - 1);
             Ok(())
         });
     }
 
-    /// Returns whether all operator tasks have finished.
-    pub fn operators_done(&self) -> bool {
+    /// Returns whether all admin tasks have finished.
+    pub fn admin_tasks_done(&self) -> bool {
         self.tasks_running.get() == 0
     }
 }
 
-impl Operator {
+impl AdminClient {
     /// Returns the IP address of a node.
     pub fn ip(&self, node: usize) -> String {
         self.ips[node].clone()
@@ -95,13 +95,13 @@ impl Operator {
         self.send_with_retries(args, |_| format!("{}:{PORT}", self.ips[node])).await
     }
 
-    /// Like [`Operator::send_to`], but tries the seed nodes in rotation.
+    /// Like [`AdminClient::send_to`], but tries the seed nodes in rotation.
     pub async fn send_to_any(&self, args: &[&str]) -> Option<Reply> {
         let seeds = self.seeds.all();
         self.send_with_retries(args, |attempt| seeds[attempt % seeds.len()].clone()).await
     }
 
-    /// Like [`Operator::send_to_any`], but skips one node. Returns `None` if there is no other.
+    /// Like [`AdminClient::send_to_any`], but skips one node. Returns `None` if there is no other.
     pub async fn send_to_any_except(&self, excluded: usize, args: &[&str]) -> Option<Reply> {
         let mut seeds = self.seeds.all();
         seeds.retain(|seed| *seed != format!("{}:{PORT}", self.ips[excluded]));

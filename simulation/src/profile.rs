@@ -125,9 +125,9 @@ impl FaultProfile {
                 &[(4, file_loss::lose_files), (1, crashes::crash_all), (1, crashes::kill)]
             }
             FaultProfile::Storage => &[
-                (2, disks::failing),
+                (2, disks::io_errors),
                 (1, disks::full),
-                (1, disks::slow),
+                (1, disks::slow_sync),
                 (1, disks::bit_flip),
                 (1, crashes::crash_leader),
                 (2, crashes::crash_all),

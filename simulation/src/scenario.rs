@@ -161,8 +161,8 @@ impl Run {
             self.advance_time(delay)?;
             self.harness.log(&format!("{event:?}"));
             match event {
-                FaultEvent::Inject(fault) => fault.inject(&mut self.harness),
-                FaultEvent::Heal(fault) => fault.heal(&mut self.harness),
+                FaultEvent::Begin(fault) => fault.begin(&mut self.harness),
+                FaultEvent::End(fault) => fault.end(&mut self.harness),
             }
         }
         self.recover()?;
@@ -173,7 +173,7 @@ impl Run {
         self.compare_replicas()
     }
 
-    /// Upgrades and restarts all nodes, then waits for operator tasks and migrations to finish.
+    /// Upgrades and restarts all nodes, then waits for admin tasks and migrations to finish.
     fn recover(&mut self) -> Result<(), String> {
         for node in 0..self.harness.nodes.names().len() {
             if self.harness.nodes.upgrade(&mut self.harness.sim, node) {
@@ -183,7 +183,7 @@ impl Run {
         self.harness.nodes.restart_all(&mut self.harness.sim);
         self.auto_restart = true;
         self.advance_time(RECOVERY_TIME)?;
-        self.step_until("all operator tasks have finished", |run| run.harness.operators_done())?;
+        self.step_until("all admin tasks have finished", |run| run.harness.admin_tasks_done())?;
         migrations::send_for_all_migrations(&mut self.harness, "RESUME");
         self.step_until("all migrations have finished", |run| {
             run.harness.nodes.migrations_finished()

@@ -162,11 +162,11 @@ pub enum LogCommand {
     /// Show elections, node failures and other events from all nodes
     Events(Events),
     /// Print the entries of a shard's log from a node's data directory
-    Print(Segments),
+    Print(PrintArgs),
     /// Verify the checksum of every record in a shard's log
-    Verify(Verify),
+    Verify(VerifyArgs),
     /// Print the entries of a shard's log and follow new ones until Ctrl-C
-    Follow(Segments),
+    Follow(PrintArgs),
     /// Delete archived segments that a backup makes unnecessary
     Prune(Prune),
 }
@@ -186,7 +186,7 @@ pub struct Prune {
 
 /// Arguments of `log print` and `log follow`.
 #[derive(Debug, Args)]
-pub struct Segments {
+pub struct PrintArgs {
     /// A node's data directory (the node may be running), or a shard's directory in an archive
     #[arg(value_hint = ValueHint::DirPath)]
     pub dir: PathBuf,
@@ -200,7 +200,7 @@ pub struct Segments {
 
 /// Arguments of `log verify`.
 #[derive(Debug, Args)]
-pub struct Verify {
+pub struct VerifyArgs {
     /// A node's data directory (the node may be running), or a shard's directory in an archive
     #[arg(value_hint = ValueHint::DirPath)]
     pub dir: PathBuf,

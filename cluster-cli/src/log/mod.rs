@@ -3,7 +3,7 @@
 mod events;
 mod merge;
 mod prune;
-mod segments;
+mod read;
 mod time;
 
 pub use self::{events::now_ms, time::TimeSpec};
@@ -12,9 +12,9 @@ use crate::{args::LogCommand, error::CliResult};
 pub async fn run(command: &LogCommand) -> CliResult {
     match command {
         LogCommand::Events(args) => events::run(args).await,
-        LogCommand::Print(args) => segments::print(args),
-        LogCommand::Verify(args) => segments::verify(args),
+        LogCommand::Print(args) => read::print(args),
+        LogCommand::Verify(args) => read::verify(args),
         LogCommand::Prune(args) => prune::run(args),
-        LogCommand::Follow(args) => segments::follow(args).await,
+        LogCommand::Follow(args) => read::follow(args).await,
     }
 }

@@ -80,7 +80,7 @@ fn check_shard(
     findings
 }
 
-/// Explains why no member of a group has proved that it can commit.
+/// Explains why no member of a group has committed a health probe.
 fn cannot_commit_finding(
     name: &str,
     effect: &str,
@@ -196,8 +196,8 @@ fn check_member(
     ))
 }
 
-/// Bus connections that fail between running nodes. A node that is down is reported only once, as
-/// such.
+/// Bus connections that fail between running nodes. Nodes that are down are skipped;
+/// `check_member` reports them.
 fn check_bus(status: &ClusterStatus) -> Vec<Finding> {
     let mut sources_by_target: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for member in status.view.members() {

@@ -31,7 +31,7 @@ use quoris_diagnostics::endpoint::{Endpoint, Identity};
 use quoris_diagnostics::job::{self, STATUS_COMMAND};
 use quoris_diagnostics::json::status_json;
 use quoris_diagnostics::status::{ClusterStatus, NodeReport};
-use quoris_gateway::metrics::Member;
+use quoris_gateway::admin::Member;
 use quoris_resp::Reply;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quoris_diagnostics::health::{Exclusions, readiness};
 use quoris_gateway::Gateway;
-use quoris_gateway::metrics::{Member, Sample};
+use quoris_gateway::admin::{Member, Sample};
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;

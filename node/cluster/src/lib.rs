@@ -30,7 +30,7 @@
 //! `INFO` (`status`). The gateway implements the commands themselves; this crate has no access to
 //! sessions, the engine or the data.
 
-mod acceptance;
+mod accept_plan;
 mod addresses;
 mod admin;
 mod balance;
@@ -85,7 +85,7 @@ use quoris_topology::{
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub use self::acceptance::{AcceptPlanError, PlanState};
+pub use self::accept_plan::{AcceptPlanError, PlanCheckResult};
 pub use self::addresses::Addresses;
 pub use self::admin::ClusterAdmin;
 pub use self::bootstrap_config::{BootstrapConfig, BootstrapConfigError};

@@ -24,7 +24,7 @@ impl Cluster {
         let Some(group) = self.topology_group() else {
             return Err(ProposeError::NotAppended { leader: None });
         };
-        // The tag matches the applied entry, or its failure, to this caller.
+        // The tag (proposal ID) matches the applied entry, or its failure, to this caller.
         let (tag, result) = self.pending_proposals.register();
         let now_ms = self.clock.unix_ms();
         let stamp = Stamp { now_ms, seed: 0, engine_version: ENGINE_VERSION };

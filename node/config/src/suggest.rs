@@ -5,12 +5,12 @@ use super::table::DIRECTIVES;
 /// Returns the directive name closest to `name`, if it is within a small edit distance.
 pub fn nearest(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase().replace('_', "-");
-    let tolerance = (name.len() / 4).clamp(1, 4);
+    let max_distance = (name.len() / 4).clamp(1, 4);
     DIRECTIVES
         .iter()
         .flat_map(super::Directive::names)
         .map(|known| (strsim::osa_distance(&name, known), known))
-        .filter(|(distance, _)| *distance <= tolerance)
+        .filter(|(distance, _)| *distance <= max_distance)
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, known)| known)
 }

@@ -40,12 +40,12 @@
 //! it. The gateway does not know how the shard replicates: it proposes entries and receives
 //! callbacks.
 
+pub mod admin;
 mod apply;
 mod archive;
 mod batch;
 mod batch_failure;
 mod blocking;
-mod claims;
 mod client_limits;
 mod command_timer;
 pub mod commands;
@@ -53,13 +53,13 @@ mod connection;
 mod cron;
 mod defrag;
 mod dispatch;
+mod fencing;
 mod flush;
 mod frontend;
 mod functions;
 mod gateway;
 mod group_commit;
 mod lifecycle;
-pub mod metrics;
 mod migrate;
 pub mod node_error;
 mod notifications;

@@ -16,7 +16,7 @@ use crate::gateway::Gateway;
 use crate::parking::Pause;
 use crate::pubsub::{self, InboundStreams};
 use crate::{
-    batch_failure, blocking, claims, cron, defrag, flush, proposal_timeout, samples, upstream,
+    batch_failure, blocking, cron, defrag, fencing, flush, proposal_timeout, samples, upstream,
 };
 
 /// How long a stopping node waits for commands in flight.
@@ -47,7 +47,7 @@ impl Gateway {
     pub fn start_background_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         tasks.spawn_local(cron::run(Rc::clone(self)));
         tasks.spawn_local(blocking::run(Rc::clone(self)));
-        tasks.spawn_local(claims::run(Rc::clone(self)));
+        tasks.spawn_local(fencing::claim_loop(Rc::clone(self)));
         tasks.spawn_local(proposal_timeout::run(Rc::clone(self)));
         tasks.spawn_local(cron::watch_leadership(Rc::clone(self)));
         tasks.spawn_local(defrag::run(Rc::clone(self)));

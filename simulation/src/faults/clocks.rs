@@ -16,7 +16,7 @@ const SKEW_MAX_MS: u64 = 3_000;
 /// The maximum clock jump in either direction, in milliseconds.
 const JUMP_MAX_MS: u64 = 60_000;
 /// The maximum boot clock drift in parts per thousand, just within what the leader lease tolerates.
-const DRIFT_MAX: u64 = 95;
+const DRIFT_MAX_PER_MILLE: u64 = 95;
 /// The values of `cluster-node-timeout` that nodes are restarted with.
 const TIMEOUTS_MS: [u64; 3] = [200, 400, 1600];
 
@@ -31,7 +31,7 @@ struct IsolateLeader {
     /// The drift of the leader's boot clock, in parts per thousand.
     drift: i32,
     followers_timeout_ms: Option<u64>,
-    /// The isolated nodes, kept for healing.
+    /// The isolated nodes, which are reconnected when the fault ends.
     leaders: RefCell<Vec<usize>>,
 }
 
@@ -40,17 +40,18 @@ pub fn change_timeouts(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
 }
 
 pub fn isolate_leader(rng: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
-    let drift = random_offset(rng, DRIFT_MAX) as i32;
+    let drift = random_offset(rng, DRIFT_MAX_PER_MILLE) as i32;
     let followers_timeout_ms = random_timeout_change(rng);
     Rc::new(IsolateLeader { drift, followers_timeout_ms, leaders: RefCell::default() })
 }
 
+/// Picks a new node timeout in milliseconds, or `None` to leave it unchanged.
 fn random_timeout_change(rng: &mut Random) -> Option<u64> {
     rng.percent(60).then(|| TIMEOUTS_MS[pick_index(rng, TIMEOUTS_MS.len())])
 }
 
 impl Fault for ChangeTimeouts {
-    fn inject(&self, harness: &mut Harness) {
+    fn begin(&self, harness: &mut Harness) {
         for (node, timeout_ms) in self.0.iter().enumerate() {
             if let Some(timeout_ms) = timeout_ms {
                 harness.nodes.restart_with_node_timeout(&mut harness.sim, node, *timeout_ms);
@@ -60,7 +61,7 @@ impl Fault for ChangeTimeouts {
 }
 
 impl Fault for IsolateLeader {
-    fn inject(&self, harness: &mut Harness) {
+    fn begin(&self, harness: &mut Harness) {
         let leaders = harness.nodes.leaders();
         for_each_link(harness, &leaders, |sim, from, to| sim.partition(from, to));
         for node in 0..harness.nodes.names().len() {
@@ -73,49 +74,50 @@ impl Fault for IsolateLeader {
         self.leaders.replace(leaders);
     }
 
-    fn heal(&self, harness: &mut Harness) {
+    fn end(&self, harness: &mut Harness) {
         for_each_link(harness, &self.leaders.take(), |sim, from, to| sim.repair(from, to));
     }
 }
 
-/// One node's wall clock jumps, and is corrected when the fault is healed.
+/// One node's wall clock jumps, and is corrected when the fault ends.
 #[derive(Debug)]
-struct Jump {
+struct ClockJump {
     node: usize,
     offset_ms: i64,
 }
 
-/// Gives each node's wall clock a different offset in milliseconds, which is not healed.
+/// Gives each node's wall clock a different offset in milliseconds, which is never corrected.
 #[derive(Debug)]
-struct Skew(Vec<i64>);
+struct ClockSkew(Vec<i64>);
 
 pub fn jump(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Jump {
+    Rc::new(ClockJump {
         node: pick_index(rng, spec.node_count()),
         offset_ms: random_offset(rng, JUMP_MAX_MS),
     })
 }
 
 pub fn skew(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Skew((0..spec.node_count()).map(|_| random_offset(rng, SKEW_MAX_MS)).collect()))
+    Rc::new(ClockSkew((0..spec.node_count()).map(|_| random_offset(rng, SKEW_MAX_MS)).collect()))
 }
 
+/// Picks a value from `-max..=max`.
 fn random_offset(rng: &mut Random, max: u64) -> i64 {
     rng.below(2 * max + 1) as i64 - max as i64
 }
 
-impl Fault for Jump {
-    fn inject(&self, harness: &mut Harness) {
+impl Fault for ClockJump {
+    fn begin(&self, harness: &mut Harness) {
         harness.nodes.set_clock_offset(self.node, self.offset_ms);
     }
 
-    fn heal(&self, harness: &mut Harness) {
+    fn end(&self, harness: &mut Harness) {
         harness.nodes.set_clock_offset(self.node, 0);
     }
 }
 
-impl Fault for Skew {
-    fn inject(&self, harness: &mut Harness) {
+impl Fault for ClockSkew {
+    fn begin(&self, harness: &mut Harness) {
         (0..)
             .zip(&self.0)
             .for_each(|(node, offset_ms)| harness.nodes.set_clock_offset(node, *offset_ms));

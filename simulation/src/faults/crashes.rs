@@ -1,4 +1,5 @@
-//! Crash faults: power loss, which discards unsynced data, and process kills, which do not.
+//! Crash faults. A *crash* is a power loss, which discards unsynced data. A *kill* stops only the
+//! process, so unsynced data survives. The nodes are restarted when the fault ends.
 
 use std::rc::Rc;
 
@@ -48,46 +49,46 @@ pub fn kill(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
 }
 
 impl Fault for Crash {
-    fn inject(&self, harness: &mut Harness) {
+    fn begin(&self, harness: &mut Harness) {
         self.0.iter().for_each(|node| harness.nodes.crash(&mut harness.sim, *node));
     }
 
-    fn heal(&self, harness: &mut Harness) {
+    fn end(&self, harness: &mut Harness) {
         harness.nodes.restart_all(&mut harness.sim);
     }
 }
 
 impl Fault for CrashLeader {
-    fn inject(&self, harness: &mut Harness) {
+    fn begin(&self, harness: &mut Harness) {
         for node in harness.nodes.leaders() {
             harness.log(&format!("crashing leader node{node}"));
             harness.nodes.crash(&mut harness.sim, node);
         }
     }
 
-    fn heal(&self, harness: &mut Harness) {
+    fn end(&self, harness: &mut Harness) {
         harness.nodes.restart_all(&mut harness.sim);
     }
 }
 
 impl Fault for CrashFollower {
-    fn inject(&self, harness: &mut Harness) {
+    fn begin(&self, harness: &mut Harness) {
         if harness.nodes.leaders().iter().any(|leader| *leader != self.0) {
             harness.nodes.crash(&mut harness.sim, self.0);
         }
     }
 
-    fn heal(&self, harness: &mut Harness) {
+    fn end(&self, harness: &mut Harness) {
         harness.nodes.restart_all(&mut harness.sim);
     }
 }
 
 impl Fault for Kill {
-    fn inject(&self, harness: &mut Harness) {
+    fn begin(&self, harness: &mut Harness) {
         harness.nodes.kill(&mut harness.sim, self.0);
     }
 
-    fn heal(&self, harness: &mut Harness) {
+    fn end(&self, harness: &mut Harness) {
         harness.nodes.restart_all(&mut harness.sim);
     }
 }

@@ -1,6 +1,6 @@
 //! Disk faults: I/O errors, full disks, slow fsync and corruption.
 //!
-//! A node may exit on a disk error and is restarted when the fault is healed. The page cache
+//! A node may exit on a disk error and is restarted when the fault ends. The page cache
 //! survives the restart, so data whose write failed still reads back until the next power loss.
 
 use std::rc::Rc;
@@ -24,7 +24,7 @@ enum DiskOperation {
 
 /// The next `count` operations of one kind fail with `error`.
 #[derive(Debug)]
-struct Failing {
+struct IoErrors {
     node: usize,
     operation: DiskOperation,
     error: DiskFault,
@@ -33,16 +33,17 @@ struct Failing {
 
 /// The disks of these nodes are full.
 #[derive(Debug)]
-struct Full(Vec<usize>);
+struct DiskFull(Vec<usize>);
 
 /// Every fsync on a node takes `sync_latency`.
 #[derive(Debug)]
-struct Slow {
+struct SlowSync {
     node: usize,
     sync_latency: Duration,
 }
 
-/// Crashes a node, flips a bit in one of its closed files and restarts it.
+/// Crashes a node, flips a bit in one of its closed files and restarts it. The corruption is
+/// undone when the fault ends.
 #[derive(Debug)]
 struct BitFlip {
     node: usize,
@@ -50,7 +51,7 @@ struct BitFlip {
     seed: u64,
 }
 
-pub fn failing(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+pub fn io_errors(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     let operation = *rng.choose(&[
         DiskOperation::Write,
         DiskOperation::Sync,
@@ -59,24 +60,27 @@ pub fn failing(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     ]);
     let error = *rng.choose(&[DiskFault::Io, DiskFault::NoSpace]);
     let count = *rng.choose(&[1, 2, u32::MAX]);
-    Rc::new(Failing { node: pick_index(rng, spec.node_count()), operation, error, count })
+    Rc::new(IoErrors { node: pick_index(rng, spec.node_count()), operation, error, count })
 }
 
 pub fn full(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     let count = 1 + rng.below(spec.node_count() as u64) as usize;
-    Rc::new(Full(pick_nodes(rng, spec.node_count(), count)))
+    Rc::new(DiskFull(pick_nodes(rng, spec.node_count(), count)))
 }
 
-pub fn slow(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Slow { node: pick_index(rng, spec.node_count()), sync_latency: rng.millis(20, 1500) })
+pub fn slow_sync(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    Rc::new(SlowSync {
+        node: pick_index(rng, spec.node_count()),
+        sync_latency: rng.millis(20, 1500),
+    })
 }
 
 pub fn bit_flip(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     Rc::new(BitFlip { node: pick_index(rng, spec.node_count()), seed: rng.next_u64() })
 }
 
-impl Fault for Failing {
-    fn inject(&self, harness: &mut Harness) {
+impl Fault for IoErrors {
+    fn begin(&self, harness: &mut Harness) {
         let disk = harness.nodes.disk(self.node);
         match self.operation {
             DiskOperation::Write => disk.fail_writes(self.error, self.count),
@@ -85,37 +89,37 @@ impl Fault for Failing {
         }
     }
 
-    fn heal(&self, harness: &mut Harness) {
+    fn end(&self, harness: &mut Harness) {
         harness.nodes.disk(self.node).clear_faults();
         harness.nodes.restart_all(&mut harness.sim);
     }
 }
 
-impl Fault for Full {
-    fn inject(&self, harness: &mut Harness) {
+impl Fault for DiskFull {
+    fn begin(&self, harness: &mut Harness) {
         self.0.iter().for_each(|node| harness.nodes.disk(*node).set_full(true));
     }
 
-    fn heal(&self, harness: &mut Harness) {
+    fn end(&self, harness: &mut Harness) {
         self.0.iter().for_each(|node| harness.nodes.disk(*node).clear_faults());
         harness.nodes.restart_all(&mut harness.sim);
     }
 }
 
-impl Fault for Slow {
-    fn inject(&self, harness: &mut Harness) {
+impl Fault for SlowSync {
+    fn begin(&self, harness: &mut Harness) {
         harness.nodes.set_sync_latency(self.node, Some(self.sync_latency));
         harness.nodes.disk(self.node).set_slow(true);
     }
 
-    fn heal(&self, harness: &mut Harness) {
+    fn end(&self, harness: &mut Harness) {
         harness.nodes.set_sync_latency(self.node, None);
         harness.nodes.disk(self.node).set_slow(false);
     }
 }
 
 impl Fault for BitFlip {
-    fn inject(&self, harness: &mut Harness) {
+    fn begin(&self, harness: &mut Harness) {
         harness.nodes.crash(&mut harness.sim, self.node);
         if let Some(description) = harness.nodes.corrupt(self.node, &mut Random::new(self.seed)) {
             harness.log(&description);
@@ -123,7 +127,7 @@ impl Fault for BitFlip {
         harness.nodes.restart_all(&mut harness.sim);
     }
 
-    fn heal(&self, harness: &mut Harness) {
+    fn end(&self, harness: &mut Harness) {
         harness.nodes.undo_corruption(self.node);
         harness.nodes.restart_all(&mut harness.sim);
     }

@@ -14,12 +14,16 @@ use quoris_storage::{Disk, MemoryDisk, OpenMode, read_file};
 use tokio::time::sleep;
 
 use super::{Fault, pick_index};
-use crate::harness::{Harness, Operator};
+use crate::harness::{AdminClient, Harness};
 use crate::nodes::{BUS_PORT, PORT};
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 
 const DATA_DIR: &str = "/data";
+/// The file in which a node stores the plan with which it formed or joined its cluster.
+const BOOTSTRAP_PLAN_FILE: &str = "formation";
+/// The size of the shard that this fault requires.
+const NODE_COUNT: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug)]
@@ -28,18 +32,21 @@ enum LossKind {
     Remove(&'static [&'static str]),
     /// Restores such files to what they were when the fault began.
     RollBack(&'static [&'static str]),
+    /// Removes a random log segment.
     RemoveSegment,
+    /// Truncates a random log segment to a random length.
     TruncateSegment,
 }
 
 const LOSS_KINDS: [LossKind; 12] = [
+    // The empty prefix matches the whole data directory.
     LossKind::Remove(&[""]),
     LossKind::Remove(&["aof"]),
     LossKind::Remove(&["aof", "snapshots"]),
     LossKind::Remove(&["aof", "shard.watermark"]),
     LossKind::Remove(&["snapshots"]),
     LossKind::Remove(&["meta"]),
-    LossKind::Remove(&["formation"]),
+    LossKind::Remove(&[BOOTSTRAP_PLAN_FILE]),
     LossKind::RollBack(&["aof"]),
     LossKind::RollBack(&["aof", "snapshots", "meta"]),
     LossKind::RollBack(&["meta"]),
@@ -57,52 +64,78 @@ struct FileLoss {
     /// Chooses the segment and the length.
     seed: u64,
     /// The victim's ID and files when the fault began; `None` if the fault was skipped.
-    before: RefCell<Option<VictimState>>,
+    initial_state: RefCell<Option<VictimState>>,
 }
 
-/// A node ID and that node's files.
-struct VictimState(String, Files);
+struct VictimState {
+    node_id: String,
+    files: Files,
+}
 
 impl std::fmt::Debug for VictimState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.node_id)
     }
 }
 
 pub fn lose_files(rng: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
-    let (victim, kind) = (pick_index(rng, 3), *rng.choose(&LOSS_KINDS));
-    Rc::new(FileLoss { victim, kind, seed: rng.next_u64(), before: RefCell::default() })
+    let (victim, kind) = (pick_index(rng, NODE_COUNT), *rng.choose(&LOSS_KINDS));
+    Rc::new(FileLoss { victim, kind, seed: rng.next_u64(), initial_state: RefCell::default() })
 }
 
 impl Fault for FileLoss {
-    fn inject(&self, harness: &mut Harness) {
-        // Two damaged nodes in one shard would need an operator's decision.
-        let id = harness.nodes.member_id(self.victim);
-        let Some(id) = id.filter(|_| harness.operators_done() && harness.nodes.all_are_voters())
-        else {
-            return harness.nodes.restart_all(&mut harness.sim);
-        };
-        *self.before.borrow_mut() =
-            Some(VictimState(id, read_all_files(harness.nodes.disk(self.victim))));
-        harness.nodes.crash(&mut harness.sim, (self.victim + 1) % 3);
+    fn begin(&self, harness: &mut Harness) {
+        self.copy_files_and_stop_lagging_node(harness);
     }
 
-    fn heal(&self, harness: &mut Harness) {
-        let Some(VictimState(id, files)) = self.before.take() else { return };
-        let victim = self.victim;
-        harness.nodes.kill(&mut harness.sim, victim);
-        self.apply(harness.nodes.disk(victim), &files);
-        harness.nodes.wipe_if_start_fails(victim);
-        harness.nodes.restart_all(&mut harness.sim);
-        // The only intact copy stays down until the next fault.
-        harness.nodes.crash(&mut harness.sim, (victim + 2) % 3);
-        harness
-            .spawn_operator(async move |operator| replace_if_wiped(&operator, victim, &id).await);
+    fn end(&self, harness: &mut Harness) {
+        self.damage_files_and_restart(harness);
     }
 }
 
 impl FileLoss {
-    fn apply(&self, disk: &MemoryDisk, before: &Files) {
+    /// The node that is down while the other two acknowledge writes.
+    fn lagging_node(&self) -> usize {
+        (self.victim + 1) % NODE_COUNT
+    }
+
+    /// The node that has all acknowledged writes and keeps its files.
+    fn intact_node(&self) -> usize {
+        (self.victim + 2) % NODE_COUNT
+    }
+
+    /// Step 1: copies the victim's files for a later rollback and powers off the lagging node.
+    ///
+    /// Skips the fault while the shard is still recovering from the previous one, because a shard
+    /// with two damaged nodes needs manual repair.
+    fn copy_files_and_stop_lagging_node(&self, harness: &mut Harness) {
+        let node_id = harness.nodes.member_id(self.victim);
+        let Some(node_id) =
+            node_id.filter(|_| harness.admin_tasks_done() && harness.nodes.all_are_voters())
+        else {
+            return harness.nodes.restart_all(&mut harness.sim);
+        };
+        let files = read_all_files(harness.nodes.disk(self.victim));
+        *self.initial_state.borrow_mut() = Some(VictimState { node_id, files });
+        harness.nodes.crash(&mut harness.sim, self.lagging_node());
+    }
+
+    /// Step 2: kills the victim's process, damages its files, and restarts it together with the
+    /// lagging node. Then powers off the intact node, which stays down until the next fault.
+    fn damage_files_and_restart(&self, harness: &mut Harness) {
+        let Some(VictimState { node_id, files }) = self.initial_state.take() else { return };
+        let victim = self.victim;
+        harness.nodes.kill(&mut harness.sim, victim);
+        self.damage_files(harness.nodes.disk(victim), &files);
+        harness.nodes.wipe_if_start_fails(victim);
+        harness.nodes.restart_all(&mut harness.sim);
+        harness.nodes.crash(&mut harness.sim, self.intact_node());
+        harness
+            .spawn_admin_task(async move |admin| replace_if_wiped(&admin, victim, &node_id).await);
+    }
+
+    /// Durably rewrites the data directory with the loss applied.
+    fn damage_files(&self, disk: &MemoryDisk, initial_files: &Files) {
         let mut rng = Random::new(self.seed);
         let mut files = read_all_files(disk);
         let has_prefix = |path: &Path, prefixes: &[&str]| {
@@ -115,7 +148,9 @@ impl FileLoss {
             LossKind::Remove(prefixes) => files.retain(|(path, _)| !has_prefix(path, prefixes)),
             LossKind::RollBack(prefixes) => {
                 files.retain(|(path, _)| !has_prefix(path, prefixes));
-                files.extend(before.iter().filter(|(path, _)| has_prefix(path, prefixes)).cloned());
+                files.extend(
+                    initial_files.iter().filter(|(path, _)| has_prefix(path, prefixes)).cloned(),
+                );
             }
             _ if segments.is_empty() => {}
             LossKind::RemoveSegment => drop(files.remove(*rng.choose(&segments))),
@@ -170,22 +205,22 @@ pub fn wipe(disk: &MemoryDisk) {
 }
 
 /// Replaces the member `old_id` if its node restarts with a new ID, as `cluster-cli operate` does.
-async fn replace_if_wiped(operator: &Operator, node: usize, old_id: &str) {
-    let id = retry_until_reply(async || operator.send_to(node, &["CLUSTER", "MYID"]).await).await;
+async fn replace_if_wiped(admin: &AdminClient, node: usize, old_id: &str) {
+    let id = retry_until_reply(async || admin.send_to(node, &["CLUSTER", "MYID"]).await).await;
     let id = id.as_str().expect("the node ID is valid UTF-8");
     if id == old_id {
         return;
     }
     retry_until_reply(async || {
-        operator.send_to_any_except(node, &["CLUSTER", "FORGET", old_id]).await
+        admin.send_to_any_except(node, &["CLUSTER", "FORGET", old_id]).await
     })
     .await;
-    let (ip, port, bus_port) = (operator.ip(node), PORT.to_string(), BUS_PORT.to_string());
+    let (ip, port, bus_port) = (admin.ip(node), PORT.to_string(), BUS_PORT.to_string());
     let invite = ["CLUSTER", "INVITE", id, &ip, &port, &bus_port];
     // The reply is the plan: the cluster description that `CLUSTER FORM` needs to join.
-    let plan = retry_until_reply(async || operator.send_to_any_except(node, &invite).await).await;
+    let plan = retry_until_reply(async || admin.send_to_any_except(node, &invite).await).await;
     let plan = plan.as_str().expect("the plan is valid UTF-8");
-    retry_until_reply(async || operator.send_to(node, &["CLUSTER", "FORM", plan]).await).await;
+    retry_until_reply(async || admin.send_to(node, &["CLUSTER", "FORM", plan]).await).await;
 }
 
 async fn retry_until_reply(attempt: impl AsyncFn() -> Option<Reply>) -> Reply {

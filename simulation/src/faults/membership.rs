@@ -1,65 +1,65 @@
-//! Membership changes: an operator adds spare nodes and removes members.
+//! Membership changes: an admin client adds spare nodes and removes members.
 
 use std::rc::Rc;
 
 use quoris_resp::Reply;
 
 use super::{Fault, pick_index};
-use crate::harness::{Harness, Operator};
+use crate::harness::{AdminClient, Harness};
 use crate::nodes::{BUS_PORT, PORT};
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 
-/// Adds a spare node to a shard.
+/// Adds a spare node (one that is not a cluster member) to a shard.
 #[derive(Debug)]
-struct Add {
+struct AddNode {
     /// An index into the spare nodes, modulo their number.
     spare_index: usize,
 }
 
 /// Removes a member and resets it, so that it can be added again.
 #[derive(Debug)]
-struct Remove(usize);
+struct RemoveNode(usize);
 
 pub fn add(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Add { spare_index: pick_index(rng, spec.node_count()) })
+    Rc::new(AddNode { spare_index: pick_index(rng, spec.node_count()) })
 }
 
 pub fn remove(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Remove(pick_index(rng, spec.node_count())))
+    Rc::new(RemoveNode(pick_index(rng, spec.node_count())))
 }
 
-impl Fault for Add {
-    fn inject(&self, harness: &mut Harness) {
+impl Fault for AddNode {
+    fn begin(&self, harness: &mut Harness) {
         let spares = harness.nodes.spares();
         let Some(joining) = spares.get(self.spare_index % spares.len().max(1)).copied() else {
             return;
         };
         harness.log(&format!("adding node{joining}"));
-        harness.spawn_operator(async move |operator| {
-            let Some(id) = operator.send_to(joining, &["CLUSTER", "MYID"]).await else { return };
+        harness.spawn_admin_task(async move |admin| {
+            let Some(id) = admin.send_to(joining, &["CLUSTER", "MYID"]).await else { return };
             let id = id.as_str().expect("the node ID is valid UTF-8").to_owned();
-            let ip = operator.ip(joining);
+            let ip = admin.ip(joining);
             let (port, bus_port) = (PORT.to_string(), BUS_PORT.to_string());
             let invite = ["CLUSTER", "INVITE", &id, &ip, &port, &bus_port];
             // The reply is the plan: the cluster description that `CLUSTER FORM` needs to join.
-            let Some(Reply::Bulk(plan)) = operator.send_to_any(&invite).await else { return };
+            let Some(Reply::Bulk(plan)) = admin.send_to_any(&invite).await else { return };
             let plan = String::from_utf8(plan).expect("the plan is valid UTF-8");
-            if operator.send_to(joining, &["CLUSTER", "FORM", &plan]).await.is_some() {
-                operator.add_seed(joining);
+            if admin.send_to(joining, &["CLUSTER", "FORM", &plan]).await.is_some() {
+                admin.add_seed(joining);
             }
         });
     }
 }
 
-impl Fault for Remove {
-    fn inject(&self, harness: &mut Harness) {
+impl Fault for RemoveNode {
+    fn begin(&self, harness: &mut Harness) {
         let leaving = self.0;
         let Some(id) = harness.nodes.member_id(leaving) else { return };
         harness.log(&format!("removing node{leaving}"));
-        harness.spawn_operator(async move |operator| {
-            if operator.send_to_any_except(leaving, &["CLUSTER", "FORGET", &id]).await.is_some() {
-                reset_node(&operator, leaving).await;
+        harness.spawn_admin_task(async move |admin| {
+            if admin.send_to_any_except(leaving, &["CLUSTER", "FORGET", &id]).await.is_some() {
+                reset_node(&admin, leaving).await;
             }
         });
     }
@@ -67,7 +67,7 @@ impl Fault for Remove {
 
 /// Removes the node from the seed list before resetting it. Otherwise a client could reach an empty
 /// standalone node that accepts every write.
-async fn reset_node(operator: &Operator, node: usize) {
-    operator.remove_seed(node);
-    operator.send_to(node, &["CLUSTER", "RESET"]).await;
+async fn reset_node(admin: &AdminClient, node: usize) {
+    admin.remove_seed(node);
+    admin.send_to(node, &["CLUSTER", "RESET"]).await;
 }

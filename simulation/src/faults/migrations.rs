@@ -1,4 +1,4 @@
-//! Slot migrations: an operator starts, cancels, pauses and resumes them.
+//! Slot migrations: an admin client starts, cancels, pauses and resumes them.
 
 use std::rc::Rc;
 
@@ -9,59 +9,63 @@ use crate::harness::Harness;
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 
-/// Migrates the eligible slots in `first..=last` to shard `to`.
+/// Migrates the eligible slots in `first..=last` to the shard with index `target_shard`.
 #[derive(Debug)]
-struct Start {
+struct StartMigration {
     first: u16,
     last: u16,
-    to: usize,
+    target_shard: usize,
 }
 
 /// Cancels all migrations that are not yet committed.
 #[derive(Debug)]
-struct Cancel;
+struct CancelMigrations;
 
-/// Pauses all migrations, and resumes them when healed.
+/// Pauses all migrations, and resumes them when the fault ends.
 #[derive(Debug)]
-struct Pause;
+struct PauseMigrations;
 
 pub fn start(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     let [start, end] = [(); 2].map(|()| rng.below(SLOT_COUNT as u64) as u16);
-    let to = rng.below(spec.shards as u64) as usize;
-    Rc::new(Start { first: start.min(end), last: start.max(end), to })
+    let target_shard = rng.below(spec.shards as u64) as usize;
+    Rc::new(StartMigration { first: start.min(end), last: start.max(end), target_shard })
 }
 
 /// Always migrates slots 0 to 15, so that slots return to a previous owner. They are usually empty.
 pub fn back_and_forth(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Start { first: 0, last: 15, to: rng.below(spec.shards as u64) as usize })
+    Rc::new(StartMigration {
+        first: 0,
+        last: 15,
+        target_shard: rng.below(spec.shards as u64) as usize,
+    })
 }
 
 pub fn cancel(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Cancel)
+    Rc::new(CancelMigrations)
 }
 
 pub fn pause(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
-    Rc::new(Pause)
+    Rc::new(PauseMigrations)
 }
 
-impl Fault for Start {
-    fn inject(&self, harness: &mut Harness) {
+impl Fault for StartMigration {
+    fn begin(&self, harness: &mut Harness) {
         let Some(request) =
             harness.nodes.topology().and_then(|topology| self.build_command(&topology))
         else {
             return;
         };
-        harness.spawn_operator(async move |operator| {
-            operator.send_to_any(&request.iter().map(String::as_str).collect::<Vec<_>>()).await;
+        harness.spawn_admin_task(async move |admin| {
+            admin.send_to_any(&request.iter().map(String::as_str).collect::<Vec<_>>()).await;
         });
     }
 }
 
-impl Start {
+impl StartMigration {
     /// Builds the `CLUSTER MIGRATESLOTS` command for the slots that are neither migrating nor
     /// already on the target. Returns `None` if there are none.
     fn build_command(&self, topology: &Topology) -> Option<Vec<String>> {
-        let target = topology.shards().get(self.to)?;
+        let target = topology.shards().get(self.target_shard)?;
         let is_eligible = |number: &u16| {
             let slot = Slot::new(*number).expect("the slot number is in range");
             let owner = topology.shard_of(slot).map(|shard| shard.id);
@@ -69,7 +73,7 @@ impl Start {
         };
         let eligible: Vec<u16> = (self.first..=self.last).filter(is_eligible).collect();
         let mut args = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE"].map(str::to_owned).to_vec();
-        for range in eligible.chunk_by(|one, next| one + 1 == *next) {
+        for range in eligible.chunk_by(|slot, next| slot + 1 == *next) {
             args.extend([range[0].to_string(), range[range.len() - 1].to_string()]);
         }
         args.extend(["NODE".to_owned(), target.members.first()?.to_string()]);
@@ -77,20 +81,20 @@ impl Start {
     }
 }
 
-impl Fault for Cancel {
-    fn inject(&self, harness: &mut Harness) {
-        harness.spawn_operator(async |operator| {
-            operator.send_to_any(&["CLUSTER", "CANCELSLOTMIGRATIONS"]).await;
+impl Fault for CancelMigrations {
+    fn begin(&self, harness: &mut Harness) {
+        harness.spawn_admin_task(async |admin| {
+            admin.send_to_any(&["CLUSTER", "CANCELSLOTMIGRATIONS"]).await;
         });
     }
 }
 
-impl Fault for Pause {
-    fn inject(&self, harness: &mut Harness) {
+impl Fault for PauseMigrations {
+    fn begin(&self, harness: &mut Harness) {
         send_for_all_migrations(harness, "PAUSE");
     }
 
-    fn heal(&self, harness: &mut Harness) {
+    fn end(&self, harness: &mut Harness) {
         send_for_all_migrations(harness, "RESUME");
     }
 }
@@ -100,8 +104,8 @@ pub fn send_for_all_migrations(harness: &mut Harness, subcommand: &'static str) 
     let Some(topology) = harness.nodes.topology() else { return };
     for job in topology.migrations().iter().filter(|job| !job.is_decided()) {
         let id = job.id.to_string();
-        harness.spawn_operator(async move |operator| {
-            operator.send_to_any(&["CLUSTER", "MIGRATION", subcommand, "ID", &id]).await;
+        harness.spawn_admin_task(async move |admin| {
+            admin.send_to_any(&["CLUSTER", "MIGRATION", subcommand, "ID", &id]).await;
         });
     }
 }

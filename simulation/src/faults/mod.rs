@@ -1,5 +1,5 @@
-//! Fault injection: one module per kind of fault or operator action, and the random schedule that
-//! combines them.
+//! Fault injection: one module per kind of fault or administrative action, and the random schedule
+//! that combines them.
 //!
 //! Crashing a single node cannot reveal a missing fsync, so quorums and whole clusters are crashed
 //! too.
@@ -23,19 +23,20 @@ use crate::harness::Harness;
 use crate::profile::{ClusterSpec, FaultProfile};
 use crate::random::Random;
 
-/// A fault or operator action applied to the cluster.
+/// A fault or administrative action applied to the cluster.
 pub trait Fault: Debug {
-    fn inject(&self, harness: &mut Harness);
+    /// Starts the fault, or performs the instantaneous event.
+    fn begin(&self, harness: &mut Harness);
 
     /// Ends the fault. Instantaneous events keep the default, which does nothing.
-    fn heal(&self, _harness: &mut Harness) {}
+    fn end(&self, _harness: &mut Harness) {}
 }
 
 /// The start or the end of a fault.
 #[derive(Clone, Debug)]
 pub enum FaultEvent {
-    Inject(Rc<dyn Fault>),
-    Heal(Rc<dyn Fault>),
+    Begin(Rc<dyn Fault>),
+    End(Rc<dyn Fault>),
 }
 
 /// Fault events, each with its delay after the previous one.
@@ -52,14 +53,14 @@ pub fn random_schedule(
     for _ in 0..count {
         let fault = profile.random_fault(rng, spec);
         for (delay, event) in [
-            (rng.millis(200, 1400), FaultEvent::Inject(Rc::clone(&fault))),
-            (rng.millis(100, 2400), FaultEvent::Heal(fault)),
+            (rng.millis(200, 1400), FaultEvent::Begin(Rc::clone(&fault))),
+            (rng.millis(100, 2400), FaultEvent::End(fault)),
         ] {
             let mut remaining = delay;
             for _ in 0..profile.events_per_interval_max() {
                 if rng.percent(40) {
                     remaining /= 2;
-                    schedule.push((remaining, FaultEvent::Inject(profile.random_event(rng, spec))));
+                    schedule.push((remaining, FaultEvent::Begin(profile.random_event(rng, spec))));
                 }
             }
             schedule.push((remaining, event));
@@ -68,17 +69,18 @@ pub fn random_schedule(
     schedule
 }
 
-/// Picks `count` distinct node indexes from `0..nodes`, in ascending order.
-fn pick_nodes(rng: &mut Random, nodes: usize, count: usize) -> Vec<usize> {
-    let mut remaining: Vec<usize> = (0..nodes).collect();
+/// Picks `count` distinct node indexes from `0..node_count`, in ascending order.
+fn pick_nodes(rng: &mut Random, node_count: usize, count: usize) -> Vec<usize> {
+    let mut remaining: Vec<usize> = (0..node_count).collect();
     while remaining.len() > count {
         remaining.remove(rng.below(remaining.len() as u64) as usize);
     }
     remaining
 }
 
-fn pick_index(rng: &mut Random, nodes: usize) -> usize {
-    rng.below(nodes as u64) as usize
+/// Picks a random index from `0..len`.
+fn pick_index(rng: &mut Random, len: usize) -> usize {
+    rng.below(len as u64) as usize
 }
 
 #[cfg(test)]
@@ -116,15 +118,21 @@ mod tests {
             ),
             (
                 FaultProfile::Storage,
-                &["Write", "Sync", "Metadata", "Full", "Slow", "BitFlip", "NoSpace"],
+                &["Write", "Sync", "Metadata", "DiskFull", "SlowSync", "BitFlip", "NoSpace"],
             ),
             (
                 FaultProfile::Moves,
-                &["Start", "Cancel", "Pause", "CrashLeader", "TransferLeadership"],
+                &[
+                    "StartMigration",
+                    "CancelMigrations",
+                    "PauseMigrations",
+                    "CrashLeader",
+                    "TransferLeadership",
+                ],
             ),
-            (FaultProfile::Members, &["Add", "Remove", "CrashLeader"]),
-            (FaultProfile::Clocks, &["Jump", "Skew", "ChangeTimeouts", "IsolateLeader"]),
-            (FaultProfile::Upgrades, &["Upgrade", "Start", "CrashLeader"]),
+            (FaultProfile::Members, &["AddNode", "RemoveNode", "CrashLeader"]),
+            (FaultProfile::Clocks, &["ClockJump", "ClockSkew", "ChangeTimeouts", "IsolateLeader"]),
+            (FaultProfile::Upgrades, &["Upgrade", "StartMigration", "CrashLeader"]),
         ];
         for (profile, kinds) in expected {
             let description: String =

@@ -13,7 +13,7 @@ use crate::random::Random;
 #[derive(Debug)]
 struct Partition(Vec<usize>);
 
-/// Queues packets between these nodes and the others, and delivers them when healed.
+/// Queues packets between these nodes and the others, and delivers them when the fault ends.
 #[derive(Debug)]
 struct Delay(Vec<usize>);
 
@@ -25,27 +25,27 @@ pub fn delay(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     Rc::new(Delay(pick_minority(rng, spec.node_count())))
 }
 
-fn pick_minority(rng: &mut Random, nodes: usize) -> Vec<usize> {
-    let size = 1 + rng.below(((nodes - 1) / 2).max(1) as u64) as usize;
-    pick_nodes(rng, nodes, size)
+fn pick_minority(rng: &mut Random, node_count: usize) -> Vec<usize> {
+    let size = 1 + rng.below(((node_count - 1) / 2).max(1) as u64) as usize;
+    pick_nodes(rng, node_count, size)
 }
 
 impl Fault for Partition {
-    fn inject(&self, harness: &mut Harness) {
+    fn begin(&self, harness: &mut Harness) {
         for_each_link(harness, &self.0, |sim, from, to| sim.partition(from, to));
     }
 
-    fn heal(&self, harness: &mut Harness) {
+    fn end(&self, harness: &mut Harness) {
         for_each_link(harness, &self.0, |sim, from, to| sim.repair(from, to));
     }
 }
 
 impl Fault for Delay {
-    fn inject(&self, harness: &mut Harness) {
+    fn begin(&self, harness: &mut Harness) {
         for_each_link(harness, &self.0, |sim, from, to| sim.hold(from, to));
     }
 
-    fn heal(&self, harness: &mut Harness) {
+    fn end(&self, harness: &mut Harness) {
         for_each_link(harness, &self.0, |sim, from, to| sim.release(from, to));
     }
 }

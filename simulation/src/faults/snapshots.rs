@@ -18,7 +18,7 @@ pub fn take(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
 }
 
 impl Fault for Snapshot {
-    fn inject(&self, harness: &mut Harness) {
+    fn begin(&self, harness: &mut Harness) {
         self.0.iter().for_each(|node| harness.nodes.trigger_snapshot(*node));
     }
 }

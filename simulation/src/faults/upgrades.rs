@@ -16,7 +16,7 @@ pub fn upgrade(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
 }
 
 impl Fault for Upgrade {
-    fn inject(&self, harness: &mut Harness) {
+    fn begin(&self, harness: &mut Harness) {
         harness.nodes.upgrade(&mut harness.sim, self.0);
     }
 }

@@ -7,7 +7,7 @@
 use anyhow::Result;
 
 use crate::load::{self, Case, Load, RequestKind};
-use crate::requests::{Argument as _, Numbered, append_array_header, request};
+use crate::requests::{Argument as _, PaddedNumber, append_array_header, request};
 use crate::servers::{self, Durability, Server};
 use crate::{BenchOptions, table};
 
@@ -16,13 +16,13 @@ const ELEMENTS: u64 = 100_000;
 /// The number of small collections per type.
 const KEYS: u64 = 1000;
 
-fn member(random: u64) -> Numbered {
-    Numbered { prefix: "m", number: random % ELEMENTS, digits: 11, suffix: "" }
+fn member(random: u64) -> PaddedNumber {
+    PaddedNumber { prefix: "m", number: random % ELEMENTS, min_digits: 11, suffix: "" }
 }
 
 /// Returns the key of a random small collection. `prefix` ends with a colon.
-fn small_key(prefix: &'static str, random: u64) -> Numbered {
-    Numbered { prefix, number: (random >> 32) % KEYS, digits: 4, suffix: "" }
+fn small_key(prefix: &'static str, random: u64) -> PaddedNumber {
+    PaddedNumber { prefix, number: (random >> 32) % KEYS, min_digits: 4, suffix: "" }
 }
 
 const READS: &[Case] = &[
@@ -188,7 +188,7 @@ fn create_large_collections(server: &Server) -> Result<()> {
         request!(out, "GEOADD", "geo", x, y, member(n));
     })?;
     let add = |out: &mut Vec<u8>, n: u64| {
-        let id = Numbered { prefix: "", number: n + 1, digits: 1, suffix: "-0" };
+        let id = PaddedNumber { prefix: "", number: n + 1, min_digits: 1, suffix: "-0" };
         request!(out, "XADD", "stream", id, "field", "value");
     };
     let can_add = load::probe(server.address, &WRITES[WRITES.len() - 1])?.as_error().is_none();

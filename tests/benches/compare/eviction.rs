@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use quoris_tests::client::{RespConnection, text};
 
 use crate::load::{self, Case, Load, RequestKind};
-use crate::requests::{Numbered, request};
+use crate::requests::{PaddedNumber, request};
 use crate::servers::{self, Durability, Server};
 use crate::{BenchOptions, hit_rate, table};
 
@@ -27,7 +27,12 @@ const SET: Case = Case {
     encode: |out, _| {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Relaxed);
-        request!(out, "SET", Numbered { prefix: "key:", number, digits: 12, suffix: "" }, VALUE);
+        request!(
+            out,
+            "SET",
+            PaddedNumber { prefix: "key:", number, min_digits: 12, suffix: "" },
+            VALUE
+        );
     },
 };
 

@@ -16,7 +16,7 @@ use quoris_tests::cluster::Cluster;
 
 use crate::BenchOptions;
 use crate::eviction::set_maxmemory;
-use crate::requests::{Numbered, request};
+use crate::requests::{PaddedNumber, request};
 use crate::servers::{self, Durability, quoris_arguments};
 use crate::traces::{CacheRequest, Trace, Traces};
 
@@ -243,6 +243,6 @@ impl Client {
     }
 }
 
-fn key(number: u64) -> Numbered {
-    Numbered { prefix: "key:", number, digits: 12, suffix: "" }
+fn key(number: u64) -> PaddedNumber {
+    PaddedNumber { prefix: "key:", number, min_digits: 12, suffix: "" }
 }

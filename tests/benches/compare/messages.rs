@@ -40,14 +40,14 @@ fn lock_key(random: u64) -> String {
 
 const CASES: &[Case] = &[
     Case {
-        name: "EVALSHA, check that fails",
+        name: "EVALSHA, compare-and-delete, mismatch",
         reply_lines: 1,
         encode: |out, random| {
             request(out, &["EVALSHA", RELEASE_DIGEST, "1", &lock_key(random), "another"]);
         },
     },
     Case {
-        name: "SET and EVALSHA, check and delete",
+        name: "SET and EVALSHA, compare-and-delete, match",
         reply_lines: 2,
         encode: |out, random| {
             // A random 64-bit suffix makes key collisions between pipelines unlikely.

@@ -1,4 +1,4 @@
-//! Request encoding without allocation or `std::fmt`.
+//! Request encoding without allocation or `std::fmt`, except for `f64` arguments.
 //!
 //! The load generator is a single thread on the same machine as the server. If encoding a request
 //! cost as much as serving it, the benchmark would measure the generator.
@@ -13,8 +13,8 @@ macro_rules! request {
 }
 pub(crate) use request;
 
-/// The maximum length of a [`Numbered`] argument.
-const NUMBERED_BYTES_MAX: usize = 40;
+/// The maximum length of a [`PaddedNumber`] argument.
+const PADDED_NUMBER_BYTES_MAX: usize = 40;
 
 /// A value that can be encoded as a request argument.
 pub trait Argument {
@@ -43,18 +43,17 @@ impl Argument for f64 {
 
 /// A zero-padded number with a prefix and a suffix.
 #[derive(Clone, Copy, Debug)]
-pub struct Numbered {
+pub struct PaddedNumber {
     pub prefix: &'static str,
     pub number: u64,
-    /// The minimum number of digits.
-    pub digits: usize,
+    pub min_digits: usize,
     pub suffix: &'static str,
 }
 
-impl Argument for Numbered {
+impl Argument for PaddedNumber {
     fn append_to(&self, out: &mut Vec<u8>) {
-        let (mut digits, mut text, mut len) = ([0; 20], [0; NUMBERED_BYTES_MAX], 0);
-        let number = format_decimal(&mut digits, self.number, self.digits);
+        let (mut digits, mut text, mut len) = ([0; 20], [0; PADDED_NUMBER_BYTES_MAX], 0);
+        let number = format_decimal(&mut digits, self.number, self.min_digits);
         for part in [self.prefix.as_bytes(), number, self.suffix.as_bytes()] {
             text[len..len + part.len()].copy_from_slice(part);
             len += part.len();
@@ -64,8 +63,8 @@ impl Argument for Numbered {
 }
 
 /// Appends the array header of a request.
-pub fn append_array_header(out: &mut Vec<u8>, args: usize) {
-    append_header(out, b'*', args);
+pub fn append_array_header(out: &mut Vec<u8>, arg_count: usize) {
+    append_header(out, b'*', arg_count);
 }
 
 fn append_bulk(out: &mut Vec<u8>, bytes: &[u8]) {

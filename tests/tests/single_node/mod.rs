@@ -1,6 +1,7 @@
 //! End-to-end tests of a single node process: protocol, persistence, security, and compatibility
 //! with Redis and its tools.
 
+mod acl_keys;
 mod admin;
 mod advisories;
 mod blocking;
@@ -8,10 +9,10 @@ mod blocking_introspection;
 mod command_table;
 mod differences;
 mod directives;
-mod fatal_requests;
 mod functions;
 mod hostile;
 mod memory;
+mod memory_limits;
 mod migrate;
 mod notifications;
 mod persistence;
@@ -25,4 +26,5 @@ mod script_introspection;
 mod script_safety;
 mod secrets;
 mod settings;
+mod stream_snapshots;
 mod tools;

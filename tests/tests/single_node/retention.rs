@@ -11,7 +11,7 @@ use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::node::Node;
 
 use crate::single_node::command_table::map_get;
-use crate::single_node::fatal_requests::start_with_memory_limit;
+use crate::single_node::memory_limits::start_with_memory_limit;
 
 /// Commands that would stop the node, make it read-only or connect to another server.
 const EXCLUDED: [&str; 6] = ["shutdown", "replicaof", "slaveof", "psync", "failover", "migrate"];

@@ -14,7 +14,7 @@ use opentelemetry_proto::tonic::metrics::v1::{
 };
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, span::SpanKind};
-use quoris_gateway::metrics::{Kind, Sample, Value};
+use quoris_gateway::admin::{Kind, Sample, Value};
 use quoris_gateway::observe::traces::{Trace, TraceStage};
 
 use super::{ExporterContext, LogRecord};

@@ -23,7 +23,7 @@ pub(super) struct SnapshotFetcher {
 }
 
 impl GroupHandle {
-    /// Fetches a snapshot that covers at least `index` from the member `from` and stores it. It
+    /// Fetches a snapshot that covers at least `min_index` from `peer` and stores it. It
     /// takes effect at the next start. Returns the snapshot's last index.
     ///
     /// The caller must prevent this node from taking further snapshots, so that the fetched one
@@ -32,18 +32,18 @@ impl GroupHandle {
     /// # Errors
     /// Returns an error if the member is unreachable, the transfer is interrupted or the local
     /// write fails.
-    pub async fn fetch_snapshot(&self, from: RaftId, index: u64) -> io::Result<u64> {
+    pub async fn fetch_snapshot(&self, peer: RaftId, min_index: u64) -> io::Result<u64> {
         let SnapshotFetcher { cluster_id, peers, receiver } = &self.0.fetcher;
         let route = wire::Route {
             cluster_id: cluster_id.clone(),
             group_id: self.0.group.0.clone(),
             from: self.0.me,
-            to: from,
+            to: peer,
         };
-        let request = wire::FetchSnapshotRequest { route: Some(route), index };
+        let request = wire::FetchSnapshotRequest { route: Some(route), index: min_index };
         let fetch = async {
             let mut client =
-                peers.raft_client(from, TrafficClass::Snapshots).map_err(Status::from)?;
+                peers.raft_client(peer, TrafficClass::Snapshots).map_err(Status::from)?;
             let mut inbound = client.fetch_snapshot(request).await?.into_inner();
             let first = inbound.message().await?.and_then(|chunk| chunk.part);
             let Some(Part::Header(header)) = first else {

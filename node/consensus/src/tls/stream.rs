@@ -16,13 +16,13 @@ use super::Stream;
 #[derive(Default)]
 pub(super) struct CloseSignal {
     is_closed: AtomicBool,
-    reader: AtomicWaker,
+    read_waker: AtomicWaker,
 }
 
 impl CloseSignal {
     pub(super) fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
-        self.reader.wake();
+        self.read_waker.wake();
     }
 }
 
@@ -72,7 +72,7 @@ impl<S: Stream> AsyncRead for BusStream<S> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if let Some(close_signal) = &self.close_signal {
-            close_signal.reader.register(cx.waker());
+            close_signal.read_waker.register(cx.waker());
             if close_signal.is_closed.load(Ordering::Relaxed) {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
             }

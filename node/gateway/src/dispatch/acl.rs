@@ -21,7 +21,7 @@ impl Runner<'_> {
         let session = self.session;
         if !session.authenticated.get() {
             let needs_no_auth =
-                entry.has(Flags::NO_AUTH) || self.gateway.is_proven_claim(entry, args);
+                entry.has(Flags::NO_AUTH) || self.gateway.is_authenticated_claim(entry, args);
             return (!needs_no_auth).then(|| self.reject(entry, &node_error::NO_AUTH, output));
         }
         let is_in_multi = session.is_in_multi();

@@ -18,7 +18,7 @@ use quoris_engine::spec::{
 };
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::{Writer, encode_command};
-use quoris_shard::tags::MIGRATED_KEYS;
+use quoris_shard::tags::MIGRATE_COMMAND_DELETE;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -192,7 +192,7 @@ impl Job {
     /// Deletes the transferred keys and waits until that is applied.
     async fn delete_transferred(&self, transferred: &[Transferred<'_>]) -> Result {
         let gateway = &self.gateway;
-        gateway.shard.propose(MIGRATED_KEYS, deletion_payload(self.db, transferred));
+        gateway.shard.propose(MIGRATE_COMMAND_DELETE, deletion_payload(self.db, transferred));
         let deadline = Instant::now() + COMMIT_TIMEOUT;
         let is_still_present = |(key, digest): &Transferred<'_>| {
             gateway.shard.engine.borrow().is_unchanged(self.db, key, *digest, 0)

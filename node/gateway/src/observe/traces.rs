@@ -24,9 +24,9 @@ use quoris_consensus::{LogPosition, Stage};
 use tokio::time::Instant;
 
 use super::{ExecutedCommand, Source};
+use crate::admin::host_and_port;
 use crate::batch::{Batch, Item, ItemKind};
 use crate::gateway::Gateway;
-use crate::metrics::host_and_port;
 use crate::registry::CommandEntry;
 use crate::session::Session;
 

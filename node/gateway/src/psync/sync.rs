@@ -19,9 +19,11 @@ const CHUNK_BYTES: usize = 1 << 18;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Interval of the keepalive newlines while a replica waits for its snapshot. Also how long a
-/// resync waits for this node to catch up with a replica that is ahead.
-const SYNC_WAIT_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval of the keepalive newlines while a replica waits for its snapshot.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a resync waits for this node to catch up with a replica that is ahead.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 const SNAPSHOT_FAILED: CommandError =
     CommandError::fixed("ERR Failed to create the snapshot for a full resync, see the node's log");
@@ -94,7 +96,7 @@ pub(super) async fn resync(
                 return Ok(());
             }
             // This node has not yet applied entries that the replica got from another node.
-            Some(ResyncStatus::Ahead) if started_at.elapsed() < SYNC_WAIT_INTERVAL => {
+            Some(ResyncStatus::Ahead) if started_at.elapsed() < CATCH_UP_TIMEOUT => {
                 sleep(POLL_INTERVAL).await
             }
             Some(ResyncStatus::Ahead)
@@ -124,7 +126,7 @@ pub(super) async fn full_resync(gateway: Rc<Gateway>, session: Rc<Session>) -> R
         tokio::task::spawn_local(take_snapshots(Rc::clone(&gateway)));
     }
     let snapshot = loop {
-        match timeout(SYNC_WAIT_INTERVAL, &mut receiver).await {
+        match timeout(KEEPALIVE_INTERVAL, &mut receiver).await {
             Ok(snapshot) => break snapshot.map_err(|_| SNAPSHOT_FAILED)?,
             Err(_) => gateway.reply(&session, |reply| reply.raw(b"\n")),
         }
@@ -132,8 +134,8 @@ pub(super) async fn full_resync(gateway: Rc<Gateway>, session: Rc<Session>) -> R
     let SyncSnapshot { rdb, stream: replication_stream } = snapshot;
     let uses_psync = session.replica_link.borrow().as_ref().ok_or(SNAPSHOT_FAILED)?.uses_psync;
     if uses_psync {
-        // The commands that follow the snapshot count toward the offset, so start that much
-        // earlier.
+        // The commands that follow the snapshot count toward the offset, so subtract their length
+        // from the announced offset.
         let snapshot_offset = replication_stream.as_ref().map_or(0, |stream| stream.end_offset);
         let id =
             replication_stream.map_or_else(|| "0".repeat(40), |stream| stream.id(snapshot_offset));

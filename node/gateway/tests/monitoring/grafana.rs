@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quoris_gateway::metrics::{Kind, Metric, all};
+use quoris_gateway::admin::{Kind, Metric, all};
 use serde_json::{Value, json};
 
 use super::panels::{Panel, ROWS, Style};

@@ -1,6 +1,6 @@
 //! Finds and rewrites metric names in `PromQL` queries.
 
-use quoris_gateway::metrics::{Kind, Metric, all};
+use quoris_gateway::admin::{Kind, Metric, all};
 
 /// Returns the names of a metric's Prometheus series.
 pub fn series(metric: &Metric) -> Vec<String> {

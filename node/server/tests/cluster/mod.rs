@@ -1,12 +1,12 @@
 //! In-process cluster tests: bootstrap, crashes and recovery as seen by clients, over real sockets
 //! and with in-memory disks that lose unsynced data.
 
-mod atomicity;
 mod cluster_command;
 mod connection;
 mod divergence;
 mod followers;
 mod functions;
+mod leader_change;
 mod lifecycle;
 mod node;
 mod pubsub;

@@ -10,7 +10,7 @@ use quoris_topology::JobId;
 use tokio::sync::oneshot;
 
 use crate::Shard;
-use crate::tags::MIGRATION;
+use crate::tags::MIGRATION_AND_UPSTREAM_RANGE;
 
 /// The outcome of an internal proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,9 @@ pub(crate) struct PendingProposals {
 impl PendingProposals {
     /// Runs the callback for `tag`. Returns whether there was one.
     fn complete(&self, tag: Option<u64>, outcome: ProposalOutcome) -> bool {
-        let Some(tag) = tag.filter(|tag| MIGRATION.contains(tag)) else { return false };
+        let Some(tag) = tag.filter(|tag| MIGRATION_AND_UPSTREAM_RANGE.contains(tag)) else {
+            return false;
+        };
         let registered = self.callbacks.borrow_mut().remove(&tag);
         let is_known = registered.is_some();
         registered.into_iter().for_each(|callback| callback(outcome));
@@ -102,7 +104,7 @@ impl Shard {
         callback: impl FnOnce(ProposalOutcome) + 'static,
     ) {
         let proposals = &self.migration.proposals;
-        let tag = proposals.last_tag.get().max(MIGRATION.start) + 1;
+        let tag = proposals.last_tag.get().max(MIGRATION_AND_UPSTREAM_RANGE.start) + 1;
         proposals.last_tag.set(tag);
         proposals.callbacks.borrow_mut().insert(tag, Box::new(callback));
         self.propose(tag, payload);

@@ -3,8 +3,8 @@
 //! An invitation is a [`Plan`] (a list of nodes, shards and slots) that describes the current
 //! cluster and names one [`Invitee`]. The node handles it like the bootstrap plan of a new cluster,
 //! except that the Raft groups already exist and are not bootstrapped again. The one exception is a
-//! new shard whose first member is the invitee. The topology decides whether that applies; the
-//! invitee never infers it.
+//! new shard whose first member is the invitee. [`Plan::invitation`] sets
+//! [`Invitee::bootstraps_shard`] in that case; the invitee never infers it.
 
 use alloc::vec::Vec;
 
@@ -20,6 +20,7 @@ use crate::topology::{Shard, Topology};
 pub struct Invitee {
     pub node: NodeId,
     /// Whether the node must bootstrap its shard's Raft group.
+    // The serialized name is kept for compatibility with stored plans.
     #[serde(rename = "founds_shard")]
     pub bootstraps_shard: bool,
     /// The cluster-wide seed for hashing keys, as 32 hex digits.

@@ -9,7 +9,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_cluster::{Cluster, JoinState, PlanState};
+use quoris_cluster::{Cluster, JoinState, PlanCheckResult};
 use quoris_engine::spec::string;
 use quoris_engine::{Args, CommandError, Result};
 use quoris_env::Exit;
@@ -64,9 +64,9 @@ fn handle_form(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resul
     let plan = plan.map_err(|error| CommandError::text(format!("ERR {error}")))?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
-        let plan_state = bootstrap_from_plan(&gateway, plan).await?;
+        let plan_check = bootstrap_from_plan(&gateway, plan).await?;
         gateway.reply(&session, |reply| reply.simple("OK"));
-        if plan_state == PlanState::New {
+        if plan_check == PlanCheckResult::New {
             gateway.restart_after_reply(&session);
         }
         Ok(())
@@ -86,10 +86,13 @@ fn save_config(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Resu
 
 /// Accepts a plan if it is valid for this node and the node is empty. Returns whether the plan was
 /// new, in which case it takes effect at the next restart.
-pub(super) async fn bootstrap_from_plan(gateway: &Rc<Gateway>, plan: Plan) -> Result<PlanState> {
+pub(super) async fn bootstrap_from_plan(
+    gateway: &Rc<Gateway>,
+    plan: Plan,
+) -> Result<PlanCheckResult> {
     let cluster = gateway.cluster();
-    if check_plan(&cluster, &plan)? == PlanState::AlreadyAccepted {
-        return Ok(PlanState::AlreadyAccepted);
+    if check_plan(&cluster, &plan)? == PlanCheckResult::AlreadyAccepted {
+        return Ok(PlanCheckResult::AlreadyAccepted);
     }
     gateway.pause(Pause::All(Instant::now() + PAUSE_MAX));
     let result = accept_if_empty(gateway, &cluster, plan).await;
@@ -99,7 +102,11 @@ pub(super) async fn bootstrap_from_plan(gateway: &Rc<Gateway>, plan: Plan) -> Re
     result
 }
 
-async fn accept_if_empty(gateway: &Gateway, cluster: &Cluster, plan: Plan) -> Result<PlanState> {
+async fn accept_if_empty(
+    gateway: &Gateway,
+    cluster: &Cluster,
+    plan: Plan,
+) -> Result<PlanCheckResult> {
     timeout(DRAIN_TIMEOUT, wait_until_drained(gateway)).await.map_err(|_| WRITES_IN_FLIGHT)?;
     let key_count = gateway.shard.key_count();
     // A claimed node lost its data and was then identified as a member by a former peer. Its keys
@@ -111,8 +118,8 @@ async fn accept_if_empty(gateway: &Gateway, cluster: &Cluster, plan: Plan) -> Re
         )));
     }
     // Another connection may have accepted the plan in the meantime.
-    if check_plan(cluster, &plan)? == PlanState::AlreadyAccepted {
-        return Ok(PlanState::AlreadyAccepted);
+    if check_plan(cluster, &plan)? == PlanCheckResult::AlreadyAccepted {
+        return Ok(PlanCheckResult::AlreadyAccepted);
     }
     cluster.accept_plan(plan).map_err(|error| {
         if error.is_in_doubt {
@@ -120,10 +127,10 @@ async fn accept_if_empty(gateway: &Gateway, cluster: &Cluster, plan: Plan) -> Re
         }
         CommandError::text(format!("ERR {error}"))
     })?;
-    Ok(PlanState::New)
+    Ok(PlanCheckResult::New)
 }
 
-fn check_plan(cluster: &Cluster, plan: &Plan) -> Result<PlanState> {
+fn check_plan(cluster: &Cluster, plan: &Plan) -> Result<PlanCheckResult> {
     cluster.check_plan(plan).map_err(|error| CommandError::text(format!("ERR {error}")))
 }
 

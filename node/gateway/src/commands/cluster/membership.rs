@@ -12,7 +12,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_cluster::{ForgetError, JoinState, PlanState, ShardChoice};
+use quoris_cluster::{ForgetError, JoinState, PlanCheckResult, ShardChoice};
 use quoris_engine::spec::{integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Reply, Writer};
@@ -306,9 +306,9 @@ fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
     Ok(Outcome::Async(Box::pin(async move {
         let local_ip = session.local.ip().to_canonical().to_string();
         let plan = request_invitation(&gateway, format!("{host}:{port}"), local_ip).await?;
-        let plan_state = bootstrap_from_plan(&gateway, plan).await?;
+        let plan_check = bootstrap_from_plan(&gateway, plan).await?;
         gateway.reply(&session, |reply| reply.simple("OK"));
-        if plan_state == PlanState::New {
+        if plan_check == PlanCheckResult::New {
             gateway.restart_after_reply(&session);
         }
         Ok(())

@@ -17,9 +17,9 @@ use self::definitions::{
 pub use self::definitions::{Kind, Metric, all};
 use super::context::InfoContext;
 use super::{Field, SECTIONS};
+use crate::admin::host_and_port;
 use crate::commands::cluster;
 use crate::gateway::Gateway;
-use crate::metrics::host_and_port;
 use crate::stats::CommandStats;
 
 /// Number of finite buckets in the command latency histogram. The bounds are powers of two in

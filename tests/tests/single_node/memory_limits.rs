@@ -1,5 +1,7 @@
-//! No request crashes a node, exhausts its memory or bypasses ACL key checks, and all accepted
-//! writes survive a restart.
+//! No request exhausts a node's memory, and all accepted writes survive a restart.
+//!
+//! In request templates, `<n>` is replaced with a counter and `<large>` with a unique string of at
+//! least 1 MiB.
 
 use quoris_resp::{Reply, encode_command};
 use quoris_tests::client::{RespConnection, info, query_text, text};
@@ -17,7 +19,7 @@ pub fn start_with_memory_limit(megabytes: u64, arguments: &[&str]) -> Node {
 }
 
 /// Sends all requests at once and returns their replies.
-fn pipeline(node: &Node, lines: impl IntoIterator<Item = String>) -> Vec<Reply> {
+pub fn pipeline(node: &Node, lines: impl IntoIterator<Item = String>) -> Vec<Reply> {
     let lines: Vec<String> = lines.into_iter().map(|line| line + "\r\n").collect();
     let mut conn = RespConnection::connect(node.address()).unwrap();
     conn.send(lines.concat().as_bytes()).unwrap();
@@ -37,33 +39,13 @@ fn used_memory(node: &Node) -> u64 {
 }
 
 /// Restarts a node and checks that it has the same keys.
-fn restart_and_check_key_count(node: &mut Node) {
+pub fn restart_and_check_key_count(node: &mut Node) {
     let keys = query_text(node.address(), "DBSIZE");
     node.kill();
     node.restart();
     wait::until("the log is replayed", || {
         (query_text(node.address(), "DBSIZE") == keys).then_some(())
     });
-}
-
-#[test]
-fn streams_survive_snapshot_after_xdel_and_xsetid() {
-    let mut node = Node::start(&[]);
-    for (key, lines) in [
-        ("x", ["XDEL x 3-0", "XSETID x 3-0 MAXDELETEDID 1-0", "XSETID x 2-0"]),
-        ("y", ["XDEL y 3-0", "XTRIM y MINID 3-0", "XLEN y"]),
-    ] {
-        pipeline(&node, (1..=3).map(|ms| format!("XADD {key} {ms}-0 f v")));
-        pipeline(&node, lines.map(str::to_owned));
-    }
-    // Two snapshots, so that the log no longer reaches back to the start.
-    for _ in 0..2 {
-        query_text(node.address(), "INCR n");
-        assert_eq!(query_text(node.address(), "SAVE"), "OK");
-    }
-    restart_and_check_key_count(&mut node);
-    assert!(!node.log().contains("damaged"), "{}", node.log());
-    assert_eq!(query_text(node.address(), "XLEN x"), "2");
 }
 
 #[test]
@@ -75,12 +57,12 @@ fn a_pipeline_is_refused_once_maxmemory_is_exceeded() {
     );
     let members = "for i = 1, 20 do redis.call('sadd', KEYS[1], string.rep('m', 100000) .. i) end";
     for request in [
-        "SETRANGE k:# 2000000 x",
-        "BITFIELD k:# SET u8 16000000 1",
-        "COPY string k:#",
-        "BITOP OR k:# string",
-        "SUNIONSTORE k:# set",
-        "SORT set ALPHA STORE k:#",
+        "SETRANGE k:<n> 2000000 x",
+        "BITFIELD k:<n> SET u8 16000000 1",
+        "COPY string k:<n>",
+        "BITOP OR k:<n> string",
+        "SUNIONSTORE k:<n> set",
+        "SORT set ALPHA STORE k:<n>",
     ] {
         query_text(node.address(), "FLUSHALL");
         let sources = [format!("EVAL \"{members}\" 1 set"), "SETRANGE string 2000000 x".to_owned()];
@@ -88,7 +70,7 @@ fn a_pipeline_is_refused_once_maxmemory_is_exceeded() {
             (used_memory(&node) < 14 * MB && oom_count(&pipeline(&node, sources.clone())) == 0)
                 .then_some(())
         });
-        let replies = pipeline(&node, (0..60).map(|n| request.replace("k:#", &format!("k:{n}"))));
+        let replies = pipeline(&node, (0..60).map(|n| request.replace("<n>", &n.to_string())));
         assert!((45..58).contains(&oom_count(&replies)), "{request}: {}", oom_count(&replies));
         assert!(used_memory(&node) < 32 * MB, "{request}: {}", used_memory(&node));
         assert!(query_text(node.address(), "SET small 1").contains(OOM));
@@ -101,7 +83,7 @@ fn a_transaction_that_does_not_fit_is_aborted() {
     let replies = pipeline(&node, in_multi((0..60).map(|n| format!("SETRANGE k:{n} 10000000 x"))));
     assert!(text(&replies[61]).contains("EXECABORT") && oom_count(&replies) == 1);
     assert_eq!(query_text(node.address(), "DBSIZE"), "0");
-    // Writes to the same key do not add up.
+    // Writes to the same key are counted once.
     let replies =
         pipeline(&node, in_multi((0..60).map(|n| format!("SETBIT k {} 1", 80_000_000 + n))));
     assert_eq!(oom_count(&replies), 0);
@@ -170,12 +152,12 @@ fn replies_and_requests_stay_within_process_memory_limit() {
 }
 
 #[test]
-fn replicas_with_other_limits_reach_the_same_decisions() {
+fn replicas_with_different_maxmemory_stay_consistent() {
     let mut cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "5000"]);
     let (leader, followers) = (cluster.leader_of("k"), cluster.followers_of("k"));
     query_text(cluster.nodes[leader].address(), "CONFIG SET maxmemory 40mb");
     query_text(cluster.nodes[followers[0]].address(), "CONFIG SET maxmemory 1");
-    // The leader cannot foresee the size of a source that the transaction itself creates.
+    // The leader cannot estimate the size of a source that the transaction itself creates.
     let copies = (0..30).map(|n| format!("COPY {{k}} {{k}}:{n}"));
     let lines = ["SETRANGE {k} 10000000 x".to_owned()].into_iter().chain(copies);
     pipeline(&cluster.nodes[leader], in_multi(lines));
@@ -192,31 +174,9 @@ fn replicas_with_other_limits_reach_the_same_decisions() {
 }
 
 #[test]
-fn acl_checks_keys_that_command_actually_uses() {
-    let node = Node::start(&[]);
-    for line in [
-        "ACL SETUSER app on nopass +@all ~app:* ~STREAMS",
-        "GEOADD app:g 1 1 m",
-        "SET other kept",
-        "XADD secret 1-0 f v",
-        "XGROUP CREATE secret g 0",
-    ] {
-        query_text(node.address(), line);
-    }
-    for line in [
-        "GEORADIUS app:g 1 1 10 km STORE app:x STORE other",
-        "GEORADIUSBYMEMBER app:g m 10 km STOREDIST app:x STOREDIST other",
-        "XREADGROUP NOACK GROUP g STREAMS STREAMS secret >",
-    ] {
-        let replies = pipeline(&node, ["AUTH app x".to_owned(), line.to_owned()]);
-        assert!(text(&replies[1]).contains("NOPERM"), "{line}: {:?}", replies[1]);
-    }
-    assert_eq!(query_text(node.address(), "GET other"), "kept");
-}
-
-#[test]
 fn scripts_stay_within_process_memory_limit() {
-    const SHARED: &str = "local s, t = ('x'):rep(2e6), {} for i = 1, 120 do t[i] = s end";
+    const LARGE_TABLE_SETUP: &str =
+        "local s, t = ('x'):rep(2e6), {} for i = 1, 120 do t[i] = s end";
     let mut node = start_with_memory_limit(400, &["--maxmemory", "50mb"]);
     let mut conn = RespConnection::connect(node.address()).unwrap();
     conn.call(&["SETRANGE", "k", "4000000", "x"]).unwrap();
@@ -225,12 +185,12 @@ fn scripts_stay_within_process_memory_limit() {
         "local s = 'x' for i = 1, 28 do s = s .. s end return #s".to_owned(),
         "local t = {} for i = 1, 100 do t[i] = redis.call('get', 'k') .. i end".to_owned(),
         "local t = {} for i = 1, 200 do t[i] = 'k' end redis.call('mget', unpack(t))".to_owned(),
-        format!("{SHARED} return t"),
-        format!("{SHARED} return #table.concat(t)"),
-        format!("{SHARED} return #cjson.encode(t)"),
-        format!("{SHARED} return #cmsgpack.pack(t)"),
-        format!("{SHARED} return redis.call('exists', unpack(t))"),
-        format!("{SHARED} for i = 1, 400 do redis.call('publish', 'c', s) end"),
+        format!("{LARGE_TABLE_SETUP} return t"),
+        format!("{LARGE_TABLE_SETUP} return #table.concat(t)"),
+        format!("{LARGE_TABLE_SETUP} return #cjson.encode(t)"),
+        format!("{LARGE_TABLE_SETUP} return #cmsgpack.pack(t)"),
+        format!("{LARGE_TABLE_SETUP} return redis.call('exists', unpack(t))"),
+        format!("{LARGE_TABLE_SETUP} for i = 1, 400 do redis.call('publish', 'c', s) end"),
         "local a error() ".to_owned() + &"a=a ".repeat(1 << 20),
     ];
     for script in &scripts {
@@ -249,7 +209,7 @@ fn scripts_stay_within_process_memory_limit() {
 }
 
 #[test]
-fn a_library_that_outgrows_the_shared_interpreter_loads() {
+fn library_above_shared_lua_memory_limit_loads() {
     let mut node = Node::start(&[]);
     let library = "#!lua name=a\nlocal s = 'xxx' for i = 1, 24 do s = s .. s end \
                    redis.register_function('f', function() return 1 end)";
@@ -262,13 +222,13 @@ fn a_library_that_outgrows_the_shared_interpreter_loads() {
 #[test]
 fn commands_without_denyoom_cannot_exhaust_memory() {
     for template in [
-        "XREADGROUP GROUP g # STREAMS x >",
-        "XAUTOCLAIM x g # 0 0",
-        "XCLAIM x g # 0 1-1 FORCE",
-        "SCRIPT LOAD --#",
-        "EVAL --# 0",
-        "WATCH #",
-        "SUBSCRIBE #",
+        "XREADGROUP GROUP g <large> STREAMS x >",
+        "XAUTOCLAIM x g <large> 0 0",
+        "XCLAIM x g <large> 0 1-1 FORCE",
+        "SCRIPT LOAD --<large>",
+        "EVAL --<large> 0",
+        "WATCH <large>",
+        "SUBSCRIBE <large>",
     ] {
         let node = start_with_memory_limit(400, &["--maxmemory", "50mb", "--appendfsync", "no"]);
         pipeline(&node, ["XADD x 1-1 a b", "XGROUP CREATE x g 0"].map(str::to_owned));
@@ -276,7 +236,7 @@ fn commands_without_denyoom_cannot_exhaust_memory() {
         for number in 0..300 {
             let large_argument = format!("{number}{}", "n".repeat(1 << 20));
             let args: Vec<_> =
-                template.split(' ').map(|arg| arg.replace('#', &large_argument)).collect();
+                template.split(' ').map(|arg| arg.replace("<large>", &large_argument)).collect();
             let args: Vec<&str> = args.iter().map(String::as_str).collect();
             // Closing the connection is also a valid rejection.
             if !conn.call(&args).is_ok_and(|reply| reply.as_error().is_none()) {
@@ -293,18 +253,19 @@ fn commands_without_denyoom_cannot_exhaust_memory() {
 
 #[test]
 fn acl_users_and_functions_cannot_exhaust_memory() {
-    let library = "#!lua name=a\nredis.register_function('f', function() return 1 end) --@";
+    let library = "#!lua name=a\nredis.register_function('f', function() return 1 end) --<large>";
     for template in [
-        &["ACL", "SETUSER", "u%", "~@"][..],
-        &["ACL", "SETUSER", "u", "reset", "~@"],
+        &["ACL", "SETUSER", "u<n>", "~<large>"][..],
+        &["ACL", "SETUSER", "u", "reset", "~<large>"],
         &["FUNCTION", "LOAD", "REPLACE", library],
     ] {
         let mut node = start_with_memory_limit(400, &["--appendfsync", "no"]);
         let mut conn = RespConnection::connect(node.address()).unwrap();
         for number in 0..40 {
             let large_argument = format!("{number}{}", "n".repeat(2_000_000));
-            let fill =
-                |arg: &&str| arg.replace('%', &number.to_string()).replace('@', &large_argument);
+            let fill = |arg: &&str| {
+                arg.replace("<n>", &number.to_string()).replace("<large>", &large_argument)
+            };
             let args: Vec<String> = template.iter().map(fill).collect();
             conn.call(&args.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
         }
@@ -322,7 +283,7 @@ fn encode(args: &[&str]) -> Vec<u8> {
 /// Connects 300 clients that send `request(index)` and read nothing. Once `is_ready` holds, another
 /// client sends `trigger`. Each client stays within its own limits, but their sum exceeds the
 /// memory of the process, so some must be evicted or get an error.
-fn survives_many_clients(
+fn assert_survives_many_clients(
     request: impl Fn(usize) -> Vec<u8>,
     is_ready: impl Fn(&Node) -> bool,
     trigger: &[&str],
@@ -346,7 +307,7 @@ fn survives_many_clients(
 }
 
 #[test]
-fn requests_of_many_clients_cannot_exhaust_the_process() {
+fn requests_of_many_clients_cannot_exhaust_memory() {
     let name = "n".repeat(1_500_000);
     let requests: [&dyn Fn(usize) -> Vec<u8>; 6] = [
         &|_| encode(&["ECHO", &name])[..name.len()].to_vec(),
@@ -361,12 +322,12 @@ fn requests_of_many_clients_cannot_exhaust_the_process() {
         &|_| encode(&["GET", "large"]),
     ];
     for request in requests {
-        survives_many_clients(request, |_| true, &["CLIENT", "LIST"]);
+        assert_survives_many_clients(request, |_| true, &["CLIENT", "LIST"]);
     }
 }
 
 #[test]
-fn one_command_with_many_recipients_cannot_exhaust_the_process() {
+fn one_command_with_many_recipients_cannot_exhaust_memory() {
     let value = "v".repeat(3_000_000);
     for (request, marker, trigger) in [
         ("SUBSCRIBE c", "cmd=subscribe", &["PUBLISH", "c", &value][..]),
@@ -377,20 +338,20 @@ fn one_command_with_many_recipients_cannot_exhaust_the_process() {
     ] {
         let is_ready =
             |node: &Node| query_text(node.address(), "CLIENT LIST").matches(marker).count() >= 200;
-        survives_many_clients(|_| format!("{request}\r\n").into_bytes(), is_ready, trigger);
+        assert_survives_many_clients(|_| format!("{request}\r\n").into_bytes(), is_ready, trigger);
     }
 }
 
-/// A snapshot encodes some state in one piece, which must stay small compared with the process.
+/// A snapshot encodes some state in one piece, which must stay small relative to the memory limit.
 #[test]
-fn snapshot_of_large_metadata_fits_the_process() {
+fn snapshot_of_large_metadata_stays_within_memory_limit() {
     for template in [
-        "XCLAIM x g # 0 1-1 FORCE",
-        "XREADGROUP GROUP g # STREAMS x >",
-        "XGROUP CREATECONSUMER x g #",
-        "XGROUP CREATE x # 0",
-        "SCRIPT LOAD --#",
-        "HSET h # #",
+        "XCLAIM x g <large> 0 1-1 FORCE",
+        "XREADGROUP GROUP g <large> STREAMS x >",
+        "XGROUP CREATECONSUMER x g <large>",
+        "XGROUP CREATE x <large> 0",
+        "SCRIPT LOAD --<large>",
+        "HSET h <large> <large>",
     ] {
         let mut node = start_with_memory_limit(400, &["--appendfsync", "no"]);
         pipeline(&node, ["XADD x 1-1 a b", "XGROUP CREATE x g 0"].map(str::to_owned));
@@ -399,7 +360,8 @@ fn snapshot_of_large_metadata_fits_the_process() {
             if template.starts_with("HSET") { (14, 5 << 20) } else { (200, 1 << 20) };
         for number in 0..count {
             let name = format!("{number}{}", "n".repeat(bytes));
-            let args: Vec<_> = template.split(' ').map(|arg| arg.replace('#', &name)).collect();
+            let args: Vec<_> =
+                template.split(' ').map(|arg| arg.replace("<large>", &name)).collect();
             let args: Vec<&str> = args.iter().map(String::as_str).collect();
             if !conn.call(&args).is_ok_and(|reply| reply.as_error().is_none()) {
                 break;

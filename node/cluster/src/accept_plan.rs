@@ -11,7 +11,7 @@ use super::{BootstrapConfigError, Cluster, bootstrap_config};
 
 /// Whether a valid plan still has to be accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PlanState {
+pub enum PlanCheckResult {
     New,
     AlreadyAccepted,
 }
@@ -31,7 +31,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns the reason for rejecting the plan, as the text of an error reply.
-    pub fn check_plan(&self, plan: &Plan) -> Result<PlanState, String> {
+    pub fn check_plan(&self, plan: &Plan) -> Result<PlanCheckResult, String> {
         let me = self.bootstrap_config.node_id();
         if plan.node(me).is_none() {
             return Err(format!("this node ({me}) is not part of the plan"));
@@ -51,8 +51,8 @@ impl Cluster {
                 self.cluster_id()
             ));
         }
-        // A joining node receives the cluster's users. A new cluster would start without any, and
-        // unprotected.
+        // A joining node receives the cluster's ACL users, but a new cluster would start with no
+        // ACL users or passwords. `user_version` is nonzero once this node's users have changed.
         let is_new = self.bootstrap_config.is_standalone() && self.accepted_plan.borrow().is_none();
         if is_new && plan.invitee.is_none() && self.topology().user_version() > 0 {
             return Err(
@@ -66,14 +66,14 @@ impl Cluster {
         let current = match &*accepted {
             Some(accepted) => accepted,
             None if self.bootstrap_config.is_standalone() && self.is_single_node() => {
-                return Ok(PlanState::New);
+                return Ok(PlanCheckResult::New);
             }
             None => self.bootstrap_config.plan(),
         };
         // Two invitations to the same cluster differ if the topology changed in between.
         let are_invitations = current.invitee.is_some() && plan.invitee.is_some();
         if current == plan || are_invitations && current.cluster_id == plan.cluster_id {
-            return Ok(PlanState::AlreadyAccepted);
+            return Ok(PlanCheckResult::AlreadyAccepted);
         }
         let cluster = current.cluster_id;
         Err(format!(

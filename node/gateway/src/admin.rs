@@ -80,14 +80,15 @@ impl Gateway {
     /// This node's health for `/readyz`. Unlike `CLUSTER HEALTH`, this commits no entry.
     pub fn health(&self) -> NodeHealth {
         let health = self.cluster().raft_health();
-        let is_exempt = self.cluster().awaits_join() && !self.blocks_readiness_until_joined();
-        if is_exempt { health } else { self.with_service_state(health) }
+        let is_ready_before_join =
+            self.cluster().awaits_join() && !self.blocks_readiness_until_joined();
+        if is_ready_before_join { health } else { self.with_service_state(health) }
     }
 
-    /// Adds the conditions above Raft that keep this node from serving.
+    /// Adds the application-level conditions that keep this node from serving.
     pub(crate) fn with_service_state(&self, health: NodeHealth) -> NodeHealth {
         let shard = &self.shard;
-        let unavailable = if shard.loading.status(shard).is_some() {
+        let unavailable_reason = if shard.loading.status(shard).is_some() {
             Some("is loading its data, or needs a leader to commit its log")
         } else if self.cluster().is_recovering() {
             Some("has lost state and is catching up")
@@ -102,13 +103,13 @@ impl Gateway {
         } else {
             None
         };
-        let rejects_writes = if !shard.is_leader() {
+        let write_rejection_reason = if !shard.is_leader() {
             None
         } else if !shard.can_serve() {
             Some("is not ready to serve yet")
         } else if self.upstream.is_replica() {
             Some("is read-only until REPLICAOF NO ONE")
-        } else if self.is_client_paused(true) {
+        } else if self.is_client_paused(/* pauses_as_write */ true) {
             Some("is paused by CLIENT PAUSE")
         } else if shard.is_out_of_memory() {
             Some("has reached maxmemory and cannot evict")
@@ -116,16 +117,17 @@ impl Gateway {
             None
         };
         NodeHealth {
-            unavailable: unavailable.map(str::to_owned),
-            rejects_writes: rejects_writes.map(str::to_owned),
+            unavailable: unavailable_reason.map(str::to_owned),
+            rejects_writes: write_rejection_reason.map(str::to_owned),
             ..health
         }
     }
 
-    /// Whether waiting to join makes this node unready. Nodes that were added to a process by
-    /// raising `nodes` can only create their shard once the other processes have been restarted
-    /// too, and a rolling update waits for readiness. So among nodes that wait to join, only the
-    /// first of a process counts.
+    /// Whether this node fails the readiness check because it is waiting to join a cluster.
+    ///
+    /// In a multi-node process, only the first node does. Otherwise, raising the `nodes` directive
+    /// would deadlock a rolling update: the added nodes cannot form their shard until the other
+    /// processes have restarted, and the update restarts those only after this process is ready.
     fn blocks_readiness_until_joined(&self) -> bool {
         let config = self.config.borrow();
         let is_first =

@@ -3,7 +3,7 @@
 use crate::cluster::{TestCluster, wait_until};
 
 /// Transfers leadership of shard 0 to the next machine and returns its index.
-fn change_leader(cluster: &TestCluster, from: usize) -> usize {
+fn transfer_leadership(cluster: &TestCluster, from: usize) -> usize {
     let to = (from + 1) % cluster.machines.len();
     wait_until("leadership has moved to the next node", || {
         if cluster.leader(0) == Some(to) {
@@ -25,59 +25,59 @@ fn wait_until_blocked(cluster: &TestCluster, index: usize) {
 #[test]
 fn blocking_pop_is_replicated() {
     let cluster = TestCluster::bootstrapped(3, 2);
-    let leader = cluster.wait_for_leader(0);
-    let mut blocked = cluster.machines[leader].connect();
+    let old_leader = cluster.wait_for_leader(0);
+    let mut blocked = cluster.machines[old_leader].connect();
     blocked.send(&["BLPOP", "l", "0"]);
-    wait_until_blocked(&cluster, leader);
-    assert_eq!(cluster.query_with_retries(leader, &["RPUSH", "l", "a", "b"]), "2");
+    wait_until_blocked(&cluster, old_leader);
+    assert_eq!(cluster.query_with_retries(old_leader, &["RPUSH", "l", "a", "b"]), "2");
     assert_eq!(blocked.receive(), "[l a]");
-    change_leader(&cluster, leader);
-    assert_eq!(cluster.query_with_retries(leader, &["LRANGE", "l", "0", "-1"]), "[b]");
+    transfer_leadership(&cluster, old_leader);
+    assert_eq!(cluster.query_with_retries(old_leader, &["LRANGE", "l", "0", "-1"]), "[b]");
 }
 
 #[test]
 fn blocked_clients_are_redirected_to_new_leader() {
     let cluster = TestCluster::bootstrapped(3, 2);
-    let leader = cluster.wait_for_leader(0);
-    let mut blocked = cluster.machines[leader].connect();
+    let old_leader = cluster.wait_for_leader(0);
+    let mut blocked = cluster.machines[old_leader].connect();
     blocked.send(&["BLPOP", "l", "0"]);
-    wait_until_blocked(&cluster, leader);
-    let successor = change_leader(&cluster, leader);
-    let address = format!("127.0.0.1:{}", cluster.machines[successor].port);
+    wait_until_blocked(&cluster, old_leader);
+    let new_leader = transfer_leadership(&cluster, old_leader);
+    let address = format!("127.0.0.1:{}", cluster.machines[new_leader].port);
     assert_eq!(blocked.receive(), format!("-MOVED 11562 {address}"));
     assert_eq!(blocked.query(&["PING"]), "PONG", "the connection stays usable");
-    assert_eq!(cluster.query_with_retries(leader, &["RPUSH", "l", "a"]), "1");
-    assert_eq!(cluster.query_with_retries(leader, &["LRANGE", "l", "0", "-1"]), "[a]");
+    assert_eq!(cluster.query_with_retries(old_leader, &["RPUSH", "l", "a"]), "1");
+    assert_eq!(cluster.query_with_retries(old_leader, &["LRANGE", "l", "0", "-1"]), "[a]");
 }
 
 #[test]
 fn exec_fails_on_former_leader() {
     let cluster = TestCluster::bootstrapped(3, 2);
-    let leader = cluster.wait_for_leader(0);
-    let mut client = cluster.machines[leader].connect();
+    let old_leader = cluster.wait_for_leader(0);
+    let mut client = cluster.machines[old_leader].connect();
     for (args, reply) in
         [(&["WATCH", "a"][..], "OK"), (&["MULTI"], "OK"), (&["SET", "a", "1"], "QUEUED")]
     {
         assert_eq!(client.query(args), reply);
     }
-    change_leader(&cluster, leader);
+    transfer_leadership(&cluster, old_leader);
     let output = client.query(&["EXEC"]);
     assert!(output == "nil" || output.starts_with('-'), "{output}");
-    assert_eq!(cluster.query_with_retries(leader, &["EXISTS", "a"]), "0");
+    assert_eq!(cluster.query_with_retries(old_leader, &["EXISTS", "a"]), "0");
     assert_eq!(client.query(&["EXEC"]), "-ERR EXEC without MULTI");
 }
 
 #[test]
 fn read_only_script_keeps_leadership_and_aborts_on_transfer() {
     let cluster = TestCluster::bootstrapped(3, 2);
-    let leader = cluster.wait_for_leader(0);
-    let follower = (leader + 1) % cluster.machines.len();
+    let old_leader = cluster.wait_for_leader(0);
+    let follower = (old_leader + 1) % cluster.machines.len();
     let set_threshold = ["CONFIG", "SET", "busy-reply-threshold", "1"];
-    assert_eq!(cluster.query_with_retries(leader, &set_threshold), "OK");
-    let mut client = cluster.machines[leader].connect();
+    assert_eq!(cluster.query_with_retries(old_leader, &set_threshold), "OK");
+    let mut client = cluster.machines[old_leader].connect();
     client.send(&["EVAL_RO", "while true do end", "0"]);
-    wait_until("the script counts as busy", || {
-        cluster.try_query(leader, &["PING"])?.starts_with("-BUSY").then_some(())
+    wait_until("the node replies BUSY", || {
+        cluster.try_query(old_leader, &["PING"])?.starts_with("-BUSY").then_some(())
     });
     // The polling takes long enough that missing heartbeats would cause several elections.
     let mut polls = 0;
@@ -87,8 +87,8 @@ fn read_only_script_keeps_leadership_and_aborts_on_transfer() {
         polls += 1;
         (polls == 200).then_some(())
     });
-    change_leader(&cluster, leader);
+    transfer_leadership(&cluster, old_leader);
     let reply = client.receive();
     assert!(reply.starts_with("-TRYAGAIN"), "{reply}");
-    assert_eq!(cluster.query_with_retries(leader, &["SET", "a", "1"]), "OK");
+    assert_eq!(cluster.query_with_retries(old_leader, &["SET", "a", "1"]), "OK");
 }

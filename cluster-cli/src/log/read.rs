@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::time;
 use crate::{
-    args::{Segments, Verify},
+    args::{PrintArgs, VerifyArgs},
     connection::ReplyExt,
     error::{CliError, CliResult},
     output::print_line,
@@ -27,12 +27,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const ARG_BYTES_MAX: usize = 200;
 
 /// Prints the existing entries.
-pub fn print(args: &Segments) -> CliResult {
+pub fn print(args: &PrintArgs) -> CliResult {
     read_new_items(&mut open_log(&args.dir)?, |item| print_item(&item, args))
 }
 
 /// Prints the existing entries and then new ones, until Ctrl-C.
-pub async fn follow(args: &Segments) -> CliResult {
+pub async fn follow(args: &PrintArgs) -> CliResult {
     let mut tail = open_log(&args.dir)?;
     loop {
         read_new_items(&mut tail, |item| print_item(&item, args))?;
@@ -41,7 +41,7 @@ pub async fn follow(args: &Segments) -> CliResult {
 }
 
 /// Validates every record, as a node does at startup.
-pub fn verify(args: &Verify) -> CliResult {
+pub fn verify(args: &VerifyArgs) -> CliResult {
     let (mut count, mut first, mut last) = (0, None, None);
     read_new_items(&mut open_log(&args.dir)?, |item| {
         if let LogItem::Record(record) = item {
@@ -78,7 +78,7 @@ fn read_new_items(tail: &mut LogTail, visit: impl FnMut(LogItem)) -> CliResult {
     tail.read(visit).map_err(|error| CliError::aborted(error.to_string()))
 }
 
-fn print_item(item: &LogItem, args: &Segments) {
+fn print_item(item: &LogItem, args: &PrintArgs) {
     let index = match item {
         LogItem::Record(record) => record.index,
         LogItem::Truncated { from } => *from,
@@ -102,13 +102,13 @@ fn format_lines(item: &LogItem) -> Vec<String> {
             )];
         }
     };
-    let Record { index, term, stamp, .. } = record;
+    let Record { index, term, stamp: header, .. } = record;
     let prefix = format!("{index}  term {term}  ");
     match record.kind {
         RecordKind::Blank => vec![prefix + "no-op (new leader or health probe)"],
         RecordKind::Membership => vec![prefix + "membership change"],
         RecordKind::Batch => {
-            let prefix = prefix + &time::format(stamp.now_ms) + "  ";
+            let prefix = prefix + &time::format(header.now_ms) + "  ";
             let commands = parse_commands(&record.payload);
             commands.iter().map(|args| prefix.clone() + &format_command(args)).collect()
         }
@@ -120,7 +120,7 @@ fn to_json(item: &LogItem) -> Value {
         LogItem::Record(record) => record,
         LogItem::Truncated { from } => return json!({ "truncated_from": from }),
     };
-    let Record { index, term, stamp, .. } = record;
+    let Record { index, term, stamp: header, .. } = record;
     match record.kind {
         RecordKind::Blank => json!({ "index": index, "term": term, "kind": "no-op" }),
         RecordKind::Membership => json!({ "index": index, "term": term, "kind": "membership" }),
@@ -129,7 +129,7 @@ fn to_json(item: &LogItem) -> Value {
             let commands = parse_commands(&record.payload);
             let commands: Vec<Vec<String>> =
                 commands.iter().map(|args| args.iter().map(text).collect()).collect();
-            let time_text = time::format(stamp.now_ms);
+            let time_text = time::format(header.now_ms);
             json!({ "index": index, "term": term, "kind": "batch", "time": time_text, "commands": commands })
         }
     }
@@ -148,18 +148,18 @@ fn parse_commands(mut payload: &[u8]) -> Vec<Vec<Vec<u8>>> {
 
 /// Formats a command as it would be typed, truncating long arguments.
 fn format_command(args: &[Vec<u8>]) -> String {
-    let arg = |format_arg: &Vec<u8>| {
-        let prefix = &format_arg[..format_arg.len().min(ARG_BYTES_MAX)];
+    let format_arg = |arg: &Vec<u8>| {
+        let prefix = &arg[..arg.len().min(ARG_BYTES_MAX)];
         let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
         let text = if !prefix.is_empty() && prefix.iter().all(is_plain) {
             String::from_utf8_lossy(prefix).into_owned()
         } else {
             format!("\"{}\"", prefix.escape_ascii())
         };
-        let omitted = format_arg.len() - prefix.len();
+        let omitted = arg.len() - prefix.len();
         if omitted > 0 { format!("{text}… ({omitted} more bytes)") } else { text }
     };
-    args.iter().map(arg).collect::<Vec<_>>().join(" ")
+    args.iter().map(format_arg).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

@@ -1,7 +1,5 @@
-//! Detects standalone nodes at the addresses of unresponsive members and stops them from serving.
-//! Such a node is *claimed*: a former peer tells it that its address belongs to a member of a
-//! cluster.
-//!
+//! Fences a member that was wiped and restarted as a standalone node, so that it stops serving.
+//! A former peer sends it a *claim*, which states that its address belongs to a cluster member.
 //!
 //! A member that lost its data directory has lost the cluster secret too, unless that comes from
 //! `cluster-secret-file`, so it cannot authenticate its former peers on the bus. They connect to
@@ -20,16 +18,16 @@ use quoris_topology::Node;
 use subtle::ConstantTimeEq as _;
 use tokio::time::{Instant, sleep};
 
+use crate::admin::host_and_port;
 use crate::gateway::Gateway;
-use crate::metrics::host_and_port;
-use crate::migrate::Target;
+use crate::migrate::Target as RespClient;
 use crate::registry::CommandEntry;
 
 /// Mean time between attempts on a closed port. It does not back off, because it bounds how long a
 /// node without `cluster-require-join` accepts writes, and a refused connection costs little.
-const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+const CLAIM_INTERVAL: Duration = Duration::from_millis(250);
 /// Time until the next attempt after a server has answered.
-const ANSWERED_INTERVAL: Duration = Duration::from_secs(2);
+const RETRY_DELAY_AFTER_REPLY: Duration = Duration::from_secs(2);
 
 impl Gateway {
     /// Fails with `CLUSTERDOWN` if this node has yet to join its cluster, or was removed from it.
@@ -43,7 +41,7 @@ impl Gateway {
     /// Whether a request is `CLUSTER CLAIM` with a proof of the default user's password, and that
     /// user may run it. Such a request needs no authentication.
     #[cold]
-    pub(crate) fn is_proven_claim(&self, entry: &CommandEntry, args: &Args<'_>) -> bool {
+    pub(crate) fn is_authenticated_claim(&self, entry: &CommandEntry, args: &Args<'_>) -> bool {
         if args.len() < 4 || entry.full_name() != "cluster|claim" {
             return false;
         }
@@ -56,30 +54,31 @@ impl Gateway {
     }
 }
 
-/// Runs for the life of the node.
-pub(crate) async fn run(gateway: Rc<Gateway>) {
+/// Periodically sends `CLUSTER CLAIM` to the addresses of unresponsive members.
+pub(crate) async fn claim_loop(gateway: Rc<Gateway>) {
     let mut answered_at = BTreeMap::new();
     loop {
         let jitter = (gateway.entropy.next_u64() % 100) as f64 / 100.0;
-        sleep(PROBE_INTERVAL.mul_f64(0.5 + jitter)).await;
-        answered_at.retain(|_, instant: &mut Instant| instant.elapsed() < ANSWERED_INTERVAL);
+        sleep(CLAIM_INTERVAL.mul_f64(0.5 + jitter)).await;
+        answered_at.retain(|_, instant: &mut Instant| instant.elapsed() < RETRY_DELAY_AFTER_REPLY);
         let mut members = gateway.cluster().unresponsive_members();
         members.retain(|member| member.port != 0 && !answered_at.contains_key(&member.id));
-        let results = join_all(members.iter().map(|member| probe(&gateway, member))).await;
+        let results = join_all(members.iter().map(|member| send_claim(&gateway, member))).await;
         let answered = members.iter().zip(results).filter(|(_, result)| result.is_ok());
         answered_at.extend(answered.map(|(member, _)| (member.id, Instant::now())));
     }
 }
 
-/// Claims the server at the address of `member`. Fails if none answers.
-async fn probe(gateway: &Gateway, member: &Node) -> Result {
+/// Sends `CLUSTER CLAIM` to the client port of `member`. Fails if no server answers.
+async fn send_claim(gateway: &Gateway, member: &Node) -> Result {
     let address = host_and_port(&member.host, member.port);
     let timeout = gateway.cluster().timing().rpc_timeout();
-    let mut server = Target::connect(&gateway.dial, address, timeout, &[]).await?;
-    // The member itself is still standalone between its invitation and its first start as a member.
+    let mut server = RespClient::connect(&gateway.dial, address, timeout, &[]).await?;
+    // An invited node is standalone until it restarts, so do not claim a server that has its ID.
     let invited_id = (!gateway.cluster().has_seen_peer(member.id)).then(|| member.id.to_string());
-    let (id, cluster) = (server.call(&[b"CLUSTER", b"MYID"]).await?, &gateway.identity.cluster_id);
-    if id.as_error().is_some_and(|error| error.starts_with("NOAUTH")) {
+    let myid_reply = server.call(&[b"CLUSTER", b"MYID"]).await?;
+    let cluster = &gateway.identity.cluster_id;
+    if myid_reply.as_error().is_some_and(|error| error.starts_with("NOAUTH")) {
         for proof in proofs_for(gateway, member) {
             let mut claim = vec![&b"CLUSTER"[..], b"CLAIM", cluster.as_bytes(), proof.as_bytes()];
             claim.extend(invited_id.as_deref().map(str::as_bytes));
@@ -87,7 +86,9 @@ async fn probe(gateway: &Gateway, member: &Node) -> Result {
         }
         return Ok(());
     }
-    let Some(id) = id.as_bytes().filter(|_| id.as_error().is_none()) else { return Ok(()) };
+    let Some(id) = myid_reply.as_bytes().filter(|_| myid_reply.as_error().is_none()) else {
+        return Ok(());
+    };
     if invited_id.as_deref().map(str::as_bytes) != Some(id) {
         server.call(&[b"CLUSTER", b"CLAIM", cluster.as_bytes()]).await?;
     }
