@@ -83,17 +83,11 @@ impl Node {
             StartError::System { operation, source }
         })?;
         let stop = StopHandle::default();
-        let mut pending_settings =
-            PendingSettings::new(|name| config.explicit_value(name), cluster.is_single_shard());
-        if cluster.is_single_node() {
-            // Discard the data of a full sync from a Redis master that a crash interrupted.
-            pending_settings = pending_settings.discarding_incomplete_sync();
-        }
         let shard = Shard::new(quoris_shard::ShardParts {
             engine: empty_engine(identity.hash_seed),
             cluster: Rc::clone(&cluster),
             lazy_free,
-            pending_settings,
+            pending_settings: pending_settings(&config, &cluster),
             clock: Rc::clone(&env.clock),
             entropy: Rc::clone(&env.entropy),
             event_log: Rc::clone(&env.event_log),
@@ -216,6 +210,14 @@ impl Node {
         self.gateway.event_log.record(Event::Stopped { reason: exit.as_str().to_owned() });
         exit
     }
+}
+
+/// Returns the configured settings that the shard proposes once it has a leader.
+fn pending_settings(config: &Config, cluster: &Cluster) -> PendingSettings {
+    let settings =
+        PendingSettings::new(|name| config.explicit_value(name), cluster.is_single_shard());
+    // A standalone node discards the data of a full sync from Redis that a crash interrupted.
+    if cluster.is_single_node() { settings.discarding_incomplete_sync() } else { settings }
 }
 
 /// Warns about each saved copy of acknowledged writes that the shard lost. The warning repeats at
