@@ -201,7 +201,7 @@ impl AclChanges {
         self.notes.iter().for_each(eprint_line);
         for command in &self.commands {
             let args: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
-            target.deliver(vec![Request::keyless(0, &args)]).await.map_err(|error| {
+            target.send_with_retry(vec![Request::keyless(0, &args)]).await.map_err(|error| {
                 CliError::unfinished(format!(
                     "the keys are restored, but not all users and roles, starting with {}: {error}",
                     args[2].escape_ascii()

@@ -308,10 +308,12 @@ async fn load_filtered(
         let args = [&b"CLUSTER"[..], b"UNPACK", &chunk[..chunk_len]];
         encode_command(&mut request, args.into_iter());
         // Unpack the next chunk while the previous commands are delivered.
-        let (reply, delivery_result) =
-            tokio::join!(unpacker.pipeline(&request, 1, BATCH_TIMEOUT), target.deliver(pending));
+        let (reply, delivery_result) = tokio::join!(
+            unpacker.pipeline(&request, 1, BATCH_TIMEOUT),
+            target.send_with_retry(pending)
+        );
         delivery_result?;
-        target.deliver(std::mem::take(&mut bless_requests)).await?;
+        target.send_with_retry(std::mem::take(&mut bless_requests)).await?;
         let reply = reply?.pop().expect("one request was sent");
         if let Some(text) = reply.as_error() {
             return Err(CliError::aborted(format!("{name}: {text}")));
@@ -328,8 +330,8 @@ async fn load_filtered(
         );
         progress.set_fraction(bytes_read as f64 / len as f64, text);
     }
-    target.deliver(pending).await?;
-    target.deliver(bless_requests).await?;
+    target.send_with_retry(pending).await?;
+    target.send_with_retry(bless_requests).await?;
     Ok(keys)
 }
 
@@ -365,7 +367,7 @@ async fn build_requests(
                 bless_requests.push(request.tolerate_missing_key());
             }
             [b"FUNCTION", ..] if !filter.loads_functions => {}
-            _ => drop(target.deliver(vec![Request::keyless(0, &args)]).await?),
+            _ => drop(target.send_with_retry(vec![Request::keyless(0, &args)]).await?),
         }
     }
     Ok(requests)

@@ -171,14 +171,14 @@ impl Writer {
 
     /// Sends the requests to their leaders, retrying transient errors, and returns the replies in
     /// request order. Any other error reply fails the call.
-    pub async fn deliver(&mut self, requests: Vec<Request>) -> CliResult<Vec<Reply>> {
+    pub async fn send_with_retry(&mut self, requests: Vec<Request>) -> CliResult<Vec<Reply>> {
         let (mut replies, mut batch, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
         for mut request in requests {
             let large_restore = std::mem::take(&mut request.large_restore);
             let args: Vec<&[u8]> = large_restore.iter().map(Vec::as_slice).collect();
             let is_chunked = !args.is_empty() && self.is_quoris();
             if is_chunked || batch_bytes >= BATCH_BYTES {
-                replies.extend(self.deliver_batch(std::mem::take(&mut batch)).await?);
+                replies.extend(self.send_batch_with_retry(std::mem::take(&mut batch)).await?);
                 batch_bytes = 0;
             }
             if is_chunked {
@@ -191,7 +191,7 @@ impl Writer {
             batch_bytes += request.bytes.len();
             batch.push(request);
         }
-        replies.extend(self.deliver_batch(batch).await?);
+        replies.extend(self.send_batch_with_retry(batch).await?);
         Ok(replies)
     }
 
@@ -203,7 +203,7 @@ impl Writer {
         let request = |args: &[&[u8]]| Request::for_key(key, db, args);
         let upload = async {
             for _ in 0..UPLOAD_ATTEMPTS {
-                self.deliver_batch(vec![request(&[b"UNLINK", &chunks_key])]).await?;
+                self.send_batch_with_retry(vec![request(&[b"UNLINK", &chunks_key])]).await?;
                 let mut chunks = payload.chunks(CHUNK_BYTES).enumerate().peekable();
                 while chunks.peek().is_some() {
                     let mut batch = Vec::new();
@@ -212,11 +212,11 @@ impl Writer {
                         batch.push(request(&[b"HSET", &chunks_key, field.as_bytes(), chunk]));
                         batch.push(request(&[b"PEXPIRE", &chunks_key, CHUNKS_TTL_MS]));
                     }
-                    self.deliver_batch(batch).await?;
+                    self.send_batch_with_retry(batch).await?;
                 }
                 let args = [&[b"RESTORE-CHUNKS", key, ttl, &chunks_key], options].concat();
                 let last = Request { tolerated_error: Some(MISSING_CHUNKS), ..request(&args) };
-                let reply = self.deliver_batch(vec![last]).await?.remove(0);
+                let reply = self.send_batch_with_retry(vec![last]).await?.remove(0);
                 if reply.as_error().is_none() {
                     return Ok(reply);
                 }
@@ -228,13 +228,13 @@ impl Writer {
             Err(error) => error,
         };
         // If this fails too, the chunks expire.
-        let _ = self.deliver_batch(vec![request(&[b"UNLINK", &chunks_key])]).await;
+        let _ = self.send_batch_with_retry(vec![request(&[b"UNLINK", &chunks_key])]).await;
         Err(CliError::unfinished(format!("large key {}: {error}", key.escape_ascii())))
     }
 
     /// Sends one pipeline to each leader concurrently, and resends the requests that failed
     /// transiently after refreshing the topology.
-    async fn deliver_batch(&mut self, requests: Vec<Request>) -> CliResult<Vec<Reply>> {
+    async fn send_batch_with_retry(&mut self, requests: Vec<Request>) -> CliResult<Vec<Reply>> {
         let mut first_failure = None;
         let mut replies: Vec<Reply> = requests.iter().map(|_| Reply::Null).collect();
         let mut requests: Vec<Indexed<Request>> = requests.into_iter().enumerate().collect();

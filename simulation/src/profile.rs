@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use clap::ValueEnum;
-use quoris_engine::version::BASELINE;
+use quoris_engine::version::STAMPED_VERSION_MIN;
 use quoris_shard::ENGINE_VERSION;
 
 use crate::faults::{
@@ -111,7 +111,9 @@ impl FaultProfile {
             FaultProfile::Unsynced => ClusterSpec { appendfsync: "no", ..spec },
             FaultProfile::Moves => ClusterSpec { shards: 2, ..spec },
             FaultProfile::Members => ClusterSpec { spares: 2, ..spec },
-            FaultProfile::Upgrades => ClusterSpec { shards: 2, engine_version: BASELINE, ..spec },
+            FaultProfile::Upgrades => {
+                ClusterSpec { shards: 2, engine_version: STAMPED_VERSION_MIN, ..spec }
+            }
         }
     }
 

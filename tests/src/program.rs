@@ -29,7 +29,7 @@ pub fn python(path: &str) -> Command {
 /// Builds the command for a Node.js program, given its path in the repository.
 ///
 /// # Panics
-/// If the libraries for Node are not installed.
+/// If the npm packages are not installed.
 pub fn javascript(path: &str) -> Command {
     let installed = root().join("tests/clients/node_modules/ioredis").exists();
     assert!(installed, "the libraries for Node are not installed: run make tools");

@@ -178,6 +178,7 @@ fn redis_benchmark_finds_all_leaders() {
     let port = cluster.nodes[(killed + 1) % 9].address().port().to_string();
     let arguments = ["--cluster", "-p", &port, "-t", "set,get", "-P", "16", "-q"];
     let result = run("redis-benchmark", &[&arguments, &["-n", "20000"][..]].concat(), "");
+    // Matches both "Error" and "error".
     assert!(!result.stderr.contains("rror"), "{result:#?}");
     let output = result.success();
     assert!(output.contains("Cluster has 3 master nodes"), "{output}");

@@ -12,7 +12,7 @@ use super::{
     copy::Copier,
     info::fetch_info,
     source::{Position, Source},
-    values::{call, split_retryable},
+    values::{call_classifying_errors, catch_retryable},
 };
 use crate::{error::CliResult, table::pluralize};
 
@@ -42,13 +42,13 @@ impl Copier<'_> {
             self.readers.values().map(|reader| Rc::clone(&reader.source)).collect();
         for source in sources {
             if let Err(reason) =
-                split_retryable(wait_for_stream_end(&source, deadline).await)?.flatten()
+                catch_retryable(wait_for_stream_end(&source, deadline).await)?.flatten()
             {
                 return Ok(Err(reason));
             }
         }
         {
-            let mut changes = self.inbox.changes.borrow_mut();
+            let mut changes = self.reports.changes.borrow_mut();
             self.tracked_streams.iter().for_each(|(db, key)| changes.mark_dirty(*db, key));
             changes.functions_changed = true;
         }
@@ -58,11 +58,11 @@ impl Copier<'_> {
             if let Some(error) = &self.last_error {
                 return Ok(Err(error.clone()));
             }
-            if self.is_full_copy_done() && self.inbox.changes.borrow().is_empty() {
+            if self.is_full_copy_done() && self.reports.changes.borrow().is_empty() {
                 break;
             }
             if Instant::now() >= deadline {
-                // The count tells a busy source from a stalled copy.
+                // The count distinguishes a busy source from a stalled copy.
                 let copied = pluralize(self.copied_changes, "change");
                 return Ok(Err(format!("the copy has not caught up after {copied}")));
             }
@@ -82,8 +82,8 @@ impl Copier<'_> {
         if let Err(reason) = self.check_ownership_stable().await? {
             return Ok(Err(reason));
         }
-        let is_intact =
-            self.is_full_copy_done() && self.inbox.changes.borrow().slots_with_deletions.is_empty();
+        let is_intact = self.is_full_copy_done()
+            && self.reports.changes.borrow().slots_with_deletions.is_empty();
         if !is_intact || self.source.layout.ownership() != ownership {
             return Ok(Err("the topology has changed during the final check".to_owned()));
         }
@@ -98,7 +98,7 @@ impl Copier<'_> {
         // A migration in the target only matters while the target is being scanned for deleted
         // keys.
         let needs_target =
-            !target.is_served() || !self.inbox.changes.borrow().slots_with_deletions.is_empty();
+            !target.is_served() || !self.reports.changes.borrow().slots_with_deletions.is_empty();
         let error = self
             .source
             .layout
@@ -113,7 +113,7 @@ impl Copier<'_> {
 async fn wait_for_stream_end(source: &Source, deadline: Instant) -> CliResult<Attempt> {
     let mut server = source.connect().await?;
     // A deposed Quoris leader cannot answer a read, so the offset that follows is current.
-    call(&mut server, &["EXISTS", &key_owned_by(source)]).await?;
+    call_classifying_errors(&mut server, &["EXISTS", &key_owned_by(source)]).await?;
     let info = fetch_info(&mut server).await?;
     let (stream_id, end_offset) = info.replication_stream();
     let start_position = source.position.borrow().clone();

@@ -98,8 +98,8 @@ impl Changes {
     }
 
     /// Records what a propagated command may have changed on a server that owns `slots`. `db` is
-    /// the database selected in its stream. Returns false if the table does not say which keys that
-    /// is.
+    /// the database selected in its stream. Returns false if `table` cannot determine the
+    /// command's keys.
     pub fn record_write(
         &mut self,
         args: &[&[u8]],

@@ -63,9 +63,9 @@ pub async fn compare_keys(
 ) -> CliResult<CompareResult> {
     let types: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![&b"TYPE"[..], *key]).collect();
     let types = pipeline(server, &types).await?;
-    let typed_keys = keys.iter().zip(&types).filter_map(|(key, kind)| {
-        let kind = kind.as_str()?;
-        Some((*key, READ_COMMANDS.iter().find(|(name, ..)| *name == kind)?))
+    let typed_keys = keys.iter().zip(&types).filter_map(|(key, key_type)| {
+        let key_type = key_type.as_str()?;
+        Some((*key, READ_COMMANDS.iter().find(|(name, ..)| *name == key_type)?))
     });
     let typed_keys: Vec<_> = typed_keys.collect();
     let lengths: Vec<Vec<&[u8]>> =
@@ -87,7 +87,7 @@ pub async fn compare_keys(
         let args = [&args[..1], &[&key], &args[2..]].concat();
         Some(Request::for_key(&key, db, &args))
     });
-    let target_values = cluster.deliver(requests.collect()).await?;
+    let target_values = cluster.send_with_retry(requests.collect()).await?;
     let mut result = CompareResult::default();
     for (((key, (name, .., is_ordered)), source_value), target_value) in
         typed_keys.iter().zip(source_values).zip(target_values)
@@ -105,7 +105,8 @@ pub async fn compare_keys(
     Ok(result)
 }
 
-/// Whether a key is gone or expires within a second. A server with paused writes defers expiration.
+/// Whether a key is missing or expires within a second. A server with paused writes defers
+/// expiration.
 async fn has_expired(server: &mut Connection, key: &[u8]) -> CliResult<bool> {
     let ttl_ms = pipeline(server, &[vec![&b"PTTL"[..], key]]).await?;
     Ok(ttl_ms[0].as_integer().is_some_and(|ttl_ms| ttl_ms != -1 && ttl_ms < 1000))

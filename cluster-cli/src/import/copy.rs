@@ -23,8 +23,8 @@ use super::{
     functions::Functions,
     info::fetch_info,
     layout::{LayoutWatcher, Server, Slots},
-    source::{COMMAND_TIMEOUT, Inbox, Position, Snapshot, Source},
-    values::{Reader, call, split_retryable},
+    source::{COMMAND_TIMEOUT, ListenerReports, Position, Snapshot, Source},
+    values::{SourceReader, call_classifying_errors, catch_retryable},
 };
 use crate::{
     connection::{Connection, ReplyExt as _},
@@ -104,19 +104,19 @@ pub struct Copier<'a> {
     pub(super) selection: &'a Selection,
     pub(super) progress: Progress,
     /// The changes and errors that the listeners report.
-    pub(super) inbox: Rc<Inbox>,
+    pub(super) reports: Rc<ListenerReports>,
     /// One reader per source master, by [history ID](Server::history_id).
-    pub(super) readers: BTreeMap<Rc<str>, Reader>,
+    pub(super) readers: BTreeMap<Rc<str>, SourceReader>,
     /// For each slot, the history ID of the last master that was its only owner.
     pub(super) owners: Vec<Option<Rc<str>>>,
     /// The newest `DUMP` format that all masters of the target accept.
-    pub(super) dump_version: u16,
+    pub(super) target_dump_version: u16,
     /// Whether the warning that stream producer IDs are not copied has been printed.
-    pub(super) has_warned_of_producers: bool,
+    pub(super) warned_about_producer_ids: bool,
     /// Streams on sources whose changes are detected by client-side caching, which does not report
     /// changes of consumer groups. They are copied again in every catch-up.
     pub(super) tracked_streams: BTreeSet<DbKey>,
-    /// The source's names of the keys that were written. `None` if the target has no other keys.
+    /// The source keys that were written to the target. `None` if the target has no other keys.
     written_keys: Option<BTreeSet<DbKey>>,
     pub(super) functions: Functions,
     /// The history IDs of the target's masters that have received writes.
@@ -154,11 +154,11 @@ impl<'a> Copier<'a> {
             writer,
             selection,
             progress,
-            inbox: Rc::default(),
+            reports: Rc::default(),
             readers: BTreeMap::new(),
             owners: vec![None; SLOT_COUNT],
-            dump_version: 0,
-            has_warned_of_producers: false,
+            target_dump_version: 0,
+            warned_about_producer_ids: false,
             tracked_streams: BTreeSet::new(),
             written_keys: (!is_target_empty).then(BTreeSet::new),
             target_histories: BTreeSet::new(),
@@ -253,23 +253,25 @@ impl<'a> Copier<'a> {
                 None => {}
             }
             if !made_progress {
-                let _ = timeout(IDLE_INTERVAL, self.inbox.wakeup.notified()).await;
+                let _ = timeout(IDLE_INTERVAL, self.reports.wakeup.notified()).await;
             }
         }
     }
 
     /// Returns the number of keys known to be outdated at the target.
     pub fn backlog(&self) -> usize {
-        self.inbox.changes.borrow().len()
+        self.reports.changes.borrow().len()
     }
 
     /// Describes the data known to be missing at the target, for an error message.
     pub fn describe_missing(&self) -> String {
-        let changes = self.inbox.changes.borrow();
+        let changes = self.reports.changes.borrow();
         let mut slots: Slots =
             changes.slots_with_writes.union(&changes.slots_with_deletions).copied().collect();
-        for Reader { source, .. } in self.readers.values() {
-            if !source.is_listening() || !matches!(*source.snapshot.borrow(), Snapshot::Unused) {
+        for SourceReader { source, .. } in self.readers.values() {
+            if !source.is_detecting_changes()
+                || !matches!(*source.snapshot.borrow(), Snapshot::Unused)
+            {
                 slots.extend(&*source.slots.borrow());
             }
         }
@@ -288,8 +290,8 @@ impl<'a> Copier<'a> {
     pub(super) fn is_full_copy_done(&self) -> bool {
         let mut sources = self.readers.values().map(|reader| &reader.source);
         !self.is_loading()
-            && sources.all(|source| source.is_listening())
-            && self.inbox.changes.borrow().slots_with_writes.is_empty()
+            && sources.all(|source| source.is_detecting_changes())
+            && self.reports.changes.borrow().slots_with_writes.is_empty()
     }
 
     fn is_loading(&self) -> bool {
@@ -317,8 +319,9 @@ impl<'a> Copier<'a> {
         self.target.poll().await?;
         self.check_target()?;
         let mut layouts = [&self.source.layout, &self.target.layout].into_iter();
-        let unserved =
-            layouts.find(|layout| !layout.is_served()).and_then(|it| it.instability_reason());
+        let unserved = layouts
+            .find(|layout| !layout.is_served())
+            .and_then(|layout| layout.instability_reason());
         self.outage.check(unserved, OUTAGE_TIMEOUT)
     }
 
@@ -327,7 +330,7 @@ impl<'a> Copier<'a> {
     fn update_owners(&mut self, is_initial: bool) {
         let layout = &self.source.layout;
         let histories: Vec<Rc<str>> =
-            layout.servers.iter().map(|it| it.history_id().into()).collect();
+            layout.servers.iter().map(|server| server.history_id().into()).collect();
         let mut moved_slots = Slots::new();
         for (slot, (owner, claimant)) in (0..).zip(self.owners.iter_mut().zip(&layout.owners)) {
             let Some(index) = *claimant else { continue };
@@ -335,8 +338,9 @@ impl<'a> Copier<'a> {
             if owner.as_ref() == Some(history) {
                 continue;
             }
-            if let Some(old) =
-                owner.replace(Rc::clone(history)).and_then(|it| self.readers.get(&it))
+            if let Some(old) = owner
+                .replace(Rc::clone(history))
+                .and_then(|old_history| self.readers.get(&old_history))
             {
                 old.source.slots.borrow_mut().remove(&slot);
             }
@@ -348,7 +352,7 @@ impl<'a> Copier<'a> {
                     is_initial && self.written_keys.is_none() && !server.info.is_quoris();
                 let snapshot = if loads_file { Snapshot::Pending } else { Snapshot::Unused };
                 let (endpoint, credentials) = (server.endpoint.clone(), &self.source.credentials);
-                Reader::new(Source::new(endpoint, credentials, snapshot, &self.inbox))
+                SourceReader::new(Source::new(endpoint, credentials, snapshot, &self.reports))
             });
             reader.source.slots.borrow_mut().insert(slot);
             moved_slots.insert(slot);
@@ -359,7 +363,7 @@ impl<'a> Copier<'a> {
             source.endpoint.replace(layout.servers[*index].endpoint.clone());
         }
         if !is_initial && !moved_slots.is_empty() {
-            self.inbox.changes.borrow_mut().invalidate(&moved_slots);
+            self.reports.changes.borrow_mut().invalidate(&moved_slots);
         }
     }
 
@@ -385,8 +389,8 @@ impl<'a> Copier<'a> {
                 self.readers.values().for_each(|reader| reader.source.invalidate());
             }
             self.target_histories = histories;
-            self.dump_version =
-                layout.masters().map(|it| it.info.dump_version()).min().unwrap_or(0);
+            self.target_dump_version =
+                layout.masters().map(|master| master.info.dump_version()).min().unwrap_or(0);
         }
         Ok(())
     }
@@ -410,18 +414,18 @@ impl<'a> Copier<'a> {
     /// Does some of the pending work, and returns whether there was any that could be done. With
     /// `ignore_cooldowns`, large values that have just been copied do not wait.
     pub(super) async fn step(&mut self, ignore_cooldowns: bool) -> CliResult<bool> {
-        if let Some(error) = self.inbox.error.take() {
+        if let Some(error) = self.reports.error.take() {
             return Err(error);
         }
         // Files go first, because they would overwrite newer values.
         if self.is_loading() {
-            let result = split_retryable(self.load_next_file().await)?;
+            let result = catch_retryable(self.load_next_file().await)?;
             self.last_error = result.as_ref().err().cloned();
             return Ok(result == Ok(true));
         }
         let resynced = self.resync().await;
-        self.last_error = split_retryable(resynced)?.err();
-        let keys = self.inbox.changes.borrow_mut().take(BATCH_KEYS, ignore_cooldowns);
+        self.last_error = catch_retryable(resynced)?.err();
+        let keys = self.reports.changes.borrow_mut().take(BATCH_KEYS, ignore_cooldowns);
         let copied = self.copy_keys(keys).await?;
         self.copied_changes += copied as u64;
         Ok(copied > 0)
@@ -429,14 +433,15 @@ impl<'a> Copier<'a> {
 
     /// Loads one RDB file that has arrived completely. Returns whether there was one.
     async fn load_next_file(&mut self) -> CliResult<bool> {
-        for Reader { source, .. } in self.readers.values() {
+        for SourceReader { source, .. } in self.readers.values() {
             let (path, len) = match &*source.snapshot.borrow() {
                 Snapshot::Ready(path, len) => (Rc::clone(path), *len),
                 _ => continue,
             };
             let name = source.endpoint().to_string();
             let Some(master) = self.target.layout.masters().next() else { return Ok(false) };
-            let unpacker = Connection::open_as(&master.endpoint, &self.target.credentials).await?;
+            let rdb_decoder =
+                Connection::open_as(&master.endpoint, &self.target.credentials).await?;
             let (writer, progress) = (&mut self.writer, &mut self.progress);
             let file = (&**path, len, name.as_str());
             // An aborted migration can leave outdated keys on a master that does not own their
@@ -444,7 +449,7 @@ impl<'a> Copier<'a> {
             let slots = to_ranges(source.slots.borrow().iter().copied());
             let filter = (self.selection, &slots[..]);
             self.copied_keys +=
-                restore::load_file(file, unpacker, filter, writer, progress).await?;
+                restore::load_file(file, rdb_decoder, filter, writer, progress).await?;
             source.snapshot.replace(Snapshot::Unused);
             return Ok(true);
         }
@@ -456,38 +461,40 @@ impl<'a> Copier<'a> {
         if !self.source.layout.is_served() || !self.target.layout.is_served() {
             return Ok(());
         }
-        let inbox = Rc::clone(&self.inbox);
+        let reports = Rc::clone(&self.reports);
         let sources: Vec<_> =
             self.readers.values().map(|reader| Rc::clone(&reader.source)).collect();
-        if sources.iter().any(|source| !source.is_listening()) {
+        if sources.iter().any(|source| !source.is_detecting_changes()) {
             return Ok(());
         }
         // Each set is taken before its scan, so that a change during the scan causes another one.
         if self.written_keys.is_some() || self.target.layout.instability.is_none() {
-            let slots = take(&mut inbox.changes.borrow_mut().slots_with_deletions);
+            let slots = take(&mut reports.changes.borrow_mut().slots_with_deletions);
             let result = self.find_deleted_keys(&slots).await;
             if !matches!(result, Ok(true)) {
-                inbox.changes.borrow_mut().slots_with_deletions.extend(slots);
+                reports.changes.borrow_mut().slots_with_deletions.extend(slots);
             }
             result?;
         }
         for source in sources {
-            let slots: Slots = &inbox.changes.borrow().slots_with_writes & &*source.slots.borrow();
+            let slots: Slots =
+                &reports.changes.borrow().slots_with_writes & &*source.slots.borrow();
             if slots.is_empty() {
                 continue;
             }
-            inbox.changes.borrow_mut().slots_with_writes.retain(|slot| !slots.contains(slot));
+            reports.changes.borrow_mut().slots_with_writes.retain(|slot| !slots.contains(slot));
             let scanned = self.copy_slots(&source, &slots).await;
-            scanned.inspect_err(|_| inbox.changes.borrow_mut().slots_with_writes.extend(slots))?;
+            scanned
+                .inspect_err(|_| reports.changes.borrow_mut().slots_with_writes.extend(slots))?;
         }
-        if replace(&mut inbox.changes.borrow_mut().functions_changed, false) {
+        if replace(&mut reports.changes.borrow_mut().functions_changed, false) {
             let copied = self.functions.copy(&self.source, &self.target).await;
-            copied.inspect_err(|_| inbox.changes.borrow_mut().functions_changed = true)?;
+            copied.inspect_err(|_| reports.changes.borrow_mut().functions_changed = true)?;
         }
         Ok(())
     }
 
-    /// Copies all keys that a source has in some slots.
+    /// Copies all keys that a source has in `slots`.
     async fn copy_slots(&mut self, source: &Source, slots: &Slots) -> CliResult {
         let mut scan = Scan::new(source.connect().await?).await?;
         let (name, mut seen) = (source.endpoint(), 0);
@@ -501,7 +508,7 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Finds copies at the target whose originals, in some slots of the source, are gone. Returns
+    /// Finds target keys whose source keys in `slots` were deleted, and marks them dirty. Returns
     /// false if the target has resharded meanwhile, so that a key may have been missed.
     async fn find_deleted_keys(&mut self, slots: &Slots) -> CliResult<bool> {
         let is_affected = |(_, key): &DbKey| slots.contains(&Slot::of_key(key).number());
@@ -509,21 +516,22 @@ impl<'a> Copier<'a> {
             return Ok(true);
         }
         if let Some(written) = &self.written_keys {
-            let keys: Vec<DbKey> = written.iter().filter(|it| is_affected(it)).cloned().collect();
+            let keys: Vec<DbKey> = written.iter().filter(|key| is_affected(key)).cloned().collect();
             for keys in keys.chunks(BATCH_KEYS) {
                 self.mark_dirty_if_missing(keys).await?;
             }
             return Ok(true);
         }
         let before = self.target.layout.ownership();
-        let masters: Vec<_> = self.target.layout.masters().map(|it| it.endpoint.clone()).collect();
+        let masters: Vec<_> =
+            self.target.layout.masters().map(|master| master.endpoint.clone()).collect();
         for master in masters {
             let server = Connection::open_as(&master, &self.target.credentials).await?;
             let mut scan = Scan::new(server.with_timeout(COMMAND_TIMEOUT)).await?;
             while let Some(keys) = scan.next().await? {
-                let origins =
+                let source_keys =
                     keys.iter().flat_map(|(db, key)| self.selection.source_keys(*db, key));
-                self.mark_dirty_if_missing(&origins.filter(is_affected).collect::<Vec<_>>())
+                self.mark_dirty_if_missing(&source_keys.filter(is_affected).collect::<Vec<_>>())
                     .await?;
             }
         }
@@ -531,20 +539,21 @@ impl<'a> Copier<'a> {
         Ok(self.target.layout.instability.is_none() && self.target.layout.ownership() == before)
     }
 
-    /// Records that the value of a source's key is being copied.
+    /// Records that the value of a source key is being copied.
     pub(super) fn record_copied(&mut self, key: &DbKey, bytes: usize, is_stream: bool) {
-        self.inbox.changes.borrow_mut().start_cooldown(key, bytes);
+        self.reports.changes.borrow_mut().start_cooldown(key, bytes);
         if let Some(written) = &mut self.written_keys {
             written.insert(key.clone());
         }
-        let is_tracked =
-            |reader: &Reader| matches!(*reader.source.position.borrow(), Position::Tracking { .. });
+        let is_tracked = |reader: &SourceReader| {
+            matches!(*reader.source.position.borrow(), Position::Tracking { .. })
+        };
         if is_stream && self.readers.values().any(is_tracked) {
             self.tracked_streams.insert(key.clone());
         }
     }
 
-    /// Records that a source's key is gone.
+    /// Records that a source key no longer exists.
     pub(super) fn record_deleted(&mut self, key: &DbKey) {
         self.tracked_streams.remove(key);
         if let Some(written) = &mut self.written_keys {
@@ -580,9 +589,11 @@ impl Scan {
     async fn next(&mut self) -> CliResult<Option<Vec<DbKey>>> {
         let Some(&db) = self.databases.last() else { return Ok(None) };
         if self.cursor == "0" {
-            call(&mut self.server, &["SELECT", &db.to_string()]).await?;
+            call_classifying_errors(&mut self.server, &["SELECT", &db.to_string()]).await?;
         }
-        let reply = call(&mut self.server, &["SCAN", &self.cursor, "COUNT", "512"]).await?;
+        let reply =
+            call_classifying_errors(&mut self.server, &["SCAN", &self.cursor, "COUNT", "512"])
+                .await?;
         let [cursor, keys] = reply.items() else {
             let server = self.server.endpoint();
             return Err(CliError::aborted(format!("{server} sent a malformed reply to SCAN")));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{
-    barrier::Attempt, compare, copy::Copier, layout::Server, source, values::split_retryable,
+    barrier::Attempt, compare, copy::Copier, layout::Server, source, values::catch_retryable,
 };
 use crate::{
     address::Address,
@@ -97,7 +97,7 @@ impl Copier<'_> {
     pub async fn cut_over(&mut self) -> CliResult<Attempt<CutoverResult>> {
         self.progress.step("cutting over");
         let mut nodes = Vec::new();
-        let result = split_retryable(self.try_cut_over(&mut nodes).await).map(Result::flatten);
+        let result = catch_retryable(self.try_cut_over(&mut nodes).await).map(Result::flatten);
         let has_cut_over = matches!(result, Ok(Ok(_)));
         // A source that cannot be made to reject writes stays paused, which gives the operator time
         // to stop it.
@@ -161,7 +161,8 @@ impl Copier<'_> {
             return Ok(Err(reason));
         }
         for master in self.source.layout.servers.iter().filter(|server| is_master(server)) {
-            if !nodes.iter().any(|it| it.is_master && it.server.endpoint() == master.endpoint) {
+            if !nodes.iter().any(|node| node.is_master && node.server.endpoint() == master.endpoint)
+            {
                 return Ok(Err(format!("{} became a master during the cutover", master.endpoint)));
             }
         }

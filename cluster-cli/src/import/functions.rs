@@ -39,7 +39,7 @@ impl Functions {
         self.target_only.retain(|name| !expected.contains_key(name));
         for master in target.layout.masters() {
             let mut server = Connection::open_as(&master.endpoint, &target.credentials).await?;
-            let actual = list(&mut server).await?;
+            let actual = list_libraries(&mut server).await?;
             // Outdated libraries go first: a function may have moved from one to another.
             for (name, code) in &actual {
                 if !self.target_only.contains(name) && expected.get(name) != Some(code) {
@@ -61,7 +61,7 @@ async fn collect_libraries(side: &LayoutWatcher) -> CliResult<(Libraries, Option
     let (mut libraries, mut conflict) = (Libraries::new(), None);
     for master in side.layout.masters() {
         let mut server = Connection::open_as(&master.endpoint, &side.credentials).await?;
-        for (name, code) in list(&mut server).await? {
+        for (name, code) in list_libraries(&mut server).await? {
             if *libraries.entry(name.clone()).or_insert_with(|| code.clone()) != code {
                 conflict = Some(name);
             }
@@ -70,7 +70,7 @@ async fn collect_libraries(side: &LayoutWatcher) -> CliResult<(Libraries, Option
     Ok((libraries, conflict))
 }
 
-async fn list(server: &mut Connection) -> CliResult<Libraries> {
+async fn list_libraries(server: &mut Connection) -> CliResult<Libraries> {
     let reply = call_function(server, &[b"LIST", b"WITHCODE"]).await?;
     let libraries = reply.items().iter().filter_map(|library| {
         let field = |name| Some(library.field(name)?.as_bytes()?.to_vec());
@@ -93,6 +93,6 @@ async fn call_function(server: &mut Connection, arguments: &[&[u8]]) -> CliResul
     }
     let subcommand = arguments[0].escape_ascii();
     let text = format!("{} refused FUNCTION {subcommand}: {error}", server.endpoint());
-    let is_retryable = is_transient(error) || super::values::is_redirect(error);
+    let is_retryable = is_transient(error) || super::values::is_key_unavailable(error);
     Err(if is_retryable { CliError::unreachable(text) } else { CliError::aborted(text) })
 }

@@ -284,7 +284,9 @@ async fn query_server(
             if shard.members.iter().any(|member| member.id == server.node_id) {
                 server.slots.clone_from(&shard.slots);
             }
-            server.peers.extend(shard.members.iter().map(|it| (it.id.clone(), it.endpoint())));
+            server
+                .peers
+                .extend(shard.members.iter().map(|member| (member.id.clone(), member.endpoint())));
             server.assigned_slots.extend(shard.slots);
         }
     } else {

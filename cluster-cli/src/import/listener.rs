@@ -17,7 +17,7 @@ use super::{
     changes::CommandTable,
     info::fetch_info,
     source::{COMMAND_TIMEOUT, Position, Snapshot, Source},
-    values::{call, is_redirect},
+    values::{call_classifying_errors, is_key_unavailable},
 };
 use crate::{
     connection::{Connection, ReplyExt as _, RespConnection, is_transient},
@@ -51,24 +51,28 @@ pub async fn listen(source: Rc<Source>) {
             backoff.reset();
         }
         match error.code {
-            ErrorCode::Aborted if !uses_tracking && !source.is_listening() => uses_tracking = true,
+            // The server refused to replicate, so fall back to client-side caching.
+            ErrorCode::Aborted if !uses_tracking && !source.is_detecting_changes() => {
+                uses_tracking = true
+            }
+            // A connection failure or a transient error reply.
             ErrorCode::Unreachable if last_activity.elapsed() < RECONNECT_TIMEOUT => {
                 sleep(backoff.next_delay()).await
             }
             _ => break error,
         }
     };
-    source.inbox.error.replace(Some(error));
-    source.inbox.wakeup.notify_one();
+    source.reports.error.replace(Some(error));
+    source.reports.wakeup.notify_one();
 }
 
 /// Follows the source as a replica until the connection fails. `db` is the database selected in the
 /// stream.
 async fn replicate(source: &Source, db: &mut u16) -> CliResult<Infallible> {
     let mut control = source.connect().await?;
-    let table = CommandTable::parse(&call(&mut control, &["COMMAND"]).await?);
+    let table = CommandTable::parse(&call_classifying_errors(&mut control, &["COMMAND"]).await?);
     let mut server = source.connect().await?;
-    call(&mut server, &["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
+    call_classifying_errors(&mut server, &["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
     // Valkey sends hash fields with a TTL only to replicas of release 9 or later. Redis returns an
     // error.
     server.call_raw(&["REPLCONF", "version", "9.0.0"]).await?;
@@ -100,7 +104,7 @@ async fn replicate(source: &Source, db: &mut u16) -> CliResult<Infallible> {
     loop {
         let wants_ack = record_writes(&mut connection, (&mut offset, db), &table).await;
         source.position.replace(Position::Stream { id: id.to_owned(), offset });
-        source.inbox.wakeup.notify_one();
+        source.reports.wakeup.notify_one();
         // The master starts streaming after the first ACK that follows the RDB file, and may miss
         // an early one.
         let period = if offset == start_offset { FAST_POLL_INTERVAL } else { ACK_INTERVAL };
@@ -120,7 +124,7 @@ async fn record_writes(
     table: &CommandTable,
 ) -> CliResult<bool> {
     let (source, mut wants_ack) = (connection.source, false);
-    let changes = &source.inbox.changes;
+    let changes = &source.reports.changes;
     while let Some((write, length)) = connection.next_message()? {
         let args: Vec<&[u8]> = write.items().iter().filter_map(Reply::as_bytes).collect();
         if args.first().is_some_and(|name| name.eq_ignore_ascii_case(b"replconf")) {
@@ -145,7 +149,7 @@ async fn get_keys(control: &mut Connection, write: &[&[u8]]) -> CliResult<Vec<Ve
         let error = reply.as_error().unwrap_or("it has no keys");
         let (server, name) = (control.endpoint(), write[0].escape_ascii());
         let text = format!("{server} has executed {name}, which cannot be copied: {error}");
-        let is_retryable = is_transient(error) || is_redirect(error);
+        let is_retryable = is_transient(error) || is_key_unavailable(error);
         return Err(if is_retryable {
             CliError::unreachable(text)
         } else {
@@ -162,7 +166,7 @@ async fn get_keys(control: &mut Connection, write: &[&[u8]]) -> CliResult<Vec<Ve
 async fn track(source: &Source) -> CliResult<Infallible> {
     let control = source.connect().await?;
     let mut server = source.connect().await?;
-    call(&mut server, &["HELLO", "3"]).await?;
+    call_classifying_errors(&mut server, &["HELLO", "3"]).await?;
     let mut connection = PushConnection::new(source, server, control);
     connection.send(&["CLIENT", "TRACKING", "ON", "BCAST"]).await?;
     let reply = connection.read_line().await?;
@@ -175,7 +179,9 @@ async fn track(source: &Source) -> CliResult<Infallible> {
         databases.extend(
             fetch_info(&mut connection.control).await?.databases().into_iter().map(|(db, _)| db),
         );
-        let stats = parse_info(&call(&mut connection.control, &["INFO", "commandstats"]).await?);
+        let stats = parse_info(
+            &call_classifying_errors(&mut connection.control, &["INFO", "commandstats"]).await?,
+        );
         let stats = stats.get("cmdstat_swapdb").cloned();
         if last_swapdb_stats.replace(stats.clone()) != Some(stats) || databases.len() > known_count
         {
@@ -186,7 +192,7 @@ async fn track(source: &Source) -> CliResult<Infallible> {
             match connection.next_message()? {
                 None => connection.read_within(ACK_INTERVAL).await?,
                 Some((Reply::Push(parts), _)) => {
-                    let mut changes = source.inbox.changes.borrow_mut();
+                    let mut changes = source.reports.changes.borrow_mut();
                     match &parts[..] {
                         [_, Reply::Null] => {
                             changes.slots_with_deletions.extend(&*source.slots.borrow())
@@ -208,7 +214,7 @@ async fn track(source: &Source) -> CliResult<Infallible> {
             _ => 0,
         };
         source.position.replace(Position::Tracking { rounds });
-        source.inbox.wakeup.notify_one();
+        source.reports.wakeup.notify_one();
         sleep(FAST_POLL_INTERVAL).await;
     }
 }
@@ -241,7 +247,7 @@ impl PushConnection<'_> {
     fn rejection_error(&self, error: &str) -> CliError {
         let text = format!("cannot replicate from {}: {error}", self.endpoint);
         let is_retryable =
-            is_transient(error) || is_redirect(error) || error.starts_with("NOMASTERLINK");
+            is_transient(error) || is_key_unavailable(error) || error.starts_with("NOMASTERLINK");
         if is_retryable { CliError::unreachable(text) } else { CliError::aborted(text) }
     }
 
@@ -296,11 +302,11 @@ impl PushConnection<'_> {
         }
         let mut file = NamedTempFile::new().map_err(temp_file_error)?;
         self.receive_file(&mut file).await?;
-        // The copier may have turned to scanning meanwhile, but has not read a value yet.
+        // The copier may have switched to scanning meanwhile, but has not read a value yet.
         if matches!(*source.snapshot.borrow(), Snapshot::Pending) {
             let path = Rc::new(file.into_temp_path());
             source.snapshot.replace(Snapshot::Ready(path, source.received_bytes.get()));
-            source.inbox.changes.borrow_mut().functions_changed = true;
+            source.reports.changes.borrow_mut().functions_changed = true;
         }
         Ok(())
     }
@@ -329,7 +335,7 @@ impl PushConnection<'_> {
             file.write_all(buffer.take(ready_len)).map_err(temp_file_error)?;
             remaining -= ready_len;
             source.received_bytes.set(source.received_bytes.get() + ready_len as u64);
-            source.inbox.wakeup.notify_one();
+            source.reports.wakeup.notify_one();
             if mark.map_or(remaining == 0, |mark| buffer.unread() == mark) {
                 break;
             }

@@ -23,10 +23,10 @@ pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reports from the listeners of all sources to the copier.
 #[derive(Debug, Default)]
-pub struct Inbox {
+pub struct ListenerReports {
     /// The work that remains to be copied.
     pub changes: RefCell<Changes>,
-    /// The error at which a listener has given up.
+    /// The error that ended a listener.
     pub error: RefCell<Option<CliError>>,
     /// Wakes the copier.
     pub wakeup: Notify,
@@ -43,10 +43,10 @@ pub enum Snapshot {
     Unused,
 }
 
-/// How the listener detects changes, and how far it has got.
+/// How the listener detects changes, and its progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Position {
-    /// It is not listening yet. A value that is read now could change unnoticed.
+    /// Changes are not detected yet. A value that is read now could change unnoticed.
     None,
     /// As a replica.
     Stream {
@@ -76,7 +76,7 @@ pub struct Source {
     /// The listener's progress.
     pub position: RefCell<Position>,
     /// Shared by all sources.
-    pub inbox: Rc<Inbox>,
+    pub reports: Rc<ListenerReports>,
     credentials: Credentials,
 }
 
@@ -86,7 +86,7 @@ impl Source {
         endpoint: Endpoint,
         credentials: &Credentials,
         snapshot: Snapshot,
-        inbox: &Rc<Inbox>,
+        reports: &Rc<ListenerReports>,
     ) -> Source {
         Source {
             endpoint: RefCell::new(endpoint),
@@ -94,7 +94,7 @@ impl Source {
             snapshot: RefCell::new(snapshot),
             received_bytes: Cell::default(),
             position: RefCell::new(Position::None),
-            inbox: Rc::clone(inbox),
+            reports: Rc::clone(reports),
             credentials: credentials.clone(),
         }
     }
@@ -103,7 +103,7 @@ impl Source {
         self.endpoint.borrow().clone()
     }
 
-    /// Opens a connection to it.
+    /// Opens a connection to the source.
     pub async fn connect(&self) -> CliResult<Connection> {
         Ok(Connection::open_as(&self.endpoint(), &self.credentials)
             .await?
@@ -111,13 +111,13 @@ impl Source {
     }
 
     /// Whether a change to a value that is read now will be detected.
-    pub fn is_listening(&self) -> bool {
+    pub fn is_detecting_changes(&self) -> bool {
         *self.position.borrow() != Position::None
     }
 
     /// Invalidates all slots of this source, because changes may have been missed.
     pub fn invalidate(&self) {
         self.snapshot.replace(Snapshot::Unused);
-        self.inbox.changes.borrow_mut().invalidate(&self.slots.borrow());
+        self.reports.changes.borrow_mut().invalidate(&self.slots.borrow());
     }
 }

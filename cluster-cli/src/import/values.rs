@@ -1,4 +1,8 @@
 //! Reads values from the master that owns them, and writes them to the target.
+//!
+//! The kind of a [`CliError`] decides whether the copy continues. `unreachable` marks every failure
+//! that is retried, including a transient error reply. `aborted` (a request was refused) and
+//! `unfinished` (the copy cannot be completed) both end the copy.
 
 use std::{collections::BTreeMap, rc::Rc};
 
@@ -21,14 +25,14 @@ use crate::{
 /// The first byte of the `DUMP` payload of a stream, in each version of the format.
 const STREAM_TYPES: [u8; 5] = [15, 19, 21, 26, 27];
 
-/// Whether an error says that the server cannot answer for a key now.
-pub fn is_redirect(error: &str) -> bool {
+/// Whether an error reply means that the key is temporarily unavailable on this server.
+pub fn is_key_unavailable(error: &str) -> bool {
     let code = error.split(' ').next().unwrap_or_default();
     ["MOVED", "ASK", "REDIRECT", "READONLY", "BUSY"].contains(&code)
 }
 
 /// Turns an error that a retry may overcome into `Ok(Err(reason))`. Any other ends the copy.
-pub fn split_retryable<T>(result: CliResult<T>) -> CliResult<Result<T, String>> {
+pub fn catch_retryable<T>(result: CliResult<T>) -> CliResult<Result<T, String>> {
     match result {
         Ok(value) => Ok(Ok(value)),
         Err(error) if error.code == ErrorCode::Unreachable => Ok(Err(error.to_string())),
@@ -37,36 +41,36 @@ pub fn split_retryable<T>(result: CliResult<T>) -> CliResult<Result<T, String>> 
 }
 
 /// Sends a command. A transient error or a redirect counts as an unreachable server.
-pub async fn call(server: &mut Connection, args: &[&str]) -> CliResult<Reply> {
+pub async fn call_classifying_errors(server: &mut Connection, args: &[&str]) -> CliResult<Reply> {
     let reply = server.call_raw(args).await?;
     let Some(error) = reply.as_error() else { return Ok(reply) };
     let text = format!("{} refused {}: {error}", server.endpoint(), args[0]);
-    let is_retryable = is_transient(error) || is_redirect(error);
+    let is_retryable = is_transient(error) || is_key_unavailable(error);
     Err(if is_retryable { CliError::unreachable(text) } else { CliError::aborted(text) })
 }
 
 /// A source master, the listener task that detects its changed keys, and a connection for reading
 /// its values.
-pub struct Reader {
+pub struct SourceReader {
     /// The state shared with the task.
     pub source: Rc<Source>,
-    listener: JoinHandle<()>,
+    change_listener: JoinHandle<()>,
     /// The connection and the database that it has selected.
     connection: Option<(Connection, u16)>,
     /// The server has `PEXPIRETIME` (Redis 7.0), so expiration times are copied exactly.
     has_pexpiretime: bool,
 }
 
-impl Drop for Reader {
+impl Drop for SourceReader {
     fn drop(&mut self) {
-        self.listener.abort();
+        self.change_listener.abort();
     }
 }
 
-/// The value that a source holds under a key.
-enum Value {
-    /// Its owner cannot be queried now.
-    Unknown,
+/// The result of reading one key from the source.
+enum ReadResult {
+    /// The master that owns the key cannot be queried now.
+    Unavailable,
     Missing,
     Present(Dump),
 }
@@ -80,12 +84,12 @@ struct Dump {
     is_absolute: bool,
 }
 
-impl Reader {
+impl SourceReader {
     /// Spawns the listener task of a source.
-    pub fn new(source: Source) -> Reader {
+    pub fn new(source: Source) -> SourceReader {
         let source = Rc::new(source);
-        let listener = tokio::task::spawn_local(super::listener::listen(Rc::clone(&source)));
-        Reader { source, listener, connection: None, has_pexpiretime: true }
+        let change_listener = tokio::task::spawn_local(super::listener::listen(Rc::clone(&source)));
+        SourceReader { source, change_listener, connection: None, has_pexpiretime: true }
     }
 
     /// Runs each of `commands` on each key. Returns `None` if the server has no such database.
@@ -111,7 +115,7 @@ impl Reader {
                 self.connection = Some((server, selected));
                 return Ok(None);
             }
-            call(&mut server, &select).await?;
+            call_classifying_errors(&mut server, &select).await?;
         }
         let mut request = Vec::new();
         for key in keys {
@@ -126,11 +130,16 @@ impl Reader {
     }
 
     /// Reads the payloads and TTLs of keys. With `only_exists`, a present value has no payload.
-    async fn read(&mut self, db: u16, keys: &[&[u8]], only_exists: bool) -> CliResult<Vec<Value>> {
+    async fn read(
+        &mut self,
+        db: u16,
+        keys: &[&[u8]],
+        only_exists: bool,
+    ) -> CliResult<Vec<ReadResult>> {
         let ttl = if self.has_pexpiretime { "PEXPIRETIME" } else { "PTTL" };
         let commands: &[&str] = if only_exists { &[ttl] } else { &[ttl, "DUMP"] };
         let Some(replies) = self.run_on_keys(db, keys, commands).await? else {
-            return Ok(keys.iter().map(|_| Value::Missing).collect());
+            return Ok(keys.iter().map(|_| ReadResult::Missing).collect());
         };
         if self.has_pexpiretime
             && replies.first().and_then(Reply::as_error).is_some_and(is_unknown_command)
@@ -144,25 +153,28 @@ impl Reader {
             let dump = if only_exists { Some(Reply::Bulk(Vec::new())) } else { replies.next() };
             let dump = dump.unwrap_or(Reply::Null);
             values.push(match (ttl.as_error().or(dump.as_error()), ttl.as_integer()) {
-                (Some(error), _) if is_transient(error) || is_redirect(error) => Value::Unknown,
+                (Some(error), _) if is_transient(error) || is_key_unavailable(error) => {
+                    ReadResult::Unavailable
+                }
                 (Some(error), _) => {
                     let (source, key) = (self.source.endpoint(), key.escape_ascii());
                     return Err(CliError::aborted(format!(
                         "{source} refused to read {key}: {error}"
                     )));
                 }
-                // If the key was created between the two commands, it is marked dirty again.
-                (None, Some(-2)) => Value::Missing,
+                // A TTL of -2 means that the key does not exist. If it was created between the two
+                // commands, it is marked dirty again.
+                (None, Some(-2)) => ReadResult::Missing,
                 (None, ttl) => match dump {
                     Reply::Bulk(payload) => {
                         let ttl = ttl.filter(|ttl| *ttl >= 0).map_or(0, |ttl| ttl.max(1));
-                        Value::Present(Dump {
+                        ReadResult::Present(Dump {
                             payload,
                             ttl_ms: ttl,
                             is_absolute: self.has_pexpiretime,
                         })
                     }
-                    _ => Value::Missing,
+                    _ => ReadResult::Missing,
                 },
             });
         }
@@ -170,19 +182,22 @@ impl Reader {
     }
 }
 
-/// Fails if another key that maps to the same target has a different value, which would be lost.
+/// Fails if another source key with the same target key has a different value, which would be lost.
 fn check_collision<'k>(
     ((db, key), dump): (&DbKey, &Dump),
-    mut others: impl Iterator<Item = (&'k DbKey, Value)>,
+    mut others: impl Iterator<Item = (&'k DbKey, ReadResult)>,
 ) -> CliResult {
-    let differs = |value: &Value| matches!(value, Value::Present(it) if it.payload != dump.payload);
-    let Some(((other_db, other), _)) = others.find(|(_, value)| differs(value)) else {
+    let differs = |value: &ReadResult| match value {
+        ReadResult::Present(other) => other.payload != dump.payload,
+        ReadResult::Unavailable | ReadResult::Missing => false,
+    };
+    let Some(((other_db, other_key), _)) = others.find(|(_, value)| differs(value)) else {
         return Ok(());
     };
-    let (key, other) = (key.escape_ascii(), other.escape_ascii());
+    let (key, other_key) = (key.escape_ascii(), other_key.escape_ascii());
     Err(CliError::unfinished(format!(
-        "{key} (database {db}) and {other} (database {other_db}) have different values but map to \
-         the same key; change --rename or --database, or exclude one of them"
+        "{key} (database {db}) and {other_key} (database {other_db}) have different values but \
+         map to the same key; change --rename or --database, or exclude one of them"
     )))
 }
 
@@ -193,7 +208,7 @@ impl Copier<'_> {
         &mut self,
         keys: impl Iterator<Item = &'k DbKey>,
         only_exists: bool,
-    ) -> CliResult<BTreeMap<&'k DbKey, Value>> {
+    ) -> CliResult<BTreeMap<&'k DbKey, ReadResult>> {
         let mut groups: BTreeMap<_, Vec<&DbKey>> = BTreeMap::new();
         for db_key in keys {
             let owner = self.owners[Slot::of_key(&db_key.1).index()].clone();
@@ -203,24 +218,26 @@ impl Copier<'_> {
         for ((owner, db), group) in groups {
             let Some(reader) = owner.and_then(|owner| self.readers.get_mut(&*owner)) else {
                 // No master has ever claimed the slot, which leaves no key to copy.
-                values.extend(group.into_iter().map(|db_key| (db_key, Value::Missing)));
+                values.extend(group.into_iter().map(|db_key| (db_key, ReadResult::Missing)));
                 continue;
             };
-            if reader.source.is_listening() {
+            if reader.source.is_detecting_changes() {
                 let keys: Vec<&[u8]> = group.iter().map(|(_, key)| &key[..]).collect();
-                let result = split_retryable(reader.read(db, &keys, only_exists).await)?;
+                let result = catch_retryable(reader.read(db, &keys, only_exists).await)?;
                 values.extend(group.into_iter().zip(result.unwrap_or_default()));
             }
         }
         Ok(values)
     }
 
-    /// Marks as dirty those of the source's keys that may not exist any more.
+    /// Marks as dirty the keys that are missing or unreadable on the source.
     pub(super) async fn mark_dirty_if_missing(&mut self, keys: &[DbKey]) -> CliResult {
-        let values = self.read_values(keys.iter(), true).await?;
-        let missing =
-            keys.iter().filter(|db_key| !matches!(values.get(db_key), Some(Value::Present(_))));
-        let mut changes = self.inbox.changes.borrow_mut();
+        let only_exists = true;
+        let values = self.read_values(keys.iter(), only_exists).await?;
+        let missing = keys
+            .iter()
+            .filter(|db_key| !matches!(values.get(db_key), Some(ReadResult::Present(_))));
+        let mut changes = self.reports.changes.borrow_mut();
         missing.for_each(|(db, key)| changes.mark_dirty(*db, key));
         Ok(())
     }
@@ -228,50 +245,56 @@ impl Copier<'_> {
     /// Copies the current values of the selected keys, and returns their number. Keys that cannot
     /// be read now are marked dirty again.
     pub(super) async fn copy_keys(&mut self, keys: Vec<DbKey>) -> CliResult<usize> {
-        // `--rename` and `--database` can map several keys to one, which is deleted only if all are
-        // gone.
+        // `--rename` and `--database` can map several source keys to one target key, which is
+        // deleted only if all of them are missing.
         let mut source_keys_by_target: BTreeMap<DbKey, Vec<DbKey>> = BTreeMap::new();
         for db_key in keys {
-            let Some(target) = self.selection.map_key(db_key.0, &db_key.1) else { continue };
-            let mut origins = self.selection.source_keys(target.0, &target.1);
-            origins.retain(|origin| *origin != db_key);
-            origins.insert(0, db_key);
-            source_keys_by_target.insert(target, origins);
+            let Some(target_key) = self.selection.map_key(db_key.0, &db_key.1) else { continue };
+            let mut source_keys = self.selection.source_keys(target_key.0, &target_key.1);
+            source_keys.retain(|source_key| *source_key != db_key);
+            source_keys.insert(0, db_key);
+            source_keys_by_target.insert(target_key, source_keys);
         }
         let mut values = self.read_values(source_keys_by_target.values().flatten(), false).await?;
         let (mut requests, mut field_ttl_requests) = (Vec::new(), Vec::new());
-        for (target @ (db, key), origins) in &source_keys_by_target {
-            let mut source_values =
-                origins.iter().map(|it| (it, values.remove(it).unwrap_or(Value::Unknown)));
-            match source_values.find(|(_, value)| !matches!(value, Value::Missing)) {
-                Some((origin, Value::Present(mut dump))) => {
-                    check_collision((origin, &dump), source_values)?;
+        for (target_key @ (db, key), source_keys) in &source_keys_by_target {
+            let mut source_values = source_keys.iter().map(|source_key| {
+                (source_key, values.remove(source_key).unwrap_or(ReadResult::Unavailable))
+            });
+            match source_values.find(|(_, value)| !matches!(value, ReadResult::Missing)) {
+                Some((source_key, ReadResult::Present(mut dump))) => {
+                    check_collision((source_key, &dump), source_values)?;
                     let is_stream = dump
                         .payload
                         .first()
                         .is_some_and(|rdb_type| STREAM_TYPES.contains(rdb_type));
-                    self.record_copied(origin, dump.payload.len(), is_stream);
-                    if payload_version(&dump.payload) > self.dump_version {
-                        let downgraded = self.downgrade(origin, target, &mut dump.payload).await;
-                        let Ok(field_ttls) = split_retryable(downgraded)? else {
-                            self.inbox.changes.borrow_mut().mark_dirty(origin.0, &origin.1);
+                    self.record_copied(source_key, dump.payload.len(), is_stream);
+                    if payload_version(&dump.payload) > self.target_dump_version {
+                        let downgraded =
+                            self.downgrade(source_key, target_key, &mut dump.payload).await;
+                        let Ok(field_ttls) = catch_retryable(downgraded)? else {
+                            self.reports
+                                .changes
+                                .borrow_mut()
+                                .mark_dirty(source_key.0, &source_key.1);
                             continue;
                         };
                         field_ttl_requests.extend(field_ttls);
                     }
-                    requests.push(restore_request(target, &dump));
+                    requests.push(restore_request(target_key, &dump));
                 }
-                Some(((db, key), _)) => self.inbox.changes.borrow_mut().mark_dirty(*db, key),
+                // The source key is unavailable, so it is retried later.
+                Some(((db, key), _)) => self.reports.changes.borrow_mut().mark_dirty(*db, key),
                 None => {
-                    origins.iter().for_each(|origin| self.record_deleted(origin));
+                    source_keys.iter().for_each(|source_key| self.record_deleted(source_key));
                     requests.push(Request::for_key(key, *db, &[b"DEL", key]));
                 }
             }
         }
         let count = requests.len();
-        self.writer.deliver(requests).await?;
-        // Separately, because `deliver` may reorder requests when it retries.
-        self.writer.deliver(field_ttl_requests).await.map_err(|error| {
+        self.writer.send_with_retry(requests).await?;
+        // Separately, because `send_with_retry` may reorder requests when it retries.
+        self.writer.send_with_retry(field_ttl_requests).await.map_err(|error| {
             CliError::new(error.code, format!("cannot copy the TTLs of hash fields: {error}"))
         })?;
         Ok(count)
@@ -281,11 +304,11 @@ impl Copier<'_> {
     /// Returns the requests that restore the TTLs of hash fields, which that format cannot hold.
     async fn downgrade(
         &mut self,
-        origin: &DbKey,
+        source_key: &DbKey,
         (db, key): &DbKey,
         payload: &mut Vec<u8>,
     ) -> CliResult<Vec<Request>> {
-        let owner = self.owners[Slot::of_key(&origin.1).index()].as_deref();
+        let owner = self.owners[Slot::of_key(&source_key.1).index()].as_deref();
         let reader = owner
             .and_then(|owner| self.readers.get_mut(owner))
             .expect("the key was just read from this owner");
@@ -297,16 +320,19 @@ impl Copier<'_> {
         encode_command(&mut request, [&b"CLUSTER"[..], b"DOWNGRADE", payload].into_iter());
         let reply = server.pipeline(&request, 1, COMMAND_TIMEOUT).await?.remove(0);
         reader.connection = Some((server, selected));
-        let name = origin.1.escape_ascii();
-        let [Reply::Bulk(converted), Reply::Integer(had_producers), field_ttls] = reply.items()
+        let name = source_key.1.escape_ascii();
+        let [Reply::Bulk(converted), Reply::Integer(dropped_producer_ids), field_ttls] =
+            reply.items()
         else {
             let reason = reply.as_error().unwrap_or_default();
             return Err(CliError::aborted(format!(
                 "the target is too old for the key {name} (database {}): {reason}; leave it out with --exclude",
-                origin.0
+                source_key.0
             )));
         };
-        if *had_producers != 0 && !std::mem::replace(&mut self.has_warned_of_producers, true) {
+        if *dropped_producer_ids != 0
+            && !std::mem::replace(&mut self.warned_about_producer_ids, true)
+        {
             eprint_line(format_args!(
                 "warning: the target cannot deduplicate XADD; the producer IDs of {name} and any \
                  other stream are not copied"

@@ -23,7 +23,7 @@ pub struct Event {
     /// The human-readable description.
     pub text: String,
     /// Whether other nodes log the same event.
-    is_shared: bool,
+    is_cluster_wide: bool,
     /// The structured form of the event.
     details: Value,
 }
@@ -39,7 +39,7 @@ impl Event {
             id: (ms.parse().ok()?, number.parse().ok()?),
             node: node.clone(),
             text: text("text")?,
-            is_shared: text("shared")? == "1",
+            is_cluster_wide: text("shared")? == "1",
             details: serde_json::from_str(&text("json")?).ok()?,
         })
     }
@@ -66,7 +66,7 @@ impl Event {
     fn dedup_key(&self) -> Option<Value> {
         let mut key = self.details.clone();
         key.as_object_mut()?.retain(|name, _| !name.ends_with("_ms"));
-        self.is_shared.then_some(key)
+        self.is_cluster_wide.then_some(key)
     }
 }
 
@@ -105,13 +105,13 @@ impl EventMerger {
 mod tests {
     use super::*;
 
-    fn event(port: u16, at_ms: u64, json: &str, is_shared: bool) -> Event {
+    fn event(port: u16, at_ms: u64, json: &str, is_cluster_wide: bool) -> Event {
         Event {
             at_ms,
             id: (at_ms, 0),
             node: Address::new("127.0.0.1", port),
             text: json.into(),
-            is_shared,
+            is_cluster_wide,
             details: serde_json::from_str(json).expect("the details are valid JSON"),
         }
     }

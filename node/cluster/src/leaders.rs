@@ -22,7 +22,7 @@ pub(super) async fn watch_shard_leader(cluster: Rc<Cluster>, group: GroupHandle)
     loop {
         let raft_state = raft_states.borrow_and_update().clone();
         cluster.on_raft_state(&raft_state);
-        if raft_state.is_ready && announced_term != Some(raft_state.term) {
+        if raft_state.is_ready_leader && announced_term != Some(raft_state.term) {
             announced_term = Some(raft_state.term);
             cluster.record_election(&group, raft_state.term);
             let task = Rc::clone(&cluster).announce(group.clone(), raft_state.term);

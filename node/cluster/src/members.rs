@@ -7,8 +7,8 @@
 //!
 //! A leader's topology may be stale, so it acts only while it is in contact with the topology
 //! group. Re-adding a removed node would not endanger data, but would undo the operator's request.
-//! A removed node may never regain contact; if it is a leader, it only hands over to another
-//! member.
+//! A removed node may never regain contact; if it is a leader, it only transfers leadership to
+//! another member.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -34,7 +34,7 @@ pub(super) async fn reconcile_shard_members(cluster: Rc<Cluster>, group: GroupHa
         let voters = shard.members.iter().map(NodeId::raft_id).collect();
         Some(DesiredMembership {
             voters,
-            absent: cluster.never_seen_peers(),
+            never_seen: cluster.never_seen_peers(),
             ..DesiredMembership::default()
         })
     })
@@ -52,7 +52,7 @@ pub(super) async fn reconcile_topology_members(cluster: Rc<Cluster>) {
         cluster.is_formed().then(|| DesiredMembership {
             voters,
             learners,
-            absent: cluster.never_seen_peers(),
+            never_seen: cluster.never_seen_peers(),
         })
     })
     .await;
@@ -69,12 +69,12 @@ async fn reconcile(
     let mut topology_changes = cluster.changes();
     let started_at = Instant::now();
     // The term in which this node last became leader, and when.
-    let mut term_and_start = (0, started_at);
+    let (mut leader_term, mut leader_since) = (0, started_at);
     loop {
         topology_changes.borrow_and_update();
         let state = raft_state.borrow_and_update().clone();
-        if state.is_ready && term_and_start.0 != state.term {
-            term_and_start = (state.term, Instant::now());
+        if state.is_ready_leader && leader_term != state.term {
+            (leader_term, leader_since) = (state.term, Instant::now());
         }
         let desired = if cluster.is_removed() {
             let since_contact = group
@@ -83,7 +83,7 @@ async fn reconcile(
             // A removed node may be the only one with the complete log. It then leads until another
             // member has caught up.
             group.set_campaign_disabled(
-                state.is_ready || since_contact < cluster.timing().leaderless_timeout(),
+                state.is_ready_leader || since_contact < cluster.timing().leaderless_timeout(),
             );
             // Nodes that were removed earlier are not valid successors either.
             let me = cluster.bootstrap_config().node_id().raft_id();
@@ -94,10 +94,10 @@ async fn reconcile(
         } else {
             desired(cluster).filter(|_| cluster.has_topology_contact())
         };
-        let desired = desired.filter(|_| state.is_ready);
+        let desired = desired.filter(|_| state.is_ready_leader);
         let mut made_progress = false;
-        if let Some(desired) = desired.filter(|desired| !desired.is_met(&state)) {
-            match group.reconcile_membership(&desired, term_and_start.1).await {
+        if let Some(desired) = desired.filter(|desired| !desired.is_satisfied_by(&state)) {
+            match group.reconcile_membership(&desired, leader_since).await {
                 Ok(Some(step)) => {
                     tracing::info!(group = %group.group(), %step, "changed group membership");
                     made_progress = true;
@@ -114,13 +114,13 @@ async fn reconcile(
         tokio::select! {
             changed = raft_state.changed() => if changed.is_err() { return },
             changed = topology_changes.changed() => if changed.is_err() { return },
-            () = sleep(RECONCILE_INTERVAL), if state.is_ready || cluster.is_removed() => {}
+            () = sleep(RECONCILE_INTERVAL), if state.is_ready_leader || cluster.is_removed() => {}
         }
     }
 }
 
-/// Background task of the topology group's leader: commits the bootstrap plan of a new cluster and
-/// revises the topology voters.
+/// Background task of the topology group's leader: *forms* a new cluster by committing its
+/// bootstrap plan, and revises the topology voters.
 pub(super) async fn maintain_topology(cluster: Rc<Cluster>) {
     let Some(group) = cluster.topology_group() else { return };
     let mut raft_state = group.watch();
@@ -128,9 +128,9 @@ pub(super) async fn maintain_topology(cluster: Rc<Cluster>) {
     let mut backoff = cluster.background_backoff();
     loop {
         topology_changes.borrow_and_update();
-        let is_ready = raft_state.borrow_and_update().is_ready;
+        let is_ready_leader = raft_state.borrow_and_update().is_ready_leader;
         let mut delay = VOTER_REVIEW_INTERVAL;
-        if is_ready
+        if is_ready_leader
             && let Some(change) = cluster.next_maintenance_change()
             && let Err(error) = cluster.propose(&change).await
         {
@@ -142,7 +142,7 @@ pub(super) async fn maintain_topology(cluster: Rc<Cluster>) {
         tokio::select! {
             changed = raft_state.changed() => if changed.is_err() { return },
             changed = topology_changes.changed() => if changed.is_err() { return },
-            () = sleep(delay), if is_ready => {}
+            () = sleep(delay), if is_ready_leader => {}
         }
     }
 }
@@ -171,12 +171,12 @@ impl Cluster {
         None
     }
 
-    /// Returns the peers that this node has never seen, such as invited nodes that have not
-    /// started. Replicating to them would only fail many times per second.
+    /// Returns the peers that this node has never seen, such as nodes that were added to the
+    /// topology but have not started. Replicating to them would only fail many times per second.
     fn never_seen_peers(&self) -> BTreeSet<RaftId> {
         let health = self.health.borrow();
-        let absent = self.peer_ids().into_iter().filter(|node| !health.was_ever_seen(*node));
-        absent.map(|node| node.raft_id()).collect()
+        let never_seen = self.peer_ids().into_iter().filter(|node| !health.was_ever_seen(*node));
+        never_seen.map(|node| node.raft_id()).collect()
     }
 
     /// Whether this node leads the topology group or has recently heard from its leader, so that

@@ -10,13 +10,13 @@ use quoris_storage::{Archive, LogItem, LogTail, RealDisk, RecordKind};
 use tempfile::TempDir;
 
 use crate::common::cluster::Cluster;
-use crate::common::{Setup, TIMEOUT, run};
+use crate::common::{ClusterSetup, TIMEOUT, run};
 
 /// Nodes on real disks that share one archive under `dir`.
-fn setup(dir: &TempDir, backlog_bytes: u64) -> Setup {
+fn setup(dir: &TempDir, backlog_bytes: u64) -> ClusterSetup {
     let max_delay = Duration::from_millis(100);
     let archive = ArchiveOptions { dir: dir.path().join("archive"), max_delay, backlog_bytes };
-    Setup { uses_real_disk: true, archive: Some(archive), ..Setup::default() }
+    ClusterSetup { uses_real_disk: true, archive: Some(archive), ..ClusterSetup::default() }
 }
 
 fn archive(dir: &TempDir) -> Archive {
@@ -67,7 +67,7 @@ fn every_entry_is_archived_once_across_leader_changes() {
             wait_until("everything is archived", || archived_batches(&archive).len() == count)
                 .await;
             let leader = cluster.leader().await.id;
-            cluster.kill(leader).await;
+            cluster.power_fail(leader).await;
             cluster.write_many("without one ", 50).await;
             count += 50;
             cluster.restart(leader).await;

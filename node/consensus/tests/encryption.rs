@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Re
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::common::cluster::Cluster;
-use crate::common::{CLUSTER, NodeConfig, RecordingMachine, Setup, run};
+use crate::common::{CLUSTER, ClusterSetup, NodeConfig, RecordingMachine, run};
 
 const PAYLOAD: &str = "this payload must not be readable on the wire";
 
@@ -78,7 +78,7 @@ impl AsyncWrite for TappedStream {
 /// Replaces a node by one whose connections are tapped.
 async fn restart_tapped(cluster: &mut Cluster, id: u64) -> TappedTransport {
     let tapped = TappedTransport::default();
-    cluster.kill(id).await;
+    cluster.power_fail(id).await;
     let listener = tapped.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     cluster.address_book.0.lock().unwrap().insert(id, listener.0.local_addr().unwrap());
     let node = cluster.configs[&id]
@@ -92,7 +92,8 @@ async fn restart_tapped(cluster: &mut Cluster, id: u64) -> TappedTransport {
 fn entries_are_readable_on_the_wire_only_without_tls() {
     for encryption in [Encryption::Off, Encryption::On, Encryption::Required] {
         run(async move {
-            let mut cluster = Cluster::start(3, Setup { encryption, ..Setup::default() }).await;
+            let mut cluster =
+                Cluster::start(3, ClusterSetup { encryption, ..ClusterSetup::default() }).await;
             let mut taps = Vec::new();
             for id in 1..=3 {
                 taps.push(restart_tapped(&mut cluster, id).await);
@@ -108,7 +109,7 @@ fn entries_are_readable_on_the_wire_only_without_tls() {
 #[test]
 fn encryption_mode_can_be_changed_node_by_node() {
     run(async {
-        let cluster = Cluster::start(3, Setup::default()).await;
+        let cluster = Cluster::start(3, ClusterSetup::default()).await;
         let steps = [Encryption::On, Encryption::Required, Encryption::On, Encryption::Off];
         let mut count = 0;
         for encryption in steps {
@@ -125,11 +126,14 @@ fn encryption_mode_can_be_changed_node_by_node() {
 #[test]
 fn peer_without_the_secret_fails_the_handshake() {
     run(async {
-        let setup = Setup { encryption: Encryption::Required, ..Setup::default() };
+        let setup = ClusterSetup { encryption: Encryption::Required, ..ClusterSetup::default() };
         let cluster = Cluster::start(3, setup.clone()).await;
         for secret in [Secret::new("wrong-horse"), None] {
-            let outsider =
-                NodeConfig::new(9, &cluster.address_book, &Setup { secret, ..setup.clone() });
+            let outsider = NodeConfig::new(
+                9,
+                &cluster.address_book,
+                &ClusterSetup { secret, ..setup.clone() },
+            );
             outsider.env().peers.ping(9, 1, CLUSTER).await.unwrap_err();
         }
         let address = cluster.address_book.0.lock().unwrap()[&1];

@@ -13,7 +13,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
-use crate::common::{Node, NodeConfig, RecordingMachine, Setup, TestAddressBook};
+use crate::common::{ClusterSetup, Node, NodeConfig, RecordingMachine, TestAddressBook};
 
 /// An in-memory network with one port per node. A closed port refuses connections.
 #[derive(Clone, Default)]
@@ -53,7 +53,7 @@ struct Cluster {
 
 impl Cluster {
     async fn start() -> Cluster {
-        let (address_book, setup) = (TestAddressBook::default(), Setup::default());
+        let (address_book, setup) = (TestAddressBook::default(), ClusterSetup::default());
         let configs: BTreeMap<_, _> =
             (1..=3).map(|id| (id, NodeConfig::new(id, &address_book, &setup))).collect();
         let mut cluster =
@@ -85,7 +85,7 @@ impl Cluster {
     async fn leader(&self) -> RaftId {
         loop {
             let mut nodes = self.nodes.values();
-            if let Some(node) = nodes.find(|node| node.group.watch().borrow().is_ready) {
+            if let Some(node) = nodes.find(|node| node.group.watch().borrow().is_ready_leader) {
                 return node.id;
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -100,7 +100,7 @@ impl Cluster {
         assert_eq!(self.leader().await, leader, "no election happens while the leader is alive");
         let node = self.nodes.remove(&leader).unwrap();
         let started_at = Instant::now();
-        node.kill(&self.configs[&leader]).await;
+        node.power_fail(&self.configs[&leader]).await;
         let listener_on_port = self.network.bind(self.address(leader)).await.unwrap();
         let listener_on_port = keep_port_open.then_some(listener_on_port);
         self.leader().await;

@@ -7,12 +7,12 @@ use std::time::Duration;
 use quoris_consensus::GroupError;
 
 use crate::common::cluster::Cluster;
-use crate::common::{Setup, run};
+use crate::common::{ClusterSetup, run};
 
 #[test]
 fn transfer_waits_for_in_flight_writes() {
     run(async {
-        let cluster = Cluster::start(3, Setup::default()).await;
+        let cluster = Cluster::start(3, ClusterSetup::default()).await;
         cluster.write("before").await;
         let old_leader = cluster.leader().await;
         let target = 1 + old_leader.id % 3;
@@ -46,7 +46,7 @@ fn transfer_waits_for_in_flight_writes() {
 #[test]
 fn writes_held_during_transfers_never_fail() {
     run(async {
-        let cluster = Cluster::start(3, Setup::default()).await;
+        let cluster = Cluster::start(3, ClusterSetup::default()).await;
         let in_flight = Arc::new(AtomicUsize::new(0));
         for node in cluster.nodes.values() {
             let in_flight = Arc::clone(&in_flight);
@@ -83,11 +83,11 @@ fn writes_held_during_transfers_never_fail() {
 #[test]
 fn transfer_chooses_a_reachable_voter() {
     run(async {
-        let mut cluster = Cluster::start(3, Setup::default()).await;
+        let mut cluster = Cluster::start(3, ClusterSetup::default()).await;
         cluster.write("before").await;
         let old_leader = cluster.leader().await.id;
         let (dead, alive) = (1 + old_leader % 3, 1 + (old_leader + 1) % 3);
-        cluster.kill(dead).await;
+        cluster.power_fail(dead).await;
         let group = cluster.nodes[&old_leader].group.clone();
         let no_candidate = group.transfer_to_best_voter(|_| false).await;
         assert!(matches!(no_candidate, Err(GroupError::Refused(_))), "{no_candidate:?}");

@@ -13,7 +13,9 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
 use crate::common::cluster::Cluster;
-use crate::common::{CLUSTER, NodeConfig, RecordingMachine, SECRET, Setup, TestAddressBook, run};
+use crate::common::{
+    CLUSTER, ClusterSetup, NodeConfig, RecordingMachine, SECRET, TestAddressBook, run,
+};
 
 /// A fake candidate that sends arbitrary vote requests.
 struct Candidate {
@@ -63,8 +65,8 @@ impl Candidate {
 }
 
 /// Timeouts long enough that a test finishes before an election starts.
-fn slow_setup() -> Setup {
-    Setup { timing: Timing::default().scaled(5.0), ..Setup::default() }
+fn slow_setup() -> ClusterSetup {
+    ClusterSetup { timing: Timing::default().scaled(5.0), ..ClusterSetup::default() }
 }
 
 #[test]
@@ -79,7 +81,7 @@ fn restarted_node_does_not_vote_while_its_lease_may_be_valid() {
         let term = status.raft_state.term;
         // With all nodes down, no leader renews the follower's promise not to vote.
         for id in 1..=3 {
-            cluster.kill(id).await;
+            cluster.power_fail(id).await;
         }
         let started_at = Instant::now();
         cluster.restart(follower).await;
@@ -110,7 +112,7 @@ fn restarted_node_votes_in_a_leadership_transfer() {
         cluster.nodes[&follower].wait_for_applied(1).await;
         let status = cluster.nodes[&follower].group.status();
         for id in 1..=3 {
-            cluster.kill(id).await;
+            cluster.power_fail(id).await;
         }
         cluster.restart(follower).await;
         let mut candidate = Candidate::connect(&cluster.address_book, follower).await;
@@ -122,7 +124,7 @@ fn restarted_node_votes_in_a_leadership_transfer() {
 #[test]
 fn follower_rejects_votes_while_the_leader_is_alive() {
     run(async {
-        let cluster = Cluster::start(3, Setup::default()).await;
+        let cluster = Cluster::start(3, ClusterSetup::default()).await;
         cluster.write("x").await;
         let leader = cluster.leader().await;
         let follower = &cluster.nodes[&(1 + leader.id % 3)];
@@ -166,7 +168,7 @@ fn transfer_revokes_the_lease_before_notifying_followers() {
         transfer.await.unwrap();
         assert!(!old_leader.group.can_read(now));
         let target = &cluster.nodes[&target];
-        target.wait_for_state("is ready", |state| state.is_ready).await;
+        target.wait_for_state("is ready", |state| state.is_ready_leader).await;
         target.group.renew_lease().await.unwrap();
         assert!(target.group.can_read(Instant::now()));
         assert_eq!(
@@ -180,7 +182,7 @@ fn transfer_revokes_the_lease_before_notifying_followers() {
 fn new_leader_serves_no_reads_before_applying_its_own_entry() {
     run(async {
         let address_book = TestAddressBook::default();
-        let config = NodeConfig::new(1, &address_book, &Setup::default());
+        let config = NodeConfig::new(1, &address_book, &ClusterSetup::default());
         let handle: Rc<RefCell<Option<GroupHandle>>> = Rc::default();
         // For each entry without commands: its term, `is_leader()` and `can_read()` while it is
         // applied.
@@ -200,7 +202,7 @@ fn new_leader_serves_no_reads_before_applying_its_own_entry() {
         let node = config.start_with_machine(machine).await;
         *handle.borrow_mut() = Some(node.group.clone());
         node.group.initialize(BTreeSet::from([1])).await.unwrap();
-        let ready = node.wait_for_state("is ready", |state| state.is_ready).await;
+        let ready = node.wait_for_state("is ready", |state| state.is_ready_leader).await;
         assert!(node.group.can_read(Instant::now()));
         assert!(!observations.borrow().is_empty());
         for (term, is_leader, can_read) in observations.borrow().iter() {
@@ -235,11 +237,11 @@ fn a_leader_that_votes_for_another_has_no_lease() {
 #[test]
 fn isolated_leader_stops_reads_and_rejects_writes_before_append() {
     run(async {
-        let mut cluster = Cluster::start(3, Setup::default()).await;
+        let mut cluster = Cluster::start(3, ClusterSetup::default()).await;
         cluster.write("x").await;
         let leader = cluster.leader().await.id;
         for id in (1..=3).filter(|id| *id != leader) {
-            cluster.kill(id).await;
+            cluster.power_fail(id).await;
         }
         let node = &cluster.nodes[&leader];
         let mut in_flight = Box::pin(node.propose("in flight"));
@@ -257,11 +259,11 @@ fn isolated_leader_stops_reads_and_rejects_writes_before_append() {
 #[test]
 fn large_proposal_without_quorum_does_not_block_later_ones() {
     run(async {
-        let mut cluster = Cluster::start(3, Setup::default()).await;
+        let mut cluster = Cluster::start(3, ClusterSetup::default()).await;
         cluster.write("x").await;
         let leader = cluster.leader().await.id;
         for id in (1..=3).filter(|id| *id != leader) {
-            cluster.kill(id).await;
+            cluster.power_fail(id).await;
         }
         let node = &cluster.nodes[&leader];
         let large = node.propose(vec![b'x'; 1 << 20]);
@@ -280,7 +282,7 @@ fn write_waits_for_briefly_unreachable_followers() {
         let term = cluster.nodes[&leader].group.term();
         let followers: Vec<_> = (1..=3).filter(|id| *id != leader).collect();
         for id in &followers {
-            cluster.kill(*id).await;
+            cluster.power_fail(*id).await;
         }
         while cluster.nodes[&leader].group.renew_lease().await.is_ok() {}
         let group = cluster.nodes[&leader].group.clone();
@@ -300,7 +302,7 @@ fn write_waits_for_briefly_unreachable_followers() {
 #[test]
 fn a_proposal_to_a_follower_names_the_leader() {
     run(async {
-        let cluster = Cluster::start(3, Setup::default()).await;
+        let cluster = Cluster::start(3, ClusterSetup::default()).await;
         let leader = cluster.leader().await.id;
         let follower = &cluster.nodes[&(1 + leader % 3)];
         follower.wait_for_state("knows the leader", |state| state.leader == Some(leader)).await;

@@ -4,7 +4,7 @@ use quoris_consensus::{DesiredMembership, RaftId};
 use tokio::time::Instant;
 
 use crate::common::cluster::Cluster;
-use crate::common::{NodeConfig, Setup, TIMEOUT, run};
+use crate::common::{ClusterSetup, NodeConfig, TIMEOUT, run};
 
 /// Reconciles the membership on the current leader, with writes between the steps, until the group
 /// has these voters.
@@ -16,7 +16,7 @@ async fn converge_to(cluster: &Cluster, voters: &[RaftId], written: &mut usize) 
     let converged = async {
         loop {
             let leader = cluster.leader().await;
-            if desired.is_met(&leader.group.watch().borrow()) {
+            if desired.is_satisfied_by(&leader.group.watch().borrow()) {
                 return;
             }
             // The leader may have changed or a change may be in progress. The loop retries.
@@ -32,7 +32,7 @@ async fn converge_to(cluster: &Cluster, voters: &[RaftId], written: &mut usize) 
 #[test]
 fn membership_can_grow_replace_a_dead_node_and_shrink_under_writes() {
     run(async {
-        let setup = Setup { snapshot_log_bytes: 20_000, ..Setup::default() };
+        let setup = ClusterSetup { snapshot_log_bytes: 20_000, ..ClusterSetup::default() };
         let mut cluster = Cluster::start(1, setup.clone()).await;
         let mut written = 0;
         for id in 2..=6 {
@@ -44,7 +44,7 @@ fn membership_can_grow_replace_a_dead_node_and_shrink_under_writes() {
         }
         converge_to(&cluster, &[1, 2, 3], &mut written).await;
         let dead = cluster.leader().await.id;
-        cluster.kill(dead).await;
+        cluster.power_fail(dead).await;
         cluster.restart(4).await;
         let alive: Vec<RaftId> = (1..=4).filter(|id| *id != dead).collect();
         converge_to(&cluster, &alive, &mut written).await;
@@ -58,7 +58,7 @@ fn membership_can_grow_replace_a_dead_node_and_shrink_under_writes() {
         let sole_voter = five_voters.iter().copied().find(|id| *id != leader).unwrap();
         converge_to(&cluster, &[sole_voter], &mut written).await;
         for id in five_voters.into_iter().filter(|id| *id != sole_voter) {
-            cluster.kill(id).await;
+            cluster.power_fail(id).await;
         }
         cluster.write("last").await;
         let entries = cluster.wait_for_agreement(written + 1).await;

@@ -15,15 +15,15 @@ use tonic::Code;
 use tonic::transport::Endpoint;
 
 use crate::common::cluster::Cluster;
-use crate::common::{CLUSTER, NodeConfig, Setup, TestAddressBook, TestLogKind, run};
+use crate::common::{CLUSTER, ClusterSetup, NodeConfig, TestAddressBook, TestLogKind, run};
 
 #[test]
 fn a_killed_leader_is_replaced_and_catches_up_when_it_returns() {
     run(async {
-        let mut cluster = Cluster::start(3, Setup::default()).await;
+        let mut cluster = Cluster::start(3, ClusterSetup::default()).await;
         cluster.write_many("a", 50).await;
         let old_leader = cluster.leader().await.id;
-        cluster.kill(old_leader).await;
+        cluster.power_fail(old_leader).await;
         cluster.write_many("b", 50).await;
         assert_ne!(cluster.leader().await.id, old_leader);
         cluster.restart(old_leader).await;
@@ -37,10 +37,11 @@ fn a_killed_leader_is_replaced_and_catches_up_when_it_returns() {
 fn acknowledged_entries_survive_power_failure_of_all_nodes() {
     for log_kind in [TestLogKind::Segments, TestLogKind::Meta] {
         run(async move {
-            let mut cluster = Cluster::start(3, Setup { log_kind, ..Setup::default() }).await;
+            let mut cluster =
+                Cluster::start(3, ClusterSetup { log_kind, ..ClusterSetup::default() }).await;
             cluster.write_many("a", 30).await;
             for id in 1..=3 {
-                cluster.kill(id).await;
+                cluster.power_fail(id).await;
             }
             for id in 1..=3 {
                 cluster.restart(id).await;
@@ -55,7 +56,7 @@ fn acknowledged_entries_survive_power_failure_of_all_nodes() {
 #[test]
 fn pipelined_batches_are_applied_in_order_and_each_gets_its_result() {
     run(async {
-        let cluster = Cluster::start(3, Setup::default()).await;
+        let cluster = Cluster::start(3, ClusterSetup::default()).await;
         let leader = cluster.leader().await;
         let proposals = (0..200).map(|n| leader.propose(format!("batch {n}")));
         let positions = futures::future::join_all(proposals).await;
@@ -69,10 +70,10 @@ fn pipelined_batches_are_applied_in_order_and_each_gets_its_result() {
 #[test]
 fn sole_voter_leads_immediately_and_after_restart() {
     run(async {
-        let mut cluster = Cluster::start(1, Setup::default()).await;
+        let mut cluster = Cluster::start(1, ClusterSetup::default()).await;
         cluster.write_many("a", 10).await;
         assert!(cluster.nodes[&1].group.can_read(Instant::now()));
-        cluster.kill(1).await;
+        cluster.power_fail(1).await;
         cluster.restart(1).await;
         cluster.write("b").await;
         assert!(cluster.nodes[&1].group.can_read(Instant::now()));
@@ -83,7 +84,7 @@ fn sole_voter_leads_immediately_and_after_restart() {
 #[test]
 fn only_a_shard_with_followers_keeps_its_log_in_memory() {
     run(async {
-        let setup = Setup { cache_bytes: 4 << 20, ..Setup::default() };
+        let setup = ClusterSetup { cache_bytes: 4 << 20, ..ClusterSetup::default() };
         let large = "x".repeat(100 << 10);
         let cluster = Cluster::start(1, setup.clone()).await;
         for _ in 0..30 {
@@ -108,12 +109,13 @@ fn only_a_shard_with_followers_keeps_its_log_in_memory() {
 fn the_log_is_compacted_by_bytes_and_a_far_behind_follower_gets_the_snapshot() {
     for log_kind in [TestLogKind::Segments, TestLogKind::Meta] {
         run(async move {
-            let setup = Setup { log_kind, snapshot_log_bytes: 20_000, ..Setup::default() };
+            let setup =
+                ClusterSetup { log_kind, snapshot_log_bytes: 20_000, ..ClusterSetup::default() };
             let mut cluster = Cluster::start(3, setup).await;
             cluster.write("first").await;
             let follower = 1 + cluster.leader().await.id % 3;
             cluster.nodes[&follower].wait_for_applied(1).await;
-            cluster.kill(follower).await;
+            cluster.power_fail(follower).await;
             let large = "x".repeat(3000);
             let mut count = 1;
             // The leader cannot purge until it has noticed that the follower is down.
@@ -138,7 +140,7 @@ fn the_log_is_compacted_by_bytes_and_a_far_behind_follower_gets_the_snapshot() {
             assert!(cluster.nodes[&follower].machine.borrow().restore_count > 0);
 
             // The installed snapshot survives a restart.
-            cluster.kill(follower).await;
+            cluster.power_fail(follower).await;
             cluster.restart(follower).await;
             cluster.write("after").await;
             cluster.wait_for_agreement(count + 1).await;
@@ -150,11 +152,11 @@ fn the_log_is_compacted_by_bytes_and_a_far_behind_follower_gets_the_snapshot() {
 fn group_replicates_on_real_disks_with_threads() {
     for log_kind in [TestLogKind::Segments, TestLogKind::Meta] {
         run(async move {
-            let setup = Setup {
+            let setup = ClusterSetup {
                 log_kind,
                 uses_real_disk: true,
                 snapshot_log_bytes: 2000,
-                ..Setup::default()
+                ..ClusterSetup::default()
             };
             let mut cluster = Cluster::start(3, setup).await;
             cluster.write_many("a", 50).await;
@@ -165,7 +167,7 @@ fn group_replicates_on_real_disks_with_threads() {
                 cluster.write_many("b", 10).await;
             }
             let old_leader = cluster.leader().await.id;
-            cluster.kill(old_leader).await;
+            cluster.power_fail(old_leader).await;
             cluster.write_many("c", 10).await;
             cluster.restart(old_leader).await;
             cluster.write("d").await;
@@ -178,11 +180,14 @@ fn group_replicates_on_real_disks_with_threads() {
 #[test]
 fn unauthenticated_peer_is_rejected() {
     run(async {
-        let cluster = Cluster::start(3, Setup::default()).await;
+        let cluster = Cluster::start(3, ClusterSetup::default()).await;
         let wrong_secrets = [Secret::new("wrong-horse"), None];
         for secret in wrong_secrets {
-            let outsider =
-                NodeConfig::new(9, &cluster.address_book, &Setup { secret, ..Setup::default() });
+            let outsider = NodeConfig::new(
+                9,
+                &cluster.address_book,
+                &ClusterSetup { secret, ..ClusterSetup::default() },
+            );
             let env = outsider.env();
             for node in 1..=3 {
                 let error = env.peers.ping(9, node, CLUSTER).await.unwrap_err();
@@ -204,15 +209,22 @@ fn unauthenticated_peer_is_rejected() {
 fn a_node_without_a_secret_has_no_peers() {
     run(async {
         let address_book = TestAddressBook::default();
-        let standalone =
-            NodeConfig::new(1, &address_book, &Setup { secret: None, ..Setup::default() })
-                .start()
-                .await;
+        let standalone = NodeConfig::new(
+            1,
+            &address_book,
+            &ClusterSetup { secret: None, ..ClusterSetup::default() },
+        )
+        .start()
+        .await;
         standalone.group.initialize(BTreeSet::from([1])).await.unwrap();
-        standalone.wait_for_state("leads", |state| state.is_ready).await;
+        standalone.wait_for_state("leads", |state| state.is_ready_leader).await;
         for secret in [None, Secret::new("anything")] {
-            let outsider =
-                NodeConfig::new(2, &address_book, &Setup { secret, ..Setup::default() }).env();
+            let outsider = NodeConfig::new(
+                2,
+                &address_book,
+                &ClusterSetup { secret, ..ClusterSetup::default() },
+            )
+            .env();
             let error = outsider.peers.ping(2, 1, CLUSTER).await.unwrap_err();
             assert!(error.to_string().contains("Unauthenticated"), "{error}");
         }
@@ -222,10 +234,10 @@ fn a_node_without_a_secret_has_no_peers() {
 #[test]
 fn node_with_new_address_is_reconnected() {
     run(async {
-        let mut cluster = Cluster::start(3, Setup::default()).await;
+        let mut cluster = Cluster::start(3, ClusterSetup::default()).await;
         cluster.write("before").await;
         let follower = 1 + cluster.leader().await.id % 3;
-        cluster.kill(follower).await;
+        cluster.power_fail(follower).await;
         let old_address = cluster.address_book.0.lock().unwrap()[&follower];
         // Another process takes the old address and never responds.
         let _other_listener = tokio::net::TcpListener::bind(old_address).await.unwrap();
@@ -239,10 +251,10 @@ fn node_with_new_address_is_reconnected() {
 #[test]
 fn members_can_be_added_and_removed() {
     run(async {
-        let mut cluster = Cluster::start(1, Setup::default()).await;
+        let mut cluster = Cluster::start(1, ClusterSetup::default()).await;
         cluster.write_many("a", 10).await;
         for id in [2, 3] {
-            let config = NodeConfig::new(id, &cluster.address_book, &Setup::default());
+            let config = NodeConfig::new(id, &cluster.address_book, &ClusterSetup::default());
             cluster.configs.insert(id, config);
             cluster.restart(id).await;
             cluster.nodes[&1].group.add_learner(id).await.unwrap();
@@ -264,7 +276,7 @@ fn members_can_be_added_and_removed() {
         });
         assert_eq!(successor.await.voters, two_voters);
         assert!(!cluster.nodes[&1].group.can_read(Instant::now()));
-        cluster.kill(1).await;
+        cluster.power_fail(1).await;
         cluster.write("two").await;
         cluster.wait_for_agreement(12).await;
     });
@@ -273,7 +285,7 @@ fn members_can_be_added_and_removed() {
 #[test]
 fn leadership_transfer_loses_no_write() {
     run(async {
-        let cluster = Cluster::start(3, Setup::default()).await;
+        let cluster = Cluster::start(3, ClusterSetup::default()).await;
         cluster.write("before").await;
         let old_leader = cluster.leader().await;
         let successor = 1 + old_leader.id % 3;
@@ -293,7 +305,7 @@ fn leadership_transfer_loses_no_write() {
 fn leader_with_failed_disk_stops_and_is_replaced() {
     for fault in [Fault::Io, Fault::NoSpace] {
         run(async move {
-            let cluster = Cluster::start(3, Setup::default()).await;
+            let cluster = Cluster::start(3, ClusterSetup::default()).await;
             cluster.write("before").await;
             let old_leader = cluster.leader().await;
             assert!(old_leader.group.can_read(Instant::now()));
@@ -315,7 +327,7 @@ fn leader_with_failed_disk_stops_and_is_replaced() {
                 s.leader.is_some_and(|leader| leader != id)
             });
             let successor = successor.await.leader.unwrap();
-            cluster.nodes[&successor].wait_for_state("is ready", |s| s.is_ready).await;
+            cluster.nodes[&successor].wait_for_state("is ready", |s| s.is_ready_leader).await;
             cluster.nodes[&successor].propose("after").await.unwrap();
         });
     }
@@ -324,7 +336,7 @@ fn leader_with_failed_disk_stops_and_is_replaced() {
 #[test]
 fn durability_can_be_changed_while_writing() {
     run(async {
-        let cluster = Cluster::start(3, Setup::default()).await;
+        let cluster = Cluster::start(3, ClusterSetup::default()).await;
         for durability in [Durability::No, Durability::EverySec, Durability::Always] {
             for node in cluster.nodes.values() {
                 node.group.set_durability(durability).unwrap();
@@ -338,7 +350,7 @@ fn durability_can_be_changed_while_writing() {
 #[test]
 fn stopped_group_is_unregistered_and_can_restart() {
     run(async {
-        let mut cluster = Cluster::start(3, Setup::default()).await;
+        let mut cluster = Cluster::start(3, ClusterSetup::default()).await;
         let follower = 1 + cluster.leader().await.id % 3;
         let node = &cluster.nodes[&follower];
         node.group.shutdown().await;
@@ -346,7 +358,7 @@ fn stopped_group_is_unregistered_and_can_restart() {
         assert_eq!((state.leader, state.fault), (None, None));
         assert_eq!(format!("{:?}", node.registry), "{}");
         assert_eq!(node.propose("x").await, Err(Outcome::NotAppended { leader: None }));
-        cluster.kill(follower).await;
+        cluster.power_fail(follower).await;
         cluster.restart(follower).await;
         cluster.write("y").await;
         cluster.wait_for_agreement(1).await;
@@ -356,7 +368,7 @@ fn stopped_group_is_unregistered_and_can_restart() {
 #[test]
 fn peers_forward_proposals_and_announce_leaders() {
     run(async {
-        let cluster = Cluster::start(3, Setup::default()).await;
+        let cluster = Cluster::start(3, ClusterSetup::default()).await;
         let peers = &cluster.nodes[&1].peers;
         let topology = GroupId::topology();
         let reply = peers.propose(2, CLUSTER, &topology, Bytes::from("plan")).await;

@@ -11,18 +11,18 @@ use quoris_storage::disk::Fault;
 use quoris_storage::{OpenMode, read_file};
 
 use crate::common::cluster::Cluster;
-use crate::common::{Node, NodeConfig, RecordingMachine, Setup, TestAddressBook, run};
+use crate::common::{ClusterSetup, Node, NodeConfig, RecordingMachine, TestAddressBook, run};
 
 /// Starts a single-node group and waits until the node leads.
 async fn start_single_node(retained_bytes: u64) -> (NodeConfig, Node) {
     let config = NodeConfig::new(
         1,
         &TestAddressBook::default(),
-        &Setup { retained_bytes, ..Setup::default() },
+        &ClusterSetup { retained_bytes, ..ClusterSetup::default() },
     );
     let node = config.start().await;
     node.group.initialize(BTreeSet::from([1])).await.unwrap();
-    node.wait_for_state("leads", |state| state.is_ready).await;
+    node.wait_for_state("leads", |state| state.is_ready_leader).await;
     (config, node)
 }
 
@@ -45,7 +45,7 @@ async fn stopped_node_with_two_snapshots(retained_bytes: u64) -> NodeConfig {
         take_snapshot(&node, retained_bytes).await;
     }
     node.propose("three").await.unwrap();
-    node.kill(&config).await;
+    node.power_fail(&config).await;
     config
 }
 
@@ -102,12 +102,12 @@ fn startup_fails_if_log_does_not_reach_previous_snapshot() {
 #[test]
 fn snapshot_copied_from_a_peer_replaces_a_corrupt_one() {
     run(async {
-        let mut cluster = Cluster::start(3, Setup::default()).await;
+        let mut cluster = Cluster::start(3, ClusterSetup::default()).await;
         cluster.write("one").await;
         cluster.wait_for_agreement(1).await;
         let follower = 1 + cluster.leader().await.id % 3;
         take_snapshot(&cluster.nodes[&follower], 0).await;
-        cluster.kill(follower).await;
+        cluster.power_fail(follower).await;
         corrupt_newest_snapshot(&cluster.configs[&follower]);
 
         cluster.write("two").await;
@@ -146,7 +146,7 @@ fn full_disk_fails_only_the_snapshot() {
         // An explicit request skips the retry backoff.
         take_snapshot(&node, 0).await;
         assert!(!node.group.snapshot_status().is_failing);
-        node.kill(&config).await;
+        node.power_fail(&config).await;
         config.start().await.wait_for_applied(2).await;
     });
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use quoris_consensus::{LogPosition, Outcome, RaftId, RaftState};
 use tokio::sync::{mpsc as async_mpsc, oneshot, watch};
 
-use crate::common::{NodeConfig, Setup, TestAddressBook, run, wait_until};
+use crate::common::{ClusterSetup, NodeConfig, TestAddressBook, run, wait_until};
 
 /// Longer than three elections.
 const STALL_DURATION: Duration = Duration::from_millis(1500);
@@ -78,8 +78,10 @@ async fn serve(
 }
 
 async fn start_three_nodes() -> Vec<NodeThread> {
-    let (address_book, setup) =
-        (TestAddressBook::default(), Setup { has_watchdog: true, ..Setup::default() });
+    let (address_book, setup) = (
+        TestAddressBook::default(),
+        ClusterSetup { has_watchdog: true, ..ClusterSetup::default() },
+    );
     let nodes: Vec<_> =
         (1..=3).map(|id| NodeThread::start(NodeConfig::new(id, &address_book, &setup))).collect();
     nodes[0].send(Command::Initialize(BTreeSet::from([1, 2, 3])));
@@ -88,7 +90,7 @@ async fn start_three_nodes() -> Vec<NodeThread> {
         wait_until(&mut state, "there is a leader", |raft_state| raft_state.leader.is_some()).await;
     }
     let mut state = leader(&nodes).state.clone();
-    wait_until(&mut state, "the leader is ready", |raft_state| raft_state.is_ready).await;
+    wait_until(&mut state, "the leader is ready", |raft_state| raft_state.is_ready_leader).await;
     nodes
 }
 

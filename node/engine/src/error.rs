@@ -39,7 +39,7 @@ impl CommandError {
 
     /// The error for arguments that match no subcommand's syntax; `container` is the upper-case
     /// name of the command.
-    pub fn bad_subcommand(container: &str, arg: &[u8]) -> Self {
+    pub fn subcommand_syntax(container: &str, arg: &[u8]) -> Self {
         let arg = truncate_arg(arg);
         Self::text(format!(
             "ERR unknown subcommand or wrong number of arguments for '{arg}'. Try {container} HELP."
@@ -101,9 +101,9 @@ errors! {
     NO_SUCH_KEY = "ERR no such key";
     /// An index beyond the list.
     INDEX_OUT_OF_RANGE = "ERR index out of range";
-    /// An integer increment would leave the 64-bit range.
+    /// An integer increment would overflow 64 bits.
     OVERFLOW = "ERR increment or decrement would overflow";
-    /// A float increment would leave the finite range.
+    /// A float increment would produce NaN or infinity.
     NAN_OR_INFINITY = "ERR increment would produce NaN or Infinity";
     /// A string would grow beyond `proto-max-bulk-len`.
     STRING_TOO_LONG = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
@@ -122,7 +122,7 @@ errors! {
     TIMEOUT_OUT_OF_RANGE = "ERR timeout is out of range";
     /// `maxmemory` is reached and nothing can be evicted.
     OUT_OF_MEMORY = "OOM command not allowed when used memory > 'maxmemory'.";
-    /// The reply to a read does not fit in the memory that the process has left.
+    /// The reply to a read does not fit in the available memory.
     REPLY_TOO_LARGE = "OOM the reply exceeds the memory available to this node";
     /// The slot is being migrated to another shard.
     SLOT_MIGRATING = "TRYAGAIN The slot is moving to another shard";

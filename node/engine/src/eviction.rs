@@ -15,7 +15,7 @@ use core::cmp::Reverse;
 use crate::engine::Engine;
 use crate::inspect::memory_bytes;
 use crate::keyspace::usage::{frequency, idle_seconds};
-use crate::keyspace::{Database, Entry, EvictionRank, retain_candidates};
+use crate::keyspace::{Database, Entry, EvictionRank, age_and_retain_candidates};
 use crate::rng::Rng;
 use crate::work::WorkBudget;
 
@@ -91,13 +91,13 @@ impl EvictionPolicy {
         if self.order == EvictionOrder::Lfu {
             // Refresh one random rank. Otherwise a key that was hot long ago would never decay.
             rank_by_frequency(sample[rng.below(sample.len())].1, now_ms);
-            let has_last_rank = |(_, entry): &(u16, &Entry)| entry.rank() == EvictionRank::LAST;
+            let has_last_rank = |(_, entry): &(u16, &Entry)| entry.rank() == EvictionRank::MAX;
             if sample.iter().filter(|candidate| has_last_rank(candidate)).count() < victim_count {
                 return true;
             }
             sample.retain(has_last_rank);
         } else {
-            retain_candidates(sample, victim_count);
+            age_and_retain_candidates(sample, victim_count);
             if sample.len() > victim_count * RERANK_THRESHOLD {
                 return true;
             }

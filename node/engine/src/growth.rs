@@ -57,7 +57,7 @@ pub enum MemoryGrowth {
     SubsetOfSources,
     /// Returns the elements that it removes: one, or as many as its optional argument 2 says. It
     /// needs a budget only with that argument.
-    PopsCount,
+    PoppedElementsInReply,
     /// Known only when the command runs.
     Unknown,
 }
@@ -82,9 +82,9 @@ impl Engine {
         let entry_at_arg = |index| find_entry(&self.keyspace, db, args.get(index));
         let exact = |bytes: usize| Estimate { min: bytes as u64, max: bytes as u64 };
         match command.spec.growth {
-            MemoryGrowth::Proportional | MemoryGrowth::PopsCount | MemoryGrowth::Unknown => {
-                Estimate::default()
-            }
+            MemoryGrowth::Proportional
+            | MemoryGrowth::PoppedElementsInReply
+            | MemoryGrowth::Unknown => Estimate::default(),
             MemoryGrowth::ExtendsString(end_offset) => {
                 let len = match entry_at_arg(1).map(Entry::value) {
                     None => 0,
@@ -232,13 +232,13 @@ impl WriteCx<'_> {
     ///
     /// # Errors
     /// `-OOM` if `bytes` exceeds the limit.
-    pub(crate) fn check_unchunked(&self, bytes: usize) -> Result {
+    pub(crate) fn check_snapshot_record_size(&self, bytes: usize) -> Result {
         let fits = self.effects.script_memory_limit.is_none_or(|limit| bytes <= limit);
         if fits { Ok(()) } else { Err(OUT_OF_MEMORY) }
     }
 
     /// Checks that a stream can take another group or consumer called `name`; see
-    /// [`WriteCx::check_unchunked`].
+    /// [`WriteCx::check_snapshot_record_size`].
     ///
     /// # Errors
     /// `-OOM` if the names of its groups and consumers would be too large together.
@@ -246,18 +246,20 @@ impl WriteCx<'_> {
         const SHORT_NAME_BYTES: usize = 256;
         let count: usize = stream.groups().map(|(_, group)| 1 + group.consumer_count()).sum();
         // Summing visits every consumer, so it is skipped while short names cannot reach the limit.
-        if name.len() <= SHORT_NAME_BYTES && self.check_unchunked(count * SHORT_NAME_BYTES).is_ok()
+        if name.len() <= SHORT_NAME_BYTES
+            && self.check_snapshot_record_size(count * SHORT_NAME_BYTES).is_ok()
         {
             return Ok(());
         }
         let bytes = stream.groups().map(|(group_name, group)| {
             group_name.len() + group.consumers().map(|it| it.name().len()).sum::<usize>()
         });
-        self.check_unchunked(bytes.sum::<usize>() + name.len())
+        self.check_snapshot_record_size(bytes.sum::<usize>() + name.len())
     }
 
-    /// Whether a pop of `count` elements must call [`WriteCx::check_popped`] first.
-    pub(crate) fn limits_pop(&self, count: usize) -> bool {
+    /// Whether a pop of `count` elements must call [`WriteCx::check_pop_fits_budget`] first. A
+    /// single element is exempt, and so is an entry without a memory budget.
+    pub(crate) fn pop_needs_budget_check(&self, count: usize) -> bool {
         count > 1 && self.effects.budget.is_some()
     }
 
@@ -265,7 +267,7 @@ impl WriteCx<'_> {
     ///
     /// # Errors
     /// `-OOM` if the reply and its spare capacity exceed the budget.
-    pub(crate) fn check_popped(&self, lengths: impl Iterator<Item = usize>) -> Result {
+    pub(crate) fn check_pop_fits_budget(&self, lengths: impl Iterator<Item = usize>) -> Result {
         self.check_transient(lengths.map(|len| 2 * (len + REPLY_OVERHEAD)))
     }
 

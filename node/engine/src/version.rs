@@ -19,16 +19,16 @@
 //! rejection of a non-numeric `SCAN` cursor. A script that stores either during an upgrade makes
 //! the replicas diverge, which they detect and repair.
 //!
-//! # Versions below [`BASELINE`]
+//! # Versions below [`STAMPED_VERSION_MIN`]
 //!
-//! A leader never stamps less than [`BASELINE`], the version of commit `ae33105`, which is the
-//! oldest supported build. Earlier supported builds did: they stamped 1 until the leader had heard
-//! from every replica or applied an entry with a higher version, as on a new shard or right after
-//! a restart. Such entries remain in logs and archives and must replay with the same results.
+//! A leader never stamps less than [`STAMPED_VERSION_MIN`], the version of commit `ae33105`, which
+//! is the oldest supported build. Earlier supported builds did: they stamped 1 until the leader had
+//! heard from every replica or applied an entry with a higher version, as on a new shard or right
+//! after a restart. Such entries remain in logs and archives and must replay with the same results.
 //!
 //! | Stamp | Treatment |
 //! |---|---|
-//! | 1 | Applied with the original behavior, which `supports(BASELINE)` selects. |
+//! | 1 | Applied with the original behavior, that is, without [`REDIS_8_8_BEHAVIOR`]. |
 //! | 2 to 5 | Refused ([`is_obsolete`]): only a cluster with older builds stamped these. |
 //! | 6 and above | Applied with the behavior of that version. |
 
@@ -37,13 +37,16 @@ use crate::error::CommandError;
 /// The newest engine version that this release supports.
 pub const VERSION: u32 = 7;
 
-/// The lowest version that new entries are stamped with. Below it, commands match Redis 8.0 and 7.0
-/// instead of Redis 8.8 and Valkey 9.1.
-pub const BASELINE: u32 = 6;
+/// The lowest version that new entries are stamped with.
+pub const STAMPED_VERSION_MIN: u32 = 6;
+
+/// Commands match Redis 8.8 and Valkey 9.1 instead of Redis 8.0 and 7.0. Only entries that earlier
+/// builds stamped with version 1 lack this behavior.
+pub const REDIS_8_8_BEHAVIOR: u32 = 6;
 
 /// Whether entries with this version come from an unsupported build and must not be applied.
 pub const fn is_obsolete(version: u32) -> bool {
-    1 < version && version < BASELINE
+    1 < version && version < STAMPED_VERSION_MIN
 }
 
 /// The replication stream for Redis replicas puts `SELECT` inside `MULTI`, and propagates `LMPOP`

@@ -70,10 +70,10 @@ pub(crate) async fn watch_leadership(gateway: Rc<Gateway>) {
     let current_leader_term =
         || gateway.shard.group().is_leader().then(|| gateway.shard.group().term());
     let mut leader_term = current_leader_term();
-    gateway.is_leader_confirmed.set(raft_state.borrow().is_ready);
+    gateway.is_leader_confirmed.set(raft_state.borrow().is_ready_leader);
     while raft_state.changed().await.is_ok() {
         let fault = raft_state.borrow_and_update().fault.clone();
-        gateway.is_leader_confirmed.set(raft_state.borrow().is_ready);
+        gateway.is_leader_confirmed.set(raft_state.borrow().is_ready_leader);
         if let Some(fault) = fault {
             tracing::error!(error = %fault, "the shard has stopped");
             gateway.stop(Exit::Failed);

@@ -103,7 +103,7 @@ impl Gateway {
             ParkReason::Expiry => {
                 self.parked.expiry.borrow_mut().push(parked_session);
                 if !self.parked.is_committing_time.replace(true) {
-                    tokio::task::spawn_local(commit_time(Rc::clone(self)));
+                    tokio::task::spawn_local(commit_current_time(Rc::clone(self)));
                 }
             }
             ParkReason::Leader => {
@@ -215,7 +215,7 @@ async fn renew_lease(gateway: Rc<Gateway>) {
 
 /// Commits an entry that advances the shard's replicated clock, one for all connections that are
 /// waiting by then.
-async fn commit_time(gateway: Rc<Gateway>) {
+async fn commit_current_time(gateway: Rc<Gateway>) {
     loop {
         let waiting = gateway.parked.expiry.take();
         if waiting.is_empty() {
@@ -223,7 +223,8 @@ async fn commit_time(gateway: Rc<Gateway>) {
             return;
         }
         let commit_timeout = gateway.cluster().timing().leaderless_timeout();
-        let is_committed = timeout(commit_timeout, gateway.shard.commit_time()).await == Ok(true);
+        let is_committed =
+            timeout(commit_timeout, gateway.shard.commit_current_time()).await == Ok(true);
         for session in waiting.iter().filter(|session| session.park_reason() == ParkReason::Expiry)
         {
             if is_committed {

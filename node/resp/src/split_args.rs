@@ -8,7 +8,7 @@ use crate::request::{ProtocolError, Span};
 /// Appends the unquoted arguments of `line` to `out`, and their positions to `spans`.
 ///
 /// Double quotes understand `\xHH \n \r \t \b \a \\ \"`; single quotes only `\'`. A closing quote
-/// has to be followed by a blank or the end.
+/// has to be followed by whitespace or the end.
 ///
 /// # Errors
 /// Returns [`ProtocolError::UnbalancedQuotes`] if a quote is not closed or is followed by other
@@ -17,7 +17,7 @@ pub fn split(line: &[u8], spans: &mut Vec<Span>, out: &mut Vec<u8>) -> Result<()
     let mut rest = line;
     loop {
         while let [first, tail @ ..] = rest {
-            if !is_blank(*first) {
+            if !is_whitespace(*first) {
                 break;
             }
             rest = tail;
@@ -72,7 +72,7 @@ fn parse_double_quoted<'a>(
                 });
                 tail
             }
-            [b'"', tail @ ..] => return require_blank_after_quote(tail),
+            [b'"', tail @ ..] => return require_whitespace_after_quote(tail),
             [byte, tail @ ..] => {
                 out.push(*byte);
                 tail
@@ -92,7 +92,7 @@ fn parse_single_quoted<'a>(
                 out.push(b'\'');
                 tail
             }
-            [b'\'', tail @ ..] => return require_blank_after_quote(tail),
+            [b'\'', tail @ ..] => return require_whitespace_after_quote(tail),
             [byte, tail @ ..] => {
                 out.push(*byte);
                 tail
@@ -102,13 +102,13 @@ fn parse_single_quoted<'a>(
     }
 }
 
-fn require_blank_after_quote(rest: &[u8]) -> Result<&[u8], ProtocolError> {
+fn require_whitespace_after_quote(rest: &[u8]) -> Result<&[u8], ProtocolError> {
     match rest.first() {
-        Some(byte) if !is_blank(*byte) => Err(ProtocolError::UnbalancedQuotes),
+        Some(byte) if !is_whitespace(*byte) => Err(ProtocolError::UnbalancedQuotes),
         _ => Ok(rest),
     }
 }
 
-fn is_blank(byte: u8) -> bool {
+fn is_whitespace(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c)
 }

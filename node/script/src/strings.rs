@@ -46,10 +46,10 @@ fn rep(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     }
     meter.charge_bytes(unit.len() * times);
     let repeated = if unit.is_empty() { Vec::new() } else { unit.repeat(times) };
-    Ok(single(Value::String(lua.create_string(repeated)?)))
+    Ok(single_result(Value::String(lua.create_string(repeated)?)))
 }
 
-fn single(value: Value) -> MultiValue {
+fn single_result(value: Value) -> MultiValue {
     MultiValue::from_iter([value])
 }
 
@@ -93,7 +93,7 @@ fn search(lua: &Lua, meter: &Meter, args: &MultiValue, is_find: bool) -> NativeR
         let found = memchr::memmem::find(&subject[from..], pattern);
         meter.charge_bytes(found.unwrap_or(subject.len() - from) + pattern.len());
         return Ok(found.map_or_else(
-            || single(Value::Nil),
+            || single_result(Value::Nil),
             |offset| {
                 MultiValue::from_iter([
                     position_value(from + offset + 1),
@@ -104,7 +104,9 @@ fn search(lua: &Lua, meter: &Meter, args: &MultiValue, is_find: bool) -> NativeR
     }
     let (pattern, is_anchored) = strip_anchor(pattern);
     let mut matcher = Matcher::new(meter, subject, pattern);
-    let Some(bounds) = matcher.find(from, is_anchored)? else { return Ok(single(Value::Nil)) };
+    let Some(bounds) = matcher.find(from, is_anchored)? else {
+        return Ok(single_result(Value::Nil));
+    };
     let mut results = MultiValue::new();
     if is_find {
         results.push_back(position_value(bounds.0 + 1));

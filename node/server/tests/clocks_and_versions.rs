@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_consensus::{Proposal, Stamp};
-use quoris_engine::version::BASELINE;
+use quoris_engine::version::STAMPED_VERSION_MIN;
 use quoris_env::{Clock, Exit};
 use quoris_gateway::Gateway;
 use quoris_server::SystemClock;
@@ -97,8 +97,9 @@ fn node_stops_at_entry_from_newer_release() {
 
 #[test]
 fn node_stops_at_entry_from_unsupported_build() {
-    // Engine versions from 2 up to `BASELINE` belong to builds that are no longer supported.
-    for version in 2..BASELINE {
+    // Engine versions from 2 up to `STAMPED_VERSION_MIN` belong to builds that are no longer
+    // supported.
+    for version in 2..STAMPED_VERSION_MIN {
         assert_entry_stops_node(version, SET_REQUEST, "no longer supported");
     }
 }
@@ -106,7 +107,7 @@ fn node_stops_at_entry_from_unsupported_build() {
 #[test]
 fn new_command_is_rejected_until_all_nodes_are_upgraded() {
     run_local(async {
-        let env = quoris_env::Env { engine_version: BASELINE, ..test_env() };
+        let env = quoris_env::Env { engine_version: STAMPED_VERSION_MIN, ..test_env() };
         let running = start_node(&env, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.assert_reply("SET a 1", "+OK\r\n").await;

@@ -37,7 +37,7 @@ impl Routes for SplitRoutes {
 }
 
 #[test]
-fn foreign_and_mixed_slots_are_rejected() {
+fn remote_slots_get_moved_and_mixed_slots_get_crossslot() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.assert_reply("MSET foo 1 bar 2", "+OK\r\n").await;

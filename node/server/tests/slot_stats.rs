@@ -17,10 +17,11 @@ async fn slot_stats(client: &mut Client, slot: u16) -> String {
     client.send(format!("CLUSTER SLOT-STATS SLOTSRANGE {slot} {slot}\r\n").as_bytes()).await;
     client.expect(&format!("*1\r\n*2\r\n:{slot}\r\n*10\r\n")).await;
     let mut fields = Vec::new();
-    for varies in [false, true, false, false, true] {
+    for is_nondeterministic in [false, true, false, false, true] {
         let name = client.read_bulk().await;
         let number = read_integer(client).await;
-        let number = if varies { (number > 0).to_string() } else { number.to_string() };
+        let number =
+            if is_nondeterministic { (number > 0).to_string() } else { number.to_string() };
         fields.push(format!("{name} {number}"));
     }
     fields.join(" ")

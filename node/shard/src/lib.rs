@@ -195,7 +195,7 @@ impl Shard {
             started_ms: now_ms,
             group: RefCell::default(),
             cluster,
-            logged_version: Cell::new(quoris_engine::version::BASELINE),
+            logged_version: Cell::new(quoris_engine::version::STAMPED_VERSION_MIN),
             frontend: RefCell::default(),
             function_changes: FunctionChanges::default(),
             is_writing_full_resync: Cell::new(false),
@@ -327,7 +327,7 @@ impl Shard {
     /// The engine version in the header of new entries, which gates changes of behavior. It is the
     /// higher of the version that all members report and the highest version in the log. The latter
     /// lets a leader that restarted while other members are down keep the version. It is never
-    /// below [`quoris_engine::version::BASELINE`].
+    /// below [`quoris_engine::version::STAMPED_VERSION_MIN`].
     pub fn engine_version(&self) -> u32 {
         if let Ok(engine) = self.engine.try_borrow() {
             let logged = engine.last_stamp().engine_version;

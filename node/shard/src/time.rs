@@ -11,7 +11,7 @@
 //! - An operator can set it back with [`Shard::reset_time`].
 //!
 //! Reads hide only what has expired at the last *applied* timestamp. A leader whose clock has
-//! passed an expiration time that matters to a read first calls [`Shard::commit_time`].
+//! passed an expiration time that matters to a read first calls [`Shard::commit_current_time`].
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -115,7 +115,7 @@ impl Shard {
     /// Commits the current shard time with an empty entry and waits until that is applied. On
     /// `true`, this node was the leader after the call began, and every key due by then has expired
     /// permanently.
-    pub async fn commit_time(&self) -> bool {
+    pub async fn commit_current_time(&self) -> bool {
         self.propose_and_wait(Bytes::new()).await == ProposalOutcome::Applied
     }
 
@@ -140,7 +140,7 @@ impl Shard {
             let is_still_leader = is_committed && self.is_leader() && self.group().term() == term;
             if is_still_leader { Ok(()) } else { Err(ResetTimeError::LeadershipLost) }
         };
-        ensure_leader(self.commit_time().await)?;
+        ensure_leader(self.commit_current_time().await)?;
         let applied_ms = self.engine.borrow().last_stamp().now_ms;
         if applied_ms <= self.now_ms() {
             return Ok(0);

@@ -51,10 +51,10 @@
 //! # Example
 //!
 //! ```
-//! use quoris_topology::even_slots;
+//! use quoris_topology::split_slots_evenly;
 //!
 //! // A new cluster divides the slots evenly among its shards.
-//! assert_eq!(even_slots(3)[0].to_string(), "0-5460");
+//! assert_eq!(split_slots_evenly(3)[0].to_string(), "0-5460");
 //! ```
 
 #![no_std]
@@ -94,7 +94,7 @@ pub use migration::Migration;
 pub use node::{Address, AddressError, EndpointType, Node, ParseEndpointTypeError};
 pub use plan::{
     Invitee, Plan, PlanError, PlanKey, PlanOptions, PlanWarning, PlannedShard, SHARD_MEMBERS_MAX,
-    Secret, TOPOLOGY_VOTERS_MAX, choose_voters, even_slots, revise_voters,
+    Secret, TOPOLOGY_VOTERS_MAX, choose_voters, revise_voters, split_slots_evenly,
 };
 pub use quoris_types::{InvalidSlot, SLOT_COUNT, Slot, SlotRange};
 pub use routing::{Down, Moved, Route, Routing};

@@ -48,8 +48,9 @@ impl SlotMap {
         let mut ranges: Vec<(SlotRange, usize)> = Vec::new();
         for slot in Slot::all() {
             let Some(owner) = self.owner(slot) else { continue };
-            let extended = ranges
-                .pop_if(|(range, last)| *last == owner && range.end().index() + 1 == slot.index());
+            let extended = ranges.pop_if(|(range, last_owner)| {
+                *last_owner == owner && range.end().index() + 1 == slot.index()
+            });
             let start = extended.map_or(slot, |(range, _)| range.start());
             ranges.push((
                 (start, slot).try_into().expect("the slots are visited in ascending order"),

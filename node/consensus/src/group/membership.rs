@@ -48,7 +48,7 @@ pub struct DesiredMembership {
     pub voters: BTreeSet<RaftId>,
     pub learners: BTreeSet<RaftId>,
     /// Voters and learners that have not been seen yet. They are not added until they appear.
-    pub absent: BTreeSet<RaftId>,
+    pub never_seen: BTreeSet<RaftId>,
 }
 
 impl DesiredMembership {
@@ -69,7 +69,7 @@ impl DesiredMembership {
     }
 
     /// Whether the group has this membership and no change is in progress.
-    pub fn is_met(&self, state: &RaftState) -> bool {
+    pub fn is_satisfied_by(&self, state: &RaftState) -> bool {
         let is_equal = self.voters == state.voters && self.learners == state.learners;
         is_equal && !state.is_joint
     }
@@ -211,7 +211,7 @@ fn next_step(current: &MembershipView, desired: &DesiredMembership) -> Option<Me
     let is_member =
         |node: &RaftId| current.voters.contains(node) || current.learners.contains(node);
     if let Some(missing) =
-        desired_members.iter().find(|node| !is_member(node) && !desired.absent.contains(node))
+        desired_members.iter().find(|node| !is_member(node) && !desired.never_seen.contains(node))
     {
         return Some(MembershipStep::AddLearner(*missing));
     }
@@ -368,7 +368,7 @@ mod tests {
         let current = view(&[1, 2], &[3], &[1, 2, 3]);
         let leaving = DesiredMembership { learners: set(&[3]), ..voters(&[2]) };
         assert_eq!(next_step(&current, &leaving), Some(MembershipStep::TransferLeader(2)));
-        let with_absent = DesiredMembership { absent: set(&[2]), ..voters(&[1, 2, 3]) };
+        let with_absent = DesiredMembership { never_seen: set(&[2]), ..voters(&[1, 2, 3]) };
         let current = view(&[1], &[], &[1]);
         assert_eq!(
             next_step(&current, &with_absent),

@@ -36,7 +36,7 @@ pub struct RaftState {
     pub term: u64,
     /// Whether this node is the leader and has applied an entry of its own term, so that it can
     /// serve reads and announce its leadership.
-    pub is_ready: bool,
+    pub is_ready_leader: bool,
     pub voters: BTreeSet<RaftId>,
     pub learners: BTreeSet<RaftId>,
     /// Whether the group is in joint consensus. `voters` is then the union of the old and new
@@ -104,7 +104,9 @@ impl RaftState {
             role,
             leader: metrics.current_leader.filter(|_| role != Role::Stopped),
             term: metrics.current_term,
-            is_ready: role == Role::Leader && leader_term.is_some() && leader_term == applied_term,
+            is_ready_leader: role == Role::Leader
+                && leader_term.is_some()
+                && leader_term == applied_term,
             voters: membership.voter_ids().collect(),
             learners: membership.learner_ids().collect(),
             is_joint: membership.get_joint_config().len() > 1,
@@ -130,7 +132,7 @@ pub(super) async fn publish_state(
     loop {
         let state = RaftState::from_raft(&raft, &lease, faults.borrow_and_update().clone());
         let (is_stopped, waits_for_apply) =
-            (state.role == Role::Stopped, state.role == Role::Leader && !state.is_ready);
+            (state.role == Role::Stopped, state.role == Role::Leader && !state.is_ready_leader);
         stall_heartbeats.update(&state, &lease);
         raft_state.send_if_modified(|published| {
             let changed = *published != state;
@@ -152,7 +154,7 @@ pub(super) async fn publish_state(
     if final_state.role != Role::Stopped {
         // openraft's task ended without reporting an error.
         final_state.role = Role::Stopped;
-        (final_state.leader, final_state.is_ready) = (None, false);
+        (final_state.leader, final_state.is_ready_leader) = (None, false);
         final_state.fault = Some("the Raft task terminated unexpectedly".to_owned());
     }
     stall_heartbeats.update(&final_state, &lease);

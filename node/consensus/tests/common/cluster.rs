@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::select_all;
 use quoris_consensus::{LogPosition, Outcome, RaftId, RaftState};
 
-use crate::common::{Node, NodeConfig, Setup, TIMEOUT, TestAddressBook};
+use crate::common::{ClusterSetup, Node, NodeConfig, TIMEOUT, TestAddressBook};
 
 pub struct Cluster {
     pub configs: BTreeMap<RaftId, NodeConfig>,
@@ -16,7 +16,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts `size` nodes, numbered from 1, and waits for a leader.
-    pub async fn start(size: u64, setup: Setup) -> Self {
+    pub async fn start(size: u64, setup: ClusterSetup) -> Self {
         let address_book = TestAddressBook::default();
         let configs =
             (1..=size).map(|id| (id, NodeConfig::new(id, &address_book, &setup))).collect();
@@ -36,9 +36,9 @@ impl Cluster {
         self.nodes.insert(id, node);
     }
 
-    pub async fn kill(&mut self, id: RaftId) {
+    pub async fn power_fail(&mut self, id: RaftId) {
         let node = self.nodes.remove(&id).unwrap();
-        node.kill(&self.configs[&id]).await;
+        node.power_fail(&self.configs[&id]).await;
     }
 
     /// Waits for a leader that can serve.
@@ -46,7 +46,7 @@ impl Cluster {
         let ready = self.nodes.values().map(|node| {
             let mut receiver = node.group.watch();
             Box::pin(async move {
-                let ready = |state: &RaftState| state.is_ready && state.fault.is_none();
+                let ready = |state: &RaftState| state.is_ready_leader && state.fault.is_none();
                 // A stopped node never becomes the leader.
                 if receiver.wait_for(ready).await.is_err() {
                     std::future::pending::<()>().await;

@@ -53,7 +53,7 @@ pub async fn wait_until<T>(
         .expect("the sender is alive");
 }
 
-/// A state machine that records every batch in order.
+/// A state machine that records every entry in order.
 #[derive(Default)]
 pub struct RecordingMachine {
     pub entries: Vec<Bytes>,
@@ -61,13 +61,14 @@ pub struct RecordingMachine {
     /// The number of snapshots restored.
     pub restore_count: u32,
     waiters: Waiters,
-    /// Publishes the number of applied batches.
+    /// Publishes the number of applied entries.
     pub entry_count: watch::Sender<usize>,
     /// Called when a no-op or membership entry is applied.
     pub on_skip: Option<Box<dyn FnMut(LogPosition)>>,
 }
 
-/// The callers that wait for a proposal's result, by the proposal's ID (its tag).
+/// The callers that wait for a proposal's result, by the proposal's ID (its tag). A proposal that
+/// is not applied fails with an [`Outcome`].
 type Waiters = Rc<RefCell<BTreeMap<u64, oneshot::Sender<Result<LogPosition, Outcome>>>>>;
 
 impl StateMachine for RecordingMachine {
@@ -146,7 +147,8 @@ impl AddressBook for TestAddressBook {
     }
 }
 
-/// Echoes topology proposals and records announcements.
+/// Handles control requests on the cluster bus: echoes topology proposals and records
+/// announcements.
 pub struct EchoAdmin {
     pub me: RaftId,
     pub announcements: Rc<RefCell<Vec<Announcement>>>,
@@ -176,9 +178,9 @@ impl Admin for EchoAdmin {
     }
 }
 
-/// Configuration of the test nodes.
+/// The options that all nodes of a test cluster share.
 #[derive(Clone)]
-pub struct Setup {
+pub struct ClusterSetup {
     pub secret: Option<Secret>,
     pub encryption: Encryption,
     pub timing: Timing,
@@ -200,7 +202,7 @@ pub enum TestLogKind {
     Meta,
 }
 
-impl Default for Setup {
+impl Default for ClusterSetup {
     fn default() -> Self {
         Self {
             secret: Secret::new(SECRET),
@@ -236,10 +238,11 @@ pub struct Node {
     pub group: GroupHandle,
     pub machine: Rc<RefCell<RecordingMachine>>,
     pub peers: Peers,
+    /// The node's Raft groups, to which the bus routes messages.
     pub registry: Registry,
     pub announcements: Rc<RefCell<Vec<Announcement>>>,
     waiters: Waiters,
-    next_tag: std::cell::Cell<u64>,
+    next_proposal_id: std::cell::Cell<u64>,
     bus: tokio::task::JoinHandle<()>,
     stop: oneshot::Sender<()>,
 }
@@ -251,11 +254,11 @@ pub struct NodeConfig {
     pub disk: MemoryDisk,
     pub dir: Arc<tempfile::TempDir>,
     pub address_book: TestAddressBook,
-    pub setup: Setup,
+    pub setup: ClusterSetup,
 }
 
 impl NodeConfig {
-    pub fn new(id: RaftId, address_book: &TestAddressBook, setup: &Setup) -> Self {
+    pub fn new(id: RaftId, address_book: &TestAddressBook, setup: &ClusterSetup) -> Self {
         let dir = Arc::new(tempfile::tempdir().unwrap());
         Self {
             id,
@@ -301,6 +304,7 @@ impl NodeConfig {
         let admin = Rc::new(EchoAdmin { me: self.id, announcements: Rc::clone(&announcements) });
         let (stop, stopped) = oneshot::channel::<()>();
         let (secret, groups) = (self.setup.secret.clone(), env.registry.clone());
+        // `Admission` limits incoming bus connections.
         let (peers, admission) = (env.peers.clone(), Admission::new(self.setup.timing));
         let bus = Bus { secret, groups, admin, pubsub: None, migrations: None, peers, admission };
         let serving = bus.serve::<T>(listener, async { drop(stopped.await) });
@@ -312,7 +316,7 @@ impl NodeConfig {
             registry: env.registry,
             announcements,
             waiters,
-            next_tag: std::cell::Cell::new(1),
+            next_proposal_id: std::cell::Cell::new(1),
             bus: tokio::task::spawn_local(async { serving.await.unwrap() }),
             stop,
         }
@@ -344,6 +348,7 @@ impl NodeConfig {
             .setup
             .has_watchdog
             .then(|| StallWatchdog::new(&peers, self.setup.timing, Duration::from_secs(5)));
+        // `Meta` is the metadata store, which holds votes and membership.
         let (disk, meta): (Arc<dyn Disk>, Arc<dyn Meta>) = if self.setup.uses_real_disk {
             let disk: Arc<dyn Disk> = Arc::new(RealDisk);
             let dir = self.dir.path().join("meta");
@@ -408,7 +413,7 @@ impl Node {
     /// Proposes `payload` and waits for the outcome.
     pub async fn propose(&self, payload: impl Into<Bytes>) -> Result<LogPosition, Outcome> {
         let payload = payload.into();
-        let tag = self.next_tag.replace(self.next_tag.get() + 1);
+        let tag = self.next_proposal_id.replace(self.next_proposal_id.get() + 1);
         let (waiter, outcome) = oneshot::channel();
         self.waiters.borrow_mut().insert(tag, waiter);
         self.group.propose(Proposal { tag, stamp: stamp_of(&payload), payload });
@@ -428,19 +433,19 @@ impl Node {
         receiver.borrow().clone()
     }
 
-    /// Waits until the node has applied at least `entries` batches.
+    /// Waits until the node has applied at least `entries` log entries.
     pub async fn wait_for_applied(&self, entries: usize) {
         let mut receiver = self.machine.borrow().entry_count.subscribe();
         wait_until(
             &mut receiver,
-            &format!("node {} has applied {entries} batches", self.id),
+            &format!("node {} has applied {entries} entries", self.id),
             |n| *n >= entries,
         )
         .await;
     }
 
     /// Simulates a power failure. Unsynced data may be lost.
-    pub async fn kill(self, config: &NodeConfig) {
+    pub async fn power_fail(self, config: &NodeConfig) {
         drop(self.stop);
         self.bus.abort();
         self.group.shutdown().await;

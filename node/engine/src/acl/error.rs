@@ -9,9 +9,9 @@ pub enum AclParseError {
     UnknownName,
     Syntax,
     /// A key pattern was added after `allkeys`.
-    AllKeys,
+    PatternAfterAllKeys,
     /// A channel pattern was added after `allchannels`.
-    AllChannels,
+    PatternAfterAllChannels,
     /// The password to remove does not exist.
     NoSuchPassword,
     /// The password hash is malformed.
@@ -26,11 +26,11 @@ impl fmt::Display for AclParseError {
         f.write_str(match self {
             Self::UnknownName => "Unknown command or category name in ACL",
             Self::Syntax => "Syntax error",
-            Self::AllKeys => {
+            Self::PatternAfterAllKeys => {
                 "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does \
                  not have any effect. Try 'resetkeys' to start with an empty list of patterns"
             }
-            Self::AllChannels => {
+            Self::PatternAfterAllChannels => {
                 "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and \
                  does not have any effect. Try 'resetchannels' to start with an empty list of channels"
             }

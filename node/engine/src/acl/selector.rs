@@ -109,7 +109,7 @@ impl Selector {
 
     fn add_keys(&mut self, rule: &[u8]) -> Result<(), AclParseError> {
         if self.all_keys {
-            return Err(AclParseError::AllKeys);
+            return Err(AclParseError::PatternAfterAllKeys);
         }
         let (access, text) = match rule {
             [b'~', text @ ..] => (Access::FULL, text),
@@ -127,7 +127,7 @@ impl Selector {
 
     fn add_channels(&mut self, text: &[u8]) -> Result<(), AclParseError> {
         if self.all_channels {
-            return Err(AclParseError::AllChannels);
+            return Err(AclParseError::PatternAfterAllChannels);
         }
         if has_whitespace(text) {
             return Err(AclParseError::Syntax);

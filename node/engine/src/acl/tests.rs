@@ -141,9 +141,9 @@ fn invalid_rules_are_rejected_without_changes() {
         (&restricted, "%RR~a", AclParseError::Syntax),
         (&restricted, "~a b", AclParseError::Syntax),
         (&restricted, "&a b", AclParseError::Syntax),
-        (&unrestricted, "~a", AclParseError::AllKeys),
-        (&unrestricted, "%R~a", AclParseError::AllKeys),
-        (&unrestricted, "&a", AclParseError::AllChannels),
+        (&unrestricted, "~a", AclParseError::PatternAfterAllKeys),
+        (&unrestricted, "%R~a", AclParseError::PatternAfterAllKeys),
+        (&unrestricted, "&a", AclParseError::PatternAfterAllChannels),
     ] {
         let mut changed = original.clone();
         assert_eq!(changed.apply_rule(rule.as_bytes(), &catalog, false), Err(expected), "{rule}");

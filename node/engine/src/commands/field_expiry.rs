@@ -14,7 +14,7 @@ use crate::context::{Expiring, ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::spec::{Arg, one_of, token};
 use crate::types::{Hash, Set};
-use crate::version::{BASELINE, UPGRADE_PENDING};
+use crate::version::{REDIS_8_8_BEHAVIOR, UPGRADE_PENDING};
 
 /// `NX`, `XX`, `GT` or `LT`.
 pub const CONDITION: Arg = one_of(
@@ -96,7 +96,7 @@ pub fn first_part_index<T: PartSyntax>(args: &Args<'_>) -> Result<usize> {
     if !is(args.get(2), T::KEYWORD) {
         return Err(T::KEYWORD_MISSING);
     }
-    let count = options::integer_or(args.get(3), T::COUNT_NOT_POSITIVE)?;
+    let count = options::integer_or_error(args.get(3), T::COUNT_NOT_POSITIVE)?;
     if count < 1 {
         return Err(T::COUNT_NOT_POSITIVE);
     }
@@ -116,7 +116,7 @@ pub fn part_range(
     not_positive: &CommandError,
 ) -> Result<Range<usize>> {
     const TOO_FEW_ARGS: CommandError = CommandError::fixed("ERR wrong number of arguments");
-    let count = options::integer_or(args.get(index), not_positive.clone())?;
+    let count = options::integer_or_error(args.get(index), not_positive.clone())?;
     let count = i32::try_from(count).ok().filter(|count| *count > 0);
     let first = index + 1;
     let end = first + count.ok_or_else(|| not_positive.clone())? as usize * args_per_part;
@@ -233,10 +233,10 @@ pub fn expire<T: PartSyntax>(
     cx.get::<T>(&key)?;
     let at_ms = parse_expire_time(args.get(2), unit, cx.stamp_ms(), command_name)?;
     let (condition, part_args) = parse_condition_and_parts::<T>(&args)?;
-    // Engine versions below `BASELINE` accept only `[condition] keyword count part…`, in that
-    // order.
+    // Engine versions below `REDIS_8_8_BEHAVIOR` accept only `[condition] keyword count part…`, in
+    // that order.
     let is_legacy_syntax = part_args == (5 + usize::from(condition.is_some())..args.len());
-    if !is_legacy_syntax && !cx.supports(BASELINE) {
+    if !is_legacy_syntax && !cx.supports(REDIS_8_8_BEHAVIOR) {
         return Err(UPGRADE_PENDING);
     }
     let part_args = args.range(part_args);

@@ -9,7 +9,7 @@ use crate::commands::field_expiry::{parse_expire_time, part_range, unknown_argum
 use crate::commands::options::is;
 use crate::context::{Expiry, WriteCx};
 use crate::error::{CommandError, Result};
-use crate::version::{BASELINE, UPGRADE_PENDING};
+use crate::version::{REDIS_8_8_BEHAVIOR, UPGRADE_PENDING};
 
 /// The error of `HSETEX` and `SADDEX` for conflicting expiration options.
 pub const ONE_EXPIRY_OR_KEEPTTL: CommandError =
@@ -89,8 +89,8 @@ impl Options {
             }
         }
         let part_args = part_args.ok_or_else(|| CommandError::arity(syntax.command))?;
-        // Engine versions below `BASELINE` accept no options after the parts.
-        if part_args.end < args.len() && !cx.supports(BASELINE) {
+        // Engine versions below `REDIS_8_8_BEHAVIOR` accept no options after the parts.
+        if part_args.end < args.len() && !cx.supports(REDIS_8_8_BEHAVIOR) {
             return Err(UPGRADE_PENDING);
         }
         Ok(Options { must_exist: exist, expiry, part_args })

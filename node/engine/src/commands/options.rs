@@ -18,7 +18,7 @@ pub fn integer(text: &[u8]) -> Result<i64> {
 ///
 /// # Errors
 /// Returns `error` if the text is not an integer.
-pub fn integer_or(text: &[u8], error: CommandError) -> Result<i64> {
+pub fn integer_or_error(text: &[u8], error: CommandError) -> Result<i64> {
     quoris_resp::parse_i64(text).ok_or(error)
 }
 

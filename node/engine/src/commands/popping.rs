@@ -19,7 +19,7 @@ const INVALID_COUNT: CommandError = CommandError::fixed("ERR count should be gre
 /// Fails if the count is not a non-negative integer.
 pub fn parse_count(args: &Args<'_>) -> Result<Option<usize>> {
     let Some(text) = args.try_get(2) else { return Ok(None) };
-    let count = options::integer_or(text, MUST_BE_POSITIVE)?;
+    let count = options::integer_or_error(text, MUST_BE_POSITIVE)?;
     usize::try_from(count).map(Some).map_err(|_| MUST_BE_POSITIVE)
 }
 
@@ -44,7 +44,7 @@ impl<End> MultiPopArgs<End> {
         parse_end: impl FnOnce(&[u8]) -> Result<End>,
     ) -> Result<MultiPopArgs<End>> {
         let parse_positive = |text: &[u8], error: CommandError| {
-            let number = options::integer_or(text, error.clone())?;
+            let number = options::integer_or_error(text, error.clone())?;
             usize::try_from(number).ok().filter(|number| *number > 0).ok_or(error)
         };
         let key_count = parse_positive(args.get(numkeys_index), INVALID_NUMKEYS)?;

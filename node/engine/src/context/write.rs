@@ -17,7 +17,7 @@ use crate::propagation;
 use crate::rng::Rng;
 use crate::scripting::Scripting;
 use crate::settings::Settings;
-use crate::types::Removed;
+use crate::types::LazyFreeable;
 use crate::version::RESOURCE_LIMITS;
 
 /// The view of the engine available to a write handler.
@@ -330,7 +330,7 @@ impl WriteCx<'_> {
 
     /// Frees elements removed from a collection, deferring the work if they are large.
     #[inline]
-    pub fn discard(&mut self, elements: impl Removed) {
+    pub fn discard(&mut self, elements: impl LazyFreeable) {
         self.keyspace.discard_elements(elements);
     }
 

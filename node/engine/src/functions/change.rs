@@ -95,7 +95,7 @@ impl<'a> Change<'a> {
 
     fn parse_flush(args: &Args<'a>) -> Result<Self> {
         if args.len() > 3 {
-            return Err(CommandError::bad_subcommand("FUNCTION", args.get(1)));
+            return Err(CommandError::subcommand_syntax("FUNCTION", args.get(1)));
         }
         let is_flush_mode = |option: &[u8]| {
             option.eq_ignore_ascii_case(b"sync") || option.eq_ignore_ascii_case(b"async")
@@ -106,7 +106,7 @@ impl<'a> Change<'a> {
 
     fn parse_restore(args: &Args<'a>) -> Result<Self> {
         if args.len() > 4 {
-            return Err(CommandError::bad_subcommand("FUNCTION", args.get(1)));
+            return Err(CommandError::subcommand_syntax("FUNCTION", args.get(1)));
         }
         let policy = match args.try_get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
             None | Some(b"append") => RestorePolicy::Append,

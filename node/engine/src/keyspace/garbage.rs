@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use super::database::Database;
 use super::layout::Entry;
 use super::value::{StringRef, ValueRef};
-use crate::types::{BYTES_PER_ALLOCATION, Removed};
+use crate::types::{BYTES_PER_ALLOCATION, LazyFreeable};
 
 /// Above this many allocations, handing a value off is cheaper than freeing it inline.
 const INLINE_FREE_ALLOCATIONS_MAX: usize = 512;
@@ -25,7 +25,7 @@ pub struct Garbage {
 enum Payload {
     Entry { _entry: Entry },
     Databases { _databases: Vec<Database> },
-    Elements { _elements: Box<dyn Removed> },
+    Elements { _elements: Box<dyn LazyFreeable> },
 }
 
 impl Garbage {
@@ -37,7 +37,7 @@ impl Garbage {
 
     /// Wraps removed elements if they are slow to free, otherwise drops them.
     #[inline]
-    pub(super) fn from_elements(elements: impl Removed) -> Option<Garbage> {
+    pub(super) fn from_elements(elements: impl LazyFreeable) -> Option<Garbage> {
         let is_slow = elements.allocation_count() > INLINE_FREE_ALLOCATIONS_MAX;
         is_slow.then(|| Garbage { _payload: Payload::Elements { _elements: Box::new(elements) } })
     }

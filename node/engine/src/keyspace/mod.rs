@@ -47,7 +47,7 @@ pub use garbage::Garbage;
 pub use key::{Key, KeyHasher};
 pub use layout::Entry;
 pub(crate) use prefetch::{prefetch, prefetch_whole};
-pub(crate) use rank::{EvictionRank, retain_candidates};
+pub(crate) use rank::{EvictionRank, age_and_retain_candidates};
 pub use value::{
     Collection, Content, StringRef, StringValue, Value, ValueKind, ValueMut, ValueRef,
 };
@@ -56,7 +56,7 @@ pub use value_builder::ValueBuilder;
 use alloc::vec::Vec;
 
 use crate::slots::SlotStates;
-use crate::types::Removed;
+use crate::types::LazyFreeable;
 
 /// Once a log entry has queued this many items of garbage, further flushed databases are dropped
 /// immediately.
@@ -205,7 +205,7 @@ impl Keyspace {
 
     /// Frees elements removed from a value, or queues them as garbage if they are large.
     #[inline]
-    pub fn discard_elements(&mut self, elements: impl Removed) {
+    pub fn discard_elements(&mut self, elements: impl LazyFreeable) {
         self.garbage.extend(Garbage::from_elements(elements));
     }
 

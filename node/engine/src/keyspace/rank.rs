@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! 0  recently used; an access resets the rank to 0
-//! …  all sampled entries age when too few of them have the last rank
+//! …  all sampled entries age when too few of them have the maximum rank
 //! 7  eviction candidate
 //! ```
 //!
@@ -19,42 +19,43 @@ use alloc::vec::Vec;
 
 use super::layout::Entry;
 
-/// Eviction priority, from 0 (keep) to [`EvictionRank::LAST`] (evict first).
+/// Eviction priority, from 0 (keep) to [`EvictionRank::MAX`] (evict first).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EvictionRank(pub(super) u8);
 
 impl EvictionRank {
     /// The rank of eviction candidates.
-    pub(crate) const LAST: EvictionRank = EvictionRank(7);
-    const COUNT: usize = EvictionRank::LAST.0 as usize + 1;
+    pub(crate) const MAX: EvictionRank = EvictionRank(7);
+    const COUNT: usize = EvictionRank::MAX.0 as usize + 1;
 
     /// Maps an LFU counter (see [`super::usage`]; 5 for a new entry) to a rank.
     pub(crate) fn from_frequency(counter: u8) -> EvictionRank {
         let exceeded =
             [5, 6, 7, 9, 14, 29, 79].into_iter().filter(|&threshold| counter > threshold).count();
-        EvictionRank(EvictionRank::LAST.0 - exceeded as u8)
+        EvictionRank(EvictionRank::MAX.0 - exceeded as u8)
     }
 
     /// Returns the rank for `position` among `count` entries sorted by eviction priority.
     pub(crate) fn from_position(position: usize, count: usize) -> EvictionRank {
-        EvictionRank(EvictionRank::LAST.0 - (position * EvictionRank::COUNT / count) as u8)
+        EvictionRank(EvictionRank::MAX.0 - (position * EvictionRank::COUNT / count) as u8)
     }
 }
 
-/// Ages the sample until at least `min_count` entries have the last rank, and retains only those.
-pub(crate) fn retain_candidates(sample: &mut Vec<(u16, &Entry)>, min_count: usize) {
+/// Ages the sample until at least `min_count` entries have the maximum rank, and retains only
+/// those. Each entry is paired with the number of its database.
+pub(crate) fn age_and_retain_candidates(sample: &mut Vec<(u16, &Entry)>, min_count: usize) {
     let mut counts = [0; EvictionRank::COUNT];
     for (_, entry) in &*sample {
         counts[usize::from(entry.rank().0)] += 1;
     }
-    let (mut aging, mut candidates) = (0, counts[usize::from(EvictionRank::LAST.0)]);
+    let (mut age_increment, mut candidates) = (0, counts[usize::from(EvictionRank::MAX.0)]);
     while candidates < min_count.min(sample.len()) {
-        aging += 1;
-        candidates += counts[usize::from(EvictionRank::LAST.0 - aging)];
+        age_increment += 1;
+        candidates += counts[usize::from(EvictionRank::MAX.0 - age_increment)];
     }
     sample.retain(|(_, entry)| {
-        let rank = EvictionRank((entry.rank().0 + aging).min(EvictionRank::LAST.0));
+        let rank = EvictionRank((entry.rank().0 + age_increment).min(EvictionRank::MAX.0));
         entry.set_rank(rank);
-        rank == EvictionRank::LAST
+        rank == EvictionRank::MAX
     });
 }

@@ -21,7 +21,7 @@ use crate::keyspace::Keyspace;
 use crate::rng::Rng;
 use crate::settings::Settings;
 use crate::spec::Flags;
-use crate::version::BASELINE;
+use crate::version::REDIS_8_8_BEHAVIOR;
 
 const REPLY_TOO_LARGE: CommandError =
     CommandError::fixed("OOM The command ran, but its reply exceeds the script's memory limit");
@@ -205,7 +205,7 @@ impl<W: Backend> Dispatcher<W> {
             return Err(rejection);
         }
         let is_denied_on_oom = command.spec.flags.has(Flags::DENYOOM)
-            || view.version < BASELINE && rules::was_denyoom(command);
+            || view.version < REDIS_8_8_BEHAVIOR && rules::was_denyoom(command);
         if is_denied_on_oom && self.backend.is_out_of_memory() {
             return Err(OUT_OF_MEMORY);
         }
@@ -334,7 +334,7 @@ impl<W: Backend> ScriptContext for Dispatcher<W> {
     }
 
     fn uses_17_digit_numbers(&self) -> bool {
-        self.backend.view().version < BASELINE
+        self.backend.view().version < REDIS_8_8_BEHAVIOR
     }
 
     fn steps_max(&self) -> u64 {

@@ -14,7 +14,7 @@ use crate::keyspace::Entry;
 use crate::rdb::save_value;
 
 /// Approximate overhead of an entry in addition to its key and value.
-const ENTRY_BYTES: usize = 24;
+const ENTRY_OVERHEAD_BYTES: usize = 24;
 
 /// A command that is emulated for scripts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +73,7 @@ pub(super) fn time(now_ms: u64, reply: &mut Writer<'_>) {
     reply.bulk_integer((now_ms % 1000 * 1000) as i64);
 }
 
-/// The database that `SELECT` names.
+/// Parses and range-checks the argument of `SELECT`.
 pub(super) fn select(args: &Args<'_>, database_count: u16) -> Result<u16> {
     let number = quoris_resp::parse_i64(&args[1]).ok_or(NOT_INTEGER)?;
     u16::try_from(number).ok().filter(|number| *number < database_count).ok_or(DB_OUT_OF_RANGE)
@@ -98,7 +98,7 @@ pub(super) fn memory_usage(entry: Option<&Entry>, reply: &mut Writer<'_>) {
     let Some(entry) = entry else { return reply.null() };
     let mut bytes = Vec::new();
     save_value(entry, &mut bytes);
-    reply.count(ENTRY_BYTES + entry.key().len() + bytes.len());
+    reply.count(ENTRY_OVERHEAD_BYTES + entry.key().len() + bytes.len());
 }
 
 /// Writes the reply to `WAIT`. A script cannot block, so it is always 0.

@@ -135,7 +135,7 @@ fn resolve_node_command(settings: &Settings, args: &Args<'_>) -> Result<Option<&
 }
 
 /// Returns whether a command that does not allocate was nevertheless rejected with `OOM` before
-/// [`BASELINE`](crate::version::BASELINE).
+/// [`REDIS_8_8_BEHAVIOR`](crate::version::REDIS_8_8_BEHAVIOR).
 pub(super) fn was_denyoom(command: &'static Command) -> bool {
     matches!(command.spec.name, "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat")
 }

@@ -27,7 +27,7 @@ impl KeyAccess {
     /// Elements are deleted.
     pub const DELETE_PART: KeyAccess = KeyAccess(2 | 128);
     /// Elements are returned and deleted.
-    pub const TAKE: KeyAccess = KeyAccess(2 | 16 | 128);
+    pub const READ_DELETE: KeyAccess = KeyAccess(2 | 16 | 128);
     /// Overwritten regardless of its value.
     pub const OVERWRITE: KeyAccess = KeyAccess(4 | 32);
     /// Created if it does not exist.

@@ -21,7 +21,7 @@ pub use list::{End, List, ListLimits, RemovedChunks};
 pub use packed::Element;
 pub(crate) use packed::{Encoded, packed_size, trailer_len};
 pub(crate) use removed::BYTES_PER_ALLOCATION;
-pub use removed::Removed;
+pub use removed::LazyFreeable;
 pub use set::{Members, Set, SetLimits};
 pub use sorted_set::{RemovedMembers, ScoredMember, SortedSet, SortedSetLimits};
 pub use stream::Stream;

@@ -4,7 +4,7 @@ use core::fmt::Debug;
 
 /// Elements removed from a collection. Dropping many is as slow as a slow command, so callers pass
 /// them to [`WriteCx::discard`](crate::WriteCx::discard).
-pub trait Removed: Debug + Send + 'static {
+pub trait LazyFreeable: Debug + Send + 'static {
     /// Estimates the number of allocations to free.
     fn allocation_count(&self) -> usize;
 }

@@ -48,7 +48,7 @@ impl Gateway {
         for (group, sessions) in self.consumers(db, key) {
             let engine = self.shard.engine.borrow();
             let count =
-                blocking_reads::servable_consumers(&engine, db, key, &group, sessions.len());
+                blocking_reads::servable_consumer_count(&engine, db, key, &group, sessions.len());
             drop(engine);
             sessions.iter().take(count).for_each(|session| self.enqueue_attempt(session, key));
             has_enqueued |= count > 0;

@@ -81,7 +81,7 @@ fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     let count = match (args.try_get(2), args.len()) {
         (None, _) => 10,
         (Some(arg), 3) => parse_i64(arg).filter(|count| *count >= -1).ok_or(COUNT_TOO_LOW)?,
-        _ => return Err(CommandError::bad_subcommand("SLOWLOG", &args[1])),
+        _ => return Err(CommandError::subcommand_syntax("SLOWLOG", &args[1])),
     };
     write_entries(&cx.gateway.instruments.slowlog.borrow(), count, reply);
     Ok(Outcome::Done)

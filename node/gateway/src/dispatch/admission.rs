@@ -37,8 +37,8 @@ impl Runner<'_> {
         args: &Args<'_>,
         request_bytes: usize,
     ) -> RouteDecision {
-        let pops_one =
-            matches!(entry.command.spec.growth, MemoryGrowth::PopsCount) && args.len() == 2;
+        let pops_one = matches!(entry.command.spec.growth, MemoryGrowth::PoppedElementsInReply)
+            && args.len() == 2;
         if pops_one {
             return RouteDecision::Execute;
         }

@@ -34,7 +34,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long to wait for entries to be committed and applied.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
-const KEY_ACCESS: KeyAccess = KeyAccess::TAKE;
+/// As `now_ms`, makes the engine evaluate expiry at the time of the last applied log entry.
+const AT_LAST_APPLIED_TIME: u64 = 0;
+
+/// The internal command that deletes keys whose digests are unchanged. Its name is part of the log
+/// format.
+const DELETE_IF_DIGEST_COMMAND: &[u8] = b"quoris.departed";
+
+const KEY_ACCESS: KeyAccess = KeyAccess::READ_DELETE;
 
 const KEYS_OPTION: KeywordOption = KeywordOption::new("KEYS", 6, &[("AUTH", 1), ("AUTH2", 2)]);
 
@@ -83,7 +90,7 @@ fn migrate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     if cx.session.in_exec.get() {
         return Err(node_error::NOT_IN_EXEC);
     }
-    let job = Job {
+    let task = MigrateTask {
         request: MigrateArgs::parse(&args)?,
         db: cx.session.db.get(),
         gateway: Rc::clone(cx.gateway),
@@ -91,7 +98,7 @@ fn migrate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     // Spawn a task, so that transferred keys are deleted even if the client disconnects.
     let (sender, receiver) = oneshot::channel();
     tokio::task::spawn_local(async move {
-        let _ = sender.send(job.run().await);
+        let _ = sender.send(task.run().await);
     });
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Async(Box::pin(async move {
@@ -102,7 +109,7 @@ fn migrate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
 }
 
 /// One call of `MIGRATE`.
-struct Job {
+struct MigrateTask {
     request: MigrateArgs,
     db: u16,
     gateway: Rc<Gateway>,
@@ -111,7 +118,7 @@ struct Job {
 /// A key that the target has accepted, and the digest of its value.
 type Transferred<'a> = (&'a [u8], u128);
 
-impl Job {
+impl MigrateTask {
     async fn run(self) -> Result<&'static str> {
         let _pause = self.gateway.pause_writes();
         self.drain_writes().await?;
@@ -120,16 +127,18 @@ impl Job {
         // Like any read, this sees an expiry only once it is committed.
         let has_pending_expiry = shard.engine.borrow().has_pending_expiry(self.db, shard.now_ms());
         if has_pending_expiry
-            && tokio::time::timeout(COMMIT_TIMEOUT, shard.commit_time()).await != Ok(true)
+            && tokio::time::timeout(COMMIT_TIMEOUT, shard.commit_current_time()).await != Ok(true)
         {
             return Err(node_error::TRY_AGAIN);
         }
-        let exists = |key| shard.engine.borrow().is_live(self.db, key, 0);
+        let exists = |key| shard.engine.borrow().is_live(self.db, key, AT_LAST_APPLIED_TIME);
         if !keys.iter().copied().any(exists) {
             return Ok("NOKEY");
         }
-        // A payload is built in one piece, and copied into the request.
-        let bytes = keys.iter().map(|key| shard.engine.borrow().payload_bytes(self.db, key, 0));
+        // Peak memory is twice the largest `DUMP` payload, which is copied into the request.
+        let bytes = keys
+            .iter()
+            .map(|key| shard.engine.borrow().payload_bytes(self.db, key, AT_LAST_APPLIED_TIME));
         if bytes.max().is_some_and(|bytes| 2 * bytes > shard.output_bytes_max()) {
             return Err(quoris_engine::error::OUT_OF_MEMORY);
         }
@@ -156,10 +165,10 @@ impl Job {
     }
 
     fn dump_key(&self, key: &[u8]) -> Option<quoris_engine::MigratingKey> {
-        self.gateway.shard.engine.borrow().dump_for_migrate(self.db, key, 0)
+        self.gateway.shard.engine.borrow().dump_for_migrate(self.db, key, AT_LAST_APPLIED_TIME)
     }
 
-    /// Sends those of `keys` that exist. Returns the ones that the target accepted, and any error.
+    /// Sends the existing keys. Returns the ones that the target accepted, and any error.
     async fn transfer<'a>(
         &self,
         keys: &[&'a [u8]],
@@ -195,7 +204,7 @@ impl Job {
         gateway.shard.propose(MIGRATE_COMMAND_DELETE, deletion_payload(self.db, transferred));
         let deadline = Instant::now() + COMMIT_TIMEOUT;
         let is_still_present = |(key, digest): &Transferred<'_>| {
-            gateway.shard.engine.borrow().is_unchanged(self.db, key, *digest, 0)
+            gateway.shard.engine.borrow().is_unchanged(self.db, key, *digest, AT_LAST_APPLIED_TIME)
         };
         while transferred.iter().any(is_still_present) {
             if !gateway.shard.group().is_leader() || Instant::now() > deadline {
@@ -211,7 +220,7 @@ impl Job {
 fn deletion_payload(db: u16, transferred: &[Transferred<'_>]) -> Bytes {
     let mut out = Vec::new();
     encode_command(&mut out, [b"SELECT" as &[u8], db.to_string().as_bytes()].into_iter());
-    let mut command = vec![b"quoris.departed".to_vec()];
+    let mut command = vec![DELETE_IF_DIGEST_COMMAND.to_vec()];
     for (key, digest) in transferred {
         command.extend([key.to_vec(), format!("{digest:032x}").into_bytes()]);
     }

@@ -127,7 +127,7 @@ impl CommandEntry {
     pub(crate) fn deletes_keys(&self) -> bool {
         let specs = &self.command.spec.key_specs;
         matches!(self.command.run, Run::Node)
-            && specs.iter().flatten().any(|keys| keys.access == KeyAccess::TAKE)
+            && specs.iter().flatten().any(|keys| keys.access == KeyAccess::READ_DELETE)
     }
 
     #[inline]
@@ -350,7 +350,7 @@ fn new_entry(
 fn is_paused_as_write(command: &Command, container: Option<&str>) -> bool {
     let deletes_keys = || {
         let specs = command.spec.key_specs.iter().flatten();
-        specs.clone().any(|keys| keys.access == KeyAccess::TAKE)
+        specs.clone().any(|keys| keys.access == KeyAccess::READ_DELETE)
     };
     match command.run {
         Run::Write(_) => container != Some("script"),

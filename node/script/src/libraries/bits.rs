@@ -4,7 +4,7 @@
 
 use mlua::{Lua, MultiValue, Value};
 
-use super::{NativeFn, NativeResult, single, single_string};
+use super::{NativeFn, NativeResult, single_result, single_string};
 use crate::api::number_arg;
 use crate::meter::Meter;
 
@@ -31,7 +31,7 @@ fn bits_arg(args: &MultiValue, index: usize, function: &str) -> NativeResult<u32
 }
 
 fn signed_result(bits: u32) -> MultiValue {
-    single(Value::Number(f64::from(bits as i32)))
+    single_result(Value::Number(f64::from(bits as i32)))
 }
 
 fn fold(args: &MultiValue, function: &str, combine: fn(u32, u32) -> u32) -> NativeResult {

@@ -87,13 +87,13 @@ pub(crate) fn library(
 }
 
 /// Wraps a single return value.
-pub(super) fn single(value: Value) -> MultiValue {
+pub(super) fn single_result(value: Value) -> MultiValue {
     MultiValue::from_iter([value])
 }
 
 /// Wraps a single string return value.
 pub(super) fn single_string(lua: &Lua, bytes: &[u8]) -> NativeResult {
-    Ok(single(Value::String(lua.create_string(bytes)?)))
+    Ok(single_result(Value::String(lua.create_string(bytes)?)))
 }
 
 /// Returns `value` as an `f64` if it is a number. Strings are not converted.

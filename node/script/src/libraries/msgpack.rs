@@ -4,7 +4,7 @@
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::{NativeError, NativeFn, NativeResult, as_number, single, with_stack_space};
+use super::{NativeError, NativeFn, NativeResult, as_number, single_result, with_stack_space};
 use crate::api::{integer_arg, string_arg};
 use crate::buffer::Buffer;
 use crate::meter::Meter;
@@ -40,7 +40,7 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
         encode(meter, value, 0, &mut out)?;
     }
     meter.charge_bytes(out.len());
-    Ok(single(out.into_value(lua)?))
+    Ok(single_result(out.into_value(lua)?))
 }
 
 fn encode(meter: &Meter, value: &Value, depth: usize, out: &mut Buffer) -> NativeResult<()> {

@@ -4,7 +4,7 @@
 
 use mlua::{Lua, MultiValue, Value};
 
-use super::{NativeError, NativeFn, NativeResult, single};
+use super::{NativeError, NativeFn, NativeResult, single_result};
 use crate::api::{bad_argument, integer_arg, number_arg, string_arg};
 use crate::buffer::Buffer;
 use crate::meter::Meter;
@@ -159,7 +159,7 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
         position += size;
     }
     meter.charge_bytes(out.len());
-    Ok(single(out.into_value(lua)?))
+    Ok(single_result(out.into_value(lua)?))
 }
 
 fn unpack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
@@ -253,5 +253,5 @@ fn size(_: &Lua, _: &Meter, args: &MultiValue) -> NativeResult {
         }
         position += size;
     }
-    Ok(single(Value::Number(position as f64)))
+    Ok(single_result(Value::Number(position as f64)))
 }

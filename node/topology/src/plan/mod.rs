@@ -34,7 +34,7 @@ use serde::{Deserialize, Serialize};
 
 pub use error::{PlanError, PlanWarning};
 pub use invitation::Invitee;
-pub use planner::{PlanOptions, even_slots};
+pub use planner::{PlanOptions, split_slots_evenly};
 pub use sealed::PlanKey;
 pub use voters::{choose_voters, revise_voters};
 

@@ -38,7 +38,7 @@ impl Plan {
         let shard_count = shard_count(nodes.len(), per_shard)?;
         let assignment = assign_to_shards(&nodes, shard_count);
         let shard_ids: Vec<ShardId> = (0..shard_count).map(|_| (options.new_shard_id)()).collect();
-        let shards = shard_ids.iter().zip(even_slots(shard_count)).zip(&assignment);
+        let shards = shard_ids.iter().zip(split_slots_evenly(shard_count)).zip(&assignment);
         let shards = shards
             .map(|((id, slots), indexes)| PlannedShard {
                 id: *id,
@@ -124,7 +124,7 @@ fn shard_count(nodes: usize, per_shard: usize) -> Result<usize, PlanError> {
 
 /// Splits all slots into `count` nearly equal ranges, rounding like `redis-cli`: 0-5460, 5461-10922
 /// and 10923-16383 for three.
-pub fn even_slots(count: usize) -> Vec<SlotRange> {
+pub fn split_slots_evenly(count: usize) -> Vec<SlotRange> {
     let total = SLOT_COUNT;
     assert!((1..=total).contains(&count), "the shard count must be between 1 and the slot count");
     let start = |index: usize| (2 * index * total + count) / (2 * count);

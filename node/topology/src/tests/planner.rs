@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use proptest::prelude::*;
 
 use super::{node, nodes, with_options};
-use crate::{NodeId, Plan, PlanError, PlanWarning, even_slots};
+use crate::{NodeId, Plan, PlanError, PlanWarning, split_slots_evenly};
 
 fn plan(hosts: &[&str], replicas: usize) -> Result<Plan, PlanError> {
     with_options(replicas, |options| Plan::new(nodes(hosts), options))
@@ -19,11 +19,12 @@ fn members(plan: &Plan) -> Vec<Vec<NodeId>> {
 
 #[test]
 fn slots_are_split_like_redis_cli() {
-    let ranges = |count| even_slots(count).iter().map(ToString::to_string).collect::<Vec<_>>();
+    let ranges =
+        |count| split_slots_evenly(count).iter().map(ToString::to_string).collect::<Vec<_>>();
     assert_eq!(ranges(1), ["0-16383"]);
     assert_eq!(ranges(3), ["0-5460", "5461-10922", "10923-16383"]);
     assert_eq!(ranges(5), ["0-3276", "3277-6553", "6554-9829", "9830-13106", "13107-16383"]);
-    assert_eq!(even_slots(16384).len(), 16384);
+    assert_eq!(split_slots_evenly(16384).len(), 16384);
 }
 
 #[test]

@@ -39,7 +39,7 @@ const INVALID_BIT: CommandError = CommandError::fixed("ERR bit is not an integer
 
 fn setbit(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let offset = parse_bit_offset(cx.settings(), args.get(2), None)?;
-    let is_set = match options::integer_or(args.get(3), INVALID_BIT)? {
+    let is_set = match options::integer_or_error(args.get(3), INVALID_BIT)? {
         0 => false,
         1 => true,
         _ => return Err(INVALID_BIT),

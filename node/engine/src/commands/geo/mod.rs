@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Writes a longitude and latitude. With `is_legacy_format`, prints up to 17 decimal places, as
-/// engine versions before [`BASELINE`](crate::version::BASELINE) do.
+/// engine versions before [`REDIS_8_8_BEHAVIOR`](crate::version::REDIS_8_8_BEHAVIOR) do.
 fn write_point(reply: &mut Writer<'_>, point: Point, is_legacy_format: bool) {
     reply.array(2);
     for degrees in [point.longitude, point.latitude] {

@@ -19,7 +19,7 @@ use crate::growth::SORTED_SET_OVERHEAD;
 use crate::keyspace::Value;
 use crate::types::geohash::{BoundingBox, Point, Shape, cover};
 use crate::types::{ScoredMember, SortedSet, SortedSetLimits};
-use crate::version::BASELINE;
+use crate::version::REDIS_8_8_BEHAVIOR;
 
 /// Results of a search.
 #[derive(Debug, Default)]
@@ -87,7 +87,7 @@ pub(super) fn run_read_only(
 ) -> Result {
     let set = cx.get::<SortedSet>(&cx.key(&args, 1))?;
     let query = Query::parse(&args, set, syntax)?;
-    write_results(set, &query, !cx.supports(BASELINE), reply);
+    write_results(set, &query, !cx.supports(REDIS_8_8_BEHAVIOR), reply);
     Ok(())
 }
 
@@ -103,7 +103,7 @@ pub(super) fn run_with_store(
     let set = cx.get::<SortedSet>(&cx.key(&args, source_index))?;
     let query = Query::parse(&args, set, syntax)?;
     let Some(destination) = query.destination else {
-        write_results(set, &query, !cx.supports(BASELINE), reply);
+        write_results(set, &query, !cx.supports(REDIS_8_8_BEHAVIOR), reply);
         return Ok(());
     };
     let limits = SortedSetLimits::new(cx.settings(), cx.hasher());

@@ -29,7 +29,7 @@ pub(super) const HGETDEL: Command = Command {
         "8.0.0",
         "Returns the values of fields and deletes them.",
     )
-    .args(&[key("key").access(KeyAccess::TAKE), FIELDS])
+    .args(&[key("key").access(KeyAccess::READ_DELETE), FIELDS])
     .complexity("O(N) where N is the number of specified fields")
     .flags(Flags::FAST),
     run: Run::Write(hgetdel),

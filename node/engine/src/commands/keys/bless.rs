@@ -13,7 +13,7 @@ use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{NO_SUCH_KEY, Result, SYNTAX};
 use crate::spec::{Arg, Categories, Flags, Group, KeyAccess, Spec, integer, key, token};
-use crate::version::{BASELINE, UPGRADE_PENDING};
+use crate::version::{REDIS_8_8_BEHAVIOR, UPGRADE_PENDING};
 
 /// BLESS CLEAR | GET | SCAN | SET
 pub(super) const BLESS: Command = Command {
@@ -83,7 +83,7 @@ fn set_blessed(
     reply: &mut Writer<'_>,
     is_blessed: bool,
 ) -> Result {
-    if !cx.supports(BASELINE) {
+    if !cx.supports(REDIS_8_8_BEHAVIOR) {
         return Err(UPGRADE_PENDING);
     }
     require_no_evict_flag(args.get(3))?;

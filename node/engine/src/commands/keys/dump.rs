@@ -80,7 +80,7 @@ pub(super) const RESTORE_CHUNKS: Command = Command {
     .args(&[
         key("key").access(KeyAccess::OVERWRITE),
         integer("ttl"),
-        key("chunks-key").access(KeyAccess::TAKE),
+        key("chunks-key").access(KeyAccess::READ_DELETE),
         token("replace", "REPLACE").optional(),
         token("absttl", "ABSTTL").optional(),
     ])

@@ -22,7 +22,7 @@ pub(super) const RENAME: Command = Command {
         "1.0.0",
         "Renames a key, overwriting the destination.",
     )
-    .args(&[key("key").access(KeyAccess::TAKE), key("newkey").access(KeyAccess::OVERWRITE)])
+    .args(&[key("key").access(KeyAccess::READ_DELETE), key("newkey").access(KeyAccess::OVERWRITE)])
     .growth(MemoryGrowth::Unknown),
     run: Run::Write(rename),
 };
@@ -35,7 +35,7 @@ pub(super) const RENAMENX: Command = Command {
         "1.0.0",
         "Renames a key only if the destination does not exist.",
     )
-    .args(&[key("key").access(KeyAccess::TAKE), key("newkey").access(KeyAccess::CREATE)])
+    .args(&[key("key").access(KeyAccess::READ_DELETE), key("newkey").access(KeyAccess::CREATE)])
     .flags(Flags::FAST)
     .growth(MemoryGrowth::Unknown),
     run: Run::Write(renamenx),
@@ -59,7 +59,7 @@ pub(super) const COPY: Command = Command {
 /// MOVE key db
 pub(super) const MOVE: Command = Command {
     spec: Spec::new("move", Group::Generic, "1.0.0", "Moves a key to another database.")
-        .args(&[key("key").access(KeyAccess::TAKE), integer("db")])
+        .args(&[key("key").access(KeyAccess::READ_DELETE), integer("db")])
         .flags(Flags::FAST),
     run: Run::Write(move_key),
 };

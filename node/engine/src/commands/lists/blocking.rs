@@ -26,7 +26,7 @@ pub(super) const BLPOP: Command = Command {
         "2.0.0",
         "Removes and returns the first element of a list, blocking until one is available.",
     )
-    .args(&[key("key").multiple().access(KeyAccess::TAKE), double("timeout")])
+    .args(&[key("key").multiple().access(KeyAccess::READ_DELETE), double("timeout")])
     .complexity("O(N) where N is the number of provided keys.")
     .flags(FLAGS),
     run: Run::Write(blpop),
@@ -40,7 +40,7 @@ pub(super) const BRPOP: Command = Command {
         "2.0.0",
         "Removes and returns the last element of a list, blocking until one is available.",
     )
-    .args(&[key("key").multiple().access(KeyAccess::TAKE), double("timeout")])
+    .args(&[key("key").multiple().access(KeyAccess::READ_DELETE), double("timeout")])
     .complexity("O(N) where N is the number of provided keys.")
     .flags(FLAGS),
     run: Run::Write(brpop),
@@ -57,7 +57,7 @@ pub(super) const BLMPOP: Command = Command {
     .args(&[
         double("timeout"),
         integer("numkeys"),
-        key("key").multiple().access(KeyAccess::TAKE),
+        key("key").multiple().access(KeyAccess::READ_DELETE),
         one_of("where", SIDES),
         integer("count").after("COUNT").optional(),
     ])
@@ -76,7 +76,7 @@ pub(super) const BLMOVE: Command = Command {
         "Moves an element from one list to another, blocking until one is available.",
     )
     .args(&[
-        key("source").access(KeyAccess::TAKE),
+        key("source").access(KeyAccess::READ_DELETE),
         key("destination").access(KeyAccess::INSERT),
         one_of("wherefrom", SIDES),
         one_of("whereto", SIDES),
@@ -96,7 +96,7 @@ pub(super) const BRPOPLPUSH: Command = Command {
      available.",
     )
     .args(&[
-        key("source").access(KeyAccess::TAKE),
+        key("source").access(KeyAccess::READ_DELETE),
         key("destination").access(KeyAccess::INSERT),
         double("timeout"),
     ])

@@ -10,7 +10,7 @@ use crate::effects::EventClass;
 use crate::error::{INDEX_OUT_OF_RANGE, NO_SUCH_KEY, Result, SYNTAX};
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, string, token};
 use crate::types::{End, List, ListLimits};
-use crate::version::BASELINE;
+use crate::version::REDIS_8_8_BEHAVIOR;
 
 /// LSET key index element
 pub(super) const LSET: Command = Command {
@@ -95,9 +95,9 @@ fn linsert(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 }
 
 fn lrem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    // Engine versions below `BASELINE` also accept `i64::MIN`.
+    // Engine versions below `REDIS_8_8_BEHAVIOR` also accept `i64::MIN`.
     let count = match args.get(2) {
-        text if cx.supports(BASELINE) => options::negatable_integer(text)?,
+        text if cx.supports(REDIS_8_8_BEHAVIOR) => options::negatable_integer(text)?,
         text => options::integer(text)?,
     };
     let key = cx.key(&args, 1);

@@ -14,7 +14,7 @@ use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, block, double, integer, ke
 use crate::types::{Element, End, List};
 
 const SIDES: &[Arg] = &[token("left", "LEFT"), token("right", "RIGHT")];
-const SOURCE: Arg = key("source").access(KeyAccess::TAKE);
+const SOURCE: Arg = key("source").access(KeyAccess::READ_DELETE);
 const DESTINATION: Arg = key("destination").access(KeyAccess::INSERT);
 const COUNT_OPTIONS: Arg = block(
     "how-many",
@@ -96,7 +96,7 @@ impl MoveArgs {
         if !request.one_by_one && !options::is(args.get(index + 2), "bulk") {
             return Err(SYNTAX);
         }
-        let count = options::integer_or(args.get(index + 1), INVALID_COUNT)?;
+        let count = options::integer_or_error(args.get(index + 1), INVALID_COUNT)?;
         request.max_count =
             usize::try_from(count).ok().filter(|count| *count > 0).ok_or(INVALID_COUNT)?;
         if is_exact {
@@ -140,10 +140,11 @@ fn move_elements(
     cx.get::<List>(&destination)?;
     let count = request.max_count.min(len);
     let first = if request.from == End::Front { 0 } else { len - count };
-    if cx.limits_pop(count)
+    // Fail before removing anything if the elements would exceed the log entry's memory budget.
+    if cx.pop_needs_budget_check(count)
         && let Some(list) = cx.get::<List>(&source)?
     {
-        cx.check_popped(list.range(first, count).map(text_len))?;
+        cx.check_pop_fits_budget(list.range(first, count).map(text_len))?;
     }
     let list = cx.get_mut::<List>(&source)?.expect("the source exists");
     let mut elements: Vec<Vec<u8>> = list.range(first, count).map(Element::to_vec).collect();

@@ -15,7 +15,7 @@ use crate::types::{Element, End, List, RemovedChunks};
 pub(super) const LMOVE: Command = Command {
     spec: Spec::new("lmove", Group::List, "6.2.0", "Moves an element from one list to another.")
         .args(&[
-            key("source").access(KeyAccess::TAKE),
+            key("source").access(KeyAccess::READ_DELETE),
             key("destination").access(KeyAccess::INSERT),
             one_of("wherefrom", &[token("left", "LEFT"), token("right", "RIGHT")]),
             one_of("whereto", &[token("left", "LEFT"), token("right", "RIGHT")]),
@@ -32,7 +32,10 @@ pub(super) const RPOPLPUSH: Command = Command {
         "1.2.0",
         "Moves the last element of a list to the head of another.",
     )
-    .args(&[key("source").access(KeyAccess::TAKE), key("destination").access(KeyAccess::INSERT)])
+    .args(&[
+        key("source").access(KeyAccess::READ_DELETE),
+        key("destination").access(KeyAccess::INSERT),
+    ])
     .flags(Flags::DENYOOM),
     run: Run::Write(rpoplpush),
 };

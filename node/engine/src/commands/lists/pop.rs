@@ -21,10 +21,10 @@ pub(super) const LPOP: Command = Command {
         "1.0.0",
         "Removes and returns the first elements of a list.",
     )
-    .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
+    .args(&[key("key").access(KeyAccess::READ_DELETE), integer("count").optional()])
     .complexity("O(N) where N is the number of elements removed")
     .flags(Flags::FAST)
-    .growth(MemoryGrowth::PopsCount),
+    .growth(MemoryGrowth::PoppedElementsInReply),
     run: Run::Write(lpop),
 };
 
@@ -36,10 +36,10 @@ pub(super) const RPOP: Command = Command {
         "1.0.0",
         "Removes and returns the last elements of a list.",
     )
-    .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
+    .args(&[key("key").access(KeyAccess::READ_DELETE), integer("count").optional()])
     .complexity("O(N) where N is the number of elements removed")
     .flags(Flags::FAST)
-    .growth(MemoryGrowth::PopsCount),
+    .growth(MemoryGrowth::PoppedElementsInReply),
     run: Run::Write(rpop),
 };
 
@@ -48,7 +48,7 @@ pub(super) const LMPOP: Command = Command {
     spec: Spec::new("lmpop", Group::List, "7.0.0", "Pops elements from the first non-empty list.")
         .args(&[
             integer("numkeys"),
-            key("key").multiple().access(KeyAccess::TAKE),
+            key("key").multiple().access(KeyAccess::READ_DELETE),
             one_of("where", &[token("left", "LEFT"), token("right", "RIGHT")]),
             integer("count").after("COUNT").optional(),
         ])
@@ -132,12 +132,15 @@ pub(super) fn pop_elements(
     write_header: impl FnOnce(&mut Writer<'_>, usize),
 ) -> Result<bool> {
     let limits = ListLimits::new(cx.settings());
-    if cx.limits_pop(count)
+    // Fail before removing anything if the elements would exceed the log entry's memory budget.
+    if cx.pop_needs_budget_check(count)
         && let Some(list) = cx.get::<List>(key)?
     {
         match end {
-            End::Front => cx.check_popped(list.iter().take(count).map(text_len))?,
-            End::Back => cx.check_popped(list.iter_backwards().take(count).map(text_len))?,
+            End::Front => cx.check_pop_fits_budget(list.iter().take(count).map(text_len))?,
+            End::Back => {
+                cx.check_pop_fits_budget(list.iter_backwards().take(count).map(text_len))?
+            }
         }
     }
     let Some(list) = cx.get_mut::<List>(key)? else { return Ok(false) };

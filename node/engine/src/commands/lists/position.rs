@@ -91,7 +91,7 @@ fn parse_options(args: &Args<'_>) -> Result<PositionOptions> {
 
 /// Parses a non-negative limit, where 0 means unlimited.
 fn parse_limit(text: &[u8], error: CommandError) -> Result<usize> {
-    match usize::try_from(options::integer_or(text, error.clone())?) {
+    match usize::try_from(options::integer_or_error(text, error.clone())?) {
         Ok(0) => Ok(usize::MAX),
         Ok(limit) => Ok(limit),
         Err(_) => Err(error),

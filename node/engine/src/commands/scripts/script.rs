@@ -187,9 +187,10 @@ fn load(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         with_host(cx, |_, host| compile(host, &script))?;
         script
     };
-    // A newly loaded script counts against the log entry's memory budget.
+    // A newly loaded script counts against the size limit of the script cache, which a snapshot
+    // encodes in one piece, and against the log entry's memory budget.
     if !cx.scripting.cache.is_pinned(&sha) {
-        cx.check_unchunked(cx.scripting.cache.pinned_bytes() + script.source.len())?;
+        cx.check_snapshot_record_size(cx.scripting.cache.pinned_bytes() + script.source.len())?;
         cx.charge_retained(1, script.source.len())?;
     }
     cx.scripting.cache.insert_pinned(script);

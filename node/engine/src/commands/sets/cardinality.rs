@@ -70,7 +70,7 @@ fn reply_cardinality(
     reply: &mut Writer<'_>,
     operation: Operation,
 ) -> Result {
-    let numkeys = options::integer_or(args.get(1), INVALID_NUMKEYS)?;
+    let numkeys = options::integer_or_error(args.get(1), INVALID_NUMKEYS)?;
     let numkeys = usize::try_from(numkeys).ok().filter(|n| *n > 0).ok_or(INVALID_NUMKEYS)?;
     if numkeys > args.len() - 2 {
         return Err(TOO_MANY_KEYS);
@@ -118,7 +118,7 @@ impl Options {
             let Some(value) = args.try_get(index).filter(|_| options::is(arg, "limit")) else {
                 return Err(SYNTAX);
             };
-            let limit = usize::try_from(options::integer_or(value, NEGATIVE_LIMIT)?);
+            let limit = usize::try_from(options::integer_or_error(value, NEGATIVE_LIMIT)?);
             options.max_count = match limit.map_err(|_| NEGATIVE_LIMIT)? {
                 0 => usize::MAX,
                 max_count => max_count,

@@ -43,7 +43,7 @@ pub(super) const SREM: Command = Command {
 pub(super) const SMOVE: Command = Command {
     spec: Spec::new("smove", Group::Set, "1.0.0", "Moves a member from one set to another.")
         .args(&[
-            key("source").access(KeyAccess::TAKE),
+            key("source").access(KeyAccess::READ_DELETE),
             key("destination").access(KeyAccess::INSERT),
             string("member"),
         ])

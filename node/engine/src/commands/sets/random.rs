@@ -12,7 +12,7 @@ use crate::error::{MUST_BE_POSITIVE, OUT_OF_RANGE, REPLY_TOO_LARGE, Result, SYNT
 use crate::growth::{MemoryGrowth, text_len};
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key};
 use crate::types::Set;
-use crate::version::BASELINE;
+use crate::version::REDIS_8_8_BEHAVIOR;
 
 /// When `SPOP` removes at least this many times as many members as remain, Redis rebuilds the set,
 /// which can change its encoding.
@@ -22,10 +22,10 @@ const REBUILD_RATIO: usize = 5;
 pub(super) const SPOP: Command = Command {
     spec: Spec::new("spop", Group::Set, "1.0.0", "Removes and returns random members of a set.")
         .tips(&["nondeterministic_output"])
-        .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
+        .args(&[key("key").access(KeyAccess::READ_DELETE), integer("count").optional()])
         .complexity("O(N) where N is the number of members removed")
         .flags(Flags::FAST)
-        .growth(MemoryGrowth::PopsCount),
+        .growth(MemoryGrowth::PoppedElementsInReply),
     run: Run::Write(spop),
 };
 
@@ -44,7 +44,7 @@ pub(super) const SRANDMEMBER: Command = Command {
 fn spop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let count = match args.len() {
         2 => None,
-        3 => Some(options::integer_or(args.get(2), MUST_BE_POSITIVE)?),
+        3 => Some(options::integer_or_error(args.get(2), MUST_BE_POSITIVE)?),
         _ => return Err(SYNTAX),
     };
     let requested = usize::try_from(count.unwrap_or(1)).map_err(|_| MUST_BE_POSITIVE)?;
@@ -53,15 +53,19 @@ fn spop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     cx.expire_elements::<Set>(&key, core::iter::empty(), usize::MAX);
     // The set borrows the context, so use a copy of the generator and write it back afterwards.
     let mut rng = cx.rng().clone();
-    if cx.limits_pop(requested)
+    if cx.pop_needs_budget_check(requested)
         && let Some(set) = cx.get::<Set>(&key)?
     {
-        // The members are not chosen yet, so a sample of the same size stands in for them.
+        // Reject the pop if its reply would exceed the log entry's memory budget. The members are
+        // not chosen yet, so the size is estimated from a random sample of as many members.
         let (mut sampler, len) = (rng.clone(), set.len());
-        cx.check_popped((0..requested.min(len)).map(|_| text_len(set.member(sampler.below(len)))))?;
+        cx.check_pop_fits_budget(
+            (0..requested.min(len)).map(|_| text_len(set.member(sampler.below(len)))),
+        )?;
     }
-    let limits = super::limits(cx);
-    let can_reencode = cx.supports(BASELINE);
+    let encoding_limits = super::limits(cx);
+    // Log entries of older engine versions must replay without converting the set to a listpack.
+    let can_reencode = cx.supports(REDIS_8_8_BEHAVIOR);
     let set = cx.get_mut::<Set>(&key)?;
     let pop_count = requested.min(set.as_ref().map_or(0, |set| set.len()));
     if count.is_some() {
@@ -76,7 +80,7 @@ fn spop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         set.swap_remove(index);
     }
     if can_reencode && set.len() * REBUILD_RATIO <= pop_count {
-        set.convert_to_listpack_if_small(&limits);
+        set.convert_to_listpack_if_small(&encoding_limits);
     }
     *cx.rng() = rng;
     cx.record_change(&key, EventClass::Set, "spop");

@@ -14,7 +14,7 @@ use crate::error::{CommandError, NOT_INTEGER, Result, SYNTAX, WRONG_TYPE};
 use crate::growth::{SORTED_SET_OVERHEAD, SizeMeter};
 use crate::keyspace::{Key, ValueRef};
 use crate::types::{Members, SortedSet};
-use crate::version::{BASELINE, UPGRADE_PENDING};
+use crate::version::{REDIS_8_8_BEHAVIOR, UPGRADE_PENDING};
 
 const INVALID_WEIGHT: CommandError = CommandError::fixed("ERR weight value is not a float");
 const NEGATIVE_LIMIT: CommandError = CommandError::fixed("ERR LIMIT can't be negative");
@@ -165,7 +165,7 @@ impl Request {
         operation: Operation,
         allowed: AllowedOptions,
     ) -> Result<Request> {
-        let numkeys = options::integer_or(&args[index], NOT_INTEGER)?;
+        let numkeys = options::integer_or_error(&args[index], NOT_INTEGER)?;
         let numkeys =
             usize::try_from(numkeys).ok().filter(|count| *count > 0).ok_or_else(|| {
                 let name = core::str::from_utf8(&args[0]).unwrap_or_default().to_ascii_lowercase();
@@ -189,7 +189,7 @@ impl Request {
             limit: 0,
         };
         request.parse_options(args, allowed)?;
-        if request.aggregate == Aggregate::Count && !cx.supports_version(BASELINE) {
+        if request.aggregate == Aggregate::Count && !cx.supports_version(REDIS_8_8_BEHAVIOR) {
             return Err(UPGRADE_PENDING);
         }
         Ok(request)
@@ -216,7 +216,7 @@ impl Request {
             } else if allowed.with_scores && options::is(arg, "withscores") {
                 self.with_scores = true;
             } else if allowed.limit && options::is(arg, "limit") && remaining >= 1 {
-                let limit = options::integer_or(&args[index + 1], NEGATIVE_LIMIT)?;
+                let limit = options::integer_or_error(&args[index + 1], NEGATIVE_LIMIT)?;
                 self.limit = usize::try_from(limit).map_err(|_| NEGATIVE_LIMIT)?;
                 index += 1;
             } else {

@@ -22,7 +22,7 @@ pub(super) const BZPOPMIN: Command = Command {
         "Removes and returns the member with the lowest score, blocking until one is \
          available.",
     )
-    .args(&[key("key").multiple().access(KeyAccess::TAKE), double("timeout")])
+    .args(&[key("key").multiple().access(KeyAccess::READ_DELETE), double("timeout")])
     .complexity("O(log(N)) with N being the number of elements in the sorted set.")
     .flags(FLAGS),
     run: Run::Write(bzpopmin),
@@ -37,7 +37,7 @@ pub(super) const BZPOPMAX: Command = Command {
         "Removes and returns the member with the highest score, blocking until one is \
          available.",
     )
-    .args(&[key("key").multiple().access(KeyAccess::TAKE), double("timeout")])
+    .args(&[key("key").multiple().access(KeyAccess::READ_DELETE), double("timeout")])
     .complexity("O(log(N)) with N being the number of elements in the sorted set.")
     .flags(FLAGS),
     run: Run::Write(bzpopmax),
@@ -54,7 +54,7 @@ pub(super) const BZMPOP: Command = Command {
     .args(&[
         double("timeout"),
         integer("numkeys"),
-        key("key").multiple().access(KeyAccess::TAKE),
+        key("key").multiple().access(KeyAccess::READ_DELETE),
         one_of("where", &[token("min", "MIN"), token("max", "MAX")]),
         integer("count").after("COUNT").optional(),
     ])

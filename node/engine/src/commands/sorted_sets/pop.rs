@@ -24,10 +24,10 @@ pub(super) const ZPOPMIN: Command = Command {
         "5.0.0",
         "Removes and returns the members with the lowest scores.",
     )
-    .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
+    .args(&[key("key").access(KeyAccess::READ_DELETE), integer("count").optional()])
     .complexity("O(M log N) where M is the number of popped members")
     .flags(Flags::FAST)
-    .growth(MemoryGrowth::PopsCount),
+    .growth(MemoryGrowth::PoppedElementsInReply),
     run: Run::Write(zpopmin),
 };
 
@@ -39,10 +39,10 @@ pub(super) const ZPOPMAX: Command = Command {
         "5.0.0",
         "Removes and returns the members with the highest scores.",
     )
-    .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
+    .args(&[key("key").access(KeyAccess::READ_DELETE), integer("count").optional()])
     .complexity("O(M log N) where M is the number of popped members")
     .flags(Flags::FAST)
-    .growth(MemoryGrowth::PopsCount),
+    .growth(MemoryGrowth::PoppedElementsInReply),
     run: Run::Write(zpopmax),
 };
 
@@ -56,7 +56,7 @@ pub(super) const ZMPOP: Command = Command {
     )
     .args(&[
         integer("numkeys"),
-        key("key").multiple().access(KeyAccess::TAKE),
+        key("key").multiple().access(KeyAccess::READ_DELETE),
         one_of("where", &[token("min", "MIN"), token("max", "MAX")]),
         integer("count").after("COUNT").optional(),
     ])
@@ -151,13 +151,14 @@ pub(super) fn pop_members(
     count: usize,
     end: End,
 ) -> Result<PoppedMembers> {
-    if cx.limits_pop(count)
+    // Fail before removing anything if the elements would exceed the log entry's memory budget.
+    if cx.pop_needs_budget_check(count)
         && let Some(set) = cx.get::<SortedSet>(key)?
     {
         let (count, mut bytes) = (count.min(set.len()), 0);
         let first = if end == End::Min { 0 } else { set.len() - count };
         set.ascend(first, first + count, |member, _| bytes += member.len() + SORTED_SET_OVERHEAD);
-        cx.check_popped(core::iter::once(bytes))?;
+        cx.check_pop_fits_budget(core::iter::once(bytes))?;
     }
     let mut popped = PoppedMembers::new();
     let Some(set) = cx.get_mut::<SortedSet>(key)? else { return Ok(popped) };

@@ -58,7 +58,7 @@ struct Options {
 
 impl Options {
     fn parse(args: &Args<'_>) -> Result<Options> {
-        let min_idle_ms = options::integer_or(args.get(4), INVALID_MIN_IDLE)?;
+        let min_idle_ms = options::integer_or_error(args.get(4), INVALID_MIN_IDLE)?;
         let start = codec::parse_range_start(args.get(5))?;
         let mut parsed = Options { min_idle_ms, start, count: 100, just_id: false };
         let mut index = 6;
@@ -67,7 +67,7 @@ impl Options {
             if options::is(arg, "justid") {
                 parsed.just_id = true;
             } else if let Some(value) = args.try_get(index).filter(|_| options::is(arg, "count")) {
-                let count = options::integer_or(value, INVALID_COUNT)?;
+                let count = options::integer_or_error(value, INVALID_COUNT)?;
                 parsed.count =
                     Some(count).filter(|n| (1..=COUNT_MAX).contains(n)).ok_or(INVALID_COUNT)?;
                 index += 1;

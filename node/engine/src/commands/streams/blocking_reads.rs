@@ -74,7 +74,7 @@ pub fn blocked_read(
 
 /// Returns how many of a group's blocked consumers, up to `max_count`, would get a reply now. That
 /// is at most one per new entry, or `max_count` if the group no longer exists.
-pub fn servable_consumers(
+pub fn servable_consumer_count(
     engine: &Engine,
     db: u16,
     key: &[u8],
@@ -191,7 +191,8 @@ mod tests {
             ("string", "all", 9, 9),
             ("missing", "all", 9, 9),
         ] {
-            let count = servable_consumers(&engine, 0, key.as_bytes(), group.as_bytes(), max_count);
+            let count =
+                servable_consumer_count(&engine, 0, key.as_bytes(), group.as_bytes(), max_count);
             assert_eq!(count, expected, "{key} {group} {max_count}");
         }
     }

@@ -73,7 +73,7 @@ struct Options {
 
 impl Options {
     fn parse(args: &Args<'_>, now_ms: i64, is_replay: bool) -> Result<Options> {
-        let min_idle_ms = options::integer_or(args.get(4), INVALID_MIN_IDLE)?;
+        let min_idle_ms = options::integer_or_error(args.get(4), INVALID_MIN_IDLE)?;
         let ids = args.from(5).map_while(|text| codec::parse_id(text, 0).ok());
         let mut parsed = Options {
             min_idle_ms,
@@ -111,14 +111,14 @@ impl Options {
             }
             Some(value) if options::is(arg, "idle") => {
                 self.delivered_at_ms =
-                    now_ms.wrapping_sub(options::integer_or(value, INVALID_IDLE)?);
+                    now_ms.wrapping_sub(options::integer_or_error(value, INVALID_IDLE)?);
             }
             Some(value) if options::is(arg, "time") => {
-                self.delivered_at_ms = options::integer_or(value, INVALID_TIME)?;
+                self.delivered_at_ms = options::integer_or_error(value, INVALID_TIME)?;
             }
             Some(value) if options::is(arg, "retrycount") => {
                 self.deliveries =
-                    u64::try_from(options::integer_or(value, INVALID_RETRYCOUNT)?).ok();
+                    u64::try_from(options::integer_or_error(value, INVALID_RETRYCOUNT)?).ok();
             }
             Some(value) if options::is(arg, "lastid") => {
                 self.last_id = codec::parse_id(value, 0)?;

@@ -91,7 +91,7 @@ pub(super) fn parse_options(
         {
             references = Some(policy);
         } else if options::is(arg, "ids") && index < args.len() {
-            let count = options::integer_or(args.get(index), COUNT_NOT_POSITIVE)?;
+            let count = options::integer_or_error(args.get(index), COUNT_NOT_POSITIVE)?;
             let count = usize::try_from(count).ok().filter(|&n| n > 0).ok_or(COUNT_NOT_POSITIVE)?;
             if count > args.len() - index - 1 {
                 return Err(COUNT_MISMATCH);

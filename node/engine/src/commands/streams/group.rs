@@ -16,7 +16,7 @@ use crate::spec::{
 };
 use crate::types::Stream;
 use crate::types::stream::{Group, StreamId};
-use crate::version::BASELINE;
+use crate::version::REDIS_8_8_BEHAVIOR;
 
 /// XGROUP CREATE | CREATECONSUMER | DELCONSUMER | DESTROY | HELP | SETID
 pub(super) const XGROUP: Command = Command {
@@ -162,7 +162,7 @@ impl Options {
                 };
                 index += 1;
             } else {
-                return Err(CommandError::bad_subcommand("XGROUP", args.get(1)));
+                return Err(CommandError::subcommand_syntax("XGROUP", args.get(1)));
             }
         }
         parsed.has_repeats = index > if is_create { 8 } else { 7 };
@@ -180,7 +180,7 @@ impl Options {
     /// Rejects repeated options. Callers check that the key and group exist first.
     fn reject_repeats(&self, args: &Args<'_>) -> Result {
         if self.has_repeats {
-            Err(CommandError::bad_subcommand("XGROUP", args.get(1)))
+            Err(CommandError::subcommand_syntax("XGROUP", args.get(1)))
         } else {
             Ok(())
         }
@@ -203,7 +203,10 @@ fn create(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     if let Some(stream) = stream.filter(|stream| stream.group(name).is_none()) {
         cx.check_stream_name(stream, name)?;
     }
-    let group = Group::new(last_id, options.effective_entries_read(stream, cx.supports(BASELINE)));
+    let group = Group::new(
+        last_id,
+        options.effective_entries_read(stream, cx.supports(REDIS_8_8_BEHAVIOR)),
+    );
     if !cx.get_or_new::<Stream>(&key)?.add_group(name, group) {
         return Err(BUSY_GROUP);
     }
@@ -268,7 +271,8 @@ fn set_id(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let (key, name) = (cx.key(&args, 2), args.get(3));
     let stream = cx.get::<Stream>(&key)?.ok_or(NO_KEY)?;
     let stream_last_id = stream.last_id();
-    let entries_read = options.effective_entries_read(Some(stream), cx.supports(BASELINE));
+    let entries_read =
+        options.effective_entries_read(Some(stream), cx.supports(REDIS_8_8_BEHAVIOR));
     let group = lookup_group(cx, &key, name)?;
     options.reject_repeats(&args)?;
     group.last_id = match args.get(4) {

@@ -11,7 +11,7 @@ use crate::error::{CommandError, NO_SUCH_KEY, Result};
 use crate::spec::{Group as CommandGroup, KeyAccess, Spec, block, integer, key, string, token};
 use crate::types::Stream;
 use crate::types::stream::{Group, Producers, StreamId};
-use crate::version::BASELINE;
+use crate::version::REDIS_8_8_BEHAVIOR;
 
 /// XINFO CONSUMERS | GROUPS | HELP | STREAM
 pub(super) const XINFO: Command = Command {
@@ -140,7 +140,7 @@ fn groups(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 /// Parses `FULL [COUNT count]`. Returns the limit per list (0 for unlimited), or `None` without
 /// `FULL`.
 fn parse_full_limit(args: &Args<'_>) -> Result<Option<usize>> {
-    let syntax_error = || CommandError::bad_subcommand("XINFO", args.get(1));
+    let syntax_error = || CommandError::subcommand_syntax("XINFO", args.get(1));
     match args.len() {
         3 => Ok(None),
         4 | 6 if !options::is(args.get(3), "full") => Err(syntax_error()),
@@ -157,7 +157,7 @@ fn stream(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let stream = cx.get::<Stream>(&cx.key(&args, 2))?.ok_or(NO_SUCH_KEY)?;
     let full_limit = parse_full_limit(&args)?;
     // Older engine versions omit fields that have no data.
-    let (empty_producers, include_empty) = (Producers::default(), cx.supports(BASELINE));
+    let (empty_producers, include_empty) = (Producers::default(), cx.supports(REDIS_8_8_BEHAVIOR));
     let producers = stream.producers().or(include_empty.then_some(&empty_producers));
     let producer_fields = if producers.is_some() { 6 } else { 0 };
     reply.map(producer_fields + if full_limit.is_some() { 9 } else { 10 });

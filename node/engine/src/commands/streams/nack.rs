@@ -105,7 +105,7 @@ impl Request {
                 && ids.is_none()
                 && let Some(value) = value
             {
-                let count = usize::try_from(options::integer_or(value, INVALID_NUMIDS)?);
+                let count = usize::try_from(options::integer_or_error(value, INVALID_NUMIDS)?);
                 let count = count.ok().filter(|count| *count > 0).ok_or(INVALID_NUMIDS)?;
                 index += 1;
                 if count > args.len() - index {

@@ -116,7 +116,7 @@ impl<'a> ReadArgs<'a> {
             if kind == ReadKind::Plain {
                 return Err(CLAIM_NOT_ALLOWED);
             }
-            let idle_ms = options::integer_or(args.get(index + 1), IDLE_NOT_INTEGER)?;
+            let idle_ms = options::integer_or_error(args.get(index + 1), IDLE_NOT_INTEGER)?;
             self.claim_idle_ms = Some(Some(idle_ms).filter(|ms| *ms >= 0).ok_or(IDLE_NEGATIVE)?);
             return Ok(2);
         }
@@ -142,5 +142,6 @@ impl<'a> ReadArgs<'a> {
 }
 
 fn parse_timeout(text: &[u8]) -> Result<u64> {
-    u64::try_from(options::integer_or(text, TIMEOUT_NOT_INTEGER)?).map_err(|_| TIMEOUT_NEGATIVE)
+    u64::try_from(options::integer_or_error(text, TIMEOUT_NOT_INTEGER)?)
+        .map_err(|_| TIMEOUT_NEGATIVE)
 }

@@ -21,7 +21,7 @@ use crate::spec::{
 };
 use crate::types::Stream;
 use crate::types::stream::StreamId;
-use crate::version::{BASELINE, UPGRADE_PENDING};
+use crate::version::{REDIS_8_8_BEHAVIOR, UPGRADE_PENDING};
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time]
 /// [NOACK]`
@@ -96,7 +96,7 @@ struct Reader<'a> {
 
 fn xreadgroup(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let request = ReadArgs::parse(&args, ReadKind::Group)?;
-    if request.claim_idle_ms.is_some() && !cx.supports(BASELINE) {
+    if request.claim_idle_ms.is_some() && !cx.supports(REDIS_8_8_BEHAVIOR) {
         return Err(UPGRADE_PENDING);
     }
     let (group, consumer) = request.group.expect("XREADGROUP requires a group");

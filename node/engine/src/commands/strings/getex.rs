@@ -16,7 +16,7 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 /// GETDEL key
 pub(super) const GETDEL: Command = Command {
     spec: Spec::new("getdel", Group::String, "6.2.0", "Returns a string and deletes its key.")
-        .args(&[key("key").access(KeyAccess::TAKE)])
+        .args(&[key("key").access(KeyAccess::READ_DELETE)])
         .flags(Flags::FAST),
     run: Run::Write(getdel),
 };

@@ -12,7 +12,7 @@ use crate::commands::decimal::Decimal;
 use crate::commands::expiry_options::{
     EXPIRATION_OR_PERSIST, TimeUnit, parse_positive_expire_time,
 };
-use crate::commands::options::{integer_or, is};
+use crate::commands::options::{integer_or_error, is};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, NOT_FLOAT, NOT_INTEGER, Result, SYNTAX};
@@ -86,7 +86,7 @@ enum Increment {
 impl Increment {
     fn parse(option: &[u8], text: &[u8]) -> Result<Increment> {
         if is(option, "byint") {
-            return integer_or(text, INCREMENT_NOT_INTEGER).map(Increment::Integer);
+            return integer_or_error(text, INCREMENT_NOT_INTEGER).map(Increment::Integer);
         }
         let by = Decimal::parse(text).ok_or(INCREMENT_NOT_FLOAT)?;
         if by.is_infinite() { Err(INCREMENT_INFINITE) } else { Ok(Increment::Float(by)) }
@@ -179,8 +179,8 @@ impl BoundedIncrement {
             Some(Increment::Integer(by)) => by,
             _ => 1,
         };
-        let lower = lower.map_or(Ok(i64::MIN), |text| integer_or(text, LOWER_NOT_INTEGER))?;
-        let upper = upper.map_or(Ok(i64::MAX), |text| integer_or(text, UPPER_NOT_INTEGER))?;
+        let lower = lower.map_or(Ok(i64::MIN), |text| integer_or_error(text, LOWER_NOT_INTEGER))?;
+        let upper = upper.map_or(Ok(i64::MAX), |text| integer_or_error(text, UPPER_NOT_INTEGER))?;
         if lower > upper {
             Err(INVERTED_BOUNDS)
         } else {

@@ -100,7 +100,7 @@ fn check_pairs(args: &Args<'_>, command_name: &str) -> Result {
 }
 
 fn msetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let count = i32::try_from(options::integer_or(args.get(1), INVALID_NUMKEYS)?).ok();
+    let count = i32::try_from(options::integer_or_error(args.get(1), INVALID_NUMKEYS)?).ok();
     let count = count.filter(|count| *count > 0).ok_or(INVALID_NUMKEYS)? as usize;
     let pair_args = 2..2 + 2 * count;
     if pair_args.end > args.len() {

@@ -14,7 +14,7 @@ use crate::effects::EventClass;
 use crate::error::{Result, SYNTAX};
 use crate::keyspace::Key;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, string, token};
-use crate::version::{BASELINE, UPGRADE_PENDING};
+use crate::version::{REDIS_8_8_BEHAVIOR, UPGRADE_PENDING};
 
 /// `SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX s |
 /// PX ms | EXAT s | PXAT ms | KEEPTTL]`
@@ -195,7 +195,7 @@ fn set(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         return Ok(());
     }
     let options = Options::parse(&args, 3)?;
-    if options.has_multiple_conditions && !cx.supports(BASELINE) {
+    if options.has_multiple_conditions && !cx.supports(REDIS_8_8_BEHAVIOR) {
         return Err(UPGRADE_PENDING);
     }
     let expiry = options.expiry(cx.stamp_ms(), "set")?;

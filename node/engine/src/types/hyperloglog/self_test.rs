@@ -5,7 +5,7 @@ use super::{HyperLogLog, REGISTERS, add_dense, dense};
 /// Number of elements added.
 const ELEMENTS: u64 = 20_000;
 /// Four standard errors of an estimate from 16384 registers.
-const ERROR_MAX: f64 = 4.0 * 1.04 / 128.0;
+const RELATIVE_ERROR_MAX: f64 = 4.0 * 1.04 / 128.0;
 
 /// Checks register packing, and compares sparse and dense estimates with the true count.
 ///
@@ -33,7 +33,7 @@ pub fn self_test() -> Result<(), &'static str> {
                 return Err("TESTFAILED sparse and dense registers give different estimates");
             }
             let error = estimate.map_or(f64::INFINITY, |estimate| estimate as f64 - number as f64);
-            if error.abs() > (number as f64 * ERROR_MAX).max(2.0) {
+            if error.abs() > (number as f64 * RELATIVE_ERROR_MAX).max(2.0) {
                 return Err("TESTFAILED an estimate is too far from the true count");
             }
         }

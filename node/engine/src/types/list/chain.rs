@@ -4,7 +4,7 @@
 use super::chunk::{Chunk, stored_len};
 use super::directory::Directory;
 use crate::types::packed::Encoded;
-use crate::types::{BYTES_PER_ALLOCATION, Removed};
+use crate::types::{BYTES_PER_ALLOCATION, LazyFreeable};
 
 /// Maximum encoded size of a chunk. A longer element gets its own chunk.
 pub(super) const CHUNK_BYTES: usize = 8192;
@@ -280,7 +280,7 @@ pub struct RemovedChunks {
     byte_len: usize,
 }
 
-impl Removed for RemovedChunks {
+impl LazyFreeable for RemovedChunks {
     fn allocation_count(&self) -> usize {
         self.chunks.len() + self.byte_len / BYTES_PER_ALLOCATION
     }

@@ -22,7 +22,7 @@ use tree::{Element, SortKey};
 
 use crate::keyspace::KeyHasher;
 use crate::settings::Settings;
-use crate::types::Removed;
+use crate::types::LazyFreeable;
 
 /// `ZSCAN` returns sets up to this size in one call, as Redis does for a listpack.
 const SINGLE_SCAN_LEN_MAX: usize = 128;
@@ -83,7 +83,7 @@ impl RemovedMembers {
     }
 }
 
-impl Removed for RemovedMembers {
+impl LazyFreeable for RemovedMembers {
     fn allocation_count(&self) -> usize {
         self.freed.allocation_count()
             + self.whole_set.as_ref().map_or(0, SortedSet::allocation_count)

@@ -12,7 +12,7 @@ use core::ops::RangeBounds;
 
 use super::StreamId;
 use super::claim_order::{ClaimKey, ClaimOrder};
-use crate::types::Removed;
+use crate::types::LazyFreeable;
 
 /// The owner of a released entry.
 const NO_OWNER: u32 = u32::MAX;
@@ -62,13 +62,13 @@ impl Consumer {
     }
 }
 
-impl Removed for Consumer {
+impl LazyFreeable for Consumer {
     fn allocation_count(&self) -> usize {
         1 + self.pending.len() / 8
     }
 }
 
-impl Removed for Group {
+impl LazyFreeable for Group {
     fn allocation_count(&self) -> usize {
         Group::allocation_count(self)
     }
@@ -79,10 +79,11 @@ impl Removed for Group {
 pub struct Group {
     /// The last id that was delivered.
     pub last_id: StreamId,
-    /// How many entries the group has read since the first ever, if that is known.
+    /// How many entries the group has read since the stream was created, if that is known.
     pub entries_read: Option<i64>,
     pending: BTreeMap<StreamId, Pending>,
     released: Released,
+    /// Lazily built index of the pending entries, in the order in which they become claimable.
     claim_order: ClaimOrder,
     /// Consumer slots. Those of removed consumers are `None` and listed in `free_slots`.
     consumers: Vec<Option<Consumer>>,
@@ -211,7 +212,7 @@ impl Group {
         let pending = Pending { delivered_at_ms: at_ms, deliveries, owner };
         let previous = self.pending.insert(id, pending);
         if let Some(previous) = previous.filter(|previous| previous.owner != owner) {
-            self.disown(id, previous.owner);
+            self.remove_from_owner(id, previous.owner);
         }
         self.owner_mut(owner).pending.insert(id);
         self.claim_order.insert(ClaimKey::Delivered(at_ms), id);
@@ -222,14 +223,14 @@ impl Group {
         self.remove_from_claim_order(id);
         let pending = Pending { delivered_at_ms: 0, deliveries, owner: NO_OWNER };
         if let Some(previous) = self.pending.insert(id, pending) {
-            self.disown(id, previous.owner);
+            self.remove_from_owner(id, previous.owner);
         }
         let position = self.released.push(id);
         self.claim_order.insert(ClaimKey::Released(position), id);
     }
 
     /// Removes an entry from its owner's index.
-    fn disown(&mut self, id: StreamId, owner: u32) {
+    fn remove_from_owner(&mut self, id: StreamId, owner: u32) {
         if owner == NO_OWNER {
             self.released.remove(id);
         } else {
@@ -255,7 +256,7 @@ impl Group {
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
         self.remove_from_claim_order(id);
         let Some(pending) = self.pending.remove(&id) else { return false };
-        self.disown(id, pending.owner);
+        self.remove_from_owner(id, pending.owner);
         true
     }
 

@@ -4,7 +4,7 @@
 use alloc::vec::Vec;
 
 use super::{Node, ReferencePolicy, Stream, StreamId};
-use crate::types::Removed;
+use crate::types::LazyFreeable;
 
 /// Which entries trimming keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +23,7 @@ pub struct TrimOptions {
     pub approximate: bool,
     /// Maximum number of entries to remove, or 0 for no limit.
     pub limit: u64,
+    /// How to treat entries that consumer groups reference: `KEEPREF`, `DELREF` or `ACKED`.
     pub references: ReferencePolicy,
 }
 
@@ -33,7 +34,7 @@ pub struct RemovedEntries {
     len: u64,
     /// The nodes that were removed whole.
     nodes: Vec<Node>,
-    /// The removed IDs, if consumer group references were processed.
+    /// The removed IDs, collected only for `DELREF` and `ACKED`.
     ids: Vec<StreamId>,
 }
 
@@ -42,7 +43,7 @@ impl RemovedEntries {
         self.len
     }
 
-    /// Returns the removed IDs. Empty unless consumer group references were processed.
+    /// Returns the removed IDs. Empty unless the policy is `DELREF` or `ACKED`.
     pub fn ids(&self) -> &[StreamId] {
         &self.ids
     }
@@ -52,7 +53,7 @@ impl RemovedEntries {
     }
 }
 
-impl Removed for RemovedEntries {
+impl LazyFreeable for RemovedEntries {
     fn allocation_count(&self) -> usize {
         self.nodes.len()
     }
@@ -60,41 +61,41 @@ impl Removed for RemovedEntries {
 
 impl Stream {
     /// Removes the oldest entries.
-    pub fn trim(&mut self, trim: TrimOptions) -> RemovedEntries {
+    pub fn trim(&mut self, options: TrimOptions) -> RemovedEntries {
         let mut removed = RemovedEntries::default();
-        removed.len = match trim.references {
+        removed.len = match options.references {
             ReferencePolicy::Acknowledged if self.has_groups() => {
-                self.trim_acknowledged(trim, &mut removed.ids)
+                self.trim_acknowledged(options, &mut removed.ids)
             }
-            _ => self.trim_oldest(trim, &mut removed),
+            _ => self.trim_oldest(options, &mut removed),
         };
         self.refresh_first_id(removed.len > 0);
         removed
     }
 
-    fn trim_oldest(&mut self, trim: TrimOptions, removed: &mut RemovedEntries) -> u64 {
+    fn trim_oldest(&mut self, options: TrimOptions, removed: &mut RemovedEntries) -> u64 {
         let mut trimmed = 0;
         while let Some((&master, node)) = self.nodes.first_key_value() {
-            let entries = node.live_count();
-            let is_short_enough =
-                matches!(trim.threshold, Threshold::Length(max_len) if self.len <= max_len);
-            if is_short_enough || trim.limit > 0 && trimmed + entries > trim.limit {
+            let live_count = node.live_count();
+            let reached_max_len =
+                matches!(options.threshold, Threshold::Length(max_len) if self.len <= max_len);
+            if reached_max_len || options.limit > 0 && trimmed + live_count > options.limit {
                 break;
             }
-            let removes_node = match trim.threshold {
-                Threshold::Length(max_len) => self.len - entries >= max_len,
+            let removes_node = match options.threshold {
+                Threshold::Length(max_len) => self.len - live_count >= max_len,
                 Threshold::Id(id) => node.last_id(master) < id,
             };
             if !removes_node {
-                if !trim.approximate {
-                    trimmed += self.trim_within_node(master, trim, &mut removed.ids);
+                if !options.approximate {
+                    trimmed += self.trim_within_node(master, options, &mut removed.ids);
                 }
                 break;
             }
-            self.remove_node_references(master, trim.references, &mut removed.ids);
+            self.remove_node_references(master, options.references, &mut removed.ids);
             removed.nodes.push(self.take_node(master));
-            self.len -= entries;
-            trimmed += entries;
+            self.len -= live_count;
+            trimmed += live_count;
         }
         trimmed
     }
@@ -127,7 +128,7 @@ impl Stream {
     fn trim_within_node(
         &mut self,
         master: StreamId,
-        trim: TrimOptions,
+        options: TrimOptions,
         removed_ids: &mut Vec<StreamId>,
     ) -> u64 {
         let mut trimmed = 0;
@@ -137,7 +138,7 @@ impl Stream {
         while offset < node.end_offset() {
             let (entry, next) = node.read(master, offset);
             let (id, deleted) = (entry.id, entry.is_deleted());
-            let is_kept = match trim.threshold {
+            let is_kept = match options.threshold {
                 Threshold::Length(max_len) => self.len <= max_len,
                 Threshold::Id(bound) => id >= bound && !deleted,
             };
@@ -148,7 +149,7 @@ impl Stream {
                 node.delete(offset);
                 self.len -= 1;
                 trimmed += 1;
-                if trim.references == ReferencePolicy::Delete {
+                if options.references == ReferencePolicy::Delete {
                     removed_ids.push(id);
                 }
             }
@@ -161,38 +162,40 @@ impl Stream {
     }
 
     /// Removes only entries that all groups have acknowledged, and skips the others.
-    fn trim_acknowledged(&mut self, trim: TrimOptions, removed: &mut Vec<StreamId>) -> u64 {
+    fn trim_acknowledged(&mut self, options: TrimOptions, removed_ids: &mut Vec<StreamId>) -> u64 {
         let mut trimmed = 0;
         let mut from = Some(StreamId::MIN);
         while let Some(start) = from
             && let Some((&master, node)) = self.nodes.range(start..).next()
         {
             let last = node.last_id(master);
-            let candidates = self.ids_over_threshold(master, last, trim);
+            let candidates = self.trim_candidates(master, last, options);
             let is_unreferenced = |id: &StreamId| !self.is_referenced(*id);
             let removes_node = candidates.len() as u64 == node.live_count()
                 && candidates.iter().all(is_unreferenced);
             let ids: Vec<_> = candidates.into_iter().filter(is_unreferenced).collect();
-            let removal_count = if trim.approximate { ids.len() as u64 } else { node.live_count() };
-            let exceeds_limit = trim.limit > 0 && trimmed + removal_count > trim.limit;
-            if exceeds_limit || trim.approximate && !removes_node {
+            // The limit is checked once per node, so an exact trim counts the whole node.
+            let removal_count =
+                if options.approximate { ids.len() as u64 } else { node.live_count() };
+            let exceeds_limit = options.limit > 0 && trimmed + removal_count > options.limit;
+            if exceeds_limit || options.approximate && !removes_node {
                 break;
             }
-            let mut is_short_enough = false;
+            let mut stopped_within_node = false;
             for id in ids {
-                is_short_enough =
-                    matches!(trim.threshold, Threshold::Length(max_len) if self.len <= max_len);
-                if is_short_enough {
+                stopped_within_node =
+                    matches!(options.threshold, Threshold::Length(max_len) if self.len <= max_len);
+                if stopped_within_node {
                     break;
                 }
                 self.delete_entry(id);
-                removed.push(id);
+                removed_ids.push(id);
                 trimmed += 1;
             }
-            let reached_min_id = matches!(trim.threshold, Threshold::Id(bound) if last >= bound);
+            let reached_min_id = matches!(options.threshold, Threshold::Id(bound) if last >= bound);
             let reached_max_len =
-                matches!(trim.threshold, Threshold::Length(max_len) if self.len <= max_len);
-            if is_short_enough || reached_min_id || reached_max_len {
+                matches!(options.threshold, Threshold::Length(max_len) if self.len <= max_len);
+            if stopped_within_node || reached_min_id || reached_max_len {
                 break;
             }
             from = master.next();
@@ -201,19 +204,20 @@ impl Stream {
     }
 
     /// Returns the IDs in a node that the threshold would remove, ignoring references.
-    fn ids_over_threshold(
+    fn trim_candidates(
         &self,
         master: StreamId,
         last: StreamId,
-        trim: TrimOptions,
+        options: TrimOptions,
     ) -> Vec<StreamId> {
-        let count_max = match trim.threshold {
+        let count_max = match options.threshold {
             // Only whole nodes are removed, so a node that straddles the threshold stays.
-            Threshold::Length(max_len) if trim.approximate => self.len.saturating_sub(max_len),
+            Threshold::Length(max_len) if options.approximate => self.len.saturating_sub(max_len),
+            // For an exact `MAXLEN`, the caller checks the length before each removal.
             _ => u64::MAX,
         };
         let ids = self.range(master, last).map(|entry| entry.id);
-        let below = ids.take_while(|id| match trim.threshold {
+        let below = ids.take_while(|id| match options.threshold {
             Threshold::Length(_) => true,
             Threshold::Id(bound) => *id < bound,
         });

@@ -23,7 +23,7 @@ const DEFAULT_COUNT: i64 = 10;
 
 fn log(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let count = match args.try_get(2) {
-        Some(_) if args.len() > 3 => return Err(CommandError::bad_subcommand("ACL", &args[1])),
+        Some(_) if args.len() > 3 => return Err(CommandError::subcommand_syntax("ACL", &args[1])),
         Some(arg) if arg.eq_ignore_ascii_case(b"reset") => {
             cx.gateway.users.log.reset();
             reply.ok();

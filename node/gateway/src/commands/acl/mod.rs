@@ -112,7 +112,7 @@ fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<
 fn cat(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let names: Vec<String> = match args.try_get(2) {
         None => Categories::ALL.names().map(str::to_owned).collect(),
-        Some(_) if args.len() > 3 => return Err(CommandError::bad_subcommand("ACL", &args[1])),
+        Some(_) if args.len() > 3 => return Err(CommandError::subcommand_syntax("ACL", &args[1])),
         Some(name) => {
             let category = str::from_utf8(name).ok().and_then(Categories::by_name);
             let category = category.ok_or_else(|| unknown_name_error("Unknown category", name))?;
@@ -132,7 +132,7 @@ fn unknown_name_error(message: &str, name: &[u8]) -> CommandError {
 fn genpass(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let bits = match args.try_get(2) {
         None => PASSWORD_BITS.0,
-        Some(_) if args.len() > 3 => return Err(CommandError::bad_subcommand("ACL", &args[1])),
+        Some(_) if args.len() > 3 => return Err(CommandError::subcommand_syntax("ACL", &args[1])),
         Some(arg) => {
             let bits = parse_i64(arg).ok_or(error::NOT_INTEGER)?;
             Some(bits)

@@ -38,7 +38,7 @@ const BAD_MODE: CommandError = CommandError::fixed("ERR CLIENT PAUSE mode must b
 
 fn pause(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     if args.len() > 4 {
-        return Err(CommandError::bad_subcommand("CLIENT", &args[1]));
+        return Err(CommandError::subcommand_syntax("CLIENT", &args[1]));
     }
     let writes_only = match args.try_get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
         None | Some(b"all") => false,

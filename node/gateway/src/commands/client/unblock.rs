@@ -24,7 +24,7 @@ pub(super) const UNBLOCK: NodeCommand = NodeCommand::new(
 
 fn unblock(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     if args.len() > 4 {
-        return Err(CommandError::bad_subcommand("CLIENT", &args[1]));
+        return Err(CommandError::subcommand_syntax("CLIENT", &args[1]));
     }
     let error = match args.try_get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
         None | Some(b"timeout") => None,

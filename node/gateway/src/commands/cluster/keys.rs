@@ -95,7 +95,7 @@ fn get_keys_in_slot(
 fn flush_slot(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     require_cluster(cx)?;
     if args.len() > 4 {
-        return Err(CommandError::bad_subcommand("CLUSTER", &args[1]));
+        return Err(CommandError::subcommand_syntax("CLUSTER", &args[1]));
     }
     let slot = parse_i64(&args[2]).and_then(checked_slot).ok_or(SLOT_OUT_OF_RANGE)?;
     check_flush_mode(&args, 3)?;

@@ -145,7 +145,7 @@ impl SlotSelection {
             return Ok(SlotSelection::Range(first, last));
         }
         if !is_keyword(2, "orderby") {
-            return Err(CommandError::bad_subcommand("CLUSTER", &args[1]));
+            return Err(CommandError::subcommand_syntax("CLUSTER", &args[1]));
         }
         let by = available.iter().copied().find(|metric| is_keyword(3, metric.name()));
         let by = by.ok_or(UNKNOWN_METRIC)?;

@@ -13,7 +13,7 @@ fn inspect_key(cx: &NodeCx<'_>, key: &[u8]) -> Option<KeyInfo> {
     engine.inspect(cx.session.db.get(), key, cx.gateway.clock.unix_ms())
 }
 
-/// The address in the reply is always 0, because there is no meaningful one.
+/// `DEBUG OBJECT`. The address in the reply is always 0, because there is no meaningful one.
 pub(super) fn object(cx: &NodeCx<'_>, key: &[u8], reply: &mut Writer<'_>) -> Result {
     let info = inspect_key(cx, key).ok_or(NO_SUCH_KEY)?;
     let lru = (cx.gateway.clock.unix_ms() / 1000).saturating_sub(info.idle_seconds.into());

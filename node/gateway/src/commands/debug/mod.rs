@@ -130,7 +130,7 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         (b"quicklist-packed-threshold", 3) => return Err(BAD_THRESHOLD),
         (b"replybuffer", 4) if is_reply_buffer_option(&args[2], &args[3]) => reply.ok(),
         (b"change-repl-id", 2) => reply.ok(),
-        _ => return Err(CommandError::bad_subcommand("DEBUG", &args[1])),
+        _ => return Err(CommandError::subcommand_syntax("DEBUG", &args[1])),
     }
     Ok(Outcome::Done)
 }

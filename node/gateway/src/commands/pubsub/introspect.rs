@@ -95,7 +95,7 @@ fn list_channels(
     reply: &mut Writer<'_>,
 ) -> Result<Outcome> {
     if args.len() > 3 {
-        return Err(CommandError::bad_subcommand("PUBSUB", &args[1]));
+        return Err(CommandError::subcommand_syntax("PUBSUB", &args[1]));
     }
     let names = cx.gateway.pubsub.names(kind, args.try_get(2));
     reply.array(names.len());

@@ -4,7 +4,7 @@ use mlua::{Lua, MultiValue, Table, Value};
 
 use super::{DEPTH_MAX, Settings};
 use crate::api::{bad_argument, string_arg};
-use crate::libraries::{NativeError, NativeResult, single};
+use crate::libraries::{NativeError, NativeResult, single_result};
 use crate::meter::Meter;
 
 pub(super) fn decode(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
@@ -23,7 +23,7 @@ pub(super) fn decode(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResul
     if !matches!(token.kind, TokenKind::End) {
         return Err(token.unexpected("the end"));
     }
-    Ok(single(value))
+    Ok(single_result(value))
 }
 
 /// A token and its byte offset in the input.

@@ -5,7 +5,7 @@ use mlua::{Lua, MultiValue, Table, Value};
 use super::{DEPTH_MAX, InvalidNumbers, Settings, as_index};
 use crate::api::bad_argument;
 use crate::buffer::Buffer;
-use crate::libraries::{NativeResult, as_number, single, with_stack_space};
+use crate::libraries::{NativeResult, as_number, single_result, with_stack_space};
 use crate::meter::Meter;
 use crate::number;
 
@@ -16,7 +16,7 @@ pub(super) fn encode(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResul
     let mut encoder = Encoder { meter, settings: &meter.json, out: Buffer::new(meter) };
     encoder.write_value(&args[0], 0)?;
     meter.charge_bytes(encoder.out.len() * 2);
-    Ok(single(encoder.out.into_value(lua)?))
+    Ok(single_result(encoder.out.into_value(lua)?))
 }
 
 struct Encoder<'s> {

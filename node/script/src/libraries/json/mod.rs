@@ -9,7 +9,7 @@ use std::cell::Cell;
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::{NativeFn, NativeResult, as_number, single};
+use super::{NativeFn, NativeResult, as_number, single_result};
 use crate::api::{bad_argument, integer_arg};
 use crate::meter::Meter;
 
@@ -130,7 +130,7 @@ fn set_integer(
 
 fn set_max_depth(args: &MultiValue, setting: &Cell<i64>) -> NativeResult {
     set_integer(args, 0, "max_depth", setting, 1..=i32::MAX.into())?;
-    Ok(single(Value::Number(setting.get() as f64)))
+    Ok(single_result(Value::Number(setting.get() as f64)))
 }
 
 fn parse_switch(value: &Value) -> Option<bool> {
@@ -147,7 +147,7 @@ fn set_switch(_: &Lua, args: &MultiValue, setting: &Cell<bool>) -> NativeResult 
         let enabled = parse_switch(value);
         setting.set(enabled.ok_or_else(|| bad_argument(1, "switch", "invalid option"))?);
     }
-    Ok(single(Value::Boolean(setting.get())))
+    Ok(single_result(Value::Boolean(setting.get())))
 }
 
 fn encode_invalid_numbers(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
@@ -160,7 +160,7 @@ fn encode_invalid_numbers(lua: &Lua, meter: &Meter, args: &MultiValue) -> Native
             _ => return Err(bad_argument(1, "encode_invalid_numbers", "invalid option").into()),
         });
     }
-    Ok(single(match setting.get() {
+    Ok(single_result(match setting.get() {
         InvalidNumbers::Reject => Value::Boolean(false),
         InvalidNumbers::Allow => Value::Boolean(true),
         InvalidNumbers::Null => Value::String(lua.create_string("null")?),
@@ -169,7 +169,7 @@ fn encode_invalid_numbers(lua: &Lua, meter: &Meter, args: &MultiValue) -> Native
 
 fn encode_number_precision(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     set_integer(args, 0, "encode_number_precision", &meter.json.precision, 1..=16)?;
-    Ok(single(Value::Number(meter.json.precision.get() as f64)))
+    Ok(single_result(Value::Number(meter.json.precision.get() as f64)))
 }
 
 fn encode_sparse_array(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {

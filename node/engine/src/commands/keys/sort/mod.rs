@@ -30,7 +30,7 @@ use crate::spec::{
     integer, key, one_of, pattern as pattern_arg, token,
 };
 use crate::types::{End, List, ListLimits};
-use crate::version::{BASELINE, RESOURCE_LIMITS};
+use crate::version::{REDIS_8_8_BEHAVIOR, RESOURCE_LIMITS};
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE
 /// destination]`
@@ -152,7 +152,7 @@ fn sort_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut query = Query::parse(&args, false)?;
     query.in_script = cx.in_script;
     // Log entries of older engine versions must replay with the weight syntax of that time.
-    if !cx.supports(BASELINE) {
+    if !cx.supports(REDIS_8_8_BEHAVIOR) {
         query.parse_weight = number::parse_legacy;
     }
     let value = |name: &[u8]| cx.value(&cx.keyspace.key(name));
@@ -175,7 +175,7 @@ fn sort(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     let mut query = Query::parse(&args, true)?;
     query.in_script = cx.in_script;
     // Log entries of older engine versions must replay with the weight syntax of that time.
-    if !cx.supports(BASELINE) {
+    if !cx.supports(REDIS_8_8_BEHAVIOR) {
         query.parse_weight = number::parse_legacy;
     }
     let value = |name: &[u8]| cx.value(&cx.keyspace.key(name));

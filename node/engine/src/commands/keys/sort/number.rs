@@ -20,8 +20,8 @@ pub(super) fn parse(text: &[u8]) -> Option<f64> {
     Some(if is_negative { -value } else { value })
 }
 
-/// The parser of engine versions before [`BASELINE`](crate::version::BASELINE): leading
-/// whitespace is allowed, an empty string is zero, and subnormal values are rejected.
+/// The parser of engine versions before [`REDIS_8_8_BEHAVIOR`](crate::version::REDIS_8_8_BEHAVIOR):
+/// leading whitespace is allowed, an empty string is zero, and subnormal values are rejected.
 pub(super) fn parse_legacy(text: &[u8]) -> Option<f64> {
     let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
     if text.is_empty() {
