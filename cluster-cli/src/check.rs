@@ -8,9 +8,9 @@ use crate::{
     diagnostics::{self, ClusterStatus},
     error::{CliError, CliResult, ErrorCode},
     findings::{
-        Finding, Severity, accepts_changes, check_migrations, diagnose, sort, worst_severity,
+        Finding, Severity, accepts_changes, diagnose, diagnose_migrations, sort, worst_severity,
     },
-    jobs::job::list_or_empty,
+    jobs::job::list_jobs_or_empty,
     output::{print_line, print_text},
     status::summary_line,
     table::{pluralize, wrap_text},
@@ -43,8 +43,8 @@ pub async fn doctor(args: &InspectArgs) -> CliResult {
     let status = diagnostics::collect_with_recheck(&args.node, password).await?;
     let mut findings = diagnose(&status);
     if accepts_changes(&status) {
-        findings.extend(check_migrations(
-            &list_or_empty(&args.node, password).await,
+        findings.extend(diagnose_migrations(
+            &list_jobs_or_empty(&args.node, password).await,
             &status.suggested_seed(),
         ));
     }

@@ -33,7 +33,7 @@ use crate::{
     node_binary::node_binary,
     ownership::{SlotHistory, SlotSource, resolve_sources},
     progress::Progress,
-    restore_plan::{FilePart, RestorePlan, VerifiedBackup, fill_uncovered, slots_from},
+    restore_plan::{RestoreFile, RestorePlan, VerifiedBackup, fill_uncovered, slots_from},
     view::{SlotRange, format_slots},
 };
 
@@ -156,7 +156,7 @@ impl Recovery<'_> {
             };
             let preamble = SnapshotFile::open(&RealDisk, &path).and_then(|file| file.preamble());
             let preamble = preamble.map_err(|error| CliError::aborted(error.to_string()))?;
-            parts.push(FilePart { path, slots: slots_from(&sources, source), preamble });
+            parts.push(RestoreFile { path, slots: slots_from(&sources, source), preamble });
             let logged_config = report.config.as_deref().and_then(ClusterConfig::parse);
             configs.extend(logged_config.or_else(|| self.backup.config.clone()));
         }

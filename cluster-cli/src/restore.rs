@@ -26,7 +26,7 @@ use crate::{
     output::{eprint_line, print_line},
     pitr,
     progress::Progress,
-    restore_plan::{FilePart, RestorePlan, VerifiedBackup},
+    restore_plan::{RestoreFile, RestorePlan, VerifiedBackup},
     selection::{DbKey, Selection},
     table::{format_bytes, pluralize},
     view::{SLOT_COUNT, SlotRange, format_slots},
@@ -60,17 +60,17 @@ pub async fn run(args: &Restore) -> CliResult {
         Some(config) => Some(config.acl_changes(&mut node).await?),
         None => None,
     };
-    check_target(&initial_status, args.replace, args.yes)?;
+    check_target_cluster(&initial_status, args.replace, args.yes)?;
 
-    let mut target =
+    let mut writer =
         Writer::new(&args.node, Credentials::for_cluster(password), initial_status.view.clone());
-    let key_count = load_parts(&plan.parts, &args.selection, &mut target, &mut progress).await?;
-    let eviction_check = check_evictions(&initial_status, &mut target).await;
+    let key_count = load_files(&plan.parts, &args.selection, &mut writer, &mut progress).await?;
+    let eviction_check = check_evictions(&initial_status, &mut writer).await;
     progress.finish();
     let (mut changed_settings, mut changed_users) = (Ok(0), 0);
     if let Some((config, acl_changes)) = config.zip(acl_changes) {
-        changed_settings = config.restore_settings(&mut target).await;
-        changed_users = acl_changes.apply(&mut target).await?;
+        changed_settings = config.restore_settings(&mut writer).await;
+        changed_users = acl_changes.apply(&mut writer).await?;
     } else if plan.config.is_none() && args.from.is_dir() {
         eprint_line(OLD_FORMAT_WARNING);
     }
@@ -107,12 +107,13 @@ async fn build_plan(args: &Restore, progress: &mut Progress) -> CliResult<Restor
         progress.step(format!("verifying {}", args.from.display()));
         return RestorePlan::from_file(&args.from);
     }
-    let mut time_ms = 0;
+    let mut cluster_now_ms = 0;
     if args.point.until.is_some() {
         let password = args.auth.password.as_deref();
-        time_ms = now_ms(&mut Connection::open(&args.node, password).await?).await?;
+        cluster_now_ms = now_ms(&mut Connection::open(&args.node, password).await?).await?;
     }
-    pitr::plan(&VerifiedBackup::open(&args.from, progress)?, &args.point, time_ms, progress).await
+    pitr::plan(&VerifiedBackup::open(&args.from, progress)?, &args.point, cluster_now_ms, progress)
+        .await
 }
 
 /// Refuses a target with too few databases.
@@ -121,7 +122,7 @@ async fn check_databases(
     selection: &Selection,
     node: &mut Connection,
 ) -> CliResult {
-    let databases = plan.parts.iter().flat_map(|part| &part.preamble.databases);
+    let databases = plan.parts.iter().flat_map(|file| &file.preamble.databases);
     let highest = databases.map(|db| selection.map_database(*db)).max();
     // With a key pattern, the keys of that database may all be filtered out.
     let Some(highest) = highest.filter(|db| *db > 0 && !selection.is_partial()) else {
@@ -136,7 +137,7 @@ async fn check_databases(
 }
 
 /// Fails if the target has evicted keys since `before`, because restored keys may be among them.
-async fn check_evictions(before: &ClusterStatus, target: &mut Writer) -> CliResult {
+async fn check_evictions(before: &ClusterStatus, writer: &mut Writer) -> CliResult {
     let has_limit = |report: &diagnostics::NodeReport| {
         info_number(&report.server_info, "maxmemory") > Some(0_u64)
     };
@@ -146,7 +147,7 @@ async fn check_evictions(before: &ClusterStatus, target: &mut Writer) -> CliResu
     let evicted = |report: &diagnostics::NodeReport| {
         info_number(&report.server_info, "evicted_keys").unwrap_or(0_u64)
     };
-    let after = target.cluster_status().await?;
+    let after = writer.cluster_status().await?;
     let newly_evicted = |report: &diagnostics::NodeReport| {
         let (old, new) = (before.report(&report.id).map_or(0, evicted), evicted(report));
         // A restart resets the counter.
@@ -163,26 +164,26 @@ async fn check_evictions(before: &ClusterStatus, target: &mut Writer) -> CliResu
 }
 
 /// Loads all files of the plan into the target, and returns the number of restored keys.
-async fn load_parts(
-    parts: &[FilePart],
+async fn load_files(
+    files: &[RestoreFile],
     selection: &Selection,
-    target: &mut Writer,
+    writer: &mut Writer,
     progress: &mut Progress,
 ) -> CliResult<u64> {
     // Every shard has a copy of the function libraries, and some copies may be outdated.
-    let newest = parts.iter().max_by_key(|part| part.preamble.functions_version);
-    let (mut keys, source_keys) = (0, SourceKeys::default());
-    for part in parts {
-        let name = part.path.display().to_string();
-        let len = part.path.metadata().map_or(0, |metadata| metadata.len());
-        let loads_functions = newest.is_some_and(|newest| std::ptr::eq(newest, part));
-        let filter = Filter::new(selection, &part.slots, loads_functions, &source_keys);
+    let newest = files.iter().max_by_key(|file| file.preamble.functions_version);
+    let (mut key_count, source_keys) = (0, SourceKeys::default());
+    for file in files {
+        let name = file.path.display().to_string();
+        let len = file.path.metadata().map_or(0, |metadata| metadata.len());
+        let loads_functions = newest.is_some_and(|newest| std::ptr::eq(newest, file));
+        let filter = Filter::new(selection, &file.slots, loads_functions, &source_keys);
         let mut attempts = 0;
-        keys += loop {
+        key_count += loop {
             attempts += 1;
-            let (file, unpacker) = ((&*part.path, len, &*name), target.connect().await?);
-            match load_filtered(file, unpacker, &filter, target, progress).await {
-                Ok(keys) => break keys,
+            let (input, unpacker) = ((&*file.path, len, &*name), writer.connect().await?);
+            match load_filtered(input, unpacker, &filter, writer, progress).await {
+                Ok(loaded) => break loaded,
                 Err(error)
                     if error.code == ErrorCode::Unreachable && attempts < UNPACK_ATTEMPTS => {}
                 Err(error) => {
@@ -192,14 +193,14 @@ async fn load_parts(
             }
         };
     }
-    Ok(keys)
+    Ok(key_count)
 }
 
 /// Maps a target key to the first source key that was restored under its name. Only covers names
 /// that `--rename` or `--database` could produce from several source keys.
 type SourceKeys = RefCell<BTreeMap<DbKey, DbKey>>;
 
-/// The part of a file that is restored.
+/// Selects the keys and functions that are restored from a file.
 struct Filter<'a> {
     selection: &'a Selection,
     /// Whether each slot is restored from this file.
@@ -222,19 +223,20 @@ impl<'a> Filter<'a> {
         Filter { selection, slots, loads_functions, source_keys }
     }
 
-    /// Fails if another source key has already been restored under the name `target`.
-    fn check_collision(&self, source: (u16, &[u8]), target: &DbKey) -> CliResult {
-        if self.selection.is_identity() || self.selection.source_keys(target.0, &target.1).len() < 2
+    /// Fails if another source key has already been restored under the name `target_key`.
+    fn check_collision(&self, source: (u16, &[u8]), target_key: &DbKey) -> CliResult {
+        if self.selection.is_identity()
+            || self.selection.source_keys(target_key.0, &target_key.1).len() < 2
         {
             return Ok(());
         }
         let source = (source.0, source.1.to_vec());
         let mut source_keys = self.source_keys.borrow_mut();
-        let first = source_keys.entry(target.clone()).or_insert_with(|| source.clone());
+        let first = source_keys.entry(target_key.clone()).or_insert_with(|| source.clone());
         if *first == source {
             return Ok(());
         }
-        let [first, second, target] = [&*first, &source, target]
+        let [first, second, target] = [&*first, &source, target_key]
             .map(|(db, key)| format!("{} (database {db})", key.escape_ascii()));
         Err(CliError::unfinished(format!(
             "{first} and {second} would both become {target}; change --rename or --database"
@@ -249,7 +251,7 @@ impl<'a> Filter<'a> {
 
 /// Rejects a cluster with unowned slots, and a non-empty cluster unless `may_replace` is set and
 /// confirmed.
-pub fn check_target(status: &ClusterStatus, may_replace: bool, yes: bool) -> CliResult {
+pub fn check_target_cluster(status: &ClusterStatus, may_replace: bool, yes: bool) -> CliResult {
     let gaps = status.view.unowned_slots();
     if !gaps.is_empty() {
         let gaps = format_slots(&gaps);
@@ -257,7 +259,7 @@ pub fn check_target(status: &ClusterStatus, may_replace: bool, yes: bool) -> Cli
             "no shard owns slots {gaps}; see `cluster-cli check`"
         )));
     }
-    if let Some(finding) = quoris_diagnostics::findings::shard_time_ahead(status) {
+    if let Some(finding) = quoris_diagnostics::findings::check_shard_time_ahead(status) {
         return Err(CliError::aborted(format!("{}. {}", finding.text, finding.explanation)));
     }
     let key_count_max = status.reports().map(|report| report.key_count).max().unwrap_or(0);
@@ -280,12 +282,12 @@ pub async fn load_file(
     file: (&Path, u64, &str),
     unpacker: Connection,
     (selection, slots): (&Selection, &[SlotRange]),
-    target: &mut Writer,
+    writer: &mut Writer,
     progress: &mut Progress,
 ) -> CliResult<u64> {
     let source_keys = SourceKeys::default();
     let filter = Filter::new(selection, slots, true, &source_keys);
-    load_filtered(file, unpacker, &filter, target, progress).await
+    load_filtered(file, unpacker, &filter, writer, progress).await
 }
 
 /// Like [`load_file`], with a prepared filter.
@@ -293,13 +295,14 @@ async fn load_filtered(
     (path, len, name): (&Path, u64, &str),
     mut unpacker: Connection,
     filter: &Filter<'_>,
-    target: &mut Writer,
+    writer: &mut Writer,
     progress: &mut Progress,
 ) -> CliResult<u64> {
     let read_error = |error| CliError::unfinished(format!("{}: {error}", path.display()));
     let mut file = File::open(path).map_err(read_error)?;
-    let (mut bytes_read, mut keys, mut db, mut at_eof) = (0, 0, 0, false);
+    let (mut bytes_read, mut key_count, mut db, mut at_eof) = (0, 0, 0, false);
     let mut chunk = vec![0; CHUNK_BYTES];
+    // `BLESS` exempts a key from eviction, so it is sent after the `RESTORE` that creates the key.
     let (mut pending, mut bless_requests, started_at) = (Vec::new(), Vec::new(), Instant::now());
     while !at_eof {
         let chunk_len = file.read(&mut chunk).map_err(read_error)?;
@@ -310,40 +313,41 @@ async fn load_filtered(
         // Unpack the next chunk while the previous commands are delivered.
         let (reply, delivery_result) = tokio::join!(
             unpacker.pipeline(&request, 1, BATCH_TIMEOUT),
-            target.send_with_retry(pending)
+            writer.send_with_retry(pending)
         );
         delivery_result?;
-        target.send_with_retry(std::mem::take(&mut bless_requests)).await?;
+        writer.send_with_retry(std::mem::take(&mut bless_requests)).await?;
         let reply = reply?.pop().expect("one request was sent");
         if let Some(text) = reply.as_error() {
             return Err(CliError::aborted(format!("{name}: {text}")));
         }
-        pending = build_requests(&reply, &mut db, filter, &mut bless_requests, target).await?;
-        keys += pending.len() as u64;
+        pending =
+            route_unpacked_commands(&reply, &mut db, filter, &mut bless_requests, writer).await?;
+        key_count += pending.len() as u64;
         bytes_read += chunk_len as u64;
         let rate = format_bytes((bytes_read as f64 / started_at.elapsed().as_secs_f64()) as u64);
         let text = format!(
             "{name}: {}, {} of {}, {rate}/s",
-            pluralize(keys, "key"),
+            pluralize(key_count, "key"),
             format_bytes(bytes_read),
             format_bytes(len)
         );
         progress.set_fraction(bytes_read as f64 / len as f64, text);
     }
-    target.send_with_retry(pending).await?;
-    target.send_with_retry(bless_requests).await?;
-    Ok(keys)
+    writer.send_with_retry(pending).await?;
+    writer.send_with_retry(bless_requests).await?;
+    Ok(key_count)
 }
 
 /// Converts the reply of `CLUSTER UNPACK` into the requests that create keys. Function libraries
 /// are loaded directly, because any leader accepts them for all shards. `bless_requests` receives
-/// the `BLESS` requests, which set a flag on a key and must be sent after it exists.
-async fn build_requests(
+/// the `BLESS` requests, which exempt a key from eviction and must be sent after it exists.
+async fn route_unpacked_commands(
     unpacked: &Reply,
     db: &mut u16,
     filter: &Filter<'_>,
     bless_requests: &mut Vec<Request>,
-    target: &mut Writer,
+    writer: &mut Writer,
 ) -> CliResult<Vec<Request>> {
     let mut requests = Vec::new();
     for request in unpacked.items() {
@@ -361,13 +365,13 @@ async fn build_requests(
                 requests.push(Request::for_key(&key, db, &args));
             }
             [b"BLESS", verb, key, flag] => {
-                let key = filter.map_key(*db, key).filter(|_| target.is_quoris());
+                let key = filter.map_key(*db, key).filter(|_| writer.is_quoris());
                 let Some((db, key)) = key else { continue };
                 let request = Request::for_key(&key, db, &[b"BLESS", verb, &key, flag]);
                 bless_requests.push(request.tolerate_missing_key());
             }
             [b"FUNCTION", ..] if !filter.loads_functions => {}
-            _ => drop(target.send_with_retry(vec![Request::keyless(0, &args)]).await?),
+            _ => drop(writer.send_with_retry(vec![Request::keyless(0, &args)]).await?),
         }
     }
     Ok(requests)

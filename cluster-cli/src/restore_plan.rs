@@ -21,7 +21,7 @@ use crate::{
 
 /// An RDB file whose checksum has been verified, and the part of it to restore.
 #[derive(Clone, Debug)]
-pub struct FilePart {
+pub struct RestoreFile {
     pub path: PathBuf,
     /// Keys of other slots are skipped.
     pub slots: Vec<SlotRange>,
@@ -33,7 +33,7 @@ pub struct FilePart {
 #[derive(Debug, Default)]
 pub struct RestorePlan {
     /// No slot is in two parts.
-    pub parts: Vec<FilePart>,
+    pub parts: Vec<RestoreFile>,
     /// `None` for a single file and for a backup of format 1.
     pub config: Option<ClusterConfig>,
     /// The error message if the backup does not provably have the current data of some slots.
@@ -51,7 +51,7 @@ impl RestorePlan {
         let preamble = snapshot.and_then(|file| file.preamble()).unwrap_or_default();
         let slots = vec![(0, SLOT_COUNT as u16 - 1)];
         Ok(RestorePlan {
-            parts: vec![FilePart { path: path.to_owned(), slots, preamble }],
+            parts: vec![RestoreFile { path: path.to_owned(), slots, preamble }],
             ..RestorePlan::default()
         })
     }
@@ -104,7 +104,7 @@ impl VerifiedBackup {
     pub fn plan(&self) -> RestorePlan {
         let mut sources = resolve_sources(&self.histories);
         let uncovered = fill_uncovered(&mut sources, &self.histories);
-        let part = |(position, shard): (usize, &ShardFile)| FilePart {
+        let part = |(position, shard): (usize, &ShardFile)| RestoreFile {
             path: self.dir.join(&shard.file),
             slots: slots_from(&sources, SlotSource { shard: position, index: shard.index }),
             preamble: self.preambles[position].clone(),

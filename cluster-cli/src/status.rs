@@ -8,7 +8,7 @@ use crate::{
     error::CliResult,
     findings::{Finding, Severity, diagnose, worst_severity},
     jobs::{
-        job::{MigrationJob, list_or_empty},
+        job::{MigrationJob, list_jobs_or_empty},
         watch::summary,
     },
     naming::shard_letter,
@@ -21,7 +21,7 @@ use crate::{
 pub async fn run(args: &InspectArgs) -> CliResult {
     let password = args.auth.password.as_deref();
     let status = diagnostics::collect_with_recheck(&args.node, password).await?;
-    let mut jobs = list_or_empty(&args.node, password).await;
+    let mut jobs = list_jobs_or_empty(&args.node, password).await;
     jobs.retain(|job| !job.has_ended());
     if args.output.json {
         print_line(status_json(&status, &jobs));

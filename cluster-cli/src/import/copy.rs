@@ -168,7 +168,7 @@ impl<'a> Copier<'a> {
             copied_changes: 0,
         };
         copier.update_owners(true);
-        copier.check_target()?;
+        copier.check_target_cluster()?;
         Ok(copier)
     }
 
@@ -317,7 +317,7 @@ impl<'a> Copier<'a> {
     pub(super) async fn apply_layout_changes(&mut self) -> CliResult {
         self.update_owners(false);
         self.target.poll().await?;
-        self.check_target()?;
+        self.check_target_cluster()?;
         let mut layouts = [&self.source.layout, &self.target.layout].into_iter();
         let unserved = layouts
             .find(|layout| !layout.is_served())
@@ -369,7 +369,7 @@ impl<'a> Copier<'a> {
 
     /// Reacts to the two ways in which a target loses acknowledged writes: eviction, and the
     /// failover or restart of a Redis.
-    fn check_target(&mut self) -> CliResult {
+    fn check_target_cluster(&mut self) -> CliResult {
         let layout = &self.target.layout;
         for master in layout.masters() {
             let before =

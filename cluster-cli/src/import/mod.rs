@@ -74,7 +74,7 @@ pub async fn import(args: &Import) -> CliResult {
         print_dry_run(&source, &args.selection, &args.node);
         return Ok(());
     }
-    restore::check_target(&status, args.replace, args.confirmation.yes)?;
+    restore::check_target_cluster(&status, args.replace, args.confirmation.yes)?;
     let target = LayoutWatcher::open(&args.node, &Credentials::for_cluster(password)).await?;
     let writer = Writer::new(&args.node, Credentials::for_cluster(password), status.view);
     let stop_at = if args.cut_over { StopCondition::Cutover } else { StopCondition::Interrupt };

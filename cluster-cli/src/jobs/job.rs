@@ -11,7 +11,7 @@ pub async fn list_jobs(client: &mut Client) -> CliResult<Vec<MigrationJob>> {
 
 /// Returns the jobs that one node knows, or none if it is unreachable or does not support
 /// migration.
-pub async fn list_or_empty(node: &Endpoint, password: Option<&str>) -> Vec<MigrationJob> {
+pub async fn list_jobs_or_empty(node: &Endpoint, password: Option<&str>) -> Vec<MigrationJob> {
     let Ok(mut connection) = Connection::open(node, password).await else { return Vec::new() };
     let reply = connection.call(&STATUS_COMMAND).await;
     reply.ok().and_then(|reply| parse_jobs(&reply).ok()).unwrap_or_default()

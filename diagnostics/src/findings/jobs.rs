@@ -10,7 +10,7 @@ use crate::{
 
 /// Reports active jobs that are paused or have restarted. `seed_node` is the node to name in
 /// suggested commands.
-pub fn check_migrations(jobs: &[MigrationJob], seed_node: &str) -> Vec<Finding> {
+pub fn diagnose_migrations(jobs: &[MigrationJob], seed_node: &str) -> Vec<Finding> {
     jobs.iter()
         .filter(|job| !job.has_ended())
         .filter_map(|job| check_migration(job, seed_node))
@@ -54,7 +54,7 @@ mod tests {
         jobs[2].attempt = 3;
         (jobs[3].attempt, jobs[3].state) = (2, JobState::Completed);
         assert_eq!(
-            finding_lines(&check_migrations(&jobs, "n:1")),
+            finding_lines(&diagnose_migrations(&jobs, "n:1")),
             [
                 "advice: migration b (100 slots) is paused",
                 "advice: migration c (100 slots) has restarted (attempt 3): a leader changed",

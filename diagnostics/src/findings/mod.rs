@@ -12,8 +12,8 @@ use std::cmp::Reverse;
 
 use serde::Serialize;
 
-pub use self::jobs::check_migrations;
-pub use self::nodes::shard_time_ahead;
+pub use self::jobs::diagnose_migrations;
+pub use self::nodes::check_shard_time_ahead;
 use crate::{health::GroupStatus, status::ClusterStatus};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -79,7 +79,7 @@ pub fn worst_severity(findings: &[Finding]) -> Option<Severity> {
     severities.max().filter(|severity| *severity > Severity::Advice)
 }
 
-/// Runs all checks except [`check_migrations`] and returns the findings, most severe first.
+/// Runs all checks except [`diagnose_migrations`] and returns the findings, most severe first.
 pub fn diagnose(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(raft::check(status));

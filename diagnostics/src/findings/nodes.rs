@@ -141,7 +141,7 @@ fn clock_severity(offset_us: i64) -> Severity {
 
 /// Returns a finding for a shard whose replicated clock is so far ahead that it would expire keys
 /// as soon as they are written.
-pub fn shard_time_ahead(status: &ClusterStatus) -> Option<Finding> {
+pub fn check_shard_time_ahead(status: &ClusterStatus) -> Option<Finding> {
     let check = |member: &Member| check_shard_time(member, status.report(&member.id)?);
     status.view.members().filter_map(check).find(|finding| finding.severity == Severity::Degraded)
 }

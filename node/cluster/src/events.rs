@@ -39,7 +39,7 @@ pub(super) async fn record_integrity_events(cluster: Rc<Cluster>, group: GroupHa
             cluster.event_log.record(match event {
                 IntegrityEvent::StateLost { reason } => Event::StateLost { group, reason },
                 IntegrityEvent::CaughtUp => Event::CaughtUp { group },
-                IntegrityEvent::Preserved { path, were_committed } => {
+                IntegrityEvent::DivergentEntriesSaved { path, were_committed } => {
                     let path = path.display().to_string();
                     if were_committed {
                         Event::WritesLost { path }

@@ -211,7 +211,7 @@ impl Cluster {
             self.learn_relayed_versions(shard_versions);
             self.on_peer_digest(node.raft_id(), verified);
             if is_followed {
-                self.record_redis_replicas();
+                self.mark_redis_replicas_seen();
             }
         }
         applied

@@ -21,7 +21,7 @@ impl Cluster {
     /// first one.
     pub fn set_has_redis_replicas(self: &Rc<Self>, has_replicas: bool) {
         if has_replicas {
-            self.record_redis_replicas();
+            self.mark_redis_replicas_seen();
         }
         if self.redis_replicas.has_local.replace(has_replicas) != has_replicas && has_replicas {
             for node in self.peer_ids() {
@@ -31,7 +31,7 @@ impl Cluster {
     }
 
     /// Records that a member of this shard has Redis replicas now.
-    pub(super) fn record_redis_replicas(&self) {
+    pub(super) fn mark_redis_replicas_seen(&self) {
         self.redis_replicas.last_reported.set(Some(Instant::now()));
     }
 

@@ -1,4 +1,4 @@
-//! Keeps passwords out of places that other users of the machine can read.
+//! Reads password files and masks secrets in the process's command line.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -40,7 +40,7 @@ pub fn read_password(path: &Path) -> io::Result<String> {
 
 /// The secrets on a node's command line: values of sensitive directives, and password rules of
 /// users.
-pub fn find_in_flags(arguments: &[String]) -> Vec<&str> {
+pub fn find_secret_arguments(arguments: &[String]) -> Vec<&str> {
     let (mut secrets, mut flag) = (Vec::new(), "");
     let mut is_secret_next = false;
     for argument in arguments {

@@ -385,7 +385,7 @@ impl EntryApplier<'_> {
         WriteCx {
             db,
             now_ms: self.now_ms,
-            stamp_ms: self.engine.last_stamp.now_ms,
+            entry_time_ms: self.engine.last_stamp.now_ms,
             version: self.engine.last_stamp.engine_version,
             keyspace: &mut self.engine.keyspace,
             settings: &mut self.engine.settings,

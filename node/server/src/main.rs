@@ -37,7 +37,7 @@ fn main() -> ExitCode {
 
 fn run() -> anyhow::Result<Exit> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    secrets::mask_arguments(&secrets::find_in_flags(&arguments));
+    secrets::mask_arguments(&secrets::find_secret_arguments(&arguments));
     let text = |to_string: OsString| to_string.to_string_lossy().into_owned();
     let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
     let config = match cli::parse(&arguments, &variables.collect::<Vec<_>>())? {

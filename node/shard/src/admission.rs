@@ -1,15 +1,15 @@
-//! Decides whether the leader proposes a write that can allocate much memory.
+//! Memory admission control: decides whether the leader proposes, delays or rejects a write.
 //!
 //! Two limits apply:
 //!
-//! * `maxmemory`. As in Redis, a write is accepted while the data is within the limit, and may take
-//!   it beyond. Unlike in Redis, it may not take it beyond the *ceiling*: one and a half times the
-//!   limit.
+//! * `maxmemory`. As in Redis, a write is accepted while the data is within the limit, and may push
+//!   usage above it. Unlike in Redis, usage may not exceed the *hard limit*: `maxmemory` plus half
+//!   of it, or plus 32 MiB if that is more.
 //! * The *headroom* of the process: what the operating system lets it allocate, less a reserve. A
 //!   write or a reply may use half of it, which leaves room for temporary copies.
 //!
-//! Both are local to the leader. Followers learn only the resulting budget, from the entry; see
-//! [`quoris_engine::growth`].
+//! Both are local to the leader. Followers learn only the resulting *budget* (the bytes that an
+//! entry may allocate) from the entry; see [`quoris_engine::growth`].
 
 use std::cell::Cell;
 
@@ -19,7 +19,7 @@ use quoris_engine::growth::Estimate;
 use crate::Shard;
 use crate::frontend::MemoryLimit;
 
-/// The minimum distance between `maxmemory` and the ceiling, in bytes.
+/// The minimum distance between `maxmemory` and the hard limit, in bytes.
 const OVERSHOOT_BYTES_MIN: u64 = 32 << 20;
 /// The limit on buffers in bytes when no headroom is left, so that clients can still read and
 /// delete.
@@ -36,7 +36,7 @@ const SMALL_TOPOLOGY_BYTES: usize = 256 << 10;
 pub(crate) struct Headroom {
     bytes: Cell<Option<u64>>,
     /// Bytes that may be allocated before the measurement is repeated.
-    credit: Cell<u64>,
+    bytes_until_remeasure: Cell<u64>,
 }
 
 impl Headroom {
@@ -57,21 +57,24 @@ pub enum Admission {
 }
 
 impl Shard {
-    /// Decides whether to propose a write, given an estimate of the bytes it allocates. `reserved`
-    /// is the sum of [`Estimate::max`] over the writes in flight.
-    pub fn admit(&self, estimate: Estimate, reserved: u64) -> Admission {
-        let (available, limit) = (self.writable_bytes(), self.frontend().options().memory);
-        if estimate.min > available {
+    /// Decides whether to propose a write, given an estimate of the bytes it allocates.
+    /// `in_flight_bytes_max` is the sum of [`Estimate::max`] over the writes in flight.
+    pub fn admit(&self, estimate: Estimate, in_flight_bytes_max: u64) -> Admission {
+        let (writable, limit) = (self.writable_bytes(), self.frontend().options().memory);
+        if estimate.min > writable {
             let fits_after_eviction =
-                limit.is_some_and(|memory_limit| estimate.min <= overshoot(memory_limit));
+                limit.is_some_and(|memory_limit| estimate.min <= overshoot_bytes_max(memory_limit));
             let should_wait = fits_after_eviction && self.eviction.in_flight_bytes() > 0;
             return if should_wait { Admission::Wait } else { Admission::Reject };
         }
-        // Reservations are upper bounds. They delay a write until the real usage is known.
+        // In-flight estimates are upper bounds. They delay a write until the real usage is known.
         let may_be_full = limit.is_some_and(|limit| {
-            limit.policy.is_none() && self.used_bytes(limit.bytes) + reserved > limit.bytes
+            limit.policy.is_none()
+                && self.used_bytes(limit.bytes) + in_flight_bytes_max > limit.bytes
         });
-        if reserved > 0 && estimate.max > 0 && (may_be_full || reserved + estimate.min > available)
+        if in_flight_bytes_max > 0
+            && estimate.max > 0
+            && (may_be_full || in_flight_bytes_max + estimate.min > writable)
         {
             Admission::Wait
         } else {
@@ -97,10 +100,10 @@ impl Shard {
 
     /// Bytes that writes may add to the applied state.
     pub fn writable_bytes(&self) -> u64 {
-        let below_ceiling = self.frontend().options().memory.map_or(u64::MAX, |limit| {
-            (limit.bytes + overshoot(limit)).saturating_sub(self.used_bytes(limit.bytes))
+        let below_hard_limit = self.frontend().options().memory.map_or(u64::MAX, |limit| {
+            (limit.bytes + overshoot_bytes_max(limit)).saturating_sub(self.used_bytes(limit.bytes))
         });
-        below_ceiling.min(self.headroom() / 2)
+        below_hard_limit.min(self.headroom() / 2)
     }
 
     /// The maximum bytes of replies that one client may have buffered.
@@ -122,7 +125,7 @@ impl Shard {
 
     /// The maximum bytes that the verification of a snapshot may buffer for one value. The decoded
     /// value can be ten times as large, and counts towards `maxmemory` while it exists.
-    pub(crate) fn snapshot_check_bytes_max(&self) -> usize {
+    pub(crate) fn snapshot_verify_bytes_max(&self) -> usize {
         let limit = self.frontend().options().memory.map_or(u64::MAX, |limit| limit.bytes);
         (limit / 128).min(self.headroom() / 32).max(1 << 20) as usize
     }
@@ -131,8 +134,8 @@ impl Shard {
     #[inline]
     pub fn note_allocation(&self, bytes: usize) {
         let headroom = &self.eviction.headroom;
-        match headroom.credit.get().checked_sub(bytes as u64) {
-            Some(remaining) => headroom.credit.set(remaining),
+        match headroom.bytes_until_remeasure.get().checked_sub(bytes as u64) {
+            Some(remaining) => headroom.bytes_until_remeasure.set(remaining),
             None => headroom.invalidate(),
         }
     }
@@ -148,12 +151,12 @@ impl Shard {
         let (headroom, bytes) = (&self.eviction.headroom, self.frontend().available_bytes());
         headroom.bytes.set(Some(bytes));
         // Small keys occupy several times the bytes of their requests.
-        headroom.credit.set((bytes / 32).max(256 << 10));
+        headroom.bytes_until_remeasure.set((bytes / 32).max(256 << 10));
         bytes
     }
 }
 
-/// The distance between `maxmemory` and the ceiling, in bytes.
-fn overshoot(limit: MemoryLimit) -> u64 {
+/// The distance between `maxmemory` and the hard limit, in bytes.
+fn overshoot_bytes_max(limit: MemoryLimit) -> u64 {
     (limit.bytes / 2).max(OVERSHOOT_BYTES_MIN)
 }

@@ -172,7 +172,7 @@ impl StateMachine for ShardMachine {
 
     fn verifier(&self) -> Option<Box<dyn SnapshotVerifier>> {
         Some(Box::new(EngineVerifier(SnapshotChecker::new(
-            self.running_shard()?.snapshot_check_bytes_max(),
+            self.running_shard()?.snapshot_verify_bytes_max(),
         ))))
     }
 

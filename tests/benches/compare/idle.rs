@@ -58,7 +58,7 @@ fn bytes_per_connection(server: &Server, case: &Case) -> Result<f64> {
         stream.read_exact(&mut vec![0; (case.reply_len)(number)]).context("no reply")?;
         idle.push(stream);
     }
-    // Redis shrinks buffers that have been idle for two seconds.
+    // Redis shrinks buffers that have been idle for two seconds. The rest is a margin.
     std::thread::sleep(std::time::Duration::from_secs(6));
     let clients = control.call(&["CLIENT", "LIST"])?;
     let clients = clients.as_str().map_or(0, |list| list.lines().count());

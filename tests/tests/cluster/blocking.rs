@@ -89,13 +89,13 @@ fn stream_entry_is_delivered_once_across_leader_crashes() {
     for round in 1..=ROUNDS {
         let key_of_shard = format!("none:{{{key}}}");
         let old_leader = cluster.leader_of(&key_of_shard);
-        let mut orphaned = block_client(cluster.nodes[old_leader].address(), &[], &line);
+        let mut old_leader_client = block_client(cluster.nodes[old_leader].address(), &[], &line);
         // A reader on a follower stays blocked, even if that follower becomes leader.
         let follower = cluster.nodes[cluster.followers_of(&key_of_shard)[0]].address();
         let read = format!("XREAD BLOCK 0 STREAMS {key} $");
         let mut reader = block_client(follower, &["READONLY"], &read);
         cluster.nodes[old_leader].kill();
-        orphaned.reply().expect_err("the node was killed");
+        old_leader_client.reply().expect_err("the node was killed");
         cluster.wait_until_healthy();
         let address = leader_address(cluster, key);
         let mut consumer = block_client(address, &[], &line);

@@ -44,7 +44,7 @@ impl Connection {
                 Ok(Some((reply, bytes))) => {
                     // Redis puts a message to the sender among the EXEC replies, which leaves one
                     // reply too many.
-                    let is_reply = usize::from(!is_message(&reply));
+                    let is_reply = usize::from(!is_pubsub_message(&reply));
                     self.pending_replies = self.pending_replies.saturating_sub(is_reply);
                     received.extend(bytes);
                 }
@@ -56,7 +56,7 @@ impl Connection {
 }
 
 /// Returns whether this is a pub/sub or invalidation message instead of a reply.
-pub fn is_message(reply: &Reply) -> bool {
+pub fn is_pubsub_message(reply: &Reply) -> bool {
     let kind = match reply {
         Reply::Array(parts) | Reply::Push(parts) => parts.first().and_then(Reply::as_bytes),
         _ => None,

@@ -3,7 +3,7 @@
 
 use quoris_resp::Reply;
 
-use super::harness::is_message;
+use super::harness::is_pubsub_message;
 use super::scenario::Step;
 
 /// Returns whether a connection received the same bytes, or what Redis 7.2 would send instead.
@@ -16,7 +16,8 @@ pub fn is_equivalent(step: &Step, actual: &[u8], expected: &[u8]) -> bool {
     actual == expected
         || text(actual) == with_7_2_wording(&text(expected))
         || is_specific_xreadgroup_error(&text(actual), &text(expected))
-        || may_receive_own_message() && without_messages(actual) == without_messages(expected)
+        || may_receive_own_message()
+            && strip_pubsub_messages(actual) == strip_pubsub_messages(expected)
 }
 
 /// Decodes lossily, because Quoris replaces invalid UTF-8 that an error message echoes.
@@ -38,11 +39,11 @@ fn is_specific_xreadgroup_error(actual: &str, expected: &str) -> bool {
 /// Strips push messages, whose position varies by version. A message to the sender follows the
 /// reply since Redis 7.2, but precedes it in 7.0. Inside a transaction, 7.0 puts it among the
 /// replies, as does 7.2 with RESP2.
-fn without_messages(received: &[u8]) -> Vec<u8> {
+fn strip_pubsub_messages(received: &[u8]) -> Vec<u8> {
     let (mut rest, mut kept) = (received, Vec::new());
     while let Some((first, tail)) = rest.split_first() {
         match Reply::parse(rest) {
-            Ok(Some((reply, length))) if is_message(&reply) => rest = &rest[length..],
+            Ok(Some((reply, length))) if is_pubsub_message(&reply) => rest = &rest[length..],
             _ => {
                 kept.push(*first);
                 rest = tail;

@@ -51,7 +51,7 @@ fn find_divergence(own: &[Position], last: u64, leader: &[Position]) -> Option<D
 
 impl Integrity {
     /// Copies the entries that a leader with these term starts does not have.
-    pub(super) async fn preserve_discarded(&self, leader: &[Position]) -> io::Result<()> {
+    pub(super) async fn back_up_divergent_entries(&self, leader: &[Position]) -> io::Result<()> {
         let LogStore::Segments(store) = &self.store else { return Ok(()) };
         let (own, last) = store.with_log(|log| (log.term_starts(), log.last()));
         let Some((last, last_term)) = last else { return Ok(()) };
@@ -92,7 +92,7 @@ impl Integrity {
                  majority has lost writes, and are preserved, list them with `cluster-cli log print`"
             );
         }
-        self.report(IntegrityEvent::Preserved { path: path.clone(), were_committed });
+        self.report(IntegrityEvent::DivergentEntriesSaved { path: path.clone(), were_committed });
         if !is_applied {
             return Ok(());
         }

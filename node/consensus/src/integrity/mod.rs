@@ -10,9 +10,9 @@
 //! A loss is detected in two ways:
 //!
 //! - At startup, by comparing the log, the vote and the watermark with each other ([`startup`]).
-//! - By the leader, which opens every stream with its *view*: the last entry that this node has
-//!   acknowledged to it, and the first index of each term in its log. That catches a consistent
-//!   rollback of the whole directory, as long as that leader lives.
+//! - By the leader, which opens every stream with a summary of its log ([`wire::LeaderView`], the
+//!   *view*): the last entry that this node has acknowledged to it, and the first index of each
+//!   term. That catches a consistent rollback of the whole directory, until the leader changes.
 //!
 //! The opposite case is a node that has entries which a majority has lost ([`discarded`]).
 
@@ -40,7 +40,7 @@ use crate::group::{LogStore, RaftState, Role};
 use crate::snapshot_store::SnapshotStore;
 use crate::types::{GroupId, LogId, Raft, RaftId, TypeConfig, Vote};
 
-/// How often a changed watermark is synced. It bounds how far it lags after a power failure.
+/// How often a changed watermark is synced. Bounds the watermark's lag after a power failure.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a recovering node checks whether it has caught up.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -55,8 +55,8 @@ pub enum IntegrityEvent {
     },
     /// The node has caught up and votes again.
     CaughtUp,
-    /// The node has preserved entries that the leader does not have.
-    Preserved {
+    /// The node has saved a copy of entries that the leader does not have.
+    DivergentEntriesSaved {
         /// The directory of the copy.
         path: PathBuf,
         /// Whether some of them are known to have been committed.
@@ -72,6 +72,7 @@ pub(crate) struct Integrity {
     pub(crate) snapshots: SnapshotStore,
     pub(crate) meta: Arc<dyn Meta>,
     pub(crate) watermark: GroupWatermark,
+    /// Stores the copies of divergent entries.
     pub(crate) lost_writes: LostWrites,
     pub(crate) election_gate: ElectionGate,
     pub(crate) fault: GroupFault,
@@ -124,17 +125,17 @@ impl Integrity {
     /// The group has stopped, or stops now because the leader lacks entries that were applied here.
     pub(crate) async fn check_against_leader(
         self: &Arc<Self>,
-        leader: Vote,
+        leader_vote: Vote,
         view: Option<wire::LeaderView>,
     ) -> io::Result<()> {
         let Some(view) = view else { return Ok(()) };
         // On a task of its own, so that a stream that breaks does not abandon a copy half-way.
         let this = Arc::clone(self);
-        tokio::spawn(async move { this.compare_with_view(leader.leader_id.term, view).await })
+        tokio::spawn(async move { this.compare_with_view(leader_vote.leader_id.term, view).await })
             .await?
     }
 
-    /// Starts recovery if the log lacks an acknowledged entry. Once per term, also preserves the
+    /// Starts recovery if the log lacks an acknowledged entry. Once per term, also backs up the
     /// entries that the leader will overwrite.
     async fn compare_with_view(
         self: Arc<Self>,
@@ -157,7 +158,7 @@ impl Integrity {
         }
         if *compared_term < Some(term) {
             let term_starts: Vec<_> = view.term_starts.into_iter().map(position_of).collect();
-            self.preserve_discarded(&term_starts).await?;
+            self.back_up_divergent_entries(&term_starts).await?;
             *compared_term = Some(term);
         }
         Ok(())
@@ -165,12 +166,12 @@ impl Integrity {
 
     /// Records the commit index in a request from a leader.
     #[inline]
-    pub(crate) fn observe_commit(&self, leader: Vote, commit: Option<LogId>) {
+    pub(crate) fn observe_commit(&self, leader_vote: Vote, commit: Option<LogId>) {
         if !self.election_gate.is_recovering() {
             return;
         }
         // Until a leader has committed an entry of its own term, its commit index may be too low.
-        let term = leader.leader_id.term;
+        let term = leader_vote.leader_id.term;
         let commit = commit.map(to_position).filter(|commit| commit.term == term);
         let is_current = term >= self.raft.metrics().borrow_watched().current_term;
         let mut target = self.target();
@@ -211,7 +212,7 @@ impl Integrity {
         }
     }
 
-    /// Records the final commit index. The watermark is not written afterwards.
+    /// Records the final applied position. The watermark is not written afterwards.
     pub(crate) fn close(&self) {
         self.record_applied();
         self.watermark.close();
@@ -260,6 +261,7 @@ impl Integrity {
         self.raft.metrics().borrow_watched().last_applied.map(to_position)
     }
 
+    /// Stores the applied position in the watermark, as a lower bound of the commit index.
     fn record_applied(&self) {
         let applied = self.applied();
         self.watermark.update(|marks| marks.committed = marks.committed.max(applied));

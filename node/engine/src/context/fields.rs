@@ -1,7 +1,7 @@
 //! Access to hashes and sets that hides expired fields and members.
 //!
-//! An element's *deadline* is its expiration time in milliseconds since the Unix epoch. A
-//! collection is *timed* while it uses a representation that stores deadlines.
+//! Expiration times are Unix milliseconds. An element has expired if its time is at or before
+//! `now_ms`. A collection is *timed* while its representation stores expiration times.
 
 use alloc::vec::Vec;
 
@@ -16,22 +16,22 @@ use crate::types::{Element, Fields, Hash, Members, Set};
 const EXTRA_EXPIRED_MAX: usize = 16;
 
 /// A collection whose elements can have a TTL: hash fields and set members.
-pub trait Expiring: Collection {
+pub trait HasElementTtls: Collection {
     /// Class of its keyspace notifications.
-    const CLASS: EventClass;
+    const EVENT_CLASS: EventClass;
     /// Name of the notification sent when elements expire.
-    const EXPIRED: &'static str;
+    const EXPIRED_EVENT: &'static str;
     /// The command that removes elements, used for replication.
-    const REMOVE: &'static [u8];
+    const REMOVE_COMMAND: &'static [u8];
 
     /// Returns whether the collection uses the representation that supports TTLs.
     fn is_timed(&self) -> bool;
     /// Returns the earliest expiration time of any element.
     fn earliest_ms(&self) -> Option<u64>;
     /// Returns an element's expiration time. The outer `None` means it is missing or expired.
-    fn deadline_ms(&self, element: &[u8], now_ms: u64) -> Option<Option<u64>>;
+    fn expire_time_ms(&self, element: &[u8], now_ms: u64) -> Option<Option<u64>>;
     /// Sets or clears the expiration time of an existing element. `seed` is the shard's hash seed.
-    fn set_deadline(&mut self, element: &[u8], deadline_ms: Option<u64>, seed: [u8; 16]);
+    fn set_expire_time(&mut self, element: &[u8], expire_time_ms: Option<u64>, seed: [u8; 16]);
     /// Removes an element and returns whether it existed.
     fn remove(&mut self, element: &[u8]) -> bool;
     /// Removes an element if it has expired, and returns whether it did.
@@ -43,11 +43,11 @@ pub trait Expiring: Collection {
 }
 
 macro_rules! expiring {
-    ($kind:ident, $expired:literal, $remove:literal, $deadline:expr, $set_deadline:expr) => {
-        impl Expiring for $kind {
-            const CLASS: EventClass = EventClass::$kind;
-            const EXPIRED: &'static str = $expired;
-            const REMOVE: &'static [u8] = $remove;
+    ($kind:ident, $expired:literal, $remove:literal, $get_expire_time:expr, $set_expire_time:expr) => {
+        impl HasElementTtls for $kind {
+            const EVENT_CLASS: EventClass = EventClass::$kind;
+            const EXPIRED_EVENT: &'static str = $expired;
+            const REMOVE_COMMAND: &'static [u8] = $remove;
 
             #[inline]
             fn is_timed(&self) -> bool {
@@ -58,12 +58,17 @@ macro_rules! expiring {
                 $kind::earliest_ms(self)
             }
 
-            fn deadline_ms(&self, element: &[u8], now_ms: u64) -> Option<Option<u64>> {
-                ($deadline)(self.at(now_ms), element)
+            fn expire_time_ms(&self, element: &[u8], now_ms: u64) -> Option<Option<u64>> {
+                ($get_expire_time)(self.at(now_ms), element)
             }
 
-            fn set_deadline(&mut self, element: &[u8], deadline_ms: Option<u64>, seed: [u8; 16]) {
-                ($set_deadline)(self, element, deadline_ms, seed);
+            fn set_expire_time(
+                &mut self,
+                element: &[u8],
+                expire_time_ms: Option<u64>,
+                seed: [u8; 16],
+            ) {
+                ($set_expire_time)(self, element, expire_time_ms, seed);
             }
 
             fn remove(&mut self, element: &[u8]) -> bool {
@@ -85,15 +90,15 @@ macro_rules! expiring {
     };
 }
 
-expiring!(Hash, "hexpired", b"HDEL", Fields::deadline_ms, |hash: &mut Hash, field, at_ms, _| {
-    hash.set_deadline(field, at_ms);
+expiring!(Hash, "hexpired", b"HDEL", Fields::expire_time_ms, |hash: &mut Hash, field, at_ms, _| {
+    hash.set_expire_time(field, at_ms);
 });
 expiring!(
     Set,
     "sexpired",
     b"SREM",
-    |members: Members<'_>, member| members.deadline_ms(Element::from_bytes(member)),
-    Set::set_deadline
+    |members: Members<'_>, member| members.expire_time_ms(Element::from_bytes(member)),
+    Set::set_expire_time
 );
 
 impl<'e> ReadCx<'e> {
@@ -125,7 +130,7 @@ impl WriteCx<'_> {
         Ok(self.get::<Set>(key)?.map(|set| set.at(self.now_ms())))
     }
 
-    /// Returns the hash at `key` for modification; see [`WriteCx::expiring_mut`].
+    /// Returns the hash at `key` for modification; see [`WriteCx::get_mut_for_elements`].
     ///
     /// # Errors
     /// Returns `WRONGTYPE` if the key holds another type.
@@ -135,7 +140,7 @@ impl WriteCx<'_> {
         key: &Key<'_>,
         elements: impl Iterator<Item = &'a [u8]>,
     ) -> Result<Option<&mut Hash>> {
-        self.expiring_mut(key, elements)
+        self.get_mut_for_elements(key, elements)
     }
 
     /// Like [`WriteCx::hash_mut`], but creates an empty hash if the key is missing.
@@ -148,7 +153,7 @@ impl WriteCx<'_> {
         key: &Key<'_>,
         elements: impl Iterator<Item = &'a [u8]>,
     ) -> Result<&mut Hash> {
-        self.expiring_or_new(key, elements)
+        self.get_or_new_for_elements(key, elements)
     }
 
     /// Returns the hash or set at `key` for modification. Those of `elements` that have expired are
@@ -157,7 +162,7 @@ impl WriteCx<'_> {
     /// # Errors
     /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
-    pub fn expiring_mut<'a, T: Expiring>(
+    pub fn get_mut_for_elements<'a, T: HasElementTtls>(
         &mut self,
         key: &Key<'_>,
         elements: impl Iterator<Item = &'a [u8]>,
@@ -177,12 +182,13 @@ impl WriteCx<'_> {
         entry.collection_mut().map(Some).ok_or(WRONG_TYPE)
     }
 
-    /// Like [`WriteCx::expiring_mut`], but creates an empty collection if the key is missing.
+    /// Like [`WriteCx::get_mut_for_elements`], but creates an empty collection if the key is
+    /// missing.
     ///
     /// # Errors
     /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
-    pub fn expiring_or_new<'a, T: Expiring>(
+    pub fn get_or_new_for_elements<'a, T: HasElementTtls>(
         &mut self,
         key: &Key<'_>,
         elements: impl Iterator<Item = &'a [u8]>,
@@ -204,7 +210,7 @@ impl WriteCx<'_> {
 
     /// Removes those of `elements` that have expired, and up to `limit` others, from the hash or
     /// set at `key`. Deletes the key if it becomes empty. Returns the number removed.
-    pub fn expire_elements<'a, T: Expiring>(
+    pub fn expire_elements<'a, T: HasElementTtls>(
         &mut self,
         key: &Key<'_>,
         elements: impl Iterator<Item = &'a [u8]>,
@@ -235,9 +241,9 @@ impl WriteCx<'_> {
         }
         if removed > 0 {
             self.effects.expired_fields += removed as u64;
-            self.record_change(key, T::CLASS, T::EXPIRED);
+            self.record_change(key, T::EVENT_CLASS, T::EXPIRED_EVENT);
             if propagates {
-                self.propagate_expired_elements(key, T::REMOVE, &expired_names);
+                self.propagate_expired_elements(key, T::REMOVE_COMMAND, &expired_names);
             }
             self.remove_if_empty::<T>(key);
         }
@@ -250,6 +256,6 @@ impl WriteCx<'_> {
     }
 }
 
-fn is_timed<T: Expiring>(entry: &Entry) -> bool {
+fn is_timed<T: HasElementTtls>(entry: &Entry) -> bool {
     T::in_ref(entry.value()).is_some_and(T::is_timed)
 }

@@ -49,19 +49,21 @@ impl<'e> ReadCx<'e> {
         self.db
     }
 
-    /// The reader's time, in milliseconds since the Unix epoch. It must not decide what is visible.
+    /// The reader's time, in milliseconds since the Unix epoch. It must not decide what is visible;
+    /// use [`ReadCx::expiry_cutoff_ms`] for that.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// Keys and elements that expire at or before this time are hidden.
+    /// Keys and elements that expire at or before this time are hidden. It is never before the last
+    /// applied entry's time, and can lag behind [`ReadCx::now_ms`].
     pub fn expiry_cutoff_ms(&self) -> u64 {
         self.expiry_cutoff_ms
     }
 
     /// Returns the time from which to compute the TTL of a visible key or element. It is always
     /// before `expire_at_ms`, even if the reader's clock has passed that.
-    pub fn now_before(&self, expire_at_ms: u64) -> u64 {
+    pub fn ttl_base_ms(&self, expire_at_ms: u64) -> u64 {
         self.now_ms.min(expire_at_ms.saturating_sub(1))
     }
 

@@ -28,7 +28,7 @@ pub struct WriteCx<'e> {
     pub(crate) table: &'e CommandTable,
     pub(crate) db: u16,
     pub(crate) now_ms: u64,
-    pub(crate) stamp_ms: u64,
+    pub(crate) entry_time_ms: u64,
     pub(crate) version: u32,
     pub(crate) rng: &'e mut Rng,
     pub(crate) effects: &'e mut Effects,
@@ -43,21 +43,21 @@ impl WriteCx<'_> {
     }
 
     /// The time that expiration times are compared with, in milliseconds since the Unix epoch. It
-    /// equals [`WriteCx::stamp_ms`], except in a [replay](crate::REPLAY), where it is 0 and nothing
-    /// expires.
+    /// equals [`WriteCx::entry_time_ms`], except in a [replay](crate::REPLAY), where it is 0 and
+    /// nothing expires.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
     /// The entry's time, in milliseconds since the Unix epoch: the base of relative TTLs, and the
     /// time that streams record.
-    pub fn stamp_ms(&self) -> u64 {
-        self.stamp_ms
+    pub fn entry_time_ms(&self) -> u64 {
+        self.entry_time_ms
     }
 
     /// Whether the command is part of a [replay](crate::REPLAY).
     pub(crate) fn is_replay(&self) -> bool {
-        self.now_ms != self.stamp_ms
+        self.now_ms != self.entry_time_ms
     }
 
     /// Returns whether this entry enables the behavior of engine `version`; see [`crate::version`].
@@ -103,7 +103,7 @@ impl WriteCx<'_> {
             table: self.table,
             db,
             now_ms: self.now_ms,
-            stamp_ms: self.stamp_ms,
+            entry_time_ms: self.entry_time_ms,
             version: self.version,
             rng: self.rng,
             effects: self.effects,
@@ -441,7 +441,7 @@ impl WriteCx<'_> {
     /// Returns the clock for LRU/LFU updates.
     #[inline]
     pub(crate) fn clock(&self) -> AccessClock {
-        AccessClock { now_ms: self.stamp_ms, track_frequency: self.settings.track_frequency }
+        AccessClock { now_ms: self.entry_time_ms, track_frequency: self.settings.track_frequency }
     }
 
     #[inline]

@@ -78,7 +78,7 @@ impl ValueBuilder {
 
     /// Sets or clears the expiration time of a set member.
     pub fn set_member_expiry(&self, set: &mut Set, member: &[u8], expire_at_ms: Option<u64>) {
-        set.set_deadline(member, expire_at_ms, self.zset_listpack.hasher.seed());
+        set.set_expire_time(member, expire_at_ms, self.zset_listpack.hasher.seed());
     }
 
     /// Appends a member to a set. Skips the duplicate check for the listpack encoding; otherwise

@@ -8,7 +8,7 @@ use quoris_resp::{Reply, format_double, parse_i64};
 use crate::command::Args;
 use crate::commands::options::{is, range_bound};
 use crate::commands::popping::MultiPopArgs;
-use crate::context::{Expiring, WriteCx};
+use crate::context::{HasElementTtls, WriteCx};
 use crate::types::{Hash, Set};
 use crate::version::PLAIN_REPLICATION_COMMANDS;
 
@@ -121,7 +121,7 @@ pub(super) fn set_member_command(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]
     let (key, now_ms) = (cx.key(args, 1), cx.now_ms());
     let set = cx.get::<Set>(&key).ok().flatten();
     let is_present = |member: &&[u8]| {
-        set.is_some_and(|set| Expiring::deadline_ms(set, member, now_ms).is_some())
+        set.is_some_and(|set| HasElementTtls::expire_time_ms(set, member, now_ms).is_some())
     };
     let (present, absent): (Vec<&[u8]>, Vec<&[u8]>) =
         clause_names(args, "members", 1).into_iter().partition(is_present);

@@ -130,8 +130,8 @@ fn propagate_field_ttls(cx: &mut WriteCx<'_>) {
     for (db, key, field) in core::mem::take(&mut cx.effects.notes.field_ttls) {
         let cx = &mut cx.in_database(db);
         let hash = cx.get::<Hash>(&cx.keyspace.key(&key)).ok().flatten();
-        let deadline_ms = hash.and_then(|hash| hash.at(cx.now_ms).deadline_ms(&field));
-        match deadline_ms {
+        let expire_time_ms = hash.and_then(|hash| hash.at(cx.now_ms).expire_time_ms(&field));
+        match expire_time_ms {
             Some(Some(at_ms)) => cx.effects.replication.expire_fields(db, &key, &[(field, at_ms)]),
             Some(None) => cx.effects.replication.persist_field(db, &key, &field),
             None => {}

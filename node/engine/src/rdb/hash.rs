@@ -44,7 +44,7 @@ pub(super) fn save(hash: &Hash, out: &mut Output<'_>) {
     if hash.is_listpack() {
         if hash.is_timed() && !with_ttls {
             hash.records()
-                .for_each(|record| out.record_omitted_ttl(record.field, record.deadline_ms));
+                .for_each(|record| out.record_omitted_ttl(record.field, record.expire_time_ms));
         }
         return out.string_with(|bytes| {
             let mut listpack = Listpack::new(bytes);
@@ -52,7 +52,7 @@ pub(super) fn save(hash: &Hash, out: &mut Output<'_>) {
                 listpack.push(record.field);
                 listpack.push(record.value);
                 if with_ttls {
-                    listpack.push(Element::Integer(record.deadline_ms.unwrap_or(0) as i64));
+                    listpack.push(Element::Integer(record.expire_time_ms.unwrap_or(0) as i64));
                 }
             }
             listpack.finish();
@@ -75,9 +75,9 @@ pub(super) fn save_records(hash: &Hash, indexes: Range<usize>, out: &mut Output<
     let with_ttls = writes_ttls(hash, out);
     for record in hash.records().in_range(indexes) {
         if with_ttls {
-            out.length(record.deadline_ms.map_or(0, |at_ms| at_ms - earliest_ms + 1));
+            out.length(record.expire_time_ms.map_or(0, |at_ms| at_ms - earliest_ms + 1));
         } else {
-            out.record_omitted_ttl(record.field, record.deadline_ms);
+            out.record_omitted_ttl(record.field, record.expire_time_ms);
         }
         out.element(record.field);
         out.element(record.value);

@@ -144,7 +144,7 @@ fn describe(value: &Value) -> String {
         Value::Hash(hash) => {
             for record in hash.records() {
                 tokens.extend([record.field.with_bytes(text), record.value.with_bytes(text)]);
-                tokens.extend(record.deadline_ms.map(|at_ms| format!("until {at_ms}")));
+                tokens.extend(record.expire_time_ms.map(|at_ms| format!("until {at_ms}")));
             }
             format!("hash {}:", hash.encoding().name())
         }

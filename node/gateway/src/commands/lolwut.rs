@@ -25,7 +25,7 @@ const LOLWUT: NodeCommand = NodeCommand::new(
 const SIZE: (usize, usize) = (48, 12);
 
 fn lolwut(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let mut text = picture(cx.gateway.entropy.next_u64());
+    let mut text = draw_voronoi(cx.gateway.entropy.next_u64());
     let version = env!("CARGO_PKG_VERSION");
     text.push_str("\nSlots in search of a leader. ");
     let _ = writeln!(text, "Redis ver. {REDIS_VERSION}, Quoris ver. {version}");
@@ -33,13 +33,13 @@ fn lolwut(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     Ok(Outcome::Done)
 }
 
-/// Draws a Voronoi diagram of three randomly placed voters.
-fn picture(seed: u64) -> String {
-    const VOTERS: [(char, char); 3] = [('A', '.'), ('B', ':'), ('C', ' ')];
+/// Draws a Voronoi diagram of three randomly placed sites.
+fn draw_voronoi(seed: u64) -> String {
+    const SITES: [(char, char); 3] = [('A', '.'), ('B', ':'), ('C', ' ')];
     let (columns, rows) = SIZE;
     let mut rng = Rng::new(seed);
     let positions: Vec<(usize, usize)> =
-        VOTERS.iter().map(|_| (rng.below(columns), rng.below(rows))).collect();
+        SITES.iter().map(|_| (rng.below(columns), rng.below(rows))).collect();
     let mut text = String::new();
     for row in 0..rows {
         for column in 0..columns {
@@ -49,7 +49,7 @@ fn picture(seed: u64) -> String {
             };
             let nearest =
                 (0..positions.len()).min_by_key(|&index| distance(&positions[index])).unwrap_or(0);
-            let (name, fill) = VOTERS[nearest];
+            let (name, fill) = SITES[nearest];
             text.push(if distance(&positions[nearest]) == 0 { name } else { fill });
         }
         text.push('\n');
@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn picture_has_fixed_dimensions() {
         for seed in 0..20 {
-            let text = super::picture(seed);
+            let text = super::draw_voronoi(seed);
             assert_eq!(text.lines().count(), super::SIZE.1);
             assert!(text.lines().all(|line| line.len() == super::SIZE.0));
         }

@@ -5,9 +5,9 @@ use quoris_resp::Writer;
 
 use super::{FIELDS, limits};
 use crate::command::{Args, Command, Run};
+use crate::commands::element_expiry_options::{ONE_EXPIRY_OR_KEEPTTL, OptionSyntax, Options};
 use crate::commands::elements;
 use crate::commands::expiry_options::{EXPIRATION_OR_KEEPTTL, EXPIRATION_OR_PERSIST};
-use crate::commands::field_expiry_options::{ONE_EXPIRY_OR_KEEPTTL, OptionSyntax, Options};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
@@ -80,10 +80,10 @@ fn hgetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     for field in requested_fields {
         let fields = hash.at(now_ms);
         elements::write_or_null(reply, fields.get(field));
-        event = match (fields.deadline_ms(field), expiry) {
+        event = match (fields.expire_time_ms(field), expiry) {
             (None, _) | (_, Expiry::Keep) | (Some(None), Expiry::Clear) => event,
             (_, Expiry::Clear) => {
-                hash.set_deadline(field, None);
+                hash.set_expire_time(field, None);
                 Some("hpersist")
             }
             (_, Expiry::At(at_ms)) if at_ms <= now_ms => {
@@ -91,7 +91,7 @@ fn hgetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
                 Some("hdel")
             }
             (_, Expiry::At(at_ms)) => {
-                hash.set_deadline(field, Some(at_ms));
+                hash.set_expire_time(field, Some(at_ms));
                 Some("hexpire")
             }
         };
@@ -111,7 +111,7 @@ const INVALID_FIELD_COUNT: CommandError = CommandError::fixed("ERR invalid numbe
 const HGETEX_SYNTAX: OptionSyntax = OptionSyntax {
     command: "hgetex",
     keyword: "fields",
-    args_per_part: 1,
+    args_per_element: 1,
     existence_options: None,
     no_time_option: (
         "persist",
@@ -127,7 +127,7 @@ const HGETEX_SYNTAX: OptionSyntax = OptionSyntax {
 const HSETEX_SYNTAX: OptionSyntax = OptionSyntax {
     command: "hsetex",
     keyword: "fields",
-    args_per_part: 2,
+    args_per_element: 2,
     existence_options: Some((
         ["fxx", "fnx"],
         CommandError::fixed("ERR Only one of FXX or FNX arguments can be specified"),

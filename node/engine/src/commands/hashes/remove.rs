@@ -4,8 +4,8 @@ use quoris_resp::Writer;
 
 use super::FIELDS;
 use crate::command::{Args, Command, Run};
+use crate::commands::element_expiry::first_element_index;
 use crate::commands::elements;
-use crate::commands::field_expiry::first_part_index;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::Result;
@@ -53,7 +53,7 @@ fn hgetdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     let key = cx.key(&args, 1);
     // Checks the type first: `WRONGTYPE` takes precedence over argument errors.
     cx.get::<Hash>(&key)?;
-    let first = first_part_index::<Hash>(&args)?;
+    let first = first_element_index::<Hash>(&args)?;
     let now_ms = cx.now_ms();
     let mut hash = cx.hash_mut(&key, args.from(first))?;
     reply.array(args.len() - first);

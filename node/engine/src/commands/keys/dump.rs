@@ -216,7 +216,7 @@ fn store_restored(
     let expiry = match (ttl, options.is_absolute_ttl) {
         (0, _) => Expiry::Clear,
         (at_ms, true) => Expiry::At(at_ms),
-        (ttl, false) => Expiry::At((cx.stamp_ms() + ttl).min(i64::MAX as u64)),
+        (ttl, false) => Expiry::At((cx.entry_time_ms() + ttl).min(i64::MAX as u64)),
     };
     if matches!(expiry, Expiry::At(at_ms) if at_ms <= cx.now_ms()) {
         if cx.remove(key) {

@@ -131,7 +131,7 @@ fn expire(
     let conditions = Conditions::parse(&args)?;
     let value = parse_integer(args.get(2))?;
     let at_ms = unit
-        .to_unix_ms(value, cx.stamp_ms())
+        .to_unix_ms(value, cx.entry_time_ms())
         .ok_or_else(|| CommandError::invalid_expire(command_name))?;
     let key = cx.key(&args, 1);
     let is_met =
@@ -145,6 +145,7 @@ fn expire(
 
 /// Sets the expiration time of an existing key. A time in the past deletes the key.
 fn set_expire_time(cx: &mut WriteCx<'_>, key: &Key<'_>, at_ms: i64) {
+    // `now_ms` is the log entry's time, except in a replay, where it is 0.
     if at_ms <= cx.now_ms() as i64 {
         cx.remove(key);
         cx.record_change(key, EventClass::Generic, "del");

@@ -70,7 +70,7 @@ fn reply_ttl(
     reply.integer(match entry.map(Entry::expire_at_ms) {
         None => -2,
         Some(None) => -1,
-        Some(Some(at_ms)) => convert(at_ms, cx.now_before(at_ms)) as i64,
+        Some(Some(at_ms)) => convert(at_ms, cx.ttl_base_ms(at_ms)) as i64,
     });
     Ok(())
 }

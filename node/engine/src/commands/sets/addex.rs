@@ -4,8 +4,8 @@ use quoris_resp::Writer;
 
 use super::{MEMBERS, limits};
 use crate::command::{Args, Command, Run};
+use crate::commands::element_expiry_options::{ONE_EXPIRY_OR_KEEPTTL, OptionSyntax, Options};
 use crate::commands::expiry_options::EXPIRATION_OR_KEEPTTL;
-use crate::commands::field_expiry_options::{ONE_EXPIRY_OR_KEEPTTL, OptionSyntax, Options};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
@@ -35,7 +35,7 @@ pub(super) const SADDEX: Command = Command {
 const SADDEX_SYNTAX: OptionSyntax = OptionSyntax {
     command: "saddex",
     keyword: "members",
-    args_per_part: 1,
+    args_per_element: 1,
     existence_options: Some((
         ["mxx", "mnx"],
         CommandError::fixed("ERR Only one of MXX or MNX arguments can be specified"),
@@ -49,7 +49,7 @@ fn saddex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let (limits, hash_seed, now_ms) = (limits(cx), cx.hasher().seed(), cx.now_ms());
     let options = Options::parse(cx, &args, &SADDEX_SYNTAX)?;
     let (key, members) = (cx.key(&args, 1), args.range(options.part_args));
-    let set = cx.expiring_mut::<Set>(&key, members.clone())?;
+    let set = cx.get_mut_for_elements::<Set>(&key, members.clone())?;
     let exists = |member| set.as_ref().is_some_and(|set| set.contains(member));
     if options
         .must_exist
@@ -78,7 +78,7 @@ fn saddex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     for member in members {
         added |= set.insert(Element::from_bytes(member), &limits);
         if !keep_ttl && (expire_at_ms.is_some() || set.at(now_ms).has_ttl(member)) {
-            set.set_deadline(member, expire_at_ms, hash_seed);
+            set.set_expire_time(member, expire_at_ms, hash_seed);
             ttl_changed = true;
         }
     }

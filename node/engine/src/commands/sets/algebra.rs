@@ -64,13 +64,13 @@ impl Operation {
         }
         let expire_at_ms = |member: Element<'_>| {
             let expire_times =
-                sets_with_ttls.iter().filter_map(|set| set.deadline_ms(member).flatten());
+                sets_with_ttls.iter().filter_map(|set| set.expire_time_ms(member).flatten());
             if self == Operation::Intersection { expire_times.min() } else { expire_times.max() }
         };
         let expiring =
             result.iter().filter_map(|member| Some((member.to_vec(), expire_at_ms(member)?)));
         for (member, at_ms) in expiring.collect::<Vec<_>>() {
-            result.set_deadline(&member, Some(at_ms), hash_seed);
+            result.set_expire_time(&member, Some(at_ms), hash_seed);
         }
         result
     }

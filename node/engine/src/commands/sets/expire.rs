@@ -2,8 +2,8 @@
 
 use super::MEMBERS;
 use crate::command::{Command, Run};
+use crate::commands::element_expiry::{CONDITION, expire, persist};
 use crate::commands::expiry_options::TimeUnit;
-use crate::commands::field_expiry::{CONDITION, expire, persist};
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, integer, key, unix_time};
 use crate::types::Set;
 

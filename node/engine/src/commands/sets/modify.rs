@@ -55,7 +55,7 @@ pub(super) const SMOVE: Command = Command {
 fn sadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let limits = limits(cx);
     let key = cx.key(&args, 1);
-    let set = cx.expiring_or_new::<Set>(&key, args.from(2))?;
+    let set = cx.get_or_new_for_elements::<Set>(&key, args.from(2))?;
     set.convert_for_request(args.get(2), args.len() - 2, &limits);
     let added =
         args.from(2).filter(|member| set.insert(Element::from_bytes(member), &limits)).count();
@@ -68,7 +68,7 @@ fn sadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 
 fn srem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
-    let removed = match cx.expiring_mut::<Set>(&key, args.from(2))? {
+    let removed = match cx.get_mut_for_elements::<Set>(&key, args.from(2))? {
         Some(set) => args.from(2).filter(|member| set.remove(member)).count(),
         None => 0,
     };
@@ -99,7 +99,7 @@ fn smove(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         cx.record_change(&source, EventClass::Set, "srem");
         cx.remove_if_empty::<Set>(&source);
         if cx
-            .expiring_or_new::<Set>(&destination, core::iter::once(member))?
+            .get_or_new_for_elements::<Set>(&destination, core::iter::once(member))?
             .insert(Element::from_bytes(member), &limits)
         {
             cx.record_change(&destination, EventClass::Set, "sadd");

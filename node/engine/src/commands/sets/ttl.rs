@@ -2,7 +2,7 @@
 
 use super::MEMBERS;
 use crate::command::{Command, Run};
-use crate::commands::field_expiry::reply_ttls;
+use crate::commands::element_expiry::reply_ttls;
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, key};
 use crate::types::Set;
 

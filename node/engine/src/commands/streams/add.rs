@@ -117,7 +117,7 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         reply.null();
         return Ok(());
     };
-    let now_ms = cx.stamp_ms();
+    let now_ms = cx.entry_time_ms();
     let dedup_key = idempotency
         .map(|idempotency| (idempotency.producer, idempotency.idempotent_id(field_args.clone())));
     // On replay, the upstream master has already appended this entry, so skip deduplication.

@@ -84,7 +84,7 @@ fn xautoclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
     let (key, group_name, consumer) = (cx.key(&args, 1), args.get(2), args.get(3));
     let found = cx.get::<Stream>(&key)?.and_then(|it| Some((it, it.group(group_name)?)));
     let (stream, group) = found.ok_or_else(|| no_such_key_or_group(key.bytes, group_name))?;
-    let now_ms = cx.stamp_ms() as i64;
+    let now_ms = cx.entry_time_ms() as i64;
     if !options.just_id {
         let attempts = (options.count * ATTEMPTS_FACTOR) as usize;
         let idle = group.pending().range(options.start..).take(attempts).filter(|(_, pending)| {

@@ -158,7 +158,7 @@ fn xclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     if cx.get::<Stream>(&key)?.and_then(|stream| stream.group(group_name)).is_none() {
         return Err(no_such_key_or_group(key.bytes, group_name));
     }
-    let now_ms = cx.stamp_ms() as i64;
+    let now_ms = cx.entry_time_ms() as i64;
     let options = Options::parse(&args, now_ms, cx.is_replay())?;
     if options.ids.len() > 1
         && !options.just_id
@@ -234,7 +234,7 @@ pub(super) fn touch_consumer(
     consumer: &[u8],
 ) -> Result {
     charge_consumer(cx, key, group, consumer)?;
-    let now_ms = cx.stamp_ms() as i64;
+    let now_ms = cx.entry_time_ms() as i64;
     let group = cx.get_mut::<Stream>(key)?.and_then(|stream| stream.group_mut(group));
     let group = group.expect("the group exists");
     let is_new = group.add_consumer(consumer, now_ms);

@@ -228,7 +228,7 @@ fn lookup_group<'c>(cx: &'c mut WriteCx<'_>, key: &Key<'_>, name: &[u8]) -> Resu
 
 fn create_consumer(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 2);
-    let now_ms = cx.stamp_ms() as i64;
+    let now_ms = cx.entry_time_ms() as i64;
     charge_consumer(cx, &key, args.get(3), args.get(4))?;
     let is_new = lookup_group(cx, &key, args.get(3))?.add_consumer(args.get(4), now_ms);
     if is_new {

@@ -190,7 +190,7 @@ fn xidmprecord(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> 
     if iid.is_empty() {
         return Err(EMPTY_IDEMPOTENT_ID);
     }
-    let (key, now_ms) = (cx.key(&args, 1), cx.stamp_ms());
+    let (key, now_ms) = (cx.key(&args, 1), cx.entry_time_ms());
     let stream = cx.get_mut::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?;
     if !stream.contains(id) {
         return Err(NO_ENTRY);

@@ -100,7 +100,7 @@ fn xreadgroup(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
         return Err(UPGRADE_PENDING);
     }
     let (group, consumer) = request.group.expect("XREADGROUP requires a group");
-    let now_ms = cx.stamp_ms() as i64;
+    let now_ms = cx.entry_time_ms() as i64;
     let reader = Reader {
         group,
         consumer,

@@ -96,7 +96,7 @@ fn getex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
             }
         }
         TtlOption::Expire(unit, text) => {
-            let at_ms = parse_positive_expire_time(text, unit, cx.stamp_ms(), "getex")?;
+            let at_ms = parse_positive_expire_time(text, unit, cx.entry_time_ms(), "getex")?;
             if at_ms <= cx.now_ms() {
                 cx.remove(&key);
                 cx.record_change(&key, EventClass::Generic, "del");

@@ -192,7 +192,7 @@ impl BoundedIncrement {
 fn increx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let options = Options::parse(&args)?;
     let increment = BoundedIncrement::from_options(&options)?;
-    let mut expiry = options.expiry(cx.stamp_ms())?;
+    let mut expiry = options.expiry(cx.entry_time_ms())?;
     let key = cx.key(&args, 1);
     let old_expiry = cx.entry(&key).and_then(Entry::expire_at_ms);
     if options.enx && old_expiry.is_some() {

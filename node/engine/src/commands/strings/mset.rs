@@ -110,7 +110,7 @@ fn msetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     if options.get || options.comparison.is_some() {
         return Err(SYNTAX);
     }
-    let expiry = options.expiry(cx.stamp_ms(), "msetex")?;
+    let expiry = options.expiry(cx.entry_time_ms(), "msetex")?;
     let mut keys = pair_args.clone().step_by(2);
     let should_set = options.must_exist.is_none_or(|must_exist| {
         keys.all(|index| cx.entry(&cx.key(&args, index)).is_some() == must_exist)

@@ -198,7 +198,7 @@ fn set(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     if options.has_multiple_conditions && !cx.supports(REDIS_8_8_BEHAVIOR) {
         return Err(UPGRADE_PENDING);
     }
-    let expiry = options.expiry(cx.stamp_ms(), "set")?;
+    let expiry = options.expiry(cx.entry_time_ms(), "set")?;
     if options.get {
         write_previous_value(cx, &key, reply)?;
     }
@@ -239,7 +239,7 @@ fn set_with_ttl(
     unit: TimeUnit,
     command_name: &str,
 ) -> Result {
-    let at_ms = parse_positive_expire_time(args.get(2), unit, cx.stamp_ms(), command_name)?;
+    let at_ms = parse_positive_expire_time(args.get(2), unit, cx.entry_time_ms(), command_name)?;
     let key = cx.key(&args, 1);
     store_string(cx, &key, args.get(3), Expiry::At(at_ms));
     reply.ok();

@@ -16,12 +16,12 @@ pub struct Record<'a> {
     pub field: Element<'a>,
     pub value: Element<'a>,
     /// Expiration time in milliseconds since the Unix epoch.
-    pub deadline_ms: Option<u64>,
+    pub expire_time_ms: Option<u64>,
 }
 
 impl Record<'_> {
     fn is_live(&self, now_ms: u64) -> bool {
-        self.deadline_ms.is_none_or(|at_ms| at_ms > now_ms)
+        self.expire_time_ms.is_none_or(|at_ms| at_ms > now_ms)
     }
 }
 
@@ -81,7 +81,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Returns a field's expiration time. The outer `None` means it is missing or expired.
-    pub fn deadline_ms(self, field: &[u8]) -> Option<Option<u64>> {
+    pub fn expire_time_ms(self, field: &[u8]) -> Option<Option<u64>> {
         match &self.hash.repr {
             Repr::Timed(_) => {
                 self.get_unexpired(&Encoded::from_bytes(field)).map(|(_, deadline)| deadline)
@@ -195,7 +195,7 @@ impl<'a> Iterator for Records<'a> {
     #[inline]
     fn next(&mut self) -> Option<Record<'a>> {
         self.remaining = self.remaining.checked_sub(1)?;
-        let ([field, value], deadline_ms) = match &mut self.inner {
+        let ([field, value], expire_time_ms) = match &mut self.inner {
             RecordsIter::Listpack(entries) => (entries.next()?, None),
             RecordsIter::Table(table, index) => {
                 *index += 1;
@@ -210,6 +210,6 @@ impl<'a> Iterator for Records<'a> {
                 (timed.table.get(*index - 1), timed.expiry_index.get(*index - 1))
             }
         };
-        Some(Record { field, value, deadline_ms })
+        Some(Record { field, value, expire_time_ms })
     }
 }

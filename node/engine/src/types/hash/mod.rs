@@ -205,16 +205,16 @@ impl Hash {
         &mut self,
         field: Element<'_>,
         value: Element<'_>,
-        deadline_ms: Option<u64>,
+        expire_time_ms: Option<u64>,
     ) -> bool {
-        if deadline_ms.is_some() && !self.is_timed() {
+        if expire_time_ms.is_some() && !self.is_timed() {
             self.convert_to_timed();
         }
         let entry = [field, value].map(Encoded::new);
         match &mut self.repr {
             Repr::Listpack(entries) => entries.push(&entry),
             Repr::Table(table) => return table.append(&entry),
-            Repr::Timed(timed) => return timed.append_unchecked(&entry, deadline_ms),
+            Repr::Timed(timed) => return timed.append_unchecked(&entry, expire_time_ms),
         }
         true
     }
@@ -229,12 +229,12 @@ impl Hash {
     }
 
     /// Sets or clears the expiration time of an existing field.
-    pub fn set_deadline(&mut self, field: &[u8], deadline_ms: Option<u64>) {
-        if deadline_ms.is_some() {
+    pub fn set_expire_time(&mut self, field: &[u8], expire_time_ms: Option<u64>) {
+        if expire_time_ms.is_some() {
             self.convert_to_timed();
         }
         if let Repr::Timed(timed) = &mut self.repr {
-            timed.set_deadline(&Encoded::from_bytes(field), deadline_ms);
+            timed.set_expire_time(&Encoded::from_bytes(field), expire_time_ms);
             self.drop_unused_expiry_index();
         }
     }

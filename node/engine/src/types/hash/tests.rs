@@ -165,8 +165,9 @@ fn limits_determine_encoding() {
 type TimedModel = alloc::collections::BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
 
 fn timed_records(hash: &Hash) -> TimedModel {
-    let owned =
-        |record: Record<'_>| (record.field.to_vec(), (record.value.to_vec(), record.deadline_ms));
+    let owned = |record: Record<'_>| {
+        (record.field.to_vec(), (record.value.to_vec(), record.expire_time_ms))
+    };
     hash.records().map(owned).collect()
 }
 
@@ -205,7 +206,7 @@ fn apply_timed(hash: &mut Hash, model: &mut TimedModel, step: TimedStep, limits:
         }
         TimedStep::SetDeadline(field, deadline) => {
             if let Some((_, old)) = model.get_mut(&field) {
-                hash.set_deadline(&field, deadline);
+                hash.set_expire_time(&field, deadline);
                 *old = deadline;
             }
         }
@@ -257,7 +258,7 @@ proptest! {
             for (field, (value, deadline)) in &model {
                 let found = fields.get(field).map(Element::to_vec);
                 prop_assert_eq!(found, live(*deadline).then(|| value.clone()));
-                let found = fields.deadline_ms(field);
+                let found = fields.expire_time_ms(field);
                 prop_assert_eq!(found, live(*deadline).then_some(*deadline));
                 prop_assert_eq!(fields.contains(field), live(*deadline));
             }
@@ -275,9 +276,9 @@ fn ttl_support_adds_no_overhead_to_plain_hashes() {
         hash.insert(&n.to_le_bytes(), b"v", &limits);
     }
     let plain = hash.memory_bytes();
-    hash.set_deadline(&7u32.to_le_bytes(), Some(5));
+    hash.set_expire_time(&7u32.to_le_bytes(), Some(5));
     assert!(hash.is_timed());
     assert!(hash.memory_bytes() < plain + 200, "one TTL adds only constant memory");
-    hash.set_deadline(&7u32.to_le_bytes(), None);
+    hash.set_expire_time(&7u32.to_le_bytes(), None);
     assert_eq!((hash.is_timed(), hash.memory_bytes()), (false, plain));
 }

@@ -111,35 +111,39 @@ impl TimedHash {
     }
 
     /// Appends a field. Returns false for a duplicate, which only a table detects.
-    pub fn append_unchecked(&mut self, entry: &[Encoded<'_>; 2], deadline_ms: Option<u64>) -> bool {
+    pub fn append_unchecked(
+        &mut self,
+        entry: &[Encoded<'_>; 2],
+        expire_time_ms: Option<u64>,
+    ) -> bool {
         let [field, value] = *entry;
         match self {
             TimedHash::Listpack(entries) => {
-                insert_at_offset(entries, entries.byte_len(), &field, &value, deadline_ms)
+                insert_at_offset(entries, entries.byte_len(), &field, &value, expire_time_ms)
             }
             TimedHash::Table(TimedTable { table, expiry_index }) => {
                 if !table.append(entry) {
                     return false;
                 }
-                expiry_index.set(table.len() - 1, deadline_ms);
+                expiry_index.set(table.len() - 1, expire_time_ms);
             }
         }
         true
     }
 
     /// Sets or clears the expiration time of an existing field.
-    pub fn set_deadline(&mut self, field: &Encoded<'_>, deadline_ms: Option<u64>) {
+    pub fn set_expire_time(&mut self, field: &Encoded<'_>, expire_time_ms: Option<u64>) {
         match self {
             TimedHash::Listpack(entries) => {
                 let Some(range) = entries.find(field) else { return };
                 let [_, value, _] = entries.decode(range.clone());
                 let value = value.to_vec();
                 entries.remove(range);
-                insert_sorted(entries, field, &Encoded::from_bytes(&value), deadline_ms);
+                insert_sorted(entries, field, &Encoded::from_bytes(&value), expire_time_ms);
             }
             TimedHash::Table(TimedTable { table, expiry_index }) => {
                 if let Some(position) = table.find(field) {
-                    expiry_index.set(position, deadline_ms);
+                    expiry_index.set(position, expire_time_ms);
                 }
             }
         }

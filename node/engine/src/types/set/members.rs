@@ -44,22 +44,22 @@ impl<'a> Members<'a> {
     pub fn contains_element(self, member: Element<'_>) -> bool {
         match self.table_with_ttls() {
             None => self.set.contains_element(member),
-            Some(_) => self.deadline_ms(member).is_some(),
+            Some(_) => self.expire_time_ms(member).is_some(),
         }
     }
 
     /// Returns a member's expiration time. The outer `None` means it is missing or expired.
-    pub fn deadline_ms(self, member: Element<'_>) -> Option<Option<u64>> {
+    pub fn expire_time_ms(self, member: Element<'_>) -> Option<Option<u64>> {
         let Some(set_table) = self.table_with_ttls() else {
             return self.set.contains_element(member).then_some(None);
         };
         let position = set_table.table.find(&Encoded::new(member))?;
-        self.is_live(set_table, position).then(|| set_table.deadline_ms(position))
+        self.is_live(set_table, position).then(|| set_table.expire_time_ms(position))
     }
 
     /// Returns whether `member` is present and has a TTL.
     pub fn has_ttl(self, member: &[u8]) -> bool {
-        self.deadline_ms(Element::from_bytes(member)).flatten().is_some()
+        self.expire_time_ms(Element::from_bytes(member)).flatten().is_some()
     }
 
     pub fn iter(self) -> impl Iterator<Item = Element<'a>> {
@@ -112,6 +112,6 @@ impl<'a> Members<'a> {
     }
 
     fn is_live(self, set_table: &SetTable, position: usize) -> bool {
-        set_table.deadline_ms(position).is_none_or(|at_ms| at_ms > self.now_ms)
+        set_table.expire_time_ms(position).is_none_or(|at_ms| at_ms > self.now_ms)
     }
 }

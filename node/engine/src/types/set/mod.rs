@@ -241,14 +241,14 @@ impl Set {
     }
 
     /// Sets or clears the expiration time of an existing member.
-    pub fn set_deadline(&mut self, member: &[u8], deadline_ms: Option<u64>, seed: [u8; 16]) {
-        if deadline_ms.is_some() {
+    pub fn set_expire_time(&mut self, member: &[u8], expire_time_ms: Option<u64>, seed: [u8; 16]) {
+        if expire_time_ms.is_some() {
             self.convert_to_table(Encoding::Hashtable, seed);
         }
         if let Repr::Table(set_table) = &mut self.repr
             && let Some(index) = set_table.table.find(&Encoded::from_bytes(member))
         {
-            set_table.set_deadline(index, deadline_ms);
+            set_table.set_expire_time(index, expire_time_ms);
         }
     }
 
@@ -276,7 +276,7 @@ impl Set {
     /// Returns the member at `index`, expired or not, and its expiration time.
     pub fn record(&self, index: usize) -> (Element<'_>, Option<u64>) {
         match &self.repr {
-            Repr::Table(set_table) => (self.member(index), set_table.deadline_ms(index)),
+            Repr::Table(set_table) => (self.member(index), set_table.expire_time_ms(index)),
             _ => (self.member(index), None),
         }
     }

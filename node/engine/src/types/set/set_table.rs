@@ -37,14 +37,14 @@ impl SetTable {
     }
 
     /// Returns the expiration time of the member at `index`.
-    pub fn deadline_ms(&self, index: usize) -> Option<u64> {
+    pub fn expire_time_ms(&self, index: usize) -> Option<u64> {
         self.expiry_index.as_ref()?.get(index)
     }
 
     /// Sets or clears the expiration time of the member at `index`.
-    pub fn set_deadline(&mut self, index: usize, deadline_ms: Option<u64>) {
-        if deadline_ms.is_some() || self.is_timed() {
-            self.expiry_index.get_or_insert_default().set(index, deadline_ms);
+    pub fn set_expire_time(&mut self, index: usize, expire_time_ms: Option<u64>) {
+        if expire_time_ms.is_some() || self.is_timed() {
+            self.expiry_index.get_or_insert_default().set(index, expire_time_ms);
             self.drop_unused_expiry_index();
         }
     }

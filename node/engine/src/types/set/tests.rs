@@ -169,7 +169,7 @@ fn member_ttls_follow_their_members() {
     model.iter().for_each(|(n, _)| assert!(set.insert(Element::Integer(*n), &limits())));
     for (n, deadline) in &mut model {
         *deadline = Some(*n as u64 % 50 + 1).filter(|_| *n % 3 > 0);
-        set.set_deadline(format!("{n}").as_bytes(), *deadline, [3; 16]);
+        set.set_expire_time(format!("{n}").as_bytes(), *deadline, [3; 16]);
     }
     assert_eq!((set.earliest_ms(), set.encoding()), (Some(1), Encoding::Hashtable));
     for index in [7, 0, 150, 196, 31] {

@@ -19,7 +19,7 @@ pub struct LargeSortedSet {
 
 /// Allocations that became unused when members were removed.
 #[derive(Debug, Default)]
-pub struct FreedStorage {
+pub struct PendingFree {
     /// Removed tree nodes.
     _nodes: Vec<Node>,
     /// The old storage, if the set was rebuilt.
@@ -27,7 +27,7 @@ pub struct FreedStorage {
     allocations: usize,
 }
 
-impl FreedStorage {
+impl PendingFree {
     pub fn allocation_count(&self) -> usize {
         self.allocations
     }
@@ -73,7 +73,7 @@ impl LargeSortedSet {
     }
 
     /// Removes the members of ranks `first..end`. At least one member must remain.
-    pub fn remove_ranks(&mut self, first: usize, end: usize) -> FreedStorage {
+    pub fn remove_ranks(&mut self, first: usize, end: usize) -> PendingFree {
         let count = end - first;
         let ids: Vec<_> = self.tree.ascend(first).take(count).map(|element| element.id).collect();
         let nodes = self.tree.remove_ranks(first, end);
@@ -82,7 +82,7 @@ impl LargeSortedSet {
         let tree_allocations = if nodes.is_empty() { 0 } else { tree::allocation_count(count) };
         let allocations =
             tree_allocations + old_storage.as_ref().map_or(0, |large| large.allocation_count());
-        FreedStorage { _nodes: nodes, _old_storage: old_storage, allocations }
+        PendingFree { _nodes: nodes, _old_storage: old_storage, allocations }
     }
 
     /// Rebuilds the set if it has shrunk far below its peak size, and returns the old storage.

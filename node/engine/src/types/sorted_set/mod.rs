@@ -16,7 +16,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use compact::{Compact, MEMBER_BYTES_MAX};
-use large::{FreedStorage, LargeSortedSet};
+use large::{LargeSortedSet, PendingFree};
 use members::{MemberId, Members};
 use tree::{Element, SortKey};
 
@@ -68,7 +68,7 @@ enum Repr {
 #[must_use = "dropping these may be slow; pass them to WriteCx::discard"]
 pub struct RemovedMembers {
     len: usize,
-    freed: FreedStorage,
+    freed: PendingFree,
     /// The whole set, if all members were removed.
     whole_set: Option<SortedSet>,
 }

@@ -1,4 +1,4 @@
-//! Subcommands with which Redis's tools edit one node's local view of the cluster. Each is rejected
+//! `CLUSTER` subcommands that edit a node's local cluster state in Redis. Each is rejected
 //! with an error that names the alternative.
 
 use quoris_engine::spec::{Arg, Spec, integer, one_of, string, token};

@@ -1,5 +1,9 @@
-//! Expiration of hash fields and set members, together called "parts". Implements the `HEXPIRE`,
+//! Expiration of hash fields and set members, together called elements. Implements the `HEXPIRE`,
 //! `HTTL`, `SEXPIRE` and `STTL` families with the semantics of Redis 8.8 and 8.12.
+//!
+//! All times are Unix milliseconds. An element has expired if its expiration time is at or before
+//! the *cutoff*. A write adds a relative TTL to the log entry's time, which is also its cutoff,
+//! except in a [replay](crate::REPLAY), where the cutoff is 0 so that nothing expires.
 
 use alloc::format;
 use alloc::string::String;
@@ -10,7 +14,7 @@ use quoris_resp::Writer;
 use crate::command::Args;
 use crate::commands::expiry_options::TimeUnit;
 use crate::commands::options::{self, is};
-use crate::context::{Expiring, ReadCx, WriteCx};
+use crate::context::{HasElementTtls, ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::spec::{Arg, one_of, token};
 use crate::types::{Hash, Set};
@@ -23,26 +27,26 @@ pub const CONDITION: Arg = one_of(
 )
 .optional();
 
-/// Keywords, error replies and event names for a type whose parts can expire.
-pub trait PartSyntax: Expiring {
-    /// The keyword before the part count.
+/// Keywords, error replies and event names for a type whose elements can expire.
+pub trait ElementSyntax: HasElementTtls {
+    /// The keyword before the element count.
     const KEYWORD: &'static str;
     /// The error for a missing or misplaced keyword.
     const KEYWORD_MISSING: CommandError;
     /// The `EXPIRE` family's errors for a keyword that is missing, repeated, or not followed by
-    /// parts.
+    /// elements.
     const EXPIRE_KEYWORD_ERRORS: [CommandError; 3];
-    /// The error for a count that does not match the number of parts.
+    /// The error for a count that does not match the number of elements.
     const COUNT_MISMATCH: CommandError;
     /// The error of most commands for a count that is not a positive integer.
     const COUNT_NOT_POSITIVE: CommandError;
     /// The `EXPIRE` family's error for a count that is not a positive integer.
     const EXPIRE_COUNT_NOT_POSITIVE: CommandError;
-    /// Keyspace event names for setting an expiration time, clearing it, and deleting a part.
+    /// Keyspace event names for setting an expiration time, clearing it, and deleting an element.
     const EVENTS: [&'static str; 3];
 }
 
-impl PartSyntax for Hash {
+impl ElementSyntax for Hash {
     const KEYWORD: &'static str = "fields";
     const KEYWORD_MISSING: CommandError = CommandError::fixed(
         "ERR Mandatory argument FIELDS is missing or not at the right position",
@@ -61,7 +65,7 @@ impl PartSyntax for Hash {
     const EVENTS: [&'static str; 3] = ["hexpire", "hpersist", "hdel"];
 }
 
-impl PartSyntax for Set {
+impl ElementSyntax for Set {
     const KEYWORD: &'static str = "members";
     const KEYWORD_MISSING: CommandError = CommandError::fixed(
         "ERR Mandatory argument MEMBERS is missing or not at the right position",
@@ -87,12 +91,12 @@ const NEGATIVE_TIME: CommandError = CommandError::fixed("ERR invalid expire time
 const EXPIRE_TIME_MS_MAX: i64 = ((1 << 48) - 2) >> 2;
 
 /// Parses `FIELDS numfields` or `MEMBERS nummembers` after the key and returns the index of the
-/// first part. The parts extend to the last argument.
+/// first element. The elements extend to the last argument.
 ///
 /// # Errors
 /// Fails if the keyword is missing or the count is invalid or does not match.
-pub fn first_part_index<T: PartSyntax>(args: &Args<'_>) -> Result<usize> {
-    const FIRST_PART_INDEX: usize = 4;
+pub fn first_element_index<T: ElementSyntax>(args: &Args<'_>) -> Result<usize> {
+    const FIRST_ELEMENT_INDEX: usize = 4;
     if !is(args.get(2), T::KEYWORD) {
         return Err(T::KEYWORD_MISSING);
     }
@@ -100,26 +104,26 @@ pub fn first_part_index<T: PartSyntax>(args: &Args<'_>) -> Result<usize> {
     if count < 1 {
         return Err(T::COUNT_NOT_POSITIVE);
     }
-    let count_matches = usize::try_from(count).ok() == args.len().checked_sub(FIRST_PART_INDEX);
-    if count_matches { Ok(FIRST_PART_INDEX) } else { Err(T::COUNT_MISMATCH) }
+    let count_matches = usize::try_from(count).ok() == args.len().checked_sub(FIRST_ELEMENT_INDEX);
+    if count_matches { Ok(FIRST_ELEMENT_INDEX) } else { Err(T::COUNT_MISMATCH) }
 }
 
-/// Parses the part count at `index` and returns the argument range of the parts, each of which has
-/// `args_per_part` arguments. More options may follow.
+/// Parses the element count at `index` and returns the argument range of the elements, each of
+/// which has `args_per_element` arguments. More options may follow.
 ///
 /// # Errors
 /// Returns `not_positive` for an invalid count, or an arity error if there are too few arguments.
-pub fn part_range(
+pub fn element_range(
     args: &Args<'_>,
     index: usize,
-    args_per_part: usize,
+    args_per_element: usize,
     not_positive: &CommandError,
 ) -> Result<Range<usize>> {
     const TOO_FEW_ARGS: CommandError = CommandError::fixed("ERR wrong number of arguments");
     let count = options::integer_or_error(args.get(index), not_positive.clone())?;
     let count = i32::try_from(count).ok().filter(|count| *count > 0);
     let first = index + 1;
-    let end = first + count.ok_or_else(|| not_positive.clone())? as usize * args_per_part;
+    let end = first + count.ok_or_else(|| not_positive.clone())? as usize * args_per_element;
     if end <= args.len() { Ok(first..end) } else { Err(TOO_FEW_ARGS) }
 }
 
@@ -128,7 +132,8 @@ pub fn unknown_argument(arg: &[u8]) -> CommandError {
     CommandError::text(format!("ERR unknown argument: {}", String::from_utf8_lossy(arg)))
 }
 
-/// Parses an expiration time into Unix milliseconds. The result may be in the past.
+/// Parses an expiration time into Unix milliseconds. A relative time is added to `base_ms`. The
+/// result may be in the past.
 ///
 /// # Errors
 /// Fails if the value is not an integer, is negative or is too large. `command_name` appears in the
@@ -136,19 +141,19 @@ pub fn unknown_argument(arg: &[u8]) -> CommandError {
 pub fn parse_expire_time(
     text: &[u8],
     unit: TimeUnit,
-    now_ms: u64,
+    base_ms: u64,
     command_name: &str,
 ) -> Result<u64> {
     let value = options::integer(text)?;
     if value < 0 {
         return Err(NEGATIVE_TIME);
     }
-    let at_ms = unit.to_unix_ms(value, now_ms).filter(|at_ms| *at_ms <= EXPIRE_TIME_MS_MAX);
+    let at_ms = unit.to_unix_ms(value, base_ms).filter(|at_ms| *at_ms <= EXPIRE_TIME_MS_MAX);
     at_ms.map(|at_ms| at_ms as u64).ok_or_else(|| CommandError::invalid_expire(command_name))
 }
 
-// Status codes that are returned for each part.
-const NO_PART: i64 = -2;
+// Status codes that are returned for each element.
+const NO_ELEMENT: i64 = -2;
 const NO_TTL: i64 = -1;
 const CONDITION_NOT_MET: i64 = 0;
 const UPDATED: i64 = 1;
@@ -174,7 +179,7 @@ impl Condition {
         }
     }
 
-    /// A part without a TTL is treated as expiring later than any other.
+    /// An element without a TTL is treated as expiring later than any other.
     fn is_met(self, current_ms: Option<u64>, requested_ms: u64) -> bool {
         match self {
             Condition::Nx => current_ms.is_none(),
@@ -185,28 +190,28 @@ impl Condition {
     }
 }
 
-/// Parses the arguments after the time in the `EXPIRE` family: an optional condition and the parts,
-/// in either order.
-fn parse_condition_and_parts<T: PartSyntax>(
+/// Parses the arguments after the time in the `EXPIRE` family: an optional condition and the
+/// elements, in either order.
+fn parse_condition_and_elements<T: ElementSyntax>(
     args: &Args<'_>,
 ) -> Result<(Option<Condition>, Range<usize>)> {
     const TWO_CONDITIONS: CommandError =
         CommandError::fixed("ERR Multiple condition flags specified");
     let [missing, repeated, incomplete] = T::EXPIRE_KEYWORD_ERRORS;
-    let (mut condition, mut part_args) = (None, None);
+    let (mut condition, mut element_args) = (None, None);
     let mut index = 3;
     while let Some(arg) = args.try_get(index) {
         index += 1;
         if is(arg, T::KEYWORD) {
-            if part_args.is_some() {
+            if element_args.is_some() {
                 return Err(repeated);
             }
             if args.len() < index + 2 {
                 return Err(incomplete);
             }
-            let range = part_range(args, index, 1, &T::EXPIRE_COUNT_NOT_POSITIVE)?;
+            let range = element_range(args, index, 1, &T::EXPIRE_COUNT_NOT_POSITIVE)?;
             index = range.end;
-            part_args = Some(range);
+            element_args = Some(range);
         } else {
             let found = Condition::parse(arg).ok_or_else(|| unknown_argument(arg))?;
             if condition.replace(found).is_some_and(|previous| previous != found) {
@@ -214,54 +219,55 @@ fn parse_condition_and_parts<T: PartSyntax>(
             }
         }
     }
-    Ok((condition, part_args.ok_or(missing)?))
+    Ok((condition, element_args.ok_or(missing)?))
 }
 
-/// Sets the expiration time of parts and replies with a status code for each. A time in the past
-/// deletes the part.
+/// Sets the expiration time of elements and replies with a status code for each. A time in the
+/// past deletes the element.
 ///
 /// # Errors
 /// Returns `WRONGTYPE` or an argument error.
-pub fn expire<T: PartSyntax>(
+pub fn expire<T: ElementSyntax>(
     cx: &mut WriteCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,
     unit: TimeUnit,
     command_name: &str,
 ) -> Result {
-    let (key, now_ms) = (cx.key(&args, 1), cx.now_ms());
+    let (key, cutoff_ms) = (cx.key(&args, 1), cx.now_ms());
+    // `WRONGTYPE` takes precedence over argument errors.
     cx.get::<T>(&key)?;
-    let at_ms = parse_expire_time(args.get(2), unit, cx.stamp_ms(), command_name)?;
-    let (condition, part_args) = parse_condition_and_parts::<T>(&args)?;
-    // Engine versions below `REDIS_8_8_BEHAVIOR` accept only `[condition] keyword count part…`, in
-    // that order.
-    let is_legacy_syntax = part_args == (5 + usize::from(condition.is_some())..args.len());
+    let at_ms = parse_expire_time(args.get(2), unit, cx.entry_time_ms(), command_name)?;
+    let (condition, element_args) = parse_condition_and_elements::<T>(&args)?;
+    // Engine versions below `REDIS_8_8_BEHAVIOR` accept only `[condition] keyword count element…`,
+    // in that order.
+    let is_legacy_syntax = element_args == (5 + usize::from(condition.is_some())..args.len());
     if !is_legacy_syntax && !cx.supports(REDIS_8_8_BEHAVIOR) {
         return Err(UPGRADE_PENDING);
     }
-    let part_args = args.range(part_args);
-    reply.array(part_args.len());
+    let element_args = args.range(element_args);
+    reply.array(element_args.len());
     let hash_seed = cx.hasher().seed();
-    let Some(collection) = cx.expiring_mut::<T>(&key, part_args.clone())? else {
-        part_args.for_each(|_| reply.integer(NO_PART));
+    let Some(collection) = cx.get_mut_for_elements::<T>(&key, element_args.clone())? else {
+        element_args.for_each(|_| reply.integer(NO_ELEMENT));
         return Ok(());
     };
     let (mut changed, mut deleted) = (false, false);
-    for part in part_args {
-        let code = match collection.deadline_ms(part, now_ms) {
-            None => NO_PART,
+    for element in element_args {
+        let code = match collection.expire_time_ms(element, cutoff_ms) {
+            None => NO_ELEMENT,
             Some(current_ms)
                 if condition.is_some_and(|condition| !condition.is_met(current_ms, at_ms)) =>
             {
                 CONDITION_NOT_MET
             }
-            Some(_) if at_ms <= now_ms => {
-                collection.remove(part);
+            Some(_) if at_ms <= cutoff_ms => {
+                collection.remove(element);
                 deleted = true;
                 DELETED
             }
             Some(_) => {
-                collection.set_deadline(part, Some(at_ms), hash_seed);
+                collection.set_expire_time(element, Some(at_ms), hash_seed);
                 changed = true;
                 UPDATED
             }
@@ -270,71 +276,74 @@ pub fn expire<T: PartSyntax>(
     }
     if changed || deleted {
         let [expire_event, _, remove_event] = T::EVENTS;
-        cx.record_change(&key, T::CLASS, if deleted { remove_event } else { expire_event });
+        cx.record_change(&key, T::EVENT_CLASS, if deleted { remove_event } else { expire_event });
         cx.remove_if_empty::<T>(&key);
         cx.track_element_expiry(&key);
     }
     Ok(())
 }
 
-/// Clears the expiration time of parts and replies with a status code for each.
+/// Clears the expiration time of elements and replies with a status code for each.
 ///
 /// # Errors
 /// Returns `WRONGTYPE` or an argument error.
-pub fn persist<T: PartSyntax>(
+pub fn persist<T: ElementSyntax>(
     cx: &mut WriteCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,
 ) -> Result {
-    let (key, now_ms) = (cx.key(&args, 1), cx.now_ms());
+    let (key, cutoff_ms) = (cx.key(&args, 1), cx.now_ms());
+    // `WRONGTYPE` takes precedence over argument errors.
     cx.get::<T>(&key)?;
-    let first = first_part_index::<T>(&args)?;
+    let first = first_element_index::<T>(&args)?;
     reply.array(args.len() - first);
     let hash_seed = cx.hasher().seed();
-    let Some(collection) = cx.expiring_mut::<T>(&key, args.from(first))? else {
-        args.from(first).for_each(|_| reply.integer(NO_PART));
+    let Some(collection) = cx.get_mut_for_elements::<T>(&key, args.from(first))? else {
+        args.from(first).for_each(|_| reply.integer(NO_ELEMENT));
         return Ok(());
     };
     let mut changed = false;
-    for part in args.from(first) {
-        reply.integer(match collection.deadline_ms(part, now_ms) {
-            None => NO_PART,
+    for element in args.from(first) {
+        reply.integer(match collection.expire_time_ms(element, cutoff_ms) {
+            None => NO_ELEMENT,
             Some(None) => NO_TTL,
             Some(Some(_)) => {
-                collection.set_deadline(part, None, hash_seed);
+                collection.set_expire_time(element, None, hash_seed);
                 changed = true;
                 UPDATED
             }
         });
     }
     if changed {
-        cx.record_change(&key, T::CLASS, T::EVENTS[1]);
+        let [_, persist_event, _] = T::EVENTS;
+        cx.record_change(&key, T::EVENT_CLASS, persist_event);
     }
     Ok(())
 }
 
-/// Replies with the expiration of each part: -2 if it is missing, -1 if it has no TTL, and
-/// otherwise `convert(expire_at_ms, now_ms)`.
+/// Replies with the expiration of each element: -2 if it is missing, -1 if it has no TTL, and
+/// otherwise `convert(expire_at_ms, base_ms)`. The base is the reader's clock, clamped so that
+/// the remaining TTL is at least 1 ms.
 ///
 /// # Errors
 /// Returns `WRONGTYPE` or an argument error.
-pub fn reply_ttls<T: PartSyntax>(
+pub fn reply_ttls<T: ElementSyntax>(
     cx: &ReadCx<'_>,
     args: Args<'_>,
     reply: &mut Writer<'_>,
     convert: fn(u64, u64) -> u64,
 ) -> Result {
     let collection = cx.get::<T>(&cx.key(&args, 1))?;
-    let first = first_part_index::<T>(&args)?;
+    let first = first_element_index::<T>(&args)?;
     reply.array(args.len() - first);
-    for part in args.from(first) {
+    for element in args.from(first) {
         reply.integer(
             match collection
-                .and_then(|collection| collection.deadline_ms(part, cx.expiry_cutoff_ms()))
+                .and_then(|collection| collection.expire_time_ms(element, cx.expiry_cutoff_ms()))
             {
-                None => NO_PART,
+                None => NO_ELEMENT,
                 Some(None) => NO_TTL,
-                Some(Some(at_ms)) => convert(at_ms, cx.now_before(at_ms)) as i64,
+                Some(Some(at_ms)) => convert(at_ms, cx.ttl_base_ms(at_ms)) as i64,
             },
         );
     }

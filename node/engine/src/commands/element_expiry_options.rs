@@ -1,11 +1,11 @@
-//! Option parsing shared by `HGETEX`, `HSETEX` and `SADDEX`. A "part" is a hash field or set
+//! Option parsing shared by `HGETEX`, `HSETEX` and `SADDEX`. An element is a hash field or set
 //! member.
 
 use core::ops::Range;
 
 use crate::command::Args;
+use crate::commands::element_expiry::{element_range, parse_expire_time, unknown_argument};
 use crate::commands::expiry_options::TimeUnit;
-use crate::commands::field_expiry::{parse_expire_time, part_range, unknown_argument};
 use crate::commands::options::is;
 use crate::context::{Expiry, WriteCx};
 use crate::error::{CommandError, Result};
@@ -19,29 +19,29 @@ const MISSING_EXPIRE_TIME: CommandError = CommandError::fixed("ERR missing expir
 /// The keywords and error replies that differ between these commands.
 pub struct OptionSyntax {
     pub command: &'static str,
-    /// The keyword before the part count: `fields` or `members`.
+    /// The keyword before the element count: `fields` or `members`.
     pub keyword: &'static str,
-    /// Number of arguments per part.
-    pub args_per_part: usize,
-    /// The options that require all parts or no parts to exist, and the error for giving more than
-    /// one.
+    /// Number of arguments per element.
+    pub args_per_element: usize,
+    /// The options that require all elements or no elements to exist, and the error for giving more
+    /// than one.
     pub existence_options: Option<([&'static str; 2], CommandError)>,
     /// The option that replaces a time (`KEEPTTL` or `PERSIST`), its effect, and the error for
     /// conflicting expiration options.
     pub no_time_option: (&'static str, Expiry, CommandError),
     /// The error for a repeated keyword.
     pub repeated_keyword: CommandError,
-    /// The error for an invalid part count.
+    /// The error for an invalid element count.
     pub bad_count: CommandError,
 }
 
 /// The parsed options.
 pub struct Options {
-    /// `Some(true)` if all parts must exist, `Some(false)` if none may exist.
+    /// `Some(true)` if all elements must exist, `Some(false)` if none may exist.
     pub must_exist: Option<bool>,
     /// The requested change to the expiration times, if any.
     pub expiry: Option<Expiry>,
-    /// Argument indexes of the parts.
+    /// Argument indexes of the elements.
     pub part_args: Range<usize>,
 }
 
@@ -64,7 +64,7 @@ impl Options {
                 }
                 let text = args.try_get(index).ok_or(MISSING_EXPIRE_TIME)?;
                 index += 1;
-                Expiry::At(parse_expire_time(text, unit, cx.stamp_ms(), syntax.command)?)
+                Expiry::At(parse_expire_time(text, unit, cx.entry_time_ms(), syntax.command)?)
             } else if is(arg, syntax.keyword) {
                 if part_args.is_some() {
                     return Err(syntax.repeated_keyword.clone());
@@ -72,7 +72,7 @@ impl Options {
                 if index == args.len() {
                     return Err(CommandError::arity(syntax.command));
                 }
-                let range = part_range(args, index, syntax.args_per_part, &syntax.bad_count)?;
+                let range = element_range(args, index, syntax.args_per_element, &syntax.bad_count)?;
                 index = range.end;
                 part_args = Some(range);
                 continue;
@@ -89,7 +89,7 @@ impl Options {
             }
         }
         let part_args = part_args.ok_or_else(|| CommandError::arity(syntax.command))?;
-        // Engine versions below `REDIS_8_8_BEHAVIOR` accept no options after the parts.
+        // Engine versions below `REDIS_8_8_BEHAVIOR` accept no options after the elements.
         if part_args.end < args.len() && !cx.supports(REDIS_8_8_BEHAVIOR) {
             return Err(UPGRADE_PENDING);
         }
@@ -98,7 +98,7 @@ impl Options {
 }
 
 impl OptionSyntax {
-    /// Parses an existence option. Returns whether the parts must exist, and the error to use if
+    /// Parses an existence option. Returns whether the elements must exist, and the error to use if
     /// the option is repeated.
     fn parse_existence_option(&self, arg: &[u8]) -> Option<(bool, CommandError)> {
         let ([all, none], conflict) = self.existence_options.as_ref()?;
