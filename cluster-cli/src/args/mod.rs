@@ -323,10 +323,10 @@ pub struct VerifyBackup {
 pub struct PointInTime {
     /// Point-in-time recovery: replay the archived log up to this time (15m, 2h, or
     /// 2026-01-31T12:30 in UTC)
-    #[arg(long, value_name = "TIME", requires = "archive")]
+    #[arg(long, value_name = "TIME", requires = "archive_dir")]
     pub until: Option<TimeSpec>,
     /// The nodes' archive-dir, or a copy of it
-    #[arg(long, value_name = "DIR", requires = "until", value_hint = ValueHint::DirPath)]
+    #[arg(long = "archive", value_name = "DIR", requires = "until", value_hint = ValueHint::DirPath)]
     pub archive_dir: Option<PathBuf>,
     /// The quoris-node binary that replays the log; by default, the one next to cluster-cli
     #[arg(long, value_hint = ValueHint::FilePath)]

@@ -56,6 +56,11 @@ fn assert_same_stream(session: &mut Session, server: &mut Server, seed: u64) {
                 actual.remove(index + 1);
                 expected.remove(index + 1);
             }
+            // Redis 7.0 lacks the six fields about idempotent producers.
+            let is_first = |reply: &Reply| *reply == Reply::Bulk(b"idmp-duration".to_vec());
+            if let Some(index) = actual.iter().position(is_first) {
+                actual.drain(index..index + 12);
+            }
         }
         assert_eq!(actual, expected, "seed {seed}: {query}");
     }
