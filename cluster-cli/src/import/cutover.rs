@@ -18,7 +18,7 @@ use crate::{
 /// The duration of `CLIENT PAUSE WRITE`, and so the longest that writers wait.
 const WRITE_PAUSE: Duration = Duration::from_secs(30);
 /// The cutover is abandoned after this long, well before the pause ends.
-const CUT_OVER_TIMEOUT: Duration = Duration::from_secs(20);
+const CUTOVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Makes a server refuse every write: no server has that many replicas. A lag of 0 would disable
 /// the check.
 const REJECT_WRITES_CONFIG: [(&str, &str); 2] =
@@ -94,6 +94,11 @@ impl SourceNode {
 
 impl Copier<'_> {
     /// Performs the cutover, or leaves the source as it was.
+    ///
+    /// The inner `Err` gives the reason why this attempt failed, and the caller may retry.
+    ///
+    /// # Errors
+    /// Fails if retrying cannot help, for example if a value differs or the pause is too short.
     pub async fn cut_over(&mut self) -> CliResult<Attempt<CutoverResult>> {
         self.progress.step("cutting over");
         let mut nodes = Vec::new();
@@ -138,7 +143,7 @@ impl Copier<'_> {
         for node in nodes.iter_mut().filter(|node| node.is_master) {
             node.server.call(&["CLIENT", "PAUSE", &pause, "WRITE"]).await?;
         }
-        let time_left = || CUT_OVER_TIMEOUT.saturating_sub(started_at.elapsed());
+        let time_left = || CUTOVER_TIMEOUT.saturating_sub(started_at.elapsed());
         if let Err(reason) = self.catch_up(time_left()).await? {
             return if time_left().is_zero() {
                 Err(too_slow_error(&reason))
@@ -146,7 +151,7 @@ impl Copier<'_> {
                 Ok(Err(reason))
             };
         }
-        if let Some(reason) = self.check_key_counts() {
+        if let Some(reason) = self.recopy_if_keys_are_missing() {
             return Ok(Err(reason));
         }
         let compared_keys = self.compare_samples().await?;
@@ -173,11 +178,13 @@ impl Copier<'_> {
         Ok(Ok(CutoverResult { compared_keys, pause_duration, rejects_writes }))
     }
 
-    /// Compares the key counts, which detects changes that were never reported. If the target has
-    /// too few keys, everything is copied again and the reason is returned.
-    fn check_key_counts(&self) -> Option<String> {
+    /// Compares the key counts, which detects changes that the change listeners have missed. If the
+    /// target has too few keys, everything is copied again and the reason is returned.
+    fn recopy_if_keys_are_missing(&self) -> Option<String> {
         let (source, target) = (&self.source.layout, &self.target.layout);
-        // Quoris does not count the hashes whose fields expire.
+        // The counts are comparable only if all keys are copied unchanged, and if the source
+        // reports how many of them can expire. Quoris omits hashes with field TTLs from that
+        // number.
         if !self.selection.is_identity() || source.masters().any(|master| master.info.is_quoris()) {
             return None;
         }

@@ -27,8 +27,8 @@ use self::forward::ForwardLayer;
 /// The `tracing` target prefix of the Quoris crates.
 const QUORIS_TARGET: &str = "quoris";
 
-/// The openraft targets that log every failed heartbeat or vote request, up to 200 times per second.
-/// Quoris logs the loss of a peer once, as an event.
+/// The openraft targets that log every failed heartbeat or vote request, up to 200 times per
+/// second. Quoris logs the loss of a peer once, as an event.
 const NOISY_TARGETS: [&str; 3] =
     ["openraft::core", "openraft::engine::handler", "openraft::replication"];
 

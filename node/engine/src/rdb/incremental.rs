@@ -159,9 +159,10 @@ fn begin_elements(value: ValueRef<'_>, entry: &Entry, out: &mut Output<'_>) -> O
 fn write_elements(value: ValueRef<'_>, from: usize, out: &mut Output<'_>) -> Option<Stage> {
     let byte_limit = out.bytes.len() + STEP_BYTES_MAX;
     let (mut next, len) = (from, len_of(value));
-    // In small steps, because elements may be long.
+    // Elements may be long, so few are written at a time. Seeking in a sorted set is not O(1).
+    let stride = if matches!(value, ValueRef::SortedSet(_)) { 4 } else { 1 };
     while next < len.min(from + STEP_ELEMENTS_MAX) && out.bytes.len() < byte_limit {
-        let end = len.min(next + 32);
+        let end = len.min(next + stride);
         match value {
             ValueRef::Set(set) if set.is_timed() && out.dialect == Dialect::Newest => {
                 set_with_ttls::save_members(set, next..end, out);

@@ -30,7 +30,7 @@ pub struct Loader {
     checksum: u64,
     has_checksum: bool,
     format: Format,
-    /// Fallback seeds, present when loading a foreign RDB file.
+    /// Seeds for a file that has none of its own. Present when loading a foreign RDB file.
     seeds: Option<Seeds>,
     stage: Stage,
     metadata: Metadata,
@@ -59,7 +59,9 @@ enum Stage {
 #[derive(Debug, Default)]
 struct Metadata {
     hash_seed: Option<[u8; 16]>,
+    /// The time, random seed and engine version of the last applied log entry.
     last_stamp: Stamp,
+    /// The running total against which the memory budgets of log entries are measured.
     charged_bytes: u64,
     settings: Settings,
     slots: SlotStates,
@@ -153,7 +155,7 @@ impl Loader {
         if !self.buffer.is_empty() {
             return Err(RdbError::Corrupt("end of snapshot"));
         }
-        if self.seeds.is_some() {
+        if self.is_foreign_file() {
             // A replication stream cannot be continued by a different shard.
             self.metadata.replication_stream = None;
         }
@@ -164,13 +166,21 @@ impl Loader {
         self.metadata.into_engine(keys.keyspace)
     }
 
-    /// Returns whether the end of the file was reached, and if so discards any trailing bytes.
-    pub fn has_ended(&mut self) -> bool {
-        let has_ended = self.stage == Stage::Complete;
-        if has_ended {
+    /// Returns whether the end of the file has been reached.
+    pub fn is_complete(&self) -> bool {
+        self.stage == Stage::Complete
+    }
+
+    /// Discards input that follows the end of the file, such as the commands of an AOF.
+    pub fn discard_trailing_bytes(&mut self) {
+        if self.is_complete() {
             self.buffer.clear();
         }
-        has_ended
+    }
+
+    /// Whether the input may come from another server, as opposed to a snapshot of this shard.
+    fn is_foreign_file(&self) -> bool {
+        self.seeds.is_some()
     }
 
     /// How many keys there are so far.
@@ -256,7 +266,9 @@ impl Loader {
                         self.partial = Some(PartialEntry { metadata, key: key.to_vec(), value });
                     }
                     // Empty collections are tolerated only in foreign files.
-                    Err(RdbError::Empty) if self.seeds.is_some() => self.skipped.record_empty_key(),
+                    Err(RdbError::Empty) if self.is_foreign_file() => {
+                        self.skipped.record_empty_key()
+                    }
                     result => result?,
                 }
             }
@@ -327,6 +339,7 @@ impl KeyLoader {
         mut entry: Entry,
     ) -> Result<(), RdbError> {
         let key = self.keyspace.key(key);
+        // A key marked with `BLESS` is exempt from eviction.
         entry.set_blessed(metadata.blessed);
         if self.keyspace.database(self.db).get(&key).is_some() {
             return Err(RdbError::Corrupt("file with a repeated key"));

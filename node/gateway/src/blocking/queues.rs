@@ -7,6 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::spec::Group;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
@@ -14,6 +15,9 @@ use tokio::time::{Instant, sleep_until};
 use super::{BlockState, UnblockReason, Waiter};
 use crate::gateway::{Gateway, KeyEventConsumer};
 use crate::session::{CloseState, ParkReason, Session};
+
+/// A client may block with a command of this size even if the process has no memory left.
+const SMALL_WAITER_BYTES: usize = 16 << 10;
 
 /// The waiters on one key, by database and arrival sequence number.
 type Queue = BTreeMap<(u16, u64), Rc<Session>>;
@@ -222,7 +226,12 @@ impl Gateway {
         waiter.sequence = sequence;
         waiter.is_follower_servable = session.readonly.get() && waiter.is_read_command;
         self.blocked_clients.add(session, &waiter);
-        self.shard.note_allocation(waiter.memory_usage());
+        // One batch can block hundreds of clients, before any of them could be evicted.
+        let bytes = waiter.memory_usage();
+        self.shard.note_allocation(bytes);
+        let fits = bytes <= SMALL_WAITER_BYTES || bytes as u64 <= self.shard.headroom();
+        let early_unblock =
+            early_unblock.or((!fits).then_some(UnblockReason::Error(OUT_OF_MEMORY)));
         *session.block_state.borrow_mut() = BlockState::Blocked(Box::new(waiter));
         self.update_blocked_interest();
         session.park_reason.set(ParkReason::Blocked);

@@ -155,7 +155,7 @@ async fn load_rdb_section(
 ) -> Result<(Engine, u64), ImportError> {
     let mut source = FileReader::open(shard, path, disk)?;
     let mut loader = Loader::for_rdb_file(seeds);
-    while !loader.has_ended()
+    while !loader.is_complete()
         && let Some(chunk) = source.read(CHUNK_BYTES)?
     {
         let push_result = loader.push(&chunk);
@@ -165,6 +165,7 @@ async fn load_rdb_section(
     let parse_result = loader.parse_buffered();
     let end = loader.position();
     parse_result.map_err(|error| import_error(path, error_at_byte(end, error)))?;
+    loader.discard_trailing_bytes();
     if let Some(skipped) = loader.skipped().summary() {
         tracing::warn!(path = %path.display(), skipped, "skipped parts of an RDB file");
     }

@@ -1,10 +1,9 @@
-//! No command retains its arguments on a full node, that is, one that has reached its process
-//! memory limit.
+//! No command bypasses the out-of-memory check by keeping its arguments.
 //!
 //! The requests are generated from `COMMAND DOCS`, so a new command is covered without being
-//! listed. For every string argument of every command, a full node receives requests in which that
-//! argument is long and unique. They continue for as long as the node's memory grows, so a command
-//! that bypasses the check for free memory crashes it.
+//! listed. For every string argument of every command, a node at its process memory limit receives
+//! requests in which that argument is long and unique. Each request is repeated until the node's
+//! memory stops growing, so a command that bypasses the check crashes it.
 
 use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, info, query, query_text, text};
@@ -17,13 +16,12 @@ use crate::single_node::memory_limits::start_with_memory_limit;
 const EXCLUDED: [&str; 6] = ["shutdown", "replicaof", "slaveof", "psync", "failover", "migrate"];
 
 /// Placeholders in a request: the long argument, and an existing key of the command's data type.
-const LONG: &str = "<long>";
-const KEY: &str = "<key>";
+const LONG_PLACEHOLDER: &str = "<long>";
+const KEY_PLACEHOLDER: &str = "<key>";
 
 const REQUESTS_PER_ROUND: usize = 4;
 const INITIAL_ARGUMENT_BYTES: usize = 32 << 10;
-/// Below the size from which every request is checked against the free memory because of its length
-/// alone.
+/// Stays below the large-request threshold, above which every request is checked anyway.
 const ARGUMENT_BYTES_MAX: usize = 512 << 10;
 
 /// Each request gets a key of its own, because it may rename, empty or delete it.
@@ -42,15 +40,15 @@ const TYPES: [&str; 6] = ["string", "list", "set", "sorted-set", "hash", "stream
 
 /// One argument in the reply to `COMMAND DOCS`.
 #[derive(Clone, Copy)]
-struct Argument<'r>(&'r Reply);
+struct DocNode<'r>(&'r Reply);
 
-impl<'r> Argument<'r> {
-    fn children(self) -> impl Iterator<Item = Argument<'r>> {
+impl<'r> DocNode<'r> {
+    fn children(self) -> impl Iterator<Item = DocNode<'r>> {
         map_get(self.0, "arguments")
             .and_then(Reply::as_slice)
             .unwrap_or_default()
             .iter()
-            .map(Argument)
+            .map(DocNode)
     }
 
     fn field(self, name: &str) -> &'r str {
@@ -63,27 +61,27 @@ impl<'r> Argument<'r> {
     }
 
     /// The key, string and pattern arguments at any depth below this one.
-    fn strings(self) -> Vec<Argument<'r>> {
+    fn string_arguments(self) -> Vec<DocNode<'r>> {
         match self.field("type") {
             "key" | "string" | "pattern" => vec![self],
-            _ => self.children().flat_map(Argument::strings).collect(),
+            _ => self.children().flat_map(DocNode::string_arguments).collect(),
         }
     }
 
-    fn contains(self, target: Argument<'_>) -> bool {
-        self.strings().iter().any(|argument| std::ptr::eq(argument.0, target.0))
+    fn contains(self, target: DocNode<'_>) -> bool {
+        self.string_arguments().iter().any(|argument| std::ptr::eq(argument.0, target.0))
     }
 
-    /// Appends the required arguments and those that lead to `target`, which becomes [`LONG`].
-    /// `with_flags` adds the optional tokens that take no value.
-    fn expand(self, target: Argument<'_>, with_flags: bool, request: &mut Vec<&'r str>) {
+    /// Appends the required arguments and those that lead to `target`, which becomes
+    /// [`LONG_PLACEHOLDER`]. `with_flags` adds the optional tokens that take no value.
+    fn expand(self, target: DocNode<'_>, with_flags: bool, request: &mut Vec<&'r str>) {
         let (kind, name) = (self.field("type"), self.field("name"));
         if self.is_optional() && !self.contains(target) && !(with_flags && kind == "pure-token") {
             return;
         }
         request.extend(map_get(self.0, "token").and_then(Reply::as_str));
         match kind {
-            _ if std::ptr::eq(self.0, target.0) => request.push(LONG),
+            _ if std::ptr::eq(self.0, target.0) => request.push(LONG_PLACEHOLDER),
             "pure-token" => {}
             "oneof" => {
                 let chosen = self.children().find(|child| child.contains(target));
@@ -93,7 +91,7 @@ impl<'r> Argument<'r> {
                 chosen.expand(target, with_flags, request);
             }
             "" | "block" => self.children().for_each(|it| it.expand(target, with_flags, request)),
-            "key" => request.push(KEY),
+            "key" => request.push(KEY_PLACEHOLDER),
             "double" if name == "timeout" => request.push("0.001"),
             "string" if matches!(name, "id" | "start" | "min-idle-time") => {
                 request.push(if name == "id" { "1-1" } else { "0" })
@@ -109,13 +107,13 @@ fn templates(docs: &Reply) -> Vec<(&str, Vec<&str>)> {
     let mut templates = Vec::new();
     for pair in docs.as_slice().expect("the reply is an array").chunks(2) {
         let (name, command) =
-            (pair[0].as_str().expect("the command name is a string"), Argument(&pair[1]));
+            (pair[0].as_str().expect("the command name is a string"), DocNode(&pair[1]));
         if EXCLUDED.contains(&name) {
             continue;
         }
         templates.extend(map_get(command.0, "subcommands").into_iter().flat_map(self::templates));
         let data_type = TYPES.into_iter().find(|it| *it == command.field("group"));
-        for target in command.strings() {
+        for target in command.string_arguments() {
             for with_flags in [false, true] {
                 let mut request: Vec<&str> = name.split('|').collect();
                 command.expand(target, with_flags, &mut request);
@@ -128,7 +126,7 @@ fn templates(docs: &Reply) -> Vec<(&str, Vec<&str>)> {
 }
 
 /// Starts a node with the keys of [`CREATE_KEYS`] and no memory left for writes.
-fn start_full_node() -> Node {
+fn start_node_at_memory_limit() -> Node {
     let node = start_with_memory_limit(400, &["--appendfsync", "no"]);
     let mut conn = RespConnection::connect(node.address()).unwrap();
     let created = conn.call(&["EVAL", CREATE_KEYS, "0", &KEYS_PER_TYPE.to_string()]).unwrap();
@@ -143,8 +141,8 @@ fn start_full_node() -> Node {
 }
 
 #[test]
-fn no_command_retains_its_arguments_on_a_full_node() {
-    let node = start_full_node();
+fn no_command_bypasses_the_memory_check() {
+    let node = start_node_at_memory_limit();
     let docs = query(node.address(), "COMMAND DOCS").unwrap();
     let templates = templates(&docs);
     assert!(templates.len() > 500, "{}", templates.len());
@@ -162,13 +160,13 @@ fn no_command_retains_its_arguments_on_a_full_node() {
                 let key = format!("{data_type}:{}", sequence % KEYS_PER_TYPE);
                 // A valid name, and a valid script because it is a Lua comment.
                 let long = format!("--{sequence}{}", "n".repeat(argument_bytes));
-                let fill = |arg| match arg {
-                    LONG => &long,
-                    KEY => &key,
+                let substitute = |arg| match arg {
+                    LONG_PLACEHOLDER => &long,
+                    KEY_PLACEHOLDER => &key,
                     other => other,
                 };
                 // Closing the connection is also a valid rejection.
-                drop(conn.call(&template.iter().copied().map(fill).collect::<Vec<_>>()));
+                drop(conn.call(&template.iter().copied().map(substitute).collect::<Vec<_>>()));
             }
             let after = used_memory();
             if after < before + (REQUESTS_PER_ROUND * argument_bytes / 2) as u64 {
