@@ -97,7 +97,7 @@ impl fmt::Display for RewriteError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RewriteError::NoFile => f.write_str("ERR The server is running without a config file"),
-            RewriteError::Io(message) => write!(f, "ERR Rewriting config file: {message}"),
+            RewriteError::Io(error) => write!(f, "ERR Rewriting config file: {error}"),
         }
     }
 }
@@ -105,7 +105,7 @@ impl fmt::Display for RewriteError {
 impl std::error::Error for RewriteError {}
 
 impl From<io::Error> for RewriteError {
-    fn from(message: io::Error) -> Self {
-        RewriteError::Io(message)
+    fn from(error: io::Error) -> Self {
+        RewriteError::Io(error)
     }
 }

@@ -108,7 +108,7 @@ pub(super) fn bind(args: &[&str]) -> Result<Vec<String>, String> {
 
 /// Validates `save`: pairs of `<seconds> <changes>`.
 pub(super) fn save(args: &[&str]) -> Result<Vec<String>, String> {
-    let numbers: Option<Vec<i64>> = args.iter().map(|protocol| protocol.parse().ok()).collect();
+    let numbers: Option<Vec<i64>> = args.iter().map(|arg| arg.parse().ok()).collect();
     match numbers {
         Some(numbers)
             if numbers.len().is_multiple_of(2)
@@ -125,8 +125,7 @@ pub(super) fn oom_scores(args: &[&str]) -> Result<Vec<String>, String> {
     if args.len() != 3 {
         return Err("wrong number of arguments".into());
     }
-    let valid =
-        |protocol: &&str| protocol.parse().is_ok_and(|score| (-2000..=2000).contains(&score));
+    let valid = |arg: &&str| arg.parse().is_ok_and(|score| (-2000..=2000).contains(&score));
     if args.iter().all(valid) {
         Ok(to_strings(args))
     } else {
@@ -136,11 +135,11 @@ pub(super) fn oom_scores(args: &[&str]) -> Result<Vec<String>, String> {
 
 /// Validates `latency-tracking-info-percentiles`: numbers from 0 to 100.
 pub(super) fn percentiles(args: &[&str]) -> Result<Vec<String>, String> {
-    args.iter().map(|protocol| percentile(protocol)).collect()
+    args.iter().map(|arg| percentile(arg)).collect()
 }
 
-fn percentile(protocol: &str) -> Result<String, String> {
-    match parse_double(protocol.as_bytes()) {
+fn percentile(text: &str) -> Result<String, String> {
+    match parse_double(text.as_bytes()) {
         None => Err("Invalid latency-tracking-info-percentiles parameters".into()),
         Some(number) if (0.0..=100.0).contains(&number) => {
             // Redis keeps six decimals.
@@ -167,5 +166,5 @@ pub(super) fn replica_of(args: &[&str]) -> Result<Vec<String>, String> {
 }
 
 fn to_strings(args: &[&str]) -> Vec<String> {
-    args.iter().map(|protocol| (*protocol).into()).collect()
+    args.iter().map(|arg| (*arg).into()).collect()
 }
