@@ -2,8 +2,8 @@
 //!
 //! With `archive-dir`, the leader of a shard
 //!
-//! - writes [watermarks](Watermark), pairs of a log index and a time, which prove that the archive
-//!   of an idle shard is complete;
+//! - writes [watermarks](ArchiveWatermark), pairs of a log index and a time, which prove that the
+//!   archive of an idle shard is complete;
 //! - logs the users and settings whenever they change, because they are not part of the shard's
 //!   state;
 //! - flushes the archive after a topology change, because a shard that has given its slots away may

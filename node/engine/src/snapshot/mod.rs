@@ -12,8 +12,8 @@
 //! ```
 //!
 //! A snapshot is an RDB file (see [`crate::rdb`]), so other tools can read a backup. Both
-//! directions are incremental. [`Engine::begin_snapshot`] fixes the point in time, and
-//! [`Engine::write_snapshot`] emits it in steps while log entries continue to be applied.
+//! directions are incremental. [`crate::Engine::begin_snapshot`] fixes the point in time, and
+//! [`crate::Engine::write_snapshot`] emits it in steps while log entries continue to be applied.
 //! [`Loader`] accepts it in chunks and can run on another thread. The order of keys is not
 //! significant: keys that are modified early are written early.
 

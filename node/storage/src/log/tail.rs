@@ -1,4 +1,4 @@
-//! Reads a log or an [archive](super::archive) without locking or modifying it, even while a node
+//! Reads a log or an archive without locking or modifying it, even while a node
 //! is writing it.
 
 use std::io;

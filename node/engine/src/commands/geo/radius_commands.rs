@@ -84,8 +84,8 @@ pub(super) const GEORADIUSBYMEMBER: Command = Command {
     run: Run::Write(georadiusbymember),
 };
 
-/// `GEORADIUS_RO` key longitude latitude radius M | KM | FT | MI
-/// [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]
+/// `GEORADIUS_RO key longitude latitude radius M | KM | FT | MI
+/// [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]`
 pub(super) const GEORADIUS_RO: Command = Command {
     spec: spec(
         "georadius_ro",
@@ -96,8 +96,8 @@ pub(super) const GEORADIUS_RO: Command = Command {
     run: Run::Read(georadius_ro),
 };
 
-/// `GEORADIUSBYMEMBER_RO` key member radius M | KM | FT | MI
-/// [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]
+/// `GEORADIUSBYMEMBER_RO key member radius M | KM | FT | MI
+/// [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]`
 pub(super) const GEORADIUSBYMEMBER_RO: Command = Command {
     spec: spec(
         "georadiusbymember_ro",

@@ -20,8 +20,8 @@ use crate::spec::{
 use crate::types::Stream;
 use crate::types::stream::{Group, StreamId};
 
-/// `XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-milliseconds]`
-///     [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]
+/// `XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-milliseconds]
+/// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]`
 pub(super) const XCLAIM: Command = Command {
     spec: Spec::new(
         "xclaim",
