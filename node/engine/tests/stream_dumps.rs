@@ -1,7 +1,4 @@
-//! Transfers streams between the engine and a real Redis with `DUMP` and `RESTORE`.
-//!
-//! Redis 7.0 has no consumer active time and cannot load the 7.2 format, so payloads sent to it are
-//! first converted to the older format.
+//! Transfers streams between the engine and Redis 7.0 with `DUMP` and `RESTORE`.
 
 use quoris_engine::Rng;
 
@@ -66,25 +63,6 @@ fn assert_same_stream(session: &mut Session, server: &mut Server, seed: u64) {
     }
 }
 
-/// Converts a Quoris payload to the Redis 7.0 format: stream type 19, no consumer active times, and
-/// RDB version 10.
-fn to_redis_7_0_format(payload: &[u8]) -> Vec<u8> {
-    let mut bytes = payload[..payload.len() - 10].to_vec();
-    assert_eq!(bytes[0], 21, "the RDB stream type of Redis 7.2");
-    bytes[0] = 19;
-    for consumer in CONSUMERS {
-        let name = [&[consumer.len() as u8], consumer.as_bytes()].concat();
-        if let Some(index) = bytes.windows(name.len()).position(|window| window == name) {
-            let active_time_offset = index + name.len() + 8;
-            bytes.drain(active_time_offset..active_time_offset + 8);
-        }
-    }
-    bytes.extend_from_slice(&10_u16.to_le_bytes());
-    let checksum = quoris_types::CRC64.checksum(&bytes);
-    bytes.extend_from_slice(&checksum.to_le_bytes());
-    bytes
-}
-
 fn expect_bulk(reply: Reply) -> Vec<u8> {
     match reply {
         Reply::Bulk(bytes) => bytes,
@@ -108,7 +86,7 @@ fn streams_round_trip_through_redis() {
         let payload = expect_bulk(call_server(&mut server, "DUMP s"));
         session.call(&[b"RESTORE", b"s", b"0", &payload, b"REPLACE"]);
         assert_same_stream(&mut session, &mut server, seed);
-        let payload = to_redis_7_0_format(&expect_bulk(run_line(&mut session, "DUMP s")));
+        let payload = expect_bulk(run_line(&mut session, "DUMP s"));
         let reply = server.call(&[&b"RESTORE"[..], b"s", b"0", &payload, b"REPLACE"]);
         assert_eq!(reply, Reply::Simple("OK".into()), "seed {seed}");
         assert_same_stream(&mut session, &mut server, seed);
