@@ -34,7 +34,7 @@ use crate::{
     progress::Progress,
     restore_plan::{VerifiedBackup, read_slot_history, slots_from},
     table::{format_bytes, pluralize},
-    view::{Member, Role, SLOT_COUNT, Shard, format_slots, to_ranges},
+    view::{Member, Role, SLOT_COUNT, Shard, Slot, format_slots, to_ranges},
 };
 
 /// A backup starts over until this long after its first failure, and at least [`ATTEMPTS_MIN`]
@@ -147,10 +147,10 @@ async fn try_backup(
         histories.push(read_slot_history(dir, &snapshot.file)?.0);
     }
     let sources = resolve_sources(&histories);
-    let owner_count = |slot: usize| histories.iter().filter(|history| history.serves(slot)).count();
-    let unresolved =
-        (0..SLOT_COUNT).filter(|slot| sources[*slot].is_none() || owner_count(*slot) > 1);
-    let unresolved = to_ranges(unresolved.map(|slot| slot as u16));
+    let owner_count = |slot: Slot| histories.iter().filter(|history| history.serves(slot)).count();
+    let unresolved = to_ranges(
+        Slot::all().filter(|slot| sources[slot.index()].is_none() || owner_count(*slot) > 1),
+    );
     if !unresolved.is_empty() {
         return Err(CliError::unfinished(format!(
             "slots {} are not in exactly one snapshot; see `cluster-cli jobs` and `cluster-cli check`",

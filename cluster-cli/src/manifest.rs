@@ -8,13 +8,10 @@ use std::{
     path::Path,
 };
 
-use quoris_types::CRC64;
+use quoris_types::{CRC64, SlotRange};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    error::{CliError, CliResult},
-    view::SLOT_COUNT,
-};
+use crate::error::{CliError, CliResult};
 
 pub const MANIFEST_NAME: &str = "manifest.json";
 
@@ -51,7 +48,7 @@ pub struct ShardFile {
     /// The shard ID.
     pub shard: String,
     /// The slots that are restored from this file, as inclusive ranges.
-    pub slots: Vec<(u16, u16)>,
+    pub slots: Vec<SlotRange>,
     /// The address of the node that took the snapshot.
     pub node: String,
     /// The index of the last log entry included.
@@ -89,10 +86,6 @@ impl Manifest {
         }
         if let Some(shard) = manifest.shards.iter().find(|shard| shard.file.contains('/')) {
             return Err(invalid(format!("{} is not a file in the backup directory", shard.file)));
-        }
-        let mut ranges = manifest.shards.iter().flat_map(|shard| &shard.slots);
-        if let Some((first, last)) = ranges.find(|(a, b)| a > b || usize::from(*b) >= SLOT_COUNT) {
-            return Err(invalid(format!("invalid slot range {first}-{last}")));
         }
         if manifest.format > 1 && manifest.config_crc64.is_none() {
             return Err(invalid("config_crc64 is missing".to_owned()));

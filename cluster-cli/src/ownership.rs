@@ -17,7 +17,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use crate::view::{SLOT_COUNT, SlotRange, parse_range};
+use crate::view::{SLOT_COUNT, Slot, SlotRange, slots_in};
 
 /// One attempt of a migration job: `<job> <number>`.
 type Attempt = Rc<str>;
@@ -64,9 +64,7 @@ impl SlotHistory {
     /// A complete history of a shard that serves `slots` unless a migration state says otherwise.
     pub fn new(slots: &[SlotRange], index: u64) -> Self {
         let mut states = vec![SlotState::Absent; SLOT_COUNT];
-        for (first, last) in slots {
-            states[usize::from(*first)..=usize::from(*last)].fill(SlotState::Served(0));
-        }
+        slots_in(slots).for_each(|slot| states[slot.index()] = SlotState::Served(0));
         let (staged, served, attempts) = Default::default();
         SlotHistory { slots: states, staged, served, attempts, index, is_complete: true }
     }
@@ -85,9 +83,9 @@ impl SlotHistory {
                 _ => return None,
             }
             for range in fields {
-                let (first, last) = parse_range(range)?;
-                for slot in self.slots.get_mut(usize::from(first)..=usize::from(last))? {
-                    *slot = match (name, &*slot) {
+                for slot in range.parse::<SlotRange>().ok()?.slots() {
+                    let state = &mut self.slots[slot.index()];
+                    *state = match (name, &*state) {
                         ("served", SlotState::Served(_))
                         | ("staged" | "dropped", SlotState::HandedOver { .. }) => continue,
                         ("served", _) => SlotState::Served(time_ms),
@@ -118,19 +116,19 @@ impl SlotHistory {
     }
 
     /// Whether the shard serves the slot at `index`.
-    pub fn serves(&self, slot: usize) -> bool {
-        matches!(self.slots[slot], SlotState::Served(_))
+    pub fn serves(&self, slot: Slot) -> bool {
+        matches!(self.slots[slot.index()], SlotState::Served(_))
     }
 
     /// Whether the shard has the slot's data at `index`.
-    pub fn has_data(&self, slot: usize) -> bool {
-        matches!(self.slots[slot], SlotState::Served(_) | SlotState::Sealed(_))
+    pub fn has_data(&self, slot: Slot) -> bool {
+        matches!(self.slots[slot.index()], SlotState::Served(_) | SlotState::Sealed(_))
     }
 }
 
 /// The provably current source of each slot, or `None` if the slot is uncovered.
 pub fn resolve_sources(histories: &[SlotHistory]) -> Vec<Option<SlotSource>> {
-    (0..SLOT_COUNT)
+    Slot::all()
         .map(|slot| {
             serving_source(histories, slot, true).or_else(|| handover_source(histories, slot))
         })
@@ -138,7 +136,7 @@ pub fn resolve_sources(histories: &[SlotHistory]) -> Vec<Option<SlotSource>> {
 }
 
 /// The most recent copy of an uncovered slot, if there is any.
-pub fn best_effort_source(histories: &[SlotHistory], slot: usize) -> Option<SlotSource> {
+pub fn best_effort_source(histories: &[SlotHistory], slot: Slot) -> Option<SlotSource> {
     let find_sealed =
         || (0..histories.len()).find_map(|shard| sealed_source(histories, shard, slot));
     serving_source(histories, slot, false).or_else(|| find_sealed().map(|(_, source)| source))
@@ -148,11 +146,11 @@ pub fn best_effort_source(histories: &[SlotHistory], slot: usize) -> Option<Slot
 /// has all writes of the earlier one.
 fn serving_source(
     histories: &[SlotHistory],
-    slot: usize,
+    slot: Slot,
     must_be_complete: bool,
 ) -> Option<SlotSource> {
     let owners = histories.iter().enumerate().filter_map(|(shard, history)| {
-        let SlotState::Served(since_ms) = history.slots[slot] else { return None };
+        let SlotState::Served(since_ms) = history.slots[slot.index()] else { return None };
         let source = SlotSource { shard, index: history.index };
         (history.is_complete || !must_be_complete).then_some((since_ms, source))
     });
@@ -163,9 +161,9 @@ fn serving_source(
 fn sealed_source(
     histories: &[SlotHistory],
     shard: usize,
-    slot: usize,
+    slot: Slot,
 ) -> Option<(&Attempt, SlotSource)> {
-    match &histories[shard].slots[slot] {
+    match &histories[shard].slots[slot.index()] {
         SlotState::Sealed(attempt) => {
             Some((attempt, SlotSource { shard, index: histories[shard].index }))
         }
@@ -177,7 +175,7 @@ fn sealed_source(
 }
 
 /// The sealed state of a slot whose target provably has not started to serve it.
-fn handover_source(histories: &[SlotHistory], slot: usize) -> Option<SlotSource> {
+fn handover_source(histories: &[SlotHistory], slot: Slot) -> Option<SlotSource> {
     histories.iter().enumerate().find_map(|(shard, history)| {
         let (attempt, source) = sealed_source(histories, shard, slot)?;
         // An incomplete source may have cancelled the attempt and accepted more writes.
@@ -194,10 +192,12 @@ fn handover_source(histories: &[SlotHistory], slot: usize) -> Option<SlotSource>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::diagnostics::fixture::slot_ranges;
 
     /// Slot 5 goes through these states at the indexes 1, 2, ...
     fn history(owns: bool, states: &[&str], is_complete: bool) -> SlotHistory {
-        let mut history = SlotHistory::new(if owns { &[(5, 5)] } else { &[] }, 0);
+        let slots = slot_ranges(if owns { &[(5, 5)] } else { &[] });
+        let mut history = SlotHistory::new(&slots, 0);
         for (index, state) in (1..).zip(states) {
             history.update(index, index, &format!("{state} job 1 5\n")).unwrap();
         }

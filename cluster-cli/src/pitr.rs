@@ -34,7 +34,7 @@ use crate::{
     ownership::{SlotHistory, SlotSource, resolve_sources},
     progress::Progress,
     restore_plan::{RestoreFile, RestorePlan, VerifiedBackup, fill_uncovered, slots_from},
-    view::{SlotRange, format_slots},
+    view::{SlotRange, format_slots, slots_in},
 };
 
 /// A leader that has written no watermark for this long is taken to be stopped.
@@ -292,13 +292,12 @@ impl Recovery<'_> {
         shards: &[ArchivedShard],
         histories: &[SlotHistory],
     ) -> String {
-        let slots = || uncovered.iter().flat_map(|(first, last)| *first..=*last).map(usize::from);
         let mut reasons = Vec::new();
         for (shard, history) in shards.iter().zip(histories) {
             let report = shard.replayed();
             let is_new_and_broken = shard.manifest_position.is_none() && report.error.is_some();
             if !history.is_complete
-                && (is_new_and_broken || slots().any(|slot| history.has_data(slot)))
+                && (is_new_and_broken || slots_in(uncovered).any(|slot| history.has_data(slot)))
             {
                 reasons.push(format!(
                     "{}: {}",

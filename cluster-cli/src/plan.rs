@@ -57,15 +57,10 @@ pub fn describe(plan: &Plan) -> String {
         .iter()
         .enumerate()
         .map(|(index, shard)| {
-            let slots: Vec<_> = shard
-                .slots
-                .iter()
-                .map(|range| (range.start().number(), range.end().number()))
-                .collect();
             let (leader, followers) = shard.members.split_first().expect("no shard is empty");
             let followers: Vec<String> = followers.iter().map(address).collect();
             let letter = quoris_diagnostics::naming::shard_letter(index).to_string();
-            vec![letter, format_slots(&slots), address(leader), followers.join("  ")]
+            vec![letter, format_slots(&shard.slots), address(leader), followers.join("  ")]
         })
         .collect();
     format_table(&["SHARD", "SLOTS", "INITIAL LEADER", "FOLLOWERS"], &rows, &[])

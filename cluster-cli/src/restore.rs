@@ -29,7 +29,7 @@ use crate::{
     restore_plan::{RestoreFile, RestorePlan, VerifiedBackup},
     selection::{DbKey, Selection},
     table::{format_bytes, pluralize},
-    view::{SLOT_COUNT, SlotRange, format_slots},
+    view::{SlotRange, SlotSet, format_slots, slots_in},
     writer::{BATCH_TIMEOUT, Request, Writer},
 };
 
@@ -203,8 +203,8 @@ type SourceKeys = RefCell<BTreeMap<DbKey, DbKey>>;
 /// Selects the keys and functions that are restored from a file.
 struct Filter<'a> {
     selection: &'a Selection,
-    /// Whether each slot is restored from this file.
-    slots: Vec<bool>,
+    /// The slots that are restored from this file.
+    slots: SlotSet,
     loads_functions: bool,
     source_keys: &'a SourceKeys,
 }
@@ -216,10 +216,7 @@ impl<'a> Filter<'a> {
         loads_functions: bool,
         source_keys: &'a SourceKeys,
     ) -> Self {
-        let mut slots = vec![false; SLOT_COUNT];
-        for (first, last) in ranges {
-            slots[usize::from(*first)..=usize::from(*last)].fill(true);
-        }
+        let slots = slots_in(ranges).collect();
         Filter { selection, slots, loads_functions, source_keys }
     }
 
@@ -245,7 +242,7 @@ impl<'a> Filter<'a> {
 
     /// Maps a source key to its database and name in the target, or `None` if it is not restored.
     fn map_key(&self, db: u16, key: &[u8]) -> Option<(u16, Vec<u8>)> {
-        self.selection.map_key(db, key).filter(|_| self.slots[Slot::of_key(key).index()])
+        self.selection.map_key(db, key).filter(|_| self.slots.contains(Slot::of_key(key)))
     }
 }
 

@@ -16,7 +16,7 @@ use crate::{
     manifest::{CONFIG_NAME, Manifest, ShardFile, checksum_error, crc64_hex, verify_checksum},
     ownership::{SlotHistory, SlotSource, best_effort_source, resolve_sources},
     progress::Progress,
-    view::{SLOT_COUNT, SlotRange, format_slots, to_ranges},
+    view::{Slot, SlotRange, format_slots, to_ranges},
 };
 
 /// An RDB file whose checksum has been verified, and the part of it to restore.
@@ -49,7 +49,7 @@ impl RestorePlan {
         verify_checksum(path)?;
         let snapshot = SnapshotFile::open(&RealDisk, path);
         let preamble = snapshot.and_then(|file| file.preamble()).unwrap_or_default();
-        let slots = vec![(0, SLOT_COUNT as u16 - 1)];
+        let slots = vec![SlotRange::ALL];
         Ok(RestorePlan {
             parts: vec![RestoreFile { path: path.to_owned(), slots, preamble }],
             ..RestorePlan::default()
@@ -140,14 +140,14 @@ pub fn fill_uncovered(
     sources: &mut [Option<SlotSource>],
     histories: &[SlotHistory],
 ) -> Vec<SlotRange> {
-    let uncovered: Vec<usize> = (0..SLOT_COUNT).filter(|slot| sources[*slot].is_none()).collect();
+    let uncovered: Vec<Slot> = Slot::all().filter(|slot| sources[slot.index()].is_none()).collect();
     for slot in &uncovered {
-        sources[*slot] = best_effort_source(histories, *slot);
+        sources[slot.index()] = best_effort_source(histories, *slot);
     }
-    to_ranges(uncovered.into_iter().map(|slot| slot as u16))
+    to_ranges(uncovered)
 }
 
 /// The slots that are restored from `source`.
 pub fn slots_from(sources: &[Option<SlotSource>], source: SlotSource) -> Vec<SlotRange> {
-    to_ranges((0..SLOT_COUNT).filter(|slot| sources[*slot] == Some(source)).map(|slot| slot as u16))
+    to_ranges(Slot::all().filter(|slot| sources[slot.index()] == Some(source)))
 }

@@ -30,12 +30,12 @@ pub fn draw(owners: &Owners) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnostics::fixture::healthy_view;
+    use crate::diagnostics::fixture::{healthy_view, slot_ranges};
 
     #[test]
     fn every_letter_stands_for_sixty_four_slots() {
         let mut view = healthy_view();
-        view.shards[1].slots = vec![(8192, 12287), (12352, 16383)];
+        view.shards[1].slots = slot_ranges(&[(8192, 12287), (12352, 16383)]);
         let map = draw(&view.owners());
         let rows: Vec<&str> = map.lines().collect();
         assert_eq!(rows[0], format!("    0  {}", "A".repeat(64)));

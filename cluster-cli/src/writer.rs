@@ -14,7 +14,7 @@ use std::{
 
 use futures::future::join_all;
 use quoris_resp::{Reply, encode_command};
-use quoris_types::Slot;
+use quoris_types::{Slot, SlotRange};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -65,7 +65,7 @@ const UPLOAD_ATTEMPTS: u32 = 3;
 /// An encoded command with its database and slot.
 pub struct Request {
     db: u16,
-    slot: u16,
+    slot: Slot,
     bytes: Vec<u8>,
     /// The arguments of a `RESTORE` with a large payload; `bytes` is empty then.
     large_restore: Vec<Vec<u8>>,
@@ -76,7 +76,7 @@ pub struct Request {
 impl Request {
     /// Creates a request that is routed by `key`.
     pub fn for_key(key: &[u8], db: u16, args: &[&[u8]]) -> Request {
-        let slot = Slot::of_key(key).number();
+        let slot = Slot::of_key(key);
         match args {
             [b"RESTORE", _, _, payload, ..] if payload.len() > CHUNK_BYTES => {
                 let large_restore = args.iter().map(|arg| arg.to_vec()).collect();
@@ -90,7 +90,8 @@ impl Request {
     pub fn keyless(db: u16, args: &[&[u8]]) -> Request {
         let mut bytes = Vec::with_capacity(args.iter().map(|arg| arg.len() + 16).sum());
         encode_command(&mut bytes, args.iter().copied());
-        Request { db, slot: 0, bytes, large_restore: Vec::new(), tolerated_error: None }
+        let slot = SlotRange::ALL.start();
+        Request { db, slot, bytes, large_restore: Vec::new(), tolerated_error: None }
     }
 
     /// The command, its first argument and its database, for an error message.
@@ -274,9 +275,8 @@ impl Writer {
         Ok(replies)
     }
 
-    fn leader_of(&self, slot: u16) -> Endpoint {
-        let owns = |ranges: &[(u16, u16)]| ranges.iter().any(|(a, b)| (*a..=*b).contains(&slot));
-        let shard = self.view.shards.iter().find(|shard| owns(&shard.slots));
+    fn leader_of(&self, slot: Slot) -> Endpoint {
+        let shard = self.view.shards.iter().find(|shard| shard.owns(slot));
         let leader: Option<&Member> = shard.and_then(Shard::leader);
         // Without a known leader, the seed returns a transient error, which triggers a refresh.
         leader.map_or(self.seed.clone(), Member::endpoint)

@@ -149,7 +149,7 @@ pub fn parse_jobs(reply: &Reply) -> Result<Vec<MigrationJob>, MalformedReply> {
 
 /// Parses slot ranges such as `0-100 200-300 7`.
 fn parse_slots(text: &str) -> Option<Vec<SlotRange>> {
-    text.split_whitespace().map(crate::view::parse_range).collect()
+    text.split_whitespace().map(|range| range.parse().ok()).collect()
 }
 
 #[cfg(any(test, feature = "fixture"))]
@@ -157,12 +157,13 @@ pub mod fixture {
     //! Sample jobs for tests.
 
     use super::{JobState, MigrationJob};
+    use crate::status::fixture::slot_ranges;
 
     /// Returns a half-finished job between the given shards.
     pub fn job(id: &str, source: &str, dest: &str) -> MigrationJob {
         MigrationJob {
             id: id.into(),
-            slots: vec![(0, 99)],
+            slots: slot_ranges(&[(0, 99)]),
             source: source.into(),
             dest: dest.into(),
             state: JobState::Streaming,
@@ -181,6 +182,7 @@ pub mod fixture {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::status::fixture::slot_ranges;
 
     fn bulk(text: &str) -> Reply {
         Reply::Bulk(text.into())
@@ -202,7 +204,7 @@ mod tests {
             Reply::Array(vec![Reply::Array(items.collect())])
         };
         let jobs = parse_jobs(&to_reply(&fields)).expect("the reply is well formed");
-        assert_eq!(jobs[0].slots, [(0, 100), (200, 200)]);
+        assert_eq!(jobs[0].slots, slot_ranges(&[(0, 100), (200, 200)]));
         assert_eq!((jobs[0].keys_total, &jobs[0].state), (7, &JobState::Sealed));
         fields[1].1 = bulk("200-100");
         assert!(parse_jobs(&to_reply(&fields)).is_err());

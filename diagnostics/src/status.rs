@@ -281,8 +281,17 @@ pub mod fixture {
     use super::{Address, ClusterStatus, Fields, Instant, Member, MemberStatus, NodeReport, View};
     use crate::{
         health::{GroupHealth, NodeHealth},
-        view::{Role, Shard},
+        view::{Role, Shard, SlotRange},
     };
+
+    /// Builds slot ranges from inclusive bounds.
+    ///
+    /// # Panics
+    /// Panics if a pair is not a valid range.
+    pub fn slot_ranges(bounds: &[(u16, u16)]) -> Vec<SlotRange> {
+        let range = |&(start, end)| SlotRange::new(start, end).expect("the range is valid");
+        bounds.iter().map(range).collect()
+    }
 
     /// Returns a healthy view with ports 7000 to 7005. The first member of each shard is its
     /// leader.
@@ -298,7 +307,7 @@ pub mod fixture {
         };
         let shard = |slots, first: u16| Shard {
             id: format!("{first:x}").repeat(10),
-            slots: vec![slots],
+            slots: slot_ranges(&[slots]),
             members: vec![
                 member(first, Role::Leader),
                 member(first + 1, Role::Follower),

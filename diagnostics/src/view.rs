@@ -12,10 +12,7 @@ use crate::{
     reply::ReplyExt,
 };
 
-pub use quoris_topology::SLOT_COUNT;
-
-/// An inclusive range of slots.
-pub type SlotRange = (u16, u16);
+pub use quoris_topology::{SLOT_COUNT, Slot, SlotRange, SlotSet};
 
 /// The owner of each slot, as an index into [`View::shards`].
 pub type Owners = Vec<Option<usize>>;
@@ -75,6 +72,10 @@ impl Shard {
         self.members.iter().find(|member| member.role == Role::Leader)
     }
 
+    pub fn owns(&self, slot: Slot) -> bool {
+        self.slots.iter().any(|range| range.contains(slot))
+    }
+
     pub fn slot_count(&self) -> usize {
         slot_count(&self.slots)
     }
@@ -117,9 +118,7 @@ impl View {
     pub fn owners(&self) -> Owners {
         let mut owners = vec![None; SLOT_COUNT];
         for (index, shard) in self.shards.iter().enumerate() {
-            for (first, last) in &shard.slots {
-                owners[usize::from(*first)..=usize::from(*last)].fill(Some(index));
-            }
+            slots_in(&shard.slots).for_each(|slot| owners[slot.index()] = Some(index));
         }
         owners
     }
@@ -127,7 +126,7 @@ impl View {
     /// Slots that no shard owns.
     pub fn unowned_slots(&self) -> Vec<SlotRange> {
         let owners = self.owners();
-        to_ranges((0..SLOT_COUNT).filter(|slot| owners[*slot].is_none()).map(|slot| slot as u16))
+        to_ranges(Slot::all().filter(|slot| owners[slot.index()].is_none()))
     }
 
     /// Returns the index of the shard that a node belongs to.
@@ -153,26 +152,18 @@ impl View {
     }
 }
 
-/// Parses `first-last` or a single slot.
-pub fn parse_range(text: &str) -> Option<SlotRange> {
-    let range: quoris_topology::SlotRange = text.parse().ok()?;
-    Some((range.start().number(), range.end().number()))
+/// Merges slots into maximal ranges, in ascending order.
+pub fn to_ranges(slots: impl IntoIterator<Item = Slot>) -> Vec<SlotRange> {
+    SlotSet::from_iter(slots).ranges().collect()
 }
 
-/// Merges ascending slots into ranges.
-pub fn to_ranges(slots: impl IntoIterator<Item = u16>) -> Vec<SlotRange> {
-    let mut ranges: Vec<SlotRange> = Vec::new();
-    for slot in slots {
-        match ranges.last_mut() {
-            Some(range) if range.1 + 1 == slot => range.1 = slot,
-            _ => ranges.push((slot, slot)),
-        }
-    }
-    ranges
+/// Iterates over the slots of each range in turn.
+pub fn slots_in(ranges: &[SlotRange]) -> impl Iterator<Item = Slot> {
+    ranges.iter().flat_map(|range| range.slots())
 }
 
 pub fn slot_count(ranges: &[SlotRange]) -> usize {
-    ranges.iter().map(|(first, last)| usize::from(last - first) + 1).sum()
+    ranges.iter().map(|range| usize::from(range.slot_count())).sum()
 }
 
 /// Formats ranges for display, such as `0-5460, 10000`.
@@ -180,24 +171,14 @@ pub fn format_slots(ranges: &[SlotRange]) -> String {
     if ranges.is_empty() {
         return "none".into();
     }
-    let range = |(first, last): &SlotRange| {
-        if first == last { first.to_string() } else { format!("{first}-{last}") }
-    };
-    ranges.iter().map(range).collect::<Vec<_>>().join(", ")
+    ranges.iter().map(SlotRange::to_string).collect::<Vec<_>>().join(", ")
 }
 
 fn parse_shard(reply: &Reply, cluster: &str, source: &Address, tls: bool) -> Option<Shard> {
-    let bounds: Option<Vec<u16>> = reply
-        .field("slots")?
-        .items()
-        .iter()
-        .map(|bound| bound.text()?.parse().ok().filter(|slot| usize::from(*slot) < SLOT_COUNT))
-        .collect();
+    let number = |bound: &Reply| bound.text()?.parse().ok();
+    let range = |pair: &[Reply]| SlotRange::new(number(&pair[0])?, number(&pair[1])?).ok();
     let mut slots: Vec<SlotRange> =
-        bounds?.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
-    if slots.iter().any(|(first, last)| first > last) {
-        return None;
-    }
+        reply.field("slots")?.items().chunks_exact(2).map(range).collect::<Option<_>>()?;
     slots.sort_unstable();
     let id = reply.field("id").and_then(ReplyExt::text).unwrap_or_default();
     let nodes = reply.field("nodes")?.items().iter();

@@ -301,7 +301,7 @@ impl FromStr for SlotList {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let range = |part: &str| crate::view::parse_range(part.trim());
+        let range = |part: &str| part.trim().parse().ok();
         let ranges: Option<Vec<SlotRange>> = text.split(',').map(range).collect();
         ranges
             .map(Self)
@@ -340,11 +340,12 @@ fn percent(text: &str) -> Result<f64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::diagnostics::fixture::slot_ranges;
 
     #[test]
     fn slot_list_parses_printed_form() {
-        assert_eq!("0-100,200".parse(), Ok(SlotList(vec![(0, 100), (200, 200)])));
-        assert_eq!("0-5, 7".parse(), Ok(SlotList(vec![(0, 5), (7, 7)])));
+        assert_eq!("0-100,200".parse(), Ok(SlotList(slot_ranges(&[(0, 100), (200, 200)]))));
+        assert_eq!("0-5, 7".parse(), Ok(SlotList(slot_ranges(&[(0, 5), (7, 7)]))));
         for text in ["", "5-3", "16384", "0-", "a", "1,,2"] {
             assert!(text.parse::<SlotList>().is_err(), "{text:?}");
         }

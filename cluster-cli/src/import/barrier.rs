@@ -145,5 +145,5 @@ async fn wait_for_stream_end(source: &Source, deadline: Instant) -> CliResult<At
 fn key_owned_by(source: &Source) -> String {
     let slots = source.slots.borrow();
     let mut keys = (0..1_000_000).map(|number| number.to_string());
-    keys.find(|key| slots.contains(&Slot::of_key(key.as_bytes()).number())).unwrap_or_default()
+    keys.find(|key| slots.contains(Slot::of_key(key.as_bytes()))).unwrap_or_default()
 }

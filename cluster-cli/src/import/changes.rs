@@ -10,10 +10,10 @@ use std::{
 };
 
 use quoris_resp::Reply;
+use quoris_types::{Slot, SlotSet};
 use tokio::time::Instant;
 
-use super::layout::Slots;
-use crate::{connection::ReplyExt, selection::DbKey, view::SLOT_COUNT};
+use crate::{connection::ReplyExt, selection::DbKey};
 
 /// A value of at least this size is not copied again immediately, so that one large, hot key cannot
 /// starve the others.
@@ -33,10 +33,10 @@ pub struct Changes {
     /// Function libraries may have changed.
     pub functions_changed: bool,
     /// Slots in which unknown keys may have been created or changed. The source must be scanned.
-    pub slots_with_writes: Slots,
+    pub slots_with_writes: SlotSet,
     /// Slots in which unknown keys may have been deleted. Their copies must be checked against the
     /// source.
-    pub slots_with_deletions: Slots,
+    pub slots_with_deletions: SlotSet,
 }
 
 impl Changes {
@@ -46,9 +46,9 @@ impl Changes {
     }
 
     /// Marks all keys of these slots, and the functions, as possibly changed.
-    pub fn invalidate(&mut self, slots: &Slots) {
-        self.slots_with_writes.extend(slots);
-        self.slots_with_deletions.extend(slots);
+    pub fn invalidate(&mut self, slots: &SlotSet) {
+        self.slots_with_writes.insert_all(slots);
+        self.slots_with_deletions.insert_all(slots);
         self.functions_changed = true;
     }
 
@@ -104,7 +104,7 @@ impl Changes {
         &mut self,
         args: &[&[u8]],
         db: &mut u16,
-        slots: &Slots,
+        slots: &SlotSet,
         table: &CommandTable,
     ) -> bool {
         let Some(name) = args.first().map(|name| name.to_ascii_lowercase()) else { return true };
@@ -113,9 +113,11 @@ impl Changes {
             |name: &[u8]| args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(name));
         match &name[..] {
             b"select" => *db = number(1).unwrap_or(0),
-            b"flushall" | b"flushdb" => self.slots_with_deletions.extend(slots),
+            b"flushall" | b"flushdb" => self.slots_with_deletions.insert_all(slots),
             b"cluster" if is_subcommand(b"flushslot") => {
-                self.slots_with_deletions.extend(number(2))
+                if let Some(slot) = number(2).and_then(Slot::new) {
+                    self.slots_with_deletions.insert(slot);
+                }
             }
             // TRIMSLOTS RANGES count first last [first last ...]
             b"trimslots" => {
@@ -123,8 +125,7 @@ impl Changes {
                     .step_by(2)
                     .filter_map(|index| number(index).zip(number(index + 1)));
                 let trimmed = ranges.flat_map(|(first, last)| first..=last);
-                self.slots_with_deletions
-                    .extend(trimmed.filter(|slot| usize::from(*slot) < SLOT_COUNT));
+                self.slots_with_deletions.insert_all(&trimmed.filter_map(Slot::new).collect());
             }
             // Redis before 7.0 can propagate a script itself, which may write keys that it does not
             // name.
@@ -250,7 +251,7 @@ mod tests {
         for (write, expected) in cases {
             let mut changes = Changes::default();
             let args: Vec<_> = write.split(' ').map(str::as_bytes).collect();
-            assert!(changes.record_write(&args, &mut 0, &Slots::new(), &table()), "{write}");
+            assert!(changes.record_write(&args, &mut 0, &SlotSet::default(), &table()), "{write}");
             let expected: Vec<DbKey> =
                 expected.iter().map(|(db, key)| (*db, key.as_bytes().to_vec())).collect();
             assert_eq!(changes.take(10, false), expected, "{write}");
@@ -258,7 +259,10 @@ mod tests {
         let mut changes = Changes::default();
         for request in ["SORT a STORE b", "NEWCOMMAND a"] {
             let args: Vec<_> = request.split(' ').map(str::as_bytes).collect();
-            assert!(!changes.record_write(&args, &mut 0, &Slots::new(), &table()), "{request}");
+            assert!(
+                !changes.record_write(&args, &mut 0, &SlotSet::default(), &table()),
+                "{request}"
+            );
         }
     }
 
@@ -271,12 +275,15 @@ mod tests {
             ("TRIMSLOTS RANGES 2 1 2 9 9", &[], &[1, 2, 9]),
             ("CLUSTER SYNCSLOTS ACK", &[], &[]),
         ];
+        let set = |numbers: &[u16]| -> SlotSet {
+            numbers.iter().map(|number| Slot::new(*number).expect("the slot is valid")).collect()
+        };
         for (write, with_writes, with_deletions) in cases {
             let mut changes = Changes::default();
             let args: Vec<_> = write.split(' ').map(str::as_bytes).collect();
-            assert!(changes.record_write(&args, &mut 0, &Slots::from([7]), &table()), "{write}");
-            assert!(changes.slots_with_writes.iter().eq(with_writes), "{write}");
-            assert!(changes.slots_with_deletions.iter().eq(with_deletions), "{write}");
+            assert!(changes.record_write(&args, &mut 0, &set(&[7]), &table()), "{write}");
+            assert_eq!(changes.slots_with_writes, set(with_writes), "{write}");
+            assert_eq!(changes.slots_with_deletions, set(with_deletions), "{write}");
         }
     }
 

@@ -15,14 +15,14 @@ use std::{
 };
 
 use quoris_resp::Reply;
-use quoris_types::Slot;
+use quoris_types::{Slot, SlotSet};
 use tokio::time::{Instant, timeout};
 
 use super::{
     cutover::CutoverResult,
     functions::Functions,
     info::fetch_info,
-    layout::{LayoutWatcher, Server, Slots},
+    layout::{LayoutWatcher, Server},
     source::{COMMAND_TIMEOUT, ListenerReports, Position, Snapshot, Source},
     values::{SourceReader, call_classifying_errors, catch_retryable},
 };
@@ -266,18 +266,18 @@ impl<'a> Copier<'a> {
     /// Describes the data known to be missing at the target, for an error message.
     pub fn describe_missing(&self) -> String {
         let changes = self.reports.changes.borrow();
-        let mut slots: Slots =
-            changes.slots_with_writes.union(&changes.slots_with_deletions).copied().collect();
+        let mut slots = changes.slots_with_writes.clone();
+        slots.insert_all(&changes.slots_with_deletions);
         for SourceReader { source, .. } in self.readers.values() {
             if !source.is_detecting_changes()
                 || !matches!(*source.snapshot.borrow(), Snapshot::Unused)
             {
-                slots.extend(&*source.slots.borrow());
+                slots.insert_all(&source.slots.borrow());
             }
         }
         let mut parts = Vec::new();
         if !slots.is_empty() {
-            parts.push(format!("keys of slots {}", format_slots(&to_ranges(slots))));
+            parts.push(format!("keys of slots {}", format_slots(&to_ranges(slots.iter()))));
         }
         if let Some((db, key)) = changes.peek() {
             let count = pluralize(changes.len() as u64, "changed key");
@@ -331,8 +331,9 @@ impl<'a> Copier<'a> {
         let layout = &self.source.layout;
         let histories: Vec<Rc<str>> =
             layout.servers.iter().map(|server| server.history_id().into()).collect();
-        let mut moved_slots = Slots::new();
-        for (slot, (owner, claimant)) in (0..).zip(self.owners.iter_mut().zip(&layout.owners)) {
+        let mut moved_slots = SlotSet::default();
+        for (slot, (owner, claimant)) in Slot::all().zip(self.owners.iter_mut().zip(&layout.owners))
+        {
             let Some(index) = *claimant else { continue };
             let (server, history) = (&layout.servers[index], &histories[index]);
             if owner.as_ref() == Some(history) {
@@ -342,7 +343,7 @@ impl<'a> Copier<'a> {
                 .replace(Rc::clone(history))
                 .and_then(|old_history| self.readers.get(&old_history))
             {
-                old.source.slots.borrow_mut().remove(&slot);
+                old.source.slots.borrow_mut().remove(slot);
             }
             let reader = self.readers.entry(Rc::clone(history)).or_insert_with(|| {
                 // Load an RDB file only at the start, because a later one could overwrite newer
@@ -446,7 +447,7 @@ impl<'a> Copier<'a> {
             let file = (&**path, len, name.as_str());
             // An aborted migration can leave outdated keys on a master that does not own their
             // slot.
-            let slots = to_ranges(source.slots.borrow().iter().copied());
+            let slots = to_ranges(source.slots.borrow().iter());
             let filter = (self.selection, &slots[..]);
             self.copied_keys +=
                 restore::load_file(file, rdb_decoder, filter, writer, progress).await?;
@@ -472,20 +473,28 @@ impl<'a> Copier<'a> {
             let slots = take(&mut reports.changes.borrow_mut().slots_with_deletions);
             let result = self.find_deleted_keys(&slots).await;
             if !matches!(result, Ok(true)) {
-                reports.changes.borrow_mut().slots_with_deletions.extend(slots);
+                reports.changes.borrow_mut().slots_with_deletions.insert_all(&slots);
             }
             result?;
         }
         for source in sources {
-            let slots: Slots =
-                &reports.changes.borrow().slots_with_writes & &*source.slots.borrow();
+            let slots: SlotSet = reports
+                .changes
+                .borrow()
+                .slots_with_writes
+                .iter()
+                .filter(|slot| source.slots.borrow().contains(*slot))
+                .collect();
             if slots.is_empty() {
                 continue;
             }
-            reports.changes.borrow_mut().slots_with_writes.retain(|slot| !slots.contains(slot));
+            for slot in slots.iter() {
+                reports.changes.borrow_mut().slots_with_writes.remove(slot);
+            }
             let scanned = self.copy_slots(&source, &slots).await;
-            scanned
-                .inspect_err(|_| reports.changes.borrow_mut().slots_with_writes.extend(slots))?;
+            scanned.inspect_err(|_| {
+                reports.changes.borrow_mut().slots_with_writes.insert_all(&slots)
+            })?;
         }
         if replace(&mut reports.changes.borrow_mut().functions_changed, false) {
             let copied = self.functions.copy(&self.source, &self.target).await;
@@ -495,12 +504,12 @@ impl<'a> Copier<'a> {
     }
 
     /// Copies all keys that a source has in `slots`.
-    async fn copy_slots(&mut self, source: &Source, slots: &Slots) -> CliResult {
+    async fn copy_slots(&mut self, source: &Source, slots: &SlotSet) -> CliResult {
         let mut scan = Scan::new(source.connect().await?).await?;
         let (name, mut seen) = (source.endpoint(), 0);
         while let Some(mut keys) = scan.next().await? {
             seen += keys.len() as u64;
-            keys.retain(|(_, key)| slots.contains(&Slot::of_key(key).number()));
+            keys.retain(|(_, key)| slots.contains(Slot::of_key(key)));
             self.copied_keys += self.copy_keys(keys).await? as u64;
             let tenths = (seen * 10).checked_div(scan.total).unwrap_or(10).min(10);
             self.progress.step(format!("{name}: {} % of the keys", tenths * 10));
@@ -510,8 +519,8 @@ impl<'a> Copier<'a> {
 
     /// Finds target keys whose source keys in `slots` were deleted, and marks them dirty. Returns
     /// false if the target has resharded meanwhile, so that a key may have been missed.
-    async fn find_deleted_keys(&mut self, slots: &Slots) -> CliResult<bool> {
-        let is_affected = |(_, key): &DbKey| slots.contains(&Slot::of_key(key).number());
+    async fn find_deleted_keys(&mut self, slots: &SlotSet) -> CliResult<bool> {
+        let is_affected = |(_, key): &DbKey| slots.contains(Slot::of_key(key));
         if slots.is_empty() {
             return Ok(true);
         }

@@ -15,18 +15,8 @@ use crate::{
     credentials::Credentials,
     endpoint::{Endpoint, Identity},
     error::{CliError, CliResult},
-    view::{SLOT_COUNT, SlotRange, format_slots, parse_range, to_ranges},
+    view::{SLOT_COUNT, Slot, SlotRange, SlotSet, format_slots, slots_in, to_ranges},
 };
-
-/// A set of hash slots.
-pub type Slots = BTreeSet<u16>;
-
-const ALL_SLOTS: SlotRange = (0, SLOT_COUNT as u16 - 1);
-
-/// The slots in some ranges.
-pub fn slots_in(ranges: &[SlotRange]) -> impl Iterator<Item = u16> {
-    ranges.iter().flat_map(|(first, last)| *first..=*last)
-}
 
 /// The state that one server reported.
 #[derive(Debug)]
@@ -36,7 +26,7 @@ pub struct Server {
     /// The slots that it claims. Empty unless it is a master.
     pub slots: Vec<SlotRange>,
     /// Slots that it is migrating or importing key by key.
-    migrating_slots: Slots,
+    migrating_slots: SlotSet,
     /// The nodes that it knows and does not consider failed, by node ID.
     peers: BTreeMap<String, Endpoint>,
     /// The slots that have an owner in its view.
@@ -76,20 +66,20 @@ pub struct Layout {
 }
 
 impl Layout {
-    fn new(servers: Vec<Server>, assigned: &Slots, errors: &[String]) -> Layout {
-        let (mut owners, mut contested) = (vec![None; SLOT_COUNT], Slots::new());
+    fn new(servers: Vec<Server>, assigned: &SlotSet, errors: &[String]) -> Layout {
+        let (mut owners, mut contested) = (vec![None; SLOT_COUNT], SlotSet::default());
         for (index, server) in servers.iter().enumerate() {
             for slot in slots_in(&server.slots) {
-                if owners[usize::from(slot)].replace(index).is_some() {
+                if owners[slot.index()].replace(index).is_some() {
                     contested.insert(slot);
                 }
             }
         }
-        contested.iter().for_each(|slot| owners[usize::from(*slot)] = None);
-        let unserved = assigned.iter().copied().filter(|slot| owners[usize::from(*slot)].is_none());
+        contested.iter().for_each(|slot| owners[slot.index()] = None);
+        let unserved = assigned.iter().filter(|slot| owners[slot.index()].is_none());
         let unserved = to_ranges(unserved);
-        let migrating: Slots =
-            servers.iter().flat_map(|server| &server.migrating_slots).copied().collect();
+        let migrating: SlotSet =
+            servers.iter().flat_map(|server| server.migrating_slots.iter()).collect();
         let instability = if !unserved.is_empty() {
             let cause = errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
             let slots = format_slots(&unserved);
@@ -97,7 +87,7 @@ impl Layout {
                 "slots {slots} have no single reachable master{cause}"
             )))
         } else if !migrating.is_empty() {
-            let slots = format_slots(&to_ranges(migrating));
+            let slots = format_slots(&to_ranges(migrating.iter()));
             Some(Instability::Migrating(format!("the migration of slots {slots} is not finished")))
         } else {
             None
@@ -139,7 +129,7 @@ pub struct LayoutWatcher {
     known_nodes: BTreeMap<String, Endpoint>,
     connections: BTreeMap<String, Connection>,
     /// Every slot that has ever had an owner.
-    assigned_slots: Slots,
+    assigned_slots: SlotSet,
 }
 
 impl LayoutWatcher {
@@ -223,8 +213,9 @@ impl LayoutWatcher {
             self.connections.retain(|node, _| members.contains_key(node));
             self.known_nodes = members;
         }
-        self.assigned_slots
-            .extend(servers.iter().flat_map(|server| slots_in(&server.assigned_slots)));
+        self.assigned_slots.insert_all(
+            &servers.iter().flat_map(|server| slots_in(&server.assigned_slots)).collect(),
+        );
         self.layout = Layout::new(servers, &self.assigned_slots, &errors);
         Ok(())
     }
@@ -271,13 +262,13 @@ async fn query_server(
         endpoint: connection.endpoint(),
         info,
         slots: Vec::new(),
-        migrating_slots: Slots::new(),
+        migrating_slots: SlotSet::default(),
         peers: BTreeMap::new(),
         assigned_slots: Vec::new(),
         node_id: identity.node,
     };
     if !server.info.is_cluster() {
-        (server.slots, server.assigned_slots) = (vec![ALL_SLOTS], vec![ALL_SLOTS]);
+        (server.slots, server.assigned_slots) = (vec![SlotRange::ALL], vec![SlotRange::ALL]);
         server.peers.insert(String::new(), connection.endpoint());
     } else if server.info.is_quoris() {
         for shard in connection.view().await?.shards {
@@ -314,14 +305,15 @@ fn parse_cluster_nodes(server: &mut Server, nodes: &str, slots: &Reply) {
         let fields: Vec<&str> = line.split(' ').collect();
         let [node, address, flags, _, _, _, _, _, slots @ ..] = &fields[..] else { continue };
         let has_flag = |flag| flags.split(',').any(|name| name == flag);
-        let ranges: Vec<SlotRange> = slots.iter().filter_map(|field| parse_range(field)).collect();
+        let ranges: Vec<SlotRange> = slots.iter().filter_map(|field| field.parse().ok()).collect();
         server.assigned_slots.extend(&ranges);
         if has_flag("myself") {
             server.slots = ranges;
             // [slot->-node] or [slot-<-node]
             let migrating =
                 slots.iter().filter_map(|field| field.strip_prefix('[')?.split('-').next());
-            server.migrating_slots = migrating.filter_map(|slot| slot.parse().ok()).collect();
+            server.migrating_slots =
+                migrating.filter_map(|slot| Slot::new(slot.parse().ok()?)).collect();
         }
         let listed = address.split('@').next().and_then(|address| address.rsplit_once(':'));
         let address = preferred.get(*node).map(|(host, port)| (&host[..], &port[..])).or(listed);

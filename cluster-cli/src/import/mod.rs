@@ -60,7 +60,7 @@ use crate::{
     restore,
     selection::Selection,
     table::{format_bytes, pluralize},
-    view::{Member, Role, Shard, View},
+    view::{Member, Role, Shard, SlotRange, View},
     writer::Writer,
 };
 
@@ -133,7 +133,7 @@ async fn fetch_view(address: &Endpoint, credentials: &Credentials) -> CliResult<
         role: Role::Leader,
         offset: 0,
     };
-    let shard = Shard { id: String::new(), slots: vec![(0, u16::MAX)], members: vec![member] };
+    let shard = Shard { id: String::new(), slots: vec![SlotRange::ALL], members: vec![member] };
     Ok(View { shards: vec![shard] })
 }
 

@@ -7,10 +7,11 @@ use std::{
     time::Duration,
 };
 
+use quoris_types::SlotSet;
 use tempfile::TempPath;
 use tokio::sync::Notify;
 
-use super::{changes::Changes, layout::Slots};
+use super::changes::Changes;
 use crate::{
     connection::Connection,
     credentials::Credentials,
@@ -68,7 +69,7 @@ pub struct Source {
     /// The current address, which changes with the shard's leader.
     pub endpoint: RefCell<Endpoint>,
     /// The slots whose keys are read from it.
-    pub slots: RefCell<Slots>,
+    pub slots: RefCell<SlotSet>,
     /// The state of the initial RDB file.
     pub snapshot: RefCell<Snapshot>,
     /// Bytes of the RDB file that have arrived so far.

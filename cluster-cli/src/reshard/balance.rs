@@ -7,7 +7,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use crate::view::{Owners, SlotRange, to_ranges};
+use crate::view::{Owners, Slot, SlotRange, SlotSet, slots_in, to_ranges};
 
 /// The cost of each slot.
 #[derive(Clone, Debug)]
@@ -27,10 +27,10 @@ impl Costs {
         Self::Measured(costs)
     }
 
-    fn cost(&self, slot: u16) -> i64 {
+    fn cost(&self, slot: Slot) -> i64 {
         match self {
             Self::Even => 1,
-            Self::Measured(costs) => costs[usize::from(slot)] as i64,
+            Self::Measured(costs) => costs[slot.index()] as i64,
         }
     }
 }
@@ -97,9 +97,10 @@ pub fn move_count(
 /// Plans moving exactly these slots to shard `to`. Skips slots that it owns and unowned ones.
 pub fn move_slots(owners: &Owners, slots: &[SlotRange], to: usize) -> Vec<Move> {
     let mut after = owners.clone();
-    for (first, last) in slots {
-        let range = &mut after[usize::from(*first)..=usize::from(*last)];
-        range.iter_mut().flatten().for_each(|owner| *owner = to);
+    for slot in slots_in(slots) {
+        if let Some(owner) = &mut after[slot.index()] {
+            *owner = to;
+        }
     }
     moves_between(owners, &after)
 }
@@ -107,9 +108,9 @@ pub fn move_slots(owners: &Owners, slots: &[SlotRange], to: usize) -> Vec<Move> 
 /// Sums the slot costs of each shard.
 fn shard_loads(owners: &Owners, shard_count: usize, costs: &Costs) -> Vec<i64> {
     let mut loads = vec![0; shard_count];
-    for (slot, owner) in owners.iter().enumerate() {
+    for (slot, owner) in Slot::all().zip(owners) {
         if let Some(owner) = owner {
-            loads[*owner] += costs.cost(slot as u16);
+            loads[*owner] += costs.cost(slot);
         }
     }
     loads
@@ -158,7 +159,7 @@ impl Planner<'_> {
                     continue;
                 }
                 if let Some(to) = self.target_for(slot, is_leaving) {
-                    self.owners[usize::from(slot)] = Some(to);
+                    self.owners[slot.index()] = Some(to);
                     self.excess[from] -= cost;
                     self.excess[to] += cost;
                 }
@@ -168,35 +169,36 @@ impl Planner<'_> {
     }
 
     /// Returns a shard's slots in the order in which they should be migrated.
-    fn candidate_slots(&self, from: usize) -> Vec<u16> {
+    fn candidate_slots(&self, from: usize) -> Vec<Slot> {
         if !self.is_leaving[from] && self.excess[from] <= self.allowed_excess[from] {
             return Vec::new();
         }
-        let owned = (0..self.owners.len()).filter(|slot| self.owners[*slot] == Some(from));
-        let mut runs = to_ranges(owned.map(|slot| slot as u16));
-        runs.sort_by_key(|(first, last)| last - first);
-        let in_order = |(first, last): SlotRange| -> Vec<u16> {
-            let left_owner = first.checked_sub(1).and_then(|slot| self.owners[usize::from(slot)]);
-            if left_owner.is_some_and(|owner| self.excess[owner] < 0) {
-                (first..=last).collect()
-            } else {
-                (first..=last).rev().collect()
+        let mut runs =
+            to_ranges(Slot::all().filter(|slot| self.owners[slot.index()] == Some(from)));
+        runs.sort_by_key(|run| run.slot_count());
+        let in_order = |run: SlotRange| {
+            let left_owner =
+                run.start().index().checked_sub(1).and_then(|index| self.owners[index]);
+            let mut slots: Vec<Slot> = run.slots().collect();
+            if left_owner.is_none_or(|owner| self.excess[owner] >= 0) {
+                slots.reverse();
             }
+            slots
         };
-        let mut slots: Vec<u16> = runs.into_iter().flat_map(in_order).collect();
+        let mut slots: Vec<Slot> = runs.into_iter().flat_map(in_order).collect();
         slots.sort_by_key(|slot| Reverse(self.costs.cost(*slot)));
         slots
     }
 
     /// Picks the target for a slot: the owner of an adjacent slot if it has room, or else the shard
     /// with the largest deficit.
-    fn target_for(&self, slot: u16, is_forced: bool) -> Option<usize> {
+    fn target_for(&self, slot: Slot, is_forced: bool) -> Option<usize> {
         let cost = self.costs.cost(slot);
         let has_room = |index: &usize| {
             !self.is_leaving[*index] && self.excess[*index] + cost <= self.allowed_excess[*index]
         };
-        let neighbors = [slot.checked_sub(1), slot.checked_add(1)].into_iter().flatten();
-        let neighbors = neighbors.filter_map(|slot| *self.owners.get(usize::from(slot))?);
+        let neighbors = [slot.index().checked_sub(1), Some(slot.index() + 1)].into_iter().flatten();
+        let neighbors = neighbors.filter_map(|index| *self.owners.get(index)?);
         if let Some(neighbor) = neighbors.into_iter().find(has_room) {
             return Some(neighbor);
         }
@@ -208,16 +210,16 @@ impl Planner<'_> {
 
 /// Groups the slots whose owner differs into one move per pair of shards.
 fn moves_between(before: &Owners, after: &Owners) -> Vec<Move> {
-    let mut by_pair: BTreeMap<(usize, usize), Vec<u16>> = BTreeMap::new();
-    for (slot, owners) in before.iter().zip(after).enumerate() {
+    let mut by_pair: BTreeMap<(usize, usize), SlotSet> = BTreeMap::new();
+    for (slot, owners) in Slot::all().zip(before.iter().zip(after)) {
         if let (Some(from), Some(to)) = owners
             && from != to
         {
-            by_pair.entry((*from, *to)).or_default().push(slot as u16);
+            by_pair.entry((*from, *to)).or_default().insert(slot);
         }
     }
     let moves = by_pair.into_iter();
-    moves.map(|((from, to), slots)| Move { from, to, slots: to_ranges(slots) }).collect()
+    moves.map(|((from, to), slots)| Move { from, to, slots: slots.ranges().collect() }).collect()
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::{
     connection::{Connection, DEFAULT_TIMEOUT, ReplyExt, is_unknown_command, reply_error},
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    view::{SLOT_COUNT, Shard, View},
+    view::{SLOT_COUNT, Shard, Slot, View, slots_in},
 };
 
 const SLOT_STATS_COMMAND: [&str; 5] = ["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383"];
@@ -52,8 +52,8 @@ async fn slot_stats(view: &View, password: Option<&str>, field: &str) -> CliResu
     let mut values = vec![0; SLOT_COUNT];
     for (shard, stats) in try_join_all(queries).await? {
         for (slot, number) in stats {
-            if shard.slots.iter().any(|(first, last)| (*first..=*last).contains(&slot)) {
-                values[usize::from(slot)] = number;
+            if shard.owns(slot) {
+                values[slot.index()] = number;
             }
         }
     }
@@ -66,7 +66,7 @@ async fn query_leader(
     password: Option<&str>,
     shard: &Shard,
     field: &str,
-) -> CliResult<Vec<(u16, u64)>> {
+) -> CliResult<Vec<(Slot, u64)>> {
     let mut node = Connection::open(leader, password).await?;
     let reply = node.call_raw(&SLOT_STATS_COMMAND).await?;
     match &reply {
@@ -84,17 +84,18 @@ async fn query_leader(
 }
 
 /// Extracts one field from a reply of the form `[[slot, {name: number, …}], …]`.
-pub fn parse_slot_stats(reply: &Reply, field: &str) -> Option<Vec<(u16, u64)>> {
+pub fn parse_slot_stats(reply: &Reply, field: &str) -> Option<Vec<(Slot, u64)>> {
     let slot = |entry: &Reply| {
         let [slot, values] = entry.items() else { return None };
-        Some((slot.text()?.parse().ok()?, values.field(field)?.text()?.parse().ok()?))
+        let slot = Slot::new(slot.text()?.parse().ok()?)?;
+        Some((slot, values.field(field)?.text()?.parse().ok()?))
     };
     reply.items().iter().map(slot).collect()
 }
 
 /// The fallback for releases without `CLUSTER SLOT-STATS`.
-async fn count_keys(node: &mut Connection, shard: &Shard) -> CliResult<Vec<(u16, u64)>> {
-    let slots: Vec<u16> = shard.slots.iter().flat_map(|(first, last)| *first..=*last).collect();
+async fn count_keys(node: &mut Connection, shard: &Shard) -> CliResult<Vec<(Slot, u64)>> {
+    let slots: Vec<Slot> = slots_in(&shard.slots).collect();
     let mut requests = Vec::new();
     for slot in &slots {
         let slot = slot.to_string();
@@ -116,7 +117,8 @@ mod tests {
         let values =
             vec![bulk("key-count"), Reply::Integer(3), bulk("cpu-usec"), Reply::Integer(9)];
         let reply = Reply::Array(vec![Reply::Array(vec![Reply::Integer(5), Reply::Array(values)])]);
-        assert_eq!(parse_slot_stats(&reply, "cpu-usec"), Some(vec![(5, 9)]));
+        let slot = Slot::new(5).expect("the slot is valid");
+        assert_eq!(parse_slot_stats(&reply, "cpu-usec"), Some(vec![(slot, 9)]));
         assert_eq!(parse_slot_stats(&reply, "memory-bytes"), None);
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     naming::shard_letter,
     output::{eprint_line, print_line},
     table::{format_count, format_table, pluralize},
-    view::{Member, Shard, View, format_slots, slot_count},
+    view::{Member, Shard, Slot, View, format_slots, slot_count, slots_in},
 };
 
 /// More ranges than this are counted, not listed.
@@ -83,7 +83,10 @@ async fn start_jobs(client: &mut Client, view: &View, moves: &[Move]) -> CliResu
     for migration in moves {
         command.push("SLOTSRANGE".into());
         command.extend(
-            migration.slots.iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]),
+            migration
+                .slots
+                .iter()
+                .flat_map(|range| [range.start().to_string(), range.end().to_string()]),
         );
         command
             .extend(["NODE".into(), representative_node(&view.shards[migration.to])?.id.clone()]);
@@ -128,11 +131,10 @@ fn verify_ownership(after: &View, before: &View, moves: &[Move]) -> CliResult {
     let owners = after.owners();
     for migration in moves {
         let target = &before.shards[migration.to].id;
-        let is_migrated = |slot: u16| {
-            owners[usize::from(slot)].is_some_and(|index| after.shards[index].id == *target)
+        let is_migrated = |slot: Slot| {
+            owners[slot.index()].is_some_and(|index| after.shards[index].id == *target)
         };
-        let mut slots = migration.slots.iter().flat_map(|(first, last)| *first..=*last);
-        if let Some(slot) = slots.find(|slot| !is_migrated(*slot)) {
+        if let Some(slot) = slots_in(&migration.slots).find(|slot| !is_migrated(*slot)) {
             return Err(CliError::unfinished(format!(
                 "slot {slot} is not owned by its target shard; see `cluster-cli status`, and \
                  run the command again"
@@ -184,10 +186,14 @@ pub fn plan_json(view: &View, moves: &[Move]) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnostics::fixture::healthy_view;
+    use crate::diagnostics::fixture::{healthy_view, slot_ranges};
 
     fn sample_moves() -> Vec<Move> {
-        vec![Move { from: 0, to: 1, slots: vec![(0, 9), (11, 11), (13, 13), (15, 15), (17, 18)] }]
+        vec![Move {
+            from: 0,
+            to: 1,
+            slots: slot_ranges(&[(0, 9), (11, 11), (13, 13), (15, 15), (17, 18)]),
+        }]
     }
 
     #[test]
@@ -203,8 +209,8 @@ A 127.0.0.1:7000  B 127.0.0.1:7003     15  0-9, 11, 13 and 2 more ranges
     fn verify_detects_slots_that_did_not_move() {
         let (before, mut after) = (healthy_view(), healthy_view());
         assert!(verify_ownership(&after, &before, &sample_moves()).is_err());
-        after.shards[1].slots.push((0, 18));
-        after.shards[0].slots = vec![(19, 8191)];
+        after.shards[1].slots.extend(slot_ranges(&[(0, 18)]));
+        after.shards[0].slots = slot_ranges(&[(19, 8191)]);
         assert!(verify_ownership(&after, &before, &sample_moves()).is_ok());
     }
 }

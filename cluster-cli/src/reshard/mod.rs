@@ -13,7 +13,7 @@ use crate::{
     jobs::job::list_jobs,
     naming::{ResolveName, shard_letter},
     output::print_line,
-    view::{Owners, View, format_slots},
+    view::{Owners, View, format_slots, slots_in},
 };
 
 /// Runs `reshard`.
@@ -105,9 +105,7 @@ impl PlanningState {
         let mut owners = view.owners();
         for job in jobs.iter().filter(|job| !job.has_ended()) {
             let target = view.shards.iter().position(|shard| shard.id == job.dest);
-            for (first, last) in &job.slots {
-                owners[usize::from(*first)..=usize::from(*last)].fill(target);
-            }
+            slots_in(&job.slots).for_each(|slot| owners[slot.index()] = target);
         }
         Ok(Self { client, view, owners })
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use quoris_types::Slot;
 use serde::Serialize;
 
 use super::{
@@ -48,7 +49,7 @@ pub struct Row {
 /// A slot's CPU usage in the last interval.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct HotSlot {
-    pub slot: u16,
+    pub slot: Slot,
     /// The letter of its shard.
     pub shard: char,
     /// CPU usage, where 100 is one core.
@@ -200,7 +201,7 @@ impl Model {
                 continue;
             };
             has_slot_stats = true;
-            let earlier: BTreeMap<u16, u64> = earlier.iter().copied().collect();
+            let earlier: BTreeMap<Slot, u64> = earlier.iter().copied().collect();
             let seconds = current
                 .report
                 .requested_at
@@ -209,7 +210,7 @@ impl Model {
             for (slot, cpu_usec) in slots {
                 let cpu_usec =
                     cpu_usec.saturating_sub(earlier.get(slot).copied().unwrap_or(*cpu_usec));
-                let owner = owners.get(usize::from(*slot)).copied().flatten();
+                let owner = owners[slot.index()];
                 if let Some(owner) = owner.filter(|_| cpu_usec > 0) {
                     let cpu_percent = cpu_usec as f64 / seconds / 10_000.0;
                     hot.push(HotSlot { slot: *slot, shard: shard_letter(owner), cpu_percent });
@@ -270,7 +271,8 @@ pub mod fixture {
                 report
                     .server_info
                     .insert("used_cpu_user".into(), format!("{}", second as f64 * 0.4));
-                let slots = Some(vec![(index as u16 * 3000, second * 20_000)]);
+                let slot = Slot::new(index as u16 * 3000).expect("the slot is valid");
+                let slots = Some(vec![(slot, second * 20_000)]);
                 let sample = Sample {
                     report,
                     latency: super::super::latency::Histogram::default(),
@@ -310,7 +312,8 @@ mod tests {
         let model = busy_model();
         let status = model.cluster_status().expect("five nodes responded");
         let hot = model.hot_slots(&status).expect("slot statistics are enabled");
-        assert_eq!(hot[0], HotSlot { slot: 0, shard: 'A', cpu_percent: 2.0 });
+        let slot = Slot::new(0).expect("the slot is valid");
+        assert_eq!(hot[0], HotSlot { slot, shard: 'A', cpu_percent: 2.0 });
         assert_eq!((hot.len(), hot[4].shard), (5, 'B'));
         let (keys, scanned_percent) = model.big_keys(&status);
         assert_eq!((keys[0].name.as_str(), scanned_percent), ("carts", 50));

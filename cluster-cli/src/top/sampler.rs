@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use quoris_resp::Reply;
+use quoris_types::Slot;
 use tokio::{
     sync::mpsc::Sender,
     time::{MissedTickBehavior, interval},
@@ -30,7 +31,7 @@ pub struct Sample {
     /// The cumulative command latencies since the node started.
     pub latency: Histogram,
     /// The cumulative CPU time per slot in microseconds, if the node collects it.
-    pub slot_cpu_usec: Option<Vec<(u16, u64)>>,
+    pub slot_cpu_usec: Option<Vec<(Slot, u64)>>,
 }
 
 /// A node's address with its sample or the error.

@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use quoris_topology::{NodeId, Plan, PlanKey, Slot, SlotRange};
+use quoris_topology::{NodeId, Plan, PlanKey, SlotRange};
 use serde_json::json;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -327,8 +327,7 @@ impl State {
 
     fn shards_reply(&self, id: NodeId) -> String {
         let Some(plan) = self.plans.get(&id) else {
-            let all = [SlotRange::new(0, Slot::new(16383).expect("the slot is valid").number())
-                .expect("the range is valid")];
+            let all = [SlotRange::ALL];
             return format!("*1\r\n{}", encode_shard("", &all, &[(id, self.ports[&id], true)]));
         };
         let shards = plan.shards.iter().map(|planned| {

@@ -1,6 +1,6 @@
 //! Simulated slot migrations, which only edit the fake cluster's topology (its `Plan`).
 
-use quoris_topology::{Plan, ShardId, Slot, SlotRange};
+use quoris_topology::{Plan, ShardId, SlotRange, SlotSet};
 
 /// A job of a fake cluster.
 #[derive(Clone, Debug)]
@@ -93,23 +93,13 @@ impl FakeJob {
 
 /// Transfers the job's slots to its target in the plan.
 pub fn transfer_slots(plan: &mut Plan, job: &FakeJob) {
+    let migrated: SlotSet = job.slots.iter().flat_map(|range| range.slots()).collect();
     for shard in &mut plan.shards {
-        let is_migrated = |slot: Slot| job.slots.iter().any(|range| range.contains(slot));
-        let mut slots: Vec<u16> = shard
-            .slots
-            .iter()
-            .flat_map(|range| range.slots())
-            .filter(|slot| !is_migrated(*slot))
-            .map(Slot::number)
-            .collect();
+        let owned = shard.slots.iter().flat_map(|range| range.slots());
+        let mut slots: SlotSet = owned.filter(|slot| !migrated.contains(*slot)).collect();
         if shard.id == job.to {
-            slots.extend(job.slots.iter().flat_map(|range| range.slots()).map(Slot::number));
-            slots.sort_unstable();
+            slots.insert_all(&migrated);
         }
-        let runs = slots.chunk_by(|one, next| one + 1 == *next);
-        let range = |run: &[u16]| {
-            SlotRange::new(run[0], run[run.len() - 1]).expect("the slots are ascending")
-        };
-        shard.slots = runs.map(range).collect();
+        shard.slots = slots.ranges().collect();
     }
 }

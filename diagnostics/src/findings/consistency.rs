@@ -63,7 +63,7 @@ fn check_divergence(status: &ClusterStatus) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::{super::finding_lines, *};
-    use crate::status::fixture::{healthy_view, status_from_view};
+    use crate::status::fixture::{healthy_view, slot_ranges, status_from_view};
 
     #[test]
     fn diverged_replicas_are_reported_once() {
@@ -94,7 +94,7 @@ mod tests {
         stale.view.shards[0].members.swap(0, 1);
         assert_eq!(check(&status), [], "member order is irrelevant");
         let stale = status.nodes[4].report.as_mut().expect("the node responded");
-        stale.view.shards[0].slots = vec![(0, 8190)];
+        stale.view.shards[0].slots = slot_ranges(&[(0, 8190)]);
         let actual = finding_lines(&check(&status));
         assert!(actual[0].starts_with("degraded: 127.0.0.1:7004 disagrees with"), "{actual:?}");
     }

@@ -40,12 +40,12 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::{super::finding_lines, *};
-    use crate::status::fixture::{healthy_view, status_from_view};
+    use crate::status::fixture::{healthy_view, slot_ranges, status_from_view};
 
     #[test]
     fn unowned_slots_are_reported() {
         let mut view = healthy_view();
-        view.shards[1].slots = vec![(8192, 9999), (10001, 16380)];
+        view.shards[1].slots = slot_ranges(&[(8192, 9999), (10001, 16380)]);
         let findings = check(&status_from_view(view));
         assert_eq!(finding_lines(&findings), ["broken: no shard owns slots 10000, 16381-16383"]);
     }
@@ -53,7 +53,8 @@ mod tests {
     #[test]
     fn slot_imbalance_is_reported() {
         let mut view = healthy_view();
-        (view.shards[0].slots, view.shards[1].slots) = (vec![(0, 16382)], vec![(16383, 16383)]);
+        (view.shards[0].slots, view.shards[1].slots) =
+            (slot_ranges(&[(0, 16382)]), slot_ranges(&[(16383, 16383)]));
         let findings = check(&status_from_view(view));
         assert_eq!(finding_lines(&findings), ["advice: shard B has 1 slot of 16384"]);
         let command = findings[0].command.as_deref();

@@ -8,7 +8,7 @@ use quoris_consensus::{GroupHandle, IntegrityEvent};
 use quoris_env::event_log::{Event, EventNode};
 use quoris_topology::format::Liveness;
 use quoris_topology::migration::Phase;
-use quoris_topology::{Migration, NodeId, ShardId, Slot, Topology};
+use quoris_topology::{Migration, NodeId, ShardId, Slot, SlotSet, Topology};
 use tokio::time::Instant;
 
 use super::Cluster;
@@ -123,7 +123,7 @@ fn diff_topology(before: &Topology, after: &Topology) -> Vec<Event> {
     let removed = before.nodes().filter(|node| after.node(node.id).is_none());
     events.extend(removed.map(|node| Event::NodeLeft { node: EventNode::from_node(node) }));
     let moved = moved_slots(before, after).into_iter();
-    events.extend(moved.map(|(to, slots)| Event::SlotsMoved { slots: format_ranges(&slots), to }));
+    events.extend(moved.map(|(to, slots)| Event::SlotsMoved { slots: slots.to_string(), to }));
     events.extend(after.migrations().iter().filter_map(|job| migration_event(before, job)));
     events
 }
@@ -142,26 +142,16 @@ fn migration_event(before: &Topology, job: &Migration) -> Option<Event> {
     is_retry.then(|| Event::MigrationRepeated { job: id, attempt, reason: job.reason.clone() })
 }
 
-/// Groups the slots whose owner has changed by their new owner, in ascending order.
-fn moved_slots(before: &Topology, after: &Topology) -> BTreeMap<Option<ShardId>, Vec<u16>> {
-    let mut moved = BTreeMap::<_, Vec<u16>>::new();
+/// Groups the slots whose owner has changed by their new owner.
+fn moved_slots(before: &Topology, after: &Topology) -> BTreeMap<Option<ShardId>, SlotSet> {
+    let mut moved = BTreeMap::<_, SlotSet>::new();
     for slot in Slot::all() {
         let owner = |topology: &Topology| topology.shard_of(slot).map(|shard| shard.id);
         if owner(before) != owner(after) {
-            moved.entry(owner(after)).or_default().push(slot.number());
+            moved.entry(owner(after)).or_default().insert(slot);
         }
     }
     moved
-}
-
-/// Formats sorted slots as ranges, such as `0-99 200`.
-fn format_ranges(slots: &[u16]) -> String {
-    let ranges = slots.chunk_by(|slot, next| slot + 1 == *next);
-    let texts = ranges.map(|range| match range {
-        [first, .., last] => format!("{first}-{last}"),
-        _ => range[0].to_string(),
-    });
-    texts.collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]
@@ -170,12 +160,6 @@ mod tests {
 
     use super::*;
     use crate::fixture;
-
-    #[test]
-    fn slots_are_formatted_as_ranges() {
-        assert_eq!(format_ranges(&[0, 1, 2, 7, 9, 10]), "0-2 7 9-10");
-        assert_eq!(format_ranges(&[]), "");
-    }
 
     #[test]
     fn only_operator_relevant_changes_produce_events() {

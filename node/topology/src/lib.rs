@@ -96,7 +96,7 @@ pub use plan::{
     Invitee, Plan, PlanError, PlanKey, PlanOptions, PlanWarning, PlannedShard, SHARD_MEMBERS_MAX,
     Secret, TOPOLOGY_VOTERS_MAX, choose_voters, revise_voters, split_slots_evenly,
 };
-pub use quoris_types::{InvalidSlot, SLOT_COUNT, Slot, SlotRange};
+pub use quoris_types::{InvalidSlot, SLOT_COUNT, Slot, SlotRange, SlotSet};
 pub use routing::{Down, Moved, Route, Routing};
 pub use text::ByteString;
 pub use topology::{FINISHED_JOBS_MAX, Shard, Topology};

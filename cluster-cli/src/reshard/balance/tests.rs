@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::diagnostics::fixture::slot_ranges;
 use crate::view::{SLOT_COUNT, format_slots, slot_count};
 
 /// Builds an owner table from `(exclusive end, owner)` runs that cover all slots.
@@ -22,10 +23,8 @@ fn three_even_shards() -> Owners {
 fn apply_moves(owners: &Owners, moves: &[Move]) -> Owners {
     let mut after = owners.clone();
     for Move { from, to, slots } in moves {
-        for (first, last) in slots {
-            for owner in &mut after[usize::from(*first)..=usize::from(*last)] {
-                assert_eq!(owner.replace(*to), Some(*from), "the source owns the slot");
-            }
+        for slot in slots_in(slots) {
+            assert_eq!(after[slot.index()].replace(*to), Some(*from), "the source owns the slot");
         }
     }
     after
@@ -93,9 +92,7 @@ fn one_slot_hotter_than_a_share_is_left_alone() {
     let halves = owners(&[(8192, 0), (SLOT_COUNT, 1)]);
     let moves = rebalance(&halves, &[1.0; 2], &Costs::measured(costs), 0.02);
     assert!(
-        moves
-            .iter()
-            .all(|migration| !migration.slots.iter().any(|range| range.0 <= 7 && 7 <= range.1))
+        moves.iter().all(|migration| slots_in(&migration.slots).all(|slot| slot.number() != 7))
     );
 }
 
@@ -112,7 +109,7 @@ fn slots_are_taken_in_proportion() {
 
 #[test]
 fn explicit_slots_move_from_their_owners() {
-    let moves = move_slots(&three_even_shards(), &[(5460, 5461), (16383, 16383)], 2);
+    let moves = move_slots(&three_even_shards(), &slot_ranges(&[(5460, 5461), (16383, 16383)]), 2);
     assert_eq!(format_moves(&moves), ["0>2 5460", "1>2 5461"]);
 }
 
