@@ -35,7 +35,7 @@ impl Credentials {
     /// Returns credentials for an external Redis or Valkey server.
     pub fn for_external(user: Option<&str>, password: Option<&str>) -> Credentials {
         Credentials {
-            side: Side::Old,
+            side: Side::Redis,
             user: user.map(str::to_owned),
             password: password.map(str::to_owned),
         }

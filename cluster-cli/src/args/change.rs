@@ -140,8 +140,9 @@ pub struct Rebalance {
     #[arg(long, value_name = "PERCENT", default_value_t = 2.0, value_parser = percent)]
     pub threshold: f64,
     /// With --by load: how long to sample the load
-    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
-    pub during: Duration,
+    #[arg(long, alias = "during", value_name = "SECONDS")]
+    #[arg(default_value = "10", value_parser = seconds)]
+    pub sample_duration: Duration,
     #[command(flatten)]
     pub options: ChangeOptions,
 }
@@ -233,8 +234,9 @@ pub struct Operate {
     #[arg(long)]
     pub once: bool,
     /// Interval between reconciliation rounds
-    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
-    pub every: Duration,
+    #[arg(long, alias = "every", value_name = "SECONDS")]
+    #[arg(default_value = "10", value_parser = seconds)]
+    pub interval: Duration,
     #[command(flatten)]
     pub auth: AuthOptions,
 }

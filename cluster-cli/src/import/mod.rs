@@ -77,7 +77,7 @@ pub async fn import(args: &Import) -> CliResult {
     restore::check_target_cluster(&status, args.replace, args.confirmation.yes)?;
     let target = LayoutWatcher::open(&args.node, &Credentials::for_cluster(password)).await?;
     let writer = Writer::new(&args.node, Credentials::for_cluster(password), status.view);
-    let stop_at = if args.cut_over { StopCondition::Cutover } else { StopCondition::Interrupt };
+    let stop_at = if args.cutover { StopCondition::Cutover } else { StopCondition::Interrupt };
     let sides = (source, target);
     copy(sides, writer, &args.selection, (stop_at, !args.replace), args.output.json).await
 }

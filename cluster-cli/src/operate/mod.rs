@@ -101,7 +101,7 @@ impl Controller<'_> {
                 eprint_line(&text);
                 last_message = text;
             }
-            sleep(self.args.every).await;
+            sleep(self.args.interval).await;
         }
     }
 
@@ -340,9 +340,15 @@ async fn execute(step: Step, seed: &Endpoint, inspected: &[Endpoint], args: &Ope
         }
         Step::Rebalance => {
             let (by, weights, threshold) = (BalanceMetric::Slots, Vec::new(), 0.0);
-            let during = Duration::ZERO;
-            reshard::rebalance(&Rebalance { by, weights, threshold, during, options: options() })
-                .await
+            let sample_duration = Duration::ZERO;
+            reshard::rebalance(&Rebalance {
+                by,
+                weights,
+                threshold,
+                sample_duration,
+                options: options(),
+            })
+            .await
         }
         Step::Wait(_) | Step::Done => Ok(()),
     }

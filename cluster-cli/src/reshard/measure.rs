@@ -17,12 +17,12 @@ use crate::{
 
 const SLOT_STATS_COMMAND: [&str; 5] = ["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383"];
 
-/// Fetches the per-slot costs for a metric. Load is the CPU time spent within `during`.
+/// Fetches the per-slot costs for a metric. Load is the CPU time spent within `sample_duration`.
 pub async fn measure_costs(
     view: &View,
     password: Option<&str>,
     metric: BalanceMetric,
-    during: Duration,
+    sample_duration: Duration,
 ) -> CliResult<Costs> {
     let field = match metric {
         BalanceMetric::Slots => return Ok(Costs::Even),
@@ -34,7 +34,7 @@ pub async fn measure_costs(
     if metric != BalanceMetric::Load {
         return Ok(Costs::measured(before));
     }
-    sleep(during).await;
+    sleep(sample_duration).await;
     let after = slot_stats(view, password, field).await?;
     let cpu_usec = after.iter().zip(&before).map(|(after, before)| after.saturating_sub(*before));
     Ok(Costs::measured(cpu_usec.collect()))

@@ -47,7 +47,8 @@ pub async fn rebalance(args: &Rebalance) -> CliResult {
     if weights.iter().all(|weight| *weight == 0.0) {
         return Err(CliError::aborted("at least one shard must have a weight above 0"));
     }
-    let costs = measure::measure_costs(&view, client.password(), args.by, args.during).await?;
+    let costs =
+        measure::measure_costs(&view, client.password(), args.by, args.sample_duration).await?;
     let moves = balance::rebalance(&owners, &weights, &costs, args.threshold / 100.0);
     let balanced_message = match args.by {
         BalanceMetric::Slots => {

@@ -98,7 +98,7 @@ struct Monitor {
 impl Monitor {
     fn new(args: &Top, seed: Identity) -> Self {
         let mut monitor = Self {
-            interval: args.every,
+            interval: args.interval,
             password: args.auth.password.as_deref().map(str::to_owned),
             model: Model::default(),
             tasks: JoinSet::new(),

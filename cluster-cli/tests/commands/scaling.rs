@@ -75,7 +75,7 @@ async fn invalid_requests_exit_with_code_4() {
         &["reshard", "--to", "A", "--from", "A", "--count", "1"],
         &["reshard", "--to", "A", "--count", "9000"],
         &["rebalance", "--weight", "A=0", "--weight", "B=0"],
-        &["rebalance", "--by", "load", "--during", "1"],
+        &["rebalance", "--by", "load", "--sample-duration", "1"],
         &["remove-node", "127.0.0.1:1"],
         &["jobs", "cancel", "abcd"],
     ] {

@@ -114,7 +114,7 @@ fn assert_live_import(redis: &Redis) {
     let (source, target) = (server.to_string(), cluster.nodes[1].address().to_string());
     let dry_run = cli(&["import", &source, &target, "--dry-run"]).success();
     assert!(dry_run.contains("keys"), "{dry_run}");
-    let output = cli(&["import", &source, &target, "--cut-over", "--json"]).success();
+    let output = cli(&["import", &source, &target, "--cutover", "--json"]).success();
     assert!(output.contains("\"cut_over\":true"), "{output}");
 
     let counters = writer.join().expect("the writer stops at the cutover");
@@ -149,7 +149,7 @@ fn cutover_fails_if_the_source_stays_writable() {
     }
     let cluster = Cluster::start(1, 1, &[]);
     let (source, target) = (redis.address().to_string(), cluster.nodes[0].address().to_string());
-    let output = cli(&["import", &source, &target, "--cut-over"]);
+    let output = cli(&["import", &source, &target, "--cutover"]);
     assert_eq!(output.code, Some(5), "{output:?}");
     assert!(output.stderr.contains("stop it or its clients now"), "{output:?}");
 }
@@ -171,7 +171,7 @@ fn import_filters_and_renames_keys() {
     let selection = ["--match", "user:*", "--exclude", "*:tmp", "--rename", "user:=shop:"];
     let (source_address, target_address) = (server.to_string(), target.to_string());
     let command =
-        ["import", &source_address, &target_address, "--database", "5=0", "--cut-over", "--json"];
+        ["import", &source_address, &target_address, "--database", "5=0", "--cutover", "--json"];
     let output = cli(&[&command[..], &selection].concat()).success();
     assert!(output.contains("\"keys\":2,"), "{output}");
     assert!(output.contains("\"compared\":2,"), "{output}");
@@ -284,7 +284,7 @@ fn imports_redis_cluster_under_write_load() {
     let cluster = Cluster::start(2, 1, &[]);
     let (from, to) =
         (redis_cluster.masters[1].address().to_string(), cluster.nodes[0].address().to_string());
-    let output = cli(&["import", &from, &to, "--cut-over", "--json"]).success();
+    let output = cli(&["import", &from, &to, "--cutover", "--json"]).success();
     assert!(output.contains("\"cut_over\":true"), "{output}");
     for (writer, tag) in writers.into_iter().zip(&tags) {
         assert_counters(&cluster, tag, &writer.join().expect("the writer stops at the cutover"));

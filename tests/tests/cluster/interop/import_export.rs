@@ -129,7 +129,7 @@ fn cut_over_includes_a_master_that_had_no_slots() {
         "import",
         foreign.address(0),
         quoris.nodes[0].address(),
-        &["--cut-over"],
+        &["--cutover"],
     );
     wait_for_info(foreign.address(0), "connected_slaves:1");
     foreign.begin_migration(&foreign.slot_of("k"), 0, 1);
@@ -186,7 +186,7 @@ fn import_fails_if_data_cannot_arrive() {
         query_ok(foreign, command);
         assert_failure(import.wait_for_exit(), "RESTORE k (database 0)");
         assert_failure(
-            BackgroundCli::start("import", foreign, quoris, &["--cut-over"]).wait_for_exit(),
+            BackgroundCli::start("import", foreign, quoris, &["--cutover"]).wait_for_exit(),
             "not supported",
         );
         query_ok(foreign, "DEL k");
