@@ -218,8 +218,8 @@ pub struct Events {
     /// Keep printing new events until Ctrl-C
     #[arg(short, long)]
     pub follow: bool,
-    /// Start time: relative (15m, 2h, 7d) or a timestamp as printed. Without it, show the last 100
-    /// events
+    /// Start time: relative (15m, 2h, 7d) or a timestamp, in UTC unless it has an offset such as
+    /// +02:00. Without it, show the last 100 events
     #[arg(long, value_name = "TIME")]
     pub since: Option<TimeSpec>,
     /// Print one JSON document per event
@@ -322,8 +322,8 @@ pub struct VerifyBackup {
 /// The options of point-in-time recovery.
 #[derive(Debug, Args)]
 pub struct PointInTime {
-    /// Point-in-time recovery: replay the archived log up to this time (15m, 2h, or
-    /// 2026-01-31T12:30 in UTC)
+    /// Point-in-time recovery: replay the archived log up to this time (15m, 2h, 2026-01-31T12:30
+    /// in UTC, or 2026-01-31T14:30+02:00)
     #[arg(long, value_name = "TIME", requires = "archive_dir")]
     pub until: Option<TimeSpec>,
     /// The nodes' archive-dir, or a copy of it

@@ -1,4 +1,5 @@
-//! Parses and formats times. They are always UTC, because nodes may be in different time zones.
+//! Parses and formats times. They are UTC unless an offset is given, because nodes may be in
+//! different time zones.
 
 use std::str::FromStr;
 
@@ -28,14 +29,41 @@ impl FromStr for TimeSpec {
     type Err = String;
 
     /// Accepts `90s`, `15m`, `2h`, `7d`, or a timestamp as printed, whose time of day may be
-    /// shortened or omitted.
+    /// shortened or omitted. A time of day may be followed by an RFC 3339 offset such as `+02:00`.
     fn from_str(text: &str) -> Result<Self, String> {
-        let parsed = parse_duration_ms(text).map(Self::Ago).or_else(|| parse(text).map(Self::At));
+        let parsed =
+            parse_duration_ms(text).map(Self::Ago).or_else(|| parse_timestamp(text).map(Self::At));
         parsed.ok_or_else(|| {
-            "expected a duration such as 90s, 15m, 2h or 7d, or a valid UTC time such as \
-         2026-01-31T12:30"
+            "expected a duration such as 90s, 15m, 2h or 7d, or a valid time such as \
+             2026-01-31T12:30 (UTC) or 2026-01-31T14:30+02:00"
                 .into()
         })
+    }
+}
+
+/// Returns milliseconds since the Unix epoch.
+fn parse_timestamp(text: &str) -> Option<u64> {
+    // RFC 3339 allows a lowercase `t` and `z`.
+    let text = text.to_ascii_uppercase();
+    // A sign that follows the time of day starts the offset.
+    let sign_index = text.rfind(['+', '-']).filter(|index| text[..*index].contains(':'));
+    let Some(sign_index) = sign_index else { return parse(&text) };
+    let (local, offset) = text.split_at(sign_index);
+    if local.ends_with('Z') {
+        return None;
+    }
+    let two_digits = |digits: &str| {
+        let is_valid = digits.len() == 2 && digits.bytes().all(|byte| byte.is_ascii_digit());
+        digits.parse::<u64>().ok().filter(|_| is_valid)
+    };
+    let (hours, minutes) = offset[1..].split_once(':')?;
+    let hours = two_digits(hours).filter(|hours| *hours < 24)?;
+    let minutes = two_digits(minutes).filter(|minutes| *minutes < 60)?;
+    let (local_ms, offset_ms) = (parse(local)?, (hours * 60 + minutes) * 60_000);
+    if offset.starts_with('+') {
+        local_ms.checked_sub(offset_ms)
+    } else {
+        Some(local_ms + offset_ms)
     }
 }
 
@@ -85,6 +113,33 @@ mod tests {
         for (fraction, ms) in [("5", 500), ("05", 50), ("005", 5), ("25Z", 250), ("123999", 123)] {
             let text = format!("1970-01-01T00:00:00.{fraction}");
             assert_eq!(text.parse(), Ok(TimeSpec::At(ms)), "{text}");
+        }
+    }
+
+    #[test]
+    fn offset_is_converted_to_utc() {
+        for (text, utc) in [
+            ("2026-12-26T04:00:00+02:00", "2026-12-26T02:00:00.000Z"),
+            ("2026-12-31T23:00:00.25-05:30", "2027-01-01T04:30:00.250Z"),
+            ("2026-03-01 00:15+00:45", "2026-02-28T23:30:00.000Z"),
+            ("2026-12-26T04:00:00-00:00", "2026-12-26T04:00:00.000Z"),
+            ("2026-12-26t04:00:00z", "2026-12-26T04:00:00.000Z"),
+        ] {
+            let spec: TimeSpec = text.parse().expect(text);
+            assert_eq!(format(spec.unix_ms(0)), utc, "{text}");
+        }
+    }
+
+    #[test]
+    fn invalid_offset_is_rejected() {
+        for offset in
+            ["+", "+02", "+0200", "+2:00", "+24:00", "-02:60", "Z+02:00", "+02:00Z", "+ü:00"]
+        {
+            let text = format!("2026-12-26T04:00:00{offset}");
+            assert!(text.parse::<TimeSpec>().is_err(), "{text}");
+        }
+        for text in ["2026-12-26+02:00", "2026-12-26-02:00", "1970-01-01T00:00+00:01"] {
+            assert!(text.parse::<TimeSpec>().is_err(), "{text}");
         }
     }
 
