@@ -16,7 +16,8 @@ pub(super) const GROUP: Group = Group {
 // Reasons for ignoring or rejecting a directive.
 const SNAPSHOTS: &str = "snapshots are triggered by log size, see snapshot-log-bytes";
 const TESTS: &str = "it exists only for the Redis test suite";
-const RDB: &str = "snapshots use their own file format";
+const CHECKSUM: &str = "snapshots are always written with a checksum";
+const SNAPSHOT_SYNC: &str = "how snapshots are synced to disk is not configurable";
 const AOF: &str = "the log is always enabled and is never rewritten, see appendfsync";
 const RAFT: &str = "shards replicate with Raft";
 const FAILOVER: &str = "shards elect their leaders with Raft";
@@ -51,8 +52,9 @@ const DIRECTIVES: &[Directive] = &[
     .ignored(SNAPSHOTS),
     flag("stop-writes-on-bgsave-error", true, "Reject writes after a failed background save.")
         .ignored(SNAPSHOTS),
-    flag("rdbchecksum", true, "Add a checksum to RDB files.").immutable().ignored(RDB),
-    flag("rdb-save-incremental-fsync", true, "Sync RDB files incrementally.").ignored(RDB),
+    flag("rdbchecksum", true, "Add a checksum to RDB files.").immutable().ignored(CHECKSUM),
+    flag("rdb-save-incremental-fsync", true, "Sync RDB files incrementally.")
+        .ignored(SNAPSHOT_SYNC),
     integer(
         "rdb-key-save-delay",
         (i32::MIN as i64, i32::MAX as i64),

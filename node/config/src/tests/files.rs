@@ -74,7 +74,7 @@ fn ignored_directives_warn_on_non_default_values() {
         notices,
         [
             "quoris.conf:1: save has no effect: snapshots are triggered by log size, see snapshot-log-bytes",
-            "quoris.conf:3: rdbchecksum has no effect: snapshots use their own file format",
+            "quoris.conf:3: rdbchecksum has no effect: snapshots are always written with a checksum",
         ]
     );
 }
