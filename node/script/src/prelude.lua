@@ -548,3 +548,21 @@ local function call_function(library, name, keys, values)
 end
 
 return world, load, {globals = globals, trap = trap, prepare = prepare, call = call_function}
+
+-- Scripts can observe the line numbers and identifiers of this file, so neither may change; see
+-- `PRELUDE` in interpreter.rs. This glossary is at the end so that it moves no line.
+--
+--   toll            wraps a built-in so that its work is charged to the instruction budget
+--   spend           charges the instruction budget, and raises an error if it is exhausted
+--   ended           whether the script was aborted
+--   where           the source name and line of the script's innermost frame
+--   seal, shown     creates a read-only proxy; the proxy
+--   inside          maps each read-only proxy to its contents
+--   refuse          the `__newindex` handler of a proxy
+--   world, sight    the sandbox environment; its metatable
+--   caught, plain   filter the results of a protected call and raise fatal errors again
+--   complaint       an error message
+--   place           an index into a table or string
+--   by, most        the replacement argument of `gsub`; its maximum number of substitutions
+--   given, made     the arguments of `register_function`; the resulting function descriptor
+--   trap            the error handler of a script
