@@ -243,8 +243,10 @@ pub async fn take_snapshot(
     })?;
     let is_reachable =
         |id: &str| status.node(id).is_some_and(|node_status| node_status.report.is_ok());
-    let followers =
-        shard.members.iter().filter(|it| it.role == Role::Follower && is_reachable(&it.id));
+    let followers = shard
+        .members
+        .iter()
+        .filter(|member| member.role == Role::Follower && is_reachable(&member.id));
     let mut last_error = None;
     for member in followers.chain([leader]) {
         match take_snapshot_on(&member.endpoint(), shard, offset, password).await {

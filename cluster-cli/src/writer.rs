@@ -404,7 +404,8 @@ async fn send_to_leader(
         let tolerated = request.as_ref().and_then(|(_, request)| request.tolerated_error);
         let text = text.filter(|text| Some(*text) != tolerated);
         if let Some(text) = text.filter(|text| is_select || !is_transient(text)) {
-            let command = request.map_or_else(|| "SELECT".to_owned(), |(_, it)| it.describe());
+            let command =
+                request.map_or_else(|| "SELECT".to_owned(), |(_, request)| request.describe());
             return Err(CliError::unfinished(format!(
                 "{} refused {command}: {text}",
                 send_result.leader

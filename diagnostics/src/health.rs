@@ -136,23 +136,28 @@ mod tests {
                 .unwrap_or_default()
         };
         assert_eq!(unready_reason(true, |_| {}), "");
-        assert!(unready_reason(true, |it| it.shard.leader = None).contains("no contact"));
+        assert!(unready_reason(true, |health| health.shard.leader = None).contains("no contact"));
         assert_eq!(
-            unready_reason(true, |it| it.shard.has_quorum = false),
+            unready_reason(true, |health| health.shard.has_quorum = false),
             "has no quorum in its shard"
         );
-        assert!(unready_reason(true, |it| it.shard.voters.clear()).contains("not a voter"));
+        assert!(unready_reason(true, |health| health.shard.voters.clear()).contains("not a voter"));
         assert!(
-            unready_reason(true, |it| it.shard.lag_entries = 5000).contains("5,000 entries behind")
+            unready_reason(true, |health| health.shard.lag_entries = 5000)
+                .contains("5,000 entries behind")
         );
         assert!(
-            unready_reason(true, |it| it.topology.has_quorum = false).contains("topology group")
+            unready_reason(true, |health| health.topology.has_quorum = false)
+                .contains("topology group")
         );
-        assert_eq!(unready_reason(false, |it| it.topology.has_quorum = false), "");
+        assert_eq!(unready_reason(false, |health| health.topology.has_quorum = false), "");
         assert_eq!(
-            unready_reason(true, |it| it.rejects_writes = Some("is full".into())),
+            unready_reason(true, |health| health.rejects_writes = Some("is full".into())),
             "is full"
         );
-        assert_eq!(unready_reason(false, |it| it.rejects_writes = Some("is full".into())), "");
+        assert_eq!(
+            unready_reason(false, |health| health.rejects_writes = Some("is full".into())),
+            ""
+        );
     }
 }

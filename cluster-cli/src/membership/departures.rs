@@ -98,7 +98,7 @@ impl Departures {
 
     /// The ID of the shard that is named by its ID or by a node that has been removed from it.
     pub fn resolve_shard_id<'a>(&'a self, name: &str, view: &'a View) -> Option<&'a str> {
-        let by_id = || self.removed(view).find(|it| matches_id(name, &it.node.shard));
+        let by_id = || self.removed(view).find(|departure| matches_id(name, &departure.node.shard));
         self.removed_node(name, view).or_else(by_id).map(|departure| departure.node.shard.as_str())
     }
 }

@@ -151,10 +151,10 @@ fn is_fully_joined(status: &ClusterStatus, id: &str) -> bool {
         let votes =
             matches!(report.server_info.get("quoris_role")?.as_str(), "follower" | "leader");
         // A current topology implies that the node has the cluster's users.
-        let has_topology = report.epoch() >= status.epoch();
+        let has_current_topology = report.epoch() >= status.epoch();
         Some(
             votes
-                && has_topology
+                && has_current_topology
                 && expected? == actual?
                 && info_number(&report.server_info, "loading") != Some(1),
         )

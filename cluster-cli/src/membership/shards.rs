@@ -88,10 +88,10 @@ pub async fn add_shard(args: &AddShard) -> CliResult {
     if args.empty {
         return Ok(());
     }
-    let plan_even = |view: &View, owners: &Owners| {
+    let plan_rebalance = |view: &View, owners: &Owners| {
         rebalance(owners, &vec![1.0; view.shards.len()], &Costs::Even, TOLERANCE)
     };
-    move_slots(client, &joined_view.shards[index].id, plan_even, options).await.map(drop)
+    move_slots(client, &joined_view.shards[index].id, plan_rebalance, options).await.map(drop)
 }
 
 /// Waits for the migrations to and from `shard` that an earlier run has started, and then makes the
@@ -104,9 +104,9 @@ async fn move_slots(
 ) -> CliResult<Client> {
     let running_job_ids = async |client: &mut Client| {
         let jobs = list_jobs(client).await?.into_iter();
-        let related =
+        let active_jobs =
             jobs.filter(|job| !job.has_ended() && (job.source == shard || job.dest == shard));
-        CliResult::Ok(related.map(|job| job.id).collect::<Vec<_>>())
+        CliResult::Ok(active_jobs.map(|job| job.id).collect::<Vec<_>>())
     };
     loop {
         let running_ids = running_job_ids(&mut client).await?;

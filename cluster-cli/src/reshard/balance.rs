@@ -127,8 +127,8 @@ fn apportion(total: i64, weights: &[f64], loads: &[i64]) -> Vec<i64> {
         let remainder = |index: usize| exact[index].fract();
         remainder(*right).total_cmp(&remainder(*left)).then(loads[*right].cmp(&loads[*left]))
     });
-    let left_over = total - shares.iter().sum::<i64>();
-    for index in order.iter().cycle().take(left_over.max(0) as usize) {
+    let unassigned = total - shares.iter().sum::<i64>();
+    for index in order.iter().cycle().take(unassigned.max(0) as usize) {
         shares[*index] += 1;
     }
     shares
@@ -173,19 +173,19 @@ impl Planner<'_> {
         if !self.is_leaving[from] && self.excess[from] <= self.allowed_excess[from] {
             return Vec::new();
         }
-        let mut runs =
+        let mut ranges =
             to_ranges(Slot::all().filter(|slot| self.owners[slot.index()] == Some(from)));
-        runs.sort_by_key(|run| run.slot_count());
-        let in_order = |run: SlotRange| {
+        ranges.sort_by_key(|range| range.slot_count());
+        let in_order = |range: SlotRange| {
             let left_owner =
-                run.start().index().checked_sub(1).and_then(|index| self.owners[index]);
-            let mut slots: Vec<Slot> = run.slots().collect();
+                range.start().index().checked_sub(1).and_then(|index| self.owners[index]);
+            let mut slots: Vec<Slot> = range.slots().collect();
             if left_owner.is_none_or(|owner| self.excess[owner] >= 0) {
                 slots.reverse();
             }
             slots
         };
-        let mut slots: Vec<Slot> = runs.into_iter().flat_map(in_order).collect();
+        let mut slots: Vec<Slot> = ranges.into_iter().flat_map(in_order).collect();
         slots.sort_by_key(|slot| Reverse(self.costs.cost(*slot)));
         slots
     }

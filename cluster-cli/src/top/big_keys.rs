@@ -99,13 +99,13 @@ impl BigKeyScan {
             self.biggest[BIG_KEYS_MAX - 1].bytes
         };
         let sizes = sizes.iter().map(|size| size.as_integer().unwrap_or(0) as u64);
-        let mut big: Vec<(u64, &[u8])> =
+        let mut candidates: Vec<(u64, &[u8])> =
             sizes.zip(keys).filter(|(bytes, _)| *bytes > threshold_bytes).collect();
-        big.sort_by_key(|(bytes, _)| Reverse(*bytes));
-        big.truncate(BIG_KEYS_MAX);
-        let names: Vec<&[u8]> = big.iter().map(|(_, key)| *key).collect();
+        candidates.sort_by_key(|(bytes, _)| Reverse(*bytes));
+        candidates.truncate(BIG_KEYS_MAX);
+        let names: Vec<&[u8]> = candidates.iter().map(|(_, key)| *key).collect();
         let kinds = query_each(node, &[b"TYPE"], &names).await?;
-        self.biggest.extend(big.iter().zip(kinds).map(|((bytes, key), kind)| BigKey {
+        self.biggest.extend(candidates.iter().zip(kinds).map(|((bytes, key), kind)| BigKey {
             bytes: *bytes,
             kind: kind.text().unwrap_or_default(),
             name: String::from_utf8_lossy(key).escape_debug().collect(),

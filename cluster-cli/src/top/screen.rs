@@ -202,8 +202,8 @@ impl Screen {
         let pause = if self.is_paused { "resume (paused)" } else { "pause" };
         let sort = format!("sort ({})", self.order.name());
         let keys = [("q", "quit"), ("p", pause), ("s", &sort), ("up/down", "scroll")];
-        let spans = keys.iter().flat_map(|(key, meaning)| {
-            [Span::from(format!(" {key} ")).style(HEADING), Span::from(format!(" {meaning}  "))]
+        let spans = keys.iter().flat_map(|(key, action)| {
+            [Span::from(format!(" {key} ")).style(HEADING), Span::from(format!(" {action}  "))]
         });
         spans.collect::<Line<'_>>().render(area, buffer);
     }

@@ -194,7 +194,9 @@ impl State {
                 let node: NodeId = node.parse().expect("the node ID is valid");
                 self.update_plans(|plan| {
                     plan.nodes.retain(|other| other.id != node);
-                    plan.shards.iter_mut().for_each(|shard| shard.members.retain(|it| *it != node));
+                    plan.shards
+                        .iter_mut()
+                        .for_each(|shard| shard.members.retain(|member| *member != node));
                     plan.shards.retain(|shard| !shard.members.is_empty());
                 });
                 "+OK\r\n".into()

@@ -76,7 +76,8 @@ fn check_shard(
         findings.push(cannot_commit_finding(name, effect, &group, &voters, status));
     }
     let members = shard.members.iter();
-    findings.extend(members.filter_map(|it| check_member(it, name, &group, topology, status)));
+    findings
+        .extend(members.filter_map(|member| check_member(member, name, &group, topology, status)));
     findings
 }
 

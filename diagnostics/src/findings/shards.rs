@@ -73,7 +73,7 @@ fn check_leader_balance(status: &ClusterStatus) -> Option<Finding> {
     // Look for an in-sync follower on a host with at least two leaders fewer.
     let transfers = status.view.shards.iter().filter_map(|shard| {
         let busy = shard.leader()?;
-        let followers = shard.members.iter().filter(|it| status.is_replicating(&it.id));
+        let followers = shard.members.iter().filter(|member| status.is_replicating(&member.id));
         let candidate = followers.min_by_key(|member| leaders[&host(member)])?;
         let difference = leaders[&host(busy)] - leaders[&host(candidate)];
         (difference >= 2).then_some((difference, busy, candidate))

@@ -71,8 +71,8 @@ impl Cluster {
             None => self.bootstrap_config.plan(),
         };
         // Two invitations to the same cluster differ if the topology changed in between.
-        let are_invitations = current.invitee.is_some() && plan.invitee.is_some();
-        if current == plan || are_invitations && current.cluster_id == plan.cluster_id {
+        let both_are_invitations = current.invitee.is_some() && plan.invitee.is_some();
+        if current == plan || both_are_invitations && current.cluster_id == plan.cluster_id {
             return Ok(PlanCheckResult::AlreadyAccepted);
         }
         let cluster = current.cluster_id;

@@ -356,7 +356,9 @@ impl Cluster {
     /// Whether this node has lost state in one of its two groups and has not caught up yet.
     pub fn is_recovering(&self) -> bool {
         let groups = self.groups.borrow();
-        groups.as_ref().is_some_and(|it| it.shard.is_recovering() || it.topology.is_recovering())
+        groups
+            .as_ref()
+            .is_some_and(|groups| groups.shard.is_recovering() || groups.topology.is_recovering())
     }
 
     /// Returns the local, possibly stale, copy of the topology.

@@ -207,8 +207,8 @@ mod tests {
         if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
             std::fs::write(&path, generated).expect("failed to write the golden file");
         }
-        let checked_in = std::fs::read_to_string(&path).expect("failed to read the golden file");
-        assert!(checked_in == generated, "{name} is out of date: set UPDATE_GOLDENFILES=1");
+        let golden = std::fs::read_to_string(&path).expect("failed to read the golden file");
+        assert!(golden == generated, "{name} is out of date: set UPDATE_GOLDENFILES=1");
     }
 
     #[test]

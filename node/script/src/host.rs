@@ -111,9 +111,9 @@ impl ScriptHost for LuaHost {
     fn compile(&mut self, script: &Rc<Script>) -> Result<(), String> {
         // The compiler runs without a memory limit, and Lua 5.1's lexer overflows on a long bracket
         // of a gigabyte (CVE-2025-46819). `loadstring` is bounded by the calling script's limit.
-        let source_max = self.memory_limit / 4;
-        if script.source.len() > source_max {
-            return Err(format!("the source is longer than {source_max} bytes"));
+        let source_bytes_max = self.memory_limit / 4;
+        if script.source.len() > source_bytes_max {
+            return Err(format!("the source is longer than {source_bytes_max} bytes"));
         }
         match self.shared().compile(script) {
             Ok(_) => Ok(()),

@@ -374,7 +374,7 @@ fn len_before_nul(pattern: &[u8]) -> usize {
 /// Returns whether `byte` is in the character class `class`. An uppercase letter denotes the
 /// complement.
 fn is_in_class(byte: u8, class: u8) -> bool {
-    let is_in = match class.to_ascii_lowercase() {
+    let is_in_class = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),
         b'c' => byte.is_ascii_control(),
         b'd' => byte.is_ascii_digit(),
@@ -387,5 +387,5 @@ fn is_in_class(byte: u8, class: u8) -> bool {
         b'z' => byte == 0,
         _ => return byte == class,
     };
-    is_in == class.is_ascii_lowercase()
+    is_in_class == class.is_ascii_lowercase()
 }

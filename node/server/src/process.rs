@@ -129,7 +129,7 @@ impl Process for SystemProcess {
             Some((limit - limit / 4).saturating_sub(mapped.saturating_sub(reusable / 2)))
         };
         let machine_limit =
-            Some(read_kilobytes("/proc/meminfo", "MemTotal:") * 1024).filter(|it| *it > 0);
+            Some(read_kilobytes("/proc/meminfo", "MemTotal:") * 1024).filter(|bytes| *bytes > 0);
         let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let container_limit = cgroup_limit(&cgroups, Path::new("/sys/fs/cgroup"));
         let physical =

@@ -64,8 +64,9 @@ fn command_key_and_channel_permissions_are_enforced() {
         al.assert_reply("PUBLISH ch m", ":0\r\n").await;
         al.assert_reply("PUBLISH other m", NO_CHANNEL).await;
         al.assert_reply("SUBSCRIBE ch other", NO_CHANNEL).await;
-        let by_denied = "-ERR BY option of SORT denied due to insufficient ACL permissions.\r\n";
-        al.assert_reply("SORT ab BY w*", by_denied).await;
+        let sort_by_error =
+            "-ERR BY option of SORT denied due to insufficient ACL permissions.\r\n";
+        al.assert_reply("SORT ab BY w*", sort_by_error).await;
         al.assert_reply("SORT ab BY nothing", "*0\r\n").await;
         // An error after a pipelined write keeps its position.
         al.send(b"SET a 2\r\nGET b\r\nGET a\r\n").await;

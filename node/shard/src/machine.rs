@@ -167,7 +167,9 @@ impl StateMachine for ShardMachine {
 
     fn is_inside_record(&self) -> bool {
         let shard = self.running_shard();
-        shard.is_some_and(|it| it.engine.try_borrow().is_ok_and(|engine| engine.is_inside_record()))
+        shard.is_some_and(|shard| {
+            shard.engine.try_borrow().is_ok_and(|engine| engine.is_inside_record())
+        })
     }
 
     fn verifier(&self) -> Option<Box<dyn SnapshotVerifier>> {

@@ -221,7 +221,8 @@ fn stale_bytes_in_recycled_segment_are_not_a_torn_record() {
             }
             drop(log);
             if is_damaged {
-                let segments = disk.list(dir).unwrap().into_iter().filter(|it| it.contains(".aof"));
+                let segments =
+                    disk.list(dir).unwrap().into_iter().filter(|name| name.contains(".aof"));
                 let file =
                     disk.open(&dir.join(segments.max().unwrap()), OpenMode::ReadWrite).unwrap();
                 let mut bytes = vec![0; file.len().unwrap() as usize];

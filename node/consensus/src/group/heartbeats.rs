@@ -27,9 +27,9 @@ pub(super) async fn run(
             }
             lease.shortest_timeout(&state.voters)
         };
-        let shorter_than_own = shortest_timeout
+        let shorter_peer_timeout = shortest_timeout
             .filter(|timeout| timeout.as_millis() < timing.election_max.as_millis());
-        let interval = shorter_than_own.map(|timeout| Timing::for_timeout(timeout).heartbeat);
+        let interval = shorter_peer_timeout.map(|timeout| Timing::for_timeout(timeout).heartbeat);
         tokio::select! {
             biased;
             changed = state.changed() => if changed.is_err() { return },

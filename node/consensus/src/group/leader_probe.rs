@@ -137,8 +137,8 @@ impl LeaderProbe {
                 return;
             }
             let slot = lease_expires_at.elapsed().as_nanos() / CAMPAIGN_SLOT.as_nanos();
-            let is_my_slot = slot as usize % candidates.len().max(1) == rank;
-            if is_my_slot && self.election_gate.may_campaign() {
+            let is_own_slot = slot as usize % candidates.len().max(1) == rank;
+            if is_own_slot && self.election_gate.may_campaign() {
                 // A stopped group reports the error in its `RaftState`.
                 let _ = self.raft.trigger().elect(true).await;
             }

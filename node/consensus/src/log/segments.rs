@@ -226,7 +226,9 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
         I::IntoIter: OptionalSend,
     {
         let records: Vec<_> = entries.into_iter().map(codec::entry_to_record).collect();
-        if let Some(large) = records.iter().rfind(|it| it.payload.len() >= LARGE_ENTRY_BYTES) {
+        if let Some(large) =
+            records.iter().rfind(|record| record.payload.len() >= LARGE_ENTRY_BYTES)
+        {
             tokio::spawn(evict_when_applied(Arc::downgrade(&self.0), large.index));
         }
         let ticket = {

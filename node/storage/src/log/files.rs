@@ -81,7 +81,9 @@ impl Log {
         let header = Header {
             first,
             sequence: self.next_sequence,
-            previous: newest.map(|it| (it.sequence, it.len)).or(self.purged.map(|_| (0, 0))),
+            previous: newest
+                .map(|segment| (segment.sequence, segment.len))
+                .or(self.purged.map(|_| (0, 0))),
             fsync_disabled: self.fsync_disabled,
             recycled: spare.is_some(),
         };
