@@ -71,6 +71,7 @@ impl LeaderProbe {
     /// Monitors the current leader until the group stops.
     pub(super) async fn run(self, mut state: watch::Receiver<RaftState>) {
         let probe_after = self.timing.heartbeat.mul_f64(MISSED_HEARTBEATS);
+        let mut logged_term = None;
         loop {
             let current = state.borrow_and_update().clone();
             let last_contact = self.leader_contact.last();
@@ -82,21 +83,30 @@ impl LeaderProbe {
                 }
                 continue;
             };
+            if logged_term.replace(current.term) != Some(current.term) {
+                self.log_leader(leader, current.term, "leader changed");
+            }
             if last_contact.elapsed() < probe_after {
                 sleep_until(last_contact + probe_after).await;
             } else if Instant::now() < self.probe_deadline(last_contact)
                 && self.refuses_connections(leader).await
             {
-                let (group, leader) = (&self.group, format!("{leader:016x}"));
-                tracing::info!(%group, leader, "the leader's address refuses connections");
+                self.log_leader(leader, current.term, "the leader's address refuses connections");
                 self.campaign_in_slots(&current, last_contact, &mut state).await;
                 if self.leader_contact.last() == Some(last_contact) && *state.borrow() == current {
+                    let group = &self.group;
                     tracing::warn!(%group, "failed to elect a leader: no quorum of voters responds");
                 }
             } else {
                 sleep(self.timing.heartbeat).await;
             }
         }
+    }
+
+    fn log_leader(&self, leader: RaftId, term: u64, message: &str) {
+        let address = self.peers.address(leader).ok().map(tracing::field::display);
+        let (group, leader) = (&self.group, format!("{leader:016x}"));
+        tracing::info!(%group, leader, address, term, "{message}");
     }
 
     /// Returns the current leader if this node is a voting follower.

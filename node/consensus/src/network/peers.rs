@@ -210,7 +210,7 @@ impl Peers {
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    pub(super) fn address(&self, target: RaftId) -> io::Result<String> {
+    pub(crate) fn address(&self, target: RaftId) -> io::Result<String> {
         self.0.address_book.bus_address(target).ok_or_else(|| {
             let message = format!("no bus address known for node {target:016x}");
             io::Error::new(io::ErrorKind::NotFound, message)
