@@ -1,11 +1,10 @@
 //! `HOTKEYS`: on-demand tracking of the keys that use the most CPU time or network traffic.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quoris_engine::error::SYNTAX;
 use quoris_engine::spec::{Flags, Group, Spec, block, integer, token};
-use quoris_engine::{Args, CommandError, Result, SLOT_COUNT};
+use quoris_engine::{Args, CommandError, Result, SLOT_COUNT, Slot, SlotSet};
 use quoris_resp::{Writer, parse_i64};
 use tokio::time::Instant;
 
@@ -190,15 +189,15 @@ fn parse_start_options(args: &Args<'_>) -> Result<HotKeysOptions> {
 }
 
 /// Parses the slot count at argument `index` and the slots that follow it.
-fn parse_slots(args: &Args<'_>, index: usize) -> Result<BTreeSet<u16>> {
+fn parse_slots(args: &Args<'_>, index: usize) -> Result<SlotSet> {
     let count = parse_bounded(args.get(index), SLOT_COUNT as i64, BAD_SLOTS_COUNT)? as usize;
     if args.len() - index - 1 < count {
         return Err(SLOTS_MISSING);
     }
-    let mut slots = BTreeSet::new();
+    let mut slots = SlotSet::default();
     for text in args.from(index + 1).take(count) {
         let slot = parse_i64(text).and_then(|number| u16::try_from(number).ok());
-        let slot = slot.filter(|slot| usize::from(*slot) < SLOT_COUNT).ok_or(BAD_SLOT)?;
+        let slot = slot.and_then(Slot::new).ok_or(BAD_SLOT)?;
         if !slots.insert(slot) {
             return Err(DUPLICATE_SLOT);
         }
@@ -343,24 +342,13 @@ fn write_number(reply: &mut Writer<'_>, name: &str, number: u64) {
 }
 
 /// Writes the slots as ranges. A range of one slot has a single element.
-fn write_slots(reply: &mut Writer<'_>, slots: Option<&BTreeSet<u16>>) {
-    let mut ranges: Vec<(u16, u16)> = Vec::new();
-    match slots {
-        None => ranges.push((0, SLOT_COUNT as u16 - 1)),
-        Some(slots) => {
-            for &slot in slots {
-                match ranges.last_mut() {
-                    Some((_, last)) if *last + 1 == slot => *last = slot,
-                    _ => ranges.push((slot, slot)),
-                }
-            }
-        }
-    }
-    reply.array(ranges.len());
-    for (first, last) in ranges {
-        let bounds = [first, last];
-        let bounds = if first == last { &bounds[..1] } else { &bounds[..] };
+fn write_slots(reply: &mut Writer<'_>, slots: Option<&SlotSet>) {
+    let slots = slots.cloned().unwrap_or_else(|| Slot::all().collect());
+    reply.array(slots.ranges().count());
+    for range in slots.ranges() {
+        let bounds = [range.start(), range.end()];
+        let bounds = if range.slot_count() == 1 { &bounds[..1] } else { &bounds[..] };
         reply.array(bounds.len());
-        bounds.iter().for_each(|slot| reply.integer((*slot).into()));
+        bounds.iter().for_each(|slot| reply.integer(slot.number().into()));
     }
 }

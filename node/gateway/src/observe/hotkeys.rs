@@ -5,10 +5,10 @@
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quoris_engine::{Args, Slot};
+use quoris_engine::{Args, Slot, SlotSet};
 use tokio::time::Instant;
 
 use super::slots::ResourceUsage;
@@ -32,7 +32,7 @@ pub struct HotKeysOptions {
     /// Sample one in this many commands.
     pub sample_ratio: u64,
     /// Restricts tracking to these slots.
-    pub slots: Option<BTreeSet<u16>>,
+    pub slots: Option<SlotSet>,
 }
 
 /// The state and results of one tracking session.
@@ -94,8 +94,8 @@ impl HotKeysTracker {
     fn add(&mut self, keys: &[&[u8]], usage: ResourceUsage) {
         let Some(first) = keys.first() else { return };
         self.all += usage;
-        let slot = Slot::of_key(first).number();
-        if self.options.slots.as_ref().is_some_and(|slots| !slots.contains(&slot)) {
+        let slot = Slot::of_key(first);
+        if self.options.slots.as_ref().is_some_and(|slots| !slots.contains(slot)) {
             return;
         }
         self.selected += usage;

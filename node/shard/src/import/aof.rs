@@ -6,11 +6,10 @@
 //!                                           file appendonly.aof.1.incr.aof seq 1 type i
 //! ```
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use quoris_engine::spec::Flags;
-use quoris_engine::{Args, Engine, REPLAY, Run, SLOT_COUNT};
+use quoris_engine::{Args, Engine, REPLAY, Run, Slot, SlotSet};
 use quoris_resp::{Limits, Parsed, RequestParser, encode_command, parse_i64, split_words};
 
 /// Commands that a master propagates although they change no data.
@@ -166,8 +165,8 @@ fn translate(
 ) -> Option<()> {
     let is_subcommand =
         |name: &[u8]| args.try_get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(name));
-    let slot_at = |index| number_at(args, index).filter(|slot| usize::from(*slot) < SLOT_COUNT);
-    let mut flush_slot = |slot: u16| {
+    let slot_at = |index| number_at(args, index).and_then(Slot::new);
+    let mut flush_slot = |slot: Slot| {
         encode_command(
             payload,
             [&b"quoris.flushslot"[..], slot.to_string().as_bytes()].into_iter(),
@@ -180,11 +179,12 @@ fn translate(
         b"cluster" if is_subcommand(b"flushslot") => flush_slot(slot_at(2)?),
         // TRIMSLOTS RANGES count first last [first last ...]
         b"trimslots" if is_subcommand(b"ranges") => {
-            let mut slots = BTreeSet::new();
+            let mut slots = SlotSet::default();
             for index in (3..args.len()).step_by(2) {
-                slots.extend(slot_at(index)?..=slot_at(index + 1)?);
+                let numbers = slot_at(index)?.number()..=slot_at(index + 1)?.number();
+                slots.insert_all(&numbers.filter_map(Slot::new).collect());
             }
-            slots.into_iter().for_each(flush_slot);
+            slots.iter().for_each(flush_slot);
         }
         b"pfcount" if args.len() == 2 => {
             encode_command(payload, [&b"quoris.pfcount"[..], &args[1]].into_iter());
